@@ -1,7 +1,16 @@
-import { median } from "./load.ts";
+/**
+ * Measures two ways in turn, and reports the result.
+ *
+ * @module
+ */
 
-/** A ratio to reach; undefined when there is none. */
-export type Goal = number | undefined;
+import { readFileSync, writeFileSync } from "node:fs";
+import { basename } from "node:path";
+import process from "node:process";
+import { median } from "./load.ts";
+import { cellOf, type Goal, withCell } from "./table.ts";
+
+export type { Goal };
 
 const globals = globalThis as { Deno?: unknown; Bun?: unknown };
 
@@ -73,31 +82,18 @@ export function timeOnce(work: () => unknown): number {
   return Math.min(timeOf(work, 1), timeOf(work, 1), timeOf(work, 1));
 }
 
-/** A tenth is noise. */
-const TOLERANCE = 0.9;
-
-/** The platforms' columns of a row in `docs/benchmarks.md`. */
-const PLATFORMS: readonly string[] = ["deno", "bun", "node"];
-
 /**
- * Prints a row for the bench's table in `docs/benchmarks.md`: case, goal, and the column of this platform.
- * A goal that was missed is said beside the value.
+ * Prints a figure. With `BQ_BENCH_WRITE=1` it also writes it into `docs/benchmarks.md`, under the heading
+ * that names the running bench.
  */
 export function report(name: string, size: string, value: number, goal: Goal): void {
-  const shown = value >= 100 ? value.toFixed(0) : value.toFixed(2);
-  const settlement = goal === undefined || value >= goal
-    ? ""
-    : value >= goal * TOLERANCE
-    ? " (noise)"
-    : " FALLS SHORT";
   const title = size === "" ? name : `${name}, ${size}`;
-  const target = goal === undefined ? "–" : goal.toFixed(2);
-  const cells = PLATFORMS.map((platform) => platform === runtime ? shown + settlement : "");
-  console.log(
-    `| ${title.padEnd(60)} | ${target.padStart(5)} | ${
-      cells.map((cell) => cell.padEnd(16)).join(" | ")
-    } |`,
-  );
+  const cell = cellOf(value, goal);
+  console.log(`${title.padEnd(72)} ${cell}`);
+  if (process.env["BQ_BENCH_WRITE"] !== "1") return;
+  const page = new URL("../docs/benchmarks.md", import.meta.url);
+  const bench = `bench/${basename(process.argv[1] ?? "")}`;
+  writeFileSync(page, withCell(readFileSync(page, "utf8"), bench, title, runtime, cell));
 }
 
 /** Keeps the engines from dropping the work. */

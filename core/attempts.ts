@@ -1,15 +1,12 @@
 /**
- * The arithmetic of counting deliveries: what each broker family counted, and how that count and
- * the body's own become one. Contract: C136, C137, C139a.
+ * The arithmetic of counting deliveries: the broker's count and the body's count become one.
+ * Contract: C136, C137, C139a.
  *
  * @module
  */
 
 /** The largest count that is ever written; larger ones read as this. Contract: C139a. */
 export const MAX_ATTEMPTS: number = Number.MAX_SAFE_INTEGER;
-
-/** The largest `bq-attempts` property of Pulsar that is valid. Contract: P10. */
-const MAX_PULSAR_PROPERTY = 2_147_483_647;
 
 /** The broker's count of earlier deliveries. */
 export interface Counting {
@@ -45,66 +42,36 @@ export function reconcile(bodyAttempts: number | null, counting: Counting): numb
 }
 
 /**
- * Reads an SQS `ApproximateReceiveCount`, which counts this delivery too. Contract: S11, S13.
- *
- * @param receiveCount The attribute as it came.
- * @returns The count of earlier deliveries as a floor; nothing when it is no decimal integer.
- */
-export function sqsCounting(receiveCount: unknown): Counting {
-  return floor(decimal(receiveCount), 1);
-}
-
-/**
  * Reads a Service Bus `DeliveryCount`, which counts this delivery too. Contract: A11.
  *
  * @param deliveryCount The property as it came.
  * @returns The count of earlier deliveries as a floor; nothing when it is no integer.
  */
 export function serviceBusCounting(deliveryCount: unknown): Counting {
-  return floor(decimal(deliveryCount), 1);
+  return nativeCounting(deliveryCount, 1);
 }
 
 /**
- * Reads the two counts of Pulsar: a valid `bq-attempts` property stands in for the body's count, and
- * the broker's `RedeliveryCount` is a floor. Contract: P10.
+ * Reads a broker's own count of deliveries as a floor.
  *
- * @param property The `bq-attempts` property as it came.
- * @param redeliveryCount The broker's 0-based count.
- * @returns Both, as far as they are valid.
+ * @param count The count as it came.
+ * @param first The broker's count on the first delivery.
+ * @returns The number of earlier deliveries as a floor; nothing when the count is no integer.
  */
-export function pulsarCounting(property: unknown, redeliveryCount: unknown): Counting {
-  const counting = floor(decimal(redeliveryCount), 0);
-  if (typeof property !== "string" || !/^[0-9]+$/.test(property)) return counting;
-  const replaces = Number(property);
-  return replaces > MAX_PULSAR_PROPERTY ? counting : { ...counting, replaces };
+export function nativeCounting(count: unknown, first: 0 | 1): Counting {
+  const earlier = (decimal(count) ?? 0) - first;
+  return earlier > 0 ? { floor: saturate(earlier) } : {};
 }
 
 /**
- * Reads the `bq-attempts` header of a Kafka record, which stands in for the body's count even when it
- * is lower. Contract: K5, K12.
+ * Reads a count from a header or a property.
  *
- * @param header The header's value as it came, bytes or text.
- * @returns The count; nothing when it is no decimal integer. A negative one is 0.
+ * @param count The count as it came.
+ * @returns The count, from 0 to {@linkcode MAX_ATTEMPTS}; null when it is no decimal integer.
  */
-export function kafkaCounting(header: unknown): Counting {
-  const count = decimal(header instanceof Uint8Array ? ascii(header) : header);
-  return count === null ? {} : { replaces: saturate(count) };
-}
-
-/**
- * Reads the `delivery-count` of an AMQP 1.0 message, which counts earlier deliveries only.
- * Contract: X10.
- *
- * @param deliveryCount The header field as it came.
- * @returns The count as a floor; nothing when it is no integer.
- */
-export function artemisCounting(deliveryCount: unknown): Counting {
-  return floor(decimal(deliveryCount), 0);
-}
-
-function floor(count: number | null, offset: number): Counting {
-  if (count === null || count <= offset) return {};
-  return { floor: saturate(count - offset) };
+export function readCount(count: unknown): number | null {
+  const value = decimal(count);
+  return value === null ? null : saturate(value);
 }
 
 /** An optional sign and decimal digits, a whole number, or a `bigint`; null for everything else. */
@@ -119,9 +86,4 @@ function decimal(value: unknown): number | null {
     default:
       return null;
   }
-}
-
-/** Text of a short header; anything outside ASCII becomes a character that is no digit. */
-function ascii(bytes: Uint8Array): string {
-  return bytes.length > 64 ? "" : String.fromCharCode(...bytes);
 }

@@ -7,7 +7,6 @@
 import type { Clock, Moment } from "../core/clock.ts";
 import { BabelQueueError, HandlerTimeoutError } from "../core/errors.ts";
 import { codeOf } from "../core/thrown.ts";
-import { Attached } from "../transports/kit/attached.ts";
 import { type Deadlines, issue } from "../transports/kit/time_outs.ts";
 import type {
   Delivery,
@@ -81,7 +80,7 @@ export class DeliveryManager implements LeaseListener, SettleListener {
   readonly #ready: ActiveDelivery[] = [];
   readonly #delayedLocally: Set<ActiveDelivery> = new Set();
   /** Every delivery that was ever received, to recognise one that is received twice. */
-  readonly #admitted: Attached<Delivery, true> = new Attached();
+  readonly #admitted: WeakMap<Delivery, true> = new WeakMap();
   readonly #lostEarly: WeakMap<Delivery, Error> = new WeakMap();
   /** Settlements of this tick, in the order in which they were decided. */
   #unsent: Settling[] = [];

@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
-import { MAX_ATTEMPTS, pulsarCounting, reconcile, sqsCounting } from "../../core/attempts.ts";
+import { MAX_ATTEMPTS, reconcile } from "../../core/attempts.ts";
+import { pulsarCounting } from "../../transports/pulsar/message.ts";
+import { sqsCounting } from "../../transports/sqs/message.ts";
 import { NonRetriableError } from "../../core/errors.ts";
 import { decide, type DecideOptions, type Decision, type Outcome } from "../../runtime/decide.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";

@@ -6,7 +6,8 @@
  */
 
 import assert from "node:assert/strict";
-import { pulsarCounting, reconcile } from "../../core/attempts.ts";
+import { reconcile } from "../../core/attempts.ts";
+import { pulsarCounting } from "../../transports/pulsar/message.ts";
 import { UnknownUrnError } from "../../core/errors.ts";
 import { decide, type DecideOptions, type Outcome, type Subject } from "../../runtime/decide.ts";
 import type { UnknownUrnStrategy } from "../../runtime/options.ts";

@@ -1,14 +1,11 @@
 /** Worked cases on combining the count in the body with the broker's. */
 
 import assert from "node:assert/strict";
-import {
-  artemisCounting,
-  kafkaCounting,
-  pulsarCounting,
-  reconcile,
-  serviceBusCounting,
-  sqsCounting,
-} from "../../core/attempts.ts";
+import { reconcile, serviceBusCounting } from "../../core/attempts.ts";
+import { artemisCounting } from "../../transports/artemis/message.ts";
+import { kafkaCounting } from "../../transports/kafka/message.ts";
+import { pulsarCounting } from "../../transports/pulsar/message.ts";
+import { sqsCounting } from "../../transports/sqs/message.ts";
 import { test } from "../fixtures/harness.ts";
 import { bytes } from "./decisions.ts";
 

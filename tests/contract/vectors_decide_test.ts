@@ -1,7 +1,10 @@
 /** Worked cases on back-off and the failure route. */
 
 import assert from "node:assert/strict";
-import { artemisCounting, kafkaCounting, pulsarCounting, reconcile } from "../../core/attempts.ts";
+import { reconcile } from "../../core/attempts.ts";
+import { artemisCounting } from "../../transports/artemis/message.ts";
+import { kafkaCounting } from "../../transports/kafka/message.ts";
+import { pulsarCounting } from "../../transports/pulsar/message.ts";
 import { UnknownUrnError } from "../../core/errors.ts";
 import { backoffMs } from "../../runtime/retry.ts";
 import { pulsarQueueName } from "../../transports/pulsar/policy.ts";

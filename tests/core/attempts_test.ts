@@ -1,16 +1,16 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import {
-  artemisCounting,
   type Counting,
-  kafkaCounting,
   MAX_ATTEMPTS,
-  pulsarCounting,
   reconcile,
   saturate,
   serviceBusCounting,
-  sqsCounting,
 } from "../../core/attempts.ts";
+import { artemisCounting } from "../../transports/artemis/message.ts";
+import { kafkaCounting } from "../../transports/kafka/message.ts";
+import { pulsarCounting } from "../../transports/pulsar/message.ts";
+import { sqsCounting } from "../../transports/sqs/message.ts";
 import { test } from "../fixtures/harness.ts";
 
 const encoder = new TextEncoder();

@@ -87,7 +87,6 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "publish_options.ts",
   ],
   "transports/kit": [
-    "attached.ts",
     "option_checks.ts",
     "permission.ts",
     "policy.ts",

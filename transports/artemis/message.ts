@@ -5,10 +5,11 @@
  */
 
 import {
-  artemisCounting,
+  type Counting,
   type Delivery,
   HEADER_REPLAY_BYPASS,
   type HeaderCarrier,
+  nativeCounting,
   NO_HEADERS,
   type Outgoing,
   outgoingHeaders,
@@ -360,4 +361,15 @@ function shown(value: unknown): string {
   } catch {
     return "a body that is neither text nor bytes";
   }
+}
+
+/**
+ * Reads the `delivery-count` of an AMQP 1.0 message, which counts earlier deliveries only.
+ * Contract: X10.
+ *
+ * @param deliveryCount The header field as it came.
+ * @returns The count as a floor; nothing when it is no integer.
+ */
+export function artemisCounting(deliveryCount: unknown): Counting {
+  return nativeCounting(deliveryCount, 0);
 }

@@ -6,7 +6,6 @@
 
 import {
   asError,
-  type Attached,
   closedError,
   type Delivery,
   messageOf,
@@ -58,7 +57,7 @@ export interface SubscriptionSetup {
   /** Most deliveries; a snapshot's are counted. */
   readonly budget: number;
   /** The native message of each delivery, for a publish that continues one. */
-  readonly natives: Attached<Delivery, Received>;
+  readonly natives: WeakMap<Delivery, Received>;
   /** Failed deliveries that the broker does not count. */
   readonly uncounted: Uncounted;
   /** The link to a queue. */

@@ -5,7 +5,6 @@
  */
 
 import {
-  Attached,
   cannotOpen,
   type Capabilities,
   type Delivery,
@@ -95,7 +94,7 @@ class OnArtemis implements ArtemisTransport {
   readonly #options: ResolvedOptions;
   readonly #senders: Map<string, Sender> = new Map();
   readonly #subscriptions: Set<ArtemisSubscription> = new Set();
-  readonly #natives: Attached<Delivery, Received> = new Attached();
+  readonly #natives: WeakMap<Delivery, Received> = new WeakMap();
   readonly #uncounted: Uncounted = new Uncounted();
   readonly #closing: AbortController = new AbortController();
   /** It lasts over attempts to open. */

@@ -6,13 +6,14 @@
  */
 
 import {
+  type Counting,
   type Delivery,
   type HeaderCarrier,
-  kafkaCounting,
   type Outgoing,
   outgoingHeaders,
   type Projection,
   projectionOf,
+  readCount,
   recordHeaders,
   type Settlement,
 } from "@bq/core/transport";
@@ -304,4 +305,21 @@ export function deliveryOf(queue: string, record: IncomingRecord): Delivery {
     ...(version == null ? {} : { schemaVersion: version }),
     ...(value === null ? { undecodable: true } : {}),
   };
+}
+
+/**
+ * Reads the `bq-attempts` header of a Kafka record, which stands in for the body's count even when it
+ * is lower. Contract: K5, K12.
+ *
+ * @param header The header's value as it came, bytes or text.
+ * @returns The count; nothing when it is no decimal integer. A negative one is 0.
+ */
+export function kafkaCounting(header: unknown): Counting {
+  const count = readCount(header instanceof Uint8Array ? ascii(header) : header);
+  return count === null ? {} : { replaces: count };
+}
+
+/** Text of a short header; anything outside ASCII becomes a character that is no digit. */
+function ascii(bytes: Uint8Array): string {
+  return bytes.length > 64 ? "" : String.fromCharCode(...bytes);
 }

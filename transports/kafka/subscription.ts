@@ -5,7 +5,6 @@
  */
 
 import {
-  type Attached,
   closedError,
   type Delivery,
   settleEach,
@@ -66,7 +65,7 @@ export interface SubscriptionSetup {
   /** Where each partition ends for a snapshot; undefined = it does not. */
   readonly ends: ReadonlyMap<number, bigint> | undefined;
   /** The records of deliveries, for the messages that continue them. */
-  readonly sources: Attached<Delivery, IncomingRecord>;
+  readonly sources: WeakMap<Delivery, IncomingRecord>;
   /** Where each partition ends that holds something its group has not read. */
   look(): Promise<ReadonlyMap<number, bigint>>;
   /** The topic of a queue. */

@@ -5,7 +5,6 @@
  */
 
 import {
-  Attached,
   cannotOpen,
   type Capabilities,
   type Delivery,
@@ -114,7 +113,7 @@ class OnKafka implements KafkaTransport {
   readonly peek?: (queue: string, options?: PeekOptions) => AsyncIterable<Peeked>;
   readonly #options: ResolvedOptions;
   readonly #given: KafkaClient | undefined;
-  readonly #sources: Attached<Delivery, IncomingRecord> = new Attached();
+  readonly #sources: WeakMap<Delivery, IncomingRecord> = new WeakMap();
   readonly #subscriptions: Set<KafkaSubscription> = new Set();
   readonly #checked: Set<string> = new Set();
   #reinjections: Reinjections | undefined;

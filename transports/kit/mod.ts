@@ -6,13 +6,11 @@
  */
 
 export {
-  artemisCounting,
   type Counting,
-  kafkaCounting,
   MAX_ATTEMPTS,
-  pulsarCounting,
+  nativeCounting,
+  readCount,
   reconcile,
-  sqsCounting,
 } from "../../core/attempts.ts";
 export { type Clock, systemClock } from "../../core/clock.ts";
 export {
@@ -31,7 +29,6 @@ export {
 } from "../../core/headers.ts";
 export { type Projection, projectionOf } from "../../core/projection.ts";
 export { asError, messageOf } from "../../core/thrown.ts";
-export { Attached } from "./attached.ts";
 export { settleEach } from "./settle_each.ts";
 export { type EndedSignal, firstOf, settledWithin } from "./time_outs.ts";
 export {

@@ -6,14 +6,15 @@
 
 import {
   BabelQueueError,
+  type Counting,
   type Delivery,
   type HeaderCarrier,
+  nativeCounting,
   NO_HEADERS,
   type Outgoing,
   outgoingHeaders,
   type Projection,
   projectionOf,
-  pulsarCounting,
 } from "@bq/core/transport";
 
 /** Properties as Pulsar has them: texts. */
@@ -176,4 +177,22 @@ function keyOf({ key, from }: Outgoing, received: PulsarReceived | undefined): s
 
 function own(properties: Properties, name: string): string | undefined {
   return Object.hasOwn(properties, name) ? properties[name] : undefined;
+}
+
+/** The largest `bq-attempts` property of Pulsar that is valid. Contract: P10. */
+const MAX_PULSAR_PROPERTY = 2_147_483_647;
+
+/**
+ * Reads the two counts of Pulsar: a valid `bq-attempts` property stands in for the body's count, and
+ * the broker's `RedeliveryCount` is a floor. Contract: P10.
+ *
+ * @param property The `bq-attempts` property as it came.
+ * @param redeliveryCount The broker's 0-based count.
+ * @returns Both, as far as they are valid.
+ */
+export function pulsarCounting(property: unknown, redeliveryCount: unknown): Counting {
+  const counting = nativeCounting(redeliveryCount, 0);
+  if (typeof property !== "string" || !/^[0-9]+$/.test(property)) return counting;
+  const replaces = Number(property);
+  return replaces > MAX_PULSAR_PROPERTY ? counting : { ...counting, replaces };
 }

@@ -5,7 +5,6 @@
  */
 
 import {
-  type Attached,
   closedError,
   type Delivery,
   messageOf,
@@ -52,7 +51,7 @@ export interface SubscriptionSetup {
   /** Most deliveries; a snapshot's are counted. */
   readonly budget: number;
   /** What deliveries were made of, for messages that continue one. */
-  readonly natives: Attached<Delivery, PulsarReceived>;
+  readonly natives: WeakMap<Delivery, PulsarReceived>;
   /** The producer of a queue. */
   producer(queue: string): PulsarProducer;
   /** Sees to it that the broker keeps what is written to a queue. */

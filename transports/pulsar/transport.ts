@@ -5,7 +5,6 @@
  */
 
 import {
-  Attached,
   cannotOpen,
   type Capabilities,
   type Delivery,
@@ -93,7 +92,7 @@ class OnPulsar implements PulsarTransport {
   readonly #options: ResolvedOptions;
   readonly #producers: Map<string, PulsarProducer> = new Map();
   readonly #subscriptions: Set<PulsarSubscription> = new Set();
-  readonly #natives: Attached<Delivery, PulsarReceived> = new Attached();
+  readonly #natives: WeakMap<Delivery, PulsarReceived> = new WeakMap();
   /** Topics that are known to have the subscription. */
   readonly #kept: Set<string> = new Set();
   readonly #closing: AbortController = new AbortController();

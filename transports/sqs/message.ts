@@ -6,13 +6,14 @@
 
 import {
   BabelQueueError,
+  type Counting,
   type Delivery,
   type HeaderCarrier,
+  nativeCounting,
   NO_HEADERS,
   type Outgoing,
   outgoingHeaders,
   type Projection,
-  sqsCounting,
 } from "@bq/core/transport";
 import type { Attribute, ReceivedMessage } from "./client.ts";
 
@@ -213,4 +214,14 @@ function foreignHeaders(attributes: Readonly<Record<string, Attribute>>): Header
     (headers ??= Object.create(null) as Record<string, string>)[name] = value;
   }
   return headers === undefined ? NO_HEADERS : Object.freeze(headers);
+}
+
+/**
+ * Reads an SQS `ApproximateReceiveCount`, which counts this delivery too. Contract: S11, S13.
+ *
+ * @param receiveCount The attribute as it came.
+ * @returns The count of earlier deliveries as a floor; nothing when it is no decimal integer.
+ */
+export function sqsCounting(receiveCount: unknown): Counting {
+  return nativeCounting(receiveCount, 1);
 }

@@ -6,7 +6,6 @@
 
 import {
   asError,
-  type Attached,
   BabelQueueError,
   closedError,
   ConnectionError,
@@ -66,7 +65,7 @@ export interface SubscriptionSetup {
   /** Most deliveries; a snapshot's are counted. */
   readonly budget: number;
   /** What deliveries were made of, for messages that continue one. */
-  readonly natives: Attached<Delivery, ReceivedMessage>;
+  readonly natives: WeakMap<Delivery, ReceivedMessage>;
   /** Writes a dead-letter record. */
   write(queue: string, record: Continuing, signal: AbortSignal): Promise<PublishOutcome>;
   /** Called when the subscription has ended. */

@@ -6,7 +6,6 @@
 
 import {
   assertQueueName,
-  Attached,
   cannotOpen,
   type Capabilities,
   type Delivery,
@@ -85,7 +84,7 @@ class OnSqs implements SqsTransport {
   readonly policy: SettlementPolicy = sqsPolicy();
   readonly #options: ResolvedOptions;
   readonly #subscriptions: Set<SqsSubscription> = new Set();
-  readonly #natives: Attached<Delivery, ReceivedMessage> = new Attached();
+  readonly #natives: WeakMap<Delivery, ReceivedMessage> = new WeakMap();
   readonly #closing: AbortController = new AbortController();
   #opening = false;
   #open: Open | undefined;

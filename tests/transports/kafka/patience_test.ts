@@ -5,7 +5,7 @@
  */
 
 import assert from "node:assert/strict";
-import { Attached, SettleWriteError } from "@bq/core/transport";
+import { SettleWriteError } from "@bq/core/transport";
 import { fakeClock, settleOne } from "@bq/core/testing";
 import type { Producing } from "../../../transports/kafka/publisher.ts";
 import { Reinjection } from "../../../transports/kafka/tiers/reinjection.ts";
@@ -65,7 +65,7 @@ test("a record whose settle took longer than the worker waits is handed out agai
     context: { clock, random: () => 0, bytes: (n) => new Uint8Array(n), emit: () => {} },
     options: { prefetch: 1, receiving: new AbortController().signal, lost: () => {} },
     ends: undefined,
-    sources: new Attached(),
+    sources: new WeakMap(),
     look: () => Promise.resolve(new Map()),
     topicOf: (queue) => queue,
     consumer: script.consumer,

@@ -8,10 +8,10 @@
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import { BabelQueueError } from "@bq/core";
-import { kafkaCounting, reconcile } from "@bq/core/transport";
+import { reconcile } from "@bq/core/transport";
 import { DEFAULT_RETRY_TIERS_MS, delayTier, kafka, retryTier, retryTopic } from "@bq/kafka";
 import { dueMs } from "../../../transports/kafka/tiers/reinjection.ts";
-import { forwardRecord } from "../../../transports/kafka/message.ts";
+import { forwardRecord, kafkaCounting } from "../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "./group_fixture.ts";

@@ -6,14 +6,11 @@
  */
 
 import assert from "node:assert/strict";
-import {
-  artemisCounting,
-  kafkaCounting,
-  pulsarCounting,
-  reconcile,
-  serviceBusCounting,
-  sqsCounting,
-} from "../../../../core/attempts.ts";
+import { reconcile, serviceBusCounting } from "../../../../core/attempts.ts";
+import { artemisCounting } from "../../../../transports/artemis/message.ts";
+import { kafkaCounting } from "../../../../transports/kafka/message.ts";
+import { pulsarCounting } from "../../../../transports/pulsar/message.ts";
+import { sqsCounting } from "../../../../transports/sqs/message.ts";
 import { versionGate } from "../../../../core/gate.ts";
 import { readEnvelope } from "../../../../core/reading.ts";
 import { backoffMs } from "../../../../runtime/retry.ts";

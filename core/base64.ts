@@ -1,5 +1,5 @@
 /**
- * Encodes bytes as standard base64.
+ * Encodes and decodes standard base64.
  * @module
  */
 
@@ -22,4 +22,29 @@ export function toBase64(bytes: Uint8Array): Uint8Array<ArrayBuffer> {
   const missing = (3 - (bytes.length % 3)) % 3;
   text.fill(PAD, text.length - missing);
   return text;
+}
+
+/** Standard base64 with padding, as text. */
+export function toBase64Text(bytes: Uint8Array): string {
+  const { toBase64: native } = bytes as { toBase64?: () => string };
+  if (native !== undefined) return native.call(bytes);
+  let binary = "";
+  // A call takes a limited number of arguments.
+  for (let at = 0; at < bytes.length; at += 8_192) {
+    binary += String.fromCharCode(...bytes.subarray(at, at + 8_192));
+  }
+  return btoa(binary);
+}
+
+/** Decodes standard base64 with padding. Returns null for other text, also for white space. */
+export function fromBase64(text: string): Uint8Array<ArrayBuffer> | null {
+  if (text.length % 4 !== 0 || !/^[A-Za-z0-9+/]*={0,2}$/.test(text)) return null;
+  try {
+    const binary = atob(text);
+    const bytes = new Uint8Array(binary.length);
+    for (let at = 0; at < bytes.length; at++) bytes[at] = binary.charCodeAt(at);
+    return bytes;
+  } catch {
+    return null;
+  }
 }

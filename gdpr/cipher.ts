@@ -5,6 +5,7 @@
  * @module
  */
 
+import { fromBase64, toBase64Text } from "../core/base64.ts";
 import { DecryptError, InvalidKeySizeError, MalformedCiphertextError } from "../core/errors.ts";
 
 /** Encrypts and decrypts single values. Contract: C259. */
@@ -71,7 +72,7 @@ export class AesGcmCipher implements Cipher {
     const bytes = new Uint8Array(NONCE_BYTES + sealed.byteLength);
     bytes.set(iv);
     bytes.set(new Uint8Array(sealed), NONCE_BYTES);
-    return toBase64(bytes);
+    return toBase64Text(bytes);
   }
 
   /**
@@ -204,28 +205,4 @@ function materialOf(key: AesKey): Uint8Array<ArrayBuffer> | CryptoKey {
   throw new InvalidKeySizeError(
     "Cannot use a key: it must be bytes, base64, or an AES-GCM CryptoKey that may encrypt and decrypt",
   );
-}
-
-function toBase64(bytes: Uint8Array): string {
-  const { toBase64: native } = bytes as { toBase64?: () => string };
-  if (native !== undefined) return native.call(bytes);
-  let binary = "";
-  // A call takes a limited number of arguments.
-  for (let at = 0; at < bytes.length; at += 8_192) {
-    binary += String.fromCharCode(...bytes.subarray(at, at + 8_192));
-  }
-  return btoa(binary);
-}
-
-/** Standard alphabet with padding only: `atob` would pass over white space. */
-function fromBase64(text: string): Uint8Array<ArrayBuffer> | null {
-  if (text.length % 4 !== 0 || !/^[A-Za-z0-9+/]*={0,2}$/.test(text)) return null;
-  try {
-    const binary = atob(text);
-    const bytes = new Uint8Array(binary.length);
-    for (let at = 0; at < bytes.length; at++) bytes[at] = binary.charCodeAt(at);
-    return bytes;
-  } catch {
-    return null;
-  }
 }

@@ -58,6 +58,7 @@ export const WEB_ONLY: readonly string[] = [
 const OPEN: Readonly<Record<string, readonly string[]>> = {
   core: [
     "attempts.ts",
+    "base64.ts",
     "blank.ts",
     "clock.ts",
     "codec.ts",
@@ -67,9 +68,11 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "errors.ts",
     "gate.ts",
     "headers.ts",
+    "hmac.ts",
     "poison.ts",
     "projection.ts",
     "reading.ts",
+    "scan.ts",
     "splice.ts",
     "text.ts",
     "thrown.ts",

@@ -27,6 +27,7 @@ export {
   recordHeaders,
   sanitizeHeaders,
 } from "../../core/headers.ts";
+export { signHmac } from "../../core/hmac.ts";
 export { type Projection, projectionOf } from "../../core/projection.ts";
 export { asError, messageOf } from "../../core/thrown.ts";
 export { settleEach } from "./settle_each.ts";

@@ -5,6 +5,8 @@
  * @module
  */
 
+import { signHmac } from "@bq/core/transport";
+
 /** What AWS signs with. */
 export interface AwsCredentials {
   /** Id of the access key. */
@@ -38,7 +40,6 @@ export interface SigningScope {
 }
 
 const ALGORITHM = "AWS4-HMAC-SHA256";
-const HMAC: HmacImportParams = { name: "HMAC", hash: "SHA-256" };
 const utf8: TextEncoder = /* @__PURE__ */ new TextEncoder();
 
 /**
@@ -77,22 +78,15 @@ export async function signed(
   ].join("\n");
   const place = `${date}/${region}/${service}/aws4_request`;
   const digest = hex(await crypto.subtle.digest("SHA-256", utf8.encode(canonical)));
-  let key: ArrayBuffer | Uint8Array<ArrayBuffer> = utf8.encode(`AWS4${secretAccessKey}`);
-  for (const part of place.split("/")) key = await hmac(key, part);
-  const signature = hex(await hmac(key, [ALGORITHM, time, place, digest].join("\n")));
+  let key = utf8.encode(`AWS4${secretAccessKey}`);
+  for (const part of place.split("/")) key = await signHmac(key, utf8.encode(part));
+  const toSign = utf8.encode([ALGORITHM, time, place, digest].join("\n"));
+  const signature = hex(await signHmac(key, toSign));
   const authorization =
     `${ALGORITHM} Credential=${accessKeyId}/${place}, SignedHeaders=${names}, Signature=${signature}`;
   return { ...sent, authorization };
 }
 
-async function hmac(
-  key: ArrayBuffer | Uint8Array<ArrayBuffer>,
-  text: string,
-): Promise<ArrayBuffer> {
-  const imported = await crypto.subtle.importKey("raw", key, HMAC, false, ["sign"]);
-  return await crypto.subtle.sign("HMAC", imported, utf8.encode(text));
-}
-
-function hex(bytes: ArrayBuffer): string {
+function hex(bytes: ArrayBuffer | Uint8Array): string {
   return Array.from(new Uint8Array(bytes), (byte) => byte.toString(16).padStart(2, "0")).join("");
 }

@@ -5,7 +5,7 @@ import { BabelQueue } from "@bq/core";
 import { onQueue, type Way } from "./artemis_bare.ts";
 import { publishes, works } from "./broker_ours.ts";
 
-async function withApp<T>(
+async function withClient<T>(
   port: number,
   concurrency: number,
   use: (bq: BabelQueue) => Promise<T>,
@@ -24,10 +24,10 @@ async function withApp<T>(
 
 /** Publishes with so many unconfirmed at a time. */
 export function publish(window: number): Way {
-  return (port, count) => withApp(port, 1, (bq) => publishes(bq, count, window));
+  return (port, count) => withClient(port, 1, (bq) => publishes(bq, count, window));
 }
 
 /** A worker with so many handlers; its credit is as large. */
 export function work(concurrency: number): Way {
-  return (port, count) => withApp(port, concurrency, (bq) => works(bq, count));
+  return (port, count) => withClient(port, concurrency, (bq) => works(bq, count));
 }

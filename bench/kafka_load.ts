@@ -33,7 +33,7 @@ async function freshTopic(on: KafkaLoad): Promise<string> {
   return topic;
 }
 
-function appOf(on: KafkaLoad, queue: string): BabelQueue {
+function babelQueueOf(on: KafkaLoad, queue: string): BabelQueue {
   const transport = kafka({
     url: `kafka://127.0.0.1:${on.port}`,
     groupId: crypto.randomUUID(),
@@ -75,7 +75,7 @@ async function ours(
   on: KafkaLoad,
   publish: (bq: BabelQueue, batch: readonly Item[]) => Promise<unknown>,
 ): Promise<number> {
-  const bq = appOf(on, await freshTopic(on));
+  const bq = babelQueueOf(on, await freshTopic(on));
   const data = { pad: "x".repeat(on.pad) };
   await bq.publish(URN, data, { key: "warm" });
   const rate = await rateOf(on.count, async () => {
@@ -144,7 +144,7 @@ async function filled(
 
 /** Our worker, from its first message to its last. */
 export async function consumeOurs(on: KafkaLoad): Promise<number> {
-  const bq = appOf(on, (await filled(on)).topic);
+  const bq = babelQueueOf(on, (await filled(on)).topic);
   const stopping = new AbortController();
   let handled = 0;
   let startMs = 0;

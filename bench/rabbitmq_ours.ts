@@ -9,7 +9,7 @@ import type { Way } from "./rabbitmq_bare.ts";
 /** Messages of one call. */
 const PAGE = 1_000;
 
-async function withApp<T>(
+async function withClient<T>(
   url: string,
   options: RabbitmqOptions & Pick<BabelQueueOptions, "concurrency">,
   use: (bq: BabelQueue) => Promise<T>,
@@ -33,15 +33,16 @@ async function withApp<T>(
 }
 
 /** Publishes one after the other, each awaited. */
-export const publishEach: Way = (url, count) => withApp(url, {}, (bq) => publishes(bq, count, 1));
+export const publishEach: Way = (url, count) =>
+  withClient(url, {}, (bq) => publishes(bq, count, 1));
 
 /** Publishes many at a time, so many of them unconfirmed. */
 export function publishMany(window: number): Way {
   return (url, count) =>
-    withApp(url, { maxUnconfirmed: window }, (bq) => publishesMany(bq, count, PAGE));
+    withClient(url, { maxUnconfirmed: window }, (bq) => publishesMany(bq, count, PAGE));
 }
 
 /** A worker with so many handlers; its window is as large. */
 export function work(concurrency: number, receive: "consume" | "get" = "consume"): Way {
-  return (url, count) => withApp(url, { concurrency, receive }, (bq) => works(bq, count));
+  return (url, count) => withClient(url, { concurrency, receive }, (bq) => works(bq, count));
 }

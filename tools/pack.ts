@@ -5,7 +5,7 @@
  * @module
  */
 
-import { platformPath, type Runtime } from "../tests/fixtures/harness.ts";
+import { type Platform, platformPath } from "../tests/fixtures/harness.ts";
 import { must, npmForm } from "./npm_form.ts";
 import { deno, type Package, packages, report, root, run, type RunOptions } from "./shell.ts";
 
@@ -82,7 +82,7 @@ async function use(): Promise<void> {
   const checked = await deno(["check", "--node-modules-dir=manual", "main.ts"], options);
   if (checked.code !== 0) problems.push(`types: ${checked.output}`);
   await checkTypes(options);
-  const runtimes: readonly Runtime[] = ["bun", "node22", "node24"];
+  const runtimes: readonly Platform[] = ["bun", "node22", "node24"];
   for (const runtime of runtimes) {
     const program = platformPath(runtime);
     if (program === null) {

@@ -4,14 +4,14 @@
  * @module
  */
 
-import type { Runtime } from "../tests/fixtures/harness.ts";
+import type { Platform } from "../tests/fixtures/harness.ts";
 import { filesIn } from "./files.ts";
 import { packages } from "./shell.ts";
 
 /** One way to run tests. */
 export interface Runner {
   readonly name: string;
-  readonly runtime: Runtime;
+  readonly runtime: Platform;
   /** Whether it is left out unless it is asked for by name. */
   readonly alone?: boolean;
   files(): readonly string[];

@@ -3,7 +3,7 @@
  * names only those: `deno task test bun node22`. What comes after `--` goes to the runner in place
  * of its own files: `deno task test deno -- tests/core/gate_test.ts`.
  *
- * Runtimes that are not installed are installed first, from the lock file, into `node_modules`.
+ * Platforms that are not installed are installed first, from the lock file, into `node_modules`.
  *
  * @module
  */

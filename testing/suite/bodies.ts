@@ -11,14 +11,14 @@ export const URN = "urn:babel:suite:tested";
 export const TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
 const encoder = new TextEncoder();
-const decoder = new TextDecoder();
+const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 
-/** UTF-8. */
+/** Encodes a text as UTF-8. */
 export function bytes(text: string): Uint8Array {
   return encoder.encode(text);
 }
 
-/** The text of a body, replacement characters and all. */
+/** Decodes UTF-8. A byte order mark stays, and an invalid byte becomes U+FFFD. */
 export function text(body: Uint8Array): string {
   return decoder.decode(body);
 }

@@ -54,11 +54,11 @@ export const concurrencyTests: readonly SuiteTest[] = [
     title: "a worker has as many handlers at work as it was told, and never more",
     async run(fixture) {
       const { concurrency } = fixture.features;
-      const app = fixture.app({ deadLetter: true });
+      const client = fixture.client({ deadLetter: true });
       let working = 0;
       let most = 0;
       const reached = new AbortController();
-      app.bq.handle(URN, async () => {
+      client.bq.handle(URN, async () => {
         most = Math.max(most, ++working);
         if (working === concurrency) reached.abort();
         // No handler goes on before all have begun, so that no speed decides what is seen.
@@ -67,9 +67,9 @@ export const concurrencyTests: readonly SuiteTest[] = [
         working--;
       });
       const count = 8 * concurrency;
-      await publish(app, count);
-      const work = fixture.work(app, { concurrency });
-      await app.seen.waitFor(() => app.seen.of("handled").length === count);
+      await publish(client, count);
+      const work = fixture.work(client, { concurrency });
+      await client.seen.waitFor(() => client.seen.of("handled").length === count);
       await work.stop();
       equal(most, concurrency, "the most handlers at a time");
     },
@@ -80,19 +80,19 @@ export const concurrencyTests: readonly SuiteTest[] = [
       const count = 60;
       const handled: [string, string][] = [];
       const workers = ["first", "second"].map((name) => {
-        const app = fixture.app({ deadLetter: true });
-        app.bq.handle(URN, async (_, ctx) => {
+        const client = fixture.client({ deadLetter: true });
+        client.bq.handle(URN, async (_, ctx) => {
           handled.push([name, ctx.messageId]);
           await systemClock.sleep(5);
         });
-        return app;
+        return client;
       });
-      const runs = workers.map((app) => fixture.work(app));
+      const runs = workers.map((client) => fixture.work(client));
       await eventually(
         "both workers poll",
         () => workers.every(({ bq }) => bq.health().queues[0]?.lastPollAtMs != null),
       );
-      const ids = await publish(fixture.app(), count);
+      const ids = await publish(fixture.client(), count);
       await eventually("every message is handled", () => handled.length >= count);
       for (const run of runs) await run.stop();
       equal(handled.map(([, id]) => id).sort(), ids.sort(), "what was handled");
@@ -105,17 +105,17 @@ export const concurrencyTests: readonly SuiteTest[] = [
       const count = 500;
       const maxAttempts = fixture.attempts(3);
       const handled: string[] = [];
-      const app = fixture.app({ deadLetter: true, maxAttempts });
-      app.bq.handle(URN, async (_, ctx) => {
+      const client = fixture.client({ deadLetter: true, maxAttempts });
+      client.bq.handle(URN, async (_, ctx) => {
         const luck = chance(ctx.messageId, ctx.attempt);
         if (luck < 20) await Promise.resolve();
         if (luck < 40) throw new Error(`fails at attempt ${ctx.attempt}`);
         handled.push(ctx.messageId);
       });
-      const ids = await publish(app, count);
-      const work = fixture.work(app, { concurrency: fixture.features.concurrency });
+      const ids = await publish(client, count);
+      const work = fixture.work(client, { concurrency: fixture.features.concurrency });
       const ended = (): number =>
-        app.seen.of("handled").length + app.seen.of("deadLettered").length;
+        client.seen.of("handled").length + client.seen.of("deadLettered").length;
       // It is stopped on the way, so that some are left, and some are active when it stops.
       await eventually("half of them have ended", () => ended() >= count / 2);
       await work.stop();

@@ -13,18 +13,18 @@ import type { BabelQueueOptions } from "../../runtime/options.ts";
 
 /** A client whose handler fails always, with a message on its queue. */
 async function failing(fixture: Fixture, options: BabelQueueOptions): Promise<Client> {
-  const app = fixture.app(options);
-  app.bq.handle(URN, () => {
+  const client = fixture.client(options);
+  client.bq.handle(URN, () => {
     throw new TypeError("no stock");
   });
-  await app.bq.publishRaw(
+  await client.bq.publishRaw(
     fixture.queue,
     bytes(envelope(fixture.queue, {
       data: '{"n":12345678901234567890,"r":1.0,"s":"\\u00e9\\/"}',
       extra: '"extra_top":"x",',
     })),
   );
-  return app;
+  return client;
 }
 
 export const deadLetterTests: readonly SuiteTest[] = [
@@ -33,9 +33,9 @@ export const deadLetterTests: readonly SuiteTest[] = [
     async run(fixture) {
       const maxAttempts = fixture.attempts(2);
       const startMs = systemClock.now();
-      const app = await failing(fixture, { deadLetter: true, maxAttempts });
-      const work = fixture.work(app);
-      const event = await app.seen.waitFor("deadLettered");
+      const client = await failing(fixture, { deadLetter: true, maxAttempts });
+      const work = fixture.work(client);
+      const event = await client.seen.waitFor("deadLettered");
       await work.stop();
       equal(event.deadLetterQueue, fixture.deadLetterQueue, "the queue that the event names");
 
@@ -67,12 +67,12 @@ export const deadLetterTests: readonly SuiteTest[] = [
   {
     title: "without dead-lettering a message that failed for good is dropped, and that is told",
     async run(fixture) {
-      const app = await failing(fixture, { deadLetter: false, maxAttempts: 1 });
-      const work = fixture.work(app);
+      const client = await failing(fixture, { deadLetter: false, maxAttempts: 1 });
+      const work = fixture.work(client);
       if (fixture.policy.exhaustedOff === "native") {
-        equal((await app.seen.waitFor("deadLettered")).reason, "native", "the reason");
+        equal((await client.seen.waitFor("deadLettered")).reason, "native", "the reason");
       } else {
-        equal((await app.seen.waitFor("dropped")).reason, "failed", "the reason");
+        equal((await client.seen.waitFor("dropped")).reason, "failed", "the reason");
       }
       await work.stop();
       await fixture.expectEmpty();
@@ -83,9 +83,9 @@ export const deadLetterTests: readonly SuiteTest[] = [
     title: "a dead-letter queue that was named gets the record",
     async run(fixture) {
       const deadLetterQueue = await fixture.harness.queue();
-      const app = await failing(fixture, { deadLetter: deadLetterQueue, maxAttempts: 1 });
-      const work = fixture.work(app);
-      equal((await app.seen.waitFor("deadLettered")).deadLetterQueue, deadLetterQueue, "it");
+      const client = await failing(fixture, { deadLetter: deadLetterQueue, maxAttempts: 1 });
+      const work = fixture.work(client);
+      equal((await client.seen.waitFor("deadLettered")).deadLetterQueue, deadLetterQueue, "it");
       await work.stop();
       const [record] = await fixture.takeOff(deadLetterQueue, 1);
       equal(JSON.parse(text(record!.body)).dead_letter.reason, "failed", "the reason");
@@ -95,11 +95,11 @@ export const deadLetterTests: readonly SuiteTest[] = [
   {
     title: "a record on the dead-letter queue is itself a message that can be handled",
     async run(fixture) {
-      const app = await failing(fixture, { deadLetter: true, maxAttempts: 1 });
-      const work = fixture.work(app);
-      await app.seen.waitFor("deadLettered");
+      const client = await failing(fixture, { deadLetter: true, maxAttempts: 1 });
+      const work = fixture.work(client);
+      await client.seen.waitFor("deadLettered");
       await work.stop();
-      const rescue = fixture.app({
+      const rescue = fixture.client({
         queue: fixture.deadLetterQueue,
         maxAttempts: 5,
         deadLetter: true,
@@ -118,13 +118,13 @@ export const deadLetterTests: readonly SuiteTest[] = [
     title: "a message whose record cannot be written stays, and is dead-lettered when it can",
     needs: "failWrites",
     async run(fixture) {
-      const app = await failing(fixture, { deadLetter: true, maxAttempts: 1 });
+      const client = await failing(fixture, { deadLetter: true, maxAttempts: 1 });
       await fixture.harness.failWrites?.(true);
-      const work = fixture.work(app);
-      await app.seen.waitFor("writeFailed");
-      equal(app.seen.of("deadLettered").length, 0, "the number of records");
+      const work = fixture.work(client);
+      await client.seen.waitFor("writeFailed");
+      equal(client.seen.of("deadLettered").length, 0, "the number of records");
       await fixture.harness.failWrites?.(false);
-      await app.seen.waitFor("deadLettered");
+      await client.seen.waitFor("deadLettered");
       await work.stop();
       equal((await fixture.takeOff(fixture.deadLetterQueue, 1)).length, 1, "the number of records");
       await fixture.expectEmpty();
@@ -134,18 +134,18 @@ export const deadLetterTests: readonly SuiteTest[] = [
     title: "a worker that cannot write records goes on with its other messages",
     needs: "failWrites",
     async run(fixture) {
-      const app = await failing(fixture, { deadLetter: true, maxAttempts: 1 });
+      const client = await failing(fixture, { deadLetter: true, maxAttempts: 1 });
       let handled = 0;
-      app.bq.handle(`${URN}:other`, () => {
+      client.bq.handle(`${URN}:other`, () => {
         handled++;
       });
       await fixture.harness.failWrites?.(true);
-      const work = fixture.work(app, { concurrency: fixture.features.concurrency });
-      await app.seen.waitFor("writeFailed");
-      for (let n = 0; n < 5; n++) await app.bq.publish(`${URN}:other`, {}, { key: `key-${n}` });
+      const work = fixture.work(client, { concurrency: fixture.features.concurrency });
+      await client.seen.waitFor("writeFailed");
+      for (let n = 0; n < 5; n++) await client.bq.publish(`${URN}:other`, {}, { key: `key-${n}` });
       await eventually("5 other messages are handled", () => handled === 5);
       await fixture.harness.failWrites?.(false);
-      await app.seen.waitFor("deadLettered");
+      await client.seen.waitFor("deadLettered");
       await work.stop();
     },
   },

@@ -98,7 +98,7 @@ export class Fixture {
   }
 
   /** A client on a transport of its own; the test's queue is its default one. */
-  app(options: BabelQueueOptions = {}, transport: Transport = this.transport()): Client {
+  client(options: BabelQueueOptions = {}, transport: Transport = this.transport()): Client {
     const seen = recorder();
     const bq = new BabelQueue(transport, {
       queue: this.queue,

@@ -15,9 +15,9 @@ const UNREAD = bytes("not json");
 
 /** A client that works on one message whose native version is not supported. */
 async function gated(fixture: Fixture, options: BabelQueueOptions): Promise<Client> {
-  const app = fixture.app({ maxAttempts: 3, ...options });
+  const client = fixture.client({ maxAttempts: 3, ...options });
   await fixture.harness.publishVersion?.(fixture.queue, UNREAD, "2");
-  return app;
+  return client;
 }
 
 export const gateTests: readonly SuiteTest[] = [
@@ -25,12 +25,12 @@ export const gateTests: readonly SuiteTest[] = [
     title: "a message of a version that is not supported goes to the dead-letter queue unread",
     needs: "versionGate",
     async run(fixture) {
-      const app = await gated(fixture, { deadLetter: true });
-      const work = fixture.work(app);
-      equal((await app.seen.waitFor("deadLettered")).reason, "gated", "the reason");
+      const client = await gated(fixture, { deadLetter: true });
+      const work = fixture.work(client);
+      equal((await client.seen.waitFor("deadLettered")).reason, "gated", "the reason");
       await work.stop();
-      equal(app.seen.of("gated").map(({ version }) => version), ["2"], "the versions");
-      equal(app.seen.of("poison").length, 0, "the number of bodies that were read");
+      equal(client.seen.of("gated").map(({ version }) => version), ["2"], "the versions");
+      equal(client.seen.of("poison").length, 0, "the number of bodies that were read");
       const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
       equal(record!.body, UNREAD, "the record");
       await fixture.expectEmpty();
@@ -41,17 +41,17 @@ export const gateTests: readonly SuiteTest[] = [
       "a message of a version that is not supported takes the broker's way without dead-lettering",
     needs: "versionGate",
     async run(fixture) {
-      const app = await gated(fixture, { deadLetter: false });
-      const work = fixture.work(app);
+      const client = await gated(fixture, { deadLetter: false });
+      const work = fixture.work(client);
       switch (fixture.policy.gatedOff) {
         case "native":
-          equal((await app.seen.waitFor("deadLettered")).reason, "native", "the reason");
+          equal((await client.seen.waitFor("deadLettered")).reason, "native", "the reason");
           break;
         case "leave":
-          await app.seen.waitFor("left");
+          await client.seen.waitFor("left");
           break;
         default:
-          equal((await app.seen.waitFor("dropped")).reason, "gated", "the reason");
+          equal((await client.seen.waitFor("dropped")).reason, "gated", "the reason");
       }
       await work.stop();
       await fixture.expectEmpty(fixture.deadLetterQueue);
@@ -61,19 +61,19 @@ export const gateTests: readonly SuiteTest[] = [
     title: "a message of the supported version passes the gate",
     needs: "versionGate",
     async run(fixture) {
-      const app = fixture.app({ deadLetter: true });
-      app.bq.handle(URN, () => {});
+      const client = fixture.client({ deadLetter: true });
+      client.bq.handle(URN, () => {});
       await fixture.harness.publishVersion?.(fixture.queue, bytes(envelope(fixture.queue)), "1");
-      const work = fixture.work(app);
-      await app.seen.waitFor("handled");
+      const work = fixture.work(client);
+      await client.seen.waitFor("handled");
       await work.stop();
-      equal(app.seen.of("gated").length, 0, "the number of messages that were gated");
+      equal(client.seen.of("gated").length, 0, "the number of messages that were gated");
     },
   },
   {
     title: "a delivery has a native version only where there is a gate",
     async run(fixture) {
-      const { bq } = fixture.app();
+      const { bq } = fixture.client();
       await bq.publish(URN, {});
       const [delivery] = await fixture.takeOff(fixture.queue, 1);
       const { schemaVersion } = delivery!;

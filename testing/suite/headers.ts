@@ -16,7 +16,7 @@ export const headerTests: readonly SuiteTest[] = [
   {
     title: "headers travel beside the body, or are dropped where there is no place",
     async run(fixture) {
-      const { bq } = fixture.app();
+      const { bq } = fixture.client();
       const headers = { traceparent: TRACEPARENT, tenant: "größe 7", empty: "", "": "nameless" };
       await bq.publish(URN, {}, { headers });
       const [delivery] = await fixture.takeOff(fixture.queue, 1);
@@ -31,7 +31,7 @@ export const headerTests: readonly SuiteTest[] = [
   {
     title: "blank headers are no headers",
     async run(fixture) {
-      const { bq } = fixture.app();
+      const { bq } = fixture.client();
       const body = bytes("any bytes: no header touches them");
       await bq.publishRaw(fixture.queue, body, { headers: { empty: "", "": "nameless" } });
       const [delivery] = await fixture.takeOff(fixture.queue, 1);
@@ -73,10 +73,10 @@ export const headerTests: readonly SuiteTest[] = [
     title:
       "headers, the replay marker too, stay with a message that is retried, and no handler changes them",
     async run(fixture) {
-      const app = fixture.app({ deadLetter: true });
+      const client = fixture.client({ deadLetter: true });
       const came: [Record<string, string>, boolean][] = [];
       const effects: number[] = [];
-      app.bq.handle(URN, async (_, ctx) => {
+      client.bq.handle(URN, async (_, ctx) => {
         // They are frozen: what a handler tries to do to them is lost.
         Reflect.set(ctx.headers, "added", "by the handler");
         Reflect.deleteProperty(ctx.headers, REPLAY);
@@ -85,9 +85,9 @@ export const headerTests: readonly SuiteTest[] = [
         if (came.length === 1 && fixture.policy.retry === "possible") throw new Error("fails once");
       });
       const headers = { traceparent: TRACEPARENT, [REPLAY]: "1" };
-      await app.bq.publish(URN, {}, { headers });
-      const work = fixture.work(app);
-      await app.seen.waitFor("handled");
+      await client.bq.publish(URN, {}, { headers });
+      const work = fixture.work(client);
+      await client.seen.waitFor("handled");
       await work.stop();
       const carried = fixture.capabilities.headers;
       const wanted = [carried ? headers : {}, carried];
@@ -99,15 +99,15 @@ export const headerTests: readonly SuiteTest[] = [
   {
     title: "headers, but not the replay marker, go into the dead-letter record",
     async run(fixture) {
-      const app = fixture.app({ deadLetter: true, maxAttempts: 1 });
-      app.bq.handle(URN, () => {
+      const client = fixture.client({ deadLetter: true, maxAttempts: 1 });
+      client.bq.handle(URN, () => {
         throw new Error("fails always");
       });
       const headers = { traceparent: TRACEPARENT, [REPLAY]: "1" };
-      await app.bq.publish(URN, {}, { headers });
-      await app.bq.publishRaw(fixture.queue, bytes("not json"), { headers });
-      const work = fixture.work(app);
-      await app.seen.waitFor(() => app.seen.of("deadLettered").length === 2);
+      await client.bq.publish(URN, {}, { headers });
+      await client.bq.publishRaw(fixture.queue, bytes("not json"), { headers });
+      const work = fixture.work(client);
+      await client.seen.waitFor(() => client.seen.of("deadLettered").length === 2);
       await work.stop();
       const wanted = fixture.capabilities.headers ? { traceparent: TRACEPARENT } : {};
       for (const record of await fixture.takeOff(fixture.deadLetterQueue, 2)) {
@@ -118,17 +118,17 @@ export const headerTests: readonly SuiteTest[] = [
   {
     title: "what a handler publishes continues the trace and carries no header by itself",
     async run(fixture) {
-      const app = fixture.app({ deadLetter: true });
+      const client = fixture.client({ deadLetter: true });
       const next = await fixture.harness.queue();
-      app.bq.handle(URN, async (_, ctx) => {
+      client.bq.handle(URN, async (_, ctx) => {
         await ctx.publish(`${URN}:next`, {}, { queue: next });
       });
-      await app.bq.publish(URN, {}, {
+      await client.bq.publish(URN, {}, {
         traceId: "trace-7",
         headers: { traceparent: TRACEPARENT, [REPLAY]: "1" },
       });
-      const work = fixture.work(app);
-      await app.seen.waitFor("handled");
+      const work = fixture.work(client);
+      await client.seen.waitFor("handled");
       await work.stop();
       const [follower] = await fixture.takeOff(next, 1);
       equal(JSON.parse(text(follower!.body)).trace_id, "trace-7", "its trace_id");

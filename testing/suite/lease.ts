@@ -31,22 +31,22 @@ export const leaseTests: readonly SuiteTest[] = [
     title: "a handler that takes longer than the lease keeps its message",
     async run(fixture) {
       const { leaseMs } = fixture.features;
-      const app = fixture.app({ deadLetter: true }, fixture.transport({ leaseMs }));
+      const client = fixture.client({ deadLetter: true }, fixture.transport({ leaseMs }));
       const attempts: number[] = [];
-      app.bq.handle(URN, async (_, ctx) => {
+      client.bq.handle(URN, async (_, ctx) => {
         attempts.push(ctx.attempt);
         await systemClock.sleep(1.5 * leaseMs, ctx.signal);
         check(!ctx.signal.aborted, "the lease is not lost");
       });
-      await app.bq.publish(URN, {});
-      const other = fixture.app({ deadLetter: true }, fixture.transport({ leaseMs }));
+      await client.bq.publish(URN, {});
+      const other = fixture.client({ deadLetter: true }, fixture.transport({ leaseMs }));
       other.bq.handle(URN, (_, ctx) => {
         attempts.push(ctx.attempt);
       });
-      const work = fixture.work(app, { concurrency: fixture.features.concurrency });
+      const work = fixture.work(client, { concurrency: fixture.features.concurrency });
       await eventually("the first worker has it", () => attempts.length === 1);
       const waiting = fixture.work(other);
-      await app.seen.waitFor("handled");
+      await client.seen.waitFor("handled");
       await work.stop();
       await systemClock.sleep(fixture.features.quietMs);
       await waiting.stop();
@@ -108,22 +108,22 @@ export const leaseTests: readonly SuiteTest[] = [
     needs: "expireLease",
     async run(fixture) {
       const { leaseMs } = fixture.features;
-      const app = fixture.app({ deadLetter: true }, fixture.transport({ leaseMs }));
+      const client = fixture.client({ deadLetter: true }, fixture.transport({ leaseMs }));
       const aborted: boolean[] = [];
-      app.bq.handle(URN, async (_, ctx) => {
+      client.bq.handle(URN, async (_, ctx) => {
         if (aborted.length === 0) {
           await fixture.harness.expireLease?.(fixture.queue);
           await systemClock.sleep(TIMEOUT_MS, ctx.signal);
         }
         aborted.push(ctx.signal.aborted);
       });
-      await app.bq.publish(URN, {});
-      const work = fixture.work(app);
-      await app.seen.waitFor("leaseLost");
+      await client.bq.publish(URN, {});
+      const work = fixture.work(client);
+      await client.seen.waitFor("leaseLost");
       await eventually("the message is handled again", () => aborted.length >= 2);
       await work.stop();
       equal(aborted, [true, false], "whether the signal of each delivery was aborted");
-      equal(app.seen.of("handled").length, 1, "the number of deliveries that count as handled");
+      equal(client.seen.of("handled").length, 1, "the number of deliveries that count as handled");
       await fixture.expectEmpty();
     },
   },

@@ -82,25 +82,25 @@ function poisonTest(title: string, options: BabelQueueOptions): SuiteTest {
     title,
     async run(fixture) {
       const route = routeOf(fixture, options);
-      const app = fixture.app({ maxAttempts: MAX_ATTEMPTS, ...options });
+      const client = fixture.client({ maxAttempts: MAX_ATTEMPTS, ...options });
       let handled = 0;
-      app.bq.handle(URN, () => {
+      client.bq.handle(URN, () => {
         handled++;
       });
       const bodies = poisonBodies(fixture);
-      for (const body of bodies) await inject(app.bq, fixture.queue, body);
-      await app.bq.publish(URN, {});
-      const work = fixture.work(app);
+      for (const body of bodies) await inject(client.bq, fixture.queue, body);
+      await client.bq.publish(URN, {});
+      const work = fixture.work(client);
       await eventually(
         `every poison message ends as '${route}' and the good one is handled`,
-        () => settled(app, route, bodies.length) && handled > 0,
+        () => settled(client, route, bodies.length) && handled > 0,
       );
       await work.stop();
       equal(handled, 1, "the number of messages that met the handler");
-      equal(app.seen.of("unknownUrn").length, 0, "the number of unknown URNs");
+      equal(client.seen.of("unknownUrn").length, 0, "the number of unknown URNs");
       const deliveries = route === "retry" ? MAX_ATTEMPTS : 1;
       if (route !== "leave") {
-        equal(app.seen.of("poison").length, deliveries * bodies.length, "the poison deliveries");
+        equal(client.seen.of("poison").length, deliveries * bodies.length, "the poison deliveries");
         await fixture.expectEmpty();
       }
       if (route === "deadLetter") await expectRecords(fixture, bodies);

@@ -17,16 +17,16 @@ function refused(error: Error, code: string, what: string): void {
 }
 
 async function order(fixture: Fixture, count: number, key?: string): Promise<number[]> {
-  const app = fixture.app({ deadLetter: true });
+  const client = fixture.client({ deadLetter: true });
   const came: number[] = [];
-  app.bq.handle(URN, ({ n }) => {
+  client.bq.handle(URN, ({ n }) => {
     came.push(Number(n));
   });
   const options = key === undefined ? {} : { key };
   const many = Array.from({ length: count }, (_, n) => ({ message: URN, data: { n }, ...options }));
-  await app.bq.publishMany(many.slice(0, count / 2));
-  for (const { data } of many.slice(count / 2)) await app.bq.publish(URN, data, options);
-  const work = fixture.work(app);
+  await client.bq.publishMany(many.slice(0, count / 2));
+  for (const { data } of many.slice(count / 2)) await client.bq.publish(URN, data, options);
+  const work = fixture.work(client);
   await eventually(`${count} messages are handled`, () => came.length >= count);
   await work.stop();
   return came;
@@ -36,7 +36,7 @@ export const publishTests: readonly SuiteTest[] = [
   {
     title: "publish() gives the id of a message that the broker has",
     async run(fixture) {
-      const { bq } = fixture.app();
+      const { bq } = fixture.client();
       const data = { order_id: 1042, text: 'grüß "Gott" \u{1f600}', list: [1, null, { a: [] }] };
       const id = await bq.publish(URN, data, { traceId: "trace-7" });
       const [delivery] = await fixture.takeOff(fixture.queue, 1);
@@ -52,7 +52,7 @@ export const publishTests: readonly SuiteTest[] = [
   {
     title: "a body arrives byte for byte",
     async run(fixture) {
-      const { bq } = fixture.app();
+      const { bq } = fixture.client();
       const body = bytes(envelope(fixture.queue, {
         data: '{"n":12345678901234567890,"r":1.0,"s":"\\u00e9\\/","e":{},"w": [ 1 ]}',
         extra: '"extra_top":{"b":1,"a":2},',
@@ -66,20 +66,20 @@ export const publishTests: readonly SuiteTest[] = [
   {
     title: "a large body arrives byte for byte, and its handler gets it",
     async run(fixture) {
-      const app = fixture.app({ deadLetter: true });
+      const client = fixture.client({ deadLetter: true });
       const empty = bytes(envelope(fixture.queue, { data: '{"s":""}' })).length;
       const filler = "0123456789abcdef".repeat(Math.ceil(fixture.features.bodyBytes / 16))
         .slice(0, fixture.features.bodyBytes - empty);
       let got: unknown;
-      app.bq.handle(URN, ({ s }) => {
+      client.bq.handle(URN, ({ s }) => {
         got = s;
       });
-      await app.bq.publishRaw(
+      await client.bq.publishRaw(
         fixture.queue,
         bytes(envelope(fixture.queue, { data: `{"s":"${filler}"}` })),
       );
-      const work = fixture.work(app);
-      await app.seen.waitFor("handled");
+      const work = fixture.work(client);
+      await client.seen.waitFor("handled");
       await work.stop();
       check(got === filler, "the handler gets the whole text");
     },
@@ -87,7 +87,7 @@ export const publishTests: readonly SuiteTest[] = [
   {
     title: "a body of any bytes arrives as it is, or is refused where only text travels",
     async run(fixture) {
-      const { bq } = fixture.app();
+      const { bq } = fixture.client();
       const body = Uint8Array.from({ length: 512 }, (_, index) => index & 0xff);
       const sending = bq.publishRaw(fixture.queue, body);
       if (!fixture.features.binaryBodies) {
@@ -113,7 +113,7 @@ export const publishTests: readonly SuiteTest[] = [
   {
     title: "publishes at the same time are all confirmed and all arrive",
     async run(fixture) {
-      const { bq } = fixture.app();
+      const { bq } = fixture.client();
       const ids = await Promise.all(
         Array.from({ length: 50 }, (_, n) => bq.publish(URN, { n })),
       );
@@ -125,7 +125,7 @@ export const publishTests: readonly SuiteTest[] = [
   {
     title: "publishMany() gives the ids in the order given",
     async run(fixture) {
-      const { bq } = fixture.app();
+      const { bq } = fixture.client();
       const items = Array.from({ length: 5 }, (_, n) => ({ message: URN, data: { n } }));
       const ids = await bq.publishMany(items);
       const came = await fixture.takeOff(fixture.queue, 5);
@@ -138,7 +138,7 @@ export const publishTests: readonly SuiteTest[] = [
     title: "a delayed message comes in its time, or is refused where publishes cannot be delayed",
     async run(fixture) {
       const { publishDelay } = fixture.capabilities;
-      const { bq } = fixture.app();
+      const { bq } = fixture.client();
       if (publishDelay.kind === "none") {
         const error = await rejects(bq.publish(URN, {}, { delayMs: 1 }), "a delayed publish");
         refused(error, "unsupported", "a delayed publish");
@@ -160,7 +160,7 @@ export const publishTests: readonly SuiteTest[] = [
     title: "a delay beyond the transport's maximum is refused, and nothing is sent",
     async run(fixture) {
       const { publishDelay } = fixture.capabilities;
-      const { bq } = fixture.app();
+      const { bq } = fixture.client();
       const maxMs = publishDelay.kind === "native"
         ? publishDelay.maxMs
         : publishDelay.kind === "tiers"
@@ -178,7 +178,7 @@ export const publishTests: readonly SuiteTest[] = [
   {
     title: "a publish whose signal is aborted rejects and sends nothing",
     async run(fixture) {
-      const { bq } = fixture.app();
+      const { bq } = fixture.client();
       await bq.connect();
       await rejects(bq.publish(URN, {}, { signal: AbortSignal.abort() }), "the publish");
       await fixture.expectEmpty();
@@ -187,7 +187,7 @@ export const publishTests: readonly SuiteTest[] = [
   {
     title: "publish() after close() rejects",
     async run(fixture) {
-      const { bq } = fixture.app();
+      const { bq } = fixture.client();
       await bq.publish(URN, {});
       await bq.close();
       refused(await rejects(bq.publish(URN, {}), "the publish"), "closed", "the publish");

@@ -32,19 +32,19 @@ export const restartTests: readonly SuiteTest[] = [
     title: "a worker goes on after the broker was restarted, and nothing confirmed is lost",
     needs: "restartBroker",
     async run(fixture) {
-      const app = fixture.app({ deadLetter: true, maxAttempts: 100 });
+      const client = fixture.client({ deadLetter: true, maxAttempts: 100 });
       const handled: Set<string> = new Set();
-      app.bq.handle(URN, async (_, ctx) => {
+      client.bq.handle(URN, async (_, ctx) => {
         await systemClock.sleep(20);
         handled.add(ctx.messageId);
       });
-      const ids = await app.bq.publishMany(
+      const ids = await client.bq.publishMany(
         Array.from({ length: 20 }, (_, n) => ({ message: URN, data: { n }, key: `key-${n}` })),
       );
-      const work = fixture.work(app, { concurrency: fixture.features.concurrency });
+      const work = fixture.work(client, { concurrency: fixture.features.concurrency });
       await eventually("some are handled", () => handled.size >= 3);
       await fixture.harness.restartBroker?.();
-      for (let n = 0; n < 5; n++) ids.push(await insist(fixture, app));
+      for (let n = 0; n < 5; n++) ids.push(await insist(fixture, client));
       const all = (): boolean => ids.every((id) => handled.has(id));
       await eventually("all are handled", all, RESTART_MS);
       await work.stop();
@@ -54,22 +54,22 @@ export const restartTests: readonly SuiteTest[] = [
     title: "a message that was in flight when the broker was restarted is not lost",
     needs: "restartBroker",
     async run(fixture) {
-      const app = fixture.app({ deadLetter: true, maxAttempts: 100 });
+      const client = fixture.client({ deadLetter: true, maxAttempts: 100 });
       const goOn = new AbortController();
       let begun = 0;
-      app.bq.handle(URN, async (_, ctx) => {
+      client.bq.handle(URN, async (_, ctx) => {
         begun++;
         if (begun > 1) return;
         const { signal, end } = firstOf([goOn.signal, ctx.signal]);
         await systemClock.sleep(10_000, signal).finally(end);
         throw new Error("the broker went away meanwhile");
       });
-      await app.bq.publish(URN, {});
-      const work = fixture.work(app);
+      await client.bq.publish(URN, {});
+      const work = fixture.work(client);
       await eventually("the handler has begun", () => begun === 1);
       await fixture.harness.restartBroker?.();
       goOn.abort();
-      await app.seen.waitFor("handled", { timeoutMs: RESTART_MS });
+      await client.seen.waitFor("handled", { timeoutMs: RESTART_MS });
       await work.stop();
     },
   },

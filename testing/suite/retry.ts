@@ -23,17 +23,17 @@ async function waited(
   baseMs: number,
   error: Error,
 ): Promise<{ attempts: number[]; waitedMs: number }> {
-  const app = fixture.app({ deadLetter: true, retry: { baseMs } });
+  const client = fixture.client({ deadLetter: true, retry: { baseMs } });
   const attempts: number[] = [];
   const timesMs: number[] = [];
-  app.bq.handle(URN, (_, ctx) => {
+  client.bq.handle(URN, (_, ctx) => {
     attempts.push(ctx.attempt);
     timesMs.push(systemClock.elapsed());
     if (attempts.length === 1) throw error;
   });
-  await app.bq.publish(URN, {});
-  const work = fixture.work(app);
-  await app.seen.waitFor("handled");
+  await client.bq.publish(URN, {});
+  const work = fixture.work(client);
+  await client.seen.waitFor("handled");
   await work.stop();
   await fixture.expectEmpty();
   return { attempts, waitedMs: timesMs[1]! - timesMs[0]! };
@@ -44,20 +44,20 @@ export const retryTests: readonly SuiteTest[] = [
     title: "a failing message gets its deliveries, counted 1, 2, 3, and no more",
     async run(fixture) {
       const maxAttempts = fixture.attempts(3);
-      const app = fixture.app({ deadLetter: true, maxAttempts });
+      const client = fixture.client({ deadLetter: true, maxAttempts });
       const attempts: number[] = [];
-      app.bq.handle(URN, (_, ctx) => {
+      client.bq.handle(URN, (_, ctx) => {
         attempts.push(ctx.attempt);
         throw new Error("fails always");
       });
-      await app.bq.publish(URN, {});
-      const work = fixture.work(app);
-      const { attempt, reason } = await app.seen.waitFor("deadLettered");
+      await client.bq.publish(URN, {});
+      const work = fixture.work(client);
+      const { attempt, reason } = await client.seen.waitFor("deadLettered");
       await work.stop();
       equal(attempts, [1, 2, 3].slice(0, maxAttempts), "ctx.attempt of the deliveries");
       equal(attempt, maxAttempts, "the attempt at which it was dead-lettered");
       equal(reason, "failed", "the reason");
-      equal(app.seen.of("retried").length, maxAttempts - 1, "the number of retries");
+      equal(client.seen.of("retried").length, maxAttempts - 1, "the number of retries");
       await fixture.expectEmpty();
     },
   },
@@ -94,15 +94,15 @@ export const retryTests: readonly SuiteTest[] = [
   {
     title: "a message whose handler rules out another attempt is dead-lettered at the first",
     async run(fixture) {
-      const app = fixture.app({ deadLetter: true, maxAttempts: 3 });
+      const client = fixture.client({ deadLetter: true, maxAttempts: 3 });
       let calls = 0;
-      app.bq.handle(URN, () => {
+      client.bq.handle(URN, () => {
         calls++;
         throw new NonRetriableError("never again");
       });
-      await app.bq.publish(URN, {});
-      const work = fixture.work(app);
-      await app.seen.waitFor("deadLettered");
+      await client.bq.publish(URN, {});
+      const work = fixture.work(client);
+      await client.seen.waitFor("deadLettered");
       await work.stop();
       equal(calls, 1, "the number of deliveries");
       const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
@@ -115,21 +115,21 @@ export const retryTests: readonly SuiteTest[] = [
   {
     title: "a message that is deferred comes again after its wait, with the count that it had",
     async run(fixture) {
-      const app = fixture.app({ deadLetter: true, maxAttempts: 100 });
+      const client = fixture.client({ deadLetter: true, maxAttempts: 100 });
       const counts: number[] = [];
       const timesMs: number[] = [];
-      app.bq.handle(URN, (_, ctx) => {
+      client.bq.handle(URN, (_, ctx) => {
         counts.push(ctx.envelope.attempts);
         timesMs.push(systemClock.elapsed());
         if (counts.length < 3) throw new DeferError(fixture.delayMs, "not yet");
       });
-      await app.bq.publish(URN, {});
-      const work = fixture.work(app);
-      await app.seen.waitFor("handled");
+      await client.bq.publish(URN, {});
+      const work = fixture.work(client);
+      await client.seen.waitFor("handled");
       await work.stop();
       equal(counts, [0, 0, 0], "attempts in the bodies");
-      equal(app.seen.of("deferred").length, 2, "the number of deferrals");
-      equal(app.seen.of("failed").length, 0, "the number of failures");
+      equal(client.seen.of("deferred").length, 2, "the number of deferrals");
+      equal(client.seen.of("failed").length, 0, "the number of failures");
       const leastMs = leastWaitMs(fixture);
       const waitedMs = timesMs[1]! - timesMs[0]!;
       check(waitedMs >= leastMs, `${leastMs} ms pass before it comes again; ${waitedMs} ms passed`);
@@ -139,15 +139,15 @@ export const retryTests: readonly SuiteTest[] = [
   {
     title: "deliveries before this one count, whoever counted them",
     async run(fixture) {
-      const app = fixture.app({ deadLetter: true, maxAttempts: 3 });
+      const client = fixture.client({ deadLetter: true, maxAttempts: 3 });
       const attempts: number[] = [];
-      app.bq.handle(URN, (_, ctx) => {
+      client.bq.handle(URN, (_, ctx) => {
         attempts.push(ctx.attempt);
         throw new Error("fails always");
       });
-      await app.bq.publishRaw(fixture.queue, bytes(envelope(fixture.queue, { attempts: 2 })));
-      const work = fixture.work(app);
-      await app.seen.waitFor("deadLettered");
+      await client.bq.publishRaw(fixture.queue, bytes(envelope(fixture.queue, { attempts: 2 })));
+      const work = fixture.work(client);
+      await client.seen.waitFor("deadLettered");
       await work.stop();
       equal(attempts, [3], "ctx.attempt of the deliveries");
     },

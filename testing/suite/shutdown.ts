@@ -14,34 +14,34 @@ import { type Client, eventually, type Fixture, TIMEOUT_MS, within } from "./fix
 async function stuck(
   fixture: Fixture,
   shutdownTimeoutMs: number,
-): Promise<{ app: Client; body: Uint8Array; signals: AbortSignal[] }> {
-  const app = fixture.app({ deadLetter: true, shutdownTimeoutMs });
+): Promise<{ client: Client; body: Uint8Array; signals: AbortSignal[] }> {
+  const client = fixture.client({ deadLetter: true, shutdownTimeoutMs });
   const signals: AbortSignal[] = [];
-  app.bq.handle(URN, async (_, ctx) => {
+  client.bq.handle(URN, async (_, ctx) => {
     signals.push(ctx.signal);
     await systemClock.sleep(2 * TIMEOUT_MS, ctx.signal);
   });
   const body = bytes(envelope(fixture.queue));
-  await app.bq.publishRaw(fixture.queue, body);
-  return { app, body, signals };
+  await client.bq.publishRaw(fixture.queue, body);
+  return { client, body, signals };
 }
 
 export const shutdownTests: readonly SuiteTest[] = [
   {
     title: "a worker that is stopped finishes and settles what it has begun",
     async run(fixture) {
-      const app = fixture.app({ deadLetter: true });
+      const client = fixture.client({ deadLetter: true });
       const goOn = new AbortController();
       let begun = 0;
       let ended = 0;
-      app.bq.handle(URN, async (_, ctx) => {
+      client.bq.handle(URN, async (_, ctx) => {
         begun++;
         await systemClock.sleep(TIMEOUT_MS, goOn.signal);
         check(!ctx.signal.aborted, "the first request to stop aborts no handler");
         ended++;
       });
-      await app.bq.publish(URN, {});
-      const work = fixture.work(app);
+      await client.bq.publish(URN, {});
+      const work = fixture.work(client);
       await eventually("the handler has begun", () => begun === 1);
       const stopping = work.stop();
       await systemClock.sleep(50);
@@ -55,12 +55,12 @@ export const shutdownTests: readonly SuiteTest[] = [
   {
     title: "past the deadline a message goes back unchanged, and the late result is ignored",
     async run(fixture) {
-      const { app, body, signals } = await stuck(fixture, 500);
-      const work = fixture.work(app);
+      const { client, body, signals } = await stuck(fixture, 500);
+      const work = fixture.work(client);
       await eventually("the handler has begun", () => signals.length === 1);
       await within(work.stop(), "run()");
       check(signals[0]!.aborted, "the deadline aborts the handler");
-      await app.bq.close();
+      await client.bq.close();
       const [again] = await fixture.takeOff(fixture.queue, 1);
       equal(again!.body, body, "the body that comes again");
       await fixture.expectEmpty();
@@ -69,13 +69,13 @@ export const shutdownTests: readonly SuiteTest[] = [
   {
     title: "a forced stop does not wait for handlers",
     async run(fixture) {
-      const { app, body, signals } = await stuck(fixture, 600_000);
+      const { client, body, signals } = await stuck(fixture, 600_000);
       const force = new AbortController();
-      const work = fixture.work(app, { forceSignal: force.signal });
+      const work = fixture.work(client, { forceSignal: force.signal });
       await eventually("the handler has begun", () => signals.length === 1);
       force.abort();
       await within(work.ended, "run()");
-      await within(app.bq.close(), "close()");
+      await within(client.bq.close(), "close()");
       const [again] = await fixture.takeOff(fixture.queue, 1);
       equal(again!.body, body, "the body that comes again");
     },
@@ -83,28 +83,28 @@ export const shutdownTests: readonly SuiteTest[] = [
   {
     title: "close() stops the worker, settles what it has in hand and disconnects",
     async run(fixture) {
-      const app = fixture.app({ deadLetter: true });
+      const client = fixture.client({ deadLetter: true });
       let begun = 0;
-      app.bq.handle(URN, async () => {
+      client.bq.handle(URN, async () => {
         begun++;
         await systemClock.sleep(100);
       });
-      await app.bq.publish(URN, {});
-      const work = fixture.work(app);
+      await client.bq.publish(URN, {});
+      const work = fixture.work(client);
       await eventually("the handler has begun", () => begun === 1);
-      await within(app.bq.close(), "close()");
+      await within(client.bq.close(), "close()");
       await within(work.ended, "run()");
-      equal(app.seen.of("handled").length, 1, "the number of messages handled");
+      equal(client.seen.of("handled").length, 1, "the number of messages handled");
       await fixture.expectEmpty();
     },
   },
   {
     title: "an idle worker stops at once",
     async run(fixture) {
-      const app = fixture.app({ deadLetter: true, pollTimeoutMs: 600_000 });
-      app.bq.handle(URN, () => {});
-      const work = fixture.work(app);
-      await app.seen.waitFor("connected");
+      const client = fixture.client({ deadLetter: true, pollTimeoutMs: 600_000 });
+      client.bq.handle(URN, () => {});
+      const work = fixture.work(client);
+      await client.seen.waitFor("connected");
       await systemClock.sleep(50);
       await within(work.stop(), "run()");
     },
@@ -115,12 +115,12 @@ export const shutdownTests: readonly SuiteTest[] = [
       const count = 50;
       const handled: string[] = [];
       const worker = (): Client => {
-        const app = fixture.app({ deadLetter: true });
-        app.bq.handle(URN, async (_, ctx) => {
+        const client = fixture.client({ deadLetter: true });
+        client.bq.handle(URN, async (_, ctx) => {
           await systemClock.sleep(2);
           handled.push(ctx.messageId);
         });
-        return app;
+        return client;
       };
       const first = worker();
       const ids = await first.bq.publishMany(

@@ -13,12 +13,12 @@ export const unknownUrnTests: readonly SuiteTest[] = [
     title: "an unknown URN under 'fail' is tried again, then dead-lettered",
     async run(fixture) {
       const maxAttempts = fixture.attempts(2);
-      const app = fixture.app({ deadLetter: true, maxAttempts });
-      await app.bq.publish(URN, {});
-      const work = fixture.work(app);
-      equal((await app.seen.waitFor("deadLettered")).reason, "unknown_urn", "the reason");
+      const client = fixture.client({ deadLetter: true, maxAttempts });
+      await client.bq.publish(URN, {});
+      const work = fixture.work(client);
+      equal((await client.seen.waitFor("deadLettered")).reason, "unknown_urn", "the reason");
       await work.stop();
-      equal(app.seen.of("unknownUrn").length, maxAttempts, "the number of deliveries");
+      equal(client.seen.of("unknownUrn").length, maxAttempts, "the number of deliveries");
       const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
       const { attempts, dead_letter } = JSON.parse(text(record!.body));
       equal(attempts, maxAttempts, "attempts");
@@ -31,10 +31,10 @@ export const unknownUrnTests: readonly SuiteTest[] = [
   {
     title: "an unknown URN under 'delete' is dropped, and that is told",
     async run(fixture) {
-      const app = fixture.app({ deadLetter: true, onUnknownUrn: "delete" });
-      await app.bq.publish(URN, {});
-      const work = fixture.work(app);
-      equal((await app.seen.waitFor("dropped")).reason, "unknown_urn", "the reason");
+      const client = fixture.client({ deadLetter: true, onUnknownUrn: "delete" });
+      await client.bq.publish(URN, {});
+      const work = fixture.work(client);
+      equal((await client.seen.waitFor("dropped")).reason, "unknown_urn", "the reason");
       await work.stop();
       await fixture.expectEmpty();
       await fixture.expectEmpty(fixture.deadLetterQueue);
@@ -43,7 +43,7 @@ export const unknownUrnTests: readonly SuiteTest[] = [
   {
     title: "an unknown URN under 'release' is handled by the worker that knows it",
     async run(fixture) {
-      const stranger = fixture.app({
+      const stranger = fixture.client({
         deadLetter: true,
         maxAttempts: 100,
         onUnknownUrn: "release",
@@ -53,7 +53,7 @@ export const unknownUrnTests: readonly SuiteTest[] = [
       const work = fixture.work(stranger);
       await stranger.seen.waitFor("unknownUrn");
       await work.stop();
-      const known = fixture.app({ deadLetter: true, maxAttempts: 100 });
+      const known = fixture.client({ deadLetter: true, maxAttempts: 100 });
       const handled: [string, number][] = [];
       known.bq.handle(URN, (_, ctx) => {
         handled.push([ctx.messageId, ctx.envelope.attempts]);
@@ -72,10 +72,10 @@ export const unknownUrnTests: readonly SuiteTest[] = [
   {
     title: "an unknown URN under 'dead_letter' is dead-lettered at once, uncounted",
     async run(fixture) {
-      const app = fixture.app({ onUnknownUrn: "dead_letter" });
-      await app.bq.publish(URN, {});
-      const work = fixture.work(app);
-      await app.seen.waitFor("deadLettered");
+      const client = fixture.client({ onUnknownUrn: "dead_letter" });
+      await client.bq.publish(URN, {});
+      const work = fixture.work(client);
+      await client.seen.waitFor("deadLettered");
       await work.stop();
       const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
       const { attempts, dead_letter } = JSON.parse(text(record!.body));
@@ -90,10 +90,10 @@ export const unknownUrnTests: readonly SuiteTest[] = [
   {
     title: "an unknown URN under 'dead_letter' is dropped where dead-lettering is opted out",
     async run(fixture) {
-      const app = fixture.app({ onUnknownUrn: "dead_letter", deadLetter: false });
-      await app.bq.publish(URN, {});
-      const work = fixture.work(app);
-      equal((await app.seen.waitFor("dropped")).reason, "unknown_urn", "the reason");
+      const client = fixture.client({ onUnknownUrn: "dead_letter", deadLetter: false });
+      await client.bq.publish(URN, {});
+      const work = fixture.work(client);
+      equal((await client.seen.waitFor("dropped")).reason, "unknown_urn", "the reason");
       await work.stop();
       await fixture.expectEmpty();
       await fixture.expectEmpty(fixture.deadLetterQueue);
@@ -102,13 +102,13 @@ export const unknownUrnTests: readonly SuiteTest[] = [
   {
     title: "a URN that is the name of an object's member is a URN like any other",
     async run(fixture) {
-      const app = fixture.app({ onUnknownUrn: "delete", deadLetter: true });
+      const client = fixture.client({ onUnknownUrn: "delete", deadLetter: true });
       const names = ["constructor", "__proto__", "toString"];
-      for (const name of names) await app.bq.publish(name, {});
-      const work = fixture.work(app);
-      await app.seen.waitFor(() => app.seen.of("dropped").length === names.length);
+      for (const name of names) await client.bq.publish(name, {});
+      const work = fixture.work(client);
+      await client.seen.waitFor(() => client.seen.of("dropped").length === names.length);
       await work.stop();
-      const unknown = app.seen.of("unknownUrn").map(({ urn }) => urn);
+      const unknown = client.seen.of("unknownUrn").map(({ urn }) => urn);
       equal(unknown.sort(), names.sort(), "the unknown URNs");
     },
   },

@@ -18,20 +18,12 @@
  */
 
 import assert from "node:assert/strict";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { NonRetriableError, UnknownUrnError } from "../../core/errors.ts";
 import { decide, type DecideOptions, type Outcome, type Subject } from "../../runtime/decide.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import { test } from "../fixtures/harness.ts";
-import {
-  bytes,
-  NOW_MS,
-  openEnvelope,
-  options,
-  RECEIVED_FROM,
-  say,
-  subject,
-  text,
-} from "./decisions.ts";
+import { NOW_MS, openEnvelope, options, RECEIVED_FROM, say, subject } from "./decisions.ts";
 
 const POISON = '{"x":1}';
 const GATED = '{ "job": "urn:babel:shop:paid", "meta": { "schema_version": 2 } }\n';

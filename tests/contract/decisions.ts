@@ -4,6 +4,7 @@
  * @module
  */
 
+import { bytes, text } from "../fixtures/bytes.ts";
 import type { DecideOptions, Decision, Outcome, Subject } from "../../runtime/decide.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import { artemisPolicy } from "../../transports/artemis/policy.ts";
@@ -44,16 +45,6 @@ export function openEnvelope(attempts: number): string {
     '"data":{"id":7,"tags":[],"n":12345678901234567890},' +
     '"meta":{"id":"aaaaaaaa-bbbb-4ccc-8ddd-eeeeeeeeeeee","queue":"shop","lang":"go",' +
     `"schema_version":1,"created_at":1760000000123,"vendor_flag":true},"attempts":${attempts}`;
-}
-
-/** The bytes of a text. */
-export function bytes(text: string): Uint8Array {
-  return new TextEncoder().encode(text);
-}
-
-/** The text of bytes. */
-export function text(body: Uint8Array): string {
-  return new TextDecoder().decode(body);
 }
 
 /** A delivery of a canonical body, unless overridden. */

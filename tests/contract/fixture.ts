@@ -21,7 +21,8 @@ import {
   type SettlementPolicy,
 } from "@bq/core/transport";
 import { fakeClock, type Recorder, recorder } from "@bq/core/testing";
-import { NOW_MS, RECEIVED_FROM as QUEUE, text } from "./decisions.ts";
+import { text } from "../fixtures/bytes.ts";
+import { NOW_MS, RECEIVED_FROM as QUEUE } from "./decisions.ts";
 import { U } from "./vectors.ts";
 
 export { QUEUE };

@@ -2,20 +2,12 @@ import assert from "node:assert/strict";
 import { MAX_ATTEMPTS, reconcile } from "../../core/attempts.ts";
 import { pulsarCounting } from "../../transports/pulsar/message.ts";
 import { sqsCounting } from "../../transports/sqs/message.ts";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { NonRetriableError } from "../../core/errors.ts";
 import { decide, type DecideOptions, type Decision, type Outcome } from "../../runtime/decide.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
 import { test } from "../fixtures/harness.ts";
-import {
-  blockOf,
-  bytes,
-  openEnvelope,
-  options,
-  POLICIES,
-  say,
-  subject,
-  text,
-} from "./decisions.ts";
+import { blockOf, openEnvelope, options, POLICIES, say, subject } from "./decisions.ts";
 
 const BOOM: Outcome = { kind: "failed", error: new Error("boom") };
 const POISON: Outcome = { kind: "poison", cause: "not JSON" };

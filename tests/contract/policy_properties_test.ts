@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { MAX_ATTEMPTS } from "../../core/attempts.ts";
 import { NonRetriableError, RetryAfterError, UnknownUrnError } from "../../core/errors.ts";
 import { decide, type DecideOptions, type Outcome, type Subject } from "../../runtime/decide.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import { test } from "../fixtures/harness.ts";
-import { blockOf, bytes, openEnvelope, POLICIES, text } from "./decisions.ts";
+import { blockOf, openEnvelope, POLICIES } from "./decisions.ts";
 
 const millis = fc.oneof(fc.constant(0), fc.double({ min: 0, max: 1e300, noNaN: true }));
 

@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
+import { bytes } from "../fixtures/bytes.ts";
 import { backoffMs } from "../../runtime/retry.ts";
 import type { UnknownUrnStrategy } from "../../runtime/options.ts";
 import { environment, requireOrSkip, test } from "../fixtures/harness.ts";
-import { backoff, bytes } from "./decisions.ts";
+import { backoff } from "./decisions.ts";
 import { settleOutcome } from "./settle_outcome.ts";
 
 const folder = environment("BQ_CONFORMANCE_DIR");

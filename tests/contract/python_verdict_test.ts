@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import fc from "fast-check";
+import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
 import { canonical } from "../core/documents.ts";
 import { absentPython } from "../fixtures/interop/python.ts";
@@ -15,7 +16,6 @@ import {
 } from "./python_verdict/python.ts";
 
 const ignore = await absentPython();
-const encoder = new TextEncoder();
 
 /** Bodies for each seed. */
 const RUNS = 12_000;
@@ -107,7 +107,7 @@ test(
   () =>
     withJudge((judge) => {
       const damaged = [canonical('{"n":"\u00e9","m":-1.5e3}'), SEVERAL].flatMap((text) => {
-        const body = encoder.encode(text);
+        const body = bytes(text);
         return Array.from(body).flatMap((byte, at) => [
           body.slice(0, at),
           ...[1, 2, 4, 8, 16, 32, 64, 128].map((mask) => body.with(at, byte ^ mask)),
@@ -123,7 +123,7 @@ test(
   () =>
     withJudge(async (judge) => {
       const examples = DIFFERENCES.map(({ example }) =>
-        typeof example === "string" ? encoder.encode(example) : example
+        typeof example === "string" ? bytes(example) : example
       );
       await assertAgreement(judge, examples);
       const answers = await judge.judge(examples);

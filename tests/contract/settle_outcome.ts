@@ -8,11 +8,12 @@
 import assert from "node:assert/strict";
 import { reconcile } from "../../core/attempts.ts";
 import { pulsarCounting } from "../../transports/pulsar/message.ts";
+import { bytes } from "../fixtures/bytes.ts";
 import { UnknownUrnError } from "../../core/errors.ts";
 import { decide, type DecideOptions, type Outcome, type Subject } from "../../runtime/decide.ts";
 import type { UnknownUrnStrategy } from "../../runtime/options.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
-import { blockOf, bytes, openEnvelope, options, POLICIES } from "./decisions.ts";
+import { blockOf, openEnvelope, options, POLICIES } from "./decisions.ts";
 
 /** The broker of a section, in the suite's spelling. */
 export type SettleBroker =

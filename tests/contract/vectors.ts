@@ -5,10 +5,11 @@
  */
 
 import assert from "node:assert/strict";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { poisonBlock, poisonRecord } from "../../core/poison.ts";
 import { decide, type DecideOptions, type Outcome, type Subject } from "../../runtime/decide.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
-import { bytes, NOW_MS, options, POLICIES, text } from "./decisions.ts";
+import { NOW_MS, options, POLICIES } from "./decisions.ts";
 
 /** The URN. */
 export const U = "urn:babel:shop:paid";

@@ -6,8 +6,8 @@ import { artemisCounting } from "../../transports/artemis/message.ts";
 import { kafkaCounting } from "../../transports/kafka/message.ts";
 import { pulsarCounting } from "../../transports/pulsar/message.ts";
 import { sqsCounting } from "../../transports/sqs/message.ts";
+import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { bytes } from "./decisions.ts";
 
 test("V309 RabbitMQ: the body's count decides, whatever is counted beside it", () => {
   assert.equal(reconcile(1, { beside: 4 }), 1);

@@ -5,11 +5,12 @@ import { reconcile } from "../../core/attempts.ts";
 import { artemisCounting } from "../../transports/artemis/message.ts";
 import { kafkaCounting } from "../../transports/kafka/message.ts";
 import { pulsarCounting } from "../../transports/pulsar/message.ts";
+import { bytes } from "../fixtures/bytes.ts";
 import { UnknownUrnError } from "../../core/errors.ts";
 import { backoffMs } from "../../runtime/retry.ts";
 import { pulsarQueueName } from "../../transports/pulsar/policy.ts";
 import { test } from "../fixtures/harness.ts";
-import { backoff, bytes, NOW_MS, POLICIES } from "./decisions.ts";
+import { backoff, NOW_MS, POLICIES } from "./decisions.ts";
 import {
   B0,
   b0,

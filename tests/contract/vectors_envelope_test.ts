@@ -1,6 +1,7 @@
 /** Worked cases on making, reading and writing an envelope. */
 
 import assert from "node:assert/strict";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { EnvelopeCodec } from "../../core/codec.ts";
 import type { Envelope } from "../../core/envelope.ts";
 import { BabelQueueError, EnvelopeKeyError } from "../../core/errors.ts";
@@ -8,7 +9,6 @@ import { identityVerdict } from "../../core/identity.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import { reemit } from "../../core/splice.ts";
 import { test } from "../fixtures/harness.ts";
-import { bytes, text } from "./decisions.ts";
 import { B0, b0, B1, ID, META, poisonDeadLetter, poisonText, TR, U } from "./vectors.ts";
 
 /** The retry copy of a body. */

@@ -1,11 +1,11 @@
 /** Worked cases on headers and the version gate. */
 
 import assert from "node:assert/strict";
+import { bytes } from "../fixtures/bytes.ts";
 import { versionGate } from "../../core/gate.ts";
 import { mergeHeaders, sanitizeHeaders } from "../../core/headers.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
-import { bytes } from "./decisions.ts";
 import { b0, BOOM, decideOn, META, poisonDeadLetter, recordOf, TP, U } from "./vectors.ts";
 
 const entries = (headers: object): [string, unknown][] => Object.entries(headers).sort();

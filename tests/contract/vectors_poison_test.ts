@@ -1,10 +1,11 @@
 /** Worked cases on the poison record, and on who gets one. */
 
 import assert from "node:assert/strict";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { identityVerdict } from "../../core/identity.ts";
 import { reemit } from "../../core/splice.ts";
 import { test } from "../fixtures/harness.ts";
-import { bytes, POLICIES, text } from "./decisions.ts";
+import { POLICIES } from "./decisions.ts";
 import { B0, b0, decideOn, poisonDeadLetter, poisonText, recordOf, TP } from "./vectors.ts";
 
 const DL = poisonDeadLetter();

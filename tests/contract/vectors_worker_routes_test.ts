@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import type { MemoryTransport } from "@bq/core";
 import { inject } from "@bq/core/testing";
+import { bytes } from "../fixtures/bytes.ts";
 import { artemisPolicy } from "../../transports/artemis/policy.ts";
 import { serviceBusPolicy } from "../../transports/azure-service-bus/policy.ts";
 import { kafkaPolicy } from "../../transports/kafka/policy.ts";
@@ -10,7 +11,6 @@ import { pulsarPolicy } from "../../transports/pulsar/policy.ts";
 import { sqsPolicy } from "../../transports/sqs/policy.ts";
 import { test } from "../fixtures/harness.ts";
 import { bodies, boom, DLQ, done, dressed, first, once, QUEUE, withFixture } from "./fixture.ts";
-import { bytes } from "./decisions.ts";
 import { B0, b0, B1, deadLetterText, META, poisonText, U } from "./vectors.ts";
 
 const nested = (lists: number): string =>

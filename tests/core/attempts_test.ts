@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
+import { bytes } from "../fixtures/bytes.ts";
 import {
   type Counting,
   MAX_ATTEMPTS,
@@ -12,8 +13,6 @@ import { kafkaCounting } from "../../transports/kafka/message.ts";
 import { pulsarCounting } from "../../transports/pulsar/message.ts";
 import { sqsCounting } from "../../transports/sqs/message.ts";
 import { test } from "../fixtures/harness.ts";
-
-const encoder = new TextEncoder();
 
 function table(rows: readonly (readonly [body: number | null, counting: Counting, is: number])[]) {
   for (const [body, counting, expected] of rows) {
@@ -94,11 +93,11 @@ test("Kafka: a valid header replaces the body's count, also when it is lower", (
     [5, kafkaCounting("+4"), 4],
     [5, kafkaCounting("four"), 5],
     [5, kafkaCounting(""), 5],
-    [5, kafkaCounting(encoder.encode("7")), 7],
-    [5, kafkaCounting(encoder.encode("7 ")), 5],
-    [5, kafkaCounting(encoder.encode("\u0667")), 5],
-    [5, kafkaCounting(encoder.encode("7".padStart(64, "0"))), 7],
-    [5, kafkaCounting(encoder.encode("7".padStart(65, "0"))), 5],
+    [5, kafkaCounting(bytes("7")), 7],
+    [5, kafkaCounting(bytes("7 ")), 5],
+    [5, kafkaCounting(bytes("\u0667")), 5],
+    [5, kafkaCounting(bytes("7".padStart(64, "0"))), 7],
+    [5, kafkaCounting(bytes("7".padStart(65, "0"))), 5],
     [5, kafkaCounting(new Uint8Array(100_000).fill(0x31)), 5],
   ]);
 });

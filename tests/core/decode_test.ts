@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { bytes } from "../fixtures/bytes.ts";
 import { EnvelopeCodec } from "../../core/codec.ts";
 import type { EnvelopeWarning } from "../../core/envelope.ts";
 import { readEnvelope } from "../../core/reading.ts";
@@ -130,7 +131,7 @@ test("EnvelopeCodec.decode() takes bytes, white space, any order and the last of
   const body = ' { "attempts" : 2 , "job":"a","data":{"a":1},\n"job":"u","data":{"b":1} } ';
   const envelope = { attempts: 2, job: "u", data: { b: 1 } };
   assert.deepEqual(decode(body).envelope, envelope);
-  assert.deepEqual(decode(new TextEncoder().encode(body)).envelope, envelope);
+  assert.deepEqual(decode(bytes(body)).envelope, envelope);
 });
 
 test("EnvelopeCodec.decode() gives long integers as bigint when asked to", () => {

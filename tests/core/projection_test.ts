@@ -1,10 +1,10 @@
 /** What of a body goes into the slots of a broker. */
 
 import assert from "node:assert/strict";
+import { bytes } from "../fixtures/bytes.ts";
 import { projectionOf } from "../../core/projection.ts";
 import { test } from "../fixtures/harness.ts";
 
-const utf8 = new TextEncoder();
 const CANONICAL = '{"job":"urn:babel:shop:paid","trace_id":"t-1","data":{"id":7},' +
   '"meta":{"id":"i-1","queue":"shop","lang":"go","schema_version":1,"created_at":1760000000123},' +
   '"attempts":2}';
@@ -19,7 +19,7 @@ const SLOTS = {
   attempts: 2,
 };
 
-const ofText = (text: string): unknown => projectionOf(utf8.encode(text));
+const ofText = (text: string): unknown => projectionOf(bytes(text));
 
 test("a body has the same projection in the canonical order of members and in any other", () => {
   assert.deepEqual(ofText(CANONICAL), SLOTS);
@@ -47,14 +47,14 @@ test("what a body lacks is empty in its projection, and the alias of the identit
 
 test("attempts are projected from 0 to the largest count that is ever written", () => {
   for (const [written, projected] of [[-4, 0], ["9223372036854775807", Number.MAX_SAFE_INTEGER]]) {
-    const projection = projectionOf(utf8.encode(CANONICAL.replace(/2}$/, `${written}}`)));
+    const projection = projectionOf(bytes(CANONICAL.replace(/2}$/, `${written}}`)));
     assert.equal(projection?.attempts, projected);
   }
 });
 
 test("another version of the envelope is projected as it is", () => {
   const other = CANONICAL.replace('"schema_version":1', '"schema_version":2');
-  assert.equal(projectionOf(utf8.encode(other))?.schemaVersion, 2);
+  assert.equal(projectionOf(bytes(other))?.schemaVersion, 2);
 });
 
 test("a body that does not decode has no projection, whatever its ends look like", () => {
@@ -79,11 +79,11 @@ test("a body that does not decode has no projection, whatever its ends look like
 
 test("of a member that is repeated behind data the last one is projected", () => {
   const twice = CANONICAL.replace(',"meta":', ',"job":"urn:babel:shop:sent","meta":');
-  assert.equal(projectionOf(utf8.encode(twice))?.urn, "urn:babel:shop:sent");
+  assert.equal(projectionOf(bytes(twice))?.urn, "urn:babel:shop:sent");
 });
 
 test("of a body that the publisher encoded itself only the ends are read", () => {
-  assert.deepEqual(projectionOf(utf8.encode(CANONICAL), true), SLOTS);
+  assert.deepEqual(projectionOf(bytes(CANONICAL), true), SLOTS);
   const unread = CANONICAL.replace('"id":7', '"id":1e400');
-  assert.deepEqual(projectionOf(utf8.encode(unread), true), SLOTS);
+  assert.deepEqual(projectionOf(bytes(unread), true), SLOTS);
 });

@@ -1,11 +1,10 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
+import { bytes } from "../fixtures/bytes.ts";
 import { type EnvelopeReading, readEnvelope, type Validation } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
 import { canonical, documents } from "./documents.ts";
 import { reference } from "./reference.ts";
-
-const encoder = new TextEncoder();
 
 function routeOf(reading: EnvelopeReading): object {
   const { urn, traceId, messageId, metaQueue, attempts } = reading;
@@ -64,7 +63,7 @@ function check(text: string): void {
   assert.equal(long.canonical, false);
   assert.deepEqual(factsOf(verdict), factsOf(long), text);
   if (!text.isWellFormed()) return;
-  const fromBytes = readEnvelope(encoder.encode(text));
+  const fromBytes = readEnvelope(bytes(text));
   assert.deepEqual(routeOf(fromBytes), before, text);
   assert.deepEqual(factsOf(fromBytes.validate()), factsOf(verdict), text);
   assert.deepEqual(routeOf(fromBytes), routeOf(reading), text);
@@ -86,7 +85,7 @@ const FLIPPED: readonly string[] = [
 ];
 
 test("readEnvelope() agrees with a simple reader and with itself on a body with any bit flipped", () => {
-  for (const body of FLIPPED.map((text) => encoder.encode(text))) {
+  for (const body of FLIPPED.map((text) => bytes(text))) {
     for (const [at, byte] of body.entries()) {
       for (const mask of [1, 2, 4, 8, 16, 32, 64, 128, 255]) {
         const flipped = body.with(at, byte ^ mask);
@@ -104,7 +103,7 @@ test("readEnvelope() never throws, whatever the bytes", () => {
   const anyBytes = fc.oneof(
     fc.uint8Array({ maxLength: 64 }),
     fc.tuple(fc.uint8Array({ maxLength: 8 }), documents, fc.uint8Array({ maxLength: 8 })).map(
-      ([before, text, after]) => Uint8Array.from([...before, ...encoder.encode(text), ...after]),
+      ([before, text, after]) => Uint8Array.from([...before, ...bytes(text), ...after]),
     ),
     fc.string({ unit: "binary" }),
   );

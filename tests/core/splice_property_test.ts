@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
+import { bytes } from "../fixtures/bytes.ts";
 import type { DeadLetter } from "../../core/envelope.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import { type Edit, reemit, reemitText } from "../../core/splice.ts";
@@ -7,7 +8,6 @@ import { test } from "../fixtures/harness.ts";
 import { accepted, canonical, documents } from "./documents.ts";
 import { type Node, parseJson, reference } from "./reference.ts";
 
-const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 
 const BLOCK: DeadLetter = {
@@ -93,11 +93,11 @@ test("reemit() changes what the edit says, drops what is forbidden and keeps eve
       const result = reemitText(text, edit);
       const expected = expectedMembers(root, facts.urn, edit);
       assert.deepEqual(actualMembers(result, expected), expected, text);
-      assert.equal(decoder.decode(reemit(encoder.encode(text), edit)), result);
+      assert.equal(decoder.decode(reemit(bytes(text), edit)), result);
       if (readEnvelope(text).validate().canonical) {
         const hinted = { ...edit, canonical: true };
         assert.equal(reemitText(text, hinted), result);
-        assert.equal(decoder.decode(reemit(encoder.encode(text), hinted)), result);
+        assert.equal(decoder.decode(reemit(bytes(text), hinted)), result);
       }
     }),
     { numRuns: 4000 },
@@ -113,8 +113,8 @@ test("reemit() carries any JSON value through, byte for byte", () => {
   fc.assert(
     fc.property(json, fc.nat({ max: 1_000_000 }), (data, attempts) => {
       const payload = JSON.stringify(data);
-      const before = encoder.encode(canonical(payload, "0"));
-      const after = encoder.encode(canonical(payload, String(attempts)));
+      const before = bytes(canonical(payload, "0"));
+      const after = bytes(canonical(payload, String(attempts)));
       assert.deepEqual(reemit(before, { attempts }), after);
       assert.deepEqual(reemit(before, { attempts, canonical: true }), after);
       const unknown = `{"x":${payload},"job":"u","attempts":1}`;

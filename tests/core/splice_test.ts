@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
+import { bytes } from "../fixtures/bytes.ts";
 import { EnvelopeCodec } from "../../core/codec.ts";
 import { deadLetterBlock } from "../../core/dead_letter.ts";
 import { type Edit, reemit, reemitText, resetForRedrive } from "../../core/splice.ts";
 import { test } from "../fixtures/harness.ts";
 import { canonical } from "./documents.ts";
 
-const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 
 const BLOCK = deadLetterBlock({
@@ -19,7 +19,7 @@ const D = `"dead_letter":${JSON.stringify(BLOCK)}`;
 
 function both(body: string, edit: Edit): string {
   const text = reemitText(body, edit);
-  assert.equal(decoder.decode(reemit(encoder.encode(body), edit)), text);
+  assert.equal(decoder.decode(reemit(bytes(body), edit)), text);
   return text;
 }
 
@@ -175,7 +175,7 @@ test("reemit() writes no count outside 0 to 2^53-1", () => {
 });
 
 test("reemit() leaves the bytes it was given alone, also a view of a larger buffer", () => {
-  const buffer = encoder.encode(`xx${canonical()}yy`);
+  const buffer = bytes(`xx${canonical()}yy`);
   const body = buffer.subarray(2, -2);
   const before = body.slice();
   for (const hint of [true, false]) {
@@ -193,7 +193,7 @@ test("resetForRedrive() takes the dead letter away and starts the count again", 
   const reset = canonical('{"n":1.0}', "0");
   assert.equal(resetForRedrive(canonical('{"n":1.0}', `3,${D}`)), reset);
   assert.equal(
-    decoder.decode(resetForRedrive(encoder.encode(record))),
+    decoder.decode(resetForRedrive(bytes(record))),
     reset.replace(/\}$/, ',"x":1e400}'),
   );
   const envelope = { ...JSON.parse(record), y: 2 };

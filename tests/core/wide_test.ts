@@ -1,6 +1,7 @@
 /** Bodies that a strict decoder refuses although JSON allows them: judged only where that is asked for. */
 
 import assert from "node:assert/strict";
+import { bytes } from "../fixtures/bytes.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
 
@@ -10,7 +11,7 @@ const canonical = (data: string): string =>
 const loose = (member: string): string => `{"job":"urn:a:b:c","x":${member},"attempts":0}`;
 
 function verdictOf(body: string, wide: boolean): string {
-  return readEnvelope(new TextEncoder().encode(body), { wide }).validate().status;
+  return readEnvelope(bytes(body), { wide }).validate().status;
 }
 
 test("a wide reading refuses numbers beyond every double and half surrogate pairs anywhere", () => {

@@ -2,12 +2,12 @@
 
 import assert from "node:assert/strict";
 import { absentSql, brokerOfFile, startSql } from "../fixtures/brokers/mod.ts";
-import { child, type Runtime, test } from "../fixtures/harness.ts";
+import { child, type Platform, test } from "../fixtures/harness.ts";
 
 const ignore = await absentSql("postgres");
 const database = brokerOfFile(ignore, () => startSql("postgres"));
 
-const START: Readonly<Record<Runtime, readonly string[]>> = {
+const START: Readonly<Record<Platform, readonly string[]>> = {
   deno: ["run", "-A"],
   bun: ["run"],
   node22: [],
@@ -15,7 +15,7 @@ const START: Readonly<Record<Runtime, readonly string[]>> = {
 };
 
 for (const builder of ["kysely", "drizzle"]) {
-  for (const [platform, start] of Object.entries(START) as [Runtime, readonly string[]][]) {
+  for (const [platform, start] of Object.entries(START) as [Platform, readonly string[]][]) {
     test(`examples/postgres_outbox_${builder}.ts runs on ${platform}`, async () => {
       const file = `examples/postgres_outbox_${builder}.ts`;
       const { code, stdout, stderr } = await child(platform, [...start, file, database().url]);

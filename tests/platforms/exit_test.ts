@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
-import { absent, RUNTIMES, start } from "./start.ts";
+import { absent, PLATFORMS, start } from "./start.ts";
 
 const PROGRAMS: readonly [what: string, program: string][] = [
   ["imports every entry point", "import.ts"],
@@ -9,11 +9,11 @@ const PROGRAMS: readonly [what: string, program: string][] = [
   ["works with run() until it is stopped", "run.ts"],
 ];
 
-for (const runtime of RUNTIMES) {
-  const ignore = absent(runtime);
+for (const platform of PLATFORMS) {
+  const ignore = absent(platform);
   for (const [what, program] of PROGRAMS) {
-    test(`a process on ${runtime} that ${what} exits by itself`, async () => {
-      const ended = await start(runtime, program);
+    test(`a process on ${platform} that ${what} exits by itself`, async () => {
+      const ended = await start(platform, program);
       assert.equal(ended.timedOut, false, `still running: ${ended.stdout}${ended.stderr}`);
       assert.equal(ended.code, 0, ended.stdout + ended.stderr);
       assert.equal(ended.stdout.trim(), "done");

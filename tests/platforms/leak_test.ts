@@ -1,15 +1,15 @@
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
-import { absent, RUNTIMES, start } from "./start.ts";
+import { absent, PLATFORMS, start } from "./start.ts";
 
 /** The program handles 40 MB of messages between its two measurements; a twentieth of them shows. */
 const ALLOWED_BYTES = 2_000_000;
 /** It makes and closes 200 clients between them; what one in five leaves behind shows. */
 const ALLOWED_OBJECTS = 40;
 
-for (const runtime of RUNTIMES) {
-  test(`memory and open handles return to where they were on ${runtime}`, async () => {
-    const ended = await start(runtime, "leak.ts");
+for (const platform of PLATFORMS) {
+  test(`memory and open handles return to where they were on ${platform}`, async () => {
+    const ended = await start(platform, "leak.ts");
     assert.equal(ended.code, 0, ended.stdout + ended.stderr);
     const { before, after } = JSON.parse(ended.stdout);
     assert.deepEqual(after.handles, before.handles);
@@ -19,5 +19,5 @@ for (const runtime of RUNTIMES) {
     }
     const growth = after.bytes - before.bytes;
     assert.ok(growth < ALLOWED_BYTES, `${growth} bytes more are held`);
-  }, { ignore: absent(runtime), timeoutMs: 90_000 });
+  }, { ignore: absent(platform), timeoutMs: 90_000 });
 }

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
 import type { Left } from "./programs/verbs.ts";
-import { absent, RUNTIMES, start } from "./start.ts";
+import { absent, PLATFORMS, start } from "./start.ts";
 
 /**
  * A listener that is never taken back costs 200 to 1,500 bytes a call; what the engine keeps by itself,
@@ -11,12 +11,12 @@ const ALLOWED_BYTES_A_CALL = 100;
 
 const TIMEOUT_MS = 600_000;
 
-for (const runtime of RUNTIMES) {
+for (const platform of PLATFORMS) {
   for (const state of ["connected", "unconnected"]) {
     test(
-      `100,000 calls of each verb leave nothing behind, ${state}, on ${runtime}`,
+      `100,000 calls of each verb leave nothing behind, ${state}, on ${platform}`,
       async () => {
-        const ended = await start(runtime, "long_life.ts", {
+        const ended = await start(platform, "long_life.ts", {
           args: [state],
           timeoutMs: TIMEOUT_MS,
         });
@@ -28,7 +28,7 @@ for (const runtime of RUNTIMES) {
           assert.equal(listeners, 0, `${verb} listens to the signal of the caller`);
         }
       },
-      { ignore: absent(runtime), timeoutMs: TIMEOUT_MS },
+      { ignore: absent(platform), timeoutMs: TIMEOUT_MS },
     );
   }
 }

@@ -51,9 +51,13 @@ function rowsOf(page: string): [name: string, ...cells: string[]][] {
 }
 
 test("docs/runtime.md lists every option of an App with its default", () => {
-  const { retry, deadLetter: _, deadLetterQueue, deadLetterSuffix, ...app } = DEFAULTS;
+  const { retry, deadLetter: _, deadLetterQueue, deadLetterSuffix, ...settings } = DEFAULTS;
   assert.deepEqual([deadLetterQueue, deadLetterSuffix], [undefined, undefined]);
-  const expected: Record<string, unknown> = { ...app, deadLetter: undefined, random: undefined };
+  const expected: Record<string, unknown> = {
+    ...settings,
+    deadLetter: undefined,
+    random: undefined,
+  };
   for (const [name, value] of Object.entries(retry)) expected[`retry.${name}`] = value;
   // What no value says stands in words.
   const words: Record<string, string> = {

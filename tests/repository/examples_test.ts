@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { existsSync, readdirSync } from "node:fs";
-import { child, platformPath, requireOrSkip, type Runtime, test } from "../fixtures/harness.ts";
+import { child, type Platform, platformPath, requireOrSkip, test } from "../fixtures/harness.ts";
 
 const folder = new URL("../../examples/", import.meta.url);
 const examples = existsSync(folder)
@@ -10,7 +10,7 @@ const examples = existsSync(folder)
   ).sort()
   : [];
 
-const START: Readonly<Record<Runtime, readonly string[]>> = {
+const START: Readonly<Record<Platform, readonly string[]>> = {
   deno: ["run", "--no-prompt"],
   bun: ["run"],
   node22: [],
@@ -41,12 +41,12 @@ test("the demo shows messages handled, retried, dead-lettered and looked at", as
   assert.deepEqual([record.attempts, record.dead_letter.reason], [3, "failed"]);
 });
 
-for (const runtime of Object.keys(START) as Runtime[]) {
-  const ignore = requireOrSkip(runtime, platformPath(runtime) !== null, "run 'npm ci'");
+for (const platform of Object.keys(START) as Platform[]) {
+  const ignore = requireOrSkip(platform, platformPath(platform) !== null, "run 'npm ci'");
   for (const example of examples) {
-    test(`examples/${example} runs on ${runtime} and ends by itself`, async () => {
-      const needs = runtime === "deno" ? NEEDS[example] ?? [] : [];
-      const ended = await child(runtime, [...START[runtime], ...needs, `examples/${example}`]);
+    test(`examples/${example} runs on ${platform} and ends by itself`, async () => {
+      const needs = platform === "deno" ? NEEDS[example] ?? [] : [];
+      const ended = await child(platform, [...START[platform], ...needs, `examples/${example}`]);
       assert.equal(ended.timedOut, false, "it did not end by itself");
       assert.equal(ended.code, 0, ended.stdout + ended.stderr);
       assert.notEqual(ended.stdout, "", "it printed nothing");

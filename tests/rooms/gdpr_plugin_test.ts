@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueEvent, defineMessage, memory, type Plugin } from "@bq/core";
+import { bytes } from "../fixtures/bytes.ts";
 import { AesGcmCipher, gdpr, keyRing } from "../../gdpr/mod.ts";
 import { mapProvider, schema } from "../../schema/mod.ts";
 import { test } from "../fixtures/harness.ts";
@@ -113,7 +114,7 @@ test("a message that cannot be decrypted takes the failure route; nothing of it 
   await withClient([gdpr({ schemas, cipher })], async (bq, seen) => {
     let handled = 0;
     bq.handle(URN, () => void handled++);
-    await bq.publishRaw("users", new TextEncoder().encode(body!));
+    await bq.publishRaw("users", bytes(body!));
     await bq.consume({ waitMs: 0 });
     await bq.consume({ waitMs: 0 });
     const [record] = await bodiesOn(bq, "users.dlq");
@@ -137,7 +138,7 @@ test("keys rotate under messages that wait", async () => {
   await withClient([gdpr({ schemas, cipher: ring })], async (bq) => {
     const seen: unknown[] = [];
     bq.handle(URN, (data) => void seen.push(data["email"]));
-    await bq.publishRaw("users", new TextEncoder().encode(body!));
+    await bq.publishRaw("users", bytes(body!));
     await bq.publish(URN, { email: "new" });
     await bq.consume({ waitMs: 0 });
     assert.deepEqual(seen, [CANARY, "new"]);
@@ -216,7 +217,7 @@ test("ids, meta and unmarked members stay as they are, and a program without the
       passed.push(rest);
       await ctx.publish("urn:babel:users:passed-on", { email }, { queue: "next" });
     });
-    await carrier.publishRaw("users", new TextEncoder().encode(body!));
+    await carrier.publishRaw("users", bytes(body!));
     await carrier.consume({ waitMs: 0 });
     await carrier.close();
     assert.deepEqual(passed, [{ id: 7, deep: { n: [1.5, null] } }]);

@@ -10,6 +10,7 @@ import { mkdirSync, rmSync } from "node:fs";
 import { Redis as Ioredis } from "ioredis";
 import { BabelQueue, type BabelQueueEvent, memory } from "@bq/core";
 import { redis } from "@bq/redis";
+import { bytes } from "../fixtures/bytes.ts";
 import { type ClaimingStore, idempotent, redisStore, sqlStore } from "../../idempotency/mod.ts";
 import {
   absentRedis,
@@ -34,7 +35,7 @@ const mariadbServer = brokerOfFile(noMariadb, () => startSql("mariadb", { own: t
 
 /** One delivery of the message: copies differ by a byte, or a sorted set would keep one of them. */
 function bodyOf(copy: number): Uint8Array {
-  return new TextEncoder().encode(
+  return bytes(
     `{"job":"urn:babel:orders:created","trace_id":"t${copy}","data":{},"meta":{"id":"m-1",` +
       '"queue":"shop","lang":"go","schema_version":1,"created_at":1760000000123},"attempts":0}',
   );

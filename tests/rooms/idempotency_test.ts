@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { DeferError } from "@bq/core";
 import type { FakeClock } from "@bq/core/testing";
+import { bytes } from "../fixtures/bytes.ts";
 import {
   type ClaimingStore,
   idempotent,
@@ -16,15 +17,14 @@ import {
 } from "../../idempotency/mod.ts";
 import { test } from "../fixtures/harness.ts";
 import {
-  bytes,
   type ClientFixture,
   ended,
   envelope,
   gate,
   META,
   URN,
-  withApp,
-} from "../runtime/app.ts";
+  withClient,
+} from "../fixtures/client.ts";
 
 const ID = "6f1c2a3e-0000-4000-8000-000000000001";
 const B = envelope({});
@@ -58,7 +58,7 @@ async function withPlugin(
   work: (setup: Setup) => Promise<void>,
 ): Promise<void> {
   const { handler, around, maxAttempts = 3, ...rest } = options;
-  await withApp({ maxAttempts, deadLetter: true, concurrency: 2 }, async (fixture) => {
+  await withClient({ maxAttempts, deadLetter: true, concurrency: 2 }, async (fixture) => {
     const { bq, clock } = fixture;
     const store = new InMemoryStore({ clock });
     const runs: number[] = [];
@@ -316,7 +316,7 @@ test("a claim is extended again after a store that was down for a moment", async
 });
 
 test("a handler past its time-out loses its claim when the lease is over, and not before", async () => {
-  await withApp({ handlerTimeoutMs: 2_000, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
+  await withClient({ handlerTimeoutMs: 2_000, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     const store = new InMemoryStore({ clock });
     bq.use(idempotent(store, { clock, leaseMs: 3_000 }));
     const door = gate();

@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueEvent, memory } from "@bq/core";
+import { bytes } from "../fixtures/bytes.ts";
 import {
   idempotent,
   type SqlStore,
@@ -15,7 +16,7 @@ import {
 } from "../../idempotency/mod.ts";
 import { test } from "../fixtures/harness.ts";
 import { clientsOfFile, tableName } from "./databases.ts";
-import { bytes, envelope, META, URN } from "../runtime/app.ts";
+import { envelope, META, URN } from "../fixtures/client.ts";
 
 const ID = "6f1c2a3e-0000-4000-8000-000000000001";
 

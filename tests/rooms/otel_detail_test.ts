@@ -9,6 +9,7 @@ import { type Attributes, SpanKind, SpanStatusCode } from "@opentelemetry/api";
 import { AggregationType, DataPointType } from "@opentelemetry/sdk-metrics";
 import { BabelQueue, DeferError, memory, type Transport } from "@bq/core";
 import type { SettleEntry } from "@bq/core/transport";
+import { bytes } from "../fixtures/bytes.ts";
 import { otel } from "../../otel/mod.ts";
 import { test } from "../fixtures/harness.ts";
 import { traced, URN } from "./traced.ts";
@@ -67,7 +68,7 @@ test("detail 'all': the settle of a message without a handler is a child of its 
     async ({ bq, spans, span }) => {
       bq.handle("urn:other", () => {});
       await bq.publish(URN, {});
-      await bq.publishRaw("orders", new TextEncoder().encode("no json"));
+      await bq.publishRaw("orders", bytes("no json"));
       await bq.consume({ waitMs: 0 });
       const sent = span(`publish ${URN}`).spanContext();
       const settled = spans().filter(({ name }) => name === "settle orders");
@@ -123,8 +124,8 @@ test("detail 'all': an empty receive has no span; failures are on the spans and 
     bq.use(otel({ detail: "all" }));
     bq.handle(URN, () => {});
     const body = UNTRACED.length % 2 === 0 ? UNTRACED : `${UNTRACED} `;
-    await bq.publishRaw("orders", new TextEncoder().encode(body));
-    await bq.publishRaw("orders", new TextEncoder().encode(`${body} `));
+    await bq.publishRaw("orders", bytes(body));
+    await bq.publishRaw("orders", bytes(`${body} `));
     await bq.consume({ waitMs: 0 });
     await bq.close();
     const named = (name: string) => spans().filter((span) => span.name === name);
@@ -247,11 +248,11 @@ test("the age of a message is measured at its first delivery alone, in seconds s
       const createdAtMs = Date.now() - 5_000;
       await bq.publishRaw(
         "orders",
-        new TextEncoder().encode(
+        bytes(
           `{"job":"${URN}","trace_id":"t","data":{},"meta":{"schema_version":1,"created_at":${createdAtMs}},"attempts":0}`,
         ),
       );
-      await bq.publishRaw("orders", new TextEncoder().encode(UNTRACED));
+      await bq.publishRaw("orders", bytes(UNTRACED));
       for (let n = 0; n < 3; n++) await bq.consume({ waitMs: 0 });
       const all = await measured();
       assert.equal(pointOf(all, "messaging.client.consumed.messages"), 6);

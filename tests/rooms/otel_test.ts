@@ -18,6 +18,7 @@ import {
   SimpleSpanProcessor,
 } from "@opentelemetry/sdk-trace-base";
 import { BabelQueue, memory } from "@bq/core";
+import { bytes } from "../fixtures/bytes.ts";
 import { otel, uuidOf } from "../../otel/mod.ts";
 import { test } from "../fixtures/harness.ts";
 import { BAGGAGE, traced, URN } from "./traced.ts";
@@ -106,7 +107,7 @@ test("ctx.publish is a child of the handler's span and keeps a trace id that is 
     });
     await bq.publishRaw(
       "orders",
-      new TextEncoder().encode(
+      bytes(
         `{"job":"${URN}","trace_id":"order-42","data":{},"meta":{"schema_version":1},"attempts":0}`,
       ),
     );
@@ -127,7 +128,7 @@ test("a message without a trace id begins a trace; the relation 'link' begins on
       bq.handle(URN, () => {});
       await bq.publishRaw(
         "orders",
-        new TextEncoder().encode(
+        bytes(
           `{"job":"${URN}","data":{},"meta":{"schema_version":1},"attempts":0}`,
         ),
       );
@@ -155,7 +156,7 @@ test("the span around consume() is no parent of what it handles", async () => {
   await traced(async ({ bq, spans, span }) => {
     bq.handle(URN, () => {});
     const body = `{"job":"${URN}","data":{},"meta":{"schema_version":1},"attempts":0}`;
-    await bq.publishRaw("orders", new TextEncoder().encode(body));
+    await bq.publishRaw("orders", bytes(body));
     await bq.publish(URN, {});
     await trace.getTracer("app").startActiveSpan("loop", async (loop) => {
       await bq.consume({ waitMs: 0 });
@@ -178,7 +179,7 @@ test("a malformed traceparent is no error: the trace is that of the trace id", a
     const traceId = "7b3f9c2a-e41d-4f88-9b2a-1c0d5e6f7a8b";
     await bq.publishRaw(
       "orders",
-      new TextEncoder().encode(
+      bytes(
         `{"job":"${URN}","trace_id":"${traceId}","data":{},"meta":{"schema_version":1},"attempts":0}`,
       ),
       { headers: { traceparent: "00-nonsense" } },
@@ -194,7 +195,7 @@ test("what a message lacks is empty on its span, and its attempts are 0", async 
   await traced(async ({ bq, span }) => {
     bq.handle(URN, () => {});
     const body = `{"job":"${URN}","data":{},"meta":{"schema_version":1}}`;
-    await bq.publishRaw("orders", new TextEncoder().encode(body));
+    await bq.publishRaw("orders", bytes(body));
     await bq.consume({ waitMs: 0 });
     const handled = span(`process ${URN}`);
     assert.equal(handled.attributes["messaging.destination.name"], "");

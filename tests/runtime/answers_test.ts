@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import type { Delivery, Subscription } from "@bq/core/transport";
 import type { Transport } from "@bq/core";
+import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { B0, bytes, ended, URN, withApp } from "./app.ts";
+import { B0, ended, URN, withClient } from "../fixtures/client.ts";
 import { onLease } from "./lease.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
@@ -34,19 +35,22 @@ test("a receive that brings what is no delivery is reported and paced, and the r
     let asked = 0;
     transport.script.receive = () =>
       ++asked === 1 ? Promise.resolve(wrong(answer)) : asked === 2 ? undefined : never();
-    await withApp({ transport, deadLetter: true, concurrency: 4 }, async ({ bq, clock, seen }) => {
-      bq.handle(URN, () => {});
-      const running = bq.run();
-      await clock.advance(0);
-      assert.equal(seen.of("receiveFailed").length, 1, `row ${row}`);
-      assert.match(seen.of("receiveFailed")[0]!.error.message, /'shop'.*no delivery/);
-      assert.deepEqual([seen.of("handled").length, asked], [count, 1]);
-      // It goes on, after a pause.
-      transport.put("shop");
-      await clock.advance(200);
-      assert.equal(seen.of("handled").length, count + 1);
-      await ended(Promise.all([bq.stop(), running]), clock);
-    });
+    await withClient(
+      { transport, deadLetter: true, concurrency: 4 },
+      async ({ bq, clock, seen }) => {
+        bq.handle(URN, () => {});
+        const running = bq.run();
+        await clock.advance(0);
+        assert.equal(seen.of("receiveFailed").length, 1, `row ${row}`);
+        assert.match(seen.of("receiveFailed")[0]!.error.message, /'shop'.*no delivery/);
+        assert.deepEqual([seen.of("handled").length, asked], [count, 1]);
+        // It goes on, after a pause.
+        transport.put("shop");
+        await clock.advance(200);
+        assert.equal(seen.of("handled").length, count + 1);
+        await ended(Promise.all([bq.stop(), running]), clock);
+      },
+    );
   }
 });
 
@@ -55,7 +59,7 @@ test("consume() does not take what is no answer for an empty queue", async () =>
   let asked = 0;
   transport.script.receive = () => ++asked === 1 ? Promise.resolve(wrong(undefined)) : undefined;
   transport.put("shop");
-  await withApp({ transport, deadLetter: true }, async ({ bq, clock }) => {
+  await withClient({ transport, deadLetter: true }, async ({ bq, clock }) => {
     bq.handle(URN, () => {});
     assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).handled, 1);
   });
@@ -90,7 +94,7 @@ test("answers that are no promises are as good as promises of them", async () =>
         resolve(messages.map(() => ({ status: "confirmed" }))),
     }),
   });
-  await withApp({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
     await bq.publish(URN, {});
     bq.handle(URN, () => clock.sleep(5_000));
     const running = bq.run();
@@ -113,7 +117,7 @@ test("a subscribe that brings no subscription ends the run with an error", async
   for (const [answer, message] of rows) {
     const transport = new ScriptedTransport();
     transport.subscribe = () => Promise.resolve(wrong(answer));
-    await withApp({ transport, deadLetter: true }, async ({ bq, clock }) => {
+    await withClient({ transport, deadLetter: true }, async ({ bq, clock }) => {
       bq.handle(URN, () => {});
       await assert.rejects(ended(bq.run(), clock), { code: "connection", fatal: true, message });
     });
@@ -128,7 +132,7 @@ test("a settle that answers neither settled nor expired is reported as failed", 
   ];
   for (const [answer, shown] of rows) {
     const transport = new ScriptedTransport({ settle: () => Promise.resolve(wrong(answer)) });
-    await withApp({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
+    await withClient({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
       bq.handle(URN, () => {});
       transport.put("shop");
       await ended(bq.consume({ waitMs: 0 }), clock);
@@ -165,7 +169,7 @@ test("what the transport does not say about a publish is uncertain", async () =>
   ];
   for (const [answer, statuses] of rows) {
     const transport = new ScriptedTransport({ publish: () => Promise.resolve(wrong(answer)) });
-    await withApp({ transport }, async ({ bq }) => {
+    await withClient({ transport }, async ({ bq }) => {
       const items = [{ message: URN, data: {} }, { message: URN, data: {} }];
       await assert.rejects(bq.publishMany(items), (error) => {
         const { results } = error as { results: readonly { status: string }[] };

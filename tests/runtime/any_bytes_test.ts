@@ -3,9 +3,10 @@
 import assert from "node:assert/strict";
 import { EnvelopeCodec, readEnvelope } from "@bq/core/codec";
 import fc from "fast-check";
+import { bytes } from "../fixtures/bytes.ts";
 import { canonical, documents } from "../core/documents.ts";
 import { test } from "../fixtures/harness.ts";
-import { bodies, bytes, ended, envelope, parsed, withApp } from "./app.ts";
+import { bodies, ended, envelope, parsed, withClient } from "../fixtures/client.ts";
 
 /** Two of the URNs that the generated documents have. */
 const KNOWN = ["urn:babel:shop:paid", "u"];
@@ -54,7 +55,7 @@ for (const strict of [false, true]) {
   const mode = strict ? "with strict" : "without strict";
   test(`any bytes are handled or kept, and the worker goes on, ${mode}`, async () => {
     const check = async (sent: Uint8Array[]): Promise<void> => {
-      await withApp({ maxAttempts: 1, deadLetter: true, strict }, async (fixture) => {
+      await withClient({ maxAttempts: 1, deadLetter: true, strict }, async (fixture) => {
         const { bq, transport, clock } = fixture;
         const met: string[] = [];
         for (const urn of [...KNOWN, "last"]) bq.handle(urn, (_, ctx) => void met.push(ctx.urn));

@@ -3,7 +3,7 @@ import { BabelQueue, type BabelQueueOptions } from "@bq/core";
 import { type Clock, systemClock } from "@bq/core/transport";
 import { recorder } from "@bq/core/testing";
 import { test } from "../fixtures/harness.ts";
-import { URN } from "./app.ts";
+import { URN } from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
 const MESSAGES = 200;

@@ -2,12 +2,12 @@ import assert from "node:assert/strict";
 import { BabelQueue, memory, MemoryStore } from "@bq/core";
 import { fakeClock, inject } from "@bq/core/testing";
 import { test } from "../fixtures/harness.ts";
-import { B0, ended, NOW_MS, URN, warned, withApp } from "./app.ts";
+import { B0, ended, NOW_MS, URN, warned, withClient } from "../fixtures/client.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
 test("close() before any use closes the transport, once for all callers", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq, seen }) => {
+  await withClient({ transport }, async ({ bq, seen }) => {
     const first = bq.close();
     assert.equal(bq.close(), first);
     assert.equal(bq[Symbol.asyncDispose](), first);
@@ -25,7 +25,7 @@ test("close() stops, settles what is in flight, ends the subscription, then disc
     transport.log.push("settle");
     return undefined;
   };
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     bq.handle(URN, async (_, ctx) => {
       await clock.sleep(2_000);
       // The connection is there for what is still at work.
@@ -51,7 +51,7 @@ test("close() stops, settles what is in flight, ends the subscription, then disc
 
 test("close() gives back what a handler cannot finish, then disconnects, within its time", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport, shutdownTimeoutMs: 3_000 }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, shutdownTimeoutMs: 3_000 }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => never());
     const running = bq.run();
     await clock.advance(0);
@@ -69,7 +69,7 @@ test("close() ends within its time although the transport never does, and says s
   for (const [shutdownTimeoutMs, within] of [[4_000, 4_000], [0, 1_000]] as const) {
     let signal: AbortSignal | undefined;
     const transport = new ScriptedTransport({ close: (given) => (signal = given, never()) });
-    await withApp({ transport, shutdownTimeoutMs }, async ({ bq, clock, seen }) => {
+    await withClient({ transport, shutdownTimeoutMs }, async ({ bq, clock, seen }) => {
       await bq.connect();
       let over = false;
       const closing = bq.close().then(() => over = true);
@@ -89,7 +89,7 @@ test("close() ends within its time although a subscription never does", async ()
   const transport = new ScriptedTransport({
     endSubscription: (_queue, given) => (signal = given, never()),
   });
-  await withApp({ transport, shutdownTimeoutMs: 4_000 }, async ({ bq, clock }) => {
+  await withClient({ transport, shutdownTimeoutMs: 4_000 }, async ({ bq, clock }) => {
     const running = bq.run();
     await clock.advance(0);
     await ended(Promise.all([bq.close(), running]), clock);
@@ -110,7 +110,7 @@ test("close() rejects with what the transport's close rejects with, for every ca
 
 test("close() called inside a handler and not awaited lets that handler finish and settles it", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     let closing: Promise<void> | undefined;
     bq.handle(URN, async () => {
       closing = bq.close();
@@ -129,7 +129,7 @@ test("close() called inside a handler and not awaited lets that handler finish a
 
 test("close() awaited inside a handler ends at the deadline, its message given back", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport, shutdownTimeoutMs: 5_000 }, async ({ bq, clock }) => {
+  await withClient({ transport, shutdownTimeoutMs: 5_000 }, async ({ bq, clock }) => {
     let after = false;
     bq.handle(URN, async () => {
       await bq.close();
@@ -149,7 +149,7 @@ test("close() awaited inside a handler ends at the deadline, its message given b
 
 test("close() while the worker backs off ends at once", async () => {
   const transport = new ScriptedTransport({ receive: () => Promise.reject(new Error("down")) });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const running = bq.run();
     await clock.advance(60_000);
     await bq.close();
@@ -159,7 +159,7 @@ test("close() while the worker backs off ends at once", async () => {
 });
 
 test("a stop() that is under way and close() end together", async () => {
-  await withApp({ shutdownTimeoutMs: 10_000 }, async ({ bq, clock }) => {
+  await withClient({ shutdownTimeoutMs: 10_000 }, async ({ bq, clock }) => {
     bq.handle(URN, () => never());
     await bq.publish(URN, {});
     const running = bq.run();
@@ -175,7 +175,7 @@ test("a stop() that is under way and close() end together", async () => {
 
 test("a closed client leaves no wait behind", async () => {
   const transport = new ScriptedTransport({}, { leaseMs: 60_000 });
-  await withApp({ transport, shutdownTimeoutMs: 1_000 }, async ({ bq, clock }) => {
+  await withClient({ transport, shutdownTimeoutMs: 1_000 }, async ({ bq, clock }) => {
     bq.handle(URN, ({ n }) => n === 0 ? never() : undefined);
     const running = bq.run({ queues: ["shop", "video"] });
     await clock.advance(0);
@@ -209,14 +209,14 @@ test("a client that is closed in order says nothing to anybody", async () => {
 test("a message that closing leaves is there for the next client, as its first attempt", async () => {
   const store = new MemoryStore();
   const first = { transport: memory({ store }), shutdownTimeoutMs: 1_000 };
-  await withApp(first, async ({ bq, clock }) => {
+  await withClient(first, async ({ bq, clock }) => {
     bq.handle(URN, () => never());
     await inject(bq, "shop", B0);
     const running = bq.run();
     await clock.advance(0);
     await ended(Promise.all([bq.close(), running]), clock);
   });
-  await withApp({ transport: memory({ store }) }, async ({ bq, clock }) => {
+  await withClient({ transport: memory({ store }) }, async ({ bq, clock }) => {
     const attempts: number[] = [];
     bq.handle(URN, (_, ctx) => void attempts.push(ctx.attempt));
     await ended(bq.consume({ waitMs: 0 }), clock);

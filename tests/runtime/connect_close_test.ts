@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { BabelQueueError, ConnectionError } from "@bq/core";
 import { test } from "../fixtures/harness.ts";
-import { ended, NOW_MS, URN, withApp } from "./app.ts";
+import { ended, NOW_MS, URN, withClient } from "../fixtures/client.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
 test("close() ends every wait for the connection, even for an open that ignores its signal", async () => {
@@ -16,7 +16,7 @@ test("close() ends every wait for the connection, even for an open that ignores 
         );
       },
     });
-    await withApp({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock }) => {
+    await withClient({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock }) => {
       const closed = { name: "BabelQueueError", code: "closed" };
       const waiting = Promise.all([
         assert.rejects(bq.connect(), closed),
@@ -44,7 +44,7 @@ test("an open that is under way ends before the transport is closed, and counts 
       transport.log.push("opened");
       if (!succeeds) throw new Error("refused");
     };
-    await withApp({ transport }, async ({ bq, clock, seen }) => {
+    await withClient({ transport }, async ({ bq, clock, seen }) => {
       const outcome = assert.rejects(bq.connect(), { code: "closed" });
       await clock.advance(100);
       const closing = bq.close();
@@ -65,7 +65,7 @@ test("a transport whose open never ends is closed all the same, within the time"
     open: () => never(),
     close: (given) => (signal = given, undefined),
   });
-  await withApp({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock }) => {
+  await withClient({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock }) => {
     const outcome = assert.rejects(bq.connect(), { code: "closed" });
     await clock.advance(0);
     const closing = bq.close();
@@ -79,7 +79,7 @@ test("a transport whose open never ends is closed all the same, within the time"
 test("close() ends the wait between two tries", async () => {
   const refused = (): Promise<never> => Promise.reject(new ConnectionError("refused"));
   const transport = new ScriptedTransport({ open: refused });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const connecting = assert.rejects(bq.connect(), { code: "closed" });
     await clock.advance(0);
     await bq.close();
@@ -90,7 +90,7 @@ test("close() ends the wait between two tries", async () => {
 
 test("a client that is closed refuses every call by name", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     await bq.close();
     const closed = (error: unknown): boolean => {
       assert.ok(error instanceof BabelQueueError);

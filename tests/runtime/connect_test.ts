@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { BabelQueue, BabelQueueError, ConnectionError, memory } from "@bq/core";
 import { test } from "../fixtures/harness.ts";
-import { ended, gate, NOW_MS, URN, withApp } from "./app.ts";
+import { ended, gate, NOW_MS, URN, withClient } from "../fixtures/client.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
 const refused = (): Promise<never> => Promise.reject(new ConnectionError("refused"));
@@ -9,7 +9,7 @@ const refused = (): Promise<never> => Promise.reject(new ConnectionError("refuse
 test("connect() opens once, whoever asks for the connection and how often", async () => {
   const opening = gate();
   const transport = new ScriptedTransport({ open: () => opening.opened });
-  await withApp({ transport }, async ({ bq, clock, seen }) => {
+  await withClient({ transport }, async ({ bq, clock, seen }) => {
     const asking = Promise.all([
       bq.connect(),
       bq.connect(),
@@ -33,7 +33,7 @@ test("connect() opens once, whoever asks for the connection and how often", asyn
 test("connect() rejects at once with a fatal error, and may be called again", async () => {
   const wrong = new ConnectionError("wrong password", { fatal: true });
   const transport = new ScriptedTransport({ open: () => Promise.reject(wrong) });
-  await withApp({ transport }, async ({ bq, clock, seen }) => {
+  await withClient({ transport }, async ({ bq, clock, seen }) => {
     await assert.rejects(bq.connect(), (error) => error === wrong);
     await assert.rejects(bq.publish(URN, {}), (error) => error === wrong);
     assert.deepEqual([transport.opens, transport.published.length, clock.now()], [2, 0, NOW_MS]);
@@ -44,7 +44,7 @@ test("connect() rejects at once with a fatal error, and may be called again", as
   });
 });
 
-test("what the runtime has no permission for is fatal, however it is wrapped", async () => {
+test("what the platform has no permission for is fatal, however it is wrapped", async () => {
   const named = (name: string, message: string): Error =>
     Object.assign(new Error(message), { name });
   const refusal = named("NotCapable", 'Requires net access to "localhost:6379"');
@@ -57,7 +57,7 @@ test("what the runtime has no permission for is fatal, however it is wrapped", a
   ];
   for (const failure of failures) {
     const transport = new ScriptedTransport({ open: () => Promise.reject(failure) });
-    await withApp({ transport }, async ({ bq, clock, seen }) => {
+    await withClient({ transport }, async ({ bq, clock, seen }) => {
       const isIt = (error: Error): boolean => error === failure || error.cause === failure;
       await assert.rejects(ended(bq.connect(), clock), isIt);
       await assert.rejects(ended(bq.publish(URN, {}), clock), isIt);
@@ -77,7 +77,7 @@ test("a mistake in the program ends connecting and working at once, with what it
   for (const code of ["invalid_option", "unsupported", "closed"] as const) {
     const mistake = new BabelQueueError(code, "Cannot open: not this way");
     const transport = new ScriptedTransport({ open: () => Promise.reject(mistake) });
-    await withApp({ transport }, async ({ bq, clock, seen }) => {
+    await withClient({ transport }, async ({ bq, clock, seen }) => {
       const isIt = (error: unknown): boolean => error === mistake;
       await assert.rejects(ended(bq.connect(), clock), isIt);
       await assert.rejects(ended(bq.publish(URN, {}), clock), isIt);
@@ -105,7 +105,7 @@ test("an error whose cause is itself or cannot be looked at, or that a network r
   const blocked = Object.assign(new Error("connect EPERM"), { code: "EPERM", syscall: "connect" });
   for (const failure of [circular, opaque, blocked]) {
     const transport = new ScriptedTransport({ open: () => Promise.reject(failure) });
-    await withApp({ transport }, async ({ bq, clock }) => {
+    await withClient({ transport }, async ({ bq, clock }) => {
       await assert.rejects(ended(bq.connect(), clock), (error) => error === failure);
       assert.ok(transport.opens > 2);
     });
@@ -121,7 +121,7 @@ test("connect() tries again with doubling waits and tells every failure", async 
       return at.length < 6 ? Promise.reject(failure) : undefined;
     },
   });
-  await withApp({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
     await ended(bq.connect(), clock);
     assert.deepEqual(at, [0, 100, 300, 700, 1_500, 3_100]);
     assert.deepEqual(seen.of("disconnected").map(({ error }) => error), Array(5).fill(failure));
@@ -137,7 +137,7 @@ test("connect() takes up to a half of each wait by chance", async () => {
       return at.length < 3 ? refused() : undefined;
     },
   });
-  await withApp({ transport, random: () => 0.5 }, async ({ bq, clock }) => {
+  await withClient({ transport, random: () => 0.5 }, async ({ bq, clock }) => {
     await ended(bq.connect(), clock);
     assert.deepEqual(at, [0, 75, 225]);
   });
@@ -148,7 +148,7 @@ test("connect() gives up after 30 s with what the last try met", async () => {
   const transport = new ScriptedTransport({
     open: () => Promise.reject(new ConnectionError(`refused ${++tries}`)),
   });
-  await withApp({ transport, random: () => 0 }, async ({ bq, clock }) => {
+  await withClient({ transport, random: () => 0 }, async ({ bq, clock }) => {
     const outcome = assert.rejects(bq.connect(), { code: "connection", message: "refused 9" });
     let over = false;
     void outcome.then(() => over = true);
@@ -163,7 +163,7 @@ test("connect() gives up after 30 s with what the last try met", async () => {
 
 test("connect() does not wait for an open that never answers", async () => {
   const transport = new ScriptedTransport({ open: () => never() });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const outcome = assert.rejects(bq.connect(), { code: "connection", message: /'scripted'/ });
     await clock.advance(30_000);
     await outcome;
@@ -173,7 +173,7 @@ test("connect() does not wait for an open that never answers", async () => {
 test("connect() ends with its signal: before, while it opens, while it waits", async () => {
   const aborted = AbortSignal.abort();
   const hanging = new ScriptedTransport({ open: () => never() });
-  await withApp({ transport: hanging }, async ({ bq, clock }) => {
+  await withClient({ transport: hanging }, async ({ bq, clock }) => {
     await assert.rejects(bq.connect({ signal: aborted }), ConnectionError);
     const abort = new AbortController();
     const outcome = assert.rejects(bq.connect({ signal: abort.signal }), ConnectionError);
@@ -183,7 +183,7 @@ test("connect() ends with its signal: before, while it opens, while it waits", a
     assert.equal(clock.now(), NOW_MS + 10);
   });
   const refusing = new ScriptedTransport({ open: refused });
-  await withApp({ transport: refusing }, async ({ bq, clock }) => {
+  await withClient({ transport: refusing }, async ({ bq, clock }) => {
     const abort = new AbortController();
     const outcome = assert.rejects(bq.connect({ signal: abort.signal }), { message: "refused" });
     await clock.advance(0);
@@ -198,7 +198,7 @@ test("connect() ends with its signal: before, while it opens, while it waits", a
 test("a caller that gives up does not end the wait of another", async () => {
   const opening = gate();
   const transport = new ScriptedTransport({ open: () => opening.opened });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const abort = new AbortController();
     const impatient = assert.rejects(bq.connect({ signal: abort.signal }), ConnectionError);
     const patient = bq.publish(URN, {});
@@ -213,7 +213,7 @@ test("a caller that gives up does not end the wait of another", async () => {
 
 test("what a transport throws that is no Error is told as one", async () => {
   const transport = new ScriptedTransport({ open: () => Promise.reject("no route to host") });
-  await withApp({ transport }, async ({ bq, clock, seen }) => {
+  await withClient({ transport }, async ({ bq, clock, seen }) => {
     const outcome = assert.rejects(bq.connect(), (error) => {
       assert.ok(error instanceof Error);
       assert.equal(error.message, "no route to host");
@@ -230,7 +230,7 @@ test("an open without an answer is given up after 30 s, and the next one may suc
   const transport = new ScriptedTransport({
     open: (_context, signal) => signals.push(signal) === 1 ? never() : undefined,
   });
-  await withApp({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
     const running = bq.run();
     await clock.advance(29_999);
     assert.deepEqual([transport.opens, signals[0]?.aborted], [1, false]);
@@ -249,7 +249,7 @@ test("an open that was given up and succeeds late is a connection, whatever the 
   const transport = new ScriptedTransport();
   transport.script.open = () =>
     transport.opens === 1 ? answering.opened : answering.opened.then(() => Promise.reject(refusal));
-  await withApp({ transport, random: () => 0 }, async ({ bq, clock }) => {
+  await withClient({ transport, random: () => 0 }, async ({ bq, clock }) => {
     const running = bq.run();
     await clock.advance(30_100);
     assert.equal(transport.opens, 2);
@@ -262,7 +262,7 @@ test("an open that was given up and succeeds late is a connection, whatever the 
 
 test("a connection that is lost and found is told once each, and shown", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq, seen }) => {
+  await withClient({ transport }, async ({ bq, seen }) => {
     await bq.connect();
     const { emit } = transport.context!;
     const error = new Error("reset by peer");
@@ -285,7 +285,7 @@ test("a connection that is lost and found is told once each, and shown", async (
 test("the transport gets the client's clock and chance, and bytes that are random", async () => {
   const transport = new ScriptedTransport();
   const draws = [0.25, 0.75];
-  await withApp({ transport, random: () => draws.shift() ?? 0 }, async ({ bq, clock }) => {
+  await withClient({ transport, random: () => draws.shift() ?? 0 }, async ({ bq, clock }) => {
     await bq.connect();
     const context = transport.context!;
     assert.equal(context.clock, clock);

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { inject } from "@bq/core/testing";
 import { test } from "../fixtures/harness.ts";
-import { B0, bodies, ended, envelope, gate, NOW_MS, URN, withApp } from "./app.ts";
+import { B0, bodies, ended, envelope, gate, NOW_MS, URN, withClient } from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
 const NONE = {
@@ -15,7 +15,7 @@ const NONE = {
 };
 
 test("consume() counts what became of every delivery", async () => {
-  await withApp({ deadLetter: true, onUnknownUrn: "dead_letter" }, async ({ bq, clock }) => {
+  await withClient({ deadLetter: true, onUnknownUrn: "dead_letter" }, async ({ bq, clock }) => {
     bq.handle(URN, ({ fails }, ctx) => {
       if (ctx.attempt <= Number(fails)) throw new Error("boom");
     });
@@ -38,7 +38,7 @@ test("consume() counts what became of every delivery", async () => {
 });
 
 test("consume() counts drops where nothing may be dead-lettered", async () => {
-  await withApp({ onUnknownUrn: "delete", maxAttempts: 1 }, async ({ bq, clock, seen }) => {
+  await withClient({ onUnknownUrn: "delete", maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => {
       throw new Error("boom");
     });
@@ -56,7 +56,7 @@ test("consume() counts drops where nothing may be dead-lettered", async () => {
 });
 
 test("consume() of an empty queue ends after its wait, at once with a wait of 0", async () => {
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     assert.deepEqual(await bq.consume({ waitMs: 0 }), NONE);
     for (const [options, waitMs] of [[{ waitMs: 250 }, 250], [{}, 1_000]] as const) {
       let over = false;
@@ -71,7 +71,7 @@ test("consume() of an empty queue ends after its wait, at once with a wait of 0"
 });
 
 test("consume() waits for each next message again, and ends when one wait brings none", async () => {
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     bq.handle(URN, () => {});
     for (const delayMs of [80, 160, 261]) await bq.publish(URN, {}, { delayMs });
     const counts = await ended(bq.consume({ waitMs: 100 }), clock);
@@ -85,7 +85,7 @@ test("consume() takes exactly maxMessages, whatever the concurrency and the rece
   ) {
     for (const maxMessages of [1, 3, 7, 20]) {
       const transport = new ScriptedTransport({}, { maxConcurrentReceives });
-      await withApp({ transport }, async ({ bq, clock }) => {
+      await withClient({ transport }, async ({ bq, clock }) => {
         await bq.connect();
         let most = 0;
         let now = 0;
@@ -106,7 +106,7 @@ test("consume() takes exactly maxMessages, whatever the concurrency and the rece
 });
 
 test("consume() with a maximum ends early on an empty queue", async () => {
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     bq.handle(URN, () => {});
     for (let n = 0; n < 2; n++) await bq.publish(URN, {});
     const counts = await ended(bq.consume({ maxMessages: 5, concurrency: 4, waitMs: 0 }), clock);
@@ -115,7 +115,7 @@ test("consume() with a maximum ends early on an empty queue", async () => {
 });
 
 test("every delivery counts towards maxMessages, a repeated one too", async () => {
-  await withApp({}, async ({ bq, transport, clock }) => {
+  await withClient({}, async ({ bq, transport, clock }) => {
     const attempts: number[] = [];
     bq.handle(URN, (_, ctx) => {
       attempts.push(ctx.attempt);
@@ -130,7 +130,7 @@ test("every delivery counts towards maxMessages, a repeated one too", async () =
 });
 
 test("consume() ends when its signal is aborted: what is in flight is finished, the rest stays", async () => {
-  await withApp({ concurrency: 2 }, async ({ bq, transport, clock }) => {
+  await withClient({ concurrency: 2 }, async ({ bq, transport, clock }) => {
     const working = gate();
     const stop = new AbortController();
     bq.handle(URN, () => working.opened);
@@ -145,7 +145,7 @@ test("consume() ends when its signal is aborted: what is in flight is finished, 
 });
 
 test("consume() works on the queue it is given", async () => {
-  await withApp({}, async ({ bq, transport, clock }) => {
+  await withClient({}, async ({ bq, transport, clock }) => {
     const queues: string[] = [];
     bq.handle(URN, (_, ctx) => void queues.push(ctx.queue));
     await bq.publish(URN, {});
@@ -157,7 +157,7 @@ test("consume() works on the queue it is given", async () => {
 });
 
 test("the counts of one consume() are its own and do not change later", async () => {
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     bq.handle(URN, () => {});
     await bq.publish(URN, {});
     const first = await ended(bq.consume({ waitMs: 0 }), clock);
@@ -168,7 +168,7 @@ test("the counts of one consume() are its own and do not change later", async ()
 });
 
 test("consume() does not wait for a message that is delayed beyond its wait", async () => {
-  await withApp({}, async ({ bq, transport, clock }) => {
+  await withClient({}, async ({ bq, transport, clock }) => {
     bq.handle(URN, () => {});
     await bq.publish(URN, {}, { delayMs: 5_000 });
     assert.deepEqual(await ended(bq.consume(), clock), NONE);

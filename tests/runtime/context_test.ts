@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { defineMessage, type HandlerContext, type JsonObject } from "@bq/core";
 import { inject, type InjectOptions } from "@bq/core/testing";
 import { z } from "zod";
+import { text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
 import {
   B0,
@@ -11,10 +12,9 @@ import {
   envelope,
   META,
   parsed,
-  text,
   URN,
-  withApp,
-} from "./app.ts";
+  withClient,
+} from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
 const UUID = /^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$/;
@@ -25,7 +25,7 @@ async function inHandler(
   look: (ctx: HandlerContext, data: JsonObject, fixture: ClientFixture) => unknown,
   options: InjectOptions = {},
 ): Promise<void> {
-  await withApp({ maxAttempts: 1 }, async (fixture) => {
+  await withClient({ maxAttempts: 1 }, async (fixture) => {
     const { bq, clock, seen } = fixture;
     bq.handle(URN, (data, ctx) => look(ctx, data, fixture));
     await inject(bq, "shop", body, options);
@@ -68,7 +68,7 @@ test("ctx.attempt counts from 1, the envelope keeps the number in the bytes", as
     ];
   for (const [literal, counting, attempt, own] of rows) {
     const transport = new ScriptedTransport();
-    await withApp({ transport }, async ({ bq, clock, seen }) => {
+    await withClient({ transport }, async ({ bq, clock, seen }) => {
       await bq.connect();
       const got: unknown[] = [];
       bq.handle(URN, (_, ctx) => void got.push(ctx.attempt, ctx.envelope.attempts));
@@ -198,7 +198,7 @@ test("ctx.publish() takes definitions, refuses bad data, and its failure is the 
     await ctx.publish(Paid, { id: 7 });
     assert.equal((await bodies(transport, "shop")).length, 2);
   });
-  await withApp({ maxAttempts: 1 }, async ({ bq, clock, seen }) => {
+  await withClient({ maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     bq.handle(URN, (_, ctx) => ctx.publish("", {}));
     await inject(bq, "shop", B0);
     assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).failed, 1);
@@ -207,7 +207,7 @@ test("ctx.publish() takes definitions, refuses bad data, and its failure is the 
 });
 
 test("a message published inside a handler, to its own queue, is handled in its turn", async () => {
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     const order: unknown[] = [];
     bq.handle(URN, async ({ n }, ctx) => {
       order.push(n);

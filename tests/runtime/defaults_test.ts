@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { DEFAULTS, resolveOptions } from "../../runtime/options.ts";
 import { test } from "../fixtures/harness.ts";
 import {
@@ -9,10 +10,9 @@ import {
   envelope,
   NOW_MS,
   parsed,
-  text,
   URN,
-  withApp,
-} from "./app.ts";
+  withClient,
+} from "../fixtures/client.ts";
 import { documentedDefaults } from "./documented.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
@@ -31,8 +31,8 @@ test("every option says its default, except where another call's option says it"
 });
 
 test("a client's documented defaults are the ones it has", () => {
-  const { retry, ...app } = DEFAULTS;
-  const actual: Record<string, unknown> = { ...app, retry };
+  const { retry, ...settings } = DEFAULTS;
+  const actual: Record<string, unknown> = { ...settings, retry };
   for (const [name, value] of Object.entries(retry)) actual[`RetryOptions.${name}`] = value;
   let checked = 0;
   for (const [name, value] of documented) {
@@ -75,7 +75,7 @@ function evaluated(literal: string): unknown {
 
 test("a client without options publishes to and works on 'default'", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport, queue: undefined as never }, async ({ bq, clock }) => {
+  await withClient({ transport, queue: undefined as never }, async ({ bq, clock }) => {
     await bq.publish(URN, {});
     await ended(bq.consume({ waitMs: 0 }), clock);
     assert.equal(transport.published[0]?.queue, "default");
@@ -234,8 +234,13 @@ for (const [name, [value, check]] of Object.entries(BEHAVIOUR)) {
   test(`the default of ${name} is ${value}`, async () => {
     assert.equal(documented.get(name), value);
     const transport = new ScriptedTransport();
-    const app = { maxAttempts: 7, handlerTimeoutMs: 7_777, concurrency: 3, pollTimeoutMs: 444 };
-    await withApp({ transport, ...app }, async (fixture) => {
+    const settings = {
+      maxAttempts: 7,
+      handlerTimeoutMs: 7_777,
+      concurrency: 3,
+      pollTimeoutMs: 444,
+    };
+    await withClient({ transport, ...settings }, async (fixture) => {
       await fixture.bq.connect();
       await check(fixture);
     });
@@ -243,7 +248,7 @@ for (const [name, [value, check]] of Object.entries(BEHAVIOUR)) {
 }
 
 test("an unknown URN that nobody set a strategy for fails like any other message", async () => {
-  await withApp({}, async ({ bq, seen, clock }) => {
+  await withClient({}, async ({ bq, seen, clock }) => {
     await bq.publish(URN, {});
     const counts = await ended(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(counts, {
@@ -262,24 +267,24 @@ test("an unknown URN that nobody set a strategy for fails like any other message
 
 test("without a prefetch a broker may keep as many messages as there are handlers", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport, concurrency: 3 }, async ({ bq, clock }) => {
+  await withClient({ transport, concurrency: 3 }, async ({ bq, clock }) => {
     await ended(bq.consume({ waitMs: 0 }), clock);
     await ended(bq.consume({ waitMs: 0, concurrency: 8 }), clock);
     assert.deepEqual(transport.subscriptions.map(({ prefetch }) => prefetch), [3, 8]);
   });
   const other = new ScriptedTransport();
-  await withApp({ transport: other, concurrency: 3, prefetch: 20 }, async ({ bq, clock }) => {
+  await withClient({ transport: other, concurrency: 3, prefetch: 20 }, async ({ bq, clock }) => {
     await ended(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(other.subscriptions.map(({ prefetch }) => prefetch), [20]);
   });
 });
 
 test("a message that nobody set options for gets three deliveries and is then dropped", async () => {
-  await withApp({}, async ({ bq, transport, seen, clock }) => {
+  await withClient({}, async ({ bq, transport, seen, clock }) => {
     bq.handle(URN, () => {
       throw new Error("boom");
     });
-    await bq.publishRaw("shop", new TextEncoder().encode(B0));
+    await bq.publishRaw("shop", bytes(B0));
     const counts = await ended(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(counts, {
       handled: 0,

@@ -2,10 +2,11 @@
 
 import assert from "node:assert/strict";
 import { BabelQueueError, DeferError } from "@bq/core";
+import { text } from "../fixtures/bytes.ts";
 import { decide, type DecideOptions, type Decision, thrownOutcome } from "../../runtime/decide.ts";
-import { options, POLICIES, subject, text } from "../contract/decisions.ts";
+import { options, POLICIES, subject } from "../contract/decisions.ts";
 import { test } from "../fixtures/harness.ts";
-import { ended, URN, withApp } from "./app.ts";
+import { ended, URN, withClient } from "../fixtures/client.ts";
 
 function deferred(
   broker: string,
@@ -84,7 +85,7 @@ test("new DeferError() rejects a delay that is no time", () => {
 });
 
 test("a deferred message comes again after its wait, as the same attempt; the event and `released` tell it", async () => {
-  await withApp({ maxAttempts: 1, deadLetter: true }, async ({ bq, clock, seen }) => {
+  await withClient({ maxAttempts: 1, deadLetter: true }, async ({ bq, clock, seen }) => {
     const attempts: number[] = [];
     bq.use(async (_ctx, next) => {
       if (attempts.length < 3) {

@@ -8,8 +8,9 @@ import {
 } from "@bq/core";
 import type { StandardIssue, StandardResult } from "@bq/core/schema";
 import { z } from "zod";
+import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { bodies, ended, envelope, parsed, URN, withApp } from "./app.ts";
+import { bodies, ended, envelope, parsed, URN, withClient } from "../fixtures/client.ts";
 
 /** A schema of any behaviour. */
 function schema<Input, Output>(
@@ -42,7 +43,7 @@ test("a definition cannot be changed", () => {
 });
 
 test("what is published is the schema's input as given; a handler gets its output", async () => {
-  await withApp({}, async ({ bq, transport, clock }) => {
+  await withClient({}, async ({ bq, transport, clock }) => {
     const seen: unknown[] = [];
     bq.handle(Order, (order, ctx) => void seen.push([order, ctx.envelope.data]));
     await bq.publish(Order, { id: "1042" });
@@ -54,7 +55,7 @@ test("what is published is the schema's input as given; a handler gets its outpu
 });
 
 test("publish() refuses data that the schema refuses, and sends nothing", async () => {
-  await withApp({}, async ({ bq, transport }) => {
+  await withClient({}, async ({ bq, transport }) => {
     await bq.connect();
     await assert.rejects(bq.publish(Order, { id: 7 } as never), (error) => {
       assert.ok(error instanceof InvalidPayloadError);
@@ -68,7 +69,7 @@ test("publish() refuses data that the schema refuses, and sends nothing", async 
 });
 
 test("a message whose data the schema refuses takes the failure route, unhandled", async () => {
-  await withApp({ maxAttempts: 2, deadLetter: true }, async ({ bq, transport, seen, clock }) => {
+  await withClient({ maxAttempts: 2, deadLetter: true }, async ({ bq, transport, seen, clock }) => {
     let handled = 0;
     bq.handle(Order, () => void handled++);
     await bq.publish(URN, { id: 7 });
@@ -92,7 +93,7 @@ test("a message whose data the schema refuses takes the failure route, unhandled
 });
 
 test("a schema may take its time on both sides", async () => {
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     const asked: unknown[] = [];
     const Slow = defineMessage(
       URN,
@@ -126,7 +127,7 @@ test("a refusal names the first place, however its path is spelled", async () =>
     [[{ message: "first" }, { message: "second" }], "<root>: first"],
     [[], "<root>: invalid"],
   ];
-  await withApp({}, async ({ bq }) => {
+  await withClient({}, async ({ bq }) => {
     for (const [issues, violation] of rows) {
       const Never = defineMessage(URN, schema(() => ({ issues })));
       await assert.rejects(bq.publish(Never, {}), { name: "InvalidPayloadError", violation });
@@ -142,7 +143,7 @@ test("a schema that throws fails the publish, and on the other side the message"
     }]
   ) {
     const Broken = defineMessage(URN, schema(validate));
-    await withApp({ maxAttempts: 1 }, async ({ bq, seen, clock }) => {
+    await withClient({ maxAttempts: 1 }, async ({ bq, seen, clock }) => {
       bq.handle(Broken, () => {});
       await assert.rejects(bq.publish(Broken, {}), (error) => error === broken);
       await bq.publish(URN, {});
@@ -154,7 +155,7 @@ test("a schema that throws fails the publish, and on the other side the message"
 
 test("a schema that gives undefined gives its handler undefined", async () => {
   const Void = defineMessage(URN, schema<object, undefined>(() => ({ value: undefined })));
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     const seen: unknown[] = [];
     bq.handle(Void, (data) => void seen.push(data));
     await bq.publish(Void, {});
@@ -165,7 +166,7 @@ test("a schema that gives undefined gives its handler undefined", async () => {
 
 test("a handler of a definition that asks for bigint gets exact integers to its schema", async () => {
   const Entry = defineMessage(URN, z.object({ amount: z.bigint() }));
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     const seen: bigint[] = [];
     bq.handle(Entry, ({ amount }) => void seen.push(amount), { bigint: true });
     await bq.publish(Entry, { amount: 9007199254740993n });
@@ -175,10 +176,10 @@ test("a handler of a definition that asks for bigint gets exact integers to its 
 });
 
 test("a definition is handled by its URN, whoever published the message", async () => {
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     const seen: unknown[] = [];
     bq.handle(Order, (order) => void seen.push(order.id));
-    await bq.publishRaw("shop", new TextEncoder().encode(envelope({ data: '{"id":"7"}' })));
+    await bq.publishRaw("shop", bytes(envelope({ data: '{"id":"7"}' })));
     await ended(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(seen, [7]);
   });

@@ -3,7 +3,7 @@ import type { BabelQueueOptions } from "@bq/core";
 import type { Delivery, SettlementPolicy } from "@bq/core/transport";
 import { SettleWriteError } from "@bq/core/codec";
 import { test } from "../fixtures/harness.ts";
-import { B0, ended, URN, withApp } from "./app.ts";
+import { B0, ended, URN, withClient } from "../fixtures/client.ts";
 import { never, type Script, ScriptedTransport } from "./scripted.ts";
 
 /** One message, and everything that is told about it. */
@@ -112,7 +112,7 @@ for (const [what, row] of Object.entries(ROWS)) {
     const { script = {}, policy = {}, leaseMs } = row;
     const lease = leaseMs === undefined ? {} : { leaseMs, extends: false };
     const transport = new ScriptedTransport(script, { policy, ...lease });
-    await withApp({ transport, ...row.options }, async ({ bq, clock, seen }) => {
+    await withClient({ transport, ...row.options }, async ({ bq, clock, seen }) => {
       await bq.connect();
       const over = Promise.withResolvers<void>();
       const { handler } = row;

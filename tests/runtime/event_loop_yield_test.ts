@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { test } from "../fixtures/harness.ts";
-import { URN } from "./app.ts";
+import { URN } from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
 /** More rounds than one turn of the event loop can take, however fast. */

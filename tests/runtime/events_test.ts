@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueEvent, describeEvent, memory } from "@bq/core";
 import { fakeClock, inject } from "@bq/core/testing";
 import { test } from "../fixtures/harness.ts";
-import { B0, ended, NOW_MS, URN, warned, withApp } from "./app.ts";
+import { B0, ended, NOW_MS, URN, warned, withClient } from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
 /** Everything an iterator gives until it ends. */
@@ -13,7 +13,7 @@ async function read(events: AsyncIterable<BabelQueueEvent>): Promise<string[]> {
 }
 
 test("the events of a message come in the order of what happens, each with its level", async () => {
-  await withApp({ maxAttempts: 2, deadLetter: true }, async ({ bq, clock, seen }) => {
+  await withClient({ maxAttempts: 2, deadLetter: true }, async ({ bq, clock, seen }) => {
     bq.handle(URN, (_, ctx) => {
       if (ctx.attempt > 0) throw new Error("boom");
     });
@@ -44,7 +44,7 @@ test("the events of a message come in the order of what happens, each with its l
 });
 
 test("a handled message is told with the time it took", async () => {
-  await withApp({}, async ({ bq, clock, seen }) => {
+  await withClient({}, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => clock.sleep(250));
     await bq.publish(URN, {});
     await ended(bq.consume({ waitMs: 0 }), clock);
@@ -55,7 +55,7 @@ test("a handled message is told with the time it took", async () => {
 });
 
 test("an iterator gives the events from its start on, and ends when the client is closed", async () => {
-  await withApp({}, async ({ bq, seen }) => {
+  await withClient({}, async ({ bq, seen }) => {
     await bq.connect();
     const late = bq.events();
     const other = bq.events();
@@ -72,7 +72,7 @@ test("an iterator gives the events from its start on, and ends when the client i
 });
 
 test("an iterator that waits when the client is closed ends, and so does one that begins later", async () => {
-  await withApp({}, async ({ bq }) => {
+  await withClient({}, async ({ bq }) => {
     const events = bq.events();
     const waiting = [events.next(), events.next()];
     await bq.close();
@@ -83,7 +83,7 @@ test("an iterator that waits when the client is closed ends, and so does one tha
 
 test("each waiting reader of an iterator gets one event, in order", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     const events = bq.events();
     const waiting = [events.next(), events.next()];
     await bq.connect();
@@ -95,7 +95,7 @@ test("each waiting reader of an iterator gets one event, in order", async () => 
 
 test("an iterator that is left ends, and forgets what it kept", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     const events = bq.events();
     await bq.connect();
     transport.context!.emit({ type: "disconnected" });
@@ -109,7 +109,7 @@ test("an iterator that is left ends, and forgets what it kept", async () => {
 
 test("an iterator that nobody reads keeps the last 10,000 events", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     await bq.connect();
     const events = bq.events();
     for (let n = 0; n < 12_345; n++) {

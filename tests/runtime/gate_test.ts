@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import type { Delivery } from "@bq/core/transport";
+import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { B0, bytes, ended, envelope, URN, withApp } from "./app.ts";
+import { B0, ended, envelope, URN, withClient } from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
 /** Hands out one delivery with a native version that nobody supports. */
@@ -10,7 +11,7 @@ async function gated(
   look: (transport: ScriptedTransport, events: readonly object[]) => void,
 ): Promise<void> {
   const transport = new ScriptedTransport();
-  await withApp({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
     await bq.connect();
     bq.handle(URN, () => assert.fail("a gated message met a handler"));
     transport.put("shop", B0, { schemaVersion: "2", ...delivery });

@@ -3,7 +3,7 @@ import { BabelQueue, defineMessage, memory } from "@bq/core";
 import { inject } from "@bq/core/testing";
 import { z } from "zod";
 import { test } from "../fixtures/harness.ts";
-import { B0, bodies, ended, envelope, parsed, URN, withApp } from "./app.ts";
+import { B0, bodies, ended, envelope, parsed, URN, withClient } from "../fixtures/client.ts";
 import { never } from "./scripted.ts";
 
 const nothing = (): void => {};
@@ -60,7 +60,7 @@ test("handle() refuses a blank URN and what is no function", async () => {
 });
 
 test("a handler that was refused leaves the first one in its place", async () => {
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     const seen: string[] = [];
     bq.handle(URN, () => void seen.push("first"), { queue: "shop" });
     assert.throws(() => bq.handle(URN, () => void seen.push("second")));
@@ -72,7 +72,7 @@ test("a handler that was refused leaves the first one in its place", async () =>
 });
 
 test("a handler bound to a queue handles messages from there only", async () => {
-  await withApp({ onUnknownUrn: "dead_letter" }, async ({ bq, transport, clock }) => {
+  await withClient({ onUnknownUrn: "dead_letter" }, async ({ bq, transport, clock }) => {
     const seen: unknown[] = [];
     bq.handle(URN, (_, ctx) => void seen.push(["on shop", ctx.queue]), { queue: "shop" });
     bq.handle(URN, (_, ctx) => void seen.push(["on video", ctx.queue]), { queue: "video" });
@@ -86,7 +86,7 @@ test("a handler bound to a queue handles messages from there only", async () => 
 });
 
 test("a URN is matched exactly: no case, no prefix, no blank", async () => {
-  await withApp({ onUnknownUrn: "delete" }, async ({ bq, seen, clock }) => {
+  await withClient({ onUnknownUrn: "delete" }, async ({ bq, seen, clock }) => {
     let handled = 0;
     bq.handle(URN, () => void handled++);
     for (const job of [URN.toUpperCase(), `${URN}:x`, URN.slice(0, -1), `${URN}\u00a0`]) {
@@ -100,7 +100,7 @@ test("a URN is matched exactly: no case, no prefix, no blank", async () => {
 
 test("a URN that is the name of an object's member is an unknown URN like any other", async () => {
   const names = ["constructor", "__proto__", "toString", "hasOwnProperty", "valueOf"];
-  await withApp({ onUnknownUrn: "dead_letter" }, async ({ bq, transport, seen, clock }) => {
+  await withClient({ onUnknownUrn: "dead_letter" }, async ({ bq, transport, seen, clock }) => {
     bq.handle(URN, () => {});
     for (const name of names) await inject(bq, "shop", envelope({ job: `"${name}"` }));
     const counts = await ended(bq.consume({ waitMs: 0 }), clock);
@@ -109,7 +109,7 @@ test("a URN that is the name of an object's member is an unknown URN like any ot
     const records = (await bodies(transport, "shop.dlq")).map(parsed);
     assert.deepEqual(records.map(({ job }) => job), names);
   });
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     const seen: string[] = [];
     for (const name of names) {
       bq.handle(name, (_, ctx) => void seen.push(ctx.urn));
@@ -123,7 +123,7 @@ test("a URN that is the name of an object's member is an unknown URN like any ot
 test("a handler's own maxAttempts stands in for the client's, above and below it", async () => {
   const rows = [[1, 1], [5, 5], [undefined, 3]] as const;
   for (const [maxAttempts, deliveries] of rows) {
-    await withApp({ maxAttempts: 3, deadLetter: true }, async ({ bq, transport, clock }) => {
+    await withClient({ maxAttempts: 3, deadLetter: true }, async ({ bq, transport, clock }) => {
       const attempts: number[] = [];
       const fail = (_: unknown, ctx: { readonly attempt: number }): never => {
         attempts.push(ctx.attempt);
@@ -143,7 +143,7 @@ test("a handler's own maxAttempts stands in for the client's, above and below it
 });
 
 test("a handler's own timeoutMs stands in for the client's", async () => {
-  await withApp({ handlerTimeoutMs: 60_000, maxAttempts: 1 }, async ({ bq, seen, clock }) => {
+  await withClient({ handlerTimeoutMs: 60_000, maxAttempts: 1 }, async ({ bq, seen, clock }) => {
     bq.handle(URN, () => never(), { timeoutMs: 500 });
     bq.handle("urn:babel:slow", () => never());
     await bq.publish(URN, {});
@@ -162,7 +162,7 @@ test("a handler's own timeoutMs stands in for the client's", async () => {
 test("a handler that asks for bigint gets every integer beyond 2^53 exactly, others as numbers", async () => {
   const data = '{"big":9007199254740993,"neg":-12345678901234567890,"safe":9007199254740991,' +
     '"list":[18446744073709551615],"real":1.5,"exp":1e300}';
-  await withApp({}, async ({ bq, seen, clock }) => {
+  await withClient({}, async ({ bq, seen, clock }) => {
     const got: unknown[] = [];
     bq.handle(URN, (data, ctx) => void got.push(data, ctx.envelope.data), { bigint: true });
     await inject(bq, "shop", envelope({ data }));
@@ -181,7 +181,7 @@ test("a handler that asks for bigint gets every integer beyond 2^53 exactly, oth
 });
 
 test("a handler registered while the worker is at work handles what comes from then on", async () => {
-  await withApp({ onUnknownUrn: "release", unknownUrnReleaseDelayMs: 500 }, async (fixture) => {
+  await withClient({ onUnknownUrn: "release", unknownUrnReleaseDelayMs: 500 }, async (fixture) => {
     const { bq, seen, clock } = fixture;
     const running = bq.run();
     await bq.publish(URN, {});
@@ -196,7 +196,7 @@ test("a handler registered while the worker is at work handles what comes from t
 });
 
 test("a warning about rounded integers comes once a URN", async () => {
-  await withApp({}, async ({ bq, seen, clock }) => {
+  await withClient({}, async ({ bq, seen, clock }) => {
     const got: unknown[] = [];
     for (const urn of ["urn:babel:a", "urn:babel:b"]) {
       bq.handle(urn, ({ n }) => void got.push(n));

@@ -9,7 +9,16 @@ import {
 } from "@bq/core";
 import { fakeClock, inject } from "@bq/core/testing";
 import { test } from "../fixtures/harness.ts";
-import { B0, bodies, ended, envelope, parsed, URN, warned, withApp } from "./app.ts";
+import {
+  B0,
+  bodies,
+  ended,
+  envelope,
+  parsed,
+  URN,
+  warned,
+  withClient,
+} from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
 const hostile = {
@@ -58,7 +67,7 @@ const THROWN: readonly (readonly [name: string, thrown: unknown, error?: string,
 for (const [name, thrown, error, type] of THROWN) {
   for (const way of ["throws", "rejects with"]) {
     test(`a handler that ${way} ${name} has failed, and the worker goes on`, async () => {
-      await withApp(
+      await withClient(
         { maxAttempts: 2, deadLetter: true },
         async ({ bq, transport, clock, seen }) => {
           bq.handle(URN, () => {
@@ -111,7 +120,7 @@ test("whatever a handler throws can be told on the console when nobody listens",
 });
 
 test("a handler that fails twice has failed once", async () => {
-  await withApp({ maxAttempts: 1 }, async ({ bq, clock, seen }) => {
+  await withClient({ maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () =>
       new Promise((_, reject) => {
         reject(new Error("first"));
@@ -127,7 +136,7 @@ test("a handler that fails twice has failed once", async () => {
 
 test("a handler's result is of no interest, whatever it is", async () => {
   const results = [undefined, null, false, 0, "error", new Error("returned"), hostile];
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     bq.handle(URN, ({ n }) => results[n as number]);
     for (let n = 0; n < results.length; n++) await bq.publish(URN, { n });
     assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).handled, results.length);
@@ -135,7 +144,7 @@ test("a handler's result is of no interest, whatever it is", async () => {
 });
 
 test("a thenable that a handler gives is waited for", async () => {
-  await withApp({ maxAttempts: 1 }, async ({ bq, clock }) => {
+  await withClient({ maxAttempts: 1 }, async ({ bq, clock }) => {
     bq.handle(URN, ({ fails }) => ({
       then(resolve: () => void, reject: (error: Error) => void): void {
         if (fails) reject(new Error("boom"));
@@ -149,7 +158,7 @@ test("a thenable that a handler gives is waited for", async () => {
 });
 
 test("a handler that changes its data and headers changes nothing of the retry", async () => {
-  await withApp({}, async ({ bq, transport, clock }) => {
+  await withClient({}, async ({ bq, transport, clock }) => {
     const seen: unknown[] = [];
     bq.handle(URN, (data, ctx) => {
       seen.push(structuredClone(data));
@@ -176,23 +185,26 @@ test("the wait before a retry grows as the options say, and chance takes its par
     [{ multiplier: 2, maxMs: 50 }, 0.5, [0, 0, 0, 0]],
   ];
   for (const [retry, chance, delays] of rows) {
-    await withApp({ retry, maxAttempts: 5, random: () => chance }, async ({ bq, clock, seen }) => {
-      const at: number[] = [];
-      bq.handle(URN, () => {
-        at.push(clock.now());
-        throw new Error("boom");
-      });
-      await bq.publish(URN, {});
-      await ended(bq.consume({ waitMs: 10_000 }), clock);
-      assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), delays);
-      assert.deepEqual(at.slice(1).map((time, n) => time - at[n]!), delays);
-    });
+    await withClient(
+      { retry, maxAttempts: 5, random: () => chance },
+      async ({ bq, clock, seen }) => {
+        const at: number[] = [];
+        bq.handle(URN, () => {
+          at.push(clock.now());
+          throw new Error("boom");
+        });
+        await bq.publish(URN, {});
+        await ended(bq.consume({ waitMs: 10_000 }), clock);
+        assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), delays);
+        assert.deepEqual(at.slice(1).map((time, n) => time - at[n]!), delays);
+      },
+    );
   }
 });
 
 test("RetryAfterError is waited for in place of the options, below the cap only", async () => {
   const retry = { baseMs: 100, maxMs: 500 };
-  await withApp(
+  await withClient(
     { retry, maxAttempts: 3, deadLetter: true },
     async ({ bq, clock, seen, transport }) => {
       const at: number[] = [];
@@ -213,7 +225,7 @@ test("RetryAfterError is waited for in place of the options, below the cap only"
 test("NonRetriableError ends a message at once, with a record or without", async () => {
   const cause = new Error("behind it");
   for (const deadLetter of [true, false]) {
-    await withApp({ deadLetter }, async ({ bq, transport, clock }) => {
+    await withClient({ deadLetter }, async ({ bq, transport, clock }) => {
       let handled = 0;
       bq.handle(URN, () => {
         handled++;
@@ -239,7 +251,7 @@ test("NonRetriableError ends a message at once, with a record or without", async
 
 test("a handler cannot change its headers: what is retried has them as they came", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq, clock, seen }) => {
+  await withClient({ transport }, async ({ bq, clock, seen }) => {
     await bq.connect();
     bq.handle(URN, (_, ctx) => {
       const headers = ctx.headers as Record<string, string>;
@@ -265,7 +277,7 @@ test("a broker's limit cuts a retry's delay, and that is told once a queue", asy
   const transport = new ScriptedTransport({}, {
     policy: { retryDelay: { kind: "native", maxMs: 5_000 } },
   });
-  await withApp({ transport }, async ({ bq, clock, seen }) => {
+  await withClient({ transport }, async ({ bq, clock, seen }) => {
     await bq.connect();
     bq.handle(URN, () => {
       throw new RetryAfterError(60_000);
@@ -282,7 +294,7 @@ test("a broker's limit cuts a retry's delay, and that is told once a queue", asy
 });
 
 test("a count past the cap when it comes is the last delivery, counted on", async () => {
-  await withApp({ maxAttempts: 3, deadLetter: true }, async ({ bq, transport, clock }) => {
+  await withClient({ maxAttempts: 3, deadLetter: true }, async ({ bq, transport, clock }) => {
     const attempts: number[] = [];
     bq.handle(URN, (_, ctx) => {
       attempts.push(ctx.attempt);

@@ -2,11 +2,21 @@ import assert from "node:assert/strict";
 import { HandlerTimeoutError } from "@bq/core";
 import { inject } from "@bq/core/testing";
 import { test } from "../fixtures/harness.ts";
-import { B0, bodies, ended, envelope, gate, NOW_MS, parsed, URN, withApp } from "./app.ts";
+import {
+  B0,
+  bodies,
+  ended,
+  envelope,
+  gate,
+  NOW_MS,
+  parsed,
+  URN,
+  withClient,
+} from "../fixtures/client.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
 test("a handler past its time-out: its message takes the failure route at once, its signal is aborted", async () => {
-  await withApp(
+  await withClient(
     { handlerTimeoutMs: 500, maxAttempts: 3 },
     async ({ bq, transport, clock, seen }) => {
       const signals: AbortSignal[] = [];
@@ -32,7 +42,7 @@ test("a handler past its time-out: its message takes the failure route at once, 
 });
 
 test("a handler past its time-out gives its slot to the next message", async () => {
-  await withApp({ handlerTimeoutMs: 500, maxAttempts: 1 }, async ({ bq, clock }) => {
+  await withClient({ handlerTimeoutMs: 500, maxAttempts: 1 }, async ({ bq, clock }) => {
     const handled: unknown[] = [];
     bq.handle(URN, ({ n }) => n === 0 ? never() : handled.push(n));
     for (let n = 0; n < 3; n++) await bq.publish(URN, { n });
@@ -47,7 +57,7 @@ test("a handler past its time-out gives its slot to the next message", async () 
 
 test("the late result of a handler is ignored and counted, a late failure too", async () => {
   const transport = new ScriptedTransport();
-  await withApp(
+  await withClient(
     { transport, handlerTimeoutMs: 500, concurrency: 2 },
     async ({ bq, clock, seen }) => {
       const late = gate();
@@ -77,7 +87,7 @@ test("the late result of a handler is ignored and counted, a late failure too", 
 });
 
 test("a handler that never returns is dead-lettered at its last attempt with the time-out", async () => {
-  await withApp({ maxAttempts: 2, deadLetter: true }, async ({ bq, transport, clock }) => {
+  await withClient({ maxAttempts: 2, deadLetter: true }, async ({ bq, transport, clock }) => {
     bq.handle(URN, () => never(), { timeoutMs: 100 });
     await inject(bq, "shop", B0);
     await ended(bq.consume({ waitMs: 1_000 }), clock);
@@ -93,7 +103,7 @@ test("a handler that never returns is dead-lettered at its last attempt with the
 });
 
 test("a handler that ends in time has no time-out afterwards", async () => {
-  await withApp({ handlerTimeoutMs: 500 }, async ({ bq, clock, seen }) => {
+  await withClient({ handlerTimeoutMs: 500 }, async ({ bq, clock, seen }) => {
     const signals: AbortSignal[] = [];
     bq.handle(URN, async (_, ctx) => {
       signals.push(ctx.signal);
@@ -109,7 +119,7 @@ test("a handler that ends in time has no time-out afterwards", async () => {
 test("a handler that ended in time has no time-out while its message is being settled", async () => {
   const settling = gate();
   const transport = new ScriptedTransport({ settle: () => settling.opened.then(() => "settled") });
-  await withApp({ transport, handlerTimeoutMs: 500 }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, handlerTimeoutMs: 500 }, async ({ bq, clock, seen }) => {
     let signal: AbortSignal | undefined;
     bq.handle(URN, (_, ctx) => void (signal = ctx.signal));
     const running = bq.run();
@@ -125,7 +135,7 @@ test("a handler that ended in time has no time-out while its message is being se
 });
 
 test("the time-out covers middlewares and the schema", async () => {
-  await withApp({ handlerTimeoutMs: 500, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
+  await withClient({ handlerTimeoutMs: 500, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     let handled = 0;
     bq.use(async (_, next) => {
       await clock.sleep(600);
@@ -144,7 +154,7 @@ test("the time-out covers middlewares and the schema", async () => {
 });
 
 test("a signal that is asked for late is aborted already", async () => {
-  await withApp({ handlerTimeoutMs: 500, maxAttempts: 1 }, async ({ bq, clock }) => {
+  await withClient({ handlerTimeoutMs: 500, maxAttempts: 1 }, async ({ bq, clock }) => {
     const late = gate();
     let reason: unknown;
     bq.handle(URN, async (_, ctx) => {
@@ -163,7 +173,7 @@ test("a signal that is asked for late is aborted already", async () => {
 
 test("the first reason of an abort stays: a time-out is not replaced by the shutdown", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport, handlerTimeoutMs: 500 }, async ({ bq, clock }) => {
+  await withClient({ transport, handlerTimeoutMs: 500 }, async ({ bq, clock }) => {
     let signal: AbortSignal | undefined;
     bq.handle(URN, (_, ctx) => {
       signal = ctx.signal;
@@ -180,7 +190,7 @@ test("the first reason of an abort stays: a time-out is not replaced by the shut
 
 test("a wall clock that is set back or forward changes no time-out", async () => {
   for (const setMs of [-3_600_000, 3_600_000]) {
-    await withApp({ handlerTimeoutMs: 500 }, async (fixture) => {
+    await withClient({ handlerTimeoutMs: 500 }, async (fixture) => {
       const { clock } = fixture;
       let offsetMs = 0;
       const wall = {
@@ -188,7 +198,7 @@ test("a wall clock that is set back or forward changes no time-out", async () =>
         elapsed: () => clock.elapsed(),
         sleep: (ms: number, signal?: AbortSignal) => clock.sleep(ms, signal),
       };
-      await withApp({ clock: wall }, async ({ bq, seen }) => {
+      await withClient({ clock: wall }, async ({ bq, seen }) => {
         bq.handle(URN, () => never(), { timeoutMs: 500 });
         await bq.publish(URN, {});
         const working = bq.consume({ waitMs: 0, maxMessages: 1 });

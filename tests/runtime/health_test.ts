@@ -1,14 +1,14 @@
 import assert from "node:assert/strict";
 import { ConnectionError, RetryAfterError } from "@bq/core";
 import { test } from "../fixtures/harness.ts";
-import { ended, envelope, gate, NOW_MS, URN, withApp } from "./app.ts";
+import { ended, envelope, gate, NOW_MS, URN, withClient } from "../fixtures/client.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
 const IDLE = { inFlight: 0, delayedLocally: 0, settling: 0, lateResults: 0 };
 
 test("health() goes with the client from idle to closed", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     assert.deepEqual(bq.health(), { state: "idle", connected: false, queues: [] });
     await bq.connect();
     assert.deepEqual(bq.health(), { state: "idle", connected: true, queues: [] });
@@ -37,7 +37,7 @@ test("health() goes with the client from idle to closed", async () => {
 test("health() says stopping, whoever asked for it: stop(), close() or the signal", async () => {
   for (const way of ["stop", "close", "signal"]) {
     const transport = new ScriptedTransport();
-    await withApp({ transport }, async ({ bq, clock }) => {
+    await withClient({ transport }, async ({ bq, clock }) => {
       const working = gate();
       const stop = new AbortController();
       bq.handle(URN, () => working.opened);
@@ -58,7 +58,7 @@ test("health() says stopping, whoever asked for it: stop(), close() or the signa
 
 test("health() says working while one queue of several goes on", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const stop = new AbortController();
     bq.handle(URN, () => never());
     const first = bq.run({ queues: ["shop"], signal: stop.signal });
@@ -84,7 +84,7 @@ test("health() of a queue says what its worker is doing", async () => {
     open: () => opening.opened,
     subscribe: () => subscribing.opened,
   });
-  await withApp({ transport, random: () => 0 }, async ({ bq, clock }) => {
+  await withClient({ transport, random: () => 0 }, async ({ bq, clock }) => {
     const running = bq.run();
     const state = async (): Promise<string | undefined> => {
       await clock.advance(0);
@@ -119,7 +119,7 @@ test("health() says backing_off while a queue cannot be subscribed to", async ()
   const transport = new ScriptedTransport({
     subscribe: () => Promise.reject(new ConnectionError("no such queue")),
   });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const running = bq.run();
     await clock.advance(0);
     const [health] = bq.health().queues;
@@ -130,7 +130,7 @@ test("health() says backing_off while a queue cannot be subscribed to", async ()
 
 test("health() counts what is in flight, held and settling, and results that came late", async () => {
   const transport = new ScriptedTransport({}, { policy: { retryDelay: { kind: "local" } } });
-  await withApp({ transport, concurrency: 5, handlerTimeoutMs: 60_000 }, async (fixture) => {
+  await withClient({ transport, concurrency: 5, handlerTimeoutMs: 60_000 }, async (fixture) => {
     const { bq, clock } = fixture;
     const settling = gate();
     const late = gate();
@@ -172,7 +172,7 @@ test("health() counts what is in flight, held and settling, and results that cam
 
 test("health() says when a receive last answered, empty or not", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport, pollTimeoutMs: 700 }, async ({ bq, clock }) => {
+  await withClient({ transport, pollTimeoutMs: 700 }, async ({ bq, clock }) => {
     bq.handle(URN, () => {});
     const running = bq.run();
     const polled = (): number | null | undefined => bq.health().queues[0]?.lastPollAtMs;
@@ -193,7 +193,7 @@ test("health() says when a receive last answered, empty or not", async () => {
 
 test("health() shows a consume() like a run()", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const consuming = bq.consume({ queue: "video", waitMs: 500 });
     await clock.advance(0);
     assert.deepEqual(bq.health().queues.map(({ queue, state }) => [queue, state]), [
@@ -206,7 +206,7 @@ test("health() shows a consume() like a run()", async () => {
 
 test("what health() gave does not change afterwards", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     bq.handle(URN, () => never());
     const running = bq.run();
     await clock.advance(0);

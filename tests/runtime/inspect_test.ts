@@ -1,15 +1,16 @@
 import assert from "node:assert/strict";
 import { ConnectionError } from "@bq/core";
+import { text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { ended, NOW_MS, text, URN, withApp } from "./app.ts";
+import { ended, NOW_MS, URN, withClient } from "../fixtures/client.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
 test("peek() and size() connect by themselves, and remove nothing", async () => {
-  await withApp({}, async ({ bq }) => {
+  await withClient({}, async ({ bq }) => {
     assert.deepEqual(await bq.size("shop"), { ready: 0, delayed: 0, inFlight: 0 });
     assert.equal(bq.health().connected, true);
   });
-  await withApp({}, async ({ bq }) => {
+  await withClient({}, async ({ bq }) => {
     assert.deepEqual(await Array.fromAsync(bq.peek("shop")), []);
     assert.equal(bq.health().connected, true);
     await bq.publish(URN, { n: 1 });
@@ -23,7 +24,7 @@ test("peek() and size() connect by themselves, and remove nothing", async () => 
 });
 
 test("peek() and size() look at the client's queue unless another one is named", async () => {
-  await withApp({ queue: "home" }, async ({ bq }) => {
+  await withClient({ queue: "home" }, async ({ bq }) => {
     await bq.publish(URN, {});
     await bq.publish(URN, {}, { queue: "shop" });
     await bq.publish(URN, {}, { queue: "shop" });
@@ -36,12 +37,12 @@ test("peek() and size() look at the client's queue unless another one is named",
 test("peek() and size() refuse what they cannot do, with the reason", async () => {
   const wrong = new ConnectionError("wrong password", { fatal: true });
   const unable = new ScriptedTransport();
-  await withApp({ transport: unable }, async ({ bq }) => {
+  await withClient({ transport: unable }, async ({ bq }) => {
     await assert.rejects(bq.size("shop"), { code: "unsupported", message: /'shop'.*'scripted'/ });
     await assert.rejects(Array.fromAsync(bq.peek("shop")), { code: "unsupported" });
     assert.equal(unable.opens, 0);
   });
-  await withApp({}, async ({ bq, transport, clock }) => {
+  await withClient({}, async ({ bq, transport, clock }) => {
     await assert.rejects(bq.size(""), { code: "invalid_option" });
     await assert.rejects(Array.fromAsync(bq.peek("")), { code: "invalid_option" });
     for (const max of [0, 1.5, -1]) {
@@ -69,7 +70,7 @@ function silent(): ScriptedTransport {
 }
 
 test("peek() and size() end after 30 s without an answer", async () => {
-  await withApp({ transport: silent() }, async ({ bq, clock }) => {
+  await withClient({ transport: silent() }, async ({ bq, clock }) => {
     await bq.connect();
     const message = /'shop': no answer within 30000 ms$/;
     const looks = [bq.size("shop"), Array.fromAsync(bq.peek("shop"))].map((look) =>
@@ -84,7 +85,7 @@ test("peek() and size() end after 30 s without an answer", async () => {
 });
 
 test("close() ends peek() and size()", async () => {
-  await withApp({ transport: silent() }, async ({ bq, clock }) => {
+  await withClient({ transport: silent() }, async ({ bq, clock }) => {
     await bq.connect();
     const looks = [bq.size("shop"), Array.fromAsync(bq.peek("shop"))].map((look) =>
       assert.rejects(look, { code: "closed" })
@@ -108,7 +109,7 @@ test("peek() ends the transport's iterator when its reader stops early", async (
       }
     },
   });
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     for await (const seen of bq.peek("shop")) {
       assert.equal(seen.state, "ready");
       break;

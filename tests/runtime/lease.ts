@@ -5,7 +5,7 @@
  */
 
 import type { BabelQueueOptions } from "@bq/core";
-import { type ClientFixture, ended, gate, URN, withApp } from "./app.ts";
+import { type ClientFixture, ended, gate, URN, withClient } from "../fixtures/client.ts";
 import { type ScriptedOptions, ScriptedTransport } from "./scripted.ts";
 
 /** What a test of leases works with. */
@@ -20,9 +20,10 @@ export async function onLease(
   options: BabelQueueOptions & ScriptedOptions,
   work: (fixture: LeaseFixture) => Promise<void>,
 ): Promise<void> {
-  const { leaseMs = 10_000, extends: extend = true, maxConcurrentReceives = 1, ...app } = options;
+  const { leaseMs = 10_000, extends: extend = true, maxConcurrentReceives = 1, ...settings } =
+    options;
   const transport = new ScriptedTransport({}, { leaseMs, extends: extend, maxConcurrentReceives });
-  await withApp({ transport, ...app }, async (fixture) => {
+  await withClient({ transport, ...settings }, async (fixture) => {
     const { bq, clock } = fixture;
     const working = gate();
     const signals: AbortSignal[] = [];

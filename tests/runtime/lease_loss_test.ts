@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { BabelQueueError } from "@bq/core";
+import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { B0, bytes, ended, gate, URN, withApp } from "./app.ts";
+import { B0, ended, gate, URN, withClient } from "../fixtures/client.ts";
 import { type LeaseFixture, onLease } from "./lease.ts";
 import { never } from "./scripted.ts";
 
@@ -133,7 +134,7 @@ test("a report of a loss after the settle was issued changes nothing", async () 
 });
 
 test("on memory a message whose lease ran out is handled again, and only its new holder settles it", async () => {
-  await withApp({}, async ({ bq, transport, clock, seen }) => {
+  await withClient({}, async ({ bq, transport, clock, seen }) => {
     const first = gate();
     const attempts: number[] = [];
     bq.handle(URN, (_, ctx) => {

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import type { Clock } from "@bq/core";
 import { SettleWriteError } from "@bq/core/codec";
 import { test } from "../fixtures/harness.ts";
-import { B0, ended, gate, NOW_MS, URN, withApp } from "./app.ts";
+import { B0, ended, gate, NOW_MS, URN, withClient } from "../fixtures/client.ts";
 import { onLease } from "./lease.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
@@ -129,7 +129,7 @@ test("the lease is kept through the pause that follows a failed write", async ()
       kind === "deadLetter" ? Promise.reject(new SettleWriteError("no space")) : undefined,
   }, { leaseMs: 600, policy: { writeFailed: { kind: "return", localDelayMs: 1_000 } } });
   const options = { transport, deadLetter: true, maxAttempts: 1 };
-  await withApp(options, async ({ bq, clock, seen }) => {
+  await withClient(options, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => {
       throw new Error("boom");
     });
@@ -152,7 +152,7 @@ test("the lease is kept through the pause that follows a failed write", async ()
 
 test("an unsettled message without a lease is kept as long as it takes", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq, clock, seen }) => {
+  await withClient({ transport }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => clock.sleep(1_000_000));
     const running = bq.run();
     await clock.advance(0);
@@ -181,9 +181,9 @@ function jumping(base: Clock): Clock & { jump(elapsedMs: number, wallMs?: number
 
 test("a handler that blocks the event loop past its lease settles nothing", async () => {
   const transport = new ScriptedTransport({}, { leaseMs: 10_000 });
-  await withApp({}, async ({ clock: base }) => {
+  await withClient({}, async ({ clock: base }) => {
     const clock = jumping(base);
-    await withApp({ transport, clock }, async ({ bq, seen }) => {
+    await withClient({ transport, clock }, async ({ bq, seen }) => {
       bq.handle(URN, () => clock.jump(10_000));
       const running = bq.run();
       await base.advance(0);
@@ -205,9 +205,9 @@ test("a handler that blocks the event loop past its lease settles nothing", asyn
 test("a wall clock that is set neither ends nor prolongs a lease", async () => {
   for (const setMs of [-3_600_000, 3_600_000]) {
     const transport = new ScriptedTransport({}, { leaseMs: 10_000, extends: false });
-    await withApp({}, async ({ clock: base }) => {
+    await withClient({}, async ({ clock: base }) => {
       const clock = jumping(base);
-      await withApp({ transport, clock }, async ({ bq, seen }) => {
+      await withClient({ transport, clock }, async ({ bq, seen }) => {
         bq.handle(URN, () => never());
         const running = bq.run();
         await base.advance(0);

@@ -1,8 +1,17 @@
 import assert from "node:assert/strict";
 import { type BabelQueueOptions, RetryAfterError } from "@bq/core";
 import type { Settlement, SettlementPolicy } from "@bq/core/transport";
+import { text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { type ClientFixture, ended, envelope, NOW_MS, parsed, text, URN, withApp } from "./app.ts";
+import {
+  type ClientFixture,
+  ended,
+  envelope,
+  NOW_MS,
+  parsed,
+  URN,
+  withClient,
+} from "../fixtures/client.ts";
 import { never, type ScriptedOptions, ScriptedTransport } from "./scripted.ts";
 
 const held: ScriptedOptions = { policy: { retryDelay: { kind: "local" } } };
@@ -13,7 +22,7 @@ async function whileDelayed(
   work: (fixture: ClientFixture<ScriptedTransport>, running: Promise<void>) => Promise<void>,
   transport: ScriptedTransport = new ScriptedTransport({}, held),
 ): Promise<void> {
-  await withApp({ transport, ...options }, async (fixture) => {
+  await withClient({ transport, ...options }, async (fixture) => {
     const { bq, clock } = fixture;
     bq.handle(URN, ({ afterMs }) => {
       if (typeof afterMs === "number") throw new RetryAfterError(afterMs);
@@ -120,7 +129,7 @@ test("a message that fails while the worker stops is not held", async () => {
 
 test("consume() that ends cuts holds short too", async () => {
   const transport = new ScriptedTransport({}, held);
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     await bq.connect();
     bq.handle(URN, () => {
       throw new RetryAfterError(10_000);
@@ -231,7 +240,7 @@ test("an event says how long a message waits in all, in the worker and at the br
   ];
   for (const [retryDelay, waitsMs] of rows) {
     const transport = new ScriptedTransport({}, { policy: { retryDelay } });
-    await withApp({ transport }, async ({ bq, clock, seen }) => {
+    await withClient({ transport }, async ({ bq, clock, seen }) => {
       await bq.connect();
       bq.handle(URN, () => {
         throw new RetryAfterError(1_500);
@@ -249,7 +258,7 @@ test("an event says how long a message waits in all, in the worker and at the br
 test("a wait in the worker that ends with it says how long it was, and warns as other cuts do", async () => {
   for (const verb of ["stop", "consume"] as const) {
     const transport = new ScriptedTransport({}, held);
-    await withApp({ transport }, async ({ bq, clock, seen }) => {
+    await withClient({ transport }, async ({ bq, clock, seen }) => {
       await bq.connect();
       bq.handle(URN, () => {
         throw new RetryAfterError(20_000);

@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
 import type { HandlerContext } from "@bq/core";
+import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { ended, URN, withApp } from "./app.ts";
+import { ended, URN, withClient } from "../fixtures/client.ts";
 
 test("middlewares wrap every handler, the first one outermost", async () => {
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     const steps: string[] = [];
     for (const name of ["outer", "inner"]) {
       bq.use(async (ctx, next) => {
@@ -32,7 +33,7 @@ test("middlewares wrap every handler, the first one outermost", async () => {
 });
 
 test("a middleware gets the context that the handler gets", async () => {
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     const contexts: HandlerContext[] = [];
     bq.use((ctx, next) => {
       contexts.push(ctx);
@@ -47,7 +48,7 @@ test("a middleware gets the context that the handler gets", async () => {
 });
 
 test("a middleware that does not go on has handled the message", async () => {
-  await withApp({}, async ({ bq, transport, seen, clock }) => {
+  await withClient({}, async ({ bq, transport, seen, clock }) => {
     let handled = 0;
     bq.use(() => "not today");
     bq.use((_, next) => next());
@@ -61,7 +62,7 @@ test("a middleware that does not go on has handled the message", async () => {
 
 test("what a middleware throws, before or after, takes the failure route", async () => {
   for (const when of ["before", "after"]) {
-    await withApp({ maxAttempts: 2 }, async ({ bq, seen, clock }) => {
+    await withClient({ maxAttempts: 2 }, async ({ bq, seen, clock }) => {
       const failure = new Error(`thrown ${when}`);
       let handled = 0;
       bq.use(async (_, next) => {
@@ -83,7 +84,7 @@ test("a middleware sees what the handler throws, and may swallow or replace it",
   const thrown = new Error("from the handler");
   const other = new Error("from the middleware");
   for (const swallows of [true, false]) {
-    await withApp({ maxAttempts: 1 }, async ({ bq, seen, clock }) => {
+    await withClient({ maxAttempts: 1 }, async ({ bq, seen, clock }) => {
       const caught: unknown[] = [];
       bq.use(async (_, next) => {
         try {
@@ -106,7 +107,7 @@ test("a middleware sees what the handler throws, and may swallow or replace it",
 });
 
 test("next() called twice by one middleware is an error, and the handler runs once", async () => {
-  await withApp({ maxAttempts: 1 }, async ({ bq, seen, clock }) => {
+  await withClient({ maxAttempts: 1 }, async ({ bq, seen, clock }) => {
     let handled = 0;
     bq.use(async (_, next) => {
       await next();
@@ -122,21 +123,21 @@ test("next() called twice by one middleware is an error, and the handler runs on
 });
 
 test("a middleware does not run for a message that meets no handler", async () => {
-  await withApp({ onUnknownUrn: "delete" }, async ({ bq, clock }) => {
+  await withClient({ onUnknownUrn: "delete" }, async ({ bq, clock }) => {
     let ran = 0;
     bq.use((_, next) => {
       ran++;
       return next();
     });
     await bq.publish(URN, {});
-    await bq.publishRaw("shop", new TextEncoder().encode("not json"));
+    await bq.publishRaw("shop", bytes("not json"));
     assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).dropped, 2);
     assert.equal(ran, 0);
   });
 });
 
 test("a middleware added at work holds for messages received from then on", async () => {
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     const steps: string[] = [];
     bq.handle(URN, ({ n }) => {
       steps.push(`handler ${n}`);
@@ -155,7 +156,7 @@ test("a middleware added at work holds for messages received from then on", asyn
 });
 
 test("use() refuses what is no function", async () => {
-  await withApp({}, async ({ bq }) => {
+  await withClient({}, async ({ bq }) => {
     for (const none of [undefined, null, {}, "log"]) {
       assert.throws(() => bq.use(none as never), {
         name: "BabelQueueError",
@@ -169,7 +170,7 @@ test("use() refuses what is no function", async () => {
 });
 
 test("next() that is called after its middleware ended runs no handler, and says so", async () => {
-  await withApp({ deadLetter: true }, async ({ bq, clock, seen }) => {
+  await withClient({ deadLetter: true }, async ({ bq, clock, seen }) => {
     const calls: Promise<void>[] = [];
     let handled = 0;
     bq.use((_, next) => {
@@ -187,7 +188,7 @@ test("next() that is called after its middleware ended runs no handler, and says
 
 test("a middleware that takes longer than the handler's time-out, or the worker's, starts no handler", async () => {
   for (const ends of ["time-out", "force"] as const) {
-    await withApp({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
+    await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
       const force = new AbortController();
       let handled = 0;
       bq.use(async (_, next) => {
@@ -208,7 +209,7 @@ test("a middleware that takes longer than the handler's time-out, or the worker'
 });
 
 test("a middleware that is added while a message is inside others waits for the next one", async () => {
-  await withApp({ deadLetter: true }, async ({ bq, clock }) => {
+  await withClient({ deadLetter: true }, async ({ bq, clock }) => {
     const steps: string[] = [];
     bq.use(async (_, next) => {
       await clock.sleep(50);

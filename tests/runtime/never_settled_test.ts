@@ -4,9 +4,17 @@ import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
 import { type Counting, SettleWriteError } from "@bq/core/codec";
 import type { SettlementPolicy } from "@bq/core/transport";
+import { text } from "../fixtures/bytes.ts";
 import { isNeverSettled } from "../../runtime/never_settled.ts";
 import { test } from "../fixtures/harness.ts";
-import { type ClientFixture, ended, envelope, parsed, text, URN, withApp } from "./app.ts";
+import {
+  type ClientFixture,
+  ended,
+  envelope,
+  parsed,
+  URN,
+  withClient,
+} from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
 type BrokerCount = SettlementPolicy["brokerCount"];
@@ -47,7 +55,7 @@ async function delivered(
 ): Promise<void> {
   const { policy, ...rest } = options;
   const transport = new ScriptedTransport({}, { policy: { brokerCount: "beside", ...policy } });
-  await withApp({ transport, deadLetter: true, ...rest }, async (fixture) => {
+  await withClient({ transport, deadLetter: true, ...rest }, async (fixture) => {
     const handled: number[] = [];
     fixture.bq.use(async (ctx, next) => {
       handled.push(ctx.attempt);
@@ -142,7 +150,7 @@ test("a record that cannot be written leaves the message, and the next delivery 
     full = false;
     return Promise.reject(new SettleWriteError("full"));
   };
-  await withApp({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => assert.fail("no handler"));
     await bq.connect();
     for (let n = 0; n < 2; n++) transport.put("shop", undefined, { counting: { floor: 3 } });

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { BabelQueue, BabelQueueError, type BabelQueueOptions, memory } from "@bq/core";
 import { resolveOptions } from "../../runtime/options.ts";
 import { test } from "../fixtures/harness.ts";
-import { URN } from "./app.ts";
+import { URN } from "../fixtures/client.ts";
 
 const MAX = Number.MAX_SAFE_INTEGER;
 const INTEGER = `an integer from 1 to ${MAX}`;

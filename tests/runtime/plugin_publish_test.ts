@@ -13,8 +13,9 @@ import {
   type Plugin,
   type PublishContext,
 } from "@bq/core";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { bytes, ended, text, URN, withApp } from "./app.ts";
+import { ended, URN, withClient } from "../fixtures/client.ts";
 
 /** Everything that lies on a queue, as it was written. */
 async function bodiesOn(bq: BabelQueue, queue = "shop"): Promise<string[]> {
@@ -28,7 +29,7 @@ async function dataOn(bq: BabelQueue, queue = "shop"): Promise<unknown[]> {
 }
 
 test("publish: the first plug-in is outermost and sees what it hands on confirmed", async () => {
-  await withApp({}, async ({ bq }) => {
+  await withClient({}, async ({ bq }) => {
     const steps: string[] = [];
     for (const name of ["outer", "inner"]) {
       bq.use({
@@ -63,7 +64,7 @@ test("publish: a plug-in that only looks leaves the same bytes as none", async (
   };
   const bodies: string[] = [];
   for (const plugin of [undefined, (m: PublishContext) => m.urn, (m: PublishContext) => m.data]) {
-    await withApp({}, async ({ bq }) => {
+    await withClient({}, async ({ bq }) => {
       if (plugin) {
         const publish: Plugin["publish"] = (message, next) => (plugin(message), next());
         bq.use({ name: "look", publish });
@@ -79,7 +80,7 @@ test("publish: a plug-in that only looks leaves the same bytes as none", async (
 
 test("publish: what a plug-in changes is written, and what it leaves stays", async () => {
   const transport = memory();
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     bq.use({
       name: "all",
       publish: (_, next) =>
@@ -109,7 +110,7 @@ test("publish: what a plug-in changes is written, and what it leaves stays", asy
 });
 
 test("publish: data changed in place is written, so that nothing stays in clear by mistake", async () => {
-  await withApp({}, async ({ bq }) => {
+  await withClient({}, async ({ bq }) => {
     bq.use({
       name: "in place",
       publish(message, next) {
@@ -125,7 +126,7 @@ test("publish: data changed in place is written, so that nothing stays in clear 
 });
 
 test("publish: the message is taken in the call, whatever the caller changes meanwhile", async () => {
-  await withApp({}, async ({ bq }) => {
+  await withClient({}, async ({ bq }) => {
     const { promise, resolve } = Promise.withResolvers<void>();
     bq.use({
       name: "slow",
@@ -147,7 +148,7 @@ test("publish: the message is taken in the call, whatever the caller changes mea
 });
 
 test("publish: the schema comes first, and a plug-in's error is the publish's", async () => {
-  await withApp({}, async ({ bq }) => {
+  await withClient({}, async ({ bq }) => {
     let seen = 0;
     const error = new Error("vault is down");
     bq.use({ name: "failing", publish: () => (seen++, Promise.reject(error)) });
@@ -178,7 +179,7 @@ for (
   ] as const
 ) {
   test(`publish: a plug-in that hands on ${name} fails the publish, and nothing is sent`, async () => {
-    await withApp({}, async ({ bq }) => {
+    await withClient({}, async ({ bq }) => {
       bq.use({ name: "bad", publish: (_, next) => next(changed as object) });
       await assert.rejects(bq.publish(URN, {}), { code });
       assert.deepEqual(await dataOn(bq), []);
@@ -187,7 +188,7 @@ for (
 }
 
 test("publish: a plug-in goes on once", async () => {
-  await withApp({}, async ({ bq }) => {
+  await withClient({}, async ({ bq }) => {
     bq.use({
       name: "twice",
       async publish(_, next) {
@@ -201,7 +202,7 @@ test("publish: a plug-in goes on once", async () => {
 });
 
 test("publish: a plug-in that does not go on has published by its own means", async () => {
-  await withApp({}, async ({ bq }) => {
+  await withClient({}, async ({ bq }) => {
     bq.use({ name: "sink", publish: () => Promise.resolve("elsewhere") });
     assert.equal(await bq.publish(URN, {}), "elsewhere");
     assert.deepEqual(await bq.publishMany([{ message: URN, data: {} }]), ["elsewhere"]);
@@ -210,7 +211,7 @@ test("publish: a plug-in that does not go on has published by its own means", as
 });
 
 test("publish: a plug-in that hangs is left at the time-out, and nothing is sent later", async () => {
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     const { promise, resolve } = Promise.withResolvers<void>();
     bq.use({ name: "hanging", publish: (_, next) => promise.then(() => next()) });
     const publishing = bq.publish(URN, {}, { timeoutMs: 1_000 });
@@ -224,7 +225,7 @@ test("publish: a plug-in that hangs is left at the time-out, and nothing is sent
 });
 
 test("publish: what the broker said counts when a plug-in hangs afterwards", async () => {
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     bq.use({
       name: "hanging",
       async publish(_, next) {
@@ -240,7 +241,7 @@ test("publish: what the broker said counts when a plug-in hangs afterwards", asy
 });
 
 test("publishMany: each message passes, in order, and all are sent at once", async () => {
-  await withApp({}, async ({ bq }) => {
+  await withClient({}, async ({ bq }) => {
     const sizes: number[] = [];
     bq.use({
       name: "count",
@@ -261,7 +262,7 @@ test("publishMany: each message passes, in order, and all are sent at once", asy
 });
 
 test("publishMany: one message that a plug-in refuses keeps all from being sent", async () => {
-  await withApp({}, async ({ bq }) => {
+  await withClient({}, async ({ bq }) => {
     const heard: unknown[] = [];
     const error = new Error("no key for tenant 2");
     bq.use({
@@ -288,7 +289,7 @@ test("publishMany: one message that a plug-in refuses keeps all from being sent"
 });
 
 test("ctx.publish passes the plug-ins and continues the trace", async () => {
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     const traces: string[] = [];
     bq.use({
       name: "trace",
@@ -307,7 +308,7 @@ test("ctx.publish passes the plug-ins and continues the trace", async () => {
 });
 
 test("publishRaw passes no plug-in", async () => {
-  await withApp({}, async ({ bq }) => {
+  await withClient({}, async ({ bq }) => {
     bq.use({ name: "none", publish: () => Promise.reject(new Error("asked")) });
     await bq.publishRaw("shop", bytes("raw"));
     assert.deepEqual(await bodiesOn(bq), ["raw"]);

@@ -7,10 +7,10 @@
 import assert from "node:assert/strict";
 import { BabelQueue, memory, type Plugin } from "@bq/core";
 import { test } from "../fixtures/harness.ts";
-import { ended, URN, withApp } from "./app.ts";
+import { ended, URN, withClient } from "../fixtures/client.ts";
 
 test("subscription: plug-ins see every receive and settle, the first one outermost", async () => {
-  await withApp({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock }) => {
+  await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock }) => {
     const seen: string[] = [];
     const around = (name: string): Plugin => ({
       name,

@@ -12,8 +12,9 @@ import {
   type Plugin,
   type PublishContext,
 } from "@bq/core";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { bytes, ended, text, URN, withApp } from "./app.ts";
+import { ended, URN, withClient } from "../fixtures/client.ts";
 
 async function bodiesOn(bq: BabelQueue, queue = "shop"): Promise<string[]> {
   const found: string[] = [];
@@ -22,7 +23,7 @@ async function bodiesOn(bq: BabelQueue, queue = "shop"): Promise<string[]> {
 }
 
 test("handle: data that one plug-in hands on is what the inner ones, the schema and the handler see", async () => {
-  await withApp({ deadLetter: true }, async ({ bq, clock }) => {
+  await withClient({ deadLetter: true }, async ({ bq, clock }) => {
     const seen: unknown[] = [];
     bq.use({
       name: "outer",
@@ -58,7 +59,7 @@ test("handle: data that one plug-in hands on is what the inner ones, the schema 
 });
 
 test("handle: next(undefined) hands on undefined, next() hands on nothing", async () => {
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     const seen: unknown[] = [];
     let pass = false;
     bq.use((_, next) => pass ? next() : next(undefined));
@@ -72,7 +73,7 @@ test("handle: next(undefined) hands on undefined, next() hands on nothing", asyn
 });
 
 test("handle: a plug-in's error takes the failure route, and the bytes go back as they came", async () => {
-  await withApp({ deadLetter: true, maxAttempts: 2 }, async ({ bq, clock }) => {
+  await withClient({ deadLetter: true, maxAttempts: 2 }, async ({ bq, clock }) => {
     bq.use({
       name: "decrypting",
       handle: (_, next) => next({ clear: "canary" }),
@@ -99,7 +100,7 @@ for (
   }] as unknown[]
 ) {
   test(`use() refuses ${JSON.stringify(bad)}`, async () => {
-    await withApp({}, ({ bq }) => {
+    await withClient({}, ({ bq }) => {
       assert.throws(() => bq.use(bad as Plugin), { code: "invalid_option" });
       return Promise.resolve();
     });
@@ -120,7 +121,7 @@ test("use() keeps a plug-in's own this", async () => {
       this.handled++;
     }
   }
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     const counting = new Counting();
     bq.use(counting).handle(URN, () => {});
     await bq.publish(URN, {});
@@ -131,7 +132,7 @@ test("use() keeps a plug-in's own this", async () => {
 
 test("check: sees clear data on both ways, wherever the plug-in stands", async () => {
   for (const first of [true, false]) {
-    await withApp({}, async ({ bq, clock }) => {
+    await withClient({}, async ({ bq, clock }) => {
       const seen: unknown[] = [];
       const looking: Plugin = { name: "look", check: (urn, data) => void seen.push([urn, data]) };
       const sealing: Plugin = {
@@ -150,7 +151,7 @@ test("check: sees clear data on both ways, wherever the plug-in stands", async (
 });
 
 test("check: what it throws fails the publish, and takes the failure route on the way in", async () => {
-  await withApp({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
+  await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     let handled = 0;
     bq.use({
       name: "refusing",

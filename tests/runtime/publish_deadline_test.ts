@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { BabelQueueError, PublishUncertainError } from "@bq/core";
+import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { bytes, ended, gate, NOW_MS, URN, withApp } from "./app.ts";
+import { ended, gate, NOW_MS, URN, withClient } from "../fixtures/client.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
 /** Asserts that the publish is not there. */
@@ -14,7 +15,7 @@ function notSent(error: unknown): boolean {
 test("a publish whose deadline passes before it is sent is an error, and is never sent", async () => {
   const opening = gate();
   const transport = new ScriptedTransport({ open: () => opening.opened });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const outcome = assert.rejects(bq.publish(URN, {}, { timeoutMs: 500 }), notSent);
     await clock.advance(500);
     await outcome;
@@ -28,7 +29,7 @@ test("a publish whose deadline passes before it is sent is an error, and is neve
 
 test("a publish that was sent and is not confirmed in time is uncertain", async () => {
   const transport = new ScriptedTransport({ publish: () => never() });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     await bq.connect();
     for (const timeoutMs of [1, 500, 45_000]) {
       const from = clock.now();
@@ -53,7 +54,7 @@ test("a publish is called off a tenth of its time before the end, at most a seco
     const transport = new ScriptedTransport({
       publish: (_queue, _messages, given) => (signal = given, never()),
     });
-    await withApp({ transport }, async ({ bq, clock }) => {
+    await withClient({ transport }, async ({ bq, clock }) => {
       const outcome = assert.rejects(bq.publish(URN, {}, { timeoutMs }), PublishUncertainError);
       await clock.advance(calledOffMs - 1);
       assert.equal(signal?.aborted, false, String(timeoutMs));
@@ -81,7 +82,7 @@ test("what the transport says within a second of being called off counts", async
           )
         ),
     });
-    await withApp({ transport }, async ({ bq, clock }) => {
+    await withClient({ transport }, async ({ bq, clock }) => {
       const outcome = bq.publish(URN, {}, { timeoutMs: 10_000 }).then(
         () => "confirmed",
         (error) => error.code,
@@ -96,7 +97,7 @@ test("a transport that ends with its signal has not sent the message", async () 
     publish: (_queue, _messages, signal) =>
       new Promise((_, reject) => signal!.addEventListener("abort", () => reject(signal!.reason))),
   });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const outcome = assert.rejects(bq.publish(URN, {}, { timeoutMs: 100 }), {
       code: "publish_failed",
     });
@@ -108,7 +109,7 @@ test("a transport that ends with its signal has not sent the message", async () 
 test("a publish whose signal was aborted before sends nothing", async () => {
   const transport = new ScriptedTransport();
   const signal = AbortSignal.abort();
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     for (let round = 0; round < 2; round++) {
       await assert.rejects(bq.publish(URN, {}, { signal }), notSent);
       await assert.rejects(bq.publishRaw("shop", bytes("x"), { signal }), notSent);
@@ -125,7 +126,7 @@ test("a publish whose signal was aborted before sends nothing", async () => {
 test("a publish whose signal is aborted while it connects sends nothing", async () => {
   const opening = gate();
   const transport = new ScriptedTransport({ open: () => opening.opened });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const abort = new AbortController();
     const outcome = assert.rejects(bq.publish(URN, {}, { signal: abort.signal }), notSent);
     await clock.advance(5);
@@ -143,7 +144,7 @@ test("a publish whose signal is aborted once it was sent is uncertain a second l
   const transport = new ScriptedTransport({
     publish: (_queue, _messages, signal) => (given = signal, never()),
   });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const abort = new AbortController();
     const outcome = assert.rejects(bq.publish(URN, {}, { signal: abort.signal }), {
       code: "publish_uncertain",
@@ -160,7 +161,7 @@ test("a publish whose signal is aborted once it was sent is uncertain a second l
 
 test("a publish whose signal is aborted takes no longer for it than its time-out", async () => {
   const transport = new ScriptedTransport({ publish: () => never() });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     // Before it is called off, and after that.
     for (const abortedAtMs of [4_400, 4_600]) {
       const from = clock.now();
@@ -181,7 +182,7 @@ test("a publish whose signal is aborted takes no longer for it than its time-out
 
 test("close() ends a publish that hangs: it is uncertain", async () => {
   const transport = new ScriptedTransport({ publish: () => never() });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const outcome = assert.rejects(bq.publish(URN, {}), {
       code: "publish_uncertain",
       message:
@@ -200,7 +201,7 @@ test("a publish that the transport confirms while it closes is confirmed", async
     publish: () => confirming.opened.then(() => [{ status: "confirmed" }]),
     close: () => (confirming.open(), Promise.resolve()),
   });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const publishing = bq.publish(URN, {});
     await clock.advance(0);
     await bq.close();
@@ -213,7 +214,7 @@ test("an answer that comes after the deadline disturbs nobody", async () => {
   const transport = new ScriptedTransport({
     publish: () => rejecting.opened.then(() => Promise.reject(new Error("too late"))),
   });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const outcome = assert.rejects(bq.publish(URN, {}, { timeoutMs: 1 }), PublishUncertainError);
     await clock.advance(1);
     await outcome;
@@ -245,7 +246,7 @@ test("no call leaves a listener on the signal it was given, or a wait behind", a
   const transport = new ScriptedTransport({
     publish: (queue) => queue === "bad" ? Promise.reject(new Error("full")) : undefined,
   });
-  await withApp({ transport, deadLetter: true }, async ({ bq, clock }) => {
+  await withClient({ transport, deadLetter: true }, async ({ bq, clock }) => {
     const watched = counted();
     const { signal } = watched;
     await bq.connect({ signal });
@@ -267,7 +268,7 @@ test("no call leaves a listener on the signal it was given, or a wait behind", a
 
 test("a publish whose signal is aborted already opens no connection, and says why it ended", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     const reason = new Error("the request is gone");
     const signal = AbortSignal.abort(reason);
     for (

@@ -2,8 +2,9 @@ import assert from "node:assert/strict";
 import { defineMessage, PublishManyError } from "@bq/core";
 import type { PublishOutcome } from "@bq/core/transport";
 import { z } from "zod";
+import { text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { bodies, ended, NOW_MS, parsed, text, URN, withApp } from "./app.ts";
+import { bodies, ended, NOW_MS, parsed, URN, withClient } from "../fixtures/client.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
 const item = (n: number, queue?: string) => ({
@@ -14,7 +15,7 @@ const item = (n: number, queue?: string) => ({
 
 test("publishMany() keeps the order within a queue and gives the ids in the order given", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     const ids = await bq.publishMany([
       item(0),
       item(1, "video"),
@@ -43,7 +44,7 @@ test("publishMany() keeps the order within a queue and gives the ids in the orde
 test("publishMany() takes each message's own options, and definitions beside URNs", async () => {
   const Order = defineMessage("urn:babel:orders:paid", z.object({ id: z.number() }));
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     await bq.publishMany<object>([
       { message: URN, data: {}, delayMs: 5, key: "k", headers: { a: "1" }, traceId: "t" },
       { message: Order, data: { id: 7 }, meta: { ext: { a: 1 } } },
@@ -60,7 +61,7 @@ test("publishMany() takes each message's own options, and definitions beside URN
 
 test("publishMany() of nothing does nothing", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     assert.deepEqual(await bq.publishMany([]), []);
     assert.deepEqual([transport.opens, transport.published.length], [0, 0]);
   });
@@ -79,7 +80,7 @@ test("publishMany() sends nothing when one message is not valid", async () => {
   ];
   const capabilities = { publishDelay: { kind: "native", maxMs: 60_000 } } as const;
   const transport = new ScriptedTransport({}, { capabilities });
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     for (const [bad, code] of invalid) {
       for (const items of [[item(0), bad], [bad, item(0)], [item(0), bad, item(1, "video")]]) {
         await assert.rejects(bq.publishMany(items as never), { code });
@@ -104,7 +105,7 @@ test("publishMany() throws one error that says what became of each message", asy
     fine: () => Promise.resolve([{ status: "confirmed" }]),
   };
   const transport = new ScriptedTransport({ publish: (queue) => answers[queue]!() });
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     const queues = ["shop", "short", "shop", "broken", "short", "shop", "fine"];
     const publishing = bq.publishMany(queues.map((queue, n) => item(n, queue)));
     await assert.rejects(publishing, (error) => {
@@ -138,7 +139,7 @@ test("publishMany() has one deadline for the whole", async () => {
   const transport = new ScriptedTransport({
     publish: (queue) => queue === "slow" ? never() : undefined,
   });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const publishing = bq.publishMany([item(0, "slow"), item(1, "video")], { timeoutMs: 2_000 });
     const outcome = assert.rejects(publishing, (error) => {
       assert.ok(error instanceof PublishManyError);
@@ -152,7 +153,7 @@ test("publishMany() has one deadline for the whole", async () => {
 });
 
 test("publishMany() puts hundreds of messages on memory in their order", async () => {
-  await withApp({}, async ({ bq, transport, clock }) => {
+  await withClient({}, async ({ bq, transport, clock }) => {
     const ids = await bq.publishMany(Array.from({ length: 300 }, (_, n) => item(n)));
     assert.equal(new Set(ids).size, 300);
     const seen: unknown[] = [];

@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { defineMessage, type StandardSchema } from "@bq/core";
 import type { Outgoing } from "@bq/core/transport";
+import { text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { type ClientFixture, ended, gate, parsed, text, URN, withApp } from "./app.ts";
+import { type ClientFixture, ended, gate, parsed, URN, withClient } from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
 const OTHER = "urn:babel:orders:changed";
@@ -23,7 +24,7 @@ async function published(
   const transport = new ScriptedTransport();
   const opening = gate();
   transport.script.open = () => opening.opened;
-  await withApp({ transport }, async (fixture) => {
+  await withClient({ transport }, async (fixture) => {
     const publishing = work(fixture);
     await fixture.clock.advance(0);
     opening.open();
@@ -94,7 +95,7 @@ test("what the schema says comes before what the codec says, and nothing is sent
   const Refusing = defineMessage(URN, schema(Promise.resolve(), "not today"));
   const Agreeing = defineMessage(URN, schema(Promise.resolve()));
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     const loop: Record<string, unknown> = {};
     loop["self"] = loop;
     await assert.rejects(bq.publish(Refusing, loop), { code: "invalid_payload" });
@@ -109,7 +110,7 @@ test("publishMany() rejects with the first message that is not valid", async () 
   const late = gate();
   const First = defineMessage(URN, schema(late.opened, "first"));
   const Second = defineMessage(OTHER, schema(Promise.resolve(), "second"));
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     const publishing = bq.publishMany([First, Second].map((message) => ({ message, data: {} })));
     const rejected = assert.rejects(publishing, /: <root>: first$/);
     await clock.advance(0);
@@ -119,7 +120,7 @@ test("publishMany() rejects with the first message that is not valid", async () 
 });
 
 test("publishMany() refuses what is no array of messages", async () => {
-  await withApp({}, async ({ bq }) => {
+  await withClient({}, async ({ bq }) => {
     for (const items of [null, {}, "ab", 5, undefined]) {
       await assert.rejects(bq.publishMany(items as never), {
         code: "invalid_option",

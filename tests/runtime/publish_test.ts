@@ -2,8 +2,9 @@ import assert from "node:assert/strict";
 import { BabelQueueError, ConnectionError, PublishUncertainError } from "@bq/core";
 import type { Capabilities, Outgoing, PublishOutcome } from "@bq/core/transport";
 import { EnvelopeKeyError } from "@bq/core/codec";
+import { text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { bodies, NOW_MS, parsed, text, URN, withApp } from "./app.ts";
+import { bodies, NOW_MS, parsed, URN, withClient } from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
 const UUID = /^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$/;
@@ -17,7 +18,7 @@ function sent({ published }: ScriptedTransport): Outgoing {
 
 test("publish() gives meta.id of a canonical envelope that names its queue", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     const id = await bq.publish(` ${URN}\t`, { order_id: 1042, note: "größe" }, {
       queue: "video",
       traceId: "\n chain-1 ",
@@ -35,7 +36,7 @@ test("publish() gives meta.id of a canonical envelope that names its queue", asy
 
 test("publishes on an open connection reach the transport in the call itself, in their order", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     await bq.connect();
     const publishing = [
       bq.publish(URN, {}, { queue: "a" }),
@@ -48,7 +49,7 @@ test("publishes on an open connection reach the transport in the call itself, in
 });
 
 test("publish() gives every message an id of its own, and a blank trace a new one", async () => {
-  await withApp({}, async ({ bq, transport }) => {
+  await withClient({}, async ({ bq, transport }) => {
     const ids = [];
     for (const traceId of ["", " \t"]) ids.push(await bq.publish(URN, {}, { traceId }));
     const sent = (await bodies(transport, "shop")).map(parsed);
@@ -59,7 +60,7 @@ test("publish() gives every message an id of its own, and a blank trace a new on
 
 test("publish() puts extension members into meta and refuses those of the contract", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     await bq.publish(URN, {}, { meta: { ext: { acme: { tenant: 7n } } } });
     assert.ok(text(sent(transport).body).includes(',"ext":{"acme":{"tenant":7}}},"attempts":0}'));
     for (const [name, pointer] of [["id", "/meta/id"], ["ts", "/meta/ts"]] as const) {
@@ -87,7 +88,7 @@ test("publish() refuses data that JSON cannot carry, and names the place", async
     [5, /data/],
     [true, /data/],
   ];
-  await withApp({}, async ({ bq, transport }) => {
+  await withClient({}, async ({ bq, transport }) => {
     await bq.connect();
     for (const [data, message] of rows) {
       await assert.rejects(bq.publish(URN, data as object), (error) => {
@@ -101,7 +102,7 @@ test("publish() refuses data that JSON cannot carry, and names the place", async
 });
 
 test("publish() writes null data as an empty object, and a bigint as an integer", async () => {
-  await withApp({}, async ({ bq, transport }) => {
+  await withClient({}, async ({ bq, transport }) => {
     await bq.publish(URN, null as never);
     await bq.publish(URN, undefined as never);
     await bq.publish(URN, { n: 12345678901234567890n, gone: undefined });
@@ -113,7 +114,7 @@ test("publish() writes null data as an empty object, and a bigint as an integer"
 });
 
 test("publish() takes the data as it is when it is called", async () => {
-  await withApp({}, async ({ bq, transport }) => {
+  await withClient({}, async ({ bq, transport }) => {
     const data = { n: 1 };
     const headers = { tenant: "7" };
     const publishing = bq.publish(URN, data, { headers });
@@ -129,7 +130,7 @@ test("publish() takes the data as it is when it is called", async () => {
 
 test("publish() refuses a message without an identity", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     for (const message of ["", " \t\r\n", undefined, null, 7, {}]) {
       await assert.rejects(bq.publish(message as never, {} as never), (error) => {
         assert.ok(error instanceof BabelQueueError, String(error));
@@ -154,7 +155,7 @@ test("publish() refuses a delay above the transport's limit, and sends nothing",
   ] as const;
   for (const [publishDelay, longest, tooLong, message] of rows) {
     const transport = delays(publishDelay);
-    await withApp({ transport }, async ({ bq }) => {
+    await withClient({ transport }, async ({ bq }) => {
       const refusal = { name: "BabelQueueError", code: "unsupported", message };
       await assert.rejects(bq.publish(URN, {}, { delayMs: tooLong }), refusal);
       await assert.rejects(
@@ -167,7 +168,7 @@ test("publish() refuses a delay above the transport's limit, and sends nothing",
     });
   }
   const unlimited = delays({ kind: "native" });
-  await withApp({ transport: unlimited }, async ({ bq }) => {
+  await withClient({ transport: unlimited }, async ({ bq }) => {
     await bq.publish(URN, {}, { delayMs: Number.MAX_SAFE_INTEGER });
     assert.equal(sent(unlimited).delayMs, Number.MAX_SAFE_INTEGER);
   });
@@ -176,7 +177,7 @@ test("publish() refuses a delay above the transport's limit, and sends nothing",
 test("publish() hands the key on as it is, and headers without blanks and prototype", async () => {
   for (const key of ["order-7", "", null, Uint8Array.of(0, 255)]) {
     const transport = new ScriptedTransport();
-    await withApp({ transport }, async ({ bq }) => {
+    await withClient({ transport }, async ({ bq }) => {
       const headers = { tenant: "7", none: "", "": "x" };
       await bq.publish(URN, {}, { key, headers });
       const outgoing = sent(transport);
@@ -190,7 +191,7 @@ test("publish() hands the key on as it is, and headers without blanks and protot
 
 test("publishRaw() sends the bytes, the key and the headers, and nothing of its own", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     const body = Uint8Array.of(0xff, 0x00, 0x7b);
     const result = await bq.publishRaw("video", body, {
       key: "k",
@@ -206,7 +207,7 @@ test("publishRaw() sends the bytes, the key and the headers, and nothing of its 
 });
 
 test("messages published without waiting arrive in the order of the calls", async () => {
-  await withApp({}, async ({ bq, transport }) => {
+  await withClient({}, async ({ bq, transport }) => {
     await Promise.all(Array.from({ length: 50 }, (_, n) => bq.publish(URN, { n })));
     const order = (await bodies(transport, "shop")).map((body) => parsed(body).data);
     assert.deepEqual(order, Array.from({ length: 50 }, (_, n) => ({ n })));
@@ -245,7 +246,7 @@ test("publish() tells a message that is not there from one that may be", async (
   ];
   for (const [publish, code, cause] of outcomes) {
     const transport = new ScriptedTransport({ publish });
-    await withApp({ transport }, async ({ bq }) => {
+    await withClient({ transport }, async ({ bq }) => {
       for (const call of [bq.publish(URN, {}), bq.publishRaw("shop", new Uint8Array())]) {
         await assert.rejects(call, (error) => {
           assert.ok(error instanceof BabelQueueError);

@@ -2,14 +2,14 @@ import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
 import { inject } from "@bq/core/testing";
 import { test } from "../fixtures/harness.ts";
-import { B0, bodies, ended, envelope, META, parsed, URN, withApp } from "./app.ts";
+import { B0, bodies, ended, envelope, META, parsed, URN, withClient } from "../fixtures/client.ts";
 
 // B0 says `billing` in its meta.queue; every test here receives it from `shop`.
 
 /** Dead-letters one body from `shop` and gives its `dead_letter` member. */
 async function block(body: string, options: BabelQueueOptions = {}): Promise<unknown> {
   let found: unknown;
-  await withApp(
+  await withClient(
     { queue: "home", maxAttempts: 1, deadLetter: true, ...options },
     async ({ bq, transport, clock }) => {
       bq.handle(URN, () => {
@@ -49,7 +49,7 @@ test("a record names the queue received from where the message names none", asyn
 });
 
 test("events, the context and a handler's queue name the queue received from", async () => {
-  await withApp({ queue: "home" }, async ({ bq, clock, seen }) => {
+  await withClient({ queue: "home" }, async ({ bq, clock, seen }) => {
     const met: string[] = [];
     bq.handle(URN, (_, ctx) => void met.push(`shop ${ctx.queue}`), { queue: "shop" });
     bq.handle(URN, (_, ctx) => void met.push(`billing ${ctx.queue}`), { queue: "billing" });
@@ -61,7 +61,7 @@ test("events, the context and a handler's queue name the queue received from", a
 });
 
 test("a handler bound to the queue in meta does not meet a message from another one", async () => {
-  await withApp({ onUnknownUrn: "delete" }, async ({ bq, clock, seen }) => {
+  await withClient({ onUnknownUrn: "delete" }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => assert.fail("it met the handler of 'billing'"), { queue: "billing" });
     await inject(bq, "shop", B0);
     await ended(bq.consume({ waitMs: 0 }), clock);
@@ -70,7 +70,7 @@ test("a handler bound to the queue in meta does not meet a message from another 
 });
 
 test("ctx.publish() without a queue goes to the client's own, wherever the message came from", async () => {
-  await withApp({ queue: "home" }, async ({ bq, transport, clock }) => {
+  await withClient({ queue: "home" }, async ({ bq, transport, clock }) => {
     bq.handle(URN, (_, ctx) => ctx.publish("urn:babel:next", {}));
     await inject(bq, "shop", B0);
     await ended(bq.consume({ queue: "shop", waitMs: 0 }), clock);
@@ -83,7 +83,7 @@ test("ctx.publish() without a queue goes to the client's own, wherever the messa
 });
 
 test("a retry goes back to the queue received from, its meta untouched", async () => {
-  await withApp({ queue: "home", maxAttempts: 2 }, async ({ bq, transport, clock }) => {
+  await withClient({ queue: "home", maxAttempts: 2 }, async ({ bq, transport, clock }) => {
     bq.handle(URN, () => {
       throw new Error("boom");
     });

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
-import { ended, URN, withApp } from "./app.ts";
+import { ended, URN, withClient } from "../fixtures/client.ts";
 import { onLease } from "./lease.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
@@ -8,7 +8,7 @@ test("a handler that forces the stop when its time is over leaves its own messag
   const transport = new ScriptedTransport();
   const force = new AbortController();
   const options = { transport, deadLetter: true, maxAttempts: 1, handlerTimeoutMs: 100 };
-  await withApp(options, async ({ bq, clock, seen }) => {
+  await withClient(options, async ({ bq, clock, seen }) => {
     bq.handle(URN, (_, ctx) => {
       ctx.signal.addEventListener("abort", () => force.abort());
       return never();
@@ -43,7 +43,7 @@ test("handlers that force the stop at its deadline give back each message once",
   const force = new AbortController();
   const stop = new AbortController();
   const options = { transport, deadLetter: true, concurrency: 3, shutdownTimeoutMs: 5_000 };
-  await withApp(options, async ({ bq, clock, seen }) => {
+  await withClient(options, async ({ bq, clock, seen }) => {
     bq.handle(URN, (_, ctx) => {
       ctx.signal.addEventListener("abort", () => force.abort());
       return never();

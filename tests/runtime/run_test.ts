@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import type { RunOptions } from "@bq/core";
+import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { B0, bodies, bytes, ended, gate, NOW_MS, URN, withApp } from "./app.ts";
+import { B0, bodies, ended, gate, NOW_MS, URN, withClient } from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
 /** How many handlers were at work at a time, for each queue. */
@@ -27,7 +28,7 @@ test("run() has as many handlers at work as each queue was given, and never more
     [{}, { shop: 2 }],
   ];
   for (const [options, most] of rows) {
-    await withApp({ concurrency: 2 }, async ({ bq, clock, transport }) => {
+    await withClient({ concurrency: 2 }, async ({ bq, clock, transport }) => {
       const meter = new Meter();
       bq.handle(URN, (_, ctx) => meter.during(ctx.queue, clock.sleep(100)));
       for (const queue of Object.keys(most)) {
@@ -62,7 +63,7 @@ test("run() asks for its free slots only, in no more receives at a time than the
         return [];
       });
     };
-    await withApp({ transport, concurrency: 7 }, async ({ bq, clock }) => {
+    await withClient({ transport, concurrency: 7 }, async ({ bq, clock }) => {
       const running = bq.run();
       for (let n = 0; n < 20; n++) {
         await clock.advance(13);
@@ -86,7 +87,7 @@ test("a slot is free when the settle is issued: the next receive goes out in the
     order.push("receive");
     return undefined;
   };
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const handling = gate();
     bq.handle(URN, () => handling.opened);
     const running = bq.run();
@@ -107,7 +108,7 @@ test("receiving pauses once as many settles are open as there are slots and pref
   const transport = new ScriptedTransport({
     settle: () => settling.opened.then(() => "settled"),
   });
-  await withApp({ transport, concurrency: 2, prefetch: 3 }, async ({ bq, clock }) => {
+  await withClient({ transport, concurrency: 2, prefetch: 3 }, async ({ bq, clock }) => {
     let handled = 0;
     bq.handle(URN, () => void handled++);
     const running = bq.run();
@@ -125,7 +126,7 @@ test("receiving pauses once as many settles are open as there are slots and pref
 
 test("a queue is worked on once at a time; another run for another queue is legal", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const refusal = {
       name: "BabelQueueError",
       code: "invalid_option",
@@ -153,7 +154,7 @@ test("a queue is worked on once at a time; another run for another queue is lega
 
 test("a queue that is its own dead-letter queue is refused, before anything begins", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport, deadLetter: "dead" }, async ({ bq }) => {
+  await withClient({ transport, deadLetter: "dead" }, async ({ bq }) => {
     const refusal = {
       code: "invalid_option",
       message: /^Cannot work on 'dead': it is its own dead-letter queue/,
@@ -162,13 +163,13 @@ test("a queue that is its own dead-letter queue is refused, before anything begi
     await assert.rejects(bq.consume({ queue: "dead" }), refusal);
     assert.deepEqual([transport.opens, transport.subscriptions.length], [0, 0]);
   });
-  await withApp({ queue: "dead", deadLetter: "dead" }, async ({ bq }) => {
+  await withClient({ queue: "dead", deadLetter: "dead" }, async ({ bq }) => {
     await assert.rejects(bq.run(), { code: "invalid_option" });
   });
 });
 
 test("a derived dead-letter queue may be worked on", async () => {
-  await withApp({ deadLetter: true, maxAttempts: 1 }, async ({ bq, transport, clock }) => {
+  await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, transport, clock }) => {
     bq.handle(URN, () => {
       throw new Error("boom");
     });
@@ -180,7 +181,7 @@ test("a derived dead-letter queue may be worked on", async () => {
 });
 
 test("run() with a signal that was aborted before takes nothing and resolves", async () => {
-  await withApp({}, async ({ bq, transport, clock, seen }) => {
+  await withClient({}, async ({ bq, transport, clock, seen }) => {
     let handled = 0;
     bq.handle(URN, () => void handled++);
     await bq.publishRaw("shop", bytes(B0));
@@ -204,7 +205,7 @@ test("run() with a signal that was aborted before takes nothing and resolves", a
 });
 
 test("run() resolves when its signal is aborted and what is in flight is settled", async () => {
-  await withApp({ concurrency: 2 }, async ({ bq, transport, clock }) => {
+  await withClient({ concurrency: 2 }, async ({ bq, transport, clock }) => {
     const stop = new AbortController();
     const aborted: boolean[] = [];
     bq.handle(URN, async (_, ctx) => {
@@ -227,7 +228,7 @@ test("run() resolves when its signal is aborted and what is in flight is settled
 });
 
 test("run() tells when it starts and stops, and on which queues", async () => {
-  await withApp({}, async ({ bq, clock, seen }) => {
+  await withClient({}, async ({ bq, clock, seen }) => {
     const running = bq.run({ queues: ["shop", "video"] });
     await clock.advance(0);
     assert.deepEqual(seen.of("started").map(({ queues }) => queues), [["shop", "video"]]);
@@ -240,7 +241,7 @@ test("run() tells when it starts and stops, and on which queues", async () => {
 test("thousands of messages that meet no handler are settled, however many come at once", async () => {
   const count = 20_000;
   const transport = new ScriptedTransport();
-  await withApp({ transport, concurrency: count, deadLetter: true }, async ({ bq, clock }) => {
+  await withClient({ transport, concurrency: count, deadLetter: true }, async ({ bq, clock }) => {
     await bq.connect();
     for (let n = 0; n < count; n++) transport.put("shop", "not json");
     const counts = await ended(bq.consume({ waitMs: 0 }), clock);

@@ -2,14 +2,14 @@ import assert from "node:assert/strict";
 import { BabelQueueError, ConnectionError } from "@bq/core";
 import type { Delivery } from "@bq/core/transport";
 import { test } from "../fixtures/harness.ts";
-import { ended, gate, NOW_MS, URN, withApp } from "./app.ts";
+import { ended, gate, NOW_MS, URN, withClient } from "../fixtures/client.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
 const revoked = new ConnectionError("access revoked", { fatal: true });
 
 test("a fatal receive rejects run(), and the other queue ends in order", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq, clock, seen }) => {
+  await withClient({ transport }, async ({ bq, clock, seen }) => {
     const working = gate();
     const handled: string[] = [];
     bq.handle(URN, async (_, ctx) => {
@@ -37,7 +37,7 @@ test("a fatal receive rejects run(), and the other queue ends in order", async (
 
 test("what a worker has in flight is settled before a fatal error rejects run()", async () => {
   const transport = new ScriptedTransport({}, { maxConcurrentReceives: 2 });
-  await withApp({ transport, concurrency: 2 }, async ({ bq, clock }) => {
+  await withClient({ transport, concurrency: 2 }, async ({ bq, clock }) => {
     const working = gate();
     bq.handle(URN, () => working.opened);
     const outcome = assert.rejects(bq.run(), (error) => error === revoked);
@@ -56,7 +56,7 @@ test("what a worker has in flight is settled before a fatal error rejects run()"
 test("a fatal error on connecting or subscribing rejects run() and consume()", async () => {
   for (const where of ["open", "subscribe"] as const) {
     const transport = new ScriptedTransport({ [where]: () => Promise.reject(revoked) });
-    await withApp({ transport }, async ({ bq, clock }) => {
+    await withClient({ transport }, async ({ bq, clock }) => {
       await assert.rejects(ended(bq.run(), clock), (error) => error === revoked);
       await assert.rejects(ended(bq.consume(), clock), (error) => error === revoked);
       assert.equal(clock.now(), NOW_MS);
@@ -68,7 +68,7 @@ test("a fatal error on connecting or subscribing rejects run() and consume()", a
 test("a transport that is closed under the worker ends the run", async () => {
   const gone = new BabelQueueError("closed", "Cannot receive: the subscription is closed");
   const transport = new ScriptedTransport({ receive: () => Promise.reject(gone) });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     await assert.rejects(ended(bq.run(), clock), (error) => error === gone);
   });
 });
@@ -86,7 +86,7 @@ test("receives that fail are told, waited for twice as long each time, and gone 
     at.push(transport.context!.clock.now() - NOW_MS);
     return at.length <= failures.length ? Promise.reject(failures[at.length - 1]) : undefined;
   };
-  await withApp({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
     let handled = 0;
     bq.handle(URN, () => void handled++);
     const running = bq.run();
@@ -119,7 +119,7 @@ test("the wait after a failure begins at 100 ms again once a receive has answere
     fails = !fails;
     return fails ? undefined : Promise.reject(new Error("flapping"));
   };
-  await withApp({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
     const running = bq.run();
     await clock.advance(10_000);
     const waits = seen.of("receiveFailed").map(({ backOffMs }) => backOffMs);
@@ -131,7 +131,7 @@ test("the wait after a failure begins at 100 ms again once a receive has answere
 
 test("the wait after a failure never grows beyond 30 s", async () => {
   const transport = new ScriptedTransport({ receive: () => Promise.reject(new Error("down")) });
-  await withApp({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
     const running = bq.run();
     await clock.advance(300_000);
     const waits = seen.of("receiveFailed").map(({ backOffMs }) => backOffMs);
@@ -146,7 +146,7 @@ test("a receive that throws before it gives a promise is a failed receive", asyn
     delete transport.script.receive;
     throw new Error("not even a promise");
   };
-  await withApp({ transport }, async ({ bq, clock, seen }) => {
+  await withClient({ transport }, async ({ bq, clock, seen }) => {
     const running = bq.run();
     await clock.advance(100);
     assert.equal(seen.of("receiveFailed")[0]?.error.message, "not even a promise");
@@ -160,7 +160,7 @@ test("a subscribe that fails is told and tried again", async () => {
   const transport = new ScriptedTransport({
     subscribe: () => ++tries < 4 ? Promise.reject(new Error("no such queue yet")) : undefined,
   });
-  await withApp({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
     const running = bq.run();
     await clock.advance(699);
     assert.deepEqual([tries, transport.receives.length], [3, 0]);
@@ -176,7 +176,7 @@ test("a subscribe without an answer is given up after 30 s, and what it brings l
   const transport = new ScriptedTransport();
   let tries = 0;
   transport.script.subscribe = () => ++tries === 1 ? answering.opened : undefined;
-  await withApp({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
     const running = bq.run();
     await clock.advance(29_999);
     assert.deepEqual([tries, seen.of("receiveFailed").length], [1, 0]);
@@ -195,7 +195,7 @@ test("a subscribe without an answer is given up after 30 s, and what it brings l
 
 test("consume() waits a second at most for a subscription that does not end", async () => {
   const transport = new ScriptedTransport({ endSubscription: () => never() });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     let over = false;
     const consuming = bq.consume({ waitMs: 0 }).then(() => over = true);
     await clock.advance(999);
@@ -214,7 +214,7 @@ test("a receive that never answers loses its lane 30 s past its wait, and its la
     delete transport.script.receive;
     return answering.opened.then(() => [late!]);
   };
-  await withApp({ transport, pollTimeoutMs: 500 }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, pollTimeoutMs: 500 }, async ({ bq, clock, seen }) => {
     const handled: string[] = [];
     bq.handle(URN, (_, ctx) => void handled.push(ctx.messageId));
     const running = bq.run();
@@ -237,7 +237,7 @@ test("what a hung receive brings after the end goes straight back", async () => 
   const answering = gate();
   const transport = new ScriptedTransport();
   transport.script.receive = () => answering.opened.then(() => [transport.put("elsewhere")]);
-  await withApp({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock, seen }) => {
     let handled = 0;
     bq.handle(URN, () => void handled++);
     const running = bq.run();
@@ -254,7 +254,7 @@ test("what a hung receive brings after the end goes straight back", async () => 
 test("what a hung receive brings after the end is left alone when its lease is over", async () => {
   const answering = gate();
   const transport = new ScriptedTransport();
-  await withApp({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock, seen }) => {
     await bq.connect();
     const stale = transport.put("elsewhere", undefined, { leaseUntilMs: NOW_MS + 1_000 });
     transport.script.receive = () => answering.opened.then(() => [stale]);
@@ -270,7 +270,7 @@ test("what a hung receive brings after the end is left alone when its lease is o
 
 test("a delivery that is handed out twice is worked on once", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport, concurrency: 2 }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, concurrency: 2 }, async ({ bq, clock, seen }) => {
     const working = gate();
     let handled = 0;
     bq.handle(URN, () => {
@@ -291,7 +291,7 @@ test("a delivery that is handed out twice is worked on once", async () => {
 
 test("one bad message never stops the loop: every kind of trouble in a row", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport, maxAttempts: 1, handlerTimeoutMs: 50 }, async ({ bq, clock }) => {
+  await withClient({ transport, maxAttempts: 1, handlerTimeoutMs: 50 }, async ({ bq, clock }) => {
     const handled: unknown[] = [];
     const deeds: Record<string, () => unknown> = {
       throws: () => {

@@ -19,7 +19,8 @@ import {
   type TransportContext,
 } from "@bq/core/transport";
 import { memory, type Transport } from "@bq/core";
-import { B0, bytes } from "./app.ts";
+import { bytes } from "../fixtures/bytes.ts";
+import { B0 } from "../fixtures/client.ts";
 
 /** Answers in place of the default ones; `undefined` is the default answer. */
 export interface Script {

@@ -2,8 +2,17 @@ import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
 import type { Settlement } from "@bq/core/transport";
 import { SettleWriteError } from "@bq/core/codec";
+import { text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { type ClientFixture, ended, envelope, gate, NOW_MS, text, URN, withApp } from "./app.ts";
+import {
+  type ClientFixture,
+  ended,
+  envelope,
+  gate,
+  NOW_MS,
+  URN,
+  withClient,
+} from "../fixtures/client.ts";
 import { never, type Script, type ScriptedOptions, ScriptedTransport } from "./scripted.ts";
 
 const NONE = {
@@ -26,7 +35,7 @@ async function onScript(
     ...(capabilities ? { capabilities } : {}),
     ...(policy ? { policy } : {}),
   });
-  await withApp({ transport, ...options }, async (fixture) => {
+  await withClient({ transport, ...options }, async (fixture) => {
     await fixture.bq.connect();
     fixture.bq.handle(URN, ({ fails }) => {
       if (fails) throw new Error("boom");

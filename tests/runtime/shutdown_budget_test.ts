@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { ConnectionError } from "@bq/core";
 import { test } from "../fixtures/harness.ts";
-import { type ClientFixture, ended, NOW_MS, URN, withApp } from "./app.ts";
+import { type ClientFixture, ended, NOW_MS, URN, withClient } from "../fixtures/client.ts";
 import { never, type Script, ScriptedTransport } from "./scripted.ts";
 
 const SHUTDOWN_MS = 8_000;
@@ -35,7 +35,7 @@ async function atWork(
   work: (on: Work) => Promise<void>,
   transport: ScriptedTransport = silent(),
 ): Promise<void> {
-  await withApp({ transport, shutdownTimeoutMs: SHUTDOWN_MS }, async (fixture) => {
+  await withClient({ transport, shutdownTimeoutMs: SHUTDOWN_MS }, async (fixture) => {
     const { bq, clock } = fixture;
     const [stop, force] = [new AbortController(), new AbortController()];
     bq.handle(URN, () => {});
@@ -95,7 +95,7 @@ test("a fatal error is a request to stop, and close() gets what it left", async 
         ? Promise.reject(new ConnectionError("no such user", { fatal: true }))
         : undefined,
   });
-  await withApp({ transport, shutdownTimeoutMs: SHUTDOWN_MS }, async ({ bq, clock }) => {
+  await withClient({ transport, shutdownTimeoutMs: SHUTDOWN_MS }, async ({ bq, clock }) => {
     bq.handle(URN, () => {});
     await bq.connect();
     transport.put("shop");
@@ -134,7 +134,7 @@ test("close() has the rest of the time when the run ended early, and the transpo
 
 test("close() while a first connection is still being made keeps the time, the signal of the run included", async () => {
   const transport = silent({ open: () => never() });
-  await withApp({ transport, shutdownTimeoutMs: SHUTDOWN_MS }, async ({ bq, clock }) => {
+  await withClient({ transport, shutdownTimeoutMs: SHUTDOWN_MS }, async ({ bq, clock }) => {
     const stop = new AbortController();
     const running = bq.run({ signal: stop.signal });
     await clock.advance(5_000);

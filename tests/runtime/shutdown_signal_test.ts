@@ -2,21 +2,21 @@ import assert from "node:assert/strict";
 import process from "node:process";
 import { Worker } from "node:worker_threads";
 import { shutdownSignal } from "@bq/core/process";
-import { child, type ChildResult, type Runtime, test } from "../fixtures/harness.ts";
+import { child, type ChildResult, type Platform, test } from "../fixtures/harness.ts";
 
 const { deno, bun, node } = process.versions as Record<string, string | undefined>;
-const runtime: Runtime = deno !== undefined
+const platform: Platform = deno !== undefined
   ? "deno"
   : bun !== undefined
   ? "bun"
   : node?.startsWith("22.")
   ? "node22"
   : "node24";
-const before = runtime === "deno" ? ["run", "--no-prompt", "--allow-read", "--allow-run"] : [];
+const before = platform === "deno" ? ["run", "--no-prompt", "--allow-read", "--allow-run"] : [];
 
-/** Runs a scenario of the program on this runtime. */
+/** Runs a scenario of the program on this platform. */
 function run(...scenario: readonly string[]): Promise<ChildResult> {
-  return child(runtime, [...before, "tests/runtime/signals.ts", ...scenario]);
+  return child(platform, [...before, "tests/runtime/signals.ts", ...scenario]);
 }
 
 for (const signals of [["SIGTERM", "SIGTERM"], ["SIGINT", "SIGINT"], ["SIGINT", "SIGTERM"]]) {
@@ -35,7 +35,7 @@ test("shutdownSignal(): a third signal finds nobody listening and ends the proce
   const { stdout, code, timedOut } = await run("send", "SIGTERM", "SIGTERM", "SIGTERM");
   assert.equal(stdout.trim().split("\n").length, 3);
   assert.equal(timedOut, false);
-  // Ended by a signal: no exit code, or that of the signal where the runtime says it so.
+  // Ended by a signal: no exit code, or that of the signal where the platform says it so.
   assert.ok(code === null || code === 143, String(code));
 });
 
@@ -54,14 +54,14 @@ test("a worker with both signals finishes on the first and gives back on the sec
   assert.equal(code, 0);
 });
 
-if (runtime !== "deno") {
+if (platform !== "deno") {
   test("listening alone keeps no process alive", async () => {
     const { timedOut, code } = await run("listen");
     assert.deepEqual([timedOut, code], [false, 0]);
   });
 }
 
-test("shutdownSignal() says so where a runtime has no process signals", () => {
+test("shutdownSignal() says so where a platform has no process signals", () => {
   const scope = globalThis as { Deno?: unknown; process?: unknown };
   const hidden = ["Deno", "process"].map((name) =>
     [name, Object.getOwnPropertyDescriptor(scope, name)] as const
@@ -81,7 +81,7 @@ test("shutdownSignal() says so where a runtime has no process signals", () => {
   }
 });
 
-if (runtime !== "deno") {
+if (platform !== "deno") {
   test("shutdownSignal() says so in a thread, where no signal ever comes", async () => {
     const thread = new Worker(new URL("./signal_thread.ts", import.meta.url));
     const said = await new Promise((resolve, reject) => {

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueOptions, memory, type WarningCode } from "@bq/core";
 import { fakeClock } from "@bq/core/testing";
 import { test } from "../fixtures/harness.ts";
-import { ended, URN, withApp } from "./app.ts";
+import { ended, URN, withClient } from "../fixtures/client.ts";
 import { type ScriptedOptions, ScriptedTransport } from "./scripted.ts";
 
 /** The codes that a worker warns with when it starts. */
@@ -13,7 +13,7 @@ async function warnings(
   const { handlers = 1, ...rest } = options;
   const transport = new ScriptedTransport({}, broker);
   let codes: WarningCode[] = [];
-  await withApp(
+  await withClient(
     { transport, deadLetter: undefined as never, ...rest },
     async ({ bq, clock, seen }) => {
       for (let n = 0; n < handlers; n++) bq.handle(`${URN}:${n}`, () => {});
@@ -70,7 +70,7 @@ test("a worker that is to try again on a broker that cannot says so when it star
 
 test("every run() warns, a run() that is refused does not, and consume() warns once", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport, deadLetter: undefined as never }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, deadLetter: undefined as never }, async ({ bq, clock, seen }) => {
     const count = (): number => seen.of("warning").length;
     for (let n = 0; n < 3; n++) await ended(bq.consume({ waitMs: 0 }), clock);
     const codes = seen.of("warning").map(({ code }) => code);
@@ -95,7 +95,7 @@ test("a worker on a queue that is named like a dead-letter queue says where fail
     [{ deadLetter: true }, "orders", null],
   ] as const;
   for (const [options, queue, text] of rows) {
-    await withApp({ ...options, queue }, async ({ bq, clock, seen }) => {
+    await withClient({ ...options, queue }, async ({ bq, clock, seen }) => {
       bq.handle(URN, () => {});
       await ended(bq.consume({ waitMs: 0 }), clock);
       const warned = seen.of("warning").filter(({ code }) => code === "deadLetterWorker");

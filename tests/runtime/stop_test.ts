@@ -2,11 +2,11 @@ import assert from "node:assert/strict";
 import { BabelQueueError, type HandlerContext } from "@bq/core";
 import { inject } from "@bq/core/testing";
 import { test } from "../fixtures/harness.ts";
-import { B0, bodies, ended, envelope, gate, NOW_MS, URN, withApp } from "./app.ts";
+import { B0, bodies, ended, envelope, gate, NOW_MS, URN, withClient } from "../fixtures/client.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
 test("stop() before any use, and again, is no error, and work may follow", async () => {
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     await bq.stop();
     await bq.stop();
     bq.handle(URN, () => {});
@@ -19,7 +19,7 @@ test("stop() before any use, and again, is no error, and work may follow", async
 });
 
 test("stop() is not remembered: a run() that begins after it works until it is stopped itself", async () => {
-  await withApp({}, async ({ bq, clock, seen }) => {
+  await withClient({}, async ({ bq, clock, seen }) => {
     let handled = 0;
     bq.handle(URN, () => void handled++);
     for (let round = 1; round <= 2; round++) {
@@ -35,7 +35,7 @@ test("stop() is not remembered: a run() that begins after it works until it is s
 });
 
 test("stop() lets handlers finish, settles what they did, and takes nothing more", async () => {
-  await withApp({ concurrency: 3 }, async ({ bq, transport, clock, seen }) => {
+  await withClient({ concurrency: 3 }, async ({ bq, transport, clock, seen }) => {
     const signals: AbortSignal[] = [];
     bq.handle(URN, async ({ n }, ctx) => {
       signals.push(ctx.signal);
@@ -60,7 +60,7 @@ test("stop() lets handlers finish, settles what they did, and takes nothing more
 test("a message that waits for a slot, or comes after the request to stop, goes back unhandled", async () => {
   const answering = gate();
   const transport = new ScriptedTransport({}, { maxConcurrentReceives: 2 });
-  await withApp({ transport, concurrency: 2 }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, concurrency: 2 }, async ({ bq, clock, seen }) => {
     await bq.connect();
     const working = gate();
     let handled = 0;
@@ -101,7 +101,7 @@ test("at the deadline the handler's signal is aborted and its message goes back 
     [0, 0],
   ];
   for (const [shutdownTimeoutMs, handlersMs] of rows) {
-    await withApp({ shutdownTimeoutMs }, async ({ bq, transport, clock, seen }) => {
+    await withClient({ shutdownTimeoutMs }, async ({ bq, transport, clock, seen }) => {
       const contexts: HandlerContext[] = [];
       const late = gate();
       bq.handle(URN, (_, ctx) => {
@@ -137,7 +137,7 @@ test("at the deadline the handler's signal is aborted and its message goes back 
 });
 
 test("a message that went back at the deadline is the first attempt of the next worker", async () => {
-  await withApp({ shutdownTimeoutMs: 100 }, async ({ bq, clock }) => {
+  await withClient({ shutdownTimeoutMs: 100 }, async ({ bq, clock }) => {
     const attempts: number[] = [];
     bq.handle(URN, (_, ctx) => {
       attempts.push(ctx.attempt);
@@ -154,7 +154,7 @@ test("a message that went back at the deadline is the first attempt of the next 
 
 test("a handler that fails because its signal was aborted is late: its message was given back", async () => {
   const transport = new ScriptedTransport();
-  await withApp(
+  await withClient(
     { transport, shutdownTimeoutMs: 100, maxAttempts: 1 },
     async ({ bq, clock, seen }) => {
       bq.handle(
@@ -176,7 +176,7 @@ test("a handler that fails because its signal was aborted is late: its message w
 test("forceSignal ends handlers at once, with and without a stop before it", async () => {
   for (const stopsFirst of [false, true]) {
     const transport = new ScriptedTransport();
-    await withApp({ transport, concurrency: 2 }, async ({ bq, clock }) => {
+    await withClient({ transport, concurrency: 2 }, async ({ bq, clock }) => {
       const stop = new AbortController();
       const force = new AbortController();
       const signals: AbortSignal[] = [];
@@ -202,7 +202,7 @@ test("forceSignal ends handlers at once, with and without a stop before it", asy
 });
 
 test("a second stop() waits for the first and gives no more time", async () => {
-  await withApp({ shutdownTimeoutMs: 10_000 }, async ({ bq, clock }) => {
+  await withClient({ shutdownTimeoutMs: 10_000 }, async ({ bq, clock }) => {
     bq.handle(URN, () => never());
     await bq.publish(URN, {});
     const running = bq.run();
@@ -221,22 +221,25 @@ test("stop() ends within its time although a settle never answers, and says what
     const [shutdownTimeoutMs, within] of [[20_000, 20_000], [5_000, 5_000], [0, 1_000]] as const
   ) {
     const transport = new ScriptedTransport({ settle: () => never() });
-    await withApp({ transport, shutdownTimeoutMs, concurrency: 2 }, async ({ bq, clock, seen }) => {
-      bq.handle(URN, ({ hangs }) => hangs ? never() : undefined);
-      const running = bq.run();
-      await clock.advance(0);
-      transport.put("shop", envelope({ data: '{"hangs":true}' }));
-      transport.put("shop");
-      await clock.advance(0);
-      const before = clock.now();
-      const stopping = bq.stop();
-      await ended(Promise.all([stopping, running]), clock);
-      assert.equal(clock.now() - before, within);
-      assert.deepEqual(transport.settlements, ["ack", "return"]);
-      assert.deepEqual(seen.of("shutdownTimedOut"), [
-        { level: "error", type: "shutdownTimedOut", unfinished: 2 },
-      ]);
-    });
+    await withClient(
+      { transport, shutdownTimeoutMs, concurrency: 2 },
+      async ({ bq, clock, seen }) => {
+        bq.handle(URN, ({ hangs }) => hangs ? never() : undefined);
+        const running = bq.run();
+        await clock.advance(0);
+        transport.put("shop", envelope({ data: '{"hangs":true}' }));
+        transport.put("shop");
+        await clock.advance(0);
+        const before = clock.now();
+        const stopping = bq.stop();
+        await ended(Promise.all([stopping, running]), clock);
+        assert.equal(clock.now() - before, within);
+        assert.deepEqual(transport.settlements, ["ack", "return"]);
+        assert.deepEqual(seen.of("shutdownTimedOut"), [
+          { level: "error", type: "shutdownTimedOut", unfinished: 2 },
+        ]);
+      },
+    );
   }
 });
 
@@ -248,7 +251,7 @@ test("stop() ends at once while the worker backs off, subscribes or connects", a
     }]
   ) {
     const transport = new ScriptedTransport(script);
-    await withApp({ transport, random: () => 0 }, async ({ bq, clock }) => {
+    await withClient({ transport, random: () => 0 }, async ({ bq, clock }) => {
       const running = bq.run();
       await clock.advance(5_000);
       const stopping = bq.stop();
@@ -263,7 +266,7 @@ test("stop() ends at once while the worker backs off, subscribes or connects", a
 
 test("stop() does not wait beyond its time for a subscribe that never answers", async () => {
   const transport = new ScriptedTransport({ subscribe: () => never() });
-  await withApp({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock }) => {
+  await withClient({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock }) => {
     const running = bq.run();
     await clock.advance(0);
     await ended(Promise.all([bq.stop(), running]), clock);
@@ -272,7 +275,7 @@ test("stop() does not wait beyond its time for a subscribe that never answers", 
 });
 
 test("stop() called inside a handler and not awaited lets that handler finish", async () => {
-  await withApp({}, async ({ bq, transport, clock }) => {
+  await withClient({}, async ({ bq, transport, clock }) => {
     let stopping: Promise<void> | undefined;
     bq.handle(URN, async () => {
       stopping = bq.stop();
@@ -287,7 +290,7 @@ test("stop() called inside a handler and not awaited lets that handler finish", 
 });
 
 test("stop() awaited inside a handler cannot end before it: the message goes back at the deadline", async () => {
-  await withApp({ shutdownTimeoutMs: 5_000 }, async ({ bq, transport, clock, seen }) => {
+  await withClient({ shutdownTimeoutMs: 5_000 }, async ({ bq, transport, clock, seen }) => {
     let after = false;
     bq.handle(URN, async () => {
       await bq.stop();
@@ -306,7 +309,7 @@ test("stop() awaited inside a handler cannot end before it: the message goes bac
 
 test("stop() ends every run and every consume, and only those", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     const runs = [
       bq.run({ queues: ["a", "b"] }),
       bq.run({ queues: ["c"] }),
@@ -324,7 +327,7 @@ test("stop() ends every run and every consume, and only those", async () => {
 
 test("a broker that is left alone at shutdown gets no return", async () => {
   const transport = new ScriptedTransport({}, { policy: { shutdown: "leave" } });
-  await withApp({ transport, shutdownTimeoutMs: 100 }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, shutdownTimeoutMs: 100 }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => never());
     const running = bq.run();
     await clock.advance(0);

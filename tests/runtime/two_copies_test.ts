@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { BabelQueueError, PublishUncertainError } from "@bq/core";
 import { test } from "../fixtures/harness.ts";
-import { ended, URN, withApp } from "./app.ts";
+import { ended, URN, withClient } from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
 /** An error as another copy of this library makes it, for instance of another version. */
@@ -13,7 +13,7 @@ test("an uncertain publish is uncertain, whichever copy of the library says so",
   const transport = new ScriptedTransport({
     publish: () => Promise.reject(foreign("PublishUncertainError", "publish_uncertain")),
   });
-  await withApp({ transport }, async ({ bq }) => {
+  await withClient({ transport }, async ({ bq }) => {
     await assert.rejects(bq.publish(URN, {}), PublishUncertainError);
     await assert.rejects(bq.publishMany([{ message: URN, data: {} }]), (error) => {
       const { results } = error as { results: readonly { status: string }[] };
@@ -30,7 +30,7 @@ test("a failed write before the acknowledgement is one, whichever copy says so",
         ? Promise.reject(foreign("SettleWriteError", "settle_write_failed"))
         : undefined,
   });
-  await withApp({ transport, deadLetter: true, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, deadLetter: true, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => assert.fail("no stock"));
     transport.put("shop");
     await ended(bq.consume({ waitMs: 0 }), clock);
@@ -50,7 +50,7 @@ test("a fatal error ends connecting, whichever copy says so, and no other error 
   ];
   for (const [error, final] of rows) {
     const transport = new ScriptedTransport({ open: () => Promise.reject(error) });
-    await withApp({ transport, random: () => 0 }, async ({ bq, clock }) => {
+    await withClient({ transport, random: () => 0 }, async ({ bq, clock }) => {
       const connecting = bq.connect();
       await Promise.all([
         assert.rejects(connecting, (thrown) => thrown === error),
@@ -72,7 +72,7 @@ test("what a handler throws is obeyed, whichever copy it is of", async () => {
   ];
   for (const [error, delivered, retriedAfter] of rows) {
     const options = { deadLetter: true, maxAttempts: 2, retry: { baseMs: 10 } };
-    await withApp(options, async ({ bq, clock, seen }) => {
+    await withClient(options, async ({ bq, clock, seen }) => {
       bq.handle(URN, () => {
         throw error;
       });

@@ -19,7 +19,7 @@ import {
 } from "@bq/core";
 import { z } from "zod";
 import { test } from "../fixtures/harness.ts";
-import { URN } from "./app.ts";
+import { URN } from "../fixtures/client.ts";
 
 type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends (<T>() => T extends B ? 1 : 2) ? true
   : false;

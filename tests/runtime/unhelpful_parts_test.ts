@@ -8,7 +8,7 @@ import {
   type StandardSchema,
 } from "@bq/core";
 import { test } from "../fixtures/harness.ts";
-import { ended, envelope, URN, withApp } from "./app.ts";
+import { ended, envelope, URN, withClient } from "../fixtures/client.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
 /** A schema that answers as told. */
@@ -18,7 +18,7 @@ function schema(answer: () => Promise<{ value: object }>): StandardSchema<object
 
 test("a publish whose schema never answers ends with its time-out, its signal and close()", async () => {
   const Silent = defineMessage(URN, schema(never));
-  await withApp({}, async ({ bq, clock }) => {
+  await withClient({}, async ({ bq, clock }) => {
     const refused = { code: "publish_failed" };
     const late = assert.rejects(bq.publish(Silent, {}, { timeoutMs: 100 }), refused);
     await clock.advance(100);
@@ -37,7 +37,7 @@ test("a publish whose schema never answers ends with its time-out, its signal an
 
 test("a definition without a URN is refused, whatever was published before", async () => {
   const broken = { schema: schema(() => Promise.resolve({ value: {} })) } as MessageDefinition;
-  await withApp({}, async ({ bq, transport }) => {
+  await withClient({}, async ({ bq, transport }) => {
     for (let round = 0; round < 2; round++) {
       await assert.rejects(bq.publish(broken, {}), { code: "invalid_envelope" });
       await bq.publish(URN, {});
@@ -50,7 +50,7 @@ test("a settle that rejects with something unprintable is reported, and the work
   const transport = new ScriptedTransport({
     settle: () => Promise.reject(Object.create(null)),
   });
-  await withApp({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => {});
     transport.put("shop");
     transport.put("shop");
@@ -69,7 +69,7 @@ test("an open that throws at once leaves no timer behind", async () => {
       throw new Error("no such host");
     },
   });
-  await withApp({ transport }, async ({ bq, clock }) => {
+  await withClient({ transport }, async ({ bq, clock }) => {
     await assert.rejects(ended(bq.publish(URN, {}, { timeoutMs: 50 }), clock), /no such host/);
     await clock.advance(1_000);
     assert.equal(clock.pending, 0);
@@ -77,7 +77,7 @@ test("an open that throws at once leaves no timer behind", async () => {
 });
 
 test("a trace id that is undefined continues the handler's trace", async () => {
-  await withApp({ deadLetter: true }, async ({ bq, clock }) => {
+  await withClient({ deadLetter: true }, async ({ bq, clock }) => {
     const traces: string[] = [];
     bq.handle(URN, async (_, ctx) => {
       traces.push(ctx.traceId);
@@ -90,7 +90,7 @@ test("a trace id that is undefined continues the handler's trace", async () => {
 });
 
 test("a middleware sees a message that fails its schema", async () => {
-  await withApp({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock }) => {
+  await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock }) => {
     const seen: string[] = [];
     bq.use(async (ctx, next) => {
       await next().catch((error) => {
@@ -113,7 +113,7 @@ test("a middleware sees a message that fails its schema", async () => {
 });
 
 test("a middleware that does not wait for next() has no message acknowledged too early", async () => {
-  await withApp({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
+  await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     bq.use((_, next) => void next());
     bq.handle(URN, async () => {
       await clock.sleep(50);
@@ -126,7 +126,7 @@ test("a middleware that does not wait for next() has no message acknowledged too
 });
 
 test("publish and effect can be taken off the context", async () => {
-  await withApp({ deadLetter: true }, async ({ bq, clock, transport }) => {
+  await withClient({ deadLetter: true }, async ({ bq, clock, transport }) => {
     bq.handle(URN, async (_, { publish, effect }) => {
       await effect(() => publish("urn:babel:audit:seen", {}, { queue: "audit" }));
     });
@@ -137,7 +137,7 @@ test("publish and effect can be taken off the context", async () => {
 });
 
 test("a middleware that calls next() twice fails the message, and ends no process", async () => {
-  await withApp({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock }) => {
+  await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock }) => {
     bq.use(async (_, next) => {
       await next();
       void next();
@@ -149,7 +149,7 @@ test("a middleware that calls next() twice fails the message, and ends no proces
 });
 
 test("a middleware that throws while next() runs has no second run beside it", async () => {
-  await withApp({ deadLetter: true, maxAttempts: 2 }, async ({ bq, clock }) => {
+  await withClient({ deadLetter: true, maxAttempts: 2 }, async ({ bq, clock }) => {
     let [atOnce, most] = [0, 0];
     bq.use((_, next) => {
       void next();
@@ -167,7 +167,7 @@ test("a middleware that throws while next() runs has no second run beside it", a
 });
 
 test("a handler that throws what no instanceof can look at is counted like any other", async () => {
-  await withApp({ deadLetter: true, maxAttempts: 3 }, async ({ bq, clock }) => {
+  await withClient({ deadLetter: true, maxAttempts: 3 }, async ({ bq, clock }) => {
     const { proxy, revoke } = Proxy.revocable({}, {});
     revoke();
     bq.handle(URN, () => {
@@ -186,7 +186,7 @@ test("a stop at once from inside a listener settles the message in hand once", a
     const onEvent = (event: { type: string }): void => {
       if (event.type === type) force.abort();
     };
-    await withApp({ transport, deadLetter: true, onEvent }, async ({ bq, clock }) => {
+    await withClient({ transport, deadLetter: true, onEvent }, async ({ bq, clock }) => {
       let calls = 0;
       if (type !== "unknownUrn") {
         bq.handle(URN, () => {
@@ -227,7 +227,7 @@ test("what is no transport is refused by the constructor", () => {
 });
 
 test("two clients on one transport: the second one's work ends at once with the reason", async () => {
-  await withApp({}, async ({ bq, transport }) => {
+  await withClient({}, async ({ bq, transport }) => {
     await bq.connect();
     const second = new BabelQueue(transport, { queue: "other", onEvent: () => {} });
     second.handle(URN, () => {});

@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import type { BabelQueueOptions, WarningCode } from "@bq/core";
 import { inject } from "@bq/core/testing";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { B0, bodies, bytes, ended, envelope, META, parsed, text, URN, withApp } from "./app.ts";
+import { B0, bodies, ended, envelope, META, parsed, URN, withClient } from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
 /** Judges bodies: how many were handled, and what was warned about. */
@@ -11,7 +12,7 @@ async function judged(
   sent: readonly (string | Uint8Array)[],
   expected: { readonly handled: number; readonly warnings?: readonly WarningCode[] },
 ): Promise<void> {
-  await withApp({ deadLetter: true, ...options }, async ({ bq, transport, clock, seen }) => {
+  await withClient({ deadLetter: true, ...options }, async ({ bq, transport, clock, seen }) => {
     let handled = 0;
     bq.handle(URN, () => void handled++);
     for (const body of sent) await inject(bq, "shop", body);
@@ -47,7 +48,7 @@ const INCOMPLETE: readonly (readonly [missing: string, body: string])[] = [
 
 test("an incomplete message is handled, with one warning that names what is missing", async () => {
   for (const [missing, body] of INCOMPLETE) {
-    await withApp({}, async ({ bq, clock, seen }) => {
+    await withClient({}, async ({ bq, clock, seen }) => {
       let handled = 0;
       bq.handle(URN, () => void handled++);
       for (let n = 0; n < 2; n++) await inject(bq, "shop", body);
@@ -68,7 +69,7 @@ test("an incomplete message is handled, with one warning that names what is miss
 });
 
 test("an incomplete message is warned about once at each delivery that meets a handler", async () => {
-  await withApp({ maxAttempts: 4 }, async ({ bq, clock, seen }) => {
+  await withClient({ maxAttempts: 4 }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => {
       throw new Error("boom");
     });
@@ -85,7 +86,7 @@ test("an incomplete message is warned about once at each delivery that meets a h
 
 test("an incomplete message that nobody handles goes round without a warning", async () => {
   for (const onUnknownUrn of ["release", "fail", "delete", "dead_letter"] as const) {
-    await withApp({ onUnknownUrn, deadLetter: false }, async ({ bq, clock, seen }) => {
+    await withClient({ onUnknownUrn, deadLetter: false }, async ({ bq, clock, seen }) => {
       bq.handle("urn:babel:other", () => {});
       await inject(bq, "shop", envelope({ trace_id: null, data: null }));
       await ended(bq.consume({ maxMessages: 5, waitMs: 0 }), clock);
@@ -97,7 +98,7 @@ test("an incomplete message that nobody handles goes round without a warning", a
 });
 
 test("the handler of a message without data gets null, and its meta is empty", async () => {
-  await withApp({ deadLetter: true }, async ({ bq, clock }) => {
+  await withClient({ deadLetter: true }, async ({ bq, clock }) => {
     const got: unknown[] = [];
     bq.handle(URN, (data, { envelope }) => {
       got.push([data, envelope.data, envelope.meta, envelope.attempts]);
@@ -119,7 +120,7 @@ test("a body without attempts is poison where the broker's rules say so, another
   ] as const;
   for (const [missingAttempts, attempts, poisoned] of rows) {
     const transport = new ScriptedTransport({}, { policy: { missingAttempts } });
-    await withApp({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
+    await withClient({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
       let handled = 0;
       bq.handle(URN, () => void handled++);
       transport.put("shop", envelope({ trace_id: null, attempts }));
@@ -167,7 +168,7 @@ test("the alias urn is folded with a warning, and a job that is none is ignored 
 });
 
 test("forbidden members are named in a warning each, and do not go on in the retry", async () => {
-  await withApp({}, async ({ bq, transport, clock, seen }) => {
+  await withClient({}, async ({ bq, transport, clock, seen }) => {
     bq.handle(URN, () => {
       throw new Error("boom");
     });
@@ -207,7 +208,7 @@ test("a body that nobody could handle meets no handler and no strategy for unkno
     envelope({ meta: meta('"schema_version":1', '"schema_version":2') }),
     envelope({ meta: meta('"schema_version":1', '"schema_version":"1"') }),
     Uint8Array.of(0xff, 0xfe),
-    Uint8Array.of(...new TextEncoder().encode(envelope({})).slice(0, -20), 0xc3, 0x28),
+    Uint8Array.of(...bytes(envelope({})).slice(0, -20), 0xc3, 0x28),
   ];
   for (const onUnknownUrn of ["release", "fail", "dead_letter"] as const) {
     await judged({ onUnknownUrn }, poison, { handled: 0 });
@@ -225,7 +226,7 @@ test("version and strictness come before the route: what nobody handles is poiso
     for (const onUnknownUrn of [undefined, "fail", "release", "dead_letter"] as const) {
       const strategy = onUnknownUrn === undefined ? {} : { onUnknownUrn };
       const all = { ...options, ...strategy, deadLetter: true };
-      await withApp(all, async ({ bq, transport, clock, seen }) => {
+      await withClient(all, async ({ bq, transport, clock, seen }) => {
         await inject(bq, "shop", body);
         await ended(bq.consume({ maxMessages: 1, waitMs: 0 }), clock);
         assert.deepEqual([seen.of("poison").length, seen.of("unknownUrn").length], [1, 0]);
@@ -243,7 +244,7 @@ test("poison takes its route on its first delivery, whatever its count says", as
     [{ strict: true }, envelope({ trace_id: null, attempts: "99" })],
   ];
   for (const [options, body] of rows) {
-    await withApp({ ...options, deadLetter: true }, async ({ bq, transport, clock, seen }) => {
+    await withClient({ ...options, deadLetter: true }, async ({ bq, transport, clock, seen }) => {
       await inject(bq, "shop", body);
       await ended(bq.consume({ waitMs: 0 }), clock);
       const [event] = seen.of("deadLettered");
@@ -252,7 +253,7 @@ test("poison takes its route on its first delivery, whatever its count says", as
       assert.deepEqual([attempts, (dead_letter as { attempts: number }).attempts], [99, 0]);
     });
     // Without a record it is tried as often as any other, however high the body counts.
-    await withApp(options, async ({ bq, clock, seen }) => {
+    await withClient(options, async ({ bq, clock, seen }) => {
       await inject(bq, "shop", body);
       await ended(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual(seen.of("poison").map(({ attempt }) => attempt), [1, 2, 3]);
@@ -269,7 +270,7 @@ test("what the transport calls undecodable is poison, however well it reads", as
   ] as const;
   for (const [body, isRecord] of rows) {
     const transport = new ScriptedTransport();
-    await withApp({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
+    await withClient({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
       await bq.connect();
       bq.handle(URN, () => assert.fail("it met a handler"));
       transport.put("shop", B0, { body, undecodable: true });
@@ -285,7 +286,7 @@ test("what the transport calls undecodable is poison, however well it reads", as
 });
 
 test("a message that a broker counted is told with its number, an unknown URN too", async () => {
-  await withApp({ deadLetter: true }, async ({ bq, clock, seen }) => {
+  await withClient({ deadLetter: true }, async ({ bq, clock, seen }) => {
     await inject(bq, "shop", envelope({ job: '"urn:babel:unknown"', attempts: "2" }));
     const counts = await ended(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual([counts.failed, counts.deadLettered], [0, 1]);
@@ -304,7 +305,7 @@ test("the strategies for an unknown URN do what they are called", async () => {
   ] as const;
   for (const [onUnknownUrn, counts, event, left] of rows) {
     const options = { onUnknownUrn, unknownUrnReleaseDelayMs: 60_000 };
-    await withApp(options, async ({ bq, transport, clock, seen }) => {
+    await withClient(options, async ({ bq, transport, clock, seen }) => {
       bq.handle(URN, () => {});
       await inject(bq, "shop", body);
       const got = await ended(bq.consume({ waitMs: 0 }), clock);

@@ -4,7 +4,7 @@ import { systemClock } from "@bq/core/codec";
 import { fakeClock } from "@bq/core/testing";
 import { Deadlines } from "../../transports/kit/time_outs.ts";
 import { test } from "../fixtures/harness.ts";
-import { ended, URN, withApp } from "./app.ts";
+import { ended, URN, withClient } from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
 test("a deadline that is no number is due at once, and the others keep theirs", async () => {
@@ -33,7 +33,7 @@ test("a wait that was changed to no number does not keep a message for ever", as
   const held = { policy: { retryDelay: { kind: "local" } } } as const;
   for (const delayMs of [NaN, 5n, "5", -1, Infinity]) {
     const transport = new ScriptedTransport({}, held);
-    await withApp({ transport, maxAttempts: 3, deadLetter: true }, async ({ bq, clock }) => {
+    await withClient({ transport, maxAttempts: 3, deadLetter: true }, async ({ bq, clock }) => {
       bq.handle(URN, () => {
         throw Object.assign(new RetryAfterError(60_000), { delayMs });
       });
@@ -48,7 +48,7 @@ test("a wait that was changed to no number does not keep a message for ever", as
 
 test("a message about which no decision can be made is held a second, and goes back", async () => {
   const transport = new ScriptedTransport();
-  await withApp({ transport, maxAttempts: 1, deadLetter: true }, async ({ bq, clock, seen }) => {
+  await withClient({ transport, maxAttempts: 1, deadLetter: true }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => assert.fail("no stock"));
     Object.assign(transport.policy, {
       deadLetterQueue: () => {

@@ -39,7 +39,7 @@ export function ended(process: Process, run: Run): void {
 
 /** What has to hold of a worker whenever nothing more happens without time. */
 export function atRest(process: Process): void {
-  for (const health of process.app.health().queues) {
+  for (const health of process.client.health().queues) {
     if (health.state === "working") asksForMessages(process, health);
     if (health.state === "stopping") holdsNothing(process, health);
     knowsWhatItHas(process, health);
@@ -95,14 +95,14 @@ export function countsTold({ name, events, simulated }: Process, counts: Consume
 
 /** After `close()` nothing of the client may be left. */
 export function closedClean(process: Process): void {
-  const { name, clock, calls, signals, simulated, app } = process;
+  const { name, clock, calls, signals, simulated, client } = process;
   const { log } = simulated;
   if (clock.sleeping > 0) log.broken("no timer after close", `${name}: ${clock.sleeping}`);
   for (const { label } of calls.open) log.broken("no promise after close", `${name}: ${label}`);
   const listeners = signals.reduce((sum, signal) => sum + signal.listeners, 0);
   if (listeners > 0) log.broken("no listener after close", `${name}: ${listeners}`);
   process.publisher.afterClose(simulated.plan.queues[0]!);
-  const { state, queues } = app.health();
+  const { state, queues } = client.health();
   if (state !== "closed" || queues.length > 0) {
     log.broken("health tells the end", `${name}: ${state}, ${queues.length} queues`);
   }

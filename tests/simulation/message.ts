@@ -2,6 +2,9 @@
  * What a message is to a worker. `foreign` is a good one of another SDK, with a count of its own;
  * `bare` is one without a count, which some policies and `strict` take for poison.
  */
+
+import { bytes } from "../fixtures/bytes.ts";
+
 export type MessageKind = "good" | "foreign" | "bare" | "unknown" | "poison" | "gated";
 
 /** The URNs that workers have handlers for. */
@@ -58,7 +61,6 @@ export class Messages {
   }
 }
 
-const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 
 /** The serial number in a body, or in a record made of it; -1 when there is none. */
@@ -89,7 +91,7 @@ export function raised(body: Uint8Array): Uint8Array {
   const attempts = attemptsOf(body);
   if (attempts === null) return body;
   const whole = JSON.parse(decoder.decode(body)) as object;
-  return encoder.encode(JSON.stringify({ ...whole, attempts: attempts + 1 }));
+  return bytes(JSON.stringify({ ...whole, attempts: attempts + 1 }));
 }
 
 /** `attempts` in the `dead_letter` block of a record; null when there is none. */
@@ -114,19 +116,19 @@ export function foreignBody(message: Message, form: number, queue: string): Uint
     meta: { id: `id-${serial}`, queue, lang: "php", schema_version: 1, created_at: 1 },
     attempts: kind === "foreign" || kind === "unknown" ? form % 3 : 0,
   };
-  if (kind === "bare") return encoder.encode(JSON.stringify({ ...whole, attempts: undefined }));
-  if (kind !== "poison") return encoder.encode(JSON.stringify(whole));
+  if (kind === "bare") return bytes(JSON.stringify({ ...whole, attempts: undefined }));
+  if (kind !== "poison") return bytes(JSON.stringify(whole));
   switch (form % 5) {
     case 0:
-      return encoder.encode(`serial ${serial}, no JSON`);
+      return bytes(`serial ${serial}, no JSON`);
     case 1:
-      return new Uint8Array([0xff, 0xfe, ...encoder.encode(`serial ${serial}`)]);
+      return new Uint8Array([0xff, 0xfe, ...bytes(`serial ${serial}`)]);
     case 2:
-      return encoder.encode(JSON.stringify({ ...whole, job: " " }));
+      return bytes(JSON.stringify({ ...whole, job: " " }));
     case 3:
-      return encoder.encode(JSON.stringify({ ...whole, data: [serial], serial }));
+      return bytes(JSON.stringify({ ...whole, data: [serial], serial }));
     default:
-      return encoder.encode(
+      return bytes(
         JSON.stringify({ ...whole, meta: { ...whole.meta, schema_version: 2 } }),
       );
   }

@@ -29,7 +29,7 @@ export class Process implements Host {
   readonly options: BabelQueueOptions;
   readonly clock: ProcessClock;
   readonly transport: SimTransport;
-  readonly app: BabelQueue;
+  readonly client: BabelQueue;
   readonly calls: Calls;
   readonly publisher: Publisher;
   readonly runs: Set<Run> = new Set();
@@ -66,7 +66,7 @@ export class Process implements Host {
     this.calls = new Calls(simulated, name);
     this.publisher = new Publisher(this);
     this.stopBoundMs = Math.max(1_000, options.shutdownTimeoutMs ?? 30_000);
-    this.app = new BabelQueue(this.transport, {
+    this.client = new BabelQueue(this.transport, {
       ...options,
       clock: this.clock,
       random: () => chance.next(),
@@ -75,7 +75,7 @@ export class Process implements Host {
     const { handlerTimeoutMs = 1_800_000 } = options;
     for (const urn of urns) {
       const timeoutMs = urn === KNOWN_URNS[1] ? plan.handlerTimeoutMs : handlerTimeoutMs;
-      this.app.handle(urn, (data, ctx) => handle(this, data, ctx, timeoutMs), { timeoutMs });
+      this.client.handle(urn, (data, ctx) => handle(this, data, ctx, timeoutMs), { timeoutMs });
     }
   }
 
@@ -86,10 +86,10 @@ export class Process implements Host {
   /** Opens the connection early, and reads the events to their end. */
   begin(): void {
     const { chance } = this.simulated;
-    if (chance.hits(0.2)) this.calls.follow("connect()", this.app.connect(), 30_000);
+    if (chance.hits(0.2)) this.calls.follow("connect()", this.client.connect(), 30_000);
     if (!chance.hits(0.2)) return;
     const read = async (): Promise<void> => {
-      for await (const _ of this.app.events());
+      for await (const _ of this.client.events());
     };
     this.calls.follow("events()", read(), null);
   }
@@ -106,7 +106,7 @@ export class Process implements Host {
     const first = this.signals.length === 2;
     if (!drain && chance.hits(0.02)) stop.abort();
     const promise: Promise<unknown> = once
-      ? this.app.consume({
+      ? this.client.consume({
         waitMs: chance.pick([1, 200, 2_000]),
         signal: stop.signal,
         ...(maxMessages < Infinity ? { maxMessages } : {}),
@@ -114,7 +114,7 @@ export class Process implements Host {
         // Later ones follow others, whose last events may come among their own.
         if (first && this.alive) countsTold(this, counts);
       })
-      : this.app.run({ queues: plan.queues, signal: stop.signal, forceSignal: force.signal });
+      : this.client.run({ queues: plan.queues, signal: stop.signal, forceSignal: force.signal });
     const label = once ? `consume(${maxMessages})` : "run()";
     const call = this.calls.follow(label, promise, null, () => {
       this.runs.delete(run);
@@ -142,7 +142,7 @@ export class Process implements Host {
   /** `stop()`, and its bound on every run. */
   async stop(): Promise<void> {
     this.#limitRuns();
-    const promise = this.app.stop();
+    const promise = this.client.stop();
     this.calls.follow("stop()", promise, this.stopBoundMs);
     await promise;
   }
@@ -166,7 +166,7 @@ export class Process implements Host {
   async close(): Promise<void> {
     this.wanted = false;
     this.#limitRuns();
-    const promise = this.app.close();
+    const promise = this.client.close();
     const leftMs = this.#stopByMs - this.simulated.time.nowMs;
     // A stop that is over by now was another one.
     const boundMs = leftMs > 0 ? Math.min(this.stopBoundMs, leftMs) : this.stopBoundMs;

@@ -20,7 +20,7 @@ export class Publisher {
 
   /** One message of that kind, in the way that makes such a body; now and then it is called off. */
   one(kind: MessageKind, queue: string): void {
-    const { app, simulated, alive } = this.#process;
+    const { client, simulated, alive } = this.#process;
     if (!alive) return;
     const { chance, messages } = simulated;
     const message = messages.make(kind, queue);
@@ -34,17 +34,17 @@ export class Publisher {
     const urn = kind === "unknown" ? UNKNOWN_URN : chance.pick(KNOWN_URNS);
     const headers = kind === "gated" ? { headers: { [GATE_HEADER]: "2" } } : {};
     const promise = raw
-      ? app.publishRaw(queue, foreignBody(message, chance.between(0, 29), queue), {
+      ? client.publishRaw(queue, foreignBody(message, chance.between(0, 29), queue), {
         ...options,
         ...headers,
       })
-      : app.publish(urn, { serial: message.serial }, { queue, ...options });
+      : client.publish(urn, { serial: message.serial }, { queue, ...options });
     this.#follow(message, promise, timeoutMs);
   }
 
   /** Several good messages in one call. */
   many(queues: readonly string[]): void {
-    const { app, simulated, alive, calls } = this.#process;
+    const { client, simulated, alive, calls } = this.#process;
     if (!alive) return;
     const { chance, messages } = simulated;
     const batch = Array.from(
@@ -58,7 +58,7 @@ export class Publisher {
       queue,
     }));
     const label = `publishMany ${batch.map(({ serial }) => `#${serial}`).join(", ")}`;
-    calls.follow(label, app.publishMany(items, { timeoutMs }), timeoutMs + GRACE_MS, (error) => {
+    calls.follow(label, client.publishMany(items, { timeoutMs }), timeoutMs + GRACE_MS, (error) => {
       batch.forEach((message, i) => {
         const status = error instanceof PublishManyError ? error.results[i]?.status : undefined;
         if (error === undefined || status === "confirmed") message.published = "confirmed";
@@ -83,9 +83,9 @@ export class Publisher {
 
   /** After the end a publish is refused at once. */
   afterClose(queue: string): void {
-    const { app, simulated } = this.#process;
+    const { client, simulated } = this.#process;
     const message = simulated.messages.make("good", queue);
-    const promise = app.publish(KNOWN_URNS[0]!, { serial: message.serial }, { queue });
+    const promise = client.publish(KNOWN_URNS[0]!, { serial: message.serial }, { queue });
     this.#follow(message, promise, -GRACE_MS);
   }
 

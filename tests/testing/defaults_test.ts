@@ -3,10 +3,11 @@ import { readFileSync } from "node:fs";
 import { BabelQueue, memory } from "@bq/core";
 import type { PeekOptions } from "@bq/core/transport";
 import { drain, fakeClock, inject, recorder } from "@bq/core/testing";
+import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
 import { documentedDefaults } from "../runtime/documented.ts";
 import { ScriptedTransport } from "../runtime/scripted.ts";
-import { bytes, QUEUE, seam } from "../fixtures/transport_fixture.ts";
+import { memoryFixture, QUEUE } from "../transports/memory/fixture.ts";
 
 const URN = "urn:babel:orders:created";
 
@@ -24,7 +25,7 @@ const documented = new Map(
 /** What a documented default does, for memory and for the tools of tests. */
 const BEHAVIOUR: Readonly<Record<string, readonly [string, () => Promise<void>]>> = {
   "PeekOptions.max": ["100", async () => {
-    const { put, transport } = await seam();
+    const { put, transport } = await memoryFixture();
     await put(Array.from({ length: 150 }, (_, n) => `message ${n}`));
     const look = async (options?: PeekOptions): Promise<number> =>
       (await Array.fromAsync(transport.peek(QUEUE, options))).length;
@@ -35,7 +36,7 @@ const BEHAVIOUR: Readonly<Record<string, readonly [string, () => Promise<void>]>
     await bq.close();
   }],
   "MemoryOptions.leaseMs": ["30000", async () => {
-    const { put, subscribe, transport, clock } = await seam();
+    const { put, subscribe, transport, clock } = await memoryFixture();
     await put(["local"]);
     const [delivery] = await (await subscribe()).receive(1, 0);
     assert.equal(delivery?.leaseUntilMs, clock.now() + 30_000);
@@ -45,7 +46,7 @@ const BEHAVIOUR: Readonly<Record<string, readonly [string, () => Promise<void>]>
     assert.equal((await transport.size(QUEUE)).ready, 1);
   }],
   "MemoryOptions.store": ["new MemoryStore()", async () => {
-    const [one, other] = [await seam(), await seam()];
+    const [one, other] = [await memoryFixture(), await memoryFixture()];
     await one.put(["message"]);
     const sizes = [await one.transport.size(QUEUE), await other.transport.size(QUEUE)];
     assert.deepEqual(sizes.map(({ ready }) => ready), [1, 0]);

@@ -9,6 +9,7 @@ import {
 import { memory, MemoryStore, type Transport } from "@bq/core";
 import { reemit } from "@bq/core/codec";
 import { settleOne, type SuiteFeatures, testTransport } from "@bq/core/testing";
+import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
 
 /** How a broken transport differs from one that works. */
@@ -94,7 +95,7 @@ function suite(breakage: Breakage, features: SuiteFeatures = {}): Map<string, ()
 
 const rewritten = ({ body }: Outgoing): Uint8Array => {
   const text = new TextDecoder().decode(body);
-  return new TextEncoder().encode(JSON.stringify(JSON.parse(text)));
+  return bytes(JSON.stringify(JSON.parse(text)));
 };
 
 const counted = ({ body }: Delivery): Uint8Array => reemit(body, { attempts: 1 });

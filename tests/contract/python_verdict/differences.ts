@@ -4,6 +4,7 @@
  * @module
  */
 
+import { bytes } from "../../fixtures/bytes.ts";
 import type { Node } from "../../core/reference.ts";
 import { type Disagreement, memberOf, nodeOf, textOf } from "./comparison.ts";
 
@@ -108,7 +109,7 @@ function isFolded(ours: string, theirs: string): boolean {
     orderWithout(ours, "job") === orderWithout(theirs, "job");
 }
 
-const NOT_UTF8 = Uint8Array.of(...new TextEncoder().encode('{"job":"u","x":"'), 0xff, 0x22, 0x7d);
+const NOT_UTF8 = Uint8Array.of(...bytes('{"job":"u","x":"'), 0xff, 0x22, 0x7d);
 
 /** All of them. */
 export const DIFFERENCES: readonly Difference[] = [

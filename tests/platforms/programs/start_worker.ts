@@ -1,4 +1,4 @@
-/** Starts `worker.ts` in a worker of this runtime and prints what it reports. */
+/** Starts `worker.ts` in a worker of this platform and prints what it reports. */
 
 import { once } from "node:events";
 import { Worker as NodeWorker } from "node:worker_threads";

@@ -10,7 +10,7 @@ import type { BabelQueue } from "@bq/core";
 
 export const URN = "urn:babel:orders:created";
 
-/** Calls before the first measurement: what they leave is the runtime's compiled code and its caches. */
+/** Calls before the first measurement: what they leave is the platform's compiled code and its caches. */
 const WARM_UP = 10_000;
 
 /** What one verb left behind. */

@@ -6,7 +6,7 @@
 
 import assert from "node:assert/strict";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
-import { artemisFixture } from "../../fixtures/chaos/artemis_scenario.ts";
+import { artemisFixture } from "./scenario.ts";
 import { blowsTo, brokerCrashTests } from "../../fixtures/chaos/broker_crash_suite.ts";
 import { deadlyMessageTest, workerCrashTests } from "../../fixtures/chaos/worker_crash_suite.ts";
 

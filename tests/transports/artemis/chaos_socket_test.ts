@@ -8,7 +8,7 @@ import { BabelQueue } from "@bq/core";
 import { artemis } from "@bq/artemis";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { eventually } from "../../fixtures/harness.ts";
-import { artemisFixture } from "../../fixtures/chaos/artemis_scenario.ts";
+import { artemisFixture } from "./scenario.ts";
 import { URN } from "../../fixtures/chaos/plan.ts";
 import {
   cutOverAndOver,
@@ -38,7 +38,7 @@ proxyTest(
   fixture,
   "a broker that falls silent counts as gone, and the worker reconnects",
   async (scenario, proxy) => {
-    const app = scenario.app();
+    const client = scenario.client();
     const gone = Promise.withResolvers<void>();
     const worker = new BabelQueue(artemis({ url: scenario.url, idleTimeoutMs: 1_000 }), {
       queue: scenario.queue,
@@ -49,12 +49,12 @@ proxyTest(
       came.push(Number(n));
     });
     const run = worker.run();
-    await app.publish(URN, { n: 1 });
+    await client.publish(URN, { n: 1 });
     await eventually(() => came.length === 1);
     proxy.stall();
     await gone.promise;
     proxy.resume();
-    await eventually(() => app.publish(URN, { n: 2 }, { timeoutMs: 5_000 }));
+    await eventually(() => client.publish(URN, { n: 2 }, { timeoutMs: 5_000 }));
     await eventually(() => came.includes(2));
     await worker.close();
     await run;

@@ -29,7 +29,7 @@ const NATIVE = {
 const FOREIGN = { traceparent: TP, tenant: "größe 7", answer: 42, flag: true, "x-hyphen": "h" };
 
 async function failOnce(fixture: Fixture, body: string, delayMs: number): Promise<void> {
-  const { bq } = fixture.app({ maxAttempts: 10, retry: { baseMs: delayMs } });
+  const { bq } = fixture.client({ maxAttempts: 10, retry: { baseMs: delayMs } });
   bq.handle(U, () => {
     throw new Error("fails");
   });
@@ -76,7 +76,7 @@ for (const spelling of ["bq-replay-bypass", "bq_replay_bypass"]) {
   live(
     `a replay marked as ${spelling} is one, and its copy is marked as JMS allows`,
     async (fixture) => {
-      const { bq } = fixture.app({ maxAttempts: 5, retry: { baseMs: 50 } });
+      const { bq } = fixture.client({ maxAttempts: 5, retry: { baseMs: 50 } });
       const replays: boolean[] = [];
       bq.handle(U, (_, { replay }) => {
         replays.push(replay);
@@ -108,7 +108,7 @@ live(
 
 live("a message that is retried both ways counts on", async (fixture) => {
   const attempts: number[] = [];
-  const { bq } = fixture.app({ maxAttempts: 7, retry: { baseMs: 0 } });
+  const { bq } = fixture.client({ maxAttempts: 7, retry: { baseMs: 0 } });
   bq.handle(U, (_, ctx) => {
     attempts.push(ctx.attempt);
     throw new Error("fails");
@@ -120,7 +120,7 @@ live("a message that is retried both ways counts on", async (fixture) => {
 });
 
 live("a record carries what came, but neither the replay marker nor a delay", async (fixture) => {
-  const { bq } = fixture.app({ deadLetter: true, maxAttempts: 1 });
+  const { bq } = fixture.client({ deadLetter: true, maxAttempts: 1 });
   bq.handle(U, () => {
     throw new Error("fails");
   });
@@ -144,7 +144,7 @@ live("a record carries what came, but neither the replay marker nor a delay", as
 });
 
 live("the record of an unreadable message carries no slot of the contract", async (fixture) => {
-  const { bq } = fixture.app({ deadLetter: true });
+  const { bq } = fixture.client({ deadLetter: true });
   await fixture.peer.send(fixture.queue, {
     body: "not json",
     application_properties: { tenant: "7" },
@@ -159,7 +159,7 @@ live("the record of an unreadable message carries no slot of the contract", asyn
 live(
   "a record of what is newer says the count of the broker, not that of its body",
   async (fixture) => {
-    const { bq } = fixture.app({ deadLetter: true });
+    const { bq } = fixture.client({ deadLetter: true });
     const newer = b0({ attempts: '"attempts":5' })
       .replace('"schema_version":1', '"schema_version":2');
     await fixture.peer.send(fixture.queue, { body: newer });

@@ -5,10 +5,11 @@
  */
 
 import assert from "node:assert/strict";
+import { bytes } from "../../fixtures/bytes.ts";
 import { absentArtemis, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { b0, ID, U } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
-import { bytes, nativeText, withFixture } from "./fixture.ts";
+import { nativeText, withFixture } from "./fixture.ts";
 
 const ignore = await absentArtemis({ own: true });
 
@@ -35,7 +36,7 @@ for (const setting of [undefined, 1_000, 150_000, 10_000_000, -1]) {
     try {
       for (const size of SIZES) {
         await withFixture(broker.url, async (fixture) => {
-          const { bq } = fixture.app({ maxAttempts: MAX_ATTEMPTS, deadLetter: true });
+          const { bq } = fixture.client({ maxAttempts: MAX_ATTEMPTS, deadLetter: true });
           const attempts: Map<string, number[]> = new Map();
           bq.handle(U, (_, { messageId, attempt }) => {
             attempts.set(messageId, [...attempts.get(messageId) ?? [], attempt]);

@@ -161,7 +161,7 @@ async function outcome(
     for (let times = 0; times < earlier; times++) {
       await fixture.peer.receive(fixture.queue, 1, "fail");
     }
-    const { bq } = fixture.app({ maxAttempts: 3, ...SETUPS[setup] });
+    const { bq } = fixture.client({ maxAttempts: 3, ...SETUPS[setup] });
     bq.handle(U, () => {
       if (message === "fails") throw new Error("fails");
     });

@@ -32,7 +32,7 @@ test(
         const { body, ...rest } = sent(message);
         await fixture.peer.send(fixture.queue, { body, ...rest });
         await fixture.forbidDead();
-        const { bq, seen } = fixture.app({ deadLetter: true, maxAttempts: 1 });
+        const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 1 });
         bq.handle(U, () => {
           throw new Error("fails");
         });

@@ -8,6 +8,7 @@ import assert from "node:assert/strict";
 import type { AddressInfo, Server } from "node:net";
 import { artemis } from "@bq/artemis";
 import rhea from "rhea";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { brokerError, connectionError } from "../../../transports/artemis/errors.ts";
 import { context } from "../../fixtures/context.ts";
 import {
@@ -17,7 +18,7 @@ import {
   startProxy,
 } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { freshQueue, opened } from "./harness.ts";
+import { opened } from "./harness.ts";
 
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());

@@ -4,9 +4,9 @@
  * @module
  */
 
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { exampleTests } from "../../fixtures/examples.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
-import { freshQueue } from "./harness.ts";
 
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());

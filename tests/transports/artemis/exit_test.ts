@@ -6,16 +6,16 @@
 
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import {
   absentArtemis,
   brokerOfFile,
   startArtemis,
   startProxy,
 } from "../../fixtures/brokers/mod.ts";
-import { child, platformPath, requireOrSkip, type Runtime, test } from "../../fixtures/harness.ts";
+import { child, type Platform, platformPath, requireOrSkip, test } from "../../fixtures/harness.ts";
 import { START, withControl } from "../../fixtures/control.ts";
 import { withFront } from "../../fixtures/front.ts";
-import { freshQueue } from "./harness.ts";
 
 /** The work of a process before it ends. */
 export interface LeavePlan {
@@ -38,7 +38,7 @@ const SLACK_MS = 3_000;
 
 /** Runs one, and gives how long it took from its end on. */
 async function leave(
-  runtime: Runtime,
+  platform: Platform,
   plan: Omit<LeavePlan, "queue" | "shutdownTimeoutMs" | "control">,
   ask: (what: string) => Promise<void>,
 ): Promise<number> {
@@ -49,8 +49,8 @@ async function leave(
       shutdownTimeoutMs: SHUTDOWN_MS,
       control,
     };
-    const args = [...START[runtime], PROGRAM, JSON.stringify(whole)];
-    const ended = await child(runtime, args, { timeoutMs: 60_000 });
+    const args = [...START[platform], PROGRAM, JSON.stringify(whole)];
+    const ended = await child(platform, args, { timeoutMs: 60_000 });
     const nowMs = Date.now();
     assert.equal(ended.timedOut, false, `still running: ${ended.stdout}${ended.stderr}`);
     assert.equal(ended.code, 0, ended.stdout + ended.stderr);
@@ -58,38 +58,38 @@ async function leave(
   });
 }
 
-for (const runtime of ["deno", "bun", "node22", "node24"] as const) {
-  const skip = ignore || requireOrSkip(runtime, platformPath(runtime) !== null, "run 'npm ci'");
+for (const platform of ["deno", "bun", "node22", "node24"] as const) {
+  const skip = ignore || requireOrSkip(platform, platformPath(platform) !== null, "run 'npm ci'");
   const options = { ignore: skip, timeoutMs: 90_000 };
 
-  test(`a process on ${runtime} exits after its connection fell silent`, async () => {
+  test(`a process on ${platform} exits after its connection fell silent`, async () => {
     const pause = (): Promise<void> => broker().pause();
     try {
       const plan = { url: broker().url, how: "lost", idleTimeoutMs: 500 } as const;
-      const tookMs = await leave(runtime, plan, pause);
+      const tookMs = await leave(platform, plan, pause);
       assert.ok(tookMs < SHUTDOWN_MS + SLACK_MS, `${tookMs} ms`);
     } finally {
       await broker().resume();
     }
   }, options);
 
-  test(`a worker on ${runtime} ends within its time though the broker is frozen`, async () => {
+  test(`a worker on ${platform} ends within its time though the broker is frozen`, async () => {
     const pause = (): Promise<void> => broker().pause();
     try {
       const plan = { url: broker().url, how: "stopped", idleTimeoutMs: 15_000 } as const;
-      const tookMs = await leave(runtime, plan, pause);
+      const tookMs = await leave(platform, plan, pause);
       assert.ok(tookMs < SHUTDOWN_MS + SLACK_MS, `${tookMs} ms`);
     } finally {
       await broker().resume();
     }
   }, options);
 
-  test(`a process on ${runtime} exits after half-open connections were replaced`, async () => {
+  test(`a process on ${platform} exits after half-open connections were replaced`, async () => {
     const proxy = await startProxy(broker().port);
     try {
       const url = `artemis://127.0.0.1:${proxy.port}`;
       const plan = { url, how: "replaced", idleTimeoutMs: 500 } as const;
-      const tookMs = await leave(runtime, plan, (what) => {
+      const tookMs = await leave(platform, plan, (what) => {
         if (what === "lost") proxy.resume();
         else proxy.stall();
         return Promise.resolve();
@@ -100,11 +100,11 @@ for (const runtime of ["deno", "bun", "node22", "node24"] as const) {
     }
   }, options);
 
-  test(`a process on ${runtime} exits though it was still connecting`, async () => {
+  test(`a process on ${platform} exits though it was still connecting`, async () => {
     await withFront("silence", async (front) => {
       const url = `artemis://127.0.0.1:${front.port}`;
       const plan = { url, how: "connecting", idleTimeoutMs: 15_000 } as const;
-      const tookMs = await leave(runtime, plan, () => Promise.resolve());
+      const tookMs = await leave(platform, plan, () => Promise.resolve());
       assert.ok(tookMs < SHUTDOWN_MS + SLACK_MS, `${tookMs} ms`);
     });
   }, options);

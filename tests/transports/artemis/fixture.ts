@@ -4,28 +4,11 @@
  * @module
  */
 
-import { BabelQueue, type BabelQueueOptions } from "@bq/core";
-import type { Delivery, Subscription, TransportContext } from "@bq/core/transport";
+import type { BabelQueueOptions } from "@bq/core";
+import type { TransportContext } from "@bq/core/transport";
 import { artemis, type ArtemisOptions, type ArtemisTransport } from "@bq/artemis";
-import { type Recorder, recorder } from "@bq/core/testing";
-import { freshQueue, opened } from "./harness.ts";
+import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.ts";
 import { type NativeMessage, Peer } from "./peer.ts";
-
-/** A client and its events. */
-export interface LabApp {
-  readonly bq: BabelQueue;
-  readonly seen: Recorder;
-}
-
-/** The text of a body. */
-export function text(body: Uint8Array): string {
-  return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(body);
-}
-
-/** The bytes of a body. */
-export function bytes(body: string): Uint8Array {
-  return new TextEncoder().encode(body);
-}
 
 /** The body of a native message as text. */
 export function nativeText({ body }: NativeMessage): string {
@@ -35,16 +18,15 @@ export function nativeText({ body }: NativeMessage): string {
 }
 
 /** Everything that one test uses; whatever is made here is closed at its end. */
-export class Fixture {
+export class Fixture extends QueueFixture {
   readonly url: string;
   readonly peer: Peer;
-  /** A queue that nothing was ever sent to. */
-  readonly queue: string = freshQueue();
-  readonly #closing: (() => Promise<unknown>)[] = [];
 
   private constructor(url: string, peer: Peer) {
+    super();
     this.url = url;
     this.peer = peer;
+    this.onClose(() => peer.close());
   }
 
   /** Opens one on a broker that wants no password. */
@@ -55,39 +37,26 @@ export class Fixture {
     );
   }
 
-  /** The dead-letter queue of its queue. */
-  get dead(): string {
-    return `${this.queue}.dlq`;
-  }
-
   /** An open transport. */
   async transport(
     options: ArtemisOptions = {},
     context: Partial<TransportContext> = {},
   ): Promise<ArtemisTransport> {
-    const transport = await opened({
-      ...(options.client === undefined ? { url: this.url } : {}),
-      ...options,
-    }, context);
-    this.#closing.push(() => transport.close());
-    return transport;
-  }
-
-  /** A subscription to its queue. */
-  async subscribe(
-    transport: ArtemisTransport,
-    lost: (delivery: Delivery, cause: Error) => void = () => {},
-  ): Promise<Subscription> {
-    const { signal } = new AbortController();
-    return await transport.subscribe(this.queue, { prefetch: 10, receiving: signal, lost });
+    return await this.opened(
+      artemis({
+        ...(options.client === undefined ? { url: this.url } : {}),
+        ...options,
+      }),
+      context,
+    );
   }
 
   /** A client on its queue. */
-  app(options: BabelQueueOptions = {}, transport: ArtemisTransport = artemis(this.url)): LabApp {
-    const seen = recorder();
-    const bq = new BabelQueue(transport, { queue: this.queue, onEvent: seen, ...options });
-    this.#closing.push(() => bq.close());
-    return { bq, seen };
+  client(
+    options: BabelQueueOptions = {},
+    transport: ArtemisTransport = artemis(this.url),
+  ): RecordedClient {
+    return this.clientOn(transport, options);
   }
 
   /** Ends the session of the one consumer of its queue, or that consumer's whole connection. */
@@ -111,12 +80,6 @@ export class Fixture {
     const others = Array.from({ length: 6 }, () => everybody);
     await this.peer.manage("broker", "addSecuritySettings", this.queue, nobody, ...others);
   }
-
-  /** Closes everything, the last first. */
-  async close(): Promise<void> {
-    for (const close of this.#closing.reverse()) await close();
-    await this.peer.close();
-  }
 }
 
 /** Runs a test in a fixture of its own. */
@@ -125,9 +88,5 @@ export async function withFixture(
   work: (fixture: Fixture) => Promise<void>,
 ): Promise<void> {
   const fixture = await Fixture.open(url);
-  try {
-    await work(fixture);
-  } finally {
-    await fixture.close();
-  }
+  await fixture.run(work);
 }

@@ -7,6 +7,7 @@
 import { artemis, type ArtemisOptions, type ArtemisTransport } from "@bq/artemis";
 import type { TransportContext } from "@bq/core/transport";
 import type { SuiteFeatures, TransportHarness } from "@bq/core/testing";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { context } from "../../fixtures/context.ts";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
 import { Peer } from "./peer.ts";
@@ -19,11 +20,6 @@ export const FEATURES: SuiteFeatures = {
   clockMs: 200,
   quietMs: 200,
 };
-
-/** A name that no test has used before. */
-export function freshQueue(): string {
-  return `q-${crypto.randomUUID()}`;
-}
 
 /** An open transport. */
 export async function opened(

@@ -6,7 +6,8 @@
  */
 
 import assert from "node:assert/strict";
-import { bytes, type Fixture, nativeText, withFixture } from "./fixture.ts";
+import { bytes } from "../../fixtures/bytes.ts";
+import { type Fixture, nativeText, withFixture } from "./fixture.ts";
 import { absentArtemis, type RunningArtemis, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { eventually } from "../../fixtures/harness.ts";
 import { DATA, TRACE, URN } from "../../fixtures/interop/messages.ts";
@@ -40,7 +41,7 @@ async function exchangeOf(fixture: Fixture, peer: Peer): Promise<ArtemisExchange
     peer,
     queue: fixture.queue,
     dead: fixture.dead,
-    app: (options) => fixture.app(options),
+    client: (options) => fixture.client(options),
     ready: async (queue) => (await transport.size(queue)).ready,
     size,
     // The broker counts a moment after the settle.

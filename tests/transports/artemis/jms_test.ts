@@ -5,11 +5,12 @@
  */
 
 import assert from "node:assert/strict";
+import { bytes } from "../../fixtures/bytes.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { B0, TP, TR, U } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
 import { Jms } from "./jms/jms.ts";
-import { bytes, type Fixture, nativeText, withFixture } from "./fixture.ts";
+import { type Fixture, nativeText, withFixture } from "./fixture.ts";
 
 const ignore = await absentArtemis({ own: true });
 const broker = brokerOfFile(ignore, () => startArtemis({ own: true }));
@@ -51,7 +52,7 @@ jms(
 );
 
 jms("a JMS consumer counts the deliveries that we failed", async (fixture, client) => {
-  const { bq } = fixture.app({ maxAttempts: 5 });
+  const { bq } = fixture.client({ maxAttempts: 5 });
   bq.handle(U, () => {
     throw new Error("fails");
   });
@@ -63,7 +64,7 @@ jms("a JMS consumer counts the deliveries that we failed", async (fixture, clien
 });
 
 jms("a JMS consumer reads a record and its text", async (fixture, client) => {
-  const { bq } = fixture.app({ deadLetter: true, maxAttempts: 1 });
+  const { bq } = fixture.client({ deadLetter: true, maxAttempts: 1 });
   bq.handle(U, () => {
     throw new Error("größe");
   });
@@ -75,7 +76,7 @@ jms("a JMS consumer reads a record and its text", async (fixture, client) => {
 });
 
 jms("what a JMS producer sends is handled, its properties are headers", async (fixture, client) => {
-  const { bq, seen } = fixture.app({ deadLetter: true });
+  const { bq, seen } = fixture.client({ deadLetter: true });
   const came: unknown[] = [];
   bq.handle(U, (data, ctx) => {
     came.push([data, ctx.attempt, ctx.traceId, { ...ctx.headers }, ctx.replay]);
@@ -93,7 +94,7 @@ jms("what a JMS producer sends is handled, its properties are headers", async (f
 });
 
 jms("a version that a JMS producer sets is gated", async (fixture, client) => {
-  const { bq } = fixture.app({ deadLetter: true });
+  const { bq } = fixture.client({ deadLetter: true });
   const properties = { bq_schema_version: "2" };
   await client.send(fixture.queue, { type: U, correlation: TR, text: B0, properties });
   assert.equal((await bq.consume({ maxMessages: 1, waitMs: 10_000 })).deadLettered, 1);

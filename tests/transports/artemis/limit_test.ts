@@ -6,10 +6,11 @@
 
 import assert from "node:assert/strict";
 import type { ArtemisTransport } from "@bq/artemis";
+import { bytes } from "../../fixtures/bytes.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { b0, ID, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { bytes, type Fixture, withFixture } from "./fixture.ts";
+import { type Fixture, withFixture } from "./fixture.ts";
 
 const ignore = await absentArtemis({ own: true });
 const broker = brokerOfFile(ignore, () => startArtemis({ own: true, maxDeliveryAttempts: 2 }));
@@ -37,7 +38,7 @@ for (const size of [1_000, 150_000]) {
       }]);
     }
     for (let restart = 0; restart < 50; restart++) {
-      const { bq } = fixture.app({ deadLetter: true, shutdownTimeoutMs: 10, prefetch: count });
+      const { bq } = fixture.client({ deadLetter: true, shutdownTimeoutMs: 10, prefetch: count });
       let begun = 0;
       bq.handle(U, () => {
         begun++;
@@ -50,7 +51,7 @@ for (const size of [1_000, 150_000]) {
     }
     assert.equal(await held(transport, "DLA"), 0, "the broker took one away");
     const ids = new Set<string>();
-    const { bq } = fixture.app();
+    const { bq } = fixture.client();
     const attempts = new Set<number>();
     bq.handle(U, (_, { messageId, attempt }) => {
       ids.add(messageId);
@@ -64,7 +65,7 @@ for (const size of [1_000, 150_000]) {
 live("a message that no worker knows is released as often as it comes", async (fixture) => {
   const transport = await fixture.transport();
   await transport.publish(fixture.queue, [{ body: body() }]);
-  const { bq } = fixture.app({ onUnknownUrn: "release" });
+  const { bq } = fixture.client({ onUnknownUrn: "release" });
   bq.handle("urn:babel:shop:another", () => {});
   for (let n = 0; n < 5; n++) await bq.consume({ maxMessages: 1, waitMs: 30_000 });
   await bq.close();
@@ -81,7 +82,7 @@ async function recordLater(
   const transport = await fixture.transport();
   const before = await held(transport, dead);
   await transport.publish(fixture.queue, [{ body: body() }]);
-  const { bq, seen } = fixture.app({ deadLetter: dead, maxAttempts: 1 });
+  const { bq, seen } = fixture.client({ deadLetter: dead, maxAttempts: 1 });
   let runs = 0;
   bq.handle(U, () => {
     runs++;

@@ -4,18 +4,18 @@
  * @module
  */
 
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { platformPath, requireOrSkip, test } from "../../fixtures/harness.ts";
 import { livesLong, LONG_LIFE_TIMEOUT_MS } from "../../fixtures/long_life.ts";
-import { freshQueue } from "./harness.ts";
 
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
 
-for (const runtime of ["deno", "node22"] as const) {
-  const skip = ignore || requireOrSkip(runtime, platformPath(runtime) !== null, "run 'npm ci'");
-  test(`many calls of each verb leave nothing behind on ${runtime}`, () =>
-    livesLong(runtime, {
+for (const platform of ["deno", "node22"] as const) {
+  const skip = ignore || requireOrSkip(platform, platformPath(platform) !== null, "run 'npm ci'");
+  test(`many calls of each verb leave nothing behind on ${platform}`, () =>
+    livesLong(platform, {
       broker: "artemis",
       port: broker().port,
       url: (port) => `artemis://127.0.0.1:${port}`,

@@ -17,8 +17,8 @@ const COUNT = 10_000;
 
 test(`of ${COUNT} messages with handlers that fail at random none is lost`, async () => {
   await withFixture(broker().url, async (fixture) => {
-    const { bq } = fixture.app({ deadLetter: true, maxAttempts: 3 });
-    const publisher = fixture.app().bq;
+    const { bq } = fixture.client({ deadLetter: true, maxAttempts: 3 });
+    const publisher = fixture.client().bq;
     const ended: Map<number, number> = new Map();
     const attempts: Map<number, number> = new Map();
     bq.handle(U, async ({ n }, ctx) => {

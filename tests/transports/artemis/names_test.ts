@@ -6,10 +6,11 @@
 
 import assert from "node:assert/strict";
 import { artemisPolicy } from "@bq/artemis";
+import { bytes } from "../../fixtures/bytes.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
-import { bytes, type Fixture, nativeText, withFixture } from "./fixture.ts";
+import { type Fixture, nativeText, withFixture } from "./fixture.ts";
 
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
@@ -66,7 +67,11 @@ live(
   "the record of a queue on an address of another name goes to an address of its own",
   async (fixture) => {
     const [address, queue] = [`address.${fixture.queue}`, `queue.${fixture.queue}`];
-    const { bq } = fixture.app({ queue: `${address}::${queue}`, deadLetter: true, maxAttempts: 1 });
+    const { bq } = fixture.client({
+      queue: `${address}::${queue}`,
+      deadLetter: true,
+      maxAttempts: 1,
+    });
     bq.handle(U, () => {
       throw new Error("fails");
     });

@@ -6,10 +6,11 @@
 
 import assert from "node:assert/strict";
 import rhea from "rhea";
+import { bytes } from "../../fixtures/bytes.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { bytes, type Fixture, nativeText, withFixture } from "./fixture.ts";
+import { type Fixture, nativeText, withFixture } from "./fixture.ts";
 import type { NativeMessage } from "./peer.ts";
 
 const ignore = await absentArtemis();
@@ -50,7 +51,7 @@ async function recordOfRaw(
   format: number,
   held: Uint8Array = message,
 ): Promise<void> {
-  const { bq } = fixture.app({ deadLetter: true });
+  const { bq } = fixture.client({ deadLetter: true });
   let handled = 0;
   bq.handle(U, () => void handled++);
   await sendRaw(fixture.queue, message, format);
@@ -85,7 +86,7 @@ function dataOf({ body }: NativeMessage): unknown {
 }
 
 live("a body that is no UTF-8 goes out as a data section", async (fixture) => {
-  const { bq } = fixture.app();
+  const { bq } = fixture.client();
   await bq.publishRaw(fixture.queue, NO_TEXT);
   const [message = {}] = await fixture.peer.receive(fixture.queue);
   assert.deepEqual(dataOf(message), { typecode: 0x75, content: [...NO_TEXT] });
@@ -96,7 +97,7 @@ live(
   async (fixture) => {
     const bytes = Buffer.from(NO_TEXT);
     const properties = { bq_schema_version: "2" };
-    const { bq } = fixture.app({ deadLetter: true });
+    const { bq } = fixture.client({ deadLetter: true });
     // As a value of bytes it comes, and as data.
     for (const body of [bytes, rhea.message.data_section(bytes)]) {
       await fixture.peer.send(fixture.queue, { body, application_properties: properties });
@@ -109,7 +110,7 @@ live(
 );
 
 live("a record does not expire, though its message would", async (fixture) => {
-  const { bq } = fixture.app({ deadLetter: true, maxAttempts: 1 });
+  const { bq } = fixture.client({ deadLetter: true, maxAttempts: 1 });
   bq.handle(U, () => {
     throw new Error("fails");
   });
@@ -153,7 +154,7 @@ live(
       binary: Buffer.from("abc"),
       large: types.wrap_ulong(Buffer.alloc(8, 255) as never),
     };
-    const { bq } = fixture.app({ maxAttempts: 5, retry: { baseMs: 50 } });
+    const { bq } = fixture.client({ maxAttempts: 5, retry: { baseMs: 50 } });
     bq.handle(U, () => {
       throw new Error("fails");
     });

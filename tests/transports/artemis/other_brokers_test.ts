@@ -8,6 +8,8 @@ import assert from "node:assert/strict";
 import { artemis } from "@bq/artemis";
 import type { Settlement } from "@bq/core/transport";
 import { settleOne, testTransport } from "@bq/core/testing";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
+import { bytes } from "../../fixtures/bytes.ts";
 import {
   absentActivemq,
   absentQpid,
@@ -18,8 +20,8 @@ import {
 import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { testDecisionTable } from "./decision_table.ts";
-import { artemisHarness, FEATURES, freshQueue } from "./harness.ts";
-import { bytes, type Fixture, withFixture } from "./fixture.ts";
+import { artemisHarness, FEATURES } from "./harness.ts";
+import { type Fixture, withFixture } from "./fixture.ts";
 
 const NO_SIZE = "only Artemis counts its queues";
 
@@ -115,7 +117,7 @@ for (const other of OTHERS) {
 
   live("a delayed publish and a delayed retry come when they are due", async (fixture) => {
     const queue = other.delaying();
-    const { bq } = fixture.app({ queue, retry: { baseMs: 600 } });
+    const { bq } = fixture.client({ queue, retry: { baseMs: 600 } });
     const timesMs: number[] = [];
     const attempts: number[] = [];
     bq.handle(U, (_, { attempt }) => {
@@ -144,7 +146,7 @@ for (const other of OTHERS) {
   });
 
   live("a worker counts what fails on its link", async (fixture) => {
-    const { bq } = fixture.app({ maxAttempts: 3, deadLetter: true });
+    const { bq } = fixture.client({ maxAttempts: 3, deadLetter: true });
     const attempts: number[] = [];
     bq.handle(U, (_, { attempt }) => {
       attempts.push(attempt);

@@ -8,6 +8,7 @@ import assert from "node:assert/strict";
 import { artemis, type ArtemisOptions } from "@bq/artemis";
 import { BabelQueue, type BabelQueueEvent } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import {
   absentArtemis,
   brokerOfFile,
@@ -16,7 +17,7 @@ import {
 } from "../../fixtures/brokers/mod.ts";
 import { U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { freshQueue, opened } from "./harness.ts";
+import { opened } from "./harness.ts";
 
 const ignore = await absentArtemis({ own: true });
 const broker = brokerOfFile(ignore, () => startArtemis({ own: true }));

@@ -5,10 +5,11 @@
  */
 
 import assert from "node:assert/strict";
+import type { RecordedClient } from "../../fixtures/queue_fixture.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { type Fixture, type LabApp, withFixture } from "./fixture.ts";
+import { type Fixture, withFixture } from "./fixture.ts";
 
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
@@ -47,13 +48,13 @@ function consumersOf(fixture: Fixture): Promise<unknown> {
 }
 
 /** A client whose handler writes down the numbers that came. */
-function counting(fixture: Fixture): LabApp & { readonly came: unknown[] } {
+function counting(fixture: Fixture): RecordedClient & { readonly came: unknown[] } {
   const came: unknown[] = [];
-  const app = fixture.app();
-  app.bq.handle(U, ({ n }) => {
+  const client = fixture.client();
+  client.bq.handle(U, ({ n }) => {
     came.push(n);
   });
-  return { ...app, came };
+  return { ...client, came };
 }
 
 live("what is published before any worker is there waits for one", async (fixture) => {
@@ -78,7 +79,7 @@ live("of two workers that are there before anything is published one gets it", a
 });
 
 live("an event names an address that others made multicast, and the remedy", async (fixture) => {
-  const { bq, seen } = fixture.app();
+  const { bq, seen } = fixture.client();
   bq.handle(U, () => {});
   await fixture.peer.send(fixture.queue, { body: B0 }, []);
   const run = bq.run();

@@ -7,10 +7,11 @@
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import type { Delivery, Settlement } from "@bq/core/transport";
+import { bytes } from "../../fixtures/bytes.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { B0, b0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { bytes, type Fixture, nativeText, withFixture } from "./fixture.ts";
+import { type Fixture, nativeText, withFixture } from "./fixture.ts";
 
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
@@ -150,7 +151,7 @@ live("a message that the worker gives to the broker's own place is in the DLA", 
 live(
   "the queue is asked for as many messages as handlers are free, and no more",
   async (fixture) => {
-    const { bq } = fixture.app();
+    const { bq } = fixture.client();
     const release = Promise.withResolvers<void>();
     let begun = 0;
     bq.handle(U, async () => {
@@ -171,7 +172,7 @@ live(
 
 live("a slot that is free gets its message though all other handlers stay", async (fixture) => {
   const transport = await fixture.transport();
-  const { bq } = fixture.app({ pollTimeoutMs: 600_000 });
+  const { bq } = fixture.client({ pollTimeoutMs: 600_000 });
   const release = Promise.withResolvers<void>();
   let begun = 0;
   bq.handle(U, async () => {

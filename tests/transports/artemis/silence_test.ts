@@ -8,11 +8,12 @@ import assert from "node:assert/strict";
 import { artemis } from "@bq/artemis";
 import { BabelQueue } from "@bq/core";
 import { recorder } from "@bq/core/testing";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withFront } from "../../fixtures/front.ts";
-import { freshQueue, opened } from "./harness.ts";
+import { opened } from "./harness.ts";
 
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());

@@ -10,6 +10,8 @@ import { artemis } from "@bq/artemis";
 import { BabelQueue, ConnectionError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import rhea from "rhea";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
+import { bytes } from "../../fixtures/bytes.ts";
 import { context } from "../../fixtures/context.ts";
 import {
   absentArtemis,
@@ -23,8 +25,8 @@ import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { recorder, settleOne } from "@bq/core/testing";
 import { withFront } from "../../fixtures/front.ts";
-import { freshQueue, opened } from "./harness.ts";
-import { bytes, type Fixture, nativeText, withFixture } from "./fixture.ts";
+import { opened } from "./harness.ts";
+import { type Fixture, nativeText, withFixture } from "./fixture.ts";
 
 const ignore = await absentArtemis({ own: true });
 const broker = brokerOfFile(ignore, () => startArtemis({ own: true }));
@@ -143,7 +145,7 @@ live("a queue that is refused for a moment is worked on when it is allowed", asy
     nobody,
     ...others,
   );
-  const { bq, seen } = fixture.app();
+  const { bq, seen } = fixture.client();
   const came = Promise.withResolvers<void>();
   bq.handle(U, () => came.resolve());
   const run = bq.run();
@@ -215,7 +217,7 @@ test("TLS: the broker's certificate is checked, and a message goes through", asy
 live(
   "a queue that is full takes nothing: a publish in its time fails, and was not sent",
   async (fixture) => {
-    const { bq } = fixture.app();
+    const { bq } = fixture.client();
     const queue = `full.${fixture.queue}`;
     for (let n = 0; n < 3; n++) await bq.publish(U, {}, { queue });
     const failure = await bq.publish(U, {}, { queue, timeoutMs: 1_000 }).then(() => null, (e) => e);
@@ -250,7 +252,7 @@ live("bodies that carry no envelope are poison, and are shown in their record", 
     null,
     rhea.types.wrap_symbol("symbol"),
   ];
-  const { bq, seen } = fixture.app({ deadLetter: true });
+  const { bq, seen } = fixture.client({ deadLetter: true });
   bq.handle(U, () => assert.fail("no handler may see these"));
   for (const body of bodies) await fixture.peer.send(fixture.queue, { body });
   await bq.consume({ maxMessages: bodies.length, waitMs: 10_000 });
@@ -358,7 +360,7 @@ test(
     const strict = await startArtemis({ maxDeliveryAttempts: 2 });
     try {
       await withFixture(strict.url, async (fixture) => {
-        const { bq } = fixture.app({ maxAttempts: 5, deadLetter: true });
+        const { bq } = fixture.client({ maxAttempts: 5, deadLetter: true });
         let calls = 0;
         bq.handle(U, () => {
           calls++;

@@ -8,7 +8,8 @@ import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import { type Delivery, reconcile, versionGate } from "@bq/core/transport";
 import rhea from "rhea";
-import { bytes, type Fixture, nativeText, text, withFixture } from "./fixture.ts";
+import { bytes, text } from "../../fixtures/bytes.ts";
+import { type Fixture, nativeText, withFixture } from "./fixture.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { resolveOptions } from "../../../transports/artemis/options.ts";
@@ -91,7 +92,7 @@ vector("V803 the larger of both counts is the number of earlier deliveries", asy
 });
 
 vector("V804 a failure below the cap is one counted return of the same bytes", async (fixture) => {
-  const { bq } = fixture.app({ deadLetter: true, maxAttempts: 3 });
+  const { bq } = fixture.client({ deadLetter: true, maxAttempts: 3 });
   bq.handle(U, () => {
     throw new Error("boom");
   });
@@ -105,7 +106,7 @@ vector("V804 a failure below the cap is one counted return of the same bytes", a
 for (const deadLetter of [true, false]) {
   const title = deadLetter ? "is a record" : "is dropped without dead-lettering";
   vector(`V805 a message at its cap ${title}`, async (fixture) => {
-    const { bq, seen } = fixture.app({ deadLetter, maxAttempts: 3, clock: clockOf(NOW_MS) });
+    const { bq, seen } = fixture.client({ deadLetter, maxAttempts: 3, clock: clockOf(NOW_MS) });
     bq.handle(U, () => {
       throw null;
     });
@@ -163,7 +164,7 @@ vector(
 );
 
 vector("V808 a message without the type annotation is routed by its body", async (fixture) => {
-  const { bq } = fixture.app();
+  const { bq } = fixture.client();
   const came: unknown[] = [];
   bq.handle(U, ({ id }) => {
     came.push(id);
@@ -217,7 +218,7 @@ vector("V005 a slot of 1 over a body in another version is poison, not gated", a
     body,
     application_properties: { bq_schema_version: "1" },
   });
-  const { bq, seen } = fixture.app({ deadLetter: true });
+  const { bq, seen } = fixture.client({ deadLetter: true });
   await bq.consume({ maxMessages: 1, waitMs: 10_000 });
   assert.deepEqual([seen.of("gated").length, seen.of("poison").length], [0, 1]);
   const [record = {}] = await fixture.peer.receive(fixture.dead);
@@ -235,7 +236,7 @@ vector(
       message_annotations: { "x-opt-jms-type": U },
       application_properties: { ...properties, bq_replay_bypass: "1" },
     });
-    const { bq } = fixture.app({ deadLetter: true });
+    const { bq } = fixture.client({ deadLetter: true });
     await bq.consume({ maxMessages: 1, waitMs: 10_000 });
     await bq.close();
     const [record = {}] = await fixture.peer.receive(fixture.dead);
@@ -254,7 +255,7 @@ vector(
       body: "not json",
       application_properties: properties,
     });
-    const { bq } = fixture.app({ onUnknownUrn: "dead_letter" });
+    const { bq } = fixture.client({ onUnknownUrn: "dead_letter" });
     await bq.consume({ maxMessages: 1, waitMs: 10_000 });
     assert.equal(nativeText((await fixture.peer.receive(fixture.dead))[0]!), "not json");
   },
@@ -264,7 +265,7 @@ vector("V038 when that write fails the message is released, uncounted", async (f
   const properties = { bq_schema_version: "2" };
   await fixture.peer.send(fixture.queue, { body: "not json", application_properties: properties });
   await fixture.forbidDead();
-  const { bq, seen } = fixture.app({ onUnknownUrn: "dead_letter" });
+  const { bq, seen } = fixture.client({ onUnknownUrn: "dead_letter" });
   await bq.consume({ maxMessages: 1, waitMs: 10_000 });
   await bq.close();
   assert.equal(seen.of("writeFailed").length, 1);
@@ -275,7 +276,7 @@ vector("V038 when that write fails the message is released, uncounted", async (f
 vector(
   "V001 riders go along as properties, the replay marker under a name that JMS allows",
   async (fixture) => {
-    const { bq } = fixture.app();
+    const { bq } = fixture.client();
     const headers = { traceparent: TP, "bq-replay-bypass": "1", bq_attempts: "99", "": "x", a: "" };
     await bq.publish(U, {}, { headers });
     const [message = {}] = await fixture.peer.receive(fixture.queue, 1, "release");

@@ -42,7 +42,7 @@ for (const { title, body, options } of COPIES) {
     async (fixture) => {
       await fixture.peer.send(fixture.queue, { body });
       await fixture.forbidSending();
-      const { bq, seen } = fixture.app({ maxAttempts: 5, ...options });
+      const { bq, seen } = fixture.client({ maxAttempts: 5, ...options });
       let runs = 0;
       bq.handle(U, () => {
         runs++;
@@ -73,7 +73,7 @@ live(
     const sleep: typeof systemClock.sleep = (ms, signal) =>
       systemClock.sleep(ms === 20_000 ? 500 : ms, signal);
     const clock = { ...systemClock, sleep };
-    const { bq, seen } = fixture.app({ queue, clock, maxAttempts: 5, retry: { baseMs: 50 } });
+    const { bq, seen } = fixture.client({ queue, clock, maxAttempts: 5, retry: { baseMs: 50 } });
     bq.handle(U, () => {
       throw new Error("fails");
     });

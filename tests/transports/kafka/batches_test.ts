@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { createRecordsBatch } from "@platformatic/kafka";
+import { fieldText } from "../../fixtures/bytes.ts";
 import {
   type Aborted,
   type RawRecords,
@@ -14,7 +15,6 @@ import {
 } from "../../../transports/kafka/records/batches.ts";
 import { type Codecs, loadCodecs } from "../../../transports/kafka/records/codecs.ts";
 import { test } from "../../fixtures/harness.ts";
-import { text } from "./fixture.ts";
 import { FIELDS } from "./segment.ts";
 
 const codecs = await loadCodecs();
@@ -91,7 +91,7 @@ function read(
   with_: Codecs = codecs,
 ): [string[], bigint, string?] {
   const { records, next, fault } = readBatches(from(offset), given, with_);
-  const values = records.map(({ value }) => text(value));
+  const values = records.map(({ value }) => fieldText(value));
   return fault === undefined ? [values, next] : [values, next, fault.reason];
 }
 
@@ -99,7 +99,7 @@ test("a record is read with everything that it has", () => {
   const { records } = readBatches(from(5), raw([batch({ at: 5, values: ["a", ""] })]), codecs);
   const [first, second] = records;
   assert.deepEqual(
-    { ...first!, key: text(first!.key), value: text(first!.value) },
+    { ...first!, key: fieldText(first!.key), value: fieldText(first!.value) },
     {
       topic: "orders",
       partition: 0,

@@ -8,11 +8,7 @@ import assert from "node:assert/strict";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { eventually, platformPath } from "../../fixtures/harness.ts";
 import { blowsTo, brokerCrashTests } from "../../fixtures/chaos/broker_crash_suite.ts";
-import {
-  kafkaFixture,
-  type KafkaScenario,
-  PARTITIONS,
-} from "../../fixtures/chaos/kafka_scenario.ts";
+import { kafkaFixture, type KafkaScenario, PARTITIONS } from "./scenario.ts";
 import { URN } from "../../fixtures/chaos/plan.ts";
 import { type ChaosFixture, scenarioTest } from "../../fixtures/chaos/fixture.ts";
 import { failAndKill, inOrderTest } from "../../fixtures/chaos/worker_crash_suite.ts";
@@ -22,7 +18,7 @@ const fixture = kafkaFixture(ignore, brokerOfFile(ignore, () => startKafka({ own
 /** As many as there are partitions are at work at a time; their commits may be on their way as well. */
 const IN_FLIGHT = 2 * PARTITIONS;
 
-/** For tests with workers on other runtimes than Deno. */
+/** For tests with workers on other platforms than Deno. */
 const wide: ChaosFixture<KafkaScenario> = {
   ...fixture,
   ignore: ignore || platformPath("bun") === null || platformPath("node22") === null,
@@ -33,9 +29,9 @@ scenarioTest(
   "kafka: workers killed in their handlers leave their messages to the next one",
   async (scenario) => {
     await scenario.publish(0, 300);
-    for (const runtime of ["deno", "bun", "node22"] as const) {
+    for (const platform of ["deno", "bun", "node22"] as const) {
       const count = scenario.doneCount;
-      const worker = await scenario.worker({ concurrency: PARTITIONS, handlerMs: 5 }, runtime);
+      const worker = await scenario.worker({ concurrency: PARTITIONS, handlerMs: 5 }, platform);
       await worker.killAfter(40);
       assert.ok(scenario.doneCount > count);
     }
@@ -58,9 +54,9 @@ scenarioTest(
     const leader = await scenario.worker({ group });
     const second = await scenario.worker({ queue: other, group }, "bun");
     await scenario.publish(0, 20);
-    const app = scenario.app({ queue: other });
+    const client = scenario.client({ queue: other });
     const publish = (from: number): Promise<unknown> =>
-      app.publishMany(
+      client.publishMany(
         Array.from({ length: 20 }, (_, n) => ({ message: URN, data: { n: from + n } })),
       );
     await publish(100);
@@ -70,7 +66,7 @@ scenarioTest(
     await eventually(() => second.done.size === 40, { timeoutMs: 60_000 });
     assert.equal((await second.stop()).code, 0);
   },
-  { runtime: "bun" },
+  { platform: "bun" },
 );
 
 inOrderTest(fixture);
@@ -95,7 +91,7 @@ scenarioTest(
     assert.deepEqual(lost, []);
     assert.equal(new Set(dead).size, Math.ceil(10_000 / 7));
   },
-  { runtime: "bun" },
+  { platform: "bun" },
 );
 
 brokerCrashTests(fixture, {

@@ -54,7 +54,7 @@ withBoth(
   async (bench, java) => {
     for (const compression of CODECS) {
       const queue = await bench.queue(1);
-      const { bq } = bench.app(queue, {}, bench.transport({ compression }));
+      const { bq } = bench.client(queue, {}, bench.transport({ compression }));
       const items = numbersOf(1, 40).map((id) => ({ message: U, data: { id, pad: LONG } }));
       await bq.publishMany(items);
       const bodies = await java.read(queue);

@@ -29,7 +29,7 @@ for (const [name, options] of Object.entries(clients)) {
         const queue = await bench.queue(3);
         const records = Array.from({ length: 60 }, (_, n) => ({ value: B0, partition: n % 3 }));
         await bench.fixture.write(queue, records);
-        const { bq } = bench.app(queue);
+        const { bq } = bench.client(queue);
         bq.handle(U, () => new Promise((resolve) => setTimeout(resolve, 5)));
         const first = await bq.consume({ waitMs: 0, concurrency: 3 });
         assert.equal(first.handled, 60);

@@ -10,7 +10,7 @@ import process from "node:process";
 import { fileURLToPath } from "node:url";
 import { createTopics, kafkajsClient } from "@bq/kafka";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
-import { platformPath, type Runtime, test } from "../../fixtures/harness.ts";
+import { type Platform, platformPath, test } from "../../fixtures/harness.ts";
 import { fresh, kafkaOf } from "./fixture.ts";
 
 const ignore = await absentKafka();
@@ -18,7 +18,7 @@ const broker = brokerOfFile(ignore, () => startKafka({ own: true }));
 const program = fileURLToPath(new URL("programs/ending.ts", import.meta.url));
 const root = fileURLToPath(new URL("../../..", import.meta.url));
 
-const RUN: Readonly<Record<Runtime, readonly string[]>> = {
+const RUN: Readonly<Record<Platform, readonly string[]>> = {
   deno: ["run", "-A"],
   bun: ["run"],
   node22: ["--experimental-strip-types"],
@@ -28,17 +28,17 @@ const RUN: Readonly<Record<Runtime, readonly string[]>> = {
 const LIMIT_MS = { working: 9_000, connecting: 6_000 } as const;
 
 interface Ending {
-  readonly runtime: Runtime;
+  readonly platform: Platform;
   readonly client: string;
   readonly queue: string;
   readonly when: keyof typeof LIMIT_MS;
 }
 
 /** Time that the program lives after its stop, in milliseconds. */
-async function lifeAfterStop({ runtime, client, queue, when }: Ending): Promise<number> {
+async function lifeAfterStop({ platform, client, queue, when }: Ending): Promise<number> {
   if (when === "connecting") await broker().pause();
-  const args = [...RUN[runtime], program, client, `${broker().port}`, queue, when];
-  const child = spawn(platformPath(runtime)!, args, {
+  const args = [...RUN[platform], program, client, `${broker().port}`, queue, when];
+  const child = spawn(platformPath(platform)!, args, {
     cwd: root,
     env: { ...process.env, NO_COLOR: "1" },
     stdio: ["pipe", "pipe", "ignore"],
@@ -73,15 +73,15 @@ function made(): Promise<string> {
   })();
 }
 
-for (const runtime of ["deno", "bun", "node22", "node24"] as const) {
-  const absent = ignore || platformPath(runtime) === null;
+for (const platform of ["deno", "bun", "node22", "node24"] as const) {
+  const absent = ignore || platformPath(platform) === null;
   test(
-    `${runtime}: run({ signal }) and close() end in their time while the broker is frozen, and the process with them`,
+    `${platform}: run({ signal }) and close() end in their time while the broker is frozen, and the process with them`,
     async () => {
       const queue = await made();
       for (const name of ["own", "given", "platformatic"]) {
         for (const when of ["working", "connecting"] as const) {
-          const tookMs = await lifeAfterStop({ runtime, client: name, queue, when });
+          const tookMs = await lifeAfterStop({ platform, client: name, queue, when });
           assert.ok(tookMs < LIMIT_MS[when], `${name}, ${when}: ${tookMs} ms`);
         }
       }

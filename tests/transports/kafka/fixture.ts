@@ -16,6 +16,7 @@ import {
   type TopicOptions,
 } from "@bq/kafka";
 import type { TransportContext, TransportEvent } from "@bq/core/transport";
+import { fieldText } from "../../fixtures/bytes.ts";
 import { context } from "../../fixtures/context.ts";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
 import { awaitTopics } from "../../../transports/kafka/admin.ts";
@@ -208,11 +209,5 @@ export function contextOf(events: TransportEvent[] = []): TransportContext {
 
 /** Headers of a record as text, in their order. */
 export function headersOf({ headers }: Pick<IncomingRecord, "headers">): [string, string | null][] {
-  return headers.map(([name, value]) => [name, value === null ? null : text(value)]);
-}
-
-/** Bytes as text. */
-export function text(bytes: Uint8Array | string | null): string {
-  if (typeof bytes === "string") return bytes;
-  return new TextDecoder().decode(bytes ?? new Uint8Array(0));
+  return headers.map(([name, value]) => [name, value === null ? null : fieldText(value)]);
 }

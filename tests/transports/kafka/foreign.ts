@@ -51,7 +51,7 @@ export interface Collecting {
 /** Starts a worker that collects the numbers of what it handles. */
 export function collect(bench: GroupFixture, queue: string): Collecting {
   const numbers: number[] = [];
-  const { bq, seen } = bench.app(queue);
+  const { bq, seen } = bench.client(queue);
   bq.handle(U, ({ id }) => void numbers.push(Number(id)));
   return { numbers, seen, stop: bench.work(bq) };
 }

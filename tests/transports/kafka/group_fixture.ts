@@ -101,7 +101,7 @@ export class GroupFixture {
   }
 
   /** A client on a transport of its own. */
-  app(
+  client(
     queue: string,
     options: BabelQueueOptions = {},
     transport: KafkaTransport = this.transport(),

@@ -6,11 +6,12 @@
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
+import { fieldText } from "../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "./group_fixture.ts";
-import { FAST, text } from "./fixture.ts";
+import { FAST } from "./fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
@@ -26,13 +27,13 @@ function numbered(count: number, keys: number): { value: string; key: string }[]
 
 /** A worker that notes what it handled. */
 function noting(bench: GroupFixture, queue: string, came: number[], handlerMs = 0) {
-  const app = bench.app(queue, { deadLetter: true, maxAttempts: 100 });
-  app.bq.handle(U, async ({ id }, ctx) => {
+  const client = bench.client(queue, { deadLetter: true, maxAttempts: 100 });
+  client.bq.handle(U, async ({ id }, ctx) => {
     if (handlerMs > 0) await pause(handlerMs);
     ctx.signal.throwIfAborted();
     came.push(Number(id));
   });
-  return app;
+  return client;
 }
 
 /** Fails where a key's messages came in another order; a redelivered message starts its key again from there. */
@@ -52,7 +53,7 @@ test(
   () =>
     withGroupFixture(broker(), {}, async (bench) => {
       const [one, two] = [await bench.queue(), await bench.queue()];
-      const { bq, seen } = bench.app(one, { deadLetter: true });
+      const { bq, seen } = bench.client(one, { deadLetter: true });
       bq.handle(U, () => {});
       await bench.fixture.write(one, numbered(6, 6));
       await bench.fixture.write(two, numbered(6, 6));
@@ -134,13 +135,13 @@ test(
       const settled: string[] = [];
       for (const delivery of received) {
         settled.push(await settleOne(first, delivery, { kind: "ack" }));
-        if (settled.at(-1) === "settled") came.push(JSON.parse(text(delivery.body)).data.id);
+        if (settled.at(-1) === "settled") came.push(JSON.parse(fieldText(delivery.body)).data.id);
       }
       assert.deepEqual(settled.filter((answer) => answer === "expired").length, lost.length);
       await eventually(async () => {
         for (const subscription of [first, second]) {
           for (const delivery of await subscription.receive(3, 50)) {
-            came.push(JSON.parse(text(delivery.body)).data.id);
+            came.push(JSON.parse(fieldText(delivery.body)).data.id);
             await settleOne(subscription, delivery, { kind: "ack" });
           }
         }
@@ -199,7 +200,7 @@ test(
         while (Date.now() < endMs);
         // Both are members by then, and either may be given the partition.
         const again = await bench.oneOf([first, await bench.subscribe(queue)]);
-        assert.equal(text(again.body), text(late.body));
+        assert.equal(fieldText(again.body), fieldText(late.body));
         assert.equal(await settleOne(first, late, { kind: "ack" }), "expired");
         assert.equal(await bench.fixture.committed(bench.groupId, queue), 0n);
       },

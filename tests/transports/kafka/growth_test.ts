@@ -34,12 +34,12 @@ for (const [name, options] of Object.entries(clients)) {
       withGroupFixture(broker(), options(), async (bench) => {
         const queue = await bench.queue(1);
         const seen = new Set<number>();
-        const apps = [bench.app(queue), bench.app(queue)];
-        for (const { bq } of apps) {
+        const clients = [bench.client(queue), bench.client(queue)];
+        for (const { bq } of clients) {
           bq.handle(U, ({ id }) => void seen.add(Number(id)));
           bench.work(bq);
         }
-        const publisher = bench.app(queue).bq;
+        const publisher = bench.client(queue).bq;
         await publisher.publish(U, { id: -1 });
         await eventually(() => seen.has(-1), { timeoutMs: 60_000 });
 

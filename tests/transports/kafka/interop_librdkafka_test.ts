@@ -38,7 +38,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
             const queue = await bench.queue(1);
             const values = [...bodiesOf(1, 3), ...bodiesOf(4, 30, LONG)];
             await peer.ask("send", { topic: queue, partition: 0, codec, values });
-            const { bq } = bench.app(queue, {}, bench.transport({ compression: codec }));
+            const { bq } = bench.client(queue, {}, bench.transport({ compression: codec }));
             const items = numbersOf(31, 60).map((id) => ({ message: U, data: { id, pad: LONG } }));
             await bq.publishMany(items);
             const read = await peer.ask<{ values: string[] }>("read", { topic: queue, count: 60 });

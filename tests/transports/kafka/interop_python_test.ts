@@ -7,10 +7,11 @@
 
 import assert from "node:assert/strict";
 import { RetryReinjector, retryTopic } from "@bq/kafka";
+import { fieldText } from "../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "./group_fixture.ts";
-import { FAST, headersOf, text } from "./fixture.ts";
+import { FAST, headersOf } from "./fixture.ts";
 import { DATA, type Handled, TRACE, URN } from "../../fixtures/interop/messages.ts";
 import type { Peer } from "../../fixtures/interop/peer.ts";
 import { absentPython, startPythonOn } from "../../fixtures/interop/python.ts";
@@ -67,7 +68,7 @@ async function weTake(
   queue: string,
   fail = false,
 ): Promise<Handled | undefined> {
-  const { bq } = bench.app(queue, { deadLetter: true, maxAttempts: 3 });
+  const { bq } = bench.client(queue, { deadLetter: true, maxAttempts: 3 });
   let handled: Handled | undefined;
   bq.handle(URN, (data, { messageId, attempt, traceId }) => {
     if (fail) throw new Error("asked to fail");
@@ -82,7 +83,7 @@ async function weTake(
 }
 
 const ours = (bench: GroupFixture, queue: string): Promise<string> => {
-  const { bq } = bench.app(queue);
+  const { bq } = bench.client(queue);
   return bq.publish(URN, DATA, { traceId: TRACE, key: "k" });
 };
 
@@ -106,7 +107,7 @@ exchange(
     assert.equal(await weTake(bench, queue, true), undefined);
     assert.equal(await peer.reinject(queue, bench.reinjectGroupId, 1), 1);
     const [, again] = await bench.fixture.read(queue);
-    assert.equal(text(again!.key), "k", "the key");
+    assert.equal(fieldText(again!.key), "k", "the key");
     const { handled } = await peer.work({ queue, urns: [URN], count: 1, idle: 20 });
     assert.deepEqual(handled.map(({ id, attempts }) => [id, attempts]), [[id, 1]]);
   },
@@ -139,7 +140,7 @@ exchange("both count on, until one dead-letters with the count of both", async (
     await weTake(bench, queue, true);
   });
   const [record] = await bench.fixture.read(`${queue}.dlq`);
-  const { meta, attempts, dead_letter } = JSON.parse(text(record!.value));
+  const { meta, attempts, dead_letter } = JSON.parse(fieldText(record!.value));
   assert.deepEqual([meta.id, attempts, dead_letter.attempts], [id, 3, 3]);
   assert.equal(new Map(headersOf(record!)).get("bq-attempts"), "3");
 });
@@ -148,7 +149,7 @@ exchange(
   "a delay that either asks for is served by the other's re-injector",
   async (bench, peer) => {
     const [one, two] = [await bench.queue(), await bench.queue()];
-    const { bq } = bench.app(one);
+    const { bq } = bench.client(one);
     const id = await bq.publish(URN, DATA, { delayMs: 300 });
     assert.equal(await peer.reinject(one, bench.reinjectGroupId, 1), 1);
     const { handled } = await peer.work({ queue: one, urns: [URN], count: 1, idle: 20 });
@@ -165,14 +166,14 @@ exchange(
   "its worker and ours share the partitions of a topic in one group",
   async (bench, peer) => {
     const queue = await bench.queue();
-    const { bq, seen } = bench.app(queue, { deadLetter: true });
+    const { bq, seen } = bench.client(queue, { deadLetter: true });
     const mine: string[] = [];
     bq.handle(URN, (_, { messageId }) => {
       mine.push(messageId);
     });
     const stop = bench.work(bq);
     await seen.waitFor("started");
-    const publisher = bench.app(queue);
+    const publisher = bench.client(queue);
     const ids: string[] = [];
     // It works until a while without a message; we publish until both have had some.
     const working = peer.work({ queue, urns: [URN], idle: 8 });
@@ -196,7 +197,7 @@ exchange(
     await withOurReinjector(bench, queue, async () => {
       // It works until it has had that many, or half a minute is over.
       const working = peer.reinject(queue, bench.reinjectGroupId, 20);
-      const { bq } = bench.app(queue);
+      const { bq } = bench.client(queue);
       const ids: string[] = [];
       let ended = false;
       void working.finally(() => ended = true);
@@ -208,7 +209,7 @@ exchange(
       assert.ok(await working >= 20, "the peer took its share");
       await eventually(async () => (await bench.fixture.read(queue)).length >= ids.length);
       const records = await bench.fixture.read(queue);
-      const found = records.map(({ value }) => JSON.parse(text(value)).meta.id);
+      const found = records.map(({ value }) => JSON.parse(fieldText(value)).meta.id);
       assert.deepEqual([...new Set(found)].sort(), ids.sort());
       // What was on its way when the group changed may have been forwarded by both.
       assert.ok(found.length <= ids.length + 6, `${found.length - ids.length} twice`);

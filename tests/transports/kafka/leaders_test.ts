@@ -71,10 +71,10 @@ for (const [name, options] of Object.entries(clients)) {
       withGroupFixture(pair(), options(), async (bench) => {
         const queue = await spread(bench);
         const seenIds = new Set<number>();
-        const worker = bench.app(queue);
+        const worker = bench.client(queue);
         worker.bq.handle(U, ({ id }) => void seenIds.add(Number(id)));
         let stop = bench.work(worker.bq);
-        const publisher = bench.app(queue);
+        const publisher = bench.client(queue);
         const publish = (id: number, key?: string): Promise<unknown> =>
           publisher.bq.publish(U, { id }, {
             timeoutMs: 30_000,
@@ -108,7 +108,7 @@ for (const [name, options] of Object.entries(clients)) {
         );
 
         await stop();
-        const again = bench.app(queue);
+        const again = bench.client(queue);
         again.bq.handle(U, ({ id }) => void seenIds.add(Number(id)));
         stop = bench.work(again.bq);
         for (let id = 20; id < 26; id++) await publish(id);
@@ -142,7 +142,7 @@ test(
       for (const options of Object.values(clients)) {
         const ids = new Set<number>();
         const transport = bench.transport(options());
-        const { bq } = bench.app(queue, {}, transport);
+        const { bq } = bench.client(queue, {}, transport);
         bq.handle(U, ({ id }) => void ids.add(Number(id)));
         const stop = bench.work(bq);
         await bq.publish(U, { id: 1 });

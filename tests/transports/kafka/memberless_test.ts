@@ -35,7 +35,7 @@ test(
       { sessionTimeoutMs: 3_000, heartbeatIntervalMs: 300 },
       async (bench) => {
         const queue = await bench.queue(1);
-        const { bq, seen } = bench.app(queue);
+        const { bq, seen } = bench.client(queue);
         bq.handle(U, () => {});
         const stop = bench.work(bq);
         await bench.fixture.write(queue, [{ value: B0 }]);

@@ -9,15 +9,15 @@ import { settleOne } from "@bq/core/testing";
 import { ConnectionError } from "@bq/core";
 import { type KafkaOptions, type KafkaTransport, platformaticClient } from "@bq/kafka";
 import type { Peeked } from "@bq/core/transport";
+import { bytes, fieldText } from "../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";
-import { contextOf, kafkaOf, text } from "./fixture.ts";
+import { contextOf, kafkaOf } from "./fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 const retryTiersMs = [600_000, 1_200_000];
-const bytes = (value: string): Uint8Array => new TextEncoder().encode(value);
 
 const clients: Readonly<Record<string, () => KafkaOptions>> = {
   "kafkajs": () => ({}),
@@ -37,7 +37,7 @@ async function seen(transport: KafkaTransport, queue: string, max?: number): Pro
   const found: Peeked[] = await Array.fromAsync(
     transport.peek!(queue, max === undefined ? {} : { max }),
   );
-  return found.map(({ body, state }) => `${state} ${text(body)}`);
+  return found.map(({ body, state }) => `${state} ${fieldText(body)}`);
 }
 
 for (const [name, options] of Object.entries(clients)) {
@@ -77,7 +77,7 @@ for (const [name, options] of Object.entries(clients)) {
         const first = await bench.one(subscription);
         await settleOne(subscription, first, { kind: "ack" });
         const second = await bench.one(subscription);
-        assert.equal(text(second.body), "b");
+        assert.equal(fieldText(second.body), "b");
         assert.deepEqual(await seen(transport, queue, 2), ["inFlight b", "ready c"]);
         await settleOne(subscription, second, { kind: "ack" });
         await eventually(async () => {

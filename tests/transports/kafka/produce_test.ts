@@ -28,7 +28,7 @@ test(
     withGroupFixture(broker(), {}, async (bench) => {
       // One partition, so that they are read in their order.
       const queue = await bench.queue(1);
-      const { bq } = bench.app(queue);
+      const { bq } = bench.client(queue);
       const keys = [undefined, "", "c-77", new Uint8Array([0, 255])];
       for (const key of keys) await bq.publish(U, {}, key === undefined ? {} : { key });
       const records = await bench.fixture.read(queue);

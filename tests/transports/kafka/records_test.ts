@@ -9,16 +9,16 @@ import { settleOne } from "@bq/core/testing";
 import { BabelQueueError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { kafka, type KafkajsLike, retryTopic } from "@bq/kafka";
+import { bytes, fieldText } from "../../fixtures/bytes.ts";
 import { deliveryOf, publishRecord } from "../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";
-import { fresh, headersOf, text } from "./fixture.ts";
+import { fresh, headersOf } from "./fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
-const bytes = (value: string): Uint8Array => new TextEncoder().encode(value);
 
 const record = (headers: readonly (readonly [string, Uint8Array | null])[]) => ({
   topic: "shop",
@@ -103,7 +103,7 @@ test(
         { value: Uint8Array.of(0xff, 0xfe), key: "bytes" },
         { value: B0, headers: { "bq-attempts": "many", constructor: "mine", toString: "too" } },
       ]);
-      const { bq, seen } = bench.app(queue, { deadLetter: true });
+      const { bq, seen } = bench.client(queue, { deadLetter: true });
       const headers: unknown[] = [];
       bq.handle(U, (_, ctx) => {
         headers.push({ ...ctx.headers }, ctx.attempt);
@@ -113,7 +113,9 @@ test(
       await stop();
       assert.deepEqual(headers, [{ constructor: "mine", toString: "too" }, 1]);
       const records = await bench.fixture.read(`${queue}.dlq`);
-      const raw = new Map(records.map(({ key, value }) => [text(key), JSON.parse(text(value))]));
+      const raw = new Map(
+        records.map(({ key, value }) => [fieldText(key), JSON.parse(fieldText(value))]),
+      );
       assert.equal(raw.get("tombstone").raw, "");
       assert.deepEqual([raw.get("bytes").raw, raw.get("bytes").raw_encoding], ["//4=", "base64"]);
     }),
@@ -126,7 +128,7 @@ test(
     withGroupFixture(broker(), {}, async (bench) => {
       const queue = await bench.queue(1);
       await bench.fixture.write(queue, [{ value: null, headers: { "bq-schema-version": "9" } }]);
-      const { bq } = bench.app(queue, { deadLetter: true });
+      const { bq } = bench.client(queue, { deadLetter: true });
       await bq.consume({ maxMessages: 1, waitMs: 20_000 });
       const [written] = await bench.fixture.read(`${queue}.dlq`);
       assert.equal(written!.value, null);
@@ -144,7 +146,7 @@ test(
         key: "k",
         headers: { "x-one": "1", "x-two": ["a", "b", "a"], traceparent: "t", "bq-attempts": "0" },
       }]);
-      const { bq, seen } = bench.app(queue, { deadLetter: true, maxAttempts: 6 });
+      const { bq, seen } = bench.client(queue, { deadLetter: true, maxAttempts: 6 });
       bq.handle(U, () => {
         throw new Error("fails");
       });
@@ -165,7 +167,7 @@ test(
           ["x-two", "a"],
           ["traceparent", "t"],
         ]);
-        assert.equal(text(hop.key), "k");
+        assert.equal(fieldText(hop.key), "k");
       }
     }),
   { ignore },
@@ -180,7 +182,7 @@ test(
       const subscription = await bench.subscribe(queue, { transport });
       await bench.fixture.write(retryTopic(queue, 1), [{ value: "anything", key: "k" }]);
       const delivery = await bench.one(subscription);
-      assert.equal(text(delivery.body), "anything");
+      assert.equal(fieldText(delivery.body), "anything");
     }),
   { ignore },
 );
@@ -190,7 +192,7 @@ test(
   () =>
     withGroupFixture(broker(), {}, async (bench) => {
       const queue = fresh();
-      const { bq, seen } = bench.app(queue, { deadLetter: true });
+      const { bq, seen } = bench.client(queue, { deadLetter: true });
       bq.handle(U, () => {});
       await assert.rejects(bq.publishRaw(queue, bytes(B0), { timeoutMs: 25_000 }), BabelQueueError);
       const stop = bench.work(bq);

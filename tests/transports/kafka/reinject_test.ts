@@ -8,11 +8,12 @@ import assert from "node:assert/strict";
 import { BabelQueueError } from "@bq/core";
 import type { TransportEvent } from "@bq/core/transport";
 import { type KafkaClient, RetryReinjector, retryTopic } from "@bq/kafka";
+import { fieldText } from "../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { B0, TP, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "./group_fixture.ts";
-import { FAST, headersOf, text } from "./fixture.ts";
+import { FAST, headersOf } from "./fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
@@ -72,7 +73,7 @@ test(
       );
       const [written] = await bench.fixture.read(queue);
       assert.deepEqual(new Uint8Array(written!.value!), value);
-      assert.equal(text(written!.key), "");
+      assert.equal(fieldText(written!.key), "");
       assert.deepEqual(headersOf(written!), [
         ["traceparent", TP],
         ["bq-attempts", "1"],
@@ -99,7 +100,7 @@ test(
       await reinjecting(bench, [queue], async () => {
         await eventually(async () => (await bench.fixture.read(queue)).length === 2);
       });
-      const values = (await bench.fixture.read(queue)).map(({ value }) => text(value));
+      const values = (await bench.fixture.read(queue)).map(({ value }) => fieldText(value));
       assert.deepEqual(values, ["old", "future"]);
     }),
   { ignore },
@@ -121,7 +122,7 @@ test(
           await bench.fixture.committed(bench.reinjectGroupId, retryTopic(queue, 1)) === 500n
         );
       });
-      const values = (await bench.fixture.read(queue)).map(({ value }) => text(value));
+      const values = (await bench.fixture.read(queue)).map(({ value }) => fieldText(value));
       assert.deepEqual(values, records.map(({ value }) => value));
     }),
   { ignore },
@@ -146,7 +147,7 @@ test(
           await bench.fixture.committed(bench.reinjectGroupId, topic) === 2n
         );
       });
-      const values = (await bench.fixture.read(queue)).map(({ value }) => text(value));
+      const values = (await bench.fixture.read(queue)).map(({ value }) => fieldText(value));
       assert.deepEqual(values, ["a", "b"]);
     }),
   { ignore },
@@ -163,7 +164,7 @@ test(
       const values = ["a", "B".repeat(5_000), "c"];
       await bench.fixture.write(topic, values.map((value) => ({ value, key: "k", headers })));
       const letters = async (): Promise<string> =>
-        (await bench.fixture.read(queue)).map(({ value }) => text(value)[0]).join("");
+        (await bench.fixture.read(queue)).map(({ value }) => fieldText(value)[0]).join("");
       await reinjecting(bench, [queue], async (events) => {
         // It is tried again, and more than once.
         await eventually(() => events.filter(({ type }) => type === "warning").length >= 4);
@@ -227,7 +228,7 @@ test(
             await bench.fixture.committed(bench.reinjectGroupId, retryTopic(queue, 1)) === 60n
           );
         }));
-      const values = (await bench.fixture.read(queue)).map(({ value }) => Number(text(value)));
+      const values = (await bench.fixture.read(queue)).map(({ value }) => Number(fieldText(value)));
       assert.deepEqual(values.sort((a, b) => a - b), Array.from({ length: 60 }, (_, n) => n));
     }),
   { ignore },
@@ -241,7 +242,7 @@ test(
       { retryTiersMs: [4_000], sessionTimeoutMs: 1_200, heartbeatIntervalMs: 200, reinject: true },
       async (bench) => {
         const queue = await bench.queue();
-        const { bq, seen } = bench.app(queue, { deadLetter: true });
+        const { bq, seen } = bench.client(queue, { deadLetter: true });
         bq.handle(U, () => {});
         const stop = bench.work(bq);
         await seen.waitFor("started");
@@ -260,7 +261,7 @@ test(
   () =>
     withGroupFixture(broker(), { retryTiersMs: TIERS, reinject: true }, async (bench) => {
       const queue = await bench.queue();
-      const { bq, seen } = bench.app(queue, { deadLetter: true, maxAttempts: 2 });
+      const { bq, seen } = bench.client(queue, { deadLetter: true, maxAttempts: 2 });
       let failed = 0;
       bq.handle(U, () => {
         if (failed++ === 0) throw new Error("fails once");

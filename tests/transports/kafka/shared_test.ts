@@ -12,6 +12,7 @@ import {
   platformaticClient,
   RetryReinjector,
 } from "@bq/kafka";
+import { fieldText } from "../../fixtures/bytes.ts";
 import {
   absentKafka,
   brokerOfFile,
@@ -22,7 +23,7 @@ import {
 import { B0 } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";
-import { FAST, kafkaOf, text } from "./fixture.ts";
+import { FAST, kafkaOf } from "./fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
@@ -77,7 +78,7 @@ test(
       const client = platformaticClient({ bootstrapBrokers: [`127.0.0.1:${broker().port}`] });
       const transport = await bench.open({ client });
       const subscription = await bench.subscribe(queue, { transport });
-      assert.equal(text((await bench.one(subscription)).body), "5");
+      assert.equal(fieldText((await bench.one(subscription)).body), "5");
       await subscription.close();
     }),
   { ignore },

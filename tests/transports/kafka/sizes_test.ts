@@ -19,7 +19,7 @@ for (const size of [1_000, 200_000, 900_000]) {
     () =>
       withGroupFixture(broker(), { retryTiersMs: [50, 60], reinject: true }, async (bench) => {
         const queue = await bench.queue(1);
-        const { bq, seen } = bench.app(queue, { deadLetter: true, maxAttempts: 3 });
+        const { bq, seen } = bench.client(queue, { deadLetter: true, maxAttempts: 3 });
         const attempts: number[] = [];
         bq.handle(U, (_, ctx) => {
           attempts.push(ctx.attempt);

@@ -27,7 +27,7 @@ test(
       await bench.fixture.topic(queue, 6);
       const records = Array.from({ length: 6 }, (_, partition) => ({ value: B0, partition }));
       await bench.fixture.write(queue, records);
-      const { bq, seen } = bench.app(queue, { maxAttempts: 1, deadLetter: true });
+      const { bq, seen } = bench.client(queue, { maxAttempts: 1, deadLetter: true });
       bq.handle(U, () => {
         throw new Error("fails");
       });
@@ -54,7 +54,7 @@ test(
     withGroupFixture(broker(), {}, async (bench) => {
       const queue = await bench.queue(1);
       await bench.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
-      const { bq, seen } = bench.app(queue, { maxAttempts: 1, deadLetter: "dead letters" });
+      const { bq, seen } = bench.client(queue, { maxAttempts: 1, deadLetter: "dead letters" });
       bq.handle(U, () => {
         throw new Error("fails");
       });
@@ -73,7 +73,7 @@ test(
     withGroupFixture(broker(), {}, async (bench) => {
       const queue = await bench.queue(1);
       const numbers: number[] = [];
-      const { bq, seen } = bench.app(queue);
+      const { bq, seen } = bench.client(queue);
       bq.handle(U, ({ id }) => void numbers.push(Number(id)));
       const write = (from: number, count: number): Promise<void> =>
         bench.fixture.write(
@@ -104,7 +104,7 @@ test(
   () =>
     withGroupFixture(broker(), {}, async (bench) => {
       const queue = fresh();
-      const { bq } = bench.app(queue, { shutdownTimeoutMs: 1_000 });
+      const { bq } = bench.client(queue, { shutdownTimeoutMs: 1_000 });
       const publishes = Array.from(
         { length: 3 },
         (_, n) => bq.publish(U, { n }, { timeoutMs: 1_500 }),

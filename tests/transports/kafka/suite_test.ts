@@ -22,7 +22,7 @@ testTransport(
   { ...FEATURES, restartBroker: everything },
 );
 
-/** Without tiers nothing but failures and delays goes another way, on any runtime. */
+/** Without tiers nothing but failures and delays goes another way, on any platform. */
 const ABOUT_RETRIES = /fail|retr|attempt|delay|poison|unknown|dead/;
 
 testTransport(

@@ -1,5 +1,5 @@
 /**
- * TLS with an authority that is not one of the system's, on every runtime and with both clients.
+ * TLS with an authority that is not one of the system's, on every platform and with both clients.
  *
  * @module
  */

@@ -55,7 +55,7 @@ test(
   () =>
     withGroupFixture(broker(), { retryTiersMs }, async (bench) => {
       const transport = await bench.open();
-      const { bq } = bench.app("{chaos}");
+      const { bq } = bench.client("{chaos}");
       const rule =
         /Cannot use queue '\{chaos\}': the name of a Kafka topic has 1 to 249 characters/;
       await assert.rejects(bq.publish("urn:babel:a:b", {}), rule);

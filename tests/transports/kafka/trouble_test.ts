@@ -8,6 +8,7 @@ import assert from "node:assert/strict";
 import { connect } from "node:net";
 import { BabelQueue, BabelQueueError, ConnectionError } from "@bq/core";
 import { kafka } from "@bq/kafka";
+import { bytes } from "../../fixtures/bytes.ts";
 import {
   absentKafka,
   brokerOfFile,
@@ -24,7 +25,6 @@ import { contextOf } from "./fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka({ sasl: true }));
-const bytes = (value: string): Uint8Array => new TextEncoder().encode(value);
 
 test("a broker that is not there makes open() reject, and it may be called again", async () => {
   const transport = kafka({ url: "kafka://127.0.0.1:1", clientOptions: { retry: { retries: 0 } } });
@@ -90,7 +90,7 @@ test(
         { value: B0, partition: 1 },
         { value: B0, partition: 1 },
       ]);
-      const { bq, seen } = bench.app(queue, { deadLetter: true });
+      const { bq, seen } = bench.client(queue, { deadLetter: true });
       bq.handle(U, (_, ctx) => {
         if (ctx.attempt === 3) throw new Error("fails");
       });
@@ -116,7 +116,7 @@ test(
     withGroupFixture(broker(), {}, async (bench) => {
       const queue = await bench.queue(1);
       await bench.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
-      const { bq, seen } = bench.app(queue, { deadLetter: true, maxAttempts: 3 });
+      const { bq, seen } = bench.client(queue, { deadLetter: true, maxAttempts: 3 });
       const attempts: number[] = [];
       bq.handle(U, (_, ctx) => {
         attempts.push(ctx.attempt);
@@ -138,7 +138,7 @@ test(
   () =>
     withGroupFixture(broker(), {}, async (bench) => {
       const queue = await bench.queue();
-      const { bq } = bench.app(queue);
+      const { bq } = bench.client(queue);
       const failed = bq.publishRaw(queue, new Uint8Array(2_000_000));
       await assert.rejects(failed, (error) => {
         assert.ok(error instanceof BabelQueueError);
@@ -171,7 +171,7 @@ test("connections that are cut again and again lose nothing that was confirmed",
   try {
     await withGroupFixture(broker(), { clientOptions: { socketFactory } }, async (bench) => {
       const queue = await bench.queue();
-      const { bq, seen } = bench.app(queue, { deadLetter: true, maxAttempts: 1 });
+      const { bq, seen } = bench.client(queue, { deadLetter: true, maxAttempts: 1 });
       const handled = new Set<string>();
       bq.handle(U, (_, ctx) => {
         handled.add(ctx.messageId);

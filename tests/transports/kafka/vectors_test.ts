@@ -10,12 +10,13 @@ import { settleOne } from "@bq/core/testing";
 import { BabelQueueError } from "@bq/core";
 import { reconcile } from "@bq/core/transport";
 import { DEFAULT_RETRY_TIERS_MS, delayTier, kafka, retryTier, retryTopic } from "@bq/kafka";
+import { bytes, fieldText } from "../../fixtures/bytes.ts";
 import { dueMs } from "../../../transports/kafka/tiers/reinjection.ts";
 import { forwardRecord, kafkaCounting } from "../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "./group_fixture.ts";
-import { headersOf, text } from "./fixture.ts";
+import { headersOf } from "./fixture.ts";
 import { B0, B2, TP, U } from "../../contract/vectors.ts";
 
 const ignore = await absentKafka();
@@ -33,7 +34,7 @@ function vector(
 
 /** A worker that fails whatever it knows takes one record. */
 async function workOn(bench: GroupFixture, queue: string, options: object): Promise<string[]> {
-  const { bq, seen } = bench.app(queue, options);
+  const { bq, seen } = bench.client(queue, options);
   bq.handle(U, () => {
     throw new Error("fails");
   });
@@ -89,7 +90,7 @@ vector("V704 bq-delay is the delay that was asked for", TIERS, async (bench) => 
     const [written] = await bench.fixture.read(retryTopic(queue, tier));
     const headers = new Map(headersOf(written!));
     assert.deepEqual([headers.get("bq-delay"), headers.get("bq-original-topic")], [delay, queue]);
-    assert.equal(text(written!.value), B0);
+    assert.equal(fieldText(written!.value), B0);
   }
   await assert.rejects(transport.publish(queue, [{ body, delayMs: 1_800_001 }]), BabelQueueError);
 });
@@ -101,7 +102,7 @@ vector("V706 a second failure takes the second tier", TIERS, async (bench) => {
   const [written] = await bench.fixture.read(retryTopic(queue, 2));
   const headers = new Map(headersOf(written!));
   assert.deepEqual([headers.get("bq-attempts"), headers.get("bq-delay")], ["2", "30000"]);
-  assert.equal(text(written!.value), B2);
+  assert.equal(fieldText(written!.value), B2);
 });
 
 test("V707 a wait ends a tier after the record's time, and never later than a tier from now", () => {
@@ -113,7 +114,6 @@ test("V707 a wait ends a tier after the record's time, and never later than a ti
 });
 
 test("V708 what is forwarded keeps its bytes, its key and every header but two", () => {
-  const bytes = (value: string) => new TextEncoder().encode(value);
   const source = {
     topic: "shop.retry.1",
     value: bytes(B0),
@@ -143,8 +143,8 @@ vector(
       await bench.fixture.write(queue, [{ value: B2, key, headers: { "bq-attempts": "2" } }]);
       await workOn(bench, queue, { deadLetter: true });
       const [written] = await bench.fixture.read(`${queue}.dlq`);
-      assert.equal(written!.key === null ? null : text(written!.key), key);
-      const { attempts, dead_letter } = JSON.parse(text(written!.value));
+      assert.equal(written!.key === null ? null : fieldText(written!.key), key);
+      const { attempts, dead_letter } = JSON.parse(fieldText(written!.value));
       assert.deepEqual([attempts, dead_letter.attempts, dead_letter.reason], [3, 3, "failed"]);
       assert.equal(dead_letter.original_queue, queue);
       const headers = new Map(headersOf(written!));
@@ -174,8 +174,8 @@ vector(
     await bench.fixture.write(recorded, [poison]);
     await workOn(bench, recorded, { deadLetter: true });
     const [record] = await bench.fixture.read(`${recorded}.dlq`);
-    assert.equal(text(record!.key), "k");
-    assert.match(text(record!.value), /^\{"x":1,"dead_letter":\{"reason":"poison",/);
+    assert.equal(fieldText(record!.key), "k");
+    assert.match(fieldText(record!.value), /^\{"x":1,"dead_letter":\{"reason":"poison",/);
 
     const deleted = await bench.queue();
     await bench.fixture.write(deleted, [poison]);
@@ -186,7 +186,7 @@ vector(
     await bench.fixture.write(retried, [poison]);
     await workOn(bench, retried, { deadLetter: false });
     const [copy] = await bench.fixture.read(retryTopic(retried, 1));
-    assert.deepEqual([text(copy!.value), text(copy!.key)], ['{"x":1}', "k"]);
+    assert.deepEqual([fieldText(copy!.value), fieldText(copy!.key)], ['{"x":1}', "k"]);
     assert.equal(new Map(headersOf(copy!)).get("bq-attempts"), "1");
     for (const queue of [recorded, deleted, retried]) {
       assert.equal(await bench.fixture.committed(bench.groupId, queue), 1n);
@@ -207,7 +207,7 @@ vector("V715 a gated record goes as it is, or is committed and told", TIERS, asy
   await bench.fixture.write(on, [gated]);
   await workOn(bench, on, { deadLetter: true });
   const [record] = await bench.fixture.read(`${on}.dlq`);
-  assert.deepEqual([text(record!.value), text(record!.key)], ["not json", "k"]);
+  assert.deepEqual([fieldText(record!.value), fieldText(record!.key)], ["not json", "k"]);
   assert.deepEqual(headersOf(record!), [["bq-schema-version", "2"]]);
 
   const off = await bench.queue();

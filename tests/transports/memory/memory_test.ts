@@ -1,5 +1,5 @@
 import { testTransport } from "@bq/core/testing";
 import { test } from "../../fixtures/harness.ts";
-import { FEATURES, memoryHarness } from "../../fixtures/memory_fixture.ts";
+import { FEATURES, memoryHarness } from "./harness.ts";
 
 testTransport(test, "memory", memoryHarness, FEATURES);

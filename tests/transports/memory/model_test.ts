@@ -3,10 +3,11 @@ import { settleOne } from "@bq/core/testing";
 import fc from "fast-check";
 import { type Clock, memory } from "@bq/core";
 import type { Delivery, Subscription } from "@bq/core/transport";
+import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { Fifo } from "../../../transports/memory/fifo.ts";
 import { Heap } from "../../../transports/memory/heap.ts";
 import { test } from "../../fixtures/harness.ts";
-import { bytes, open, QUEUE, text } from "../../fixtures/transport_fixture.ts";
+import { open, QUEUE } from "./fixture.ts";
 
 const LEASE_MS = 100;
 
@@ -110,7 +111,7 @@ test("memory: any history of publishes, settles and passing time follows the rul
         } else if (each.do === "receive") {
           const wanted = model.waitingIds().slice(0, each.max);
           const came = await subscription.receive(each.max, 0);
-          assert.deepEqual(came.map(text), wanted.map(({ id }) => id));
+          assert.deepEqual(came.map(bodyText), wanted.map(({ id }) => id));
           came.forEach((delivery, index) => {
             const message = wanted[index]!;
             Object.assign(message, { state: "leased", atMs: model.nowMs + LEASE_MS, delivery });

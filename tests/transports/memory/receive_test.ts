@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
 import { MemoryStore } from "@bq/core";
 import { fakeClock, settleOne } from "@bq/core/testing";
+import { bodyText } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { QUEUE, receive, seam, text } from "../../fixtures/transport_fixture.ts";
+import { memoryFixture, QUEUE, receive } from "./fixture.ts";
 
 test("memory: messages come in the order of publishing, as many as asked for", async () => {
-  const { put, subscribe } = await seam();
+  const { put, subscribe } = await memoryFixture();
   await put(["a", "b", "c"]);
   await put(["d"]);
   const subscription = await subscribe();
@@ -15,7 +16,7 @@ test("memory: messages come in the order of publishing, as many as asked for", a
 });
 
 test("memory: thousands of messages keep their order, taken in any portions", async () => {
-  const { put, subscribe } = await seam();
+  const { put, subscribe } = await memoryFixture();
   const subscription = await subscribe();
   const name = (n: number): string => `message ${n}`;
   let made = 0;
@@ -37,7 +38,7 @@ test("memory: thousands of messages keep their order, taken in any portions", as
 });
 
 test("memory: a delayed message comes at its time and not a millisecond sooner", async () => {
-  const { clock, put, subscribe } = await seam();
+  const { clock, put, subscribe } = await memoryFixture();
   await put(["late"], { delayMs: 5_000 });
   await put(["later"], { delayMs: 6_000 });
   await put(["now"]);
@@ -52,7 +53,7 @@ test("memory: a delayed message comes at its time and not a millisecond sooner",
 });
 
 test("memory: messages that fall due together come in the order of their times", async () => {
-  const { clock, put, subscribe } = await seam();
+  const { clock, put, subscribe } = await memoryFixture();
   await put(["c"], { delayMs: 30 });
   await put(["a"], { delayMs: 10 });
   await put(["b"], { delayMs: 20 });
@@ -64,7 +65,7 @@ test("memory: messages that fall due together come in the order of their times",
 });
 
 test("memory: a receive that waits is woken by a message, a due one and a lease that ends", async () => {
-  const { clock, put, subscribe } = await seam({ leaseMs: 30_000 });
+  const { clock, put, subscribe } = await memoryFixture({ leaseMs: 30_000 });
   const subscription = await subscribe();
   const other = await subscribe();
 
@@ -72,7 +73,7 @@ test("memory: a receive that waits is woken by a message, a due one and a lease 
   await clock.advance(0);
   assert.equal(clock.pending, 1);
   await put(["published"]);
-  assert.deepEqual((await first).map(text), ["published"]);
+  assert.deepEqual((await first).map(bodyText), ["published"]);
   assert.equal(clock.pending, 0);
 
   const second = other.receive(1, 600_000);
@@ -80,16 +81,16 @@ test("memory: a receive that waits is woken by a message, a due one and a lease 
   assert.equal(clock.pending, 1);
   await put(["delayed"], { delayMs: 1_000 });
   await clock.advance(1_000);
-  assert.deepEqual((await second).map(text), ["delayed"]);
+  assert.deepEqual((await second).map(bodyText), ["delayed"]);
 
   const third = subscription.receive(1, 600_000);
   await clock.advance(29_000);
-  assert.deepEqual((await third).map(text), ["published"]);
+  assert.deepEqual((await third).map(bodyText), ["published"]);
   assert.equal(clock.pending, 0);
 });
 
 test("memory: a receive that waits sees a lease that another one takes and lets end", async () => {
-  const { clock, put, subscribe, transport } = await seam({ leaseMs: 1_000 });
+  const { clock, put, subscribe, transport } = await memoryFixture({ leaseMs: 1_000 });
   const crashes = await subscribe();
   const waits = await subscribe();
   await put(["message"]);
@@ -102,18 +103,18 @@ test("memory: a receive that waits sees a lease that another one takes and lets 
   const taken = crashes.receive(1, 600_000);
   await taking;
   const first = await Promise.race([taken, waiting]);
-  assert.deepEqual(first.map(text), ["message"]);
+  assert.deepEqual(first.map(bodyText), ["message"]);
   assert.equal((await transport.size(QUEUE)).inFlight, 1);
   await clock.advance(1_000);
   for (const came of await Promise.all([taken, waiting])) {
-    assert.deepEqual(came.map(text), ["message"]);
+    assert.deepEqual(came.map(bodyText), ["message"]);
   }
 });
 
 test("memory: a receive that waits is not disturbed by what falls due after its own time", async () => {
   const clock = fakeClock();
   let sleeps = 0;
-  const { put, subscribe } = await seam({}, {
+  const { put, subscribe } = await memoryFixture({}, {
     ...clock,
     sleep: (ms, signal) => (sleeps++, clock.sleep(ms, signal)),
   });
@@ -126,7 +127,7 @@ test("memory: a receive that waits is not disturbed by what falls due after its 
 });
 
 test("memory: a receive ends with nothing when its time is over, and leaves no timer", async () => {
-  const { clock, subscribe } = await seam();
+  const { clock, subscribe } = await memoryFixture();
   const subscription = await subscribe();
   const waiting = subscription.receive(1, 1_000);
   await clock.advance(999);
@@ -139,7 +140,7 @@ test("memory: a receive ends with nothing when its time is over, and leaves no t
 test("memory: the end of receiving and close() end a receive and leave no timer or listener", async () => {
   for (const ending of ["receiving", "subscription", "transport"] as const) {
     const store = new MemoryStore();
-    const { clock, subscribe, transport, receiving } = await seam({ store });
+    const { clock, subscribe, transport, receiving } = await memoryFixture({ store });
     let waiters = 0;
     const queue = store.queue(QUEUE);
     const { addWaiter, deleteWaiter } = queue;
@@ -172,7 +173,7 @@ test("memory: the end of receiving and close() end a receive and leave no timer 
 });
 
 test("memory: after the end of receiving nothing is taken, and settle and extend still work", async () => {
-  const { put, subscribe, receiving, transport } = await seam();
+  const { put, subscribe, receiving, transport } = await memoryFixture();
   const subscription = await subscribe();
   await put(["a", "b"]);
   const [a] = await receive(subscription, ["a"], 1);
@@ -184,7 +185,7 @@ test("memory: after the end of receiving nothing is taken, and settle and extend
 });
 
 test("memory: a snapshot ends with what was there, whatever comes back meanwhile", async () => {
-  const { put, subscribe, transport } = await seam();
+  const { put, subscribe, transport } = await memoryFixture();
   await put(["a", "b"]);
   await put(["not due"], { delayMs: 1 });
   const snapshot = await subscribe({ snapshot: true });
@@ -198,7 +199,7 @@ test("memory: a snapshot ends with what was there, whatever comes back meanwhile
 });
 
 test("memory: a snapshot does not give what came later in the place of what another one took", async () => {
-  const { put, subscribe } = await seam();
+  const { put, subscribe } = await memoryFixture();
   await put(["a", "b"]);
   const snapshot = await subscribe({ snapshot: true });
   await put(["c"]);
@@ -210,7 +211,7 @@ test("memory: a snapshot does not give what came later in the place of what anot
 test("memory: a wall clock that is set back or forward moves no delay and no lease", async () => {
   const clock = fakeClock();
   let aheadMs = 0;
-  const { put, subscribe } = await seam({ leaseMs: 2_000 }, {
+  const { put, subscribe } = await memoryFixture({ leaseMs: 2_000 }, {
     ...clock,
     now: () => clock.now() + aheadMs,
   });

@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
+import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { bytes, QUEUE, receive, seam, text } from "../../fixtures/transport_fixture.ts";
+import { memoryFixture, QUEUE, receive } from "./fixture.ts";
 
 test("memory: a retry goes to the tail with its new body, its headers and its count", async () => {
-  const { put, subscribe, clock } = await seam();
+  const { put, subscribe, clock } = await memoryFixture();
   const headers = { traceparent: "00-1", "bq-replay-bypass": "1" };
   await put(["first"], { headers });
   await put(["second"]);
@@ -26,7 +27,7 @@ test("memory: a retry goes to the tail with its new body, its headers and its co
 });
 
 test("memory: a release goes to the tail as it is, at once or after its delay", async () => {
-  const { put, subscribe, clock } = await seam();
+  const { put, subscribe, clock } = await memoryFixture();
   await put(["a", "b"]);
   const subscription = await subscribe();
   const [a, b] = await receive(subscription, ["a", "b"]);
@@ -40,7 +41,7 @@ test("memory: a release goes to the tail as it is, at once or after its delay", 
 });
 
 test("memory: what is returned goes to the head, in the order of publishing", async () => {
-  const { put, subscribe } = await seam();
+  const { put, subscribe } = await memoryFixture();
   await put(["a", "b", "c", "d"]);
   const subscription = await subscribe();
   const [a, b, c] = await receive(subscription, ["a", "b", "c"], 3);
@@ -53,7 +54,7 @@ test("memory: what is returned goes to the head, in the order of publishing", as
 test("memory: what is returned is not counted, whatever its body", async () => {
   const bodies = ["not json", "", '{"job":"u"}', '{"job":"u","attempts":4}'];
   for (const body of bodies) {
-    const { put, subscribe } = await seam();
+    const { put, subscribe } = await memoryFixture();
     await put([body]);
     const subscription = await subscribe();
     const giveBack = async (counting: object): Promise<void> => {
@@ -72,7 +73,7 @@ test("memory: what is returned is not counted, whatever its body", async () => {
 });
 
 test("memory: a record is written and its original gone in one step, without the replay marker", async () => {
-  const { put, subscribe, transport } = await seam();
+  const { put, subscribe, transport } = await memoryFixture();
   await put(["message"], { headers: { tenant: "7", "bq-replay-bypass": "1" } });
   const subscription = await subscribe();
   const [delivery] = await receive(subscription, ["message"]);
@@ -86,13 +87,13 @@ test("memory: a record is written and its original gone in one step, without the
   assert.deepEqual(await transport.size(QUEUE), { ready: 0, delayed: 0, inFlight: 0 });
   assert.equal(await settling, "settled");
   const [record] = await Array.fromAsync(transport.peek("shop.dlq"));
-  assert.equal(text(record!), "record");
+  assert.equal(bodyText(record!), "record");
   assert.deepEqual({ ...record!.headers }, { tenant: "7" });
   assert.equal(Object.getPrototypeOf(record!.headers), null);
 });
 
 test("memory: a message that is left comes again when its lease ends", async () => {
-  const { put, subscribe, clock } = await seam({ leaseMs: 1_000 });
+  const { put, subscribe, clock } = await memoryFixture({ leaseMs: 1_000 });
   await put(["message"]);
   const subscription = await subscribe();
   const [delivery] = await receive(subscription, ["message"]);
@@ -103,7 +104,7 @@ test("memory: a message that is left comes again when its lease ends", async () 
 });
 
 test("memory: there is no native dead-letter place, and the message stays", async () => {
-  const { put, subscribe, transport } = await seam();
+  const { put, subscribe, transport } = await memoryFixture();
   await put(["message"]);
   const subscription = await subscribe();
   const [delivery] = await receive(subscription, ["message"]);
@@ -115,7 +116,7 @@ test("memory: there is no native dead-letter place, and the message stays", asyn
 });
 
 test("memory: an ended lease gives the message back uncounted, and its delivery is expired", async () => {
-  const { put, subscribe, clock } = await seam({ leaseMs: 30_000 });
+  const { put, subscribe, clock } = await memoryFixture({ leaseMs: 30_000 });
   await put(["a", "b", "c"]);
   const slow = await subscribe();
   const [a, b] = await receive(slow, ["a", "b"], 2);
@@ -143,7 +144,7 @@ test("memory: an ended lease gives the message back uncounted, and its delivery 
 });
 
 test("memory: extend() holds a message past its first lease, again and again", async () => {
-  const { put, subscribe, clock, transport } = await seam({ leaseMs: 1_000 });
+  const { put, subscribe, clock, transport } = await memoryFixture({ leaseMs: 1_000 });
   await put(["message"]);
   const subscription = await subscribe();
   const other = await subscribe();
@@ -160,7 +161,7 @@ test("memory: extend() holds a message past its first lease, again and again", a
 });
 
 test("memory: what continues a delivery carries its headers on; verbatim it is the same again", async () => {
-  const { put, subscribe, transport } = await seam();
+  const { put, subscribe, transport } = await memoryFixture();
   await put(["message"], { headers: { tenant: "7", color: "red" } });
   const subscription = await subscribe();
   const [first] = await receive(subscription, ["message"]);
@@ -193,7 +194,7 @@ test("memory: what continues a delivery carries its headers on; verbatim it is t
 });
 
 test("memory: size() and peek() show every state without touching it", async () => {
-  const { put, subscribe, transport, clock } = await seam();
+  const { put, subscribe, transport, clock } = await memoryFixture();
   await put(["local", "returned", "waiting"], { headers: { tenant: "7" } });
   await put(["later"], { delayMs: 2_000 });
   await put(["soon"], { delayMs: 1_000 });
@@ -202,7 +203,7 @@ test("memory: size() and peek() show every state without touching it", async () 
   await settleOne(subscription, returned!, { kind: "return" });
   const look = async (max?: number): Promise<string[]> => {
     const seen = await Array.fromAsync(transport.peek(QUEUE, max === undefined ? {} : { max }));
-    return seen.map((message) => `${text(message)} ${message.state}`);
+    return seen.map((message) => `${bodyText(message)} ${message.state}`);
   };
   const all = [
     "returned ready",

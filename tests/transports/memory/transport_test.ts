@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { memory, MemoryStore } from "@bq/core";
 import { fakeClock, settleOne } from "@bq/core/testing";
+import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { bytes, open, QUEUE, receive, seam, text } from "../../fixtures/transport_fixture.ts";
+import { memoryFixture, open, QUEUE, receive } from "./fixture.ts";
 
 test("memory(): options out of range are refused by name, value and bound", () => {
   assert.throws(() => memory({ leaseMs: 0 }), /Cannot set option 'leaseMs' to 0: it must be/);
@@ -12,7 +13,7 @@ test("memory(): options out of range are refused by name, value and bound", () =
 });
 
 test("memory: what the caller does to its bytes afterwards reaches nobody", async () => {
-  const { transport, subscribe } = await seam();
+  const { transport, subscribe } = await memoryFixture();
   const body = bytes("message");
   await transport.publish(QUEUE, [{ body }]);
   body.fill(0);
@@ -25,18 +26,18 @@ test("memory: two transports over one store are producers and workers of the sam
   const store = new MemoryStore();
   const clock = fakeClock();
   const producer = await open(memory({ store }), clock);
-  const first = await seam({ store }, clock);
-  const second = await seam({ store }, clock);
+  const first = await memoryFixture({ store }, clock);
+  const second = await memoryFixture({ store }, clock);
   const waiting = (await first.subscribe()).receive(1, 600_000);
   await producer.publish(QUEUE, [{ body: bytes("a") }, { body: bytes("b") }]);
-  assert.deepEqual((await waiting).map(text), ["a"]);
+  assert.deepEqual((await waiting).map(bodyText), ["a"]);
   await receive(await second.subscribe(), ["b"]);
   await first.transport.close();
   assert.deepEqual(await producer.size(QUEUE), { ready: 1, delayed: 0, inFlight: 1 });
 });
 
 test("memory: what a closed worker held is there for the next one, in its place", async () => {
-  const { put, subscribe } = await seam();
+  const { put, subscribe } = await memoryFixture();
   await put(["a", "b", "c"]);
   const first = await subscribe();
   const [, b] = await receive(first, ["a", "b"], 2);
@@ -62,7 +63,7 @@ test("memory: a transport that is not open, or closed, refuses work by name", as
 });
 
 test("memory: a publish whose signal is aborted rejects and stores nothing", async () => {
-  const { transport } = await seam();
+  const { transport } = await memoryFixture();
   const signal = AbortSignal.abort(new Error("called off"));
   await assert.rejects(
     transport.publish(QUEUE, [{ body: bytes("a") }], { signal }),
@@ -73,7 +74,7 @@ test("memory: a publish whose signal is aborted rejects and stores nothing", asy
 
 test("memory: a queue that is empty and that nobody works on is forgotten", async () => {
   const store = new MemoryStore();
-  const { transport, put, subscribe } = await seam({ store });
+  const { transport, put, subscribe } = await memoryFixture({ store });
   assert.deepEqual(await transport.size(QUEUE), { ready: 0, delayed: 0, inFlight: 0 });
   assert.deepEqual(await Array.fromAsync(transport.peek(QUEUE)), []);
   assert.equal(store.find(QUEUE), undefined);
@@ -99,12 +100,12 @@ test("memory: a queue that is empty and that nobody works on is forgotten", asyn
 
 test("memory: a queue with a delayed message, or with a receive that waits, is kept", async () => {
   const store = new MemoryStore();
-  const { put, subscribe, clock } = await seam({ store });
+  const { put, subscribe, clock } = await memoryFixture({ store });
   const waiting = await subscribe();
   const receiving = waiting.receive(1, 60_000);
   await (await subscribe()).close();
   await put(["later"], { delayMs: 1_000 });
   await (await subscribe()).close();
   await clock.advance(1_000);
-  assert.deepEqual((await receiving).map(text), ["later"]);
+  assert.deepEqual((await receiving).map(bodyText), ["later"]);
 });

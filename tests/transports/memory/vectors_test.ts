@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { BabelQueue, memory, MemoryStore, NonRetriableError } from "@bq/core";
 import { fakeClock, inject, recorder } from "@bq/core/testing";
+import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { type Faults, faulty } from "../../fixtures/faulty_transport.ts";
-import { bytes, text } from "../../fixtures/transport_fixture.ts";
 
 const U = "urn:babel:shop:paid";
 const B0 = `{"job":"${U}","trace_id":"11111111-2222-4333-8444-555555555555",` +
@@ -32,13 +32,13 @@ test("V902: a failed message is at the tail with attempts + 1, and at the cap on
 
   await bq.consume({ maxMessages: 1 });
   const waiting = await Array.fromAsync(transport.peek("shop"));
-  assert.deepEqual(waiting.map(text), [other, attempts(1)]);
+  assert.deepEqual(waiting.map(bodyText), [other, attempts(1)]);
 
   await bq.consume({ waitMs: 0 });
   assert.deepEqual(await transport.size("shop"), { ready: 0, delayed: 0, inFlight: 0 });
   const [record] = await Array.fromAsync(transport.peek("shop.dlq"));
   assert.equal(
-    text(record!),
+    bodyText(record!),
     attempts(3).slice(0, -1) +
       ',"dead_letter":{"reason":"failed","error":"no stock","exception":"RangeError",' +
       '"failed_at":1760000005000,"original_queue":"shop","attempts":3,"lang":"node"}}',
@@ -87,7 +87,7 @@ test("V904: when the record cannot be written the message is back on shop, and t
   assert.equal(seen.of("writeFailed").length, 1);
   assert.deepEqual(seen.of("returned").map(({ cause }) => cause), ["writeFailed"]);
   const [waiting] = await Array.fromAsync(bq.transport.peek!("shop"));
-  assert.equal(text(waiting!), B0);
+  assert.equal(bodyText(waiting!), B0);
 
   faults.writesFail = false;
   assert.equal((await bq.consume({ waitMs: 0 })).deadLettered, 1);

@@ -5,7 +5,7 @@ import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/
 import { blowsTo, brokerCrashTests } from "../../fixtures/chaos/broker_crash_suite.ts";
 import { scenarioTest } from "../../fixtures/chaos/fixture.ts";
 import { URN } from "../../fixtures/chaos/plan.ts";
-import { pulsarFixture } from "../../fixtures/chaos/pulsar_scenario.ts";
+import { pulsarFixture } from "./scenario.ts";
 import { workerCrashTests } from "../../fixtures/chaos/worker_crash_suite.ts";
 
 const ignore = await absentPulsar({ own: true });
@@ -27,12 +27,12 @@ scenarioTest(
   "pulsar: ten thousand messages that fail at random: each is handled once, or has one record",
   async (scenario) => {
     const messages = 10_000;
-    const app = scenario.app({ deadLetter: true, maxAttempts: 3, concurrency: 32 });
+    const client = scenario.client({ deadLetter: true, maxAttempts: 3, concurrency: 32 });
     const failures = new Map<number, number>();
     const handled = new Map<number, number>();
     let seed = 7;
     const random = (): number => (seed = (seed * 48_271) % 2_147_483_647) / 2_147_483_647;
-    app.handle(URN, ({ n }, { attempt }) => {
+    client.handle(URN, ({ n }, { attempt }) => {
       const serial = Number(n);
       if (random() < 0.2) {
         failures.set(serial, (failures.get(serial) ?? 0) + 1);
@@ -42,9 +42,9 @@ scenarioTest(
       handled.set(serial, (handled.get(serial) ?? 0) + 1);
     });
     await scenario.publish(0, messages);
-    const run = app.run();
+    const run = client.run();
     await scenario.drained(200_000);
-    await app.stop();
+    await client.stop();
     await run;
     const records = (await scenario.deadRecords()).map((record) => JSON.parse(record));
     const dead = records.map(({ data }) => Number(data.n));

@@ -6,7 +6,7 @@ import assert from "node:assert/strict";
 import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/mod.ts";
 import { proxyTest } from "../../fixtures/chaos/fixture.ts";
 import { URN } from "../../fixtures/chaos/plan.ts";
-import { pulsarFixture } from "../../fixtures/chaos/pulsar_scenario.ts";
+import { pulsarFixture } from "./scenario.ts";
 import { cutOverAndOver, socketTests } from "../../fixtures/chaos/socket_suite.ts";
 import { eventually } from "../../fixtures/harness.ts";
 
@@ -57,25 +57,25 @@ proxyTest(
   fixture,
   "a publish whose answer does not come is uncertain, and there once",
   async (scenario, proxy) => {
-    const app = new BabelQueue(pulsar({ url: scenario.url, keepAliveMs: 500 }), {
+    const client = new BabelQueue(pulsar({ url: scenario.url, keepAliveMs: 500 }), {
       queue: scenario.queue,
       onEvent: () => {},
     });
     // A first one, so that what is cut off is the answer to a message and to nothing before it.
-    await app.publish(URN, { n: 0 });
+    await client.publish(URN, { n: 0 });
     for (const how of ["cut", "silence"] as const) {
       const before = await scenario.size();
       const cut = how === "cut" ? proxy.cutAnswer() : Promise.resolve(proxy.delay(0, 60_000));
       await assert.rejects(
-        app.publish(URN, { n: 1 }, { timeoutMs: 600_000 }),
+        client.publish(URN, { n: 1 }, { timeoutMs: 600_000 }),
         (error: unknown) => error instanceof PublishUncertainError,
       );
       await cut;
       proxy.delay(0, 0);
       // The broker has it; the publisher may not say that it failed, nor send it again.
       await eventually(async () => assert.equal(await scenario.size(), before + 1));
-      await eventually(() => app.publish(URN, { n: 2 }, { timeoutMs: 5_000 }));
+      await eventually(() => client.publish(URN, { n: 2 }, { timeoutMs: 5_000 }));
     }
-    await app.close();
+    await client.close();
   },
 );

@@ -2,11 +2,12 @@
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
+import { text } from "../../fixtures/bytes.ts";
 import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { absentPython } from "../../fixtures/interop/python.ts";
 import { B0 } from "../../contract/vectors.ts";
-import { text, withFixture } from "./fixture.ts";
+import { withFixture } from "./fixture.ts";
 import { nativePublish } from "./native_publish.ts";
 
 /** The largest message of this broker, above which the publisher cuts. */

@@ -4,11 +4,10 @@
  * @module
  */
 
-import { BabelQueue, type BabelQueueOptions } from "@bq/core";
+import type { BabelQueueOptions } from "@bq/core";
 import { pulsar, type PulsarOptions, type PulsarTransport } from "@bq/pulsar";
-import { type Recorder, recorder } from "@bq/core/testing";
-import type { Delivery, Subscription, TransportContext } from "@bq/core/transport";
-import { freshQueue, opened } from "./harness.ts";
+import type { TransportContext } from "@bq/core/transport";
+import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.ts";
 import {
   failSending,
   type NativeMessage,
@@ -18,37 +17,14 @@ import {
   takeFrames,
 } from "./peer.ts";
 
-/** A client, and what it told. */
-export interface FixtureApp {
-  readonly bq: BabelQueue;
-  readonly seen: Recorder;
-}
-
-/** The text of a body. */
-export function text(body: Uint8Array): string {
-  return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(body);
-}
-
-/** The bytes of a body. */
-export function bytes(body: string): Uint8Array {
-  return new TextEncoder().encode(body);
-}
-
 /** Everything that one test uses; whatever is made here is closed at its end. */
-export class Fixture {
+export class Fixture extends QueueFixture {
   readonly place: PulsarPlace;
-  /** A queue that nothing was ever sent to. */
-  readonly queue: string = freshQueue();
-  readonly #closing: (() => Promise<unknown>)[] = [];
 
   /** @param url The WebSocket service of a broker that wants no token. */
   constructor(url: string) {
+    super();
     this.place = { url, adminUrl: url.replace(/^ws/, "http") };
-  }
-
-  /** The dead-letter queue of its queue. */
-  get dead(): string {
-    return `${this.queue}.dlq`;
   }
 
   /** An open transport. */
@@ -56,30 +32,16 @@ export class Fixture {
     options: PulsarOptions = {},
     context: Partial<TransportContext> = {},
   ): Promise<PulsarTransport> {
-    const transport = await opened({ url: this.place.url, ...options }, context);
-    this.#closing.push(() => transport.close());
-    return transport;
-  }
-
-  /** A subscription to its queue. */
-  async subscribe(
-    transport: PulsarTransport,
-    lost: (delivery: Delivery, cause: Error) => void = () => {},
-  ): Promise<Subscription> {
-    const { signal } = new AbortController();
-    return await transport.subscribe(this.queue, { prefetch: 10, receiving: signal, lost });
+    return await this.opened(pulsar({ url: this.place.url, ...options }), context);
   }
 
   /** A client on its queue. */
-  app(
+  client(
     options: BabelQueueOptions = {},
     transport: PulsarTransport | PulsarOptions = {},
-  ): FixtureApp {
-    const seen = recorder();
+  ): RecordedClient {
     const on = "policy" in transport ? transport : pulsar({ url: this.place.url, ...transport });
-    const bq = new BabelQueue(on, { queue: this.queue, onEvent: seen, ...options });
-    this.#closing.push(() => bq.close());
-    return { bq, seen };
+    return this.clientOn(on, options);
   }
 
   /** Another client sends a body to its queue. */
@@ -108,11 +70,6 @@ export class Fixture {
   forbidDead(): Promise<void> {
     return failSending(this.place, this.dead, true);
   }
-
-  /** Closes everything, the last first. */
-  async close(): Promise<void> {
-    for (const close of this.#closing.reverse()) await close();
-  }
 }
 
 /** Runs a test with a fixture of its own. */
@@ -121,9 +78,5 @@ export async function withFixture(
   work: (fixture: Fixture) => Promise<void>,
 ): Promise<void> {
   const fixture = new Fixture(url);
-  try {
-    await work(fixture);
-  } finally {
-    await fixture.close();
-  }
+  await fixture.run(work);
 }

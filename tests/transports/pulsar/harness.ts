@@ -7,6 +7,7 @@
 import { pulsar, type PulsarOptions, type PulsarTransport } from "@bq/pulsar";
 import type { TransportContext } from "@bq/core/transport";
 import type { SuiteFeatures, TransportHarness } from "@bq/core/testing";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { context } from "../../fixtures/context.ts";
 import type { RunningPulsar } from "../../fixtures/brokers/mod.ts";
 import { failSending, sendFrame } from "./peer.ts";
@@ -21,11 +22,6 @@ export const FEATURES: SuiteFeatures = {
   // The largest frame holds 786,400 bytes.
   bodyBytes: 780_000,
 };
-
-/** A name that no test has used before. */
-export function freshQueue(): string {
-  return `q-${crypto.randomUUID()}`;
-}
 
 /** An open transport. */
 export async function opened(

@@ -45,7 +45,7 @@ async function exchangeOf(fixture: Fixture, peer: Peer): Promise<PulsarExchange>
     peer,
     queue,
     dead,
-    app: (options) => fixture.app(options),
+    client: (options) => fixture.client(options),
     ready: async (name) => (await transport.size(name)).ready,
     size,
     // The broker counts a moment after it was told.

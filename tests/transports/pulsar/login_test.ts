@@ -3,15 +3,15 @@
 import { BabelQueue } from "@bq/core";
 import { pulsar, type PulsarOptions } from "@bq/pulsar";
 import assert from "node:assert/strict";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { U } from "../../contract/vectors.ts";
-import { freshQueue } from "./harness.ts";
 
 const ignore = await absentPulsar({ own: true });
 const broker = brokerOfFile(ignore, () => startPulsar({ own: true, login: true }));
 
-function app(options: PulsarOptions, queue: string = freshQueue()): BabelQueue {
+function client(options: PulsarOptions, queue: string = freshQueue()): BabelQueue {
   return new BabelQueue(pulsar({ url: broker().url, ...options }), { queue, onEvent: () => {} });
 }
 
@@ -22,7 +22,7 @@ for (const tokenIn of ["header", "query"] as const) {
       asked++;
       return broker().token("admin");
     };
-    const bq = app({ token, tokenIn });
+    const bq = client({ token, tokenIn });
     await bq.publish(U, { n: 1 });
     const queue = freshQueue();
     await bq.publish(U, { n: 2 }, { queue });
@@ -40,7 +40,7 @@ for (const tokenIn of ["header", "query"] as const) {
 test("a token that is wrong, or missing, is fatal at once", async () => {
   const other = broker().token("admin").replace(/\.[^.]*$/, ".AAAA");
   for (const options of [{}, { token: other }, { token: other, tokenIn: "query" }] as const) {
-    const bq = app(options);
+    const bq = client(options);
     await assert.rejects(bq.connect(), {
       code: "connection",
       fatal: true,
@@ -53,7 +53,7 @@ test("a token that is wrong, or missing, is fatal at once", async () => {
 test(
   "a role without permission fails its publish and its worker, after a while for good",
   async () => {
-    const bq = app({ token: broker().token("guest") });
+    const bq = client({ token: broker().token("guest") });
     bq.handle(U, () => {});
     const run = bq.run();
     run.catch(() => {});
@@ -66,7 +66,7 @@ test(
 );
 
 test("a namespace that does not exist is an error that says so", async () => {
-  const bq = app({ token: broker().token("admin"), namespace: "nowhere" });
+  const bq = client({ token: broker().token("admin"), namespace: "nowhere" });
   await assert.rejects(bq.publish(U, {}, { timeoutMs: 25_000 }), /Pulsar|publish/);
   await bq.close();
 }, { ignore, timeoutMs: 60_000 });

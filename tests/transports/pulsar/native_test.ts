@@ -12,9 +12,9 @@ import {
   type PulsarClientMessage,
 } from "@bq/pulsar";
 import { recorder } from "@bq/core/testing";
+import { bytes } from "../../fixtures/bytes.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { B0, U } from "../../contract/vectors.ts";
-import { bytes } from "./fixture.ts";
 
 interface Stored {
   readonly data: Uint8Array;

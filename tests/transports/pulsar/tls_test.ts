@@ -5,6 +5,7 @@ import { mkdirSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { BabelQueue } from "@bq/core";
 import { pulsar } from "@bq/pulsar";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import {
   absent,
   absentPulsar,
@@ -15,7 +16,6 @@ import {
   startPulsar,
 } from "../../fixtures/brokers/mod.ts";
 import { child, test } from "../../fixtures/harness.ts";
-import { freshQueue } from "./harness.ts";
 
 let certificates: Certificates = { ca: "", cert: "", key: "" };
 const ignore = await absentPulsar({ own: true }) || await absent("openssl", async () => {

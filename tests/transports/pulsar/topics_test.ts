@@ -18,7 +18,7 @@ test(
   () =>
     withFixture(broker().url, async (fixture) => {
       await admin(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
-      const { bq } = fixture.app({ deadLetter: true, maxAttempts: 2 });
+      const { bq } = fixture.client({ deadLetter: true, maxAttempts: 2 });
       const items = Array.from(
         { length: 30 },
         (_, n) => ({ message: U, data: { n }, key: `${n}` }),
@@ -49,7 +49,7 @@ for (const size of [0, 1]) {
     `batches of another publisher, compressed, are handled one by one; a queue of ${size} at first`,
     () =>
       withFixture(broker().url, async (fixture) => {
-        const { bq, seen } = fixture.app({}, { receiverQueueSize: size, keepAliveMs: 500 });
+        const { bq, seen } = fixture.client({}, { receiverQueueSize: size, keepAliveMs: 500 });
         let came = 0;
         bq.handle(U, () => void came++);
         const run = bq.run({ concurrency: 2 });
@@ -72,7 +72,7 @@ test(
   "a message is routed by its bq-job, which copies and records keep; a blank one says nothing",
   () =>
     withFixture(broker().url, async (fixture) => {
-      const { bq } = fixture.app({ deadLetter: true, maxAttempts: 2 });
+      const { bq } = fixture.client({ deadLetter: true, maxAttempts: 2 });
       const came: string[] = [];
       bq.handle("urn:babel:other", () => {
         came.push("other");
@@ -103,7 +103,7 @@ test(
           ? {}
           : { "bq-attempts": String(property) };
         await fixture.send(B0.replace(/"attempts":\d+/, `"attempts":${body}`), { properties });
-        const { bq } = fixture.app({ maxAttempts: 99 });
+        const { bq } = fixture.client({ maxAttempts: 99 });
         const attempts: number[] = [];
         bq.handle(U, (_, ctx) => void attempts.push(ctx.attempt));
         await bq.consume({ maxMessages: 1, waitMs: 10_000 });
@@ -119,7 +119,7 @@ test(
   () =>
     withFixture(broker().url, async (fixture) => {
       await fixture.send("not json", { properties: { tenant: "7" } });
-      const { bq, seen } = fixture.app({ maxAttempts: 3 });
+      const { bq, seen } = fixture.client({ maxAttempts: 3 });
       await bq.consume({ maxMessages: 1, waitMs: 10_000 });
       const [copy] = await fixture.take();
       assert.equal(nativeText(copy!), "not json");

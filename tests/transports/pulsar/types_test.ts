@@ -16,7 +16,7 @@ for (const subscriptionType of TYPES) {
     `${subscriptionType}: a failing message is retried, then a record, and the others are handled`,
     () =>
       withFixture(broker().url, async (fixture) => {
-        const { bq, seen } = fixture.app(
+        const { bq, seen } = fixture.client(
           { deadLetter: true, maxAttempts: 2, retry: { baseMs: 200 } },
           { subscriptionType },
         );
@@ -50,7 +50,7 @@ for (const subscriptionType of TYPES) {
     }`,
     () =>
       withFixture(broker().url, async (fixture) => {
-        const { bq } = fixture.app({}, { subscriptionType });
+        const { bq } = fixture.client({}, { subscriptionType });
         const order = new Map<string, number[]>();
         const working = new Map<string, number>();
         let most = 0;
@@ -90,7 +90,7 @@ for (const subscriptionType of ["Exclusive", "Failover"] as const) {
     `${subscriptionType}: a delayed publish is refused, and says which type delays`,
     () =>
       withFixture(broker().url, async (fixture) => {
-        const { bq } = fixture.app({}, { subscriptionType });
+        const { bq } = fixture.client({}, { subscriptionType });
         await assert.rejects(bq.publish(U, {}, { delayMs: 1_000 }), {
           code: "unsupported",
           message: /type (Exclusive|Failover) delays nothing, Shared and KeyShared do/,
@@ -104,7 +104,7 @@ for (const subscriptionType of ["Exclusive", "Failover"] as const) {
     () =>
       withFixture(broker().url, async (fixture) => {
         await fixture.forbidDead();
-        const { bq, seen } = fixture.app({ deadLetter: true, maxAttempts: 1 }, {
+        const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 1 }, {
           subscriptionType,
         });
         const came: unknown[] = [];
@@ -130,9 +130,9 @@ test(
     withFixture(broker().url, async (fixture) => {
       const came: string[] = [];
       const worker = (name: string) => {
-        const app = fixture.app({}, { subscriptionType: "Exclusive" });
-        app.bq.handle(U, () => void came.push(name));
-        return app;
+        const client = fixture.client({}, { subscriptionType: "Exclusive" });
+        client.bq.handle(U, () => void came.push(name));
+        return client;
       };
       const first = worker("first");
       await first.bq.publish(U, {});

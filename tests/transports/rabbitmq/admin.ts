@@ -8,11 +8,7 @@ import amqp from "amqplib";
 import type { Channel, ChannelModel, GetMessage } from "amqplib";
 import { Buffer } from "node:buffer";
 import { delayQueueOf, DELAYS_MS } from "@bq/rabbitmq";
-
-/** A unique name. */
-export function freshQueue(): string {
-  return `q-${crypto.randomUUID()}`;
-}
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 
 /** A connection, and a channel on it for calls that cannot close a channel. */
 interface Line {

@@ -53,7 +53,7 @@ async function duringAlarm(
 }
 
 it("while the broker is short of memory nothing is published, and deliveries are handled", async (fixture) => {
-  const { bq, seen } = fixture.app();
+  const { bq, seen } = fixture.client();
   const handled: number[] = [];
   bq.handle(U, ({ n }) => void handled.push(Number(n)));
   await bq.publish(U, { n: 0 });
@@ -76,7 +76,7 @@ for (
   ] as const satisfies readonly (readonly [string, BabelQueueOptions, string, string])[]
 ) {
   it(`while the broker is short of memory ${what} waits, and is there once when it is not`, async (fixture) => {
-    const { bq, seen } = fixture.app(options);
+    const { bq, seen } = fixture.client(options);
     bq.handle(U, () => {
       throw new Error("boom");
     });

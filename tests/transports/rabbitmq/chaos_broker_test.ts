@@ -8,11 +8,7 @@ import assert from "node:assert/strict";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { URN } from "../../fixtures/chaos/plan.ts";
-import {
-  playOnRabbitmq,
-  rabbitmqFixture,
-  type RabbitmqScenario,
-} from "../../fixtures/chaos/rabbitmq_scenario.ts";
+import { playOnRabbitmq, rabbitmqFixture, type RabbitmqScenario } from "./scenario.ts";
 import { frozenCloseTest } from "../../fixtures/chaos/socket_suite.ts";
 
 const ignore = await absentRabbitmq({ own: true });
@@ -87,17 +83,17 @@ test(
   "rabbitmq: publishes around a SIGKILL are confirmed and there, or said to be uncertain",
   () =>
     playOnRabbitmq({ broker: broker() }, async (scenario) => {
-      const app = scenario.app();
+      const client = scenario.client();
       const confirmed: number[] = [];
       let failed = 0;
       let going = true;
-      await app.publish(URN, { n: 0 });
+      await client.publish(URN, { n: 0 });
       scenario.expect(0);
       await new Promise((resolve) => setTimeout(resolve, WRITTEN_DOWN_MS));
       const publishing = Promise.all(Array.from({ length: 8 }, async (_, lane) => {
         for (let n = lane + 1; going; n += 8) {
           try {
-            await app.publish(URN, { n }, { timeoutMs: 30_000 });
+            await client.publish(URN, { n }, { timeoutMs: 30_000 });
             confirmed.push(n);
           } catch {
             failed++;

@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { eventually } from "../../fixtures/harness.ts";
-import { rabbitmqFixture } from "../../fixtures/chaos/rabbitmq_scenario.ts";
+import { rabbitmqFixture } from "./scenario.ts";
 import { socketTests, TIMEOUT_MS } from "../../fixtures/chaos/socket_suite.ts";
 import { proxyTest } from "../../fixtures/chaos/fixture.ts";
 

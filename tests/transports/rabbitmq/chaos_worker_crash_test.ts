@@ -5,7 +5,7 @@
  */
 
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
-import { rabbitmqFixture } from "../../fixtures/chaos/rabbitmq_scenario.ts";
+import { rabbitmqFixture } from "./scenario.ts";
 import { workerCrashTests } from "../../fixtures/chaos/worker_crash_suite.ts";
 
 const ignore = await absentRabbitmq({ own: true });

@@ -68,7 +68,7 @@ for (const how of ["closed by its owner", "given up by the client"] as const) {
     const connection = await amqp.connect(url.href, { noDelay: true, recovery });
     connection.on("error", () => {});
     try {
-      const { bq } = fixture.app({}, fixture.transport({ client: connection }));
+      const { bq } = fixture.client({}, fixture.transport({ client: connection }));
       bq.handle(U, () => {});
       const run = bq.run();
       run.catch(() => {});
@@ -208,7 +208,10 @@ it("close() during a dial destroys its socket, whatever the time-out", async (fi
   const url = new URL(fixture.url);
   url.port = `${proxy.port}`;
   try {
-    const { bq } = fixture.app({}, fixture.transport({ url: url.href, connectTimeoutMs: 600_000 }));
+    const { bq } = fixture.client(
+      {},
+      fixture.transport({ url: url.href, connectTimeoutMs: 600_000 }),
+    );
     const connecting = bq.connect();
     connecting.catch(() => {});
     await eventually(() => proxy.connections > 0);

@@ -53,12 +53,12 @@ const CONTRACT = { "x-attempts": 1, "x-schema-version": 1, "x-source-lang": "go"
 
 /** Puts a message on the queue and fails it once. */
 async function failOnce(
-  { app, admin, queue }: Fixture,
+  { client, admin, queue }: Fixture,
   body: string,
   properties: object,
   error: Error = new Error("boom"),
 ): Promise<void> {
-  const { bq } = app({ maxAttempts: 3 });
+  const { bq } = client({ maxAttempts: 3 });
   bq.handle(U, () => {
     throw error;
   });
@@ -92,7 +92,7 @@ it("a retry copy of a bare message has the whole projection", async (fixture) =>
 });
 
 it("a released message keeps its bytes, properties and headers", async (fixture) => {
-  const { bq } = fixture.app({ onUnknownUrn: "release" });
+  const { bq } = fixture.client({ onUnknownUrn: "release" });
   const body = B0.replace('"data":', '"data" : ');
   await fixture.admin.declare(fixture.queue);
   await fixture.admin.put(fixture.queue, body, { ...PROPERTIES, headers: HEADERS });
@@ -124,10 +124,10 @@ it("a delayed retry waits in a delay queue, and returns with everything but its 
 });
 
 it("after a delay the next copy has the expiration again, and none of the broker's records", async (fixture) => {
-  const { app, admin, queue } = fixture;
+  const { client, admin, queue } = fixture;
   await failOnce(fixture, B0, { ...PROPERTIES, headers: { tenant: "7" } }, new RetryAfterError(1));
   await eventually(async () => await admin.count(queue) === 1);
-  const { bq } = app({ maxAttempts: 9 });
+  const { bq } = client({ maxAttempts: 9 });
   const seen: Record<string, string>[] = [];
   bq.handle(U, (_, ctx) => {
     seen.push({ ...ctx.headers });
@@ -172,8 +172,8 @@ it("a message with a user's name on it is retried, with the name where it is our
 });
 
 it("a dead-letter record has the whole projection and what the original had beside it, and never expires", async (fixture) => {
-  const { app, admin, queue } = fixture;
-  const { bq } = app({ deadLetter: true, maxAttempts: 1 });
+  const { client, admin, queue } = fixture;
+  const { bq } = client({ deadLetter: true, maxAttempts: 1 });
   bq.handle(U, () => {
     throw new Error("boom");
   });
@@ -210,8 +210,8 @@ for (
     ["has no possible count", NEWER, { "x-attempts": -5 }, ID, { ...NEWER_SLOTS, "x-attempts": 0 }],
   ] as const
 ) {
-  it(`a record of what ${what} says what the original said, the count included`, async ({ app, admin, queue }) => {
-    const { bq } = app({ deadLetter: true });
+  it(`a record of what ${what} says what the original said, the count included`, async ({ client, admin, queue }) => {
+    const { bq } = client({ deadLetter: true });
     await admin.declare(queue);
     await admin.put(queue, body, { ...PROPERTIES, headers: { ...beside, tenant: "7" } });
     await bq.consume({ maxMessages: 1 });
@@ -225,8 +225,8 @@ for (
 }
 
 it("headers that this client cannot write again are left out, the texts stay, and a warning says so", async (fixture) => {
-  const { app, admin, queue } = fixture;
-  const { bq, seen } = app({ maxAttempts: 3 });
+  const { client, admin, queue } = fixture;
+  const { bq, seen } = client({ maxAttempts: 3 });
   bq.handle(U, () => {
     throw new Error("boom");
   });
@@ -259,7 +259,7 @@ test("a timestamp that has lost its digits is left out, since the client does no
 });
 
 it("handlers see foreign headers as texts; what is no text travels unseen", async (fixture) => {
-  const { bq } = fixture.app();
+  const { bq } = fixture.client();
   const seen: Record<string, string>[] = [];
   bq.handle(U, (_, ctx) => void seen.push({ ...ctx.headers }));
   await fixture.admin.declare(fixture.queue);

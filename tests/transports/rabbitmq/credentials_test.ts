@@ -69,7 +69,7 @@ it("a password is rotated under load: worker and publisher go on, no message is 
         return { username, password: secrets.at(-1)! };
       },
     });
-    const { bq, seen } = fixture.app({ concurrency: 8, maxAttempts: 50 }, transport);
+    const { bq, seen } = fixture.client({ concurrency: 8, maxAttempts: 50 }, transport);
     const handled: Set<number> = new Set();
     bq.handle(U, ({ n }) => void handled.add(Number(n)));
     const stop = new AbortController();
@@ -137,7 +137,7 @@ it("a login that is refused on the first open is fatal, and no text holds the pa
   const password = secret();
   const fixed = { username: "guest", password };
   for (const credentials of [fixed, () => fixed, () => Promise.resolve(fixed)]) {
-    const { bq, seen } = fixture.app(
+    const { bq, seen } = fixture.client(
       {},
       fixture.transport({ url: bareUrl(fixture), credentials }),
     );
@@ -162,7 +162,7 @@ it("fixed credentials log in, beside 'clientOptions' too; the user is 'guest' by
       [{ credentials: () => ({ password: "guest" }) }, "guest"],
     ];
     for (const [options, user] of rows) {
-      const { bq } = fixture.app({}, fixture.transport({ url: bareUrl(fixture), ...options }));
+      const { bq } = fixture.client({}, fixture.transport({ url: bareUrl(fixture), ...options }));
       await bq.connect();
       const table = await broker().ctl("list_connections", "user", "client_properties");
       const mine = table.split("\n").filter((line) => line.startsWith(`${user}\t`));
@@ -179,7 +179,10 @@ it("credentials that cannot be had fail the dial, and the next dial asks again",
     if (++asked === 1) throw new Error("the identity service is down");
     return { username: "guest", password: "guest" };
   };
-  const { bq, seen } = fixture.app({}, fixture.transport({ url: bareUrl(fixture), credentials }));
+  const { bq, seen } = fixture.client(
+    {},
+    fixture.transport({ url: bareUrl(fixture), credentials }),
+  );
   await bq.connect();
   assert.equal(asked, 2);
   assert.match(

@@ -128,8 +128,8 @@ for (const row of ROWS) {
   test(
     `${message}, delivery ${earlier + 1} of 3, ${switches}: ${event}`,
     () =>
-      withFixture(broker(), async ({ app, admin, queue }) => {
-        const { bq, seen } = app({ maxAttempts: 3, ...options });
+      withFixture(broker(), async ({ client, admin, queue }) => {
+        const { bq, seen } = client({ maxAttempts: 3, ...options });
         if (message !== "unknown") {
           bq.handle(U, () => {
             if (message === "fails") throw new Error("boom");
@@ -173,12 +173,12 @@ const limitedTo = (messages: number): Record<string, unknown> => ({
 
 /** Puts a message on the queue, handles it once, and expects it unchanged on the queue, with an event of the failed write. */
 async function unwritten(
-  { app, admin, queue }: Fixture,
+  { client, admin, queue }: Fixture,
   body: string,
   options: BabelQueueOptions,
   handler?: () => void | Promise<void>,
 ): Promise<void> {
-  const { bq, seen } = app(options);
+  const { bq, seen } = client(options);
   if (handler !== undefined) bq.handle(U, handler);
   const headers = { "x-attempts": 0, tenant: "7" };
   await admin.put(queue, body, { headers });
@@ -241,8 +241,8 @@ for (
 test(
   "a dead-letter write that fails: held, told, and written when it can be; the handler runs once",
   () =>
-    withFixture(broker(), async ({ app, admin, queue }) => {
-      const { bq, seen } = app({ deadLetter: true, maxAttempts: 1 });
+    withFixture(broker(), async ({ client, admin, queue }) => {
+      const { bq, seen } = client({ deadLetter: true, maxAttempts: 1 });
       let runs = 0;
       bq.handle(U, () => {
         runs++;

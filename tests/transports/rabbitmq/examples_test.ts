@@ -4,9 +4,9 @@
  * @module
  */
 
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { exampleTests } from "../../fixtures/examples.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
-import { freshQueue } from "./admin.ts";
 
 const ignore = await absentRabbitmq();
 const broker = brokerOfFile(ignore, () => startRabbitmq());

@@ -4,11 +4,11 @@
  * @module
  */
 
-import { BabelQueue, type BabelQueueOptions } from "@bq/core";
+import type { BabelQueueOptions } from "@bq/core";
 import type { TransportEvent } from "@bq/core/transport";
-import { type Recorder, recorder } from "@bq/core/testing";
 import { rabbitmq, type RabbitmqOptions } from "@bq/rabbitmq";
 import type { GetMessage } from "amqplib";
+import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.ts";
 import { context } from "../../fixtures/context.ts";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
 import { Admin } from "./admin.ts";
@@ -28,10 +28,10 @@ export interface Fixture {
     options?: RabbitmqOptions,
   ): Promise<{ transport: FixtureTransport; events: TransportEvent[] }>;
   /** A client on the queue. */
-  app(
+  client(
     options?: BabelQueueOptions,
     transport?: FixtureTransport,
-  ): { readonly bq: BabelQueue; readonly seen: Recorder };
+  ): RecordedClient;
 }
 
 /** Runs a test in a fixture of its own. */
@@ -40,13 +40,14 @@ export async function withFixture(
   work: (fixture: Fixture) => Promise<void>,
 ): Promise<void> {
   const admin = await Admin.open(broker.url);
-  const closing: (() => Promise<void>)[] = [];
   const queue = admin.queue();
+  const common = new QueueFixture(queue);
+  common.onClose(() => admin.close());
   const transport = (options: RabbitmqOptions = {}): FixtureTransport => {
     const made = rabbitmq(
       options.client === undefined ? { url: broker.url, ...options } : options,
     );
-    closing.push(() => made.close());
+    common.onClose(() => made.close());
     return made;
   };
   const fixture: Fixture = {
@@ -60,19 +61,10 @@ export async function withFixture(
       await made.open(context({ emit: (event) => void events.push(event) }));
       return { transport: made, events };
     },
-    app(options = {}, made = transport()) {
-      const seen = recorder();
-      const bq = new BabelQueue(made, { queue, pollTimeoutMs: 200, onEvent: seen, ...options });
-      closing.push(() => bq.close());
-      return { bq, seen };
-    },
+    client: (options = {}, made = transport()) =>
+      common.clientOn(made, { pollTimeoutMs: 200, ...options }),
   };
-  try {
-    await work(fixture);
-  } finally {
-    for (const close of closing.reverse()) await close();
-    await admin.close();
-  }
+  await common.run(() => work(fixture));
 }
 
 /** The body of a message as text. */

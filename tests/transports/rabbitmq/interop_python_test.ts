@@ -30,7 +30,7 @@ interface RabbitmqExchange extends Exchange {
 
 function exchangeOf(
   broker: RunningRabbitmq,
-  { admin, queue, app }: Fixture,
+  { admin, queue, client }: Fixture,
   peer: Peer,
 ): RabbitmqExchange {
   return {
@@ -38,7 +38,7 @@ function exchangeOf(
     peer,
     queue,
     dead: `${queue}.dlq`,
-    app: (options) => app(options),
+    client: (options) => client(options),
     ready: async (name) => await admin.count(name) ?? 0,
     async size(name) {
       const columns = ["name", "messages_ready", "messages_unacknowledged"];

@@ -11,10 +11,10 @@ import { livesLong, LONG_LIFE_TIMEOUT_MS } from "../../fixtures/long_life.ts";
 const ignore = await absentRabbitmq();
 const broker = brokerOfFile(ignore, () => startRabbitmq());
 
-for (const runtime of ["deno", "node22"] as const) {
-  const skip = ignore || requireOrSkip(runtime, platformPath(runtime) !== null, "run 'npm ci'");
-  test(`many calls of each verb leave nothing behind on ${runtime}`, () =>
-    livesLong(runtime, {
+for (const platform of ["deno", "node22"] as const) {
+  const skip = ignore || requireOrSkip(platform, platformPath(platform) !== null, "run 'npm ci'");
+  test(`many calls of each verb leave nothing behind on ${platform}`, () =>
+    livesLong(platform, {
       broker: "rabbitmq",
       port: broker().port,
       url: (port) => `amqp://127.0.0.1:${port}`,

@@ -19,8 +19,8 @@ for (const receive of ["consume", "get"] as const) {
   test(
     `of ${count} messages by '${receive}' with random failures none is lost and none ends twice`,
     () =>
-      withFixture(broker(), async ({ app, admin, queue, transport }) => {
-        const { bq, seen } = app(
+      withFixture(broker(), async ({ client, admin, queue, transport }) => {
+        const { bq, seen } = client(
           { maxAttempts: 3, deadLetter: true, concurrency: 50 },
           transport({ receive }),
         );

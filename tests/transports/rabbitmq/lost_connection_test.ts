@@ -9,15 +9,15 @@ import { createServer, type Server, type Socket } from "node:net";
 import { BabelQueue, ConnectionError } from "@bq/core";
 import { rabbitmq } from "@bq/rabbitmq";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
-import { child, eventually, type Runtime, test } from "../../fixtures/harness.ts";
-import { absent, RUNTIMES } from "../../platforms/start.ts";
+import { child, eventually, type Platform, test } from "../../fixtures/harness.ts";
+import { absent, PLATFORMS } from "../../platforms/start.ts";
 import { U } from "../../contract/vectors.ts";
 import { withFixture } from "./fixture.ts";
 
 const ignore = await absentRabbitmq({ own: true });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 
-const START: Readonly<Record<Runtime, readonly string[]>> = {
+const START: Readonly<Record<Platform, readonly string[]>> = {
   deno: ["run", "--no-prompt", "--allow-net", "--allow-read"],
   bun: ["run"],
   node22: ["--disable-warning=ExperimentalWarning"],
@@ -26,16 +26,16 @@ const START: Readonly<Record<Runtime, readonly string[]>> = {
 
 const program = "tests/transports/rabbitmq/programs/lost.ts";
 
-for (const runtime of RUNTIMES) {
+for (const platform of PLATFORMS) {
   for (const mode of ["publish", "work", "later"]) {
     test(
-      `a process on ${runtime} whose broker froze exits after close(): ${mode}`,
+      `a process on ${platform} whose broker froze exits after close(): ${mode}`,
       () =>
         withFixture(broker(), async ({ admin, queue, url }) => {
           await admin.declare(queue);
           await admin.declare(`${queue}.work`);
-          const args = [...START[runtime], program, url, queue, mode];
-          const running = child(runtime, args, { timeoutMs: 60_000 });
+          const args = [...START[platform], program, url, queue, mode];
+          const running = child(platform, args, { timeoutMs: 60_000 });
           try {
             await eventually(async () => await admin.count(queue) === 1, { timeoutMs: 40_000 });
             // The confirmation has to arrive, and the worker to receive.
@@ -49,7 +49,7 @@ for (const runtime of RUNTIMES) {
             await broker().resume();
           }
         }),
-      { ignore: ignore || absent(runtime), timeoutMs: 120_000 },
+      { ignore: ignore || absent(platform), timeoutMs: 120_000 },
     );
   }
 }

@@ -21,11 +21,11 @@ const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore, timeoutMs: 120_000 });
 
 it("a queue that another consumer has to itself is tried again, with an event, and worked on when it is free", async (fixture) => {
-  const { admin, app, queue } = fixture;
+  const { admin, client, queue } = fixture;
   await admin.declare(queue);
   const channel = await admin.channel();
   await channel.consume(queue, () => {}, { exclusive: true });
-  const { bq, seen } = app();
+  const { bq, seen } = client();
   let handled = 0;
   bq.handle(U, () => void handled++);
   const run = bq.run();
@@ -40,10 +40,10 @@ it("a queue that another consumer has to itself is tried again, with an event, a
 });
 
 it("a queue that belongs to another connection is tried again until that ends", async (fixture) => {
-  const { queue, app } = fixture;
+  const { queue, client } = fixture;
   const owner = await amqp.connect(fixture.url);
   await (await owner.createChannel()).assertQueue(queue, { exclusive: true });
-  const { bq, seen } = app();
+  const { bq, seen } = client();
   bq.handle(U, () => {});
   const run = bq.run();
   await seen.waitFor("receiveFailed", { timeoutMs: 30_000 });
@@ -126,8 +126,8 @@ test("what passes by itself and what does not", () => {
 });
 
 it("a queue whose name is the broker's own is refused with the rule, at once", async (fixture) => {
-  const { app } = fixture;
-  const { bq } = app();
+  const { client } = fixture;
+  const { bq } = client();
   const queue = "amq.orders";
   bq.handle(U, () => {});
   const rule = /names that begin with 'amq\.' are the broker's own/;
@@ -140,8 +140,8 @@ it("a queue whose name is the broker's own is refused with the rule, at once", a
 });
 
 it("size() counts what is ready, what is delayed and what this process has in flight", async (fixture) => {
-  const { app, queue, transport, admin } = fixture;
-  const { bq } = app({ concurrency: 2, prefetch: 2 }, transport({ delay: "queues" }));
+  const { client, queue, transport, admin } = fixture;
+  const { bq } = client({ concurrency: 2, prefetch: 2 }, transport({ delay: "queues" }));
   assert.deepEqual(await bq.size(queue), { ready: 0, delayed: 0, inFlight: 0 });
   const put = (delayMs: number) => bq.publish(U, {}, delayMs > 0 ? { delayMs } : {});
   for (const delayMs of [0, 0, 0, 0, 0, 600_000, 3_600_000]) await put(delayMs);
@@ -164,10 +164,10 @@ it("size() counts what is ready, what is delayed and what this process has in fl
 
 for (const type of ["classic", "quorum"]) {
   it(`failed attempts are counted whatever the size of the message, on a ${type} queue`, async (fixture) => {
-    const { admin, app, queue } = fixture;
+    const { admin, client, queue } = fixture;
     await admin.declare(queue, { "x-queue-type": type });
     for (const bytes of [1_000, 200_000, 5_000_000]) {
-      const { bq } = app({ maxAttempts: 3, deadLetter: true });
+      const { bq } = client({ maxAttempts: 3, deadLetter: true });
       const attempts: number[] = [];
       bq.handle(U, ({ text }, { attempt }) => {
         assert.equal(String(text).length, bytes);

@@ -9,12 +9,12 @@ import type { BabelQueueOptions } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { delayQueueOf, type RabbitmqOptions } from "@bq/rabbitmq";
 import amqp from "amqplib";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { RENEW_MS } from "../../../transports/rabbitmq/delays.ts";
 import { context } from "../../fixtures/context.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { freshQueue } from "./admin.ts";
 import { bodyOf, type Fixture, withFixture } from "./fixture.ts";
 
 const ignore = await absentRabbitmq();
@@ -34,7 +34,7 @@ async function failUntilOver(
   options: BabelQueueOptions = {},
 ): Promise<{ attempts: number[]; timesMs: number[] }> {
   const retry = { baseMs: 1_000 };
-  const { bq, seen } = fixture.app(
+  const { bq, seen } = fixture.client(
     { maxAttempts: 3, deadLetter: true, retry, ...options },
     fixture.transport(transport),
   );
@@ -128,7 +128,7 @@ it("a record that no queue can have for its name fails, and says the limit", asy
   const channel = await fixture.admin.channel();
   await channel.assertQueue(queue);
   await fixture.admin.put(queue, body);
-  const { bq, seen } = fixture.app({ queue, maxAttempts: 1, deadLetter: true });
+  const { bq, seen } = fixture.client({ queue, maxAttempts: 1, deadLetter: true });
   bq.handle(U, () => {
     throw new Error("boom");
   });

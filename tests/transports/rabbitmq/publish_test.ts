@@ -41,7 +41,7 @@ async function behindProxy(work: (proxy: Proxy) => Promise<void>): Promise<void>
 }
 
 it("a publish that no queue takes fails and says so, where nothing is declared", async (fixture) => {
-  const { bq } = fixture.app({}, fixture.transport({ queues: "leave" }));
+  const { bq } = fixture.client({}, fixture.transport({ queues: "leave" }));
   await assert.rejects(bq.publish(U, {}), (error: BabelQueueError) => {
     assert.equal(error.code, "publish_failed");
     assert.match(error.message, /no queue took it \(312 NO_ROUTE\)/);
@@ -69,7 +69,7 @@ it("of many publishes exactly those that no queue takes fail", async (fixture) =
 });
 
 it("a queue that was deleted is declared again by the next publish", async (fixture) => {
-  const { bq } = fixture.app();
+  const { bq } = fixture.client();
   await bq.publish(U, {});
   await fixture.admin.delete(fixture.queue);
   await bq.publish(U, {});
@@ -78,7 +78,7 @@ it("a queue that was deleted is declared again by the next publish", async (fixt
 
 it("a publish that the broker refuses fails, and the next one is independent", async (fixture) => {
   await fixture.admin.declare(fixture.queue, { "x-max-length": 1, "x-overflow": "reject-publish" });
-  const { bq } = fixture.app();
+  const { bq } = fixture.client();
   await bq.publish(U, {});
   await assert.rejects(bq.publish(U, {}), { code: "publish_failed", message: /refused/ });
   await fixture.admin.take(fixture.queue);
@@ -137,7 +137,7 @@ for (
 
 it("a publish whose confirmation was cut off is uncertain, and there once", async (fixture) => {
   await behindProxy(async (proxy) => {
-    const { bq } = fixture.app({}, fixture.transport({ url: through(fixture, proxy) }));
+    const { bq } = fixture.client({}, fixture.transport({ url: through(fixture, proxy) }));
     await bq.publish(U, { n: 0 });
     const cut = proxy.cutAnswer({
       request: (bytes) => new TextDecoder("latin1").decode(bytes).includes(fixture.queue),
@@ -152,7 +152,7 @@ it("a publish whose confirmation was cut off is uncertain, and there once", asyn
 
 it("a publish waits for a lost connection, and fails when its time is over first", async (fixture) => {
   await behindProxy(async (proxy) => {
-    const { bq, seen } = fixture.app({}, fixture.transport({ url: through(fixture, proxy) }));
+    const { bq, seen } = fixture.client({}, fixture.transport({ url: through(fixture, proxy) }));
     await bq.publish(U, {});
     proxy.refuse();
     await seen.waitFor("disconnected");
@@ -190,7 +190,7 @@ it("a URN too long for its property stands in the body alone", async (fixture) =
 it("a header with a meaning for the broker is not published", async (fixture) => {
   const other = fixture.admin.queue();
   await fixture.admin.declare(other);
-  const { bq } = fixture.app();
+  const { bq } = fixture.client();
   const headers = { CC: other, BCC: other, "x-death": "1", "x-delay": "5", traceparent: TP };
   await bq.publish(U, {}, { headers });
   const { traceparent, ...contract } = headersOf(await fixture.admin.take(fixture.queue));
@@ -225,7 +225,7 @@ it("a call may have more messages than a function takes arguments", async (fixtu
 });
 
 it("a raw body that is no envelope has the slots that need none", async (fixture) => {
-  const { bq } = fixture.app();
+  const { bq } = fixture.client();
   await bq.publishRaw(fixture.queue, new TextEncoder().encode("not json"), {
     headers: { tenant: "7" },
   });

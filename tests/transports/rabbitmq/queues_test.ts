@@ -22,10 +22,10 @@ const body: Uint8Array = new TextEncoder().encode(B0);
 
 /** Fails one message so that it is delayed; returns the last events of the worker. */
 async function delayOnce(
-  { app, queue }: Fixture,
+  { client, queue }: Fixture,
   transport: ReturnType<typeof rabbitmq>,
 ): Promise<void> {
-  const { bq, seen } = app({ maxAttempts: 3 }, transport);
+  const { bq, seen } = client({ maxAttempts: 3 }, transport);
   bq.handle(U, () => {
     throw new RetryAfterError(100);
   });
@@ -42,9 +42,9 @@ for (
     ["with priorities", { "x-max-priority": 5 }],
   ] as const
 ) {
-  it(`an existing queue is used as it is: ${name}`, async ({ app, admin, queue }) => {
+  it(`an existing queue is used as it is: ${name}`, async ({ client, admin, queue }) => {
     await admin.declare(queue, args);
-    const { bq, seen } = app();
+    const { bq, seen } = client();
     bq.handle(U, () => {});
     await bq.publish(U, {});
     await bq.consume({ maxMessages: 1 });
@@ -53,9 +53,9 @@ for (
 }
 
 it("a declaration with arguments is made, also for dead letters and delays as far as it fits", async (fixture) => {
-  const { app, admin, queue } = fixture;
+  const { client, admin, queue } = fixture;
   const given = { ...QUORUM, "x-max-length": 10 };
-  const { bq, seen } = app(
+  const { bq, seen } = client(
     { deadLetter: true, maxAttempts: 2 },
     fixture.transport({ arguments: given }),
   );
@@ -89,7 +89,7 @@ it("a declaration with arguments is made, also for dead letters and delays as fa
 
 it("a declaration that the existing queue contradicts ends the work, and the error names the way out", async (fixture) => {
   await fixture.admin.declare(fixture.queue);
-  const { bq } = fixture.app({}, fixture.transport({ arguments: QUORUM }));
+  const { bq } = fixture.client({}, fixture.transport({ arguments: QUORUM }));
   bq.handle(U, () => {});
   await assert.rejects(bq.run(), (error: ConnectionError) => {
     assert.equal(error.fatal, true);
@@ -103,7 +103,7 @@ it("a declaration that the existing queue contradicts ends the work, and the err
 
 it("'passive' declares nothing; a worker waits until the queue exists", async (fixture) => {
   const { admin, queue } = fixture;
-  const { bq, seen } = fixture.app({}, fixture.transport({ queues: "passive" }));
+  const { bq, seen } = fixture.client({}, fixture.transport({ queues: "passive" }));
   bq.handle(U, () => {});
   await assert.rejects(bq.publish(U, {}), /does not exist, and 'queues' is 'passive'/);
   assert.equal(await admin.count(queue), null);
@@ -120,7 +120,7 @@ it("'passive' declares nothing; a worker waits until the queue exists", async (f
 it("'leave' declares nothing, and the worker delays a retry locally", async (fixture) => {
   const { admin, queue } = fixture;
   await admin.declare(queue);
-  const { bq, seen } = fixture.app(
+  const { bq, seen } = fixture.client(
     { maxAttempts: 3, retry: { baseMs: 300 } },
     fixture.transport({ queues: "leave" }),
   );
@@ -221,7 +221,7 @@ it("a retry through a delay exchange has the new delay, and a later one without 
   await fixture.admin.declare(fixture.queue);
   await channel.bindQueue(fixture.queue, exchange, fixture.queue);
   const transport = fixture.transport({ delay: { exchange }, queues: "leave" });
-  const { bq } = fixture.app({ maxAttempts: 5 }, transport);
+  const { bq } = fixture.client({ maxAttempts: 5 }, transport);
   let calls = 0;
   bq.handle(U, () => {
     throw ++calls === 1 ? new RetryAfterError(2_000) : new Error("boom");

@@ -32,17 +32,17 @@ async function drain({ admin }: Fixture, queue: string): Promise<string[]> {
 
 for (const receive of ["consume", "get"] as const) {
   it(`of 100 messages none is lost in 50 restarts while no handler ends, by '${receive}'`, async (fixture) => {
-    const { admin, app, queue, transport } = fixture;
+    const { admin, client, queue, transport } = fixture;
     await admin.declare(queue, QUORUM);
     const bodies = Array.from({ length: 100 }, (_, n) => B0.replace('"id":7', `"id":${1_000 + n}`))
       .sort();
     assert.equal(new Set(bodies).size, 100);
-    const { bq: producer } = app();
+    const { bq: producer } = client();
     const encoder = new TextEncoder();
     await Promise.all(bodies.map((one) => producer.publishRaw(queue, encoder.encode(one))));
     let begun = 0;
     for (let restart = 0; restart < 50; restart++) {
-      const { bq, seen } = app(
+      const { bq, seen } = client(
         { prefetch: 100, concurrency: 3, shutdownTimeoutMs: 0 },
         transport({ receive, pollIntervalMs: 50 }),
       );
@@ -64,7 +64,7 @@ for (const receive of ["consume", "get"] as const) {
 }
 
 it("a message that is returned often is a copy with all properties, and is not counted", async (fixture) => {
-  const { admin, app, queue } = fixture;
+  const { admin, client, queue } = fixture;
   await admin.declare(queue, QUORUM);
   const properties = {
     headers: { "x-attempts": 0, tenant: "7", table: { n: 1 }, "x-schema-version": 1 },
@@ -83,7 +83,7 @@ it("a message that is returned often is a copy with all properties, and is not c
   await admin.put(queue, body, properties);
   await admin.put(queue, "not json", { headers: { "x-attempts": 0 } });
   for (let round = 0; round < 8; round++) {
-    const { bq } = app({ shutdownTimeoutMs: 0 });
+    const { bq } = client({ shutdownTimeoutMs: 0 });
     let started = 0;
     bq.handle(U, () => (started++, never()));
     const stop = new AbortController();
@@ -103,7 +103,7 @@ it("a message that is returned often is a copy with all properties, and is not c
 });
 
 it("a record that its full queue refuses is kept on a quorum queue, and written when there is room", async (fixture) => {
-  const { admin, app, queue } = fixture;
+  const { admin, client, queue } = fixture;
   await admin.declare(queue, QUORUM);
   await admin.declare(`${queue}.dlq`, {
     "x-queue-type": "quorum",
@@ -116,7 +116,7 @@ it("a record that its full queue refuses is kept on a quorum queue, and written 
     return await admin.count(`${queue}.dlq`) === 2;
   }, { timeoutMs: 30_000 });
   for (let restart = 0; restart < 4; restart++) {
-    const { bq, seen } = app({ deadLetter: true, maxAttempts: 1 });
+    const { bq, seen } = client({ deadLetter: true, maxAttempts: 1 });
     let runs = 0;
     bq.handle(U, () => {
       runs++;
@@ -142,11 +142,11 @@ it("a record that its full queue refuses is kept on a quorum queue, and written 
 });
 
 it("the window on a quorum queue is no larger than the handlers, and on a classic one what was asked for", async (fixture) => {
-  const { admin, app } = fixture;
+  const { admin, client } = fixture;
   for (const quorum of [true, false]) {
     const queue = admin.queue();
     await admin.declare(queue, quorum ? QUORUM : {});
-    const { bq } = app({ queue, prefetch: 50, concurrency: 2, shutdownTimeoutMs: 0 });
+    const { bq } = client({ queue, prefetch: 50, concurrency: 2, shutdownTimeoutMs: 0 });
     for (let n = 0; n < 60; n++) await admin.put(queue, B0);
     let started = 0;
     bq.handle(U, () => (started++, never()));
@@ -165,12 +165,12 @@ it("the window on a quorum queue is no larger than the handlers, and on a classi
 });
 
 it("consume() with a window beyond the handlers takes all that is there, without waiting", async (fixture) => {
-  const { admin, app } = fixture;
+  const { admin, client } = fixture;
   for (const args of [QUORUM, {}]) {
     const queue = admin.queue();
     await admin.declare(queue, args);
     for (let n = 0; n < 20; n++) await admin.put(queue, B0);
-    const { bq } = app({ queue, prefetch: 50, concurrency: 2 });
+    const { bq } = client({ queue, prefetch: 50, concurrency: 2 });
     bq.handle(U, () => {});
     assert.equal((await bq.consume({ waitMs: 0 })).handled, 20);
     await bq.close();
@@ -178,7 +178,7 @@ it("consume() with a window beyond the handlers takes all that is there, without
 });
 
 it("a copy that its queue refuses is written when there is room, and the stop waits for it", async (fixture) => {
-  const { admin, app, queue } = fixture;
+  const { admin, client, queue } = fixture;
   await admin.declare(queue, { ...QUORUM, "x-max-length": 5, "x-overflow": "reject-publish" });
   await admin.put(queue, B0);
   for (let delivery = 0; delivery < LIMIT; delivery++) {
@@ -190,7 +190,7 @@ it("a copy that its queue refuses is written when there is room, and the stop wa
     }, { timeoutMs: 30_000 });
     await channel.close();
   }
-  const { bq, seen } = app({ shutdownTimeoutMs: 20_000, maxAttempts: 9 });
+  const { bq, seen } = client({ shutdownTimeoutMs: 20_000, maxAttempts: 9 });
   let started = 0;
   bq.handle(U, (_, { signal }) => {
     started++;

@@ -124,7 +124,7 @@ it("'get' fetches one message at a time, and asks an empty queue once an interva
     const url = new URL(fixture.url);
     url.port = `${proxy.port}`;
     const transport = fixture.transport({ url: url.href, receive: "get", pollIntervalMs: 400 });
-    const { bq } = fixture.app({ pollTimeoutMs: 50 }, transport);
+    const { bq } = fixture.client({ pollTimeoutMs: 50 }, transport);
     const handled: unknown[] = [];
     bq.handle(U, ({ n }) => void handled.push(n));
     await bq.publishMany([1, 2, 3].map((n) => ({ message: U, data: { n } })));
@@ -170,7 +170,7 @@ it("'get' returns its unsettled message when its subscription ends", async (fixt
 });
 
 it("a queue is handled in the order of publishing", async (fixture) => {
-  const { bq } = fixture.app({ concurrency: 1, prefetch: 50 });
+  const { bq } = fixture.client({ concurrency: 1, prefetch: 50 });
   const handled: number[] = [];
   bq.handle(U, ({ n }) => void handled.push(Number(n)));
   const numbers = Array.from({ length: 300 }, (_, n) => n);

@@ -38,7 +38,7 @@ const both = (
 
 /** A running worker, its stop, and the messages that it handled. */
 function working(fixture: Fixture, transport?: ReturnType<Fixture["transport"]>) {
-  const { bq, seen } = fixture.app({ maxAttempts: 50, deadLetter: true }, transport);
+  const { bq, seen } = fixture.client({ maxAttempts: 50, deadLetter: true }, transport);
   const stop = new AbortController();
   const handled: number[] = [];
   return {
@@ -213,7 +213,10 @@ it("close() ends in its time while the broker does not answer", async (fixture) 
   const url = new URL(fixture.url);
   url.port = `${proxy.port}`;
   try {
-    const { bq } = fixture.app({ shutdownTimeoutMs: 2_000 }, fixture.transport({ url: url.href }));
+    const { bq } = fixture.client(
+      { shutdownTimeoutMs: 2_000 },
+      fixture.transport({ url: url.href }),
+    );
     bq.handle(U, () => {});
     const run = bq.run();
     run.catch(() => {});
@@ -241,9 +244,12 @@ it("wrong credentials, an unknown virtual host and missing permissions are fatal
     assert.doesNotMatch(error.message, /secret/);
     return true;
   };
-  const refused = fixture.app({}, fixture.transport({ url: at((url) => url.password = "secret") }));
+  const refused = fixture.client(
+    {},
+    fixture.transport({ url: at((url) => url.password = "secret") }),
+  );
   await assert.rejects(refused.bq.connect(), fatal(/ACCESS.REFUSED/));
-  const nowhere = fixture.app(
+  const nowhere = fixture.client(
     {},
     fixture.transport({ url: at((url) => url.pathname = "/nowhere") }),
   );
@@ -252,7 +258,7 @@ it("wrong credentials, an unknown virtual host and missing permissions are fatal
   await ctl("add_user", "limited", "secret");
   await ctl("set_permissions", "limited", "^$", "^$", "^$");
   const limited = at((url) => [url.username, url.password] = ["limited", "secret"]);
-  const { bq } = fixture.app({}, fixture.transport({ url: limited }));
+  const { bq } = fixture.client({}, fixture.transport({ url: limited }));
   bq.handle(U, () => {});
   await assert.rejects(bq.run(), fatal(/ACCESS.REFUSED/));
   await ctl("delete_user", "limited");
@@ -263,7 +269,7 @@ it("a client waits for a broker that is not up yet", async (fixture) => {
   const url = new URL(fixture.url);
   url.port = `${proxy.port}`;
   proxy.refuse();
-  const { bq, seen } = fixture.app({}, fixture.transport({ url: url.href }));
+  const { bq, seen } = fixture.client({}, fixture.transport({ url: url.href }));
   const connected = bq.connect();
   await seen.waitFor("disconnected");
   proxy.resume();

@@ -5,6 +5,7 @@
  */
 
 import assert from "node:assert/strict";
+import { bytes } from "../../fixtures/bytes.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { bodyOf, type Fixture, headersOf, propertiesOf, withFixture } from "./fixture.ts";
@@ -16,8 +17,6 @@ const broker = brokerOfFile(ignore, () => startRabbitmq());
 function vector(name: string, work: (fixture: Fixture) => Promise<void>): void {
   test(name, () => withFixture(broker(), work), { ignore });
 }
-
-const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);
 
 vector(
   "V301 a publish goes to the default exchange, with every slot and typed headers",
@@ -78,7 +77,7 @@ vector(
 vector(
   "V305 the last failure is a record on the dead-letter queue, and the message is gone",
   async (fixture) => {
-    const { bq, seen } = fixture.app({ deadLetter: true, maxAttempts: 3 });
+    const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 3 });
     bq.handle(U, () => {
       throw new Error("boom");
     });
@@ -118,7 +117,7 @@ for (
       });
       const counts: unknown[] = [];
       for (;;) {
-        const { bq, seen } = fixture.app({ maxAttempts: 3 });
+        const { bq, seen } = fixture.client({ maxAttempts: 3 });
         bq.handle(U, () => assert.fail("poison never meets a handler"));
         await bq.consume({ maxMessages: 1 });
         await bq.close();
@@ -139,7 +138,7 @@ for (
 }
 
 vector("V307 a body of another schema version is poison: there is no gate", async (fixture) => {
-  const { bq, seen } = fixture.app({ deadLetter: true });
+  const { bq, seen } = fixture.client({ deadLetter: true });
   let handled = 0;
   bq.handle(U, () => void handled++);
   await bq.publishRaw(fixture.queue, bytes(VERSION_2));
@@ -151,7 +150,7 @@ vector("V307 a body of another schema version is poison: there is no gate", asyn
 });
 
 vector("V309 the count in the body decides, not the one in the header", async (fixture) => {
-  const { bq } = fixture.app();
+  const { bq } = fixture.client();
   const attempts: number[] = [];
   bq.handle(U, (_, ctx) => void attempts.push(ctx.attempt));
   await fixture.admin.declare(fixture.queue);

@@ -5,9 +5,10 @@ import { settleOne } from "@bq/core/testing";
 import type { Delivery, Subscription } from "@bq/core/transport";
 import { systemClock } from "@bq/core/codec";
 import { redis, type RedisArgument, type RedisClient, type RedisOptions } from "@bq/redis";
+import { latin, latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { Fixture, latin, randomBytes, text } from "./fixture.ts";
+import { Fixture, randomBytes } from "./fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
@@ -109,7 +110,7 @@ async function wakes(fixture: Fixture): Promise<number> {
 }
 
 const bodies = (deliveries: readonly Delivery[]): string[] =>
-  deliveries.map(({ body }) => text(body));
+  deliveries.map(({ body }) => latinText(body));
 
 test(
   "a message comes with the answer of the blocking connection, several at a time",

@@ -8,9 +8,10 @@
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import { redis } from "@bq/redis";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { Fixture, freshQueue, type KeyState, type LabOptions } from "./fixture.ts";
+import { Fixture, type FixtureOptions, type KeyState } from "./fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
@@ -57,7 +58,7 @@ function bodies(count: number, pad = 0): string[] {
 
 async function withFixture(
   layout: "legacy" | "zset",
-  options: Partial<LabOptions>,
+  options: Partial<FixtureOptions>,
   run: (fixture: Fixture) => Promise<void>,
 ): Promise<void> {
   const fixture = await Fixture.open(broker().port, { layout, ...options });

@@ -5,10 +5,11 @@ import { settleOne } from "@bq/core/testing";
 import { BabelQueue } from "@bq/core";
 import type { Delivery, Subscription } from "@bq/core/transport";
 import { redis, type RedisArgument, type RedisClient } from "@bq/redis";
+import { latin } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { B0 } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
-import { Fixture, latin, randomBytes } from "./fixture.ts";
+import { Fixture, randomBytes } from "./fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());

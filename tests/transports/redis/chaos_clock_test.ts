@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { LAYOUTS, play, type Scenario } from "../../fixtures/chaos/scenario.ts";
+import { LAYOUTS, play, type Scenario } from "./scenario.ts";
 import type { WorkerProcess } from "../../fixtures/chaos/worker.ts";
 
 const ignore = await absentRedis();

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { killUnderLoad } from "../../fixtures/chaos/crash.ts";
-import { LAYOUTS, play, type ScenarioOptions } from "../../fixtures/chaos/scenario.ts";
+import { LAYOUTS, play, type ScenarioOptions } from "./scenario.ts";
 
 const ignore = await absentRedis({ cluster: true, own: true });
 const redis = brokerOfFile(ignore, () => startRedis({ cluster: true, persistent: true }));

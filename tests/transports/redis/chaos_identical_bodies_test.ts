@@ -5,7 +5,7 @@ import { EnvelopeCodec } from "@bq/core/codec";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { URN } from "../../fixtures/chaos/plan.ts";
-import { LAYOUTS, play, type Scenario } from "../../fixtures/chaos/scenario.ts";
+import { LAYOUTS, play, type Scenario } from "./scenario.ts";
 
 const ignore = await absentRedis();
 const redis = brokerOfFile(ignore, () => startRedis());
@@ -19,11 +19,11 @@ async function publishTwice(
 ): Promise<void> {
   const made = EnvelopeCodec.make(URN, { n: serial }, { queue: scenario.queue });
   const body = new TextEncoder().encode(EnvelopeCodec.encode(made));
-  const app = scenario.app();
+  const client = scenario.client();
   for (let times = 0; times < 2; times++) {
-    await app.publishRaw(scenario.queue, body, delayMs > 0 ? { delayMs } : {});
+    await client.publishRaw(scenario.queue, body, delayMs > 0 ? { delayMs } : {});
   }
-  await app.close();
+  await client.close();
   scenario.expect(serial);
 }
 

@@ -5,7 +5,7 @@ import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mo
 import { recorder } from "@bq/core/testing";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { URN } from "../../fixtures/chaos/plan.ts";
-import { LAYOUTS, play, type Scenario } from "../../fixtures/chaos/scenario.ts";
+import { LAYOUTS, play, type Scenario } from "./scenario.ts";
 import type { WorkerProcess } from "../../fixtures/chaos/worker.ts";
 
 const ignore = await absentRedis({ own: true });
@@ -24,21 +24,21 @@ for (const layout of LAYOUTS) {
   test(`${layout}: a server out of memory refuses publishes, takes acks, and goes on`, async () => {
     await play({ layout, port: redis().port, retryAfter: 600 }, async (scenario) => {
       const seen = recorder();
-      const app = scenario.app({ concurrency: 1, onEvent: seen });
+      const bq = scenario.client({ concurrency: 1, onEvent: seen });
       const done: unknown[] = [];
       let begun = false;
       const goOn = Promise.withResolvers<void>();
-      app.handle(URN, async ({ n }) => {
+      bq.handle(URN, async ({ n }) => {
         begun = true;
         if (n === 0) await goOn.promise;
         done.push(n);
       });
-      await app.publish(URN, { n: 0 });
-      const run = app.run();
+      await bq.publish(URN, { n: 0 });
+      const run = bq.run();
       await eventually(() => begun);
       await limitMemory(scenario, "1");
       try {
-        await assert.rejects(app.publish(URN, { n: 1 }, { timeoutMs: 5_000 }), (error: Error) => {
+        await assert.rejects(bq.publish(URN, { n: 1 }, { timeoutMs: 5_000 }), (error: Error) => {
           assert.match(`${error.message} ${error.cause}`, /OOM|memory/);
           return true;
         });
@@ -48,9 +48,9 @@ for (const layout of LAYOUTS) {
       } finally {
         await limitMemory(scenario, "0");
       }
-      await app.publish(URN, { n: 2 });
+      await bq.publish(URN, { n: 2 });
       await eventually(() => done.includes(2));
-      await app.stop();
+      await bq.stop();
       await run;
       assert.deepEqual(done, [0, 2]);
       assert.equal(await scenario.size(), 0);
@@ -81,22 +81,22 @@ for (const layout of LAYOUTS) {
     async () => {
       await play({ layout, port: redis().port }, async (scenario) => {
         const seen = recorder();
-        const app = scenario.app({ onEvent: seen });
+        const bq = scenario.client({ onEvent: seen });
         await scenario.withServer((client) => client.call("SET", scenario.key, "a string"));
-        await assert.rejects(app.publish(URN, { n: 1 }, { timeoutMs: 5_000 }), (error: Error) => {
+        await assert.rejects(bq.publish(URN, { n: 1 }, { timeoutMs: 5_000 }), (error: Error) => {
           assert.match(`${error.message} ${error.cause}`, /WRONGTYPE/);
           return true;
         });
         const done: unknown[] = [];
-        app.handle(URN, ({ n }) => void done.push(n));
-        const run = app.run();
+        bq.handle(URN, ({ n }) => void done.push(n));
+        const run = bq.run();
         const failed = await seen.waitFor("receiveFailed");
         assert.match(failed.error.message, /WRONGTYPE/);
         assert.ok(failed.backOffMs > 0);
         await scenario.withServer((client) => client.call("DEL", scenario.key));
-        await app.publish(URN, { n: 2 });
+        await bq.publish(URN, { n: 2 });
         await eventually(() => done.includes(2));
-        await app.stop();
+        await bq.stop();
         await run;
         assert.deepEqual(done, [2]);
       });
@@ -109,20 +109,20 @@ for (const layout of LAYOUTS) {
     async () => {
       await play({ layout, port: redis().port, retryAfter: 2 }, async (scenario) => {
         const seen = recorder();
-        const app = scenario.app({ onEvent: seen, maxAttempts: 1, deadLetter: true });
-        app.handle(URN, () => {
+        const bq = scenario.client({ onEvent: seen, maxAttempts: 1, deadLetter: true });
+        bq.handle(URN, () => {
           throw new Error("asked to fail");
         });
         await scenario.withServer((client) => client.call("SET", scenario.deadKey, "a string"));
-        await app.publish(URN, { n: 1 });
-        const run = app.run();
+        await bq.publish(URN, { n: 1 });
+        const run = bq.run();
         await seen.waitFor("writeFailed");
         assert.deepEqual(seen.of("deadLettered"), []);
         assert.notEqual(await scenario.size(), 0);
         await scenario.withServer((client) => client.call("DEL", scenario.deadKey));
         await seen.waitFor("deadLettered");
         await eventually(async () => await scenario.size() === 0);
-        await app.stop();
+        await bq.stop();
         await run;
         assert.equal(
           await scenario.withServer((client) => client.call("LLEN", scenario.deadKey)),

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { type Blow, blowsTo, brokerCrashTests } from "../../fixtures/chaos/broker_crash_suite.ts";
-import { LAYOUTS, redisFixture, type Scenario } from "../../fixtures/chaos/scenario.ts";
+import { LAYOUTS, redisFixture, type Scenario } from "./scenario.ts";
 
 const ignore = await absentRedis({ own: true });
 const redis = brokerOfFile(ignore, () => startRedis({ persistent: true }));
@@ -13,7 +13,7 @@ const CONCURRENCY = 8;
 const COMMANDS: readonly Blow<Scenario>[] = [
   {
     title: "told to close every connection",
-    runtimes: ["deno"],
+    platforms: ["deno"],
     strike: (scenario) =>
       scenario.withServer(async (client) => {
         assert.ok(Number(await client.call("CLIENT", "KILL", "TYPE", "normal")) > 0);
@@ -21,7 +21,7 @@ const COMMANDS: readonly Blow<Scenario>[] = [
   },
   {
     title: "told to forget its scripts",
-    runtimes: ["deno"],
+    platforms: ["deno"],
     strike: (scenario) => scenario.withServer((client) => client.call("SCRIPT", "FLUSH")),
   },
 ];
@@ -36,8 +36,8 @@ for (const layout of LAYOUTS) {
   });
   brokerCrashTests(fixture, {
     blows: [...blows, ...COMMANDS],
-    titleOf: (blow, runtime) =>
-      `${layout}, ${runtime}: a worker goes on after the server was ${blow}`,
+    titleOf: (blow, platform) =>
+      `${layout}, ${platform}: a worker goes on after the server was ${blow}`,
     concurrency: CONCURRENCY,
     handlerMs: 20,
     inFlight: 3 * CONCURRENCY,

@@ -1,7 +1,7 @@
 /** Connections that are cut, at the worst moment, and servers that cannot be reached. */
 
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
-import { LAYOUTS, redisFixture, type Scenario } from "../../fixtures/chaos/scenario.ts";
+import { LAYOUTS, redisFixture, type Scenario } from "./scenario.ts";
 import {
   cutOverAndOver,
   frozenCloseTest,

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { killUnderLoad } from "../../fixtures/chaos/crash.ts";
-import { LAYOUTS, play } from "../../fixtures/chaos/scenario.ts";
+import { LAYOUTS, play } from "./scenario.ts";
 
 const ignore = await absentRedis({ kind: "valkey", own: true });
 const valkey = brokerOfFile(ignore, () => startRedis({ kind: "valkey", persistent: true }));

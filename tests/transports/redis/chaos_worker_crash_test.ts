@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually } from "../../fixtures/harness.ts";
-import { LAYOUTS, redisFixture } from "../../fixtures/chaos/scenario.ts";
+import { LAYOUTS, redisFixture } from "./scenario.ts";
 import { scenarioTest } from "../../fixtures/chaos/fixture.ts";
 import { deadlyMessageTest, workerCrashTests } from "../../fixtures/chaos/worker_crash_suite.ts";
 

@@ -4,9 +4,10 @@ import assert from "node:assert/strict";
 import { ConnectionError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { redis } from "@bq/redis";
+import { latin } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { latin, randomBytes } from "./fixture.ts";
+import { randomBytes } from "./fixture.ts";
 
 const ignore = await absentRedis({ cluster: true });
 const broker = brokerOfFile(ignore, () => startRedis({ cluster: true }));

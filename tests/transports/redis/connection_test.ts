@@ -5,6 +5,8 @@ import { type AddressInfo, createServer, type Socket } from "node:net";
 import { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { redis, type RedisOptions } from "@bq/redis";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
+import { latin, latinText } from "../../fixtures/bytes.ts";
 import {
   absentRedis,
   brokerOfFile,
@@ -15,7 +17,7 @@ import {
   startRedisSentinel,
 } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { freshQueue, latin, randomBytes, text } from "./fixture.ts";
+import { randomBytes } from "./fixture.ts";
 
 const URN = "urn:babel:orders:created";
 /** The client gives its own connection to a Sentinel two seconds to end, and has a timer for that. */
@@ -212,7 +214,7 @@ test(
         const dialled = async (): Promise<number> =>
           Number(
             /total_connections_received:(\d+)/.exec(
-              text(await admin.call("INFO", "stats") as Uint8Array),
+              latinText(await admin.call("INFO", "stats") as Uint8Array),
             )![1],
           );
         await eventually(() => events.some((event) => /wakeConnectionFailed .*NOPERM/.test(event)));
@@ -247,7 +249,7 @@ test(
         const url = `redis://127.0.0.1:${proxy.port}`;
         await working({ url, layout: "zset" }, async ({ bq, handled, events }) => {
           await eventually(async () => {
-            const clients = text(await admin.call("CLIENT", "LIST") as Uint8Array);
+            const clients = latinText(await admin.call("CLIENT", "LIST") as Uint8Array);
             const id = /^id=(\d+) .*cmd=blpop/m.exec(clients)?.[1];
             if (id === undefined) return false;
             proxy.lead((silent.address() as AddressInfo).port);

@@ -9,14 +9,11 @@ import type { Delivery, Subscription } from "@bq/core/transport";
 import { systemClock } from "@bq/core/codec";
 import type { Transport } from "@bq/core";
 import { legacyKeys, redis, type RedisOptions, type RedisTransport, zsetKeys } from "@bq/redis";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
+import { latin, latinText } from "../../fixtures/bytes.ts";
 import { legacyLayout } from "../../../transports/redis/layouts/legacy.ts";
 import { zsetLayout } from "../../../transports/redis/layouts/zset.ts";
 import { RespClient } from "../../fixtures/brokers/mod.ts";
-
-/** A name that no other test uses. */
-export function freshQueue(): string {
-  return `q-${crypto.randomUUID()}`;
-}
 
 /** Random bytes, as the client gives them to a transport. */
 export function randomBytes(length: number): Uint8Array {
@@ -40,7 +37,7 @@ export interface KeyState {
 }
 
 /** What a fixture is set up with. */
-export interface LabOptions extends RedisOptions {
+export interface FixtureOptions extends RedisOptions {
   readonly layout: "legacy" | "zset";
   /** Random bytes for tokens. */
   readonly bytes?: (length: number) => Uint8Array;
@@ -53,14 +50,14 @@ export class Fixture {
   readonly queue: string;
   readonly server: RespClient;
   readonly transport: RedisTransport;
-  readonly options: LabOptions;
+  readonly options: FixtureOptions;
   /** Where the clock stands, in seconds. */
   now = 1_760_000_000;
   readonly #client: RespClient;
   readonly #receiving: AbortController = new AbortController();
   #subscription: Subscription | undefined;
 
-  private constructor(server: RespClient, client: RespClient, options: LabOptions) {
+  private constructor(server: RespClient, client: RespClient, options: FixtureOptions) {
     const { bytes: _, queue = freshQueue(), ...rest } = options;
     this.queue = queue;
     this.server = server;
@@ -73,7 +70,7 @@ export class Fixture {
   }
 
   /** Sets one up on a server. */
-  static async open(port: number, options: LabOptions): Promise<Fixture> {
+  static async open(port: number, options: FixtureOptions): Promise<Fixture> {
     const server = await RespClient.connect(port);
     const fixture = new Fixture(server, await RespClient.connect(port), options);
     await fixture.transport.open({
@@ -181,7 +178,7 @@ export class Fixture {
   /** A list, as Latin-1 text. */
   async list(key: string | undefined): Promise<string[]> {
     if (key === undefined) return [];
-    return (await this.server.call("LRANGE", key, 0, -1) as Uint8Array[]).map(text);
+    return (await this.server.call("LRANGE", key, 0, -1) as Uint8Array[]).map(latinText);
   }
 
   /** The records on the dead-letter list. */
@@ -202,27 +199,15 @@ export class Fixture {
     if (key === undefined) return [];
     const answer = await this.server.call("ZRANGE", key, 0, -1, "WITHSCORES") as Uint8Array[];
     return Array.from({ length: answer.length / 2 }, (_, at) => ({
-      member: text(answer[2 * at]!),
-      score: scoreOf(text(answer[2 * at + 1]!)),
+      member: latinText(answer[2 * at]!),
+      score: scoreOf(latinText(answer[2 * at + 1]!)),
     }));
   }
 }
 
-/** The bytes of a Latin-1 text. */
-export function latin(value: string): Uint8Array {
-  return Uint8Array.from(value, (character) => character.charCodeAt(0));
-}
-
-/** Bytes as Latin-1 text. */
-export function text(bytes: Uint8Array): string {
-  let value = "";
-  for (const byte of bytes) value += String.fromCharCode(byte);
-  return value;
-}
-
 /** UTF-8 text as Latin-1 text, as the fixture shows it. */
 export function utf8(value: string): string {
-  return text(new TextEncoder().encode(value));
+  return latinText(new TextEncoder().encode(value));
 }
 
 function scoreText(score: number): string {

@@ -22,7 +22,7 @@ for (const layout of ["legacy", "zset"] as const) {
       const user = `${layout}-no-${command}`;
       const server = await RespClient.connect(port);
       const seen = new Set<number>();
-      const app = (who: string): BabelQueue => {
+      const client = (who: string): BabelQueue => {
         const transport: RedisOptions = {
           url: `redis://${who}127.0.0.1:${port}`,
           layout,
@@ -47,7 +47,7 @@ for (const layout of ["legacy", "zset"] as const) {
           seen.add(id);
         });
       };
-      const admin = app("");
+      const admin = client("");
       try {
         await admin.publishMany(Array.from({ length: MESSAGES }, (_, n) => ({
           message: URN,
@@ -75,7 +75,7 @@ for (const layout of ["legacy", "zset"] as const) {
           "+@all",
           `-${command}`,
         );
-        const restricted = app(`${user}:pw@`);
+        const restricted = client(`${user}:pw@`);
         const run = restricted.run().catch(() => {});
         await new Promise((resolve) => setTimeout(resolve, 3_500));
         await restricted.close();

@@ -2,11 +2,9 @@
 
 import assert from "node:assert/strict";
 import * as fc from "fast-check";
+import { bytes, text } from "../../fixtures/bytes.ts";
 import { frame, unframe } from "../../../transports/redis/message.ts";
 import { test } from "../../fixtures/harness.ts";
-
-const bytes = (value: string): Uint8Array => new TextEncoder().encode(value);
-const text = (value: Uint8Array): string => new TextDecoder().decode(value);
 
 test("V219 whatever is no frame is a bare value", () => {
   const bare = [

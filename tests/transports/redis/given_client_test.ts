@@ -6,6 +6,8 @@ import { systemClock } from "@bq/core/codec";
 import { redis } from "@bq/redis";
 import { Redis } from "ioredis";
 import { createClient } from "redis";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
+import { latin } from "../../fixtures/bytes.ts";
 import {
   absentRedis,
   brokerOfFile,
@@ -14,7 +16,7 @@ import {
   startRedis,
 } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { freshQueue, latin, randomBytes } from "./fixture.ts";
+import { randomBytes } from "./fixture.ts";
 
 const URN = "urn:babel:orders:created";
 const ignore = await absentRedis();

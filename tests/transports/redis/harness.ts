@@ -19,8 +19,9 @@ import type { HarnessTransportOptions, SuiteFeatures, TransportHarness } from "@
 import { Cluster, Redis } from "ioredis";
 import { Redis as Valkey } from "iovalkey";
 import { createClient, createCluster } from "redis";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { environment } from "../../fixtures/harness.ts";
-import { freshQueue, randomBytes } from "./fixture.ts";
+import { randomBytes } from "./fixture.ts";
 import { type Answer, RespClient, type RunningBroker } from "../../fixtures/brokers/mod.ts";
 
 /** The clients that the transport is tested with. `own` is the one it makes by itself. */

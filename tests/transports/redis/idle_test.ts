@@ -5,10 +5,12 @@ import { settleOne } from "@bq/core/testing";
 import type { Clock } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { redis } from "@bq/redis";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
+import { latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type ClientKind, clientOf } from "./harness.ts";
-import { Fixture, freshQueue, randomBytes, text } from "./fixture.ts";
+import { Fixture, randomBytes } from "./fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
@@ -42,7 +44,7 @@ for (const client of ["own", "ioredis", "iovalkey", "node-redis"] as ClientKind[
       await eventually(async () => assert.equal(await blocked(fixture), 1));
       await fixture.transport.publish(fixture.queue, [{ body: BODY }]);
       const [delivery] = await waiting;
-      assert.equal(text(delivery!.body), text(BODY));
+      assert.equal(latinText(delivery!.body), latinText(BODY));
       await settleOne(subscription, delivery!, { kind: "ack" });
       const idle = subscription.receive(1, 600_000);
       await eventually(async () => assert.equal(await blocked(fixture), 1));

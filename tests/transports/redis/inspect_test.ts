@@ -2,10 +2,11 @@
 
 import assert from "node:assert/strict";
 import type { Peeked } from "@bq/core/transport";
+import { latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { B0, B1, B2, TP } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
-import { Fixture, text } from "./fixture.ts";
+import { Fixture } from "./fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
@@ -15,7 +16,7 @@ async function peeked(fixture: Fixture, queue: string, max?: number): Promise<[s
   const seen: Peeked[] = [];
   const options = max === undefined ? {} : { max };
   for await (const one of fixture.transport.peek(queue, options)) seen.push(one);
-  return seen.map(({ state, body }) => [state, text(body)]);
+  return seen.map(({ state, body }) => [state, latinText(body)]);
 }
 
 test("peek() and size() show what waits, what is delayed and what is reserved, zset", async () => {

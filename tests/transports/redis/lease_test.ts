@@ -5,10 +5,11 @@ import { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { recorder, settleOne } from "@bq/core/testing";
 import { redis } from "@bq/redis";
+import { latin, latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { B0, B1 } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { Fixture, latin, text } from "./fixture.ts";
+import { Fixture } from "./fixture.ts";
 import { StockWorker } from "./stock_laravel.ts";
 
 const ignore = await absentRedis();
@@ -107,7 +108,7 @@ test("a worker without leases recovers nobody's reservation on the zset layout",
       reserved: [{ member: B1, score: 1 }],
       delayed: [{ member: B0, score: 1 }],
     });
-    assert.equal(text((await fixture.reserveOne()).body), B0);
+    assert.equal(latinText((await fixture.reserveOne()).body), B0);
     assert.ok((await fixture.look()).reserved.some(({ member }) => member === B1));
   } finally {
     await fixture.close();
@@ -122,7 +123,7 @@ test("a recovered message has its lost delivery counted", async () => {
     fixture.now = NOW + 89.999;
     assert.deepEqual(await fixture.reserve(), []);
     fixture.now = NOW + 90;
-    assert.equal(text((await fixture.reserveOne()).body), B1);
+    assert.equal(latinText((await fixture.reserveOne()).body), B1);
   } finally {
     await fixture.close();
   }

@@ -6,10 +6,11 @@ import { BabelQueue } from "@bq/core";
 import type { Delivery } from "@bq/core/transport";
 import { reemit } from "@bq/core/codec";
 import { redis } from "@bq/redis";
+import { bytes, latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { B0, b0, B1, TP } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
-import { Fixture, type LabOptions, text, utf8 } from "./fixture.ts";
+import { Fixture, type FixtureOptions, utf8 } from "./fixture.ts";
 import { TokenPin } from "./token_pin.ts";
 
 const ignore = await absentRedis();
@@ -22,7 +23,7 @@ const FB0 = JSON.stringify({ __bq_frame: 1, headers: { traceparent: TP }, body: 
 function vector(
   name: string,
   run: (fixture: Fixture, tokens: TokenPin) => Promise<void>,
-  options: Partial<LabOptions> = {},
+  options: Partial<FixtureOptions> = {},
 ): void {
   test(name, async () => {
     const tokens = new TokenPin();
@@ -38,8 +39,6 @@ function vector(
     }
   }, { ignore });
 }
-
-const bytes = (value: string): Uint8Array => new TextEncoder().encode(value);
 
 async function ack(fixture: Fixture, delivery: Delivery): Promise<string> {
   return await settleOne(await fixture.subscription(), delivery, { kind: "ack" });
@@ -84,7 +83,7 @@ vector("V203 a reserve moves the job and writes its deadline", async (fixture) =
   await fixture.put({ ready: [B0] });
   fixture.now = NOW + 0.9;
   const delivery = await fixture.reserveOne();
-  assert.equal(text(delivery.body), B0);
+  assert.equal(latinText(delivery.body), B0);
   const { ready, processing, deadlines } = await fixture.look();
   assert.deepEqual(ready, []);
   assert.deepEqual(processing, [B0]);
@@ -102,8 +101,8 @@ vector("V205 a reserve on an empty queue writes nothing", async (fixture) => {
 
 vector("V206 first in, first out", async (fixture) => {
   await fixture.put({ ready: [B0, "X", "Y"] });
-  assert.equal(text((await fixture.reserveOne()).body), B0);
-  assert.deepEqual((await fixture.reserve(5)).map(({ body }) => text(body)), ["X", "Y"]);
+  assert.equal(latinText((await fixture.reserveOne()).body), B0);
+  assert.deepEqual((await fixture.reserve(5)).map(({ body }) => latinText(body)), ["X", "Y"]);
   assert.deepEqual((await fixture.look()).processing, [B0, "X", "Y"]);
 });
 
@@ -185,7 +184,7 @@ vector("V215 a retry keeps its headers, a return keeps every byte", async (fixtu
   await fixture.put({ ready: [spaced] });
   const delivery = await fixture.reserveOne();
   assert.deepEqual({ ...delivery.headers }, { traceparent: TP });
-  assert.equal(text(delivery.body), B0);
+  assert.equal(latinText(delivery.body), B0);
   assert.equal(
     await settleOne(await fixture.subscription(), delivery, { kind: "return" }),
     "settled",
@@ -302,9 +301,9 @@ vector("bytes that are no UTF-8 pass through every step", async (fixture) => {
   const raw = "\xff\x00\xfe:\x80";
   await fixture.put({ ready: [raw] });
   const delivery = await fixture.reserveOne();
-  assert.equal(text(delivery.body), raw);
+  assert.equal(latinText(delivery.body), raw);
   fixture.now = NOW + 90;
-  assert.equal(text((await fixture.reserveOne()).body), raw);
+  assert.equal(latinText((await fixture.reserveOne()).body), raw);
   assert.equal(await ack(fixture, delivery), "expired");
 });
 
@@ -323,7 +322,7 @@ vector("non-ASCII bodies keep their bytes inside a frame", async (fixture) => {
   assert.deepEqual((await fixture.look()).ready, [
     utf8(JSON.stringify({ __bq_frame: 1, headers: { t: "ü" }, body })),
   ]);
-  assert.equal(text((await fixture.reserveOne()).body), utf8(body));
+  assert.equal(latinText((await fixture.reserveOne()).body), utf8(body));
 });
 
 const EMPTY: Awaited<ReturnType<Fixture["look"]>> = {

@@ -5,9 +5,10 @@ import { settleOne } from "@bq/core/testing";
 import { setImmediate } from "node:timers";
 import type { Subscription } from "@bq/core/transport";
 import { redis, type RedisClient } from "@bq/redis";
+import { latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { Fixture, randomBytes, text } from "./fixture.ts";
+import { Fixture, randomBytes } from "./fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
@@ -79,7 +80,7 @@ for (const layout of ["legacy", "zset"] as const) {
         const done: string[] = [];
         const receiving = [0, 1, 2].map(async () => {
           const [delivery] = await subscription.receive(1, 0);
-          const name = text(delivery!.body);
+          const name = latinText(delivery!.body);
           done.push(`got ${name}`);
           client.holding = false;
           await settleOne(subscription, delivery!, { kind: "ack" });

@@ -6,14 +6,15 @@ import { BabelQueue } from "@bq/core";
 import { readEnvelope } from "@bq/core/codec";
 import { recorder, settleOne } from "@bq/core/testing";
 import { redis, type RedisTransport, zsetKeys } from "@bq/redis";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
+import { bytes, latinText } from "../../fixtures/bytes.ts";
 import { lowered, SplicedReservation } from "../../../transports/redis/message.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { Fixture, freshQueue, text, utf8 } from "./fixture.ts";
+import { Fixture, utf8 } from "./fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
-const bytes = (value: string): Uint8Array => new TextEncoder().encode(value);
 const ending = (attempts: number, pad = ""): string =>
   `{"job":"urn:a:b:c"${pad},"attempts":${attempts}}`;
 
@@ -28,14 +29,14 @@ test("a member lowered by one, then raised by one, is the member again", () => {
   fc.assert(fc.property(attempts, (count) => {
     const member = ending(count + 1);
     const body = lowered(bytes(member));
-    assert.equal(text(body), ending(count));
+    assert.equal(latinText(body), ending(count));
     const reservation = new SplicedReservation(
       { queue: "q", body, headers: {}, counting: {} },
       Infinity,
     );
     assert.equal(reservation.memberLength, member.length);
-    assert.equal(text(reservation.member()), member);
-    assert.equal(text(body), ending(count), "the body stays as it is");
+    assert.equal(latinText(reservation.member()), member);
+    assert.equal(latinText(body), ending(count), "the body stays as it is");
   }));
 });
 
@@ -47,7 +48,7 @@ for (const [size, pad] of [["small", ""], ["large", `,"data":"${"é".repeat(3_00
       const jobs = counts.map((count) => utf8(ending(count, pad)));
       await fixture.put({ ready: jobs });
       const taken = await fixture.reserve(64);
-      assert.deepEqual(taken.map(({ body }) => text(body)), jobs);
+      assert.deepEqual(taken.map(({ body }) => latinText(body)), jobs);
       const { reserved } = await fixture.look();
       assert.deepEqual(
         reserved.map(({ member }) => member).sort(),
@@ -83,7 +84,7 @@ test("only a canonical end is spliced; every other body takes the path of cjson"
     ];
     await fixture.put({ ready: others });
     const taken = await fixture.reserve(64);
-    assert.deepEqual(taken.map(({ body }) => text(body)), others);
+    assert.deepEqual(taken.map(({ body }) => latinText(body)), others);
     const members = (await fixture.look()).reserved.map(({ member }) => member);
     assert.ok(members.includes('{"a":"\\",\\"attempts\\":1}","attempts":2}'));
     // cjson escapes every slash.
@@ -99,7 +100,7 @@ test("leading zeros are no count", async () => {
   try {
     await fixture.put({ ready: ['{"a":1,"attempts":007}'] });
     const delivery = await fixture.reserveOne();
-    assert.equal(text(delivery.body), '{"a":1,"attempts":007}');
+    assert.equal(latinText(delivery.body), '{"a":1,"attempts":007}');
     assert.equal(readEnvelope(delivery.body).validate().status, "poison");
   } finally {
     await fixture.close();

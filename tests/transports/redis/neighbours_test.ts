@@ -7,9 +7,9 @@
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueEvent } from "@bq/core";
 import { redis, type RedisOptions } from "@bq/redis";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { freshQueue } from "./fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());

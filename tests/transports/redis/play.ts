@@ -4,7 +4,8 @@ import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import { reemit } from "@bq/core/codec";
 import type { Settlement } from "@bq/core/transport";
-import { type Fixture, latin, text } from "./fixture.ts";
+import { latin, latinText } from "../../fixtures/bytes.ts";
+import type { Fixture } from "./fixture.ts";
 import { LegacyModel } from "./legacy_model.ts";
 import {
   attemptsOf,
@@ -70,7 +71,7 @@ export class Play {
       const taken = await subscription.receive(50, 0);
       idle = taken.length === 0 ? idle + 1 : 0;
       for (const delivery of taken) {
-        this.#ended.add(identityOf(text(delivery.body)));
+        this.#ended.add(identityOf(latinText(delivery.body)));
         await settleOne(subscription, delivery, { kind: "ack" });
       }
     }
@@ -160,7 +161,7 @@ export class Play {
     const { reserved, deadlines } = await hand.fixture.look();
     const actual = [...reserved, ...deadlines];
     const wanted = this.model.reserve(max, hand.fixture.now, actual);
-    assert.deepEqual(taken.map(({ body }) => text(body)), wanted.map(([job]) => job));
+    assert.deepEqual(taken.map(({ body }) => latinText(body)), wanted.map(([job]) => job));
     taken.forEach((delivery, at) => {
       const [job, member] = wanted[at]!;
       const poison = hand.fixture.options.layout === "zset" && isPoison(job);
@@ -177,7 +178,7 @@ export class Play {
 
   #settle(hand: Hand, { delivery, member }: ReservedDelivery, settlement: Settlement): boolean {
     hand.last = delivery;
-    const body = text(delivery.body);
+    const body = latinText(delivery.body);
     switch (settlement.kind) {
       case "ack": {
         const done = this.model.ack(member);
@@ -185,7 +186,7 @@ export class Play {
         return done;
       }
       case "deadLetter": {
-        const done = this.model.deadLetter(member, text(settlement.record));
+        const done = this.model.deadLetter(member, latinText(settlement.record));
         if (done) this.#ended.add(identityOf(body));
         return done;
       }
@@ -193,7 +194,7 @@ export class Play {
       case "return": {
         const delayMs = settlement.kind === "retry" ? settlement.delayMs : 0;
         const score = Math.floor(hand.fixture.now) + Math.ceil(delayMs / 1_000);
-        const payload = settlement.kind === "retry" ? text(settlement.body) : body;
+        const payload = settlement.kind === "retry" ? latinText(settlement.body) : body;
         return this.model.release(member, payload, score);
       }
       default:
@@ -251,7 +252,7 @@ function settlementOf(
   { delivery }: ReservedDelivery,
   { how, delayMs }: Choice,
 ): Settlement {
-  const body = text(delivery.body);
+  const body = latinText(delivery.body);
   switch (how) {
     case "ack":
     case "return":

@@ -7,10 +7,11 @@ import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import { recorder } from "@bq/core/testing";
 import { redis, type RedisOptions } from "@bq/redis";
+import { latin } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
-import { Fixture, type KeyState, latin, utf8 } from "./fixture.ts";
+import { Fixture, type KeyState, utf8 } from "./fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());

@@ -2,9 +2,10 @@
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
+import { latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { Fixture, type LabOptions, text } from "./fixture.ts";
+import { Fixture, type FixtureOptions } from "./fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis({ persistent: true }));
@@ -16,7 +17,7 @@ const job = (attempts: number): string =>
 async function reserved(
   prepare: (fixture: Fixture, scratch: string) => Promise<unknown>,
   check: (fixture: Fixture, scratch: string) => Promise<unknown>,
-  options: Partial<LabOptions> = {},
+  options: Partial<FixtureOptions> = {},
 ): Promise<void> {
   const fixture = await Fixture.open(broker().port, { layout: "zset", ...options });
   const scratch = `${fixture.keys["reserved"]}:scratch`;
@@ -24,7 +25,7 @@ async function reserved(
     await fixture.put({ ready: [job(9)] });
     await prepare(fixture, scratch);
     const delivery = await fixture.reserveOne();
-    assert.equal(text(delivery.body), job(9));
+    assert.equal(latinText(delivery.body), job(9));
     assert.deepEqual((await fixture.look()).reserved.map(({ member }) => member), [job(10)]);
     await check(fixture, scratch);
   } finally {
@@ -35,7 +36,7 @@ async function reserved(
 
 async function appended(server: RespClient): Promise<string> {
   const setting = async (name: string): Promise<string> =>
-    text((await server.call("CONFIG", "GET", name) as Uint8Array[])[1]!);
+    latinText((await server.call("CONFIG", "GET", name) as Uint8Array[])[1]!);
   const folder = `${await setting("dir")}/${await setting("appenddirname")}`;
   return readdirSync(folder).map((file) => readFileSync(`${folder}/${file}`, "latin1")).join("");
 }

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { redis } from "@bq/redis";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import {
   absentRedis,
   aroundFile,
@@ -10,7 +11,7 @@ import {
   startRedisSentinel,
 } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { freshQueue, randomBytes } from "./fixture.ts";
+import { randomBytes } from "./fixture.ts";
 
 const URN = "urn:babel:orders:created";
 /** The client gives its own connection to a Sentinel two seconds to end, and has a timer for that. */

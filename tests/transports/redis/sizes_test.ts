@@ -7,9 +7,9 @@
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import { redis } from "@bq/redis";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { freshQueue } from "./fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());

@@ -4,9 +4,10 @@ import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { redis } from "@bq/redis";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
+import { latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { freshQueue, text } from "./fixture.ts";
 
 const URN = "urn:babel:orders:created";
 const ignore = await absentRedis({ own: true });
@@ -37,7 +38,7 @@ test("publishes and settles wait while a slot moves, and every handler runs once
   try {
     for (const port of cluster.ports) {
       const client = await RespClient.connect(port);
-      nodes.push({ client, id: text(await client.call("CLUSTER", "MYID") as Uint8Array) });
+      nodes.push({ client, id: latinText(await client.call("CLUSTER", "MYID") as Uint8Array) });
     }
     const slot = String(await nodes[0]!.client.call("CLUSTER", "KEYSLOT", queue));
     const source = await holder(nodes, slot, queue);
@@ -46,7 +47,9 @@ test("publishes and settles wait while a slot moves, and every handler runs once
     for (let n = 0; n < 5; n++) await bq.publish(URN, { n });
     running = bq.run({ signal: stop.signal, concurrency: 10 });
     const keys = async (): Promise<readonly string[]> =>
-      (await source.client.call("CLUSTER", "GETKEYSINSLOT", slot, "100") as Uint8Array[]).map(text);
+      (await source.client.call("CLUSTER", "GETKEYSINSLOT", slot, "100") as Uint8Array[]).map(
+        latinText,
+      );
     const reserved = `queues:${queue}:reserved`;
     await eventually(async () => Number(await source.client.call("ZCARD", reserved)) === 5);
     await target.client.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.id);

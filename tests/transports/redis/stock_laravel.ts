@@ -1,4 +1,5 @@
-import { type Fixture, latin, text } from "./fixture.ts";
+import { latin, latinText } from "../../fixtures/bytes.ts";
+import type { Fixture } from "./fixture.ts";
 import { RETRY_AFTER } from "./model.ts";
 import type { Released, Taken, ThirdWorker } from "./third_worker.ts";
 
@@ -47,8 +48,8 @@ export class StockWorker implements ThirdWorker {
       ...["EVAL", POP, 3, ready!, reserved!, notify!, now + RETRY_AFTER],
     );
     if (!(member instanceof Uint8Array)) return null;
-    this.#reserved.push(text(member));
-    return { member: text(member), job: text(member), now };
+    this.#reserved.push(latinText(member));
+    return { member: latinText(member), job: latinText(member), now };
   }
 
   async ack(which: number): Promise<string | null> {

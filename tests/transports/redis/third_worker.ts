@@ -1,7 +1,8 @@
 /** A worker that is not ours: one that does what Laravel's scripts do, or a real one. */
 
+import { latinText } from "../../fixtures/bytes.ts";
 import type { Peer, PeerReservation } from "../../fixtures/interop/peer.ts";
-import { type Fixture, text } from "./fixture.ts";
+import type { Fixture } from "./fixture.ts";
 
 /** What it took. */
 export interface Taken {
@@ -103,5 +104,5 @@ export class PeerWorker implements ThirdWorker {
 
 /** Bytes in base64 as Latin-1 text. */
 function decoded(value: string): string {
-  return text(Buffer.from(value, "base64"));
+  return latinText(Buffer.from(value, "base64"));
 }

@@ -4,6 +4,7 @@ import { systemClock } from "@bq/core/codec";
 import { redis, type RedisOptions } from "@bq/redis";
 import { createClient } from "redis";
 import { testTransport } from "@bq/core/testing";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import {
   absent,
   absentRedis,
@@ -17,7 +18,7 @@ import {
 import { withFront } from "../../fixtures/front.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { quickFeatures, redisHarness } from "./harness.ts";
-import { freshQueue, randomBytes } from "./fixture.ts";
+import { randomBytes } from "./fixture.ts";
 
 const URN = "urn:babel:orders:created";
 let certificates: Certificates = { ca: "", cert: "", key: "" };

@@ -6,10 +6,11 @@ import { ConnectionError } from "@bq/core";
 import type { Delivery } from "@bq/core/transport";
 import { systemClock } from "@bq/core/codec";
 import { redis, type RedisArgument, type RedisClient } from "@bq/redis";
+import { latin, latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { B0, B1 } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
-import { Fixture, latin, randomBytes, text } from "./fixture.ts";
+import { Fixture, randomBytes } from "./fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
@@ -287,7 +288,7 @@ test("a server that forgets its scripts gets them again", async () => {
       await fixture.put({ ready: [B0, B1] });
       const delivery = await fixture.reserveOne();
       await fixture.server.call("SCRIPT", "FLUSH");
-      assert.deepEqual((await turn(fixture, delivery, 1)).map(({ body }) => text(body)), [B1]);
+      assert.deepEqual((await turn(fixture, delivery, 1)).map(({ body }) => latinText(body)), [B1]);
       await fixture.server.call("SCRIPT", "FLUSH");
       const [outcome] = await fixture.transport.publish(fixture.queue, [{ body: latin(B0) }]);
       assert.equal(outcome!.status, "confirmed");

@@ -5,10 +5,12 @@ import { settleOne } from "@bq/core/testing";
 import type { Clock } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { redis } from "@bq/redis";
+import { freshQueue } from "../../fixtures/queue_fixture.ts";
+import { latin } from "../../fixtures/bytes.ts";
 import { Watch } from "../../../transports/redis/connection.ts";
 import { absentRedis, brokerOfFile, startProxy, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { freshQueue, latin, randomBytes } from "./fixture.ts";
+import { randomBytes } from "./fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());

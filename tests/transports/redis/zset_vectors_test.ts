@@ -6,10 +6,11 @@ import type { Delivery } from "@bq/core/transport";
 import { reemit } from "@bq/core/codec";
 import { recorder, settleOne } from "@bq/core/testing";
 import { delayedScore, redis, zsetKeys } from "@bq/redis";
+import { bytes, latin, latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { B0, b0, B1, B2, TP } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
-import { Fixture, type LabOptions, latin, text, utf8 } from "./fixture.ts";
+import { Fixture, type FixtureOptions, utf8 } from "./fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
@@ -19,7 +20,7 @@ const NOW = 1_760_000_000;
 function vector(
   name: string,
   run: (fixture: Fixture) => Promise<void>,
-  options: Partial<LabOptions> = {},
+  options: Partial<FixtureOptions> = {},
 ): void {
   test(name, async () => {
     const fixture = await Fixture.open(broker().port, {
@@ -34,8 +35,6 @@ function vector(
     }
   }, { ignore });
 }
-
-const bytes = (value: string): Uint8Array => new TextEncoder().encode(value);
 
 async function retry(fixture: Fixture, delivery: Delivery, attempts: number): Promise<string> {
   return await settleOne(await fixture.subscription(), delivery, {
@@ -81,14 +80,14 @@ vector("V105 a delayed member is due at its second and not before", async (fixtu
   assert.deepEqual(await fixture.reserve(), []);
   assert.deepEqual((await fixture.look()).delayed, [{ member: B0, score: NOW + 2 }]);
   fixture.now = NOW + 2;
-  assert.equal(text((await fixture.reserveOne()).body), B0);
+  assert.equal(latinText((await fixture.reserveOne()).body), B0);
 });
 
 vector("V106 a pop gives the raw job and reserves it counted", async (fixture) => {
   await fixture.put({ ready: [B0], notify: 1 });
   fixture.now = NOW + 0.9;
   const delivery = await fixture.reserveOne();
-  assert.equal(text(delivery.body), B0);
+  assert.equal(latinText(delivery.body), B0);
   const { ready, reserved, notify } = await fixture.look();
   assert.deepEqual(ready, []);
   assert.equal(notify, 0);
@@ -100,7 +99,7 @@ vector("V106 a pop gives the raw job and reserves it counted", async (fixture) =
 vector("V106 the spliced member differs from the job in its count alone", async (fixture) => {
   await fixture.put({ ready: [B0], notify: 1 });
   const delivery = await fixture.reserveOne();
-  assert.equal(text(delivery.body), B0);
+  assert.equal(latinText(delivery.body), B0);
   assert.deepEqual((await fixture.look()).reserved, [{ member: B1, score: NOW + 90 }]);
 }, { reserve: "splice" });
 
@@ -136,7 +135,7 @@ vector("V110 a failure below the cap waits in :delayed, with its own bytes", asy
   const { reserved, delayed } = await fixture.look();
   assert.deepEqual(reserved, []);
   assert.deepEqual(delayed, [{ member: B1, score: NOW + 5 }]);
-  assert.equal(text((await fixture.reserveOne()).body), B1);
+  assert.equal(latinText((await fixture.reserveOne()).body), B1);
 });
 
 test("V112 three failures, then the record with both counts at 3", async () => {
@@ -235,7 +234,7 @@ for (const [label, body] of Object.entries(EQUAL_PAIRS)) {
     await fixture.put({ ready: [utf8(body)] });
     const delivery = await fixture.reserveOne();
     assert.equal(delivery.undecodable, true);
-    assert.equal(text(delivery.body), utf8(body));
+    assert.equal(latinText(delivery.body), utf8(body));
     assert.deepEqual((await fixture.look()).reserved, [{ member: utf8(body), score: NOW + 90 }]);
     assert.equal(await deadLetter(fixture, delivery, '{"record":1}'), "settled");
     assert.deepEqual(await fixture.records(), ['{"record":1}']);
@@ -247,7 +246,7 @@ vector("V118, V122 an unequal pair may be poison all the same", async (fixture) 
   await fixture.put({ ready: ['{"x":1,"attempts":0}', '{"attempts":0x10}'] });
   for (const expected of ['{"x":1,"attempts":0}', '{"attempts":0x10}']) {
     const delivery = await fixture.reserveOne();
-    assert.equal(text(delivery.body), expected);
+    assert.equal(latinText(delivery.body), expected);
     const [reserved] = (await fixture.look()).reserved;
     assert.notEqual(reserved!.member, expected);
     assert.equal(await deadLetter(fixture, delivery, "{}"), "settled");
@@ -276,7 +275,7 @@ vector("V128 a recovered copy keeps its digits where it was spliced", async (fix
   await fixture.reserveOne();
   fixture.now = NOW + 90;
   const again = await fixture.reserveOne();
-  assert.equal(text(again.body), body.replace('"attempts":0', '"attempts":1'));
+  assert.equal(latinText(again.body), body.replace('"attempts":0', '"attempts":1'));
 }, { reserve: "splice" });
 
 vector("V129 a migration moves what is due, in order, with a token each", async (fixture) => {
@@ -336,7 +335,7 @@ test("V134 a member that falls due while a worker blocks is received", async () 
       lost: () => {},
     });
     const [delivery] = await subscription.receive(1, 30_000);
-    assert.equal(text(delivery!.body), B0);
+    assert.equal(latinText(delivery!.body), B0);
     const log = await fixture.server.text("INFO", "commandstats");
     assert.match(log, /cmdstat_blpop/);
     await settleOne(subscription, delivery!, { kind: "ack" });
@@ -380,7 +379,7 @@ vector("bytes that are no UTF-8 pass through every step", async (fixture) => {
   const body = '{"a":"\xff\x00\xfe","attempts":0}';
   await fixture.put({ ready: [body] });
   const delivery = await fixture.reserveOne();
-  assert.equal(text(delivery.body), body);
+  assert.equal(latinText(delivery.body), body);
   assert.equal(
     await settleOne(await fixture.subscription(), delivery, { kind: "return" }),
     "settled",
@@ -392,7 +391,7 @@ vector("a batch reserves each job as a pop of one would", async (fixture) => {
   const bodies = [B0, "not json", B2, b0({ attempts: '"attempts":9' }), `${B0} `];
   await fixture.put({ ready: bodies, notify: 7 });
   const taken = await fixture.reserve(10);
-  assert.deepEqual(taken.map(({ body }) => text(body)), bodies);
+  assert.deepEqual(taken.map(({ body }) => latinText(body)), bodies);
   const { ready, reserved, notify } = await fixture.look();
   assert.deepEqual(ready, []);
   assert.equal(notify, 2);

@@ -6,13 +6,14 @@ import type { AddressInfo } from "node:net";
 import { BabelQueue } from "@bq/core";
 import type { Outgoing, PublishOutcome, Transport, TransportEvent } from "@bq/core/transport";
 import { sqsFetch, type SqsFetchOptions } from "@bq/sqs/fetch";
+import { bytes } from "../../fixtures/bytes.ts";
 import { absentSqs, brokerOfFile, startProxy, startSqs } from "../../fixtures/brokers/mod.ts";
 import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
 import { absentWorkerd, startWorkerd } from "../../fixtures/workerd_program.ts";
 import type { EdgeOrder, EdgeResult } from "../../platforms/programs/edge_publish.ts";
 import { B0, U } from "../../contract/vectors.ts";
-import { bytes, type Fixture, withFixture } from "./fixture.ts";
+import { type Fixture, withFixture } from "./fixture.ts";
 import { CREDENTIALS } from "./harness.ts";
 
 const ignore = await absentSqs();

@@ -5,19 +5,12 @@
  * @module
  */
 
-import { BabelQueue, type BabelQueueOptions } from "@bq/core";
-import { type Recorder, recorder } from "@bq/core/testing";
-import type { Delivery, Subscription, TransportContext } from "@bq/core/transport";
+import type { BabelQueueOptions } from "@bq/core";
+import type { TransportContext } from "@bq/core/transport";
 import { sqs, type SqsClient, type SqsOptions, type SqsTransport } from "@bq/sqs";
-import { context } from "../../fixtures/context.ts";
+import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.ts";
 import { bareClient, freshQueue, optionsFor } from "./harness.ts";
 import { Peer, type WireMessage } from "./peer.ts";
-
-/** A client, and what it told. */
-export interface FixtureApp {
-  readonly bq: BabelQueue;
-  readonly seen: Recorder;
-}
 
 /** A call of our side, as it went to the SDK. */
 export interface RecordedCall {
@@ -38,23 +31,20 @@ export interface FixtureOptions {
 }
 
 /** Everything that one test uses; whatever is made here is closed at its end. */
-export class Fixture {
+export class Fixture extends QueueFixture {
   readonly url: string;
   readonly peer: Peer;
-  /** A queue of its own, which exists and is empty. */
-  readonly queue: string;
   /** What our side called, in order. */
   readonly calls: RecordedCall[] = [];
   /** A client of the SDK that records. */
-  readonly client: SqsClient;
-  readonly #closing: (() => unknown)[] = [];
+  readonly sdk: SqsClient;
 
   private constructor(url: string, { fifo, around = (_, go) => go() }: FixtureOptions) {
+    super(freshQueue(fifo));
     this.url = url;
     this.peer = new Peer(url);
-    this.queue = freshQueue(fifo);
     const bare = bareClient(url);
-    this.client = {
+    this.sdk = {
       send: (command, options) => {
         const { input } = command as { input: RecordedCall["input"] };
         const call = { name: command.constructor.name.replace(/Command$/, ""), input };
@@ -62,7 +52,7 @@ export class Fixture {
         return around(call, () => bare.send(command as never, options as never));
       },
     };
-    this.#closing.push(() => bare.destroy());
+    this.onClose(() => bare.destroy());
   }
 
   /** Opens one and creates its queues. */
@@ -73,7 +63,7 @@ export class Fixture {
   }
 
   /** The dead-letter queue of its queue. */
-  get dead(): string {
+  override get dead(): string {
     return this.queue.replace(/(\.fifo)?$/, "-dlq$1");
   }
 
@@ -84,7 +74,7 @@ export class Fixture {
 
   /** A transport on the recording client, not yet open. */
   make(options: SqsOptions = {}): SqsTransport {
-    return sqs({ client: this.client, waitTimeMs: 1_000, ...options });
+    return sqs({ client: this.sdk, waitTimeMs: 1_000, ...options });
   }
 
   /** A transport on a client of its own, not yet open. */
@@ -97,26 +87,12 @@ export class Fixture {
     transport: SqsTransport = this.make(),
     more: Partial<TransportContext> = {},
   ): Promise<SqsTransport> {
-    await transport.open(context(more));
-    this.#closing.push(() => transport.close());
-    return transport;
-  }
-
-  /** A subscription to its queue. */
-  async subscribe(
-    transport: SqsTransport,
-    lost: (delivery: Delivery, cause: Error) => void = () => {},
-  ): Promise<Subscription> {
-    const { signal } = new AbortController();
-    return await transport.subscribe(this.queue, { prefetch: 10, receiving: signal, lost });
+    return await this.opened(transport, more);
   }
 
   /** A client on its queue. */
-  app(options: BabelQueueOptions = {}, transport: SqsTransport = this.make()): FixtureApp {
-    const seen = recorder();
-    const bq = new BabelQueue(transport, { queue: this.queue, onEvent: seen, ...options });
-    this.#closing.push(() => bq.close());
-    return { bq, seen };
+  client(options: BabelQueueOptions = {}, transport: SqsTransport = this.make()): RecordedClient {
+    return this.clientOn(transport, options);
   }
 
   /** Takes one message off a queue, as a bare client. */
@@ -125,11 +101,6 @@ export class Fixture {
     if (message === undefined) throw new Error(`Cannot take a message: '${queue}' is empty`);
     await this.peer.remove(queue, message);
     return message;
-  }
-
-  /** Closes everything, the last first. */
-  async close(): Promise<void> {
-    for (const close of this.#closing.reverse()) await close();
   }
 }
 
@@ -140,19 +111,5 @@ export async function withFixture(
   options: FixtureOptions = {},
 ): Promise<void> {
   const fixture = await Fixture.open(url, options);
-  try {
-    await work(fixture);
-  } finally {
-    await fixture.close();
-  }
-}
-
-/** The bytes of a body. */
-export function bytes(body: string): Uint8Array {
-  return new TextEncoder().encode(body);
-}
-
-/** The text of a body. */
-export function text(body: Uint8Array): string {
-  return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(body);
+  await fixture.run(work);
 }

@@ -1,13 +1,14 @@
 /** Our worker and the published Python SDK's on one stand-in of SQS. */
 
 import assert from "node:assert/strict";
+import { bytes } from "../../fixtures/bytes.ts";
 import { absentSqs, type RunningBroker, startSqs } from "../../fixtures/brokers/mod.ts";
 import { eventually } from "../../fixtures/harness.ts";
 import { DATA, TRACE, URN } from "../../fixtures/interop/messages.ts";
 import type { Peer } from "../../fixtures/interop/peer.ts";
 import { absentPython } from "../../fixtures/interop/python.ts";
 import { type Exchange, pythonTests, wePublish } from "../../fixtures/interop/python_suite.ts";
-import { bytes, type Fixture, withFixture } from "./fixture.ts";
+import { type Fixture, withFixture } from "./fixture.ts";
 
 /** An exchange, with a bare client at hand. */
 interface SqsExchange extends Exchange {
@@ -22,7 +23,7 @@ function exchangeOf(fixture: Fixture, peer: Peer): SqsExchange {
     peer,
     queue: fixture.queue,
     dead: fixture.dead,
-    app: (options) => fixture.app(options),
+    client: (options) => fixture.client(options),
     ready: async (queue) => (await fixture.peer.count(queue))[0],
     size,
     holds: (queue, count) => eventually(async () => assert.equal(await size(queue), count, queue)),

@@ -2,17 +2,18 @@
 
 import assert from "node:assert/strict";
 import { fakeClock, settleOne } from "@bq/core/testing";
+import { bytes } from "../../fixtures/bytes.ts";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { bytes, withFixture } from "./fixture.ts";
+import { withFixture } from "./fixture.ts";
 
 const ignore = await absentSqs();
 const broker = brokerOfFile(ignore, () => startSqs());
 
 test("SQS FIFO: a failing message holds back the later ones of its own group alone", async () => {
   await withFixture(broker().url, async (fixture) => {
-    const { bq } = fixture.app({ maxAttempts: 3, deadLetter: true, retry: { baseMs: 2_000 } });
+    const { bq } = fixture.client({ maxAttempts: 3, deadLetter: true, retry: { baseMs: 2_000 } });
     const came: string[] = [];
     bq.handle(U, ({ name }, ctx) => {
       came.push(`${name}:${ctx.attempt}`);
@@ -125,7 +126,7 @@ test("SQS: throttling and 5xx are tried again by themselves, entries alone too",
 
 test("SQS: a worker warns of a redrive policy that is quicker than itself", async () => {
   await withFixture(broker().url, async (fixture) => {
-    const { bq, seen } = fixture.app({ maxAttempts: 3, deadLetter: true });
+    const { bq, seen } = fixture.client({ maxAttempts: 3, deadLetter: true });
     const queue = `${fixture.queue}-r`;
     const transport = await fixture.transport();
     await transport.createQueues([queue], { maxReceiveCount: 3 });
@@ -142,7 +143,7 @@ test("SQS: a worker warns of a redrive policy that is quicker than itself", asyn
 
 test("SQS: a worker goes on when its queue was deleted and created again", async () => {
   await withFixture(broker().url, async (fixture) => {
-    const { bq, seen } = fixture.app();
+    const { bq, seen } = fixture.client();
     bq.handle(U, () => {});
     const run = bq.run();
     await bq.publish(U, {});
@@ -196,7 +197,7 @@ test(
 
 test("SQS: a queue that is not there is named, and run() rejects", async () => {
   await withFixture(broker().url, async (fixture) => {
-    const { bq } = fixture.app({ deadLetter: true });
+    const { bq } = fixture.client({ deadLetter: true });
     bq.handle(U, () => {});
     await assert.rejects(bq.run({ queues: ["no-such-queue"] }), /'no-such-queue'.*does not exist/s);
     await assert.rejects(

@@ -82,7 +82,7 @@ async function settleGated(
   }
   const writesFail = member(value, "dlq_write") === "fails";
   if (writesFail) await fixture.forbidDead();
-  const { bq, seen } = fixture.app(gatedOptions(value));
+  const { bq, seen } = fixture.client(gatedOptions(value));
   if (writesFail) {
     // It keeps what it cannot write until it is stopped.
     const run = bq.run();

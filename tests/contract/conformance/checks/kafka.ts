@@ -11,16 +11,16 @@ import { BabelQueueError } from "@bq/core";
 import { readEnvelope, reemit } from "@bq/core/codec";
 import { versionGate } from "@bq/core/transport";
 import { DEFAULT_RETRY_TIERS_MS, retryTier, retryTopic } from "@bq/kafka";
+import { bytes, fieldText as textOf } from "../../../fixtures/bytes.ts";
 import { deliveryOf, publishRecord, retryRecord } from "../../../../transports/kafka/message.ts";
 import { withGroupFixture } from "../../../transports/kafka/group_fixture.ts";
-import { headersOf, text as textOf } from "../../../transports/kafka/fixture.ts";
+import { headersOf } from "../../../transports/kafka/fixture.ts";
 import { isRecord, type JsonRecord, list, member, number, record, text } from "../json.ts";
 import { AbsentServer, type CaseCheck } from "../run.ts";
 import { faultsOf } from "./kafka_faults.ts";
 import { checkGate } from "./counting.ts";
 import { checkThreeVerdicts, rawBody } from "./verdicts.ts";
 
-const bytes = (value: string): Uint8Array => new TextEncoder().encode(value);
 const NOW_MS = 1_760_000_000_000;
 
 /** Headers, timestamp and value of a published envelope. */
@@ -135,7 +135,7 @@ export const checkKafkaRetry: CaseCheck = async (item, suite, servers) => {
   await withGroupFixture({ port }, { retryTiersMs: tiersMs }, async (bench) => {
     const queue = await bench.queue();
     await bench.fixture.write(queue, [{ value: body, headers: { "bq-attempts": `${attempts}` } }]);
-    const { bq } = bench.app(queue, { deadLetter: true, maxAttempts: 100 });
+    const { bq } = bench.client(queue, { deadLetter: true, maxAttempts: 100 });
     bq.handle(JSON.parse(textOf(body)).job, () => {
       throw new Error("fails");
     });

@@ -37,7 +37,7 @@ async function workOn(
       bodies.map(([name, value]) => ({ value, key: name, headers: { [CASE]: name } })),
     );
     // Nobody handles anything, so that a good body leaves a record of its own kind.
-    const { bq } = bench.app(queue, { deadLetter: true, maxAttempts: 1 });
+    const { bq } = bench.client(queue, { deadLetter: true, maxAttempts: 1 });
     await bq.consume({ maxMessages: bodies.length, waitMs: 20_000 });
     await bq.close();
     for (const record of await bench.fixture.read(`${queue}.dlq`)) {

@@ -83,7 +83,7 @@ async function settleGated(
   }
   const writesFail = member(value, "dlq_write") === "fails";
   if (writesFail) await fixture.forbidDead();
-  const { bq, seen } = fixture.app(gatedOptions(value));
+  const { bq, seen } = fixture.client(gatedOptions(value));
   await bq.consume({ maxMessages: bodies.length, waitMs: 10_000 });
   await bq.close();
   assert.ok(seen.of("gated").length >= bodies.length, "the gated messages");

@@ -10,8 +10,9 @@ import { settleOne } from "@bq/core/testing";
 import { type Delivery, reconcile } from "@bq/core/transport";
 import { readEnvelope, reemit } from "@bq/core/codec";
 import { delayedScore, zsetKeys } from "@bq/redis";
+import { latin, latinText } from "../../../fixtures/bytes.ts";
 import { environment } from "../../../fixtures/harness.ts";
-import { Fixture, latin, text as latinText, utf8 } from "../../../transports/redis/fixture.ts";
+import { Fixture, utf8 } from "../../../transports/redis/fixture.ts";
 import { TokenPin } from "../../../transports/redis/token_pin.ts";
 import {
   assertSameJson,

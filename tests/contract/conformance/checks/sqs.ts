@@ -72,7 +72,7 @@ export const checkSqsDelay: CaseCheck = async ({ value }, _suite, servers) => {
   const fifo = text(value, "queue_type") === "fifo";
   const delayMs = number(value, "delay_seconds") * 1_000;
   await withFixture(await urlOf(servers), async (fixture) => {
-    const { bq } = fixture.app();
+    const { bq } = fixture.client();
     const publish = bq.publish("urn:babel:orders:created", {}, { delayMs });
     const expected = member(value, "expect");
     if (expected === "reject") {
@@ -123,7 +123,7 @@ async function settleGated(
   const version = { "bq-schema-version": { DataType: "String", StringValue: "2" } };
   for (const body of bodies) await peer.send(queue, body, version);
   if (value["dlq_write"] === "fails") await peer.forbidDead(queue, true);
-  const { bq, seen } = fixture.app(gatedOptions(value));
+  const { bq, seen } = fixture.client(gatedOptions(value));
   await bq.consume({ maxMessages: bodies.length, waitMs: 5_000 });
   await bq.close();
   assert.equal(seen.of("gated").length, bodies.length, "the gated messages");

@@ -1,10 +1,11 @@
 /**
- * Looks at a queue without removing anything: peek, and the counts of the management.
+ * Inspects a queue without removing a message: checks its name, peeks, and reads its counts.
  *
  * @module
  */
 
 import {
+  assertQueueName,
   BabelQueueError,
   type Clock,
   type ConnectionError,
@@ -14,11 +15,11 @@ import {
   unlessAborted,
   within,
 } from "@bq/core/transport";
-import type { AmqpMessage, AmqpSession } from "./wire/amqp.ts";
+import type { AmqpMessage, AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { brokerError, connectionError } from "./errors.ts";
-import { accepted, type Arrival, Receiver } from "./receiver.ts";
 import { toDelivery } from "./message.ts";
+import { accepted, type Arrival, Receiver } from "./receiver.ts";
 
 /** Longest wait for an answer, in milliseconds. */
 const ANSWER_TIMEOUT_MS = 10_000;
@@ -161,4 +162,32 @@ function unsupported(queue: string, cause: Error): BabelQueueError {
     `Cannot count '${queue}': the broker does not answer as Artemis' management: ${cause.message}`,
     { cause },
   );
+}
+
+/** Names that Artemis does not take for a queue, with the reason. Measured on 2.55. */
+const NAME_RULES: readonly { readonly matches: RegExp; readonly why: string }[] = [
+  { matches: /[*#]/, why: "'*' and '#' are wildcards for the broker" },
+  { matches: /\?/, why: "'?' begins parameters for the broker, which are no part of a name" },
+  { matches: /[\n\r\u0085\u2028\u2029]/, why: "the broker's own rules match no line break" },
+  {
+    matches: /^activemq\.(management|notifications)$/,
+    why: "it is an address of the broker's own",
+  },
+  {
+    matches: /^::|::$|::.*::/s,
+    why: "'::' stands between an address and a queue, as in 'address::queue'",
+  },
+];
+
+/**
+ * Refuses a queue that the broker would take for something else.
+ *
+ * @param queue The name.
+ * @throws {BabelQueueError} `invalid_option`, naming the rule.
+ */
+export function assertAddress(queue: string): void {
+  assertQueueName(queue);
+  const broken = NAME_RULES.find(({ matches }) => matches.test(queue));
+  if (broken === undefined) return;
+  throw new BabelQueueError("invalid_option", `Cannot use queue '${queue}': ${broken.why}`);
 }

@@ -13,11 +13,16 @@ import {
   type TransportContext,
   unlessAborted,
 } from "@bq/core/transport";
-import type { AmqpContext, AmqpMessage, AmqpSession, RheaConnection } from "./wire/amqp.ts";
-import type { Codec } from "./wire/decode.ts";
-import type { AmqpConnection } from "./client.ts";
-import { closeInOrder, type OpenConnection } from "./dial.ts";
 import { Buffer } from "node:buffer";
+import type {
+  AmqpConnection,
+  AmqpContext,
+  AmqpMessage,
+  AmqpSession,
+  Codec,
+  RheaConnection,
+} from "./client.ts";
+import { closeGracefully, type OpenConnection } from "./dial.ts";
 import { connectionError, Refusals, retryable } from "./errors.ts";
 
 /** First and longest back-off before a lost connection is dialled again, in milliseconds. */
@@ -259,7 +264,7 @@ export class BrokerConnection {
     this.#warnWatchers(connectionError("use the connection", closed));
     // The sessions of a connection that stays end with their links; others end with their connection.
     if (this.#supervised !== undefined) this.#sessions.clear();
-    if (current !== undefined) await closeInOrder(current, signal);
+    if (current !== undefined) await closeGracefully(current, signal);
   }
 
   #onState(event: ConnectionStateEvent): void {

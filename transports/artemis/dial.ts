@@ -4,12 +4,12 @@
  * @module
  */
 
+import { askCredentials, ConnectionError, importClient } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { connect as connectTcp, isIP, type Socket } from "node:net";
 import { nextTick } from "node:process";
 import { connect as connectTls } from "node:tls";
-import { askCredentials, ConnectionError, importClient } from "@bq/core/transport";
-import type { AmqpContext, RheaConnection } from "./wire/amqp.ts";
+import type { AmqpContext, RheaConnection } from "./client.ts";
 import { connectionError } from "./errors.ts";
 import type { Login, Target } from "./options.ts";
 
@@ -111,7 +111,7 @@ export async function dial(
     if (destroyed) return;
     destroyed = true;
     // rhea arms a timer after each event that it emits.
-    queueMicrotask(() => hangUp(connection, socket));
+    queueMicrotask(() => destroySocket(connection, socket));
   };
   connection.on("connection_open", () => {
     // A broker that refuses says so by its open, and why by the close that follows.
@@ -193,7 +193,7 @@ function joinWrites(socket: Socket): void {
 }
 
 /** Closes a socket and the timers that rhea keeps for it. */
-function hangUp(connection: RheaConnection, socket: Socket | undefined): void {
+function destroySocket(connection: RheaConnection, socket: Socket | undefined): void {
   if (socket === undefined) return;
   const { abort_socket } = connection as { abort_socket?: (socket: Socket) => void };
   abort_socket?.call(connection, socket);
@@ -203,7 +203,7 @@ function hangUp(connection: RheaConnection, socket: Socket | undefined): void {
 }
 
 /** Waits for the broker's answer to a close, then closes the socket. */
-export async function closeInOrder(
+export async function closeGracefully(
   { connection, destroy }: OpenConnection,
   signal: AbortSignal,
 ): Promise<void> {

@@ -5,7 +5,7 @@
  */
 
 import { type Clock, ConnectionError, messageOf } from "@bq/core/transport";
-import type { AmqpError } from "./wire/amqp.ts";
+import type { AmqpError } from "./client.ts";
 
 /**
  * The chance that trying again helps: it may; it may while the broker is starting, and not after that; it
@@ -34,7 +34,7 @@ const ANYCAST = "an address that others use first becomes multicast where that i
 const also = (hint: string) => (text: string): string => `${text}; ${hint}`;
 
 /** Errors of a broker. A queue may have any name, so the patterns of texts are anchored. */
-const SAID_BY_BROKER: readonly Rule[] = [
+const BROKER_RULES: readonly Rule[] = [
   {
     means: "fatal",
     by: "text",
@@ -65,7 +65,7 @@ const SAID_BY_BROKER: readonly Rule[] = [
 ];
 
 /** Errors of the client, the system and TLS. A host may have any name. */
-const SAID_HERE: readonly Rule[] = [
+const CLIENT_RULES: readonly Rule[] = [
   {
     means: "fatal",
     by: "text",
@@ -162,7 +162,9 @@ function ruleOf(
   },
 ): { means: Meaning; says: string } {
   const values = { condition: condition ?? "", code: String(code ?? ""), text };
-  for (const { means, by, matches, says } of condition === undefined ? SAID_HERE : SAID_BY_BROKER) {
+  for (
+    const { means, by, matches, says } of condition === undefined ? CLIENT_RULES : BROKER_RULES
+  ) {
     const match = matches.exec(values[by]);
     if (match !== null) return { means, says: says?.(text, match) ?? text };
   }

@@ -16,8 +16,7 @@ import {
   type Projection,
   projectionOf,
 } from "@bq/core/transport";
-import { Buffer } from "node:buffer";
-import type { AmqpMap, AmqpMessage, AmqpOutgoing } from "./wire/amqp.ts";
+import type { AmqpMap, AmqpMessage, AmqpOutgoing } from "./client.ts";
 import type { Received, TypedParts } from "./wire/decode.ts";
 import { encoded, type PlainMessage, type Texts } from "./wire/encode.ts";
 
@@ -50,7 +49,7 @@ const REPLAYS: ReadonlySet<string> = new Set([HEADER_REPLAY_BYPASS, JMS_REPLAY])
 const OF_THE_BROKER = /^_{1,2}AMQ_/;
 
 /** Options of {@linkcode toMessage}. */
-export interface Manner {
+export interface MessageOptions {
   /**
    * True when it keeps an expiry of what it continues.
    *
@@ -69,14 +68,14 @@ export interface Manner {
  * @param outgoing The body, and what goes with it.
  * @param nowMs Now, in Unix milliseconds.
  * @param received What came as the delivery that is continued.
- * @param manner What is otherwise than the body and that delivery say.
+ * @param overrides What is otherwise than the body and that delivery say.
  * @returns The message, or its bytes.
  */
 export function toMessage(
   outgoing: Outgoing,
   nowMs: number,
   received?: Received,
-  { expires = true, attempts }: Manner = {},
+  { expires = true, attempts }: MessageOptions = {},
 ): AmqpOutgoing {
   const { body, canonical, delayMs = 0, verbatim } = outgoing;
   const delayed = delayMs > 0;
@@ -293,21 +292,6 @@ function defined(message: { readonly [name: string]: unknown }): AmqpMessage {
   return Object.fromEntries(Object.entries(message).filter(([, value]) => value !== undefined));
 }
 
-/** A section of bytes or of a list as rhea reads it. */
-interface Section {
-  readonly typecode: number;
-  readonly content: unknown;
-}
-
-/** A received body. */
-export interface ReadBody {
-  readonly body: Uint8Array;
-  /** It is of a kind that carries no envelope. */
-  readonly undecodable: boolean;
-}
-
-const DATA_SECTION = 0x75;
-const utf8 = new TextEncoder();
 const lossy = new TextDecoder("utf-8", { ignoreBOM: true });
 const strict = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true });
 
@@ -325,41 +309,6 @@ export function sectionOf(body: Uint8Array): string | Uint8Array {
     return strict.decode(body);
   } catch {
     return body;
-  }
-}
-
-/**
- * Reads a body section. What is neither text nor bytes is shown as JSON, for the record of it.
- *
- * @param section The section as rhea gives it.
- * @returns The bytes.
- */
-export function bodyOf(section: unknown): ReadBody {
-  if (typeof section === "string") return { body: utf8.encode(section), undecodable: false };
-  if (section instanceof Uint8Array) return { body: dataOf(section), undecodable: false };
-  if (section === undefined || section === null) {
-    return { body: new Uint8Array(), undecodable: false };
-  }
-  const { typecode, content } = section as Partial<Section>;
-  const parts: readonly unknown[] = Array.isArray(content) ? content : [content];
-  if (typecode === DATA_SECTION && parts.every((part) => part instanceof Uint8Array)) {
-    const body = parts.length === 1 ? parts[0]! : Buffer.concat(parts);
-    return { body: dataOf(body), undecodable: false };
-  }
-  return { body: utf8.encode(shown(content ?? section)), undecodable: true };
-}
-
-/** Not a Buffer, whose methods differ; the same memory. */
-function dataOf(bytes: Uint8Array): Uint8Array {
-  return new Uint8Array(bytes.buffer, bytes.byteOffset, bytes.byteLength);
-}
-
-function shown(value: unknown): string {
-  try {
-    return JSON.stringify(value, (_, inner) => typeof inner === "bigint" ? String(inner) : inner) ??
-      String(value);
-  } catch {
-    return "a body that is neither text nor bytes";
   }
 }
 

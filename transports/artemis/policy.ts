@@ -5,7 +5,6 @@
  */
 
 import type { SettlementPolicy } from "@bq/core/transport";
-import { deadLetterName } from "./addresses.ts";
 
 /** Options of {@linkcode artemisPolicy}. */
 export interface ArtemisPolicyOptions {
@@ -50,4 +49,18 @@ export function artemisPolicy(options: ArtemisPolicyOptions = {}): SettlementPol
     brokerCount: "beside",
     missingAttempts: "dispatch",
   });
+}
+
+/** Separates the address from the queue. */
+const ADDRESS = /^.*::/s;
+
+/**
+ * The dead-letter queue of a queue. It is an address of its own: a second queue on the same address
+ * would get a part of the messages.
+ *
+ * @param queue The queue; `address::queue` for one on an address of another name.
+ * @param suffix What is added.
+ */
+function deadLetterName(queue: string, suffix: string): string {
+  return queue.replace(ADDRESS, "") + suffix;
 }

@@ -14,15 +14,9 @@ import {
   uncertainOutcome,
   within,
 } from "@bq/core/transport";
+import type { AmqpContext, AmqpDelivery, AmqpOutgoing, AmqpSender, AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { brokerError, connectionError } from "./errors.ts";
-import type {
-  AmqpContext,
-  AmqpDelivery,
-  AmqpOutgoing,
-  AmqpSender,
-  AmqpSession,
-} from "./wire/amqp.ts";
 
 /** Most messages that are sent and not confirmed. */
 const MAX_WINDOW = 2_000;
@@ -64,7 +58,7 @@ interface OpenLink {
  * about messages that were unconfirmed when its connection broke. A message that waits for the broker's
  * credit has not been sent. Contract: X16.
  */
-export class Sender {
+export class Publisher {
   readonly #address: string;
   readonly #connection: BrokerConnection;
   readonly #unwatch: () => void;
@@ -139,7 +133,7 @@ export class Sender {
     this.#unwatch();
     const closed = new BabelQueueError("closed", "the transport is closed");
     this.#failWaiting(connectionError(this.#doing, closed));
-    this.#loosen(closed);
+    this.#endAsUncertain(closed);
     this.#attached?.session.close();
     this.#attached = undefined;
   }
@@ -163,7 +157,7 @@ export class Sender {
       if (attached.handed >= link.delivery_count + link.credit) return;
       this.#waiting.delete(entry);
       try {
-        this.#pending.set(this.#hand(link, entry.message), entry);
+        this.#pending.set(this.#transfer(link, entry.message), entry);
         entry.sent = true;
         attached.handed++;
       } catch (error) {
@@ -172,7 +166,7 @@ export class Sender {
     }
   }
 
-  #hand(link: AmqpSender, message: AmqpOutgoing): AmqpDelivery {
+  #transfer(link: AmqpSender, message: AmqpOutgoing): AmqpDelivery {
     return message instanceof Uint8Array
       ? link.send(message, undefined, 0)
       : link.send(this.#connection.writable(message));
@@ -226,18 +220,18 @@ export class Sender {
       "the broker ended the link",
     );
     this.#connection.endSession(attached.session);
-    this.#loosen(error);
+    this.#endAsUncertain(error);
     this.#failWaiting(this.#connection.failure(this.#doing, error));
   }
 
   #down(error: ConnectionError): void {
     this.#attached = undefined;
-    this.#loosen(error);
+    this.#endAsUncertain(error);
     if (error.fatal) this.#failWaiting(error);
   }
 
   /** Ends the sent messages as uncertain: the broker may or may not have them. */
-  #loosen(cause: Error): void {
+  #endAsUncertain(cause: Error): void {
     const entries = [...this.#pending.values()];
     this.#pending.clear();
     for (const entry of entries) this.#end(entry, uncertainOutcome(this.#doing, cause));
@@ -283,7 +277,7 @@ const WRITE_TIMEOUT_MS = 20_000;
  * @returns Undefined when the broker has it, else why that is not known. Contract: G36, X16.
  */
 export async function confirmed(
-  sender: () => Sender,
+  sender: () => Publisher,
   message: AmqpOutgoing,
   clock: Clock,
   ended: AbortSignal,

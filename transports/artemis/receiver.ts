@@ -5,9 +5,9 @@
  */
 
 import { type Clock, type ConnectionError, type Delivery, unlessAborted } from "@bq/core/transport";
+import type { AmqpDelivery, AmqpReceiver, AmqpSession, Terminus } from "./client.ts";
 import { type BrokerConnection, SESSION_BUFFER } from "./connection.ts";
 import { brokerError, connectionError } from "./errors.ts";
-import type { AmqpDelivery, AmqpReceiver, AmqpSession, Terminus } from "./wire/amqp.ts";
 import { Received, withoutDecoding } from "./wire/decode.ts";
 
 /** A message that came, until it is settled. */

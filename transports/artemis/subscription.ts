@@ -25,8 +25,8 @@ import {
 } from "@bq/core/transport";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError } from "./errors.ts";
-import { deliveryCount, type Manner, toDelivery, toMessage } from "./message.ts";
-import { confirmed, type Sender } from "./publisher.ts";
+import { deliveryCount, type MessageOptions, toDelivery, toMessage } from "./message.ts";
+import { confirmed, type Publisher } from "./publisher.ts";
 import {
   accepted,
   type Arrival,
@@ -61,7 +61,7 @@ export interface SubscriptionSetup {
   /** Failed deliveries that the broker does not count. */
   readonly uncounted: Uncounted;
   /** The link to a queue. */
-  sender(queue: string): Sender;
+  sender(queue: string): Publisher;
   /** Called when the subscription has ended. */
   onClose(subscription: ArtemisSubscription): void;
 }
@@ -71,7 +71,7 @@ export class ArtemisSubscription implements Subscription {
   readonly maxConcurrentReceives: number = MAX_CONCURRENT_RECEIVES;
   readonly #setup: SubscriptionSetup;
   readonly #listener: ReceiverListener;
-  readonly #held: Map<Delivery, Arrival> = new Map();
+  readonly #unsettled: Map<Delivery, Arrival> = new Map();
   /** Deliveries that are settled as soon as a write is confirmed. */
   readonly #replacing: Map<Delivery, Arrival> = new Map();
   readonly #waiters: Waiters;
@@ -85,14 +85,14 @@ export class ArtemisSubscription implements Subscription {
   /** Links that get no more credit, until all that they brought is settled. */
   readonly #retired: Set<Receiver> = new Set();
   #left: number;
-  #handingOut = false;
+  #deliveryScheduled = false;
   #closing: Promise<void> | undefined;
 
   /** @param setup What it works with. */
   constructor(setup: SubscriptionSetup) {
     this.#setup = setup;
     this.#left = setup.budget;
-    this.#waiters = new Waiters(setup.context.clock, () => this.#handOut());
+    this.#waiters = new Waiters(setup.context.clock, () => this.#deliver());
     this.#listener = {
       arrived: (arrival) => this.#arrived(arrival),
       gone: (receiver, error) => this.#gone(receiver, error),
@@ -136,7 +136,7 @@ export class ArtemisSubscription implements Subscription {
       const verb = `settle a message of '${delivery.queue}'`;
       throw closedError(verb, "the subscription is closed");
     }
-    const arrival = this.#held.get(delivery);
+    const arrival = this.#unsettled.get(delivery);
     if (arrival === undefined) return "expired";
     switch (settlement.kind) {
       case "ack":
@@ -179,10 +179,10 @@ export class ArtemisSubscription implements Subscription {
           : { body: record, from };
         // What was kept for good does not vanish when its time is over. A body that is refused may say
         // a count that is not the one that counts.
-        const manner = reason === "poison"
+        const overrides = reason === "poison"
           ? { expires: false, attempts: delivery.counting.floor ?? 0 }
           : { expires: false };
-        return await this.#replace(delivery, arrival, queue, outgoing, manner);
+        return await this.#replace(delivery, arrival, queue, outgoing, overrides);
       }
     }
   }
@@ -216,10 +216,10 @@ export class ArtemisSubscription implements Subscription {
       const receivers = [this.#receiver, ...this.#retired].filter((one) => one !== undefined);
       // The broker would take back what is unsettled with the links; but
       // Qpid counts what it takes back like that.
-      for (const arrival of [...this.#window.splice(0), ...this.#held.values()]) {
+      for (const arrival of [...this.#window.splice(0), ...this.#unsettled.values()]) {
         arrival.receiver.settle(arrival, released);
       }
-      this.#held.clear();
+      this.#unsettled.clear();
       await Promise.all(receivers.map((receiver) => receiver.close(this.#ended.signal)));
     } finally {
       this.#ended.abort();
@@ -264,14 +264,14 @@ export class ArtemisSubscription implements Subscription {
       return arrival.receiver.settle(arrival, released);
     }
     this.#window.push(arrival);
-    if (this.#handingOut) return;
-    this.#handingOut = true;
+    if (this.#deliveryScheduled) return;
+    this.#deliveryScheduled = true;
     // All that arrived in one piece goes to the receives together.
-    queueMicrotask(() => this.#handOut());
+    queueMicrotask(() => this.#deliver());
   }
 
-  #handOut(): void {
-    this.#handingOut = false;
+  #deliver(): void {
+    this.#deliveryScheduled = false;
     while (this.#window.length > 0) {
       const waiter = this.#waiters.next();
       if (waiter === undefined) return;
@@ -289,7 +289,7 @@ export class ArtemisSubscription implements Subscription {
       const { received, receiver } = arrival;
       const count = uncounted.count(queue, received, deliveryCount(received), receiver);
       const delivery = toDelivery(queue, received, count);
-      this.#held.set(delivery, arrival);
+      this.#unsettled.set(delivery, arrival);
       this.#setup.natives.set(delivery, arrival.received);
       return delivery;
     });
@@ -297,7 +297,7 @@ export class ArtemisSubscription implements Subscription {
 
   /** The time of a receive is over; credit that was drained with it is missing to the others. */
   #withdraw(waiter: Waiter): void {
-    this.#handOut();
+    this.#deliver();
     this.#waiters.withdraw(waiter);
     this.#ask();
   }
@@ -315,7 +315,7 @@ export class ArtemisSubscription implements Subscription {
 
   async #stopReceiving(): Promise<void> {
     const receiver = this.#receiver;
-    this.#handOut();
+    this.#deliver();
     this.#waiters.answerAll();
     for (const arrival of this.#window.splice(0)) {
       arrival.receiver.settle(arrival, released);
@@ -330,7 +330,7 @@ export class ArtemisSubscription implements Subscription {
     const active = receiver === this.#receiver;
     if (active) this.#receiver = undefined;
     this.#window = this.#window.filter((arrival) => arrival.receiver !== receiver);
-    for (const deliveries of [this.#held, this.#replacing]) {
+    for (const deliveries of [this.#unsettled, this.#replacing]) {
       for (const [delivery, arrival] of [...deliveries]) {
         if (arrival.receiver !== receiver) continue;
         deliveries.delete(delivery);
@@ -344,7 +344,7 @@ export class ArtemisSubscription implements Subscription {
 
   /** Settles what is held, which is not held any more then. */
   #settled(delivery: Delivery, arrival: Arrival, outcome: Outcome | undefined): "settled" {
-    this.#held.delete(delivery);
+    this.#unsettled.delete(delivery);
     const { receiver } = arrival;
     receiver.settle(arrival, outcome);
     if (this.#retired.has(receiver) && receiver.idle) {
@@ -360,12 +360,12 @@ export class ArtemisSubscription implements Subscription {
     arrival: Arrival,
     queue: string,
     outgoing: Outgoing,
-    manner?: Manner,
+    overrides?: MessageOptions,
   ): Promise<"settled" | "expired"> {
     const { sender, context: { clock } } = this.#setup;
-    const message = toMessage(outgoing, clock.now(), arrival.received, manner);
+    const message = toMessage(outgoing, clock.now(), arrival.received, overrides);
     const write = confirmed(() => sender(queue), message, clock, this.#ended.signal);
-    this.#held.delete(delivery);
+    this.#unsettled.delete(delivery);
     this.#replacing.set(delivery, arrival);
     this.#writes.add(write);
     const error = await write;
@@ -373,7 +373,7 @@ export class ArtemisSubscription implements Subscription {
     // The link may have gone meanwhile: then the message comes again, beside what was written.
     const ours = this.#replacing.delete(delivery);
     if (error !== undefined) {
-      if (ours) this.#held.set(delivery, arrival);
+      if (ours) this.#unsettled.set(delivery, arrival);
       const what = queue === delivery.queue ? "the copy of a message" : "a record";
       throw new SettleWriteError(`Cannot write ${what} to '${queue}': ${messageOf(error)}`, {
         cause: error,

@@ -24,18 +24,17 @@ import {
   type TransportContext,
   within,
 } from "@bq/core/transport";
-import type { Received } from "./wire/decode.ts";
+import { assertAddress, browse, sizeOf } from "./admin.ts";
 import { BrokerConnection, type Dialler } from "./connection.ts";
 import { dial, unanswered } from "./dial.ts";
 import { Refusals } from "./errors.ts";
-import { assertAddress } from "./addresses.ts";
-import { browse, sizeOf } from "./admin.ts";
+import { toMessage } from "./message.ts";
 import { type ArtemisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { artemisPolicy } from "./policy.ts";
-import { toMessage } from "./message.ts";
-import { Sender } from "./publisher.ts";
+import { Publisher } from "./publisher.ts";
 import { ArtemisSubscription } from "./subscription.ts";
 import { Uncounted } from "./uncounted.ts";
+import type { Received } from "./wire/decode.ts";
 
 /**
  * Links to queues that are kept while nothing is on its way to them. Each has a session, and some
@@ -92,7 +91,7 @@ class OnArtemis implements ArtemisTransport {
   readonly capabilities: Capabilities;
   readonly policy: SettlementPolicy;
   readonly #options: ResolvedOptions;
-  readonly #senders: Map<string, Sender> = new Map();
+  readonly #senders: Map<string, Publisher> = new Map();
   readonly #subscriptions: Set<ArtemisSubscription> = new Set();
   readonly #natives: WeakMap<Delivery, Received> = new WeakMap();
   readonly #uncounted: Uncounted = new Uncounted();
@@ -235,12 +234,12 @@ class OnArtemis implements ArtemisTransport {
     throw notOpen(verb, "Artemis", this.#closing.signal.aborted);
   }
 
-  #sender(queue: string): Sender {
+  #sender(queue: string): Publisher {
     assertAddress(queue);
     let sender = this.#senders.get(queue);
     if (sender === undefined) {
       this.#dropIdle();
-      sender = new Sender(queue, this.#broker!);
+      sender = new Publisher(queue, this.#broker!);
       this.#senders.set(queue, sender);
     }
     return sender;

@@ -4,13 +4,7 @@
  * @module
  */
 
-import {
-  type Clock,
-  ConnectionError,
-  type Peeked,
-  type QueueSize,
-  systemClock,
-} from "@bq/core/transport";
+import type { Clock, Peeked, QueueSize } from "@bq/core/transport";
 import type {
   IncomingRecord,
   KafkaClient,
@@ -18,56 +12,10 @@ import type {
   PartitionOffset,
   RangeOptions,
 } from "./client.ts";
-import { connectionError, NotYetError, patiently } from "./errors.ts";
+import { connectionError, whenReady } from "./errors.ts";
 import { foreignHeaders } from "./message.ts";
 import type { ResolvedOptions } from "./options.ts";
 import { retryTopic, workTopicOf } from "./tiers/tiers.ts";
-
-/** Time-out for the brokers to know of topics that were made, in milliseconds. */
-const MADE_MS = 30_000;
-
-/**
- * Waits until topics that were made can be used: a controller says that they are there before the
- * brokers have heard of them, and of who leads them.
- *
- * @throws {ConnectionError} when they cannot be used after 30 s.
- */
-export async function awaitTopics(client: KafkaClient, topics: readonly string[]): Promise<void> {
-  const usable = async (): Promise<void> => {
-    const there = await client.partitions(topics);
-    const unknown = topics.find((topic) => !there.has(topic));
-    if (unknown !== undefined) {
-      throw new NotYetError(
-        `Cannot use the topic '${unknown}': the broker does not know of it ${MADE_MS} ms after it was made`,
-      );
-    }
-    for (const topic of topics) await client.ranges(topic);
-  };
-  try {
-    await patiently(systemClock, usable, { timeoutMs: MADE_MS });
-  } catch (error) {
-    throw connectionError(`use the topics '${topics.join("', '")}'`, error);
-  }
-}
-
-/**
- * Makes sure that a topic is there. A group could be joined without it, and would wait in silence.
- *
- * @throws {ConnectionError} when it is not; trying again helps once it is made.
- */
-export async function assertTopic(
-  client: KafkaClient,
-  queue: string,
-  topic: string,
-  clock: Clock,
-): Promise<void> {
-  const doing = `subscribe to '${queue}'`;
-  const there = await patiently(clock, () => client.partitions([topic])).catch((error) => {
-    throw connectionError(doing, error);
-  });
-  if (there.has(topic)) return;
-  throw new ConnectionError(`Cannot ${doing}: the topic '${topic}' does not exist`);
-}
 
 /**
  * Where the partitions of a topic end that hold something a group has not read.
@@ -89,8 +37,8 @@ export async function unread(
   options: RangeOptions = {},
 ): Promise<ReadonlyMap<number, bigint>> {
   try {
-    const ranges = await patiently(clock, () => client.ranges(topic, options));
-    const committed = await patiently(clock, () => client.committed(groupId, topic));
+    const ranges = await whenReady(clock, () => client.ranges(topic, options));
+    const committed = await whenReady(clock, () => client.committed(groupId, topic));
     return new Map(
       ranges
         .filter(({ partition, low, high }) => largest(committed.get(partition), low) < high)
@@ -157,11 +105,11 @@ export interface PeekSetup {
     "groupId" | "reinjectGroupId" | "tiersMs" | "maxBytesPerPartition"
   >;
   /** Says whether this process works on a record. */
-  inHand(record: IncomingRecord): boolean;
+  inFlight(record: IncomingRecord): boolean;
 }
 
 /** A partition from where it is looked at, and its end. */
-interface Stretch extends PartitionOffset {
+interface OffsetRange extends PartitionOffset {
   readonly end: bigint;
 }
 
@@ -178,19 +126,23 @@ export async function* peekAt(setup: PeekSetup, topic: string): AsyncGenerator<P
   const tiers = isTier ? [topic] : tiersMs.map((_, index) => retryTopic(topic, index + 1));
   const there = await client.partitions([topic, ...tiers]);
   if (!isTier && there.has(topic)) {
-    for await (const record of inTurn(setup, await stretches(client, groupId, topic))) {
-      yield peekedOf(record, setup.inHand(record) ? "inFlight" : "ready");
+    for await (const record of inTurn(setup, await unreadRanges(client, groupId, topic))) {
+      yield peekedOf(record, setup.inFlight(record) ? "inFlight" : "ready");
     }
   }
   for (const tier of tiers) {
     if (!there.has(tier)) continue;
-    for await (const record of inTurn(setup, await stretches(client, reinjectGroupId, tier))) {
+    for await (const record of inTurn(setup, await unreadRanges(client, reinjectGroupId, tier))) {
       yield peekedOf(record, "delayed");
     }
   }
 }
 
-async function stretches(client: KafkaClient, groupId: string, topic: string): Promise<Stretch[]> {
+async function unreadRanges(
+  client: KafkaClient,
+  groupId: string,
+  topic: string,
+): Promise<OffsetRange[]> {
   const [ranges, committed] = await Promise.all([
     client.ranges(topic, { skipLeaderless: true }),
     client.committed(groupId, topic),
@@ -204,9 +156,9 @@ async function stretches(client: KafkaClient, groupId: string, topic: string): P
 /** One record of each partition after the other. */
 async function* inTurn(
   setup: PeekSetup,
-  all: readonly Stretch[],
+  all: readonly OffsetRange[],
 ): AsyncGenerator<IncomingRecord, void> {
-  let open = all.map((stretch) => recordsOf(setup, stretch));
+  let open = all.map((range) => recordsOf(setup, range));
   while (open.length > 0) {
     const still: typeof open = [];
     for (const records of open) {
@@ -221,7 +173,7 @@ async function* inTurn(
 
 async function* recordsOf(
   { reader, options: { maxBytesPerPartition } }: PeekSetup,
-  { topic, partition, offset, end }: Stretch,
+  { topic, partition, offset, end }: OffsetRange,
 ): AsyncGenerator<IncomingRecord, void> {
   for (let at = offset; at < end;) {
     const { records, next } = await reader.read(

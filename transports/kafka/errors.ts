@@ -4,8 +4,8 @@
  * @module
  */
 
-import { type Clock, ConnectionError, messageOf } from "@bq/core/transport";
-import { NoLeaderError } from "./leaders.ts";
+import { BabelQueueError, type Clock, ConnectionError, messageOf } from "@bq/core/transport";
+import type { OutgoingRecord, TopicPartition } from "./client.ts";
 
 /** Answers of the broker after which nothing of a batch was written to the partition that they are about. */
 const REFUSED: ReadonlySet<string> = new Set([
@@ -81,7 +81,7 @@ const NOT_YET: ReadonlySet<string> = new Set([
 const UNKNOWN_TOPIC: ReadonlySet<string> = new Set(["UNKNOWN_TOPIC_OR_PARTITION"]);
 
 /** Errors inside errors: no deeper than this is looked. */
-const DEEPEST = 8;
+const MAX_CAUSE_DEPTH = 8;
 
 /** The text of whatever was thrown; clients wrap the answer of the broker, so the innermost speaks. */
 export function textOf(error: unknown): string {
@@ -198,7 +198,7 @@ interface ClientError {
 function chain(error: unknown): ClientError[] {
   const found: ClientError[] = [];
   let next: unknown[] = [error];
-  for (let depth = 0; depth < DEEPEST && next.length > 0; depth++) {
+  for (let depth = 0; depth < MAX_CAUSE_DEPTH && next.length > 0; depth++) {
     const errors = next.filter((one) => one instanceof Error);
     found.push(...errors as unknown as ClientError[]);
     next = errors.flatMap((one) => [
@@ -224,8 +224,8 @@ const TIMEOUT_MS = 15_000;
 /** Interval between two askings, in milliseconds. */
 const RETRY_INTERVAL_MS = 100;
 
-/** Options of {@linkcode patiently}. */
-export interface AnswerOptions {
+/** Options of {@linkcode whenReady}. */
+export interface ReadyOptions {
   /** In milliseconds; 15,000 when it is absent. */
   readonly timeoutMs?: number;
   /** Ends it. */
@@ -242,10 +242,10 @@ export interface AnswerOptions {
  * @returns The first answer.
  * @throws What was met last, when the time is over, and any other error at once.
  */
-export async function patiently<T>(
+export async function whenReady<T>(
   clock: Clock,
   ask: () => Promise<T>,
-  { timeoutMs = TIMEOUT_MS, signal }: AnswerOptions = {},
+  { timeoutMs = TIMEOUT_MS, signal }: ReadyOptions = {},
 ): Promise<T> {
   const untilMs = clock.elapsed() + timeoutMs;
   for (;;) {
@@ -256,5 +256,34 @@ export async function patiently<T>(
       await clock.sleep(RETRY_INTERVAL_MS, signal);
       if (signal?.aborted) throw error;
     }
+  }
+}
+
+/** A partition has no leader, so nothing was sent to it. */
+export class NoLeaderError extends BabelQueueError {
+  /** Read by kafkajs, which would ask again for some ten seconds. */
+  readonly retriable: boolean = false;
+
+  /**
+   * @param doing What cannot be done, for instance `write to`.
+   * @param place The partition.
+   */
+  constructor(doing: string, { topic, partition }: TopicPartition) {
+    super(
+      "publish_failed",
+      `Cannot ${doing} partition ${partition} of '${topic}': it has no leader`,
+    );
+  }
+}
+
+/** Some records of a batch were not written; the others were. */
+export class PartialWriteError extends Error {
+  /** Those that were not, and why. */
+  readonly left: ReadonlyMap<OutgoingRecord, unknown>;
+
+  /** @param left Those that were not written, and why. */
+  constructor(left: ReadonlyMap<OutgoingRecord, unknown>) {
+    super(`${left.size} records of a batch were not written`);
+    this.left = left;
   }
 }

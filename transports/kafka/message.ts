@@ -6,6 +6,7 @@
  */
 
 import {
+  BabelQueueError,
   type Counting,
   type Delivery,
   type HeaderCarrier,
@@ -16,8 +17,11 @@ import {
   readCount,
   recordHeaders,
   type Settlement,
+  SettleWriteError,
+  type TransportContext,
 } from "@bq/core/transport";
 import type { IncomingRecord, OutgoingRecord, RecordHeaders } from "./client.ts";
+import { textOf } from "./errors.ts";
 import { delayTier, retryTier, retryTopic, type Tier, workTopicOf } from "./tiers/tiers.ts";
 
 /** A record that another one continues. */
@@ -61,7 +65,7 @@ export function publishRecord(
   }
   const projection = projectionOf(message.body, message.canonical);
   const contract = projection === null ? [] : contractHeaders(projection);
-  const others = riders(message, source);
+  const others = extraHeaders(message, source);
   const headers = others.length === 0 ? contract : [...contract, ...others];
   const { delayMs = 0 } = message;
   if (delayMs > 0) {
@@ -169,7 +173,7 @@ function valueOf(body: Uint8Array, source: Source): Uint8Array | null {
 }
 
 /** Foreign headers: the message's own over those that came, which keep their bytes and their repeats. */
-function riders(message: Outgoing, source: Source | undefined): RecordHeaders {
+function extraHeaders(message: Outgoing, source: Source | undefined): RecordHeaders {
   const own = message.headers ?? {};
   if (source === undefined) {
     const all = outgoingHeaders(message);
@@ -322,4 +326,66 @@ export function kafkaCounting(header: unknown): Counting {
 /** Text of a short header; anything outside ASCII becomes a character that is no digit. */
 function ascii(bytes: Uint8Array): string {
   return bytes.length > 64 ? "" : String.fromCharCode(...bytes);
+}
+
+/** The queue on which a record is settled. */
+export interface SettlementPlace {
+  /** Name of the queue. */
+  readonly queue: string;
+  /** Its topic. */
+  readonly topic: string;
+  /** The retry tiers. */
+  readonly tiersMs: readonly number[];
+  /** Time. */
+  readonly context: Pick<TransportContext, "clock">;
+  /** The topic of a queue. */
+  topicOf(queue: string): string;
+}
+
+/**
+ * The record that a settlement wants written before the commit.
+ *
+ * @param source The record that is settled.
+ * @param settlement How.
+ * @param from Where it was received.
+ * @returns Null when it returns to its place, undefined when nothing is to be written.
+ * @throws {SettleWriteError} when the record cannot be made, for instance since no topic can be named
+ * so: the same as a write that failed. Contract: K14.
+ */
+export function recordFor(
+  source: IncomingRecord,
+  settlement: Settlement,
+  from: SettlementPlace,
+): OutgoingRecord | null | undefined {
+  const { queue, topic, tiersMs, context: { clock } } = from;
+  const place = { topic, tiersMs, nowMs: clock.now() };
+  switch (settlement.kind) {
+    case "ack":
+      return undefined;
+    case "return":
+    case "leave":
+      return null;
+    case "retry":
+      return made(queue, () => retryRecord(source, settlement, place));
+    case "deadLetter":
+      return made(
+        queue,
+        () => deadLetterRecord(source, settlement, from.topicOf(settlement.queue), place),
+      );
+    case "release":
+    case "deadLetterNatively":
+      throw new BabelQueueError(
+        "unsupported",
+        `Cannot settle a message of '${queue}' with '${settlement.kind}': Kafka has no such thing of its own`,
+      );
+  }
+}
+
+function made(queue: string, make: () => OutgoingRecord): OutgoingRecord {
+  try {
+    return make();
+  } catch (error) {
+    const text = `Cannot make a record of a message of '${queue}': ${textOf(error)}`;
+    throw new SettleWriteError(text, { cause: error });
+  }
 }

@@ -15,8 +15,14 @@
  */
 
 export { kafka, type KafkaTransport } from "./transport.ts";
-export type { BrokerOptions, GroupOptions, KafkaClientOptions, KafkaOptions } from "./options.ts";
-export { type ReinjectorOptions, RetryReinjector } from "./tiers/reinject.ts";
+export type {
+  BrokerOptions,
+  GroupOptions,
+  KafkaClientLike,
+  KafkaClientOptions,
+  KafkaOptions,
+} from "./options.ts";
+export { type ReinjectorOptions, RetryReinjector } from "./tiers/reinjector.ts";
 export {
   checkTopics,
   createTopics,
@@ -50,7 +56,6 @@ export type {
   WriteOptions,
 } from "./client.ts";
 export type { Compression } from "./records/codecs.ts";
-export type { KafkaClientLike } from "./clients/adapt.ts";
 export { kafkajsClient, type KafkajsLike, type KafkajsOptions } from "./clients/kafkajs/client.ts";
 export type {
   KafkajsAdmin,

@@ -17,9 +17,9 @@ import {
   refuseOption,
   text,
 } from "@bq/core/transport";
+import type { KafkaClient, WriteOptions } from "./client.ts";
+import type { KafkajsLike } from "./clients/kafkajs/client.ts";
 import { type Compression, COMPRESSIONS, HAS_ZSTD } from "./records/codecs.ts";
-import type { KafkaClientLike } from "./clients/adapt.ts";
-import type { WriteOptions } from "./client.ts";
 import { checkTiers } from "./tiers/tiers.ts";
 
 /** Options of kafkajs, handed on as they are; for instance `ssl`, `sasl`, `clientId`, `requestTimeout`. */
@@ -295,3 +295,6 @@ function brokerOf({ host, port = 9_092 }: BrokerHost): string {
     "a list of brokers, each host or host:port with a port of 1 to 65535; an IPv6 address needs a name",
   );
 }
+
+/** A client that `kafka({ client })` takes. */
+export type KafkaClientLike = KafkaClient | KafkajsLike;

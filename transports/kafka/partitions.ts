@@ -1,6 +1,6 @@
 /**
- * Where a record goes: by its key as the Java clients do it, so that every program puts a key into the
- * same partition; without a key to each partition in turn.
+ * Partitions: which one gets a record, and which ones have no leader. A key selects the same partition as
+ * in the Java client. Records without a key go to each partition in turn.
  *
  * @module
  */
@@ -65,4 +65,51 @@ export function keyOf({ topic, partition }: TopicPartition): string {
 export function partitionOf(key: string): TopicPartition {
   const space = key.indexOf(" ");
   return { topic: key.slice(space + 1), partition: Number(key.slice(0, space)) };
+}
+
+/** A broker's answer for a partition without a leader. */
+export const LEADERLESS = -1;
+
+/** The code of the warning that names partitions without a leader. */
+export const NO_LEADER = "noLeader" as const;
+
+/**
+ * Says which partitions of a topic cannot be read for now.
+ *
+ * @param topic The topic.
+ * @param partitions Their numbers.
+ */
+export function noLeaderText(topic: string, partitions: readonly number[]): string {
+  const which = partitions.length === 1
+    ? `partition ${partitions[0]}`
+    : `partitions ${partitions.join(", ")}`;
+  const them = partitions.length === 1 ? "it" : "them";
+  return `${which} of '${topic}' ${
+    partitions.length === 1 ? "has" : "have"
+  } no leader: nothing is ` +
+    `read from ${them} or written to ${them} until a broker leads ${them} again; the others go on`;
+}
+
+/** Reports which partitions of each topic have no leader, once for every change. */
+export class LeaderChanges {
+  readonly #reported: Map<string, string> = new Map();
+  readonly #report: (topic: string, partitions: readonly number[]) => void;
+
+  /** @param report Gets each change, but not when all have a leader again. */
+  constructor(report: (topic: string, partitions: readonly number[]) => void) {
+    this.#report = report;
+  }
+
+  /**
+   * Looks at what a broker said of a topic.
+   *
+   * @param topic The topic.
+   * @param leaderless Numbers of its partitions without a leader.
+   */
+  seen(topic: string, leaderless: readonly number[]): void {
+    const now = leaderless.join(",");
+    if ((this.#reported.get(topic) ?? "") === now) return;
+    this.#reported.set(topic, now);
+    if (leaderless.length > 0) this.#report(topic, leaderless);
+  }
 }

@@ -15,8 +15,14 @@ import {
   uncertainOutcome,
 } from "@bq/core/transport";
 import type { KafkaClient, OutgoingRecord, WriteOptions } from "./client.ts";
-import { isAboutARecord, isNoLeader, isRefused, isTooLarge, textOf } from "./errors.ts";
-import { PartialWriteError } from "./leaders.ts";
+import {
+  isAboutARecord,
+  isNoLeader,
+  isRefused,
+  isTooLarge,
+  PartialWriteError,
+  textOf,
+} from "./errors.ts";
 
 /** Most records of one batch. */
 const MAX_BATCH = 500;
@@ -43,7 +49,7 @@ interface Waiting {
 }
 
 /** A write that was called off; `sent` says whether it was under way. */
-export class CalledOffError extends Error {
+export class CancelledError extends Error {
   /** True when it was under way. */
   readonly sent: boolean;
 
@@ -55,7 +61,7 @@ export class CalledOffError extends Error {
 }
 
 /** The writes of a transport. */
-export class Producing {
+export class Publisher {
   readonly #client: KafkaClient;
   readonly #clock: Clock;
   readonly #options: WriteOptions;
@@ -88,19 +94,19 @@ export class Producing {
     const all = records.map((record) => newWaiting([record], false));
     const promises = all.map(({ written }) => written.promise);
     if (this.#ended !== undefined || signal?.aborted) {
-      const error = this.#ended ?? new CalledOffError(false);
+      const error = this.#ended ?? new CancelledError(false);
       for (const { written } of all) written.reject(error);
       return promises;
     }
     for (const waiting of all) this.#add(waiting);
     if (signal === undefined) return promises;
-    const callOff = (): void => {
-      for (const waiting of all) this.#callOff(waiting);
+    const cancel = (): void => {
+      for (const waiting of all) this.#cancel(waiting);
     };
-    signal.addEventListener("abort", callOff, { once: true });
+    signal.addEventListener("abort", cancel, { once: true });
     let open = promises.length;
     const settled = (): void => {
-      if (--open === 0) signal.removeEventListener("abort", callOff);
+      if (--open === 0) signal.removeEventListener("abort", cancel);
     };
     for (const promise of promises) promise.then(settled, settled);
     return promises;
@@ -148,7 +154,7 @@ export class Producing {
     this.#running.add(run);
   }
 
-  #callOff(waiting: Waiting): void {
+  #cancel(waiting: Waiting): void {
     waiting.over = true;
     for (
       const queue of [
@@ -158,7 +164,7 @@ export class Producing {
     ) {
       if (queue?.includes(waiting)) queue.splice(queue.indexOf(waiting), 1);
     }
-    waiting.written.reject(new CalledOffError(waiting.sent));
+    waiting.written.reject(new CancelledError(waiting.sent));
   }
 
   async #run(topic: string, queue: Waiting[]): Promise<void> {
@@ -277,8 +283,8 @@ export const CONFIRMED: PublishOutcome = Object.freeze({ status: "confirmed" });
 /** The outcome of a publish that failed: not written, or unknown. */
 export function outcomeOf(queue: string, record: OutgoingRecord, error: unknown): PublishOutcome {
   const { topic } = record;
-  const calledOff = error instanceof CalledOffError ? error : undefined;
-  const nothing = calledOff !== undefined ? !calledOff.sent : isRefused(error);
+  const cancelled = error instanceof CancelledError ? error : undefined;
+  const nothing = cancelled !== undefined ? !cancelled.sent : isRefused(error);
   const doing = `publish to '${queue}'${topic === queue ? "" : `, topic '${topic}'`}`;
   if (isTooLarge(error)) {
     const text =

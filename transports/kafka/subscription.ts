@@ -19,12 +19,6 @@ import {
   unlessAborted,
   within,
 } from "@bq/core/transport";
-import { deliveryOf } from "./message.ts";
-import { connectionError, textOf } from "./errors.ts";
-import type { ReceivedBatch } from "./groups/received.ts";
-import { NO_LEADER, noLeaderText } from "./leaders.ts";
-import { Membership } from "./groups/membership.ts";
-import type { Producing } from "./publisher.ts";
 import type {
   ConsumerEvents,
   IncomingRecord,
@@ -32,7 +26,12 @@ import type {
   OutgoingRecord,
   PartitionOffset,
 } from "./client.ts";
-import { recordFor } from "./settlement.ts";
+import { connectionError, textOf } from "./errors.ts";
+import { Membership } from "./groups/membership.ts";
+import type { ReceivedBatch } from "./groups/received.ts";
+import { deliveryOf, recordFor } from "./message.ts";
+import { NO_LEADER, noLeaderText } from "./partitions.ts";
+import type { Publisher } from "./publisher.ts";
 
 /**
  * Longest time for the record that a settlement wants written first, in milliseconds. The worker waits 30 s
@@ -40,7 +39,7 @@ import { recordFor } from "./settlement.ts";
  */
 const WRITE_TIMEOUT_MS = 20_000;
 /** A settle that took so long has been given up by the worker. */
-const GIVEN_UP_MS = 28_000;
+const SETTLE_TIMEOUT_MS = 28_000;
 /** Wait before a record that the worker has given up is delivered again, in milliseconds. */
 const RETRY_INTERVAL_MS = 1_000;
 /** Longest time that a receive without a wait looks for what is there, in milliseconds. */
@@ -57,7 +56,7 @@ export interface SubscriptionSetup {
   /** The retry tiers. */
   readonly tiersMs: readonly number[];
   /** The writer. */
-  readonly producing: Producing;
+  readonly publisher: Publisher;
   /** Time, and whom to tell. */
   readonly context: TransportContext;
   /** The options of `subscribe`. */
@@ -131,8 +130,8 @@ export class KafkaSubscription implements Subscription {
   }
 
   /** Number of records that the worker has and has not settled. */
-  get inHand(): number {
-    return this.#membership.receiving.inHand;
+  get inFlight(): number {
+    return this.#membership.receiving.inFlight;
   }
 
   /** Returns true when the worker has a record and has not settled it. */
@@ -206,7 +205,7 @@ export class KafkaSubscription implements Subscription {
       if (write !== undefined) await this.#write(write);
     } catch (error) {
       // Nothing was settled, so that the worker can settle it in another way, while it waits for that.
-      const givenUp = clock.elapsed() - startMs >= GIVEN_UP_MS;
+      const givenUp = clock.elapsed() - startMs >= SETTLE_TIMEOUT_MS;
       if (givenUp) this.#rewindLater(delivery, received);
       else if (!received.lost) this.#received.set(delivery, received);
       throw error;
@@ -291,8 +290,8 @@ export class KafkaSubscription implements Subscription {
   }
 
   async #write(record: OutgoingRecord): Promise<void> {
-    const { producing, context: { clock } } = this.#setup;
-    const write = (over: AbortSignal) => this.#track(Promise.all(producing.write([record], over)));
+    const { publisher, context: { clock } } = this.#setup;
+    const write = (over: AbortSignal) => this.#track(Promise.all(publisher.write([record], over)));
     try {
       await within(WRITE_TIMEOUT_MS, clock, undefined, write);
     } catch (error) {

@@ -5,10 +5,9 @@
  * @module
  */
 
-import { systemClock } from "@bq/core/transport";
-import { awaitTopics } from "./admin.ts";
+import { type Clock, ConnectionError, systemClock } from "@bq/core/transport";
 import type { KafkaClient, NewTopic } from "./client.ts";
-import { connectionError, patiently } from "./errors.ts";
+import { connectionError, NotYetError, whenReady } from "./errors.ts";
 import { relatedTopic, retryTopic, topicOf } from "./tiers/tiers.ts";
 
 /** Options of {@linkcode topicsFor}. */
@@ -115,7 +114,7 @@ export async function createTopics(
 ): Promise<void> {
   const wanted = queues.flatMap((queue) => topicsFor(queue, options));
   const doing = `create the topics of '${queues.join("', '")}'`;
-  const missing = await patiently(systemClock, async () => {
+  const missing = await whenReady(systemClock, async () => {
     const there = await client.partitions(wanted.map(({ topic }) => topic));
     return wanted.filter(({ topic }) => !there.has(topic));
   }).catch((error) => {
@@ -154,7 +153,7 @@ export async function checkTopics(
   const wanted = queues.flatMap((queue) => topicsFor(queue, options))
     .filter(({ topic }) => deadLetter || !topic.endsWith(".dlq"))
     .map(({ topic }) => topic);
-  const [there, configs] = await patiently(systemClock, async () => {
+  const [there, configs] = await whenReady(systemClock, async () => {
     const there = await client.partitions(wanted);
     const existing = wanted.filter((topic) => there.has(topic));
     return [there, existing.length === 0 ? new Map() : await client.configs(existing)];
@@ -221,4 +220,50 @@ function findings(
     found.push({ topic, code: "retention", message });
   }
   return found;
+}
+
+/** Time-out for the brokers to know of topics that were made, in milliseconds. */
+const CREATION_TIMEOUT_MS = 30_000;
+
+/**
+ * Waits until topics that were made can be used: a controller says that they are there before the
+ * brokers have heard of them, and of who leads them.
+ *
+ * @throws {ConnectionError} when they cannot be used after 30 s.
+ */
+export async function awaitTopics(client: KafkaClient, topics: readonly string[]): Promise<void> {
+  const usable = async (): Promise<void> => {
+    const there = await client.partitions(topics);
+    const unknown = topics.find((topic) => !there.has(topic));
+    if (unknown !== undefined) {
+      throw new NotYetError(
+        `Cannot use the topic '${unknown}': the broker does not know of it ${CREATION_TIMEOUT_MS} ms after it was made`,
+      );
+    }
+    for (const topic of topics) await client.ranges(topic);
+  };
+  try {
+    await whenReady(systemClock, usable, { timeoutMs: CREATION_TIMEOUT_MS });
+  } catch (error) {
+    throw connectionError(`use the topics '${topics.join("', '")}'`, error);
+  }
+}
+
+/**
+ * Makes sure that a topic is there. A group could be joined without it, and would wait in silence.
+ *
+ * @throws {ConnectionError} when it is not; trying again helps once it is made.
+ */
+export async function assertTopic(
+  client: KafkaClient,
+  queue: string,
+  topic: string,
+  clock: Clock,
+): Promise<void> {
+  const doing = `subscribe to '${queue}'`;
+  const there = await whenReady(clock, () => client.partitions([topic])).catch((error) => {
+    throw connectionError(doing, error);
+  });
+  if (there.has(topic)) return;
+  throw new ConnectionError(`Cannot ${doing}: the topic '${topic}' does not exist`);
 }

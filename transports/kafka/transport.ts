@@ -23,7 +23,7 @@ import {
   type TransportContext,
   unlessAborted,
 } from "@bq/core/transport";
-import { assertTopic, peekAt, sizeOf, unread } from "./admin.ts";
+import { peekAt, sizeOf, unread } from "./admin.ts";
 import type {
   ConsumerEvents,
   IncomingRecord,
@@ -31,9 +31,9 @@ import type {
   KafkaConsumer,
   KafkaReader,
 } from "./client.ts";
-import { acquire, adapted, release } from "./clients/adapt.ts";
 import { ownClient } from "./clients/own.ts";
-import { connectionError, patiently } from "./errors.ts";
+import { acquire, adapted, release } from "./connection.ts";
+import { connectionError, whenReady } from "./errors.ts";
 import { publishRecord } from "./message.ts";
 import {
   type KafkaOptions,
@@ -42,11 +42,11 @@ import {
   writeOptions,
 } from "./options.ts";
 import { kafkaPolicy } from "./policy.ts";
-import { CONFIRMED, outcomeOf, Producing } from "./publisher.ts";
+import { CONFIRMED, outcomeOf, Publisher } from "./publisher.ts";
 import { KafkaSubscription } from "./subscription.ts";
-import { Reinjections } from "./tiers/reinjection.ts";
+import { Reinjections } from "./tiers/reinjector.ts";
 import { relatedTopic, retryTopic, topicOf } from "./tiers/tiers.ts";
-import { checkTopics, type TopicFinding } from "./topics.ts";
+import { assertTopic, checkTopics, type TopicFinding } from "./topics.ts";
 
 /** The transport made by {@linkcode kafka}: it can count its queues and check their topics. */
 export interface KafkaTransport extends Transport {
@@ -103,7 +103,7 @@ export function kafka(options: string | KafkaOptions = {}): KafkaTransport {
 interface Open {
   readonly context: TransportContext;
   readonly client: KafkaClient;
-  readonly producing: Producing;
+  readonly publisher: Publisher;
 }
 
 class OnKafka implements KafkaTransport {
@@ -153,13 +153,13 @@ class OnKafka implements KafkaTransport {
     try {
       client = acquire(this.#given ?? await ownClient(this.#options.clientOptions));
       await unlessAborted(client.connect(), options.signal);
-      const producing = new Producing(client, context.clock, writeOptions(this.#options));
-      this.#opened = { context, client, producing };
+      const publisher = new Publisher(client, context.clock, writeOptions(this.#options));
+      this.#opened = { context, client, publisher };
       if (this.#options.reinject) {
         this.#reinjections = new Reinjections({
           broker: this.#options,
           client,
-          producing,
+          publisher,
           clock: context.clock,
           emit: (event) => context.emit(event),
         });
@@ -182,7 +182,7 @@ class OnKafka implements KafkaTransport {
     messages: readonly Outgoing[],
     options: SignalOptions = {},
   ): Promise<readonly PublishOutcome[]> {
-    const { context: { clock }, producing } = this.#use(`publish to '${queue}'`);
+    const { context: { clock }, publisher } = this.#use(`publish to '${queue}'`);
     const { tiersMs } = this.#options;
     const place = { topic: this.#topic(queue), tiersMs, nowMs: clock.now() };
     options.signal?.throwIfAborted();
@@ -192,14 +192,14 @@ class OnKafka implements KafkaTransport {
     const records = messages.map((message) =>
       publishRecord(message, message.from && this.#sources.get(message.from), place)
     );
-    const results = await Promise.allSettled(producing.write(records, options.signal));
+    const results = await Promise.allSettled(publisher.write(records, options.signal));
     return results.map((result, index) =>
       result.status === "fulfilled" ? CONFIRMED : outcomeOf(queue, records[index]!, result.reason)
     );
   }
 
   async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
-    const { context, client, producing } = this.#use(`subscribe to '${queue}'`);
+    const { context, client, publisher } = this.#use(`subscribe to '${queue}'`);
     const { groupId, tiersMs } = this.#options;
     const topic = this.#topic(queue);
     // A name that is too long with a tier behind it would only be met by the first retry.
@@ -212,7 +212,7 @@ class OnKafka implements KafkaTransport {
       queue,
       topic,
       tiersMs,
-      producing,
+      publisher,
       context,
       options,
       ends,
@@ -241,10 +241,10 @@ class OnKafka implements KafkaTransport {
     const { client, context: { clock } } = this.#use(`count '${queue}'`);
     const inFlight = [...this.#subscriptions]
       .filter((one) => one.queue === queue)
-      .reduce((sum, one) => sum + one.inHand, 0);
+      .reduce((sum, one) => sum + one.inFlight, 0);
     const topic = this.#topic(queue);
     try {
-      return await patiently(clock, () => sizeOf(client, this.#options, topic, inFlight));
+      return await whenReady(clock, () => sizeOf(client, this.#options, topic, inFlight));
     } catch (error) {
       throw connectionError(`count '${queue}'`, error);
     }
@@ -256,12 +256,12 @@ class OnKafka implements KafkaTransport {
     if (max <= 0) return;
     let reader: KafkaReader | undefined;
     try {
-      reader = await patiently(clock, () => client.reader!());
-      const inHand = (record: IncomingRecord): boolean =>
+      reader = await whenReady(clock, () => client.reader!());
+      const inFlight = (record: IncomingRecord): boolean =>
         [...this.#subscriptions].some((one) => one.works(record));
       let seen = 0;
       for await (
-        const peeked of peekAt({ client, reader, options: this.#options, inHand }, topic)
+        const peeked of peekAt({ client, reader, options: this.#options, inFlight }, topic)
       ) {
         yield peeked;
         if (++seen >= max) return;
@@ -291,9 +291,9 @@ class OnKafka implements KafkaTransport {
     await Promise.allSettled([...this.#subscriptions].map((one) => one.close(options)));
     await this.#reinjections?.close(options.signal);
     if (opened === undefined) return;
-    const { client, producing } = opened;
-    await unlessAborted(producing.drained(), options.signal, () => {});
-    producing.end();
+    const { client, publisher } = opened;
+    await unlessAborted(publisher.drained(), options.signal, () => {});
+    publisher.end();
     await unlessAborted(release(client, options), options.signal, () => {});
   }
 

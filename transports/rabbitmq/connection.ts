@@ -72,7 +72,7 @@ export class BrokerConnection {
   /** The connection that the transport dials; undefined where the user gave one. */
   readonly #supervised: SupervisedConnection<RabbitConnection> | undefined;
   /** Lost connections whose sockets are still to be destroyed. */
-  readonly #remains: Set<RabbitConnection> = new Set();
+  readonly #lostConnections: Set<RabbitConnection> = new Set();
   /** The user's connection while it is up. */
   #ready: RabbitConnection | undefined;
   #opening: Promise<void> | undefined;
@@ -87,7 +87,7 @@ export class BrokerConnection {
   /** True when the connection was up once. */
   #wasUp = false;
   /** The connection that close() is closing. */
-  #parting: RabbitConnection | undefined;
+  #closing: RabbitConnection | undefined;
   #isClosed = false;
   #unlisten: () => void = () => {};
 
@@ -166,12 +166,12 @@ export class BrokerConnection {
 
   /** Disconnects; at the latest when `signal` is aborted, without the broker's answer. */
   async close(signal: AbortSignal | undefined): Promise<void> {
-    const connection = this.#parting = this.#supervised?.current;
+    const connection = this.#closing = this.#supervised?.current;
     this.#isClosed = true;
     this.#ready = undefined;
     this.#unlisten();
     this.#supervised?.close();
-    this.#cutRemains();
+    this.#destroyLost();
     if (connection === undefined) return;
     const closed = closeQuietly(connection);
     const end = (over: AbortSignal) => unlessAborted(closed, over, () => {});
@@ -183,24 +183,24 @@ export class BrokerConnection {
     try {
       const connection = await this.#options.dial(signal);
       this.#listen(connection, (error) => {
-        this.#remains.add(connection);
+        this.#lostConnections.add(connection);
         lost(error ?? this.#lastError ?? new Error("the connection was closed"));
       });
       return connection;
     } finally {
       // They have sent their last by now. The client ends its half of the socket alone, and a peer that
       // does not answer never ends the other.
-      this.#cutRemains();
+      this.#destroyLost();
     }
   }
 
-  #cutRemains(): void {
-    for (const connection of this.#remains) cut(connection);
-    this.#remains.clear();
+  #destroyLost(): void {
+    for (const connection of this.#lostConnections) cut(connection);
+    this.#lostConnections.clear();
   }
 
   #destroy(connection: RabbitConnection): void {
-    if (connection !== this.#parting && !this.#remains.has(connection)) cut(connection);
+    if (connection !== this.#closing && !this.#lostConnections.has(connection)) cut(connection);
   }
 
   #onState(event: ConnectionStateEvent): void {
@@ -211,7 +211,7 @@ export class BrokerConnection {
     }
     if (event.code === "lost") return this.#down(event.error);
     if (this.#failed(event.error).fatal) this.#wasFatal = true;
-    this.#tell();
+    this.#notify();
   }
 
   /** Keeps the reason of a failed dial. */
@@ -286,17 +286,17 @@ export class BrokerConnection {
     const blocked = (reason: string): void => {
       this.#blockedBecause = reason;
       this.#options.blocked(reason);
-      this.#tell();
+      this.#notify();
     };
     const unblocked = (): void => {
       this.#blockedBecause = undefined;
-      this.#tell();
+      this.#notify();
     };
     const failed = (error: Error): void => {
       this.#lastError = asError(error);
       this.#ended = true;
       this.#endGiven();
-      this.#tell();
+      this.#notify();
     };
     const listeners = {
       error,
@@ -341,7 +341,7 @@ export class BrokerConnection {
   #up(): void {
     this.#wasUp = true;
     this.#options.changed(true);
-    this.#tell();
+    this.#notify();
   }
 
   #down(error: Error | undefined): void {
@@ -349,10 +349,10 @@ export class BrokerConnection {
     this.#lastError = error;
     this.#wasFatal = false;
     this.#options.changed(false, error);
-    this.#tell();
+    this.#notify();
   }
 
-  #tell(): void {
+  #notify(): void {
     for (const watcher of this.#watchers) watcher();
   }
 }

@@ -4,10 +4,10 @@
  * @module
  */
 
-import { asError } from "@bq/core/transport";
+import { asError, type SubscribeOptions, type TransportContext } from "@bq/core/transport";
+import type { Queues } from "./admin.ts";
 import type { RabbitChannel, RabbitMessage } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import type { Queues } from "./queues.ts";
 
 /** Called when a channel died, with the cause; `alone` when its connection is still up. */
 export type Died = (consumerChannel: ConsumerChannel, cause: Error, alone: boolean) => void;
@@ -202,4 +202,23 @@ export interface Source {
   quiet(): Promise<void>;
   /** Closes the channel; the broker requeues unsettled messages. */
   close(): Promise<void>;
+}
+
+/** True by the name of a queue that counts deliveries; a queue that is not known yet is absent. */
+export type KnownQueues = Map<string, boolean>;
+
+/** Options of a {@linkcode Source}. */
+export interface SourceSetup extends ConsumerChannelPlace {
+  /** Clock and events. */
+  readonly context: TransportContext;
+  /** Options of `subscribe`. */
+  readonly options: SubscribeOptions;
+  /** Wait after an empty fetch, in milliseconds. */
+  readonly pollIntervalMs: number;
+  /** Queues that count deliveries, as far as it is known. */
+  readonly known: KnownQueues;
+  /** Counts unsettled messages of the worker, those that it is settling included. */
+  unsettled(): number;
+  /** Returns a message that the worker never received; close() waits for it. */
+  giveBack(arrived: Arrived): void;
 }

@@ -157,7 +157,7 @@ interface Stream {
 }
 
 /** The peer and the login of a question for the reason of a refusal. */
-export interface RefusalQuestion {
+export interface RefusalProbe {
   readonly tls: boolean;
   readonly host: string;
   readonly port: number;
@@ -203,7 +203,7 @@ function longText(bytes: Uint8Array): Uint8Array {
 function answerTo(
   asked: number,
   payload: Buffer,
-  { mechanism, response, vhost }: RefusalQuestion,
+  { mechanism, response, vhost }: RefusalProbe,
 ): Uint8Array | undefined {
   if (asked === START) {
     const fields = [longText(Buffer.alloc(0)), shortText(mechanism), longText(response)];
@@ -220,7 +220,7 @@ function answerTo(
  * @returns The broker's reason against it; undefined when it opens the virtual host after all, or does not
  * answer.
  */
-export function refusalOf(question: RefusalQuestion): Promise<string | undefined> {
+export function refusalOf(question: RefusalProbe): Promise<string | undefined> {
   const { tls, host, port, signal } = question;
   return new Promise((resolve) => {
     let rest = Buffer.alloc(0);

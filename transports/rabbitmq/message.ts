@@ -16,7 +16,6 @@ import {
   type Settlement,
 } from "@bq/core/transport";
 import type { RabbitHeaders, RabbitMessage, RabbitProperties } from "./client.ts";
-import { bytesOf, MAX_NAME } from "./queues.ts";
 
 /** Headers of the contract. Contract: Q1, Q5. */
 const CONTRACT: ReadonlySet<string> = /* @__PURE__ */ new Set([
@@ -117,22 +116,22 @@ const MAX_KNOWN = 32;
  * alone. Contract: Q1, Q2, Q4, G4, G5.
  *
  * @param body The body.
- * @param riders Foreign headers; the contract's win.
+ * @param extraHeaders Foreign headers; the contract's win.
  * @param known Tables of earlier messages.
  * @param canonical True when this library encoded the body.
  * @returns The properties for amqplib.
  */
 export function newProperties(
   body: Uint8Array,
-  riders: RabbitHeaders | undefined,
+  extraHeaders: RabbitHeaders | undefined,
   known: KnownHeaders,
   canonical: boolean = false,
 ): RabbitProperties {
   const projection = projectionOf(body, canonical);
-  const isPlain = projection !== null && (riders === undefined || isEmpty(riders));
+  const isPlain = projection !== null && (extraHeaders === undefined || isEmpty(extraHeaders));
   return slots(
     projection,
-    isPlain ? plainHeaders(projection, known) : allHeaders(projection, riders),
+    isPlain ? plainHeaders(projection, known) : allHeaders(projection, extraHeaders),
   );
 }
 
@@ -154,9 +153,9 @@ function plainHeaders(projection: Projection, known: KnownHeaders): RabbitHeader
 
 function allHeaders(
   projection: Projection | null,
-  riders: RabbitHeaders | undefined,
+  extraHeaders: RabbitHeaders | undefined,
 ): RabbitHeaders {
-  const headers = foreignHeaders(riders);
+  const headers = foreignHeaders(extraHeaders);
   return projection === null ? headers : Object.assign(headers, contractHeaders(projection));
 }
 
@@ -221,16 +220,16 @@ export function recordProperties(
  *
  * @param original The message that is continued.
  * @param body The new body.
- * @param riders Foreign headers over those of the original.
+ * @param extraHeaders Foreign headers over those of the original.
  * @param user User of the connection.
  */
 export function continuedProperties(
   { properties }: RabbitMessage,
   body: Uint8Array,
-  riders: RabbitHeaders | undefined,
+  extraHeaders: RabbitHeaders | undefined,
   user: string | undefined,
 ): RabbitProperties {
-  const foreign = { ...foreignHeaders(properties.headers), ...riders };
+  const foreign = { ...foreignHeaders(properties.headers), ...extraHeaders };
   const said = onlySet(newProperties(body, foreign, new Map()));
   return { ...carried(properties, user), ...said };
 }
@@ -360,4 +359,12 @@ export function headerTrouble({ headers = {} }: RabbitProperties): Error | undef
       bytesOf(name)
     } bytes, and AMQP takes ${MAX_NAME}`,
   );
+}
+
+/** Longest name of a queue or a header, in bytes of UTF-8. */
+export const MAX_NAME = 255;
+
+/** Length of a text in bytes of UTF-8, as AMQP counts it. */
+export function bytesOf(text: string): number {
+  return new TextEncoder().encode(text).length;
 }

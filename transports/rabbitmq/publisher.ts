@@ -17,21 +17,21 @@ import type { RabbitConfirmChannel, RabbitMessage, RabbitProperties } from "./cl
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError, isClosedUse } from "./errors.ts";
 import { headerTrouble, lighterProperties } from "./message.ts";
-import type { Place, Queues } from "./queues.ts";
+import type { Place, Queues } from "./admin.ts";
 
 /** Most bytes of bodies that are unconfirmed at a time. */
 const MAX_WINDOW_BYTES = 16 * 1_048_576;
 
 /** Ended entries of the line, after which it is shortened. */
-const MAX_TRACE = 4_096;
+const MAX_ENDED = 4_096;
 
 /** Connections that may be lost while the queue of one publish is prepared, before that publish fails. */
 const MAX_TRIES = 5;
 
 const CLOSED = "the transport is closed";
 
-/** Options of {@linkcode Confirms}. */
-export interface ConfirmsSetup {
+/** Options of {@linkcode Publisher}. */
+export interface PublisherSetup {
   readonly broker: BrokerConnection;
   readonly queues: Queues;
   /** Most pending publishes that are unconfirmed at a time. */
@@ -49,8 +49,8 @@ export interface ConfirmsSetup {
  * the broker takes none (no connection, or short of memory) they wait in line, each until the time-out of
  * its caller. Contract: Q9.
  */
-export class Confirms {
-  readonly #setup: ConfirmsSetup;
+export class Publisher {
+  readonly #setup: PublisherSetup;
   /** Publishes that are not sent yet; the first one is at `#next`. */
   #line: Entry[] = [];
   #next = 0;
@@ -65,7 +65,7 @@ export class Confirms {
   #closed = false;
 
   /** @param setup Connection, queues and limits. */
-  constructor(setup: ConfirmsSetup) {
+  constructor(setup: PublisherSetup) {
     this.#setup = setup;
     setup.broker.watch(() => this.#changed());
   }
@@ -85,7 +85,7 @@ export class Confirms {
   ): Promise<readonly PublishOutcome[]> {
     const batch = new Batch(queue, pendingPublishes);
     const abort = (): void => {
-      batch.callOff(this.#closed ? CLOSED : this.#late());
+      batch.cancel(this.#closed ? CLOSED : this.#late());
       this.#changed();
     };
     signal?.addEventListener("abort", abort, { once: true });
@@ -104,7 +104,7 @@ export class Confirms {
   close(): void {
     this.#closed = true;
     const batches = new Set([...this.#sent, ...this.#line].map(({ batch }) => batch));
-    for (const batch of batches) batch.callOff(CLOSED);
+    for (const batch of batches) batch.cancel(CLOSED);
     this.#changed();
     const channel = this.#channel;
     this.#channel = undefined;
@@ -152,7 +152,7 @@ export class Confirms {
 
   #head(): Entry | undefined {
     const entry = this.#line[this.#next];
-    if (entry === undefined || this.#next >= MAX_TRACE) {
+    if (entry === undefined || this.#next >= MAX_ENDED) {
       this.#line = this.#line.slice(this.#next);
       this.#next = 0;
     }
@@ -384,7 +384,7 @@ export class Batch {
   }
 
   /** Ends unconfirmed publishes: those that were not sent have failed, the others are uncertain. */
-  callOff(why: string): void {
+  cancel(why: string): void {
     for (const entry of this.entries) {
       if (entry.state === "sent") entry.end(uncertain(this.#queue, new Error(why)));
       else entry.end(failed(this.#queue, new Error(why)));

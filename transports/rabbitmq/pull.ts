@@ -10,16 +10,16 @@ import {
   type Died,
   openConsumerChannel,
   type Source,
+  type SourceSetup,
 } from "./consumer_channel.ts";
 import { connectionError } from "./errors.ts";
-import type { SubscriptionSetup } from "./subscription.ts";
 
 /**
  * Fetches one message at a time. It polls an empty queue once an interval, however often it is called; a
  * receive without a wait polls at once. Contract: Q6.
  */
 export class PullSource implements Source {
-  readonly #setup: SubscriptionSetup;
+  readonly #setup: SourceSetup;
   readonly #died: Died;
   readonly #end: AbortController = new AbortController();
   #consumerChannel: ConsumerChannel | undefined;
@@ -33,7 +33,7 @@ export class PullSource implements Source {
    * @param setup Queue, connection and options.
    * @param died Called when the channel died, with its messages.
    */
-  constructor(setup: SubscriptionSetup, died: Died) {
+  constructor(setup: SourceSetup, died: Died) {
     this.#setup = setup;
     this.#died = died;
   }

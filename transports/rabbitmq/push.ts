@@ -9,15 +9,16 @@ import {
   type Arrived,
   type ConsumerChannel,
   type Died,
+  type KnownQueues,
   openConsumerChannel,
   type Source,
+  type SourceSetup,
 } from "./consumer_channel.ts";
 import { connectionError } from "./errors.ts";
 import { nativeDeliveries } from "./message.ts";
-import type { SubscriptionSetup } from "./subscription.ts";
 
 /** Wait of a receive for a window whose messages are all in flight, in milliseconds. */
-const STARVED_MS = 50;
+const FULL_WINDOW_WAIT_MS = 50;
 
 /** Longest wait for the messages of a queue that has some, and the interval of the looks, in milliseconds; another worker may take them. */
 const MAX_LOOK_MS = 1_000;
@@ -29,7 +30,7 @@ const LOOK_INTERVAL_MS = 5;
  * Contract: Q6.
  */
 export class PushSource implements Source {
-  readonly #setup: SubscriptionSetup;
+  readonly #setup: SourceSetup;
   readonly #died: Died;
   readonly #window: Window;
   readonly #tags: string[] = [];
@@ -48,7 +49,7 @@ export class PushSource implements Source {
    * @param setup Queue, connection and options.
    * @param died Called when the channel died, with its messages.
    */
-  constructor(setup: SubscriptionSetup, died: Died) {
+  constructor(setup: SourceSetup, died: Died) {
     this.#setup = setup;
     this.#died = died;
     const { queue, known, options: { prefetch, concurrency = prefetch } } = setup;
@@ -68,9 +69,9 @@ export class PushSource implements Source {
     if (this.#resizing === undefined) void this.#narrow();
     if (this.#isIdle && waitMs <= 0) await this.#look();
     for (let leftMs = waitMs; this.#isIdle && leftMs > 0; leftMs = endMs - clock.elapsed()) {
-      if (this.#isStarved) await this.#wait(Math.min(leftMs, STARVED_MS));
+      if (this.#isFull) await this.#wait(Math.min(leftMs, FULL_WINDOW_WAIT_MS));
       else await this.#wait(leftMs);
-      if (this.#isIdle && this.#isStarved) await this.#widen();
+      if (this.#isIdle && this.#isFull) await this.#widen();
     }
     const trouble = this.#trouble;
     this.#trouble = undefined;
@@ -110,7 +111,7 @@ export class PushSource implements Source {
   }
 
   /** True when the broker pushes nothing because the worker has a full window in flight. */
-  get #isStarved(): boolean {
+  get #isFull(): boolean {
     const { unsettled } = this.#setup;
     return this.#consumerChannel !== undefined && this.#resizing === undefined &&
       unsettled() >= this.#tags.length * this.#window.size;
@@ -254,7 +255,7 @@ export class PushSource implements Source {
       while (this.#isIdle) {
         const state = await this.#consumerChannel?.channel.checkQueue(queue);
         const mayCome = this.#window.asking || this.#resizing !== undefined ||
-          !this.#isStarved && (state?.messageCount ?? 0) > 0;
+          !this.#isFull && (state?.messageCount ?? 0) > 0;
         if (!this.#isIdle || !mayCome || clock.elapsed() >= endMs) return;
         await this.#wait(LOOK_INTERVAL_MS);
       }
@@ -274,10 +275,7 @@ export class PushSource implements Source {
 const MAX_WINDOW = 65_535;
 
 /** Most messages that are returned to learn whether the queue counts; another worker may get them. */
-const MAX_QUESTIONS = 3;
-
-/** True by the name of a queue that counts deliveries; a queue that is not known yet is absent. */
-export type KnownQueues = Map<string, boolean>;
+const MAX_PROBES = 3;
 
 /** Options of {@linkcode Window}. */
 export interface WindowSetup {
@@ -303,7 +301,7 @@ export class Window {
   readonly #setup: WindowSetup;
   readonly #wide: number;
   readonly #narrow: number;
-  #questions = 0;
+  #probes = 0;
   #asking = false;
 
   /** @param setup Queue, prefetch and handlers. */
@@ -338,10 +336,10 @@ export class Window {
       this.#setup.known.set(this.#setup.queue, isCounted);
       return this.size === before ? "keep" : "resize";
     }
-    if (this.#counts !== undefined || this.#asking || this.#questions >= MAX_QUESTIONS) {
+    if (this.#counts !== undefined || this.#asking || this.#probes >= MAX_PROBES) {
       return "keep";
     }
-    this.#questions++;
+    this.#probes++;
     this.#asking = true;
     return "ask";
   }

@@ -15,20 +15,22 @@ import {
   type SettleResult,
   SettleWriteError,
   type SignalOptions,
-  type SubscribeOptions,
   type Subscription,
-  type TransportContext,
   unlessAborted,
 } from "@bq/core/transport";
+import { NoDelayError, type Place } from "./admin.ts";
 import type { RabbitMessage, RabbitProperties } from "./client.ts";
-import type { BrokerConnection } from "./connection.ts";
-import type { Arrived, ConsumerChannel, Died, Source } from "./consumer_channel.ts";
-import { copyProperties, deliveryOf, recordProperties } from "./message.ts";
-import type { Confirms, PendingPublish } from "./publisher.ts";
+import type { Arrived, ConsumerChannel, Died, Source, SourceSetup } from "./consumer_channel.ts";
+import {
+  copyProperties,
+  deliveriesOf,
+  deliveryOf,
+  recordProperties,
+  returnedProperties,
+} from "./message.ts";
+import type { PendingPublish, Publisher } from "./publisher.ts";
 import { PullSource } from "./pull.ts";
-import { type KnownQueues, PushSource } from "./push.ts";
-import { NoDelayError, type Place, type Queues } from "./queues.ts";
-import { Returns } from "./returns.ts";
+import { PushSource } from "./push.ts";
 
 /** Longest local delay, in milliseconds; the `consumer_timeout` of the broker must not end the channel meanwhile. */
 const MAX_LOCAL_DELAY_MS = 30_000;
@@ -36,37 +38,16 @@ const MAX_LOCAL_DELAY_MS = 30_000;
 /** Longest settle, in milliseconds; the worker abandons one after 30 s. */
 const MAX_SETTLE_MS = 25_000;
 
-/** Options of a source of messages. */
-export interface SubscriptionSetup extends SubscriptionParts {
-  /** Counts unsettled messages of the worker, those that it is settling included. */
-  unsettled(): number;
-  /** Returns a message that the worker never received; close() waits for it. */
-  giveBack(arrived: Arrived): void;
-}
-
 /** Options of {@linkcode RabbitmqSubscription}. */
-export interface SubscriptionParts {
-  /** Name of the queue. */
-  readonly queue: string;
-  /** The connection for receiving. */
-  readonly broker: BrokerConnection;
-  /** Prepares the queue. */
-  readonly queues: Queues;
+export interface SubscriptionParts extends Omit<SourceSetup, "unsettled" | "giveBack"> {
   /** Writes copies and records. */
-  readonly confirms: Confirms;
+  readonly publisher: Publisher;
   /** Makes a pending publish of a message, with its delay. */
   pending(place: Place, body: Uint8Array, properties: RabbitProperties): PendingPublish;
-  /** Clock and events. */
-  readonly context: TransportContext;
-  /** Options of `subscribe`. */
-  readonly options: SubscribeOptions;
   /** Way of receiving: the broker pushes messages, or the worker fetches them. */
   readonly receive: "consume" | "get";
-  readonly pollIntervalMs: number;
   /** User of the connection. */
   readonly user: string | undefined;
-  /** Queues that count deliveries, as far as it is known. */
-  readonly known: KnownQueues;
   /** Most deliveries; a snapshot's are counted. */
   readonly budget: number;
   /** Called when the subscription is closed. */
@@ -77,10 +58,10 @@ export interface SubscriptionParts {
 export class RabbitmqSubscription implements Subscription {
   /** One: a receive that finds messages resolves at once, a second one could only wait. */
   readonly maxConcurrentReceives: number = 1;
-  readonly #setup: SubscriptionSetup;
+  readonly #setup: SubscriptionParts & SourceSetup;
   readonly #source: Source;
   readonly #returns: Returns;
-  readonly #held: Map<Delivery, Arrived> = new Map();
+  readonly #unsettled: Map<Delivery, Arrived> = new Map();
   /** Writes in progress, each with the channel of its message. */
   readonly #writes: Map<Promise<unknown>, ConsumerChannel> = new Map();
   readonly #ending: () => void;
@@ -91,7 +72,7 @@ export class RabbitmqSubscription implements Subscription {
 
   /** @param parts Queue, connection and options. */
   constructor(parts: SubscriptionParts) {
-    const unsettled = (): number => this.#held.size + this.#writes.size;
+    const unsettled = (): number => this.#unsettled.size + this.#writes.size;
     const giveBack = (arrived: Arrived): void => void this.#giveBack(arrived);
     const setup = { ...parts, unsettled, giveBack };
     this.#setup = setup;
@@ -133,7 +114,7 @@ export class RabbitmqSubscription implements Subscription {
       // The channel died since the message arrived: the broker has requeued it.
       if (one.consumerChannel.dead) continue;
       const delivery = deliveryOf(queue, one.message);
-      this.#held.set(delivery, one);
+      this.#unsettled.set(delivery, one);
       taken.push(delivery);
     }
     return taken;
@@ -147,7 +128,7 @@ export class RabbitmqSubscription implements Subscription {
   // deno-lint-ignore require-await
   async #settle(delivery: Delivery, settlement: Settlement): Promise<SettleResult> {
     this.#assertOpen("settle");
-    const arrived = this.#held.get(delivery);
+    const arrived = this.#unsettled.get(delivery);
     if (arrived === undefined) return "expired";
     const { message, consumerChannel } = arrived;
     if (settlement.kind === "deadLetterNatively") {
@@ -156,7 +137,7 @@ export class RabbitmqSubscription implements Subscription {
         `Cannot dead-letter a message of '${delivery.queue}' natively: that is what a policy of the queue is for`,
       );
     }
-    this.#held.delete(delivery);
+    this.#unsettled.delete(delivery);
     switch (settlement.kind) {
       case "ack":
         return consumerChannel.ack(message) ? "settled" : "expired";
@@ -184,7 +165,7 @@ export class RabbitmqSubscription implements Subscription {
 
   /** The message of an unsettled delivery, as it came. */
   messageOf(delivery: Delivery): RabbitMessage | undefined {
-    return this.#held.get(delivery)?.message;
+    return this.#unsettled.get(delivery)?.message;
   }
 
   close(options: SignalOptions = {}): Promise<void> {
@@ -209,23 +190,23 @@ export class RabbitmqSubscription implements Subscription {
     arrived: Arrived,
     pending: PendingPublish,
   ): Promise<"settled" | "expired"> {
-    const { confirms, context: { clock } } = this.#setup;
+    const { publisher, context: { clock } } = this.#setup;
     const { consumerChannel, message } = arrived;
     const { queue } = pending.place;
     const startedMs = clock.elapsed();
-    const [outcome] = await confirms.publish(queue, [pending], consumerChannel.ended);
+    const [outcome] = await publisher.publish(queue, [pending], consumerChannel.ended);
     if (outcome?.status === "confirmed") {
       return consumerChannel.ack(message) ? "settled" : "expired";
     }
     const cause = outcome?.error;
     if (cause?.cause instanceof NoDelayError && !consumerChannel.dead) {
-      await this.#hold(pending.place, consumerChannel);
+      await this.#delayLocally(pending.place, consumerChannel);
       const undelayed = this.#setup.pending({ queue }, pending.body, pending.properties);
       return await this.#replace(delivery, arrived, undelayed);
     }
     // The worker has abandoned a settle that took longer, and does not settle it again.
     if (clock.elapsed() - startedMs > MAX_SETTLE_MS) void this.#giveBack(arrived);
-    else if (!consumerChannel.dead) this.#held.set(delivery, arrived);
+    else if (!consumerChannel.dead) this.#unsettled.set(delivery, arrived);
     throw new SettleWriteError(
       `Cannot write what replaces a message of '${delivery.queue}' to '${queue}': ${cause?.message}`,
       { cause },
@@ -233,7 +214,7 @@ export class RabbitmqSubscription implements Subscription {
   }
 
   /** Delays locally, where the broker cannot; the end of receiving ends the delay. */
-  async #hold({ delayMs = 0 }: Place, consumerChannel: ConsumerChannel): Promise<void> {
+  async #delayLocally({ delayMs = 0 }: Place, consumerChannel: ConsumerChannel): Promise<void> {
     const { signal, end } = firstOf([consumerChannel.ended, this.#stopped.signal]);
     const { clock } = this.#setup.context;
     await clock.sleep(Math.min(delayMs, MAX_LOCAL_DELAY_MS), signal).finally(end);
@@ -263,7 +244,7 @@ export class RabbitmqSubscription implements Subscription {
 
   #lose(consumerChannel: ConsumerChannel, cause: Error, alone: boolean): void {
     const { options, context, queue } = this.#setup;
-    const lost = [...this.#held].filter(([, arrived]) =>
+    const lost = [...this.#unsettled].filter(([, arrived]) =>
       arrived.consumerChannel === consumerChannel
     );
     if (alone) {
@@ -271,7 +252,7 @@ export class RabbitmqSubscription implements Subscription {
       context.emit({ type: "warning", code: "channelLost", message });
     }
     for (const [delivery] of lost) {
-      this.#held.delete(delivery);
+      this.#unsettled.delete(delivery);
       options.lost(delivery, cause);
     }
   }
@@ -288,8 +269,8 @@ export class RabbitmqSubscription implements Subscription {
     try {
       // The end of the channel requeues as well, but that counts where the broker counts.
       await unlessAborted(this.#source.quiet(), signal, () => {});
-      for (const arrived of this.#held.values()) void this.#giveBack(arrived);
-      this.#held.clear();
+      for (const arrived of this.#unsettled.values()) void this.#giveBack(arrived);
+      this.#unsettled.clear();
       await Promise.all(this.#writes.keys());
       // It does not wait beyond the signal for a broker that does not answer.
       await unlessAborted(this.#source.close(), signal, () => {});
@@ -302,5 +283,70 @@ export class RabbitmqSubscription implements Subscription {
   #assertOpen(verb: string): void {
     if (this.#closing === undefined) return;
     throw closedError(`${verb} on '${this.#setup.queue}'`, "the subscription is closed");
+  }
+}
+
+/**
+ * Count of deliveries from which a message is returned as a copy. The client cannot read the limit of the
+ * queue; a `basic.nack` below this count is safe for every limit of two and more.
+ */
+const COPIED_FROM = 2;
+
+/** First and longest back-off before a refused copy is written again, in milliseconds. */
+const INITIAL_WAIT_MS = 100;
+const MAX_WAIT_MS = 5_000;
+
+/**
+ * Returns messages. A `basic.nack` and the end of a channel count on a quorum queue, and beyond its limit
+ * the broker drops the message; an acknowledgement after a confirmed copy does not count.
+ */
+class Returns {
+  readonly #setup: SubscriptionParts;
+  #refused = false;
+
+  /** @param setup Queue, writer and events. */
+  constructor(setup: SubscriptionParts) {
+    this.#setup = setup;
+  }
+
+  /**
+   * Returns a message: at once by `basic.nack`, or as a copy at the end of the queue where the broker has
+   * counted deliveries of it. It never rejects.
+   *
+   * @returns True when it was returned; false when the broker has requeued it, or does so when the channel ends.
+   */
+  async giveBack(arrived: Arrived): Promise<boolean> {
+    const { message, consumerChannel } = arrived;
+    if (consumerChannel.dead) return false;
+    if (deliveriesOf(message.properties.headers) < COPIED_FROM) {
+      return consumerChannel.giveBack(message);
+    }
+    return await this.#copy(arrived);
+  }
+
+  /** Writes a copy until it is confirmed, or until nothing can be settled on the channel any more. */
+  async #copy({ message, consumerChannel }: Arrived): Promise<boolean> {
+    const { queue, publisher, pending, context, user } = this.#setup;
+    const { content, properties } = message;
+    const body = new Uint8Array(content.buffer, content.byteOffset, content.byteLength);
+    const copy = pending({ queue }, body, returnedProperties(properties, user));
+    for (let waitMs = INITIAL_WAIT_MS; !consumerChannel.ended.aborted; waitMs *= 2) {
+      const [outcome] = await publisher.publish(queue, [copy], consumerChannel.ended);
+      if (outcome?.status === "confirmed") return consumerChannel.ack(message);
+      if (consumerChannel.ended.aborted) break;
+      this.#warnOnce(outcome?.error);
+      await context.clock.sleep(Math.min(waitMs, MAX_WAIT_MS), consumerChannel.ended);
+    }
+    return false;
+  }
+
+  #warnOnce(error: Error | undefined): void {
+    if (this.#refused) return;
+    this.#refused = true;
+    const { queue, context } = this.#setup;
+    const message =
+      `a message of '${queue}' that is returned cannot be copied to the end of its queue, ` +
+      `which would not count as a delivery; it is tried again: ${error?.message}`;
+    context.emit({ type: "warning", code: "returnRefused", message });
   }
 }

@@ -5,7 +5,6 @@
  */
 
 import {
-  BabelQueueError,
   cannotOpen,
   type Capabilities,
   type Delivery,
@@ -23,9 +22,11 @@ import {
   type TransportContext,
   unlessAborted,
 } from "@bq/core/transport";
+import { assertName, type Bound, type Place, Queues } from "./admin.ts";
 import type { RabbitMessage, RabbitProperties } from "./client.ts";
 import { BrokerConnection } from "./connection.ts";
-import { delayFor, delayQueueOf, DELAYS_MS, MAX_DELAY_MS } from "./delays.ts";
+import type { KnownQueues } from "./consumer_channel.ts";
+import { delayFor, delayQueueOf, MAX_DELAY_MS } from "./delays.ts";
 import { dial, peerOf, userOf } from "./dial.ts";
 import { connectionError } from "./errors.ts";
 import {
@@ -36,9 +37,7 @@ import {
 } from "./message.ts";
 import { type RabbitmqOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { rabbitmqPolicy } from "./policy.ts";
-import { Confirms, type PendingPublish } from "./publisher.ts";
-import type { KnownQueues } from "./push.ts";
-import { type Bound, nameTrouble, type Place, Queues } from "./queues.ts";
+import { type PendingPublish, Publisher } from "./publisher.ts";
 import { RabbitmqSubscription } from "./subscription.ts";
 
 /**
@@ -73,9 +72,9 @@ interface Opened {
   readonly in: BrokerConnection;
   readonly queuesOut: Queues;
   readonly queuesIn: Queues;
-  readonly publishes: Confirms;
+  readonly publishes: Publisher;
   /** Copies and records, which must not wait behind publishes. */
-  readonly copies: Confirms;
+  readonly copies: Publisher;
 }
 
 class OnRabbitmq implements Transport {
@@ -139,7 +138,7 @@ class OnRabbitmq implements Transport {
     messages: readonly Outgoing[],
     options: SignalOptions = {},
   ): Promise<readonly PublishOutcome[]> {
-    const { publishes } = this.#parted(`publish to '${queue}'`);
+    const { publishes } = this.#use(`publish to '${queue}'`);
     assertName(queue);
     refuseDelays(queue, messages, this.capabilities.publishDelay);
     options.signal?.throwIfAborted();
@@ -148,9 +147,9 @@ class OnRabbitmq implements Transport {
   }
 
   async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
-    const opened = this.#parted(`subscribe to '${queue}'`);
+    const opened = this.#use(`subscribe to '${queue}'`);
     assertName(queue);
-    const { context, in: broker, queuesIn: queues, copies: confirms } = opened;
+    const { context, in: broker, queuesIn: queues, copies: publisher } = opened;
     await broker.open();
     this.#learn(queue);
     const { receive, pollIntervalMs } = this.#options;
@@ -158,7 +157,7 @@ class OnRabbitmq implements Transport {
       queue,
       broker,
       queues,
-      confirms,
+      publisher,
       pending: (place, body, properties) => this.#pending(place, body, properties, true),
       context,
       options,
@@ -184,20 +183,16 @@ class OnRabbitmq implements Transport {
    * subscriptions.
    */
   async size(queue: string): Promise<QueueSize> {
-    const { out, queuesOut } = this.#parted(`count '${queue}'`);
+    const { out, queuesOut } = this.#use(`count '${queue}'`);
     assertName(queue);
     const mine = [...this.#subscriptions].filter((one) => one.queue === queue);
-    const delays = this.#options.delayExchange === undefined ? DELAYS_MS : [];
-    const names = delays.map((ms) => delayQueueOf(queue, ms)).filter((name) => !nameTrouble(name));
     try {
       await out.open();
-      const [ready = 0, ...delayed] = await Promise.all(
-        [queue, ...names].map((name) => queuesOut.countOrNone(name)),
-      );
+      const { ready, delayed } = await queuesOut.size(queue);
       const loads = mine.map((one) => one.load);
       return {
         ready: ready + loads.reduce((sum, { buffered }) => sum + buffered, 0),
-        delayed: delayed.reduce((sum, count) => sum + count, 0),
+        delayed,
         inFlight: loads.reduce((sum, { inFlight }) => sum + inFlight, 0),
       };
     } catch (error) {
@@ -240,8 +235,8 @@ class OnRabbitmq implements Transport {
         context.emit({ type: "warning", code: "headersLost", message });
       },
     };
-    const publishes = new Confirms(setup);
-    const copies = new Confirms({ ...setup, unsentMs: MAX_UNSENT_MS });
+    const publishes = new Publisher(setup);
+    const copies = new Publisher({ ...setup, unsentMs: MAX_UNSENT_MS });
     return { context, out, in: inward, queuesOut, queuesIn, publishes, copies };
   }
 
@@ -277,7 +272,7 @@ class OnRabbitmq implements Transport {
     if (type !== undefined && !this.#known.has(queue)) this.#known.set(queue, type === "quorum");
   }
 
-  #parted(verb: string): Opened {
+  #use(verb: string): Opened {
     if (this.#opened !== undefined) return this.#opened;
     throw notOpen(verb, "RabbitMQ", this.#closed);
   }
@@ -334,10 +329,4 @@ async function waiting({ in: broker, queuesIn }: Opened, queue: string): Promise
       broker.connection === undefined ? broker.trouble : error,
     );
   }
-}
-
-function assertName(queue: string): void {
-  const trouble = nameTrouble(queue);
-  if (trouble === undefined) return;
-  throw new BabelQueueError("invalid_option", `Cannot use queue '${queue}': ${trouble}`);
 }

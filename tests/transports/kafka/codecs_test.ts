@@ -6,13 +6,13 @@
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
-import kafkajs from "kafkajs";
 import { COMPRESSIONS, loadCodecs } from "../../../transports/kafka/records/codecs.ts";
-import { registerCodecs } from "../../../transports/kafka/clients/kafkajs/codecs.ts";
+import { registerCodecs } from "../../../transports/kafka/clients/kafkajs/fetch.ts";
 import { outcomeOf } from "../../../transports/kafka/publisher.ts";
 import { kafka } from "@bq/kafka";
 import type { OutgoingRecord } from "../../../transports/kafka/client.ts";
 import { test } from "../../fixtures/harness.ts";
+import kafkajs from "kafkajs";
 
 const SIZES = [0, 1, 100, 70_000, 3_000_000];
 

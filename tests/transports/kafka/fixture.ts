@@ -5,7 +5,6 @@
  */
 
 import { Buffer } from "node:buffer";
-import kafkajs from "kafkajs";
 import { systemClock } from "@bq/core/codec";
 import {
   createTopics,
@@ -19,8 +18,9 @@ import type { TransportContext, TransportEvent } from "@bq/core/transport";
 import { fieldText } from "../../fixtures/bytes.ts";
 import { context } from "../../fixtures/context.ts";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
-import { awaitTopics } from "../../../transports/kafka/admin.ts";
+import { awaitTopics } from "../../../transports/kafka/topics.ts";
 import { eventually } from "../../fixtures/harness.ts";
+import kafkajs from "kafkajs";
 
 /** Times that let a test see a rebalance soon, in milliseconds. */
 export const FAST = {

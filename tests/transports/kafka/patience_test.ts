@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { SettleWriteError } from "@bq/core/transport";
 import { fakeClock, settleOne } from "@bq/core/testing";
-import type { Producing } from "../../../transports/kafka/publisher.ts";
+import type { Publisher } from "../../../transports/kafka/publisher.ts";
 import { Reinjection } from "../../../transports/kafka/tiers/reinjection.ts";
 import type { KafkaClient } from "../../../transports/kafka/client.ts";
 import { resolveBroker } from "../../../transports/kafka/options.ts";
@@ -33,7 +33,7 @@ test("a re-injector that cannot commit what it wrote commits it later, and does 
     broker: resolveBroker({ retryTiersMs: [1_000] }),
     queues: ["shop"],
     client: { consumer } as KafkaClient,
-    producing: { writeTogether } as unknown as Producing,
+    publisher: { writeTogether } as unknown as Publisher,
     clock,
     emit: (event) => event.type === "warning" && warnings.push(event.message),
   });
@@ -61,7 +61,7 @@ test("a record whose settle took longer than the worker waits is handed out agai
     queue: "shop",
     topic: "shop",
     tiersMs: [1_000],
-    producing: { write: () => [writing.promise] } as unknown as Producing,
+    publisher: { write: () => [writing.promise] } as unknown as Publisher,
     context: { clock, random: () => 0, bytes: (n) => new Uint8Array(n), emit: () => {} },
     options: { prefetch: 1, receiving: new AbortController().signal, lost: () => {} },
     ends: undefined,

@@ -9,8 +9,8 @@ import { kafka, type KafkaClient, kafkajsClient, platformaticClient } from "@bq/
 import { fakeClock } from "@bq/core/testing";
 import { type Clock, settledWithin, systemClock } from "@bq/core/transport";
 import { context } from "../../fixtures/context.ts";
-import { awaitTopics } from "../../../transports/kafka/admin.ts";
-import { Questions } from "../../../transports/kafka/clients/kafkajs/admin.ts";
+import { awaitTopics } from "../../../transports/kafka/topics.ts";
+import { AdminPool } from "../../../transports/kafka/clients/kafkajs/admin.ts";
 import type { KafkajsAdmin, KafkajsLike } from "../../../transports/kafka/clients/kafkajs/types.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -130,7 +130,7 @@ function slowQuestion(clock: Clock) {
   const answering = Promise.withResolvers<void>();
   const did: string[] = [];
   const disconnect = (): Promise<void> => Promise.resolve(void did.push("disconnect"));
-  const questions = new Questions(remembering([{ disconnect }]), clock);
+  const questions = new AdminPool(remembering([{ disconnect }]), clock);
   questions.ask(() => answering.promise.then(() => did.push("answer"))).catch(() => {});
   const close = async (signal?: AbortSignal): Promise<void> => {
     await questions.close(signal);

@@ -11,7 +11,7 @@ import { Buffer } from "node:buffer";
 import { ConnectionError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { BrokerConnection } from "../../../transports/rabbitmq/connection.ts";
-import { type Bound, Queues } from "../../../transports/rabbitmq/queues.ts";
+import { type Bound, Queues } from "../../../transports/rabbitmq/admin.ts";
 import { resolveOptions } from "../../../transports/rabbitmq/options.ts";
 import { userOf } from "../../../transports/rabbitmq/dial.ts";
 import {

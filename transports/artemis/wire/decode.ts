@@ -6,30 +6,8 @@
  */
 
 import { Buffer } from "node:buffer";
-import { bodyOf, type ReadBody } from "../message.ts";
-import type { AmqpContext, AmqpMap, AmqpMessage, AmqpSession } from "./amqp.ts";
+import type { AmqpContext, AmqpMap, AmqpMessage, AmqpSession, Codec, Typed } from "../client.ts";
 import { isReadable, skim, type Skimmed } from "./skim.ts";
-
-/** The encoder and decoder of a client's container. */
-export interface Codec {
-  readonly message: {
-    decode(bytes: Uint8Array): AmqpMessage;
-    /** Bytes as a body; without it the client would take them for a value. */
-    data_section(bytes: Uint8Array): unknown;
-  };
-  readonly types: { readonly Reader: new (bytes: Uint8Array) => Reader };
-}
-
-interface Reader {
-  remaining(): number;
-  read(): Typed;
-}
-
-/** A value with its type; the client writes it back as that. */
-interface Typed {
-  readonly value: unknown;
-  readonly descriptor?: { readonly value: unknown };
-}
 
 /** The parts of a message that a copy takes over, each value with the type that it came as. */
 export interface TypedParts {
@@ -183,4 +161,56 @@ function mapOf(items: readonly Typed[] = []): AmqpMap {
 
 function given(value: Typed | undefined): Typed | undefined {
   return value?.value === null || value?.value === undefined ? undefined : value;
+}
+
+/** A section of bytes or of a list as rhea reads it. */
+interface BodySection {
+  readonly typecode: number;
+  readonly content: unknown;
+}
+
+/** A received body. */
+export interface ReadBody {
+  readonly body: Uint8Array;
+  /** It is of a kind that carries no envelope. */
+  readonly undecodable: boolean;
+}
+
+const DATA_SECTION = 0x75;
+
+const utf8 = new TextEncoder();
+
+/**
+ * Reads a body section. What is neither text nor bytes is shown as JSON, for the record of it.
+ *
+ * @param section The section as rhea gives it.
+ * @returns The bytes.
+ */
+export function bodyOf(section: unknown): ReadBody {
+  if (typeof section === "string") return { body: utf8.encode(section), undecodable: false };
+  if (section instanceof Uint8Array) return { body: dataOf(section), undecodable: false };
+  if (section === undefined || section === null) {
+    return { body: new Uint8Array(), undecodable: false };
+  }
+  const { typecode, content } = section as Partial<BodySection>;
+  const parts: readonly unknown[] = Array.isArray(content) ? content : [content];
+  if (typecode === DATA_SECTION && parts.every((part) => part instanceof Uint8Array)) {
+    const body = parts.length === 1 ? parts[0]! : Buffer.concat(parts);
+    return { body: dataOf(body), undecodable: false };
+  }
+  return { body: utf8.encode(shown(content ?? section)), undecodable: true };
+}
+
+/** Not a Buffer, whose methods differ; the same memory. */
+function dataOf(bytes: Uint8Array): Uint8Array {
+  return new Uint8Array(bytes.buffer, bytes.byteOffset, bytes.byteLength);
+}
+
+function shown(value: unknown): string {
+  try {
+    return JSON.stringify(value, (_, inner) => typeof inner === "bigint" ? String(inner) : inner) ??
+      String(value);
+  } catch {
+    return "a body that is neither text nor bytes";
+  }
 }

@@ -6,7 +6,7 @@
  */
 
 import { Buffer } from "node:buffer";
-import type { AmqpMessage } from "./amqp.ts";
+import type { AmqpMessage } from "../client.ts";
 
 /** A map of texts alone. */
 export type Texts = Readonly<Record<string, string>>;

@@ -6,7 +6,7 @@
  */
 
 import type { Buffer } from "node:buffer";
-import type { AmqpMap } from "./amqp.ts";
+import type { AmqpMap } from "../client.ts";
 
 /** Bytes of a value behind its constructor, by the upper half of that; other values say their size. */
 const WIDTHS: Readonly<Record<number, number>> = { 4: 0, 5: 1, 6: 2, 7: 4, 8: 8, 9: 16 };

@@ -12,9 +12,9 @@ import type { KafkaClientOptions } from "../options.ts";
 import { kafkajsClient, type KafkajsLike } from "./kafkajs/client.ts";
 
 /** Longest time for a connection, in milliseconds. */
-const CONNECT_MS = 5_000;
+const CONNECT_TIMEOUT_MS = 5_000;
 /** Longest time for the answer to a request, in milliseconds. */
-const REQUEST_MS = 10_000;
+const REQUEST_TIMEOUT_MS = 10_000;
 /** Silence after which a connection is probed, in milliseconds. */
 const KEEP_ALIVE_MS = 60_000;
 /** Wait of a socket that was ended for the other end, in milliseconds. */
@@ -40,8 +40,8 @@ export async function ownClient(connection: KafkaClientOptions): Promise<KafkaCl
   const sockets = new Sockets(connection["socketFactory"] as typeof open | undefined);
   const kafka = new kafkajs.Kafka({
     clientId: "babelqueue",
-    connectionTimeout: CONNECT_MS,
-    requestTimeout: REQUEST_MS,
+    connectionTimeout: CONNECT_TIMEOUT_MS,
+    requestTimeout: REQUEST_TIMEOUT_MS,
     logLevel: NO_LOG,
     ...connection,
     socketFactory: sockets.open,

@@ -14,20 +14,20 @@ import {
   within,
 } from "@bq/core/transport";
 import type { ConsumerEvents, IncomingRecord, KafkaConsumer, PartitionOffset } from "../client.ts";
-import { connectionError, isMovedOn, patiently } from "../errors.ts";
-import { LeaderWatch } from "../leaders.ts";
+import { connectionError, isMovedOn, whenReady } from "../errors.ts";
+import { LeaderChanges } from "../partitions.ts";
 import { type ReceivedBatch, ReceivedRecords, type ReceivedRecordsEvents } from "./received.ts";
 
 /** Interval between two tries of a commit, in milliseconds. */
 const RETRY_INTERVAL_MS = 100;
 /** Longest single wait of a late commit for the member to be one again, in milliseconds. */
-const JOIN_MS = 1_000;
+const JOIN_TIMEOUT_MS = 1_000;
 /** Time-out of a commit with its tries, in milliseconds. */
 const TIMEOUT_MS = 15_000;
 /** Time-out of one answer to a commit, in milliseconds. */
-const ANSWER_MS = 30_000;
+const ANSWER_TIMEOUT_MS = 30_000;
 /** Wait of leaving for a start that is under way, in milliseconds. */
-const STARTING_MS = 1_000;
+const START_TIMEOUT_MS = 1_000;
 
 /** The parts of a membership. */
 export interface MembershipSetup extends Omit<ReceivedRecordsEvents, "passed"> {
@@ -62,7 +62,7 @@ export class Membership {
   readonly receiving: ReceivedRecords;
   readonly #setup: MembershipSetup;
   readonly #ended: AbortController = new AbortController();
-  readonly #leaders: LeaderWatch;
+  readonly #leaders: LeaderChanges;
   #waiting: Waiting[] = [];
   #open = 0;
   #idle: (() => void) | undefined;
@@ -78,7 +78,7 @@ export class Membership {
       this.#commit(received, offset).catch(() => {});
     };
     this.receiving = new ReceivedRecords({ ...setup, passed }, setup.ahead);
-    this.#leaders = new LeaderWatch((topic, partitions) => setup.leaderless?.(topic, partitions));
+    this.#leaders = new LeaderChanges((topic, partitions) => setup.leaderless?.(topic, partitions));
   }
 
   /** True when it is in the group, as far as it knows. */
@@ -144,7 +144,7 @@ export class Membership {
     this.#ended.abort();
     if (this.#starting !== undefined) {
       // One that does not come to its end, with a broker that is away, stops by itself when it does.
-      if (!await settledWithin(this.#starting, STARTING_MS, this.#setup.clock)) return;
+      if (!await settledWithin(this.#starting, START_TIMEOUT_MS, this.#setup.clock)) return;
     }
     const consumer = this.#consumer;
     this.#consumer = undefined;
@@ -156,7 +156,7 @@ export class Membership {
     const { clock, doing } = this.#setup;
     const { signal: over, end } = firstOf([signal, this.#ended.signal]);
     try {
-      await patiently(clock, () => this.#joinOnce(), { signal: over });
+      await whenReady(clock, () => this.#joinOnce(), { signal: over });
     } catch (error) {
       if (over.aborted) throw closedError(doing, "it was closed meanwhile");
       throw connectionError(doing, error);
@@ -225,11 +225,11 @@ export class Membership {
   async #answered(commit: Promise<void>): Promise<void> {
     const ended = this.#ended.signal;
     const late = (): never => {
-      const why = ended.aborted ? "before the end" : `within ${ANSWER_MS} ms`;
+      const why = ended.aborted ? "before the end" : `within ${ANSWER_TIMEOUT_MS} ms`;
       throw new Error(`no answer to a commit ${why}`);
     };
     const answer = (over: AbortSignal): Promise<void> => unlessAborted(commit, over, late);
-    await within(ANSWER_MS, this.#setup.clock, ended, answer);
+    await within(ANSWER_TIMEOUT_MS, this.#setup.clock, ended, answer);
   }
 
   /** The group may have moved on: then the next join decides who has the partition. */
@@ -242,7 +242,7 @@ export class Membership {
     const signal = this.#ended.signal;
     if (isMovedOn(error) && !signal.aborted) {
       const join = (over: AbortSignal) => unlessAborted(joined, over, () => {});
-      await within(JOIN_MS, clock, signal, join);
+      await within(JOIN_TIMEOUT_MS, clock, signal, join);
     } else {
       await clock.sleep(RETRY_INTERVAL_MS, signal);
     }

@@ -20,12 +20,12 @@ export interface ReceivedBatch {
 
 interface ReceivedBatchState extends ReceivedBatch {
   lost: boolean;
-  readonly line: Line;
+  readonly state: PartitionState;
   readonly records: IncomingRecord[];
 }
 
 /** One partition. */
-interface Line extends TopicPartition {
+interface PartitionState extends TopicPartition {
   /** Records that wait for a handler. */
   readonly waiting: IncomingRecord[];
   /** Where the partition goes on behind them. */
@@ -56,7 +56,7 @@ export interface ReceivedRecordsEvents {
 export class ReceivedRecords {
   readonly #events: ReceivedRecordsEvents;
   readonly #ahead: boolean;
-  readonly #lines: Map<string, Line> = new Map();
+  readonly #partitions: Map<string, PartitionState> = new Map();
   #memberId: string | undefined;
   #joined: PromiseWithResolvers<void> = Promise.withResolvers();
   #closed = false;
@@ -76,8 +76,8 @@ export class ReceivedRecords {
   }
 
   /** Number of records that a handler has. */
-  get inHand(): number {
-    return [...this.#lines.values()].reduce(
+  get inFlight(): number {
+    return [...this.#partitions.values()].reduce(
       (sum, { received }) => sum + (received?.records.length ?? 0),
       0,
     );
@@ -85,32 +85,32 @@ export class ReceivedRecords {
 
   /** Returns true when somebody works on a record. */
   works({ topic, partition, offset }: PartitionOffset): boolean {
-    const received = this.#lines.get(keyOf({ topic, partition }))?.received;
+    const received = this.#partitions.get(keyOf({ topic, partition }))?.received;
     return received !== undefined && received.records.some((record) => record.offset === offset);
   }
 
   /** The partitions of this member, each with where it goes on behind what waits. */
   get positions(): readonly (TopicPartition & { readonly position: bigint | undefined })[] {
-    return [...this.#lines.values()];
+    return [...this.#partitions.values()];
   }
 
   /** The partitions of this member, from now on. */
   assigned(memberId: string, partitions: readonly TopicPartition[]): readonly PartitionOffset[] {
-    const before = new Map(this.#lines);
+    const before = new Map(this.#partitions);
     // A member that got a new id was out of the group: others may have gone on from its last commit.
     const stayed = this.#memberId === memberId;
     this.#memberId = memberId;
-    this.#lines.clear();
+    this.#partitions.clear();
     const goOn: PartitionOffset[] = [];
     for (const { topic, partition } of partitions) {
       const key = keyOf({ topic, partition });
-      const line = stayed ? before.get(key) : undefined;
-      this.#lines.set(key, line ?? newLine(topic, partition));
-      if (line === undefined) continue;
+      const state = stayed ? before.get(key) : undefined;
+      this.#partitions.set(key, state ?? newState(topic, partition));
+      if (state === undefined) continue;
       before.delete(key);
       // A fetch that was under way may still bring what was taken before.
-      line.caughtUp = false;
-      if (line.position !== undefined) goOn.push({ topic, partition, offset: line.position });
+      state.caughtUp = false;
+      if (state.position !== undefined) goOn.push({ topic, partition, offset: state.position });
     }
     this.#lose(before.values(), "it was assigned to another member of the group");
     this.#hasJoined();
@@ -123,48 +123,48 @@ export class ReceivedRecords {
     records: readonly IncomingRecord[],
     nextOffset: bigint,
   ): Promise<void> | undefined {
-    const line = this.#lines.get(keyOf(place));
-    if (line === undefined || this.#closed) return undefined;
-    if (line.caughtUp) this.#restart(line, records);
-    line.caughtUp = true;
-    const known = line.position;
+    const state = this.#partitions.get(keyOf(place));
+    if (state === undefined || this.#closed) return undefined;
+    if (state.caughtUp) this.#restart(state, records);
+    state.caughtUp = true;
+    const known = state.position;
     const fresh = known === undefined ? records : records.filter(({ offset }) => offset >= known);
-    if (known === undefined || nextOffset > known) line.position = nextOffset;
-    for (const record of fresh) line.waiting.push(record);
-    if (fresh.length > 0) line.limit = fresh.length >> 1;
-    if (fresh.length > 0 && line.received === undefined) this.#events.available();
-    this.#pass(line);
-    if (this.#hasRoom(line)) return undefined;
-    return (line.room ??= Promise.withResolvers()).promise;
+    if (known === undefined || nextOffset > known) state.position = nextOffset;
+    for (const record of fresh) state.waiting.push(record);
+    if (fresh.length > 0) state.limit = fresh.length >> 1;
+    if (fresh.length > 0 && state.received === undefined) this.#events.available();
+    this.#pass(state);
+    if (this.#hasRoom(state)) return undefined;
+    return (state.room ??= Promise.withResolvers()).promise;
   }
 
   /** Takes one record of up to that many partitions. */
   take(max: number): ReceivedBatch[] {
     const taken: ReceivedBatch[] = [];
-    for (const [key, line] of [...this.#lines]) {
+    for (const [key, state] of [...this.#partitions]) {
       if (taken.length >= max) break;
-      const record = line.received === undefined ? line.waiting.shift() : undefined;
+      const record = state.received === undefined ? state.waiting.shift() : undefined;
       if (record === undefined) continue;
-      const { topic, partition } = line;
-      const received = { partition: { topic, partition }, records: [record], lost: false, line };
-      line.received = received;
+      const { topic, partition } = state;
+      const received = { partition: { topic, partition }, records: [record], lost: false, state };
+      state.received = received;
       taken.push(received);
       // Behind the others, so that no partition waits for ever.
-      this.#lines.delete(key);
-      this.#lines.set(key, line);
-      this.#makeRoom(line);
+      this.#partitions.delete(key);
+      this.#partitions.set(key, state);
+      this.#makeRoom(state);
     }
     return taken;
   }
 
   /** Adds the next records of the partition, as long as they are wanted. */
   extend(received: ReceivedBatch, max: number, wanted: (record: IncomingRecord) => boolean): void {
-    const { line, records } = received as ReceivedBatchState;
-    if (line.received !== received) return;
-    while (records.length < max && line.waiting[0] !== undefined && wanted(line.waiting[0])) {
-      records.push(line.waiting.shift()!);
+    const { state, records } = received as ReceivedBatchState;
+    if (state.received !== received) return;
+    while (records.length < max && state.waiting[0] !== undefined && wanted(state.waiting[0])) {
+      records.push(state.waiting.shift()!);
     }
-    this.#makeRoom(line);
+    this.#makeRoom(state);
   }
 
   /**
@@ -172,12 +172,13 @@ export class ReceivedRecords {
    * came, this is also behind what needs no handling.
    */
   behind(received: ReceivedBatch, count: number): bigint {
-    const { line, records } = received as ReceivedBatchState;
+    const { state, records } = received as ReceivedBatchState;
     const next = records[count - 1]!.offset + 1n;
-    const last = records.length === count && line.waiting.length === 0 && !this.#closed;
-    const { position } = line;
-    const passing = last && line.received === received && position !== undefined && position > next;
-    return line.settled = passing ? position : next;
+    const last = records.length === count && state.waiting.length === 0 && !this.#closed;
+    const { position } = state;
+    const passing = last && state.received === received && position !== undefined &&
+      position > next;
+    return state.settled = passing ? position : next;
   }
 
   /** Done with: the partition goes on behind it. */
@@ -192,46 +193,46 @@ export class ReceivedRecords {
 
   /** True when records wait, be it behind one that somebody works on. */
   get holds(): boolean {
-    for (const { waiting } of this.#lines.values()) if (waiting.length > 0) return true;
+    for (const { waiting } of this.#partitions.values()) if (waiting.length > 0) return true;
     return false;
   }
 
   /** True when `take` would return a record. */
   get hasAvailable(): boolean {
-    for (const line of this.#lines.values()) {
-      if (line.received === undefined && line.waiting.length > 0) return true;
+    for (const state of this.#partitions.values()) {
+      if (state.received === undefined && state.waiting.length > 0) return true;
     }
     return false;
   }
 
   /** The member is out of the group: nothing of this is its own any more. */
   end(reason: string): void {
-    const lines = [...this.#lines.values()];
-    this.#lines.clear();
+    const states = [...this.#partitions.values()];
+    this.#partitions.clear();
     this.#memberId = undefined;
-    this.#lose(lines, reason);
+    this.#lose(states, reason);
     this.#hasJoined();
   }
 
   /** Takes nothing in any more, and forgets what waits. What somebody works on can still be settled. */
   close(): void {
     this.#closed = true;
-    for (const line of this.#lines.values()) line.waiting.length = 0;
+    for (const state of this.#partitions.values()) state.waiting.length = 0;
   }
 
   /**
    * Records below the offset at which the partition goes on are of another log: no commit may follow for
    * a record of the old one, since it would move the offset of the new one.
    */
-  #restart(line: Line, records: readonly IncomingRecord[]): void {
-    const { topic, partition, position } = line;
+  #restart(state: PartitionState, records: readonly IncomingRecord[]): void {
+    const { topic, partition, position } = state;
     const first = records[0];
     if (position === undefined || first === undefined || first.offset >= position) return;
     const place = `partition ${partition} of '${topic}'`;
-    this.#lose([line], `it begins anew at offset ${first.offset}`);
-    line.position = undefined;
-    line.settled = undefined;
-    line.room = undefined;
+    this.#lose([state], `it begins anew at offset ${first.offset}`);
+    state.position = undefined;
+    state.settled = undefined;
+    state.room = undefined;
     this.#events.restarted?.(
       { topic, partition },
       `${place} begins anew at offset ${first.offset}, below ${position}: everything in it is taken`,
@@ -239,13 +240,13 @@ export class ReceivedRecords {
   }
 
   /** Nothing of it waits or is worked on, and it goes on further than was settled. */
-  #pass(line: Line): void {
-    const { topic, partition, position, settled } = line;
-    if (this.#closed || line.received !== undefined || line.waiting.length > 0) return;
+  #pass(state: PartitionState): void {
+    const { topic, partition, position, settled } = state;
+    if (this.#closed || state.received !== undefined || state.waiting.length > 0) return;
     if (position === undefined || (settled !== undefined && position <= settled)) return;
-    line.settled = position;
+    state.settled = position;
     const current = (): boolean =>
-      this.#lines.get(keyOf(line)) === line && line.settled === position && !this.#closed;
+      this.#partitions.get(keyOf(state)) === state && state.settled === position && !this.#closed;
     const passed: ReceivedBatch = {
       partition: { topic, partition },
       records: [],
@@ -257,24 +258,24 @@ export class ReceivedRecords {
   }
 
   #release(received: ReceivedBatch, again: readonly IncomingRecord[]): void {
-    const { line } = received as ReceivedBatchState;
-    if (line.received !== received) return;
-    line.received = undefined;
-    if (!this.#closed) line.waiting.unshift(...again);
-    this.#makeRoom(line);
-    if (line.waiting.length > 0) this.#events.available();
-    else this.#pass(line);
+    const { state } = received as ReceivedBatchState;
+    if (state.received !== received) return;
+    state.received = undefined;
+    if (!this.#closed) state.waiting.unshift(...again);
+    this.#makeRoom(state);
+    if (state.waiting.length > 0) this.#events.available();
+    else this.#pass(state);
   }
 
-  #lose(lines: Iterable<Line>, reason: string): void {
-    for (const line of lines) {
-      line.room?.resolve();
-      const { received } = line;
-      line.received = undefined;
-      line.waiting.length = 0;
+  #lose(states: Iterable<PartitionState>, reason: string): void {
+    for (const state of states) {
+      state.room?.resolve();
+      const { received } = state;
+      state.received = undefined;
+      state.waiting.length = 0;
       if (received === undefined) continue;
       received.lost = true;
-      const place = `partition ${line.partition} of '${line.topic}'`;
+      const place = `partition ${state.partition} of '${state.topic}'`;
       this.#events.lost(received, new Error(`Lost ${place}: ${reason}`));
     }
   }
@@ -284,19 +285,19 @@ export class ReceivedRecords {
     this.#joined = Promise.withResolvers();
   }
 
-  #hasRoom(line: Line): boolean {
-    if (!this.#ahead && line.received !== undefined) return false;
-    return line.waiting.length <= (this.#ahead ? line.limit : 0);
+  #hasRoom(state: PartitionState): boolean {
+    if (!this.#ahead && state.received !== undefined) return false;
+    return state.waiting.length <= (this.#ahead ? state.limit : 0);
   }
 
-  #makeRoom(line: Line): void {
-    if (line.room === undefined || !this.#hasRoom(line)) return;
-    line.room.resolve();
-    line.room = undefined;
+  #makeRoom(state: PartitionState): void {
+    if (state.room === undefined || !this.#hasRoom(state)) return;
+    state.room.resolve();
+    state.room = undefined;
   }
 }
 
-function newLine(topic: string, partition: number): Line {
+function newState(topic: string, partition: number): PartitionState {
   const waiting: IncomingRecord[] = [];
   return {
     topic,

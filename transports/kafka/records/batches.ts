@@ -10,8 +10,9 @@
  */
 
 import type { Buffer } from "node:buffer";
+import type { ConsumerSetup, IncomingRecord, PartitionOffset, RecordHeaders } from "../client.ts";
+import { keyOf } from "../partitions.ts";
 import type { Codecs } from "./codecs.ts";
-import type { IncomingRecord, PartitionOffset, RecordHeaders } from "../client.ts";
 
 /** A transaction that was aborted. */
 export interface Aborted {
@@ -253,4 +254,61 @@ class RecordCursor {
     }
     return headers;
   }
+}
+
+/** Wait before a batch that could not be read is fetched again, in milliseconds. */
+export const LOOK_INTERVAL_MS = 15_000;
+
+/**
+ * Reads the batches of one group member. A batch that cannot be read blocks its own partition and causes
+ * one warning. The member fetches it again at intervals, because an operator may delete it.
+ */
+export class BatchReader {
+  readonly #setup: Pick<ConsumerSetup, "groupId" | "events">;
+  readonly #codecs: Codecs;
+  readonly #faults: Map<string, BatchFault> = new Map();
+
+  /**
+   * @param setup Whom to tell.
+   * @param codecs What decompresses.
+   */
+  constructor(setup: Pick<ConsumerSetup, "groupId" | "events">, codecs: Codecs) {
+    this.#setup = setup;
+    this.#codecs = codecs;
+  }
+
+  /**
+   * Reads what came of a partition.
+   *
+   * @returns It; `blocked` when the first batch of it cannot be read, so that fetching again is of no use
+   * for now.
+   */
+  read(from: PartitionOffset, raw: RawRecords): FetchedRecords & { readonly blocked: boolean } {
+    const key = keyOf(from);
+    const before = this.#faults.get(key);
+    const read = readBatches(from, raw, this.#codecs, before);
+    const { fault, next } = read;
+    const blocked = fault !== undefined && next === from.offset;
+    if (!blocked) this.#faults.delete(key);
+    else if (before?.offset !== fault.offset || before.mark !== fault.mark) {
+      this.#faults.set(key, fault);
+      this.#setup.events.undecodable?.(from, faultText(from, fault, this.#setup.groupId));
+    }
+    return { ...read, blocked };
+  }
+}
+
+function faultText(
+  { topic, partition }: PartitionOffset,
+  fault: BatchFault,
+  group: string,
+): string {
+  const { offset, lastOffset, reason } = fault;
+  const place = `offset ${offset} of partition ${partition} of '${topic}'`;
+  const until = lastOffset === undefined ? "" : `, in a batch up to offset ${lastOffset}`;
+  const behind = lastOffset === undefined ? "behind the batch" : `to ${lastOffset + 1n}`;
+  return `Cannot read ${place}${until}: ${reason}; the partition waits there, the others go on. ` +
+    `To leave the batch out, stop the workers of the group '${group}' and set its committed offset ` +
+    `${behind} (kafka-consumer-groups --reset-offsets), or delete the records before it ` +
+    `(kafka-delete-records), which a running worker notices`;
 }

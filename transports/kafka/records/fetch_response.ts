@@ -16,8 +16,8 @@ export interface SplitFetch {
   readonly partitions: readonly RawRecords[];
 }
 
-const OLDEST = 4;
-const NEWEST = 18;
+const MIN_VERSION = 4;
+const MAX_VERSION = 18;
 /** From this version on there is the first offset of the log. */
 const LOG_START = 5;
 /** A session, and an error of the whole. */
@@ -40,7 +40,7 @@ const NOTHING = Buffer.alloc(0);
  * @returns Undefined when the version is not known.
  */
 export function splitFetch(version: number, answer: Buffer): SplitFetch | undefined {
-  if (version < OLDEST || version > NEWEST) return undefined;
+  if (version < MIN_VERSION || version > MAX_VERSION) return undefined;
   const flexible = version >= FLEXIBLE;
   const cursor = new AnswerCursor(answer, flexible);
   const partitions: RawRecords[] = [];

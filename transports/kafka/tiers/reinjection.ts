@@ -9,16 +9,15 @@ import {
   settledWithin,
   type TransportEvent,
   type TransportWarningCode,
-  unlessAborted,
 } from "@bq/core/transport";
 import type { IncomingRecord, KafkaClient } from "../client.ts";
 import { connectionError, textOf } from "../errors.ts";
 import { Membership } from "../groups/membership.ts";
 import type { ReceivedBatch } from "../groups/received.ts";
-import { NO_LEADER, noLeaderText } from "../leaders.ts";
 import { forwardRecord } from "../message.ts";
 import type { ResolvedBroker } from "../options.ts";
-import { MAX_BATCH_BYTES, type Producing, sizeOf } from "../publisher.ts";
+import { NO_LEADER, noLeaderText } from "../partitions.ts";
+import { MAX_BATCH_BYTES, type Publisher, sizeOf } from "../publisher.ts";
 import { retryTopic } from "./tiers.ts";
 
 /** Most records of a partition that are forwarded in one go. */
@@ -26,7 +25,7 @@ const MAX_RUN = 200;
 /** Wait before a record that could not be written is tried again, in milliseconds. Contract: K14. */
 const RETRY_INTERVAL_MS = 1_000;
 /** Longest time for the end of what is under way, in milliseconds. */
-const END_MS = 10_000;
+const DRAIN_TIMEOUT_MS = 10_000;
 /** Longest wait before the group is joined again, in milliseconds. */
 const MAX_BACK_OFF_MS = 30_000;
 
@@ -39,7 +38,7 @@ export interface ReinjectionSetup {
   /** The reader. */
   readonly client: KafkaClient;
   /** The writer. */
-  readonly producing: Producing;
+  readonly publisher: Publisher;
   /** Time. */
   readonly clock: Clock;
   /** Whom to tell. */
@@ -147,7 +146,7 @@ export class Reinjection {
       await this.#membership.leave().catch(() => {});
     };
     this.#membership.receiving.close();
-    await settledWithin(end(), END_MS, this.#setup.clock);
+    await settledWithin(end(), DRAIN_TIMEOUT_MS, this.#setup.clock);
     this.#membership.end();
   }
 
@@ -211,9 +210,9 @@ export class Reinjection {
   }
 
   async #write(records: readonly IncomingRecord[]): Promise<void> {
-    const { clock, producing } = this.#setup;
+    const { clock, publisher } = this.#setup;
     const nowMs = clock.now();
-    await producing.writeTogether(records.map((record) => forwardRecord(record, nowMs)));
+    await publisher.writeTogether(records.map((record) => forwardRecord(record, nowMs)));
   }
 
   /** A listener that throws cannot end the work. */
@@ -231,62 +230,5 @@ export class Reinjection {
       const tierMs = this.#tiers.get(record.topic) ?? 0;
       this.#due.set(record, dueMs(record.timestampMs, tierMs, nowMs));
     }
-  }
-}
-
-/** The parts of the re-injections inside a worker's process. */
-export interface ReinjectionsSetup {
-  readonly broker: ResolvedBroker;
-  readonly client: KafkaClient;
-  readonly producing: Producing;
-  readonly clock: Clock;
-  emit(event: TransportEvent): void;
-}
-
-interface Running {
-  users: number;
-  readonly stopping: AbortController;
-  readonly ended: Promise<void>;
-}
-
-/** The re-injectors that run beside a transport's subscriptions: one a queue, while it is worked on. */
-export class Reinjections {
-  readonly #setup: ReinjectionsSetup;
-  readonly #running: Map<string, Running> = new Map();
-  readonly #ending: Set<Promise<void>> = new Set();
-
-  /** @param setup What they work with. */
-  constructor(setup: ReinjectionsSetup) {
-    this.#setup = setup;
-  }
-
-  /** A queue is worked on. */
-  acquire(queue: string): void {
-    const running = this.#running.get(queue);
-    if (running !== undefined) return void running.users++;
-    const stopping = new AbortController();
-    const { emit } = this.#setup;
-    const ended = new Reinjection({ ...this.#setup, queues: [queue] }).run(stopping.signal).catch(
-      (error) => emit({ type: "warning", code: "reinject", message: (error as Error).message }),
-    );
-    this.#running.set(queue, { users: 1, stopping, ended });
-  }
-
-  /** A subscription of the queue has ended; resolves when its re-injector, if it was the last, has too. */
-  async release(queue: string): Promise<void> {
-    const running = this.#running.get(queue);
-    if (running === undefined || --running.users > 0) return;
-    this.#running.delete(queue);
-    running.stopping.abort();
-    const ending = running.ended.finally(() => this.#ending.delete(ending));
-    this.#ending.add(ending);
-    await ending;
-  }
-
-  /** Ends all of them; `signal` waits no longer. */
-  async close(signal: AbortSignal | undefined): Promise<void> {
-    for (const running of this.#running.values()) running.users = 1;
-    for (const queue of [...this.#running.keys()]) void this.release(queue);
-    await unlessAborted(Promise.all([...this.#ending]), signal, () => {});
   }
 }

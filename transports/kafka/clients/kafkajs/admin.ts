@@ -1,5 +1,5 @@
 /**
- * Questions to the brokers about topics and groups, on admin clients of `kafkajs`.
+ * Requests to the brokers about topics and groups, on admin clients of `kafkajs`.
  *
  * @module
  */
@@ -21,7 +21,7 @@ const TIMEOUT_MS = 1_000;
  * read what the first one has just loaded for another topic. One is kept for the next question, unless
  * it met an error: its metadata may be the cause, and it keeps that for minutes.
  */
-export class Questions {
+export class AdminPool {
   #kafka: KafkajsLike;
   #retry: Record<string, unknown>;
   readonly #clock: Clock;
@@ -57,12 +57,12 @@ export class Questions {
    * The same on a client that was asked nothing before: some questions look again at every topic that
    * their client ever knew of, and fail with one that is gone.
    */
-  askAnew<T>(question: (admin: KafkajsAdmin) => Promise<T>): Promise<T> {
+  askFresh<T>(question: (admin: KafkajsAdmin) => Promise<T>): Promise<T> {
     return this.#ask(undefined, question);
   }
 
   /**
-   * Questions are answered again.
+   * Accepts requests again.
    *
    * @param kafka What makes clients from now on.
    * @param retry How they ask again.

@@ -4,8 +4,8 @@
  * @module
  */
 
-import { Buffer } from "node:buffer";
 import { closedError, type SignalOptions, unlessAborted } from "@bq/core/transport";
+import { Buffer } from "node:buffer";
 import type {
   ConsumerSetup,
   KafkaClient,
@@ -18,16 +18,13 @@ import type {
   RecordHeaders,
   WriteOptions,
 } from "../../client.ts";
+import { isNoLeader, NoLeaderError, NotYetError, PartialWriteError } from "../../errors.ts";
+import { LEADERLESS, Partitioner } from "../../partitions.ts";
 import { COMPRESSIONS } from "../../records/codecs.ts";
-import { isNoLeader, NotYetError } from "../../errors.ts";
-import { Partitioner } from "../../partitions.ts";
-import { LEADERLESS, NoLeaderError, PartialWriteError } from "../../leaders.ts";
-import { clusterMaker, type KafkajsCluster, type PartitionMetadata } from "./cluster.ts";
-import { kafkajsReader } from "./fetch.ts";
-import { Life } from "./session.ts";
-import { registerCodecs } from "./codecs.ts";
+import { AdminPool, partitionsOf, RETRY } from "./admin.ts";
+import { clusterMaker, type KafkajsCluster, type PartitionMetadata, Session } from "./cluster.ts";
 import { KafkajsMember } from "./consumer.ts";
-import { partitionsOf, Questions, RETRY } from "./admin.ts";
+import { kafkajsReader, registerCodecs } from "./fetch.ts";
 import type { KafkajsLike, KafkajsMessage, KafkajsProducer } from "./types.ts";
 
 export type { KafkajsLike };
@@ -77,13 +74,13 @@ class Kafkajs implements KafkaClient {
   /** Opens a reader without a group, where the client is built as expected. */
   readonly reader?: () => Promise<KafkaReader>;
   /** The same for producers. */
-  #producing!: KafkajsLike;
-  #life!: Life;
+  #publisher!: KafkajsLike;
+  #session!: Session;
   /** Cluster of the last producer. */
   #made: KafkajsCluster | undefined;
   readonly #idempotent: boolean;
   readonly #partitioner: Partitioner = new Partitioner();
-  readonly #questions: Questions;
+  readonly #admins: AdminPool;
   readonly #closing: Set<Promise<void>> = new Set();
   #codecs: Promise<void> | undefined;
   #closed = false;
@@ -94,23 +91,23 @@ class Kafkajs implements KafkaClient {
   constructor(kafka: KafkajsLike, idempotent: boolean) {
     this.#kafka = kafka;
     this.#idempotent = idempotent;
-    this.#questions = new Questions(kafka);
+    this.#admins = new AdminPool(kafka);
     this.#begin();
     if (clusterMaker(kafka) !== undefined) this.reader = () => this.#read();
   }
 
   async connect(): Promise<void> {
     this.#closed = false;
-    if (this.#life.over) this.#begin();
-    this.#questions.open();
+    if (this.#session.over) this.#begin();
+    this.#admins.open();
     await this.#writing().connected;
   }
 
   #begin(): void {
-    const life = this.#life = new Life();
-    this.#producing = life.kafka(this.#kafka, { made: (cluster) => this.#made = cluster });
-    const asking = life.kafka(this.#kafka, { skipLeaderless: true });
-    this.#questions.open(asking, life.retry(RETRY));
+    const session = this.#session = new Session();
+    this.#publisher = session.kafka(this.#kafka, { made: (cluster) => this.#made = cluster });
+    const asking = session.kafka(this.#kafka, { skipLeaderless: true });
+    this.#admins.open(asking, session.retry(RETRY));
   }
 
   async send(
@@ -141,12 +138,12 @@ class Kafkajs implements KafkaClient {
   }
 
   consumer(setup: ConsumerSetup): KafkaConsumer {
-    return new KafkajsMember(this.#kafka, setup, this.#life);
+    return new KafkajsMember(this.#kafka, setup, this.#session);
   }
 
   async #read(): Promise<KafkaReader> {
     if (this.#closed) throw closedError("read from Kafka", "the client is closed");
-    const kafka = this.#life.kafka(this.#kafka, { skipLeaderless: true });
+    const kafka = this.#session.kafka(this.#kafka, { skipLeaderless: true });
     const cluster = clusterMaker(kafka)!({
       allowAutoTopicCreation: false,
       metadataMaxAge: METADATA_MAX_AGE_MS,
@@ -155,7 +152,7 @@ class Kafkajs implements KafkaClient {
   }
 
   partitions(topics: readonly string[]): Promise<ReadonlyMap<string, number>> {
-    return this.#questions.ask(async (admin) => {
+    return this.#admins.ask(async (admin) => {
       const found = new Map<string, number>();
       for (const topic of new Set(topics)) {
         const count = await partitionsOf(admin, topic);
@@ -169,7 +166,7 @@ class Kafkajs implements KafkaClient {
     topic: string,
     { skipLeaderless = false }: RangeOptions = {},
   ): Promise<readonly PartitionRange[]> {
-    return this.#questions.ask(async (admin) => {
+    return this.#admins.ask(async (admin) => {
       const found = (await admin.fetchTopicOffsets(topic)).map(({ partition, low, high }) => ({
         partition,
         low: BigInt(low),
@@ -188,7 +185,7 @@ class Kafkajs implements KafkaClient {
   }
 
   committed(groupId: string, topic: string): Promise<ReadonlyMap<number, bigint>> {
-    return this.#questions.ask(async (admin) => {
+    return this.#admins.ask(async (admin) => {
       const [found] = await admin.fetchOffsets({ groupId, topics: [topic] });
       return new Map(
         (found?.partitions ?? [])
@@ -201,7 +198,7 @@ class Kafkajs implements KafkaClient {
   configs(
     topics: readonly string[],
   ): Promise<ReadonlyMap<string, ReadonlyMap<string, string>>> {
-    return this.#questions.askAnew(async (admin) => {
+    return this.#admins.askFresh(async (admin) => {
       const { resources } = await admin.describeConfigs({
         includeSynonyms: false,
         resources: topics.map((name) => ({ type: TOPIC, name })),
@@ -214,7 +211,7 @@ class Kafkajs implements KafkaClient {
   }
 
   async createTopics(topics: readonly NewTopic[]): Promise<void> {
-    await this.#questions.askAnew((admin) =>
+    await this.#admins.askFresh((admin) =>
       admin.createTopics({
         // The client waits for leaders, but not for a broker that has not heard of the topic.
         waitForLeaders: false,
@@ -233,9 +230,9 @@ class Kafkajs implements KafkaClient {
     const writer = this.#writer;
     this.#writer = undefined;
     if (writer !== undefined) this.#end(writer.producer);
-    const ended = Promise.allSettled([this.#questions.close(signal), ...this.#closing]);
+    const ended = Promise.allSettled([this.#admins.close(signal), ...this.#closing]);
     await unlessAborted(ended, signal, () => {});
-    this.#life.end();
+    this.#session.end();
   }
 
   /** One request for each leader, so that one that is gone fails no record of another. */
@@ -331,11 +328,11 @@ class Kafkajs implements KafkaClient {
     if (this.#closed) throw closedError("write to Kafka", "the client is closed");
     if (this.#writer !== undefined) return this.#writer;
     this.#made = undefined;
-    const producer = this.#producing.producer({
+    const producer = this.#publisher.producer({
       idempotent: this.#idempotent,
       allowAutoTopicCreation: false,
       metadataMaxAge: METADATA_MAX_AGE_MS,
-      retry: this.#life.retry(),
+      retry: this.#session.retry(),
       createPartitioner: () => ({ topic, message, partitionMetadata }: Place) =>
         this.#place(topic, message, partitionMetadata),
     });

@@ -7,9 +7,10 @@
  * @module
  */
 
+import { systemClock } from "@bq/core/transport";
 import type { Buffer } from "node:buffer";
+import { LEADERLESS } from "../../partitions.ts";
 import type { KafkajsLike } from "./types.ts";
-import { LEADERLESS } from "../../leaders.ts";
 
 /** A partition in a broker's metadata. */
 export interface PartitionMetadata {
@@ -202,12 +203,12 @@ function prepare(cluster: KafkajsCluster, hooks: ClusterHooks): void {
   const refresh = brokerPool.refreshMetadata.bind(brokerPool);
   brokerPool.refreshMetadata = async (topics) => {
     await refresh(topics);
-    const told = brokerPool.metadata?.topicMetadata ?? [];
-    if (told.some(hasLeaderless) && brokerPool.metadataExpireAt !== null) {
+    const metadata = brokerPool.metadata?.topicMetadata ?? [];
+    if (metadata.some(hasLeaderless) && brokerPool.metadataExpireAt !== null) {
       const sooner = (brokerPool.metadataMaxAge ?? 0) - LEADERLESS_MAX_AGE_MS;
       brokerPool.metadataExpireAt -= Math.max(0, sooner);
     }
-    hooks.refreshed?.(told);
+    hooks.refreshed?.(metadata);
   };
   if (hooks.skipLeaderless) skipLeaderless(cluster);
   hooks.made?.(cluster);
@@ -283,4 +284,156 @@ function tolerantProtocol({ request, response }: Protocol, none: boolean): Proto
 function withoutError(partition: PartitionMetadata): PartitionMetadata {
   if (!ABOUT_A_LEADER.has(partition.partitionErrorCode)) return partition;
   return { ...partition, partitionErrorCode: 0 };
+}
+
+/** Retry options of the client; waits are short, since nothing can cancel one under way. */
+interface RetryOptions {
+  readonly initialRetryTime: number;
+  readonly maxRetryTime: number;
+  readonly multiplier: number;
+  readonly factor: number;
+  readonly retries: number;
+}
+
+/** Some ten seconds. */
+const RETRY: RetryOptions = {
+  initialRetryTime: 300,
+  maxRetryTime: 1_000,
+  multiplier: 2,
+  factor: 0.2,
+  retries: 11,
+};
+/** Errors of the program itself, which are met again. */
+const OF_THE_PROGRAM: ReadonlySet<string> = new Set([
+  "RangeError",
+  "ReferenceError",
+  "SyntaxError",
+  "TypeError",
+]);
+
+/** The clusters between a connect and a close. It ends their retries, whose timers would keep the process alive. */
+export class Session {
+  readonly #over: AbortController = new AbortController();
+  readonly #open: Set<KafkajsCluster> = new Set();
+
+  /** True when it has ended. */
+  get over(): boolean {
+    return this.#over.signal.aborted;
+  }
+
+  /**
+   * Options for a producer, a consumer or an admin client: it tries no more once this has ended.
+   *
+   * @param options What is not as usual.
+   */
+  retry(options: Partial<RetryOptions> = {}): Record<string, unknown> {
+    const { retries, ...rest } = { ...RETRY, ...options };
+    return { ...rest, retries: { valueOf: () => this.over ? 0 : retries } };
+  }
+
+  /**
+   * A `Kafka` whose clusters end with this.
+   *
+   * @param kafka The `Kafka`.
+   * @param hooks What else is done with them.
+   */
+  kafka(kafka: KafkajsLike, hooks: ClusterHooks = {}): KafkajsLike {
+    const options = { ...RETRY, ...userRetry(kafka) };
+    return withClusters(kafka, {
+      ...hooks,
+      made: (cluster) => {
+        cluster.retry = this.retry(options);
+        cluster.retrier = cluster.brokerPool.retrier = (work) => this.#tried(work, options);
+        this.#follow(cluster);
+        hooks.made?.(cluster);
+      },
+    });
+  }
+
+  /** Ends every connection, with whatever waits on it, and every wait. */
+  end(): void {
+    this.#over.abort();
+    for (const { brokerPool: { brokers, seedBroker } } of this.#open) {
+      for (const broker of Object.values(brokers)) destroy(broker);
+      if (seedBroker !== undefined) destroy(seedBroker);
+    }
+  }
+
+  #follow(cluster: KafkajsCluster): void {
+    const { connect, disconnect, brokerPool } = cluster;
+    const { createBroker } = brokerPool;
+    brokerPool.createBroker = (options) => {
+      if (this.over) throw new ClosedError();
+      return createBroker(options);
+    };
+    cluster.connect = () => {
+      this.#open.add(cluster);
+      return connect.call(cluster);
+    };
+    cluster.disconnect = async () => {
+      await disconnect.call(cluster);
+      this.#open.delete(cluster);
+    };
+  }
+
+  /** As the client does it, but that the wait ends with this. */
+  #tried<T>(work: Retried<T>, options: RetryOptions): Promise<T> {
+    const { initialRetryTime, maxRetryTime, multiplier, retries } = options;
+    const { promise, resolve, reject } = Promise.withResolvers<T>();
+    let bailed = false;
+    const bail = (error?: Error): void => {
+      bailed = true;
+      reject(error ?? new Error("Aborted"));
+    };
+    const attempt = async (count: number, waitMs: number): Promise<void> => {
+      try {
+        resolve(await work(bail, count, waitMs));
+      } catch (error) {
+        if (bailed) return;
+        if (!isRetriable(error)) return reject(new GivenUpError(error, "KafkaJSNonRetriableError"));
+        if (count < retries) await systemClock.sleep(waitMs, this.#over.signal);
+        if (count >= retries || this.over) {
+          return reject(new GivenUpError(error, "KafkaJSNumberOfRetriesExceeded"));
+        }
+        await attempt(count + 1, Math.min(waitMs * multiplier, maxRetryTime));
+      }
+    };
+    void attempt(0, initialRetryTime);
+    return promise;
+  }
+}
+
+/** Neither is asked again by what called it. */
+class GivenUpError extends Error {
+  override readonly name: string;
+  readonly retriable: boolean = false;
+
+  constructor(error: unknown, name: string) {
+    const { message, cause } = error as Error;
+    super(message, { cause: cause ?? error });
+    this.name = name;
+  }
+}
+
+/** The error of a call that is under way at the end. */
+class ClosedError extends Error {
+  readonly retriable: boolean = false;
+
+  constructor() {
+    super("the client is closed");
+  }
+}
+
+function isRetriable(error: unknown): boolean {
+  const { retriable, name } = error as { readonly retriable?: boolean; readonly name: string };
+  return retriable !== false && !OF_THE_PROGRAM.has(name);
+}
+
+/** A client on it would connect again, and wait for a broker that does not answer. */
+function destroy({ connectionPool }: KafkajsBroker): void {
+  for (const connection of connectionPool?.pool ?? []) {
+    connection.connect = () => Promise.reject(new ClosedError());
+    // The client only clears up behind an error.
+    connection.socket?.destroy(new ClosedError());
+  }
 }

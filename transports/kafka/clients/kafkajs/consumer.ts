@@ -22,13 +22,15 @@ import {
   topicsOf,
 } from "../../groups/assignment.ts";
 import { keyOf, partitionOf } from "../../partitions.ts";
-import type { FetchedRecords, RawRecords } from "../../records/batches.ts";
+import {
+  BatchReader,
+  type FetchedRecords,
+  LOOK_INTERVAL_MS,
+  type RawRecords,
+} from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
-import { LOOK_INTERVAL_MS, Reading } from "../../records/reading.ts";
-import { leaderlessOf, type TopicMetadata } from "./cluster.ts";
-import { registerCodecs } from "./codecs.ts";
-import { readFetches } from "./fetch.ts";
-import { Life } from "./session.ts";
+import { leaderlessOf, Session, type TopicMetadata } from "./cluster.ts";
+import { readFetches, registerCodecs } from "./fetch.ts";
 import type {
   KafkajsAssigner,
   KafkajsBatchPayload,
@@ -38,7 +40,6 @@ import type {
   KafkajsOffsets,
   KafkajsRecord,
 } from "./types.ts";
-import { faultOf } from "./watch.ts";
 
 /**
  * Time that a batch may keep the client from fetching before its partition is paused instead, in
@@ -48,7 +49,7 @@ const GRACE_MS = 20;
 /** Age at which it asks again for the partitions of a topic: the member joins again when there are more. */
 const METADATA_MAX_AGE_MS = 30_000;
 /** Wait for a member that could not be started, in milliseconds. */
-const LEAVING_MS = 10_000;
+const LEAVE_TIMEOUT_MS = 10_000;
 
 interface JoinEvent {
   readonly memberId: string;
@@ -61,7 +62,7 @@ export class KafkajsMember implements KafkaConsumer {
   readonly #consumer: Consumer;
   /** Which partitions wait for room, by name; this object's own, since the client forgets it or keeps it too long. */
   readonly #full: Map<string, Promise<void>> = new Map();
-  #reading: Reading | undefined;
+  #reader: BatchReader | undefined;
   #commit: ((offsets: KafkajsOffsets) => Promise<void>) | undefined;
   readonly #committing: Set<Promise<void>> = new Set();
   #started: PromiseWithResolvers<void> | undefined;
@@ -70,11 +71,11 @@ export class KafkajsMember implements KafkaConsumer {
   /**
    * @param kafka What makes consumers.
    * @param setup How it works.
-   * @param life The time that it may live.
+   * @param session Ends its connections.
    */
-  constructor(kafka: KafkajsLike, setup: ConsumerSetup, life: Life = new Life()) {
+  constructor(kafka: KafkajsLike, setup: ConsumerSetup, session: Session = new Session()) {
     this.#setup = setup;
-    const hooked = life.kafka(kafka, {
+    const hooked = session.kafka(kafka, {
       made: (cluster) => readFetches(cluster, (from, raw) => this.#read(from, raw)),
       refreshed: (topics) => this.#looked(topics),
       skipLeaderless: true,
@@ -90,7 +91,7 @@ export class KafkajsMember implements KafkaConsumer {
       maxBytesPerPartition: setup.maxBytesPerPartition,
       allowAutoTopicCreation: false,
       // The membership starts another consumer; a restart by the client itself is never in time.
-      retry: { ...life.retry(), restartOnFailure: () => Promise.resolve(false) },
+      retry: { ...session.retry(), restartOnFailure: () => Promise.resolve(false) },
     });
     this.#consumer.on("consumer.group_join", ({ payload }) => this.#joined(payload as JoinEvent));
     this.#consumer.on(
@@ -112,13 +113,13 @@ export class KafkajsMember implements KafkaConsumer {
       await Promise.race([started.promise, this.#run().then(() => started.promise)]);
     } catch (error) {
       this.#ended.abort();
-      await settledWithin(this.#consumer.disconnect(), LEAVING_MS, this.#setup.clock);
+      await settledWithin(this.#consumer.disconnect(), LEAVE_TIMEOUT_MS, this.#setup.clock);
       throw error;
     }
   }
 
   async #run(): Promise<void> {
-    this.#reading = new Reading(this.#setup, await loadCodecs());
+    this.#reader = new BatchReader(this.#setup, await loadCodecs());
     // For what the client reads by itself.
     await registerCodecs();
     await this.#consumer.connect();
@@ -228,8 +229,8 @@ export class KafkajsMember implements KafkaConsumer {
   }
 
   #read(from: PartitionOffset, raw: RawRecords): FetchedRecords {
-    const read = this.#reading!.read(from, raw);
-    if (read.received && !this.#over && !this.#full.has(keyOf(from))) {
+    const read = this.#reader!.read(from, raw);
+    if (read.blocked && !this.#over && !this.#full.has(keyOf(from))) {
       this.#pause(from, this.#setup.clock.sleep(LOOK_INTERVAL_MS, this.#ended.signal));
     }
     return read;
@@ -313,4 +314,89 @@ async function countsOf(
     counts.set(topic, cluster.findTopicPartitionMetadata(topic).length);
   }
   return counts;
+}
+
+/** Silence of the client beyond the longest wait that the group may ask of it, in milliseconds. */
+const SILENCE_MS = 10_000;
+/** Steps of waiting after which it hangs: a process that was asleep has missed one, however long it was. */
+const STEPS = 10;
+/** Answers that lead to a membership. Others say nothing: commits go on beside a consumer that hangs. */
+const JOINING: ReadonlySet<unknown> = new Set(["JoinGroup", "SyncGroup"]);
+
+/** Options of {@linkcode faultOf}. */
+interface LivenessCheck {
+  /** The consumer. */
+  readonly consumer: Pick<Consumer, "on">;
+  /** Its times. */
+  readonly setup: Pick<ConsumerSetup, "sessionTimeoutMs" | "rebalanceTimeoutMs" | "clock">;
+  /** Ends the watch. */
+  readonly over: AbortSignal;
+}
+
+interface Payload {
+  /** Name of the request. */
+  readonly apiName: string;
+  /** The broker that is fetched from. */
+  readonly nodeId: unknown;
+}
+
+/**
+ * Waits until a consumer has silently left its group. kafkajs hangs when a request meets the end of its
+ * connection, and keeps fetching without a membership when a second join fails.
+ *
+ * @returns Why; undefined when the watch was ended.
+ */
+async function faultOf({ consumer, setup, over }: LivenessCheck): Promise<string | undefined> {
+  const { sessionTimeoutMs, rebalanceTimeoutMs, clock } = setup;
+  const limitMs = Math.max(sessionTimeoutMs, rebalanceTimeoutMs) + SILENCE_MS;
+  const ended = new AbortController();
+  let fault: string | undefined;
+  const end = (why?: string): void => {
+    fault ??= why;
+    ended.abort();
+  };
+  const stop = (): void => end();
+  over.addEventListener("abort", stop, { once: true });
+  if (over.aborted) stop();
+
+  /** Since it was a member last, or was on its way to be: in steps, and when that was. */
+  let silent = 0;
+  let memberAtMs = clock.elapsed();
+  const member = (): void => {
+    silent = 0;
+    memberAtMs = clock.elapsed();
+  };
+  /** Time that fetches are under way, in steps, by the broker. */
+  const fetching = new Map<unknown, number>();
+  const signs: Readonly<Record<string, (payload: Partial<Payload>) => void>> = {
+    "consumer.connect": member,
+    "consumer.heartbeat": member,
+    "consumer.network.request": ({ apiName }) => {
+      if (JOINING.has(apiName)) member();
+    },
+    "consumer.group_join": () => {
+      member();
+      fetching.clear();
+    },
+    "consumer.fetch_start": ({ nodeId }) => {
+      fetching.set(nodeId, 0);
+      if (clock.elapsed() - memberAtMs <= sessionTimeoutMs) return;
+      end(
+        `the client fetches on, without a sign of life for its session of ${sessionTimeoutMs} ms`,
+      );
+    },
+    "consumer.fetch": ({ nodeId }) => fetching.delete(nodeId),
+  };
+  const listening = Object.entries(signs).map(([name, sign]) =>
+    consumer.on(name, ({ payload }) => sign(payload as Partial<Payload>))
+  );
+  while (!ended.signal.aborted) {
+    await clock.sleep(limitMs / STEPS, ended.signal);
+    silent++;
+    for (const [broker, steps] of fetching) fetching.set(broker, steps + 1);
+    if (Math.max(silent, ...fetching.values()) > STEPS) end(`the client hangs for ${limitMs} ms`);
+  }
+  for (const endListening of listening) endListening();
+  over.removeEventListener("abort", stop);
+  return fault;
 }

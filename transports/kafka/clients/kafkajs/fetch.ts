@@ -13,9 +13,9 @@
 
 import type { Buffer } from "node:buffer";
 import type { IncomingRecord, KafkaReader, PartitionOffset, ReadRecords } from "../../client.ts";
-import { NoLeaderError } from "../../leaders.ts";
+import { NoLeaderError } from "../../errors.ts";
 import { type FetchedRecords, type RawRecords, readBatches } from "../../records/batches.ts";
-import { loadCodecs } from "../../records/codecs.ts";
+import { COMPRESSIONS, loadCodecs } from "../../records/codecs.ts";
 import { splitFetch } from "../../records/fetch_response.ts";
 import type { KafkajsBroker, KafkajsCluster } from "./cluster.ts";
 
@@ -23,7 +23,7 @@ import type { KafkajsBroker, KafkajsCluster } from "./cluster.ts";
 const FETCH = 1;
 /** Where in a batch its format stands, and the oldest that is read here. */
 const FORMAT_AT = 16;
-const OLDEST_FORMAT = 2;
+const MIN_FORMAT = 2;
 
 /** A message that carries what was read. */
 export interface Carrier {
@@ -123,7 +123,7 @@ function lookedUp(lookup: Lookup, read: Read): Lookup {
 }
 
 function isOld({ bytes }: RawRecords): boolean {
-  return bytes.length > FORMAT_AT && bytes.readInt8(FORMAT_AT) < OLDEST_FORMAT;
+  return bytes.length > FORMAT_AT && bytes.readInt8(FORMAT_AT) < MIN_FORMAT;
 }
 
 /** Puts what was read where the client looks for messages. */
@@ -194,4 +194,34 @@ export async function kafkajsReader(cluster: KafkajsCluster): Promise<KafkaReade
     },
     close: () => cluster.disconnect(),
   };
+}
+
+interface KafkajsCodec {
+  compress(encoder: { readonly buffer: Buffer }): Promise<Buffer>;
+  decompress(data: Buffer): Promise<Buffer>;
+}
+
+/** Adds snappy, lz4 and zstd to kafkajs. Its table serves the whole process, so a registered codec stays. */
+export async function registerCodecs(): Promise<void> {
+  const { default: kafkajs } = await import("kafkajs");
+  const { byNumber } = await loadCodecs();
+  const table = kafkajs.CompressionCodecs as unknown as Record<number, () => KafkajsCodec>;
+  for (const number of Object.values(COMPRESSIONS)) {
+    const codec = byNumber.get(number);
+    if (codec === undefined || isThere(table[number])) continue;
+    const made: KafkajsCodec = {
+      compress: async ({ buffer }) => await codec.compress(buffer),
+      decompress: async (data) => await codec.decompress(data),
+    };
+    table[number] = () => made;
+  }
+}
+
+/** In the place of a codec that it lacks the client has one that throws. */
+function isThere(make: (() => KafkajsCodec) | undefined): boolean {
+  try {
+    return make?.() !== undefined;
+  } catch {
+    return false;
+  }
 }

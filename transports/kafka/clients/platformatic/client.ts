@@ -1,5 +1,5 @@
 /**
- * Ends what clients of `@platformatic/kafka` leave behind when a broker does not answer.
+ * The adapter for `@platformatic/kafka`: connecting, writing, topics.
  *
  * @module
  */
@@ -18,11 +18,16 @@ import type {
   RangeOptions,
   WriteOptions,
 } from "../../client.ts";
-import { isUnknownTopic, NotYetError } from "../../errors.ts";
-import { LEADERLESS, NoLeaderError, PartialWriteError } from "../../leaders.ts";
-import { keyOf, Partitioner } from "../../partitions.ts";
+import { isUnknownTopic, NoLeaderError, NotYetError, PartialWriteError } from "../../errors.ts";
+import { keyOf, LEADERLESS, Partitioner } from "../../partitions.ts";
 import { EARLIEST, LATEST, PlatformaticMember } from "./consumer.ts";
-import { fetchRaw, platformaticReader, withLeaderless } from "./fetch.ts";
+import {
+  Clients,
+  fetchRaw,
+  type PlatformaticModule,
+  platformaticReader,
+  withLeaderless,
+} from "./internals.ts";
 
 /** Options of `@platformatic/kafka`, handed on as they are; for instance `sasl`, `tls`, `connectTimeout`. */
 export interface PlatformaticOptions {
@@ -42,9 +47,6 @@ export interface PlatformaticOptions {
 const TOPIC = 2;
 /** The client wants the name of a group of every consumer; this one is never joined. */
 const READER_GROUP = "babelqueue-reader";
-
-/** The module, imported when it is needed first. */
-export type PlatformaticModule = typeof import("@platformatic/kafka");
 
 /**
  * Makes a client of `@platformatic/kafka`. It is this package's own, and closed with the transport.
@@ -336,48 +338,4 @@ function buffer(bytes: Uint8Array | string | null): Buffer | null {
   if (bytes === null) return null;
   if (typeof bytes === "string") return Buffer.from(bytes);
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
-}
-
-interface Connection {
-  readonly socket?: { destroy(): void };
-}
-
-/** The part of a client that is used. */
-export interface Endable {
-  /** Its connections, by address. */
-  readonly connections: Iterable<readonly [string, Connection]> & {
-    close(callback: () => void): unknown;
-  };
-  /** Tells its own parts that it ends: each gives up its wait. */
-  emit(event: "client:close"): unknown;
-}
-
-/** Clients that may have connections. */
-export class Clients {
-  readonly #open: Set<Endable> = new Set();
-
-  /** One was made. */
-  add<C extends Endable>(client: C): C {
-    this.#open.add(client);
-    return client;
-  }
-
-  /** One has ended in order. */
-  delete(client: Endable): void {
-    this.#open.delete(client);
-  }
-
-  /** Ends every connection at once, with whatever waits on it. */
-  destroy(): void {
-    for (const client of this.#open) destroy(client);
-    this.#open.clear();
-  }
-}
-
-/** Ends the connections of one client at once. */
-export function destroy(client: Endable): void {
-  const connections = [...client.connections];
-  client.connections.close(() => {});
-  for (const [, { socket }] of connections) socket?.destroy();
-  client.emit("client:close");
 }

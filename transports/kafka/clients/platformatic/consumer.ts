@@ -14,18 +14,21 @@ import type {
 } from "../../client.ts";
 import { isMovedOn, isOutOfRange } from "../../errors.ts";
 import { range } from "../../groups/assignment.ts";
-import { LEADERLESS } from "../../leaders.ts";
-import { keyOf } from "../../partitions.ts";
-import type { RawRecords } from "../../records/batches.ts";
+import { keyOf, LEADERLESS } from "../../partitions.ts";
+import { BatchReader, LOOK_INTERVAL_MS, type RawRecords } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
-import { LOOK_INTERVAL_MS, Reading } from "../../records/reading.ts";
-import { Clients, destroy, type PlatformaticModule } from "./client.ts";
-import { fetchRaw, withLeaderless } from "./fetch.ts";
+import {
+  Clients,
+  destroy,
+  fetchRaw,
+  type PlatformaticModule,
+  withLeaderless,
+} from "./internals.ts";
 
 /** Wait before what failed is tried again, in milliseconds. */
 const RETRY_INTERVAL_MS = 200;
 /** Time-out for leaving the group, in milliseconds. */
-const LEAVING_MS = 10_000;
+const LEAVE_TIMEOUT_MS = 10_000;
 /** Failures of a fetch or a join in a row after which the member gives up. */
 const MAX_FAILURES = 20;
 /** The client gives a request up before that, in milliseconds. */
@@ -59,7 +62,7 @@ export class PlatformaticMember implements KafkaConsumer {
   #member: Consumer | undefined;
   /** A second one, since an answer that the broker holds back would hold up commits on its connection. */
   #fetcher: Consumer | undefined;
-  #reading: Reading | undefined;
+  #reader: BatchReader | undefined;
   #places: Map<string, Place> = new Map();
   #generation = 0;
   /** True when the broker knew no such place in some partition. */
@@ -92,7 +95,7 @@ export class PlatformaticMember implements KafkaConsumer {
 
   async start(): Promise<void> {
     const module = await this.#load();
-    this.#reading = new Reading(this.#setup, await loadCodecs());
+    this.#reader = new BatchReader(this.#setup, await loadCodecs());
     const { groupId, topics } = this.#setup;
     // The client's own way to try again would commit as whatever member it is by then.
     const options = { ...this.#common, groupId, retries: 0 };
@@ -134,7 +137,7 @@ export class PlatformaticMember implements KafkaConsumer {
   /** Leaves the group, unless that takes too long, and lets go of the connections. */
   async #end(client: Consumer | undefined): Promise<void> {
     if (client === undefined) return;
-    await settledWithin(client.close(true), LEAVING_MS, this.#setup.clock);
+    await settledWithin(client.close(true), LEAVE_TIMEOUT_MS, this.#setup.clock);
     destroy(client);
     this.#clients.delete(client);
   }
@@ -350,8 +353,8 @@ export class PlatformaticMember implements KafkaConsumer {
     if (raw.bytes.length === 0 && !raw.corrupt) return;
     const { topic, partition } = place;
     const offset = place.offset!;
-    const { records, next, received } = this.#reading!.read({ topic, partition, offset }, raw);
-    if (received) {
+    const { records, next, blocked } = this.#reader!.read({ topic, partition, offset }, raw);
+    if (blocked) {
       return this.#pause(place, this.#setup.clock.sleep(LOOK_INTERVAL_MS, this.#stopping.signal));
     }
     if (next === offset) return;

@@ -1,8 +1,7 @@
 /**
- * Takes the records of a fetch of `@platformatic/kafka` out of the answer before the client decodes it,
- * because the client fails with the whole fetch for one batch that it cannot read, and delivers records
- * of aborted transactions. A client finds the version of a request that it speaks with a method of
- * which the package exports the name, and that version sends on a connection what decodes the answer.
+ * Access to `@platformatic/kafka` below its public interface. The client fails a whole fetch for one
+ * unreadable batch, delivers records of aborted transactions, fails on a partition without a leader, and
+ * keeps sockets to a silent broker. The hooks here correct that, mostly through its symbol `kGetApi`.
  *
  * @module
  */
@@ -10,11 +9,10 @@
 import type { Consumer, Reader } from "@platformatic/kafka";
 import type { Buffer } from "node:buffer";
 import type { KafkaReader, PartitionOffset, ReadRecords } from "../../client.ts";
-import { NoLeaderError } from "../../leaders.ts";
+import { NoLeaderError } from "../../errors.ts";
 import { type RawRecords, readBatches } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
 import { splitFetch } from "../../records/fetch_response.ts";
-import type { PlatformaticModule } from "./client.ts";
 
 type Parse = (correlationId: number, apiKey: number, apiVersion: number, reader: Reader) => unknown;
 
@@ -194,4 +192,51 @@ function leaderlessAnswer(error: unknown): unknown {
     OF_A_PARTITION.test(path) && ABOUT_A_LEADER.has(apiId)
   );
   return harmless ? response : undefined;
+}
+
+/** The module, imported when it is needed first. */
+export type PlatformaticModule = typeof import("@platformatic/kafka");
+
+interface PooledConnection {
+  readonly socket?: { destroy(): void };
+}
+
+/** The part of a client that is used. */
+export interface Endable {
+  /** Its connections, by address. */
+  readonly connections: Iterable<readonly [string, PooledConnection]> & {
+    close(callback: () => void): unknown;
+  };
+  /** Tells its own parts that it ends: each gives up its wait. */
+  emit(event: "client:close"): unknown;
+}
+
+/** Clients that may have connections. */
+export class Clients {
+  readonly #open: Set<Endable> = new Set();
+
+  /** One was made. */
+  add<C extends Endable>(client: C): C {
+    this.#open.add(client);
+    return client;
+  }
+
+  /** One has ended in order. */
+  delete(client: Endable): void {
+    this.#open.delete(client);
+  }
+
+  /** Ends every connection at once, with whatever waits on it. */
+  destroy(): void {
+    for (const client of this.#open) destroy(client);
+    this.#open.clear();
+  }
+}
+
+/** Ends the connections of one client at once. */
+export function destroy(client: Endable): void {
+  const connections = [...client.connections];
+  client.connections.close(() => {});
+  for (const [, { socket }] of connections) socket?.destroy();
+  client.emit("client:close");
 }

@@ -1,14 +1,16 @@
 /**
- * Declares and checks queues, delay queues and the delay exchange, once each connection.
+ * Topology and counts: declares and checks queues, delay queues and the delay exchange once for each
+ * connection, and counts their messages.
  *
  * @module
  */
 
-import { type Clock, ConnectionError } from "@bq/core/transport";
+import { BabelQueueError, type Clock, ConnectionError } from "@bq/core/transport";
 import type { RabbitChannel } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { delayArguments, delayQueueOf, RENEW_MS } from "./delays.ts";
+import { delayArguments, delayQueueOf, DELAYS_MS, RENEW_MS } from "./delays.ts";
 import { codeOf, connectionError } from "./errors.ts";
+import { bytesOf, MAX_NAME } from "./message.ts";
 import type { ResolvedOptions } from "./options.ts";
 
 /** A queue that has to exist before a publish or a receive. */
@@ -103,8 +105,17 @@ export class Queues {
     return await this.#look(queue);
   }
 
-  /** As `count`; 0 where there is no such queue. */
-  async countOrNone(queue: string): Promise<number> {
+  /** Counts the messages of a queue and of its delay queues. A queue that does not exist has none. */
+  async size(queue: string): Promise<{ readonly ready: number; readonly delayed: number }> {
+    const delays = this.#options.delayExchange === undefined ? DELAYS_MS : [];
+    const names = delays.map((ms) => delayQueueOf(queue, ms)).filter((name) => !nameTrouble(name));
+    const [ready = 0, ...delayed] = await Promise.all(
+      [queue, ...names].map((name) => this.#countOrNone(name)),
+    );
+    return { ready, delayed: delayed.reduce((sum, count) => sum + count, 0) };
+  }
+
+  async #countOrNone(queue: string): Promise<number> {
     try {
       return await this.#look(queue);
     } catch (error) {
@@ -257,14 +268,6 @@ export class Queues {
   }
 }
 
-/** Longest name of a queue or a header, in bytes of UTF-8. */
-export const MAX_NAME = 255;
-
-/** Length of a text in bytes of UTF-8, as AMQP counts it. */
-export function bytesOf(text: string): number {
-  return new TextEncoder().encode(text).length;
-}
-
 /** Why no queue can have this name; undefined when one can. */
 export function nameTrouble(queue: string): string | undefined {
   // No character of UTF-16 takes more than three bytes.
@@ -272,4 +275,11 @@ export function nameTrouble(queue: string): string | undefined {
   const bytes = bytesOf(queue);
   if (bytes > 0 && bytes <= MAX_NAME) return undefined;
   return `its name has ${bytes} bytes, and RabbitMQ takes 1 to ${MAX_NAME}`;
+}
+
+/** Throws `invalid_option` for a name that no queue can have. */
+export function assertName(queue: string): void {
+  const trouble = nameTrouble(queue);
+  if (trouble === undefined) return;
+  throw new BabelQueueError("invalid_option", `Cannot use queue '${queue}': ${trouble}`);
 }

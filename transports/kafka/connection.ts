@@ -5,11 +5,8 @@
  */
 
 import { BabelQueueError, type SignalOptions } from "@bq/core/transport";
-import type { KafkaClient } from "../client.ts";
-import { kafkajsClient, type KafkajsLike } from "./kafkajs/client.ts";
-
-/** A client that `kafka({ client })` takes. */
-export type KafkaClientLike = KafkaClient | KafkajsLike;
+import type { KafkaClient } from "./client.ts";
+import { kafkajsClient, type KafkajsLike } from "./clients/kafkajs/client.ts";
 
 /**
  * Finds out what kind of client it was given and adapts it.

@@ -1,5 +1,5 @@
 /**
- * The re-injector as a program of its own.
+ * Runs the re-injection: as a program of its own, or beside the subscriptions of a worker.
  *
  * @module
  */
@@ -16,12 +16,9 @@ import {
   unlessAborted,
   within,
 } from "@bq/core/transport";
-import { Producing } from "../publisher.ts";
-import { Reinjection } from "./reinjection.ts";
-import { acquire, adapted, release } from "../clients/adapt.ts";
 import type { KafkaClient } from "../client.ts";
 import { ownClient } from "../clients/own.ts";
-import { relatedTopic, retryTopic, topicOf } from "./tiers.ts";
+import { acquire, adapted, release } from "../connection.ts";
 import {
   BROKER_CHECKS,
   type BrokerOptions,
@@ -29,9 +26,12 @@ import {
   type ResolvedBroker,
   writeOptions,
 } from "../options.ts";
+import { Publisher } from "../publisher.ts";
+import { Reinjection } from "./reinjection.ts";
+import { relatedTopic, retryTopic, topicOf } from "./tiers.ts";
 
 /** Longest time for disconnecting, in milliseconds. */
-const CLOSE_MS = 5_000;
+const CLOSE_TIMEOUT_MS = 5_000;
 
 /** Options of a {@linkcode RetryReinjector}: `retryTiersMs` is needed. */
 export interface ReinjectorOptions extends BrokerOptions {
@@ -130,19 +130,19 @@ export class RetryReinjector {
     // A client that was closed before works again; what comes next meets and reports its trouble.
     client.connect().catch(() => {});
     const { queues, clock = systemClock, onEvent = () => {} } = this.#options;
-    const producing = new Producing(client, clock, writeOptions(this.#broker));
+    const publisher = new Publisher(client, clock, writeOptions(this.#broker));
     const reinjection = new Reinjection({
       broker: this.#broker,
       queues,
       client,
-      producing,
+      publisher,
       clock,
       emit: onEvent,
     });
     try {
       await reinjection.run(signal);
     } finally {
-      producing.end();
+      publisher.end();
       await closed(client, clock);
     }
   }
@@ -152,5 +152,62 @@ export class RetryReinjector {
 async function closed(client: KafkaClient, clock: Clock): Promise<void> {
   const close = (over: AbortSignal) =>
     unlessAborted(release(client, { signal: over }), over, () => {});
-  await within(CLOSE_MS, clock, undefined, close);
+  await within(CLOSE_TIMEOUT_MS, clock, undefined, close);
+}
+
+/** The parts of the re-injections inside a worker's process. */
+export interface ReinjectionsSetup {
+  readonly broker: ResolvedBroker;
+  readonly client: KafkaClient;
+  readonly publisher: Publisher;
+  readonly clock: Clock;
+  emit(event: TransportEvent): void;
+}
+
+interface Running {
+  users: number;
+  readonly stopping: AbortController;
+  readonly ended: Promise<void>;
+}
+
+/** The re-injectors that run beside a transport's subscriptions: one a queue, while it is worked on. */
+export class Reinjections {
+  readonly #setup: ReinjectionsSetup;
+  readonly #running: Map<string, Running> = new Map();
+  readonly #ending: Set<Promise<void>> = new Set();
+
+  /** @param setup What they work with. */
+  constructor(setup: ReinjectionsSetup) {
+    this.#setup = setup;
+  }
+
+  /** A queue is worked on. */
+  acquire(queue: string): void {
+    const running = this.#running.get(queue);
+    if (running !== undefined) return void running.users++;
+    const stopping = new AbortController();
+    const { emit } = this.#setup;
+    const ended = new Reinjection({ ...this.#setup, queues: [queue] }).run(stopping.signal).catch(
+      (error) => emit({ type: "warning", code: "reinject", message: (error as Error).message }),
+    );
+    this.#running.set(queue, { users: 1, stopping, ended });
+  }
+
+  /** A subscription of the queue has ended; resolves when its re-injector, if it was the last, has too. */
+  async release(queue: string): Promise<void> {
+    const running = this.#running.get(queue);
+    if (running === undefined || --running.users > 0) return;
+    this.#running.delete(queue);
+    running.stopping.abort();
+    const ending = running.ended.finally(() => this.#ending.delete(ending));
+    this.#ending.add(ending);
+    await ending;
+  }
+
+  /** Ends all of them; `signal` waits no longer. */
+  async close(signal: AbortSignal | undefined): Promise<void> {
+    for (const running of this.#running.values()) running.users = 1;
+    for (const queue of [...this.#running.keys()]) void this.release(queue);
+    await unlessAborted(Promise.all([...this.#ending]), signal, () => {});
+  }
 }

@@ -10,7 +10,7 @@ const { stop, dispose } = shutdownSignal();
 let left = Number(messages ?? "Infinity");
 
 const workers = Array.from({ length: Number(threads) }, () => {
-  const thread = new Worker(new URL("./_redis_thread.ts", import.meta.url), { type: "module" });
+  const thread = new Worker(new URL("./redis_thread.ts", import.meta.url), { type: "module" });
   const { promise, resolve } = Promise.withResolvers<void>();
   thread.onmessage = ({ data }) => {
     if (data === "stopped") return resolve();

@@ -28,7 +28,7 @@ import { NOW_MS, openEnvelope, options, RECEIVED_FROM, say, subject } from "./de
 const POISON = '{"x":1}';
 const GATED = '{ "job": "urn:babel:shop:paid", "meta": { "schema_version": 2 } }\n';
 
-/** What every record of a table must say. */
+/** The names that every record of a table must contain. */
 export interface RecordNames {
   /** The dead-letter queue of `shop-eu`. */
   readonly deadLetterQueue: string;

@@ -1,6 +1,6 @@
 /**
- * The decision tables of the contract, row by row and column by column. `_decision_table.ts` says how
- * to read them.
+ * The decision tables of the contract, row by row and column by column. `decision_table.ts` says
+ * how to read them.
  *
  * @module
  */

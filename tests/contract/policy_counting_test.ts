@@ -1,3 +1,9 @@
+/**
+ * Tests how `decide` counts attempts under each broker's policy.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { MAX_ATTEMPTS, reconcile } from "../../core/attempts.ts";
 import { pulsarCounting } from "../../transports/pulsar/message.ts";
@@ -117,7 +123,7 @@ test("a body known to be canonical gives the same copy and the same record", () 
 });
 
 test("a retry copy is made once, and only when it is read", () => {
-  // A body that cannot be spliced shows that nobody tried.
+  // This body cannot be spliced, so an early splice would throw.
   const broken = bytes("not json");
   const { settlement } = on("sqs", BOOM, 0, {}, broken);
   assert(settlement.kind === "retry");

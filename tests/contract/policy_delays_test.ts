@@ -1,3 +1,9 @@
+/**
+ * Tests the back-off and the delays of `decide` under each broker's policy.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { NonRetriableError, RetryAfterError, UnknownUrnError } from "../../core/errors.ts";
 import { decide, type DecideOptions, type Decision, type Outcome } from "../../runtime/decide.ts";
@@ -90,7 +96,7 @@ for (const broker of DELAYS) {
 }
 
 for (const broker of HOLDS) {
-  test(`decide() holds a delayed retry in the worker on ${broker}`, () => {
+  test(`decide() delays a retry locally on ${broker}`, () => {
     const held = on(broker, BOOM, { retry: backoff({ baseMs: 2_000 }) });
     assert.equal(delayOf(held), 0);
     assert.equal(held.localDelayMs, 2_000);
@@ -98,7 +104,7 @@ for (const broker of HOLDS) {
     assert.equal(on(broker, BOOM).localDelayMs, 0);
   });
 
-  test(`decide() cuts a hold at retry.maxLocalDelayMs on ${broker} and says so`, () => {
+  test(`decide() cuts a local delay at retry.maxLocalDelayMs on ${broker} and says so`, () => {
     const cut = on(broker, BOOM, { retry: backoff({ baseMs: 120_000 }) });
     assert.equal(delayOf(cut), 0);
     assert.equal(cut.localDelayMs, 30_000);
@@ -110,7 +116,7 @@ for (const broker of HOLDS) {
     assert.equal(exact.requestedMs, undefined);
   });
 
-  test(`decide() holds a release on ${broker}: a second when no delay is set`, () => {
+  test(`decide() delays a release locally on ${broker}: a second when no delay is set`, () => {
     const release = { onUnknownUrn: "release" } as const;
     const bare = on(broker, UNKNOWN, release);
     assert.equal(bare.localDelayMs, 1_000);

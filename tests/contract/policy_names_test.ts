@@ -1,3 +1,9 @@
+/**
+ * Tests the names of dead-letter queues under each broker's policy.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { decide, type DecideOptions, type Outcome } from "../../runtime/decide.ts";
 import { pulsarQueueName } from "../../transports/pulsar/policy.ts";

@@ -1,3 +1,9 @@
+/**
+ * Tests the properties that `decide` has for every policy and input.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { bytes, text } from "../fixtures/bytes.ts";
@@ -95,7 +101,7 @@ test("decide() is pure: equal input gives equal answers, and the body is never w
   });
 });
 
-test("decide() keeps every wait finite and every hold within retry.maxLocalDelayMs", () => {
+test("decide() keeps every wait finite and every local delay within retry.maxLocalDelayMs", () => {
   forEachDraw(({ outcome, delivery, set }, broker, policy) => {
     const { settlement, localDelayMs, requestedMs } = decide(outcome, delivery, policy, set);
     const fixed = policy.writeFailed.localDelayMs;

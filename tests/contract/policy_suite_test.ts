@@ -1,3 +1,9 @@
+/**
+ * Runs `decide` on the settlement cases of the conformance suite.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
 import { bytes } from "../fixtures/bytes.ts";

@@ -30,7 +30,10 @@ export type SettleBroker =
 export interface SettleCase {
   /** The broker. */
   readonly broker: SettleBroker;
-  /** What happened. `unknown_urn`: a readable body without a handler; `gated`: its version slot holds `2`. */
+  /**
+   * The outcome. `unknown_urn`: a readable body without a handler; `gated`: its version slot holds
+   * `2`.
+   */
   readonly kind: "failed" | "unknown_urn" | "poison" | "gated";
   /** `attempts` of the body; not read for `poison` and `gated`. */
   readonly bodyAttempts?: number | undefined;
@@ -58,7 +61,7 @@ export interface SettleCase {
   readonly body?: Uint8Array | undefined;
 }
 
-/** What becomes of it. */
+/** The settlement of a case. */
 export interface SettleResult {
   /** `ack` and `drop` are the same call: the suite says `ack` for a gated message. */
   readonly outcome: "ack" | "retry" | "dlq" | "dlq_raw" | "drop" | "native" | "unsettled";

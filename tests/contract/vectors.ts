@@ -99,7 +99,7 @@ export function decideOn(
   return decisionOn(broker, outcome, overrides, delivery).settlement;
 }
 
-/** As {@linkcode decideOn}, with the hold. */
+/** As {@linkcode decideOn}, with the local delay. */
 export function decisionOn(
   broker: string,
   outcome: Outcome,

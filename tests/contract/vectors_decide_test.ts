@@ -76,7 +76,7 @@ test("V020 strategy dead_letter: at once, not counted, without an error", () => 
   }
 });
 
-test("V022 the retry copy keeps members that nobody knows", () => {
+test("V022 the retry copy keeps unknown members", () => {
   const body = b0({ meta: b0({}).match(/"meta":\{[^}]*/)![0] + ',"vendor_flag":true}' })
     .replace(/\}$/, ',"extra_top":"x"}');
   const copy = retryOf(decideOn("memory", BOOM, {}, { body })).text;

@@ -16,7 +16,7 @@ import { B0, b0, B1, deadLetterText, META, poisonText, U } from "./vectors.ts";
 const nested = (lists: number): string =>
   `{"job":"${U}","data":{"a":${"[".repeat(lists)}${"]".repeat(lists)}}}`;
 
-/** A record with the cause, which is nobody's business, cut out. */
+/** Returns a record without its cause, which the contract does not fix. */
 const withoutCause = (record: string): string =>
   record.replace(/(Undecodable BabelQueue body: )[^"\\]*/, "$1CAUSE");
 
@@ -96,7 +96,7 @@ for (const [broker, [policy, deadLetterQueue, off]] of Object.entries(GATING)) {
     }, gated());
   });
 
-  test(`V003 V005 the worker of ${broker} judges what the gate lets pass by its body`, async () => {
+  test(`V003 V005 the worker of ${broker} validates a body that passes the gate`, async () => {
     const body = b0({ meta: META.replace('"schema_version":1', '"schema_version":2') });
     for (const schemaVersion of [undefined, "", "\t\n\v\f\r ", "1"]) {
       const open = dressed({ schemaVersion }, policy);

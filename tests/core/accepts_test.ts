@@ -1,3 +1,9 @@
+/**
+ * Tests `urn()`, `accepts()` and `reject()` of the codec.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { EnvelopeCodec } from "../../core/codec.ts";
 import { test } from "../fixtures/harness.ts";

@@ -1,3 +1,9 @@
+/**
+ * Tests how the count in the body and the broker's count are combined.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { bytes } from "../fixtures/bytes.ts";

@@ -1,3 +1,9 @@
+/**
+ * Tests the contract's six blank characters.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { isBlank, trimAscii } from "../../core/blank.ts";

@@ -1,3 +1,9 @@
+/**
+ * Tests the `dead_letter` block of a record.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { EnvelopeCodec } from "../../core/codec.ts";
@@ -111,7 +117,7 @@ test("deadLetterBlock() describes whatever else was thrown", () => {
   assert.deepEqual(facts([1, 2]), ["1,2", "Array"]);
 });
 
-test("deadLetterBlock() survives objects that fight back", () => {
+test("deadLetterBlock() survives objects that throw when they are read", () => {
   const throwing = (): never => {
     throw new Error("from a getter");
   };

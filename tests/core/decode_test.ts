@@ -1,3 +1,9 @@
+/**
+ * Tests `EnvelopeCodec.decode()`.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { bytes } from "../fixtures/bytes.ts";
 import { EnvelopeCodec } from "../../core/codec.ts";

@@ -1,3 +1,9 @@
+/**
+ * Tests the encoding of envelopes.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { EnvelopeCodec } from "../../core/codec.ts";
@@ -210,7 +216,7 @@ test("encodeNew() writes the bytes that make() and encode() write", () => {
   );
 });
 
-/** What encode() writes, with extensions like "1" behind the core members of `meta`. */
+/** Returns the output of encode(), with extensions like "1" behind the core members of `meta`. */
 function inOrder(made: Envelope, extension: object | undefined): string {
   const text = EnvelopeCodec.encode(made);
   const numbers = Object.entries(extension ?? {}).filter(([name]) =>

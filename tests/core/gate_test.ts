@@ -1,3 +1,9 @@
+/**
+ * Tests the version gate.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { describeVersion, gatedRoute, versionGate } from "../../core/gate.ts";
 import { test } from "../fixtures/harness.ts";

@@ -1,3 +1,9 @@
+/**
+ * Tests header maps and the replay marker.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import {
   bypassExternalEffects,

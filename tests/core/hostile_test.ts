@@ -1,3 +1,9 @@
+/**
+ * Tests the reader on large and deeply nested bodies.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { identityVerdict } from "../../core/identity.ts";
 import { poisonBlock, poisonRecord } from "../../core/poison.ts";

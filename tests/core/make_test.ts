@@ -1,3 +1,9 @@
+/**
+ * Tests `EnvelopeCodec.make()` and `fromMessage()`.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { EnvelopeCodec, SCHEMA_VERSION, SOURCE_LANG } from "../../core/codec.ts";
 import { EncodeMemo, encodeNew } from "../../core/encode.ts";

@@ -1,3 +1,9 @@
+/**
+ * Tests the dead-letter record of a poison message.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { poisonBlock, poisonRecord } from "../../core/poison.ts";

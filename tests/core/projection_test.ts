@@ -1,4 +1,4 @@
-/** What of a body goes into the slots of a broker. */
+/** Tests the projection of a body into the native slots of a broker. */
 
 import assert from "node:assert/strict";
 import { bytes } from "../fixtures/bytes.ts";

@@ -1,3 +1,9 @@
+/**
+ * Tests that a member named `__proto__` changes no prototype.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { EnvelopeCodec } from "../../core/codec.ts";
 import { annotate } from "../../core/dead_letter.ts";

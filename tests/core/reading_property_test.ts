@@ -1,3 +1,9 @@
+/**
+ * Compares `readEnvelope()` with the reference reader on generated bodies.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { bytes } from "../fixtures/bytes.ts";

@@ -1,3 +1,9 @@
+/**
+ * Tests `readEnvelope()`: routing fields and validation.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { EnvelopeCodec } from "../../core/codec.ts";
 import { type EnvelopeReading, readEnvelope } from "../../core/reading.ts";
@@ -135,7 +141,7 @@ test("a reading never throws, and parses once", () => {
   }
 });
 
-test("the verdict gives data, meta and the folded envelope", () => {
+test("the validation gives data, meta and the folded envelope", () => {
   const made = EnvelopeCodec.make("u", { id: 7 }, { queue: "q" });
   const verdict = readEnvelope(EnvelopeCodec.encode(made)).validate();
   assert.deepEqual(verdict.data, made.data);

@@ -144,7 +144,7 @@ function depth(node: Node): number {
   return own + inner.reduce((deepest, value) => Math.max(deepest, depth(value)), 0);
 }
 
-/** What the contract says about a body. */
+/** The reading that the contract requires for a body. */
 export interface Reference {
   readonly verdict: "ok" | "no_identity" | "poison";
   readonly urn: string;

@@ -1,3 +1,9 @@
+/**
+ * Tests `reemit()` on generated bodies and edits.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { bytes } from "../fixtures/bytes.ts";

@@ -1,3 +1,9 @@
+/**
+ * Tests how `reemit()` edits the bytes of a body.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { bytes } from "../fixtures/bytes.ts";
 import { EnvelopeCodec } from "../../core/codec.ts";

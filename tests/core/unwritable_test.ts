@@ -1,3 +1,9 @@
+/**
+ * Tests that data which JSON cannot represent is refused.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { EnvelopeCodec, readEnvelope } from "@bq/core/codec";
 import { test } from "../fixtures/harness.ts";
@@ -10,7 +16,7 @@ function nested(levels: number): object {
   return data;
 }
 
-test("data is refused at the depth at which nobody may read it, and not before", () => {
+test("data is refused exactly from the depth that readers refuse", () => {
   const text = EnvelopeCodec.encode(EnvelopeCodec.make(URN, nested(999)));
   assert.equal(readEnvelope(text).validate().status, "ok");
   for (const levels of [1_000, 5_000, 100_000]) {

@@ -1,3 +1,9 @@
+/**
+ * Tests that a process exits by itself after its client has closed.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
 import { absent, PLATFORMS, start } from "./start.ts";

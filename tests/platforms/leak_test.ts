@@ -1,3 +1,9 @@
+/**
+ * Tests that closed clients leak no memory and no handles.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
 import { absent, PLATFORMS, start } from "./start.ts";

@@ -1,3 +1,9 @@
+/**
+ * Tests that a long-lived client does not grow with the number of calls.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
 import type { Left } from "./programs/verbs.ts";

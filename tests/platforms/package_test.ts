@@ -1,3 +1,9 @@
+/**
+ * Tests that the packages resolve by name and share one core.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import * as named from "@bq/core";

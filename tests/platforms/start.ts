@@ -1,4 +1,4 @@
-/** How each platform starts a program of `programs/`. */
+/** Starts a program of `programs/` on each platform. */
 
 import process from "node:process";
 import {
@@ -23,7 +23,7 @@ const START: Readonly<Record<Platform, readonly string[]>> = {
   node24: ["--expose-gc"],
 };
 
-/** How a program runs. */
+/** The options of a program. */
 export interface StartOptions {
   /** Its arguments. */
   readonly args?: readonly string[];

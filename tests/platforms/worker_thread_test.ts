@@ -1,3 +1,9 @@
+/**
+ * Tests the client inside a web worker and a worker thread.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
 import { absent, PLATFORMS, start } from "./start.ts";

@@ -1,3 +1,9 @@
+/**
+ * Runs the transport suite inside workerd.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { existsSync, mkdirSync, writeFileSync } from "node:fs";

@@ -1,3 +1,9 @@
+/**
+ * Tests the bundled core inside workerd.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";

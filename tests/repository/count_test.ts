@@ -1,3 +1,9 @@
+/**
+ * Tests how the test runner counts the results of each platform.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { count } from "../../tools/count.ts";
 import { test } from "../fixtures/harness.ts";

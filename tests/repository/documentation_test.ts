@@ -1,3 +1,9 @@
+/**
+ * Checks the links, paths, tasks, options and codes of the documentation against the code.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
 import { DEFAULTS } from "../../runtime/options.ts";
@@ -42,7 +48,7 @@ for (const page of pages) {
   });
 }
 
-/** The cells of the rows of tables whose first cell is code. */
+/** Returns the cells of the table rows whose first cell is code. */
 function rowsOf(page: string): [name: string, ...cells: string[]][] {
   return page.split("\n").filter((line) => line.startsWith("| `")).map((line) => {
     const [first = "", ...cells] = line.split("|").slice(1, -1).map((cell) => cell.trim());
@@ -50,7 +56,7 @@ function rowsOf(page: string): [name: string, ...cells: string[]][] {
   });
 }
 
-test("docs/runtime.md lists every option of an App with its default", () => {
+test("docs/runtime.md lists every option of a client with its default", () => {
   const { retry, deadLetter: _, deadLetterQueue, deadLetterSuffix, ...settings } = DEFAULTS;
   assert.deepEqual([deadLetterQueue, deadLetterSuffix], [undefined, undefined]);
   const expected: Record<string, unknown> = {
@@ -59,7 +65,7 @@ test("docs/runtime.md lists every option of an App with its default", () => {
     random: undefined,
   };
   for (const [name, value] of Object.entries(retry)) expected[`retry.${name}`] = value;
-  // What no value says stands in words.
+  // A default that is not a value is written in words.
   const words: Record<string, string> = {
     onUnknownUrn: '`"fail"`',
     deadLetter: "not set",

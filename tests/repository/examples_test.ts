@@ -1,10 +1,16 @@
+/**
+ * Runs the examples that need no broker, on every platform.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { existsSync, readdirSync } from "node:fs";
 import { child, type Platform, platformPath, requireOrSkip, test } from "../fixtures/harness.ts";
 
 const folder = new URL("../../examples/", import.meta.url);
 const examples = existsSync(folder)
-  // Those that need a broker are run where one is: tests/<broker>/examples_test.ts.
+  // Examples that need a broker run in tests/transports/<broker>/examples_test.ts.
   ? readdirSync(folder).filter((name) =>
     /^(?!_|redis_|rabbitmq_|artemis_|kafka_|pulsar_|postgres_).*\.ts$/.test(name)
   ).sort()
@@ -17,7 +23,7 @@ const START: Readonly<Record<Platform, readonly string[]>> = {
   node24: [],
 };
 
-/** What an example needs under Deno beside nothing. */
+/** The Deno permissions of each example; the default is none. */
 const NEEDS: Readonly<Record<string, readonly string[]>> = {
   // The SDK of OpenTelemetry reads its settings from the environment.
   "tracing.ts": ["--allow-env", "--allow-sys=hostname"],

@@ -1,3 +1,9 @@
+/**
+ * Tests the project's own lint rules.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import plugin from "../../tools/house/plugin.ts";
 import { test } from "../fixtures/harness.ts";

@@ -1,4 +1,4 @@
-/** What published files import: nothing that a user would have to install unasked. */
+/** Checks that published files import no undeclared package. */
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
@@ -16,7 +16,7 @@ const ROOMS = [
   "transports/memory",
 ];
 
-/** What a file imports that is no file. */
+/** Returns the package imports of a source text. */
 function bareImports(text: string): string[] {
   const code = text.replaceAll(/\/\*[^]*?\*\/|^\s*\/\/.*$/gm, "");
   const statements =

@@ -1,3 +1,9 @@
+/**
+ * Checks that `deno.json` and `package.json` agree in every package.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "../fixtures/harness.ts";

@@ -1,3 +1,9 @@
+/**
+ * Tests how the tools run child programs.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { run } from "../../tools/shell.ts";
 import { test } from "../fixtures/harness.ts";

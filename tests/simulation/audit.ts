@@ -1,14 +1,20 @@
+/**
+ * Checks a worker's state when it is idle, when its run ends and after it has closed.
+ *
+ * @module
+ */
+
 import type { ConsumeResult, QueueHealth } from "../../runtime/mod.ts";
-import type { Handed } from "./handed.ts";
+import type { Handed } from "./delivered.ts";
 import type { Process, Run } from "./process.ts";
 
 /** After this time without an answer the worker may count on none, in milliseconds. */
 const TIMEOUT_MS = 30_000;
 
-/** How much later than it is due a timer may fire at most, with all that can be in its way, in milliseconds. */
+/** The maximum total lateness of a timer, in milliseconds. */
 const TIMER_MS = 20_000;
 
-/** A run that ended must not have had anything in hand that it could still settle. */
+/** Checks that a finished run left no delivery that it could still settle. */
 export function ended(process: Process, run: Run): void {
   const { simulated, transport, name } = process;
   const { time, log } = simulated;
@@ -37,7 +43,7 @@ export function ended(process: Process, run: Run): void {
   }
 }
 
-/** What has to hold of a worker whenever nothing more happens without time. */
+/** Checks a worker whenever only timers are pending. */
 export function atRest(process: Process): void {
   for (const health of process.client.health().queues) {
     if (health.state === "working") asksForMessages(process, health);
@@ -61,7 +67,7 @@ function asksForMessages(process: Process, health: QueueHealth): void {
   if (!asked) simulated.log.broken("free slots are asked for", `${name}: ${free} on ${queue}`);
 }
 
-/** The the end of receiving cuts every hold short. */
+/** A worker that stops receiving ends every local delay. */
 function holdsNothing({ name, simulated }: Process, { queue, delayedLocally }: QueueHealth): void {
   if (delayedLocally > 0) {
     simulated.log.broken(
@@ -84,7 +90,7 @@ function knowsWhatItHas(process: Process, { queue, inFlight, delayedLocally }: Q
   if (has > known) log.broken("nothing in hand is forgotten", `${name}: ${has}, knows of ${known}`);
 }
 
-/** What `consume` counts is what the events told. */
+/** Checks that the counts of `consume` equal the emitted events. */
 export function countsTold({ name, events, simulated }: Process, counts: ConsumeResult): void {
   for (const [type, count] of Object.entries(counts)) {
     const told = events.get(type) ?? 0;
@@ -131,7 +137,10 @@ const ENDS: readonly string[] = [
   "leaseLost",
 ];
 
-/** Every end of a delivery is told once; only what shutdown left unfinished may be told as a number. */
+/**
+ * Checks that the end of every delivery is emitted once. A shutdown may report unfinished
+ * deliveries as a number.
+ */
 export function everyEndTold(process: Process): void {
   const { events, unfinished, transport, name, simulated } = process;
   const told = ENDS.reduce((sum, type) => sum + (events.get(type) ?? 0), 0);
@@ -144,12 +153,13 @@ export function everyEndTold(process: Process): void {
 }
 
 function endsOf(handed: Handed): { least: number; most: number } {
-  // What comes after the end of the run is given back without a word.
+  // A delivery that arrives after the run is returned without an event.
   if (handed.late) return { least: 0, most: 1 };
   const last = handed.settles.at(-1);
   if (last?.unclear) return { least: 0, most: 1 };
   const silent = last?.handled && last.answer === "settled";
-  // `handled` was told when the handler returned; a late answer to the settle may be told too.
+  // The worker emits `handled` when the handler returns; a late answer to the settle may add an
+  // event.
   if (silent) return { least: 0, most: last.answeredAtMs >= last.atMs + TIMEOUT_MS ? 1 : 0 };
   return { least: 1, most: 1 };
 }

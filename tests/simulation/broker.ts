@@ -1,10 +1,16 @@
+/**
+ * The simulated broker: queues, leases and delays in virtual time.
+ *
+ * @module
+ */
+
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { Log } from "./log.ts";
 import { type Message, raised } from "./message.ts";
 import type { BrokerPlan } from "./plan.ts";
 import type { Entry, Time } from "./time.ts";
 
-/** Who takes messages. */
+/** A consumer of messages. */
 export interface Owner {
   /** The lease of a delivery ended before it was settled. */
   leaseEnds(delivery: Delivery): void;
@@ -26,7 +32,7 @@ export interface Stored {
   /** The count that it was last delivered with: it never goes down. */
   counted: number;
   state: "ready" | "delayed" | "taken" | "gone";
-  /** Who has it while it is taken; `holder` changes with every delivery. */
+  /** Its consumer while it is in flight; `holder` changes with every delivery. */
   owner: Owner | null;
   holder: Delivery | null;
   /** The end of its lease or of its delay. */

@@ -1,6 +1,12 @@
+/**
+ * Checks that every call of the client's API ends, and ends in time.
+ *
+ * @module
+ */
+
 import type { SimulatedBroker } from "./simulated_broker.ts";
 
-/** How much longer than its bound a call is waited for before it counts as endless, in milliseconds. */
+/** The time beyond its bound after which a call counts as endless, in milliseconds. */
 const ENDLESS_MS = 10_000;
 
 /** Timers that may have fired late one after the other until a call ends. */
@@ -23,7 +29,7 @@ export class Bound {
     return this.#simulated.time.nowMs >= this.#untilMs;
   }
 
-  /** How far past the bound it is now. */
+  /** The time since the bound was reached. */
   get overMs(): number {
     const { nowMs, blockedMs } = this.#simulated.time;
     const lateMs = LATE_TIMERS * this.#simulated.plan.lagMs;
@@ -50,7 +56,7 @@ export class Calls {
     this.#name = name;
   }
 
-  /** What was not answered yet. */
+  /** The pending calls. */
   get open(): readonly OpenCall[] {
     return [...this.#open];
   }

@@ -1,6 +1,12 @@
+/**
+ * Turns a stored message into a delivery.
+ *
+ * @module
+ */
+
 import type { Counting, Delivery } from "../../transports/kit/transport.ts";
 import type { Stored } from "./broker.ts";
-import { Handed } from "./handed.ts";
+import { Handed } from "./delivered.ts";
 import type { Host } from "./simulated_broker.ts";
 
 /** Makes the delivery of a message that was just taken. */
@@ -16,7 +22,7 @@ export function deliver(host: Host, item: Stored): Handed {
   const delivery: Delivery = {
     queue: item.queue,
     body: item.body.slice(),
-    // An object of its own for each delivery: by it a handler's call is told apart.
+    // Each delivery has its own object, which identifies the handler's call.
     headers: Object.assign(Object.create(null), item.headers),
     counting,
     ...(item.gated ? { schemaVersion: "2" } : broker.gate ? { schemaVersion: "1" } : {}),

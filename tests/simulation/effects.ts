@@ -1,6 +1,12 @@
+/**
+ * Applies settlements to the simulated broker.
+ *
+ * @module
+ */
+
 import type { Settlement } from "../../transports/kit/transport.ts";
 import { type Broker, stored } from "./broker.ts";
-import type { Handed } from "./handed.ts";
+import type { Handed } from "./delivered.ts";
 import { serialOf } from "./message.ts";
 import type { BrokerPlan } from "./plan.ts";
 
@@ -13,7 +19,7 @@ export function writes(settlement: Settlement, plan: BrokerPlan): boolean {
   return plan.copies && (settlement.kind === "retry" || settlement.kind === "release");
 }
 
-/** What a settle does to the broker: its write, and then the end of the original. */
+/** Applies a settlement: first its write, then the removal of the original. */
 export function applySettlement(
   broker: Broker,
   handed: Handed,

@@ -1,3 +1,9 @@
+/**
+ * The faults of the simulation, and the choice of them for one history.
+ *
+ * @module
+ */
+
 import type { Chance } from "./chance.ts";
 import type { Log } from "./log.ts";
 

@@ -1,7 +1,13 @@
+/**
+ * Chooses the faults of a settle and of a lease extension.
+ *
+ * @module
+ */
+
 import { type Fault, LATE_MS } from "./line.ts";
 import type { SimulatedBroker } from "./simulated_broker.ts";
 
-/** How a settle goes, beside what its write does. */
+/** Chooses the fault of a settle, apart from that of its write. */
 export function faultOfSettle({ faults, chance }: SimulatedBroker): Fault {
   const error = new Error("the settle failed");
   const deaf = chance.hits(0.3);
@@ -12,7 +18,7 @@ export function faultOfSettle({ faults, chance }: SimulatedBroker): Fault {
   return faults.strikes("settle late") ? { deaf, lateMs: chance.pick(LATE_MS) } : { deaf };
 }
 
-/** How the extension of a lease goes. */
+/** Chooses the fault of a lease extension. */
 export function faultOfExtend({ faults, chance }: SimulatedBroker): Fault {
   return {
     deaf: chance.hits(0.3),

@@ -1,11 +1,17 @@
+/**
+ * The simulated handler and its faults.
+ *
+ * @module
+ */
+
 import { NonRetriableError, RetryAfterError } from "../../core/errors.ts";
 import type { HandlerContext } from "../../runtime/context.ts";
-import type { Handed } from "./handed.ts";
+import type { Handed } from "./delivered.ts";
 import type { Process } from "./process.ts";
 
 /**
- * What a handler of `process` does with one message: mostly it takes a moment and returns. The faults
- * of the history make it fail in every way that user code can.
+ * Handles one message in `process`: mostly it takes a moment and returns. The faults of the history
+ * make it fail in every way that user code can.
  */
 export function handle(
   process: Process,

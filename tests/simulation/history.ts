@@ -1,26 +1,35 @@
+/**
+ * Runs the history of one seed and checks its end state.
+ *
+ * @module
+ */
+
 import { atRest, everyEndTold, stillClean } from "./audit.ts";
 import { NATIVE_PLACE } from "./effects.ts";
 import { unhandledIn } from "./unhandled.ts";
 import { Script } from "./script.ts";
 import { makeFixture, type SimulatedBroker } from "./simulated_broker.ts";
 
-/** How long a healed worker may take to come back to work, in milliseconds: every patience of it once over. */
+/**
+ * The time that a worker has to recover after the faults end, in milliseconds. It covers all its
+ * time-outs.
+ */
 const RECOVERY_MS = 200_000;
-/** How long the last worker may take, in milliseconds. */
+/** The time-out of the last worker, in milliseconds. */
 const DRAIN_MS = 600_000;
-/** Most steps of a history; one that needs more turns in a circle. */
+/** The maximum number of steps; a history that needs more is in an endless loop. */
 const MAX_STEPS = 100_000;
 
-/** How many steps pass between two looks at every worker. */
+/** The number of steps between two checks of all workers. */
 const STEPS_A_LOOK = 4;
 
 /** Ends a history that broke a rule. */
 class Stop extends Error {}
 
-/** What came of one seed. */
+/** The result of one seed. */
 export interface History {
   readonly seed: number;
-  /** What went against a rule; empty when all is well. */
+  /** The violated rules; empty on success. */
   readonly violations: readonly string[];
   /** The steps, when they were asked for. */
   readonly trace: readonly string[];
@@ -60,8 +69,8 @@ async function play(simulated: SimulatedBroker): Promise<void> {
     }
   };
   await until(simulated, () => false, plan.horizonMs);
-  // Half of the histories calm down before everybody closes, so that each worker shows that it
-  // comes back to work by itself; in the others everything can go wrong until the end.
+  // In half of the histories the faults end before the clients close, so each worker must recover
+  // by itself. In the others the faults continue to the end.
   if (simulated.chance.hits(0.5)) await recover(simulated, script);
   log.step("simulated", "closes everybody");
   script.closeAll();

@@ -1,8 +1,14 @@
+/**
+ * The simulated network between a process and the broker.
+ *
+ * @module
+ */
+
 import { ConnectionError } from "../../core/errors.ts";
 import type { Host } from "./simulated_broker.ts";
 import type { Entry } from "./time.ts";
 
-/** How a call to the broker goes wrong. */
+/** The fault of one call to the broker. */
 export interface Fault {
   /** The broker never sees it. */
   readonly before?: Error;
@@ -10,7 +16,7 @@ export interface Fault {
   readonly after?: Error;
   /** There is no answer, with or without the effect. */
   readonly hangs?: "before" | "after";
-  /** How much later the answer comes. */
+  /** The extra delay of the answer. */
   readonly lateMs?: number;
   /** Not even the end of the connection brings an answer. */
   readonly deaf?: boolean;
@@ -22,7 +28,7 @@ interface Call {
   reject(error: Error): void;
 }
 
-/** How late a late answer is, in milliseconds: within every patience of the worker, or far beyond. */
+/** The delays of a late answer, in milliseconds: below every time-out of the worker, or far above. */
 export const LATE_MS: readonly number[] = [100, 2_000, 12_000, 45_000];
 
 /** The connection of one process to the broker. */

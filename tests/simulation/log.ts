@@ -1,3 +1,9 @@
+/**
+ * Records the steps and the violations of a history.
+ *
+ * @module
+ */
+
 import type { Time } from "./time.ts";
 
 /** The trace of a history, and what went against a rule in it. */

@@ -1,4 +1,10 @@
-import type { Handed } from "./handed.ts";
+/**
+ * An independent model of when the contract allows a worker to drop a message.
+ *
+ * @module
+ */
+
+import type { Handed } from "./delivered.ts";
 import type { BabelQueueOptions } from "../../runtime/options.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 

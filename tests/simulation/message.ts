@@ -1,6 +1,6 @@
 /**
- * What a message is to a worker. `foreign` is a good one of another SDK, with a count of its own;
- * `bare` is one without a count, which some policies and `strict` take for poison.
+ * The kind of a message for a worker. `foreign` is a good one of another SDK, with a count of its
+ * own; `bare` is one without a count, which some policies and `strict` take for poison.
  */
 
 import { bytes } from "../fixtures/bytes.ts";
@@ -12,12 +12,12 @@ export const KNOWN_URNS: readonly string[] = ["urn:sim:plain", "urn:sim:patient"
 /** The URN that only the last worker has a handler for. */
 export const UNKNOWN_URN = "urn:sim:unknown";
 
-/** What the simulated knows about one published message. */
+/** The simulation's record of one published message. */
 export interface Message {
   readonly serial: number;
   readonly kind: MessageKind;
   readonly queue: string;
-  /** `refused`: the publisher was told that it is not there. */
+  /** `refused`: the publish was reported as failed. */
   published: "pending" | "confirmed" | "uncertain" | "refused";
   /** Times a handler returned for it in time or not. */
   handled: number;
@@ -27,7 +27,7 @@ export interface Message {
   dropped: number;
   /** Copies that the broker made of it by mistake. */
   twins: number;
-  /** Whether it ends every process that handles it, until the simulated heals. */
+  /** Whether it ends every process that handles it, until the faults end. */
   deadly: boolean;
 }
 

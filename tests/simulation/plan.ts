@@ -1,3 +1,9 @@
+/**
+ * Draws the broker's behaviour and the client's options for one history.
+ *
+ * @module
+ */
+
 import type { BabelQueueOptions, RetryOptions } from "../../runtime/options.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import { artemisPolicy } from "../../transports/artemis/policy.ts";
@@ -10,17 +16,17 @@ import { redisPolicy } from "../../transports/redis/policy.ts";
 import { sqsPolicy } from "../../transports/sqs/policy.ts";
 import type { Chance } from "./chance.ts";
 
-/** How the simulated broker works. */
+/** The behaviour of the simulated broker. */
 export interface BrokerPlan {
-  /** How long a delivery is held; null = until the connection ends. */
+  /** The duration of a lease; null = until the connection ends. */
   readonly leaseMs: number | null;
-  /** How long a lease really is, as a part of what was said. */
+  /** The real duration of a lease, as a fraction of the announced one. */
   readonly leaseDrift: number;
   /** Whether a lease can be extended. */
   readonly extend: boolean;
   /** Receives at a time. */
   readonly maxConcurrentReceives: number;
-  /** What the broker counts: nothing, deliveries beside the body or in it, or a header on the copy. */
+  /** The broker's counter: nothing, deliveries beside the body or in it, or a header on the copy. */
   readonly counting: "none" | "floor" | "body" | "replaces";
   /** Whether a retry is a copy and an acknowledgement, so that one can fail without the other. */
   readonly copies: boolean;
@@ -41,7 +47,7 @@ export interface Plan {
   readonly messages: number;
   readonly horizonMs: number;
   readonly workers: number;
-  /** How late timers may fire, because the event loop is busy. */
+  /** The maximum lateness of timers on a busy event loop. */
   readonly lagMs: number;
   readonly queues: readonly string[];
 }
@@ -67,7 +73,10 @@ const KINDS: readonly Kind[] = [
   kind(artemisPolicy, false, "floor", false),
 ];
 
-/** What a policy may say of such a broker: where returns count, its count tells nothing of workers that ended. */
+/**
+ * Returns the counting policy of a broker. If returns raise its count, the count does not show
+ * crashes.
+ */
 function countOf(
   counting: BrokerPlan["counting"],
   returnCounts: boolean,
@@ -90,7 +99,7 @@ export function drawPlan(chance: Chance): Plan {
   const base = chance.pick(KINDS);
   const mixed = chance.hits(0.25);
   const leases = mixed ? chance.hits(0.5) : base.leases;
-  // The longest outlasts every patience of the worker.
+  // The longest is above every time-out of the worker.
   const horizonMs = chance.pick([500, 5_000, 5_000, 40_000, 40_000, 120_000]);
   const long = horizonMs > 60_000;
   const counting = mixed ? chance.pick(["none", "floor", "replaces"] as const) : base.counting;
@@ -102,7 +111,7 @@ export function drawPlan(chance: Chance): Plan {
     extend: leases && chance.hits(0.8),
     maxConcurrentReceives: chance.between(1, 3),
     counting,
-    // A broker that counts deliveries would begin anew with every copy.
+    // A broker that counts deliveries would restart its count with every copy.
     copies: mixed ? counting !== "floor" && chance.hits(0.5) : base.copies,
     returnCounts,
     gate: policy.gatedOff !== undefined && chance.hits(0.7),

@@ -1,3 +1,9 @@
+/**
+ * A simulated process with one client.
+ *
+ * @module
+ */
+
 import { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { BabelQueueEvent } from "../../runtime/events.ts";
 import type { BabelQueueOptions } from "../../runtime/options.ts";
@@ -42,7 +48,7 @@ export class Process implements Host {
   unfinished = 0;
   alive = true;
   closed = false;
-  /** Whether nobody asked it to stop. */
+  /** True until it is asked to stop. */
   wanted = true;
   /** Begins another one in its place. */
   replace: () => void = () => {};

@@ -1,3 +1,9 @@
+/**
+ * The broker's side of a simulated publish.
+ *
+ * @module
+ */
+
 import { ConnectionError } from "../../core/errors.ts";
 import type { Outgoing, PublishOutcome, SignalOptions } from "../../transports/kit/transport.ts";
 import { stored } from "./broker.ts";
@@ -8,7 +14,7 @@ import type { Host } from "./simulated_broker.ts";
 /** Header of a raw publish that stands for a native schema version this library does not know. */
 export const GATE_HEADER = "x-schema-version";
 
-/** What the broker does with one message: `mute` stores it, or not, and does not say so. */
+/** The broker's reaction to one message: `mute` stores it, or not, and does not say so. */
 type Answer = "stores" | "refuses" | "mute" | "loses";
 
 /** A publish on a connection: it rejects only when nothing was sent. */

@@ -1,3 +1,9 @@
+/**
+ * Publishes the messages of a history and checks the results.
+ *
+ * @module
+ */
+
 import { PublishManyError, PublishUncertainError } from "../../core/errors.ts";
 import type { HandlerContext } from "../../runtime/context.ts";
 import { CountedAbort } from "./listeners.ts";
@@ -5,7 +11,7 @@ import { foreignBody, KNOWN_URNS, type Message, type MessageKind, UNKNOWN_URN } 
 import type { Process } from "./process.ts";
 import { GATE_HEADER } from "./publish.ts";
 
-/** How long a publish that was called off may still be asked for what became of it, in milliseconds. */
+/** The time that an aborted publish may still wait for its result, in milliseconds. */
 const GRACE_MS = 1_000;
 /** A history has no more messages than this. */
 const MAX_MESSAGES = 60;

@@ -1,15 +1,21 @@
+/**
+ * The broker's side of a simulated receive.
+ *
+ * @module
+ */
+
 import { ConnectionError } from "../../core/errors.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import { MAX_TWINS, stored } from "./broker.ts";
-import type { Handed } from "./handed.ts";
+import type { Handed } from "./delivered.ts";
 import { LATE_MS } from "./line.ts";
 import type { SimSubscription } from "./subscription.ts";
 import type { Entry } from "./time.ts";
 
-/** How much longer than its own wait the worker gives a receive, in milliseconds. */
+/** The worker's time-out for a receive, beyond its wait, in milliseconds. */
 const TIMEOUT_MS = 30_000;
 
-/** How a receive is answered. */
+/** The callbacks that answer a receive. */
 export interface Answer {
   resolve(deliveries: readonly Delivery[]): void;
   reject(error: Error): void;
@@ -50,7 +56,7 @@ export class Receive {
     return this.ageMs >= TIMEOUT_MS;
   }
 
-  /** How long it has taken beyond its own wait. */
+  /** The time that it has taken beyond its wait. */
   get ageMs(): number {
     return this.#subscription.host.simulated.time.nowMs - this.issuedAtMs - this.waitMs;
   }
@@ -60,7 +66,7 @@ export class Receive {
     if (!this.#deaf) this.#reject(error);
   }
 
-  /** The subscription ends: what was taken and not handed out goes back. */
+  /** Ends with the subscription and returns the undelivered messages. */
   end(error: Error): void {
     for (const stop of this.#stopWaiting.splice(0)) stop();
     if (this.#deaf) return;
@@ -133,7 +139,7 @@ export class Receive {
     const subscription = this.#subscription;
     this.#after(subscription.transport.line.wayMs + this.#lateMs, () => {
       this.#finish(() => this.#answer.resolve(subscription.handOut(this.#taken, this)));
-      // What brings a delivery can bring its end in the same read.
+      // One read from the socket can contain a delivery and its loss.
       const { faults } = subscription.host.simulated;
       if (this.#taken.length > 0 && faults.strikes("lock lost")) subscription.loseOne();
     });

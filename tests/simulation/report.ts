@@ -1,3 +1,9 @@
+/**
+ * Reports a failed history, with the command that repeats it.
+ *
+ * @module
+ */
+
 import { simulate } from "./history.ts";
 
 /** Plays a seed; when it breaks a rule, throws the whole trace and the one command that plays it again. */

@@ -1,5 +1,11 @@
+/**
+ * The rules of the simulation for each call of a worker.
+ *
+ * @module
+ */
+
 import type { Settlement } from "../../transports/kit/transport.ts";
-import type { Handed, HandlerCall, SettleCall } from "./handed.ts";
+import type { Handed, HandlerCall, SettleCall } from "./delivered.ts";
 import { checkSettlement } from "./settlement_rules.ts";
 import type { SimSubscription } from "./subscription.ts";
 import type { Host } from "./simulated_broker.ts";
@@ -7,7 +13,7 @@ import type { Host } from "./simulated_broker.ts";
 /** After this time without an answer the worker may count on none, in milliseconds. */
 const TIMEOUT_MS = 30_000;
 
-/** What has to hold whenever the worker calls the transport or a handler. */
+/** Checks every call of the worker to the transport or to a handler. */
 export class Rules {
   readonly #host: Host;
 

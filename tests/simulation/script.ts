@@ -1,3 +1,9 @@
+/**
+ * Schedules the starts, stops, kills and publishes of a history.
+ *
+ * @module
+ */
+
 import type { Fault } from "./faults.ts";
 import { KNOWN_URNS, type MessageKind, UNKNOWN_URN } from "./message.ts";
 import { Process } from "./process.ts";
@@ -5,10 +11,10 @@ import type { SimulatedBroker } from "./simulated_broker.ts";
 
 const KINDS: readonly MessageKind[] = ["foreign", "bare", "unknown", "poison", "gated"];
 
-/** How far a wall clock is set, in milliseconds. */
+/** The jumps of a wall clock, in milliseconds. */
 const JUMPS_MS: readonly number[] = [-3_600_000, -5_000, -100, 100, 5_000, 3_600_000];
 
-/** Everybody who takes part in a history, and what happens to them. */
+/** The processes of a history and their schedule. */
 export class Script {
   readonly #simulated: SimulatedBroker;
   readonly #processes: Process[] = [];

@@ -1,10 +1,16 @@
+/**
+ * Checks that a settlement fits the outcome of its delivery.
+ *
+ * @module
+ */
+
 import type { Settlement } from "../../transports/kit/transport.ts";
-import type { Handed } from "./handed.ts";
+import type { Handed } from "./delivered.ts";
 import { mayDrop } from "./may_drop.ts";
 import { attemptsOf, recordedAttemptsOf, serialOf } from "./message.ts";
 import type { Host } from "./simulated_broker.ts";
 
-/** What the first settlement on a delivery has to be like, after all that happened to it. */
+/** Checks the first settlement of a delivery against its history. */
 export function checkSettlement(
   { simulated, options }: Host,
   handed: Handed,

@@ -1,3 +1,9 @@
+/**
+ * The broker's side of simulated settles and lease extensions.
+ *
+ * @module
+ */
+
 import { ConnectionError, SettleWriteError } from "../../core/errors.ts";
 import type {
   Delivery,
@@ -7,7 +13,7 @@ import type {
 } from "../../transports/kit/transport.ts";
 import { MAX_TWINS } from "./broker.ts";
 import { faultOfExtend, faultOfSettle } from "./faults_at.ts";
-import type { Handed } from "./handed.ts";
+import type { Handed } from "./delivered.ts";
 import { applySettlement, writes } from "./effects.ts";
 import type { SimSubscription } from "./subscription.ts";
 

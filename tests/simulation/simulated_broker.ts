@@ -1,3 +1,9 @@
+/**
+ * The shared state of one history.
+ *
+ * @module
+ */
+
 import type { BabelQueueOptions } from "../../runtime/options.ts";
 import { Broker } from "./broker.ts";
 import { Chance } from "./chance.ts";
@@ -18,7 +24,7 @@ export interface SimulatedBroker {
   readonly messages: Messages;
 }
 
-/** Draws the simulated of a seed. */
+/** Draws the shared state from a seed. */
 export function makeFixture(seed: number, traced: boolean): SimulatedBroker {
   const chance = new Chance(seed);
   const time = new Time(chance);
@@ -36,18 +42,18 @@ export function makeFixture(seed: number, traced: boolean): SimulatedBroker {
   };
 }
 
-/** What the transport and the handlers know of the process they run in. */
+/** A process, as its transport and its handlers see it. */
 export interface Host {
   readonly name: string;
   readonly simulated: SimulatedBroker;
-  /** What its client was made with. */
+  /** The options of its client. */
   readonly options: BabelQueueOptions;
   /** False once it was killed: nothing reaches it any more. */
   readonly alive: boolean;
   /** Whether its `close()` has resolved. */
   readonly closed: boolean;
-  /** What its wall clock says, in Unix milliseconds. */
+  /** Returns the time of its wall clock, in Unix milliseconds. */
   readonly wallMs: number;
-  /** It was told of an error that trying again cannot cure, by the answer to a call of that step. */
+  /** Records that an answer in this step reported a fatal error. */
   fatal(step: number): void;
 }

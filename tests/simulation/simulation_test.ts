@@ -1,3 +1,9 @@
+/**
+ * Runs the simulation on fixed seeds, and checks its coverage and its known faults.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { environment, test } from "../fixtures/harness.ts";

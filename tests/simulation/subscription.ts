@@ -1,3 +1,9 @@
+/**
+ * The subscription of the simulated transport.
+ *
+ * @module
+ */
+
 import { ConnectionError } from "../../core/errors.ts";
 import type {
   Delivery,
@@ -9,7 +15,7 @@ import type {
 } from "../../transports/kit/transport.ts";
 import type { Owner } from "./broker.ts";
 import { deliver } from "./deliver.ts";
-import type { Handed } from "./handed.ts";
+import type { Handed } from "./delivered.ts";
 import { Receive } from "./receive.ts";
 import { extend, settle } from "./settling.ts";
 import type { SimTransport } from "./transport.ts";

@@ -1,3 +1,9 @@
+/**
+ * Virtual time and the clocks of the simulated processes.
+ *
+ * @module
+ */
+
 import type { Clock } from "../../core/clock.ts";
 import type { Chance } from "./chance.ts";
 
@@ -45,7 +51,7 @@ export class Time {
     return this.#blockedMs;
   }
 
-  /** How many steps were taken; within one nobody has seen yet what happened in it. */
+  /** The number of steps so far. The effects of a step are not visible within that step. */
   get steps(): number {
     return this.#steps;
   }
@@ -126,7 +132,7 @@ export class ProcessClock implements Clock {
     this.#lag = lag;
   }
 
-  /** How many sleeps are under way. */
+  /** The number of pending sleeps. */
   get sleeping(): number {
     return this.#sleeps.size;
   }

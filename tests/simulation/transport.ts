@@ -1,3 +1,9 @@
+/**
+ * The simulated transport.
+ *
+ * @module
+ */
+
 import { ConnectionError } from "../../core/errors.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import type {
@@ -10,7 +16,7 @@ import type {
   Transport,
   TransportContext,
 } from "../../transports/kit/transport.ts";
-import type { Handed } from "./handed.ts";
+import type { Handed } from "./delivered.ts";
 import { Line } from "./line.ts";
 import { publish } from "./publish.ts";
 import { Rules } from "./rules.ts";
@@ -138,7 +144,7 @@ export class SimTransport implements Transport {
     throw new Error("a handler got headers that no delivery has");
   }
 
-  /** The connection breaks, and comes back after a while. */
+  /** Breaks the connection and reconnects after a while. */
   drop(downMs: number): void {
     const { time } = this.#host.simulated;
     if (this.#context === undefined || this.#closed || !this.line.up) return;

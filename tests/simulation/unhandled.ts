@@ -1,7 +1,13 @@
+/**
+ * Detects unhandled rejections.
+ *
+ * @module
+ */
+
 import process from "node:process";
 import { setImmediate } from "node:timers";
 
-/** Runs something, lets the event loop turn once, and tells which rejections nobody has handled. */
+/** Runs something, lets the event loop turn once, and returns the unhandled rejections. */
 export async function unhandledIn(run: () => Promise<void>): Promise<readonly unknown[]> {
   const reasons: unknown[] = [];
   const note = (reason: unknown): void => {

@@ -1,3 +1,9 @@
+/**
+ * Tests the documented defaults of `memory()` and of the test tools.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { BabelQueue, memory } from "@bq/core";
@@ -22,7 +28,7 @@ const documented = new Map(
   FILES.flatMap((file) => [...documentedDefaults(file)]).filter(([, value]) => value !== null),
 );
 
-/** What a documented default does, for memory and for the tools of tests. */
+/** A check of each documented default, for memory and for the tools of tests. */
 const BEHAVIOUR: Readonly<Record<string, readonly [string, () => Promise<void>]>> = {
   "PeekOptions.max": ["100", async () => {
     const { put, transport } = await memoryFixture();

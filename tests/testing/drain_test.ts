@@ -1,3 +1,9 @@
+/**
+ * Tests `drain()`.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { drain, fakeClock } from "@bq/core/testing";

@@ -1,3 +1,9 @@
+/**
+ * Tests `fakeClock()`.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { fakeClock } from "@bq/core/testing";
 import { test } from "../fixtures/harness.ts";

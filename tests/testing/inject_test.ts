@@ -1,3 +1,9 @@
+/**
+ * Tests `inject()`.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { systemClock } from "@bq/core/codec";

@@ -1,3 +1,9 @@
+/**
+ * Tests `recorder()`.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import type { BabelQueueEvent } from "@bq/core";
 import { recorder } from "@bq/core/testing";

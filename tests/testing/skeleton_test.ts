@@ -50,7 +50,7 @@ test("skeleton: a refused login is fatal and a refused write is a failed publish
   await bq.close();
 });
 
-test("skeleton: a handler hears that its session was cut, and the message comes again", async () => {
+test("skeleton: a cut session aborts the handler, and the message is redelivered", async () => {
   const client = new SkeletonBroker();
   const seen = recorder();
   const bq = new BabelQueue(skeleton({ client }), { deadLetter: true, onEvent: seen });

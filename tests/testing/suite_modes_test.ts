@@ -1,6 +1,6 @@
 /**
- * The transport suite on memory that poses as other brokers: what it asks of a transport follows from
- * `capabilities` and `policy`, and each of its ways is walked here.
+ * Runs the transport suite on memory with the `capabilities` and `policy` of other brokers, so that
+ * every branch of the suite runs.
  */
 
 import type { Capabilities, Delivery, SettlementPolicy } from "@bq/core/transport";
@@ -14,7 +14,7 @@ import { test } from "../fixtures/harness.ts";
 /** The header that stands for a native slot. */
 const VERSION = "posed-schema-version";
 
-/** Another broker's manners on memory. */
+/** Imitates another broker's behaviour on memory. */
 interface Pose {
   readonly capabilities: Partial<Capabilities>;
   readonly policy: SettlementPolicy;

@@ -1,3 +1,9 @@
+/**
+ * Tests that the transport suite fails for broken transports.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import {
   type Delivery,
@@ -12,7 +18,7 @@ import { settleOne, type SuiteFeatures, testTransport } from "@bq/core/testing";
 import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
 
-/** How a broken transport differs from one that works. */
+/** The defect of a broken transport. */
 interface Breakage {
   readonly publish?: (
     transport: Transport,

@@ -48,7 +48,7 @@ export function member(owner: JsonRecord, name: string): unknown {
   return Object.hasOwn(owner, name) ? owner[name] : undefined;
 }
 
-/** What an RFC 6901 pointer leads to. */
+/** The target of an RFC 6901 pointer. */
 export type Found = { readonly found: true; readonly value: unknown } | { readonly found: false };
 
 /** Follows an RFC 6901 pointer. */

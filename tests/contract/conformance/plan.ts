@@ -56,7 +56,7 @@ import {
   checkSqsVersionGate,
 } from "./checks/sqs.ts";
 import { checkTraceparent } from "./checks/traceparent.ts";
-import { checkIdentityVerdict } from "./checks/verdicts.ts";
+import { checkIdentityVerdict } from "./checks/validation.ts";
 import type { CaseCheck, Plan, PlanEntry, SectionPlan } from "./run.ts";
 
 /** The room whose presence makes the repository carry a binding. */
@@ -74,7 +74,7 @@ export const BINDING_ROOMS: ReadonlyMap<string, string> = new Map([
 const needs = (path: string): PlanEntry => ({ needs: path });
 const transport = (folder: string): PlanEntry => needs(`transports/${folder}/transport.ts`);
 
-/** What the five bindings with a version slot have in common. */
+/** The common entries of the five bindings with a version slot. */
 function binding(folder: string, projection: string, attempts: CaseCheck): SectionPlan {
   return {
     blocks: {

@@ -1,5 +1,5 @@
 /**
- * What a run prints.
+ * Formats the report of a conformance run.
  *
  * @module
  */

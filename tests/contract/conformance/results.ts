@@ -22,7 +22,7 @@ export interface Results {
   readonly sections: { readonly [section: string]: { readonly [id: string]: CaseResult } };
 }
 
-/** What a results file says beside the results. */
+/** The metadata of a results file. */
 export interface ResultsHeader {
   readonly sdk: string;
   readonly version: string;
@@ -52,7 +52,7 @@ export function resultsOf(header: ResultsHeader, sections: readonly SectionOutco
   };
 }
 
-/** No entry for a case that could not run for want of a server. */
+/** A case whose server is absent gets no entry. */
 function resultOf({ id, status, reason }: CaseOutcome): readonly (readonly [string, CaseResult])[] {
   if (status === "absent") return [];
   const why = reason === undefined || reason === "" ? {} : { reason };

@@ -30,7 +30,7 @@ export interface Servers {
   sqs?(): Promise<string | undefined>;
 }
 
-/** How a section or one of its blocks is run: by a check, or not before the named file exists. */
+/** The plan of a section or block: a check, or the file that must exist first. */
 export type PlanEntry = { readonly check: CaseCheck } | { readonly needs: string };
 
 /** One entry for a whole section, or one a block; `cases` is the section's own list. */
@@ -54,14 +54,17 @@ export class SkippedCase extends Error {
 /** Thrown by a check that needs a server which is not there and not required: the case gets no result. Contract: T2. */
 export class AbsentServer extends Error {}
 
-/** What became of one case. `unbuilt`: what it tests does not exist yet. `absent`: its server does not. */
+/**
+ * The result of one case. `unbuilt`: what it tests does not exist yet. `absent`: its server does
+ * not.
+ */
 export interface CaseOutcome {
   readonly id: string;
   readonly status: "pass" | "fail" | "skip" | "unbuilt" | "absent";
   readonly reason?: string;
 }
 
-/** What became of one section. */
+/** The result of one section. */
 export interface SectionOutcome {
   readonly name: string;
   readonly scope: string;
@@ -72,7 +75,7 @@ export interface SectionOutcome {
   readonly problem?: string;
 }
 
-/** What a run is about. */
+/** The options of a run. */
 export interface RunOptions {
   /** The bindings that are carried; `core` always is. */
   readonly bindings: readonly string[];
@@ -162,7 +165,7 @@ async function runCase(
   }
 }
 
-/** How many cases have a status. */
+/** Counts the cases with a status. */
 export function countOf(
   sections: readonly SectionOutcome[],
   status: CaseOutcome["status"],

@@ -1,3 +1,9 @@
+/**
+ * Tests the conformance runner on small invented suites.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { resolve } from "node:path";

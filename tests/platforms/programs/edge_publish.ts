@@ -1,6 +1,6 @@
 /**
- * A worker for workerd that publishes what it is told by one of the transports for the edge, and answers
- * what became of it.
+ * A workerd program that publishes the requested messages with an edge transport and answers with
+ * the results.
  *
  * @module
  */
@@ -9,7 +9,7 @@ import { BabelQueue } from "@bq/core";
 import type { Transport } from "@bq/core/transport";
 import { sqsFetch } from "@bq/sqs/fetch";
 
-/** What it is told. */
+/** The body of a request. */
 export interface EdgeOrder {
   readonly transport: "sqs";
   /** Of the transport. */
@@ -24,7 +24,7 @@ export interface EdgeOrder {
   }[];
 }
 
-/** What became of a message; null = it is confirmed. */
+/** Returns the error of a publish, or null if it is confirmed. */
 export type EdgeResult = { readonly code: string; readonly message: string } | null;
 
 const MAKE: { readonly [K in EdgeOrder["transport"]]: (options: never) => Transport } = {

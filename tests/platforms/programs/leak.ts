@@ -16,7 +16,7 @@ interface Footprint {
   readonly objects: Readonly<Record<string, number>>;
 }
 
-/** What Bun keeps while something still waits. */
+/** The kinds of objects that Bun keeps for pending work. */
 const WAITING = ["Timeout", "Immediate", "Promise", "AbortSignal", "AbortController"];
 
 interface Jsc {

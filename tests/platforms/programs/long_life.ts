@@ -58,7 +58,7 @@ async function connected(): Promise<Left[]> {
   return left;
 }
 
-/** Memory whose `open` is answered as it is told. */
+/** Makes a memory transport whose `open` the caller controls. */
 function opening(open: () => Promise<void>): Transport {
   const transport = memory();
   const really = transport.open.bind(transport);
@@ -93,7 +93,7 @@ async function unconnected(): Promise<Left> {
   return { verb: "publish before it is connected", calls: CALLS, bytes, listeners: 0 };
 }
 
-/** What is called off while no connection can be made. */
+/** Measures calls that are aborted while there is no connection. */
 async function refused(): Promise<Left[]> {
   const bq = new BabelQueue(opening(() => Promise.reject(new Error("refused"))), { onEvent() {} });
   const gone = (): void => {};

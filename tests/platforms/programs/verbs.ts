@@ -13,7 +13,7 @@ export const URN = "urn:babel:orders:created";
 /** Calls before the first measurement: what they leave is the platform's compiled code and its caches. */
 const WARM_UP = 10_000;
 
-/** What one verb left behind. */
+/** The memory and listeners that one verb leaked. */
 export interface Left {
   readonly verb: string;
   readonly calls: number;

@@ -2,7 +2,7 @@
 
 import { BabelQueue, memory } from "@bq/core";
 
-/** What a web worker's global offers. */
+/** The global scope of a web worker. */
 interface WorkerScope {
   postMessage?(message: unknown): void;
 }

@@ -1,3 +1,9 @@
+/**
+ * Tests the parsing of broker URLs.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { type BrokerUrl, type BrokerUrlForm, readBrokerUrl } from "@bq/core/transport";
 import { test } from "../../fixtures/harness.ts";

@@ -1,3 +1,9 @@
+/**
+ * Tests the loading of a broker's client package.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { ConnectionError, importClient } from "@bq/core/transport";
 import { test } from "../../fixtures/harness.ts";
@@ -25,7 +31,7 @@ test("a client that is not installed is fatal, with the commands that install it
   );
 });
 
-test("a client that fails while it loads is fatal with what it says, one that loads is given", async () => {
+test("a client that fails to load is fatal with its own message; one that loads is returned", async () => {
   const own = new Error("Cannot find package 'other' imported from somewhere");
   const error = await refusal("mine", () => Promise.reject(own));
   assert.deepEqual([error.fatal, error.cause], [true, own]);

@@ -1,3 +1,9 @@
+/**
+ * Tests credentials that are a value or a function.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { askCredentials, checkCredentials, type CredentialsOption } from "@bq/core/transport";
 import { test } from "../../fixtures/harness.ts";

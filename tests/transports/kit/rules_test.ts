@@ -1,3 +1,9 @@
+/**
+ * Tests the shared rules and time-outs of the transport kit.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueueError, ConnectionError, PublishUncertainError } from "@bq/core";
 import {
@@ -94,14 +100,14 @@ test("a wait gives what it waited for, or ends with the signal", async () => {
   await assert.rejects(unlessAborted(never, aborting.signal), reason);
 });
 
-test("what a wait was for may still reject when the wait is over", async () => {
+test("a promise may still reject after the wait for it has ended", async () => {
   const late = Promise.withResolvers<string>();
   assert.equal(await unlessAborted(late.promise, AbortSignal.abort(), () => "b"), "b");
   late.reject(new Error("nobody listens"));
   await new Promise((resolve) => setTimeout(resolve));
 });
 
-test("work is told when its time is over, and by the other signal", async () => {
+test("work is aborted by its time-out and by the caller's signal", async () => {
   const clock = fakeClock();
   const told = (over: AbortSignal): Promise<string> =>
     unlessAborted(never, over, () => `at ${clock.elapsed() - startMs}`);
@@ -117,7 +123,7 @@ test("work is told when its time is over, and by the other signal", async () => 
   assert.equal(await within(100, clock, ending.signal, told), "at 100");
 });
 
-test("work that has ended is told nothing, and its clock sleeps no longer", async () => {
+test("finished work is not aborted, and its timer is cancelled", async () => {
   const clock = fakeClock();
   const ending = new AbortController();
   let signal: AbortSignal | undefined;

@@ -10,7 +10,7 @@ import {
 } from "../../../transports/kit/supervised_connection.ts";
 import { test } from "../../fixtures/harness.ts";
 
-/** A clock whose sleeps end when they are told to. */
+/** A clock whose sleeps the test ends. */
 class Hand implements Clock {
   readonly sleeping: { ms: number; end: () => void }[] = [];
   readonly now = systemClock.now;
@@ -66,7 +66,7 @@ function scenario(options: Pick<SupervisedConnectionOptions<string>, "peer" | "b
   return { clock, dials, events, gaveUp, kept };
 }
 
-test("a dial whose first answer does not come ends with its time, and what comes late is given up", async () => {
+test("a dial without an answer times out, and a late connection is destroyed", async () => {
   const { clock, dials, gaveUp, kept } = scenario();
   const opening = assert.rejects(kept.open(), /no answer within 5000 ms/);
   await turns();
@@ -107,7 +107,7 @@ test("a connection that is lost is dialled again with growing waits, until one a
   assert.equal(clock.sleeping.length, 0, "no timer is left");
 });
 
-test("one that is closed gives up what it has and what it dials, and tells nothing", async () => {
+test("close() destroys the connection and a running dial, and emits nothing", async () => {
   const { clock, dials, events, gaveUp, kept } = scenario();
   const opening = kept.open();
   dials[0]!.answer("first");

@@ -1,3 +1,9 @@
+/**
+ * Runs the transport suite on memory.
+ *
+ * @module
+ */
+
 import { testTransport } from "@bq/core/testing";
 import { test } from "../../fixtures/harness.ts";
 import { FEATURES, memoryHarness } from "./harness.ts";

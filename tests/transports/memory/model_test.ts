@@ -1,3 +1,9 @@
+/**
+ * Compares the memory transport, its FIFO and its heap with simple models.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import fc from "fast-check";

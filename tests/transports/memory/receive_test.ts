@@ -1,3 +1,9 @@
+/**
+ * Tests how the memory transport receives: order, delays, waits and snapshots.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { MemoryStore } from "@bq/core";
 import { fakeClock, settleOne } from "@bq/core/testing";
@@ -184,7 +190,7 @@ test("memory: after the end of receiving nothing is taken, and settle and extend
   assert.deepEqual(await transport.size(QUEUE), { ready: 1, delayed: 0, inFlight: 0 });
 });
 
-test("memory: a snapshot ends with what was there, whatever comes back meanwhile", async () => {
+test("memory: a snapshot ends after the initial messages, also when some are redelivered", async () => {
   const { put, subscribe, transport } = await memoryFixture();
   await put(["a", "b"]);
   await put(["not due"], { delayMs: 1 });

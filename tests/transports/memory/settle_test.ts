@@ -1,3 +1,9 @@
+/**
+ * Tests each settlement on the memory transport.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import { bodyText, bytes } from "../../fixtures/bytes.ts";

@@ -1,3 +1,9 @@
+/**
+ * Tests the options, the life cycle and the shared store of the memory transport.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { memory, MemoryStore } from "@bq/core";
 import { fakeClock, settleOne } from "@bq/core/testing";
@@ -12,7 +18,7 @@ test("memory(): options out of range are refused by name, value and bound", () =
   assert.throws(() => memory({ lease: 1 } as object), /Cannot set option 'lease'/);
 });
 
-test("memory: what the caller does to its bytes afterwards reaches nobody", async () => {
+test("memory: a later change of the caller's bytes does not change the message", async () => {
   const { transport, subscribe } = await memoryFixture();
   const body = bytes("message");
   await transport.publish(QUEUE, [{ body }]);
@@ -72,7 +78,7 @@ test("memory: a publish whose signal is aborted rejects and stores nothing", asy
   assert.equal((await transport.size(QUEUE)).ready, 0);
 });
 
-test("memory: a queue that is empty and that nobody works on is forgotten", async () => {
+test("memory: an empty queue without a subscription is removed", async () => {
   const store = new MemoryStore();
   const { transport, put, subscribe } = await memoryFixture({ store });
   assert.deepEqual(await transport.size(QUEUE), { ready: 0, delayed: 0, inFlight: 0 });

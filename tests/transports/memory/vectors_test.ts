@@ -1,3 +1,9 @@
+/**
+ * Worked cases of the contract for the memory transport.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueue, memory, MemoryStore, NonRetriableError } from "@bq/core";
 import { fakeClock, inject, recorder } from "@bq/core/testing";

@@ -12,7 +12,7 @@ import { readEnvelope } from "../../../../core/reading.ts";
 import { assertSameJson, follow, type JsonRecord, member, text } from "../json.ts";
 import type { Suite, SuiteCase } from "../suite.ts";
 
-/** What `decode` made of a body. */
+/** The result of `decode`. */
 export interface Decoded {
   /** The envelope; undefined when `decode` threw. */
   readonly envelope: IncomingEnvelope | undefined;
@@ -57,7 +57,10 @@ export function isComplete(body: Uint8Array): boolean {
   return verdict === "ok" && versionSupported && missing.length === 0;
 }
 
-/** What each way of publishing writes: `make` and `encode`, `fromMessage`, and the worker's fast path. */
+/**
+ * Returns the output of each way of publishing: `make` and `encode`, `fromMessage`, and the
+ * worker's fast path.
+ */
 export function encodeAll(value: JsonRecord): readonly string[] {
   const urn = text(value, "urn");
   const data = (member(value, "data") ?? {}) as JsonObject;
@@ -77,7 +80,7 @@ export function encodeAll(value: JsonRecord): readonly string[] {
   ];
 }
 
-/** How `make` mints ids. Contract: C10. */
+/** The form of the ids that `make` generates. Contract: C10. */
 export const UUID_V4: RegExp =
   /^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$/;
 

@@ -1,6 +1,6 @@
 /**
- * What every broker's binding shares: the blocks `attempts_reconciliation` and `schema_version_gate`,
- * and the section `retry_backoff`.
+ * Checks the parts that all bindings share: the blocks `attempts_reconciliation` and
+ * `schema_version_gate`, and the section `retry_backoff`.
  *
  * @module
  */

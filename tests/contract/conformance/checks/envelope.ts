@@ -1,5 +1,5 @@
 /**
- * What an envelope says and how `data` is written: the sections `cases` and `data_shape`.
+ * Checks the fields of an envelope and the form of `data`: the sections `cases` and `data_shape`.
  *
  * @module
  */

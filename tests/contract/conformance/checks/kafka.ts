@@ -19,7 +19,7 @@ import { isRecord, type JsonRecord, list, member, number, record, text } from ".
 import { AbsentServer, type CaseCheck } from "../run.ts";
 import { faultsOf } from "./kafka_faults.ts";
 import { checkGate } from "./counting.ts";
-import { checkThreeVerdicts, rawBody } from "./verdicts.ts";
+import { checkThreeVerdicts, rawBody } from "./validation.ts";
 
 const NOW_MS = 1_760_000_000_000;
 
@@ -67,7 +67,7 @@ export const checkKafkaGate: CaseCheck = async (item, suite, servers) => {
   assert.equal(versionGate(schemaVersion), expected, "the gate on a record");
 };
 
-/** The verdict on a body, and what a worker does with the record. */
+/** Checks the validation of a body and how a worker settles its record. */
 export const checkKafkaPoison: CaseCheck = async (item, suite, servers) => {
   await checkThreeVerdicts(item, suite, servers);
   const port = await servers?.kafka?.();
@@ -77,7 +77,7 @@ export const checkKafkaPoison: CaseCheck = async (item, suite, servers) => {
     return [text(one, "name"), rawBody({ value: one })] as const;
   });
   const fault = (await faultsOf(suite, port, bodies)).get(text(item.value, "name"));
-  // A verdict says nothing of the version, which has to be known before a handler runs.
+  // The status does not cover the version, which must be supported before a handler runs.
   const { versionSupported } = readEnvelope(rawBody(item)).validate();
   const isGood = text(item.value, "expect") === "ok" && versionSupported;
   const expected = isGood ? "handled" : "poison record";

@@ -1,4 +1,4 @@
-/** What a worker does with each body of the section `kafka_poison`: all of them on one queue, once a suite. */
+/** Runs a worker on all bodies of the section `kafka_poison`: on one queue, once for each suite. */
 
 import { withGroupFixture } from "../../../transports/kafka/group_fixture.ts";
 import { headersOf } from "../../../transports/kafka/fixture.ts";
@@ -36,7 +36,7 @@ async function workOn(
       queue,
       bodies.map(([name, value]) => ({ value, key: name, headers: { [CASE]: name } })),
     );
-    // Nobody handles anything, so that a good body leaves a record of its own kind.
+    // There is no handler, so a valid body leaves an `unknown_urn` record.
     const { bq } = bench.client(queue, { deadLetter: true, maxAttempts: 1 });
     await bq.consume({ maxMessages: bodies.length, waitMs: 20_000 });
     await bq.close();

@@ -1,5 +1,5 @@
 /**
- * What a poison message looks like on a dead-letter queue: the section `poison_dlq`.
+ * Checks the dead-letter record of a poison message: the section `poison_dlq`.
  *
  * @module
  */
@@ -9,7 +9,7 @@ import { poisonBlock, poisonRecord } from "../../../../core/poison.ts";
 import { assertSameJson, isRecord, type JsonRecord, list, member, record, text } from "../json.ts";
 import type { CaseCheck } from "../run.ts";
 import { depthOf, scanMembers } from "../scan.ts";
-import { rawBody } from "./verdicts.ts";
+import { rawBody } from "./validation.ts";
 
 /** Containers a body may nest and still be spliced, the root included. Contract: C68. */
 const MAX_SPLICE = 1000;

@@ -39,7 +39,10 @@ export const checkRedisKeys: CaseCheck = ({ value }) => {
   assertSameJson({ ...keys }, record(value, "expect"), "the keys");
 };
 
-/** What is published is what is reserved, byte for byte, on both layouts. Contract: R61. */
+/**
+ * Checks that the reserved body equals the published one, byte for byte, on both layouts. Contract:
+ * R61.
+ */
 export const checkRedisIdentity: CaseCheck = async ({ value }, suite, servers) => {
   const body = suite.read(text(value, "envelope_file"));
   for (const layout of ["legacy", "zset"] as const) {
@@ -89,7 +92,7 @@ export const checkRedisHistory: CaseCheck = async ({ value }, _suite, servers) =
   }
 };
 
-/** What a reserve gave: null when there was nothing. */
+/** The result of a reserve: null when there was nothing. */
 type Outcome = Delivery | null | undefined;
 
 async function perform(

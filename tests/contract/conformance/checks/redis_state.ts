@@ -20,7 +20,7 @@ import {
 
 const ANY_TOKEN = "<any>";
 
-/** What the keys are to be, by the state of a case. */
+/** Returns the keys that the state of a case describes. */
 export function stateOf(state: JsonRecord): KeyState {
   return {
     ready: [...list(state, "ready").map(plain), ...generated(state, "ready_generate")],
@@ -38,7 +38,7 @@ export function stateOf(state: JsonRecord): KeyState {
   };
 }
 
-/** Holds the keys against what a step expects; a key that is not named is not looked at. */
+/** Compares the keys with those that a step expects, and ignores other keys. */
 export async function assertState(fixture: Fixture, expected: JsonRecord): Promise<void> {
   const actual = await fixture.look();
   const wanted = stateOf(expected);

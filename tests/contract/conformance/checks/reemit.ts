@@ -1,7 +1,7 @@
 /**
- * What survives a hop: the sections `roundtrip`, `forbidden_keys` and `extension_write`, and the
- * `reemit` mode of `trim`. Every hop is made twice: through the object, as an application does it,
- * and through the bytes, as the worker does it.
+ * Checks which members survive a hop: the sections `roundtrip`, `forbidden_keys` and
+ * `extension_write`, and the `reemit` mode of `trim`. Every hop is made twice: through the object,
+ * as an application does it, and through the bytes, as the worker does it.
  *
  * @module
  */
@@ -38,7 +38,7 @@ interface Hop {
   readonly deadLetter?: DeadLetterStep | undefined;
 }
 
-/** What was written, parsed, once for each way. */
+/** Returns the parsed output of each way. */
 function hop(
   body: Uint8Array,
   envelope: IncomingEnvelope,

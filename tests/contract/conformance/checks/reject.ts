@@ -1,5 +1,5 @@
 /**
- * What may never be written: the section `encode_reject`.
+ * Checks the members that the encoder must refuse: the section `encode_reject`.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * What a payload schema accepts: the sections `payload_schema` and `payload_schema_unicode`.
+ * Checks payload schemas: the sections `payload_schema` and `payload_schema_unicode`.
  *
  * @module
  */

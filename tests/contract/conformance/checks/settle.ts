@@ -1,6 +1,6 @@
 /**
- * How a delivery is settled: the sections `pulsar_exhaustion` and `version_gate_*`, run on the
- * library's decision function.
+ * Checks how a delivery is settled: the sections `pulsar_exhaustion` and `version_gate_*`, run on
+ * the library's decision function.
  *
  * @module
  */

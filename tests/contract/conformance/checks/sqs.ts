@@ -100,7 +100,7 @@ export const checkSqsRelease: CaseCheck = async ({ value }, _suite, servers) => 
     const [entry = {}] = Entries as Record<string, unknown>[];
     const wanted = record(value, "expect")["visibility_timeout"] as number;
     const sent = entry["VisibilityTimeout"] as number;
-    // Of 12 hours the time is taken off that the message was in hand: the limit counts from its receipt.
+    // The limit of 12 hours counts from the receipt, so the time since then is subtracted.
     const inHand = wanted === 43_200 ? 2 : 0;
     assert.ok(sent <= wanted && sent >= wanted - inHand, `${sent} for ${wanted}`);
   });

@@ -1,4 +1,4 @@
-/** Verdicts on bodies, and retries of them, beside those of the published Python SDK. */
+/** Compares the validation and the retry copies of bodies with those of the published Python SDK. */
 
 import assert from "node:assert/strict";
 import fc from "fast-check";
@@ -6,14 +6,14 @@ import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
 import { canonical } from "../core/documents.ts";
 import { absentPython } from "../fixtures/interop/python.ts";
-import { bodies, everyMember } from "./python_verdict/bodies.ts";
-import { compare, type Disagreement } from "./python_verdict/comparison.ts";
-import { DIFFERENCES, explanations } from "./python_verdict/differences.ts";
+import { bodies, everyMember } from "./python_validation/bodies.ts";
+import { compare, type Disagreement } from "./python_validation/comparison.ts";
+import { DIFFERENCES, explanations } from "./python_validation/differences.ts";
 import {
   type PythonAnswer,
   type PythonValidator,
   startPythonValidator,
-} from "./python_verdict/python.ts";
+} from "./python_validation/python.ts";
 
 const ignore = await absentPython();
 
@@ -33,7 +33,7 @@ async function withJudge(use: (judge: PythonValidator) => Promise<void>): Promis
   }
 }
 
-/** What no documented difference accounts for. */
+/** Returns the findings that no documented difference explains. */
 function unexplained(body: Uint8Array, answer: PythonAnswer): readonly Disagreement[] {
   return compare(body, answer).disagreements
     .filter((found) => explanations(found, body).length === 0);
@@ -82,19 +82,19 @@ async function assertAgreementOn(judge: PythonValidator, seed: number): Promise<
 }
 
 test(
-  "verdicts and retries equal those of the Python SDK on a fixed corpus",
+  "validations and retries equal those of the Python SDK on a fixed corpus",
   () => withJudge((judge) => assertAgreementOn(judge, FIXED_SEED)),
   { ignore, timeoutMs: 120_000 },
 );
 
-test("verdicts and retries equal those of the Python SDK on a new corpus", () => {
+test("validations and retries equal those of the Python SDK on a new corpus", () => {
   const seed = crypto.getRandomValues(new Int32Array(1))[0] ?? 0;
   console.log(`corpus of seed ${seed}`);
   return withJudge((judge) => assertAgreementOn(judge, seed));
 }, { ignore, timeoutMs: 120_000 });
 
 test(
-  "verdicts equal those of the Python SDK for every member with every kind of value",
+  "validations equal those of the Python SDK for every member with every kind of value",
   () => withJudge((judge) => assertAgreement(judge, everyMember())),
   { ignore },
 );
@@ -103,7 +103,7 @@ const SEVERAL = '{"urn":"u","job":"\\u006f","data":{"n":1.5e3,"n":[true,null]},"
   '{"schema_version":1,"ts":1,"id":"\u00e9","ext":{"a":"b\\\\"}},"attempts":3,"dead_letter":null}';
 
 test(
-  "verdicts equal those of the Python SDK on every prefix and every flipped bit of a body",
+  "validations equal those of the Python SDK on every prefix and every flipped bit of a body",
   () =>
     withJudge((judge) => {
       const damaged = [canonical('{"n":"\u00e9","m":-1.5e3}'), SEVERAL].flatMap((text) => {

@@ -1,8 +1,14 @@
+/**
+ * The simulation's record of one delivery: its lease, its handler call and its settles.
+ *
+ * @module
+ */
+
 import type { Delivery, Settlement } from "../../transports/kit/transport.ts";
 import { reconcile } from "../../core/attempts.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import type { Stored } from "./broker.ts";
-import { LeaseWatch } from "./lease_watch.ts";
+import { LeaseWatch } from "./lease_monitor.ts";
 import type { Host } from "./simulated_broker.ts";
 import type { Time } from "./time.ts";
 import { attemptsOf, type MessageKind } from "./message.ts";
@@ -15,7 +21,7 @@ export interface SettleCall {
   readonly handled: boolean;
   /** Whether the handler returned in the very step in which its time was over: it may count or not. */
   readonly unclear: boolean;
-  /** Whether it follows at once on the end of the work, without a hold. */
+  /** Whether it follows at once on the end of the work, without a local delay. */
   readonly prompt: boolean;
   answer: "none" | "settled" | "expired" | "write failed" | "failed";
   answeredAtMs: number;
@@ -26,24 +32,26 @@ export interface HandlerCall {
   readonly startedAtMs: number;
   readonly timeoutMs: number;
   state: "running" | "returned" | "threw";
-  /** What it threw forbids another attempt. */
+  /** True if its error forbids another attempt. */
   final: boolean;
   /** When it ended, and in which step of the history. */
   endedAtMs: number;
   endedInStep: number;
 }
 
-/** A delivery that was handed to a worker, as the simulated sees it. */
+/** A delivery to a worker, as the simulation sees it. */
 export class Handed {
   readonly delivery: Delivery;
   readonly item: Stored;
-  /** What it is to the worker that has it. */
+  /** The kind of the message for this worker. */
   readonly kind: Exclude<MessageKind, "bare">;
   /** Earlier deliveries, as the worker has to count them. */
   readonly reconciled: number;
-  /** End of its lease in elapsed time, as the worker was last told. */
+  /** The last end of its lease that the worker knows, in elapsed time. */
   untilMs: number = Infinity;
-  /** The worker was told that it is lost, by an answer of this step when it was no call. */
+  /**
+   * The transport has reported the loss. If an answer reported it, this is the step of that answer.
+   */
   lost = false;
   lostInStep: number = -1;
   /** It was handed out after its run had ended. */
@@ -111,7 +119,7 @@ export class Handed {
     return state === "running" ? nowMs < startedAtMs + timeoutMs : endedInStep === steps;
   }
 
-  /** Whether the message was settled without its handler, or the worker was told that it is lost. */
+  /** Whether the message was settled without its handler, or reported as lost. */
   takenAway({ steps }: Time): boolean {
     return this.settles.length > 0 || (this.lost && this.lostInStep < steps);
   }
@@ -128,7 +136,7 @@ export class Handed {
     return this.handler.endedAtMs < this.handler.startedAtMs + this.handler.timeoutMs;
   }
 
-  /** How a trace calls it. */
+  /** Returns its name in a trace. */
   toString(): string {
     return `#${this.item.message.serial} (${this.kind}, after ${this.reconciled})`;
   }

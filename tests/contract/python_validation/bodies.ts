@@ -11,7 +11,7 @@ import { accepted, canonical, documents } from "../../core/documents.ts";
 
 const encoder = new TextEncoder();
 
-/** Stands where white space may stand, until it is known which. */
+/** A placeholder for optional white space. */
 const GAP = "\ue000";
 
 /** Mostly the first, sometimes the second. */

@@ -1,4 +1,4 @@
-/** The published Python SDK as a judge of bodies: one process, one answer a line. */
+/** Validates bodies with the published Python SDK: one process, one answer a line. */
 
 import { spawn } from "node:child_process";
 import { fileURLToPath } from "node:url";
@@ -9,11 +9,11 @@ const PROGRAM = fileURLToPath(
   new URL("../../fixtures/interop/peers/python_decode.py", import.meta.url),
 );
 
-/** What the Python SDK says about a body. */
+/** The Python SDK's result for a body. */
 export interface PythonAnswer {
   /** Its own poison rule. */
   readonly verdict: "ok" | "poison";
-  /** What its `decode` gives: an envelope, an empty one, or the name of an error. */
+  /** The result of its `decode`: an envelope, an empty one, or the name of an error. */
   readonly decoded: string;
   readonly urn: string;
   readonly accepts: boolean;
@@ -23,7 +23,7 @@ export interface PythonAnswer {
   readonly retry: string | null;
 }
 
-/** A running judge. */
+/** A running validator. */
 export interface PythonValidator {
   /** Asks about any number of bodies at once; the answers have their order. */
   judge(bodies: readonly Uint8Array[]): Promise<PythonAnswer[]>;
@@ -36,7 +36,7 @@ interface Waiting {
   reject(error: Error): void;
 }
 
-/** Starts a judge. */
+/** Starts a validator. */
 export async function startPythonValidator(): Promise<PythonValidator> {
   const env = childEnvironment({ PYTHONPATH: await python(), PYTHONDONTWRITEBYTECODE: "1" });
   const child = spawn("python3", [PROGRAM], { env, stdio: "pipe" });

@@ -1,3 +1,9 @@
+/**
+ * Tests which bodies are valid and which are poison.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { identityVerdict } from "../../core/identity.ts";
 import { readEnvelope, type Validation } from "../../core/reading.ts";
@@ -120,7 +126,7 @@ test("a canonical shape does not hide what is wrong with its fields", () => {
   }
 });
 
-test("a body without an identity is told apart from one that cannot be read", () => {
+test("a body without an identity is distinguished from one that cannot be read", () => {
   all("no_identity", [
     "null",
     " null\n",

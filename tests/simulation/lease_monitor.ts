@@ -1,3 +1,9 @@
+/**
+ * Checks that a worker extends each lease in time.
+ *
+ * @module
+ */
+
 import type { SimulatedBroker } from "./simulated_broker.ts";
 
 /** Shortest wait of the worker between two tries to extend one lease, in milliseconds. */
@@ -6,13 +12,12 @@ const MIN_WAIT_MS = 20;
 /** Timers that may have fired late one after the other until the worker asks. */
 const LATE_TIMERS = 2;
 
-/** What rounding to whole milliseconds may add, in milliseconds. */
+/** The maximum rounding error, in milliseconds. */
 const ROUNDING_MS = 5;
 
 /**
- * What the worker owes the lease of one delivery: to ask for more when half of what is left is over,
- * whatever goes wrong elsewhere. Time in which code did not yield is not counted, nor how late timers
- * fire.
+ * Checks that the worker extends a lease when half of the remaining time is over, despite other
+ * faults. Time in which code did not yield is not counted, nor how late timers fire.
  */
 export class LeaseWatch {
   readonly #simulated: SimulatedBroker;

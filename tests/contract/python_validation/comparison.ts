@@ -1,5 +1,5 @@
 /**
- * What both sides say about one body, aspect by aspect.
+ * Compares the results of both implementations for one body.
  *
  * @module
  */
@@ -88,7 +88,7 @@ function valueOf(node: Node): string {
   }
 }
 
-/** What a retry says, or `values` "none" when it is no JSON object. */
+/** Returns the aspects of a retry copy; `values` is "none" if it is not a JSON object. */
 function factsOfRetry(retry: Uint8Array | null): Facts {
   const node = retry && nodeOf(retry);
   if (node?.kind !== "object") return { values: "none" };
@@ -133,7 +133,7 @@ function theirs(answer: PythonAnswer): Facts {
 
 /** The result of a comparison. */
 export interface Comparison {
-  /** What the Python SDK says of the body. */
+  /** The Python SDK's result for the body. */
   readonly verdict: "ok" | "poison";
   readonly disagreements: readonly Disagreement[];
 }

@@ -12,7 +12,7 @@ import { type Disagreement, memberOf, nodeOf, textOf } from "./comparison.ts";
 export interface Difference {
   /** The rule that says so. */
   readonly rule: string;
-  /** What is different. */
+  /** The description of the difference. */
   readonly name: string;
   /** A body on which it shows. */
   readonly example: string | Uint8Array;

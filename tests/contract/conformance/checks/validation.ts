@@ -1,5 +1,5 @@
 /**
- * What a body is: the sections `identity_verdict` and `kafka_poison`.
+ * Checks the validation of a body: the sections `identity_verdict` and `kafka_poison`.
  *
  * @module
  */
@@ -19,7 +19,7 @@ export function rawBody({ value }: Pick<SuiteCase, "value">): Uint8Array {
   return Uint8Array.from(atob(text(value, "body_base64")), (character) => character.charCodeAt(0));
 }
 
-/** The verdict on the bytes, which the verdict on the text and the worker's reading have to share. */
+/** Validates the bytes, and checks that the text and the worker's reading give the same status. */
 function verdictOn(item: SuiteCase): string {
   const body = rawBody(item);
   const { verdict, cause } = identityVerdict(body);
@@ -35,7 +35,7 @@ function verdictOn(item: SuiteCase): string {
   return verdict;
 }
 
-/** Section `kafka_poison`: all three verdicts are told apart. Contract: C44–C48, K53. */
+/** Section `kafka_poison`: all three statuses are distinguished. Contract: C44–C48, K53. */
 export const checkThreeVerdicts: CaseCheck = (item) => {
   assert.equal(verdictOn(item), text(item.value, "expect"), "the verdict");
 };

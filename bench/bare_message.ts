@@ -1,4 +1,8 @@
-/** What a program without this library does for each message: it makes the envelope, and reads it. */
+/**
+ * The baseline of the benches: makes and reads an envelope without this library.
+ *
+ * @module
+ */
 
 /** A message as text, and what of it goes beside the body. */
 export interface BareMessage {

@@ -1,4 +1,8 @@
-/** What is measured of the whole of this library on every broker. */
+/**
+ * The publish and worker loops that the benches of all brokers measure.
+ *
+ * @module
+ */
 
 import type { BabelQueue, RunOptions } from "@bq/core";
 import { countdown, dataOf, inFlight, perSecond, URN } from "./load.ts";

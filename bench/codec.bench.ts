@@ -36,7 +36,7 @@ interface Parsed {
   attempts?: unknown;
 }
 
-/** What is written without a library: parse, then look at the members. */
+/** The baseline without a library: parses the body and checks its members. */
 function parseThenCheck(text: string): unknown {
   const body = JSON.parse(text) as Parsed | null;
   if (typeof body !== "object" || body === null) return null;

@@ -13,7 +13,7 @@ import { ratioInTurn, report, runtime } from "./measure.ts";
 const FIELDS = 20;
 const MESSAGES = 100;
 const ROUNDS = 15;
-/** What has to be reached; the engines differ in what one awaited call costs. */
+/** The goal; the cost of one awaited call differs between the engines. */
 const GOAL = runtime === "bun" ? 8 : 3;
 
 const names = Array.from({ length: FIELDS }, (_, n) => `field_${n}`);

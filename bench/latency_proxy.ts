@@ -1,23 +1,29 @@
+/**
+ * A proxy that adds network latency to a broker on this machine.
+ *
+ * @module
+ */
+
 import { once } from "node:events";
 import { Worker } from "node:worker_threads";
 
-/** A port that is far away from another. */
-export interface Far {
+/** A running latency proxy. */
+export interface LatencyProxy {
   readonly port: number;
   close(): Promise<void>;
 }
 
 /**
- * Puts a port 2 ms away: what goes through is held for 1 ms in each direction. That is done in a thread
- * of its own, or its work would be part of what is measured.
+ * Starts a proxy that delays each direction by 1 ms. It runs in its own thread, so that its work is
+ * not measured.
  */
-export async function startLatencyProxy(port: number): Promise<Far> {
+export async function startLatencyProxy(port: number): Promise<LatencyProxy> {
   const thread = new Worker(new URL("./latency_proxy_thread.ts", import.meta.url), {
     workerData: port,
   });
-  const [far] = await once(thread, "message");
+  const [proxyPort] = await once(thread, "message");
   return {
-    port: far as number,
+    port: proxyPort as number,
     async close() {
       await thread.terminate();
     },

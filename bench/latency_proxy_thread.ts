@@ -1,4 +1,8 @@
-/** The thread of `startLatencyProxy`. */
+/**
+ * The thread of `startLatencyProxy`.
+ *
+ * @module
+ */
 
 import { parentPort, workerData } from "node:worker_threads";
 import { startProxy } from "../tests/fixtures/brokers/mod.ts";

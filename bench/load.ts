@@ -1,6 +1,10 @@
-/** What all workers have in common: the load, and how it is timed. */
+/**
+ * The load and the timing that all worker benches share.
+ *
+ * @module
+ */
 
-/** What one measurement is about. */
+/** The parameters of one measurement. */
 export interface Load {
   readonly port: number;
   /** Messages. */

@@ -37,7 +37,10 @@ function client(plugged: boolean): { round(): Promise<number>; close(): Promise<
   };
 }
 
-/** What the plug-in adds to a message, in microseconds: the median of rounds in turn. */
+/**
+ * Returns the time that the plug-in adds to a message, in microseconds: the median of rounds in
+ * turn.
+ */
 async function added(): Promise<number> {
   const [bare, plugged] = [client(false), client(true)];
   const differences: number[] = [];

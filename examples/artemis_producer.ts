@@ -1,6 +1,10 @@
-// Publishes to Artemis: one message, one that is due later, and many at once.
-// Run it with: deno run -A examples/artemis_producer.ts [artemis://user:password@localhost:5672] [queue]
-// or with: bun examples/artemis_producer.ts, node examples/artemis_producer.ts
+/**
+ * Publishes to Artemis: one message, one that is due later, and many at once.
+ * Run it with: deno run -A examples/artemis_producer.ts [artemis://user:password@localhost:5672] [queue]
+ * or with: bun examples/artemis_producer.ts, node examples/artemis_producer.ts
+ *
+ * @module
+ */
 
 import process from "node:process";
 import { artemis } from "@bq/artemis";

@@ -1,6 +1,10 @@
-// Works on a queue in Artemis until it is told to stop: SIGTERM, Ctrl-C, or after so many messages.
-// Run it with: deno run -A examples/artemis_worker.ts [artemis://user:password@localhost:5672] [queue] [messages]
-// or with: bun examples/artemis_worker.ts, node examples/artemis_worker.ts
+/**
+ * Works on a queue in Artemis until it is stopped: SIGTERM, Ctrl-C, or after so many messages.
+ * Run it with: deno run -A examples/artemis_worker.ts [artemis://user:password@localhost:5672] [queue] [messages]
+ * or with: bun examples/artemis_worker.ts, node examples/artemis_worker.ts
+ *
+ * @module
+ */
 
 import process from "node:process";
 import { artemis } from "@bq/artemis";

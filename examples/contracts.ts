@@ -1,5 +1,9 @@
-// Typed and checked messages from the schemas of a registry: see examples/contracts/, `deno task contracts`.
-// Run it with: deno run examples/contracts.ts
+/**
+ * Typed and checked messages from the schemas of a registry: see examples/contracts/, `deno task contracts`.
+ * Run it with: deno run examples/contracts.ts
+ *
+ * @module
+ */
 
 import { BabelQueue, defineMessage, InvalidPayloadError, memory } from "@bq/core";
 import { registryFiles } from "@bq/core/schema";

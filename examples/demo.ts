@@ -1,5 +1,9 @@
-// Messages published, handled, retried, dead-lettered and looked at, on the memory transport.
-// Run it with: deno task demo
+/**
+ * Messages published, handled, retried, dead-lettered and looked at, on the memory transport.
+ * Run it with: deno task demo
+ *
+ * @module
+ */
 
 import { BabelQueue, memory } from "@bq/core";
 

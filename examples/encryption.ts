@@ -1,5 +1,9 @@
-// Personal data is encrypted on the broker, in dead letters and in logs, and clear in the handler alone.
-// Run it with: deno run examples/encryption.ts
+/**
+ * Personal data is encrypted on the broker, in dead letters and in logs, and clear in the handler alone.
+ * Run it with: deno run examples/encryption.ts
+ *
+ * @module
+ */
 
 import { BabelQueue, defineMessage, memory } from "@bq/core";
 import { AesGcmCipher, audit, gdpr, keyRing, mask } from "@bq/core/gdpr";
@@ -32,7 +36,7 @@ bq.handle(UserCreated, (user) => {
   welcomed++;
 });
 
-/** What lies on a queue. */
+/** Returns the messages on a queue. */
 async function show(queue: string): Promise<void> {
   for await (const { body } of bq.peek(queue)) {
     console.log(`on '${queue}':`, JSON.stringify(JSON.parse(new TextDecoder().decode(body)).data));

@@ -1,5 +1,9 @@
-// Each message handled once: duplicates, a worker that died, and a failure.
-// Run it with: deno run examples/idempotency.ts
+/**
+ * Each message handled once: duplicates, a worker that died, and a failure.
+ * Run it with: deno run examples/idempotency.ts
+ *
+ * @module
+ */
 
 import { BabelQueue, memory } from "@bq/core";
 import { idempotent, InMemoryStore } from "@bq/core/idempotency";

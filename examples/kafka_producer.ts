@@ -1,6 +1,10 @@
-// Makes the topics of a queue and publishes to it: one message, one with a key, one that waits.
-// Run it with: deno run -A examples/kafka_producer.ts [kafka://localhost:9092] [queue]
-// or with: bun examples/kafka_producer.ts, node examples/kafka_producer.ts
+/**
+ * Makes the topics of a queue and publishes to it: one message, one with a key, one that waits.
+ * Run it with: deno run -A examples/kafka_producer.ts [kafka://localhost:9092] [queue]
+ * or with: bun examples/kafka_producer.ts, node examples/kafka_producer.ts
+ *
+ * @module
+ */
 
 import process from "node:process";
 import { BabelQueue } from "@bq/core";

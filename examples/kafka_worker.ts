@@ -1,7 +1,11 @@
-// Works on a queue in Kafka, and serves its retry tiers, until it is told to stop: SIGTERM, Ctrl-C, or
-// after so many messages. The first attempt of every third order fails.
-// Run it with: deno run -A examples/kafka_worker.ts [kafka://localhost:9092] [queue] [messages]
-// or with: bun examples/kafka_worker.ts, node examples/kafka_worker.ts
+/**
+ * Works on a queue in Kafka, and serves its retry tiers, until it is stopped: SIGTERM, Ctrl-C, or
+ * after so many messages. The first attempt of every third order fails.
+ * Run it with: deno run -A examples/kafka_worker.ts [kafka://localhost:9092] [queue] [messages]
+ * or with: bun examples/kafka_worker.ts, node examples/kafka_worker.ts
+ *
+ * @module
+ */
 
 import process from "node:process";
 import { BabelQueue } from "@bq/core";

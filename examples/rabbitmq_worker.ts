@@ -1,6 +1,10 @@
-// Works on a queue in RabbitMQ until it is told to stop: SIGTERM, Ctrl-C, or after so many messages.
-// Run it with: deno run -A examples/rabbitmq_worker.ts [amqp://localhost] [queue] [messages]
-// or with: bun examples/rabbitmq_worker.ts, node examples/rabbitmq_worker.ts
+/**
+ * Works on a queue in RabbitMQ until it is stopped: SIGTERM, Ctrl-C, or after so many messages.
+ * Run it with: deno run -A examples/rabbitmq_worker.ts [amqp://localhost] [queue] [messages]
+ * or with: bun examples/rabbitmq_worker.ts, node examples/rabbitmq_worker.ts
+ *
+ * @module
+ */
 
 import process from "node:process";
 import { BabelQueue } from "@bq/core";

@@ -1,5 +1,9 @@
-// One queue, a worker on every thread: each thread has its own connection and its own handlers.
-// Run it with: bun examples/redis_bun_threads.ts [redis://localhost:6379/0?laravel=1] [queue] [threads] [messages]
+/**
+ * One queue, a worker on every thread: each thread has its own connection and its own handlers.
+ * Run it with: bun examples/redis_bun_threads.ts [redis://localhost:6379/0?laravel=1] [queue] [threads] [messages]
+ *
+ * @module
+ */
 
 import process from "node:process";
 import { shutdownSignal } from "@bq/core/process";

@@ -1,6 +1,10 @@
-// Publishes to Redis: one message, one that is due later, and many at once.
-// Run it with: deno run -A examples/redis_producer.ts [redis://localhost:6379/0?laravel=1] [queue]
-// or with: bun examples/redis_producer.ts, node examples/redis_producer.ts
+/**
+ * Publishes to Redis: one message, one that is due later, and many at once.
+ * Run it with: deno run -A examples/redis_producer.ts [redis://localhost:6379/0?laravel=1] [queue]
+ * or with: bun examples/redis_producer.ts, node examples/redis_producer.ts
+ *
+ * @module
+ */
 
 import process from "node:process";
 import { BabelQueue } from "@bq/core";

@@ -1,4 +1,8 @@
-// A worker of redis_bun_threads.ts, on a thread of its own.
+/**
+ * A worker of redis_bun_threads.ts, on a thread of its own.
+ *
+ * @module
+ */
 
 import { BabelQueue } from "@bq/core";
 import { redis } from "@bq/redis";

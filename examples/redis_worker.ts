@@ -1,6 +1,10 @@
-// Works on a queue in Redis until it is told to stop: SIGTERM, Ctrl-C, or after so many messages.
-// Run it with: deno run -A examples/redis_worker.ts [redis://localhost:6379/0?laravel=1] [queue] [messages]
-// or with: bun examples/redis_worker.ts, node examples/redis_worker.ts
+/**
+ * Works on a queue in Redis until it is stopped: SIGTERM, Ctrl-C, or after so many messages.
+ * Run it with: deno run -A examples/redis_worker.ts [redis://localhost:6379/0?laravel=1] [queue] [messages]
+ * or with: bun examples/redis_worker.ts, node examples/redis_worker.ts
+ *
+ * @module
+ */
 
 import process from "node:process";
 import { BabelQueue } from "@bq/core";
@@ -26,7 +30,7 @@ bq.use(async (_, next) => {
 bq.handle("urn:babel:orders:created", (order, ctx) => {
   console.log(`order ${order.order_id}, attempt ${ctx.attempt}`);
 });
-// Longer than the reservation: it is extended meanwhile, so that nobody else gets the message.
+// Longer than the reservation: it is extended meanwhile, so that no other worker gets the message.
 bq.handle("urn:babel:orders:remind", async (order) => {
   await new Promise((resolve) => setTimeout(resolve, 100));
   console.log(`reminded of order ${order.order_id}`);

@@ -1,5 +1,9 @@
-// Payloads are checked against the schema of their URN, as every SDK does: on publish and before the handler.
-// Run it with: deno run examples/schemas.ts
+/**
+ * Payloads are checked against the schema of their URN, as every SDK does: on publish and before the handler.
+ * Run it with: deno run examples/schemas.ts
+ *
+ * @module
+ */
 
 import { BabelQueue, InvalidPayloadError, memory } from "@bq/core";
 import { mapProvider, schema, validateSchema } from "@bq/core/schema";

@@ -1,5 +1,9 @@
-// A service: works until it is told to stop, finishes what is in flight, then ends.
-// Run it with: deno run examples/service.ts  (it stops itself after the third message)
+/**
+ * A service: works until it is stopped, finishes what is in flight, then ends.
+ * Run it with: deno run examples/service.ts  (it stops itself after the third message)
+ *
+ * @module
+ */
 
 import process from "node:process";
 import { BabelQueue, memory } from "@bq/core";

@@ -1,5 +1,9 @@
-// Spans and metrics of a message that is retried and handled, and of the one that its handler publishes.
-// Run it with: deno run -A examples/tracing.ts. Under OTEL_DENO=true leave out the providers: Deno brings its own.
+/**
+ * Spans and metrics of a message that is retried and handled, and of the one that its handler publishes.
+ * Run it with: deno run -A examples/tracing.ts. Under OTEL_DENO=true leave out the providers: Deno brings its own.
+ *
+ * @module
+ */
 
 import { context, trace } from "@opentelemetry/api";
 import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";

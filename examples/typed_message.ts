@@ -1,5 +1,9 @@
-// A message with a schema: publish is checked, and the handler's data is typed.
-// Run it with: deno run examples/typed_message.ts
+/**
+ * A message with a schema: publish is checked, and the handler's data is typed.
+ * Run it with: deno run examples/typed_message.ts
+ *
+ * @module
+ */
 
 import { BabelQueue, defineMessage, InvalidPayloadError, memory } from "@bq/core";
 import { z } from "zod";

@@ -11,7 +11,7 @@ import { deliveryOf, type HandlerContext } from "../runtime/context.ts";
 import type { ResolvedIdempotentOptions } from "./options.ts";
 import { type ClaimingStore, isUsableId } from "./store.ts";
 
-/** A claim that is held while a handler runs. */
+/** A claim that lasts while a handler runs. */
 export interface Claim {
   readonly store: ClaimingStore;
   readonly id: string;
@@ -62,7 +62,7 @@ export async function claimed(
     const delayMs = Math.max(1, Math.min(Math.ceil(result.forMs), deferMs));
     throw new DeferError(delayMs, `Cannot handle message '${id}' now: another delivery has it`);
   }
-  const told = async (ask: () => unknown): Promise<void> => {
+  const reportingErrors = async (ask: () => unknown): Promise<void> => {
     try {
       await ask();
     } catch (error) {
@@ -76,14 +76,14 @@ export async function claimed(
   try {
     await work(claim);
   } catch (error) {
-    await told(() => store.release(id, claim.token));
+    await reportingErrors(() => store.release(id, claim.token));
     throw error;
   } finally {
     ended.abort();
     if (delivery) claims.delete(delivery);
   }
   // The effect has happened, so the message must not fail any more.
-  if (!claim.marked) await told(() => store.remember(id, ttlMs));
+  if (!claim.marked) await reportingErrors(() => store.remember(id, ttlMs));
 }
 
 /** Extends a claim while its handler runs; one whose message is lost or timed out runs to its end by itself. */

@@ -32,7 +32,8 @@ export interface IdempotentOptions {
    */
   readonly leaseMs?: number;
   /**
-   * Longest wait before a message that another delivery has claimed is looked at again, in milliseconds.
+   * Maximum wait before a message that another delivery has claimed is looked at again, in
+   * milliseconds.
    *
    * @default {5000}
    */
@@ -76,7 +77,7 @@ function between(min: number): OptionCheck {
 /**
  * Checks the options.
  *
- * @param options What was given.
+ * @param options The user's options.
  * @returns All of them.
  * @throws {BabelQueueError} `invalid_option` for one that is unknown or out of bounds.
  */
@@ -114,7 +115,7 @@ function warn(messageId: string, error: unknown): void {
 /**
  * Checks that something is a store.
  *
- * @param store What was given.
+ * @param store The user's store.
  * @param methods The methods it must have.
  * @throws {BabelQueueError} `invalid_option` when it lacks one.
  */

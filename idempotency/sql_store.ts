@@ -28,7 +28,7 @@ export interface SqlStore<Client = unknown> extends ClaimingStore {
   /** Makes the table and its index where they are missing. Run it when you deploy, or at every start. */
   migrate(): Promise<void>;
   /**
-   * Deletes what is over. Nothing needs that but the disk.
+   * Deletes expired rows. This only frees disk space.
    *
    * @returns How many rows.
    */
@@ -59,7 +59,9 @@ const CONFLICTS: ReadonlySet<unknown> = new Set([
   "ER_LOCK_DEADLOCK",
   "ER_CHECKREAD",
 ]);
-/** Tries of a statement that meets others, and of a claim whose row goes away under it. */
+/**
+ * The maximum number of tries after a conflict, or after the row of a claim was deleted meanwhile.
+ */
 const TRIES = 5;
 
 /**
@@ -130,7 +132,7 @@ class TableStore<Client> implements SqlStore<Client> {
       const changed = await unmet(() =>
         this.executor.execute(this.#sql.claim, [key, leaseMs, token])
       );
-      // What MySQL counts does not tell whose row it is.
+      // MySQL's row count does not show which claim owns the row.
       if (changed > 0 && this.executor.dialect !== "mysql") return { kind: "claimed" };
       const [row] = await this.executor.query(this.#sql.look, [key]);
       if (row?.["claimed_by"] === token) return { kind: "claimed" };

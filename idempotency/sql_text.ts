@@ -10,7 +10,7 @@ import type { SqlDialect } from "../sql/executor.ts";
 /** Most bytes of an id; a longer one is written as its digest. */
 export const MAX_ID_BYTES = 255;
 
-/** Longest index name that every database takes. */
+/** Maximum index name that every database takes. */
 const MAX_NAME = 63;
 const INDEX_SUFFIX = "_expires_at_idx";
 

@@ -20,9 +20,10 @@ export type TransactionHandler<Data = JsonObject, Client = unknown> = (
 ) => unknown;
 
 /**
- * Runs a handler in a transaction of the store's database and writes the mark in it: what the handler does
- * through `tx`, and that the message was handled, are committed together or not at all. So a message changes this
- * one database exactly once, whatever dies when. What the handler does elsewhere is not part of that.
+ * Runs a handler in a transaction of the store's database and writes the mark in it: what the
+ * handler does through `tx`, and that the message was handled, are committed together or not at
+ * all. So a message changes this one database exactly once, also after a crash. What the handler
+ * does elsewhere is not part of that.
  *
  * With {@linkcode idempotent} on the same store its claim is used; without it the handler claims by itself.
  *

@@ -28,9 +28,9 @@ export interface WrapOptions {
  * Puts a look at the store in front of a handler that takes an envelope, as the other SDKs do. It does not claim:
  * two deliveries at a time both run the handler. {@linkcode idempotent} does. Contract: C208–C212.
  *
- * @param store Knows what has been handled.
+ * @param store The store of handled ids.
  * @param handler The handler.
- * @param options What happens to marks.
+ * @param options The options of the marks.
  * @returns A handler that does nothing for a message that was handled, and gives undefined then.
  * @throws {BabelQueueError} `invalid_option` for something that is no store.
  *

@@ -75,7 +75,7 @@ export function wrapHandler<R>(
  * @param data The payload.
  * @param send Sends the envelope.
  * @param options Headers, queue, trace.
- * @returns What `send` gave.
+ * @returns The result of `send`.
  */
 export async function publish<R>(
   tracer: Tracer,
@@ -116,11 +116,12 @@ export function isDeferred(error: unknown): boolean {
 }
 
 /**
- * Runs a call as a span: what it throws is noted on it, and it always ends. What is put off is no failure. Contract: C240.
+ * Runs a call in a span, records its error and always ends the span. A deferral is not an error.
+ * Contract: C240.
  *
  * @param span The span.
  * @param run The call.
- * @returns What the call gave.
+ * @returns The result of the call.
  */
 export async function spanning<T>(span: Span, run: () => Promise<T>): Promise<T> {
   try {

@@ -106,7 +106,7 @@ export function instrumentsOf(meter: Meter): Instruments {
         throw error;
       } finally {
         inFlight.add(-1, attributes);
-        // What is put off comes for the first time again.
+        // A deferred message is redelivered as a first attempt.
         if (ageMs !== undefined && !deferred) lag.record(Math.max(0, ageMs) / 1_000, attributes);
         duration.record((clock.elapsed() - startedMs) / 1_000, { ...attributes, ...failed });
       }

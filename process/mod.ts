@@ -1,5 +1,5 @@
 /**
- * The one room that knows how each runtime tells a process to stop.
+ * The stop signals of the process, on every platform.
  *
  * @module
  */

@@ -47,7 +47,7 @@ class Plainer {
     const { $ref: ref, ...beside } = given;
     if (typeof ref !== "string") return this.#members(given, path, within);
     if (within.includes(ref)) {
-      // The schema holds itself: from here on anything is accepted.
+      // The schema is recursive: accept any value from here on.
       if (this.#marked(given, [])) this.#refuse(path, "in a schema that holds itself");
       return this.#members(beside, path, within);
     }

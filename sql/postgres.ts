@@ -114,7 +114,7 @@ export interface PgPooled extends PgConnection {
 export interface PgPool<Connection extends PgPooled = PgPooled> extends PgConnection {
   /** Lends a connection. */
   connect(): Promise<Connection>;
-  /** Connections that the pool has: what tells a pool from a single client. */
+  /** The number of connections. It distinguishes a pool from a single client. */
   readonly totalCount: number;
 }
 

@@ -16,7 +16,7 @@ export interface DrainOptions {
    */
   readonly queue?: string;
   /**
-   * Most messages to take; by default all there are.
+   * Maximum number of messages to take; by default all there are.
    *
    * @default {undefined}
    */

@@ -21,7 +21,7 @@ export interface FakeClock extends Clock {
   advance(ms: number): Promise<void>;
 }
 
-/** Most turns that something may yield for before the clock moves on. */
+/** Maximum number of turns that something may yield for before the clock moves on. */
 const MAX_CHAIN = 100;
 
 interface Sleeper {

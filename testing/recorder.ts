@@ -16,7 +16,7 @@ export type EventOf<Type extends EventType> = Extract<BabelQueueEvent, { readonl
 /** Options of {@linkcode Recorder.waitFor}. */
 export interface WaitForOptions {
   /**
-   * Longest wait, in milliseconds of real time.
+   * Maximum wait, in milliseconds of real time.
    *
    * @default {30000}
    */

@@ -1,4 +1,8 @@
-// Writes contracts.ts from registry.json: `deno task contracts`. With --check it only says whether it is up to date.
+/**
+ * Writes contracts.ts from registry.json: `deno task contracts`. With --check it only says whether it is up to date.
+ *
+ * @module
+ */
 
 import { readFileSync, writeFileSync } from "node:fs";
 import process from "node:process";

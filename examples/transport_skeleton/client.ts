@@ -1,6 +1,6 @@
 /**
- * What the transport needs of a broker's client, as an interface: an adapter of a few lines fits any
- * client, and tests need no socket.
+ * The client interface that the transport needs. A short adapter fits any real client, and tests
+ * need no socket.
  *
  * @module
  */
@@ -32,7 +32,7 @@ export interface SkeletonSession {
   ): Promise<readonly SkeletonReceived[]>;
   /** Ends a message; false when the broker has no such tag. */
   accept(queue: string, tag: bigint): Promise<boolean>;
-  /** Gives a message back to the head of its queue; false when the broker has no such tag. */
+  /** Returns a message back to the head of its queue; false when the broker has no such tag. */
   release(queue: string, tag: bigint): Promise<boolean>;
   /** Counts a queue. */
   count(queue: string): Promise<{ readonly ready: number; readonly unsettled: number }>;

@@ -8,8 +8,8 @@ import type { SettlementPolicy } from "@bq/core/transport";
 
 /**
  * The rules: a retry is a confirmed copy to the tail of the queue. The broker cannot delay, so the
- * worker waits before it settles. Poison without a record comes again until the cap, counted beside
- * the body.
+ * worker waits before it settles. Poison without a record is redelivered until the cap, counted
+ * beside the body.
  *
  * @returns The frozen policy.
  */

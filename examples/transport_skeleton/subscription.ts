@@ -32,12 +32,12 @@ interface Unsettled {
   readonly tag: bigint;
 }
 
-/** What a subscription works with. */
+/** The dependencies of a subscription. */
 export interface SubscriptionSetup {
   readonly connection: SkeletonConnection;
   readonly queue: string;
   readonly options: SubscribeOptions;
-  /** Most deliveries; Infinity but for a snapshot. */
+  /** Maximum number of deliveries; Infinity but for a snapshot. */
   readonly most: number;
   /** Called when the subscription has ended. */
   onClose(subscription: SkeletonSubscription): void;
@@ -52,7 +52,7 @@ export class SkeletonSubscription implements Subscription {
   /** Deliveries left of a snapshot. */
   #left: number;
 
-  /** @param setup What it works with. */
+  /** @param setup Its dependencies. */
   constructor(setup: SubscriptionSetup) {
     this.#setup = setup;
     this.#left = setup.most;
@@ -141,7 +141,7 @@ export class SkeletonSubscription implements Subscription {
     return done ? "settled" : "expired";
   }
 
-  /** Tells the worker that what it has in hand is lost. */
+  /** Reports all unsettled deliveries as lost. */
   connectionLost(cause: Error): void {
     const lost = [...this.#unsettled.keys()];
     this.#unsettled.clear();

@@ -51,7 +51,7 @@ async function collect(
 
 export const concurrencyTests: readonly SuiteTest[] = [
   {
-    title: "a worker has as many handlers at work as it was told, and never more",
+    title: "a worker has as many running handlers as configured, and never more",
     async run(fixture) {
       const { concurrency } = fixture.features;
       const client = fixture.client({ deadLetter: true });

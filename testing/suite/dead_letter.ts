@@ -65,7 +65,7 @@ export const deadLetterTests: readonly SuiteTest[] = [
     },
   },
   {
-    title: "without dead-lettering a message that failed for good is dropped, and that is told",
+    title: "without dead-lettering a message that failed for good is dropped with an event",
     async run(fixture) {
       const client = await failing(fixture, { deadLetter: false, maxAttempts: 1 });
       const work = fixture.work(client);

@@ -20,7 +20,7 @@ import { check, equal } from "./assert.ts";
 import type { HarnessTransportOptions, ResolvedFeatures, TransportHarness } from "./harness.ts";
 import { settleOne } from "../settle_one.ts";
 
-/** Longest wait for what has to happen; nothing here measures speed. */
+/** Maximum wait for what has to happen; nothing here measures speed. */
 export const TIMEOUT_MS = 30_000;
 
 /** A client, and the events that it emitted. */

@@ -90,8 +90,8 @@ export interface SuiteFeatures {
    */
   readonly leaseMs?: number;
   /**
-   * True when a message whose lease has ended comes again with `attempts` in its body raised by one.
-   * Elsewhere its body is untouched.
+   * True when a message whose lease has ended is redelivered with `attempts` in its body raised by
+   * one. Elsewhere its body is untouched.
    *
    * @default {false}
    */

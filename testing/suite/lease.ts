@@ -104,7 +104,7 @@ export const leaseTests: readonly SuiteTest[] = [
     },
   },
   {
-    title: "a handler whose lease is lost is told, and what it does late touches nothing",
+    title: "a handler whose lease is lost is aborted, and its late result changes nothing",
     needs: "expireLease",
     async run(fixture) {
       const { leaseMs } = fixture.features;

@@ -137,7 +137,7 @@ export const retryTests: readonly SuiteTest[] = [
     },
   },
   {
-    title: "deliveries before this one count, whoever counted them",
+    title: "earlier deliveries count, also those that another consumer counted",
     async run(fixture) {
       const client = fixture.client({ deadLetter: true, maxAttempts: 3 });
       const attempts: number[] = [];

@@ -53,7 +53,7 @@ export const shutdownTests: readonly SuiteTest[] = [
     },
   },
   {
-    title: "past the deadline a message goes back unchanged, and the late result is ignored",
+    title: "past the deadline a message is returned unchanged, and the late result is ignored",
     async run(fixture) {
       const { client, body, signals } = await stuck(fixture, 500);
       const work = fixture.work(client);
@@ -81,7 +81,7 @@ export const shutdownTests: readonly SuiteTest[] = [
     },
   },
   {
-    title: "close() stops the worker, settles what it has in hand and disconnects",
+    title: "close() stops the worker, settles its active deliveries and disconnects",
     async run(fixture) {
       const client = fixture.client({ deadLetter: true });
       let begun = 0;

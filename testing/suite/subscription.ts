@@ -107,7 +107,7 @@ export const subscriptionTests: readonly SuiteTest[] = [
     },
   },
   {
-    title: "what was not handed out, and what was not settled, is there for the next worker",
+    title: "undelivered and unsettled messages stay for the next worker",
     async run(fixture) {
       const ids = await put(fixture, 10);
       const { subscription, receiving, take } = await fixture.read(fixture.queue, {

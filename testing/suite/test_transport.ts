@@ -1,6 +1,6 @@
 /**
- * The suite that every transport passes: what a transport claims in `capabilities` and `policy` is held
- * against what it does.
+ * The suite that every transport passes. It compares a transport's behaviour with its
+ * `capabilities` and `policy`.
  *
  * @module
  */
@@ -57,7 +57,7 @@ const TESTS: readonly SuiteTest[] = [
  * @param name Name of the transport, and of the mode it runs in.
  * @param make Prepares the broker for one test.
  * @param features What the harness can do and the broker cannot.
- * @throws {RangeError} when `skip` names a test that there is not.
+ * @throws {RangeError} when `skip` names an unknown test.
  *
  * @example Hold the memory transport to it
  * ```ts
@@ -111,7 +111,7 @@ async function inFixture(
   try {
     await run(fixture);
   } catch (error) {
-    // What went wrong first says more than what the cleaning up met because of it.
+    // The first error is more useful than the clean-up errors that it caused.
     await fixture.close().catch(() => {});
     throw error;
   }

@@ -29,7 +29,7 @@ export const unknownUrnTests: readonly SuiteTest[] = [
     },
   },
   {
-    title: "an unknown URN under 'delete' is dropped, and that is told",
+    title: "an unknown URN under 'delete' is dropped with an event",
     async run(fixture) {
       const client = fixture.client({ deadLetter: true, onUnknownUrn: "delete" });
       await client.bq.publish(URN, {});

@@ -86,7 +86,7 @@ function forEachDraw(check: (draw: Draw, broker: string, policy: SettlementPolic
   );
 }
 
-/** Whether a dead-letter record may be written. Contract: G30. */
+/** Checks whether a dead-letter record may be written. Contract: G30. */
 function recordsOn(set: DecideOptions): boolean {
   if (set.deadLetterQueue === null) return false;
   return set.deadLetter || set.deadLetterQueue !== undefined || set.onUnknownUrn === "dead_letter";

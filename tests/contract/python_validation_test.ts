@@ -1,4 +1,8 @@
-/** Compares the validation and the retry copies of bodies with those of the published Python SDK. */
+/**
+ * Compares the validation and the retry copies of bodies with those of the published Python SDK.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import fc from "fast-check";
@@ -24,12 +28,12 @@ const FIXED_SEED = 1_240;
 /** How much of a body is shown, in characters. */
 const SHOWN = 2_000;
 
-async function withJudge(use: (judge: PythonValidator) => Promise<void>): Promise<void> {
-  const judge = await startPythonValidator();
+async function withValidator(use: (validator: PythonValidator) => Promise<void>): Promise<void> {
+  const validator = await startPythonValidator();
   try {
-    await use(judge);
+    await use(validator);
   } finally {
-    await judge.close();
+    await validator.close();
   }
 }
 
@@ -53,10 +57,10 @@ function report(body: Uint8Array, found: readonly Disagreement[]): string {
 
 /** Fails with the first body of a batch on which both sides differ. */
 async function assertAgreement(
-  judge: PythonValidator,
+  validator: PythonValidator,
   batch: readonly Uint8Array[],
 ): Promise<void> {
-  const answers = await judge.judge(batch);
+  const answers = await validator.validator(batch);
   for (const [index, body] of batch.entries()) {
     const found = unexplained(body, answers[index] as PythonAnswer);
     if (found.length > 0) assert.fail(report(body, found));
@@ -64,9 +68,9 @@ async function assertAgreement(
 }
 
 /** Looks at a generated corpus in one batch; only a failing one is taken body by body, to shrink it. */
-async function assertAgreementOn(judge: PythonValidator, seed: number): Promise<void> {
+async function assertAgreementOn(validator: PythonValidator, seed: number): Promise<void> {
   const batch = fc.sample(bodies, { seed, numRuns: RUNS });
-  const answers = await judge.judge(batch);
+  const answers = await validator.validator(batch);
   const counts = { ok: 0, poison: 0 };
   const failing = batch.filter((body, index) => {
     const answer = answers[index] as PythonAnswer;
@@ -74,28 +78,28 @@ async function assertAgreementOn(judge: PythonValidator, seed: number): Promise<
     return unexplained(body, answer).length > 0;
   });
   if (failing.length > 0) {
-    const single = fc.asyncProperty(bodies, (body) => assertAgreement(judge, [body]));
+    const single = fc.asyncProperty(bodies, (body) => assertAgreement(validator, [body]));
     await fc.assert(single, { seed, numRuns: RUNS, includeErrorInReport: true });
-    await assertAgreement(judge, failing);
+    await assertAgreement(validator, failing);
   }
   assert.ok(counts.ok > RUNS / 5 && counts.poison > RUNS / 5, JSON.stringify(counts));
 }
 
 test(
   "validations and retries equal those of the Python SDK on a fixed corpus",
-  () => withJudge((judge) => assertAgreementOn(judge, FIXED_SEED)),
+  () => withValidator((validator) => assertAgreementOn(validator, FIXED_SEED)),
   { ignore, timeoutMs: 120_000 },
 );
 
 test("validations and retries equal those of the Python SDK on a new corpus", () => {
   const seed = crypto.getRandomValues(new Int32Array(1))[0] ?? 0;
   console.log(`corpus of seed ${seed}`);
-  return withJudge((judge) => assertAgreementOn(judge, seed));
+  return withValidator((validator) => assertAgreementOn(validator, seed));
 }, { ignore, timeoutMs: 120_000 });
 
 test(
   "validations equal those of the Python SDK for every member with every kind of value",
-  () => withJudge((judge) => assertAgreement(judge, everyMember())),
+  () => withValidator((validator) => assertAgreement(validator, everyMember())),
   { ignore },
 );
 
@@ -105,7 +109,7 @@ const SEVERAL = '{"urn":"u","job":"\\u006f","data":{"n":1.5e3,"n":[true,null]},"
 test(
   "validations equal those of the Python SDK on every prefix and every flipped bit of a body",
   () =>
-    withJudge((judge) => {
+    withValidator((validator) => {
       const damaged = [canonical('{"n":"\u00e9","m":-1.5e3}'), SEVERAL].flatMap((text) => {
         const body = bytes(text);
         return Array.from(body).flatMap((byte, at) => [
@@ -113,7 +117,7 @@ test(
           ...[1, 2, 4, 8, 16, 32, 64, 128].map((mask) => body.with(at, byte ^ mask)),
         ]);
       });
-      return assertAgreement(judge, damaged);
+      return assertAgreement(validator, damaged);
     }),
   { ignore },
 );
@@ -121,12 +125,12 @@ test(
 test(
   "every documented difference still shows in the Python SDK, and nothing else on its example",
   () =>
-    withJudge(async (judge) => {
+    withValidator(async (validator) => {
       const examples = DIFFERENCES.map(({ example }) =>
         typeof example === "string" ? bytes(example) : example
       );
-      await assertAgreement(judge, examples);
-      const answers = await judge.judge(examples);
+      await assertAgreement(validator, examples);
+      const answers = await validator.validator(examples);
       const gone = DIFFERENCES.filter((difference, index) => {
         const body = examples[index] as Uint8Array;
         const { disagreements } = compare(body, answers[index] as PythonAnswer);

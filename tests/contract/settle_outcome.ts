@@ -47,12 +47,12 @@ export interface SettleCase {
    * @default {3}
    */
   readonly maxAttempts?: number | undefined;
-  /** Whether dead-lettering is on. */
+  /** True if dead-lettering is on. */
   readonly deadLetter: boolean;
   /** The strategy; undefined = not set. */
   readonly onUnknownUrn?: UnknownUrnStrategy | undefined;
   /**
-   * Whether a write to the dead-letter queue succeeds.
+   * True if a write to the dead-letter queue succeeds.
    *
    * @default {"ok"}
    */

@@ -1,4 +1,8 @@
-/** Worked cases on combining the count in the body with the broker's. */
+/**
+ * Worked cases on combining the count in the body with the broker's.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { reconcile, serviceBusCounting } from "../../core/attempts.ts";

@@ -1,4 +1,8 @@
-/** Worked cases on back-off and the failure route. */
+/**
+ * Worked cases on back-off and the failure route.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { reconcile } from "../../core/attempts.ts";

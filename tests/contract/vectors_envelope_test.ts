@@ -1,4 +1,8 @@
-/** Worked cases on making, reading and writing an envelope. */
+/**
+ * Worked cases on making, reading and writing an envelope.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { bytes, text } from "../fixtures/bytes.ts";
@@ -18,7 +22,7 @@ const again = (body: string): string => text(reemit(bytes(body), { attempts: 1 }
 const warned = (body: string): string[] =>
   readEnvelope(bytes(body)).validate().warnings.map(({ pointer }) => pointer);
 
-test("V025 integers are judged by their spelling", () => {
+test("V025 integers are validated by their spelling", () => {
   const poison = [
     ...["4.0", "3E1", '"2"', "10000000000000000000"].map((n) =>
       b0({ attempts: `"attempts":${n}` })
@@ -65,14 +69,14 @@ test("V028 the alias stands in for a job that is none, and is never written agai
 
 test("V029 every occurrence of a member must be well typed, and the last one counts", () => {
   const twice = (first: string, rest: string): string => B0.replace("{", `{${first},`) + rest;
-  const verdict = (body: string): string => readEnvelope(body).validate().status;
-  assert.equal(verdict(twice('"attempts":"1"', "")), "poison");
-  assert.equal(verdict(twice('"data":[1]', "")), "poison");
+  const statusOf = (body: string): string => readEnvelope(body).validate().status;
+  assert.equal(statusOf(twice('"attempts":"1"', "")), "poison");
+  assert.equal(statusOf(twice('"data":[1]', "")), "poison");
   const data = readEnvelope(twice('"data":{"a":1}', "")).validate();
   assert.deepEqual([data.status, data.data], ["ok", { id: 7, tags: [] }]);
   const identity = readEnvelope(b0({ job: `"job":{},"job":"${U}"` }));
   assert.deepEqual([identity.validate().status, identity.urn], ["ok", U]);
-  assert.notEqual(verdict(b0({ job: `"job":"${U}","job":{}` })), "ok");
+  assert.notEqual(statusOf(b0({ job: `"job":"${U}","job":{}` })), "ok");
 });
 
 test("V030 a number must be a finite double inside data only", () => {

@@ -1,4 +1,8 @@
-/** Worked cases on headers and the version gate. */
+/**
+ * Worked cases on headers and the version gate.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { bytes } from "../fixtures/bytes.ts";
@@ -68,8 +72,8 @@ const GATING = ["sqs", "service bus", "pulsar shared", "pulsar exclusive", "kafk
 
 test("V006 the gate comes first: an undecodable gated body reaches the queue unwrapped", () => {
   for (const broker of GATING) {
-    const verdict = decideOn(broker, GATED, { deadLetter: true }, { body: "not json" });
-    const { text, reason } = recordOf(verdict);
+    const settlement = decideOn(broker, GATED, { deadLetter: true }, { body: "not json" });
+    const { text, reason } = recordOf(settlement);
     assert.deepEqual([text, reason], ["not json", "gated"], broker);
   }
 });
@@ -133,9 +137,14 @@ test("V715 Kafka, gated: raw record, dropped, or uncommitted after a failed writ
 test("V307 RabbitMQ has no gate: a body of another version is poison", () => {
   const body = b0({ meta: META.replace('"schema_version":1', '"schema_version":2') });
   assert.equal(readEnvelope(body).validate().versionSupported, false);
-  const verdict = decideOn("rabbitmq", { kind: "poison", cause: "CAUSE" }, { deadLetter: true }, {
-    body,
-  });
-  assert.equal(recordOf(verdict).reason, "poison");
+  const settlement = decideOn(
+    "rabbitmq",
+    { kind: "poison", cause: "CAUSE" },
+    { deadLetter: true },
+    {
+      body,
+    },
+  );
+  assert.equal(recordOf(settlement).reason, "poison");
   assert.notEqual(decideOn("rabbitmq", BOOM).kind, "ack");
 });

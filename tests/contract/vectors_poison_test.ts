@@ -1,4 +1,8 @@
-/** Worked cases on the poison record, and on who gets one. */
+/**
+ * Worked cases on the poison record, and on who gets one.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { bytes, text } from "../fixtures/bytes.ts";
@@ -30,7 +34,7 @@ test("V012 a list is wrapped", () => {
   assert.equal(poisonText("[1,2]"), wrapped("[1,2]"));
 });
 
-test("V013 bytes that are no UTF-8 are wrapped in base64, also inside an object", () => {
+test("V013 bytes that are not UTF-8 are wrapped in base64, also inside an object", () => {
   const body = new Uint8Array([...bytes('{"a":"'), 0xff, ...bytes('","attempts":0}')]);
   const raw = "eyJhIjoi/yIsImF0dGVtcHRzIjowfQ==";
   assert.equal(poisonText(body), `{"raw":"${raw}","raw_encoding":"base64",${DL}}`);
@@ -98,7 +102,7 @@ test("V121 an overflowing number in data is poison, and the record keeps it", ()
   assert.equal(poisonText(body), `${body.slice(0, -1)},${DL}}`);
 });
 
-test("V122 a hexadecimal number is no JSON: poison, wrapped as text", () => {
+test("V122 a hexadecimal number is not JSON: poison, wrapped as text", () => {
   assert.equal(identityVerdict('{"attempts":0x10}').verdict, "poison");
   assert.equal(poisonText('{"attempts":0x10}'), wrapped('{"attempts":0x10}'));
 });
@@ -139,8 +143,8 @@ test("V306 RabbitMQ, dead-lettering off: the bytes again, counted beside them, t
     decideOn("rabbitmq", POISON, {}, { body: "not json", reconciled })
   );
   assert.deepEqual(
-    seen.map((verdict) =>
-      verdict.kind === "retry" ? [verdict.attempts, text(verdict.body)] : verdict.kind
+    seen.map((settlement) =>
+      settlement.kind === "retry" ? [settlement.attempts, text(settlement.body)] : settlement.kind
     ),
     [[1, "not json"], [2, "not json"], "ack"],
   );
@@ -162,7 +166,7 @@ test("V609 Pulsar: a record at once, or copies up to the cap, or acknowledged", 
   assert.equal(on.text, wrapped("not json"));
   const off = [0, 1, 2].map((reconciled) => decideOn("pulsar shared", POISON, {}, { reconciled }));
   assert.deepEqual(
-    off.map((verdict) => verdict.kind === "retry" ? verdict.attempts : verdict.kind),
+    off.map((settlement) => settlement.kind === "retry" ? settlement.attempts : settlement.kind),
     [1, 2, "ack"],
   );
   assert.equal(decideOn("pulsar shared", POISON, { onUnknownUrn: "delete" }).kind, "ack");

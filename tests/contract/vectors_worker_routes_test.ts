@@ -1,4 +1,9 @@
-/** Worked cases on what never meets a handler, and on who decides the route, on the memory transport. */
+/**
+ * Worked cases on what never meets a handler, and on who decides the route, on the memory
+ * transport.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import type { MemoryTransport } from "@bq/core";

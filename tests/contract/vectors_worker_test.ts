@@ -1,4 +1,8 @@
-/** Worked cases that need a worker, on the memory transport. */
+/**
+ * Worked cases that need a worker, on the memory transport.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { SettleWriteError } from "@bq/core/codec";
@@ -54,7 +58,7 @@ test("V022 the retry copy keeps unknown members", async () => {
   });
 });
 
-test("V024 V904 a failed dead-letter write keeps the message, and the worker goes on", async () => {
+test("V024 V904 a failed dead-letter write keeps the message, and the worker continues", async () => {
   let broken = true;
   const transport = faulty(({ kind }) =>
     kind === "deadLetter" && broken ? new SettleWriteError("no space") : undefined

@@ -169,7 +169,7 @@ test("deadLetterBlock() never throws", () => {
   }));
 });
 
-test("annotate() refuses what is no envelope, and describes whatever error it is given", () => {
+test("annotate() refuses a value that is not an envelope, and describes whatever error it is given", () => {
   for (const odd of [null, undefined, 5, "text", []]) {
     assert.throws(() => annotate(odd as never, "failed", "shop"), { code: "invalid_envelope" });
   }

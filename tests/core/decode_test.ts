@@ -30,7 +30,7 @@ function lenient(body: string | Uint8Array): Decoded {
   return { envelope: EnvelopeCodec.decodeLenient(body, { onWarning }), warned };
 }
 
-test("EnvelopeCodec.decode() gives an empty envelope for what is no JSON object", () => {
+test("EnvelopeCodec.decode() gives an empty envelope for a value that is not a JSON object", () => {
   const bodies = [
     "",
     " ",
@@ -165,8 +165,8 @@ test("EnvelopeCodec.decode() rounds nothing where a member has a wrong type", ()
   ];
   for (const member of rest) {
     const body = `{"job":"u",${data},${member}}`;
-    const { status: verdict, data: read } = readEnvelope(body, { bigint: true }).validate();
-    assert.deepEqual([verdict, read], ["poison", exact], member);
+    const { status, data: read } = readEnvelope(body, { bigint: true }).validate();
+    assert.deepEqual([status, read], ["poison", exact], member);
     for (const decode of [EnvelopeCodec.decode, EnvelopeCodec.decodeLenient]) {
       assert.deepEqual(decode(body, { bigint: true })["data"], exact, member);
     }

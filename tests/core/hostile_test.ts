@@ -61,7 +61,7 @@ function hostile(): [name: string, body: string, ok: boolean][] {
 }
 
 for (const [name, body, ok] of hostile()) {
-  test(`a megabyte of ${name} is judged without recursion`, () => {
+  test(`a megabyte of ${name} is validated without recursion`, () => {
     const bytes = encoder.encode(body);
     const reading = readEnvelope(bytes);
     assert.equal(typeof reading.urn, "string");

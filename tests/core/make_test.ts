@@ -93,10 +93,10 @@ test("EnvelopeCodec.make() refuses a queue and a trace id that are no string, by
     [Object.create(null), "of type object"],
   ];
   for (const name of ["queue", "traceId"] as const) {
-    for (const [value, told] of rows) {
+    for (const [value, described] of rows) {
       const refused = {
         code: "invalid_envelope",
-        message: `Cannot make an envelope: '${name}' is ${told}, and must be a string`,
+        message: `Cannot make an envelope: '${name}' is ${described}, and must be a string`,
       };
       const options = { [name]: value } as object;
       assert.throws(() => EnvelopeCodec.make("u", {}, options), refused);
@@ -211,7 +211,7 @@ test("EnvelopeCodec.make() refuses extensions that JSON would lose, and names th
   }
 });
 
-test("EnvelopeCodec.make() judges extensions as they are written, toJSON included", () => {
+test("EnvelopeCodec.make() validates extensions as they are written, toJSON included", () => {
   class Ext {
     toJSON(): object {
       return { id: "mine" };
@@ -250,7 +250,7 @@ test("EnvelopeCodec.fromMessage() asks the message", () => {
   for (const none of [null, undefined, " "]) assert.match(traced(none), UUID_V4);
 });
 
-test("EnvelopeCodec.fromMessage() refuses what is no message", () => {
+test("EnvelopeCodec.fromMessage() refuses a value that is not a message", () => {
   for (const odd of [null, undefined, 5, {}, { getBabelUrn: () => "u" }]) {
     assert.throws(() => EnvelopeCodec.fromMessage(odd as never), { code: "invalid_envelope" });
   }

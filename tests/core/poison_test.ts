@@ -85,7 +85,7 @@ test("poisonRecord() wraps every other text", () => {
   for (const body of bodies) assert.equal(recordOf(body), `{"raw":${JSON.stringify(body)},${D}}`);
 });
 
-test("poisonRecord() writes bytes that are no UTF-8 as padded base64", () => {
+test("poisonRecord() writes bytes that are not UTF-8 as padded base64", () => {
   const rows: [readonly number[], string][] = [
     [[0xff, 0xfe], "//4="],
     [[0xff], "/w=="],

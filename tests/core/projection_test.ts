@@ -1,4 +1,8 @@
-/** Tests the projection of a body into the native slots of a broker. */
+/**
+ * Tests the projection of a body into the native slots of a broker.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { bytes } from "../fixtures/bytes.ts";

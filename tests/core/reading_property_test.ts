@@ -18,23 +18,23 @@ function routeOf(reading: EnvelopeReading): object {
 }
 
 /** Everything but what says how the body was read. */
-function factsOf(verdict: Validation): object {
-  const { cause, data, meta, envelopeAttempts, missing, versionSupported } = verdict;
+function factsOf(validation: Validation): object {
+  const { cause, data, meta, envelopeAttempts, missing, versionSupported } = validation;
   return {
-    verdict: verdict.status,
+    status: validation.status,
     cause,
     data,
     meta,
     envelopeAttempts,
     missing,
     versionSupported,
-    inexactIntegers: verdict.inexactIntegers,
-    warnings: verdict.warnings,
-    envelope: verdict.envelope(),
+    inexactIntegers: validation.inexactIntegers,
+    warnings: validation.warnings,
+    envelope: validation.envelope(),
   };
 }
 
-/** Whether the engine's own parser takes a text for one object. */
+/** Checks whether the engine's own parser takes a text for one object. */
 function isObject(text: string): boolean {
   try {
     const value: unknown = JSON.parse(text);
@@ -47,31 +47,31 @@ function isObject(text: string): boolean {
 function check(text: string): void {
   const reading = readEnvelope(text);
   const before = routeOf(reading);
-  const verdict = reading.validate();
+  const validation = reading.validate();
   const expected = reference(text);
   assert.equal(expected !== null, isObject(text) && text.isWellFormed(), text);
   if (expected === null) {
-    assert.notEqual(verdict.status, "ok", text);
+    assert.notEqual(validation.status, "ok", text);
     assert.equal(reading.urn, "");
   } else {
-    const { verdict: name, inexactIntegers, ...route } = expected;
-    assert.equal(verdict.status, name, text);
+    const { status: name, inexactIntegers, ...route } = expected;
+    assert.equal(validation.status, name, text);
     assert.deepEqual(routeOf(reading), route, text);
     if (name === "ok") {
-      assert.deepEqual(verdict.envelope()["data"] ?? null, verdict.data);
-      assert.equal(verdict.inexactIntegers, inexactIntegers, text);
-      assert.deepEqual(verdict.data, JSON.parse(text).data ?? null, text);
-      if (verdict.canonical) assert.deepEqual(before, route, text);
+      assert.deepEqual(validation.envelope()["data"] ?? null, validation.data);
+      assert.equal(validation.inexactIntegers, inexactIntegers, text);
+      assert.deepEqual(validation.data, JSON.parse(text).data ?? null, text);
+      if (validation.canonical) assert.deepEqual(before, route, text);
     }
   }
   // White space ahead of it is enough to keep the anchored reader away.
   const long = readEnvelope(` ${text}`).validate();
   assert.equal(long.canonical, false);
-  assert.deepEqual(factsOf(verdict), factsOf(long), text);
+  assert.deepEqual(factsOf(validation), factsOf(long), text);
   if (!text.isWellFormed()) return;
   const fromBytes = readEnvelope(bytes(text));
   assert.deepEqual(routeOf(fromBytes), before, text);
-  assert.deepEqual(factsOf(fromBytes.validate()), factsOf(verdict), text);
+  assert.deepEqual(factsOf(fromBytes.validate()), factsOf(validation), text);
   assert.deepEqual(routeOf(fromBytes), routeOf(reading), text);
 }
 
@@ -97,8 +97,8 @@ test("readEnvelope() agrees with a simple reader and with itself on a body with 
         const flipped = body.with(at, byte ^ mask);
         const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(flipped);
         if (text.includes("\ufffd")) {
-          const { status: verdict } = readEnvelope(flipped).validate();
-          assert.equal(verdict, "poison", text);
+          const { status } = readEnvelope(flipped).validate();
+          assert.equal(status, "poison", text);
         } else check(text);
       }
     }

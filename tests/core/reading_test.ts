@@ -78,7 +78,7 @@ test("a reading finds the frame of a long body, and of one with long members", (
   }
 });
 
-test("a reading keeps a replacement character apart from a byte that is no UTF-8", () => {
+test("a reading keeps a replacement character apart from a byte that is not UTF-8", () => {
   const body = canonical().replace(URN, "urn:\ufffd");
   assert.equal(route(body)[0], "urn:\ufffd");
   const bytes = encoder.encode(canonical());
@@ -92,10 +92,10 @@ test("a member hidden behind data shows once the whole body is parsed", () => {
   const body = canonical('{"id":7},"job":"urn:other","trace_id":"t2"');
   const reading = readEnvelope(encoder.encode(body));
   assert.equal(reading.urn, URN);
-  const verdict = reading.validate();
-  assert.deepEqual([verdict.status, verdict.canonical], ["ok", false]);
+  const validation = reading.validate();
+  assert.deepEqual([validation.status, validation.canonical], ["ok", false]);
   assert.deepEqual(facts(reading), ["urn:other", "t2", ID, "shop", 0]);
-  assert.equal(verdict.envelope()["job"], "urn:other");
+  assert.equal(validation.envelope()["job"], "urn:other");
 });
 
 test("blank members read as absent", () => {
@@ -133,20 +133,20 @@ test("a reading never throws, and parses once", () => {
     const reading = readEnvelope(body);
     assert.equal(reading.urn, "");
     assert.equal(reading.attempts, null);
-    const verdict = reading.validate();
-    assert.equal(verdict.status, "poison");
-    assert.equal(reading.validate(), verdict);
-    assert.deepEqual(verdict.envelope(), {});
-    assert.deepEqual([verdict.data, verdict.meta, verdict.warnings], [null, {}, []]);
+    const validation = reading.validate();
+    assert.equal(validation.status, "poison");
+    assert.equal(reading.validate(), validation);
+    assert.deepEqual(validation.envelope(), {});
+    assert.deepEqual([validation.data, validation.meta, validation.warnings], [null, {}, []]);
   }
 });
 
 test("the validation gives data, meta and the folded envelope", () => {
   const made = EnvelopeCodec.make("u", { id: 7 }, { queue: "q" });
-  const verdict = readEnvelope(EnvelopeCodec.encode(made)).validate();
-  assert.deepEqual(verdict.data, made.data);
-  assert.deepEqual(verdict.meta, made.meta);
-  assert.deepEqual(verdict.envelope(), made);
+  const validation = readEnvelope(EnvelopeCodec.encode(made)).validate();
+  assert.deepEqual(validation.data, made.data);
+  assert.deepEqual(validation.meta, made.meta);
+  assert.deepEqual(validation.envelope(), made);
   const odd = readEnvelope('{"urn":"u","data":null,"meta":{"ts":1,"x":2},"timestamp":3}')
     .validate();
   assert.deepEqual([odd.status, odd.data, odd.meta], ["ok", null, { x: 2 }]);
@@ -156,9 +156,9 @@ test("the validation gives data, meta and the folded envelope", () => {
 
 test("a lang that no SDK writes is read and kept", () => {
   const body = canonical().replace('"lang":"go"', '"lang":"cobol"');
-  const verdict = readEnvelope(body).validate();
-  assert.deepEqual([verdict.status, verdict.canonical, verdict.missing], ["ok", true, []]);
-  assert.equal(verdict.meta["lang"], "cobol");
+  const validation = readEnvelope(body).validate();
+  assert.deepEqual([validation.status, validation.canonical, validation.missing], ["ok", true, []]);
+  assert.equal(validation.meta["lang"], "cobol");
   assert.equal(EnvelopeCodec.encode(EnvelopeCodec.decode(body)), body);
   assert.equal(reemitText(body, { attempts: 1 }), body.replace('"attempts":0', '"attempts":1'));
   for (const shape of [body, ` ${body}`]) {
@@ -172,9 +172,9 @@ test("a number in data that is no finite double is poison with bigint too", () =
     for (const data of [`{"n":${literal}}`, `{"a":[12345678901234567890,{"n":${literal}}]}`]) {
       for (const body of [canonical(data), ` ${canonical(data)}`, `{"job":"u","data":${data}}`]) {
         for (const given of [body, encoder.encode(body)]) {
-          const verdict = readEnvelope(given, { bigint: true }).validate();
-          assert.equal(verdict.status, "poison", body);
-          assert.equal(verdict.cause, readEnvelope(given).validate().cause);
+          const validation = readEnvelope(given, { bigint: true }).validate();
+          assert.equal(validation.status, "poison", body);
+          assert.equal(validation.cause, readEnvelope(given).validate().cause);
           // The codec is lenient about it: what is there is no finite number, and the rest is exact.
           const n = literal.startsWith("-") ? -Infinity : Infinity;
           assert.deepEqual(

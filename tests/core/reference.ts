@@ -92,7 +92,7 @@ export function parseJson(text: string): Node {
 
 const BLANK = /^[ \t\n\v\f\r]*$/;
 
-/** Whether a node is a string that is not blank. */
+/** Checks whether a node is a string that is not blank. */
 function isContent(node: Node | undefined): node is Node & { text: string } {
   return node?.kind === "string" && !BLANK.test(node.text ?? "");
 }
@@ -146,7 +146,7 @@ function depth(node: Node): number {
 
 /** The reading that the contract requires for a body. */
 export interface Reference {
-  readonly verdict: "ok" | "no_identity" | "poison";
+  readonly status: "ok" | "no_identity" | "poison";
   readonly urn: string;
   readonly traceId: string | null;
   readonly messageId: string;
@@ -184,7 +184,7 @@ export function reference(text: string): Reference | null {
   const counted = attempts !== undefined && attempts.kind === "number" && isOfType(attempts, "int");
   const data = last(root, "data");
   return {
-    verdict: !typed || !finite ? "poison" : identity === "" ? "no_identity" : "ok",
+    status: !typed || !finite ? "poison" : identity === "" ? "no_identity" : "ok",
     urn: identity,
     traceId: isContent(trace) ? trace.text : null,
     messageId: last(meta, "id")?.text ?? "",

@@ -212,7 +212,7 @@ test("resetForRedrive() takes the dead letter away and starts the count again", 
   assert.throws(() => resetForRedrive("not json"), { code: "invalid_envelope" });
 });
 
-test("resetForRedrive() refuses what is no record", () => {
+test("resetForRedrive() refuses a value that is not a record", () => {
   for (const odd of [null, undefined, 5, [], "5"]) {
     assert.throws(() => resetForRedrive(odd as never), { code: "invalid_envelope" });
   }

@@ -10,7 +10,7 @@ import { readEnvelope, type Validation } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
 import { canonical } from "./documents.ts";
 
-function verdictOf(body: string | Uint8Array): Validation["status"] {
+function statusOf(body: string | Uint8Array): Validation["status"] {
   const { verdict, cause } = identityVerdict(body);
   assert.equal(cause === "", verdict === "ok", cause);
   if (typeof body === "string") {
@@ -21,7 +21,7 @@ function verdictOf(body: string | Uint8Array): Validation["status"] {
 }
 
 function all(expected: Validation["status"], bodies: readonly string[]): void {
-  for (const body of bodies) assert.equal(verdictOf(body), expected, body);
+  for (const body of bodies) assert.equal(statusOf(body), expected, body);
 }
 
 /** A body with one member of its own in each place that has typed members. */
@@ -64,7 +64,7 @@ test("an object member takes an object or null", () => {
   }
 });
 
-test("an integer member is judged by its literal, and within 64 bits", () => {
+test("an integer member is validated by its literal, and within 64 bits", () => {
   const good = ["0", "-0", "-1", "7", "9223372036854775807", "-9223372036854775808", "null"];
   const bad = [
     "1.0",
@@ -163,19 +163,19 @@ test("a body without an identity is distinguished from one that cannot be read",
   ]);
 });
 
-test("bytes that are no UTF-8 are poison, also inside a string", () => {
+test("bytes that are not UTF-8 are poison, also inside a string", () => {
   const body = new TextEncoder().encode('{"job":"u","data":{"a":"xyz"}}');
   for (const bad of [[0xff], [0xc0, 0x80], [0xed, 0xa0, 0x80], [0xf4, 0x90, 0x80], [0x80]]) {
     const broken = body.slice();
     broken.set(bad, body.length - 6);
-    assert.equal(verdictOf(broken), "poison");
+    assert.equal(statusOf(broken), "poison");
   }
-  assert.equal(verdictOf('{"job":"u\ufffd"}'), "ok");
+  assert.equal(statusOf('{"job":"u\ufffd"}'), "ok");
   assert.equal(identityVerdict('{"job":"\ud800"}').verdict, "poison");
-  assert.equal(verdictOf('{"job":"\\ud800"}'), "ok");
+  assert.equal(statusOf('{"job":"\\ud800"}'), "ok");
 });
 
-test("every occurrence of a typed member is judged, the last one counts", () => {
+test("every occurrence of a typed member is validated, the last one counts", () => {
   all("poison", [
     '{"job":"u","attempts":"1","attempts":0}',
     '{"job":"u","data":[1],"data":{"id":7}}',

@@ -1,4 +1,9 @@
-/** Bodies that a strict decoder refuses although JSON allows them: judged only where that is asked for. */
+/**
+ * Bodies that a strict decoder refuses although JSON allows them: validated only where that is
+ * asked for.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { bytes } from "../fixtures/bytes.ts";
@@ -10,7 +15,7 @@ const canonical = (data: string): string =>
   `{"job":"urn:a:b:c","trace_id":"t","data":${data},${META},"attempts":0}`;
 const loose = (member: string): string => `{"job":"urn:a:b:c","x":${member},"attempts":0}`;
 
-function verdictOf(body: string, wide: boolean): string {
+function statusOf(body: string, wide: boolean): string {
   return readEnvelope(bytes(body), { wide }).validate().status;
 }
 
@@ -27,8 +32,8 @@ test("a wide reading refuses numbers beyond every double and half surrogate pair
       canonical('{"\\udfff":1}'),
     ]
   ) {
-    assert.equal(verdictOf(body, true), "poison", body);
-    assert.equal(verdictOf(body, false), "ok", body);
+    assert.equal(statusOf(body, true), "poison", body);
+    assert.equal(statusOf(body, false), "ok", body);
   }
 });
 
@@ -43,11 +48,11 @@ test("a wide reading takes what only looks like it", () => {
       canonical('{"x":"\\\\ud800"}'),
     ]
   ) {
-    assert.equal(verdictOf(body, true), "ok", body);
+    assert.equal(statusOf(body, true), "ok", body);
   }
 });
 
 test("a number beyond every double inside data is poison on either reading", () => {
-  assert.equal(verdictOf(canonical('{"x":1e400}'), true), "poison");
-  assert.equal(verdictOf(canonical('{"x":1e400}'), false), "poison");
+  assert.equal(statusOf(canonical('{"x":1e400}'), true), "poison");
+  assert.equal(statusOf(canonical('{"x":1e400}'), false), "poison");
 });

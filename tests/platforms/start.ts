@@ -1,4 +1,8 @@
-/** Starts a program of `programs/` on each platform. */
+/**
+ * Starts a program of `programs/` on each platform.
+ *
+ * @module
+ */
 
 import process from "node:process";
 import {
@@ -41,7 +45,7 @@ export function start(
   return child(platform, [...START[platform], path, ...args], { timeoutMs });
 }
 
-/** Whether tests on a platform have to be skipped because it is not installed. */
+/** Checks whether tests on a platform have to be skipped because it is not installed. */
 export function absent(platform: Platform): boolean {
   return requireOrSkip(platform, platformPath(platform) !== null, "run 'npm ci'");
 }

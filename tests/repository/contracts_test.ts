@@ -1,4 +1,8 @@
-/** The generated contracts of the example. */
+/**
+ * The generated contracts of the example.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { child, test } from "../fixtures/harness.ts";

@@ -1,4 +1,8 @@
-/** Checks that published files import no undeclared package. */
+/**
+ * Checks that published files import no undeclared package.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";

@@ -1,5 +1,6 @@
 /**
- * What of a trace a transport carries through retries and to the dead-letter queue. Contract: C247, C253.
+ * Checks that a transport carries a trace through retries and to the dead-letter queue. Contract:
+ * C247, C253.
  *
  * @module
  */
@@ -15,7 +16,8 @@ import { BAGGAGE, traced, URN } from "./traced.ts";
  *
  * @param transport The transport; it is closed.
  * @param queue A queue of the test's own.
- * @param headers Whether the transport carries headers. Where it does not, the trace is kept by its id. Contract: C253.
+ * @param headers True if the transport carries headers. Where it does not, the trace is kept by its
+ * id. Contract: C253.
  */
 export async function assertCarried(
   transport: Transport,

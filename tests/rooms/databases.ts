@@ -1,4 +1,9 @@
-/** Every client of a database that executors are made of, on databases that are started for a test file. */
+/**
+ * Every client of a database that executors are made of, on databases that are started for a test
+ * file.
+ *
+ * @module
+ */
 
 import process from "node:process";
 import mysql from "mysql2/promise";
@@ -16,7 +21,7 @@ import { absentSql, brokerOfFile, type SqlKind, startSql } from "../fixtures/bro
 /** An executor that a test has opened. */
 export interface OpenDatabase {
   readonly executor: SqlExecutor<unknown>;
-  /** What the executor was made of. */
+  /** The database client behind the executor. */
   readonly client: unknown;
   /** Ends its connections. */
   close(): Promise<void>;
@@ -26,7 +31,7 @@ export interface OpenDatabase {
 export interface Client {
   /** The client's name. */
   readonly name: string;
-  /** Whether its tests are skipped here. */
+  /** True if its tests are skipped here. */
   readonly ignore: boolean;
   /** Opens it, inside a test. */
   open(): Promise<OpenDatabase>;

@@ -236,7 +236,7 @@ test("unprotect() leaves a value that is no text alone", async () => {
   assert.deepEqual(data, { a: 5, b: null });
 });
 
-test("any value that JSON can carry comes back", async () => {
+test("any value that JSON can carry survives a round trip", async () => {
   const schema = { properties: { secret: MARK } };
   await fc.assert(
     fc.asyncProperty(fc.jsonValue(), async (secret) => {
@@ -251,7 +251,7 @@ test("any value that JSON can carry comes back", async () => {
   );
 });
 
-/** What a canary may never be found in. */
+/** Returns all texts of an error, none of which may contain the canary. */
 function everythingIn(error: unknown): string {
   const parts: string[] = [];
   for (let at = error; at instanceof Error; at = at.cause) parts.push(at.message, at.stack ?? "");
@@ -269,7 +269,7 @@ test("no error holds clear text or a ciphertext", async () => {
     [sealed, other],
     [{ a: sealed.a.slice(0, -8) + "AAAAAAA=" }, cipher],
     [{ a: "x" }, { ...visible, decrypt: () => new TextEncoder().encode(`{"${canary}`) }],
-    // Engines quote what is no JSON at all.
+    // Engines quote what is not JSON at all.
     [{ a: "x" }, { ...visible, decrypt: () => new TextEncoder().encode(canary) }],
   ];
   for (const [data, with_] of cases) {
@@ -328,7 +328,7 @@ for (const bytes of [0, 1, 15, 17, 31, 33, 64]) {
   });
 }
 
-test("what is no AES-GCM key is refused when the cipher is made", async () => {
+test("a value that is not an AES-GCM key is refused when the cipher is made", async () => {
   const hmac = { name: "HMAC", hash: "SHA-256" };
   const keys: unknown[] = [
     await crypto.subtle.importKey("raw", KEY, hmac, false, ["sign"]),

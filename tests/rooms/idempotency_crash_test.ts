@@ -22,7 +22,7 @@ import {
 } from "../fixtures/brokers/mod.ts";
 import { child, eventually, test } from "../fixtures/harness.ts";
 import { OPEN, openSqlite, tableName } from "./databases.ts";
-import type { Told } from "./programs/idempotent_worker.ts";
+import type { Plan } from "./programs/idempotent_worker.ts";
 
 // The workers run on Deno whatever the tests run on, so one platform is enough.
 const deno = "Deno" in globalThis;
@@ -42,7 +42,7 @@ function bodyOf(copy: number): Uint8Array {
 }
 const OUT = new URL("../../.out/", import.meta.url).pathname;
 
-/** What a worker says at its end. */
+/** The final output of a worker. */
 interface Said {
   readonly runs: number;
   readonly duplicates: number;
@@ -51,19 +51,19 @@ interface Said {
 
 /** A queue and a store for some workers. */
 interface Place {
-  readonly told: Told;
-  /** How many effects there are. */
+  readonly plan: Plan;
+  /** Counts the effects. */
   effects(): Promise<number>;
 }
 
 /** Makes queue, tables and messages for `use`, and takes the tables away. */
 async function withPlace(
-  client: Told["client"],
+  client: Plan["client"],
   copies: number,
   use: (place: Place) => Promise<void>,
 ): Promise<void> {
   const table = tableName();
-  const told: Told = {
+  const plan: Plan = {
     redisUrl: redisServer().url,
     queue: table,
     client,
@@ -81,24 +81,24 @@ async function withPlace(
     workMs: 0,
     idleMs: 1_000,
   };
-  const bq = new BabelQueue(redis({ url: told.redisUrl, layout: "zset", retryAfterMs: 2_000 }), {
-    queue: told.queue,
+  const bq = new BabelQueue(redis({ url: plan.redisUrl, layout: "zset", retryAfterMs: 2_000 }), {
+    queue: plan.queue,
   });
-  for (let n = 0; n < copies; n++) await bq.publishRaw(told.queue, bodyOf(n));
+  for (let n = 0; n < copies; n++) await bq.publishRaw(plan.queue, bodyOf(n));
   await bq.close();
   if (client === "redis") {
-    const connection = new Ioredis(told.storeUrl);
-    await use({ told, effects: () => connection.llen(`${table}_effects`) });
+    const connection = new Ioredis(plan.storeUrl);
+    await use({ plan, effects: () => connection.llen(`${table}_effects`) });
     return void await connection.quit();
   }
   if (client === "sqlite") mkdirSync(OUT, { recursive: true });
   const { executor, close } = client === "sqlite"
-    ? await openSqlite(told.storeUrl)
-    : OPEN[client](told.storeUrl);
+    ? await openSqlite(plan.storeUrl)
+    : OPEN[client](plan.storeUrl);
   await sqlStore(executor, { table }).migrate();
   await executor.execute(`CREATE TABLE ${table}_effects (message_id VARCHAR(255))`);
   await use({
-    told,
+    plan,
     async effects() {
       const [row] = await executor.query(`SELECT COUNT(*) AS n FROM ${table}_effects`);
       return Number(row?.["n"]);
@@ -106,16 +106,16 @@ async function withPlace(
   });
   for (const used of [table, `${table}_effects`]) await executor.execute(`DROP TABLE ${used}`);
   await close();
-  if (client === "sqlite") rmSync(told.storeUrl);
+  if (client === "sqlite") rmSync(plan.storeUrl);
 }
 
 /** Runs a worker to its end, one that kills itself included. */
-async function worker(told: Told): Promise<Said | undefined> {
+async function worker(plan: Plan): Promise<Said | undefined> {
   const program = "tests/rooms/programs/idempotent_worker.ts";
-  const args = ["run", "-A", "--no-check", program, JSON.stringify(told)];
+  const args = ["run", "-A", "--no-check", program, JSON.stringify(plan)];
   const { code, timedOut, stdout, stderr } = await child("deno", args, { timeoutMs: 90_000 });
   assert.equal(timedOut, false, `it did not end: ${stderr}`);
-  if (told.dieAt === undefined) {
+  if (plan.dieAt === undefined) {
     assert.equal(code, 0, stderr);
     return JSON.parse(stdout);
   }
@@ -124,7 +124,7 @@ async function worker(told: Told): Promise<Said | undefined> {
   return undefined;
 }
 
-const CRASHES: readonly (readonly [Told["client"], boolean, boolean])[] = [
+const CRASHES: readonly (readonly [Plan["client"], boolean, boolean])[] = [
   ["redis", false, noRedis],
   ["postgres", false, noRedis || noPostgres],
   ["postgres", true, noRedis || noPostgres],
@@ -142,11 +142,11 @@ for (const [client, transaction, ignore] of CRASHES) {
     test(
       `${client}, ${how}: a worker that is killed ${where} makes for ${expected} effect(s)`,
       async () => {
-        await withPlace(client, 1, async ({ told, effects }) => {
-          await worker({ ...told, transaction, dieAt });
+        await withPlace(client, 1, async ({ plan, effects }) => {
+          await worker({ ...plan, transaction, dieAt });
           const before = await effects();
           assert.equal(before, dieAt === "claimed" || dieAt === "effect" && transaction ? 0 : 1);
-          const said = await worker({ ...told, transaction });
+          const said = await worker({ ...plan, transaction });
           assert.equal(await effects(), expected);
           const again = dieAt === "marked"
             ? { runs: 0, duplicates: 1 }
@@ -164,8 +164,8 @@ for (const client of ["redis", "postgres", "mysql2"] as const) {
   test(
     `${client}: fifty deliveries of one message over three workers run its handler once`,
     async () => {
-      await withPlace(client, 50, async ({ told, effects }) => {
-        const busy = { ...told, concurrency: 17, workMs: 1_500, idleMs: 2_000, leaseMs: 60_000 };
+      await withPlace(client, 50, async ({ plan, effects }) => {
+        const busy = { ...plan, concurrency: 17, workMs: 1_500, idleMs: 2_000, leaseMs: 60_000 };
         const said = await Promise.all([worker(busy), worker(busy), worker(busy)]);
         const sum = (name: keyof Said): number =>
           said.reduce((all, one) => all + (one?.[name] ?? 0), 0);
@@ -213,7 +213,7 @@ for (const { name, ignore, server, open } of DOWN) {
       const { store, close } = open(server().url);
       if ("migrate" in store) await (store.migrate as () => Promise<void>)();
       const events: BabelQueueEvent[] = [];
-      const told: string[] = [];
+      const reported: string[] = [];
       const bq = new BabelQueue(memory(), {
         queue: "shop",
         deadLetter: true,
@@ -221,7 +221,7 @@ for (const { name, ignore, server, open } of DOWN) {
         retry: { baseMs: 100 },
         onEvent: (event) => void events.push(event),
       });
-      bq.use(idempotent(store, { leaseMs: 2_000, onStoreError: (id) => void told.push(id) }));
+      bq.use(idempotent(store, { leaseMs: 2_000, onStoreError: (id) => void reported.push(id) }));
       let runs = 0;
       bq.handle("urn:babel:orders:created", async () => {
         if (++runs === 1) await server().kill();
@@ -233,7 +233,7 @@ for (const { name, ignore, server, open } of DOWN) {
       try {
         await bq.publishRaw("shop", bodyOf(0));
         await eventually(() => count("handled") === 1, { timeoutMs: 60_000 });
-        assert.deepEqual(told, ["m-1"], "the mark was not written, and the message is settled");
+        assert.deepEqual(reported, ["m-1"], "the mark was not written, and the message is settled");
         await bq.publish("urn:babel:orders:created", {});
         await eventually(() => count("failed") > 0, { timeoutMs: 60_000 });
         assert.equal(runs, 1, "no handler while nothing can be claimed");

@@ -1,5 +1,5 @@
 /**
- * The table: migrations, what the Go SDK wrote, what is over.
+ * Tests the table of the SQL store: migrations, rows of the Go SDK, expired rows.
  *
  * @module
  */
@@ -33,7 +33,7 @@ for (const { name, ignore, open } of await clientsOfFile()) {
     },
   );
 
-  on("purges what is over, and nothing else", async (db, table) => {
+  on("purges expired rows, and nothing else", async (db, table) => {
     const store = sqlStore(db, { table });
     await store.migrate();
     await store.remember("kept");
@@ -72,7 +72,7 @@ for (const { name, ignore, open } of await clientsOfFile()) {
   });
 }
 
-test("sqlStore() refuses what is no executor, and tables that are no names", () => {
+test("sqlStore() refuses a value that is not an executor, and tables that are no names", () => {
   for (const wrong of [null, undefined, {}, { dialect: "oracle", transaction() {} }]) {
     assert.throws(() => sqlStore(wrong as never), { code: "invalid_option" });
   }

@@ -1,5 +1,5 @@
 /**
- * What every store must do: one claim at a time, claims that end, marks that stay, ids that stay apart.
+ * Tests every store: exclusive claims, expiry, lasting marks and distinct ids.
  *
  * @module
  */

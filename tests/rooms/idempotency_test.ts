@@ -96,7 +96,7 @@ function withMethods(
 
 const down = (): Promise<never> => Promise.reject(new Error("store down"));
 
-test("a duplicate is acknowledged without its handler, and that is told", async () => {
+test("a duplicate is acknowledged without its handler, with an event", async () => {
   const duplicates: string[] = [];
   const onDuplicate = (ctx: { readonly messageId: string }): void => {
     duplicates.push(ctx.messageId);
@@ -261,33 +261,33 @@ test("a store that is down at the claim fails the delivery: nothing is guessed (
   });
 });
 
-test("a store that is down at the mark changes nothing for the message, and is told (C211)", async () => {
-  const told: unknown[] = [];
+test("a store that is down at the mark changes nothing for the message, and is reported (C211)", async () => {
+  const reported: unknown[] = [];
   const onStoreError = (id: string, error: unknown): void => {
-    told.push(id, (error as Error).message);
+    reported.push(id, (error as Error).message);
     throw new Error("ignored");
   };
   const around = (store: InMemoryStore): ClaimingStore => withMethods(store, { remember: down });
   await withPlugin({ around, onStoreError }, async ({ deliver, seen }) => {
     assert.deepEqual(await deliver(), { ...NONE, handled: 1 });
-    assert.deepEqual(told, [ID, "store down"]);
+    assert.deepEqual(reported, [ID, "store down"]);
     assert.equal(seen.of("failed").length, 0);
   });
 });
 
-test("a store that is down at the release keeps the handler's own error, and is told", async () => {
-  const told: unknown[] = [];
+test("a store that is down at the release keeps the handler's own error, and is reported", async () => {
+  const reported: unknown[] = [];
   const around = (store: InMemoryStore): ClaimingStore => withMethods(store, { release: down });
   const options = {
     around,
-    onStoreError: (id: string) => void told.push(id),
+    onStoreError: (id: string) => void reported.push(id),
     handler: () => {
       throw new Error("boom");
     },
   };
   await withPlugin({ ...options, maxAttempts: 1 }, async ({ deliver, seen }) => {
     await deliver();
-    assert.deepEqual(told, [ID]);
+    assert.deepEqual(reported, [ID]);
     assert.match(String(seen.of("failed")[0]?.error), /boom/);
   });
 });
@@ -333,7 +333,7 @@ test("a handler past its time-out loses its claim when the lease is over, and no
   });
 });
 
-test("idempotent() rejects what is no store and options out of bounds", () => {
+test("idempotent() rejects a value that is not a store and options out of bounds", () => {
   const store = new InMemoryStore();
   for (
     const wrong of [null, undefined, {}, 7, "redis", { seen() {}, remember() {}, forget() {} }]
@@ -368,7 +368,7 @@ test("idempotent() rejects what is no store and options out of bounds", () => {
   }
 });
 
-test("redisStore() rejects what is no client, and fails on an answer that is none", async () => {
+test("redisStore() rejects a value that is not a client, and fails on an answer that is none", async () => {
   for (const wrong of [null, undefined, {}, "redis://", 7, { get() {} }]) {
     assert.throws(() => redisStore(wrong as never), {
       code: "invalid_option",

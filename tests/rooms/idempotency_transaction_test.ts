@@ -26,7 +26,7 @@ interface Setup {
   readonly events: BabelQueueEvent[];
   /** Writes one effect. */
   readonly effect: TransactionHandler;
-  /** How many effects are committed. */
+  /** Counts the committed effects. */
   effects(): Promise<number>;
   /** Delivers the message, and receives what is due. */
   deliver(body?: string): Promise<void>;
@@ -156,7 +156,7 @@ for (const { name, ignore, open } of await clientsOfFile()) {
   });
 }
 
-test("withTransaction() rejects what is no SQL store, and wrong options", () => {
+test("withTransaction() rejects a value that is not an SQL store, and wrong options", () => {
   const methods = { seen() {}, remember() {}, forget() {}, claim() {}, extend() {}, release() {} };
   for (const wrong of [null, undefined, {}, methods]) {
     assert.throws(() => withTransaction(wrong as never, () => {}), {

@@ -39,10 +39,10 @@ test("wrap() runs every envelope without a usable id, and does not ask the store
 });
 
 test("wrap() rejects while the store is down, and swallows that the mark could not be written (C210, C211)", async () => {
-  const told: unknown[] = [];
+  const reported: unknown[] = [];
   let runs = 0;
   const onRememberError = (id: string, error: unknown): void => {
-    told.push(id, (error as Error).message);
+    reported.push(id, (error as Error).message);
     throw new Error("ignored");
   };
   const blind = wrap({ seen: down, remember: down, forget: down }, () => ++runs);
@@ -51,7 +51,7 @@ test("wrap() rejects while the store is down, and swallows that the mark could n
   const store: Store = { seen: () => false, remember: down, forget: down };
   assert.equal(await wrap(store, () => ++runs, { onRememberError })({ meta: { id: "a" } }), 1);
   assert.equal(await wrap(store, () => ++runs)({ meta: { id: "a" } }), 2);
-  assert.deepEqual(told, ["a", "store down"]);
+  assert.deepEqual(reported, ["a", "store down"]);
   assert.throws(() => wrap({} as never, () => {}), { code: "invalid_option" });
 });
 

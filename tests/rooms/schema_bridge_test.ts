@@ -105,7 +105,7 @@ test("references are replaced by what they name, so that marks below them are fo
   });
 });
 
-test("a schema that holds itself ends where it begins anew", () => {
+test("a recursive schema is cut at the recursion", () => {
   const node: JsonSchema = {
     type: "object",
     properties: { value: { type: "string" }, next: { $ref: "#/definitions/node" } },

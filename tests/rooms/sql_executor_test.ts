@@ -1,4 +1,8 @@
-/** The executor does the same over every client: rows, counts, bytes, commit and rollback. */
+/**
+ * The executor does the same over every client: rows, counts, bytes, commit and rollback.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import type { DatabaseSync } from "node:sqlite";

@@ -1,4 +1,8 @@
-/** Every store of claims and marks, over every client, for the tests of what they have in common. */
+/**
+ * Every store of claims and marks, over every client, for the tests of what they have in common.
+ *
+ * @module
+ */
 
 import { Redis as Ioredis } from "ioredis";
 import { createClient } from "redis";
@@ -17,7 +21,7 @@ export interface OpenStore {
 export interface StoreKind {
   /** Store and client. */
   readonly name: string;
-  /** Whether its tests are skipped here. */
+  /** True if its tests are skipped here. */
   readonly ignore: boolean;
   /** Opens an empty one, inside a test. */
   open(): Promise<OpenStore>;

@@ -34,7 +34,7 @@ import { otel, type OtelOptions } from "../../otel/mod.ts";
 
 /** The URN of these tests. */
 export const URN = "urn:babel:orders:created";
-/** What travels in the header `baggage`. */
+/** The context key of the text in the header `baggage`. */
 export const BAGGAGE: symbol = createContextKey("test baggage");
 
 /** Carries one text in the header `baggage`, as a propagator of the SDK does. */
@@ -50,7 +50,7 @@ const baggage = {
   fields: () => ["baggage"],
 };
 
-/** What a test works with. */
+/** The fixture of a tracing test. */
 export interface Traced {
   readonly bq: BabelQueue;
   /** Ended spans, in the order they ended. */

@@ -5,7 +5,7 @@
  */
 
 import type { ConsumeResult, QueueHealth } from "../../runtime/mod.ts";
-import type { Handed } from "./delivered.ts";
+import type { Delivered } from "./delivered.ts";
 import type { Process, Run } from "./process.ts";
 
 /** After this time without an answer the worker may count on none, in milliseconds. */
@@ -22,17 +22,17 @@ export function ended(process: Process, run: Run): void {
     subscription.bornAtMs >= run.sinceMs && subscription.endedAtMs === Infinity
   );
   for (const subscription of mine) subscription.endedAtMs = time.nowMs;
-  const handed = mine.flatMap((subscription) => subscription.handed);
-  const asked = handed.filter(({ surplus }) => !surplus).length;
+  const delivered = mine.flatMap((subscription) => subscription.delivered);
+  const asked = delivered.filter(({ surplus }) => !surplus).length;
   if (asked > run.maxMessages) {
     log.broken("consume keeps its maximum", `${name}: ${asked} of ${run.maxMessages}`);
   }
   const late = run.call.bounds.some((bound) => bound.reached);
   const underWay = mine.some(({ receives }) => [...receives].some(({ givenUp }) => !givenUp));
   if (underWay && !late) log.broken("no end with a receive under way", name);
-  for (const one of handed) {
+  for (const one of delivered) {
     // Before its time is over the worker gives back what handlers have not finished.
-    if (one.held(time.nowMs) && one.handedInStep < time.steps) {
+    if (one.held(time.nowMs) && one.deliveredInStep < time.steps) {
       log.broken("no end with a message in hand", `${name}: ${one}`);
     }
     if (late) continue;
@@ -77,25 +77,31 @@ function holdsNothing({ name, simulated }: Process, { queue, delayedLocally }: Q
   }
 }
 
-/** Nothing that was handed out is forgotten before its end. */
+/** Nothing that was delivered is forgotten before its end. */
 function knowsWhatItHas(process: Process, { queue, inFlight, delayedLocally }: QueueHealth): void {
   const { name, runs, transport, simulated: { log, time } } = process;
   // When the time for stopping is over, the worker lets go of everything.
   if ([...runs].some(({ call }) => call.bounds.some(({ reached }) => reached))) return;
   const has = transport.subscriptions
     .filter((subscription) => subscription.queue === queue && subscription.endedAtMs === Infinity)
-    .flatMap((subscription) => subscription.handed)
-    .filter((one) => one.held(time.nowMs) && one.handedInStep < time.steps).length;
+    .flatMap((subscription) => subscription.delivered)
+    .filter((one) => one.held(time.nowMs) && one.deliveredInStep < time.steps).length;
   const known = inFlight + delayedLocally;
   if (has > known) log.broken("nothing in hand is forgotten", `${name}: ${has}, knows of ${known}`);
 }
 
 /** Checks that the counts of `consume` equal the emitted events. */
-export function countsTold({ name, events, simulated }: Process, counts: ConsumeResult): void {
+export function countsMatchEvents(
+  { name, events, simulated }: Process,
+  counts: ConsumeResult,
+): void {
   for (const [type, count] of Object.entries(counts)) {
-    const told = events.get(type) ?? 0;
-    if (told === count) continue;
-    simulated.log.broken("consume counts what was told", `${name}: ${type} ${count}, told ${told}`);
+    const emitted = events.get(type) ?? 0;
+    if (emitted === count) continue;
+    simulated.log.broken(
+      "consume counts what was emitted",
+      `${name}: ${type} ${count}, emitted ${emitted}`,
+    );
   }
 }
 
@@ -141,21 +147,23 @@ const ENDS: readonly string[] = [
  * Checks that the end of every delivery is emitted once. A shutdown may report unfinished
  * deliveries as a number.
  */
-export function everyEndTold(process: Process): void {
+export function everyEndEmitted(process: Process): void {
   const { events, unfinished, transport, name, simulated } = process;
-  const told = ENDS.reduce((sum, type) => sum + (events.get(type) ?? 0), 0);
-  const ends = transport.subscriptions.flatMap((subscription) => subscription.handed.map(endsOf));
+  const emitted = ENDS.reduce((sum, type) => sum + (events.get(type) ?? 0), 0);
+  const ends = transport.subscriptions.flatMap((subscription) =>
+    subscription.delivered.map(endsOf)
+  );
   const least = ends.reduce((sum, { least }) => sum + least, 0);
   const most = ends.reduce((sum, { most }) => sum + most, 0);
-  const detail = `${name}: ${told} told, ${unfinished} unfinished, of ${least} to ${most}`;
-  if (told > most) simulated.log.broken("an end is told once", detail);
-  if (told + unfinished < least) simulated.log.broken("every end is told", detail);
+  const detail = `${name}: ${emitted} emitted, ${unfinished} unfinished, of ${least} to ${most}`;
+  if (emitted > most) simulated.log.broken("an end is emitted once", detail);
+  if (emitted + unfinished < least) simulated.log.broken("every end is emitted", detail);
 }
 
-function endsOf(handed: Handed): { least: number; most: number } {
+function endsOf(delivered: Delivered): { least: number; most: number } {
   // A delivery that arrives after the run is returned without an event.
-  if (handed.late) return { least: 0, most: 1 };
-  const last = handed.settles.at(-1);
+  if (delivered.late) return { least: 0, most: 1 };
+  const last = delivered.settles.at(-1);
   if (last?.unclear) return { least: 0, most: 1 };
   const silent = last?.handled && last.answer === "settled";
   // The worker emits `handled` when the handler returns; a late answer to the settle may add an

@@ -104,7 +104,7 @@ export class Broker {
     return item;
   }
 
-  /** Whether this delivery still has the message. */
+  /** Checks whether this delivery still has the message. */
   holds(item: Stored, delivery: Delivery): boolean {
     return item.state === "taken" && item.holder === delivery;
   }

@@ -24,7 +24,7 @@ export class Bound {
     this.#untilMs = simulated.time.nowMs + ms;
   }
 
-  /** Whether the time is over, blocked or not. */
+  /** True if the time is over, blocked or not. */
   get reached(): boolean {
     return this.#simulated.time.nowMs >= this.#untilMs;
   }

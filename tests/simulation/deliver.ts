@@ -6,11 +6,11 @@
 
 import type { Counting, Delivery } from "../../transports/kit/transport.ts";
 import type { Stored } from "./broker.ts";
-import { Handed } from "./delivered.ts";
+import { Delivered } from "./delivered.ts";
 import type { Host } from "./simulated_broker.ts";
 
 /** Makes the delivery of a message that was just taken. */
-export function deliver(host: Host, item: Stored): Handed {
+export function deliver(host: Host, item: Stored): Delivered {
   const { broker } = host.simulated.plan;
   const counting: Counting = {
     ...(broker.counting === "floor" && item.delivered > 1 ? { floor: item.delivered - 1 } : {}),
@@ -29,5 +29,5 @@ export function deliver(host: Host, item: Stored): Handed {
     ...(broker.leaseMs === null ? {} : { leaseUntilMs: host.wallMs + broker.leaseMs }),
   };
   item.holder = delivery;
-  return new Handed(delivery, item, host);
+  return new Delivered(delivery, item, host);
 }

@@ -8,7 +8,7 @@ import type { Delivery, Settlement } from "../../transports/kit/transport.ts";
 import { reconcile } from "../../core/attempts.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import type { Stored } from "./broker.ts";
-import { LeaseWatch } from "./lease_monitor.ts";
+import { LeaseMonitor } from "./lease_monitor.ts";
 import type { Host } from "./simulated_broker.ts";
 import type { Time } from "./time.ts";
 import { attemptsOf, type MessageKind } from "./message.ts";
@@ -17,11 +17,13 @@ import { attemptsOf, type MessageKind } from "./message.ts";
 export interface SettleCall {
   readonly settlement: Settlement;
   readonly atMs: number;
-  /** Whether it acknowledges what the handler has done. */
+  /** True if it acknowledges what the handler has done. */
   readonly handled: boolean;
-  /** Whether the handler returned in the very step in which its time was over: it may count or not. */
+  /**
+   * True if the handler returned in the very step in which its time was over: it may count or not.
+   */
   readonly unclear: boolean;
-  /** Whether it follows at once on the end of the work, without a local delay. */
+  /** True if it follows at once on the end of the work, without a local delay. */
   readonly prompt: boolean;
   answer: "none" | "settled" | "expired" | "write failed" | "failed";
   answeredAtMs: number;
@@ -40,7 +42,7 @@ export interface HandlerCall {
 }
 
 /** A delivery to a worker, as the simulation sees it. */
-export class Handed {
+export class Delivered {
   readonly delivery: Delivery;
   readonly item: Stored;
   /** The kind of the message for this worker. */
@@ -54,25 +56,25 @@ export class Handed {
    */
   lost = false;
   lostInStep: number = -1;
-  /** It was handed out after its run had ended. */
+  /** It was delivered after its run had ended. */
   late = false;
   /** The worker did not ask for it: it is too many, or came by a receive that was given up. */
   surplus = false;
-  /** Whether the transport is done with it. */
+  /** True if the transport is done with it. */
   done = false;
   /** An extension was answered when the lease had just ended: whether it counts depends on a timer. */
   doubtful = false;
-  /** The step of the history in which it was handed out. */
-  handedInStep: number = -1;
+  /** The step of the history in which it was delivered. */
+  deliveredInStep: number = -1;
   readonly settles: SettleCall[] = [];
   handler: HandlerCall | null = null;
-  readonly lease: LeaseWatch;
+  readonly lease: LeaseMonitor;
   readonly #brokerCount: SettlementPolicy["brokerCount"];
 
   constructor(delivery: Delivery, item: Stored, { options, simulated }: Host) {
     this.delivery = delivery;
     this.item = item;
-    this.lease = new LeaseWatch(simulated);
+    this.lease = new LeaseMonitor(simulated);
     const { missingAttempts, brokerCount } = simulated.plan.policy;
     this.#brokerCount = brokerCount;
     const { kind } = item.message;
@@ -85,24 +87,24 @@ export class Handed {
     this.reconciled = reconcile(readable ? attemptsOf(delivery.body) : null, delivery.counting);
   }
 
-  /** Whether the broker itself counted up to the cap: then no handler may meet it. */
+  /** Checks whether the broker itself counted up to the cap: then no handler may meet it. */
   neverSettled(maxAttempts = 3): boolean {
     if (this.kind === "poison" || this.kind === "gated") return false;
     const counts = { none: 0, beside: this.delivery.counting.floor ?? 0, body: this.reconciled };
     return counts[this.#brokerCount] >= maxAttempts;
   }
 
-  /** Whether a worker has a handler for it. */
+  /** True if a worker has a handler for it. */
   get dispatchable(): boolean {
     return this.kind === "good" || this.kind === "foreign";
   }
 
-  /** Whether it is the worker's, and nothing was settled yet, at this time. */
+  /** Checks whether it is the worker's, and nothing was settled yet, at this time. */
   held(nowMs: number): boolean {
     return this.settles.length === 0 && !this.lost && !this.doubtful && nowMs < this.untilMs;
   }
 
-  /** Whether it has a handler's slot, at this time. */
+  /** Checks whether it has a handler's slot, at this time. */
   inSlot(nowMs: number): boolean {
     if (!this.dispatchable || !this.held(nowMs)) return false;
     // One that is too many waits until the worker knows of it.
@@ -111,26 +113,26 @@ export class Handed {
     return state === "running" && nowMs < startedAtMs + timeoutMs;
   }
 
-  /** Whether a settle at this time follows at once on the end of the work. */
+  /** Checks whether a settle at this time follows at once on the end of the work. */
   prompt({ nowMs, steps }: Time): boolean {
     if (this.settles.length > 0) return false;
-    if (this.handler === null) return this.handedInStep === steps;
+    if (this.handler === null) return this.deliveredInStep === steps;
     const { state, startedAtMs, timeoutMs, endedInStep } = this.handler;
     return state === "running" ? nowMs < startedAtMs + timeoutMs : endedInStep === steps;
   }
 
-  /** Whether the message was settled without its handler, or reported as lost. */
+  /** Checks whether the message was settled without its handler, or reported as lost. */
   takenAway({ steps }: Time): boolean {
     return this.settles.length > 0 || (this.lost && this.lostInStep < steps);
   }
 
-  /** Whether the handler ended in this step, at or after its time-out. */
+  /** Checks whether the handler ended in this step, at or after its time-out. */
   endsLate({ steps }: Time): boolean {
     if (this.handler === null || this.handler.endedInStep !== steps) return false;
     return this.handler.endedAtMs >= this.handler.startedAtMs + this.handler.timeoutMs;
   }
 
-  /** Whether the handler returned before its time-out. */
+  /** True if the handler returned before its time-out. */
   get handled(): boolean {
     if (this.handler?.state !== "returned") return false;
     return this.handler.endedAtMs < this.handler.startedAtMs + this.handler.timeoutMs;

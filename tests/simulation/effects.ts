@@ -6,14 +6,14 @@
 
 import type { Settlement } from "../../transports/kit/transport.ts";
 import { type Broker, stored } from "./broker.ts";
-import type { Handed } from "./delivered.ts";
+import type { Delivered } from "./delivered.ts";
 import { serialOf } from "./message.ts";
 import type { BrokerPlan } from "./plan.ts";
 
 /** Place of what is dead-lettered natively. */
 export const NATIVE_PLACE = "native dead letters";
 
-/** Whether a settlement needs a write that can fail before the acknowledgement. */
+/** Checks whether a settlement needs a write that can fail before the acknowledgement. */
 export function writes(settlement: Settlement, plan: BrokerPlan): boolean {
   if (settlement.kind === "deadLetter") return true;
   return plan.copies && (settlement.kind === "retry" || settlement.kind === "release");
@@ -22,11 +22,11 @@ export function writes(settlement: Settlement, plan: BrokerPlan): boolean {
 /** Applies a settlement: first its write, then the removal of the original. */
 export function applySettlement(
   broker: Broker,
-  handed: Handed,
+  delivered: Delivered,
   settlement: Settlement,
   extent: "all" | "write only",
 ): void {
-  const { item } = handed;
+  const { item } = delivered;
   const { message, queue, headers, gated } = item;
   const { counting, copies, returnCounts } = broker.plan;
   // With hardly any time a message that is released at once would turn in a circle for ever.
@@ -46,7 +46,7 @@ export function applySettlement(
       if (counting !== "floor") item.body = settlement.body.slice();
       if (counting === "replaces") item.header = settlement.attempts;
       item.beside = settlement.attempts;
-      item.counted = counting === "floor" ? handed.reconciled : settlement.attempts;
+      item.counted = counting === "floor" ? delivered.reconciled : settlement.attempts;
       return broker.putAgain(item, settlement.delayMs);
     case "release":
       if (copies) {

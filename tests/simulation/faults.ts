@@ -108,7 +108,7 @@ export class Faults {
     return [...this.#rates.keys()];
   }
 
-  /** Whether this history knows the fault. */
+  /** Checks whether this history knows the fault. */
   knows(fault: Fault): boolean {
     return this.#rates.has(fault);
   }
@@ -118,7 +118,7 @@ export class Faults {
     this.#log.seen.add(`fault ${fault}`);
   }
 
-  /** Whether it strikes now. */
+  /** Checks whether it strikes now. */
   strikes(fault: Fault): boolean {
     if (this.#healed) return false;
     const rate = this.#rates.get(fault);
@@ -133,7 +133,7 @@ export class Faults {
     this.#healed = true;
   }
 
-  /** Whether nothing goes wrong any more. */
+  /** True if nothing goes wrong any more. */
   get healed(): boolean {
     return this.#healed;
   }

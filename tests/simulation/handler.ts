@@ -6,7 +6,7 @@
 
 import { NonRetriableError, RetryAfterError } from "../../core/errors.ts";
 import type { HandlerContext } from "../../runtime/context.ts";
-import type { Handed } from "./delivered.ts";
+import type { Delivered } from "./delivered.ts";
 import type { Process } from "./process.ts";
 
 /**
@@ -21,11 +21,11 @@ export function handle(
 ): unknown {
   const { simulated, transport } = process;
   const { chance, faults, time } = simulated;
-  const [subscription, handed] = transport.find(ctx.headers);
-  const call = transport.rules.handlerStarts(subscription, handed, ctx.attempt, timeoutMs);
-  const { message } = handed.item;
+  const [subscription, delivered] = transport.find(ctx.headers);
+  const call = transport.rules.handlerStarts(subscription, delivered, ctx.attempt, timeoutMs);
+  const { message } = delivered.item;
   if ((data as { serial?: unknown }).serial !== message.serial) {
-    transport.rules.broken("a handler gets the data of its message", String(handed));
+    transport.rules.broken("a handler gets the data of its message", String(delivered));
   }
   const end = (state: "returned" | "threw", error?: unknown): void => {
     call.state = state;
@@ -34,12 +34,12 @@ export function handle(
     call.endedInStep = time.steps;
     if (state === "returned") message.handled++;
     if (process.alive) {
-      simulated.log.step(process.name, `handler of ${handed} ${state} ${text(error)}`);
+      simulated.log.step(process.name, `handler of ${delivered} ${state} ${describeError(error)}`);
     }
   };
   if (faults.strikes("handler blocks")) time.block(chance.pick([1, 40, 400, 3_000]));
   if (chance.hits(0.2)) return work(process, end);
-  return later(process, ctx, handed, end);
+  return later(process, ctx, delivered, end);
 }
 
 /** A handler without an await. */
@@ -58,15 +58,15 @@ function work(
 async function later(
   process: Process,
   ctx: HandlerContext,
-  handed: Handed,
+  delivered: Delivered,
   end: (state: "returned" | "threw", error?: unknown) => void,
 ): Promise<void> {
   const { transport, simulated: { chance, faults, time } } = process;
   try {
     await process.wait(chance.pick([0, 0, 1, 10, 80, 400]));
     // A message that ends its worker does so every time.
-    handed.item.message.deadly ||= faults.strikes("handler kills");
-    if (handed.item.message.deadly && !faults.healed) {
+    delivered.item.message.deadly ||= faults.strikes("handler kills");
+    if (delivered.item.message.deadly && !faults.healed) {
       process.kill();
       process.replace();
       await new Promise(() => {});
@@ -80,8 +80,11 @@ async function later(
       // A deaf handler never looks at its signal.
       const signal = deaf ? undefined : ctx.signal;
       await process.wait(chance.pick([20, 300, 4_000, 40_000]), signal);
-      if (signal && !signal.aborted && handed.takenAway(time)) {
-        transport.rules.broken("a handler is told when its message is taken away", String(handed));
+      if (signal && !signal.aborted && delivered.takenAway(time)) {
+        transport.rules.broken(
+          "a handler is aborted when its message is taken away",
+          String(delivered),
+        );
       }
       signal?.throwIfAborted();
     }
@@ -107,7 +110,7 @@ function failureOf({ simulated }: Process): { error: unknown } | null {
   return null;
 }
 
-function text(error: unknown): string {
+function describeError(error: unknown): string {
   if (error instanceof Error) return error.name;
   return error === undefined ? "" : typeof error;
 }

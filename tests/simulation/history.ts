@@ -4,7 +4,7 @@
  * @module
  */
 
-import { atRest, everyEndTold, stillClean } from "./audit.ts";
+import { atRest, everyEndEmitted, stillClean } from "./audit.ts";
 import { NATIVE_PLACE } from "./effects.ts";
 import { unhandledIn } from "./unhandled.ts";
 import { Script } from "./script.ts";
@@ -46,15 +46,15 @@ export async function simulate(seed: number, traced = false): Promise<History> {
   const unhandled = await unhandledIn(() =>
     play(simulated).catch((error) => failed(simulated, error))
   );
-  for (const reason of unhandled) log.broken("every rejection is handled", text(reason));
+  for (const reason of unhandled) log.broken("every rejection is handled", describeError(reason));
   return { seed, violations: log.violations, trace: log.lines, steps: time.steps, seen: log.seen };
 }
 
 function failed({ log }: SimulatedBroker, error: unknown): void {
-  if (!(error instanceof Stop)) log.broken("the simulation runs", text(error));
+  if (!(error instanceof Stop)) log.broken("the simulation runs", describeError(error));
 }
 
-function text(error: unknown): string {
+function describeError(error: unknown): string {
   return error instanceof Error ? error.stack ?? error.message : String(error);
 }
 
@@ -90,7 +90,7 @@ async function play(simulated: SimulatedBroker): Promise<void> {
   if (log.violations.length > 0) throw new Stop();
   for (const process of script.processes) {
     if (!process.alive) continue;
-    everyEndTold(process);
+    everyEndEmitted(process);
     stillClean(process);
   }
   account(simulated);
@@ -122,7 +122,7 @@ async function until(
   }
 }
 
-/** Whether a message waits that a worker should take. */
+/** Checks whether a message waits that a worker should take. */
 function stuck({ broker, plan }: SimulatedBroker): boolean {
   for (const { state, queue, message, gated } of broker.there) {
     const good = !gated && (message.kind === "good" || message.kind === "foreign");

@@ -6,7 +6,7 @@
 
 import type { SimulatedBroker } from "./simulated_broker.ts";
 
-/** Shortest wait of the worker between two tries to extend one lease, in milliseconds. */
+/** Minimum wait of the worker between two tries to extend one lease, in milliseconds. */
 const MIN_WAIT_MS = 20;
 
 /** Timers that may have fired late one after the other until the worker asks. */
@@ -19,7 +19,7 @@ const ROUNDING_MS = 5;
  * Checks that the worker extends a lease when half of the remaining time is over, despite other
  * faults. Time in which code did not yield is not counted, nor how late timers fire.
  */
-export class LeaseWatch {
+export class LeaseMonitor {
   readonly #simulated: SimulatedBroker;
   #dueMs = Infinity;
   #untilMs = Infinity;
@@ -44,7 +44,7 @@ export class LeaseWatch {
     this.#dueMs = Infinity;
   }
 
-  /** Whether it should have asked by now, or by the end of the lease, when it gave up. */
+  /** True if it should have asked by now, or by the end of the lease, when it gave up. */
   get overdue(): boolean {
     const { time: { nowMs, blockedMs }, plan: { lagMs } } = this.#simulated;
     const excusedMs = blockedMs - this.#blockedMs + LATE_TIMERS * lagMs + ROUNDING_MS;

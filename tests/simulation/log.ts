@@ -20,7 +20,7 @@ export class Log {
     this.#lines = traced ? [] : null;
   }
 
-  /** Whether steps are written down. */
+  /** True if steps are written down. */
   get traced(): boolean {
     return this.#lines !== null;
   }

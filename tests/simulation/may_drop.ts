@@ -4,30 +4,30 @@
  * @module
  */
 
-import type { Handed } from "./delivered.ts";
+import type { Delivered } from "./delivered.ts";
 import type { BabelQueueOptions } from "../../runtime/options.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 
 /**
- * Whether options and policy allow that this message is acknowledged although no handler returned for
- * it. Written from the decision tables of the contract, not from the worker.
+ * Checks whether options and policy allow that this message is acknowledged although no handler
+ * returned for it. Written from the decision tables of the contract, not from the worker.
  */
 export function mayDrop(
   options: BabelQueueOptions,
   policy: SettlementPolicy,
-  handed: Handed,
+  delivered: Delivered,
 ): boolean {
   const { onUnknownUrn = "fail", deadLetter, maxAttempts = 3 } = options;
   const recordsOff = deadLetter === false ||
     (deadLetter === undefined && onUnknownUrn !== "dead_letter");
-  const atCap = handed.reconciled + 1 >= maxAttempts;
+  const atCap = delivered.reconciled + 1 >= maxAttempts;
   const spent = recordsOff && policy.exhaustedOff === "drop" && atCap;
-  switch (handed.kind) {
+  switch (delivered.kind) {
     case "good":
     case "foreign":
-      if (handed.neverSettled(maxAttempts)) return recordsOff && policy.exhaustedOff === "drop";
-      if (handed.handler === null) return false;
-      return spent || (handed.handler.final && recordsOff && policy.exhaustedOff === "drop");
+      if (delivered.neverSettled(maxAttempts)) return recordsOff && policy.exhaustedOff === "drop";
+      if (delivered.handler === null) return false;
+      return spent || (delivered.handler.final && recordsOff && policy.exhaustedOff === "drop");
     case "unknown":
       if (onUnknownUrn === "delete") return true;
       if (onUnknownUrn === "dead_letter") return recordsOff;

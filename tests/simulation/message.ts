@@ -1,6 +1,8 @@
 /**
  * The kind of a message for a worker. `foreign` is a good one of another SDK, with a count of its
  * own; `bare` is one without a count, which some policies and `strict` take for poison.
+ *
+ * @module
  */
 
 import { bytes } from "../fixtures/bytes.ts";
@@ -27,7 +29,7 @@ export interface Message {
   dropped: number;
   /** Copies that the broker made of it by mistake. */
   twins: number;
-  /** Whether it ends every process that handles it, until the faults end. */
+  /** True if it ends every process that handles it, until the faults end. */
   deadly: boolean;
 }
 

@@ -22,19 +22,19 @@ export interface BrokerPlan {
   readonly leaseMs: number | null;
   /** The real duration of a lease, as a fraction of the announced one. */
   readonly leaseDrift: number;
-  /** Whether a lease can be extended. */
+  /** True if a lease can be extended. */
   readonly extend: boolean;
   /** Receives at a time. */
   readonly maxConcurrentReceives: number;
   /** The broker's counter: nothing, deliveries beside the body or in it, or a header on the copy. */
   readonly counting: "none" | "floor" | "body" | "replaces";
-  /** Whether a retry is a copy and an acknowledgement, so that one can fail without the other. */
+  /** True if a retry is a copy and an acknowledgement, so that one can fail without the other. */
   readonly copies: boolean;
-  /** Whether giving back unchanged counts all the same. */
+  /** True if giving back unchanged counts all the same. */
   readonly returnCounts: boolean;
-  /** Whether messages carry a native schema version. */
+  /** True if messages carry a native schema version. */
   readonly gate: boolean;
-  /** Longest way of a call to the broker, and of the answer back. */
+  /** Maximum way of a call to the broker, and of the answer back. */
   readonly latencyMs: number;
 }
 

@@ -7,7 +7,7 @@
 import { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { BabelQueueEvent } from "../../runtime/events.ts";
 import type { BabelQueueOptions } from "../../runtime/options.ts";
-import { closedClean, countsTold, ended } from "./audit.ts";
+import { closedClean, countsMatchEvents, ended } from "./audit.ts";
 import { Calls, type OpenCall } from "./calls.ts";
 import { handle } from "./handler.ts";
 import { CountedAbort } from "./listeners.ts";
@@ -24,7 +24,7 @@ export interface Run {
   readonly sinceMs: number;
   readonly sinceStep: number;
   readonly maxMessages: number;
-  /** Whether it has a signal to force it. */
+  /** True if it has a signal to force it. */
   readonly forcible: boolean;
 }
 
@@ -118,7 +118,7 @@ export class Process implements Host {
         ...(maxMessages < Infinity ? { maxMessages } : {}),
       }).then((counts) => {
         // Later ones follow others, whose last events may come among their own.
-        if (first && this.alive) countsTold(this, counts);
+        if (first && this.alive) countsMatchEvents(this, counts);
       })
       : this.client.run({ queues: plan.queues, signal: stop.signal, forceSignal: force.signal });
     const label = once ? `consume(${maxMessages})` : "run()";
@@ -138,7 +138,7 @@ export class Process implements Host {
     this.runs.add(run);
   }
 
-  /** A fatal error: the run that met it ends in order. */
+  /** A fatal error: the run that met it ends gracefully. */
   fatal(step: number): void {
     for (const { call, sinceStep } of this.runs) {
       if (sinceStep <= step) this.calls.limit(call, this.stopBoundMs);

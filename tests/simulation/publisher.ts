@@ -24,7 +24,7 @@ export class Publisher {
     this.#process = process;
   }
 
-  /** One message of that kind, in the way that makes such a body; now and then it is called off. */
+  /** One message of that kind, in the way that makes such a body; now and then it is aborted. */
   one(kind: MessageKind, queue: string): void {
     const { client, simulated, alive } = this.#process;
     if (!alive) return;

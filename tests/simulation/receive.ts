@@ -7,7 +7,7 @@
 import { ConnectionError } from "../../core/errors.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import { MAX_TWINS, stored } from "./broker.ts";
-import type { Handed } from "./delivered.ts";
+import type { Delivered } from "./delivered.ts";
 import { LATE_MS } from "./line.ts";
 import type { SimSubscription } from "./subscription.ts";
 import type { Entry } from "./time.ts";
@@ -33,7 +33,7 @@ export class Receive {
   readonly #hangs: boolean;
   readonly #lateMs: number;
   readonly #deaf: boolean;
-  #taken: Handed[] = [];
+  #taken: Delivered[] = [];
   #next: Entry | null = null;
   #over = false;
 
@@ -51,7 +51,7 @@ export class Receive {
     this.#after(subscription.transport.line.wayMs, () => this.#arrive());
   }
 
-  /** Whether the worker may have given it up: it waited long enough for the answer. */
+  /** True if the worker may have given it up: it waited long enough for the answer. */
   get givenUp(): boolean {
     return this.ageMs >= TIMEOUT_MS;
   }

@@ -5,7 +5,7 @@
  */
 
 import type { Settlement } from "../../transports/kit/transport.ts";
-import type { Handed, HandlerCall, SettleCall } from "./delivered.ts";
+import type { Delivered, HandlerCall, SettleCall } from "./delivered.ts";
 import { checkSettlement } from "./settlement_rules.ts";
 import type { SimSubscription } from "./subscription.ts";
 import type { Host } from "./simulated_broker.ts";
@@ -50,7 +50,7 @@ export class Rules {
       );
     }
     const asked = alive.reduce((sum, receive) => sum + receive.max, max);
-    const slots = subscription.handed.filter((handed) => handed.inSlot(nowMs)).length;
+    const slots = subscription.delivered.filter((delivered) => delivered.inSlot(nowMs)).length;
     const { concurrency = 1 } = this.#host.options;
     if (asked + slots > concurrency) {
       const detail = `${asked} asked for, ${slots} in slots, concurrency ${concurrency}`;
@@ -58,7 +58,7 @@ export class Rules {
     }
   }
 
-  taken({ item, reconciled }: Handed): void {
+  taken({ item, reconciled }: Delivered): void {
     if (reconciled < item.counted) {
       const detail = `#${item.message.serial}: ${reconciled} after ${item.counted}`;
       this.broken("the count never goes down", detail);
@@ -66,30 +66,30 @@ export class Rules {
     item.counted = reconciled;
   }
 
-  settle(subscription: SimSubscription, handed: Handed, settlement: Settlement): SettleCall {
+  settle(subscription: SimSubscription, delivered: Delivered, settlement: Settlement): SettleCall {
     const { simulated, name, closed } = this.#host;
     const { nowMs } = simulated.time;
-    const what = `settle(${handed}, ${describe(settlement)})`;
+    const what = `settle(${delivered}, ${describe(settlement)})`;
     simulated.log.step(name, `calls ${what}`);
     simulated.log.seen.add(`settlement ${settlement.kind}`);
-    if (closed && !handed.late) this.broken("nothing after close", what);
+    if (closed && !delivered.late) this.broken("nothing after close", what);
     // Within one step the worker may not have seen the answer yet.
-    if (handed.lost && handed.lostInStep < simulated.time.steps) {
+    if (delivered.lost && delivered.lostInStep < simulated.time.steps) {
       this.broken("no settle after lost()", what);
     }
-    if (nowMs >= handed.untilMs) {
+    if (nowMs >= delivered.untilMs) {
       this.broken(
         "no settle after the lease",
-        `${what}, lease over for ${nowMs - handed.untilMs} ms`,
+        `${what}, lease over for ${nowMs - delivered.untilMs} ms`,
       );
     }
-    if (handed.lease.overdue) this.broken("a lease in hand is kept", what);
-    handed.lease.waits();
-    const last = handed.settles.at(-1);
+    if (delivered.lease.overdue) this.broken("a lease in hand is kept", what);
+    delivered.lease.waits();
+    const last = delivered.settles.at(-1);
     const { writeFailed, shutdown } = simulated.plan.policy;
     const isAgain = writeFailed.kind === "again" && last?.answer === "write failed" &&
       describe(last.settlement) === describe(settlement);
-    const mayBeAnother = handed.settles.every(({ settlement }) =>
+    const mayBeAnother = delivered.settles.every(({ settlement }) =>
       describe(settlement) === describe(last!.settlement)
     );
     if (isAgain) {
@@ -107,7 +107,7 @@ export class Rules {
     } else {
       checkSettlement(
         this.#host,
-        handed,
+        delivered,
         settlement,
         (rule, detail) => this.broken(rule, `${what}${detail}`),
       );
@@ -115,15 +115,15 @@ export class Rules {
     const call: SettleCall = {
       settlement,
       atMs: simulated.time.nowMs,
-      handled: settlement.kind === "ack" && handed.handler?.state === "returned",
-      unclear: handed.endsLate(simulated.time),
-      prompt: handed.prompt(simulated.time),
+      handled: settlement.kind === "ack" && delivered.handler?.state === "returned",
+      unclear: delivered.endsLate(simulated.time),
+      prompt: delivered.prompt(simulated.time),
       answer: "none",
       answeredAtMs: NaN,
     };
-    handed.settles.push(call);
+    delivered.settles.push(call);
     const { concurrency = 1, prefetch = concurrency } = this.#host.options;
-    const open = subscription.handed.filter(({ settles, surplus }) =>
+    const open = subscription.delivered.filter(({ settles, surplus }) =>
       !surplus &&
       settles.some(({ answer, atMs, prompt }) =>
         prompt && answer === "none" && simulated.time.nowMs < atMs + TIMEOUT_MS
@@ -135,78 +135,78 @@ export class Rules {
     return call;
   }
 
-  answered(handed: Handed, call: SettleCall, answer: SettleCall["answer"]): void {
+  answered(delivered: Delivered, call: SettleCall, answer: SettleCall["answer"]): void {
     const { simulated, name, alive } = this.#host;
     if (!alive) return;
     call.answer = answer;
     call.answeredAtMs = simulated.time.nowMs;
-    if (answer === "write failed") handed.lease.known(handed.untilMs);
-    else handed.done = true;
-    simulated.log.step(name, `is told ${answer}: settle(${handed}, ${describe(call.settlement)})`);
+    if (answer === "write failed") delivered.lease.known(delivered.untilMs);
+    else delivered.done = true;
+    simulated.log.step(name, `gets ${answer}: settle(${delivered}, ${describe(call.settlement)})`);
   }
 
-  extend(handed: Handed): void {
-    const what = `extend(${handed})`;
+  extend(delivered: Delivered): void {
+    const what = `extend(${delivered})`;
     this.called(what);
-    handed.lease.waits();
-    if (handed.lost) this.broken("no extend after lost()", what);
-    const last = handed.settles.at(-1);
+    delivered.lease.waits();
+    if (delivered.lost) this.broken("no extend after lost()", what);
+    const last = delivered.settles.at(-1);
     if (last && last.answer !== "write failed") this.broken("no extend after settle", what);
   }
 
-  extended(handed: Handed, untilMs: number | null): void {
+  extended(delivered: Delivered, untilMs: number | null): void {
     const { simulated, name } = this.#host;
     const leftMs = untilMs === null ? null : untilMs - this.#host.wallMs;
     simulated.log.step(
       name,
-      `is told extend(${handed}): ${leftMs === null ? "lost" : `${leftMs} ms`}`,
+      `gets extend(${delivered}): ${leftMs === null ? "lost" : `${leftMs} ms`}`,
     );
     // An answer that comes after the settle is not looked at.
-    const last = handed.settles.at(-1);
+    const last = delivered.settles.at(-1);
     if (last && last.answer !== "write failed") return;
     const { nowMs } = simulated.time;
-    if (nowMs >= handed.untilMs) handed.doubtful = true;
+    if (nowMs >= delivered.untilMs) delivered.doubtful = true;
     if (leftMs === null) {
-      handed.lost = true;
-      handed.lostInStep = simulated.time.steps;
-    } else handed.untilMs = nowMs + leftMs;
-    if (!handed.doubtful) handed.lease.known(handed.untilMs);
+      delivered.lost = true;
+      delivered.lostInStep = simulated.time.steps;
+    } else delivered.untilMs = nowMs + leftMs;
+    if (!delivered.doubtful) delivered.lease.known(delivered.untilMs);
   }
 
   /** The answer was an error: the worker has to ask again. */
-  extendFailed(handed: Handed): void {
-    this.#host.simulated.log.step(this.#host.name, `is told of an error: extend(${handed})`);
-    handed.lease.known(handed.untilMs);
+  extendFailed(delivered: Delivered): void {
+    this.#host.simulated.log.step(this.#host.name, `gets an error: extend(${delivered})`);
+    delivered.lease.known(delivered.untilMs);
   }
 
   /** A lease ended at the broker. */
-  leaseEnds(handed: Handed): void {
-    const last = handed.settles.at(-1);
-    if (!this.#host.alive || handed.lost || (last && last.answer !== "write failed")) return;
-    if (handed.lease.overdue) this.broken("a lease in hand is kept", String(handed));
+  leaseEnds(delivered: Delivered): void {
+    const last = delivered.settles.at(-1);
+    if (!this.#host.alive || delivered.lost || (last && last.answer !== "write failed")) return;
+    if (delivered.lease.overdue) this.broken("a lease in hand is kept", String(delivered));
   }
 
   handlerStarts(
     subscription: SimSubscription,
-    handed: Handed,
+    delivered: Delivered,
     attempt: number,
     timeoutMs: number,
   ): HandlerCall {
     const { simulated, name } = this.#host;
     const { nowMs } = simulated.time;
-    simulated.log.step(name, `handler of ${handed}, attempt ${attempt}`);
-    if (handed.handler !== null) this.broken("one handler a delivery", String(handed));
-    if (!handed.dispatchable && !simulated.faults.healed) {
-      this.broken("only messages with a handler are handled", String(handed));
+    simulated.log.step(name, `handler of ${delivered}, attempt ${attempt}`);
+    if (delivered.handler !== null) this.broken("one handler a delivery", String(delivered));
+    if (!delivered.dispatchable && !simulated.faults.healed) {
+      this.broken("only messages with a handler are handled", String(delivered));
     }
-    if (handed.settles.length > 0 || handed.lost || nowMs >= handed.untilMs) {
-      this.broken("only held messages are handled", String(handed));
+    if (delivered.settles.length > 0 || delivered.lost || nowMs >= delivered.untilMs) {
+      this.broken("only held messages are handled", String(delivered));
     }
-    if (handed.neverSettled(this.#host.options.maxAttempts)) {
-      this.broken("no handler at the cap by the broker's count", String(handed));
+    if (delivered.neverSettled(this.#host.options.maxAttempts)) {
+      this.broken("no handler at the cap by the broker's count", String(delivered));
     }
-    if (attempt !== handed.reconciled + 1) {
-      this.broken("attempt = count + 1", `${handed}, attempt ${attempt}`);
+    if (attempt !== delivered.reconciled + 1) {
+      this.broken("attempt = count + 1", `${delivered}, attempt ${attempt}`);
     }
     const call: HandlerCall = {
       startedAtMs: nowMs,
@@ -216,9 +216,9 @@ export class Rules {
       endedAtMs: NaN,
       endedInStep: -1,
     };
-    handed.handler = call;
+    delivered.handler = call;
     const running =
-      subscription.handed.filter((other) =>
+      subscription.delivered.filter((other) =>
         other.handler?.state === "running" && other.inSlot(nowMs)
       ).length;
     const { concurrency = 1 } = this.#host.options;

@@ -157,10 +157,10 @@ export class Script {
     if (process === undefined) return;
     this.#simulated.log.step(process.name, `has its clock set by ${ms} ms`);
     process.clock.jump(ms);
-    for (const { handed } of process.transport.subscriptions) {
-      for (const one of handed) {
+    for (const { delivered } of process.transport.subscriptions) {
+      for (const one of delivered) {
         // The worker has not looked at it yet, and will read its lease by the new time.
-        if (one.handedInStep === this.#simulated.time.steps) one.untilMs -= ms;
+        if (one.deliveredInStep === this.#simulated.time.steps) one.untilMs -= ms;
       }
     }
   }

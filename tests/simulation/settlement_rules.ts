@@ -5,7 +5,7 @@
  */
 
 import type { Settlement } from "../../transports/kit/transport.ts";
-import type { Handed } from "./delivered.ts";
+import type { Delivered } from "./delivered.ts";
 import { mayDrop } from "./may_drop.ts";
 import { attemptsOf, recordedAttemptsOf, serialOf } from "./message.ts";
 import type { Host } from "./simulated_broker.ts";
@@ -13,15 +13,15 @@ import type { Host } from "./simulated_broker.ts";
 /** Checks the first settlement of a delivery against its history. */
 export function checkSettlement(
   { simulated, options }: Host,
-  handed: Handed,
+  delivered: Delivered,
   settlement: Settlement,
   broken: (rule: string, detail: string) => void,
 ): void {
   const { nowMs, steps } = simulated.time;
-  const { message } = handed.item;
-  const { handler, reconciled, delivery } = handed;
+  const { message } = delivered.item;
+  const { handler, reconciled, delivery } = delivered;
   // Within one step the worker may not have seen the result yet.
-  if (handed.handled && settlement.kind !== "ack" && handler!.endedInStep < steps) {
+  if (delivered.handled && settlement.kind !== "ack" && handler!.endedInStep < steps) {
     broken("a handled message is acknowledged", "");
   }
   const cutShort = handler?.state === "running" && settlement.kind !== "return" &&
@@ -29,11 +29,13 @@ export function checkSettlement(
   if (cutShort) broken("no settlement while the handler runs", "");
   switch (settlement.kind) {
     case "ack":
-      if (handler?.state === "returned" || mayDrop(options, simulated.plan.policy, handed)) return;
+      if (handler?.state === "returned" || mayDrop(options, simulated.plan.policy, delivered)) {
+        return;
+      }
       return broken("no acknowledgement without a reason", "");
     case "retry": {
       const inBody = attemptsOf(settlement.body);
-      const wanted = handed.kind === "poison" ? attemptsOf(delivery.body) : reconciled + 1;
+      const wanted = delivered.kind === "poison" ? attemptsOf(delivery.body) : reconciled + 1;
       if (settlement.attempts !== reconciled + 1 || inBody !== wanted) {
         broken("a retry counts one", `, attempts in the body ${inBody}`);
       }
@@ -44,7 +46,7 @@ export function checkSettlement(
     }
     case "deadLetter":
       if (serialOf(settlement.record) !== message.serial) broken("a record is the message", "");
-      if (!tellsCount(handed, settlement.record, options.maxAttempts)) {
+      if (!tellsCount(delivered, settlement.record, options.maxAttempts)) {
         broken("a record tells the count", "");
       }
       return;
@@ -54,8 +56,12 @@ export function checkSettlement(
 }
 
 /** A failed delivery counts, one that no handler could see does not; for an unknown URN the strategy decides. */
-function tellsCount(handed: Handed, record: Uint8Array, maxAttempts: number | undefined): boolean {
-  const { kind, reconciled } = handed;
+function tellsCount(
+  delivered: Delivered,
+  record: Uint8Array,
+  maxAttempts: number | undefined,
+): boolean {
+  const { kind, reconciled } = delivered;
   const attempts = recordedAttemptsOf(record);
   switch (kind) {
     case "gated":
@@ -66,6 +72,6 @@ function tellsCount(handed: Handed, record: Uint8Array, maxAttempts: number | un
       return attempts === reconciled || attempts === reconciled + 1;
     default:
       // A delivery that meets no handler because the attempts are used up is none.
-      return attempts === reconciled + (handed.neverSettled(maxAttempts) ? 0 : 1);
+      return attempts === reconciled + (delivered.neverSettled(maxAttempts) ? 0 : 1);
   }
 }

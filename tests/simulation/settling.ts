@@ -13,7 +13,7 @@ import type {
 } from "../../transports/kit/transport.ts";
 import { MAX_TWINS } from "./broker.ts";
 import { faultOfExtend, faultOfSettle } from "./faults_at.ts";
-import type { Handed } from "./delivered.ts";
+import type { Delivered } from "./delivered.ts";
 import { applySettlement, writes } from "./effects.ts";
 import type { SimSubscription } from "./subscription.ts";
 
@@ -28,8 +28,8 @@ export function settle(
     return batch.map(({ delivery, settlement }) => settleOne(subscription, delivery, settlement));
   }
   for (const { delivery, settlement } of batch) {
-    const handed = subscription.find(delivery)!;
-    rules.answered(handed, rules.settle(subscription, handed, settlement), "failed");
+    const delivered = subscription.find(delivery)!;
+    rules.answered(delivered, rules.settle(subscription, delivered, settlement), "failed");
   }
   throw new Error("the settle could not be made");
 }
@@ -41,47 +41,50 @@ function settleOne(
 ): Promise<SettleResult> {
   const { rules, line } = subscription.transport;
   const { faults, broker, log } = subscription.host.simulated;
-  const handed = subscription.find(delivery)!;
-  const call = rules.settle(subscription, handed, settlement);
+  const delivered = subscription.find(delivery)!;
+  const call = rules.settle(subscription, delivered, settlement);
   const writing = writes(settlement, broker.plan);
   const unwritten = writing && faults.strikes("settle write fails");
   const unsure = writing && faults.strikes("settle write unsure");
   const effect = (): SettleResult => {
     if (settlement.kind === "leave") return "settled";
     if (unwritten) throw new SettleWriteError("the broker refused the write");
-    if (unsure && handed.item.message.twins++ < MAX_TWINS) {
-      applySettlement(broker, handed, settlement, "write only");
+    if (unsure && delivered.item.message.twins++ < MAX_TWINS) {
+      applySettlement(broker, delivered, settlement, "write only");
       throw new SettleWriteError("the broker did not confirm the write");
     }
-    if (!broker.holds(handed.item, delivery)) return "expired";
-    handed.done = true;
+    if (!broker.holds(delivered.item, delivery)) return "expired";
+    delivered.done = true;
     if (settlement.kind === "ack" && !call.handled) {
-      log.step("broker", `drops ${handed}`);
-      handed.item.message.dropped++;
+      log.step("broker", `drops ${delivered}`);
+      delivered.item.message.dropped++;
     }
-    applySettlement(broker, handed, settlement, "all");
+    applySettlement(broker, delivered, settlement, "all");
     return "settled";
   };
   const answer = subscription.closed
     ? Promise.reject(new ConnectionError("the subscription is closed"))
     : line.ask(effect, faultOfSettle(subscription.host.simulated));
   return answer.then((result) => {
-    rules.answered(handed, call, result);
+    rules.answered(delivered, call, result);
     return result;
   }, (error) => {
-    rules.answered(handed, call, error instanceof SettleWriteError ? "write failed" : "failed");
+    rules.answered(delivered, call, error instanceof SettleWriteError ? "write failed" : "failed");
     throw error;
   });
 }
 
 /** The extension of a lease, in the same way. */
-export function extend(subscription: SimSubscription, handed: Handed): Promise<number | null> {
+export function extend(
+  subscription: SimSubscription,
+  delivered: Delivered,
+): Promise<number | null> {
   const { host, transport: { rules, line } } = subscription;
   const { faults, broker } = host.simulated;
-  const { item, delivery } = handed;
-  rules.extend(handed);
+  const { item, delivery } = delivered;
+  rules.extend(delivered);
   if (faults.strikes("extend throws")) {
-    rules.extendFailed(handed);
+    rules.extendFailed(delivered);
     throw new Error("the extension could not be asked for");
   }
   const gone = faults.strikes("extend null");
@@ -92,10 +95,10 @@ export function extend(subscription: SimSubscription, handed: Handed): Promise<n
     return host.wallMs + broker.plan.leaseMs!;
   }, faultOfExtend(host.simulated));
   return answer.then((untilMs) => {
-    rules.extended(handed, untilMs);
+    rules.extended(delivered, untilMs);
     return untilMs;
   }, (error) => {
-    rules.extendFailed(handed);
+    rules.extendFailed(delivered);
     throw error;
   });
 }

@@ -50,7 +50,7 @@ export interface Host {
   readonly options: BabelQueueOptions;
   /** False once it was killed: nothing reaches it any more. */
   readonly alive: boolean;
-  /** Whether its `close()` has resolved. */
+  /** True if its `close()` has resolved. */
   readonly closed: boolean;
   /** Returns the time of its wall clock, in Unix milliseconds. */
   readonly wallMs: number;

@@ -46,7 +46,7 @@ test(
     }
     const wanted = [
       ...FAULTS.map((fault) => `fault ${fault}`),
-      ...VERDICTS.map((settlement) => `settlement ${settlement}`),
+      ...SETTLEMENTS.map((settlement) => `settlement ${settlement}`),
       ...EVENTS.map((event) => `event ${event}`),
     ];
     assert.deepEqual(wanted.filter((what) => !seen.has(what)), []);
@@ -126,7 +126,15 @@ test("docs/testing.md lists every known fault and its symbol, found within the s
   assert.deepEqual(rows.filter(([, , , seeds]) => !(Number(seeds) <= 10_000)), []);
 });
 
-const VERDICTS = ["ack", "retry", "release", "return", "leave", "deadLetter", "deadLetterNatively"];
+const SETTLEMENTS = [
+  "ack",
+  "retry",
+  "release",
+  "return",
+  "leave",
+  "deadLetter",
+  "deadLetterNatively",
+];
 const EVENTS = [
   "handled",
   "failed",

@@ -15,13 +15,13 @@ import type {
 } from "../../transports/kit/transport.ts";
 import type { Owner } from "./broker.ts";
 import { deliver } from "./deliver.ts";
-import type { Handed } from "./delivered.ts";
+import type { Delivered } from "./delivered.ts";
 import { Receive } from "./receive.ts";
 import { extend, settle } from "./settling.ts";
 import type { SimTransport } from "./transport.ts";
 import type { Host } from "./simulated_broker.ts";
 
-/** Shortest back-off after a failure, in milliseconds. */
+/** Minimum back-off after a failure, in milliseconds. */
 const MIN_BACK_OFF_MS = 50;
 
 /** One queue's deliveries on one connection. */
@@ -32,7 +32,7 @@ export class SimSubscription implements Subscription, Owner {
   readonly transport: SimTransport;
   readonly queue: string;
   readonly options: SubscribeOptions;
-  readonly handed: Handed[] = [];
+  readonly delivered: Delivered[] = [];
   readonly receives: Set<Receive> = new Set();
   readonly bornAtMs: number;
   /** When the run ended that it belongs to. */
@@ -92,19 +92,20 @@ export class SimSubscription implements Subscription, Owner {
   }
 
   /** Hands deliveries to the worker; from here on it answers for them. */
-  handOut(batch: readonly Handed[], { max, givenUp }: Receive): readonly Delivery[] {
+  handOut(batch: readonly Delivered[], { max, givenUp }: Receive): readonly Delivery[] {
     const { log, faults, chance, time } = this.host.simulated;
-    const deliveries = batch.map((handed) => handed.delivery);
-    for (const [i, handed] of batch.entries()) {
-      handed.surplus = givenUp || i >= max;
-      handed.handedInStep = time.steps;
-      handed.untilMs = (handed.delivery.leaseUntilMs ?? Infinity) - this.host.wallMs + time.nowMs;
-      handed.lease.known(handed.untilMs);
-      handed.late = time.nowMs >= this.endedAtMs;
-      this.handed.push(handed);
+    const deliveries = batch.map((delivered) => delivered.delivery);
+    for (const [i, delivered] of batch.entries()) {
+      delivered.surplus = givenUp || i >= max;
+      delivered.deliveredInStep = time.steps;
+      delivered.untilMs = (delivered.delivery.leaseUntilMs ?? Infinity) - this.host.wallMs +
+        time.nowMs;
+      delivered.lease.known(delivered.untilMs);
+      delivered.late = time.nowMs >= this.endedAtMs;
+      this.delivered.push(delivered);
     }
     if (batch.length < max && faults.strikes("receive repeats")) {
-      const open = this.handed.filter((handed) => handed.held(time.nowMs));
+      const open = this.delivered.filter((delivered) => delivered.held(time.nowMs));
       if (open.length > 0) deliveries.push(chance.pick(open).delivery);
     }
     const what = deliveries.map((delivery) => String(this.find(delivery)));
@@ -121,19 +122,19 @@ export class SimSubscription implements Subscription, Owner {
   }
 
   leaseEnds(delivery: Delivery): void {
-    const handed = this.find(delivery);
-    if (handed && this.endedAtMs === Infinity) this.transport.rules.leaseEnds(handed);
+    const delivered = this.find(delivery);
+    if (delivered && this.endedAtMs === Infinity) this.transport.rules.leaseEnds(delivered);
   }
 
   /** The broker takes one message from the worker. */
   loseOne(): void {
-    const open = this.handed.filter((handed) => !handed.done && !handed.lost);
+    const open = this.delivered.filter((delivered) => !delivered.done && !delivered.lost);
     if (open.length === 0) return;
     const { chance } = this.host.simulated;
-    const handed = chance.hits(0.5) ? open.at(-1)! : chance.pick(open);
+    const delivered = chance.hits(0.5) ? open.at(-1)! : chance.pick(open);
     const { broker } = this.host.simulated;
-    if (broker.holds(handed.item, handed.delivery)) broker.giveBack(handed.item);
-    this.#lose(handed, new Error("the lock is gone"));
+    if (broker.holds(delivered.item, delivered.delivery)) broker.giveBack(delivered.item);
+    this.#lose(delivered, new Error("the lock is gone"));
   }
 
   /** The connection broke. */
@@ -143,7 +144,7 @@ export class SimSubscription implements Subscription, Owner {
     const leased = broker.plan.leaseMs !== null;
     if (!leased) broker.giveBackOf(this);
     if (leased && chance.hits(0.5)) return;
-    for (const handed of this.handed) if (!handed.done) this.#lose(handed, error);
+    for (const delivered of this.delivered) if (!delivered.done) this.#lose(delivered, error);
   }
 
   /** The end, orderly or not. */
@@ -156,30 +157,30 @@ export class SimSubscription implements Subscription, Owner {
     }
   }
 
-  /** Takes up to `max` messages from the broker, not yet handed out. */
-  take(max: number): Handed[] {
+  /** Takes up to `max` messages from the broker, not yet delivered. */
+  take(max: number): Delivered[] {
     const { broker } = this.host.simulated;
-    const taken: Handed[] = [];
+    const taken: Delivered[] = [];
     while (taken.length < max) {
       const item = broker.take(this.queue, this);
       if (item === undefined) break;
-      const handed = deliver(this.host, item);
-      this.transport.rules.taken(handed);
-      taken.push(handed);
+      const delivered = deliver(this.host, item);
+      this.transport.rules.taken(delivered);
+      taken.push(delivered);
     }
     return taken;
   }
 
-  find(delivery: Delivery): Handed | undefined {
-    return this.handed.find((handed) => handed.delivery === delivery);
+  find(delivery: Delivery): Delivered | undefined {
+    return this.delivered.find((delivered) => delivered.delivery === delivery);
   }
 
-  #lose(handed: Handed, error: Error): void {
-    if (handed.lost) return;
-    handed.lost = true;
-    handed.done = true;
+  #lose(delivered: Delivered, error: Error): void {
+    if (delivered.lost) return;
+    delivered.lost = true;
+    delivered.done = true;
     if (!this.host.alive) return;
-    this.host.simulated.log.step(this.host.name, `lost(${handed})`);
-    this.options.lost(handed.delivery, error);
+    this.host.simulated.log.step(this.host.name, `lost(${delivered})`);
+    this.options.lost(delivered.delivery, error);
   }
 }

@@ -137,7 +137,7 @@ export class ProcessClock implements Clock {
     return this.#sleeps.size;
   }
 
-  /** Whether something waits for the next turn of the event loop, which may be late. */
+  /** True if something waits for the next turn of the event loop, which may be late. */
   get yielding(): boolean {
     return this.#yields > 0;
   }

@@ -16,7 +16,7 @@ import type {
   Transport,
   TransportContext,
 } from "../../transports/kit/transport.ts";
-import type { Handed } from "./delivered.ts";
+import type { Delivered } from "./delivered.ts";
 import { Line } from "./line.ts";
 import { publish } from "./publish.ts";
 import { Rules } from "./rules.ts";
@@ -135,10 +135,10 @@ export class SimTransport implements Transport {
   }
 
   /** The delivery with these very headers, and where it was received. */
-  find(headers: object): readonly [SimSubscription, Handed] {
+  find(headers: object): readonly [SimSubscription, Delivered] {
     for (const subscription of this.subscriptions) {
-      for (const handed of subscription.handed) {
-        if (handed.delivery.headers === headers) return [subscription, handed];
+      for (const delivered of subscription.delivered) {
+        if (delivered.delivery.headers === headers) return [subscription, delivered];
       }
     }
     throw new Error("a handler got headers that no delivery has");

@@ -1,6 +1,8 @@
 /**
  * Runs the transport suite on memory with the `capabilities` and `policy` of other brokers, so that
  * every branch of the suite runs.
+ *
+ * @module
  */
 
 import type { Capabilities, Delivery, SettlementPolicy } from "@bq/core/transport";

@@ -253,7 +253,7 @@ const BREAKAGES: readonly (readonly [what: string, title: string, breakage: Brea
   ],
   [
     "counts what a worker that stops gives back",
-    "past the deadline a message goes back unchanged, and the late result is ignored",
+    "past the deadline a message is returned unchanged, and the late result is ignored",
     {
       settle: (subscription, delivery, settlement) =>
         settleOne(

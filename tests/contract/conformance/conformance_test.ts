@@ -1,6 +1,8 @@
 /**
  * Runs the project's own vectors always, and the public suite where it is at hand: in the folder that
  * `BQ_CONFORMANCE_DIR` names, else in `../shared/conformance` beside the repository.
+ *
+ * @module
  */
 
 import assert from "node:assert/strict";

@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 /** A JSON object of the manifest. */
 export type JsonRecord = { readonly [name: string]: unknown };
 
-/** Whether a value is a JSON object. */
+/** Checks whether a value is a JSON object. */
 export function isRecord(value: unknown): value is JsonRecord {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
@@ -65,7 +65,10 @@ export function follow(document: unknown, pointer: string): Found {
   return { found: true, value: at };
 }
 
-/** Whether two parsed JSON values are equal: an object is never an array, `true` is not 1, and -0 is 0. */
+/**
+ * Checks whether two parsed JSON values are equal: an object is never an array, `true` is not 1,
+ * and -0 is 0.
+ */
 export function sameJson(left: unknown, right: unknown): boolean {
   if (Array.isArray(left) || Array.isArray(right)) {
     return Array.isArray(left) && Array.isArray(right) && left.length === right.length &&

@@ -1,6 +1,8 @@
 /**
  * The checks themselves under test: a case whose expectation is altered must fail. What a check does
  * not look at would pass unnoticed.
+ *
+ * @module
  */
 
 import assert from "node:assert/strict";

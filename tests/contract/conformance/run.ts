@@ -68,7 +68,7 @@ export interface CaseOutcome {
 export interface SectionOutcome {
   readonly name: string;
   readonly scope: string;
-  /** Whether the results file lists it. */
+  /** True if the results file lists it. */
   readonly inScope: boolean;
   readonly outcomes: readonly CaseOutcome[];
   /** Why the whole run fails because of this section, beside its failing cases. */
@@ -81,7 +81,7 @@ export interface RunOptions {
   readonly bindings: readonly string[];
   /** Which section is run by what. */
   readonly plan: Plan;
-  /** Whether a file of the repository exists: a part that a plan still waits for must not. */
+  /** Checks whether a file of the repository exists: a part that a plan still waits for must not. */
   exists(path: string): boolean;
   /** Where live servers are. */
   readonly servers?: Servers;

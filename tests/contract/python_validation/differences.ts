@@ -16,7 +16,7 @@ export interface Difference {
   readonly name: string;
   /** A body on which it shows. */
   readonly example: string | Uint8Array;
-  /** Whether it accounts for what was found. */
+  /** Checks whether it accounts for what was found. */
   explains(found: Disagreement, body: Uint8Array): boolean;
 }
 
@@ -59,7 +59,7 @@ function depthOf(body: Uint8Array): number {
   return deepest;
 }
 
-/** Whether a number anywhere passes a test. */
+/** Checks whether a number anywhere passes a test. */
 function someNumber(body: Uint8Array, test: (number: string) => boolean): boolean {
   const numbers = withoutStrings(textOf(body) ?? "").match(/-?[0-9][-+.0-9eE]*/g) ?? [];
   return numbers.some(test);
@@ -70,7 +70,10 @@ function someText(node: Node, test: (text: string) => boolean): boolean {
     (node.members ?? []).some(([name, value]) => test(name) || someText(value, test));
 }
 
-/** Whether the Python SDK reads something in a body that is no JSON to us, both calling it poison. */
+/**
+ * Checks whether the Python SDK reads something in a body that is not JSON to us, both calling it
+ * poison.
+ */
 function readsMore({ aspect, ours }: Disagreement): boolean {
   switch (aspect) {
     case "decoded":
@@ -83,7 +86,7 @@ function readsMore({ aspect, ours }: Disagreement): boolean {
   }
 }
 
-/** Whether the Python SDK cannot read a body that we read. */
+/** Checks whether the Python SDK cannot read a body that we read. */
 function readsLess({ aspect, ours, theirs }: Disagreement, error: string): boolean {
   switch (aspect) {
     case "verdict":
@@ -103,7 +106,7 @@ function orderWithout(order: string, name: string): string {
   return order.split(" ").filter((own) => own !== name).join(" ");
 }
 
-/** Whether two orders differ as those of a folded alias do. */
+/** Checks whether two orders differ as those of a folded alias do. */
 function isFolded(ours: string, theirs: string): boolean {
   return ours.startsWith("job ") && / job( attempts)?$/.test(theirs) &&
     orderWithout(ours, "job") === orderWithout(theirs, "job");
@@ -193,7 +196,7 @@ export const DIFFERENCES: readonly Difference[] = [
   {
     rule: "C60, C70",
     name:
-      "a retry with an unknown number that is no finite double keeps it here and is no JSON there",
+      "a retry with an unknown number that is no finite double keeps it here and is not JSON there",
     example: '{"job":"u","x":1e400}',
     explains: ({ aspect, theirs }, body) =>
       aspect === "values" && theirs === "none" &&

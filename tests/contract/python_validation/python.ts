@@ -1,4 +1,8 @@
-/** Validates bodies with the published Python SDK: one process, one answer a line. */
+/**
+ * Validates bodies with the published Python SDK: one process, one answer a line.
+ *
+ * @module
+ */
 
 import { spawn } from "node:child_process";
 import { fileURLToPath } from "node:url";
@@ -26,7 +30,7 @@ export interface PythonAnswer {
 /** A running validator. */
 export interface PythonValidator {
   /** Asks about any number of bodies at once; the answers have their order. */
-  judge(bodies: readonly Uint8Array[]): Promise<PythonAnswer[]>;
+  validator(bodies: readonly Uint8Array[]): Promise<PythonAnswer[]>;
   /** Ends the process. */
   close(): Promise<void>;
 }
@@ -67,7 +71,7 @@ export async function startPythonValidator(): Promise<PythonValidator> {
     }
   });
   return {
-    async judge(bodies) {
+    async validator(bodies) {
       if (ended) throw new Error("Cannot ask the Python SDK: its process has ended");
       const answers = bodies.map(() =>
         new Promise<PythonAnswer>((resolve, reject) => waiting.push({ resolve, reject }))

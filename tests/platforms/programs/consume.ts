@@ -1,4 +1,8 @@
-/** Publishes, handles with `consume`, retries, dead-letters, closes, and has to exit by itself. */
+/**
+ * Publishes, handles with `consume`, retries, dead-letters, closes, and has to exit by itself.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { BabelQueue, memory, NonRetriableError } from "@bq/core";

@@ -1,4 +1,8 @@
-/** Only imports, which must start nothing: no timer, no handle, no listener. */
+/**
+ * Only imports, which must start nothing: no timer, no handle, no listener.
+ *
+ * @module
+ */
 
 import process from "node:process";
 import "@bq/core";

@@ -1,6 +1,8 @@
 /**
  * One client that lives long: 100,000 calls of each verb, with a connection or, without `connected` as its
  * argument, before there is one. Prints, as JSON, what each verb left behind.
+ *
+ * @module
  */
 
 import process from "node:process";
@@ -108,7 +110,7 @@ async function refused(): Promise<Left[]> {
         bq.publishMany([{ message: URN, data: {} }], { timeoutMs: 5, signal }).then(gone, gone),
     },
     {
-      name: "connect that is called off",
+      name: "connect that is aborted",
       run: async (signal) => {
         const early = new AbortController();
         const connecting = bq.connect({ signal: early.signal }).then(gone, gone);

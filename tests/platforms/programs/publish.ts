@@ -1,4 +1,8 @@
-/** Only publishes and closes, and has to exit by itself. */
+/**
+ * Only publishes and closes, and has to exit by itself.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";

@@ -1,4 +1,8 @@
-/** Works until stopped with `run`, closes, and has to exit by itself. */
+/**
+ * Works until stopped with `run`, closes, and has to exit by itself.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";

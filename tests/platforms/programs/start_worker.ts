@@ -1,4 +1,8 @@
-/** Starts `worker.ts` in a worker of this platform and prints what it reports. */
+/**
+ * Starts `worker.ts` in a worker of this platform and prints what it reports.
+ *
+ * @module
+ */
 
 import { once } from "node:events";
 import { Worker as NodeWorker } from "node:worker_threads";

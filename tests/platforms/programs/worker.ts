@@ -1,4 +1,8 @@
-/** The body of a web `Worker` or of a Node worker thread: works on a queue and reports. */
+/**
+ * The body of a web `Worker` or of a Node worker thread: works on a queue and reports.
+ *
+ * @module
+ */
 
 import { BabelQueue, memory } from "@bq/core";
 

@@ -1,4 +1,8 @@
-/** A module worker for `workerd test`: the core publishes, handles and dead-letters at the edge. */
+/**
+ * A module worker for `workerd test`: the core publishes, handles and dead-letters at the edge.
+ *
+ * @module
+ */
 
 import { BabelQueue, memory, NonRetriableError } from "@bq/core";
 

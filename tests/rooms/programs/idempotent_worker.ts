@@ -1,6 +1,6 @@
 /**
- * Works on a queue in Redis with claims in a store, and dies where it is told to. Its effects are rows, or
- * entries of a list. Told by one argument of JSON; prints what it did.
+ * A worker on Redis that claims messages in a store and kills itself at a chosen step. Its effects
+ * are rows or list entries. It takes its plan as JSON and prints its counts.
  *
  * @module
  */
@@ -20,8 +20,8 @@ import {
 } from "../../../idempotency/mod.ts";
 import { OPEN, type OpenDatabase, openSqlite } from "../databases.ts";
 
-/** What the program is told. */
-export interface Told {
+/** The plan of the program. */
+export interface Plan {
   readonly redisUrl: string;
   readonly queue: string;
   readonly client: "redis" | keyof typeof OPEN | "sqlite";
@@ -33,18 +33,18 @@ export interface Told {
   readonly dieAt?: "claimed" | "effect" | "marked";
   readonly leaseMs: number;
   readonly concurrency: number;
-  /** How long a handler takes. */
+  /** The duration of a handler. */
   readonly workMs: number;
   /** It ends when the queue was idle for so long. */
   readonly idleMs: number;
 }
 
 const URN = "urn:babel:orders:created";
-const told = JSON.parse(process.argv[2] ?? "{}") as Told;
-const { table, dieAt } = told;
+const plan = JSON.parse(process.argv[2] ?? "{}") as Plan;
+const { table, dieAt } = plan;
 
-/** SIGKILL: nothing is cleaned up, nothing said good-bye to. */
-async function die(at: Told["dieAt"]): Promise<void> {
+/** SIGKILL allows no clean-up. */
+async function die(at: Plan["dieAt"]): Promise<void> {
   if (dieAt !== at) return;
   process.kill(process.pid, "SIGKILL");
   await new Promise(() => {});
@@ -54,17 +54,17 @@ let runs = 0;
 let duplicates = 0;
 let deferred = 0;
 const options: IdempotentOptions = {
-  leaseMs: told.leaseMs,
+  leaseMs: plan.leaseMs,
   deferMs: 200,
   onDuplicate: () => void duplicates++,
 };
 const bq = new BabelQueue(
-  redis({ url: told.redisUrl, layout: "zset", retryAfterMs: 2_000 }),
+  redis({ url: plan.redisUrl, layout: "zset", retryAfterMs: 2_000 }),
   {
-    queue: told.queue,
+    queue: plan.queue,
     deadLetter: true,
     maxAttempts: 10,
-    concurrency: told.concurrency,
+    concurrency: plan.concurrency,
     onEvent: (event) => void (event.type === "deferred" && deferred++),
   },
 );
@@ -89,13 +89,13 @@ async function work(effect: () => Promise<unknown>): Promise<void> {
   runs++;
   await die("claimed");
   await effect();
-  await new Promise((resolve) => setTimeout(resolve, told.workMs));
+  await new Promise((resolve) => setTimeout(resolve, plan.workMs));
   await die("effect");
 }
 
 async function onSql({ executor, close }: OpenDatabase): Promise<() => Promise<void>> {
   const insert = `INSERT INTO ${table}_effects VALUES (?)`;
-  if (!told.transaction) {
+  if (!plan.transaction) {
     bq.use(idempotent(dyingAfterMark(sqlStore(executor, { table })), options));
     bq.handle(URN, (_, ctx) => work(() => executor.execute(insert, [ctx.messageId])));
     return await Promise.resolve(close);
@@ -128,13 +128,13 @@ function onRedis(url: string): () => Promise<void> {
 }
 
 let close: () => Promise<void>;
-if (told.client === "redis") close = onRedis(told.storeUrl);
-else if (told.client === "sqlite") close = await onSql(await openSqlite(told.storeUrl));
-else close = await onSql(OPEN[told.client](told.storeUrl));
+if (plan.client === "redis") close = onRedis(plan.storeUrl);
+else if (plan.client === "sqlite") close = await onSql(await openSqlite(plan.storeUrl));
+else close = await onSql(OPEN[plan.client](plan.storeUrl));
 
 for (let idle = false; !idle;) {
-  const { handled, failed } = await bq.consume({ waitMs: told.idleMs });
-  const sizes = Object.values(await bq.size(told.queue)).filter((n) => typeof n === "number");
+  const { handled, failed } = await bq.consume({ waitMs: plan.idleMs });
+  const sizes = Object.values(await bq.size(plan.queue)).filter((n) => typeof n === "number");
   idle = handled + failed === 0 && sizes.every((n) => n === 0);
 }
 await bq.close();

@@ -1,5 +1,5 @@
 /**
- * Publishes and handles one message with the plug-in; whoever starts it brings the provider.
+ * Publishes and handles one message with the plug-in; the caller supplies the provider.
  *
  * @module
  */

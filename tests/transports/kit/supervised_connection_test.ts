@@ -1,4 +1,8 @@
-/** The state machine of a connection that is kept up, with a clock that is moved by hand. */
+/**
+ * The state machine of a connection that is kept up, with a clock that is moved by hand.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import type { Clock } from "@bq/core";

@@ -98,7 +98,7 @@ test("memory: a record is written and its original gone in one step, without the
   assert.equal(Object.getPrototypeOf(record!.headers), null);
 });
 
-test("memory: a message that is left comes again when its lease ends", async () => {
+test("memory: a message that is left is redelivered when its lease ends", async () => {
   const { put, subscribe, clock } = await memoryFixture({ leaseMs: 1_000 });
   await put(["message"]);
   const subscription = await subscribe();

@@ -109,7 +109,7 @@ async function settleGated(
       return;
     }
     case "unsettled": {
-      assert.ok(seen.of("writeFailed").length >= bodies.length, "the failures that are told");
+      assert.ok(seen.of("writeFailed").length >= bodies.length, "the reported failures");
       const left = await fixture.peer.receive(fixture.queue, bodies.length);
       assert.deepEqual(left.map(nativeText).sort(), [...bodies].sort(), "what is left");
       assert.deepEqual(left.map((one) => one.delivery_count ?? 0), bodies.map(() => 0), "counts");

@@ -51,10 +51,12 @@ export function pointers(decoded: Decoded): readonly string[] {
   return decoded.warnings.map(({ pointer }) => pointer);
 }
 
-/** Whether the worker finds nothing to complain about before it hands the body to a handler. */
+/**
+ * Checks whether the worker finds nothing to complain about before it hands the body to a handler.
+ */
 export function isComplete(body: Uint8Array): boolean {
-  const { status: verdict, versionSupported, missing } = readEnvelope(body).validate();
-  return verdict === "ok" && versionSupported && missing.length === 0;
+  const { status, versionSupported, missing } = readEnvelope(body).validate();
+  return status === "ok" && versionSupported && missing.length === 0;
 }
 
 /**

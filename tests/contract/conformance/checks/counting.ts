@@ -69,9 +69,9 @@ export const checkGate: CaseCheck = ({ value, parent }, suite) => {
   }
   const expected = text(value, "expect");
   assert.ok(expected === "decode" || expected === "reject", `unknown expectation '${expected}'`);
-  const verdict = expected === "decode" ? "pass" : "gated";
+  const result = expected === "decode" ? "pass" : "gated";
   for (const native of natives(value)) {
-    assert.equal(versionGate(native), verdict, `the gate on ${typeof native} ${String(native)}`);
+    assert.equal(versionGate(native), result, `the gate on ${typeof native} ${String(native)}`);
   }
 };
 

@@ -49,7 +49,7 @@ function checkDecode(item: SuiteCase, suite: Suite): void {
   const decoded = decodeBoth(body);
   assert.equal(decoded.envelope !== undefined, item.value["valid"], "whether decode succeeds");
   if (decoded.envelope === undefined) {
-    assert.notEqual(readEnvelope(body).validate().status, "ok", "the worker's verdict");
+    assert.notEqual(readEnvelope(body).validate().status, "ok", "the worker's status");
     assert.equal(EnvelopeCodec.urn(EnvelopeCodec.decodeLenient(body)), "", "the lenient URN");
     return;
   }

@@ -19,7 +19,7 @@ import { isRecord, type JsonRecord, list, member, number, record, text } from ".
 import { AbsentServer, type CaseCheck } from "../run.ts";
 import { faultsOf } from "./kafka_faults.ts";
 import { checkGate } from "./counting.ts";
-import { checkThreeVerdicts, rawBody } from "./validation.ts";
+import { checkThreeStatuses, rawBody } from "./validation.ts";
 
 const NOW_MS = 1_760_000_000_000;
 
@@ -69,7 +69,7 @@ export const checkKafkaGate: CaseCheck = async (item, suite, servers) => {
 
 /** Checks the validation of a body and how a worker settles its record. */
 export const checkKafkaPoison: CaseCheck = async (item, suite, servers) => {
-  await checkThreeVerdicts(item, suite, servers);
+  await checkThreeStatuses(item, suite, servers);
   const port = await servers?.kafka?.();
   if (port === undefined) return;
   const bodies = list(item.parent, "cases").map((one) => {
@@ -143,10 +143,10 @@ export const checkKafkaRetry: CaseCheck = async (item, suite, servers) => {
     await bq.close();
     const expected = member(value, "expect");
     if (expected === "reject") {
-      const verdict = { kind: "retry", body, attempts: attempts + 1, delayMs: 0 } as const;
+      const settlement = { kind: "retry", body, attempts: attempts + 1, delayMs: 0 } as const;
       const subscription = await bench.subscribe(queue);
       const delivery = await bench.one(subscription);
-      await assert.rejects(settleOne(subscription, delivery, verdict), BabelQueueError);
+      await assert.rejects(settleOne(subscription, delivery, settlement), BabelQueueError);
       return assert.equal(await bench.fixture.committed(bench.groupId, queue), 0n, "the commits");
     }
     assert.ok(isRecord(expected));

@@ -1,4 +1,8 @@
-/** Runs a worker on all bodies of the section `kafka_poison`: on one queue, once for each suite. */
+/**
+ * Runs a worker on all bodies of the section `kafka_poison`: on one queue, once for each suite.
+ *
+ * @module
+ */
 
 import { withGroupFixture } from "../../../transports/kafka/group_fixture.ts";
 import { headersOf } from "../../../transports/kafka/fixture.ts";

@@ -99,7 +99,7 @@ async function settleGated(
       return;
     }
     case "unsettled": {
-      assert.ok(seen.of("writeFailed").length >= bodies.length, "the failures that are told");
+      assert.ok(seen.of("writeFailed").length >= bodies.length, "the reported failures");
       const left = await fixture.take(fixture.queue, bodies.length);
       assert.deepEqual(left.map(nativeText).sort(), [...sent].sort(), "what is left");
       return;

@@ -1,4 +1,8 @@
-/** The keys of a queue in the suite's notation. */
+/**
+ * The keys of a queue in the suite's notation.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import {

@@ -22,7 +22,7 @@ async function urlOf(servers: Servers | undefined): Promise<string> {
   return url;
 }
 
-/** Whether the service takes a text: it must not be empty, nor hold what XML cannot. */
+/** Checks whether the service takes a text: it must not be empty, nor hold what XML cannot. */
 function carried(text: string): boolean {
   // deno-lint-ignore no-control-regex
   return text !== "" && !/[\u0000-\u0008\u000b\u000c\u000e-\u001f\ufffe\uffff]/.test(text);
@@ -149,7 +149,7 @@ async function settleGated(
       // On closing, what was left alone is not touched either.
       assert.equal(ready + inFlight, bodies.length, "what is left");
       if (outcome === "unsettled") {
-        assert.ok(seen.of("writeFailed").length >= bodies.length, "the failures that are told");
+        assert.ok(seen.of("writeFailed").length >= bodies.length, "the reported failures");
       } else {
         assert.deepEqual(fixture.of("ChangeMessageVisibilityBatch"), [], "visibility was changed");
       }

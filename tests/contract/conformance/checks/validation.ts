@@ -11,7 +11,7 @@ import { member, text } from "../json.ts";
 import type { CaseCheck } from "../run.ts";
 import type { SuiteCase } from "../suite.ts";
 
-/** The raw body of a case: text, or base64 where the bytes are no UTF-8. */
+/** The raw body of a case: text, or base64 where the bytes are not UTF-8. */
 export function rawBody({ value }: Pick<SuiteCase, "value">): Uint8Array {
   if (member(value, "body_base64") === undefined) {
     return new TextEncoder().encode(text(value, "body"));
@@ -20,7 +20,7 @@ export function rawBody({ value }: Pick<SuiteCase, "value">): Uint8Array {
 }
 
 /** Validates the bytes, and checks that the text and the worker's reading give the same status. */
-function verdictOn(item: SuiteCase): string {
+function statusOf(item: SuiteCase): string {
   const body = rawBody(item);
   const { verdict, cause } = identityVerdict(body);
   assert.equal(typeof cause, "string", "the cause is no string");
@@ -36,12 +36,12 @@ function verdictOn(item: SuiteCase): string {
 }
 
 /** Section `kafka_poison`: all three statuses are distinguished. Contract: C44–C48, K53. */
-export const checkThreeVerdicts: CaseCheck = (item) => {
-  assert.equal(verdictOn(item), text(item.value, "expect"), "the verdict");
+export const checkThreeStatuses: CaseCheck = (item) => {
+  assert.equal(statusOf(item), text(item.value, "expect"), "the verdict");
 };
 
 /** Section `identity_verdict`: what is not `ok` takes the poison route. Contract: C44–C48, G10. */
 export const checkIdentityVerdict: CaseCheck = (item) => {
-  const verdict = verdictOn(item) === "ok" ? "ok" : "poison";
+  const verdict = statusOf(item) === "ok" ? "ok" : "poison";
   assert.equal(verdict, text(item.value, "expect"), "the verdict");
 };

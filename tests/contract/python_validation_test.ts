@@ -74,7 +74,7 @@ async function assertAgreementOn(validator: PythonValidator, seed: number): Prom
   const counts = { ok: 0, poison: 0 };
   const failing = batch.filter((body, index) => {
     const answer = answers[index] as PythonAnswer;
-    counts[answer.verdict]++;
+    counts[answer.status]++;
     return unexplained(body, answer).length > 0;
   });
   if (failing.length > 0) {

@@ -11,13 +11,13 @@ import { test } from "../fixtures/harness.ts";
 import { canonical } from "./documents.ts";
 
 function statusOf(body: string | Uint8Array): Validation["status"] {
-  const { verdict, cause } = identityVerdict(body);
-  assert.equal(cause === "", verdict === "ok", cause);
+  const { verdict: status, cause } = identityVerdict(body);
+  assert.equal(cause === "", status === "ok", cause);
   if (typeof body === "string") {
     const bytes = new TextEncoder().encode(body);
-    assert.deepEqual(identityVerdict(bytes), { verdict, cause });
+    assert.deepEqual(identityVerdict(bytes), { verdict: status, cause });
   }
-  return verdict;
+  return status;
 }
 
 function all(expected: Validation["status"], bodies: readonly string[]): void {

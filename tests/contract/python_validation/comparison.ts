@@ -17,7 +17,7 @@ import type { PythonAnswer } from "./python.ts";
 
 /** One thing on which both sides can differ. `attempts`, `values` and `order` are those of the retry. */
 export type Aspect =
-  | "verdict"
+  | "status"
   | "decoded"
   | "urn"
   | "accepts"
@@ -102,10 +102,10 @@ function factsOfRetry(retry: Uint8Array | null): Facts {
 }
 
 function ours(body: Uint8Array): Facts & { readonly retry: Uint8Array } {
-  const { verdict } = identityVerdict(body);
+  const { verdict: status } = identityVerdict(body);
   const reading = readEnvelope(body);
-  const judged = reading.validate();
-  const good = verdict === "ok" && judged.versionSupported;
+  const validation = reading.validate();
+  const good = status === "ok" && validation.versionSupported;
   const warnings: EnvelopeWarning[] = [];
   let decoded = "envelope";
   let envelope = {};
@@ -117,24 +117,24 @@ function ours(body: Uint8Array): Facts & { readonly retry: Uint8Array } {
   }
   const attempts = saturate(reconcile(reading.attempts, {}) + 1);
   return {
-    verdict: good ? "ok" : "poison",
+    status: good ? "ok" : "poison",
     decoded,
     urn: EnvelopeCodec.urn(envelope),
     accepts: `${EnvelopeCodec.accepts(envelope)}`,
     warnings: [...new Set(warnings.map(({ pointer }) => pointer))].sort().join(" "),
-    retry: good ? reemit(body, { attempts, canonical: judged.canonical }) : new Uint8Array(),
+    retry: good ? reemit(body, { attempts, canonical: validation.canonical }) : new Uint8Array(),
   };
 }
 
 function theirs(answer: PythonAnswer): Facts {
-  const { verdict, decoded, urn, accepts, warnings } = answer;
-  return { verdict, decoded, urn, accepts: `${accepts}`, warnings: warnings.join(" ") };
+  const { status, decoded, urn, accepts, warnings } = answer;
+  return { status, decoded, urn, accepts: `${accepts}`, warnings: warnings.join(" ") };
 }
 
 /** The result of a comparison. */
 export interface Comparison {
   /** The Python SDK's result for the body. */
-  readonly verdict: "ok" | "poison";
+  readonly status: "ok" | "poison";
   readonly disagreements: readonly Disagreement[];
 }
 
@@ -142,7 +142,7 @@ export interface Comparison {
 export function compare(body: Uint8Array, answer: PythonAnswer): Comparison {
   const { retry, ...left } = ours(body);
   const sides: [Facts, Facts][] = [[left, theirs(answer)]];
-  if (left.verdict === "ok" && answer.verdict === "ok") {
+  if (left.status === "ok" && answer.status === "ok") {
     const stored = answer.retry === null ? null : Buffer.from(answer.retry, "base64");
     const pair: [Facts, Facts] = [factsOfRetry(retry), factsOfRetry(stored)];
     // Without a retry of theirs there is one thing to say, not three.
@@ -153,5 +153,5 @@ export function compare(body: Uint8Array, answer: PythonAnswer): Comparison {
       .filter((aspect) => a[aspect] !== b[aspect])
       .map((aspect) => ({ aspect, ours: a[aspect] ?? "", theirs: b[aspect] ?? "" }))
   );
-  return { verdict: answer.verdict, disagreements };
+  return { status: answer.status, disagreements };
 }

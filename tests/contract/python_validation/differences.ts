@@ -89,7 +89,7 @@ function readsMore({ aspect, ours }: Disagreement): boolean {
 /** Checks whether the Python SDK cannot read a body that we read. */
 function readsLess({ aspect, ours, theirs }: Disagreement, error: string): boolean {
   switch (aspect) {
-    case "verdict":
+    case "status":
       return ours === "ok" && theirs === "poison";
     case "decoded":
       return theirs === error;
@@ -122,7 +122,7 @@ export const DIFFERENCES: readonly Difference[] = [
     example: '{"job":"u","meta":{"schema_version":2}}',
     explains({ aspect, ours, theirs }, body) {
       const version = literal(versionOf(body)) ?? "1";
-      return aspect === "verdict" && ours === "poison" && theirs === "ok" &&
+      return aspect === "status" && ours === "poison" && theirs === "ok" &&
         isInteger(version) && BigInt(version) !== 1n;
     },
   },
@@ -136,7 +136,7 @@ export const DIFFERENCES: readonly Difference[] = [
       if (depth < 980) return false;
       if (theirs === "RecursionError" || (aspect === "values" && theirs === "none")) return true;
       if (depth <= 1000) return readsLess(found, "RecursionError");
-      return aspect === "verdict" ? theirs === "ok" : readsMore(found);
+      return aspect === "status" ? theirs === "ok" : readsMore(found);
     },
   },
   {

@@ -16,7 +16,7 @@ const PROGRAM = fileURLToPath(
 /** The Python SDK's result for a body. */
 export interface PythonAnswer {
   /** Its own poison rule. */
-  readonly verdict: "ok" | "poison";
+  readonly status: "ok" | "poison";
   /** The result of its `decode`: an envelope, an empty one, or the name of an error. */
   readonly decoded: string;
   readonly urn: string;

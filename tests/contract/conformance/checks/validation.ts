@@ -22,26 +22,26 @@ export function rawBody({ value }: Pick<SuiteCase, "value">): Uint8Array {
 /** Validates the bytes, and checks that the text and the worker's reading give the same status. */
 function statusOf(item: SuiteCase): string {
   const body = rawBody(item);
-  const { verdict, cause } = identityVerdict(body);
+  const { verdict: status, cause } = identityVerdict(body);
   assert.equal(typeof cause, "string", "the cause is no string");
-  assert.equal(readEnvelope(body).validate().status, verdict, "the worker's verdict differs");
+  assert.equal(readEnvelope(body).validate().status, status, "the worker's status differs");
   if (Object.hasOwn(item.value, "body")) {
     assert.equal(
       identityVerdict(text(item.value, "body")).verdict,
-      verdict,
+      status,
       "text and bytes differ",
     );
   }
-  return verdict;
+  return status;
 }
 
 /** Section `kafka_poison`: all three statuses are distinguished. Contract: C44–C48, K53. */
 export const checkThreeStatuses: CaseCheck = (item) => {
-  assert.equal(statusOf(item), text(item.value, "expect"), "the verdict");
+  assert.equal(statusOf(item), text(item.value, "expect"), "the status");
 };
 
 /** Section `identity_verdict`: what is not `ok` takes the poison route. Contract: C44–C48, G10. */
 export const checkIdentityVerdict: CaseCheck = (item) => {
-  const verdict = statusOf(item) === "ok" ? "ok" : "poison";
-  assert.equal(verdict, text(item.value, "expect"), "the verdict");
+  const status = statusOf(item) === "ok" ? "ok" : "poison";
+  assert.equal(status, text(item.value, "expect"), "the status");
 };

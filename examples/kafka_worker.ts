@@ -38,7 +38,7 @@ await bq.close();
 dispose();
 console.log("stopped in order");
 
-/** What is missing or wrong with the queue's topics. */
+/** Returns the problems of the queue's topics. */
 async function withConnection() {
   await bq.connect();
   return await transport.check(queue);

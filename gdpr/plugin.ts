@@ -31,7 +31,8 @@ export interface GdprOptions {
  * Encrypts the members that the URN's schema marks with `x-gdpr-sensitive` after every schema has seen them
  * in clear, and decrypts them before a schema and the handler see them. A retry or a dead letter
  * carries the bytes that came: ciphertext stays ciphertext. A message that cannot be decrypted takes the
- * failure route. Use it last, so that the other plug-ins see ciphertext only. Contract: C264, C269.
+ * failure route. Use it last: the other plug-ins then see ciphertext in `handle`, and clear text in
+ * `publish`. Contract: C264, C269.
  *
  * @param options Schemas and cipher.
  * @returns The plug-in.

@@ -1,5 +1,6 @@
 /**
- * How the skeleton settles, as data. Each member is one column of the broker's decision table.
+ * The settlement policy of the skeleton, as data. Each member is one column of the broker's
+ * decision table.
  *
  * @module
  */

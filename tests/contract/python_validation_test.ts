@@ -25,7 +25,7 @@ const ignore = await absentPython();
 const RUNS = 12_000;
 /** Seed whose corpus is the same on every run; the other one is new each time. */
 const FIXED_SEED = 1_240;
-/** How much of a body is shown, in characters. */
+/** The maximum length of a body in a failure message, in characters. */
 const SHOWN = 2_000;
 
 async function withValidator(use: (validator: PythonValidator) => Promise<void>): Promise<void> {

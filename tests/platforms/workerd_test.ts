@@ -1,21 +1,17 @@
 /**
- * Tests the bundled core inside workerd.
+ * Runs the bundled core and the transport suite inside workerd.
  *
  * @module
  */
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
-import { child, platformPath, requireOrSkip, test } from "../fixtures/harness.ts";
+import { absentWorkerd, workerd } from "../fixtures/workerd_program.ts";
+import { child, test } from "../fixtures/harness.ts";
 
 const root = fileURLToPath(new URL("../..", import.meta.url));
-const out = `${root}.out/workerd`;
-const workerd = [
-  "node_modules/@cloudflare/workerd-linux-64/bin/workerd",
-  "node_modules/.bin/workerd",
-].map((path) => root + path).find((path) => existsSync(path));
 
 const CONFIG = `using Workerd = import "/workerd/workerd.capnp";
 const config :Workerd.Config = ( services = [ (name = "main", worker = .main) ] );
@@ -25,17 +21,26 @@ const main :Workerd.Worker = (
 );
 `;
 
-const ignore = requireOrSkip("workerd", workerd !== undefined, "run 'npm ci'") ||
-  requireOrSkip("bun", platformPath("bun") !== null, "run 'npm ci'");
+const ignore = absentWorkerd();
 
-test("the bundled core publishes and handles inside workerd", async () => {
+/** Bundles a program, runs it with `workerd test` and returns the bundle. */
+async function run(name: string): Promise<string> {
+  const out = `${root}.out/${name}`;
   mkdirSync(out, { recursive: true });
-  const program = "tests/platforms/programs/workerd.ts";
+  const program = `tests/platforms/programs/${name}.ts`;
   const bundled = await child("bun", ["build", program, "--outfile", `${out}/worker.js`]);
   assert.equal(bundled.code, 0, bundled.stderr);
-  assert.doesNotMatch(readFileSync(`${out}/worker.js`, "utf8"), /from "node:|require\(/);
   writeFileSync(`${out}/config.capnp`, CONFIG);
   const args = ["test", `${out}/config.capnp`];
-  const ended = spawnSync(workerd ?? "", args, { encoding: "utf8", env: {}, timeout: 30_000 });
+  const ended = spawnSync(workerd ?? "", args, { encoding: "utf8", env: {}, timeout: 120_000 });
   assert.equal(ended.status, 0, ended.stdout + ended.stderr);
+  return readFileSync(`${out}/worker.js`, "utf8");
+}
+
+test("the bundled core publishes and handles inside workerd", async () => {
+  assert.doesNotMatch(await run("workerd"), /from "node:|require\(/);
+}, { ignore });
+
+test("the transport suite passes for memory inside workerd", async () => {
+  await run("workerd_suite");
 }, { ignore });

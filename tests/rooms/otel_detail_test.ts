@@ -194,7 +194,7 @@ test("each way that a delivery ends is counted, with its URN, its queue and its 
       await bq.publish(URN, { fail: true });
       await bq.consume({ waitMs: 0 });
       await bq.consume({ waitMs: 0 });
-      await bq.publish("urn:nobody", {});
+      await bq.publish("urn:unknown", {});
       await bq.consume({ waitMs: 0 });
       const all = await measured();
       assert.equal(inside, 1);
@@ -205,7 +205,7 @@ test("each way that a delivery ends is counted, with its URN, its queue and its 
       assert.equal(pointOf(all, "messaging.babelqueue.retried", babel), 1);
       const failed = { ...babel, "messaging.babelqueue.reason": "failed" };
       assert.equal(pointOf(all, "messaging.babelqueue.dead_lettered", failed), 1);
-      const unknown = { "messaging.destination.name": "urn:nobody" };
+      const unknown = { "messaging.destination.name": "urn:unknown" };
       const dropped = { ...unknown, "messaging.babelqueue.reason": "unknown_urn" };
       assert.equal(pointOf(all, "messaging.babelqueue.dropped", dropped), 1);
       const wrong = { ...babel, "error.type": "RangeError" };

@@ -133,7 +133,7 @@ for (
     ["in additionalProperties", { properties: { a: { additionalProperties: MARK } } }],
     ["in tuple items", { properties: { a: { items: [MARK] } } }],
     ["in a schema that holds itself", { ...NODE, definitions: { node: NODE } }],
-    ["below a reference in a keyword that nobody follows", {
+    ["below a reference in a keyword that no SDK follows", {
       properties: { a: { not: { $ref: "#/definitions/b" } } },
       definitions: { b: { properties: { c: MARK } } },
     }],

@@ -1,3 +1,9 @@
+/**
+ * Seeded random numbers.
+ *
+ * @module
+ */
+
 /** The only source of chance of a history: the generator mulberry32, started by the seed. */
 export class Chance {
   #state: number;

@@ -10,7 +10,7 @@ import type { BabelQueueOptions } from "../../runtime/options.ts";
 import { closedClean, countsMatchEvents, ended } from "./audit.ts";
 import { Calls, type OpenCall } from "./calls.ts";
 import { handle } from "./handler.ts";
-import { CountedAbort } from "./listeners.ts";
+import { CountedAbort } from "../fixtures/counted_abort.ts";
 import { KNOWN_URNS } from "./message.ts";
 import { Publisher } from "./publisher.ts";
 import { ProcessClock } from "./time.ts";

@@ -138,7 +138,7 @@ export class Receive {
     for (const stop of this.#stopWaiting.splice(0)) stop();
     const subscription = this.#subscription;
     this.#after(subscription.transport.line.wayMs + this.#lateMs, () => {
-      this.#finish(() => this.#answer.resolve(subscription.handOut(this.#taken, this)));
+      this.#finish(() => this.#answer.resolve(subscription.deliver(this.#taken, this)));
       // One read from the socket can contain a delivery and its loss.
       const { faults } = subscription.host.simulated;
       if (this.#taken.length > 0 && faults.strikes("lock lost")) subscription.loseOne();

@@ -88,11 +88,11 @@ export class SimSubscription implements Subscription, Owner {
       });
     }
     this.end(new ConnectionError("the subscription is closed"));
-    if (rejects) throw new Error("the broker did not say goodbye");
+    if (rejects) throw new Error("the broker did not confirm the close");
   }
 
   /** Hands deliveries to the worker; from here on it answers for them. */
-  handOut(batch: readonly Delivered[], { max, givenUp }: Receive): readonly Delivery[] {
+  deliver(batch: readonly Delivered[], { max, givenUp }: Receive): readonly Delivery[] {
     const { log, faults, chance, time } = this.host.simulated;
     const deliveries = batch.map((delivered) => delivered.delivery);
     for (const [i, delivered] of batch.entries()) {

@@ -127,7 +127,7 @@ export class SimTransport implements Transport {
       });
     }
     this.end(new ConnectionError("the transport is closed"));
-    if (rejects) throw new Error("the broker did not say goodbye");
+    if (rejects) throw new Error("the broker did not confirm the close");
   }
 
   [Symbol.asyncDispose](): Promise<void> {

@@ -189,7 +189,7 @@ const BREAKAGES: readonly (readonly [what: string, title: string, breakage: Brea
     },
   ],
   [
-    "counts what nobody delivered",
+    "counts deliveries that did not happen",
     "a failing message gets its deliveries, counted 1, 2, 3, and no more",
     { deliver: (delivery) => ({ ...delivery, counting: { floor: 1 } }) },
   ],
@@ -207,7 +207,7 @@ const BREAKAGES: readonly (readonly [what: string, title: string, breakage: Brea
     { deliver: (delivery) => ({ ...delivery, schemaVersion: "1" }) },
   ],
   [
-    "writes poison records anew",
+    "re-encodes poison records",
     "poison is kept whole in a record",
     {
       settle: (subscription, delivery, settlement) =>
@@ -235,7 +235,7 @@ const BREAKAGES: readonly (readonly [what: string, title: string, breakage: Brea
     },
   ],
   [
-    "hands out again what was acknowledged",
+    "redelivers an acknowledged message",
     "two workers share a queue, and no message is handled twice",
     {
       settle: (subscription, delivery, settlement) =>

@@ -32,7 +32,7 @@ export function reportOf(
       `${failures.length} failed`,
       `${countOf(sections, "skip")} skipped`,
       `${countOf(sections, "unbuilt")} not built yet`,
-      ...(absent === 0 ? [] : [`${absent} LEFT OUT for want of a server`]),
+      ...(absent === 0 ? [] : [`${absent} LEFT OUT without a server`]),
     ].join(", "),
     ...(unbuilt.length === 0 ? [] : [
       `NOT BUILT YET, so not claimed: ${unbuilt.map(({ name }) => name).join(", ")}; ` +

@@ -194,7 +194,7 @@ test("a case whose server is absent has no result, and the report says so (T2)",
   assert.deepEqual(results(sections)["sections"], { live: {} });
   const lines = reportOf(suite, sections, []).join("\n");
   assert.match(lines, /live +1 needs a server/);
-  assert.match(lines, /1 LEFT OUT for want of a server/);
+  assert.match(lines, /1 LEFT OUT without a server/);
 });
 
 test("a results file that breaks its schema is refused", () => {

@@ -7,6 +7,7 @@
 
 import process from "node:process";
 import type { BabelQueue } from "@bq/core";
+import { CountedAbort } from "../../fixtures/counted_abort.ts";
 
 export const URN = "urn:babel:orders:created";
 
@@ -21,30 +22,6 @@ export interface Left {
   readonly bytes: number;
   /** Listeners on the caller's own signal. */
   readonly listeners: number;
-}
-
-/** A signal that is never aborted, and whose listeners are counted. */
-export class LongSignal {
-  readonly signal: AbortSignal = new AbortController().signal;
-  readonly #listeners: Set<unknown> = new Set();
-
-  constructor() {
-    const { signal } = this;
-    const add = signal.addEventListener.bind(signal);
-    const remove = signal.removeEventListener.bind(signal);
-    signal.addEventListener = (...args: Parameters<typeof add>): void => {
-      this.#listeners.add(args[1]);
-      add(...args);
-    };
-    signal.removeEventListener = (...args: Parameters<typeof remove>): void => {
-      this.#listeners.delete(args[1]);
-      remove(...args);
-    };
-  }
-
-  get listeners(): number {
-    return this.#listeners.size;
-  }
 }
 
 /** A verb of a client. */
@@ -80,7 +57,7 @@ export async function measure(
 ): Promise<Left[]> {
   const left: Left[] = [];
   for (const verb of verbs) {
-    const long = new LongSignal();
+    const long = new CountedAbort();
     await repeat(verb, warmUp, long.signal);
     await settled();
     const before = await heldBytes();

@@ -103,24 +103,24 @@ test("a wait gives what it waited for, or ends with the signal", async () => {
 test("a promise may still reject after the wait for it has ended", async () => {
   const late = Promise.withResolvers<string>();
   assert.equal(await unlessAborted(late.promise, AbortSignal.abort(), () => "b"), "b");
-  late.reject(new Error("nobody listens"));
+  late.reject(new Error("too late"));
   await new Promise((resolve) => setTimeout(resolve));
 });
 
 test("work is aborted by its time-out and by the caller's signal", async () => {
   const clock = fakeClock();
-  const told = (over: AbortSignal): Promise<string> =>
+  const abortedAt = (over: AbortSignal): Promise<string> =>
     unlessAborted(never, over, () => `at ${clock.elapsed() - startMs}`);
   const startMs = clock.elapsed();
-  const late = within(100, clock, undefined, told);
+  const late = within(100, clock, undefined, abortedAt);
   await clock.advance(99);
   await clock.advance(1);
   assert.equal(await late, "at 100");
   const ending = new AbortController();
-  const ended = within(100, clock, ending.signal, told);
+  const ended = within(100, clock, ending.signal, abortedAt);
   ending.abort();
   assert.equal(await ended, "at 100");
-  assert.equal(await within(100, clock, ending.signal, told), "at 100");
+  assert.equal(await within(100, clock, ending.signal, abortedAt), "at 100");
 });
 
 test("finished work is not aborted, and its timer is cancelled", async () => {

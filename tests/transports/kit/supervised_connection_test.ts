@@ -42,7 +42,7 @@ async function turns(): Promise<void> {
 }
 
 /** One dial that was asked for. */
-interface Dialled {
+interface PendingDial {
   readonly signal: AbortSignal;
   lost(cause: Error): void;
   answer(name: string): void;
@@ -51,7 +51,7 @@ interface Dialled {
 
 function scenario(options: Pick<SupervisedConnectionOptions<string>, "peer" | "backOffMs"> = {}) {
   const clock = new Hand();
-  const dials: Dialled[] = [];
+  const dials: PendingDial[] = [];
   const events: string[] = [];
   const gaveUp: string[] = [];
   const kept = new SupervisedConnection<string>({

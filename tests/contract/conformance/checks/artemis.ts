@@ -19,7 +19,7 @@ import { checkVersionGate, gatedBodies, gatedOptions } from "./settle.ts";
 /** Annotation, properties, creation time and body of a published envelope. */
 export const checkArtemisProjection: CaseCheck = async ({ value }, suite, servers) => {
   const url = await servers?.artemis?.();
-  if (url === undefined) throw new AbsentServer("for want of an Artemis broker");
+  if (url === undefined) throw new AbsentServer("without an Artemis broker");
   const body = suite.read(text(value, "envelope_file"));
   await withFixture(url, async (fixture) => {
     const transport = await fixture.transport();

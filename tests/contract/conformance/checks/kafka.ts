@@ -27,7 +27,7 @@ const NOW_MS = 1_760_000_000_000;
 export const checkKafkaProjection: CaseCheck = async ({ value }, suite, servers) => {
   const body = suite.read(text(value, "envelope_file"));
   const port = await servers?.kafka?.();
-  if (port === undefined) throw new AbsentServer("for want of a Kafka broker");
+  if (port === undefined) throw new AbsentServer("without a Kafka broker");
   await withGroupFixture({ port }, {}, async (bench) => {
     const queue = await bench.queue();
     // The timestamp is the record's own only where the broker does not write it.

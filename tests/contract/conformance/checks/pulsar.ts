@@ -20,7 +20,7 @@ import { checkVersionGate, gatedBodies, gatedOptions } from "./settle.ts";
 /** Properties and body of a published envelope. */
 export const checkPulsarProjection: CaseCheck = async ({ value }, suite, servers) => {
   const url = await servers?.pulsar?.();
-  if (url === undefined) throw new AbsentServer("for want of a Pulsar broker");
+  if (url === undefined) throw new AbsentServer("without a Pulsar broker");
   const body = suite.read(text(value, "envelope_file"));
   await withFixture(url, async (fixture) => {
     const transport = await fixture.transport();

@@ -26,7 +26,7 @@ const PROPERTIES: Readonly<Record<string, string>> = {
 /** Properties and typed headers of a published envelope, and its body. */
 export const checkRabbitmqProjection: CaseCheck = async ({ value }, suite, servers) => {
   const url = await servers?.rabbitmq?.();
-  if (url === undefined) throw new AbsentServer("for want of a RabbitMQ server");
+  if (url === undefined) throw new AbsentServer("without a RabbitMQ server");
   const body = suite.read(text(value, "envelope_file"));
   const admin = await Admin.open(url);
   const queue = admin.queue();
@@ -51,7 +51,7 @@ export const checkRabbitmqProjection: CaseCheck = async ({ value }, suite, serve
     }
     const { headers } = properties;
     assert.ok(isRecord(headers), "there are headers");
-    // The decoded types too: an integer that was written as text would come back as text.
+    // The decoded types too: an integer that was written as text would arrive as text.
     assert.deepEqual({ ...headers }, { ...record(value, "headers") }, "the headers");
   } finally {
     await transport.close();

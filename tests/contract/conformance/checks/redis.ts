@@ -194,5 +194,5 @@ async function portOf(servers: Servers | undefined): Promise<number> {
   const port = await servers?.redis?.();
   if (port !== undefined) return port;
   assert.ok(!environment("BQ_REQUIRE_REDIS"), "BQ_REQUIRE_REDIS is set and there is no Redis");
-  throw new AbsentServer("for want of a Redis server");
+  throw new AbsentServer("without a Redis server");
 }

@@ -101,8 +101,8 @@ export const checkSqsRelease: CaseCheck = async ({ value }, _suite, servers) => 
     const wanted = record(value, "expect")["visibility_timeout"] as number;
     const sent = entry["VisibilityTimeout"] as number;
     // The limit of 12 hours counts from the receipt, so the time since then is subtracted.
-    const inHand = wanted === 43_200 ? 2 : 0;
-    assert.ok(sent <= wanted && sent >= wanted - inHand, `${sent} for ${wanted}`);
+    const elapsed = wanted === 43_200 ? 2 : 0;
+    assert.ok(sent <= wanted && sent >= wanted - elapsed, `${sent} for ${wanted}`);
   });
 };
 

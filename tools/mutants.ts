@@ -12,7 +12,16 @@ import { withFault } from "../tests/simulation/with_fault.ts";
 import { deno, root } from "./shell.ts";
 
 /** What the simulation needs of the repository. */
-const COPIED = ["core", "runtime", "transports", "tests/simulation", "tools/sim.ts", "deno.json"];
+const COPIED = [
+  "core",
+  "runtime",
+  "transports",
+  "testing",
+  "tests/fixtures",
+  "tests/simulation",
+  "tools/sim.ts",
+  "deno.json",
+];
 
 const option = (name: string): string | undefined => {
   const at = Deno.args.indexOf(name);

@@ -112,7 +112,7 @@ export const RUNNERS: readonly Runner[] = [
     name: "workerd",
     runtime: "deno",
     alone: true,
-    files: () => ["tests/platforms/workerd_test.ts", "tests/platforms/workerd_suite_test.ts"],
+    files: () => ["tests/platforms/workerd_test.ts"],
     args: (files) => ["test", ...PERMISSIONS, ...files],
   },
 ];

@@ -4,7 +4,7 @@
  */
 
 import { Redis } from "ioredis";
-import { ZSET_PUSH, ZSET_WORK } from "../transports/redis/lua/zset.ts";
+import { ZSET_PUSH, ZSET_WORK } from "../transports/redis/lua/scripts.ts";
 import { RespClient } from "../tests/fixtures/brokers/mod.ts";
 import { argumentsOf, bodyOf, fill, KEYS, NAMES } from "./redis_limits.ts";
 import { dataOf, pickUp } from "./load.ts";

@@ -4,8 +4,8 @@ import { execFile } from "node:child_process";
 import { promisify } from "node:util";
 import { type ZsetKeys, zsetKeys } from "@bq/redis";
 import { RespClient } from "../tests/fixtures/brokers/mod.ts";
-import type { Script } from "../transports/redis/lua/script.ts";
-import { ZSET_WORK } from "../transports/redis/lua/zset.ts";
+import type { Script } from "../transports/redis/client.ts";
+import { ZSET_WORK } from "../transports/redis/lua/scripts.ts";
 import { dataOf } from "./load.ts";
 
 const run = promisify(execFile);

@@ -101,6 +101,15 @@ export class SupervisedConnection<Connection> {
     return await this.#dialling;
   }
 
+  /** Dials in the background until the connection is up. Failures are events, also the first one. */
+  start(): void {
+    this.open().catch((error) => {
+      if (this.#closing.signal.aborted) return;
+      this.#options.emit({ code: "dial_failed", error: asError(error), failures: 1 });
+      void this.#keep();
+    });
+  }
+
   /** Destroys the connection and dials again. */
   drop(cause: Error): void {
     const connection = this.#current;

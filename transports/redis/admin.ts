@@ -1,18 +1,23 @@
 /**
- * Looks at what other programs and operators do to a queue, once, and warns where a worker would wait for nothing or lose messages.
+ * Size, peek and requeue, and the checks of eviction policy, key prefix and cluster slots.
  *
  * @module
  */
 
-import type { Peeked, QueueSize, TransportEvent, TransportWarningCode } from "@bq/core/transport";
+import {
+  BabelQueueError,
+  type Peeked,
+  type QueueSize,
+  type TransportEvent,
+  type TransportWarningCode,
+} from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import type { RedisReply } from "./client.ts";
+import { bytesOf, type RedisReply, replyText } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import type { InFlightValues, Layout, QueueLayout } from "./layouts/layout.ts";
-import { SIZE } from "./lua/shared.ts";
-import { bytesOf, replyText } from "./reply.ts";
+import { SIZE } from "./lua/scripts.ts";
 
-/** Messages that one look fetches. */
+/** Number of messages in one page of a peek. */
 const PEEK_PAGE = 16;
 
 /** Counts a queue at one moment. */
@@ -30,23 +35,23 @@ export async function sizeOf(
   };
 }
 
-/** Up to `max` messages where they stand: waiting, delayed, in flight. */
-export async function* waiting(
+/** Lists up to `max` messages: ready, then delayed, then in flight. */
+export async function* peekAt(
   connection: BrokerConnection,
   { places, page }: QueueLayout,
-  shown: Layout["shown"],
+  unpack: Layout["unpack"],
   max: number,
 ): AsyncGenerator<Peeked> {
   let left = max;
   const { ready, delayed, inFlight } = places;
-  const looked = [["ready", ready], ["delayed", delayed], ["inFlight", inFlight]] as const;
-  for (const [state, place] of looked) {
+  const states = [["ready", ready], ["delayed", delayed], ["inFlight", inFlight]] as const;
+  for (const [state, place] of states) {
     if (place === null) continue;
     for (let start = 0; left > 0;) {
       const count = Math.min(PEEK_PAGE, left);
       const reply = await connection.call(page(place, start, start + count - 1), place);
       const members = (reply as readonly RedisReply[]).map(bytesOf);
-      for (const member of members) yield { ...shown(member), state };
+      for (const member of members) yield { ...unpack(member), state };
       start += members.length;
       left -= members.length;
       if (members.length < count) break;
@@ -54,30 +59,32 @@ export async function* waiting(
   }
 }
 
-/** What Laravel puts before every key when nobody has set `REDIS_PREFIX` or `APP_NAME`; newer versions with dashes. */
+/**
+ * Laravel's default key prefixes, without `REDIS_PREFIX` and `APP_NAME`. Newer versions use dashes.
+ */
 const LARAVEL_PREFIXES: readonly string[] = ["laravel_database_", "laravel-database-"];
 
-/** The looks of one transport, each made once. */
-export class Neighbours {
+/** Warns of settings that lose or hide messages. Each check runs once. */
+export class ServerChecks {
   readonly #connection: BrokerConnection;
   readonly #emit: (event: TransportEvent) => void;
-  readonly #looked: Set<string> = new Set();
+  readonly #checked: Set<string> = new Set();
 
   /**
    * @param connection The connection.
-   * @param emit Whom to tell.
+   * @param emit Gets the warnings.
    */
   constructor(connection: BrokerConnection, emit: (event: TransportEvent) => void) {
     this.#connection = connection;
     this.#emit = emit;
   }
 
-  /** Warns when the server may evict keys of any kind. Nothing happens where it may not be asked. */
-  async lookAtEviction({ keys }: QueueLayout): Promise<void> {
+  /** Warns when the server may evict any key. Does nothing if the user may not run `INFO`. */
+  async checkEviction({ keys }: QueueLayout): Promise<void> {
     if (!this.#once("eviction")) return;
     const info = await this.#ask(["INFO", "memory"], keys[0]);
     const policy = /^maxmemory_policy:(\S+)/m.exec(info ?? "")?.[1];
-    // What only evicts keys with an end in time leaves queues alone.
+    // The volatile policies evict only keys that expire, and queues do not.
     if (policy === undefined || !policy.startsWith("allkeys-")) return;
     this.#warn(
       "eviction",
@@ -91,9 +98,9 @@ export class Neighbours {
    *
    * @param queue Name of the queue.
    * @param layout Its keys.
-   * @param zsetReady What its ready list is called in Laravel's layout, without Laravel's own prefix.
+   * @param zsetReady The name of its ready list in Laravel's layout, without Laravel's own prefix.
    */
-  async lookForPrefix(queue: string, layout: QueueLayout, zsetReady: string): Promise<void> {
+  async checkPrefix(queue: string, layout: QueueLayout, zsetReady: string): Promise<void> {
     if (!this.#once(`prefix ${queue}`)) return;
     const { ready } = layout.places;
     const places = [
@@ -114,10 +121,10 @@ export class Neighbours {
   }
 
   #once(what: string): boolean {
-    return !this.#looked.has(what) && this.#looked.add(what) !== undefined;
+    return !this.#checked.has(what) && this.#checked.add(what) !== undefined;
   }
 
-  /** The answer as a text; undefined where the server, the user's rights or the client refuse it. */
+  /** Returns the reply as text, or undefined after any error. */
   async #ask(command: readonly string[], key: string | undefined): Promise<string | undefined> {
     try {
       const reply = await this.#connection.call(command, key);
@@ -132,12 +139,12 @@ export class Neighbours {
   }
 }
 
-/** Members of one call, so that the server answers other clients meanwhile. */
+/** Maximum number of members in one call, so that other clients do not wait long. */
 const BATCH = 500;
 /** Values of one page; each may be large. */
 const REQUEUE_PAGE = 100;
 
-/** Puts all of them back; the result is how many there were. Only while every consumer of the queue is stopped. */
+/** Requeues all in-flight messages without a deadline, and returns their number. */
 export async function requeueUnexpiring(
   connection: BrokerConnection,
   layout: QueueLayout,
@@ -152,7 +159,7 @@ export async function requeueUnexpiring(
     : total + await requeueValues(connection, layout.values);
 }
 
-/** A value has a reservation when a deadline ends with it; of equal values each needs its own. */
+/** Requeues values that have no entry in the deadlines. Equal values need one entry each. */
 async function requeueValues(
   connection: BrokerConnection,
   values: InFlightValues,
@@ -204,4 +211,50 @@ async function pageOf(
 
 function latin1(bytes: Uint8Array): string {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString("latin1");
+}
+
+/**
+ * Refuses keys that a Redis Cluster keeps in different slots: one script could not touch them.
+ * Contract: R3, R9.
+ *
+ * @param queue The queue that they belong to.
+ * @param keys Every key.
+ * @throws {BabelQueueError} `invalid_option`, naming the fix.
+ */
+export function assertOneSlot(queue: string, keys: readonly string[]): void {
+  const [first = "", ...others] = keys;
+  const slot = slotOf(first);
+  const stray = others.find((key) => slotOf(key) !== slot);
+  if (stray === undefined) return;
+  throw new BabelQueueError(
+    "invalid_option",
+    `Cannot use queue '${queue}' on a Redis Cluster: key '${first}' is in slot ${slot}, ` +
+      `'${stray}' in slot ${
+        slotOf(stray)
+      }; a hash tag keeps them together: name the queue '{${queue}}'`,
+  );
+}
+
+/** The polynomial of CRC-16/XMODEM. */
+const POLYNOMIAL = 0x1021;
+const SLOTS = 16_384;
+
+/** Returns the hash tag of a key, or the whole key if it has none. */
+function tagOf(key: string): string {
+  const open = key.indexOf("{");
+  if (open < 0) return key;
+  const close = key.indexOf("}", open + 1);
+  return close > open + 1 ? key.slice(open + 1, close) : key;
+}
+
+/** The slot of a key in a Redis Cluster. */
+export function slotOf(key: string): number {
+  let crc = 0;
+  for (const byte of new TextEncoder().encode(tagOf(key))) {
+    crc ^= byte << 8;
+    for (let bit = 0; bit < 8; bit++) {
+      crc = (crc & 0x8000) !== 0 ? ((crc << 1) ^ POLYNOMIAL) & 0xffff : (crc << 1) & 0xffff;
+    }
+  }
+  return crc % SLOTS;
 }

@@ -1,14 +1,14 @@
 /**
- * What the transport needs of a Redis client: one command in, its reply as bytes out. Ready clients
- * are adapted to it; any other client can be, in a few lines.
+ * The structural client interface, with its commands and replies. Any client that sends one command
+ * and returns bytes fits it.
  *
  * @module
  */
 
-/** One word of a command. */
+/** One argument of a command. */
 export type RedisArgument = string | Uint8Array;
 
-/** What a command answers. Texts of the server are bytes; a status such as `OK` may be a string. */
+/** The reply to a command. Strings are bytes; a status such as `OK` may be a string. */
 export type RedisReply =
   | Uint8Array
   | string
@@ -17,12 +17,12 @@ export type RedisReply =
   | null
   | readonly RedisReply[];
 
-/** Called when the connection came up, or went down and why. */
+/** Called when the client connects, or disconnects with an error. */
 export type ConnectionListener = (up: boolean, error?: Error) => void;
 
 /**
- * The surface of a Redis client that the transport uses. It is structural, so that a client of any
- * kind and version serves: only `call` is needed, the rest makes it better.
+ * The part of a Redis client that the transport uses. It is structural, so any client and version
+ * fits. Only `call` is required.
  *
  * @example Adapt a client of your own
  * ```ts ignore
@@ -31,8 +31,8 @@ export type ConnectionListener = (up: boolean, error?: Error) => void;
  */
 export interface RedisClient {
   /**
-   * Sends one command and resolves with its reply. Replies of bytes have to stay bytes. It rejects
-   * with the server's text (`WRONGTYPE …`) or with what happened to the connection.
+   * Sends one command and resolves with its reply, as bytes. Rejects with the server's error text
+   * (`WRONGTYPE …`) or with the error of the connection.
    *
    * @param args The command and its arguments.
    * @param key A key of the command, to find the node of a cluster by.
@@ -41,24 +41,24 @@ export interface RedisClient {
   /** Connects; absent when the client does so by itself. */
   connect?(): Promise<void>;
   /**
-   * A second connection of the same kind, for commands that block and for what is sent behind them, to
-   * be run in this order. Without it an idle worker polls. The caller closes it.
+   * Makes a second client for blocking commands. It must run commands in order. The transport
+   * connects and closes it. Without this method an idle worker polls.
    */
   duplicate?(): RedisClient;
   /** Disconnects at once; pending calls reject. */
   close?(): void | Promise<void>;
   /**
-   * Drops the connection and makes it anew; called when answers are due and none has come for 10
-   * seconds. Absent where the client looks after that, or where that is your business.
+   * Drops the connection and reconnects. The transport calls it when commands get no reply for 10
+   * seconds, and in the cases of `redial`.
    *
-   * @param cause What is reported as the reason.
+   * @param cause The reason.
    */
   reconnect?(cause: Error): void;
   /**
-   * Drops the connection and makes it anew, as `reconnect` does, but only where the server says that it
-   * is not the master any more, or where no connection has come for 10 seconds.
+   * Drops the connection and reconnects. The transport calls it only when the server is no longer
+   * the master, or when the client stays disconnected for 10 seconds.
    *
-   * @param cause What is reported as the reason.
+   * @param cause The reason.
    */
   redial?(cause: Error): void;
   /** True when it speaks to a Redis Cluster. */
@@ -67,6 +67,68 @@ export interface RedisClient {
   readonly ended?: boolean;
   /** True when a command would be sent now; absent when the client does not say. */
   readonly connected?: boolean;
-  /** Reports every change of the connection; the result ends that. */
+  /** Adds a listener for every change of the connection. The result removes it. */
   onConnection?(listener: ConnectionListener): () => void;
+}
+
+/** A Lua script as the server gets it. */
+export interface Script {
+  /** Name of its file, without ending. */
+  readonly name: string;
+  /** SHA-1 of the source, in hexadecimal. */
+  readonly sha: string;
+  /** The text. */
+  readonly source: string;
+}
+
+/** One run of a script. */
+export interface ScriptCall {
+  /** The script. */
+  readonly script: Script;
+  /** Every key it touches; the first one routes the call in a cluster. */
+  readonly keys: readonly string[];
+  /** Its arguments. */
+  readonly args: readonly RedisArgument[];
+}
+
+/** Returns the `EVALSHA` command of a script call. */
+export function commandOf({ script, keys, args }: ScriptCall): RedisArgument[] {
+  return ["EVALSHA", script.sha, `${keys.length}`, ...keys, ...args];
+}
+
+/** A plain command with its key. */
+export interface PlainCommand {
+  readonly command: readonly RedisArgument[];
+  readonly key: string;
+}
+
+/** A script call or a plain command. */
+export type Command = ScriptCall | PlainCommand;
+
+const encoder: TextEncoder = new TextEncoder();
+const decoder: TextDecoder = new TextDecoder();
+
+/** Bytes of a reply, as a plain view. */
+export function bytesOf(reply: RedisReply | undefined): Uint8Array {
+  if (!(reply instanceof Uint8Array)) return encoder.encode(String(reply ?? ""));
+  return new Uint8Array(reply.buffer, reply.byteOffset, reply.length);
+}
+
+/** Text of a reply. */
+export function replyText(reply: RedisReply | undefined): string {
+  if (!(reply instanceof Uint8Array)) return String(reply ?? "");
+  return reply.length === 0 ? "" : decoder.decode(reply);
+}
+
+/** Sends a command. A user's client may throw; this function always rejects instead. */
+export function callClient(
+  client: RedisClient,
+  args: readonly RedisArgument[],
+  key: string | undefined,
+): Promise<RedisReply> {
+  try {
+    return client.call(args, key);
+  } catch (error) {
+    return Promise.reject(error);
+  }
 }

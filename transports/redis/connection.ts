@@ -1,267 +1,327 @@
-import { BabelQueueError, type Clock, ConnectionError } from "@bq/core/transport";
-import type { RedisArgument, RedisClient, RedisReply } from "./client.ts";
+/**
+ * The connection to Redis on the kit's supervised connection: dial, probe, commands and scripts.
+ *
+ * @module
+ */
+
+import {
+  BabelQueueError,
+  type Clock,
+  ConnectionError,
+  type ConnectionStateEvent,
+  settledWithin,
+  SupervisedConnection,
+  type TransportContext,
+  unlessAborted,
+} from "@bq/core/transport";
+import {
+  callClient,
+  type Command,
+  commandOf,
+  type RedisArgument,
+  type RedisClient,
+  type RedisReply,
+  replyText,
+  type Script,
+  type ScriptCall,
+} from "./client.ts";
 import {
   connectionError,
+  errorKindOf,
+  errorKindOfText,
+  isLoginRefused,
   isUnknownScript,
-  troubleOf,
-  troubleOfText,
   UnsentError,
 } from "./errors.ts";
-import type { PlainCommand } from "./layouts/layout.ts";
-import { commandOf, type ScriptCall } from "./lua/script.ts";
-import { replyText } from "./reply.ts";
 
-/** What the connection tells about its connection. */
-export type LinkListener = (up: boolean, error?: Error) => void;
+/** Time-out of one dial with its probe, in milliseconds. */
+export const DIAL_TIMEOUT_MS = 5_000;
+/** The same for the user's client, which has its own back-off. */
+const USER_DIAL_TIMEOUT_MS = 10_000;
+/** Time-out of closing the sockets, in milliseconds. */
+const CLOSE_TIMEOUT_MS = 500;
+/** Interval of the check that the server is still the master, in milliseconds. */
+const ROLE_INTERVAL_MS = 2_500;
 
-/** How often a connection is asked for its server's role, in milliseconds. */
-const ROLE_MS = 2_500;
-/** How long the user's client may take to come back before it is told to dial again, in milliseconds. */
-const REDIAL_MS = 10_000;
+const CLOSED = "the connection is closed";
 
-/** One client in use: runs scripts, and knows whether there is a connection. */
+/** Makes the client of one dial, not yet connected. A blocking client has no command time-out. */
+export type ClientFactory = (signal: AbortSignal, blocking: boolean) => Promise<RedisClient>;
+
+/** The source of clients. */
+export type ClientSource =
+  /** The user's client reconnects by itself: a dial waits for that, then probes. It is never closed. */
+  | { readonly user: RedisClient; readonly make?: never; readonly rotates?: never }
+  /** Each dial makes a client. `rotates` is true when the next dial may have other credentials. */
+  | { readonly user?: never; readonly make: ClientFactory; readonly rotates: boolean };
+
+/** The connection for all commands that do not block. */
 export class BrokerConnection {
-  readonly client: RedisClient;
-  readonly #listener: LinkListener;
-  readonly #waiting: Set<() => void> = new Set();
-  readonly #watch: Watch | undefined;
-  readonly #clock: Clock;
-  readonly #role: Role = new Role();
-  #askedAtMs: number;
-  readonly #detached: AbortController = new AbortController();
-  readonly #downs: Set<() => void> = new Set();
-  #unwatch: (() => void) | undefined;
-  #up = true;
+  readonly #source: ClientSource;
+  readonly #context: TransportContext;
+  readonly #supervised: SupervisedConnection<RedisClient>;
+  readonly #watchdog: ReplyWatchdog | undefined;
+  readonly #role: RoleCheck = new RoleCheck();
+  readonly #listeners: Set<() => void> = new Set();
+  readonly #closed: AbortController = new AbortController();
+  readonly #closingClients: Map<RedisClient, Promise<unknown>> = new Map();
+  #stopListening: (() => void) | undefined;
+  #opened = false;
+  #userClientUp = true;
   #lastError: Error | undefined;
 
-  /**
-   * @param client The client, connected.
-   * @param clock Time.
-   * @param listener Told when the connection goes and comes.
-   */
-  constructor(client: RedisClient, clock: Clock, listener: LinkListener) {
-    this.client = client;
-    this.#listener = listener;
-    this.#clock = clock;
-    this.#askedAtMs = clock.elapsed();
-    if (client.reconnect !== undefined) {
-      this.#watch = new Watch(clock, (cause) => client.reconnect!(cause));
-      void this.#keepAsking();
+  constructor(source: ClientSource, context: TransportContext) {
+    const { clock } = context;
+    const { user } = source;
+    this.#source = source;
+    this.#context = context;
+    this.#supervised = new SupervisedConnection<RedisClient>({
+      clock,
+      random: () => context.random(),
+      dialTimeoutMs: user ? USER_DIAL_TIMEOUT_MS : DIAL_TIMEOUT_MS,
+      dial: (signal, lost) => user ? this.#awaitUserClient(user, signal) : this.dial(signal, lost),
+      destroy: (client) => void (user ?? this.destroy(client)),
+      emit: (event) => this.#changed(event),
+    });
+    if (user === undefined || user.reconnect !== undefined) {
+      this.#watchdog = new ReplyWatchdog(clock, (cause) => this.#reconnect(cause));
     }
-    this.#unwatch = client.onConnection?.((up, error) => this.#changed(up, error));
   }
 
   /** True when a command would be sent now. */
   get up(): boolean {
-    return this.#up && this.client.connected !== false;
+    const client = this.#supervised.current;
+    return client !== undefined && client.connected !== false;
   }
 
-  /** True when the connection is dropped where its server is not the master any more. */
-  get dialled(): boolean {
-    return this.client.reconnect !== undefined || this.client.redial !== undefined;
+  /** True when `dial` can open a second connection. */
+  get canBlock(): boolean {
+    const { user } = this.#source;
+    return user === undefined || user.duplicate !== undefined;
   }
 
-  /** True when the client was closed for good, which is not the transport's to undo. */
-  get ended(): boolean {
-    return this.client.ended === true;
+  /** Dials for the first time. After a failure the caller closes this connection. */
+  async open(): Promise<void> {
+    await this.#supervised.open();
+    this.#opened = true;
+    this.#stopListening = this.#source.user?.onConnection?.((up, error) =>
+      this.#userClientChanged(up, error)
+    );
+    if (this.#canReconnect) void this.#checkRoleRegularly();
   }
 
-  /** FusedCalls when the connection is lost, so that others to the same server are given up with it. */
-  onDown(listener: () => void): () => void {
-    this.#downs.add(listener);
-    return () => this.#downs.delete(listener);
-  }
-
-  /** Hears a text of the server that came in an answer: where it is not here any more, it dials again. */
-  heard(text: string): void {
-    if (text !== "" && troubleOfText(text) === "redial") this.#redial(new Error(text));
-  }
-
-  /** Resolves when there is a connection, or when the signal ends the wait. */
-  async ready(signal: AbortSignal): Promise<void> {
-    while (!this.up && !this.ended && !signal.aborted) {
-      const { promise, resolve } = Promise.withResolvers<void>();
-      const abort = (): void => resolve();
-      this.#waiting.add(resolve);
-      signal.addEventListener("abort", abort, { once: true });
-      await promise;
-      signal.removeEventListener("abort", abort);
-      this.#waiting.delete(resolve);
+  /**
+   * Makes a client, connects it and probes it. The caller passes it to `destroy` in the end.
+   *
+   * @param lost Listens for the loss of the main connection; absent for a blocking connection.
+   */
+  async dial(signal: AbortSignal, lost?: (cause: Error) => void): Promise<RedisClient> {
+    const { user, make } = this.#source;
+    const client = user ? user.duplicate!() : await make(signal, lost === undefined);
+    const destroy = (): void => this.destroy(client);
+    signal.addEventListener("abort", destroy, { once: true });
+    try {
+      signal.throwIfAborted();
+      client.onConnection?.((up, error) => up || lost?.(error ?? new Error(CLOSED)));
+      await client.connect?.();
+      if (this.#canReconnect) await this.#role.assertMaster(client);
+      if (!this.#opened) await assertBytes(client);
+      return client;
+    } catch (error) {
+      destroy();
+      throw error;
+    } finally {
+      signal.removeEventListener("abort", destroy);
     }
+  }
+
+  /** Closes a client that `dial` made, and ignores its errors. `close` waits for it. */
+  destroy(client: RedisClient): void {
+    if (this.#closingClients.has(client)) return;
+    const closing = (async () => await client.close?.())().catch(() => {});
+    this.#closingClients.set(client, closing.then(() => this.#closingClients.delete(client)));
+  }
+
+  /** Calls the listener after every change of state. The result removes the listener. */
+  onChange(listener: () => void): () => void {
+    this.#listeners.add(listener);
+    return () => this.#listeners.delete(listener);
+  }
+
+  /** Reconnects when an error text in a script's reply shows that the server is not the master. */
+  checkErrorText(text: string): void {
+    if (text !== "" && errorKindOfText(text) === "redial") this.#reconnect(new Error(text));
+  }
+
+  /** Resolves when the connection is up, the user's client has ended, or the signal aborts. */
+  ready(signal: AbortSignal): Promise<void> {
+    return this.#until(() => this.up || this.#ended, signal);
   }
 
   /**
    * Sends a command.
    *
-   * @throws {UnsentError} when there is no connection; nothing was sent then.
+   * @param script The source for an `EVALSHA`, in case the server does not know it. Contract: R9.
+   * @throws {UnsentError} when the server did not get the command.
    */
-  call(args: readonly RedisArgument[], key?: string): Promise<RedisReply> {
-    return this.#ask(args, key, raise);
-  }
-
-  /** Runs a script by its SHA-1, and by its source where the server does not know it. Contract: R9. */
-  run(call: ScriptCall): Promise<RedisReply> {
-    const [key] = call.keys;
-    const command = commandOf(call);
-    return this.#ask(command, key, (error) => {
-      if (!isUnknownScript(error)) throw error;
-      return this.#ask(["EVAL", call.script.source, ...command.slice(2)], key, raise);
+  call(args: readonly RedisArgument[], key?: string, script?: Script): Promise<RedisReply> {
+    if (!this.up) return Promise.reject(this.unsent());
+    const client = this.#supervised.current!;
+    const reply = callClient(client, args, key);
+    this.#watchdog?.sent();
+    return reply.then(this.#answered, (error) => {
+      this.#watchdog?.answered();
+      if (script !== undefined && isUnknownScript(error)) {
+        return this.call(["EVAL", script.source, ...args.slice(2)], key);
+      }
+      // A token expired, or a cluster client dialled a node with the old password.
+      const staleLogin = this.#source.rotates && isLoginRefused(error);
+      const current = client === this.#supervised.current;
+      if (current && (staleLogin || errorKindOf(error) === "redial")) this.#reconnect(error);
+      throw staleLogin ? this.unsent() : error;
     });
   }
 
-  /** Sends what is a script, or a plain command. */
-  send(what: ScriptCall | PlainCommand): Promise<RedisReply> {
-    return "script" in what ? this.run(what) : this.call(what.command, what.key);
+  /** Runs a script. */
+  run(call: ScriptCall): Promise<RedisReply> {
+    return this.call(commandOf(call), call.keys[0], call.script);
   }
 
-  /** Why nothing can be sent. */
+  /** Sends a script call or a plain command. */
+  send(command: Command): Promise<RedisReply> {
+    return "script" in command ? this.run(command) : this.call(command.command, command.key);
+  }
+
+  /** Returns the reason why no command can be sent. */
   unsent(): ConnectionError {
-    const cause = this.#lastError;
-    if (this.ended) {
+    const cause = this.#lastError ?? new Error("no connection");
+    if (this.#ended) {
       return new UnsentError(
-        "Cannot reach Redis: the client that was handed in is closed for good; hand in one that " +
-          "connects again by itself",
-        { fatal: true, ...(cause ? { cause } : {}) },
+        "Cannot reach Redis: the given client is closed for good; give a client that reconnects",
+        { fatal: true, cause },
       );
     }
-    const { message, fatal } = connectionError("reach Redis", cause ?? new Error("no connection"));
-    return new UnsentError(message, { fatal, ...(cause ? { cause } : {}) });
+    const { message, fatal } = connectionError("reach Redis", cause);
+    const staleLogin = this.#source.rotates && isLoginRefused(cause);
+    return new UnsentError(message, { fatal: fatal && !staleLogin, cause });
   }
 
-  /** Stops listening; the client itself stays as it is. */
-  detach(): void {
-    this.#unwatch?.();
-    this.#unwatch = undefined;
-    this.#watch?.end();
-    this.#detached.abort();
+  /** Closes the clients that `dial` made, and stops listening to the user's client. */
+  async close(): Promise<void> {
+    this.#stopListening?.();
+    this.#watchdog?.end();
+    this.#closed.abort();
+    this.#supervised.close();
+    if (this.#closingClients.size === 0) return;
+    const closing = Promise.all(this.#closingClients.values());
+    await settledWithin(closing, CLOSE_TIMEOUT_MS, this.#context.clock);
   }
 
-  #ask(
-    args: readonly RedisArgument[],
-    key: string | undefined,
-    refused: (error: unknown) => Promise<RedisReply>,
-  ): Promise<RedisReply> {
-    if (!this.up) return Promise.reject(this.unsent());
-    const watch = this.#watch;
-    if (this.client.redial !== undefined) this.#askInPassing();
-    watch?.sent();
-    return asked(this.client, args, key).then((reply) => {
-      watch?.answered();
-      return reply;
-    }, (error) => {
-      watch?.answered();
-      if (troubleOf(error) === "redial") this.#redial(error as Error);
-      return refused(error);
-    });
+  get #ended(): boolean {
+    return this.#source.user?.ended === true;
   }
 
-  #changed(up: boolean, error: Error | undefined): void {
-    if (error !== undefined) this.#lastError = error;
-    if (up) this.#lastError = undefined;
-    if (up !== this.#up) {
-      this.#up = up;
-      this.#listener(up, this.#lastError);
-      if (!up) {
-        for (const down of this.#downs) down();
-        if (this.client.redial !== undefined) void this.#untilUp();
-      }
+  get #canReconnect(): boolean {
+    const { user } = this.#source;
+    return user === undefined || (user.reconnect ?? user.redial) !== undefined;
+  }
+
+  readonly #answered = (reply: RedisReply): RedisReply => {
+    this.#watchdog?.answered();
+    return reply;
+  };
+
+  #reconnect(cause: Error): void {
+    const { user } = this.#source;
+    if (user === undefined) this.#supervised.drop(cause);
+    else (user.reconnect ?? user.redial)?.call(user, cause);
+  }
+
+  async #awaitUserClient(client: RedisClient, signal: AbortSignal): Promise<RedisClient> {
+    if (this.#opened) await this.#until(() => this.#userClientUp, signal);
+    else await client.connect?.();
+    signal.throwIfAborted();
+    await assertBytes(client);
+    return client;
+  }
+
+  #userClientChanged(up: boolean, error: Error | undefined): void {
+    this.#userClientUp = up;
+    this.#lastError = up ? undefined : error ?? this.#lastError;
+    // This skips the back-off. When the probe fails, the supervised connection dials again.
+    if (up) this.#supervised.open().catch(() => {});
+    else this.#supervised.drop(error ?? new Error(CLOSED));
+    if (this.#ended) this.#supervised.close();
+    for (const listener of this.#listeners) listener();
+  }
+
+  #changed(event: ConnectionStateEvent): void {
+    if (!this.#opened) return;
+    if (event.code === "up") {
+      this.#lastError = undefined;
+      this.#context.emit({ type: "connected" });
+    } else if (event.code === "lost") {
+      this.#lastError = event.error;
+      this.#context.emit({ type: "disconnected", error: event.error });
+    } else if (this.#source.user === undefined) this.#lastError = event.error;
+    else {
+      this.#lastError ??= event.error;
+      // The user's client may wait for ever for the first reply of a silent server.
+      if (!this.#userClientUp) this.#reconnect(event.error);
     }
-    if (up || this.ended) { for (const resolve of this.#waiting) resolve(); }
+    for (const listener of this.#listeners) listener();
   }
 
-  /** A server can become a replica and keep its connections, and one that is idle would never notice. */
-  async #keepAsking(): Promise<void> {
-    const { signal } = this.#detached;
-    while (!signal.aborted) {
-      await this.#clock.sleep(ROLE_MS, signal);
-      if (!signal.aborted && this.up) await this.#askForRole();
-    }
+  async #until(condition: () => boolean, signal: AbortSignal): Promise<void> {
+    if (condition()) return;
+    const { promise, resolve } = Promise.withResolvers<void>();
+    const stopListening = this.onChange(() => condition() && resolve());
+    await unlessAborted(promise, signal, () => {});
+    stopListening();
   }
 
-  async #askForRole(): Promise<void> {
-    const { cluster } = this.client;
-    const asking: RedisClient = {
-      call: (args, key) => this.#ask(args, key, raise),
-      ...(cluster === undefined ? {} : { cluster }),
-    };
-    try {
-      await this.#role.assertMaster(asking);
-    } catch (error) {
-      if (!this.#detached.signal.aborted && troubleOf(error) === "redial") {
-        this.#redial(error as Error);
-      }
-    }
-  }
-
-  /** Without a timer of its own: whoever sends anything asks, when the last time was long ago. */
-  #askInPassing(): void {
-    const nowMs = this.#clock.elapsed();
-    if (nowMs - this.#askedAtMs < ROLE_MS) return;
-    this.#askedAtMs = nowMs;
-    void this.#askForRole();
-  }
-
-  #redial(cause: Error): void {
-    if (this.client.reconnect !== undefined) this.client.reconnect(cause);
-    else this.client.redial?.(cause);
-  }
-
-  /** A client of the user's may wait for ever for the first answer on a connection that stands. */
-  async #untilUp(): Promise<void> {
-    const { signal } = this.#detached;
-    while (!this.#up && !this.ended && !signal.aborted) {
-      await this.#clock.sleep(REDIAL_MS, signal);
-      if (this.#up || this.ended || signal.aborted) return;
-      this.#redial(new Error(`no answer within ${REDIAL_MS} ms`));
+  /** A master can become a replica and keep its connections. An idle worker would not notice that. */
+  async #checkRoleRegularly(): Promise<void> {
+    const { signal } = this.#closed;
+    while (!signal.aborted && !this.#ended) {
+      await this.#context.clock.sleep(ROLE_INTERVAL_MS, signal);
+      const cluster = this.#supervised.current?.cluster === true;
+      if (!this.up) continue;
+      await this.#role.assertMaster({ cluster, call: (args) => this.call(args) }).catch((error) => {
+        if (!signal.aborted && errorKindOf(error) === "redial") this.#reconnect(error);
+      });
     }
   }
 }
 
-/** Sends a command; a client of somebody's own may throw instead of rejecting. */
-export function asked(
-  client: RedisClient,
-  args: readonly RedisArgument[],
-  key: string | undefined,
-): Promise<RedisReply> {
-  try {
-    return client.call(args, key);
-  } catch (error) {
-    return Promise.reject(error);
-  }
-}
-
-function raise(error: unknown): never {
-  throw error;
-}
-
-/** Bytes that are no text in any encoding of Unicode. */
+/** Bytes that are invalid UTF-8. */
 const NO_TEXT: readonly number[] = [0xff, 0x00, 0xfe, 0x80, 0x0a, 0x0d];
 
 /**
- * Sends bytes and looks whether they come back.
+ * Checks that the client returns bytes unchanged.
  *
  * @throws {BabelQueueError} `invalid_option` when the client turns bytes into text: bodies would change
- * without anybody noticing.
+ * silently.
  */
-export async function assertBytes(client: RedisClient): Promise<void> {
+async function assertBytes(client: RedisClient): Promise<void> {
   const sent = Uint8Array.from(NO_TEXT);
   const reply = await client.call(["ECHO", sent]);
-  const came = reply instanceof Uint8Array ? [...reply] : null;
-  if (came !== null && NO_TEXT.every((byte, at) => came[at] === byte)) return;
+  const echoed = reply instanceof Uint8Array ? [...reply] : null;
+  if (echoed !== null && NO_TEXT.every((byte, at) => echoed[at] === byte)) return;
   throw new BabelQueueError(
     "invalid_option",
     "Cannot use option 'client': its call() " +
-      (came === null ? "does not return bytes" : "changes bytes on their way"),
+      (echoed === null ? "does not return bytes" : "changes bytes on their way"),
   );
 }
 
-/** Looks whether a server still takes writes, by what `INFO` says of its role. */
-export class Role {
-  /** True when this user may not ask; that is said once, since a refusal is logged by the server. */
+/** Checks with `INFO` that the server is a master. */
+class RoleCheck {
+  /** True when the user may not run `INFO`. The server logs each refusal, so one is enough. */
   #refused = false;
 
   /**
-   * Hears an answer of the server, and what it says of its role where it may be asked.
+   * Probes the server, and checks its role if the user may run `INFO`.
    *
    * @throws {ConnectionError} when it is a replica that takes no writes.
    */
@@ -271,8 +331,8 @@ export class Role {
     try {
       info = replyText(await client.call(["INFO", "replication"]));
     } catch (error) {
-      // A refusal is an answer too.
-      if (troubleOf(error) !== "fatal") throw error;
+      // A refusal also shows that the server replies.
+      if (errorKindOf(error) !== "fatal" || isLoginRefused(error)) throw error;
       this.#refused = true;
       return;
     }
@@ -282,17 +342,16 @@ export class Role {
   }
 }
 
-/** Without any answer for so long, while some are due, the connection counts as broken; in milliseconds. */
-const TIMEOUT_MS = 10_000;
-/** Looks in that time. */
-const LOOKS = 4;
+/** Time-out for any reply while commands are pending, in milliseconds. */
+const REPLY_TIMEOUT_MS = 10_000;
+/** Number of checks within that time. */
+const CHECKS_PER_TIMEOUT = 4;
 
 /**
- * Finds a connection that is silent although answers are due: a server that is frozen, or a network
- * that swallows everything. It looks now and then, since a timer for each command costs more than the
- * command.
+ * Detects a frozen server or network: commands are pending and no reply arrives. It checks at
+ * intervals, so a command needs no timer.
  */
-export class Watch {
+export class ReplyWatchdog {
   readonly #clock: Clock;
   readonly #silent: (cause: Error) => void;
   readonly #end: AbortController = new AbortController();
@@ -300,28 +359,25 @@ export class Watch {
   #answers = 0;
   #watching = false;
 
-  /**
-   * @param clock Time.
-   * @param silent Called when the connection counts as broken.
-   */
+  /** @param silent Called when the connection counts as broken. */
   constructor(clock: Clock, silent: (cause: Error) => void) {
     this.#clock = clock;
     this.#silent = silent;
   }
 
-  /** A command was sent. */
+  /** Counts a sent command. */
   sent(): void {
     this.#due++;
     if (!this.#watching) void this.#run();
   }
 
-  /** It was answered, or will not be any more. */
+  /** Counts a command that resolved or rejected. */
   answered(): void {
     this.#due--;
     this.#answers++;
   }
 
-  /** Looks no more. */
+  /** Stops the checks. */
   end(): void {
     this.#end.abort();
   }
@@ -332,11 +388,13 @@ export class Watch {
     let quiet = 0;
     while (this.#due > 0 && !signal.aborted) {
       const answers = this.#answers;
-      await this.#clock.sleep(TIMEOUT_MS / LOOKS, signal);
+      await this.#clock.sleep(REPLY_TIMEOUT_MS / CHECKS_PER_TIMEOUT, signal);
       quiet = answers === this.#answers && this.#due > 0 ? quiet + 1 : 0;
-      if (quiet < LOOKS || signal.aborted) continue;
+      if (quiet < CHECKS_PER_TIMEOUT || signal.aborted) continue;
       quiet = 0;
-      this.#silent(new ConnectionError(`Cannot hear of Redis: no answer within ${TIMEOUT_MS} ms`));
+      this.#silent(
+        new ConnectionError(`Cannot reach Redis: no answer within ${REPLY_TIMEOUT_MS} ms`),
+      );
     }
     this.#watching = false;
   }

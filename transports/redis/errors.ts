@@ -1,27 +1,48 @@
+/**
+ * Classifies the errors of the server and the clients, and turns them into errors of this library.
+ *
+ * @module
+ */
+
 import { ConnectionError, messageOf } from "@bq/core/transport";
 
 /** A command that was not sent, since there is no connection. */
 export class UnsentError extends ConnectionError {}
 
-/** Answers after which trying again cannot help. */
+/** Replies after which a retry cannot help. */
 const FATAL =
   /^(WRONGPASS|NOAUTH|NOPERM|DENIED|NOPROTO|MOVED|CROSSSLOT)\b|unknown (redis )?command|DB index|invalid password|no password is set|SELECT is not allowed|ACL failure in script|user executing the script can't/i;
 
-/** What to do about answers that do not say it. */
+/** Texts of OpenSSL, BoringSSL and rustls about a certificate that the client rejects. */
+const UNTRUSTED =
+  /self[- ]signed certificate|certificate (has expired|is not yet)|altname|unable to (verify|get)|invalid peer certificate/i;
+
+/** Symptoms of a connection on which only one side speaks TLS. */
+const TLS_MISMATCH =
+  /wrong.version.number|packet.length|corrupt message|before secure TLS|handshake|ECONNRESET|EPIPE|connection is closed|RESP type 21|no answer/i;
+
+/** Replies that refuse a login. The server did not run the command. */
+const LOGIN_REFUSED = /\b(NOAUTH|WRONGPASS)\b|invalid password|no password is set/;
+
+/** Advice that is added to a native error text. */
 const HINTS: readonly (readonly [answer: RegExp, hint: string])[] = [
-  [/^MOVED\b/, "the server is part of a Redis Cluster, which wants the option 'cluster'"],
+  [/^MOVED\b/, "the server is part of a Redis Cluster, which needs the option 'cluster'"],
   [
     /^CROSSSLOT\b/,
-    "the server is part of a Redis Cluster, which wants the option 'cluster' and a hash tag in the " +
+    "the server is part of a Redis Cluster, which needs the option 'cluster' and a hash tag in the " +
     "name of each queue, for instance '{orders}'",
   ],
   [
-    /\b(NOAUTH|WRONGPASS)\b|invalid password|no password is set/,
-    "user and password belong into the URL: redis://user:password@host:6379",
+    LOGIN_REFUSED,
+    "give user and password as 'credentials', or in the URL: redis://user:password@host:6379",
+  ],
+  [
+    UNTRUSTED,
+    "the server's certificate is not trusted: give its authority as 'clientOptions.tls.ca', or its name as 'clientOptions.tls.servername'",
   ],
   [
     /Protocol error, got|Unknown RESP type/,
-    "what answers at this address does not speak Redis; look at host, port and scheme of the URL",
+    "the server at this address does not speak Redis; check host, port and scheme of the URL",
   ],
   [
     /user executing the script can't/,
@@ -30,18 +51,18 @@ const HINTS: readonly (readonly [answer: RegExp, hint: string])[] = [
   ],
 ];
 
-/** Where a code stands in a text: first, behind what Redis 6.2 wraps around it, or behind a client's words. */
+/** The position of an error code: at the start, or after a prefix of Redis 6.2 or of a client. */
 const AT = "(?:^-?|: -?|Error: )";
-/** What stands for a server's answer that another one, or this one after a while, would not give. */
+/** Returns a pattern that matches any of the error codes. */
 const codes = (...words: string[]): RegExp => new RegExp(`${AT}(?:${words.join("|")})\\b`);
 
 /**
- * What an error means for what is done next. `redial`: not here any more, so that the connection is
- * dropped. `moving`: a slot of a cluster moves, nothing was written. `later`: it passes. `full`: no
- * memory for what writes. `fatal`: trying again cannot help. `refused`: this command is wrong here.
- * `lost`: there was no answer. `unsent`: nothing was sent.
+ * The kind of an error. `redial`: the server is not the master, so reconnect. `moving`: a cluster
+ * slot is moving, and nothing was written. `later`: a temporary refusal. `full`: the server has no
+ * memory for writes. `fatal`: a retry cannot help. `refused`: this command is wrong. `lost`: no
+ * reply arrived. `unsent`: the command was not sent.
  */
-export type Trouble =
+export type ErrorKind =
   | "redial"
   | "moving"
   | "later"
@@ -51,8 +72,8 @@ export type Trouble =
   | "lost"
   | "unsent";
 
-/** Asked in this order; the first that fits counts. */
-const TABLE: readonly (readonly [answer: RegExp, trouble: Trouble])[] = [
+/** The first match decides. */
+const TABLE: readonly (readonly [answer: RegExp, kind: ErrorKind])[] = [
   [/Too many Cluster redirections.*\b(MOVED|ASK|TRYAGAIN|CLUSTERDOWN|NOSCRIPT)\b/s, "moving"],
   [/non local key in a cluster node/, "moving"],
   [codes("TRYAGAIN", "ASK", "CLUSTERDOWN"), "moving"],
@@ -64,24 +85,24 @@ const TABLE: readonly (readonly [answer: RegExp, trouble: Trouble])[] = [
   [FATAL, "fatal"],
 ];
 
-/** What a text that the server gave means. */
-export function troubleOfText(text: string): Trouble {
+/** Classifies an error text of the server. */
+export function errorKindOfText(text: string): ErrorKind {
   return TABLE.find(([answer]) => answer.test(text))?.[1] ?? "refused";
 }
 
-/** What an error of a call means. */
-export function troubleOf(error: unknown): Trouble {
+/** Classifies the rejection of a call. */
+export function errorKindOf(error: unknown): ErrorKind {
   if (error instanceof UnsentError) return "unsent";
   const text = messageOf(error);
   if (UNSENT.test(text)) return "unsent";
-  const trouble = troubleOfText(text);
-  return trouble !== "refused" || isAnswer(error) ? trouble : "lost";
+  const kind = errorKindOfText(text);
+  return kind !== "refused" || isAnswer(error) ? kind : "lost";
 }
 
-/** A client that refuses a command since it has no connection. */
+/** Texts of a client that rejects a command while it is disconnected. */
 const UNSENT = /enableOfflineQueue options is false|The client is closed|ClientOfflineError/;
 
-/** Returns true when the server answered, instead of the connection being in trouble. */
+/** Returns true for an error reply of the server, and false for an error of the connection. */
 export function isAnswer(error: unknown): boolean {
   if (!(error instanceof Error) || error instanceof ConnectionError) return false;
   if (error.name === "ReplyError" || /^Too many Cluster redirections/.test(error.message)) {
@@ -90,53 +111,75 @@ export function isAnswer(error: unknown): boolean {
   return !("code" in error) && /^[A-Z][A-Z0-9]+(?: |$)/.test(error.message);
 }
 
-/** True when what ended like this is done again by itself. */
-const AGAIN: readonly Trouble[] = ["redial", "moving", "later", "lost", "unsent"];
+/** The kinds that the transport retries. */
+const TRANSIENT: readonly ErrorKind[] = ["redial", "moving", "later", "lost", "unsent"];
 
-/** Returns true when a command that ended like this may be sent once more. */
+/** Returns true when the command may be sent again. */
 export function isTransient(error: unknown): boolean {
-  return AGAIN.includes(troubleOf(error));
+  return TRANSIENT.includes(errorKindOf(error));
 }
 
 /**
- * Returns true when a settle that the server refused with this text is tried again within its lease. One that
- * takes no memory waits for a full server too; one that writes says it, so that the worker can decide.
+ * Returns true when a refused settle is retried within its lease. On a full server only an
+ * acknowledgement is retried: a settle that writes fails, so that the worker can decide.
  */
 export function settlesLater(text: string, writes: boolean): boolean {
-  const trouble = troubleOfText(text);
-  return AGAIN.includes(trouble) || (trouble === "full" && !writes);
+  const kind = errorKindOfText(text);
+  return TRANSIENT.includes(kind) || (kind === "full" && !writes);
 }
 
-/** Returns true when a publish that was refused like this wrote nothing, and is sent again within its time. */
+/** Returns true when the publish wrote nothing, and is retried within its time-out. */
 export function publishesLater(error: unknown): boolean {
-  const trouble = troubleOf(error);
-  return trouble === "redial" || trouble === "moving" || trouble === "unsent";
+  const kind = errorKindOf(error);
+  return kind === "redial" || kind === "moving" || kind === "unsent";
 }
 
-/** Returns true when a run of a script met a server that does not know it. */
+/** Returns true when the server does not know the script. */
 export function isUnknownScript(error: unknown): boolean {
-  // A cluster's client follows redirections for a while, and tells of what it met last.
+  // After too many redirections a cluster client reports the last error.
   return /^NOSCRIPT|^Too many Cluster redirections.*\bNOSCRIPT/s.test(messageOf(error));
 }
 
 /**
- * What a transport says about a connection that cannot be used.
+ * Turns a native error into a `ConnectionError`.
  *
- * @param doing What could not be done, for instance `receive from 'orders'`.
- * @param error What the client or the server said.
+ * @param doing The operation, for instance `receive from 'orders'`.
+ * @param error The error of the client or the server.
  */
 export function connectionError(doing: string, error: unknown): ConnectionError {
   if (error instanceof ConnectionError) return error;
-  const said = messageOf(error);
-  const fatal = troubleOfText(said) === "fatal";
-  const hint = HINTS.find(([answer]) => answer.test(said))?.[1];
-  const text = WORDS.find(([words]) => words.test(said))?.[1] ?? said;
+  const native = messageOf(error);
+  const fatal = errorKindOfText(native) === "fatal";
+  const hint = HINTS.find(([answer]) => answer.test(native))?.[1];
+  const text = CLIENT_TEXTS.find(([words]) => words.test(native))?.[1] ?? native;
   const message = `Cannot ${doing}: ${text}${hint === undefined ? "" : `; ${hint}`}`;
   return new ConnectionError(message, { cause: error, fatal });
 }
 
-/** What clients say in words of their own options, which are not the user's. */
-const WORDS: readonly (readonly [said: RegExp, text: string])[] = [
+/** Returns true when the server refused the login. */
+export function isLoginRefused(error: unknown): boolean {
+  return LOGIN_REFUSED.test(messageOf(error));
+}
+
+/**
+ * Returns the error of a first connect, where a wrong setting is the likely cause.
+ *
+ * @param tls True when the client uses TLS; undefined for the user's client.
+ */
+export function openError(cause: unknown, tls: boolean | undefined): ConnectionError {
+  const error = connectionError("connect to Redis", cause);
+  const native = messageOf(cause).trim();
+  if (UNTRUSTED.test(native)) return new ConnectionError(error.message, { cause, fatal: true });
+  if (tls === undefined || !TLS_MISMATCH.test(native)) return error;
+  // Not fatal: a server that restarts has the same symptoms.
+  const hint = tls
+    ? "if this port does not speak TLS, use redis:// instead of rediss://"
+    : "if this port needs TLS, use rediss:// instead of redis://";
+  return new ConnectionError(`Cannot connect to Redis: ${native}; ${hint}`, { cause });
+}
+
+/** Replacements for client texts that name options which the user did not set. */
+const CLIENT_TEXTS: readonly (readonly [native: RegExp, text: string])[] = [
   [/Reached the max retries per request limit/, "the connection was lost before the answer came"],
   [/enableOfflineQueue options is false/, "there is no connection"],
 ];

@@ -1,21 +1,33 @@
+/**
+ * Sends the settles and the reserve of one tick as one script call, and retries the settles.
+ *
+ * @module
+ */
+
 import { type Clock, ConnectionError, SettleWriteError } from "@bq/core/transport";
 import { setImmediate } from "node:timers";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError, isTransient, settlesLater, UnsentError } from "./errors.ts";
-import type { QueueLayout, Reserved, SettlePart, WorkCall } from "./layouts/layout.ts";
-import { readWork, type WorkReply } from "./reply.ts";
+import {
+  type QueueLayout,
+  readWork,
+  type Reserved,
+  type SettlePart,
+  type WorkCall,
+  type WorkReply,
+} from "./layouts/layout.ts";
 
-/** Most settles of one call. */
-const MAX_SETTLE = 256;
-/** Wait before something is sent again, in milliseconds. */
+/** Maximum number of settles in one call. */
+const MAX_SETTLES = 256;
+/** Interval between tries after a connection error, in milliseconds. */
 const RETRY_INTERVAL_MS = 50;
-/** Wait before a settle that the server refused for a moment is sent again, in milliseconds. */
-const REFUSED_MS = 250;
+/** Interval between tries after a temporary refusal, in milliseconds. */
+const REFUSED_INTERVAL_MS = 250;
 
-/** A settle on its way. */
+/** A pending settle. */
 interface Settle {
   readonly part: SettlePart;
-  /** By `Clock.elapsed`: after that another worker may have the message, so nothing is sent again. */
+  /** End of the lease, by `Clock.elapsed`. Retries stop then. */
   readonly untilMs: number;
   /** True when an earlier try may have reached the server. */
   uncertain: boolean;
@@ -23,14 +35,14 @@ interface Settle {
   reject(error: Error): void;
 }
 
-/** A receive that wants jobs. */
-interface Demand {
+/** A pending reserve. */
+interface PendingReserve {
   readonly max: number;
   resolve(jobs: Reserved[]): void;
   reject(error: Error): void;
 }
 
-/** What the calls of one subscription need. */
+/** The parts that the calls of one subscription need. */
 export interface CallsSetup {
   readonly queue: string;
   readonly layout: QueueLayout;
@@ -39,26 +51,25 @@ export interface CallsSetup {
 }
 
 /**
- * Joins what is issued in one tick: the settles travel with the first reserve, and by themselves when
- * nothing is received.
+ * The script calls of one subscription. Settles travel with the first reserve of their tick, or
+ * alone when there is none.
  */
 export class FusedCalls {
   readonly #setup: CallsSetup;
   readonly #unsettled: Set<Settle> = new Set();
-  readonly #demanding: Set<Demand> = new Set();
+  readonly #openReserves: Set<PendingReserve> = new Set();
   readonly #ending: AbortController = new AbortController();
-  readonly #turns: LoopTurns = new LoopTurns();
+  readonly #yield: EventLoopYield = new EventLoopYield();
   #settles: Settle[] = [];
-  #demands: Demand[] = [];
+  #reserves: PendingReserve[] = [];
   #collecting = false;
   #idle: (() => void)[] = [];
 
-  /** @param setup What it works with. */
   constructor(setup: CallsSetup) {
     this.#setup = setup;
   }
 
-  /** Aborted once everything is called off. */
+  /** Aborted by `end`. */
   get ended(): AbortSignal {
     return this.#ending.signal;
   }
@@ -66,7 +77,7 @@ export class FusedCalls {
   /**
    * Sends a settle with the next call.
    *
-   * @throws {SettleWriteError} when what it writes cannot be written.
+   * @throws {SettleWriteError} when the server refuses its write.
    */
   settle(part: SettlePart, untilMs: number): Promise<"settled" | "expired"> {
     const { promise, resolve, reject } = Promise.withResolvers<"settled" | "expired">();
@@ -77,32 +88,32 @@ export class FusedCalls {
     return promise;
   }
 
-  /** Reserves up to `max` jobs; with 0 only what is due comes back to the queue. */
+  /** Reserves up to `max` jobs. With 0 it only migrates due messages. */
   reserve(max: number): Promise<Reserved[]> {
     const { promise, resolve, reject } = Promise.withResolvers<Reserved[]>();
-    const demand: Demand = { max, resolve, reject };
-    this.#demanding.add(demand);
-    this.#demands.push(demand);
+    const reserve: PendingReserve = { max, resolve, reject };
+    this.#openReserves.add(reserve);
+    this.#reserves.push(reserve);
     this.#collect();
     return promise;
   }
 
-  /** Resolves when nothing is on its way any more. */
+  /** Resolves when no call is pending. */
   async drained(): Promise<void> {
-    while (this.#unsettled.size + this.#demanding.size > 0) {
+    while (this.#unsettled.size + this.#openReserves.size > 0) {
       await new Promise<void>((resolve) => this.#idle.push(resolve));
     }
   }
 
-  /** FusedCalls off everything that is still on its way. */
+  /** Rejects every pending settle and reserve. */
   end(error: Error): void {
     this.#ending.abort();
     for (const settle of this.#unsettled) settle.reject(error);
-    for (const demand of this.#demanding) demand.reject(error);
+    for (const reserve of this.#openReserves) reserve.reject(error);
     this.#unsettled.clear();
-    this.#demanding.clear();
+    this.#openReserves.clear();
     this.#settles = [];
-    this.#demands = [];
+    this.#reserves = [];
     this.#wake();
   }
 
@@ -115,25 +126,25 @@ export class FusedCalls {
   #send(): void {
     this.#collecting = false;
     const settles = this.#settles;
-    const demands = this.#demands;
+    const reserves = this.#reserves;
     this.#settles = [];
-    this.#demands = [];
+    this.#reserves = [];
     let at = 0;
-    for (let i = 0; i < demands.length || at < settles.length; i++) {
-      void this.#call(settles.slice(at, at + MAX_SETTLE), demands[i]);
-      at += MAX_SETTLE;
+    for (let i = 0; i < reserves.length || at < settles.length; i++) {
+      void this.#call(settles.slice(at, at + MAX_SETTLES), reserves[i]);
+      at += MAX_SETTLES;
     }
   }
 
-  async #call(settles: Settle[], demand: Demand | undefined): Promise<void> {
+  async #call(settles: Settle[], reserve: PendingReserve | undefined): Promise<void> {
     const { layout, connection, clock, queue } = this.#setup;
     let call: WorkCall;
     let reply: WorkReply;
     try {
-      call = layout.work(demand?.max ?? -1, settles.map(({ part }) => part), clock.now());
+      call = layout.work(reserve?.max ?? -1, settles.map(({ part }) => part), clock.now());
       reply = readWork(await connection.run(call));
     } catch (error) {
-      if (demand) this.#refuse(demand, connectionError(`receive from '${queue}'`, error));
+      if (reserve) this.#refuse(reserve, connectionError(`receive from '${queue}'`, error));
       if (settles.length > 0) await this.#failed(settles, error);
       return;
     }
@@ -142,25 +153,25 @@ export class FusedCalls {
     settles.forEach((settle, at) => {
       const failed = reply.settles[at] === "e";
       const answer = failed ? reply.errors[failures++] ?? "" : reply.settles[at] === "1";
-      if (typeof answer === "string" && this.#mayGoAgain(settle, answer)) later.push(settle);
+      if (typeof answer === "string" && this.#mayRetry(settle, answer)) later.push(settle);
       else this.#answer(settle, answer);
     });
-    reply.errors.forEach((text) => connection.heard(text));
-    connection.heard(reply.problem);
-    if (later.length > 0) void this.#again(later);
-    if (demand === undefined) return this.#wake();
+    reply.errors.forEach((text) => connection.checkErrorText(text));
+    connection.checkErrorText(reply.problem);
+    if (later.length > 0) void this.#retry(later);
+    if (reserve === undefined) return this.#wake();
     if (reply.problem !== "") {
       const error = connectionError(`receive from '${queue}'`, new Error(reply.problem));
-      return this.#refuse(demand, error);
+      return this.#refuse(reserve, error);
     }
     const jobs = call.reserved(reply.bodies, reply.kinds);
-    if (jobs.length > 0) await this.#turns.next(this.#demanding.size > 1);
-    if (!this.#demanding.delete(demand)) return this.giveBack(jobs);
-    demand.resolve(jobs);
+    if (jobs.length > 0) await this.#yield.next(this.#openReserves.size > 1);
+    if (!this.#openReserves.delete(reserve)) return this.giveBack(jobs);
+    reserve.resolve(jobs);
     this.#wake();
   }
 
-  /** Nobody waits for these any more, and without a deadline they would stay reserved for ever. */
+  /** Returns jobs that no receive waits for. Without a lease they would stay reserved for ever. */
   async giveBack(jobs: readonly Reserved[]): Promise<void> {
     const { layout, connection, clock } = this.#setup;
     const nowMs = clock.now();
@@ -169,17 +180,17 @@ export class FusedCalls {
     if (settles.length > 0) await connection.run(layout.work(-1, settles, nowMs)).catch(() => {});
   }
 
-  #refuse(demand: Demand, error: Error): void {
-    this.#demanding.delete(demand);
-    demand.reject(error);
+  #refuse(reserve: PendingReserve, error: Error): void {
+    this.#openReserves.delete(reserve);
+    reserve.reject(error);
     this.#wake();
   }
 
-  /** `done`, or the text of what went wrong. */
+  /** Ends a settle with its result, or with the error text of the server. */
   #answer(settle: Settle, done: boolean | string): void {
     if (!this.#unsettled.delete(settle)) return;
     if (typeof done === "string") settle.reject(this.#writeError(settle, done));
-    // Nobody else can have it before its lease ends, so it was the try whose answer was lost.
+    // The lease still runs, so the earlier try whose reply was lost has settled it.
     else settle.resolve(done || settle.uncertain ? "settled" : "expired");
   }
 
@@ -190,21 +201,24 @@ export class FusedCalls {
       : new SettleWriteError(`Cannot put a message back into '${queue}': ${text}`);
   }
 
-  /** Returns true when the server refused it for a moment, and its lease lasts longer than that. */
-  #mayGoAgain({ part, untilMs }: Settle, text: string): boolean {
+  /** Returns true when the refusal is temporary and the lease outlasts the next try. */
+  #mayRetry({ part, untilMs }: Settle, text: string): boolean {
     return settlesLater(text, part.kind !== "a") &&
-      this.#setup.clock.elapsed() + REFUSED_MS < untilMs;
+      this.#setup.clock.elapsed() + REFUSED_INTERVAL_MS < untilMs;
   }
 
-  async #again(settles: readonly Settle[]): Promise<void> {
+  async #retry(settles: readonly Settle[]): Promise<void> {
     const { connection, clock } = this.#setup;
-    await clock.sleep(REFUSED_MS, this.ended);
+    await clock.sleep(REFUSED_INTERVAL_MS, this.ended);
     await connection.ready(this.ended);
     for (const settle of settles) if (this.#unsettled.has(settle)) this.#settles.push(settle);
     if (this.#settles.length > 0) this.#collect();
   }
 
-  /** A settle may be sent again: every one is gated by its reservation. */
+  /**
+   * Retries or rejects the settles of a failed call. A retry is safe: the script checks the
+   * reservation.
+   */
   async #failed(settles: readonly Settle[], error: unknown): Promise<void> {
     const { connection, clock, queue } = this.#setup;
     const again = isTransient(error) && !(error instanceof ConnectionError && error.fatal);
@@ -228,24 +242,23 @@ export class FusedCalls {
   }
 
   #wake(): void {
-    if (this.#unsettled.size + this.#demanding.size > 0) return;
+    if (this.#unsettled.size + this.#openReserves.size > 0) return;
     for (const resolve of this.#idle.splice(0)) resolve();
   }
 }
 
 /**
- * Lets one batch a turn of the event loop pass. Answers to two calls may come in one piece; handed over
- * together, their messages would be handled together and both next calls sent together, again and
- * again: the server would wait while the worker works, and the worker while the server does.
+ * Delivers one batch in each turn of the event loop. Two replies may arrive together. If the worker
+ * handled both before it sent the next call, worker and server would never work at the same time.
  */
-export class LoopTurns {
+class EventLoopYield {
   readonly #waiting: (() => void)[] = [];
   #taken = false;
 
   /**
-   * Resolves when it is this batch's turn; at once where no other had this one.
+   * Returns a promise of the next turn, or nothing when the current turn is free.
    *
-   * @param more Whether another batch may come in the same turn.
+   * @param more True when another batch may arrive in the same turn.
    */
   next(more: boolean): Promise<void> | undefined {
     if (this.#taken) return new Promise((resolve) => this.#waiting.push(resolve));
@@ -255,7 +268,7 @@ export class LoopTurns {
 
   #take(): void {
     this.#taken = true;
-    // deno-lint-ignore house/time -- a turn of the event loop is no time: timers have milliseconds
+    // deno-lint-ignore house/time -- this yields to the event loop; a timer would take a millisecond
     setImmediate(() => {
       const next = this.#waiting.shift();
       if (next === undefined) this.#taken = false;

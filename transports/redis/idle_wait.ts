@@ -1,227 +1,181 @@
-import { type Clock, messageOf, type TransportEvent, unlessAborted } from "@bq/core/transport";
-import type { RedisClient, RedisReply } from "./client.ts";
-import { asked, type BrokerConnection, Role, Watch } from "./connection.ts";
-import type { Reserved, WorkCall } from "./layouts/layout.ts";
-import { commandOf } from "./lua/script.ts";
-import { readWork } from "./reply.ts";
+/**
+ * The wait of an idle worker: a blocking command on a second connection, or polling with back-off.
+ *
+ * @module
+ */
 
-/** Longest time that one blocking command may take, in milliseconds. Contract: R19. */
-const SLICE_MS = 1_000;
-/** First and longest wait after a connection that failed, in milliseconds. */
-const TROUBLE_MS = 100;
-const MAX_TROUBLE_MS = 5_000;
-/** Longest time of one dial, its first answer included, in milliseconds. */
-const DIAL_TIMEOUT_MS = 5_000;
-/** How long a wait that was woken may take before its connection is dropped, in milliseconds. */
-const CANCEL_TIMEOUT_MS = 2 * SLICE_MS;
-/** How long a wake is kept for a wait that is just beginning, in seconds. */
+import {
+  asError,
+  type Clock,
+  reconnectDelayMs,
+  settledWithin,
+  SupervisedConnection,
+  type TransportContext,
+  unlessAborted,
+} from "@bq/core/transport";
+import { callClient, commandOf, type RedisClient, type RedisReply } from "./client.ts";
+import { type BrokerConnection, DIAL_TIMEOUT_MS, ReplyWatchdog } from "./connection.ts";
+import { readWork, type Reserved, type WorkCall } from "./layouts/layout.ts";
+
+/** Maximum time of one blocking command, in milliseconds. Contract: R19. */
+const MAX_BLOCK_MS = 1_000;
+/** Time-out of a cancelled wait, in milliseconds. After it the connection is closed. */
+const CANCEL_TIMEOUT_MS = 2 * MAX_BLOCK_MS;
+/** Lifetime of the wake key, in seconds: the wait may reach the server after the wake. */
 const WAKE_KEY_SECONDS = "10";
 
-/** Parts that a blocking wait needs. */
-export interface BellSetup {
-  /** The connection that commands are sent on while this one blocks. */
+/** The parts that a blocking wait needs. */
+export interface BlockingWaitSetup {
+  readonly queue: string;
+  readonly context: TransportContext;
+  /** The main connection. */
   readonly connection: BrokerConnection;
-  /** Makes the connection that blocks. */
-  duplicate(): RedisClient;
   /** The list of wake-up tokens. */
   readonly key: string;
-  /** A list of its own, whose entry ends its wait. */
+  /** A private list. An entry in it ends the wait. */
   readonly wakeKey: string;
   /**
-   * Reserves up to `max` jobs within `withinMs` milliseconds from now; absent where a reservation that is
-   * lost with the connection would never end.
+   * Returns the call that reserves up to `max` jobs within `withinMs` milliseconds. Absent without
+   * leases, because a job whose reply is lost would stay reserved for ever.
    */
   readonly reserve: ((max: number, withinMs: number) => WorkCall) | undefined;
-  /** Gives back what came when nobody waited any more. */
+  /** Returns jobs to the queue that arrived after the wait ended. */
   giveBack(jobs: readonly Reserved[]): unknown;
-  /** Reports what became of the connection. */
-  emit(event: TransportEvent): void;
-  /** Name of the queue, for what is reported. */
-  readonly queue: string;
-  readonly clock: Clock;
 }
 
 /**
- * Waits on a list of wake-up tokens, on a connection of its own: a blocking command keeps every other
- * one waiting. The reserve is sent right behind it, and the server runs it the moment the wait is over,
- * so that a message comes with the answer and not a round trip later. A token is a hint, so that
- * losing one costs a second at most. Contract: R19, R91.
+ * Blocks on the list of wake-up tokens, on a second connection. The reserve call follows the blocking
+ * command at once, which saves a round trip (bench: "idle pick-up"). A token is only a hint: a lost
+ * one delays a message by a second at most. Contract: R19, R91.
  */
 export class BlockingWait {
-  readonly #setup: BellSetup;
-  readonly #watch: Watch;
-  #client: RedisClient | undefined;
+  readonly #setup: BlockingWaitSetup;
+  readonly #blocking: SupervisedConnection<RedisClient>;
+  readonly #watchdog: ReplyWatchdog;
+  readonly #stopListening: () => void;
+  #started = false;
   #waiting = false;
-  /** Set once the wait was cancelled; aborted when the wait is over. */
-  #woken: AbortController | undefined;
-  /** Ends the wait that is under way, with nothing; there is never more than one. */
-  #wake: () => void = () => {};
-  #closing: Promise<void> = Promise.resolve();
-  readonly #over: AbortController = new AbortController();
-  readonly #role: Role = new Role();
-  readonly #undown: () => void;
-  /** Failures of the connection since it last answered. */
+  /** Set by `cancel`, and aborted when the wait has ended. */
+  #cancelled: AbortController | undefined;
+  /** Ends the current wait without jobs. There is at most one wait. */
+  #interrupt: () => void = () => {};
+  /** Failed dials and waits since the last wait that worked. */
   #failures = 0;
-  /** By `Clock.elapsed`: before that it is not dialled again, and the wait is a sleep. */
-  #dialAtMs = 0;
-  #dialling: Promise<boolean> | undefined;
 
-  /** @param setup What it works with. */
-  constructor(setup: BellSetup) {
+  constructor(setup: BlockingWaitSetup) {
+    const { connection, context } = setup;
     this.#setup = setup;
-    // Dropping the connection ends the wait, and the next one connects again.
-    this.#watch = new Watch(setup.clock, () => void this.#drop());
-    // What is told of one connection to a server holds for the other.
-    this.#undown = setup.connection.onDown(() => void this.#drop());
+    this.#blocking = new SupervisedConnection<RedisClient>({
+      clock: context.clock,
+      random: () => context.random(),
+      dialTimeoutMs: DIAL_TIMEOUT_MS,
+      // Failed waits count too: a server may accept every dial and refuse BLPOP.
+      backOffMs: (dials, random) => reconnectDelayMs(Math.max(dials, this.#failures), random),
+      dial: async (signal) => {
+        await connection.ready(signal);
+        if (!connection.up) throw connection.unsent();
+        return await connection.dial(signal);
+      },
+      destroy: (client) => connection.destroy(client),
+      emit: (event) => {
+        if (event.code !== "up" && connection.up) this.#failed(event.error);
+        this.#interrupt();
+      },
+    });
+    this.#watchdog = new ReplyWatchdog(context.clock, (cause) => this.#blocking.drop(cause));
+    // Both connections go to the same server, so they are lost together.
+    this.#stopListening = connection.onChange(() => {
+      if (!connection.up) this.#blocking.drop(connection.unsent());
+    });
   }
 
   /**
-   * Waits for a token, at most `ms` milliseconds and at most a slice. It never rejects.
+   * Waits for a token, at most `ms` milliseconds and at most one second. Sleeps while the connection is
+   * down, so the worker polls. Never rejects.
    *
-   * @param signal Ends only what is waited behind a failure: a wait ends by its time, a token or a wake.
-   * @returns Up to `max` jobs, where any came.
+   * @param signal Ends the sleep, but not a blocking command.
+   * @returns Up to `max` jobs.
    */
   async wait(ms: number, max: number, signal: AbortSignal): Promise<readonly Reserved[]> {
-    const { clock } = this.#setup;
-    const sliceMs = Math.min(ms, SLICE_MS);
-    const { promise: dropped, resolve } = Promise.withResolvers<readonly Reserved[]>();
-    this.#wake = () => resolve([]);
+    const { clock } = this.#setup.context;
+    let leftMs = Math.min(ms, MAX_BLOCK_MS);
+    if (!this.#started) this.#blocking.start();
+    this.#started = true;
+    if (this.#blocking.current === undefined) {
+      const startMs = clock.elapsed();
+      await settledWithin(unlessAborted(this.#interrupted(), signal), leftMs, clock);
+      this.#interrupt();
+      leftMs -= clock.elapsed() - startMs;
+    }
+    const client = this.#blocking.current;
+    if (client === undefined || leftMs <= 0 || signal.aborted) return [];
     this.#waiting = true;
-    this.#watch.sent();
+    this.#watchdog.sent();
     try {
-      const leftMs = this.#client === undefined
-        ? await this.#connecting(sliceMs, dropped, signal)
-        : sliceMs;
-      if (this.#client === undefined || leftMs <= 0) return [];
-      const jobs = await Promise.race([this.#answer(this.#client, leftMs, max), dropped]);
-      if (this.#client !== undefined) this.#failures = 0;
+      const jobs = await Promise.race([this.#block(client, leftMs, max), this.#interrupted()]);
+      if (this.#blocking.current === client) this.#failures = 0;
       return jobs;
     } catch (error) {
-      void this.#drop();
-      this.#failed(error);
-      await clock.sleep(Math.min(sliceMs, TROUBLE_MS), signal);
+      this.#blocking.drop(asError(error));
       return [];
     } finally {
       this.#waiting = false;
-      this.#watch.answered();
-      this.#woken?.abort();
+      this.#watchdog.answered();
+      this.#cancelled?.abort();
     }
   }
 
-  /** Ends the wait that is under way; what came by then is still handed over. */
-  wake(): void {
-    if (!this.#waiting || this.#woken !== undefined) return;
-    // Nothing blocks, so that there is nothing to end but a sleep.
-    if (this.#client === undefined) return this.#wake();
-    this.#woken = new AbortController();
-    void this.#cancel(this.#woken.signal);
+  /** Ends the blocking command when receiving stops. The wait still returns the jobs that it reserved. */
+  cancel(): void {
+    if (!this.#waiting || this.#cancelled !== undefined) return;
+    this.#cancelled = new AbortController();
+    void this.#wake(this.#cancelled.signal);
   }
 
-  /** Disconnects; what a wait under way would reserve may be lost until its reservation ends. */
-  close(): Promise<void> {
-    this.#watch.end();
-    this.#undown();
-    this.#over.abort();
-    return this.#drop();
+  /** Disconnects. Jobs whose reply is on its way may stay reserved until their lease ends. */
+  close(): void {
+    this.#watchdog.end();
+    this.#stopListening();
+    this.#blocking.close();
+    this.#interrupt();
   }
 
-  /** Sleeps until the connection is up, and where it does not come up, all the time; the time that is left. */
-  async #connecting(
-    ms: number,
-    dropped: Promise<unknown>,
-    signal: AbortSignal,
-  ): Promise<number> {
-    const { clock } = this.#setup;
-    const endMs = clock.elapsed() + ms;
-    const over = new AbortController();
-    const up = Promise.withResolvers<boolean>();
-    void this.#dial().then((dialled) => dialled && up.resolve(true));
-    const waits = [up.promise, dropped, clock.sleep(ms, over.signal)];
-    try {
-      const first = await unlessAborted(Promise.race(waits), signal, () => undefined);
-      return first === true ? endMs - clock.elapsed() : 0;
-    } finally {
-      over.abort();
-    }
+  #interrupted(): Promise<readonly Reserved[]> {
+    return new Promise((resolve) => this.#interrupt = () => resolve([]));
   }
 
-  /** Connects and hears the first answer, while the worker polls; a failure makes the next one wait. */
-  #dial(): Promise<boolean> {
-    const { clock, connection } = this.#setup;
-    if (this.#dialling !== undefined) return this.#dialling;
-    if (clock.elapsed() < this.#dialAtMs || !connection.up) return Promise.resolve(false);
-    this.#dialling = this.#dialOnce().finally(() => this.#dialling = undefined);
-    return this.#dialling;
+  /** Warns at the second failure in a row. One failure is normal during a restart. */
+  #failed(error: Error): void {
+    if (++this.#failures !== 2) return;
+    const { context, queue } = this.#setup;
+    context.emit({
+      type: "warning",
+      code: "wakeConnectionFailed",
+      message: `Cannot wait for messages of '${queue}' on a second connection: ` +
+        `${error.message}; the worker polls every ${MAX_BLOCK_MS} ms until it reconnects`,
+    });
   }
 
-  async #dialOnce(): Promise<boolean> {
-    const { clock, duplicate } = this.#setup;
-    const over = new AbortController();
-    let client: RedisClient | undefined;
-    try {
-      client = duplicate();
-      const late = clock.sleep(DIAL_TIMEOUT_MS, over.signal).then(() => {
-        throw new Error(`no answer within ${DIAL_TIMEOUT_MS} ms`);
-      });
-      late.catch(() => {});
-      const answered = this.#firstAnswer(client);
-      await unlessAborted(Promise.race([answered, late]), this.#over.signal);
-      this.#client = client;
-      return true;
-    } catch (error) {
-      if (client !== undefined) this.#leave(client);
-      if (!this.#over.signal.aborted) this.#failed(error);
-      return false;
-    } finally {
-      over.abort();
-    }
-  }
-
-  async #firstAnswer(client: RedisClient): Promise<void> {
-    await client.connect?.();
-    // Where the main connection is looked after by its client, this one is too.
-    if (this.#setup.connection.dialled) await this.#role.assertMaster(client);
-  }
-
-  #failed(error: unknown): void {
-    const { clock, emit, queue } = this.#setup;
-    const waitMs = Math.min(TROUBLE_MS * 2 ** Math.min(this.#failures, 10), MAX_TROUBLE_MS);
-    this.#dialAtMs = clock.elapsed() + waitMs;
-    if (this.#failures++ === 1) {
-      emit({
-        type: "warning",
-        code: "wakeConnectionFailed",
-        message: `Cannot wait for messages of '${queue}' on a connection of its own: ` +
-          `${messageOf(error)}; the worker polls every ${SLICE_MS} ms until it is back`,
-      });
-    }
-  }
-
-  #leave(client: RedisClient): void {
-    // One that cannot even be closed is left to itself.
-    this.#closing = this.#closing.then(() => client.close?.()).catch(() => {});
-  }
-
-  async #answer(
+  async #block(
     client: RedisClient,
-    sliceMs: number,
+    blockMs: number,
     max: number,
   ): Promise<readonly Reserved[]> {
     const { key, wakeKey, reserve, giveBack } = this.#setup;
-    // No time at all would be without end to the server.
-    const seconds = (Math.max(1, Math.ceil(sliceMs)) / 1_000).toString();
-    const woken = asked(client, ["BLPOP", key, wakeKey, seconds], key);
+    // BLPOP reads 0 as "no time-out".
+    const seconds = (Math.max(1, Math.ceil(blockMs)) / 1_000).toString();
+    const woken = callClient(client, ["BLPOP", key, wakeKey, seconds], key);
     if (reserve === undefined) {
       await woken;
       return [];
     }
-    const call = reserve(max, sliceMs);
-    const replied = asked(client, commandOf(call), key);
-    // A wait that fails does not keep the server from running what is behind it.
+    const call = reserve(max, blockMs);
+    const replied = callClient(client, commandOf(call), key);
+    // The server runs the reserve even when BLPOP fails.
     const [waited, reserved] = await Promise.allSettled([woken, replied]);
     const jobs = reserved.status === "fulfilled" ? jobsOf(call, reserved.value) : [];
-    if (this.#client !== client) {
-      // Dropped meanwhile, so that nobody waits for these any more.
+    if (this.#blocking.current !== client) {
+      // The connection was dropped, so no receive waits for these jobs.
       if (jobs.length > 0) giveBack(jobs);
       return [];
     }
@@ -229,9 +183,9 @@ export class BlockingWait {
     return jobs;
   }
 
-  /** The connection is not just dropped, since jobs may be on their way on it. */
-  async #cancel(over: AbortSignal): Promise<void> {
-    const { connection, key, wakeKey, reserve, clock } = this.#setup;
+  /** Ends BLPOP through the wake key. Closing the connection could lose a reply with jobs. */
+  async #wake(over: AbortSignal): Promise<void> {
+    const { connection, key, wakeKey, reserve, context: { clock } } = this.#setup;
     if (reserve !== undefined) {
       const woken = connection.call(["RPUSH", wakeKey, "1"], key);
       void connection.call(["EXPIRE", wakeKey, WAKE_KEY_SECONDS], key).catch(() => {});
@@ -241,19 +195,11 @@ export class BlockingWait {
       ]);
       if (sent) await clock.sleep(CANCEL_TIMEOUT_MS, over);
     }
-    if (!over.aborted) await this.#drop();
-  }
-
-  #drop(): Promise<void> {
-    const client = this.#client;
-    this.#client = undefined;
-    this.#wake();
-    if (client !== undefined) this.#leave(client);
-    return this.#closing;
+    if (!over.aborted) this.close();
   }
 }
 
-/** What was reserved; why nothing could be, the next look says. */
+/** Returns the reserved jobs. It ignores an error, because the next reserve reports it. */
 function jobsOf(call: WorkCall, answer: RedisReply): readonly Reserved[] {
   const { bodies, kinds } = readWork(answer);
   return call.reserved(bodies, kinds);
@@ -263,53 +209,47 @@ function jobsOf(call: WorkCall, answer: RedisReply): readonly Reserved[] {
 interface Waiter<T> {
   readonly untilMs: number;
   readonly max: number;
-  look(brought: readonly T[]): void;
+  resolve(received: readonly T[]): void;
 }
 
 /**
- * How an idle subscription passes the time, at most `ms` milliseconds. It may bring up to `max` of what
- * is waited for. The signal says that there is something to look for; what cannot be cut short without
- * a loss takes no notice of it.
+ * One pause of an idle subscription, at most `ms` milliseconds. It may return up to `max` items.
+ * The signal ends it early, unless that could lose items.
  */
 export type Pause<T> = (ms: number, max: number, signal: AbortSignal) => Promise<readonly T[]>;
 
 /**
- * Receives that wait for messages. They share one pause at a time, which is made for the first of them:
- * it gets what the pause brings, and looks again. A receive that took all it wanted lets the next one
- * look at once.
+ * The idle receives of one subscription. They share one pause, and the first of them gets its
+ * result. A full batch wakes the next receive.
  */
 export class Idle<T> {
   readonly #pause: Pause<T>;
   readonly #clock: Clock;
-  /** All but the one that the pause is made for. */
+  /** The receives that wait behind the current pause. */
   readonly #waiters: Waiter<T>[] = [];
-  /** Cuts the pause short that is under way. */
+  /** Ends the current pause. */
   #pausing: AbortController | undefined;
   #over = false;
 
-  /**
-   * @param pause One pause.
-   * @param clock Time.
-   */
   constructor(pause: Pause<T>, clock: Clock) {
     this.#pause = pause;
     this.#clock = clock;
   }
 
   /**
-   * Resolves when it is this receive's turn to look, at the latest at `untilMs` of `Clock.elapsed`.
+   * Resolves when the receive should reserve again, at the latest at `untilMs` of `Clock.elapsed`.
    *
-   * @returns Up to `max` of what the pause brought.
+   * @returns Up to `max` items from the pause.
    */
   wait(untilMs: number, max: number): Promise<readonly T[]> {
     if (this.#over) return Promise.resolve([]);
-    return new Promise((look) => {
-      this.#waiters.push({ untilMs, max, look });
+    return new Promise((resolve) => {
+      this.#waiters.push({ untilMs, max, resolve });
       if (this.#pausing === undefined) void this.#run();
     });
   }
 
-  /** Lets the next one look: there may be more. */
+  /** Wakes the next receive, because the queue may have more messages. */
   wake(): void {
     if (!this.#next()) this.#pausing?.abort();
   }
@@ -318,12 +258,12 @@ export class Idle<T> {
   end(): void {
     this.#over = true;
     this.#pausing?.abort();
-    for (const waiter of this.#waiters.splice(0)) waiter.look([]);
+    for (const waiter of this.#waiters.splice(0)) waiter.resolve([]);
   }
 
   #next(): boolean {
     const next = this.#waiters.shift();
-    next?.look([]);
+    next?.resolve([]);
     return next !== undefined;
   }
 
@@ -332,36 +272,36 @@ export class Idle<T> {
       const { signal } = this.#pausing = new AbortController();
       const nowMs = this.#clock.elapsed();
       const untilMs = Math.min(first.untilMs, ...this.#waiters.map((waiter) => waiter.untilMs));
-      const { max, look } = first;
-      const brought = untilMs > nowMs ? await this.#pause(untilMs - nowMs, max, signal) : [];
-      look(brought);
-      if (brought.length === max) this.#next();
+      const { max, resolve } = first;
+      const received = untilMs > nowMs ? await this.#pause(untilMs - nowMs, max, signal) : [];
+      resolve(received);
+      if (received.length === max) this.#next();
       const lateMs = this.#clock.elapsed();
       for (const late of this.#waiters.filter((waiter) => waiter.untilMs <= lateMs)) {
         this.#waiters.splice(this.#waiters.indexOf(late), 1);
-        late.look([]);
+        late.resolve([]);
       }
     }
     this.#pausing = undefined;
   }
 }
 
-/** First and longest sleep of a consumer that polls, in milliseconds. Contract: R72. */
+/** Initial and maximum interval between polls, in milliseconds. Contract: R72. */
 const INITIAL_POLL_MS = 100;
 const MAX_POLL_MS = 1_000;
 
-/** The growing sleeps of consumers that poll one queue; kept as long as the transport. */
+/** The back-off between polls of one queue. It outlives a subscription. */
 export class PollBackOff {
   #nextMs: number = INITIAL_POLL_MS;
 
-  /** The next sleep, which makes the one after it longer. */
+  /** Returns the next interval, and doubles the one after it. */
   next(): number {
     const ms = this.#nextMs;
     this.#nextMs = Math.min(2 * ms, MAX_POLL_MS);
     return ms;
   }
 
-  /** A message came: the next sleep is short again. */
+  /** Resets the interval after a message arrived. */
   reset(): void {
     this.#nextMs = INITIAL_POLL_MS;
   }

@@ -1,14 +1,14 @@
 /**
- * The header frame of the legacy layout: headers and body in one list element.
+ * Converts between bodies and stored values: the header frame of the legacy layout, and the
+ * reserved member of the zset layout. Pure and web-standard.
  *
  * @module
  */
 
 import { type Delivery, NO_HEADERS, sanitizeHeaders } from "@bq/core/transport";
-import { Buffer } from "node:buffer";
-import type { Reserved } from "./layouts/layout.ts";
+import type { Allocate, Reserved } from "./layouts/layout.ts";
 
-/** A list element, taken apart. */
+/** The parts of a list element. */
 export interface Unframed {
   /** The body, byte for byte. */
   readonly body: Uint8Array;
@@ -32,25 +32,28 @@ export function frame(
   body: Uint8Array,
   headers: Readonly<Record<string, string>> | undefined,
 ): Uint8Array {
-  const riders = sanitizeHeaders(headers);
-  if (Object.keys(riders).length === 0) return body;
+  const sanitized = sanitizeHeaders(headers);
+  if (Object.keys(sanitized).length === 0) return body;
   let text: string;
   try {
     text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(body);
   } catch {
     return body;
   }
-  return new TextEncoder().encode(JSON.stringify({ __bq_frame: 1, headers: riders, body: text }));
+  return new TextEncoder().encode(
+    JSON.stringify({ __bq_frame: 1, headers: sanitized, body: text }),
+  );
 }
 
 /**
- * Takes an element apart. Whatever is no frame is a bare body. Contract: R81.
+ * Splits an element into body and headers. An element that is not a frame is a bare body. Contract:
+ * R81.
  *
  * @param stored The element.
  * @returns Its body, as a copy, and its headers.
  */
 export function unframe(stored: Uint8Array): Unframed {
-  return (stored[0] === OPEN_BRACE && holdsMark(stored) ? framed(stored) : null) ??
+  return (stored[0] === OPEN_BRACE && containsMark(stored) ? framed(stored) : null) ??
     { body: new Uint8Array(stored), headers: NO_HEADERS };
 }
 
@@ -62,7 +65,7 @@ function framed(stored: Uint8Array): Unframed | null {
     return null;
   }
   const { __bq_frame: mark, headers, body } = value;
-  // A text with half a surrogate pair never was a body.
+  // UTF-8 cannot encode a lone surrogate, so no publisher framed such a body.
   if (!mark || typeof body !== "string" || !body.isWellFormed()) return null;
   return {
     body: new TextEncoder().encode(body),
@@ -70,8 +73,8 @@ function framed(stored: Uint8Array): Unframed | null {
   };
 }
 
-/** Hops from underscore to underscore, of which a body has few. */
-function holdsMark(bytes: Uint8Array): boolean {
+/** Searches for the frame's mark by its first underscore. */
+function containsMark(bytes: Uint8Array): boolean {
   for (let at = bytes.indexOf(UNDERSCORE); at >= 0; at = bytes.indexOf(UNDERSCORE, at + 1)) {
     let match = at > 0 && bytes[at - 1] === MARK[0];
     for (let i = 1; match && i < MARK.length; i++) match = bytes[at - 1 + i] === MARK[i];
@@ -91,7 +94,7 @@ export class SplicedReservation implements Reserved {
 
   /**
    * @param delivery Its body ends in `"attempts":N}`, as {@linkcode lowered} gave it.
-   * @param endsAtMs When it ends.
+   * @param endsAtMs End of the lease, in Unix milliseconds.
    */
   constructor(delivery: Delivery, endsAtMs: number) {
     this.delivery = delivery;
@@ -100,10 +103,9 @@ export class SplicedReservation implements Reserved {
     this.memberLength = body.length + (allNines(body) ? 1 : 0);
   }
 
-  member(): Uint8Array {
+  member(allocate?: Allocate): Uint8Array {
     const { body } = this.delivery;
-    // From a pool, every byte of it written: a buffer of its own costs more than all of the rest here.
-    const member = Buffer.allocUnsafe(this.memberLength);
+    const member = allocate?.(this.memberLength) ?? new Uint8Array(this.memberLength);
     member.set(body);
     let digit = body.length - 2;
     if (this.memberLength === body.length) {
@@ -111,7 +113,7 @@ export class SplicedReservation implements Reserved {
       member[digit]!++;
       return member;
     }
-    // All nines: a one, and as many zeros.
+    // 99 becomes 100.
     member[digit + 2] = member[digit + 1]!;
     member[digit + 1] = ZERO;
     for (; member[digit] === NINE; digit--) member[digit] = ZERO;
@@ -127,16 +129,16 @@ function allNines(body: Uint8Array): boolean {
 }
 
 /**
- * Lowers the attempts at the end of a member by one, in its own bytes where it stays as long as it is.
+ * Lowers the attempts at the end of a member by one, in place if the length stays the same.
  *
- * @param member It ends in `"attempts":N}` with N of at least 1. The bytes are not shared with anybody.
+ * @param member It ends in `"attempts":N}` with N of at least 1. The caller owns the bytes.
  * @returns The job.
  */
 export function lowered(member: Uint8Array): Uint8Array {
   let digit = member.length - 2;
   for (; member[digit] === ZERO; digit--) member[digit] = NINE;
   member[digit]!--;
-  // What was a power of ten has one digit less.
+  // 100 becomes 99.
   const first = member[digit] === ZERO && digit < member.length - 2 && !isDigit(member[digit - 1]);
   if (!first) return member;
   const job = new Uint8Array(member.length - 1);

@@ -28,6 +28,8 @@ export {
   type NodeRedisCommandOptions,
   type NodeRedisLike,
 } from "./clients/node_redis.ts";
-export { type LegacyKeys, legacyKeys, type ZsetKeys, zsetKeys } from "./keys.ts";
-export { delayedScore } from "./layouts/scores.ts";
+export type { DenoRedisLike } from "./clients/deno_redis.ts";
+export { type LegacyKeys, legacyKeys } from "./layouts/legacy.ts";
+export { type ZsetKeys, zsetKeys } from "./layouts/zset.ts";
+export { delayedScore } from "./layouts/layout.ts";
 export { redisPolicy, type RedisPolicyOptions } from "./policy.ts";

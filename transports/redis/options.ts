@@ -1,5 +1,5 @@
 /**
- * Options of the Redis transport, and what of them a URL can say.
+ * The options of the Redis transport and its URL.
  *
  * @module
  */
@@ -8,7 +8,9 @@ import {
   BabelQueueError,
   type BrokerUrl,
   type BrokerUrlForm,
+  checkCredentials,
   checkOptions,
+  type CredentialsOption,
   oneOf,
   type OptionCheck,
   readBrokerUrl,
@@ -17,24 +19,27 @@ import {
 } from "@bq/core/transport";
 import type { RedisClientLike } from "./clients/adapt.ts";
 
-/** Options of ioredis, handed on as they are; for instance `sentinels`, `name`, `tls`, `password`, `family`. */
-export interface RedisClientOptions {
-  /** One of them. */
-  readonly [option: string]: unknown;
-}
+/**
+ * Options of ioredis, such as `sentinels`, `name`, `tls` and `family`. The transport connects and
+ * reconnects by itself, so the options for that are left out.
+ */
+export type RedisClientOptions = Omit<
+  import("ioredis").RedisOptions,
+  "lazyConnect" | "retryStrategy" | "sentinelRetryStrategy"
+>;
 
 /** Options of {@linkcode redis}. Give a `url`, or nodes of a `cluster`, or a `client` of your own. */
 export interface RedisOptions {
   /**
-   * Where the server is: `redis://`, or `rediss://` for TLS. Its query may hold `laravel`, `prefix`,
-   * `retry_after` (seconds or `null`) and `migration_batch_size`; options given beside it come first.
+   * URL of the server: `redis://`, or `rediss://` for TLS. Its query may have `laravel`, `prefix`,
+   * `retry_after` (seconds or `null`) and `migration_batch_size`. Options override the query.
    *
    * @default {"redis://localhost:6379/0"}
    */
   readonly url?: string;
   /**
-   * A ready client: of ioredis, iovalkey or node-redis (5 or newer), or anything with a raw call that
-   * returns bytes. It stays yours, so it is not closed with the transport.
+   * A ready client: ioredis, iovalkey, node-redis 5 or newer, `@db/redis`, or any object with a
+   * `call` that returns bytes. You own it: the transport does not close it.
    *
    * @default {undefined}
    */
@@ -53,57 +58,65 @@ export interface RedisOptions {
    */
   readonly clientOptions?: RedisClientOptions;
   /**
-   * `legacy`: two lists, as the other SDKs do it by themselves. `zset`: the layout of Laravel, with
-   * delays and a count of every delivery. Everybody on a queue needs the same one. Contract: R2.
+   * User and password, or a function that returns them before every dial: for rotated passwords and
+   * for tokens that expire. They override the login in the URL. With a function, a login that the
+   * server refuses on a reconnect is not fatal: the transport backs off and calls the function again.
+   *
+   * @default {"the login in the URL"}
+   */
+  readonly credentials?: CredentialsOption;
+  /**
+   * `legacy`: two lists, the default of the other SDKs. `zset`: the layout of Laravel, with delays
+   * and a count of every delivery. All services on a queue need the same layout. Contract: R2.
    *
    * @default {"legacy"}
    */
   readonly layout?: "legacy" | "zset";
   /**
-   * What stands before every key in the zset layout.
+   * Prefix of every key in the zset layout.
    *
    * @default {"queues:"}
    */
   readonly prefix?: string;
   /**
-   * How long a message is reserved before another worker gets it, in milliseconds, rounded up to whole
-   * seconds; above 1,000, since a score of whole seconds could not be moved forward within one. A worker extends it while its handler runs. Null: never, an operator has to act.
-   * Contract: R16, R49, R67.
+   * Length of a lease, in milliseconds: above 1,000, and rounded up to whole seconds. The worker
+   * extends it while the handler runs. With null a lease never ends, and an operator must requeue
+   * the messages of a dead worker. Contract: R16, R49, R67.
    *
    * @default {90000}
    */
   readonly retryAfterMs?: number | null;
   /**
-   * Most messages that one call brings back, of those that are due or whose reservation is over, and about a
-   * megabyte of them; the next calls bring more. -1 brings all in one call, as Laravel does: half a million
-   * keep the server from answering for seconds. Contract: R13, R69.
+   * Maximum number of due or expired messages that one call requeues. A call also stops at about a
+   * megabyte. With -1 it requeues all, as Laravel does, which can block the server for seconds.
+   * Contract: R13, R69.
    *
    * @default {1000}
    */
   readonly migrationBatchSize?: number;
   /**
-   * What the name of the processing list ends with, in the legacy layout. Contract: R60.
+   * Suffix of the processing list in the legacy layout. Contract: R60.
    *
    * @default {":processing"}
    */
   readonly processingSuffix?: string;
   /**
-   * How the zset layout counts a delivery: `splice` raises the digits and keeps every other byte,
-   * `cjson` writes what Laravel would, which turns `[]` into `{}` and rounds numbers. The value is the
-   * same to every SDK.
+   * The method that counts a delivery in the zset layout. `splice` raises the digits and keeps
+   * every other byte. `cjson` encodes the body as Laravel does, which turns `[]` into `{}` and
+   * rounds numbers. Every SDK reads the same count from both.
    *
    * @default {"splice"}
    */
   readonly reserve?: "splice" | "cjson";
   /**
-   * Most messages that one call reserves, as far as handlers are free. 1 for one at a time.
+   * Maximum number of messages that one call reserves, from 1 to 1,000.
    *
    * @default {64}
    */
   readonly batchSize?: number;
 }
 
-/** What a URL says about a server and how to log in, as options of ioredis. */
+/** Address and login from a URL, as options of ioredis. */
 export type ServerOptions = Readonly<Record<string, string | number | boolean | undefined>>;
 
 /** Options with every default filled in. */
@@ -112,6 +125,7 @@ export interface ResolvedOptions {
   readonly client: RedisClientLike | undefined;
   readonly cluster: readonly ServerOptions[] | undefined;
   readonly clientOptions: RedisClientOptions;
+  readonly credentials: CredentialsOption | undefined;
   readonly layout: "legacy" | "zset";
   readonly prefix: string;
   /** Whole seconds, or null. */
@@ -150,6 +164,7 @@ const CHECKS: { readonly [K in keyof Required<RedisOptions>]: OptionCheck } = {
     for (const [at, node] of (value as unknown[]).entries()) CHECKS.url(`${name}[${at}]`, node);
   },
   clientOptions: object,
+  credentials: (_, value) => void checkCredentials(value as CredentialsOption),
   layout: oneOf("legacy", "zset"),
   prefix: (name, value) => {
     if (typeof value !== "string") refuseOption(name, value, "a string");
@@ -177,16 +192,22 @@ const CHECKS: { readonly [K in keyof Required<RedisOptions>]: OptionCheck } = {
 /**
  * Checks the options, adds what the URL's query says, and fills in the defaults.
  *
- * @param given What was given.
+ * @param given The user's options.
  * @returns Every option, set.
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
  */
 export function resolveOptions(given: RedisOptions): ResolvedOptions {
   const options = checkOptions(given, CHECKS);
   refuseTwoPlaces(options);
-  const { server, said } = readUrl(options.url ?? "redis://localhost:6379/0");
-  checkOptions(said, CHECKS, "url.");
-  const all: RedisOptions = { ...said, ...options };
+  if (options.client !== undefined && options.credentials !== undefined) {
+    throw new BabelQueueError(
+      "invalid_option",
+      "Cannot use the options 'client' and 'credentials' together: a ready client logs in by itself",
+    );
+  }
+  const { server, fromQuery } = readUrl(options.url ?? "redis://localhost:6379/0");
+  checkOptions(fromQuery, CHECKS, "url.");
+  const all: RedisOptions = { ...fromQuery, ...options };
   const layout = all.layout ?? "legacy";
   refuseForeign(all, layout);
   const retryAfterMs = all.retryAfterMs === undefined ? 90_000 : all.retryAfterMs;
@@ -195,6 +216,7 @@ export function resolveOptions(given: RedisOptions): ResolvedOptions {
     client: all.client,
     cluster: all.cluster?.map((node) => serverOf(readBrokerUrl(node, FORM))),
     clientOptions: all.clientOptions ?? {},
+    credentials: all.credentials,
     layout,
     prefix: all.prefix ?? "queues:",
     retryAfter: retryAfterMs === null ? null : Math.ceil(retryAfterMs / 1_000),
@@ -205,8 +227,10 @@ export function resolveOptions(given: RedisOptions): ResolvedOptions {
   };
 }
 
-/** Reads what the query says about this transport; the rest of it is options of the client. Contract: R90. */
-function readUrl(text: string): { server: ServerOptions; said: RedisOptions } {
+/**
+ * Reads the transport's options from the query. Other parameters go to the client. Contract: R90.
+ */
+function readUrl(text: string): { server: ServerOptions; fromQuery: RedisOptions } {
   const url = readBrokerUrl(text, FORM);
   const query = new Map(url.query);
   const take = (name: string): string | null => {
@@ -223,7 +247,7 @@ function readUrl(text: string): { server: ServerOptions; said: RedisOptions } {
       refuseOption("url laravel", value, "one of 1, true, yes, on, 0, false, no, off");
     }
   }
-  // Left in the URL it would go to the client, which does not know it either.
+  // The client would silently ignore an option of the transport.
   for (const name of [...query.keys()]) {
     if (Object.hasOwn(CHECKS, name)) {
       refuseOption(`url ${name}`, query.get(name), "given as an option, not in the URL");
@@ -232,9 +256,9 @@ function readUrl(text: string): { server: ServerOptions; said: RedisOptions } {
   const zset = laravel.some((value) => /^(1|true|yes|on)$/i.test(value));
   return {
     server: serverOf({ ...url, query }),
-    said: {
+    fromQuery: {
       ...(zset ? { layout: "zset" } : {}),
-      // Without the layout that has one, a prefix would change nothing.
+      // Only the zset layout has a prefix.
       ...(prefix === null || !zset ? {} : { prefix }),
       ...(retryAfter === null ? {} : { retryAfterMs: secondsIn(retryAfter) }),
       ...(batch === null ? {} : { migrationBatchSize: Number(batch || NaN) }),
@@ -242,7 +266,7 @@ function readUrl(text: string): { server: ServerOptions; said: RedisOptions } {
   };
 }
 
-/** A URL as options of ioredis: it decodes some parts otherwise, and passes over what it cannot. */
+/** Converts a URL to options of ioredis, whose own URL parser decodes some parts wrongly. */
 function serverOf({ scheme, username, password, hosts, path, query }: BrokerUrl): ServerOptions {
   const [{ host, port }] = hosts;
   const family = query.get("family");

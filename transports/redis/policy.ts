@@ -1,24 +1,24 @@
 /**
- * How Redis settles, in both layouts.
+ * The settlement policy of Redis, for both layouts.
  *
  * @module
  */
 
 import type { SettlementPolicy } from "@bq/core/transport";
 
-/** What the rules of Redis depend on. */
+/** Options of {@linkcode redisPolicy}. */
 export interface RedisPolicyOptions {
   /** `legacy`: lists. `zset`: sorted sets, the layout of Laravel. */
   readonly layout: "legacy" | "zset";
 }
 
 /**
- * The rules of Redis: poison always becomes a record, whatever the switches say. The names are
+ * The rules of Redis: poison always becomes a record, even with dead-lettering off. The names are
  * logical; the zset layout adds its prefix in the transport.
  * Contract: the tables of bindings sections 2.6 and 3.1, R50, R76, R78.
  *
  * @param options `layout`: `zset` delays natively and needs `attempts` in the body; in `legacy` the
- * worker holds a message that is to be delayed.
+ * worker delays a message locally.
  * @returns The frozen policy.
  */
 export function redisPolicy(options: RedisPolicyOptions): SettlementPolicy {

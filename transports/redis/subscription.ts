@@ -1,3 +1,9 @@
+/**
+ * Receives, settles and extends the messages of one queue.
+ *
+ * @module
+ */
+
 import {
   BabelQueueError,
   closedError,
@@ -14,62 +20,55 @@ import {
   type TransportContext,
   unlessAborted,
 } from "@bq/core/transport";
+import { type Command, type PlainCommand, replyText } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError, isAnswer, isTransient, UnsentError } from "./errors.ts";
 import { FusedCalls } from "./fused_calls.ts";
 import { BlockingWait, Idle, type PollBackOff } from "./idle_wait.ts";
-import {
-  MAX_BATCH_BYTES,
-  type PlainCommand,
-  type QueueLayout,
-  type Reserved,
-} from "./layouts/layout.ts";
+import { MAX_BATCH_BYTES, type QueueLayout, type Reserved, scoreOf } from "./layouts/layout.ts";
 import { TokenPool } from "./layouts/legacy.ts";
-import { scoreOf } from "./layouts/scores.ts";
-import type { ScriptCall } from "./lua/script.ts";
-import { replyText } from "./reply.ts";
 
-/** Most receives at a time. */
-const MAX_LANES = 64;
-/** Fewest: while one call is on its way the next batch can be asked for. */
-const SMALLEST_LANES = 2;
-/** Length of a member from which it is acknowledged by a plain command, in bytes. */
+/** Maximum number of concurrent receives. */
+const MAX_CONCURRENT_RECEIVES = 64;
+/** The minimum: the server runs one call while the worker handles the result of the other. */
+const MIN_CONCURRENT_RECEIVES = 2;
+/** A plain command acknowledges members of at least this size, in bytes. */
 const LARGE_BYTES = 16_384;
 /** Batches over which the length of a body is averaged. */
-const BODIES_REMEMBERED = 4;
-/** Wait before a record is written again, in milliseconds. */
+const AVERAGED_BATCHES = 4;
+/** Interval between the tries of a settle that has its own command, in milliseconds. */
 const RETRY_INTERVAL_MS = 50;
 
-/** What a subscription works with. */
+/** The parts that a subscription needs. */
 export interface SubscriptionSetup {
   /** Name of the queue. */
   readonly queue: string;
-  /** How it lies in Redis. */
+  /** Its keys and commands. */
   readonly layout: QueueLayout;
   /** The connection. */
   readonly connection: BrokerConnection;
-  /** Time. */
+  /** Clock, random bytes and events. */
   readonly context: TransportContext;
-  /** What `subscribe` was told. */
+  /** The options of `subscribe`. */
   readonly options: SubscribeOptions;
   /** True when a reservation ends by itself. */
   readonly leases: boolean;
-  /** Most jobs of one call. */
+  /** Maximum number of jobs in one call. */
   readonly batchSize: number;
-  /** The sleeps of consumers that poll this queue. */
+  /** The back-off between polls of this queue. */
   readonly poll: PollBackOff;
-  /** Most deliveries; a snapshot's are counted. */
+  /** Maximum number of deliveries. It is finite for a snapshot. */
   readonly budget: number;
-  /** Called when a whole wait has brought nothing. */
+  /** Called when a wait ends without a message. */
   onEmpty?(): void;
   /** Called when the subscription has ended. */
   onClose(subscription: RedisSubscription): void;
 }
 
-/** A message in the worker's hands. */
+/** An unsettled delivery. */
 interface ReservedDelivery {
   readonly reserved: Reserved;
-  /** When its reservation ends, by `Clock.elapsed`. */
+  /** End of its lease, by `Clock.elapsed`. */
   untilMs: number;
 }
 
@@ -83,12 +82,11 @@ export class RedisSubscription implements Subscription {
   readonly #reserved: Map<Delivery, ReservedDelivery> = new Map();
   readonly #ending: () => void;
   #left: number;
-  /** How long a body is, as the last ones were. */
+  /** Average size of recent bodies, in bytes. */
   #bodyBytes = 1;
   readonly #open: Set<Promise<unknown>> = new Set();
   #closing: Promise<void> | undefined;
 
-  /** @param setup What it works with. */
   constructor(setup: SubscriptionSetup) {
     const { queue, layout, connection, context, options } = setup;
     const { clock } = context;
@@ -96,38 +94,38 @@ export class RedisSubscription implements Subscription {
     this.#left = setup.budget;
     if (setup.leases) this.extend = (delivery) => this.#extend(delivery);
     this.#calls = new FusedCalls({ queue, layout, connection, clock });
-    const { client } = connection;
     const { wakeKey: key } = layout;
-    if (key !== undefined && client.duplicate !== undefined) {
+    if (key !== undefined && connection.canBlock) {
       const [token] = new TokenPool(context.bytes).take(1);
       this.#blockingWait = new BlockingWait({
         connection,
-        duplicate: () => client.duplicate!(),
         key,
         wakeKey: `${key}:${token}`,
         reserve: setup.leases
           ? (max, withinMs) => layout.work(max, [], clock.now(), withinMs)
           : undefined,
-        emit: (event) => context.emit(event),
+        context,
         queue,
         giveBack: (jobs) => this.#awaited(this.#calls.giveBack(jobs)),
-        clock,
       });
     }
     this.#idle = new Idle((ms, max, signal) => this.#pause(ms, max, signal), clock);
     this.#ending = (): void => {
       this.#idle.end();
-      this.#blockingWait?.wake();
+      this.#blockingWait?.cancel();
     };
     options.receiving.addEventListener("abort", this.#ending, { once: true });
     if (options.receiving.aborted) this.#ending();
   }
 
-  /** The fewer messages one call brings, the more calls are under way; large messages come few at a time. */
+  /** Grows when one call returns few messages, as with large bodies. */
   get maxConcurrentReceives(): number {
     const { options: { prefetch }, batchSize } = this.#setup;
     const batch = Math.min(batchSize, Math.max(1, MAX_BATCH_BYTES / this.#bodyBytes));
-    return Math.max(SMALLEST_LANES, Math.min(MAX_LANES, Math.ceil(prefetch / batch)));
+    return Math.max(
+      MIN_CONCURRENT_RECEIVES,
+      Math.min(MAX_CONCURRENT_RECEIVES, Math.ceil(prefetch / batch)),
+    );
   }
 
   receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
@@ -162,7 +160,7 @@ export class RedisSubscription implements Subscription {
         reserved.untilMs,
       );
     } catch (error) {
-      // Nothing was settled, so that the worker can settle it in another way.
+      // The delivery is still unsettled, and the worker settles it again.
       if (error instanceof SettleWriteError) this.#reserved.set(delivery, reserved);
       throw error;
     }
@@ -182,7 +180,7 @@ export class RedisSubscription implements Subscription {
     options.receiving.removeEventListener("abort", this.#ending);
     const abort = (): void => {
       this.#calls.end(closedError(`settle a message of '${queue}'`, "the subscription is closed"));
-      void this.#blockingWait?.close();
+      this.#blockingWait?.close();
     };
     signal?.addEventListener("abort", abort, { once: true });
     if (signal?.aborted) abort();
@@ -190,7 +188,7 @@ export class RedisSubscription implements Subscription {
       await this.#calls.drained();
       await Promise.all([...this.#open]);
       if (!this.#calls.ended.aborted) await this.#giveBackAll();
-      await unlessAborted(this.#blockingWait?.close() ?? Promise.resolve(), signal, () => {});
+      this.#blockingWait?.close();
     } finally {
       signal?.removeEventListener("abort", abort);
       this.#calls.end(closedError(`use the subscription to '${queue}'`, "it is closed"));
@@ -198,7 +196,9 @@ export class RedisSubscription implements Subscription {
     }
   }
 
-  /** Nobody can settle these any more: another worker gets them now, not when the lease ends. */
+  /**
+   * Returns all unsettled deliveries, so that other workers need not wait for the leases to end.
+   */
   async #giveBackAll(): Promise<void> {
     const { layout, context: { clock } } = this.#setup;
     const left = [...this.#reserved.values()].filter(({ reserved }) =>
@@ -230,7 +230,7 @@ export class RedisSubscription implements Subscription {
       if (jobs.length === 0) continue;
       poll.reset();
       if (jobs.length === wanted) this.#idle.wake();
-      return this.#handOut(jobs);
+      return this.#deliver(jobs);
     }
   }
 
@@ -246,7 +246,7 @@ export class RedisSubscription implements Subscription {
     }
   }
 
-  #handOut(jobs: readonly Reserved[]): readonly Delivery[] {
+  #deliver(jobs: readonly Reserved[]): readonly Delivery[] {
     const { clock } = this.#setup.context;
     let bytes = 0;
     for (const reserved of jobs) {
@@ -254,8 +254,8 @@ export class RedisSubscription implements Subscription {
       const untilMs = reserved.endsAtMs - clock.now() + clock.elapsed();
       this.#reserved.set(reserved.delivery, { reserved, untilMs });
     }
-    this.#bodyBytes += (bytes / jobs.length - this.#bodyBytes) / BODIES_REMEMBERED;
-    // Too late for whoever waited: closing gives back what is reserved.
+    this.#bodyBytes += (bytes / jobs.length - this.#bodyBytes) / AVERAGED_BATCHES;
+    // While the subscription closes, `close` returns these messages to the queue.
     return this.#over ? [] : jobs.map(({ delivery }) => delivery);
   }
 
@@ -269,11 +269,11 @@ export class RedisSubscription implements Subscription {
   async #deadLetter(
     reserved: ReservedDelivery,
     settlement: Extract<Settlement, { kind: "deadLetter" }>,
-  ): Promise<"settled" | "expired"> {
+  ): Promise<SettleResult> {
     const { layout } = this.#setup;
     try {
       return await this.#awaited(
-        this.#insist(layout.deadLetter(reserved.reserved, settlement), reserved),
+        this.#sendUntilLeaseEnds(layout.deadLetter(reserved.reserved, settlement), reserved),
       );
     } catch (error) {
       throw new SettleWriteError(
@@ -286,15 +286,15 @@ export class RedisSubscription implements Subscription {
   async #acknowledge(
     command: PlainCommand,
     reserved: ReservedDelivery,
-  ): Promise<"settled" | "expired"> {
+  ): Promise<SettleResult> {
     try {
-      return await this.#awaited(this.#insist(command, reserved));
+      return await this.#awaited(this.#sendUntilLeaseEnds(command, reserved));
     } catch (error) {
       throw connectionError(`acknowledge a message of '${this.#setup.queue}'`, error);
     }
   }
 
-  /** Closing waits for it. */
+  /** Makes `close` wait for the work. */
   async #awaited<T>(work: Promise<T>): Promise<T> {
     const quiet = work.catch(() => {});
     this.#open.add(quiet);
@@ -305,16 +305,18 @@ export class RedisSubscription implements Subscription {
     }
   }
 
-  /** A gated write may be tried again until its reservation ends. */
-  async #insist(
-    what: ScriptCall | PlainCommand,
+  /**
+   * Retries a settle until its lease ends. The command checks the reservation, so a retry is safe.
+   */
+  async #sendUntilLeaseEnds(
+    command: Command,
     reserved: ReservedDelivery,
-  ): Promise<"settled" | "expired"> {
+  ): Promise<SettleResult> {
     const { connection, context: { clock } } = this.#setup;
     let uncertain = false;
     for (;;) {
       try {
-        return await unlessAborted(connection.send(what), this.#calls.ended) === 1 || uncertain
+        return await unlessAborted(connection.send(command), this.#calls.ended) === 1 || uncertain
           ? "settled"
           : "expired";
       } catch (error) {
@@ -350,7 +352,7 @@ export class RedisSubscription implements Subscription {
   }
 }
 
-/** What to do about an answer that does not say it. */
+/** Returns advice for a failed dead-letter write. */
 function hintFor(error: unknown): string {
   return messageOf(error).startsWith("CROSSSLOT")
     ? "; in a Redis Cluster the dead-letter queue needs the hash tag of its queue in its name"

@@ -1,3 +1,9 @@
+/**
+ * The Redis transport: it ties connection, layout, publishers and subscriptions together.
+ *
+ * @module
+ */
+
 import {
   assertQueueName,
   BabelQueueError,
@@ -19,39 +25,37 @@ import {
   type TransportContext,
   unlessAborted,
 } from "@bq/core/transport";
-import { Neighbours, requeueUnexpiring, sizeOf, waiting } from "./admin.ts";
+import { Buffer } from "node:buffer";
+import { assertOneSlot, peekAt, requeueUnexpiring, ServerChecks, sizeOf } from "./admin.ts";
 import type { RedisClient } from "./client.ts";
 import { adapted } from "./clients/adapt.ts";
-import { KeptClient } from "./clients/kept.ts";
-import { ownClients } from "./clients/own.ts";
-import { assertBytes, BrokerConnection } from "./connection.ts";
-import { connectionError } from "./errors.ts";
+import { ioredisFactory } from "./clients/ioredis.ts";
+import { BrokerConnection, type ClientSource } from "./connection.ts";
+import { connectionError, openError } from "./errors.ts";
 import { PollBackOff } from "./idle_wait.ts";
-import { assertOneSlot, zsetKeys } from "./keys.ts";
 import type { Layout, QueueLayout } from "./layouts/layout.ts";
 import { legacyLayout } from "./layouts/legacy.ts";
-import { zsetLayout } from "./layouts/zset.ts";
+import { zsetKeys, zsetLayout } from "./layouts/zset.ts";
 import { type RedisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
-import { Publishing } from "./publisher.ts";
+import { Publisher } from "./publisher.ts";
 import { RedisSubscription } from "./subscription.ts";
 
-/** The transport made by {@linkcode redis}: it can look at and count its queues. */
+/** The transport that {@linkcode redis} makes. */
 export interface RedisTransport extends Transport {
   /**
-   * Looks at what waits, what is delayed and what is in flight, in this order, without removing any.
-   * What is in flight in the zset layout is shown as it is reserved: with this delivery counted.
+   * Lists ready, delayed and in-flight messages, in this order, and removes none. In the zset
+   * layout the `attempts` of an in-flight message include the current delivery.
    */
   peek(queue: string, options?: PeekOptions): AsyncIterable<Peeked>;
   /** Counts a queue, at one moment; a dead-letter queue is a queue like any other. */
   size(queue: string): Promise<QueueSize>;
   /**
-   * Puts back what is in flight and never comes back by itself: what consumers with `retryAfterMs: null`
-   * left, and, on the legacy layout, what consumers of other programs that write no deadlines left in the
-   * processing list. Only while every consumer of the queue is stopped: what one of them still works on
-   * would be handled twice. Contract: R70, R79.
+   * Requeues in-flight messages that have no deadline. Consumers with `retryAfterMs: null` leave
+   * such messages, and so do some other SDKs on the legacy layout. Stop every consumer of the queue
+   * first, or their messages are handled twice. Contract: R70, R79.
    *
    * @param queue Name of the queue.
-   * @returns How many messages had no deadline.
+   * @returns The number of messages without a deadline.
    */
   requeueUnexpiring(queue: string): Promise<number>;
 }
@@ -60,7 +64,7 @@ export interface RedisTransport extends Transport {
  * Makes a transport on Redis or Valkey.
  *
  * @param options A URL, or {@linkcode RedisOptions}.
- * @returns The transport, to be handed to {@linkcode BabelQueue}.
+ * @returns The transport for {@linkcode BabelQueue}.
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound; also for a client that
  * cannot return bytes.
  *
@@ -86,20 +90,21 @@ class OnRedis implements RedisTransport {
   readonly #given: RedisClient | undefined;
   readonly #layout: Layout;
   readonly #queues: Map<string, QueueLayout> = new Map();
-  readonly #publishing: Map<string, Publishing> = new Map();
+  readonly #publishers: Map<string, Publisher> = new Map();
   readonly #polls: Map<string, PollBackOff> = new Map();
   readonly #subscriptions: Set<RedisSubscription> = new Set();
   readonly #closing: AbortController = new AbortController();
   #context: TransportContext | undefined;
   #connection: BrokerConnection | undefined;
-  #neighbours: Neighbours | undefined;
-  #saidHeaders = false;
+  #checks: ServerChecks | undefined;
+  #warnedOfHeaders = false;
 
   constructor(options: ResolvedOptions) {
     this.#options = options;
     this.#given = options.client === undefined ? undefined : adapted(options.client);
-    this.#layout = options.layout === "zset" ? zsetLayout(options) : legacyLayout({
-      ...options,
+    const pooled = { ...options, allocate: Buffer.allocUnsafe };
+    this.#layout = options.layout === "zset" ? zsetLayout(pooled) : legacyLayout({
+      ...pooled,
       bytes: (length) => this.#context!.bytes(length),
     });
     this.capabilities = this.#layout.capabilities;
@@ -112,24 +117,21 @@ class OnRedis implements RedisTransport {
     }
     options.signal?.throwIfAborted();
     this.#context = context;
-    let client: RedisClient | undefined;
+    let connection: BrokerConnection | undefined;
     try {
-      client = this.#given ?? await this.#own(context);
-      // A client that was handed in may go on connecting: it stays his who made it.
-      await unlessAborted(client.connect?.() ?? Promise.resolve(), options.signal);
-      await unlessAborted(assertBytes(client), options.signal);
+      connection = new BrokerConnection(await this.#clientSource(), context);
+      await unlessAborted(connection.open(), options.signal);
       options.signal?.throwIfAborted();
-      this.#connection = new BrokerConnection(
-        client,
-        context.clock,
-        (up, error) => this.#report(up, error),
-      );
-      this.#neighbours = new Neighbours(this.#connection, context.emit.bind(context));
+      if (this.#closing.signal.aborted) throw cannotOpen("Redis", true);
+      this.#connection = connection;
+      this.#checks = new ServerChecks(connection, context.emit.bind(context));
     } catch (error) {
       this.#context = undefined;
-      if (this.#given === undefined) await client?.close?.();
+      await connection?.close();
       if (error instanceof BabelQueueError) throw error;
-      throw connectionError("connect to Redis", error);
+      const { server, cluster, clientOptions } = this.#options;
+      const tls = Boolean(clientOptions.tls ?? (cluster?.[0] ?? server)["tls"]);
+      throw openError(error, this.#given === undefined ? tls : undefined);
     }
   }
 
@@ -141,21 +143,21 @@ class OnRedis implements RedisTransport {
     const { context, connection } = this.#open(`publish to '${queue}'`);
     const layout = this.#queue(queue);
     refuseDelays(queue, messages, this.capabilities.publishDelay);
-    if (!this.#saidHeaders && !this.capabilities.headers) this.#tellOfHeaders(queue, messages);
+    if (!this.#warnedOfHeaders && !this.capabilities.headers) this.#warnOfHeaders(queue, messages);
     options.signal?.throwIfAborted();
-    let publishing = this.#publishing.get(queue);
-    if (publishing === undefined) {
+    let publisher = this.#publishers.get(queue);
+    if (publisher === undefined) {
       const { clock } = context;
-      publishing = new Publishing({
+      publisher = new Publisher({
         queue,
         layout,
         connection,
         clock,
         closing: this.#closing.signal,
       });
-      this.#publishing.set(queue, publishing);
+      this.#publishers.set(queue, publisher);
     }
-    return await publishing.publish(messages, options.signal);
+    return await publisher.publish(messages, options.signal);
   }
 
   async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
@@ -164,9 +166,9 @@ class OnRedis implements RedisTransport {
     const poll = this.#polls.get(queue) ?? new PollBackOff();
     this.#polls.set(queue, poll);
     const budget = options.snapshot
-      ? await this.#waiting(queue, layout, connection, context)
+      ? await this.#snapshotSize(queue, layout, connection, context)
       : Infinity;
-    if (!options.snapshot) void this.#neighbours?.lookAtEviction(layout);
+    if (!options.snapshot) void this.#checks?.checkEviction(layout);
     const subscription = new RedisSubscription({
       queue,
       layout,
@@ -177,7 +179,7 @@ class OnRedis implements RedisTransport {
       batchSize: this.#options.batchSize,
       poll,
       budget,
-      onEmpty: () => void this.#neighbours?.lookForPrefix(queue, layout, this.#zsetReady(queue)),
+      onEmpty: () => void this.#checks?.checkPrefix(queue, layout, this.#zsetReady(queue)),
       onClose: (closed) => this.#subscriptions.delete(closed),
     });
     this.#subscriptions.add(subscription);
@@ -188,7 +190,7 @@ class OnRedis implements RedisTransport {
     const { connection } = this.#open(`peek at '${queue}'`);
     const layout = this.#queue(queue);
     try {
-      yield* waiting(connection, layout, this.#layout.shown, options.max ?? 100);
+      yield* peekAt(connection, layout, this.#layout.unpack, options.max ?? 100);
     } catch (error) {
       throw connectionError(`peek at '${queue}'`, error);
     }
@@ -220,18 +222,17 @@ class OnRedis implements RedisTransport {
     const connection = this.#connection;
     this.#connection = undefined;
     this.#context = undefined;
-    connection?.detach();
-    if (this.#given !== undefined || connection === undefined) return;
-    await unlessAborted(Promise.resolve(connection.client.close?.()), options.signal, () => {});
+    await unlessAborted(Promise.resolve(connection?.close()), options.signal, () => {});
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }
 
-  async #own({ clock, random }: TransportContext): Promise<RedisClient> {
-    const make = await ownClients(this.#options);
-    return new KeptClient({ clock, random, make, cluster: this.#clustered });
+  async #clientSource(): Promise<ClientSource> {
+    if (this.#given !== undefined) return { user: this.#given };
+    const rotates = typeof this.#options.credentials === "function";
+    return { make: await ioredisFactory(this.#options), rotates };
   }
 
   #open(verb: string): { context: TransportContext; connection: BrokerConnection } {
@@ -241,7 +242,7 @@ class OnRedis implements RedisTransport {
     throw notOpen(verb, "Redis", this.#closing.signal.aborted);
   }
 
-  /** The keys of a queue; in a cluster they have to be in one slot. Contract: R3. */
+  /** Returns the layout of a queue. In a cluster its keys must be in one slot. Contract: R3. */
   #queue(name: string): QueueLayout {
     let queue = this.#queues.get(name);
     if (queue === undefined) {
@@ -253,7 +254,7 @@ class OnRedis implements RedisTransport {
     return queue;
   }
 
-  /** What the ready list is called in Laravel's layout. */
+  /** Returns the name of the ready list in Laravel's layout. */
   #zsetReady(queue: string): string {
     return zsetKeys(queue, this.#options.layout === "zset" ? this.#options.prefix : undefined)
       .ready;
@@ -263,11 +264,11 @@ class OnRedis implements RedisTransport {
     return this.#options.cluster !== undefined || this.#given?.cluster === true;
   }
 
-  /** Dropping them is no error, and saying it each time would drown the rest. Contract: R5. */
-  #tellOfHeaders(queue: string, messages: readonly Outgoing[]): void {
+  /** Warns once that the layout drops headers. Contract: R5. */
+  #warnOfHeaders(queue: string, messages: readonly Outgoing[]): void {
     const some = messages.some((message) => Object.keys(outgoingHeaders(message) ?? {}).length > 0);
     if (!some) return;
-    this.#saidHeaders = true;
+    this.#warnedOfHeaders = true;
     this.#context?.emit({
       type: "warning",
       code: "headersDropped",
@@ -276,8 +277,8 @@ class OnRedis implements RedisTransport {
     });
   }
 
-  /** How many messages can be received now, once everything that is due is back. */
-  async #waiting(
+  /** Migrates all due messages, and returns the number of ready ones. */
+  async #snapshotSize(
     queue: string,
     layout: QueueLayout,
     connection: BrokerConnection,
@@ -286,7 +287,7 @@ class OnRedis implements RedisTransport {
     try {
       const before = await sizeOf(connection, layout);
       let { ready } = before;
-      // One call brings a bounded number back; what others publish meanwhile ends this too.
+      // One call migrates a limited number. `left` ends the loop even while others publish.
       let left = before.delayed + before.inFlight;
       for (;;) {
         await connection.run(layout.work(0, [], clock.now()));
@@ -298,11 +299,5 @@ class OnRedis implements RedisTransport {
     } catch (error) {
       throw connectionError(`subscribe to '${queue}'`, error);
     }
-  }
-
-  #report(up: boolean, error: Error | undefined): void {
-    this.#context?.emit(
-      up ? { type: "connected" } : { type: "disconnected", ...(error ? { error } : {}) },
-    );
   }
 }

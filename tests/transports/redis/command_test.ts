@@ -8,13 +8,17 @@ import { Buffer } from "node:buffer";
 import { tracingChannel } from "node:diagnostics_channel";
 import { Redis } from "ioredis";
 import type { RedisArgument, RedisClient } from "@bq/redis";
-import { resolveOptions } from "../../../transports/redis/options.ts";
-import { ownClient } from "../../../transports/redis/clients/own.ts";
+import { type ResolvedOptions, resolveOptions } from "../../../transports/redis/options.ts";
+import { ioredisFactory } from "../../../transports/redis/clients/ioredis.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const COMMANDS = "ioredis:command";
 const TEXT = "the text of a body";
+
+async function ownClient(options: ResolvedOptions): Promise<RedisClient> {
+  return await (await ioredisFactory(options))(new AbortController().signal, false);
+}
 
 /** A body that notices when a text is made of it. */
 class Watched {

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import type { Clock } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
-import { redis } from "@bq/redis";
+import { redis, type RedisTransport } from "@bq/redis";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
@@ -90,15 +90,22 @@ function counting(): { clock: Clock; slept: number[] } {
   };
 }
 
+/** Opens on the system clock, so that the dial has its real time-out, then changes the clock. */
+async function openWith(transport: RedisTransport, later: Clock): Promise<void> {
+  const clock = { ...systemClock };
+  await transport.open({ clock, random: () => 0, bytes: randomBytes, emit: () => {} });
+  Object.assign(clock, later);
+}
+
 test(
   "V223 polling grows from 100 to 1,000 ms, ends with its time, and begins anew after a message",
   async () => {
     const queue = freshQueue();
-    const { given, close } = clientOf({ broker: broker(), layout: "legacy", client: "ioredis" });
+    const { given, close } = clientOf({ broker: broker(), layout: "legacy", client: "raw" });
     const transport = redis({ layout: "legacy", ...given });
     const { clock, slept } = counting();
     try {
-      await transport.open({ clock, random: () => 0, bytes: randomBytes, emit: () => {} });
+      await openWith(transport, clock);
       const subscription = await transport.subscribe(queue, {
         prefetch: 1,
         receiving: new AbortController().signal,
@@ -124,7 +131,7 @@ test(
 
 test("a receive that filled its slots wakes the one that sleeps", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "legacy" });
-  const { given, close } = clientOf({ broker: broker(), layout: "legacy", client: "ioredis" });
+  const { given, close } = clientOf({ broker: broker(), layout: "legacy", client: "raw" });
   const transport = redis({ layout: "legacy", ...given });
   const sleeps: (() => void)[] = [];
   const sleep: Clock["sleep"] = (_, signal) =>
@@ -133,8 +140,7 @@ test("a receive that filled its slots wakes the one that sleeps", async () => {
       signal?.addEventListener("abort", () => resolve(), { once: true });
     });
   try {
-    const clock = { ...systemClock, sleep };
-    await transport.open({ clock, random: () => 0, bytes: randomBytes, emit: () => {} });
+    await openWith(transport, { ...systemClock, sleep });
     const subscription = await transport.subscribe(fixture.queue, {
       prefetch: 2,
       receiving: new AbortController().signal,

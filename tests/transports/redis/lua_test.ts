@@ -7,6 +7,9 @@ import { child, platformPath, test } from "../../fixtures/harness.ts";
 
 const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
 const FOLDER = `${ROOT}transports/redis/lua/`;
+const FILES = readdirSync(FOLDER, { recursive: true, encoding: "utf8" }).filter((file) =>
+  file.endsWith(".lua")
+);
 
 test("the generated scripts are those of lua/*.lua", async () => {
   const { code, stderr } = await child("deno", [
@@ -20,10 +23,10 @@ test("the generated scripts are those of lua/*.lua", async () => {
 }, { ignore: platformPath("deno") === null });
 
 test("every script says what it is for, its keys, its arguments, its result and what is atomic", () => {
-  for (const name of readdirSync(FOLDER).filter((file) => file.endsWith(".lua"))) {
+  for (const name of FILES) {
     const source = readFileSync(FOLDER + name, "utf8");
     assert.match(source, /^-- [A-Z]/, name);
-    if (name.startsWith("_")) continue;
+    if (name.startsWith("parts")) continue;
     for (const part of ["KEYS", "Returns", "Atomic"]) {
       assert.match(source, new RegExp(`^-- ${part} `, "m"), `${name}: ${part}`);
     }
@@ -32,7 +35,7 @@ test("every script says what it is for, its keys, its arguments, its result and 
 });
 
 test("no script names a key by itself", () => {
-  for (const name of readdirSync(FOLDER).filter((file) => file.endsWith(".lua"))) {
+  for (const name of FILES) {
     const source = readFileSync(FOLDER + name, "utf8");
     for (const [call] of source.matchAll(/redis\.p?call\('[A-Z]+', *'[^']*'/g)) {
       assert.fail(`${name}: ${call}`);

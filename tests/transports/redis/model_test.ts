@@ -6,8 +6,12 @@
 
 import assert from "node:assert/strict";
 import * as fc from "fast-check";
-import { LEGACY_DEAD_LETTER, LEGACY_WORK } from "../../../transports/redis/lua/legacy.ts";
-import { ZSET_DEAD_LETTER, ZSET_WORK } from "../../../transports/redis/lua/zset.ts";
+import {
+  LEGACY_DEAD_LETTER,
+  LEGACY_WORK,
+  ZSET_DEAD_LETTER,
+  ZSET_WORK,
+} from "../../../transports/redis/lua/scripts.ts";
 import {
   absentRedis,
   aroundFile,

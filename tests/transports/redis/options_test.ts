@@ -5,7 +5,7 @@ import { BabelQueueError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { redis, type RedisOptions } from "@bq/redis";
 import { resolveOptions } from "../../../transports/redis/options.ts";
-import { slotOf } from "../../../transports/redis/keys.ts";
+import { slotOf } from "../../../transports/redis/admin.ts";
 import { test } from "../../fixtures/harness.ts";
 import { randomBytes } from "./fixture.ts";
 
@@ -94,6 +94,7 @@ test("the defaults are the contract's", () => {
     server: { host: "localhost", port: 6379, db: 0 },
     client: undefined,
     cluster: undefined,
+    credentials: undefined,
     clientOptions: {},
     layout: "legacy",
     prefix: "queues:",

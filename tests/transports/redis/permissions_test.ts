@@ -6,9 +6,7 @@ import { createServer } from "node:net";
 import { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { redis, type RedisTransport } from "@bq/redis";
-import * as legacy from "../../../transports/redis/lua/legacy.ts";
-import * as shared from "../../../transports/redis/lua/shared.ts";
-import * as zset from "../../../transports/redis/lua/zset.ts";
+import * as scripts from "../../../transports/redis/lua/scripts.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { randomBytes } from "./fixture.ts";
@@ -23,7 +21,7 @@ const CONTEXT = { clock: systemClock, random: () => 0, bytes: randomBytes, emit:
 
 test("the documentation names every command that is sent", () => {
   const named = new Set(PERMISSIONS.match(/\b[A-Z]{3,}\b/g));
-  const sources = [...Object.values(legacy), ...Object.values(shared), ...Object.values(zset)]
+  const sources = Object.values(scripts)
     .map(({ source }) => source).join("\n");
   const called = [...sources.matchAll(/redis\.p?call\('([A-Z]+)'/g)].map((match) => match[1]!);
   assert.ok(called.length > 20);

@@ -3,10 +3,10 @@
 import assert from "node:assert/strict";
 import {
   connectionError,
+  type ErrorKind,
+  errorKindOf,
   publishesLater,
   settlesLater,
-  type Trouble,
-  troubleOf,
 } from "../../../transports/redis/errors.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -14,7 +14,7 @@ import { test } from "../../fixtures/harness.ts";
 const wrapped = (text: string): string =>
   `ERR Error running script (call to f_0123): @user_script:31: @user_script: 31: -${text}`;
 
-const TEXTS: readonly (readonly [text: string, trouble: Trouble])[] = [
+const TEXTS: readonly (readonly [text: string, kind: ErrorKind])[] = [
   ["READONLY You can't write against a read only replica.", "redial"],
   ["-READONLY You can't write against a read only replica.", "redial"],
   [wrapped("READONLY You can't write against a read only replica."), "redial"],
@@ -45,7 +45,7 @@ const TEXTS: readonly (readonly [text: string, trouble: Trouble])[] = [
 ];
 
 test("every text that a server or a client gives has its place in the table", () => {
-  for (const [text, trouble] of TEXTS) assert.equal(troubleOf(new Error(text)), trouble, text);
+  for (const [text, kind] of TEXTS) assert.equal(errorKindOf(new Error(text)), kind, text);
 });
 
 test("a settle waits for what passes; one that writes tells of a full server at once", () => {

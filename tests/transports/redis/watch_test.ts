@@ -7,7 +7,7 @@ import { systemClock } from "@bq/core/codec";
 import { redis } from "@bq/redis";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { latin } from "../../fixtures/bytes.ts";
-import { Watch } from "../../../transports/redis/connection.ts";
+import { ReplyWatchdog } from "../../../transports/redis/connection.ts";
 import { absentRedis, brokerOfFile, startProxy, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { randomBytes } from "./fixture.ts";
@@ -39,7 +39,7 @@ function stepped(): { clock: Clock; slept: number[]; step(): Promise<void> } {
 test("a connection counts as broken when no answer came in ten seconds, and some are due", async () => {
   const { clock, slept, step } = stepped();
   const silent: string[] = [];
-  const watch = new Watch(clock, ({ message }) => silent.push(message));
+  const watch = new ReplyWatchdog(clock, ({ message }) => silent.push(message));
   watch.sent();
   for (let look = 0; look < 3; look++) await step();
   // Any answer will do: answers come in the order of the commands.
@@ -48,7 +48,7 @@ test("a connection counts as broken when no answer came in ten seconds, and some
   for (let look = 0; look < 4; look++) await step();
   assert.deepEqual(silent, []);
   await step();
-  assert.deepEqual(silent, ["Cannot hear of Redis: no answer within 10000 ms"]);
+  assert.deepEqual(silent, ["Cannot reach Redis: no answer within 10000 ms"]);
   watch.answered();
   const looks = slept.length;
   await step();

@@ -1,13 +1,20 @@
+/**
+ * Recognises the user's client by its shape and picks its adapter.
+ *
+ * @module
+ */
+
 import { BabelQueueError } from "@bq/core/transport";
 import type { RedisClient } from "../client.ts";
+import { denoRedisClient, type DenoRedisLike } from "./deno_redis.ts";
 import { ioredisClient, type IoredisLike } from "./ioredis.ts";
 import { nodeRedisClient, type NodeRedisLike } from "./node_redis.ts";
 
 /** A client that `redis({ client })` takes. */
-export type RedisClientLike = RedisClient | IoredisLike | NodeRedisLike;
+export type RedisClientLike = RedisClient | IoredisLike | NodeRedisLike | DenoRedisLike;
 
 /**
- * Finds out what kind of client it was given and adapts it.
+ * Adapts a client to {@linkcode RedisClient}.
  *
  * @throws {BabelQueueError} `invalid_option` when the client cannot give replies as bytes, or is none.
  */
@@ -17,6 +24,8 @@ export function adapted(client: unknown): RedisClient {
     typeof (client as Record<string, unknown>)[name] === "function";
   if (has("callBuffer")) return ioredisClient(client as IoredisLike);
   if (has("withTypeMapping")) return nodeRedisClient(client as NodeRedisLike);
+  // node-redis 4 has sendCommand() too, but no close().
+  if (has("sendCommand") && has("close")) return denoRedisClient(client as DenoRedisLike);
   if (has("sendCommand")) {
     refuse("this version of node-redis turns replies into text; version 5 or newer is needed");
   }
@@ -27,7 +36,7 @@ export function adapted(client: unknown): RedisClient {
     );
   }
   if (has("call")) return client as RedisClient;
-  refuse("it has neither callBuffer(), withTypeMapping() nor call()");
+  refuse("it has neither callBuffer(), sendCommand() nor call()");
 }
 
 function refuse(why: string): never {

@@ -1,9 +1,20 @@
+/**
+ * The adapter for ioredis and iovalkey, and the ioredis clients that the transport makes itself.
+ *
+ * @module
+ */
+
+import { askCredentials, importClient } from "@bq/core/transport";
+import type { RedisOptions } from "ioredis";
 import { Buffer } from "node:buffer";
+import { tracingChannel } from "node:diagnostics_channel";
 import type { ConnectionListener, RedisArgument, RedisClient, RedisReply } from "../client.ts";
+import type { ClientFactory } from "../connection.ts";
+import type { ResolvedOptions, ServerOptions } from "../options.ts";
 
 /**
- * The part of `ioredis`, `iovalkey` and their `Cluster` that is used. Structural, so that any of their
- * versions serves without this package depending on it.
+ * The part of `ioredis`, `iovalkey` and their `Cluster` that the transport uses. It is structural,
+ * so any version fits.
  */
 export interface IoredisLike {
   /** `wait`, `connecting`, `ready`, `reconnecting`, `end` … */
@@ -16,7 +27,7 @@ export interface IoredisLike {
   connect(): Promise<unknown>;
   /** Disconnects at once. */
   disconnect(reconnect?: boolean): void;
-  /** Makes another one like it; a `Cluster` takes nodes first. */
+  /** Makes a client with the same options. A `Cluster` takes nodes first. */
   duplicate(...args: unknown[]): unknown;
   /** Listens to `ready`, `close`, `end` and `error`. */
   on(event: string, listener: (...args: unknown[]) => void): unknown;
@@ -24,18 +35,18 @@ export interface IoredisLike {
   off(event: string, listener: (...args: unknown[]) => void): unknown;
 }
 
-/** What a connection for blocking commands does differently: it fails at once, and is then replaced. */
+/** Options of a blocking connection. It does not reconnect: the transport replaces it. */
 const BLOCKING = {
   lazyConnect: true,
-  // Its first command waits for the connection that it makes.
+  // Commands wait for the connection.
   enableOfflineQueue: true,
   retryStrategy: (): null => null,
-  // A Sentinel that is silent makes room for the next one.
+  // After this time ioredis asks the next Sentinel.
   sentinelCommandTimeout: 1_000,
   sentinelRetryStrategy: (): null => null,
   maxRetriesPerRequest: 0,
   autoResendUnfulfilledCommands: false,
-  // It blocks for a second at a time.
+  // A command blocks for up to a second.
   commandTimeout: undefined,
   disconnectTimeout: 200,
 };
@@ -45,37 +56,23 @@ const BLOCKING = {
  * transport.
  *
  * @param client A `Redis` or a `Cluster`.
- * @returns The surface that the transport uses.
+ * @returns The adapted client.
  */
 export function ioredisClient(client: IoredisLike): RedisClient {
-  return client.isCluster === true ? new Ioredis(client) : new Redialled(client);
-}
-
-/** What is done to a client, and to each that it is duplicated to, before its first command. */
-export type Prepare = (client: IoredisLike) => IoredisLike;
-
-/**
- * Adapts a client that belongs to the transport alone.
- *
- * @param client A `Redis` or a `Cluster`, made by the transport.
- * @param prepare What is done to it.
- */
-export function ownedIoredis(client: IoredisLike, prepare: Prepare): RedisClient {
-  return new Ioredis(client, prepare);
+  return client.isCluster === true ? new Ioredis(client) : new SingleServer(client);
 }
 
 class Ioredis implements RedisClient {
   readonly cluster: boolean;
   protected readonly client: IoredisLike;
   protected readonly failed = (error: unknown): void => {
-    this.#lastError = error as Error;
+    // A cluster wraps the reason, such as a wrong password, in an error about its slots.
+    this.#lastError = (error as { lastNodeError?: Error }).lastNodeError ?? error as Error;
   };
-  readonly #prepare: Prepare;
   #lastError: Error | undefined;
 
-  constructor(client: IoredisLike, prepare: Prepare = (same) => same) {
-    this.client = prepare(client);
-    this.#prepare = prepare;
+  constructor(client: IoredisLike) {
+    this.client = client;
     this.cluster = client.isCluster === true;
   }
 
@@ -100,10 +97,10 @@ class Ioredis implements RedisClient {
     try {
       if (status === "wait") await this.client.connect();
       else await this.#becomesReady();
-      // It goes on with database 0 when the one that was asked for is refused.
+      // ioredis continues on database 0 when the server refuses the database.
       if (/DB index|SELECT/.test(this.#lastError?.message ?? "")) throw this.#lastError;
     } catch (error) {
-      // The client only says that the connection was closed; the event before it said why.
+      // The rejection only says "closed". The last error event has the reason.
       throw this.#lastError ?? error;
     } finally {
       this.client.off("error", this.failed);
@@ -124,7 +121,7 @@ class Ioredis implements RedisClient {
       })
       : this.client.duplicate(BLOCKING);
     (copy as IoredisLike).on("error", () => {});
-    return new Blocking(copy as IoredisLike, this.#prepare);
+    return new Ioredis(copy as IoredisLike);
   }
 
   onConnection(listener: ConnectionListener): () => void {
@@ -149,7 +146,7 @@ class Ioredis implements RedisClient {
     const { promise, resolve } = Promise.withResolvers<void>();
     client.on("end", () => resolve());
     client.disconnect();
-    // Only a connection that is there tells its end.
+    // Only a client with a socket emits `end`.
     return status === "ready" || status === "connect" || status === "connecting"
       ? promise
       : Promise.resolve();
@@ -171,8 +168,8 @@ class Ioredis implements RedisClient {
   }
 }
 
-/** A client of the user's on one server: it connects again by its own strategy. */
-class Redialled extends Ioredis {
+/** The user's client for one server. It reconnects by its own strategy. */
+class SingleServer extends Ioredis {
   redial(cause: Error): void {
     if (this.ended) return;
     this.failed(cause);
@@ -180,16 +177,106 @@ class Redialled extends Ioredis {
   }
 }
 
-/** A connection that is always asked, since it connects with its first command. */
-class Blocking extends Ioredis {
-  override get connected(): boolean {
-    return true;
-  }
-}
-
-/** These clients send the decimal text of any other array of bytes. */
-function writable(argument: RedisArgument): string | Buffer {
+/**
+ * Wraps bytes in a `Buffer`. ioredis sends other byte arrays as decimal text, and node-redis
+ * rejects them.
+ */
+export function writable(argument: RedisArgument): string | Buffer {
   return typeof argument === "string" || Buffer.isBuffer(argument)
     ? argument
     : Buffer.from(argument.buffer, argument.byteOffset, argument.byteLength);
+}
+
+/** Time-out of a connect, and of a reply from a cluster node, in milliseconds. */
+const SOCKET_TIMEOUT_MS = 10_000;
+
+/**
+ * Loads ioredis and returns the factory of the transport's own clients. They do not reconnect, do not
+ * resend a command, and reject commands while they are disconnected.
+ */
+export async function ioredisFactory(
+  { server, cluster, clientOptions, credentials }: ResolvedOptions,
+): Promise<ClientFactory> {
+  const { Cluster, Redis } = await importClient("ioredis", () => import("ioredis"));
+  const never = (): null => null;
+  const common: RedisOptions = {
+    connectTimeout: SOCKET_TIMEOUT_MS,
+    disconnectTimeout: BLOCKING.disconnectTimeout,
+    sentinelCommandTimeout: BLOCKING.sentinelCommandTimeout,
+    maxRetriesPerRequest: 0,
+    enableOfflineQueue: false,
+    autoResendUnfulfilledCommands: false,
+    // ioredis ignores the reply to CLIENT SETINFO, which would hide "max number of clients reached".
+    disableClientInfo: true,
+    ...clientOptions,
+    retryStrategy: never,
+    sentinelRetryStrategy: never,
+    lazyConnect: true,
+  };
+  return async (signal, blocking) => {
+    const { username, password } = credentials ? await askCredentials(credentials, signal) : {};
+    const login = defined({ username, password });
+    const options = blocking ? { ...common, commandTimeout: undefined } : common;
+    const client = cluster === undefined
+      ? new Redis({ ...options, ...server, ...defined({ tls: options.tls }), ...login } as never)
+      : new Cluster(cluster.map(({ tls: _, ...node }) => ({ ...node, ...login })) as never, {
+        lazyConnect: true,
+        clusterRetryStrategy: never,
+        enableOfflineQueue: false,
+        // Only the socket of a node can detect that this one node is silent.
+        redisOptions: {
+          socketTimeout: SOCKET_TIMEOUT_MS,
+          ...sharedBy(cluster),
+          ...options,
+          ...login,
+        },
+      } as never);
+    // Without a listener ioredis prints every error.
+    client.on("error", () => {});
+    return new Ioredis(untraced(client as never));
+  };
+}
+
+/** Returns the options that hold for every node, because discovered nodes have no URL. */
+function sharedBy([{ username, password, tls } = {}]: readonly ServerOptions[]): object {
+  return defined({ username, password, tls });
+}
+
+function defined(options: object): object {
+  return Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
+}
+
+/** The part of a command of ioredis that is used. */
+interface Command {
+  /** True when ioredis must not trace the command again. */
+  isTraced?: boolean;
+}
+
+/** The part of ioredis' `Redis` and `Cluster` that is used. */
+interface Sender {
+  sendCommand(command: Command, stream?: unknown, node?: unknown): unknown;
+}
+
+/**
+ * Skips the tracing of commands while no tracer listens. On Bun ioredis cannot see that, and converts
+ * every argument to a string. Bench: "zset, 50 handlers / BullMQ, 64 KB".
+ */
+function untraced<Client extends Sender>(client: Client): Client {
+  if (tracingChannel("@bq/redis:unused").hasSubscribers === false) return client;
+  const { start, end, asyncStart, asyncEnd, error } = tracingChannel("ioredis:command");
+  const channels = [start, end, asyncStart, asyncEnd, error];
+  const send = client.sendCommand;
+  client.sendCommand = (command, stream, node): unknown => {
+    if (command.isTraced !== false || channels.some((channel) => channel.hasSubscribers)) {
+      return send.call(client, command, stream, node);
+    }
+    command.isTraced = true;
+    try {
+      return send.call(client, command, stream, node);
+    } finally {
+      // A queued command passes here again, and a tracer may listen by then.
+      command.isTraced = false;
+    }
+  };
+  return client;
 }

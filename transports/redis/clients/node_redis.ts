@@ -1,9 +1,16 @@
+/**
+ * The adapter for node-redis, the npm package `redis`.
+ *
+ * @module
+ */
+
 import { Buffer } from "node:buffer";
 import type { ConnectionListener, RedisArgument, RedisClient, RedisReply } from "../client.ts";
+import { writable } from "./ioredis.ts";
 
-/** How one command of node-redis is sent. */
+/** Options of one command of node-redis. */
 export interface NodeRedisCommandOptions {
-  /** Which class a type of reply becomes. */
+  /** The class for each type of reply. */
   readonly typeMapping: Readonly<Record<number, unknown>>;
 }
 
@@ -20,11 +27,11 @@ export interface NodeRedisLike {
   readonly masters?: unknown;
   /** Present from version 5 on. */
   withTypeMapping(mapping: never): unknown;
-  /** Sends a command: on a client its words and options; on a cluster a key and whether it only reads come first. */
+  /** Sends a command. A cluster takes a key and a read-only flag before the arguments. */
   sendCommand(...args: never[]): Promise<unknown>;
   /** Connects. */
   connect(): Promise<unknown>;
-  /** Makes another one like it. */
+  /** Makes a client with the same options. */
   duplicate(overrides?: never): unknown;
   /** Disconnects at once. */
   destroy(): void;
@@ -34,7 +41,7 @@ export interface NodeRedisLike {
   off(event: string, listener: (...args: unknown[]) => void): unknown;
 }
 
-/** `$`, the type of a text of bytes in the protocol. */
+/** `$`, the protocol's type of a bulk string. */
 const BLOB_STRING = 0x24;
 
 /** Made once: the client compares it by identity. */
@@ -46,8 +53,8 @@ const BYTES: NodeRedisCommandOptions = Object.freeze({
  * Adapts a client or a cluster of node-redis, version 5 or newer. The client stays yours: it is not
  * closed with the transport. It must have an `error` listener of its own, as its documentation says.
  *
- * @param client What `createClient` or `createCluster` gave.
- * @returns The surface that the transport uses.
+ * @param client The result of `createClient` or `createCluster`.
+ * @returns The adapted client.
  */
 export function nodeRedisClient(client: NodeRedisLike): RedisClient {
   return new NodeRedis(client);
@@ -87,7 +94,7 @@ class NodeRedis implements RedisClient {
     const copy = this.#client.duplicate() as NodeRedisLike;
     // Without a listener an error of the connection would end the process.
     copy.on("error", () => {});
-    return new Duplicate(copy);
+    return new NodeRedis(copy);
   }
 
   onConnection(listener: ConnectionListener): () => void {
@@ -109,25 +116,4 @@ class NodeRedis implements RedisClient {
   close(): void {
     if (this.#client.isOpen) this.#client.destroy();
   }
-}
-
-/** A second connection: it connects with its first command. */
-class Duplicate extends NodeRedis {
-  #connecting: Promise<void> | undefined;
-
-  override get connected(): boolean {
-    return true;
-  }
-
-  override async call(args: readonly RedisArgument[], key?: string): Promise<RedisReply> {
-    await (this.#connecting ??= this.connect());
-    return await super.call(args, key);
-  }
-}
-
-/** This client refuses any other array of bytes. */
-function writable(argument: RedisArgument): string | Buffer {
-  return typeof argument === "string" || Buffer.isBuffer(argument)
-    ? argument
-    : Buffer.from(argument.buffer, argument.byteOffset, argument.byteLength);
 }

@@ -1,3 +1,10 @@
+/**
+ * The interface of a layout, and the parts that both layouts share: publish groups, script replies
+ * and scores. A layout builds commands and sends none. It is web-standard.
+ *
+ * @module
+ */
+
 import type {
   Capabilities,
   Delivery,
@@ -5,65 +12,61 @@ import type {
   Settlement,
   SettlementPolicy,
 } from "@bq/core/transport";
-import type { RedisArgument } from "../client.ts";
-import type { ScriptCall } from "../lua/script.ts";
+import {
+  bytesOf,
+  type Command,
+  type PlainCommand,
+  type RedisArgument,
+  type RedisReply,
+  replyText,
+  type ScriptCall,
+} from "../client.ts";
 
 /**
- * A message that was reserved, and the member that stands for its reservation. The member is never made
- * anew from what the message says, always from what the script gave. Contract: R18.
+ * A reserved message and its member in the sorted set. The member always comes from the script's
+ * reply, never from the parsed message. Contract: R18.
  */
 export interface Reserved {
-  /** What the worker gets. */
+  /** The delivery for the worker. */
   readonly delivery: Delivery;
-  /** When the reservation ends, in Unix milliseconds; Infinity when it does not. */
+  /** End of the lease, in Unix milliseconds; Infinity without a lease. */
   readonly endsAtMs: number;
   /** Length of the member. */
   readonly memberLength: number;
-  /** The member, as a command names it. */
-  member(): Uint8Array;
+  /** Returns the member. */
+  member(allocate?: Allocate): Uint8Array;
 }
+
+/** Returns memory for a member. The caller overwrites every byte. */
+export type Allocate = (length: number) => Uint8Array;
 
 /** One settle as the script takes it. */
 export interface SettlePart {
-  /** Whose reservation. */
+  /** The reservation. */
   readonly reserved: Reserved;
-  /** What is done: acknowledged, released unchanged, released with a value. */
+  /** `a` acknowledges, `u` releases unchanged, `r` releases with a new value. */
   readonly kind: "a" | "u" | "r";
-  /** What the script wants of that kind beside the member. */
+  /** The arguments that follow the member. */
   readonly rest: readonly RedisArgument[];
-}
-
-/** A command that is no script, and its key. */
-export interface PlainCommand {
-  readonly command: readonly RedisArgument[];
-  readonly key: string;
-}
-
-/** A part of a publish that is sent as one command. */
-export interface PublishCall {
-  /** Which messages, by index. */
-  readonly indexes: readonly number[];
-  /** A script, or a plain command. */
-  readonly send: ScriptCall | PlainCommand;
 }
 
 /** One call that settles and reserves. */
 export interface WorkCall extends ScriptCall {
-  /** What was reserved, by the reply to this call. */
+  /** Makes the reservations from the reply to this call. */
   reserved(bodies: readonly Uint8Array[], kinds: string): Reserved[];
 }
 
-/** A layout: how one queue lies in Redis. */
+/** The keys and commands of one queue. */
 export interface QueueLayout {
   /** Every key of the queue. */
   readonly keys: readonly string[];
   /** The list that a consumer can block on; absent when it has to poll. */
   readonly wakeKey?: string;
-  /** How messages are put into the queue. */
-  publish(messages: readonly Outgoing[], nowMs: number): PublishCall[];
+  /** Returns the command that publishes one group of {@linkcode publishGroups}. */
+  publish(messages: readonly Outgoing[], nowMs: number): Command;
   /**
-   * Settles what is given and reserves up to `max` jobs; -1 reserves none, 0 only brings back what is due.
-   * A call that may have to wait for up to `withinMs` milliseconds before it is run reserves so much longer.
+   * Settles, and reserves up to `max` jobs. With -1 it only settles, with 0 it also migrates.
+   * `withinMs` is added to the lease of a call that waits behind a blocking command.
    */
   work(
     max: number,
@@ -78,8 +81,8 @@ export interface QueueLayout {
     nowMs: number,
   ): SettlePart;
   /**
-   * Acknowledges with a plain command, where there is one: a script would copy a large member once
-   * more, and the server's Lua makes that the dearest part of it. Contract: R40.
+   * Acknowledges with a plain command, because Lua would copy a large member again. Bench: "zset,
+   * 50 handlers / BullMQ, 64 KB". Contract: R40.
    */
   acknowledge?(reserved: Reserved): PlainCommand;
   /** Writes a record and ends the reservation. */
@@ -87,9 +90,9 @@ export interface QueueLayout {
     reserved: Reserved,
     settlement: Extract<Settlement, { kind: "deadLetter" }>,
   ): ScriptCall;
-  /** Moves the end of a reservation. */
+  /** Extends a lease. */
   extend(reserved: Reserved, nowMs: number): ScriptCall;
-  /** The keys whose members wait, are delayed and are in flight. */
+  /** The keys of ready, delayed and in-flight messages. */
   readonly places: {
     readonly ready: string;
     readonly delayed: string | null;
@@ -97,71 +100,162 @@ export interface QueueLayout {
   };
   /** Reads a page of members of a place. */
   page(place: string, start: number, stop: number): readonly RedisArgument[];
-  /** Puts back what has no deadline, at most `max`. Contract: R79. */
+  /** Requeues up to `max` messages that have no deadline. Contract: R79. */
   requeue(max: number): ScriptCall;
-  /** Values that may be in flight without a reservation, where there are such. */
+  /** Present when values can be in flight without a reservation. */
   readonly values?: InFlightValues;
 }
 
-/** How values in flight and their deadlines are looked through. */
+/** The commands that list in-flight values and their deadlines. */
 export interface InFlightValues {
   /** The list of values. */
   readonly key: string;
   /** Reads a page of them. */
   values(start: number, stop: number): readonly RedisArgument[];
-  /** Reads a page of deadlines, each a token, a colon and a value; the key stands behind it. */
+  /** Returns the command and the key for a page of deadlines. Each member is `token:value`. */
   deadlines(start: number, stop: number): readonly [readonly RedisArgument[], string];
-  /** Puts values back. */
+  /** Requeues values. */
   requeue(values: readonly Uint8Array[]): ScriptCall;
 }
 
 /** One of the two layouts, as configured. */
 export interface Layout {
-  /** What it can do. */
+  /** Its capabilities. */
   readonly capabilities: Capabilities;
-  /** How it settles. */
+  /** Its settlement policy. */
   readonly policy: SettlementPolicy;
   /** One queue of it. */
   queue(name: string): QueueLayout;
-  /** Takes a stored element apart. */
-  shown(stored: Uint8Array): {
+  /** Splits a stored element into body and headers. */
+  unpack(stored: Uint8Array): {
     readonly body: Uint8Array;
     readonly headers: Readonly<Record<string, string>>;
   };
 }
 
-/** What the layouts have in common. */
+/** Options of both layouts. */
 export interface LayoutOptions {
-  /** How long a reservation lasts, in whole seconds; null when it does not end. */
+  /** Length of a lease, in whole seconds; null for no lease. */
   readonly retryAfter: number | null;
-  /** Most members of one migration or sweep; -1 for all. */
+  /** Maximum number of members in one migration or sweep; -1 for all. */
   readonly migrationBatchSize: number;
+  /** A faster source of memory than `new Uint8Array`, where the platform has one. */
+  readonly allocate?: Allocate;
 }
 
-/** Bytes of bodies that one call reserves, about, but at least its first job. */
+/** Approximate limit of the bytes that one call reserves. It always takes the first job. */
 export const MAX_BATCH_BYTES = 262_144;
-/** Messages of one publish call; a script cannot unpack many more. */
+/** Maximum number of messages in one command. Lua cannot unpack many more. */
 const MAX_PUBLISH = 1_000;
-/** Bytes of one publish call beyond its first message. */
+/** Maximum size of one publish command, unless it has only one message. */
 const MAX_PUBLISH_BYTES = 1_048_576;
 
-/** Cuts a row of messages into calls that are not too large. */
-export function chunked(
-  indexes: readonly number[],
-  sizeOf: (index: number) => number,
-): number[][] {
-  const chunks: number[][] = [];
-  let bytes = Infinity;
-  for (const index of indexes) {
-    const size = sizeOf(index);
-    const last = chunks.at(-1);
-    if (last && last.length < MAX_PUBLISH && bytes + size <= MAX_PUBLISH_BYTES) {
-      last.push(index);
-      bytes += size;
-    } else {
-      chunks.push([index]);
-      bytes = size;
-    }
+/** Messages that one command can publish: all of them are delayed, or none. */
+export interface PublishGroup<Item> {
+  readonly items: Item[];
+  readonly messages: Outgoing[];
+  bytes: number;
+}
+
+/**
+ * Groups items for `QueueLayout.publish`: first the immediate ones, then the delayed ones, each in
+ * their order. The messages of one item stay together.
+ */
+export function publishGroups<Item>(
+  items: Iterable<Item>,
+  messagesOf: (item: Item) => readonly Outgoing[],
+): PublishGroup<Item>[] {
+  const immediate: PublishGroup<Item>[] = [];
+  const delayed: PublishGroup<Item>[] = [];
+  for (const item of items) {
+    const messages = messagesOf(item);
+    const bytes = messages.reduce((sum, { body }) => sum + body.length, 0);
+    const groups = isDelayed(messages[0]!) ? delayed : immediate;
+    let group = groups.at(-1);
+    if (
+      group === undefined || group.messages.length + messages.length > MAX_PUBLISH ||
+      group.bytes + bytes > MAX_PUBLISH_BYTES
+    ) groups.push(group = { items: [], messages: [], bytes: 0 });
+    group.items.push(item);
+    for (const message of messages) group.messages.push(message);
+    group.bytes += bytes;
   }
-  return chunks;
+  return delayed.length === 0 ? immediate : [...immediate, ...delayed];
+}
+
+/** Returns true when the message has a delay. */
+export function isDelayed({ delayMs = 0 }: Outgoing): boolean {
+  return delayMs > 0;
+}
+
+/** The reply of the script that settles and reserves. */
+export interface WorkReply {
+  /** One character for each settle: `1` done, `0` gone, `e` failed. */
+  readonly settles: string;
+  /** The error text of the reserve; empty when it worked. */
+  readonly problem: string;
+  /** One character for each job. */
+  readonly kinds: string;
+  /** The bodies, in the order of the jobs. */
+  readonly bodies: readonly Uint8Array[];
+  /** The texts of the settles that failed. */
+  readonly errors: readonly string[];
+}
+
+/** Reads the reply of the work script. */
+export function readWork(reply: RedisReply): WorkReply {
+  const [results, problem, kinds, ...rest] = reply as readonly RedisReply[];
+  const settles = replyText(results);
+  const failures = settles.length - settles.replaceAll("e", "").length;
+  const bodies = rest.length - failures;
+  return {
+    settles,
+    problem: replyText(problem),
+    kinds: replyText(kinds),
+    bodies: (failures > 0 ? rest.slice(0, bodies) : rest).map(bytesOf),
+    errors: failures > 0 ? rest.slice(bodies).map(replyText) : [],
+  };
+}
+
+/**
+ * Returns the script arguments of settles: their kinds in one string, then the arguments of each.
+ */
+export function settleArguments(
+  parts: readonly SettlePart[],
+  allocate: Allocate | undefined,
+): RedisArgument[] {
+  let kinds = "";
+  const args: RedisArgument[] = [""];
+  for (const { reserved, kind, rest } of parts) {
+    kinds += kind;
+    args.push(reserved.member(allocate), ...rest);
+  }
+  args[0] = kinds;
+  return args;
+}
+
+/**
+ * Returns the score of a delayed message: its due time by the local clock. Contract: R6.
+ *
+ * @param nowMs Now, in Unix milliseconds.
+ * @param delayMs The delay, in milliseconds.
+ * @returns Unix seconds: now rounded down, plus the delay rounded up.
+ */
+export function delayedScore(nowMs: number, delayMs: number): number {
+  return secondsOf(nowMs) + Math.ceil(delayMs / 1_000);
+}
+
+/** Now in whole seconds. Contract: R11. */
+export function secondsOf(nowMs: number): number {
+  return Math.floor(nowMs / 1_000);
+}
+
+/** Formats a score. */
+export function scoreText(score: number): string {
+  return score === Infinity ? "+inf" : String(score);
+}
+
+/** Parses a score. */
+export function scoreOf(text: string): number {
+  return /^\+?inf$/i.test(text) ? Infinity : Number(text);
 }

@@ -1,38 +1,63 @@
+/**
+ * The legacy layout: a ready list, a processing list, and a sorted set of deadlines.
+ *
+ * @module
+ */
+
 import {
   type Capabilities,
   type Counting,
   type Delivery,
-  type Outgoing,
   outgoingHeaders,
   recordHeaders,
 } from "@bq/core/transport";
-import { Buffer } from "node:buffer";
-import { legacyKeys } from "../keys.ts";
 import {
+  EXTEND,
   LEGACY_DEAD_LETTER,
   LEGACY_REQUEUE,
   LEGACY_REQUEUE_VALUES,
   LEGACY_WORK,
-} from "../lua/legacy.ts";
-import { EXTEND } from "../lua/shared.ts";
+} from "../lua/scripts.ts";
 import { frame, unframe } from "../message.ts";
 import { redisPolicy } from "../policy.ts";
-import { settling } from "../reply.ts";
 import {
-  chunked,
+  type Allocate,
   type Layout,
   type LayoutOptions,
   MAX_BATCH_BYTES,
-  type PublishCall,
   type QueueLayout,
   type Reserved,
+  scoreText,
+  secondsOf,
+  settleArguments,
   type WorkCall,
 } from "./layout.ts";
-import { scoreText, secondsOf } from "./scores.ts";
 
-/** How the legacy layout is set up. */
+/** The keys of one queue in the legacy layout. Contract: R60. */
+export interface LegacyKeys {
+  /** List of ready messages. */
+  readonly ready: string;
+  /** List of in-flight messages. */
+  readonly processing: string;
+  /** Sorted set of their deadlines. */
+  readonly deadlines: string;
+}
+
+/**
+ * Names the keys of a queue in the legacy layout. Contract: R60.
+ *
+ * @param queue Logical name of the queue.
+ * @param processingSuffix Suffix of the processing list.
+ * @returns The names.
+ */
+export function legacyKeys(queue: string, processingSuffix: string = ":processing"): LegacyKeys {
+  const processing = queue + processingSuffix;
+  return { ready: queue, processing, deadlines: `${processing}:deadlines` };
+}
+
+/** Options of the legacy layout. */
 export interface LegacyOptions extends LayoutOptions {
-  /** What the name of the processing list ends with. */
+  /** Suffix of the processing list. */
   readonly processingSuffix: string;
   /** Random bytes fit for a token. */
   bytes(length: number): Uint8Array;
@@ -41,7 +66,7 @@ export interface LegacyOptions extends LayoutOptions {
 /** The count of this layout is the one in the body. Contract: R77. */
 const NOT_COUNTED: Counting = Object.freeze({});
 
-/** The layout of two lists, with a deadline a message. Contract: R60–R85. */
+/** Makes the legacy layout. Contract: R60–R85. */
 export function legacyLayout(options: LegacyOptions): Layout {
   const capabilities: Capabilities = Object.freeze({
     headers: true,
@@ -62,12 +87,12 @@ export function legacyLayout(options: LegacyOptions): Layout {
     capabilities,
     policy: redisPolicy({ layout: "legacy" }),
     queue: (name) => legacyQueue(name, options, pool),
-    shown: unframe,
+    unpack: unframe,
   };
 }
 
 function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): QueueLayout {
-  const { retryAfter } = options;
+  const { retryAfter, allocate } = options;
   const { ready, processing, deadlines } = legacyKeys(name, options.processingSuffix);
   const keys = [ready, processing, deadlines];
   const batch = String(options.migrationBatchSize);
@@ -78,7 +103,10 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
     places: { ready, delayed: null, inFlight: processing },
     page: (place, start, stop) => ["LRANGE", place, `${start}`, `${stop}`],
 
-    publish: (messages) => appends(messages, ready),
+    publish(messages) {
+      const elements = messages.map((message) => frame(message.body, outgoingHeaders(message)));
+      return { key: ready, command: ["RPUSH", ready, ...elements] };
+    },
 
     work(max, settles, nowMs, withinMs = 0): WorkCall {
       const now = secondsOf(nowMs);
@@ -88,7 +116,7 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
       return {
         script: LEGACY_WORK,
         keys,
-        args: [...head, ...settling(settles)],
+        args: [...head, ...settleArguments(settles, allocate)],
         reserved(stored) {
           pool.giveBack(tokens.slice(stored.length));
           return stored.map((raw, index) =>
@@ -100,7 +128,7 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
 
     settle(reserved, settlement) {
       if (settlement.kind === "ack") return { reserved, kind: "a", rest: [] };
-      // Unchanged is the stored element, its frame included. Contract: R43, R83.
+      // The script requeues the stored element with its frame. Contract: R43, R83.
       if (settlement.kind !== "retry") return { reserved, kind: "u", rest: [] };
       return { reserved, kind: "r", rest: [frame(settlement.body, reserved.delivery.headers)] };
     },
@@ -110,13 +138,13 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
       return {
         script: LEGACY_DEAD_LETTER,
         keys: [processing, deadlines, queue],
-        args: [reserved.member(), element],
+        args: [reserved.member(allocate), element],
       };
     },
 
     extend(reserved, nowMs) {
       const deadline = secondsOf(nowMs) + (retryAfter ?? Infinity);
-      const args = [reserved.member(), scoreText(deadline)];
+      const args = [reserved.member(allocate), scoreText(deadline)];
       return { script: EXTEND, keys: [deadlines], args };
     },
 
@@ -133,14 +161,6 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
       }),
     },
   };
-}
-
-function appends(messages: readonly Outgoing[], ready: string): PublishCall[] {
-  const elements = messages.map((message) => frame(message.body, outgoingHeaders(message)));
-  return chunked([...elements.keys()], (index) => elements[index]!.length).map((indexes) => ({
-    indexes,
-    send: { key: ready, command: ["RPUSH", ready, ...indexes.map((index) => elements[index]!)] },
-  }));
 }
 
 /** A reservation whose member is a token and the stored element, frame included. Contract: R67, R82. */
@@ -163,9 +183,9 @@ class TokenReservation implements Reserved {
     return this.#token.length + 1 + this.#stored.length;
   }
 
-  member(): Uint8Array {
+  member(allocate?: Allocate): Uint8Array {
     const token = this.#token;
-    const member = Buffer.allocUnsafe(this.memberLength);
+    const member = allocate?.(this.memberLength) ?? new Uint8Array(this.memberLength);
     for (let i = 0; i < token.length; i++) member[i] = token.charCodeAt(i);
     member[token.length] = 0x3a;
     member.set(this.#stored, token.length + 1);
@@ -173,14 +193,14 @@ class TokenReservation implements Reserved {
   }
 }
 
-/** Bytes of chance in a token. Contract: R66. */
+/** Number of random bytes in a token. Contract: R66. */
 const TOKEN_BYTES = 16;
 const HEX: readonly string[] = Array.from(
   { length: 256 },
   (_, byte) => byte.toString(16).padStart(2, "0"),
 );
 
-/** Hands out tokens, each for one reservation. */
+/** Makes unique tokens, one for each reservation. */
 export class TokenPool {
   readonly #bytes: (length: number) => Uint8Array;
   #unused: string[] = [];
@@ -190,22 +210,22 @@ export class TokenPool {
     this.#bytes = bytes;
   }
 
-  /** @param count How many; each was given to nobody, or came back unused. */
+  /** Returns `count` unused tokens. */
   take(count: number): string[] {
     const taken = this.#unused.splice(0, count);
     const missing = count - taken.length;
     if (missing > 0) {
-      const chance = this.#bytes(TOKEN_BYTES * missing);
+      const random = this.#bytes(TOKEN_BYTES * missing);
       for (let i = 0; i < missing; i++) {
         let token = "";
-        for (let j = 0; j < TOKEN_BYTES; j++) token += HEX[chance[i * TOKEN_BYTES + j]!];
+        for (let j = 0; j < TOKEN_BYTES; j++) token += HEX[random[i * TOKEN_BYTES + j]!];
         taken.push(token);
       }
     }
     return taken;
   }
 
-  /** Takes tokens back that the server is known not to have used; an empty queue would eat many. */
+  /** Keeps tokens that the server did not use, so that polls of an empty queue need no new ones. */
   giveBack(tokens: readonly string[]): void {
     this.#unused.unshift(...tokens);
   }

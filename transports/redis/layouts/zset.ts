@@ -1,40 +1,70 @@
-import {
-  type Capabilities,
-  type Counting,
-  type Delivery,
-  NO_HEADERS,
-  type Outgoing,
-} from "@bq/core/transport";
+/**
+ * The zset layout of Laravel: a ready list, and sorted sets for delayed and reserved messages.
+ *
+ * @module
+ */
+
+import { type Capabilities, type Counting, type Delivery, NO_HEADERS } from "@bq/core/transport";
+import type { Command } from "../client.ts";
+import { EXTEND, ZSET_DEAD_LETTER, ZSET_PUSH, ZSET_REQUEUE, ZSET_WORK } from "../lua/scripts.ts";
+import { lowered, SplicedReservation } from "../message.ts";
 import { redisPolicy } from "../policy.ts";
-import { zsetKeys } from "../keys.ts";
 import {
-  chunked,
+  delayedScore,
+  isDelayed,
   type Layout,
   type LayoutOptions,
   MAX_BATCH_BYTES,
-  type PublishCall,
   type QueueLayout,
   type Reserved,
+  scoreText,
+  secondsOf,
+  settleArguments,
   type WorkCall,
 } from "./layout.ts";
-import { lowered, SplicedReservation } from "../message.ts";
-import { EXTEND } from "../lua/shared.ts";
-import { ZSET_DEAD_LETTER, ZSET_PUSH, ZSET_REQUEUE, ZSET_WORK } from "../lua/zset.ts";
-import { settling } from "../reply.ts";
-import { delayedScore, scoreText, secondsOf } from "./scores.ts";
+
+/** The keys of one queue in the zset layout. Contract: R1. */
+export interface ZsetKeys {
+  /** List of ready messages. */
+  readonly ready: string;
+  /** Sorted set of delayed messages. */
+  readonly delayed: string;
+  /** Sorted set of in-flight messages. */
+  readonly reserved: string;
+  /** List of wake-up tokens. */
+  readonly notify: string;
+}
+
+/**
+ * Names the keys of a queue in the zset layout. Names are used as given: braces are neither added nor
+ * taken away. Contract: R1, R3.
+ *
+ * @param queue Logical name of the queue.
+ * @param prefix Prefix of every key.
+ * @returns The names.
+ */
+export function zsetKeys(queue: string, prefix: string = "queues:"): ZsetKeys {
+  const ready = prefix + queue;
+  return {
+    ready,
+    delayed: `${ready}:delayed`,
+    reserved: `${ready}:reserved`,
+    notify: `${ready}:notify`,
+  };
+}
 
 /** The count of this layout is the one in the body. Contract: R17. */
 const NOT_COUNTED: Counting = Object.freeze({});
 
-/** How the zset layout is set up. */
+/** Options of the zset layout. */
 export interface ZsetOptions extends LayoutOptions {
-  /** What stands before every key. */
+  /** Prefix of every key. */
   readonly prefix: string;
-  /** How the reserved member is made. */
+  /** The method that raises `attempts` in the reserved member. */
   readonly reserve: "splice" | "cjson";
 }
 
-/** The layout of Laravel: sorted sets for what is delayed and reserved. Contract: R1–R49. */
+/** Makes the zset layout. Contract: R1–R49. */
 export function zsetLayout(options: ZsetOptions): Layout {
   const capabilities: Capabilities = Object.freeze({
     headers: false,
@@ -51,14 +81,14 @@ export function zsetLayout(options: ZsetOptions): Layout {
     capabilities,
     policy: redisPolicy({ layout: "zset" }),
     queue: (name) => zsetQueue(name, options),
-    shown: (stored) => ({ body: new Uint8Array(stored), headers: NO_HEADERS }),
+    unpack: (stored) => ({ body: new Uint8Array(stored), headers: NO_HEADERS }),
   };
 }
 
 function zsetQueue(name: string, options: ZsetOptions): QueueLayout {
-  const { prefix, retryAfter } = options;
+  const { prefix, retryAfter, allocate } = options;
   const { ready, delayed, reserved, notify } = zsetKeys(name, prefix);
-  // The last one is there only while the script runs.
+  // The scratch key exists only while the script runs.
   const keys = [ready, reserved, notify, delayed, `${reserved}:scratch`];
   const batch = String(options.migrationBatchSize);
   const recover = retryAfter === null ? "0" : "1";
@@ -75,10 +105,15 @@ function zsetQueue(name: string, options: ZsetOptions): QueueLayout {
       `${stop}`,
     ],
 
-    publish: (messages, nowMs) => [
-      ...pushes(messages, ready, notify),
-      ...additions(messages, delayed, nowMs),
-    ],
+    publish(messages, nowMs): Command {
+      if (!isDelayed(messages[0]!)) {
+        return { script: ZSET_PUSH, keys: [ready, notify], args: messages.map(({ body }) => body) };
+      }
+      const scored = messages.flatMap((
+        { body, delayMs = 0 },
+      ) => [String(delayedScore(nowMs, delayMs)), body]);
+      return { key: delayed, command: ["ZADD", delayed, ...scored] };
+    },
 
     work(max, settles, nowMs, withinMs = 0): WorkCall {
       const now = secondsOf(nowMs);
@@ -87,12 +122,13 @@ function zsetQueue(name: string, options: ZsetOptions): QueueLayout {
       return {
         script: ZSET_WORK,
         keys,
-        args: [...head, options.reserve, ...settling(settles)],
+        args: [...head, options.reserve, ...settleArguments(settles, allocate)],
         reserved: (bodies, kinds) => reservedOf(name, bodies, kinds, deadline * 1_000),
       };
     },
 
-    // The bytes of a release are the raw job's: the member would carry what cjson made of it. Contract: R42, R43.
+    // A release writes the original job, because cjson may have changed the member. Contract: R42,
+    // R43.
     settle(reservation, settlement, nowMs) {
       const { delivery } = reservation;
       if (settlement.kind === "ack") return { reserved: reservation, kind: "a", rest: [] };
@@ -102,7 +138,7 @@ function zsetQueue(name: string, options: ZsetOptions): QueueLayout {
     },
 
     acknowledge: (reservation) => ({
-      command: ["ZREM", reserved, reservation.member()],
+      command: ["ZREM", reserved, reservation.member(allocate)],
       key: reserved,
     }),
 
@@ -111,13 +147,13 @@ function zsetQueue(name: string, options: ZsetOptions): QueueLayout {
       return {
         script: ZSET_DEAD_LETTER,
         keys: [reserved, dead.ready, dead.notify],
-        args: [reservation.member(), record],
+        args: [reservation.member(allocate), record],
       };
     },
 
     extend(reservation, nowMs) {
       const deadline = secondsOf(nowMs) + (retryAfter ?? Infinity);
-      const args = [reservation.member(), scoreText(deadline)];
+      const args = [reservation.member(allocate), scoreText(deadline)];
       return { script: EXTEND, keys: [reserved], args };
     },
 
@@ -127,44 +163,6 @@ function zsetQueue(name: string, options: ZsetOptions): QueueLayout {
       args: [String(max)],
     }),
   };
-}
-
-function pushes(messages: readonly Outgoing[], ready: string, notify: string): PublishCall[] {
-  const now = [...messages.keys()].filter((index) => !isDelayed(messages[index]!));
-  return chunked(now, (index) => messages[index]!.body.length).map((indexes) => ({
-    indexes,
-    send: {
-      script: ZSET_PUSH,
-      keys: [ready, notify],
-      args: indexes.map((index) => messages[index]!.body),
-    },
-  }));
-}
-
-function additions(
-  messages: readonly Outgoing[],
-  delayed: string,
-  nowMs: number,
-): PublishCall[] {
-  const later = [...messages.keys()].filter((index) => isDelayed(messages[index]!));
-  return chunked(later, (index) => messages[index]!.body.length).map((indexes) => ({
-    indexes,
-    send: {
-      key: delayed,
-      command: [
-        "ZADD",
-        delayed,
-        ...indexes.flatMap((index) => {
-          const { body, delayMs = 0 } = messages[index]!;
-          return [String(delayedScore(nowMs, delayMs)), body];
-        }),
-      ],
-    },
-  }));
-}
-
-function isDelayed({ delayMs = 0 }: Outgoing): boolean {
-  return delayMs > 0;
 }
 
 /** A reservation whose member is kept as the script gave it. */
@@ -194,19 +192,21 @@ function reservedOf(
   kinds: string,
   endsAtMs: number,
 ): Reserved[] {
-  const lease = endsAtMs < Infinity ? { leaseUntilMs: endsAtMs } : {};
-  const about = { queue, headers: NO_HEADERS, counting: NOT_COUNTED, ...lease };
+  const deliveryOf = (body: Uint8Array): Delivery =>
+    endsAtMs < Infinity
+      ? { queue, body, headers: NO_HEADERS, counting: NOT_COUNTED, leaseUntilMs: endsAtMs }
+      : { queue, body, headers: NO_HEADERS, counting: NOT_COUNTED };
   const jobs: Reserved[] = [];
   let next = 0;
   for (const kind of kinds) {
     const first = bodies[next++]!;
     if (kind === "s") {
-      jobs.push(new SplicedReservation({ ...about, body: lowered(first) }, endsAtMs));
+      jobs.push(new SplicedReservation(deliveryOf(lowered(first)), endsAtMs));
       continue;
     }
     const member = kind === "c" ? bodies[next++]! : first;
     const body = new Uint8Array(first);
-    const delivery = kind === "p" ? { ...about, body, undecodable: true } : { ...about, body };
+    const delivery = kind === "p" ? { ...deliveryOf(body), undecodable: true } : deliveryOf(body);
     jobs.push(new PlainReservation(delivery, endsAtMs, member));
   }
   return jobs;

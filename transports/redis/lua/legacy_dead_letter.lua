@@ -8,7 +8,7 @@ if not deadline then
   return 0
 end
 
---@include _failed.lua
+--@include parts/failed.lua
 
 -- A full server takes further writes of a script that has begun to write.
 redis.call('ZREM', KEYS[2], ARGV[1])

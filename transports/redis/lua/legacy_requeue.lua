@@ -1,14 +1,14 @@
--- Puts back what consumers without recovery left in flight. For an operator, while every consumer of
--- the queue is stopped. Contract: R79.
+-- Requeues in-flight messages whose deadline never ends. Every consumer of the queue must be
+-- stopped. Contract: R79.
 -- KEYS    1 ready list, 2 processing list, 3 deadlines zset
--- ARGV    1 most members
+-- ARGV    1 maximum number of members
 -- Returns how many members had no deadline; one whose message is gone is counted and removed. When they
 --         are as many as the limit there may be more.
 -- Atomic  Each member in one step.
 local endless = redis.call('ZRANGEBYSCORE', KEYS[3], '+inf', '+inf', 'LIMIT', 0, ARGV[1])
 
---@include _failed.lua
---@include _requeue.lua
+--@include parts/failed.lua
+--@include parts/requeue.lua
 
 for _, member in ipairs(endless) do
   requeue(KEYS[1], KEYS[2], string.sub(member, 34))

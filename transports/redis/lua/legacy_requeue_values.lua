@@ -1,12 +1,12 @@
--- Puts values back that are in flight without a reservation: consumers that keep no deadlines left them. For an
--- operator, while every consumer of the queue is stopped.
+-- Requeues in-flight values of consumers that write no deadlines. Every consumer of the queue must
+-- be stopped.
 -- KEYS    1 ready list, 2 processing list
 -- ARGV    the values
 -- Returns how many were in flight.
 -- Atomic  Each value in one step.
 
---@include _failed.lua
---@include _requeue.lua
+--@include parts/failed.lua
+--@include parts/requeue.lua
 
 local before = redis.call('LLEN', KEYS[2])
 for _, raw in ipairs(ARGV) do

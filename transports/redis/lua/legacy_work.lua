@@ -1,31 +1,31 @@
--- Settles what was handled and reserves the next jobs, in one call.
+-- Settles deliveries and reserves the next jobs, in one call.
 -- KEYS    1 ready list, 2 processing list, 3 deadlines zset of token:raw members
--- ARGV    1 most jobs to reserve (-1 none and no sweep, 0 sweep alone)
+-- ARGV    1 maximum number of jobs to reserve (-1 none and no sweep, 0 sweep alone)
 --         2 now and 3 deadline, in whole seconds (the deadline may be +inf)
---         4 most members of one sweep (-1 all; else about a megabyte of them, and a bounded search)
---         5 bytes of bodies, about, but at least the first job
+--         4 maximum number of members of one sweep (-1 all; else about a megabyte of them, and a bounded search)
+--         5 approximate limit of body bytes; the first job is always taken
 --         6 tokens of 32 characters, one a job, put together
---         7 what is settled, a letter each: `a` acknowledges, `u` releases unchanged, `r` releases with a
+--         7 the settles, one character each: `a` acknowledges, `u` releases unchanged, `r` releases with a
 --         new value
 --         8 and so on: for each its token:raw member, for `r` the value behind it
--- Returns { settles, problem, kinds, raw…, error… }: settles has a letter each, '1' done, '0' the
+-- Returns { settles, problem, kinds, raw…, error… }: settles has one character each, '1' done, '0' the
 --         reservation is gone, 'e' failed, for which the text of the error follows at the end; problem
 --         is '' or why nothing was reserved; kinds has an 'l' a job.
 -- Atomic  A settle that fails changes nothing. Jobs leave the ready list in the same step as they
 --         enter the processing list and get their deadline. Contract: R64–R69, R73, R74.
 local ready, processing, deadlines = KEYS[1], KEYS[2], KEYS[3]
 
---@include _failed.lua
---@include _pages.lua
---@include _requeue.lua
---@include _head.lua
+--@include parts/failed.lua
+--@include parts/pages.lua
+--@include parts/requeue.lua
+--@include parts/head.lua
 
 local function acknowledge(member)
   local removed = redis.pcall('ZREM', deadlines, member)
   if removed ~= 1 then
     return removed
   end
-  -- What was reserved lately stands at the end, behind all that another worker left there.
+  -- Search from the tail, where the newest reservations are.
   local ended = redis.pcall('LREM', processing, -1, string.sub(member, 34))
   if failed(ended) then
     -- Without a deadline no sweep would find it again.
@@ -37,7 +37,7 @@ end
 
 local settles, errors = '', {}
 if ARGV[7] ~= '' then
---@include _settle.lua
+--@include parts/settle.lua
 
   local function run(kind, member, value)
     if kind == 'a' then
@@ -73,10 +73,10 @@ end
 local reply = { settles, '', '' }
 local max = tonumber(ARGV[1])
 if max < 0 then
---@include _told.lua
+--@include parts/reply.lua
 end
 
--- Bytes of the processing list, about, that a bounded sweep looks through.
+-- Approximate limit of the bytes that a bounded sweep searches in the processing list.
 local SEARCHED = 8388608
 
 -- A member that is no token:raw pair, or whose raw value is not in flight, only loses its deadline.
@@ -114,7 +114,7 @@ local function reserve()
     members[2 * i - 1] = ARGV[3]
     members[2 * i] = string.sub(ARGV[6], 32 * i - 31, 32 * i) .. ':' .. jobs[i]
   end
-  -- The writes that can fail come first, so that a job is never in neither place.
+  -- The writes that can fail come first, so that no job is lost.
   redis.call('ZADD', deadlines, unpack(members))
   local moved
   if count == 1 then
@@ -148,4 +148,4 @@ local done, problem = pcall(reserve)
 if not done then
   reply = { settles, failed(problem) or tostring(problem), '' }
 end
---@include _told.lua
+--@include parts/reply.lua

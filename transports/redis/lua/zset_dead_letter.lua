@@ -8,7 +8,7 @@ if not deadline then
   return 0
 end
 
---@include _failed.lua
+--@include parts/failed.lua
 
 redis.call('ZREM', KEYS[1], ARGV[1])
 local written = redis.pcall('RPUSH', KEYS[2], ARGV[2])
@@ -16,6 +16,6 @@ if failed(written) then
   redis.call('ZADD', KEYS[1], deadline, ARGV[1])
   return written
 end
--- A token is a hint: without it the record is found at the next look.
+-- A token is only a hint: without it the next poll finds the record.
 redis.pcall('RPUSH', KEYS[3], '1')
 return 1

@@ -4,7 +4,7 @@
 -- Returns the length of the ready list.
 -- Atomic  When the tokens cannot be written the messages are taken back and the error is returned.
 
---@include _failed.lua
+--@include parts/failed.lua
 
 local length = redis.call('RPUSH', KEYS[1], unpack(ARGV))
 local tokens = {}

@@ -1,31 +1,31 @@
--- Settles what was handled and reserves the next jobs, in one call.
+-- Settles deliveries and reserves the next jobs, in one call.
 -- KEYS    1 ready list, 2 reserved zset, 3 notify list, 4 delayed zset, 5 a key that is there only while
 --         the script runs
--- ARGV    1 most jobs to reserve (-1 none and no migration, 0 migration alone)
+-- ARGV    1 maximum number of jobs to reserve (-1 none and no migration, 0 migration alone)
 --         2 now and 3 deadline, in whole seconds (the deadline may be +inf)
---         4 most members of one migration (-1 all; else about a megabyte of them)
+--         4 maximum number of members of one migration (-1 all; else about a megabyte of them)
 --         5 '1' when expired reservations are taken back
---         6 bytes of bodies, about, but at least the first job
+--         6 approximate limit of body bytes; the first job is always taken
 --         7 'splice' or 'cjson': how the reserved member is made
---         8 what is settled, a letter each: `a` acknowledges, `r` releases
+--         8 the settles, one character each: `a` acknowledges, `r` releases
 --         9 and so on: for `a` the member, for `r` the member, a score and a payload
--- Returns { settles, problem, kinds, body…, error… }: settles has a letter each, '1' done, '0' the
+-- Returns { settles, problem, kinds, body…, error… }: settles has one character each, '1' done, '0' the
 --         reservation is gone, 'e' failed, for which the text of the error follows at the end; problem
---         is '' or why nothing was reserved; kinds has a letter a job: 's' one body, the member; 'c' two,
+--         is '' or why nothing was reserved; kinds has one character for each job: 's' one body, the member; 'c' two,
 --         the job and the member; 'p' one, both of them.
 -- Atomic  A settle that fails changes nothing. Jobs leave the ready list in the same step as they
 --         enter the reserved set. Contract: R10–R16, R40, R41.
 local ready, reserved, notify = KEYS[1], KEYS[2], KEYS[3]
 local delayed, scratch = KEYS[4], KEYS[5]
 
---@include _failed.lua
---@include _pages.lua
---@include _migrate.lua
---@include _raise.lua
+--@include parts/failed.lua
+--@include parts/pages.lua
+--@include parts/migrate.lua
+--@include parts/raise.lua
 
 local settles, errors = '', {}
 if ARGV[8] ~= '' then
---@include _settle.lua
+--@include parts/settle.lua
 
   local function run(kind, member, score, payload)
     if kind == 'a' then
@@ -53,12 +53,12 @@ end
 local reply = { settles, '', '' }
 local max = tonumber(ARGV[1])
 if max < 0 then
---@include _told.lua
+--@include parts/reply.lua
 end
 
 local lossless = ARGV[7] == 'splice'
 
--- Of the writes the one that can fail comes first, so that a job is never in neither place.
+-- The write that can fail comes first, so that no job is lost.
 local function reserve()
   migrate(delayed, ARGV[2], ARGV[4])
   if ARGV[5] == '1' then
@@ -85,7 +85,7 @@ local function reserve()
   if max == 0 then
     return
   end
---@include _head.lua
+--@include parts/head.lua
   local jobs, count = head(max, tonumber(ARGV[6]))
   if count == 0 then
     return
@@ -118,4 +118,4 @@ local done, problem = pcall(reserve)
 if not done then
   reply = { settles, failed(problem) or tostring(problem), '' }
 end
---@include _told.lua
+--@include parts/reply.lua

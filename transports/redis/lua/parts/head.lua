@@ -1,6 +1,5 @@
--- The first jobs of the ready list, still in place: at most `max` of them, and about `cap` bytes, but
--- always the first one. The first job says how many may fit, so that a list of large ones is
--- not read for nothing.
+-- Reads the first jobs of the ready list without removing them: at most `max`, and about `cap`
+-- bytes, but at least one. The sizes so far decide how many jobs the next page reads.
 -- needs: ready
 local function head(max, cap)
   local jobs = redis.call('LRANGE', ready, 0, 0)

@@ -1,6 +1,5 @@
--- Moves one value from a processing list to the tail of the ready list; nothing when it is not there.
--- Returns how many values of the list it looked at.
--- It is put before it is taken: a refusal, for the type of a key or for the user's rights, loses nothing.
+-- Moves one value from the processing list to the tail of the ready list, if it is there. Returns
+-- the number of values searched. It pushes before it removes, so a refused command loses nothing.
 -- needs: failed
 local function requeue(ready, processing, raw)
   local at = redis.call('LPOS', processing, raw)

@@ -1,10 +1,10 @@
 -- Length of a job, in bytes, from which its count is raised in a key and not in Lua.
 local LARGE = 2048
 
--- The job with its last bytes exchanged: the first `keep` stay. To Lua every string that is made costs a
--- look at each of its bytes, so it makes this one alone: no string of what stays.
--- A large one is put together in a key that is gone before the script ends, which no replica and no
--- file hears of; where that key is in use, or may not be used, Lua does it.
+-- Returns the first `keep` bytes of the job, followed by `rest`. Lua hashes every new string, so
+-- this makes only one. A large job is joined in a scratch key, which is not replicated or
+-- persisted. Lua joins it when that key is in use or forbidden. Bench: "splice / cjson in the
+-- script".
 -- needs: scratch
 local function exchanged(job, keep, rest)
   if keep < LARGE then
@@ -20,19 +20,17 @@ local function exchanged(job, keep, rest)
     end
   end)
   if made and not member then
-    -- The user may set it, and not take it away.
+    -- The user may run SET but not GETDEL.
     redis.pcall('SET', scratch, '', 'PX', 1)
   end
   pcall(redis.set_repl, redis.REPL_ALL)
   return member or string.sub(job, 1, keep) .. rest
 end
 
--- Counts a delivery in the job. Contract: R15, R36.
--- A body that ends canonically gets its last digits raised and keeps every other byte, which cjson
--- cannot do; a comma before the name shows that the quote opens it. Every other body is decoded and
--- encoded under protection, and what cjson refuses stays as it is.
--- The most common end, a count of one digit, is looked for first.
--- Returns the member and how it was made: 's' spliced, 'c' by cjson, 'p' not at all.
+-- Counts a delivery in the job. A body with the canonical end gets its last digits raised and keeps
+-- every other byte. cjson decodes and encodes any other body. A body that cjson rejects stays
+-- unchanged. Returns the member and its kind: 's' spliced, 'c' by cjson, 'p' unchanged poison.
+-- Contract: R15, R36.
 local function raise(job, lossless)
   if lossless then
     local digit = string.byte(job, -2)

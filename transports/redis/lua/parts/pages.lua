@@ -1,9 +1,9 @@
--- Bytes of members, about, that a bounded move takes.
+-- Approximate limit of the bytes in one bounded move.
 local MOVED = 1048576
 
--- Hands the members of a sorted set that are due to `move`, a page at a time; `move` takes them out of the
--- set, and may return true to end. At most `batch` members and about `MOVED` bytes; with a batch of -1 all.
--- A bounded move begins with one member, because it may be large.
+-- Passes the due members of a sorted set to `move`, page by page. `move` removes them, and returns
+-- true to stop. The limit is `batch` members and about `MOVED` bytes; -1 means no limit. A bounded
+-- move starts with one member, because members may be large.
 local function pages(from, now, batch, move)
   local left = tonumber(batch)
   local bounded = left >= 0

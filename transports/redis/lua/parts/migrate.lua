@@ -3,14 +3,14 @@
 -- a batch of -1 all of them. Each page is moved as a whole.
 -- needs: ready, notify, failed, pages
 local function migrate(from, now, batch)
-  -- Mostly nothing is due, and this is the cheaper question.
+  -- Usually nothing is due, and ZCOUNT is the cheapest check.
   if redis.call('ZCOUNT', from, '-inf', now) == 0 then
     return
   end
   pages(from, now, batch, function(due)
     local count = #due
-    -- What may be refused, for the type of a key or for the user's rights, comes before the removal: a
-    -- script is not rolled back. Tokens are hints, so those may be too many.
+    -- Redis does not roll a script back, so writes that may be refused come before the removal.
+    -- Extra tokens are harmless.
     local tokens = {}
     for i = 1, count do
       tokens[i] = '1'

@@ -1,8 +1,7 @@
--- Runs what is settled, in order.
--- needs: failed
--- `kinds` has a letter each. From `at` on each has a member as its argument, and behind it as many more as
--- `rest` says of its letter. `run` is given the letter, the member and what comes behind it.
--- Returns a letter each ('1', '0', or 'e' for an error), and the texts of the errors.
+-- Runs the settles in order.
+-- `kinds` has one character for each settle. The arguments start at `at`: the member, then
+-- `rest[kind]` more. Returns one character for each ('1', '0', or 'e' for an error), and the error
+-- texts.
 local function settle(kinds, at, rest, run)
   local results, errors = {}, {}
   for i = 1, #kinds do

@@ -1,0 +1,52 @@
+/**
+ * The adapter for Deno's `redis` module, `@db/redis` on JSR.
+ *
+ * @module
+ */
+
+import { messageOf } from "@bq/core/transport";
+import type { RedisArgument, RedisClient, RedisReply } from "../client.ts";
+
+/**
+ * The part of a client of `@db/redis` that the transport uses. It is structural, so this package does
+ * not depend on that module. The client cannot open a second connection, so an idle worker polls.
+ */
+export interface DenoRedisLike {
+  /** Sends a command. With `returnUint8Arrays` the strings of the reply are bytes. */
+  sendCommand(
+    command: string,
+    args: RedisArgument[],
+    options: { returnUint8Arrays: true },
+  ): Promise<unknown>;
+  /** Disconnects. The transport only recognises the client by it, and never calls it. */
+  close(): void;
+  /** True after `close()`, while the client reconnects, and after it gave up reconnecting. */
+  readonly isClosed?: boolean;
+}
+
+/** Adapts a client of `@db/redis`. The client reconnects by itself, inside the command that failed. */
+export function denoRedisClient(client: DenoRedisLike): RedisClient {
+  let ended = false;
+  return {
+    get ended(): boolean {
+      // `isClosed` alone does not show the end: it is also true during a reconnect.
+      return ended &&= client.isClosed === true;
+    },
+    get connected(): boolean {
+      return !this.ended;
+    },
+    async call([command, ...args]): Promise<RedisReply> {
+      try {
+        const options = { returnUint8Arrays: true } as const;
+        return await client.sendCommand(command as string, args, options) as RedisReply;
+      } catch (cause) {
+        const text = messageOf(cause);
+        // The text of an error reply is the protocol's whole line, with its minus sign.
+        if (text.startsWith("-")) throw new Error(text.slice(1).trimEnd(), { cause });
+        ended = client.isClosed === true;
+        // The client's EOFError has no text.
+        throw (cause as Error).message ? cause : new Error("the connection is closed", { cause });
+      }
+    },
+  };
+}

@@ -65,8 +65,9 @@ test("a transport whose server falls silent connects anew, and loses nothing", a
   const queue = freshQueue();
   const transport = redis({ url: `redis://127.0.0.1:${proxy.port}`, layout: "zset" });
   const events: string[] = [];
-  // Fifty times as fast where it waits, so that the test does not.
-  const sleep: Clock["sleep"] = (ms, signal) => systemClock.sleep(ms / 50, signal);
+  // The clock runs fast only while the server is silent, so a slow machine breaks nothing.
+  let speed = 1;
+  const sleep: Clock["sleep"] = (ms, signal) => systemClock.sleep(ms / speed, signal);
   await transport.open({
     clock: { ...systemClock, sleep },
     random: () => 0,
@@ -79,9 +80,12 @@ test("a transport whose server falls silent connects anew, and loses nothing", a
     await transport.publish(queue, [{ body: latin("{}") }]);
     const [delivery] = await subscription.receive(1, 0);
     proxy.stall();
+    speed = 50;
     const settled = settleOne(subscription, delivery!, { kind: "ack" });
     await eventually(() => events.some((event) => /^disconnected .*no answer within/.test(event)));
+    speed = 1;
     proxy.resume();
+    await eventually(() => events.at(-1) === "connected ");
     assert.equal(await settled, "settled");
     const { ready, inFlight } = await transport.size(queue);
     assert.deepEqual([ready, inFlight], [0, 0]);

@@ -1,8 +1,8 @@
 import { Buffer } from "node:buffer";
-import kafkajs from "kafkajs";
 import { BabelQueue } from "@bq/core";
 import { bareData, bareMessage } from "./bare_message.ts";
-import { createTopics, kafka, kafkajsClient, type KafkajsLike } from "@bq/kafka";
+import { createTopics, kafka } from "@bq/kafka";
+import kafkajs from "kafkajs";
 
 /** What is produced or consumed. */
 export interface KafkaLoad {
@@ -27,9 +27,7 @@ function clientOf({ port }: KafkaLoad): kafkajs.Kafka {
 
 async function freshTopic(on: KafkaLoad): Promise<string> {
   const topic = `bench-${crypto.randomUUID()}`;
-  const client = kafkajsClient(clientOf(on) as unknown as KafkajsLike);
-  await createTopics(client, [topic], { partitions: on.partitions });
-  await client.close();
+  await createTopics(`kafka://127.0.0.1:${on.port}`, [topic], { partitions: on.partitions });
   return topic;
 }
 

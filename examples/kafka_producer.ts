@@ -8,18 +8,14 @@
 
 import process from "node:process";
 import { BabelQueue } from "@bq/core";
-import { createTopics, kafka, kafkajsClient } from "@bq/kafka";
-import kafkajs from "kafkajs";
+import { createTopics, kafka } from "@bq/kafka";
 
 const [url = "kafka://localhost:9092", queue = "orders"] = process.argv.slice(2);
-const retryTiersMs = [1_000, 5_000];
+const options = { url, retryTiersMs: [1_000, 5_000] };
 
-const brokers = [url.replace("kafka://", "")];
-const client = kafkajsClient(new kafkajs.Kafka({ brokers, logLevel: kafkajs.logLevel.NOTHING }));
-await createTopics(client, [queue], { retryTiersMs, partitions: 3 });
-await client.close();
+await createTopics(options, [queue], { partitions: 3 });
 
-const bq = new BabelQueue(kafka({ url, retryTiersMs }), { queue });
+const bq = new BabelQueue(kafka(options), { queue });
 const id = await bq.publish("urn:babel:orders:created", { order_id: 1042 });
 console.log(`published ${id}`);
 
@@ -31,6 +27,6 @@ const ids = await bq.publishMany([1, 2, 3].map((n) => ({
 })));
 console.log(`published ${ids.length} more`);
 
-// Waits on the first tier; a re-injector has to run somewhere.
+// Waits on the first tier; the worker brings it back.
 await bq.publish("urn:babel:orders:remind", { order_id: 1042 }, { delayMs: 1_000 });
 await bq.close();

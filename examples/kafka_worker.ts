@@ -14,7 +14,7 @@ import { kafka } from "@bq/kafka";
 
 const [url = "kafka://localhost:9092", queue = "orders", messages = "Infinity"] = process.argv
   .slice(2);
-const transport = kafka({ url, retryTiersMs: [1_000, 5_000], reinject: true });
+const transport = kafka({ url, retryTiersMs: [1_000, 5_000] });
 const bq = new BabelQueue(transport, { queue, maxAttempts: 5, deadLetter: true });
 
 for (const { message } of await withConnection()) console.log(`check: ${message}`);

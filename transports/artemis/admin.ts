@@ -23,7 +23,9 @@ import { accepted, type Arrival, Receiver } from "./receiver.ts";
 
 /** Longest wait for an answer, in milliseconds. */
 const ANSWER_TIMEOUT_MS = 10_000;
-/** Where Artemis takes questions about itself. */
+/** Most messages that a peek keeps in memory. */
+const MAX_PAGE = 1_000;
+/** The management address of Artemis. */
 const MANAGEMENT = "activemq.management";
 /** The product that answers there; on another one the questions would stay in a queue of that name. */
 const ANSWERING = "apache-activemq-artemis";
@@ -31,16 +33,16 @@ const ANSWERING = "apache-activemq-artemis";
 const COUNTS = ["messageCount", "scheduledCount", "deliveringCount"] as const;
 
 /**
- * Looks at what waits: a browsing link gets copies, and what it does with them changes nothing.
+ * Reads the ready messages page by page. A browsing link gets copies, so the queue does not change.
  *
  * @throws {ConnectionError} when the link is lost meanwhile.
  */
-export async function browse(
+export async function* browse(
   connection: BrokerConnection,
   clock: Clock,
   queue: string,
   max: number,
-): Promise<readonly Peeked[]> {
+): AsyncGenerator<Peeked, void> {
   const arrivals: Arrival[] = [];
   let lost: ConnectionError | undefined;
   const listener = {
@@ -52,26 +54,27 @@ export async function browse(
   const mode = { distribution_mode: "copy" } as const;
   const receiver = await Receiver.open(queue, connection, listener, mode);
   try {
-    let before: number;
-    do {
-      before = arrivals.length;
-      receiver.ask(Math.min(max - before, receiver.room));
+    for (let left = max; left > 0;) {
+      receiver.ask(Math.min(left, MAX_PAGE, receiver.room));
       await settledWithin(receiver.drain(), ANSWER_TIMEOUT_MS, clock);
       if (lost !== undefined) throw connectionError(`peek at '${queue}'`, lost);
+      const page = arrivals.splice(0, left);
+      // A broker that reads from its disk may send less than it has, so only an empty page is the end.
+      if (page.length === 0) return;
+      left -= page.length;
       // A link holds no more than a session of what is unsettled. A copy that is released would come
       // again from ActiveMQ Classic.
-      for (const arrival of arrivals.slice(before)) receiver.settle(arrival, accepted);
-      // What is settled makes room a turn later.
+      for (const arrival of page) receiver.settle(arrival, accepted);
+      // rhea frees the places of settled messages at the end of the tick.
       await clock.sleep(0);
-      // A broker that reads from its disk may send less than it has.
-    } while (arrivals.length > before && arrivals.length < max);
+      for (const { received } of page) {
+        const { body, headers } = toDelivery(queue, received);
+        yield { body, headers, state: "ready" };
+      }
+    }
   } finally {
     await receiver.close(AbortSignal.abort());
   }
-  return arrivals.map(({ received }) => {
-    const { body, headers } = toDelivery(queue, received);
-    return { body, headers, state: "ready" };
-  });
 }
 
 /**

@@ -58,9 +58,6 @@ export interface AmqpMessage {
   readonly undecodable?: boolean;
 }
 
-/** A message to be sent, or its bytes. */
-export type AmqpOutgoing = AmqpMessage | Uint8Array;
-
 /** An error as a peer sends it. */
 export interface AmqpError {
   readonly condition?: string;
@@ -103,8 +100,7 @@ export interface AmqpSender extends AmqpLink {
   readonly target?: { readonly address?: string } | null;
   /** Messages sent, in the sequence in which the broker gives credit. */
   readonly delivery_count: number;
-  /** Bytes are sent as they are when their format is given; 0 is that of messages. */
-  send(message: AmqpOutgoing, tag?: undefined, format?: 0): AmqpDelivery;
+  send(message: AmqpMessage): AmqpDelivery;
 }
 
 /** A link that receives. */
@@ -129,6 +125,8 @@ export interface Terminus {
 /** A session. */
 export interface AmqpSession extends Listened {
   readonly error?: AmqpError;
+  /** `process` writes the dispositions that wait for the end of the tick. */
+  readonly incoming: { process(session: AmqpSession): void };
   begin(): void;
   close(): void;
   /** Forgets it at once, so that a reconnect does not open it again. */
@@ -148,6 +146,8 @@ export interface RheaConnection extends AmqpConnection {
   readonly offered_capabilities?: string | readonly string[] | null;
   readonly properties?: AmqpMap | null;
   readonly container: Codec;
+  /** Writes all frames that wait. */
+  _process(): void;
   create_session(bufferSize?: { incoming?: number; outgoing?: number }): AmqpSession;
   close(): void;
 }

@@ -6,6 +6,7 @@
 
 import {
   BabelQueueError,
+  backOffMs,
   ConnectionError,
   type ConnectionStateEvent,
   messageOf,
@@ -25,8 +26,7 @@ import type {
 import { closeGracefully, type OpenConnection } from "./dial.ts";
 import { connectionError, Refusals, retryable } from "./errors.ts";
 
-/** First and longest back-off before a lost connection is dialled again, in milliseconds. */
-const MIN_RECONNECT_DELAY_MS = 100;
+/** Longest back-off between two dials, in milliseconds. */
 const MAX_RECONNECT_DELAY_MS = 5_000;
 /** Time-out of one dial, the answer to the AMQP open included, in milliseconds. */
 const DIAL_TIMEOUT_MS = 10_000;
@@ -54,15 +54,6 @@ export interface Watcher {
 
 /** Deliveries that a session can hold from its oldest unsettled one on, in either direction. */
 export const SESSION_BUFFER = 8_192;
-
-/** The back-off before the next dial: doubled from 100 to 5,000 ms, less up to 50 % random jitter. */
-function backOffMs(failures: number, random: number): number {
-  const most = Math.min(
-    MIN_RECONNECT_DELAY_MS * 2 ** Math.min(failures, 16),
-    MAX_RECONNECT_DELAY_MS,
-  );
-  return most * (1 - random / 2);
-}
 
 /** One connection, with its sessions, its watchers and the reason of its loss. */
 export class BrokerConnection {
@@ -100,7 +91,7 @@ export class BrokerConnection {
       clock: context.clock,
       random: () => context.random(),
       dialTimeoutMs: DIAL_TIMEOUT_MS,
-      backOffMs,
+      backOffMs: (failures, random) => backOffMs(failures + 1, random, MAX_RECONNECT_DELAY_MS),
       dial: (signal, lost) => dialler.dial(signal, lost),
       destroy: (connection) => {
         if (connection !== this.#closing) connection.destroy();

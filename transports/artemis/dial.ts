@@ -7,7 +7,6 @@
 import { askCredentials, ConnectionError, importClient } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { connect as connectTcp, isIP, type Socket } from "node:net";
-import { nextTick } from "node:process";
 import { connect as connectTls } from "node:tls";
 import type { AmqpContext, RheaConnection } from "./client.ts";
 import { connectionError } from "./errors.ts";
@@ -64,9 +63,7 @@ export async function dial(
   const login = await loginOf(target, signal);
   const { default: rhea } = await importClient("rhea", () => import("rhea"));
   const doing = dialling(target);
-  const container = rhea.create_container(
-    target.containerId === undefined ? {} : { id: target.containerId },
-  );
+  const container = rhea.create_container();
   let socket: Socket | undefined;
   let cause: unknown;
   let state: "dialling" | "open" | "over" = "dialling";
@@ -85,10 +82,9 @@ export async function dial(
   };
   const connect: Connect = (port, host, _options, connected) => {
     socket = target.tls === undefined ? connectTcp({ port, host }, connected) : connectTls(
-      { ...(isIP(host) ? {} : { servername: host }), ...target.tls, port, host },
+      { ...(isIP(host) ? {} : { servername: host }), ...target.tls as object, port, host },
       connected,
     );
-    joinWrites(socket);
     socket.on("error", note);
     // A destroyed socket emits nothing else.
     socket.on("close", over);
@@ -96,6 +92,7 @@ export async function dial(
   };
   const connection = container.create_connection(
     {
+      ...target.open,
       host: target.host,
       port: target.port,
       connect,
@@ -106,6 +103,7 @@ export async function dial(
       tcp_no_delay: true,
     } as never,
   ) as unknown as RheaConnection & { connect(): unknown };
+  joinWrites(connection, () => socket);
   let destroyed = false;
   const destroy = (): void => {
     if (destroyed) return;
@@ -173,22 +171,18 @@ function plainLogin({ username, password = "" }: Login): object {
 }
 
 /**
- * Lets what is written in one turn leave together: rhea writes every frame by itself, and a call of
- * the system for each costs more than all else.
+ * Joins the frames of one round of rhea into one write; rhea makes a system call for each frame. It pays in
+ * "publish, 100 unconfirmed / bare rhea" of bench/artemis.bench.ts.
  */
-function joinWrites(socket: Socket): void {
-  const write = socket.write.bind(socket) as (...args: unknown[]) => boolean;
-  let joining = false;
-  socket.write = (...args: unknown[]): boolean => {
-    if (!joining) {
-      joining = true;
-      socket.cork();
-      nextTick(() => {
-        joining = false;
-        socket.uncork();
-      });
+function joinWrites(connection: RheaConnection, socket: () => Socket | undefined): void {
+  const writeFrames = connection._process.bind(connection);
+  connection._process = (): void => {
+    socket()?.cork();
+    try {
+      writeFrames();
+    } finally {
+      socket()?.uncork();
     }
-    return write(...args);
   };
 }
 

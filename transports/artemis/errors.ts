@@ -4,7 +4,7 @@
  * @module
  */
 
-import { type Clock, ConnectionError, messageOf } from "@bq/core/transport";
+import { type Clock, ConnectionError, messageOf, tlsFailure } from "@bq/core/transport";
 import type { AmqpError } from "./client.ts";
 
 /**
@@ -64,7 +64,14 @@ const BROKER_RULES: readonly Rule[] = [
   },
 ];
 
-/** Errors of the client, the system and TLS. A host may have any name. */
+/** Advice for each failure of TLS; all are fatal. */
+const TLS_HINTS = {
+  certificate:
+    "give the certificate's authority as 'clientOptions.ca', or its name as 'clientOptions.servername'",
+  noTls: "it does not speak TLS there; artemis:// connects without TLS",
+} as const;
+
+/** Errors of the client and the system. A host may have any name. */
 const CLIENT_RULES: readonly Rule[] = [
   {
     means: "fatal",
@@ -79,41 +86,7 @@ const CLIENT_RULES: readonly Rule[] = [
     says: (_, [, version]) =>
       `it speaks AMQP ${version} and not AMQP 1.0; RabbitMQ is the broker of @bq/rabbitmq`,
   },
-  {
-    means: "fatal",
-    by: "code",
-    matches: /^ERR_SSL_(WRONG_VERSION_NUMBER|PACKET_LENGTH_TOO_LONG|HTTP_REQUEST)$/,
-    says: also("it does not speak TLS there; artemis:// connects without TLS"),
-  },
   { means: "fatal", by: "code", matches: /^E(PERM|ACCES)$/ },
-  {
-    means: "fatal",
-    by: "code",
-    matches: /^(CERT_|UNABLE_TO_|ERR_TLS_CERT_|ERR_SSL_\w*CERTIFICATE)/,
-  },
-  {
-    means: "fatal",
-    by: "code",
-    matches:
-      /^(DEPTH_ZERO_SELF_SIGNED_CERT|SELF_SIGNED_CERT_IN_CHAIN|HOSTNAME_MISMATCH|INVALID_CA)$/,
-  },
-  // OpenSSL, rustls and Deno, where they give no such code.
-  {
-    means: "fatal",
-    by: "text",
-    matches:
-      /^(invalid peer certificate|self[- ]signed certificate|certificate (has expired|is not|not |unknown))/,
-  },
-  {
-    means: "fatal",
-    by: "text",
-    matches: /^(unable to (get|verify) |Hostname\/IP does not match certificate)/,
-  },
-  {
-    means: "fatal",
-    by: "text",
-    matches: /^received fatal alert: (\w*Certificate\w*|UnknownCA)/,
-  },
   { means: "fatal", by: "text", matches: /^(NotCapable|Requires net access)\b/ },
 ];
 
@@ -161,6 +134,8 @@ function ruleOf(
     text: string;
   },
 ): { means: Meaning; says: string } {
+  const tls = condition === undefined ? tlsFailure({ message: text, code }) : undefined;
+  if (tls !== undefined) return { means: "fatal", says: `${text}; ${TLS_HINTS[tls]}` };
   const values = { condition: condition ?? "", code: String(code ?? ""), text };
   for (
     const { means, by, matches, says } of condition === undefined ? CLIENT_RULES : BROKER_RULES

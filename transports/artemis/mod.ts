@@ -18,6 +18,6 @@
  */
 
 export { artemis, type ArtemisTransport } from "./transport.ts";
-export type { ArtemisOptions, TlsOptions } from "./options.ts";
+export type { ArtemisClientOptions, ArtemisOptions } from "./options.ts";
 export type { AmqpConnection, AmqpConnectionEvent } from "./client.ts";
 export { artemisPolicy, type ArtemisPolicyOptions } from "./policy.ts";

@@ -13,17 +13,31 @@ import {
   type CredentialsOption,
   duration,
   flag,
+  integer,
   type OptionCheck,
   readBrokerUrl,
   refuseOption,
   text,
+  type TlsOptions,
 } from "@bq/core/transport";
 import type { AmqpConnection } from "./client.ts";
 
-/** Options of `tls.connect`, handed on as they are; for instance `ca`, `cert`, `key`, `servername`. */
-export interface TlsOptions {
-  /** One of them. */
-  readonly [option: string]: unknown;
+/** Options of a connection, with the names of rhea. Those of TLS need an `artemis+ssl://` URL. */
+export interface ArtemisClientOptions extends TlsOptions {
+  /**
+   * Name under which the broker lists the connection.
+   *
+   * @default {a random UUID}
+   */
+  readonly container_id?: string;
+  /** Virtual host, for a broker that has several. */
+  readonly hostname?: string;
+  /** Largest frame that the broker may send, in bytes. */
+  readonly max_frame_size?: number;
+  /** Highest channel number; each queue in use needs up to two channels. */
+  readonly channel_max?: number;
+  /** Properties that the broker shows for the connection. */
+  readonly properties?: Readonly<Record<string, unknown>>;
 }
 
 /** Options of {@linkcode artemis}. Give a `url`, or a `client` of your own. */
@@ -51,17 +65,11 @@ export interface ArtemisOptions {
    */
   readonly credentials?: CredentialsOption;
   /**
-   * Options for TLS, which is used with `artemis+ssl://`.
+   * Further options of the connections that the transport dials: TLS, and fields of the AMQP open frame.
    *
    * @default {{}}
    */
-  readonly tls?: TlsOptions;
-  /**
-   * Name under which the broker lists the connection.
-   *
-   * @default {a random UUID}
-   */
-  readonly containerId?: string;
+  readonly clientOptions?: ArtemisClientOptions;
   /**
    * A broker from which nothing was heard for twice this time counts as gone, in milliseconds; at most
    * 1,073,741,823.
@@ -93,7 +101,8 @@ export interface Target {
   readonly tls: TlsOptions | undefined;
   /** A login, or the function that every dial asks. */
   readonly login: Login | Exclude<CredentialsOption, Credentials>;
-  readonly containerId: string | undefined;
+  /** Fields of the open frame. */
+  readonly open: ArtemisClientOptions;
   readonly idleTimeoutMs: number;
 }
 
@@ -111,6 +120,15 @@ const MAX_IDLE_MS = 2 ** 30 - 1;
 
 const object: OptionCheck = (name, value) => {
   if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
+};
+
+/** Checks of the client options that go into the open frame; all others go to TLS. */
+const OPEN_CHECKS: Readonly<Record<string, OptionCheck>> = {
+  container_id: text,
+  hostname: text,
+  max_frame_size: integer(512),
+  channel_max: integer(1),
+  properties: object,
 };
 
 const CHECKS: { readonly [K in keyof Required<ArtemisOptions>]: OptionCheck } = {
@@ -133,8 +151,7 @@ const CHECKS: { readonly [K in keyof Required<ArtemisOptions>]: OptionCheck } = 
     }
   },
   credentials: (_name, value) => void checkCredentials(value as CredentialsOption),
-  tls: object,
-  containerId: text,
+  clientOptions: object,
   idleTimeoutMs: (name, value) => {
     duration(1)(name, value);
     if ((value as number) > MAX_IDLE_MS) {
@@ -164,10 +181,16 @@ export function resolveOptions(given: ArtemisOptions): ResolvedOptions {
   const inUrl: Login = { username: username || undefined, password: password || undefined };
   if (options.credentials !== undefined) refuseTwoLogins(inUrl);
   const secure = scheme === "artemis+ssl";
-  if (options.tls !== undefined && !secure) {
+  const { open = [], tls = [] } = Object.groupBy(
+    Object.entries(options.clientOptions ?? {}),
+    ([name]) => Object.hasOwn(OPEN_CHECKS, name) ? "open" : "tls",
+  );
+  if (tls[0] !== undefined && !secure) {
+    const known = Object.keys(OPEN_CHECKS).join(", ");
     throw new BabelQueueError(
       "invalid_option",
-      "Cannot set option 'tls': TLS is used with a URL of the form artemis+ssl://host:port",
+      `Cannot set option 'clientOptions.${tls[0][0]}': TLS is used with a URL of the form ` +
+        `artemis+ssl://host:port, and without TLS the options are ${known}`,
     );
   }
   return {
@@ -176,9 +199,9 @@ export function resolveOptions(given: ArtemisOptions): ResolvedOptions {
     target: {
       host,
       port: port ?? (secure ? TLS_PORT : PLAIN_PORT),
-      tls: secure ? options.tls ?? {} : undefined,
+      tls: secure ? Object.fromEntries(tls) : undefined,
       login: options.credentials ?? inUrl,
-      containerId: options.containerId,
+      open: checkOptions(Object.fromEntries(open), OPEN_CHECKS, "clientOptions."),
       idleTimeoutMs: options.idleTimeoutMs ?? 15_000,
     },
   };

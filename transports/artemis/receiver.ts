@@ -52,7 +52,7 @@ export class Receiver {
   /** Unsettled arrivals, and those behind them in the client's buffer; the oldest first. */
   readonly #span: Arrival[] = [];
   #unsettled = 0;
-  readonly #settling: { readonly arrival: Arrival; readonly outcome: Outcome }[] = [];
+  #lastOutcome: Outcome = accepted;
   #credit = 0;
   #draining: PromiseWithResolvers<void> | undefined;
   #over = false;
@@ -154,7 +154,7 @@ export class Receiver {
   }
 
   /**
-   * Settles an arrival, with all others of the same turn.
+   * Settles an arrival. rhea writes the settlements of one tick together.
    *
    * @param arrival What came on this link.
    * @param outcome What to tell the broker; undefined for nothing.
@@ -164,8 +164,11 @@ export class Receiver {
     arrival.settled = true;
     this.#unsettled--;
     while (this.#span[0]?.settled) this.#span.shift();
-    if (this.#settling.push({ arrival, outcome }) > 1) return;
-    queueMicrotask(() => this.#writeSettles());
+    if (this.#over) return;
+    // rhea joins two neighbours into one frame with the outcome of the first, even when they differ.
+    if (outcome !== this.#lastOutcome) this.#session.incoming.process(this.#session);
+    this.#lastOutcome = outcome;
+    outcome(arrival.native);
   }
 
   /** Ends the link; the broker gives what is unsettled to another consumer, uncounted. */
@@ -173,7 +176,6 @@ export class Receiver {
     if (!this.#over) {
       this.#over = true;
       this.#drained();
-      this.#writeSettles();
       this.#link.close();
       this.#session.close();
       this.#session.on("session_close", () => this.#closed.resolve());
@@ -195,18 +197,6 @@ export class Receiver {
     if (this.#credit === 0 && this.draining) this.#drained();
   }
 
-  /**
-   * The client puts neighbouring deliveries into one frame, and the second of such a frame under the
-   * outcome of the first even where they differ. None are neighbours in descending order.
-   */
-  #writeSettles(): void {
-    const settling = this.#settling.splice(0);
-    if (settling.some(({ outcome }) => outcome !== accepted)) {
-      settling.sort((left, right) => right.arrival.native.id - left.arrival.native.id);
-    }
-    for (const { arrival, outcome } of settling) outcome(arrival.native);
-  }
-
   #drained(): void {
     this.#link.drain = false;
     this.#credit = 0;
@@ -218,7 +208,6 @@ export class Receiver {
     this.#closed.resolve();
     if (this.#over) return;
     this.#over = true;
-    this.#settling.length = 0;
     this.#unwatch();
     this.#drained();
     this.#connection.endSession(this.#session);

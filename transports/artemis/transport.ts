@@ -201,7 +201,7 @@ class OnArtemis implements ArtemisTransport {
   async *peek(queue: string, options: PeekOptions = {}): AsyncIterable<Peeked> {
     const { context, broker } = this.#open(`peek at '${queue}'`);
     assertAddress(queue);
-    yield* await browse(broker, context.clock, queue, options.max ?? 100);
+    yield* browse(broker, context.clock, queue, options.max ?? 100);
   }
 
   async size(queue: string): Promise<QueueSize> {
@@ -267,7 +267,7 @@ class OnArtemis implements ArtemisTransport {
       type: "warning",
       code: "noScheduler",
       message:
-        "the broker does not offer to delay messages; the option 'scheduler: false' makes the worker hold what is to be retried later",
+        "the broker does not offer to delay messages; the option 'scheduler: false' makes the worker delay retries locally",
     });
   }
 }

@@ -178,7 +178,7 @@ export interface WriteOptions {
 
 /** The surface of a Kafka client that the transport uses. */
 export interface KafkaClient {
-  /** Connects, and rejects when that cannot be done. */
+  /** Connects and waits for a broker's answer. After a failure the transport calls it again, as a probe. */
   connect(): Promise<void>;
   /**
    * Writes records with `acks=all`, in order within a partition; called for one batch of a topic at a
@@ -201,6 +201,8 @@ export interface KafkaClient {
   ranges(topic: string, options?: RangeOptions): Promise<readonly PartitionRange[]>;
   /** Says what a group committed on a topic; a partition without a commit is absent. */
   committed(groupId: string, topic: string): Promise<ReadonlyMap<number, bigint>>;
+  /** The topics of each member of a group; a member's list is empty while the group rebalances. */
+  members?(groupId: string): Promise<readonly (readonly string[])[]>;
   /** Reads the settings of topics that exist. */
   configs(topics: readonly string[]): Promise<ReadonlyMap<string, ReadonlyMap<string, string>>>;
   /** Makes topics that do not exist yet; brokers may hear of them later. */

@@ -4,7 +4,13 @@
  * @module
  */
 
-import { BabelQueueError, type Clock, ConnectionError, messageOf } from "@bq/core/transport";
+import {
+  BabelQueueError,
+  type Clock,
+  ConnectionError,
+  messageOf,
+  tlsFailure,
+} from "@bq/core/transport";
 import type { OutgoingRecord, TopicPartition } from "./client.ts";
 
 /** Answers of the broker after which nothing of a batch was written to the partition that they are about. */
@@ -151,6 +157,8 @@ export function isUnknownTopic(error: unknown): boolean {
  */
 export function connectionError(doing: string, error: unknown): ConnectionError {
   if (error instanceof ConnectionError) return error;
+  const ofTls = tlsError(doing, error);
+  if (ofTls !== undefined) return ofTls;
   const forbidden = chain(error).some(isForbidden);
   const refused = forbidden ? undefined : refusedBy(error);
   if (refused !== undefined) {
@@ -159,9 +167,40 @@ export function connectionError(doing: string, error: unknown): ConnectionError 
       { cause: error },
     );
   }
-  const fatal = forbidden || has(error, FATAL) || named(error, "KafkaJSSASLAuthenticationError") ||
+  const fatal = forbidden || has(error, FATAL) || chain(error).some(isRefusedLogin) ||
     chain(error).some(({ code }) => code === "PLT_KFK_AUTHENTICATION");
   return new ConnectionError(`Cannot ${doing}: ${textOf(error)}`, { cause: error, fatal });
+}
+
+/** Advice for each failure of TLS. */
+const TLS_HINTS = {
+  certificate:
+    "the certificate is not trusted: give its authority as 'ca', or its name as 'servername', " +
+    "in 'clientOptions.ssl' or in the TLS options of your own client",
+  noTls: "the port does not speak TLS",
+} as const;
+
+/** The error of a failed TLS handshake; undefined for every other error. */
+function tlsError(doing: string, cause: unknown): ConnectionError | undefined {
+  for (const error of chain(cause)) {
+    const text = `Cannot ${doing}: ${error.message}`;
+    const failure = tlsFailure(error);
+    if (failure !== undefined) {
+      return new ConnectionError(`${text}; ${TLS_HINTS[failure]}`, { cause, fatal: true });
+    }
+    // A broker that is stopping does the same as a port without TLS.
+    if (error.message.includes("before secure TLS connection")) {
+      return new ConnectionError(`${text}; does the port speak TLS?`, { cause });
+    }
+  }
+  return undefined;
+}
+
+/** kafkajs also reports a connection that breaks during a login as a refusal. */
+function isRefusedLogin({ name, message }: ClientError): boolean {
+  return name === "KafkaJSSASLAuthenticationError" &&
+    !/failed: (Closed connection|Connection (error|timeout)|Not connected|Request .* timed out)/
+      .test(message);
 }
 
 /** The broker that refused a connection, as an address; undefined when none did. */

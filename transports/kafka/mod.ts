@@ -21,6 +21,7 @@ export type {
   KafkaClientLike,
   KafkaClientOptions,
   KafkaOptions,
+  SaslMechanism,
 } from "./options.ts";
 export { type ReinjectorOptions, RetryReinjector } from "./tiers/reinjector.ts";
 export {
@@ -29,6 +30,7 @@ export {
   type TopicFinding,
   type TopicOptions,
   topicsFor,
+  type TopicSize,
 } from "./topics.ts";
 export {
   DEFAULT_RETRY_TIERS_MS,

@@ -7,7 +7,10 @@
 import {
   BabelQueueError,
   type BrokerHost,
+  checkCredentials,
   checkOptions,
+  type Credentials,
+  type CredentialsOption,
   duration,
   flag,
   integer,
@@ -16,23 +19,74 @@ import {
   readBrokerUrl,
   refuseOption,
   text,
+  type TlsOptions,
 } from "@bq/core/transport";
 import type { KafkaClient, WriteOptions } from "./client.ts";
 import type { KafkajsLike } from "./clients/kafkajs/client.ts";
 import { type Compression, COMPRESSIONS, HAS_ZSTD } from "./records/codecs.ts";
 import { checkTiers } from "./tiers/tiers.ts";
 
-/** Options of kafkajs, handed on as they are; for instance `ssl`, `sasl`, `clientId`, `requestTimeout`. */
+/** A SASL mechanism that works with a user and a password, or with a token as the password. */
+export type SaslMechanism = "plain" | "scram-sha-256" | "scram-sha-512" | "oauthbearer";
+
+/**
+ * Options of kafkajs, passed on as they are. A `KafkaConfig` of kafkajs fits; that type itself would make
+ * `@types/node` a dependency.
+ */
 export interface KafkaClientOptions {
-  /** One of them. */
-  readonly [option: string]: unknown;
+  /** The brokers as `host:port`, instead of those of the URL. */
+  readonly brokers?: readonly string[] | (() => string[] | Promise<string[]>);
+  /** TLS: true, or its options. */
+  readonly ssl?: boolean | TlsOptions;
+  /** A login that `credentials` cannot express, for instance one with an `authenticationProvider`. */
+  readonly sasl?: { readonly mechanism: string; readonly [option: string]: unknown };
+  /**
+   * Name of the client in the logs and quotas of the broker.
+   *
+   * @default {"babelqueue"}
+   */
+  readonly clientId?: string;
+  /**
+   * Time-out of one socket's connect, in milliseconds.
+   *
+   * @default {5000}
+   */
+  readonly connectionTimeout?: number;
+  /** Time-out of a login, in milliseconds. */
+  readonly authenticationTimeout?: number;
+  /** Time before the end of a login's session at which the client logs in again, in milliseconds. */
+  readonly reauthenticationThreshold?: number;
+  /**
+   * Time-out of a request, in milliseconds.
+   *
+   * @default {10000}
+   */
+  readonly requestTimeout?: number;
+  /** Retries of connects and of metadata requests; times in milliseconds. */
+  readonly retry?: {
+    readonly retries?: number;
+    readonly initialRetryTime?: number;
+    readonly maxRetryTime?: number;
+    readonly multiplier?: number;
+    readonly factor?: number;
+  };
+  /**
+   * A `logLevel` of kafkajs.
+   *
+   * @default {0}
+   */
+  readonly logLevel?: number;
+  /** Makes the function that writes the log of kafkajs. */
+  logCreator?(level: number): (entry: never) => void;
+  /** Opens a socket of `node:net` or `node:tls`, and calls `onConnect` when it is connected. */
+  socketFactory?(options: { host: string; port: number; ssl: object; onConnect(): void }): unknown;
 }
 
 /** Settings of a member of a consumer group; all times in milliseconds. */
 export interface GroupOptions {
   /**
    * Time without a heartbeat after which others get the partitions. Handlers may run
-   * longer: signs of life are given meanwhile.
+   * longer: heartbeats continue meanwhile.
    *
    * @default {30000}
    */
@@ -69,7 +123,7 @@ export interface GroupOptions {
 export interface BrokerOptions extends GroupOptions {
   /**
    * Where the brokers are: `kafka://host:port,host:port`. A user and a password before them are sent by
-   * SASL PLAIN, `?ssl=true` speaks TLS; anything else of that kind is said in `clientOptions`.
+   * SASL, `?ssl=true` speaks TLS; anything else of that kind is said in `clientOptions`.
    * Contract: K60.
    *
    * @default {"kafka://localhost:9092"}
@@ -83,6 +137,20 @@ export interface BrokerOptions extends GroupOptions {
    * @default {undefined}
    */
   readonly client?: KafkaClientLike;
+  /**
+   * User and password instead of those in the URL, or a function that every login asks: for rotated passwords
+   * and for tokens that expire. The client logs in on each of its sockets, so cache a costly answer. While the
+   * function fails, its last answer is used.
+   *
+   * @default {undefined}
+   */
+  readonly credentials?: CredentialsOption;
+  /**
+   * The mechanism for `credentials` or for the user of the URL. `oauthbearer` sends the password as the token.
+   *
+   * @default {"plain"}
+   */
+  readonly saslMechanism?: SaslMechanism;
   /**
    * More options for the client that is made, which is kafkajs.
    *
@@ -104,7 +172,7 @@ export interface BrokerOptions extends GroupOptions {
    */
   readonly retryTiersMs?: readonly number[];
   /**
-   * The group of the re-injectors; everybody's have to be in the same one, or each would forward every
+   * The group of the re-injectors; all have to be in the same one, or each would forward every
    * record. Contract: K46.
    *
    * @default {"babelqueue-retry-reinject"}
@@ -128,10 +196,11 @@ export interface KafkaOptions extends BrokerOptions {
    */
   readonly groupId?: string;
   /**
-   * True when the re-injector of a queue's tiers runs in this process while the queue is worked on. One
-   * has to run somewhere, or what waits on a tier waits for ever.
+   * True when the re-injector of a queue's tiers runs in this process while the queue is worked on. With
+   * false, one has to run elsewhere: the worker looks for it every `sessionTimeoutMs`, and warns
+   * (`noReinjector`) when it sees none.
    *
-   * @default {false}
+   * @default {"true when there are retry tiers"}
    */
   readonly reinject?: boolean;
 }
@@ -141,6 +210,9 @@ export interface ResolvedBroker extends Required<GroupOptions> {
   readonly client: KafkaClientLike | undefined;
   /** Options of kafkajs. */
   readonly clientOptions: KafkaClientOptions;
+  /** Those of the option or of the URL. */
+  readonly credentials: CredentialsOption | undefined;
+  readonly saslMechanism: SaslMechanism;
   readonly prefix: string;
   readonly tiersMs: readonly number[];
   readonly reinjectGroupId: string;
@@ -167,11 +239,13 @@ const anyText: OptionCheck = (name, value) => {
   if (typeof value !== "string") refuseOption(name, value, "a string");
 };
 
-/** Checks of the options that the re-injector has too. */
-export const BROKER_CHECKS: { readonly [K in keyof Required<BrokerOptions>]: OptionCheck } = {
+/** One check for each option. */
+export const CHECKS: { readonly [K in keyof Required<KafkaOptions>]: OptionCheck } = {
   url: text,
   client: object,
   clientOptions: object,
+  credentials: (_name, value) => void checkCredentials(value as CredentialsOption),
+  saslMechanism: oneOf("plain", "scram-sha-256", "scram-sha-512", "oauthbearer"),
   prefix: anyText,
   retryTiersMs: checkTiers,
   reinjectGroupId: text,
@@ -181,10 +255,6 @@ export const BROKER_CHECKS: { readonly [K in keyof Required<BrokerOptions>]: Opt
   heartbeatIntervalMs: duration(1),
   maxWaitMs: integer(1),
   maxBytesPerPartition: integer(1),
-};
-
-const CHECKS: { readonly [K in keyof Required<KafkaOptions>]: OptionCheck } = {
-  ...BROKER_CHECKS,
   groupId: text,
   reinject: flag,
 };
@@ -192,14 +262,20 @@ const CHECKS: { readonly [K in keyof Required<KafkaOptions>]: OptionCheck } = {
 /**
  * Checks the options and fills in the defaults.
  *
- * @param given What was given.
+ * @param given A URL, or options.
  * @returns Every option, set.
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
  */
-export function resolveOptions(given: KafkaOptions): ResolvedOptions {
+export function resolveOptions(given: string | KafkaOptions): ResolvedOptions {
+  if (typeof given === "string") return resolveOptions({ url: given });
+  // A client may have no member of its own, and would then pass as the default options.
+  if ("consumer" in Object(given)) {
+    refuseOption("options", given, "a URL or options; give a client as { client }");
+  }
   const options = checkOptions(given, CHECKS);
-  const { groupId = "babelqueue", reinject = false } = options;
-  if (reinject && (options.retryTiersMs ?? []).length === 0) {
+  const hasTiers = (options.retryTiersMs ?? []).length > 0;
+  const { groupId = "babelqueue", reinject = hasTiers } = options;
+  if (reinject && !hasTiers) {
     throw new BabelQueueError(
       "invalid_option",
       "Cannot use option 'reinject': there are no retry tiers to serve; set 'retryTiersMs'",
@@ -210,12 +286,14 @@ export function resolveOptions(given: KafkaOptions): ResolvedOptions {
 
 /** Fills in the defaults of options that were checked. */
 export function resolveBroker(options: BrokerOptions): ResolvedBroker {
-  if (options.url !== undefined && options.client !== undefined) {
+  for (const name of ["url", "credentials", "saslMechanism", "clientOptions"] as const) {
+    if (options[name] === undefined || options.client === undefined) continue;
     throw new BabelQueueError(
       "invalid_option",
-      "Cannot use the options 'url' and 'client' together: each of them says where the brokers are",
+      `Cannot use the options '${name}' and 'client' together: a ready client has its own`,
     );
   }
+  const { login, ...address } = readUrl(options.url ?? "kafka://localhost:9092");
   const { sessionTimeoutMs = 30_000, heartbeatIntervalMs = 3_000 } = options;
   if (heartbeatIntervalMs >= sessionTimeoutMs) {
     refuseOption(
@@ -226,7 +304,7 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
   }
   const { maxWaitMs = 500 } = options;
   if (maxWaitMs + heartbeatIntervalMs >= sessionTimeoutMs) {
-    // Between two signs of life there can be a whole wait.
+    // Between two heartbeats there can be a whole wait.
     refuseOption(
       "maxWaitMs",
       maxWaitMs,
@@ -235,10 +313,9 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
   }
   return {
     client: options.client,
-    clientOptions: {
-      ...readUrl(options.url ?? "kafka://localhost:9092"),
-      ...options.clientOptions,
-    },
+    clientOptions: { ...address, ...options.clientOptions },
+    credentials: credentialsOf(options, login),
+    saslMechanism: options.saslMechanism ?? "plain",
     prefix: options.prefix ?? "",
     tiersMs: Object.freeze([...options.retryTiersMs ?? []]),
     reinjectGroupId: options.reinjectGroupId ?? "babelqueue-retry-reinject",
@@ -251,6 +328,34 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
   };
 }
 
+/** The one login that the options give. */
+function credentialsOf(
+  { credentials, clientOptions, saslMechanism }: BrokerOptions,
+  inUrl: Credentials | undefined,
+): CredentialsOption | undefined {
+  const given = Object.entries({
+    "'credentials'": credentials,
+    "a user in 'url'": inUrl,
+    "'clientOptions.sasl'": clientOptions?.sasl,
+  })
+    .filter(([, login]) => login !== undefined).map(([name]) => name);
+  if (given.length > 1) {
+    throw new BabelQueueError(
+      "invalid_option",
+      `Cannot use ${given.join(" with ")}: each of them says who connects`,
+    );
+  }
+  const login = credentials ?? inUrl;
+  if (login === undefined && saslMechanism !== undefined) {
+    refuseOption(
+      "saslMechanism",
+      saslMechanism,
+      "left out without 'credentials' or a user in 'url'",
+    );
+  }
+  return login;
+}
+
 /** Options of every write. */
 export function writeOptions({ compression }: ResolvedBroker): WriteOptions {
   return compression === undefined ? {} : { compression };
@@ -259,8 +364,8 @@ export function writeOptions({ compression }: ResolvedBroker): WriteOptions {
 const YES = /^(1|true|yes|on)$/i;
 const NO = /^(0|false|no|off)$/i;
 
-/** The options of kafkajs that a URL gives. */
-function readUrl(text: string): KafkaClientOptions {
+/** The brokers, TLS and the login of a URL. */
+function readUrl(text: string): KafkaClientOptions & { readonly login?: Credentials } {
   const { username, password = "", hosts, path = "", query } = readBrokerUrl(text, {
     form: "kafka://user:password@host:port,host:port",
     schemes: ["kafka"],
@@ -282,7 +387,7 @@ function readUrl(text: string): KafkaClientOptions {
   return {
     brokers: hosts.map(brokerOf),
     ...(YES.test(query.get("ssl") ?? "") ? { ssl: true } : {}),
-    ...(username === undefined ? {} : { sasl: { mechanism: "plain", username, password } }),
+    ...(username === undefined ? {} : { login: { username, password } }),
   };
 }
 

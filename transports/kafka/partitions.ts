@@ -70,9 +70,6 @@ export function partitionOf(key: string): TopicPartition {
 /** A broker's answer for a partition without a leader. */
 export const LEADERLESS = -1;
 
-/** The code of the warning that names partitions without a leader. */
-export const NO_LEADER = "noLeader" as const;
-
 /**
  * Says which partitions of a topic cannot be read for now.
  *

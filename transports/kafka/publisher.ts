@@ -168,7 +168,7 @@ export class Publisher {
   }
 
   async #run(topic: string, queue: Waiting[]): Promise<void> {
-    // What is written in the same turn goes out together.
+    // Publishes of one tick share a request: "produce, 100 calls at a time" in bench/kafka.bench.ts.
     await Promise.resolve();
     while (queue.length > 0) await this.#send(nextBatch(queue));
     this.#topics.delete(topic);

@@ -26,11 +26,12 @@ import type {
   OutgoingRecord,
   PartitionOffset,
 } from "./client.ts";
+import type { BrokerConnection } from "./connection.ts";
 import { connectionError, textOf } from "./errors.ts";
 import { Membership } from "./groups/membership.ts";
 import type { ReceivedBatch } from "./groups/received.ts";
 import { deliveryOf, recordFor } from "./message.ts";
-import { NO_LEADER, noLeaderText } from "./partitions.ts";
+import { noLeaderText } from "./partitions.ts";
 import type { Publisher } from "./publisher.ts";
 
 /**
@@ -55,9 +56,11 @@ export interface SubscriptionSetup {
   readonly topic: string;
   /** The retry tiers. */
   readonly tiersMs: readonly number[];
+  /** Hears that the consumer has failed. */
+  readonly connection: Pick<BrokerConnection, "lost">;
   /** The writer. */
   readonly publisher: Publisher;
-  /** Time, and whom to tell. */
+  /** Clock and events. */
   readonly context: TransportContext;
   /** The options of `subscribe`. */
   readonly options: SubscribeOptions;
@@ -106,12 +109,12 @@ export class KafkaSubscription implements Subscription {
       restarted: (_, message) => context.emit({ type: "warning", code: "topic", message }),
       leaderless: (topic, partitions) => {
         const message = noLeaderText(topic, partitions);
-        context.emit({ type: "warning", code: NO_LEADER, message });
+        context.emit({ type: "warning", code: "noLeader", message });
       },
       undecodable: (message) =>
         context.emit({ type: "warning", code: "undecodableBatch", message }),
       failed: (error) => {
-        context.emit({ type: "disconnected", error });
+        setup.connection.lost(error);
         this.#wake();
       },
     });
@@ -146,14 +149,13 @@ export class KafkaSubscription implements Subscription {
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     this.#assertOpen("receive");
-    const { context: { clock, emit }, options } = this.#setup;
+    const { context: { clock }, options } = this.#setup;
     const endMs = clock.elapsed() + waitMs;
     for (;;) {
       if (this.#closing !== undefined || options.receiving.aborted) return [];
       if (!this.#membership.joined) {
         await Promise.race([this.#membership.join(), this.#over.promise]);
         if (!this.#membership.joined) continue;
-        emit({ type: "connected" });
       }
       const deliveries = this.#take(max);
       if (deliveries.length > 0 || this.#ended) return deliveries;
@@ -183,7 +185,9 @@ export class KafkaSubscription implements Subscription {
   }
 
   settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
-    return settleEach(batch, (delivery, settlement) => this.#settle(delivery, settlement));
+    return this.#membership.inOneCommit(() =>
+      settleEach(batch, (delivery, settlement) => this.#settle(delivery, settlement))
+    );
   }
 
   async #settle(delivery: Delivery, settlement: Settlement): Promise<SettleResult> {

@@ -5,13 +5,23 @@
  * @module
  */
 
-import { type Clock, ConnectionError, systemClock } from "@bq/core/transport";
+import {
+  checkOptions,
+  type Clock,
+  ConnectionError,
+  flag,
+  integer,
+  refuseOption,
+  systemClock,
+} from "@bq/core/transport";
 import type { KafkaClient, NewTopic } from "./client.ts";
+import { withConnection } from "./connection.ts";
 import { connectionError, NotYetError, whenReady } from "./errors.ts";
+import { type KafkaOptions, resolveOptions } from "./options.ts";
 import { relatedTopic, retryTopic, topicOf } from "./tiers/tiers.ts";
 
 /** Options of {@linkcode topicsFor}. */
-export interface TopicOptions {
+export interface TopicOptions extends TopicSize {
   /**
    * The retry tiers.
    *
@@ -24,6 +34,10 @@ export interface TopicOptions {
    * @default {""}
    */
   readonly prefix?: string;
+}
+
+/** The size of new topics; without it, the defaults of the broker. */
+export interface TopicSize {
   /**
    * Partitions of each topic: the most handlers of all workers together that can be at work on a queue.
    *
@@ -43,7 +57,7 @@ export interface TopicFinding {
   /** The topic. */
   readonly topic: string;
   /** Kind of the fault. */
-  readonly code: "missing" | "create_time" | "retention" | "compact";
+  readonly code: "missing" | "createTime" | "retention" | "compact";
   /** The same in a sentence. */
   readonly message: string;
 }
@@ -94,20 +108,50 @@ export function topicsFor(queue: string, options: TopicOptions = {}): NewTopic[]
  * Makes the topics of queues as far as they are missing, and waits until the broker knows of them. What
  * is there already is not changed; {@linkcode checkTopics} says whether it will do.
  *
- * @param client A client, for instance `kafkajsClient(new Kafka({ … }))`.
+ * @param options A URL, or the options of `kafka()`: brokers, login, `prefix` and `retryTiersMs` count.
  * @param queues Names of the queues.
- * @param options Their tiers, partitions and replicas.
+ * @param size Partitions and replicas.
  * @throws {BabelQueueError} `invalid_option` when no topic can have such a name.
  * @throws {ConnectionError} when the broker refuses, or does not know of them after 30 s.
  *
  * @example Before the first start
  * ```ts ignore
- * const client = kafkajsClient(new kafkajs.Kafka({ brokers: ["localhost:9092"] }));
- * await createTopics(client, ["orders"], { retryTiersMs: DEFAULT_RETRY_TIERS_MS, partitions: 6 });
- * await client.close();
+ * const options = { url: "kafka://localhost:9092", retryTiersMs: DEFAULT_RETRY_TIERS_MS };
+ * await createTopics(options, ["orders"], { partitions: 6 });
+ * const transport = kafka(options);
  * ```
  */
 export async function createTopics(
+  options: string | KafkaOptions,
+  queues: readonly string[],
+  size: TopicSize = {},
+): Promise<void> {
+  const checked = checkOptions(size, { partitions: integer(1), replicas: integer(1) });
+  await withClient(
+    options,
+    queues,
+    (client, names) => createMissing(client, queues, { ...names, ...checked }),
+  );
+}
+
+/** Checks options and names, connects, and disconnects after the work. */
+function withClient<T>(
+  options: string | KafkaOptions,
+  queues: readonly string[],
+  work: (client: KafkaClient, names: TopicOptions) => Promise<T>,
+): Promise<T> {
+  const broker = resolveOptions(options);
+  const names = { retryTiersMs: broker.tiersMs, prefix: broker.prefix };
+  if (!Array.isArray(queues)) refuseOption("queues", queues, "a list of names of queues");
+  for (const queue of queues) topicsFor(queue, names);
+  return withConnection(broker, async (connection) => {
+    await connection.open();
+    return await work(connection.client, names);
+  });
+}
+
+/** The work of {@linkcode createTopics}, on a client that stays open. */
+export async function createMissing(
   client: KafkaClient,
   queues: readonly string[],
   options: TopicOptions = {},
@@ -129,25 +173,34 @@ export async function createTopics(
 
 /**
  * Looks for topics of queues that are missing, or whose settings would end a wait early or lose a
- * record: compaction on any of them, timestamps and retention of the work topic and the tiers. A missing dead-letter topic is only found where `deadLetter` says that it is needed.
+ * record: compaction on any of them, timestamps and retention of the work topic and the tiers.
  * Contract: K45.
  *
- * @param client A client.
+ * @param options A URL, or the options of `kafka()`.
  * @param queues Names of the queues.
- * @param options Their tiers.
- * @returns What is wrong; empty when nothing is.
+ * @param needs `deadLetter: false` when the queues need no dead-letter topic.
+ * @returns The faults; empty when there is none.
+ * @throws {BabelQueueError} `invalid_option` when no topic can have such a name.
+ * @throws {ConnectionError} when the broker refuses or does not answer.
  */
 export async function checkTopics(
+  options: string | KafkaOptions,
+  queues: readonly string[],
+  needs: { readonly deadLetter?: boolean } = {},
+): Promise<TopicFinding[]> {
+  const checked = checkOptions(needs, { deadLetter: flag });
+  return await withClient(
+    options,
+    queues,
+    (client, names) => findFaults(client, queues, { ...names, ...checked }),
+  );
+}
+
+/** The work of {@linkcode checkTopics}, on a client that stays open. */
+export async function findFaults(
   client: KafkaClient,
   queues: readonly string[],
-  options: TopicOptions & {
-    /**
-     * True when dead-letter records are written.
-     *
-     * @default {true}
-     */
-    readonly deadLetter?: boolean;
-  } = {},
+  options: TopicOptions & { readonly deadLetter?: boolean },
 ): Promise<TopicFinding[]> {
   const { retryTiersMs = [], deadLetter = true, prefix = "" } = options;
   const wanted = queues.flatMap((queue) => topicsFor(queue, options))
@@ -156,7 +209,9 @@ export async function checkTopics(
   const [there, configs] = await whenReady(systemClock, async () => {
     const there = await client.partitions(wanted);
     const existing = wanted.filter((topic) => there.has(topic));
-    return [there, existing.length === 0 ? new Map() : await client.configs(existing)];
+    return [there, existing.length === 0 ? new Map() : await client.configs(existing)] as const;
+  }).catch((error) => {
+    throw connectionError(`check the topics of '${queues.join("', '")}'`, error);
   });
   const existing = wanted.filter((topic) => there.has(topic));
   const tiers = new Set(
@@ -196,7 +251,7 @@ function outdated(topic: string, configs: ReadonlyMap<string, string>): TopicFin
     `the topic '${topic}' keeps the time of a record as it was written, which is when its message was ` +
     `made, and records for ${retentionMs} ms: a message that is published again later than that is ` +
     "confirmed and deleted; set message.timestamp.type=LogAppendTime";
-  return [{ topic, code: "create_time", message }];
+  return [{ topic, code: "createTime", message }];
 }
 
 function findings(
@@ -208,9 +263,9 @@ function findings(
   const timestamps = configs.get("message.timestamp.type");
   if (timestamps !== undefined && timestamps !== "LogAppendTime") {
     const message =
-      `the topic '${topic}' keeps the timestamps of whoever writes: a wait counted from an old one ` +
+      `the topic '${topic}' keeps the timestamps of the producer: a wait counted from an old one ` +
       "ends at once; set message.timestamp.type=LogAppendTime";
-    found.push({ topic, code: "create_time", message });
+    found.push({ topic, code: "createTime", message });
   }
   const retentionMs = Number(configs.get("retention.ms") ?? -1);
   if (retentionMs >= 0 && retentionMs <= largestMs) {

@@ -31,8 +31,7 @@ import type {
   KafkaConsumer,
   KafkaReader,
 } from "./client.ts";
-import { ownClient } from "./clients/own.ts";
-import { acquire, adapted, release } from "./connection.ts";
+import { adapted, BrokerConnection } from "./connection.ts";
 import { connectionError, whenReady } from "./errors.ts";
 import { publishRecord } from "./message.ts";
 import {
@@ -46,13 +45,13 @@ import { CONFIRMED, outcomeOf, Publisher } from "./publisher.ts";
 import { KafkaSubscription } from "./subscription.ts";
 import { Reinjections } from "./tiers/reinjector.ts";
 import { relatedTopic, retryTopic, topicOf } from "./tiers/tiers.ts";
-import { assertTopic, checkTopics, type TopicFinding } from "./topics.ts";
+import { assertTopic, findFaults, type TopicFinding } from "./topics.ts";
 
 /** The transport made by {@linkcode kafka}: it can count its queues and check their topics. */
 export interface KafkaTransport extends Transport {
   /**
    * Counts a queue: what the group has not committed yet, and what waits on the tiers. In flight are
-   * the records in the hands of this transport alone. Records that a transaction left behind count.
+   * the records that this transport has not settled. Records that a transaction left behind count.
    */
   size(queue: string): Promise<QueueSize>;
   /**
@@ -88,7 +87,6 @@ export interface KafkaTransport extends Transport {
  * const transport = kafka({
  *   url: "kafka://localhost:9092",
  *   retryTiersMs: DEFAULT_RETRY_TIERS_MS,
- *   reinject: true,
  * });
  * const bq = new BabelQueue(transport, { queue: "orders", maxAttempts: 5, deadLetter: true });
  * bq.handle("urn:babel:orders:created", (order) => console.log(order.order_id));
@@ -96,12 +94,13 @@ export interface KafkaTransport extends Transport {
  * ```
  */
 export function kafka(options: string | KafkaOptions = {}): KafkaTransport {
-  return new OnKafka(resolveOptions(typeof options === "string" ? { url: options } : options));
+  return new OnKafka(resolveOptions(options));
 }
 
 /** The parts of an open transport. */
 interface Open {
   readonly context: TransportContext;
+  readonly connection: BrokerConnection;
   readonly client: KafkaClient;
   readonly publisher: Publisher;
 }
@@ -112,7 +111,6 @@ class OnKafka implements KafkaTransport {
   readonly policy: SettlementPolicy;
   readonly peek?: (queue: string, options?: PeekOptions) => AsyncIterable<Peeked>;
   readonly #options: ResolvedOptions;
-  readonly #given: KafkaClient | undefined;
   readonly #sources: WeakMap<Delivery, IncomingRecord> = new WeakMap();
   readonly #subscriptions: Set<KafkaSubscription> = new Set();
   readonly #checked: Set<string> = new Set();
@@ -123,7 +121,7 @@ class OnKafka implements KafkaTransport {
 
   constructor(options: ResolvedOptions) {
     this.#options = options;
-    this.#given = options.client === undefined ? undefined : adapted(options.client);
+    const given = options.client === undefined ? undefined : adapted(options.client);
     const { tiersMs } = options;
     this.policy = kafkaPolicy({ tiers: tiersMs.length > 0, tiersMs });
     const publishDelay: PublishDelay = tiersMs.length > 0
@@ -137,7 +135,7 @@ class OnKafka implements KafkaTransport {
       nativeCount: false,
       versionGate: true,
       leases: false,
-      peek: this.#given === undefined || this.#given.reader !== undefined,
+      peek: given === undefined || given.reader !== undefined,
       size: true,
     });
     if (this.capabilities.peek) this.peek = (queue, options) => this.#peek(queue, options);
@@ -149,32 +147,25 @@ class OnKafka implements KafkaTransport {
     }
     options.signal?.throwIfAborted();
     this.#opening = true;
-    let client: KafkaClient | undefined;
+    let connection: BrokerConnection | undefined;
     try {
-      client = acquire(this.#given ?? await ownClient(this.#options.clientOptions));
-      await unlessAborted(client.connect(), options.signal);
+      connection = await BrokerConnection.create(this.#options, context);
+      await connection.open(options.signal);
+      if (this.#closed) throw cannotOpen("Kafka", true);
+      const { client } = connection;
       const publisher = new Publisher(client, context.clock, writeOptions(this.#options));
-      this.#opened = { context, client, publisher };
-      if (this.#options.reinject) {
-        this.#reinjections = new Reinjections({
-          broker: this.#options,
-          client,
-          publisher,
-          clock: context.clock,
-          emit: (event) => context.emit(event),
-        });
+      this.#opened = { context, connection, client, publisher };
+      if (this.#options.tiersMs.length > 0) {
+        const setup = { broker: this.#options, connection, publisher, context };
+        this.#reinjections = new Reinjections(setup, this.#options.reinject);
       }
     } catch (error) {
-      // What it has under way is of no use to anyone, and would keep the process.
-      if (client !== undefined) {
-        void release(client, { signal: AbortSignal.abort() }).catch(() => {});
-      }
-      if (options.signal?.aborted) throw error;
-      throw connectionError("connect to Kafka", error);
+      // The retries of the client would keep the process alive.
+      void connection?.close({ signal: AbortSignal.abort() }).catch(() => {});
+      throw error;
     } finally {
       this.#opening = false;
     }
-    context.emit({ type: "connected" });
   }
 
   async publish(
@@ -182,7 +173,7 @@ class OnKafka implements KafkaTransport {
     messages: readonly Outgoing[],
     options: SignalOptions = {},
   ): Promise<readonly PublishOutcome[]> {
-    const { context: { clock }, publisher } = this.#use(`publish to '${queue}'`);
+    const { context: { clock }, connection, publisher } = this.#use(`publish to '${queue}'`);
     const { tiersMs } = this.#options;
     const place = { topic: this.#topic(queue), tiersMs, nowMs: clock.now() };
     options.signal?.throwIfAborted();
@@ -193,13 +184,16 @@ class OnKafka implements KafkaTransport {
       publishRecord(message, message.from && this.#sources.get(message.from), place)
     );
     const results = await Promise.allSettled(publisher.write(records, options.signal));
-    return results.map((result, index) =>
-      result.status === "fulfilled" ? CONFIRMED : outcomeOf(queue, records[index]!, result.reason)
-    );
+    return results.map((result, index) => {
+      if (result.status === "fulfilled") return CONFIRMED;
+      const outcome = outcomeOf(queue, records[index]!, result.reason);
+      if (outcome.status === "uncertain") connection.lost(outcome.error);
+      return outcome;
+    });
   }
 
   async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
-    const { context, client, publisher } = this.#use(`subscribe to '${queue}'`);
+    const { context, connection, client, publisher } = this.#use(`subscribe to '${queue}'`);
     const { groupId, tiersMs } = this.#options;
     const topic = this.#topic(queue);
     // A name that is too long with a tier behind it would only be met by the first retry.
@@ -208,7 +202,10 @@ class OnKafka implements KafkaTransport {
     const ends = options.snapshot
       ? await unread(client, groupId, topic, queue, context.clock)
       : undefined;
+    // A snapshot is read by a tool, which retries nothing.
+    const reinjections = options.snapshot ? undefined : this.#reinjections;
     const subscription = new KafkaSubscription({
+      connection,
       queue,
       topic,
       tiersMs,
@@ -221,7 +218,7 @@ class OnKafka implements KafkaTransport {
       topicOf: (name) => this.#topic(name),
       consumer: (events) => this.#consumer(topic, events, client, context),
       onClose: async (closed) => {
-        if (this.#subscriptions.delete(closed)) await this.#reinjections?.release(queue);
+        if (this.#subscriptions.delete(closed)) await reinjections?.release(queue);
       },
     });
     try {
@@ -232,7 +229,7 @@ class OnKafka implements KafkaTransport {
       throw connectionError(`subscribe to '${queue}' in the group '${groupId}'`, error);
     }
     this.#subscriptions.add(subscription);
-    this.#reinjections?.acquire(queue);
+    reinjections?.acquire(queue);
     this.#warn(queue, client, context);
     return subscription;
   }
@@ -276,12 +273,7 @@ class OnKafka implements KafkaTransport {
   async check(...queues: readonly string[]): Promise<TopicFinding[]> {
     const { client } = this.#use("check topics");
     const { tiersMs: retryTiersMs, prefix } = this.#options;
-    for (const queue of queues) this.#topic(queue);
-    try {
-      return await checkTopics(client, queues, { retryTiersMs, prefix });
-    } catch (error) {
-      throw connectionError(`check the topics of '${queues.join("', '")}'`, error);
-    }
+    return await findFaults(client, queues, { retryTiersMs, prefix });
   }
 
   async close(options: SignalOptions = {}): Promise<void> {
@@ -291,10 +283,10 @@ class OnKafka implements KafkaTransport {
     await Promise.allSettled([...this.#subscriptions].map((one) => one.close(options)));
     await this.#reinjections?.close(options.signal);
     if (opened === undefined) return;
-    const { client, publisher } = opened;
+    const { connection, publisher } = opened;
     await unlessAborted(publisher.drained(), options.signal, () => {});
     publisher.end();
-    await unlessAborted(release(client, options), options.signal, () => {});
+    await connection.close(options);
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -324,7 +316,7 @@ class OnKafka implements KafkaTransport {
     const { tiersMs: retryTiersMs, prefix } = this.#options;
     if (this.#checked.has(queue)) return;
     this.#checked.add(queue);
-    checkTopics(client, [queue], { retryTiersMs, prefix, deadLetter: false }).then(
+    findFaults(client, [queue], { retryTiersMs, prefix, deadLetter: false }).then(
       (findings) => {
         for (const { message } of findings) {
           context.emit({ type: "warning", code: "topic", message });

@@ -12,7 +12,7 @@ export {
   readCount,
   reconcile,
 } from "../../core/attempts.ts";
-export { type Clock, systemClock } from "../../core/clock.ts";
+export { type Clock, systemClock, systemRandom } from "../../core/clock.ts";
 export {
   BabelQueueError,
   ConnectionError,
@@ -31,7 +31,7 @@ export { signHmac } from "../../core/hmac.ts";
 export { type Projection, projectionOf } from "../../core/projection.ts";
 export { asError, messageOf } from "../../core/thrown.ts";
 export { settleEach } from "./settle_each.ts";
-export { type EndedSignal, firstOf, settledWithin } from "./time_outs.ts";
+export { backOffMs, type EndedSignal, firstOf, settledWithin } from "./time_outs.ts";
 export {
   type BrokerHost,
   type BrokerUrl,
@@ -45,6 +45,7 @@ export {
   type Credentials,
   type CredentialsOption,
 } from "./credentials.ts";
+export { tlsFailure, type TlsOptions } from "./tls.ts";
 export { permissionError } from "./permission.ts";
 export {
   assertQueueName,

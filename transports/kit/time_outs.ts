@@ -8,9 +8,16 @@ import type { Clock } from "../../core/clock.ts";
 const FIRST_MS = 100;
 const MAX_MS = 30_000;
 
-/** The wait after the n-th failure in a row (from 1), in milliseconds: doubling from 100 to 30,000, with up to 50 % random jitter, so that workers do not reconnect in lockstep. */
-export function backOffMs(failures: number, random: number): number {
-  const full = Math.min(MAX_MS, FIRST_MS * 2 ** Math.min(failures - 1, 20));
+/**
+ * The wait after a failure, in milliseconds: doubled from 100, less up to 50 % random jitter, so that
+ * workers do not reconnect in lockstep.
+ *
+ * @param failures Failures in a row, from 1.
+ * @param random A number of at least 0 and below 1.
+ * @param maxMs The longest wait; 30,000 by default.
+ */
+export function backOffMs(failures: number, random: number, maxMs: number = MAX_MS): number {
+  const full = Math.min(maxMs, FIRST_MS * 2 ** Math.min(failures - 1, 20));
   return full * (1 - random / 2);
 }
 

@@ -90,6 +90,8 @@ export type TransportWarningCode =
   | "noLeader"
   /** SQS: messages come without a count of their deliveries. */
   | "noReceiveCount"
+  /** Kafka: a worker has retry tiers, and no re-injector is seen on them. */
+  | "noReinjector"
   /** Artemis: the broker has no scheduler, so nothing can be delayed. */
   | "noScheduler"
   /** SQS: a message that is returned unhandled is delivered only when its visibility time-out ends. */

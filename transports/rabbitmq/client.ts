@@ -124,7 +124,7 @@ export interface RabbitConfirmChannel extends RabbitChannel {
  * import amqp from "amqplib";
  *
  * const connection = await amqp.connect("amqp://localhost", { noDelay: true, recovery: true });
- * const bq = new BabelQueue(rabbitmq({ connection }));
+ * const bq = new BabelQueue(rabbitmq({ client: connection }));
  * ```
  */
 export interface RabbitConnection extends RabbitEmitter {

@@ -6,6 +6,7 @@
 
 import {
   asError,
+  backOffMs,
   type Clock,
   ConnectionError,
   type ConnectionStateEvent,
@@ -14,11 +15,10 @@ import {
   within,
 } from "@bq/core/transport";
 import type { RabbitConnection } from "./client.ts";
-import { connectionError, isGone, isRefusedLogin } from "./errors.ts";
 import { cut } from "./dial.ts";
+import { connectionError, isGone, isRefusedLogin } from "./errors.ts";
 
-/** First and longest back-off between two dials, in milliseconds. */
-const INITIAL_RECONNECT_DELAY_MS = 100;
+/** Longest back-off between two dials, in milliseconds. Contract: Q15. */
 const MAX_RECONNECT_DELAY_MS = 5_000;
 /** Longest wait for the broker's answer to a close, in milliseconds. */
 const CLOSE_TIMEOUT_MS = 2_000;
@@ -51,18 +51,6 @@ export interface BrokerConnectionOptions {
   changed(up: boolean, error?: Error): void;
   /** Called when the broker stops taking publishes, with its reason. */
   blocked(reason: string): void;
-}
-
-/**
- * The back-off before the next dial, in milliseconds: doubled from 100 to 5,000, less up to 50 % random
- * jitter. Contract: Q15.
- */
-function reconnectDelayMs(failures: number, random: number): number {
-  const most = Math.min(
-    INITIAL_RECONNECT_DELAY_MS * 2 ** Math.min(failures, 16),
-    MAX_RECONNECT_DELAY_MS,
-  );
-  return most * (1 - random / 2);
 }
 
 /** One connection, with its watchers and the reason of its loss. */
@@ -102,7 +90,7 @@ export class BrokerConnection {
       peer: options.peer,
       // An operator has to correct the reason of a fatal refusal; calls fail at once meanwhile.
       backOffMs: (failures, random) =>
-        reconnectDelayMs(this.#wasFatal ? Infinity : failures, random),
+        backOffMs(this.#wasFatal ? Infinity : failures + 1, random, MAX_RECONNECT_DELAY_MS),
       dial: (signal, lost) => this.#dial(signal, lost),
       destroy: (connection) => this.#destroy(connection),
       emit: (event) => this.#onState(event),
@@ -274,7 +262,7 @@ export class BrokerConnection {
   #endGiven(): void {
     this.#isFatal = true;
     const why = this.#lastError?.message ?? "it was closed";
-    const hint = this.#ended ? "" : "; one made with 'recovery: true' comes back";
+    const hint = this.#ended ? "" : "; one made with 'recovery: true' reconnects";
     this.#lastError = new ConnectionError(
       `Cannot use the connection that was given: ${why}${hint}`,
       { fatal: true, cause: this.#lastError },

@@ -57,11 +57,22 @@ export class ConsumerChannel {
     this.#ended.abort();
   }
 
-  /** Acknowledges a message; false when the channel is dead. */
+  /** Acknowledges a message at once; false when the channel is dead. */
   ack(message: RabbitMessage): boolean {
+    this.#acks.settled(message);
+    return this.#try(() => this.channel.ack(message, false));
+  }
+
+  /** Keeps an acknowledgement for `flushAcks`; false when the channel is dead. */
+  collectAck(message: RabbitMessage): boolean {
     if (this.#dead) return false;
     this.#acks.add(message);
     return true;
+  }
+
+  /** Sends the collected acknowledgements. */
+  flushAcks(): void {
+    this.#acks.flush();
   }
 
   /** Returns a message to its queue; false when the broker has requeued it already. */
@@ -73,7 +84,6 @@ export class ConsumerChannel {
   /** Closes it because the broker does not serve it any more. */
   abandon(cause: Error): void {
     if (this.#dead) return;
-    this.#acks.flush();
     this.#end(cause, true);
     void this.channel.close().catch(() => {});
   }
@@ -81,7 +91,6 @@ export class ConsumerChannel {
   /** Closes it. When this resolves, the broker has every settle, and has requeued the other messages. */
   async close(): Promise<void> {
     if (this.#dead) return;
-    this.#acks.flush();
     this.#dead = true;
     // The connection may be lost in this moment, which has the same effect.
     await this.channel.close().catch(() => {});
@@ -129,13 +138,13 @@ export async function openConsumerChannel(
 }
 
 /** Sends an acknowledgement; with `upTo` one of everything before it too. */
-export type SendAck = (message: RabbitMessage, upTo: boolean) => void;
+type SendAck = (message: RabbitMessage, upTo: boolean) => void;
 
 /**
- * Acknowledgements of one channel. Those of one tick go out together; where nothing before them is left
+ * Acknowledgements of one channel. Those of one batch go out together; where nothing before them is left
  * to be settled, in a single frame.
  */
-export class Acks {
+class Acks {
   readonly #send: SendAck;
   /** Delivery tags that came and are not settled, in their order. */
   readonly #open: Set<number> = new Set();
@@ -156,13 +165,13 @@ export class Acks {
     this.#open.delete(fields.deliveryTag);
   }
 
-  /** Acknowledges a message, soon. */
+  /** Collects an acknowledgement. */
   add(message: RabbitMessage): void {
     this.#open.delete(message.fields.deliveryTag);
-    if (this.#pending.push(message) === 1) queueMicrotask(() => this.flush());
+    this.#pending.push(message);
   }
 
-  /** Sends what is to be sent. */
+  /** Sends the collected acknowledgements. */
   flush(): void {
     const pending = this.#pending;
     this.#pending = [];

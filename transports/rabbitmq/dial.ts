@@ -52,7 +52,7 @@ export async function dial(
     signal,
     timeout: options.connectTimeoutMs,
   };
-  const connecting: Promise<RabbitConnection> = amqp.connect(target as never, socket);
+  const connecting: Promise<RabbitConnection> = amqp.connect(target as never, socket as never);
   try {
     return await unlessAborted(connecting, signal, () => {
       // It may be up after its time-out.
@@ -79,7 +79,7 @@ async function refused(
   cause: Error,
   signal: AbortSignal,
 ): Promise<Error> {
-  const given = socket["credentials"] as { mechanism: string; response(): Uint8Array } | undefined;
+  const given = socket.credentials;
   const text = await refusalOf({
     tls: url.scheme === "amqps",
     host,
@@ -136,7 +136,7 @@ function urlLogin({ username = "", password = "" }: ResolvedOptions["url"]): Log
 /** The user of the connections; undefined where only the dial or the user's own client knows it. */
 export function userOf(options: ResolvedOptions): string | undefined {
   const { url, client, clientOptions, credentials } = options;
-  if (client !== undefined || clientOptions["credentials"]) return undefined;
+  if (client !== undefined || clientOptions.credentials) return undefined;
   if (typeof credentials === "function") return undefined;
   return credentials === undefined
     ? urlLogin(url).username
@@ -162,7 +162,7 @@ export interface RefusalProbe {
   readonly host: string;
   readonly port: number;
   /** Further options of the socket. */
-  readonly socket: Readonly<Record<string, unknown>>;
+  readonly socket: object;
   readonly mechanism: string;
   readonly response: Uint8Array;
   readonly vhost: string;

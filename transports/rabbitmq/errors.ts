@@ -4,7 +4,7 @@
  * @module
  */
 
-import { asError, ConnectionError } from "@bq/core/transport";
+import { asError, ConnectionError, tlsFailure } from "@bq/core/transport";
 
 /** One class of errors. */
 interface Known {
@@ -82,19 +82,7 @@ const KNOWN: readonly Known[] = [
     fatal: true,
     hint: "under Deno the client needs --allow-net",
   },
-  {
-    error:
-      /self[- ]signed certificate|certificate has expired|altnames|unable to (verify|get)|UnknownIssuer|invalid peer certificate|certificate (verify|is not)|NotValidForName/i,
-    fatal: true,
-    hint:
-      "the certificate is not trusted: give its authority as 'clientOptions.ca', or the right name as 'clientOptions.servername'",
-  },
-  {
-    error:
-      /wrong version number|packet length too long|InvalidContentType|corrupt message|ERR_SSL/i,
-    fatal: true,
-    hint: "the port does not speak TLS: use amqp://, or the broker's TLS port, 5671 by default",
-  },
+  { error: /ERR_SSL/, fatal: true },
   // Passing, and often a mistake.
   {
     error: /ECONNREFUSED|Connection refused/i,
@@ -114,6 +102,13 @@ const KNOWN: readonly Known[] = [
       "the server there may not speak AMQP 0-9-1, or wants TLS (amqps://): look at scheme, host and port",
   },
 ];
+
+/** Advice for each failure of TLS; all are fatal. */
+const TLS_HINTS = {
+  certificate:
+    "the certificate is not trusted: give its authority as 'clientOptions.ca', or the right name as 'clientOptions.servername'",
+  noTls: "the port does not speak TLS: use amqp://, or the broker's TLS port, 5671 by default",
+} as const;
 
 /** The reply code of the broker; undefined where the error is not the broker's. */
 export function codeOf(error: unknown): number | undefined {
@@ -147,7 +142,10 @@ export function connectionError(doing: string, error: unknown): ConnectionError 
   const cause = asError(error);
   const message = cause.message.trim();
   const said = `${cause.name}: ${message} ${(cause as { code?: unknown }).code ?? ""}`;
-  const { fatal = false, hint } = KNOWN.find((known) => known.error.test(said)) ?? {};
+  const tls = tlsFailure(cause);
+  const { fatal = false, hint } = tls !== undefined
+    ? { fatal: true, hint: TLS_HINTS[tls] }
+    : KNOWN.find((known) => known.error.test(said)) ?? {};
   const what = hint === undefined ? message : `${message}; ${hint}`;
   return new ConnectionError(`Cannot ${doing}: ${what}`, { cause, fatal });
 }

@@ -17,6 +17,7 @@ import {
   readBrokerUrl,
   refuseOption,
   text,
+  type TlsOptions,
 } from "@bq/core/transport";
 import type { RabbitConnection } from "./client.ts";
 
@@ -25,9 +26,19 @@ import type { RabbitConnection } from "./client.ts";
  * `servername`, `clientProperties`. `noDelay` is always true, and `timeout` and `signal` are the
  * transport's own.
  */
-export interface RabbitmqClientOptions {
-  /** An option of amqplib, `node:net` or `node:tls`. */
-  readonly [option: string]: unknown;
+export interface RabbitmqClientOptions extends TlsOptions {
+  /** Properties that the broker shows for the connection, for instance `connection_name`. */
+  readonly clientProperties?: Readonly<Record<string, unknown>>;
+  /** Another SASL mechanism than PLAIN, for instance `amqp.credentials.external()`. */
+  readonly credentials?: { readonly mechanism: string; response(): Uint8Array };
+  /**
+   * True when TCP keep-alive is on.
+   *
+   * @default {true}
+   */
+  readonly keepAlive?: boolean;
+  /** Idle time before the first TCP keep-alive probe, in milliseconds. */
+  readonly keepAliveDelay?: number;
 }
 
 /** Options of {@linkcode rabbitmq}. Give a `url`, or a `client` of your own. */
@@ -273,7 +284,7 @@ function refuseTwoLogins({ url, credentials, clientOptions }: RabbitmqOptions): 
   const { username, password } = url === undefined ? {} : readUrl(url, "url");
   const other = username !== undefined || password !== undefined
     ? "a user in 'url'"
-    : clientOptions?.["credentials"] !== undefined
+    : clientOptions?.credentials !== undefined
     ? "'clientOptions.credentials'"
     : undefined;
   if (other === undefined) return;

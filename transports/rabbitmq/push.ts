@@ -221,7 +221,7 @@ export class PushSource implements Source {
     if (look === "resize") this.#resizing ??= this.#resize().finally(() => this.#resized());
     this.#buffer.push({ message, consumerChannel });
     // Messages of the same read arrive before the receive resolves.
-    if (this.#buffer.length === 1) queueMicrotask(() => this.#wake());
+    if (this.#buffer.length === 1) this.#wake();
   }
 
   #resized(): void {

@@ -6,6 +6,7 @@
 
 import {
   BabelQueueError,
+  backOffMs,
   closedError,
   type Delivery,
   firstOf,
@@ -121,10 +122,15 @@ export class RabbitmqSubscription implements Subscription {
   }
 
   settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
-    return settleEach(batch, (delivery, settlement) => this.#settle(delivery, settlement));
+    const channels = new Set(
+      batch.map(({ delivery }) => this.#unsettled.get(delivery)?.consumerChannel),
+    );
+    const results = settleEach(batch, (delivery, settlement) => this.#settle(delivery, settlement));
+    for (const channel of channels) channel?.flushAcks();
+    return results;
   }
 
-  // What needs no write is done before the first await, so that it goes out in the tick of the call.
+  // It does not await, so that settle() can flush the acknowledgements of its batch.
   // deno-lint-ignore require-await
   async #settle(delivery: Delivery, settlement: Settlement): Promise<SettleResult> {
     this.#assertOpen("settle");
@@ -140,7 +146,7 @@ export class RabbitmqSubscription implements Subscription {
     this.#unsettled.delete(delivery);
     switch (settlement.kind) {
       case "ack":
-        return consumerChannel.ack(message) ? "settled" : "expired";
+        return consumerChannel.collectAck(message) ? "settled" : "expired";
       case "return":
         return this.#giveBack(arrived).then((isBack) => isBack ? "settled" : "expired");
       case "leave":
@@ -292,9 +298,8 @@ export class RabbitmqSubscription implements Subscription {
  */
 const COPIED_FROM = 2;
 
-/** First and longest back-off before a refused copy is written again, in milliseconds. */
-const INITIAL_WAIT_MS = 100;
-const MAX_WAIT_MS = 5_000;
+/** Longest back-off before a refused copy is written again, in milliseconds. */
+const MAX_COPY_DELAY_MS = 5_000;
 
 /**
  * Returns messages. A `basic.nack` and the end of a channel count on a quorum queue, and beyond its limit
@@ -330,12 +335,13 @@ class Returns {
     const { content, properties } = message;
     const body = new Uint8Array(content.buffer, content.byteOffset, content.byteLength);
     const copy = pending({ queue }, body, returnedProperties(properties, user));
-    for (let waitMs = INITIAL_WAIT_MS; !consumerChannel.ended.aborted; waitMs *= 2) {
+    for (let failures = 1; !consumerChannel.ended.aborted; failures++) {
       const [outcome] = await publisher.publish(queue, [copy], consumerChannel.ended);
       if (outcome?.status === "confirmed") return consumerChannel.ack(message);
       if (consumerChannel.ended.aborted) break;
       this.#warnOnce(outcome?.error);
-      await context.clock.sleep(Math.min(waitMs, MAX_WAIT_MS), consumerChannel.ended);
+      const waitMs = backOffMs(failures, context.random(), MAX_COPY_DELAY_MS);
+      await context.clock.sleep(waitMs, consumerChannel.ended);
     }
     return false;
   }

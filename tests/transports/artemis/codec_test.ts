@@ -1,5 +1,5 @@
 /**
- * Messages of Artemis as bytes: what is written and found here is what the client writes and finds.
+ * Messages of Artemis as bytes: the transport reads the same as rhea, and keeps bytes that rhea cannot read.
  *
  * @module
  */
@@ -7,12 +7,10 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import rhea from "rhea";
-import type { Delivery } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { sectionOf, toDelivery, toMessage } from "../../../transports/artemis/message.ts";
 import type { AmqpMessage, Codec } from "../../../transports/artemis/client.ts";
 import { Received } from "../../../transports/artemis/wire/decode.ts";
-import { encoded, type PlainMessage } from "../../../transports/artemis/wire/encode.ts";
 import { skim } from "../../../transports/artemis/wire/skim.ts";
 import { B0 } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -22,98 +20,12 @@ const encode = rhea.message.encode as unknown as (message: object) => Buffer;
 const { types } = rhea as unknown as { types: Record<string, (value: unknown) => unknown> };
 const utf8 = new TextEncoder();
 
-/** A message as plain values, the dates and buffers too. */
-function plainOf(message: AmqpMessage): object {
-  return JSON.parse(JSON.stringify(message)) as object;
-}
-
 const anyText = fc.oneof(
   { weight: 30, arbitrary: fc.string({ maxLength: 20 }) },
   { weight: 1, arbitrary: fc.string({ minLength: 120, maxLength: 300 }) },
   { weight: 1, arbitrary: fc.string({ unit: "grapheme", maxLength: 9 }) },
 );
 const texts = fc.dictionary(fc.string({ minLength: 1, maxLength: 9 }), anyText, { maxKeys: 5 });
-
-const plainMessage: fc.Arbitrary<PlainMessage> = fc.record({
-  durable: fc.constant(true as const),
-  subject: anyText,
-  correlation_id: anyText,
-  creation_time: fc.oneof(
-    fc.integer({ min: 0, max: Number.MAX_SAFE_INTEGER }),
-    fc.constantFrom(0, 1, -1, 2 ** 32 - 1, 2 ** 32, 1_760_000_000_123),
-  ),
-  message_annotations: texts,
-  application_properties: texts,
-}, {
-  requiredKeys: ["durable", "subject", "message_annotations", "application_properties"],
-});
-
-test("what is encoded here reads as what the client encodes", () => {
-  let written = 0;
-  fc.assert(
-    fc.property(plainMessage, anyText, (message, body) => {
-      const bytes = encoded(message, utf8.encode(body));
-      if (bytes === undefined) return;
-      written++;
-      const theirs = codec.message.decode(encode({ ...message, body }));
-      assert.deepEqual(plainOf(codec.message.decode(bytes)), plainOf(theirs));
-    }),
-    { numRuns: 1_000 },
-  );
-  assert.ok(written > 100, `${written} were encoded`);
-});
-
-test("what the short form has no room for is left to the client", () => {
-  const message = (own: object): PlainMessage => ({
-    durable: true,
-    subject: "urn:babel:a:b",
-    message_annotations: {},
-    application_properties: {},
-    ...own,
-  });
-  const body = utf8.encode("{}");
-  for (
-    const own of [
-      { subject: "ü" },
-      { correlation_id: "x".repeat(256) },
-      { subject: "x".repeat(150), correlation_id: "x".repeat(100) },
-      { application_properties: { a: "x".repeat(252) } },
-      { creation_time: -1 },
-    ]
-  ) assert.equal(encoded(message(own), body), undefined, JSON.stringify(own));
-  assert.ok(encoded(message({ correlation_id: "x".repeat(200) }), body) !== undefined);
-});
-
-test("a publish is the same message, whichever of both encodes it", () => {
-  const long = B0.replace('"id":7', `"id":"${"x".repeat(70_000)}"`);
-  const foreign: Delivery = {
-    queue: "elsewhere",
-    body: utf8.encode(B0),
-    headers: { tenant: "7", "bq-replay-bypass": "1" },
-    schemaVersion: undefined,
-    counting: {},
-  };
-  for (const outgoing of [{}, { headers: { traceparent: "00-1" } }, { from: foreign }]) {
-    for (const body of [B0, long]) {
-      const ours = toMessage({ body: utf8.encode(body), ...outgoing }, 0);
-      assert.ok(ours instanceof Uint8Array);
-      const read = codec.message.decode(ours);
-      assert.equal(read.body, body);
-      // One that is delayed goes the client's way.
-      const theirs = toMessage({ body: utf8.encode(body), ...outgoing, delayMs: 1 }, 0);
-      assert.ok(!(theirs instanceof Uint8Array));
-      const { bq_delay, ...properties } = theirs.application_properties!;
-      const { "x-opt-delivery-time": time, ...annotations } = theirs.message_annotations!;
-      assert.deepEqual([bq_delay, time], ["1", 1]);
-      const same = {
-        ...theirs,
-        application_properties: properties,
-        message_annotations: annotations,
-      };
-      assert.deepEqual(plainOf(read), plainOf(codec.message.decode(encode(same))));
-    }
-  }
-});
 
 /** Values of every type that a peer can put into a map. */
 const value = fc.oneof(
@@ -200,7 +112,7 @@ test("what is skimmed of a message is what the client decodes", () => {
 
 test("a message that is cut short, or has a wrong byte, is still what the client makes of it", () =>
   quietly(() => {
-    const plain: PlainMessage = {
+    const plain = {
       durable: true,
       subject: "urn:babel:a:b",
       correlation_id: "t",
@@ -209,7 +121,7 @@ test("a message that is cut short, or has a wrong byte, is still what the client
       application_properties: { bq_schema_version: "1", bq_attempts: "0" },
     };
     const samples = [
-      encoded(plain, utf8.encode("{}"))!,
+      encode({ ...plain, body: "{}" }),
       encode({
         delivery_count: 3,
         message_id: "m",
@@ -237,7 +149,7 @@ test("a message that is cut short, or has a wrong byte, is still what the client
   }));
 
 test("a text that is no UTF-8 keeps its bytes", () => {
-  const bytes = Buffer.from(toMessage({ body: utf8.encode(B0) }, 0) as Uint8Array);
+  const bytes = encode(toMessage({ body: utf8.encode(B0) }, 0));
   bytes[bytes.length - 3] = 0xff;
   const { body } = toDelivery("shop", new Received({ message: bytes as never, format: 1 }, codec));
   assert.deepEqual(Buffer.from(body), bytes.subarray(bytes.length - utf8.encode(B0).length));

@@ -7,10 +7,12 @@
 import assert from "node:assert/strict";
 import { artemis, type ArtemisOptions } from "@bq/artemis";
 import { BabelQueueError } from "@bq/core";
-import rhea from "rhea";
 import { resolveOptions } from "../../../transports/artemis/options.ts";
 import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
+import { once } from "node:events";
+import type { AddressInfo } from "node:net";
+import rhea from "rhea";
 
 function refused(options: unknown, message: RegExp): void {
   assert.throws(() => artemis(options as ArtemisOptions), (error: unknown) => {
@@ -33,12 +35,18 @@ test("artemis() refuses what cannot be, naming option, value and bound", () => {
   refused({ idleTimeoutMs: 2 ** 30 }, /'idleTimeoutMs' to 1073741824: it must be at most/);
   refused("artemis://user:p%w@host", /'url': .* percent-encoded/);
   refused({ scheduler: "yes" }, /'scheduler' to 'yes': it must be true or false/);
-  refused({ containerId: "" }, /'containerId' to ''/);
+  refused({ clientOptions: { container_id: "" } }, /'clientOptions.container_id' to ''/);
   refused({ username: "u" }, /'username': the options here are url, client, credentials/);
   refused({ credentials: { password: 7 } }, /'credentials': 'password' has to be a string/);
   refused({ credentials: "secret" }, /^Cannot use 'credentials': \{ username\?, password \} is/);
-  refused({ tls: true, url: "artemis+ssl://h" }, /'tls' to true: it must be an object/);
-  refused({ tls: {} }, /'tls': TLS is used with a URL of the form artemis\+ssl/);
+  refused(
+    { clientOptions: true, url: "artemis+ssl://h" },
+    /'clientOptions' to true: it must be an object/,
+  );
+  refused(
+    { clientOptions: { ca: "" } },
+    /'clientOptions.ca': TLS is used with a URL of the form artemis\+ssl/,
+  );
   refused({ client: {} }, /'client' to an object: it must be a connection of rhea/);
   refused({ host: "h" }, /'host': the options here are url, client/);
   refused(null, /options/);
@@ -76,7 +84,7 @@ test("user and password come from the URL, decoded, or from the option", () => {
     port: 5672,
     tls: undefined,
     login: { username: undefined, password: undefined },
-    containerId: undefined,
+    open: {},
     idleTimeoutMs: 15_000,
   });
 });
@@ -118,4 +126,29 @@ test("a transport that is not open, or closed, refuses work and says so", async 
   await transport.close();
   for (const one of work) await assert.rejects(one(), { code: "closed", message: /is closed/ });
   await assert.rejects(transport.open(context()), { code: "closed" });
+});
+
+test("the peer sees 'clientOptions' in the open frame", async () => {
+  const peer = rhea.create_container();
+  const opened = once(peer, "connection_open");
+  peer.on("disconnected", () => {});
+  const server = peer.listen({ host: "127.0.0.1", port: 0 });
+  await once(server, "listening");
+  const clientOptions = {
+    container_id: "shop",
+    hostname: "eu",
+    max_frame_size: 4_096,
+  } satisfies Partial<rhea.ConnectionOptions>;
+  const transport = artemis({
+    url: `artemis://127.0.0.1:${(server.address() as AddressInfo).port}`,
+    clientOptions,
+  });
+  try {
+    await transport.open(context());
+    const [{ connection: { container_id, hostname, max_frame_size } }] = await opened;
+    assert.deepEqual({ container_id, hostname, max_frame_size }, clientOptions);
+  } finally {
+    await transport.close();
+    await once(server.close(), "close");
+  }
 });

@@ -193,10 +193,14 @@ test("TLS: the broker's certificate is checked, and a message goes through", asy
   const secure = await startArtemis({ certificates });
   try {
     await refused(opened(secure.url), /certificate/i, true);
-    const tls = { ca: certificates.ca };
+    const clientOptions = { ca: certificates.ca };
     const anonymous = secure.url.replace("test:test@", "");
-    await refused(opened({ url: anonymous, tls }), /Unable to validate user.*into the URL/, false);
-    const transport = await opened({ url: secure.url, tls });
+    await refused(
+      opened({ url: anonymous, clientOptions }),
+      /Unable to validate user.*into the URL/,
+      false,
+    );
+    const transport = await opened({ url: secure.url, clientOptions });
     const body = bytes("x".repeat(1_000_000));
     const queue = freshQueue();
     assert.deepEqual(await transport.publish(queue, [{ body }]), [{ status: "confirmed" }]);

@@ -6,12 +6,12 @@
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
-import process from "node:process";
 import { fileURLToPath } from "node:url";
-import { createTopics, kafkajsClient } from "@bq/kafka";
+import { createTopics } from "@bq/kafka";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { type Platform, platformPath, test } from "../../fixtures/harness.ts";
-import { fresh, kafkaOf } from "./fixture.ts";
+import { fresh } from "./fixture.ts";
+import process from "node:process";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka({ own: true }));
@@ -65,10 +65,8 @@ async function lifeAfterStop({ platform, client, queue, when }: Ending): Promise
 let queue: Promise<string> | undefined;
 function made(): Promise<string> {
   return queue ??= (async () => {
-    const client = kafkajsClient(kafkaOf(broker()));
     const name = fresh();
-    await createTopics(client, [name], { partitions: 1 });
-    await client.close();
+    await createTopics(broker().url, [name], { partitions: 1 });
     return name;
   })();
 }

@@ -7,7 +7,6 @@
 import { Buffer } from "node:buffer";
 import { systemClock } from "@bq/core/codec";
 import {
-  createTopics,
   type IncomingRecord,
   type KafkaClient,
   kafkajsClient,
@@ -18,7 +17,7 @@ import type { TransportContext, TransportEvent } from "@bq/core/transport";
 import { fieldText } from "../../fixtures/bytes.ts";
 import { context } from "../../fixtures/context.ts";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
-import { awaitTopics } from "../../../transports/kafka/topics.ts";
+import { awaitTopics, createMissing } from "../../../transports/kafka/topics.ts";
 import { eventually } from "../../fixtures/harness.ts";
 import kafkajs from "kafkajs";
 
@@ -94,7 +93,7 @@ export function openFixture(broker: Pick<RunningBroker, "port">): Fixture {
   return {
     kafka,
     client,
-    topics: (queues, options = {}) => createTopics(client, queues, { partitions: 3, ...options }),
+    topics: (queues, options = {}) => createMissing(client, queues, { partitions: 3, ...options }),
     async topic(topic, partitions) {
       await client.createTopics([{ topic, partitions, configs: {} }]);
       await awaitTopics(client, [topic]);

@@ -53,6 +53,8 @@ export class GroupFixture {
       ...FAST,
       groupId,
       reinjectGroupId,
+      // Most tests inspect the records on a tier.
+      reinject: false,
       ...this.#options,
       ...options,
     });

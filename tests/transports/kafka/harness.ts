@@ -49,7 +49,6 @@ export function kafkaHarness(harness: KafkaFixture): TransportHarness {
         ...FAST,
         ...groups,
         retryTiersMs: tiersMs,
-        reinject: tiersMs.length > 0,
         ...harness.options,
       }),
     async queue() {

@@ -32,10 +32,18 @@ test("a re-injector that cannot commit what it wrote commits it later, and does 
   const reinjection = new Reinjection({
     broker: resolveBroker({ retryTiersMs: [1_000] }),
     queues: ["shop"],
-    client: { consumer } as KafkaClient,
+    connection: {
+      client: { consumer } as KafkaClient,
+      open: () => Promise.resolve(),
+      lost: () => {},
+    },
     publisher: { writeTogether } as unknown as Publisher,
-    clock,
-    emit: (event) => event.type === "warning" && warnings.push(event.message),
+    context: {
+      clock,
+      random: () => 0,
+      emit: (event) =>
+        event.type === "warning" && event.code === "reinject" && warnings.push(event.message),
+    },
   });
   const stopping = new AbortController();
   const running = reinjection.run(stopping.signal);
@@ -60,6 +68,7 @@ test("a record whose settle took longer than the worker waits is handed out agai
   const subscription = new KafkaSubscription({
     queue: "shop",
     topic: "shop",
+    connection: { lost: () => {} },
     tiersMs: [1_000],
     publisher: { write: () => [writing.promise] } as unknown as Publisher,
     context: { clock, random: () => 0, bytes: (n) => new Uint8Array(n), emit: () => {} },

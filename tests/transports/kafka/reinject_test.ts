@@ -14,6 +14,7 @@ import { B0, TP, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "./group_fixture.ts";
 import { FAST, headersOf } from "./fixture.ts";
+import { CLIENTS } from "./foreign.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
@@ -32,6 +33,7 @@ async function reinjecting(
     url: broker().url,
     queues,
     retryTiersMs: tiersMs,
+    groupId: "ignored",
     reinjectGroupId: bench.reinjectGroupId,
     onEvent: (event) => void events.push(event),
     ...FAST,
@@ -287,3 +289,36 @@ test("a re-injector without tiers or queues is refused", () => {
   const client = {} as KafkaClient;
   assert.throws(() => new RetryReinjector({ queues: ["a"], retryTiersMs, client }), /'client'/);
 });
+
+for (const [name, client] of Object.entries(CLIENTS)) {
+  test(
+    `a worker with 'reinject: false' warns only while no re-injector serves its queue, with ${name}`,
+    () =>
+      withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
+        const [served, unserved] = [await group.queue(1), await group.queue(1)];
+        const warned = (queue: string): number =>
+          group.events.filter((event) =>
+            event.type === "warning" && event.code === "noReinjector" &&
+            event.message.includes(queue)
+          ).length;
+        await reinjecting(group, [served], async () => {
+          await eventually(async () =>
+            (await group.fixture.client.members!(group.reinjectGroupId)).flat().length > 0
+          );
+          for (const queue of [served, unserved]) {
+            const transport = await group.open({
+              ...client(broker()),
+              groupId: queue,
+              sessionTimeoutMs: 3_000,
+            });
+            await group.subscribe(queue, { transport });
+          }
+          await eventually(() => warned(unserved) > 0);
+          assert.equal(warned(served), 0);
+        });
+        await eventually(() => warned(served) > 0);
+        assert.equal(warned(unserved), 1);
+      }),
+    { ignore, sanitize: name === "kafkajs" },
+  );
+}

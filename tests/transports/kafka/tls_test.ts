@@ -6,7 +6,6 @@
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
-import { ConnectionError } from "@bq/core";
 import { kafka, type KafkaOptions, platformaticClient } from "@bq/kafka";
 import {
   absent,
@@ -61,9 +60,37 @@ for (const [name, options] of Object.entries(CLIENTS)) {
   );
 }
 
-test("a server whose authority nobody trusts is not spoken to", async () => {
-  const connection = { retry: { retries: 0 } };
-  const transport = kafka({ url: `kafka://${address()}?ssl=true`, clientOptions: connection });
-  await assert.rejects(transport.open(contextOf()), ConnectionError);
-  await transport.close();
-}, { ignore });
+const MISTAKES: readonly [what: string, options: () => KafkaOptions, message: RegExp][] = [
+  [
+    "an unknown authority",
+    () => ({ url: `kafka://${address()}?ssl=true` }),
+    /not trusted.*'ca'.*'clientOptions.ssl'/,
+  ],
+  [
+    "an unknown authority with @platformatic/kafka",
+    () => ({ client: platformaticClient({ bootstrapBrokers: [address()], tls: {}, retries: 0 }) }),
+    /not trusted.*your own client/,
+  ],
+  [
+    "a certificate for another name",
+    () => ({
+      url: `kafka://${address()}`,
+      clientOptions: { ssl: { ca: [certificates.ca], servername: "other.example" } },
+    }),
+    /not trusted.*'servername'/,
+  ],
+  [
+    "a plain connection to a TLS port",
+    () => ({ url: `kafka://${address()}` }),
+    /:\d+ wants TLS; add '\?ssl=true'/,
+  ],
+  ["TLS to a plain port", () => ({ url: `${broker().url}?ssl=true` }), /:\d+ does not speak TLS/],
+];
+
+for (const [what, options, message] of MISTAKES) {
+  test(`${what} is fatal, and the error says what to change`, async () => {
+    const transport = kafka(options());
+    await assert.rejects(transport.open(contextOf()), { code: "connection", fatal: true, message });
+    await transport.close();
+  }, { ignore, sanitize: !what.includes("platformatic") });
+}

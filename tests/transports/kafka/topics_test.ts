@@ -22,6 +22,8 @@ import { B0 } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";
 import { fresh } from "./fixture.ts";
+import { createMissing } from "../../../transports/kafka/topics.ts";
+import type { KafkaConfig } from "kafkajs";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
@@ -33,7 +35,7 @@ test("a queue has its topic, one a tier, and one for its dead letters", () => {
 });
 
 test("a name that no topic can have is refused before any call, with the rule", async () => {
-  const never = {} as KafkaClient;
+  const never = { url: "kafka://127.0.0.1:1" };
   const rule =
     /1 to 249 characters, each of a-z, A-Z, 0-9, '\.', '_' and '-', and is not '\.' or '\.\.'/;
   const isRefused = (error: unknown): boolean =>
@@ -46,7 +48,7 @@ test("a name that no topic can have is refused before any call, with the rule", 
   }
   // Long enough for itself, too long with what belongs to it.
   for (const [length, options] of [[246, {}], [242, { retryTiersMs }]] as const) {
-    await assert.rejects(createTopics(never, ["a".repeat(length)], options), isRefused);
+    await assert.rejects(createTopics({ ...never, ...options }, ["a".repeat(length)]), isRefused);
   }
 });
 
@@ -82,7 +84,7 @@ test(
       });
       try {
         for (const client of [fixture.client, platformatic]) {
-          await assert.rejects(createTopics(client, [queue], { replicas: 9 }), (error) => {
+          await assert.rejects(createTopics({ client }, [queue], { replicas: 9 }), (error) => {
             assert.ok(error instanceof ConnectionError);
             assert.match(
               error.message,
@@ -108,7 +110,7 @@ test(
       await bench.fixture.configure([queue], { "message.timestamp.type": "CreateTime" });
       const [found, ...others] = await transport.check(queue);
       assert.deepEqual(others, []);
-      assert.equal(found?.code, "create_time");
+      assert.equal(found?.code, "createTime");
       assert.match(found.message, /records for 604800000 ms: .* confirmed and deleted/);
       await bench.subscribe(queue, { transport });
       await eventually(() =>
@@ -135,12 +137,13 @@ test(
   () =>
     withGroupFixture(broker(), {}, async ({ fixture }) => {
       const queue = fresh();
-      const before = await checkTopics(fixture.client, [queue], { retryTiersMs });
+      const options = { url: broker().url, groupId: "workers", retryTiersMs };
+      const before = await checkTopics(options, [queue]);
       assert.deepEqual(before.map(({ code }) => code), Array(4).fill("missing"));
-      await createTopics(fixture.client, [queue], { retryTiersMs, partitions: 2 });
-      await createTopics(fixture.client, [queue], { retryTiersMs, partitions: 5 });
+      await createTopics(options, [queue], { partitions: 2 });
+      await createTopics(options, [queue], { partitions: 5 });
       await eventually(async () => {
-        assert.deepEqual(await checkTopics(fixture.client, [queue], { retryTiersMs }), []);
+        assert.deepEqual(await checkTopics(options, [queue]), []);
       });
       assert.equal((await fixture.client.partitions([queue])).get(queue), 2);
     }),
@@ -164,7 +167,7 @@ test("createTopics() waits until the broker knows of what it made", async () => 
       },
       ranges: () => leaders.shift() ? Promise.resolve([]) : Promise.reject(notLeader),
     };
-    await createTopics(client as unknown as KafkaClient, ["orders"]);
+    await createMissing(client as unknown as KafkaClient, ["orders"]);
     return left.length;
   };
   // The first answer is what was there before; a queue has two topics.
@@ -183,10 +186,12 @@ test(
       });
       const transport = await bench.open();
       const found = await transport.check(queue);
-      assert.deepEqual(found.map(({ code }) => code), ["create_time", "retention"]);
+      assert.deepEqual(found.map(({ code }) => code), ["createTime", "retention"]);
       await bench.subscribe(queue, { transport });
       const warnings = (): string[] =>
-        bench.events.flatMap((event) => event.type === "warning" ? [event.message] : []);
+        bench.events.flatMap((event) =>
+          event.type === "warning" && event.code === "topic" ? [event.message] : []
+        );
       await eventually(() => warnings().length === 2);
       assert.match(warnings()[0]!, /set message.timestamp.type=LogAppendTime/);
     }),
@@ -229,14 +234,11 @@ test(
 );
 
 test("a URL names brokers, a user and TLS", () => {
-  const { clientOptions: connection } = resolveOptions({
+  const { clientOptions, credentials } = resolveOptions({
     url: "kafka://me:p%40ss@one:1,two?ssl=true",
   });
-  assert.deepEqual(connection, {
-    brokers: ["one:1", "two:9092"],
-    ssl: true,
-    sasl: { mechanism: "plain", username: "me", password: "p@ss" },
-  });
+  assert.deepEqual(clientOptions, { brokers: ["one:1", "two:9092"], ssl: true });
+  assert.deepEqual(credentials, { username: "me", password: "p@ss" });
   const { clientOptions: plain } = resolveOptions({});
   assert.deepEqual(plain, { brokers: ["localhost:9092"] });
 });
@@ -252,6 +254,16 @@ test("options that cannot be meant are refused, each with its bound", () => {
     [{ url: "kafka://h:99999" }, /65535/],
     [{ url: "kafka://x", client: {} }, /together/],
     [{ client: {} }, /'client'/],
+    [{ client: {}, credentials: { password: "p" } }, /'credentials' and 'client' together/],
+    [{ client: {}, clientOptions: {} }, /'clientOptions' and 'client' together/],
+    [
+      { url: "kafka://u:p@h", credentials: { password: "p" } },
+      /'credentials' with a user in 'url'/,
+    ],
+    [{ url: "kafka://u:p@h", clientOptions: { sasl: {} } }, /'url' with 'clientOptions.sasl'/],
+    [{ credentials: { username: "u" } }, /'password' has to be a string/],
+    [{ saslMechanism: "scram-sha-256" }, /'saslMechanism'.*without 'credentials'/],
+    [platformaticClient({ bootstrapBrokers: ["h:1"] }), /give a client as \{ client \}/],
     [{ groupId: "" }, /'groupId'/],
     [{ reinject: true }, /'retryTiersMs'/],
     [{ retryTiersMs: [2, 1] }, /\[2, 1\]/],
@@ -270,4 +282,17 @@ test("options that cannot be meant are refused, each with its bound", () => {
       return true;
     });
   }
+});
+
+test("'reinject' is true with retry tiers, unless it is set to false", () => {
+  assert.equal(resolveOptions({}).reinject, false);
+  assert.equal(resolveOptions({ retryTiersMs }).reinject, true);
+  assert.equal(resolveOptions({ retryTiersMs, reinject: false }).reinject, false);
+});
+
+test("'clientOptions' takes the option type of kafkajs, and a wrong name does not compile", () => {
+  const clientOptions: KafkaConfig = { brokers: ["other:1"], clientId: "shop" };
+  assert.deepEqual(resolveOptions({ clientOptions }).clientOptions, clientOptions);
+  // @ts-expect-error The name is `clientId`.
+  kafka({ clientOptions: { clientID: "shop" } });
 });

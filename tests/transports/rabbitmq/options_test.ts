@@ -19,6 +19,7 @@ import { dial } from "../../../transports/rabbitmq/dial.ts";
 import { resolveOptions } from "../../../transports/rabbitmq/options.ts";
 import { delayFor } from "../../../transports/rabbitmq/delays.ts";
 import { test } from "../../fixtures/harness.ts";
+import type { SocketOptions } from "amqplib";
 
 function refused(options: unknown, message: RegExp): void {
   assert.throws(() => rabbitmq(options as RabbitmqOptions), (error: unknown) => {
@@ -176,4 +177,11 @@ test("the policy says how long a delayed retry waits: the next delay that has a 
   ]);
   assert.equal(waits(1_500, { delayExchange: true }), undefined);
   assert.equal(waits(1_500, { brokerDelays: false }), undefined);
+});
+
+test("'clientOptions' takes the option type of amqplib, and a wrong name does not compile", () => {
+  const clientOptions: SocketOptions = { servername: "broker", keepAlive: false };
+  assert.deepEqual(resolveOptions({ clientOptions }).clientOptions, clientOptions);
+  // @ts-expect-error The name is `servername`.
+  rabbitmq({ clientOptions: { serverName: "broker" } });
 });

@@ -206,7 +206,9 @@ it("a copy that its queue refuses is written when there is room, and the stop wa
   }, { timeoutMs: 30_000 });
   const stopping = bq.stop();
   await seen.waitFor(
-    (event) => event.type === "warning" && /copied to the end of its queue/.test(event.message),
+    (event) =>
+      event.type === "warning" && event.code === "returnRefused" &&
+      /copied to the end of its queue/.test(event.message),
     { timeoutMs: 60_000 },
   );
   for (let room = 0; room < 3; room++) await admin.take(queue);

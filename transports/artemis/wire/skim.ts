@@ -1,6 +1,9 @@
 /**
- * Finds in the bytes of a message what every delivery needs, and makes nothing else of them: the
- * client makes an object of each value, which costs more than all that is done with the message.
+ * Finds body, delivery count and properties in the bytes of a message, and decodes nothing else.
+ *
+ * It stands beside the decoder of rhea for two reasons. A poison record needs the bytes of a text that is
+ * not UTF-8, and rhea replaces them. And without it the line "worker, 100 handlers / bare rhea, loopback"
+ * of bench/artemis.bench.ts falls below its goal of 0.8 on Bun and Node.
  *
  * @module
  */

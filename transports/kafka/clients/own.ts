@@ -1,14 +1,28 @@
 /**
- * Finds out whether a broker wants a login: without one it closes every connection and says nothing.
+ * The kafkajs client that the transport makes from a URL: its sockets, its logins, and the reason why a
+ * broker closes a connection without an answer.
  *
  * @module
  */
 
-import { ConnectionError, importClient, systemClock } from "@bq/core/transport";
+import {
+  askCredentials,
+  ConnectionError,
+  type Credentials,
+  type CredentialsOption,
+  importClient,
+  messageOf,
+  settledWithin,
+  systemClock,
+  unlessAborted,
+  within,
+} from "@bq/core/transport";
+import { Buffer } from "node:buffer";
 import { connect as connectPlain, isIP, type Socket } from "node:net";
 import { connect as connectTls } from "node:tls";
 import type { KafkaClient } from "../client.ts";
-import type { KafkaClientOptions } from "../options.ts";
+import { connectionError } from "../errors.ts";
+import type { ResolvedBroker, SaslMechanism } from "../options.ts";
 import { kafkajsClient, type KafkajsLike } from "./kafkajs/client.ts";
 
 /** Longest time for a connection, in milliseconds. */
@@ -19,6 +33,8 @@ const REQUEST_TIMEOUT_MS = 10_000;
 const KEEP_ALIVE_MS = 60_000;
 /** Wait of a socket that was ended for the other end, in milliseconds. */
 const LINGER_MS = 1_000;
+/** Time-out of a call of `credentials`, in milliseconds. */
+const CREDENTIALS_TIMEOUT_MS = 5_000;
 /** kafkajs' level for no log at all: what matters comes as an error or an event. */
 const NO_LOG = 0;
 
@@ -30,105 +46,148 @@ interface SocketOptions {
   onConnect(): void;
 }
 
-/**
- * Makes a client of kafkajs, not yet connected.
- *
- * @param connection Its options.
- */
-export async function ownClient(connection: KafkaClientOptions): Promise<KafkaClient> {
+/** Makes a client of kafkajs, not yet connected. */
+export async function ownClient(
+  { clientOptions, credentials, saslMechanism }: ResolvedBroker,
+): Promise<KafkaClient> {
   const { default: kafkajs } = await importClient("kafkajs", () => import("kafkajs"));
-  const sockets = new Sockets(connection["socketFactory"] as typeof open | undefined);
+  const sockets = new Sockets(clientOptions.socketFactory as typeof open | undefined);
+  const sasl = credentials === undefined
+    ? clientOptions.sasl
+    : new Login(saslMechanism, credentials);
   const kafka = new kafkajs.Kafka({
     clientId: "babelqueue",
     connectionTimeout: CONNECT_TIMEOUT_MS,
     requestTimeout: REQUEST_TIMEOUT_MS,
     logLevel: NO_LOG,
-    ...connection,
+    ...clientOptions,
+    sasl,
     socketFactory: sockets.open,
   } as never);
   const client = kafkajsClient(kafka as unknown as KafkajsLike);
   const connect = client.connect.bind(client);
   client.connect = async (): Promise<void> => {
+    // kafkajs retries every failure for ten seconds. A mistake in the options ends the wait at once.
+    const mistake = Promise.withResolvers<never>();
+    let diagnosis: Promise<void> | undefined;
+    const unwatch = sockets.watch((peer, error) => {
+      diagnosis ??= diagnose(sockets, peer, error, sasl !== undefined);
+      diagnosis.catch(mistake.reject);
+    });
     try {
-      // The client tries again whatever it meets; what the platform forbids stays so.
-      await Promise.race([connect(), sockets.forbidden]);
+      await Promise.race([connect(), mistake.promise]);
     } catch (error) {
-      throw await withoutLogin(connection, sockets) ?? error;
+      await diagnosis;
+      throw error;
+    } finally {
+      unwatch();
     }
   };
   const close = client.close.bind(client);
   client.close = async (options = {}): Promise<void> => {
-    const { signal } = options;
-    const destroy = (): void => sockets.destroy();
-    signal?.addEventListener("abort", destroy, { once: true });
-    if (signal?.aborted) destroy();
     try {
       await close(options);
     } finally {
-      signal?.removeEventListener("abort", destroy);
-      destroy();
+      sockets.destroy();
     }
   };
   return client;
 }
 
-/** The error of a broker that wants a login where none is set: it closes the connection without a word. */
-async function withoutLogin(
-  connection: KafkaClientOptions,
-  sockets: Sockets,
-): Promise<ConnectionError | undefined> {
-  const { brokers, sasl, ssl } = connection as {
-    readonly brokers?: unknown;
-    readonly sasl?: unknown;
-    readonly ssl?: object | boolean;
-  };
-  const first: unknown = Array.isArray(brokers) ? brokers[0] : undefined;
-  if (sasl !== undefined || typeof first !== "string") return undefined;
-  const [, host = "", port = ""] = /^(.*):(\d+)$/.exec(first) ?? [];
-  const tls = ssl === true ? {} : ssl || null;
-  const logins = await offeredLogins((onConnect) =>
-    sockets.open({ host, port: Number(port), ssl: tls, onConnect })
-  );
-  if (logins === undefined) return undefined;
-  return new ConnectionError(
-    `Cannot connect to Kafka: ${first} wants a login (${
-      logins.join(", ")
-    }), and none is set; user and ` +
-      "password belong into the URL: kafka://user:password@host:9092, other logins into 'connection.sasl'",
-    { fatal: true },
-  );
-}
+/** Makes the login of one socket. */
+type Provider = (socket: unknown) => { authenticate(): Promise<void> };
 
 /**
- * Every socket of a client. A request that meets a broken connection connects again, even for a consumer
- * that is disconnected meanwhile: such a connection, and its timers, would keep the process from
- * ending.
+ * The option `sasl` of kafkajs, with fresh credentials for each login. kafkajs has no hook for that. It stores
+ * the provider of its mechanism in this object, and that provider reads user and password from here.
+ */
+class Login {
+  readonly mechanism: SaslMechanism;
+  username: string | undefined;
+  password: string | undefined;
+  readonly oauthBearerProvider = (): { value: string | undefined } => ({ value: this.password });
+  readonly #credentials: CredentialsOption;
+  #provider: Provider | undefined;
+  #wasAccepted = false;
+
+  constructor(mechanism: SaslMechanism, credentials: CredentialsOption) {
+    this.mechanism = mechanism;
+    this.#credentials = credentials;
+  }
+
+  get authenticationProvider(): Provider | undefined {
+    const provider = this.#provider;
+    return provider && ((socket) => ({ authenticate: () => this.#logIn(provider, socket) }));
+  }
+
+  set authenticationProvider(provider: Provider | undefined) {
+    this.#provider = provider;
+  }
+
+  async #logIn(provider: Provider, socket: unknown): Promise<void> {
+    let unavailable: unknown;
+    try {
+      ({ username: this.username, password: this.password } = await this.#ask());
+    } catch (error) {
+      if (!this.#wasAccepted) throw error;
+      // The broker waits in the middle of the login, and the last credentials may still be valid.
+      unavailable = error;
+    }
+    try {
+      await provider(socket).authenticate();
+      this.#wasAccepted = true;
+    } catch (error) {
+      if (!this.#wasAccepted || typeof this.#credentials !== "function") throw error;
+      // The next answer may be accepted. After an error of this name kafkajs opens a new socket.
+      const retry = { name: "KafkaJSConnectionError", retriable: true };
+      throw Object.assign(new Error(messageOf(unavailable ?? error)), retry);
+    }
+  }
+
+  #ask(): Promise<Credentials> {
+    const late = (): never => {
+      throw new ConnectionError(
+        `Cannot connect: 'credentials' gave no answer within ${CREDENTIALS_TIMEOUT_MS} ms`,
+      );
+    };
+    const ask = (over: AbortSignal) =>
+      unlessAborted(askCredentials(this.#credentials, over), over, late);
+    return within(CREDENTIALS_TIMEOUT_MS, systemClock, undefined, ask);
+  }
+}
+
+/** Hears that a socket failed, or that its peer ended it. */
+type SocketWatcher = (peer: SocketOptions, error?: Error) => void;
+
+/**
+ * Every socket of a client. A request that meets a broken connection reconnects, even after its consumer
+ * was disconnected. That socket and its timers would keep the process alive.
  */
 class Sockets {
   readonly #open: Set<Socket> = new Set();
+  readonly #watchers: Set<SocketWatcher> = new Set();
   readonly #factory: typeof open;
   #over = false;
-  readonly #forbidden: PromiseWithResolvers<never> = Promise.withResolvers();
   readonly open = (options: SocketOptions): Socket => {
     const socket = this.#factory(options);
-    // What tries again behind the end of the client finds out at once.
+    // A retry after the close fails at once.
     if (this.#over) socket.destroy(closed());
     this.#open.add(socket);
+    const ended = (error?: Error): void => {
+      if (!this.#over) { for (const watcher of this.#watchers) watcher(options, error); }
+    };
     socket.once("close", () => this.#open.delete(socket));
-    socket.once("error", (error: Error) => {
-      if (error.name === "NotCapable") this.#forbidden.reject(error);
-    });
-    return socket;
+    return socket.once("error", ended).once("end", ended);
   };
-
-  /** Rejects when the platform forbids a connection. */
-  get forbidden(): Promise<never> {
-    return this.#forbidden.promise;
-  }
 
   constructor(factory: typeof open = open) {
     this.#factory = factory;
-    this.#forbidden.promise.catch(() => {});
+  }
+
+  /** Calls the watcher until the returned function is called. */
+  watch(watcher: SocketWatcher): () => void {
+    this.#watchers.add(watcher);
+    return () => void this.#watchers.delete(watcher);
   }
 
   destroy(): void {
@@ -167,68 +226,85 @@ function destroyAfterEnd(socket: Socket): void {
   });
 }
 
-/** The logins that a broker offers, in the order of its answer. */
-export type Logins = readonly string[];
-
-const TIMEOUT_MS = 3_000;
-/** A broker's answer to a mechanism that it does not offer; where none is wanted it is another. */
-const UNSUPPORTED_SASL_MECHANISM = 33;
-
-/** A SaslHandshake request, version 1, for the mechanism `?`. */
-const ASK = Uint8Array.from([
-  ...[0, 0, 0, 15, 0, 17, 0, 1, 0, 0, 0, 7, 0, 2, 0x62, 0x71, 0, 1, 0x3f],
+/** Time-out of one diagnostic request, in milliseconds. */
+const DIAGNOSIS_TIMEOUT_MS = 3_000;
+const REQUEST_ID = 7;
+/** A SaslHandshake request, version 1, for the mechanism `?`. It holds no secret. */
+const HANDSHAKE = Uint8Array.from([
+  ...[0, 0, 0, 15, 0, 17, 0, 1, 0, 0, 0, REQUEST_ID, 0, 2, 0x62, 0x71, 0, 1, 0x3f],
 ]);
+/** The answer to that request from a port that wants a login. */
+const UNSUPPORTED_SASL_MECHANISM = 33;
+/** The first two bytes of a TLS alert. */
+const TLS_ALERT = 0x1503;
 
 /**
- * Asks a broker on a connection of its own.
+ * Finds out why a socket ended. A broker closes without a reason when TLS or a login is missing, and when
+ * it gets TLS on a plain port.
  *
- * @param open Opens the connection, and calls back when it stands.
- * @returns The logins that it offers; undefined when it wants none, or does not say.
+ * @throws {ConnectionError} `fatal` when the options do not fit the port.
  */
-export function offeredLogins(
-  open: (connected: () => void) => Socket,
-): Promise<Logins | undefined> {
-  return new Promise((resolve) => {
-    const chunks: Uint8Array[] = [];
-    const over = new AbortController();
-    const end = (logins?: Logins): void => {
-      over.abort();
-      socket.destroy();
-      resolve(logins);
-    };
-    const socket = open(() => void socket.write(ASK));
-    void systemClock.sleep(TIMEOUT_MS, over.signal).then(() => end());
-    socket.on("error", () => end());
-    socket.on("close", () => end());
-    socket.on("data", (chunk: Uint8Array) => {
-      chunks.push(chunk);
-      const answer = joined(chunks);
-      const view = new DataView(answer.buffer);
-      if (answer.length < 4 || answer.length < 4 + view.getInt32(0)) return;
-      end(loginsOf(answer, view));
+async function diagnose(
+  sockets: Sockets,
+  peer: SocketOptions,
+  error: Error | undefined,
+  hasLogin: boolean,
+): Promise<void> {
+  const doing = `connect to Kafka at ${peer.host}:${peer.port}`;
+  const failure = error && connectionError(doing, error);
+  if (failure?.fatal) throw failure;
+  const refuse = (why: string): never => {
+    throw new ConnectionError(`Cannot connect to Kafka: ${peer.host}:${peer.port} ${why}`, {
+      fatal: true,
     });
+  };
+  const plain = await handshake(sockets, { ...peer, ssl: null });
+  if (peer.ssl && isAnswer(plain)) {
+    refuse("does not speak TLS; leave out 'ssl', or use the broker's TLS port");
+  }
+  if (!peer.ssl && isAlert(plain)) {
+    refuse("wants TLS; add '?ssl=true' to the URL, or set 'clientOptions.ssl'");
+  }
+  if (hasLogin) return;
+  const answer = peer.ssl ? await handshake(sockets, peer) : plain;
+  if (!isAnswer(answer) || answer.readInt16BE(8) !== UNSUPPORTED_SASL_MECHANISM) return;
+  const offered = mechanismsOf(answer).join(", ");
+  refuse(
+    `wants a login (${offered}), and none is set; give user and password in the URL, ` +
+      "kafka://user:password@host:9092, or as 'credentials'",
+  );
+}
+
+/** Sends the request on a socket of its own, and returns the bytes that arrive in time. */
+async function handshake(sockets: Sockets, peer: SocketOptions): Promise<Buffer> {
+  let answer = Buffer.alloc(0);
+  const { promise: ended, resolve: end } = Promise.withResolvers<unknown>();
+  const socket: Socket = sockets.open({ ...peer, onConnect: () => void socket.write(HANDSHAKE) });
+  socket.on("error", end).on("close", end).on("data", (chunk: Uint8Array) => {
+    answer = Buffer.concat([answer, chunk]);
+    if (isAnswer(answer) || isAlert(answer)) socket.destroy();
   });
+  await settledWithin(ended, DIAGNOSIS_TIMEOUT_MS, systemClock);
+  socket.destroy();
+  return answer;
 }
 
-/** A size and the id of the request are first. */
-function loginsOf(answer: Uint8Array, view: DataView): Logins | undefined {
-  if (view.getInt16(8) !== UNSUPPORTED_SASL_MECHANISM) return undefined;
-  const decoder = new TextDecoder();
-  const logins: string[] = [];
-  for (let at = 14, left = view.getInt32(10); left > 0; left--) {
-    const length = view.getInt16(at);
-    logins.push(decoder.decode(answer.subarray(at + 2, at + 2 + length)));
-    at += 2 + length;
-  }
-  return logins;
+/** A whole answer has its size, the id of the request, an error code and a list of mechanisms. */
+function isAnswer(bytes: Buffer): boolean {
+  return bytes.length >= 14 && bytes.length === 4 + bytes.readInt32BE(0) &&
+    bytes.readInt32BE(4) === REQUEST_ID;
 }
 
-function joined(chunks: readonly Uint8Array[]): Uint8Array<ArrayBuffer> {
-  const all = new Uint8Array(chunks.reduce((sum, { length }) => sum + length, 0));
-  let at = 0;
-  for (const chunk of chunks) {
-    all.set(chunk, at);
-    at += chunk.length;
+function isAlert(bytes: Buffer): boolean {
+  return bytes.length >= 2 && bytes.readUInt16BE(0) === TLS_ALERT;
+}
+
+function mechanismsOf(answer: Buffer): string[] {
+  const mechanisms: string[] = [];
+  for (let at = 14; at + 2 <= answer.length;) {
+    const end = at + 2 + answer.readUInt16BE(at);
+    mechanisms.push(answer.toString("utf8", at + 2, end));
+    at = end;
   }
-  return all;
+  return mechanisms;
 }

@@ -63,7 +63,8 @@ export class Membership {
   readonly #setup: MembershipSetup;
   readonly #ended: AbortController = new AbortController();
   readonly #leaders: LeaderChanges;
-  #waiting: Waiting[] = [];
+  /** The commits that `inOneCommit` collects. */
+  #collected: Waiting[] | undefined;
   #open = 0;
   #idle: (() => void) | undefined;
   #consumer: KafkaConsumer | undefined;
@@ -104,8 +105,19 @@ export class Membership {
     return this.#starting = starting;
   }
 
+  /** Sends the commits that `work` makes before it returns as one request. */
+  inOneCommit<T>(work: () => T): T {
+    const collected: Waiting[] = this.#collected = [];
+    try {
+      return work();
+    } finally {
+      this.#collected = undefined;
+      void this.#send(collected);
+    }
+  }
+
   /**
-   * Commits behind records that are done with, all of one turn in one call. Contract: K10, K61.
+   * Commits the offset behind settled records. Contract: K10, K61.
    *
    * @param received What is done with.
    * @param count How many of its records, from the oldest.
@@ -125,7 +137,9 @@ export class Membership {
     void committed.promise.catch(() => {}).then(() => {
       if (--this.#open === 0) this.#idle?.();
     });
-    this.#later({ received, offset, untilMs, committed });
+    const waiting = { received, offset, untilMs, committed };
+    if (this.#collected === undefined) void this.#send([waiting]);
+    else this.#collected.push(waiting);
     return committed.promise;
   }
 
@@ -195,14 +209,7 @@ export class Membership {
     throw closedError(this.#setup.doing, "it was closed meanwhile");
   }
 
-  #later(waiting: Waiting): void {
-    this.#waiting.push(waiting);
-    if (this.#waiting.length === 1) queueMicrotask(() => void this.#flush());
-  }
-
-  async #flush(): Promise<void> {
-    const all = this.#waiting;
-    this.#waiting = [];
+  async #send(all: readonly Waiting[]): Promise<void> {
     for (const { received, committed } of all) if (received.lost) committed.resolve("expired");
     const ours = all.filter(({ received }) => !received.lost);
     if (ours.length === 0) return;
@@ -246,10 +253,12 @@ export class Membership {
     } else {
       await clock.sleep(RETRY_INTERVAL_MS, signal);
     }
+    const again: Waiting[] = [];
     for (const one of waiting) {
       if (one.received.lost) one.committed.resolve("expired");
       else if (signal.aborted || clock.elapsed() >= one.untilMs) one.committed.reject(error);
-      else this.#later(one);
+      else again.push(one);
     }
+    void this.#send(again);
   }
 }

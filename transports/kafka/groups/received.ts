@@ -229,13 +229,13 @@ export class ReceivedRecords {
     const first = records[0];
     if (position === undefined || first === undefined || first.offset >= position) return;
     const place = `partition ${partition} of '${topic}'`;
-    this.#lose([state], `it begins anew at offset ${first.offset}`);
+    this.#lose([state], `it starts again at offset ${first.offset}`);
     state.position = undefined;
     state.settled = undefined;
     state.room = undefined;
     this.#events.restarted?.(
       { topic, partition },
-      `${place} begins anew at offset ${first.offset}, below ${position}: everything in it is taken`,
+      `${place} starts again at offset ${first.offset}, below ${position}: everything in it is taken`,
     );
   }
 

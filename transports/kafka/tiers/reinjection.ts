@@ -4,19 +4,15 @@
  * @module
  */
 
-import {
-  type Clock,
-  settledWithin,
-  type TransportEvent,
-  type TransportWarningCode,
-} from "@bq/core/transport";
-import type { IncomingRecord, KafkaClient } from "../client.ts";
+import { backOffMs, settledWithin, type TransportWarningCode } from "@bq/core/transport";
+import type { IncomingRecord } from "../client.ts";
+import type { BrokerConnection, ConnectionContext } from "../connection.ts";
 import { connectionError, textOf } from "../errors.ts";
 import { Membership } from "../groups/membership.ts";
 import type { ReceivedBatch } from "../groups/received.ts";
 import { forwardRecord } from "../message.ts";
 import type { ResolvedBroker } from "../options.ts";
-import { NO_LEADER, noLeaderText } from "../partitions.ts";
+import { noLeaderText } from "../partitions.ts";
 import { MAX_BATCH_BYTES, type Publisher, sizeOf } from "../publisher.ts";
 import { retryTopic } from "./tiers.ts";
 
@@ -26,8 +22,6 @@ const MAX_RUN = 200;
 const RETRY_INTERVAL_MS = 1_000;
 /** Longest time for the end of what is under way, in milliseconds. */
 const DRAIN_TIMEOUT_MS = 10_000;
-/** Longest wait before the group is joined again, in milliseconds. */
-const MAX_BACK_OFF_MS = 30_000;
 
 /** The parts of a re-injection. */
 export interface ReinjectionSetup {
@@ -35,14 +29,12 @@ export interface ReinjectionSetup {
   readonly broker: ResolvedBroker;
   /** The queues. */
   readonly queues: readonly string[];
-  /** The reader. */
-  readonly client: KafkaClient;
+  /** The connection. */
+  readonly connection: Pick<BrokerConnection, "client" | "open" | "lost">;
   /** The writer. */
   readonly publisher: Publisher;
-  /** Time. */
-  readonly clock: Clock;
-  /** Whom to tell. */
-  emit(event: TransportEvent): void;
+  /** Clock, jitter and events. */
+  readonly context: ConnectionContext;
 }
 
 /**
@@ -73,7 +65,7 @@ export class Reinjection {
   /** @param setup What it works with. */
   constructor(setup: ReinjectionSetup) {
     this.#setup = setup;
-    const { broker, queues, client, clock } = setup;
+    const { broker, queues, connection, context: { clock } } = setup;
     this.#tiers = new Map(
       queues.flatMap((queue) =>
         broker.tiersMs.map((tierMs, index) =>
@@ -87,7 +79,7 @@ export class Reinjection {
       ahead: false,
       clock,
       consumer: (events) =>
-        client.consumer({
+        connection.client.consumer({
           ...broker,
           groupId: broker.reinjectGroupId,
           topics: [...this.#tiers.keys()],
@@ -98,9 +90,12 @@ export class Reinjection {
       available: () => this.#start(),
       lost: () => {},
       restarted: (_, message) => this.#warn(message),
-      leaderless: (topic, partitions) => this.#warn(noLeaderText(topic, partitions), NO_LEADER),
+      leaderless: (topic, partitions) => this.#warn(noLeaderText(topic, partitions), "noLeader"),
       undecodable: (message) => this.#warn(message, "undecodableBatch"),
-      failed: () => this.#wake(),
+      failed: (error) => {
+        connection.lost(error);
+        this.#wake();
+      },
     });
   }
 
@@ -112,12 +107,13 @@ export class Reinjection {
    */
   async run(signal: AbortSignal): Promise<void> {
     this.#signal = signal;
-    const { clock } = this.#setup;
+    const { connection, context } = this.#setup;
     const stop = (): void => this.#wake();
     signal.addEventListener("abort", stop, { once: true });
     try {
       for (let failures = 0; !signal.aborted;) {
         try {
+          await connection.open(signal);
           await this.#membership.join(signal);
           failures = 0;
           await this.#untilWoken();
@@ -129,8 +125,7 @@ export class Reinjection {
           const cause = connectionError("serve the retry tiers", error);
           if (cause.fatal) throw cause;
           this.#warn(cause.message);
-          const waitMs = Math.min(RETRY_INTERVAL_MS * 2 ** failures++, MAX_BACK_OFF_MS);
-          await clock.sleep(waitMs, signal);
+          await context.clock.sleep(backOffMs(++failures, context.random()), signal);
         }
       }
     } finally {
@@ -146,7 +141,7 @@ export class Reinjection {
       await this.#membership.leave().catch(() => {});
     };
     this.#membership.receiving.close();
-    await settledWithin(end(), DRAIN_TIMEOUT_MS, this.#setup.clock);
+    await settledWithin(end(), DRAIN_TIMEOUT_MS, this.#setup.context.clock);
     this.#membership.end();
   }
 
@@ -167,7 +162,7 @@ export class Reinjection {
    * time, so that nothing overtakes and nothing is written again. Contract: K44.
    */
   async #forward(received: ReceivedBatch): Promise<void> {
-    const { clock } = this.#setup;
+    const { clock } = this.#setup.context;
     const first = received.records[0]!;
     await clock.sleep((this.#due.get(first) ?? 0) - clock.now(), this.#signal);
     this.#extend(received);
@@ -197,7 +192,7 @@ export class Reinjection {
 
   /** Adds what is due and goes to the same topic, as much as one request carries. */
   #extend(received: ReceivedBatch): void {
-    const { clock } = this.#setup;
+    const { clock } = this.#setup.context;
     const [first] = received.records;
     const target = forwardRecord(first!, 0).topic;
     let bytes = sizeOf(first!);
@@ -210,22 +205,17 @@ export class Reinjection {
   }
 
   async #write(records: readonly IncomingRecord[]): Promise<void> {
-    const { clock, publisher } = this.#setup;
+    const { context: { clock }, publisher } = this.#setup;
     const nowMs = clock.now();
     await publisher.writeTogether(records.map((record) => forwardRecord(record, nowMs)));
   }
 
-  /** A listener that throws cannot end the work. */
   #warn(message: string, code: TransportWarningCode = "reinject"): void {
-    try {
-      this.#setup.emit({ type: "warning", code, message });
-    } catch {
-      // The work goes on.
-    }
+    this.#setup.context.emit({ type: "warning", code, message });
   }
 
   #received(records: readonly IncomingRecord[]): void {
-    const nowMs = this.#setup.clock.now();
+    const nowMs = this.#setup.context.clock.now();
     for (const record of records) {
       const tierMs = this.#tiers.get(record.topic) ?? 0;
       this.#due.set(record, dueMs(record.timestampMs, tierMs, nowMs));

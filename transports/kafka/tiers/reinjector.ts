@@ -9,32 +9,31 @@ import {
   callable,
   checkOptions,
   type Clock,
+  messageOf,
   type OptionCheck,
   refuseOption,
   systemClock,
   type TransportEvent,
   unlessAborted,
-  within,
 } from "@bq/core/transport";
-import type { KafkaClient } from "../client.ts";
-import { ownClient } from "../clients/own.ts";
-import { acquire, adapted, release } from "../connection.ts";
+import { adapted, withConnection } from "../connection.ts";
+import { connectionError } from "../errors.ts";
 import {
-  BROKER_CHECKS,
-  type BrokerOptions,
+  CHECKS,
+  type KafkaOptions,
   resolveBroker,
   type ResolvedBroker,
   writeOptions,
 } from "../options.ts";
 import { Publisher } from "../publisher.ts";
-import { Reinjection } from "./reinjection.ts";
+import { Reinjection, type ReinjectionSetup } from "./reinjection.ts";
 import { relatedTopic, retryTopic, topicOf } from "./tiers.ts";
 
-/** Longest time for disconnecting, in milliseconds. */
-const CLOSE_TIMEOUT_MS = 5_000;
-
-/** Options of a {@linkcode RetryReinjector}: `retryTiersMs` is needed. */
-export interface ReinjectorOptions extends BrokerOptions {
+/**
+ * Options of a {@linkcode RetryReinjector}: those of `kafka()`, so that one object serves both. `retryTiersMs`
+ * is needed. `groupId` and `reinject` concern workers alone; the group here is `reinjectGroupId`.
+ */
+export interface ReinjectorOptions extends KafkaOptions {
   /** Names of the queues whose tiers are served. */
   readonly queues: readonly string[];
   /**
@@ -51,8 +50,8 @@ export interface ReinjectorOptions extends BrokerOptions {
   readonly clock?: Clock;
 }
 
-const CHECKS: { readonly [K in keyof Required<ReinjectorOptions>]: OptionCheck } = {
-  ...BROKER_CHECKS,
+const REINJECTOR_CHECKS: { readonly [K in keyof Required<ReinjectorOptions>]: OptionCheck } = {
+  ...CHECKS,
   queues(name, value) {
     const names = Array.isArray(value) ? value : [];
     if (names.length === 0 || names.some((one) => typeof one !== "string" || one === "")) {
@@ -94,7 +93,8 @@ export class RetryReinjector {
    * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
    */
   constructor(options: ReinjectorOptions) {
-    this.#options = checkOptions(options, CHECKS);
+    this.#options = checkOptions(options, REINJECTOR_CHECKS);
+    REINJECTOR_CHECKS.queues("queues", this.#options.queues);
     this.#broker = resolveBroker(this.#options);
     const { client, prefix, tiersMs } = this.#broker;
     if (client !== undefined) adapted(client);
@@ -125,43 +125,24 @@ export class RetryReinjector {
   }
 
   async #run(signal: AbortSignal): Promise<void> {
-    const { client: given, clientOptions } = this.#broker;
-    const client = acquire(given === undefined ? await ownClient(clientOptions) : adapted(given));
-    // A client that was closed before works again; what comes next meets and reports its trouble.
-    client.connect().catch(() => {});
-    const { queues, clock = systemClock, onEvent = () => {} } = this.#options;
-    const publisher = new Publisher(client, clock, writeOptions(this.#broker));
-    const reinjection = new Reinjection({
-      broker: this.#broker,
-      queues,
-      client,
-      publisher,
-      clock,
-      emit: onEvent,
-    });
-    try {
-      await reinjection.run(signal);
-    } finally {
-      publisher.end();
-      await closed(client, clock);
-    }
+    const broker = this.#broker;
+    const { queues, clock = systemClock, onEvent } = this.#options;
+    const emit = (event: TransportEvent): void => {
+      try {
+        onEvent?.(event);
+      } catch {
+        // A listener that throws must not end the work.
+      }
+    };
+    await withConnection(broker, async (connection, context) => {
+      const publisher = new Publisher(connection.client, clock, writeOptions(broker));
+      try {
+        await new Reinjection({ broker, queues, connection, publisher, context }).run(signal);
+      } finally {
+        publisher.end();
+      }
+    }, { clock, emit });
   }
-}
-
-/** A broker that does not answer may not keep it from ending. */
-async function closed(client: KafkaClient, clock: Clock): Promise<void> {
-  const close = (over: AbortSignal) =>
-    unlessAborted(release(client, { signal: over }), over, () => {});
-  await within(CLOSE_TIMEOUT_MS, clock, undefined, close);
-}
-
-/** The parts of the re-injections inside a worker's process. */
-export interface ReinjectionsSetup {
-  readonly broker: ResolvedBroker;
-  readonly client: KafkaClient;
-  readonly publisher: Publisher;
-  readonly clock: Clock;
-  emit(event: TransportEvent): void;
 }
 
 interface Running {
@@ -170,15 +151,20 @@ interface Running {
   readonly ended: Promise<void>;
 }
 
-/** The re-injectors that run beside a transport's subscriptions: one a queue, while it is worked on. */
+/** Runs a re-injector for each queue that a transport works on, or checks that one runs elsewhere. */
 export class Reinjections {
-  readonly #setup: ReinjectionsSetup;
+  readonly #setup: Omit<ReinjectionSetup, "queues">;
+  readonly #runsHere: boolean;
   readonly #running: Map<string, Running> = new Map();
   readonly #ending: Set<Promise<void>> = new Set();
 
-  /** @param setup What they work with. */
-  constructor(setup: ReinjectionsSetup) {
+  /**
+   * @param setup Options, connection and publisher.
+   * @param runsHere The option `reinject`.
+   */
+  constructor(setup: Omit<ReinjectionSetup, "queues">, runsHere: boolean) {
     this.#setup = setup;
+    this.#runsHere = runsHere;
   }
 
   /** A queue is worked on. */
@@ -186,11 +172,45 @@ export class Reinjections {
     const running = this.#running.get(queue);
     if (running !== undefined) return void running.users++;
     const stopping = new AbortController();
-    const { emit } = this.#setup;
-    const ended = new Reinjection({ ...this.#setup, queues: [queue] }).run(stopping.signal).catch(
-      (error) => emit({ type: "warning", code: "reinject", message: (error as Error).message }),
+    const work = this.#runsHere
+      ? new Reinjection({ ...this.#setup, queues: [queue] }).run(stopping.signal)
+      : this.#check(queue, stopping.signal);
+    const ended = work.catch((error) =>
+      this.#setup.context.emit({ type: "warning", code: "reinject", message: messageOf(error) })
     );
     this.#running.set(queue, { users: 1, stopping, ended });
+  }
+
+  /** Warns once each time that the re-injector of a queue is missing. */
+  async #check(queue: string, signal: AbortSignal): Promise<void> {
+    const { broker, context } = this.#setup;
+    const message = `no re-injector is seen on the retry tiers of '${queue}' in the group ` +
+      `'${broker.reinjectGroupId}': retried and delayed messages wait until one runs; ` +
+      "start a RetryReinjector, or leave out 'reinject: false'";
+    for (let wasServed = true;;) {
+      // The first wait gives a re-injector that starts with the worker time to join.
+      await context.clock.sleep(broker.sessionTimeoutMs, signal);
+      if (signal.aborted) return;
+      const served = await unlessAborted(this.#isServed(queue), signal, () => undefined);
+      if (wasServed && served === false) {
+        context.emit({ type: "warning", code: "noReinjector", message });
+      }
+      wasServed = served ?? wasServed;
+    }
+  }
+
+  /** Returns true when each tier has a member; undefined during a rebalance or an outage. */
+  async #isServed(queue: string): Promise<boolean | undefined> {
+    const { broker: { prefix, reinjectGroupId, tiersMs }, connection: { client } } = this.#setup;
+    try {
+      const members = await client.members?.(reinjectGroupId) ?? [];
+      if (members.some((topics) => topics.length === 0)) return undefined;
+      const served = new Set(members.flat());
+      return tiersMs.every((_, index) => served.has(retryTopic(prefix + queue, index + 1)));
+    } catch (error) {
+      // A worker that may not describe the group never sees a re-injector.
+      return connectionError("describe a group", error).fatal ? false : undefined;
+    }
   }
 
   /** A subscription of the queue has ended; resolves when its re-injector, if it was the last, has too. */

@@ -14,7 +14,7 @@ const [client = "", port = "", queue = "", when = ""] = process.argv.slice(2);
 const broker = `127.0.0.1:${port}`;
 const clients: Readonly<Record<string, () => KafkaOptions>> = {
   "own": () => ({ url: `kafka://${broker}` }),
-  "given": () => ({ client: new kafkajs.Kafka({ brokers: [broker], logLevel: 0 }) as never }),
+  "given": () => ({ client: new kafkajs.Kafka({ brokers: [broker], logLevel: 0 }) }),
   "platformatic": () => ({ client: platformaticClient({ bootstrapBrokers: [broker] }) }),
 };
 // A group of its own: what ended before never left.

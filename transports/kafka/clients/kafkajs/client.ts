@@ -19,6 +19,7 @@ import type {
   WriteOptions,
 } from "../../client.ts";
 import { isNoLeader, NoLeaderError, NotYetError, PartialWriteError } from "../../errors.ts";
+import { decodeSubscription } from "../../groups/assignment.ts";
 import { LEADERLESS, Partitioner } from "../../partitions.ts";
 import { COMPRESSIONS } from "../../records/codecs.ts";
 import { AdminPool, partitionsOf, RETRY } from "./admin.ts";
@@ -100,7 +101,10 @@ class Kafkajs implements KafkaClient {
     this.#closed = false;
     if (this.#session.over) this.#begin();
     this.#admins.open();
+    const wasConnected = this.#writer !== undefined;
     await this.#writing().connected;
+    // An older producer does not show that a broker answers now; a new connection does.
+    if (wasConnected) await this.#admins.askFresh(() => Promise.resolve());
   }
 
   #begin(): void {
@@ -195,9 +199,16 @@ class Kafkajs implements KafkaClient {
     });
   }
 
-  configs(
-    topics: readonly string[],
-  ): Promise<ReadonlyMap<string, ReadonlyMap<string, string>>> {
+  members(groupId: string): Promise<readonly (readonly string[])[]> {
+    return this.#admins.ask(async (admin) => {
+      const { groups } = await admin.describeGroups([groupId]);
+      return (groups[0]?.members ?? []).map(({ memberMetadata }) =>
+        memberMetadata.length === 0 ? [] : decodeSubscription(memberMetadata)
+      );
+    });
+  }
+
+  configs(topics: readonly string[]): Promise<ReadonlyMap<string, ReadonlyMap<string, string>>> {
     return this.#admins.askFresh(async (admin) => {
       const { resources } = await admin.describeConfigs({
         includeSynonyms: false,
@@ -340,6 +351,7 @@ class Kafkajs implements KafkaClient {
     const writer = { producer, cluster: this.#made, connected, sending: 0, retired: false };
     connected.catch(() => {
       if (this.#writer === writer) this.#writer = undefined;
+      this.#end(producer);
     });
     return this.#writer = writer;
   }

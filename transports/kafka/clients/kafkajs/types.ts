@@ -114,6 +114,10 @@ export interface KafkajsAdmin {
   fetchOffsets(options: { groupId: string; topics: string[] }): Promise<
     { topic: string; partitions: { partition: number; offset: string }[] }[]
   >;
+  /** Asks for the members of groups. */
+  describeGroups(
+    groupIds: string[],
+  ): Promise<{ groups: { members: { memberMetadata: Uint8Array }[] }[] }>;
   /** Settings. */
   describeConfigs(options: {
     includeSynonyms: boolean;

@@ -4,7 +4,13 @@
  * @module
  */
 
-import { closedError, importClient, type SignalOptions, unlessAborted } from "@bq/core/transport";
+import {
+  closedError,
+  importClient,
+  type SignalOptions,
+  type TlsOptions,
+  unlessAborted,
+} from "@bq/core/transport";
 import type { Admin, Producer } from "@platformatic/kafka";
 import { Buffer } from "node:buffer";
 import type {
@@ -39,7 +45,9 @@ export interface PlatformaticOptions {
    * @default {true}
    */
   readonly idempotent?: boolean;
-  /** One of them. */
+  /** Options of TLS; `{}` turns it on. */
+  readonly tls?: TlsOptions;
+  /** Any other option of the client. */
   readonly [option: string]: unknown;
 }
 
@@ -79,7 +87,7 @@ class Platformatic implements KafkaClient {
 
   async connect(): Promise<void> {
     this.#closed = false;
-    await (await this.#administrating()).metadata({ topics: [] });
+    await (await this.#administrating()).metadata({ topics: [], forceUpdate: true });
   }
 
   async send(
@@ -222,6 +230,12 @@ class Platformatic implements KafkaClient {
         .filter(({ committedOffset }) => committedOffset >= 0n)
         .map(({ partitionIndex, committedOffset }) => [partitionIndex, committedOffset]),
     );
+  }
+
+  async members(groupId: string): Promise<readonly (readonly string[])[]> {
+    const admin = await this.#administrating();
+    const group = (await admin.describeGroups({ groups: [groupId] })).get(groupId);
+    return [...group?.members.values() ?? []].map(({ metadata }) => metadata?.topics ?? []);
   }
 
   async configs(

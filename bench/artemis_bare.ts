@@ -1,4 +1,8 @@
-/** The client alone, without this library: what there is to reach. */
+/**
+ * The baseline of the Artemis bench: rhea without this library.
+ *
+ * @module
+ */
 
 import type rhea from "rhea";
 import { connect, disconnect, Peer } from "../tests/transports/artemis/peer.ts";

@@ -1,4 +1,8 @@
-/** The whole of this library on Artemis. */
+/**
+ * The publisher and the worker of this library in the Artemis bench.
+ *
+ * @module
+ */
 
 import { artemis } from "@bq/artemis";
 import { BabelQueue } from "@bq/core";

@@ -1,3 +1,9 @@
+/**
+ * The loads of the Kafka bench, each with this library and with bare kafkajs.
+ *
+ * @module
+ */
+
 import { Buffer } from "node:buffer";
 import { BabelQueue } from "@bq/core";
 import { bareData, bareMessage } from "./bare_message.ts";

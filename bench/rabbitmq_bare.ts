@@ -1,4 +1,8 @@
-/** The client alone, without this library: what there is to reach. */
+/**
+ * The baseline of the RabbitMQ bench: amqplib without this library.
+ *
+ * @module
+ */
 
 import amqp from "amqplib";
 import type { ConfirmChannel } from "amqplib";

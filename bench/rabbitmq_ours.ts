@@ -1,4 +1,8 @@
-/** The whole of this library on RabbitMQ. */
+/**
+ * The publisher and the worker of this library in the RabbitMQ bench.
+ *
+ * @module
+ */
 
 import { BabelQueue, type BabelQueueOptions } from "@bq/core";
 import { rabbitmq, type RabbitmqOptions } from "@bq/rabbitmq";

@@ -118,8 +118,8 @@ export class BrokerConnection {
   /**
    * The error of a link that cannot be used: a refusal is fatal only when it lasts.
    *
-   * @param doing What could not be done.
-   * @param error What the broker said.
+   * @param doing The action that failed.
+   * @param error The broker's error.
    */
   failure(doing: string, error: unknown): ConnectionError {
     return this.#refusals.assess(doing, connectionError(doing, error));

@@ -50,8 +50,8 @@ type Connect = (port: number, host: string, options: unknown, connected: () => v
 /**
  * Connects, logs in and opens.
  *
- * @param target Where to and how.
- * @param signal Calls it off.
+ * @param target Address, login and options.
+ * @param signal Cancels the dial.
  * @param lost Called once when the open connection is lost, with the reason.
  * @throws {ConnectionError} `fatal` for a refused login and a peer that speaks something else.
  */

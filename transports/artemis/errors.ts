@@ -103,8 +103,8 @@ export function brokerError(error: AmqpError | undefined, otherwise: string): Er
 /**
  * The error of a connection or a link that cannot be used.
  *
- * @param doing What could not be done, for instance `receive from 'orders'`.
- * @param error What the client or the broker said.
+ * @param doing The action that failed, for instance `receive from 'orders'`.
+ * @param error The error of the client or the broker.
  */
 export function connectionError(doing: string, error: unknown): ConnectionError {
   if (error instanceof ConnectionError) {
@@ -189,7 +189,7 @@ export class Refusals {
   readonly #clock: Clock;
   readonly #refused: Map<string, { readonly sinceMs: number; readonly lastMs: number }> = new Map();
 
-  /** @param clock Time. */
+  /** @param clock The clock. */
   constructor(clock: Clock) {
     this.#clock = clock;
   }
@@ -197,7 +197,7 @@ export class Refusals {
   /**
    * Remembers a failure, and decides whether it is fatal.
    *
-   * @param what What failed; the refusals of the same count together.
+   * @param what The action that failed; its refusals count together.
    * @param error The failure.
    * @returns The error, not fatal while it may pass.
    */

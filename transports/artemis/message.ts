@@ -66,7 +66,7 @@ export interface MessageOptions {
  *
  * @param outgoing The body, and what goes with it.
  * @param nowMs Now, in Unix milliseconds.
- * @param received What came as the delivery that is continued.
+ * @param received The native message of the delivery that is continued.
  * @param overrides Values that replace those of the body and of that delivery.
  * @returns The message.
  */
@@ -112,7 +112,7 @@ export function toMessage(
  * Contract: X3, X4, X10, X11, G9.
  *
  * @param queue The queue that it was received from.
- * @param received What came.
+ * @param received The native message.
  * @param count Earlier deliveries, where the broker's own count is not relied on.
  * @returns The delivery.
  */

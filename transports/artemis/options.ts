@@ -169,7 +169,7 @@ function readUrl(url: string, option: string): BrokerUrl {
 /**
  * Checks the options, reads the URL, and fills in the defaults.
  *
- * @param given What was given.
+ * @param given The user's options.
  * @returns Every option, set.
  * @throws {BabelQueueError} `invalid_option`, naming option and bound.
  */

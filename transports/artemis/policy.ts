@@ -23,7 +23,7 @@ export interface ArtemisPolicyOptions {
  * handler.
  * Contract: the table of bindings section 9, X12–X16.
  *
- * @param options Whether the broker can schedule.
+ * @param options `scheduler`: the broker can delay messages.
  * @returns The frozen policy.
  */
 export function artemisPolicy(options: ArtemisPolicyOptions = {}): SettlementPolicy {
@@ -59,7 +59,7 @@ const ADDRESS = /^.*::/s;
  * would get a part of the messages.
  *
  * @param queue The queue; `address::queue` for one on an address of another name.
- * @param suffix What is added.
+ * @param suffix Text after the name.
  */
 function deadLetterName(queue: string, suffix: string): string {
   return queue.replace(ADDRESS, "") + suffix;

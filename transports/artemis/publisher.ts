@@ -266,7 +266,7 @@ const WRITE_TIMEOUT_MS = 20_000;
  *
  * @param sender Gives the link to its queue; it may throw.
  * @param message The message.
- * @param clock Time.
+ * @param clock The clock.
  * @param ended Ends the wait, as its time does.
  * @returns Undefined when the broker has it, else why that is not known. Contract: G36, X16.
  */

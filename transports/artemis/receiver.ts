@@ -21,7 +21,7 @@ export interface Arrival {
 /** Tells the broker what became of a message. */
 export type Outcome = (native: AmqpDelivery) => void;
 
-/** It is done with. */
+/** Acknowledges it. */
 export const accepted: Outcome = (native) => native.accept();
 /** Returns it, and the broker counts no delivery. */
 export const released: Outcome = (native) => native.release();
@@ -156,8 +156,8 @@ export class Receiver {
   /**
    * Settles an arrival. rhea writes the settlements of one tick together.
    *
-   * @param arrival What came on this link.
-   * @param outcome What to tell the broker; undefined for nothing.
+   * @param arrival A message of this link.
+   * @param outcome The disposition; undefined sends none.
    */
   settle(arrival: Arrival, outcome: Outcome | undefined): void {
     if (outcome === undefined) return;
@@ -238,7 +238,7 @@ export class Waiters {
   #wakesMs = Infinity;
 
   /**
-   * @param clock Time.
+   * @param clock The clock.
    * @param expired Called when the time of some is over, before they are answered.
    */
   constructor(clock: Clock, expired: () => void) {

@@ -88,7 +88,7 @@ export class ArtemisSubscription implements Subscription {
   #deliveryScheduled = false;
   #closing: Promise<void> | undefined;
 
-  /** @param setup What it works with. */
+  /** @param setup Its options and collaborators. */
   constructor(setup: SubscriptionSetup) {
     this.#setup = setup;
     this.#left = setup.budget;
@@ -342,7 +342,7 @@ export class ArtemisSubscription implements Subscription {
     }
   }
 
-  /** Settles what is held, which is not held any more then. */
+  /** Settles a delivery, and closes a retired link after its last one. */
   #settled(delivery: Delivery, arrival: Arrival, outcome: Outcome | undefined): "settled" {
     this.#unsettled.delete(delivery);
     const { receiver } = arrival;

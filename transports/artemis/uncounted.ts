@@ -66,7 +66,7 @@ export class Uncounted {
    *
    * @param queue The queue.
    * @param received The message.
-   * @param count What the broker counted.
+   * @param count The broker's count.
    * @param link The link that it came on.
    * @returns The larger one of the broker's count and what is known here.
    */

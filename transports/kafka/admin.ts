@@ -24,8 +24,8 @@ import { retryTopic, workTopicOf } from "./tiers/tiers.ts";
  * @param groupId The group.
  * @param topic The topic.
  * @param queue The queue, for the message.
- * @param clock Time.
- * @param options Whether partitions without a leader are left out.
+ * @param clock The clock.
+ * @param options `skipLeaderless`: leaves out partitions without a leader.
  * @throws {ConnectionError} when that cannot be known.
  */
 export async function unread(
@@ -117,7 +117,7 @@ interface OffsetRange extends PartitionOffset {
  * The messages of a queue behind what its group has committed, then those on its tiers behind what the
  * re-injectors have: a partition after the other in turn, each in its order.
  *
- * @param setup What it works with.
+ * @param setup Its options and collaborators.
  * @param topic A work topic, a tier's topic or a dead-letter topic.
  */
 export async function* peekAt(setup: PeekSetup, topic: string): AsyncGenerator<Peeked, void> {

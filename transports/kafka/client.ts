@@ -98,7 +98,7 @@ export interface ConsumerSetup {
   readonly maxWaitMs: number;
   /** Most bytes that one fetch brings of one partition. */
   readonly maxBytesPerPartition: number;
-  /** Time. */
+  /** The clock. */
   readonly clock: Clock;
   /** Its callbacks. */
   readonly events: ConsumerEvents;
@@ -185,7 +185,7 @@ export interface KafkaClient {
    * time. After a rejection nothing is known of any of them, unless the error says that the broker
    * refused, or which of them were not written.
    *
-   * @param options How they are written.
+   * @param options Options of the write.
    */
   send(records: readonly OutgoingRecord[], options?: WriteOptions): Promise<void>;
   /** Makes a member of a group, not yet started. */

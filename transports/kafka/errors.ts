@@ -64,7 +64,7 @@ const MOVED_ON: ReadonlySet<string> = new Set([
   "FENCED_MEMBER_EPOCH",
 ]);
 
-/** Answers that soon are others: the broker is still making ready, a topic is quite new, a leader changes. */
+/** Temporary answers: the broker is starting, a topic is quite new, a leader changes. */
 const NOT_YET: ReadonlySet<string> = new Set([
   "GROUP_LOAD_IN_PROGRESS",
   "GROUP_COORDINATOR_NOT_AVAILABLE",
@@ -86,7 +86,7 @@ const NOT_YET: ReadonlySet<string> = new Set([
 /** Answers about a topic that does not exist. */
 const UNKNOWN_TOPIC: ReadonlySet<string> = new Set(["UNKNOWN_TOPIC_OR_PARTITION"]);
 
-/** Errors inside errors: no deeper than this is looked. */
+/** Deepest level of nested causes that is inspected. */
 const MAX_CAUSE_DEPTH = 8;
 
 /** The text of whatever was thrown; clients wrap the answer of the broker, so the innermost speaks. */
@@ -152,8 +152,8 @@ export function isUnknownTopic(error: unknown): boolean {
 /**
  * The error of a connection that cannot be used.
  *
- * @param doing What could not be done, for instance `receive from 'orders'`.
- * @param error What the client or the broker said.
+ * @param doing The action that failed, for instance `receive from 'orders'`.
+ * @param error The error of the client or the broker.
  */
 export function connectionError(doing: string, error: unknown): ConnectionError {
   if (error instanceof ConnectionError) return error;
@@ -260,7 +260,7 @@ function named(error: unknown, name: string): boolean {
 
 /** Time during which a question is asked again, in milliseconds. */
 const TIMEOUT_MS = 15_000;
-/** Interval between two askings, in milliseconds. */
+/** Interval between two tries, in milliseconds. */
 const RETRY_INTERVAL_MS = 100;
 
 /** Options of {@linkcode whenReady}. */
@@ -272,14 +272,14 @@ export interface ReadyOptions {
 }
 
 /**
- * Asks again while the broker is still making ready: it has just come up, a partition has a new leader,
+ * Asks again while the broker is not ready: it has just come up, a partition has a new leader,
  * or a topic is quite new.
  *
- * @param clock Time.
+ * @param clock The clock.
  * @param ask The question.
  * @param options `timeoutMs`: how long; `signal`: ends it.
  * @returns The first answer.
- * @throws What was met last, when the time is over, and any other error at once.
+ * @throws The last error after the time-out, and any other error at once.
  */
 export async function whenReady<T>(
   clock: Clock,
@@ -304,7 +304,7 @@ export class NoLeaderError extends BabelQueueError {
   readonly retriable: boolean = false;
 
   /**
-   * @param doing What cannot be done, for instance `write to`.
+   * @param doing The action that failed, for instance `write to`.
    * @param place The partition.
    */
   constructor(doing: string, { topic, partition }: TopicPartition) {

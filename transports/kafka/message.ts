@@ -44,7 +44,7 @@ const encoder = new TextEncoder();
  *
  * @param message The message.
  * @param source The record that it continues, where that is known.
- * @param place Where it goes.
+ * @param place Its topic, the tiers and the time.
  * @throws {BabelQueueError} `unsupported` when no tier is long enough for its delay.
  */
 export function publishRecord(
@@ -336,7 +336,7 @@ export interface SettlementPlace {
   readonly topic: string;
   /** The retry tiers. */
   readonly tiersMs: readonly number[];
-  /** Time. */
+  /** The clock. */
   readonly context: Pick<TransportContext, "clock">;
   /** The topic of a queue. */
   topicOf(queue: string): string;
@@ -346,8 +346,8 @@ export interface SettlementPlace {
  * The record that a settlement wants written before the commit.
  *
  * @param source The record that is settled.
- * @param settlement How.
- * @param from Where it was received.
+ * @param settlement Its settlement.
+ * @param from Its queue.
  * @returns Null when it returns to its place, undefined when nothing is to be written.
  * @throws {SettleWriteError} when the record cannot be made, for instance since no topic can be named
  * so: the same as a write that failed. Contract: K14.

@@ -36,8 +36,8 @@ export class Partitioner {
   /**
    * @param topic The topic.
    * @param key The record's key.
-   * @param count How many partitions the topic has.
-   * @param led Whether a broker leads a partition; a record without a key takes the turn of one that is led.
+   * @param count Number of partitions.
+   * @param led Returns true when a broker leads a partition; a record without a key takes the turn of one that is led.
    * @returns A number below `count`.
    */
   pick(

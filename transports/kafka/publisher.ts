@@ -48,12 +48,12 @@ interface Waiting {
   over: boolean;
 }
 
-/** A write that was called off; `sent` says whether it was under way. */
+/** A write that was cancelled; `sent` says whether it was under way. */
 export class CancelledError extends Error {
   /** True when it was under way. */
   readonly sent: boolean;
 
-  /** @param sent Whether it was under way. */
+  /** @param sent True when it was sent. */
   constructor(sent: boolean) {
     super(sent ? "no answer came in time" : "it was called off before it was sent");
     this.sent = sent;
@@ -73,9 +73,9 @@ export class Publisher {
   #ended: Error | undefined;
 
   /**
-   * @param client What writes.
-   * @param clock Time.
-   * @param options How.
+   * @param client The client.
+   * @param clock The clock.
+   * @param options Options of every write.
    */
   constructor(client: KafkaClient, clock: Clock = systemClock, options: WriteOptions = {}) {
     this.#client = client;
@@ -87,7 +87,7 @@ export class Publisher {
    * Writes records of one topic, in order.
    *
    * @param records The records.
-   * @param signal Calls off what was not sent yet, and waits no longer for the rest.
+   * @param signal Cancels the unsent records, and waits no longer for the rest.
    * @returns One promise a record.
    */
   write(records: readonly OutgoingRecord[], signal?: AbortSignal): Promise<void>[] {

@@ -95,7 +95,7 @@ export class KafkaSubscription implements Subscription {
   #ends: Promise<ReadonlyMap<number, bigint>> | undefined;
   #closing: Promise<void> | undefined;
 
-  /** @param setup What it works with. */
+  /** @param setup Its options and collaborators. */
   constructor(setup: SubscriptionSetup) {
     this.#setup = setup;
     const { queue, context, options } = setup;

@@ -67,7 +67,7 @@ export interface KafkaTransport extends Transport {
    * Looks for topics of queues that are missing or badly set.
    *
    * @param queues Names of the queues.
-   * @returns What is wrong; empty when nothing is.
+   * @returns The faults; empty when there is none.
    */
   check(...queues: readonly string[]): Promise<TopicFinding[]>;
 }

@@ -52,7 +52,7 @@ export class Queues {
 
   /**
    * @param broker The connection.
-   * @param options How queues are declared.
+   * @param options Options of the transport.
    * @param clock Reads the time.
    * @param bound Bound queues, shared by the connections of a transport.
    */

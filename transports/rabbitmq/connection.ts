@@ -79,7 +79,7 @@ export class BrokerConnection {
   #isClosed = false;
   #unlisten: () => void = () => {};
 
-  /** @param options How to connect, and who hears of changes. */
+  /** @param options The dial and the listeners. */
   constructor(options: BrokerConnectionOptions) {
     this.#options = options;
     if (options.given !== undefined) return;

@@ -230,7 +230,7 @@ const CHECKS: { readonly [K in keyof Required<RabbitmqOptions>]: OptionCheck } =
 /**
  * Checks the options and fills in the defaults.
  *
- * @param given What was given.
+ * @param given The user's options.
  * @returns Every option, set.
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
  */

@@ -33,7 +33,7 @@ export interface RabbitmqPolicyOptions {
  * quorum queue. Poison without a record is published again byte for byte and counted by `x-attempts`.
  * Contract: the table of bindings section 4, Q7–Q14.
  *
- * @param options How the broker delays.
+ * @param options The broker's kind of delay.
  * @returns The frozen policy.
  */
 export function rabbitmqPolicy(

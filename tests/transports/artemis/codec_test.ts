@@ -97,7 +97,7 @@ function quietly(work: () => void): void {
   }
 }
 
-test("what is skimmed of a message is what the client decodes", () => {
+test("skim() reads the same as rhea", () => {
   let skimmed = 0;
   fc.assert(
     fc.property(anyMessage, (message) => {

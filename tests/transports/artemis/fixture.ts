@@ -76,9 +76,9 @@ export class Fixture extends QueueFixture {
 
   /** Makes writes to its queue fail, and nothing else: everybody may only receive from it. */
   async forbidSending(): Promise<void> {
-    const [nobody, everybody] = ["nobody", "amq"];
+    const [noRole, everybody] = ["none", "amq"];
     const others = Array.from({ length: 6 }, () => everybody);
-    await this.peer.manage("broker", "addSecuritySettings", this.queue, nobody, ...others);
+    await this.peer.manage("broker", "addSecuritySettings", this.queue, noRole, ...others);
   }
 }
 

@@ -98,7 +98,7 @@ exchange(
   },
 );
 
-exchange("what the peer fails is a copy, what we fail the same message", async (x) => {
+exchange("a message that the peer fails is a copy, what we fail the same message", async (x) => {
   const { fixture } = x;
   await wePublish(x);
   await weWork(x, { fail: true });

@@ -22,7 +22,7 @@ function live(name: string, work: (fixture: Fixture) => Promise<void>): void {
 const body = (): Uint8Array => bytes(b0({}).replace(ID, crypto.randomUUID()));
 
 /** Everything that a queue holds. */
-async function held(transport: ArtemisTransport, queue: string): Promise<number> {
+async function countOf(transport: ArtemisTransport, queue: string): Promise<number> {
   const { ready, delayed, inFlight } = await transport.size(queue);
   return ready + delayed + inFlight;
 }
@@ -49,7 +49,7 @@ for (const size of [1_000, 150_000]) {
       await bq.close();
       await run;
     }
-    assert.equal(await held(transport, "DLA"), 0, "the broker took one away");
+    assert.equal(await countOf(transport, "DLA"), 0, "the broker took one away");
     const ids = new Set<string>();
     const { bq } = fixture.client();
     const attempts = new Set<number>();
@@ -69,7 +69,10 @@ live("a message that no worker knows is released as often as it comes", async (f
   bq.handle("urn:babel:shop:another", () => {});
   for (let n = 0; n < 5; n++) await bq.consume({ maxMessages: 1, waitMs: 30_000 });
   await bq.close();
-  assert.deepEqual([await held(transport, fixture.queue), await held(transport, "DLA")], [1, 0]);
+  assert.deepEqual([await countOf(transport, fixture.queue), await countOf(transport, "DLA")], [
+    1,
+    0,
+  ]);
 });
 
 /** Works on one message that fails for good until its record is written, which takes a while. */
@@ -80,7 +83,7 @@ async function recordLater(
   mend: () => Promise<unknown>,
 ): Promise<void> {
   const transport = await fixture.transport();
-  const before = await held(transport, dead);
+  const before = await countOf(transport, dead);
   await transport.publish(fixture.queue, [{ body: body() }]);
   const { bq, seen } = fixture.client({ deadLetter: dead, maxAttempts: 1 });
   let runs = 0;
@@ -90,17 +93,17 @@ async function recordLater(
   });
   const run = bq.run();
   await eventually(() => seen.of("writeFailed").length >= failures, { timeoutMs: 120_000 });
-  assert.equal(await held(transport, "DLA"), 0);
+  assert.equal(await countOf(transport, "DLA"), 0);
   await mend();
   await eventually(async () => {
-    assert.deepEqual([await held(transport, dead), await held(transport, fixture.queue)], [
+    assert.deepEqual([await countOf(transport, dead), await countOf(transport, fixture.queue)], [
       before,
       0,
     ]);
   }, { timeoutMs: 60_000 });
   await bq.close();
   await run;
-  assert.deepEqual([runs, await held(transport, "DLA")], [1, 0]);
+  assert.deepEqual([runs, await countOf(transport, "DLA")], [1, 0]);
 }
 
 live("a record that may not be written costs no delivery", async (fixture) => {

@@ -52,7 +52,7 @@ test("artemis() refuses what cannot be, naming option, value and bound", () => {
   refused(null, /options/);
 });
 
-test("what says how to connect is refused beside a connection", () => {
+test("options of a dial are refused beside 'client'", () => {
   const connection = rhea.create_container().create_connection({ host: "h" } as never);
   refused({ client: connection, url: "artemis://h" }, /'url' beside 'client'/);
   refused({ client: connection, idleTimeoutMs: 5 }, /'idleTimeoutMs' beside 'client'/);
@@ -104,7 +104,7 @@ test("port 80 is port 80, however it is written", () => {
   }
 });
 
-test("without a scheduler a delayed publish is refused, and retries are held", async () => {
+test("without a scheduler a delayed publish is refused, and the worker delays retries locally", async () => {
   const transport = artemis({ scheduler: false });
   assert.equal(transport.capabilities.publishDelay.kind, "none");
   assert.deepEqual(transport.policy.retryDelay, { kind: "local" });

@@ -178,7 +178,7 @@ for (const other of OTHERS) {
   };
 
   live(
-    "what is returned, or was unsettled when the link closed, is not counted",
+    "a message that is returned, or was unsettled when the link closed, is not counted",
     async (fixture) => {
       assert.equal(await countAfter(fixture, { kind: "return" }), 0);
       assert.equal(await countAfter(fixture, undefined), 0);
@@ -202,7 +202,7 @@ for (const other of OTHERS) {
   });
 
   live(
-    "what a worker returns goes to another one, at the latest when its link closes",
+    "a returned message goes to another worker, at the latest when its link closes",
     async (fixture) => {
       const transport = await fixture.transport();
       await transport.publish(fixture.queue, [{ body: bytes(B0) }]);

@@ -96,7 +96,7 @@ live("an unsettled message comes again when its link closes, uncounted", async (
 // The broker counts some of what it takes back by itself, so that nothing is said of counts here.
 for (const what of ["session", "connection"] as const) {
   live(
-    `what was unsettled when the broker ended the ${what} is lost, and comes again`,
+    `a delivery that was unsettled when the broker ended the ${what} is lost, and comes again`,
     async (fixture) => {
       const events: string[] = [];
       const transport = await fixture.transport({}, { emit: ({ type }) => events.push(type) });
@@ -129,7 +129,7 @@ live("credit that was not used is taken back at the end of receiving", async (fi
   const waiting = subscription.receive(10, 600_000);
   receiving.abort();
   assert.deepEqual(await waiting, []);
-  // The subscription is open still; what comes now is for somebody else.
+  // The subscription is open still; what comes now is for another consumer.
   await fixture.peer.send(fixture.queue, { body: B0 });
   await eventually(async () => {
     assert.deepEqual(await transport.size(fixture.queue), { ready: 1, delayed: 0, inFlight: 0 });

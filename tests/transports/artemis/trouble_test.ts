@@ -114,7 +114,7 @@ test("a login that is refused while the broker starts is tried again", async () 
     front.to = port;
     await bq.publish(U, { n: 7 });
     assert.equal(await came.promise, 7);
-    // A login that is refused later on, too; Artemis itself remembers whom it has let in.
+    // A login that is refused later on, too; Artemis itself remembers the logins that it accepted.
     const denying = rhea.create_container();
     denying.sasl_server_mechanisms.enable_plain(() => Promise.resolve(false));
     denying.on("disconnected", () => {});
@@ -133,7 +133,7 @@ test("a login that is refused while the broker starts is tried again", async () 
 }, { ignore });
 
 live("a queue that is refused for a moment is worked on when it is allowed", async (fixture) => {
-  const [nobody, everybody] = ["nobody", "amq"];
+  const [noRole, everybody] = ["none", "amq"];
   const others = Array.from({ length: 5 }, () => everybody);
   await fixture.peer.send(fixture.queue, { body: B0 });
   // Receiving is the second permission.
@@ -142,7 +142,7 @@ live("a queue that is refused for a moment is worked on when it is allowed", asy
     "addSecuritySettings",
     fixture.queue,
     everybody,
-    nobody,
+    noRole,
     ...others,
   );
   const { bq, seen } = fixture.client();

@@ -38,7 +38,7 @@ test("roundrobin deals all partitions out in turn", () => {
   });
 });
 
-test("every partition that somebody wants goes to exactly one member that wants its topic", () => {
+test("every partition that a member wants goes to exactly one member that wants its topic", () => {
   const topics = ["a", "b", "c", "gone"];
   const members = fc.uniqueArray(
     fc.record({ memberId: fc.uuid(), topics: fc.uniqueArray(fc.constantFrom(...topics)) }),

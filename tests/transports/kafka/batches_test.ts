@@ -114,7 +114,7 @@ test("a record is read with everything that it has", () => {
   assert.equal(second!.value?.length, 0);
 });
 
-test("what is before the offset that was asked for is left out, and what is cut off comes later", () => {
+test("records before the offset are skipped, and a truncated batch is read later", () => {
   const whole = [
     batch({ at: 0, values: ["a", "b"] }),
     batch({ at: 2, values: ["c", "d", "e"], compression: "lz4" }),
@@ -164,7 +164,7 @@ test("aborted transactions are left out by their own producer, markers always", 
   );
 });
 
-test("what is wrong with a batch is said, and what is before it is read", () => {
+test("a broken batch is reported, and the records before it are read", () => {
   const good = batch({ at: 0, values: ["a"] });
   const spoiled = (change: (bytes: Buffer) => void, sound: boolean = true): RawRecords => {
     const bytes = batch({ at: 1, values: ["b", "c"] });

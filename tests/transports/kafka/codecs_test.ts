@@ -42,7 +42,7 @@ test("snappy of Java's is read: blocks in a frame, and none of them may be cut o
   assert.throws(() => codec.decompress(framed.subarray(0, -1)), /a block of it is cut off/);
 });
 
-test("codecs that somebody gave kafkajs stay, and those that it lacks are given", async () => {
+test("codecs that the user gave kafkajs stay, and those that it lacks are given", async () => {
   const { CompressionTypes, CompressionCodecs } = kafkajs as unknown as {
     CompressionTypes: Record<"GZIP" | "Snappy" | "LZ4" | "ZSTD", number>;
     CompressionCodecs: Record<number, () => unknown>;

@@ -28,8 +28,8 @@ withBoth(
   broker,
   "batches of Java's client are read with every codec, on one of three partitions",
   { ignore },
-  async (bench, java) => {
-    const queue = await bench.queue(3);
+  async (group, java) => {
+    const queue = await group.queue(3);
     await java.send({ topic: queue, partition: 0, values: bodiesOf(1, 5) });
     let last = 5;
     for (const codec of CODECS) {
@@ -38,9 +38,9 @@ withBoth(
       last += 23;
     }
     await java.send({ topic: queue, partition: 2, values: bodiesOf(last + 1, last + 5) });
-    const worker = collect(bench, queue);
+    const worker = collect(group, queue);
     await eventually(() => worker.numbers.length >= last + 5);
-    await untilCommitted(bench, queue);
+    await untilCommitted(group, queue);
     await worker.stop();
     assert.deepEqual(worker.numbers.toSorted((a, b) => a - b), numbersOf(1, last + 5));
     assert.deepEqual(undecodableOf(worker.seen), []);
@@ -51,16 +51,16 @@ withBoth(
   broker,
   "Java's client reads what is published with every codec, and so does a worker",
   { ignore },
-  async (bench, java) => {
+  async (group, java) => {
     for (const compression of CODECS) {
-      const queue = await bench.queue(1);
-      const { bq } = bench.client(queue, {}, bench.transport({ compression }));
+      const queue = await group.queue(1);
+      const { bq } = group.client(queue, {}, group.transport({ compression }));
       const items = numbersOf(1, 40).map((id) => ({ message: U, data: { id, pad: LONG } }));
       await bq.publishMany(items);
       const bodies = await java.read(queue);
       assert.deepEqual(bodies.map((text) => JSON.parse(text).data.id), numbersOf(1, 40));
       assert.equal(JSON.parse(bodies[0]!).data.pad, LONG);
-      const worker = collect(bench, queue);
+      const worker = collect(group, queue);
       await eventually(() => worker.numbers.length >= 40);
       await worker.stop();
       assert.deepEqual(worker.numbers, numbersOf(1, 40));

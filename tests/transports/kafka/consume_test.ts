@@ -25,11 +25,11 @@ for (const [name, options] of Object.entries(clients)) {
   test(
     `${name}: consume({ waitMs: 0 }) handles all that waits, and ends at once where nothing does`,
     () =>
-      withGroupFixture(broker(), options(), async (bench) => {
-        const queue = await bench.queue(3);
+      withGroupFixture(broker(), options(), async (group) => {
+        const queue = await group.queue(3);
         const records = Array.from({ length: 60 }, (_, n) => ({ value: B0, partition: n % 3 }));
-        await bench.fixture.write(queue, records);
-        const { bq } = bench.client(queue);
+        await group.fixture.write(queue, records);
+        const { bq } = group.client(queue);
         bq.handle(U, () => new Promise((resolve) => setTimeout(resolve, 5)));
         const first = await bq.consume({ waitMs: 0, concurrency: 3 });
         assert.equal(first.handled, 60);
@@ -37,7 +37,7 @@ for (const [name, options] of Object.entries(clients)) {
         const second = await bq.consume({ waitMs: 0 });
         assert.equal(second.handled, 0);
         assert.ok(Date.now() - beganMs < 14_000, "it does not use up the longest look");
-        await bench.fixture.write(queue, records.slice(0, 1));
+        await group.fixture.write(queue, records.slice(0, 1));
         assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
       }),
     { ignore },

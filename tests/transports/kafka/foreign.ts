@@ -49,11 +49,11 @@ export interface Collecting {
 }
 
 /** Starts a worker that collects the numbers of what it handles. */
-export function collect(bench: GroupFixture, queue: string): Collecting {
+export function collect(group: GroupFixture, queue: string): Collecting {
   const numbers: number[] = [];
-  const { bq, seen } = bench.client(queue);
+  const { bq, seen } = group.client(queue);
   bq.handle(U, ({ id }) => void numbers.push(Number(id)));
-  return { numbers, seen, stop: bench.work(bq) };
+  return { numbers, seen, stop: group.work(bq) };
 }
 
 /** The warnings about batches that cannot be read. */
@@ -74,8 +74,8 @@ export async function lagOf({ fixture, groupId }: GroupFixture, topic: string): 
 }
 
 /** Waits until a group has committed everything on a topic. */
-export async function untilCommitted(bench: GroupFixture, topic: string): Promise<void> {
-  await eventually(async () => await lagOf(bench, topic) === 0n);
+export async function untilCommitted(group: GroupFixture, topic: string): Promise<void> {
+  await eventually(async () => await lagOf(group, topic) === 0n);
 }
 
 /** Runs one test with both clients, beside Java's. */
@@ -83,16 +83,16 @@ export function withBoth(
   broker: () => RunningBroker,
   title: string,
   options: TestOptions,
-  run: (bench: GroupFixture, java: JavaClient) => Promise<void>,
+  run: (group: GroupFixture, java: JavaClient) => Promise<void>,
 ): void {
   for (const [name, optionsOf] of Object.entries(CLIENTS)) {
     test(
       `${name}: ${title}`,
       () =>
-        withGroupFixture(broker(), optionsOf(broker()), async (bench) => {
+        withGroupFixture(broker(), optionsOf(broker()), async (group) => {
           const java = await JavaClient.start(broker().port);
           try {
-            await run(bench, java);
+            await run(group, java);
           } finally {
             await java.close();
           }

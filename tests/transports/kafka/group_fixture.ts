@@ -134,16 +134,16 @@ export class GroupFixture {
   }
 }
 
-/** Runs a test on a bench of its own. */
+/** Runs a test on a fixture of its own. */
 export async function withGroupFixture(
   broker: Pick<RunningBroker, "port">,
   options: KafkaOptions,
-  work: (bench: GroupFixture) => Promise<void>,
+  work: (group: GroupFixture) => Promise<void>,
 ): Promise<void> {
-  const bench = new GroupFixture(broker, options);
+  const group = new GroupFixture(broker, options);
   try {
-    await work(bench);
+    await work(group);
   } finally {
-    await bench.close();
+    await group.close();
   }
 }

@@ -26,8 +26,8 @@ function numbered(count: number, keys: number): { value: string; key: string }[]
 }
 
 /** A worker that notes what it handled. */
-function noting(bench: GroupFixture, queue: string, came: number[], handlerMs = 0) {
-  const client = bench.client(queue, { deadLetter: true, maxAttempts: 100 });
+function noting(group: GroupFixture, queue: string, came: number[], handlerMs = 0) {
+  const client = group.client(queue, { deadLetter: true, maxAttempts: 100 });
   client.bq.handle(U, async ({ id }, ctx) => {
     if (handlerMs > 0) await pause(handlerMs);
     ctx.signal.throwIfAborted();
@@ -51,12 +51,12 @@ function assertKeyOrder(came: readonly number[], keys: number): void {
 test(
   "two queues in one process, in one group, are both worked on",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
-      const [one, two] = [await bench.queue(), await bench.queue()];
-      const { bq, seen } = bench.client(one, { deadLetter: true });
+    withGroupFixture(broker(), {}, async (group) => {
+      const [one, two] = [await group.queue(), await group.queue()];
+      const { bq, seen } = group.client(one, { deadLetter: true });
       bq.handle(U, () => {});
-      await bench.fixture.write(one, numbered(6, 6));
-      await bench.fixture.write(two, numbered(6, 6));
+      await group.fixture.write(one, numbered(6, 6));
+      await group.fixture.write(two, numbered(6, 6));
       const stopping = new AbortController();
       const ended = bq.run({ queues: [one, two], signal: stopping.signal });
       await seen.waitFor(() => seen.of("handled").length === 12);
@@ -69,21 +69,21 @@ test(
 );
 
 test(
-  "members with different queues share a group, whoever leads it",
+  "members with different queues share a group, with any of them as its leader",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
-      const [one, two] = [await bench.queue(), await bench.queue()];
+    withGroupFixture(broker(), {}, async (group) => {
+      const [one, two] = [await group.queue(), await group.queue()];
       const came: number[][] = [[], []];
-      const first = noting(bench, one, came[0]!);
-      const stopFirst = bench.work(first.bq);
-      const second = noting(bench, two, came[1]!);
-      const stopSecond = bench.work(second.bq);
-      await bench.fixture.write(one, numbered(6, 6));
-      await bench.fixture.write(two, numbered(6, 6));
+      const first = noting(group, one, came[0]!);
+      const stopFirst = group.work(first.bq);
+      const second = noting(group, two, came[1]!);
+      const stopSecond = group.work(second.bq);
+      await group.fixture.write(one, numbered(6, 6));
+      await group.fixture.write(two, numbered(6, 6));
       await eventually(() => came.every((ids) => ids.length === 6));
       // The one that led is gone: the other assigns.
       await stopFirst();
-      await bench.fixture.write(two, numbered(6, 6));
+      await group.fixture.write(two, numbered(6, 6));
       await eventually(() => came[1]!.length === 12);
       await stopSecond();
     }),
@@ -91,42 +91,42 @@ test(
 );
 
 test(
-  "a handler may take three times as long as the broker waits for a sign of life",
+  "a handler may take three times as long as the broker waits for a heartbeat",
   () =>
     withGroupFixture(
       broker(),
       { sessionTimeoutMs: 1_500, heartbeatIntervalMs: 300 },
-      async (bench) => {
-        const queue = await bench.queue();
+      async (group) => {
+        const queue = await group.queue();
         const came: number[] = [];
-        const { bq, seen } = noting(bench, queue, came, 4_500);
-        const stop = bench.work(bq);
-        await bench.fixture.write(queue, numbered(2, 1));
+        const { bq, seen } = noting(group, queue, came, 4_500);
+        const stop = group.work(bq);
+        await group.fixture.write(queue, numbered(2, 1));
         await eventually(() => came.length === 2);
         await stop();
         assert.deepEqual(came, [0, 1]);
         assert.deepEqual(seen.of("leaseLost"), []);
-        assert.equal(await bench.fixture.committed(bench.groupId, queue), 2n);
+        assert.equal(await group.fixture.committed(group.groupId, queue), 2n);
       },
     ),
   { ignore },
 );
 
 test(
-  "a rebalance throws away nothing that waits behind a record in hand, and keeps its order",
+  "a rebalance throws away nothing that waits behind an unsettled record, and keeps its order",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
-      const queue = await bench.queue();
+    withGroupFixture(broker(), {}, async (group) => {
+      const queue = await group.queue();
       const lost: string[] = [];
-      const first = await bench.subscribe(queue, {
+      const first = await group.subscribe(queue, {
         lost: (_, cause) => void lost.push(cause.message),
       });
-      await bench.fixture.write(queue, numbered(60, 6));
+      await group.fixture.write(queue, numbered(60, 6));
       const received = [];
       while (received.length < 3) received.push(...await first.receive(3, 5_000));
       // All partitions are paused now, with records behind the ones that the worker has.
       await pause(3 * FAST.maxWaitMs);
-      const second = await bench.subscribe(queue);
+      const second = await group.subscribe(queue);
       await eventually(() => lost.length > 0);
       const kept = received.length - lost.length;
       assert.ok(kept > 0 && lost.length > 0, `${kept} kept, ${lost.length} lost`);
@@ -149,7 +149,7 @@ test(
       });
       assert.deepEqual([...came].sort((a, b) => a - b), Array.from({ length: 60 }, (_, n) => n));
       assertKeyOrder(came, 6);
-      assert.equal(await bench.fixture.committed(bench.groupId, queue), 60n);
+      assert.equal(await group.fixture.committed(group.groupId, queue), 60n);
     }),
   { ignore },
 );
@@ -157,17 +157,17 @@ test(
 test(
   "workers that join and leave under load lose nothing and keep the order of a key",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
-      const queue = await bench.queue();
+    withGroupFixture(broker(), {}, async (group) => {
+      const queue = await group.queue();
       const count = 600;
       const keys = 12;
       const came: number[] = [];
-      const first = bench.work(noting(bench, queue, came, 5).bq);
-      await bench.fixture.write(queue, numbered(count, keys));
+      const first = group.work(noting(group, queue, came, 5).bq);
+      await group.fixture.write(queue, numbered(count, keys));
       await eventually(() => came.length >= 60);
       for (let turn = 0; turn < 3; turn++) {
         const before = came.length;
-        const stop = bench.work(noting(bench, queue, came, 5).bq);
+        const stop = group.work(noting(group, queue, came, 5).bq);
         await eventually(() => came.length >= before + 60);
         await stop();
       }
@@ -187,22 +187,22 @@ test(
     withGroupFixture(
       broker(),
       { sessionTimeoutMs: 1_200, heartbeatIntervalMs: 300 },
-      async (bench) => {
-        const queue = await bench.queue(1);
-        await bench.fixture.write(queue, numbered(2, 1));
+      async (group) => {
+        const queue = await group.queue(1);
+        await group.fixture.write(queue, numbered(2, 1));
         const lost: string[] = [];
-        const first = await bench.subscribe(queue, {
+        const first = await group.subscribe(queue, {
           lost: (_, { message }) => void lost.push(message),
         });
-        const late = await bench.one(first);
+        const late = await group.one(first);
         // Nothing of this process runs meanwhile, as if it had been stopped by a signal.
         const endMs = Date.now() + 4_000;
         while (Date.now() < endMs);
         // Both are members by then, and either may be given the partition.
-        const again = await bench.oneOf([first, await bench.subscribe(queue)]);
+        const again = await group.oneOf([first, await group.subscribe(queue)]);
         assert.equal(fieldText(again.body), fieldText(late.body));
         assert.equal(await settleOne(first, late, { kind: "ack" }), "expired");
-        assert.equal(await bench.fixture.committed(bench.groupId, queue), 0n);
+        assert.equal(await group.fixture.committed(group.groupId, queue), 0n);
       },
     ),
   { ignore, timeoutMs: 180_000 },

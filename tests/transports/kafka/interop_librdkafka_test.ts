@@ -30,15 +30,15 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
   test(
     `librdkafka: its batches are read by ${name} with every codec, and it reads ours`,
     () =>
-      withGroupFixture(broker(), optionsOf(broker()), async (bench) => {
+      withGroupFixture(broker(), optionsOf(broker()), async (group) => {
         const env = { PYTHONPATH: await python("kafka"), PYTHONDONTWRITEBYTECODE: "1" };
         const peer = await Peer.start(["python3", PROGRAM, `127.0.0.1:${broker().port}`], env);
         try {
           for (const codec of CODECS) {
-            const queue = await bench.queue(1);
+            const queue = await group.queue(1);
             const values = [...bodiesOf(1, 3), ...bodiesOf(4, 30, LONG)];
             await peer.ask("send", { topic: queue, partition: 0, codec, values });
-            const { bq } = bench.client(queue, {}, bench.transport({ compression: codec }));
+            const { bq } = group.client(queue, {}, group.transport({ compression: codec }));
             const items = numbersOf(31, 60).map((id) => ({ message: U, data: { id, pad: LONG } }));
             await bq.publishMany(items);
             const read = await peer.ask<{ values: string[] }>("read", { topic: queue, count: 60 });
@@ -46,7 +46,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
               JSON.parse(Buffer.from(value, "base64").toString()).data.id
             );
             assert.deepEqual(numbers, numbersOf(1, 60), codec);
-            const worker = collect(bench, queue);
+            const worker = collect(group, queue);
             await eventually(() => worker.numbers.length >= 60);
             await worker.stop();
             assert.deepEqual(worker.numbers, numbersOf(1, 60), codec);

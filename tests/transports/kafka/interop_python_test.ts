@@ -20,16 +20,16 @@ const ignore = await absentKafka() || await absentPython("kafka");
 const broker = brokerOfFile(ignore, () => startKafka());
 const TIERS = [400, 1_200];
 
-/** One test's view: our bench, and a peer in the same groups. */
-function exchange(title: string, run: (bench: GroupFixture, peer: Peer) => Promise<void>): void {
+/** One test's view: our group, and a peer in the same groups. */
+function exchange(title: string, run: (group: GroupFixture, peer: Peer) => Promise<void>): void {
   test(
     `Python, Kafka: ${title}`,
     () =>
-      withGroupFixture(broker(), { retryTiersMs: TIERS }, async (bench) => {
-        const about = `${bench.groupId}:${TIERS.join(",")}`;
+      withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
+        const about = `${group.groupId}:${TIERS.join(",")}`;
         const peer = await startPythonOn("kafka", broker().url, about);
         try {
-          await run(bench, peer);
+          await run(group, peer);
         } finally {
           await peer.close();
         }
@@ -40,7 +40,7 @@ function exchange(title: string, run: (bench: GroupFixture, peer: Peer) => Promi
 
 /** Runs our re-injector while something is done. */
 async function withOurReinjector(
-  bench: GroupFixture,
+  group: GroupFixture,
   queue: string,
   work: () => Promise<void>,
 ): Promise<void> {
@@ -49,7 +49,7 @@ async function withOurReinjector(
     url: broker().url,
     queues: [queue],
     retryTiersMs: TIERS,
-    reinjectGroupId: bench.reinjectGroupId,
+    reinjectGroupId: group.reinjectGroupId,
     ...FAST,
   });
   const running = reinjector.run({ signal: stopping.signal });
@@ -64,11 +64,11 @@ async function withOurReinjector(
 
 /** We take one delivery, and fail it when asked to. */
 async function weTake(
-  bench: GroupFixture,
+  group: GroupFixture,
   queue: string,
   fail = false,
 ): Promise<Handled | undefined> {
-  const { bq } = bench.client(queue, { deadLetter: true, maxAttempts: 3 });
+  const { bq } = group.client(queue, { deadLetter: true, maxAttempts: 3 });
   let handled: Handled | undefined;
   bq.handle(URN, (data, { messageId, attempt, traceId }) => {
     if (fail) throw new Error("asked to fail");
@@ -82,31 +82,31 @@ async function weTake(
   return handled;
 }
 
-const ours = (bench: GroupFixture, queue: string): Promise<string> => {
-  const { bq } = bench.client(queue);
+const ours = (group: GroupFixture, queue: string): Promise<string> => {
+  const { bq } = group.client(queue);
   return bq.publish(URN, DATA, { traceId: TRACE, key: "k" });
 };
 
-exchange("the peer handles what we publish, and we what it publishes", async (bench, peer) => {
-  const [one, two] = [await bench.queue(), await bench.queue()];
-  const id = await ours(bench, one);
+exchange("the peer handles what we publish, and we what it publishes", async (group, peer) => {
+  const [one, two] = [await group.queue(), await group.queue()];
+  const id = await ours(group, one);
   const { handled: [seen] } = await peer.work({ queue: one, urns: [URN], count: 1, idle: 20 });
   const { headers: _, ...message } = seen!;
   assert.deepEqual(message, { id, urn: URN, data: DATA, attempts: 0, traceId: TRACE });
 
   const theirs = await peer.publish({ queue: two, job: URN, data: DATA, traceId: TRACE });
-  const handled = await weTake(bench, two);
+  const handled = await weTake(group, two);
   assert.deepEqual(handled, { id: theirs, data: DATA, attempt: 1, traceId: TRACE });
 });
 
 exchange(
-  "what we fail waits on the tier for its re-injector, and it handles it",
-  async (bench, peer) => {
-    const queue = await bench.queue();
-    const id = await ours(bench, queue);
-    assert.equal(await weTake(bench, queue, true), undefined);
-    assert.equal(await peer.reinject(queue, bench.reinjectGroupId, 1), 1);
-    const [, again] = await bench.fixture.read(queue);
+  "a message that we fail waits on the tier for its re-injector, and it handles it",
+  async (group, peer) => {
+    const queue = await group.queue();
+    const id = await ours(group, queue);
+    assert.equal(await weTake(group, queue, true), undefined);
+    assert.equal(await peer.reinject(queue, group.reinjectGroupId, 1), 1);
+    const [, again] = await group.fixture.read(queue);
     assert.equal(fieldText(again!.key), "k", "the key");
     const { handled } = await peer.work({ queue, urns: [URN], count: 1, idle: 20 });
     assert.deepEqual(handled.map(({ id, attempts }) => [id, attempts]), [[id, 1]]);
@@ -114,32 +114,32 @@ exchange(
 );
 
 exchange(
-  "what the peer fails waits on the tier for our re-injector, and we handle it",
-  async (bench, peer) => {
-    const queue = await bench.queue();
+  "a message that the peer fails waits on the tier for our re-injector, and we handle it",
+  async (group, peer) => {
+    const queue = await group.queue();
     const id = await peer.publish({ queue, job: URN, data: DATA, traceId: TRACE });
     const { failed } = await peer.work({ queue, urns: [URN], count: 1, fail: 1, idle: 20 });
     assert.equal(failed, 1);
-    await withOurReinjector(bench, queue, async () => {
+    await withOurReinjector(group, queue, async () => {
       await eventually(async () =>
-        await bench.fixture.committed(bench.reinjectGroupId, retryTopic(queue, 1)) === 1n
+        await group.fixture.committed(group.reinjectGroupId, retryTopic(queue, 1)) === 1n
       );
     });
-    const handled = await weTake(bench, queue);
+    const handled = await weTake(group, queue);
     assert.deepEqual([handled?.id, handled?.attempt], [id, 2]);
   },
 );
 
-exchange("both count on, until one dead-letters with the count of both", async (bench, peer) => {
-  const queue = await bench.queue();
-  const id = await ours(bench, queue);
-  await withOurReinjector(bench, queue, async () => {
-    await weTake(bench, queue, true);
+exchange("both count on, until one dead-letters with the count of both", async (group, peer) => {
+  const queue = await group.queue();
+  const id = await ours(group, queue);
+  await withOurReinjector(group, queue, async () => {
+    await weTake(group, queue, true);
     const { failed } = await peer.work({ queue, urns: [URN], count: 1, fail: 1, idle: 30 });
     assert.equal(failed, 1);
-    await weTake(bench, queue, true);
+    await weTake(group, queue, true);
   });
-  const [record] = await bench.fixture.read(`${queue}.dlq`);
+  const [record] = await group.fixture.read(`${queue}.dlq`);
   const { meta, attempts, dead_letter } = JSON.parse(fieldText(record!.value));
   assert.deepEqual([meta.id, attempts, dead_letter.attempts], [id, 3, 3]);
   assert.equal(new Map(headersOf(record!)).get("bq-attempts"), "3");
@@ -147,33 +147,33 @@ exchange("both count on, until one dead-letters with the count of both", async (
 
 exchange(
   "a delay that either asks for is served by the other's re-injector",
-  async (bench, peer) => {
-    const [one, two] = [await bench.queue(), await bench.queue()];
-    const { bq } = bench.client(one);
+  async (group, peer) => {
+    const [one, two] = [await group.queue(), await group.queue()];
+    const { bq } = group.client(one);
     const id = await bq.publish(URN, DATA, { delayMs: 300 });
-    assert.equal(await peer.reinject(one, bench.reinjectGroupId, 1), 1);
+    assert.equal(await peer.reinject(one, group.reinjectGroupId, 1), 1);
     const { handled } = await peer.work({ queue: one, urns: [URN], count: 1, idle: 20 });
     assert.deepEqual(handled.map((message) => message.id), [id]);
 
     const theirs = await peer.publish({ queue: two, job: URN, data: DATA, delay: 1 });
-    await withOurReinjector(bench, two, async () => {
-      assert.equal((await weTake(bench, two))?.id, theirs);
+    await withOurReinjector(group, two, async () => {
+      assert.equal((await weTake(group, two))?.id, theirs);
     });
   },
 );
 
 exchange(
   "its worker and ours share the partitions of a topic in one group",
-  async (bench, peer) => {
-    const queue = await bench.queue();
-    const { bq, seen } = bench.client(queue, { deadLetter: true });
+  async (group, peer) => {
+    const queue = await group.queue();
+    const { bq, seen } = group.client(queue, { deadLetter: true });
     const mine: string[] = [];
     bq.handle(URN, (_, { messageId }) => {
       mine.push(messageId);
     });
-    const stop = bench.work(bq);
+    const stop = group.work(bq);
     await seen.waitFor("started");
-    const publisher = bench.client(queue);
+    const publisher = group.client(queue);
     const ids: string[] = [];
     // It works until a while without a message; we publish until both have had some.
     const working = peer.work({ queue, urns: [URN], idle: 8 });
@@ -192,12 +192,12 @@ exchange(
 
 exchange(
   "its re-injector and ours share a group, and neither forwards what the other did",
-  async (bench, peer) => {
-    const queue = await bench.queue();
-    await withOurReinjector(bench, queue, async () => {
+  async (group, peer) => {
+    const queue = await group.queue();
+    await withOurReinjector(group, queue, async () => {
       // It works until it has had that many, or half a minute is over.
-      const working = peer.reinject(queue, bench.reinjectGroupId, 20);
-      const { bq } = bench.client(queue);
+      const working = peer.reinject(queue, group.reinjectGroupId, 20);
+      const { bq } = group.client(queue);
       const ids: string[] = [];
       let ended = false;
       void working.finally(() => ended = true);
@@ -207,8 +207,8 @@ exchange(
         await new Promise((resolve) => setTimeout(resolve, 50));
       }
       assert.ok(await working >= 20, "the peer took its share");
-      await eventually(async () => (await bench.fixture.read(queue)).length >= ids.length);
-      const records = await bench.fixture.read(queue);
+      await eventually(async () => (await group.fixture.read(queue)).length >= ids.length);
+      const records = await group.fixture.read(queue);
       const found = records.map(({ value }) => JSON.parse(fieldText(value)).meta.id);
       assert.deepEqual([...new Set(found)].sort(), ids.sort());
       // What was on its way when the group changed may have been forwarded by both.

@@ -58,9 +58,9 @@ async function killSecond(topic: string): Promise<number[]> {
 }
 
 /** A queue whose topic has a record in each partition's turn on both nodes. */
-async function spread(bench: GroupFixture): Promise<string> {
+async function spread(group: GroupFixture): Promise<string> {
   const queue = fresh();
-  await bench.fixture.topics([queue], { partitions: 3, replicas: 1 });
+  await group.fixture.topics([queue], { partitions: 3, replicas: 1 });
   return queue;
 }
 
@@ -68,13 +68,13 @@ for (const [name, options] of Object.entries(clients)) {
   test(
     `${name}: what has a leader goes on, running and after a restart, and an event names what has none`,
     () =>
-      withGroupFixture(pair(), options(), async (bench) => {
-        const queue = await spread(bench);
+      withGroupFixture(pair(), options(), async (group) => {
+        const queue = await spread(group);
         const seenIds = new Set<number>();
-        const worker = bench.client(queue);
+        const worker = group.client(queue);
         worker.bq.handle(U, ({ id }) => void seenIds.add(Number(id)));
-        let stop = bench.work(worker.bq);
-        const publisher = bench.client(queue);
+        let stop = group.work(worker.bq);
+        const publisher = group.client(queue);
         const publish = (id: number, key?: string): Promise<unknown> =>
           publisher.bq.publish(U, { id }, {
             timeoutMs: 30_000,
@@ -108,9 +108,9 @@ for (const [name, options] of Object.entries(clients)) {
         );
 
         await stop();
-        const again = bench.client(queue);
+        const again = group.client(queue);
         again.bq.handle(U, ({ id }) => void seenIds.add(Number(id)));
-        stop = bench.work(again.bq);
+        stop = group.work(again.bq);
         for (let id = 20; id < 26; id++) await publish(id);
         await eventually(() => seenIds.size === 20, { timeoutMs: 90_000 });
         assert.ok(
@@ -133,18 +133,18 @@ for (const [name, options] of Object.entries(clients)) {
 test(
   "foreign topics without a leader keep no client from connecting, publishing and working",
   () =>
-    withGroupFixture(pair(), {}, async (bench) => {
-      const foreign = await spread(bench);
+    withGroupFixture(pair(), {}, async (group) => {
+      const foreign = await spread(group);
       const queue = fresh();
       // Made where it stays led.
       await killSecond(foreign);
-      await bench.fixture.topics([queue], { partitions: 1, replicas: 1 });
+      await group.fixture.topics([queue], { partitions: 1, replicas: 1 });
       for (const options of Object.values(clients)) {
         const ids = new Set<number>();
-        const transport = bench.transport(options());
-        const { bq } = bench.client(queue, {}, transport);
+        const transport = group.transport(options());
+        const { bq } = group.client(queue, {}, transport);
         bq.handle(U, ({ id }) => void ids.add(Number(id)));
-        const stop = bench.work(bq);
+        const stop = group.work(bq);
         await bq.publish(U, { id: 1 });
         await eventually(() => ids.has(1), { timeoutMs: 60_000 });
         await eventually(async () => (await transport.size(queue)).inFlight === 0);

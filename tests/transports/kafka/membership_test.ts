@@ -18,7 +18,7 @@ function refuse(): never {
 }
 
 /** A membership with one unsettled record, whose commits are answered in turn. */
-async function holding(...answers: readonly Answer[]) {
+async function withRecord(...answers: readonly Answer[]) {
   const clock = fakeClock();
   const script = scripted(PLACE, answers);
   const nothing = (): void => {};
@@ -33,39 +33,39 @@ async function holding(...answers: readonly Answer[]) {
     consumer: script.consumer,
   });
   await membership.join();
-  script.bring();
+  script.deliver();
   const [received] = membership.receiving.take(1);
   return { membership, clock, received: received!, committed: script.committed };
 }
 
-test("a commit is tried at once when the group was joined anew before its refusal was heard", async () => {
-  const anew: Answer = (events) => {
+test("a commit is tried at once when the group was rejoined before its refusal was heard", async () => {
+  const rejoined: Answer = (events) => {
     events.assigned("me", [PLACE]);
     refuse();
   };
-  const { membership, received, committed } = await holding(anew);
+  const { membership, received, committed } = await withRecord(rejoined);
   // The clock stands still: nothing is waited for.
   assert.equal(await membership.commit(received), "settled");
   assert.deepEqual(committed, [8n]);
 });
 
-test("a commit that the group refused is settled by nobody when another member has the partition", async () => {
+test("a commit that the group refused expires when another member has the partition", async () => {
   const gone: Answer = (events) => {
     events.assigned("another id", [PLACE]);
     refuse();
   };
-  const { membership, received } = await holding(gone);
+  const { membership, received } = await withRecord(gone);
   assert.equal(await membership.commit(received), "expired");
 });
 
 test("a commit is tried again without a word of the group, and given up in the end", async () => {
-  const { membership, clock, received, committed } = await holding(refuse, refuse);
+  const { membership, clock, received, committed } = await withRecord(refuse, refuse);
   const settled = membership.commit(received);
   for (const _ of Array(4)) await clock.advance(1_000);
   assert.equal(await settled, "settled");
   assert.deepEqual(committed, [8n]);
 
-  const endless = await holding(...Array<Answer>(60).fill(refuse));
+  const endless = await withRecord(...Array<Answer>(60).fill(refuse));
   const ended = assert.rejects(endless.membership.commit(endless.received), /generation/);
   for (const _ of Array(17)) await endless.clock.advance(1_000);
   await ended;
@@ -73,7 +73,7 @@ test("a commit is tried again without a word of the group, and given up in the e
 
 test("a commit without an answer counts as one that failed", async () => {
   const silent: Answer = () => new Promise(() => {});
-  const { membership, clock, received, committed } = await holding(silent, silent);
+  const { membership, clock, received, committed } = await withRecord(silent, silent);
   const given = assert.rejects(
     membership.commit(received),
     /no answer to a commit within 30000 ms/,
@@ -89,7 +89,7 @@ test("a commit without an answer counts as one that failed", async () => {
 
 test("a commit is made again after one that was not answered", async () => {
   const silent: Answer = () => new Promise(() => {});
-  const { membership, clock, received, committed } = await holding(silent);
+  const { membership, clock, received, committed } = await withRecord(silent);
   const given = assert.rejects(membership.commit(received), /no answer/);
   for (const _ of Array(31)) await clock.advance(1_000);
   await given;

@@ -42,19 +42,19 @@ async function seen(transport: KafkaTransport, queue: string, max?: number): Pro
 
 for (const [name, options] of Object.entries(clients)) {
   test(
-    `${name}: peek() shows what is not committed, what waits on the tiers, and dead letters`,
+    `${name}: peek() shows what is not committed, what waits on the tiers, and dead-letter records`,
     () =>
-      withGroupFixture(broker(), { ...options(), retryTiersMs }, async (bench) => {
-        const admin = bench.fixture.kafka.admin() as unknown as Admin;
+      withGroupFixture(broker(), { ...options(), retryTiersMs }, async (group) => {
+        const admin = group.fixture.kafka.admin() as unknown as Admin;
         await admin.connect();
         const groups = async (): Promise<string[]> =>
           (await admin.listGroups()).groups.map(({ groupId }) => groupId).sort();
-        const queue = await bench.queue(1);
-        const transport = await bench.open();
+        const queue = await group.queue(1);
+        const transport = await group.open();
         assert.equal(transport.capabilities.peek, true);
         await transport.publish(queue, ["a", "b", "c"].map((one) => ({ body: bytes(one) })));
         await transport.publish(queue, [{ body: bytes("later"), delayMs: 1_000 }]);
-        await bench.fixture.write(`${queue}.dlq`, [{ value: "dead", headers: { tenant: "7" } }]);
+        await group.fixture.write(`${queue}.dlq`, [{ value: "dead", headers: { tenant: "7" } }]);
 
         const before = await groups();
         assert.deepEqual(await seen(transport, queue), [
@@ -71,12 +71,12 @@ for (const [name, options] of Object.entries(clients)) {
         assert.deepEqual(await seen(transport, "there-is-no-such-queue"), []);
         assert.deepEqual(await groups(), before, "it has joined no group and made none");
         await admin.disconnect();
-        assert.equal(await bench.fixture.committed(bench.groupId, queue), 0n);
+        assert.equal(await group.fixture.committed(group.groupId, queue), 0n);
 
-        const subscription = await bench.subscribe(queue, { transport });
-        const first = await bench.one(subscription);
+        const subscription = await group.subscribe(queue, { transport });
+        const first = await group.one(subscription);
         await settleOne(subscription, first, { kind: "ack" });
-        const second = await bench.one(subscription);
+        const second = await group.one(subscription);
         assert.equal(fieldText(second.body), "b");
         assert.deepEqual(await seen(transport, queue, 2), ["inFlight b", "ready c"]);
         await settleOne(subscription, second, { kind: "ack" });
@@ -90,8 +90,8 @@ for (const [name, options] of Object.entries(clients)) {
   test(
     `${name}: peek() shows as much as it is asked for, of all partitions in turn`,
     () =>
-      withGroupFixture(broker(), options(), async (bench) => {
-        const queue = await bench.queue(3);
+      withGroupFixture(broker(), options(), async (group) => {
+        const queue = await group.queue(3);
         const large = "x".repeat(2_000);
         // No more than a broker takes at a time.
         for (let from = 0; from < 3_000; from += 600) {
@@ -99,9 +99,9 @@ for (const [name, options] of Object.entries(clients)) {
             value: `${from + n} ${large}`,
             partition: n % 3,
           }));
-          await bench.fixture.write(queue, records);
+          await group.fixture.write(queue, records);
         }
-        const transport = await bench.open();
+        const transport = await group.open();
         const all = await seen(transport, queue, 10_000);
         assert.deepEqual(
           all.map((one) => Number(one.split(" ")[1])),

@@ -25,13 +25,13 @@ test("a record is written with the time of its envelope", () => {
 test(
   "a record has the key as it was given: none, an empty one, text or bytes",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
+    withGroupFixture(broker(), {}, async (group) => {
       // One partition, so that they are read in their order.
-      const queue = await bench.queue(1);
-      const { bq } = bench.client(queue);
+      const queue = await group.queue(1);
+      const { bq } = group.client(queue);
       const keys = [undefined, "", "c-77", new Uint8Array([0, 255])];
       for (const key of keys) await bq.publish(U, {}, key === undefined ? {} : { key });
-      const records = await bench.fixture.read(queue);
+      const records = await group.fixture.read(queue);
       assert.deepEqual(records.map(({ key }) => key && [...key]), [
         null,
         [],

@@ -94,25 +94,25 @@ test("V718 an offset beyond 2^53 is committed exactly", async () => {
 });
 
 test(
-  "a record without a value, and one that nobody can read, do not keep good ones",
+  "a record without a value, and one that cannot be read, do not keep good ones",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
-      const queue = await bench.queue(1);
-      await bench.fixture.write(queue, [
+    withGroupFixture(broker(), {}, async (group) => {
+      const queue = await group.queue(1);
+      await group.fixture.write(queue, [
         { value: null, key: "tombstone" },
         { value: Uint8Array.of(0xff, 0xfe), key: "bytes" },
         { value: B0, headers: { "bq-attempts": "many", constructor: "mine", toString: "too" } },
       ]);
-      const { bq, seen } = bench.client(queue, { deadLetter: true });
+      const { bq, seen } = group.client(queue, { deadLetter: true });
       const headers: unknown[] = [];
       bq.handle(U, (_, ctx) => {
         headers.push({ ...ctx.headers }, ctx.attempt);
       });
-      const stop = bench.work(bq);
+      const stop = group.work(bq);
       await seen.waitFor("handled");
       await stop();
       assert.deepEqual(headers, [{ constructor: "mine", toString: "too" }, 1]);
-      const records = await bench.fixture.read(`${queue}.dlq`);
+      const records = await group.fixture.read(`${queue}.dlq`);
       const raw = new Map(
         records.map(({ key, value }) => [fieldText(key), JSON.parse(fieldText(value))]),
       );
@@ -125,12 +125,12 @@ test(
 test(
   "a gated record without a value stays one",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
-      const queue = await bench.queue(1);
-      await bench.fixture.write(queue, [{ value: null, headers: { "bq-schema-version": "9" } }]);
-      const { bq } = bench.client(queue, { deadLetter: true });
+    withGroupFixture(broker(), {}, async (group) => {
+      const queue = await group.queue(1);
+      await group.fixture.write(queue, [{ value: null, headers: { "bq-schema-version": "9" } }]);
+      const { bq } = group.client(queue, { deadLetter: true });
       await bq.consume({ maxMessages: 1, waitMs: 20_000 });
-      const [written] = await bench.fixture.read(`${queue}.dlq`);
+      const [written] = await group.fixture.read(`${queue}.dlq`);
       assert.equal(written!.value, null);
     }),
   { ignore },
@@ -139,21 +139,21 @@ test(
 test(
   "five hops through the tiers leave our headers once, and foreign ones as they came",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (bench) => {
-      const queue = await bench.queue(1);
-      await bench.fixture.write(queue, [{
+    withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (group) => {
+      const queue = await group.queue(1);
+      await group.fixture.write(queue, [{
         value: B0,
         key: "k",
         headers: { "x-one": "1", "x-two": ["a", "b", "a"], traceparent: "t", "bq-attempts": "0" },
       }]);
-      const { bq, seen } = bench.client(queue, { deadLetter: true, maxAttempts: 6 });
+      const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 6 });
       bq.handle(U, () => {
         throw new Error("fails");
       });
-      const stop = bench.work(bq);
+      const stop = group.work(bq);
       await seen.waitFor("deadLettered");
       await stop();
-      const hops = (await bench.fixture.read(queue)).slice(1);
+      const hops = (await group.fixture.read(queue)).slice(1);
       assert.equal(hops.length, 5);
       for (const [index, hop] of hops.entries()) {
         const headers = headersOf(hop);
@@ -176,29 +176,29 @@ test(
 test(
   "a record that waits and does not say for what goes to the topic that its tier is named for",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (bench) => {
-      const queue = await bench.queue(1);
-      const transport = await bench.open();
-      const subscription = await bench.subscribe(queue, { transport });
-      await bench.fixture.write(retryTopic(queue, 1), [{ value: "anything", key: "k" }]);
-      const delivery = await bench.one(subscription);
+    withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (group) => {
+      const queue = await group.queue(1);
+      const transport = await group.open();
+      const subscription = await group.subscribe(queue, { transport });
+      await group.fixture.write(retryTopic(queue, 1), [{ value: "anything", key: "k" }]);
+      const delivery = await group.one(subscription);
       assert.equal(fieldText(delivery.body), "anything");
     }),
   { ignore },
 );
 
 test(
-  "a topic that does not exist is told, and is worked on once it is there",
+  "a topic that does not exist is reported, and is worked on once it is there",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
+    withGroupFixture(broker(), {}, async (group) => {
       const queue = fresh();
-      const { bq, seen } = bench.client(queue, { deadLetter: true });
+      const { bq, seen } = group.client(queue, { deadLetter: true });
       bq.handle(U, () => {});
       await assert.rejects(bq.publishRaw(queue, bytes(B0), { timeoutMs: 25_000 }), BabelQueueError);
-      const stop = bench.work(bq);
+      const stop = group.work(bq);
       const { error } = await seen.waitFor("receiveFailed");
       assert.match(error.message, new RegExp(`'${queue}'.* does not exist`));
-      await bench.fixture.topics([queue]);
+      await group.fixture.topics([queue]);
       await eventually(() => bq.publishRaw(queue, bytes(B0)));
       await seen.waitFor("handled");
       await stop();

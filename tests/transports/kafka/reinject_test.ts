@@ -20,9 +20,9 @@ const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 const TIERS = [400, 1_500];
 
-/** Runs a re-injector in the bench's group until the work is done. */
+/** Runs a re-injector in the fixture's group until the work is done. */
 async function reinjecting(
-  bench: GroupFixture,
+  group: GroupFixture,
   queues: readonly string[],
   work: (events: TransportEvent[]) => Promise<void>,
   tiersMs: readonly number[] = TIERS,
@@ -34,7 +34,7 @@ async function reinjecting(
     queues,
     retryTiersMs: tiersMs,
     groupId: "ignored",
-    reinjectGroupId: bench.reinjectGroupId,
+    reinjectGroupId: group.reinjectGroupId,
     onEvent: (event) => void events.push(event),
     ...FAST,
   });
@@ -55,8 +55,8 @@ function waitingHeaders(queue: string): Record<string, string> {
 test(
   "a record waits on its tier, then is on the work topic byte for byte",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (bench) => {
-      const queue = await bench.queue();
+    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
+      const queue = await group.queue();
       const value = Uint8Array.of(0x7b, 0xff, 0x00);
       const headers = {
         ...waitingHeaders(queue),
@@ -65,15 +65,15 @@ test(
         "x-a": ["1", "2"],
       };
       const startMs = performance.now();
-      await bench.fixture.write(retryTopic(queue, 1), [{ value, key: "", headers, timestamp: 1 }]);
-      await reinjecting(bench, [queue], async () => {
-        await eventually(async () => (await bench.fixture.read(queue)).length === 1);
+      await group.fixture.write(retryTopic(queue, 1), [{ value, key: "", headers, timestamp: 1 }]);
+      await reinjecting(group, [queue], async () => {
+        await eventually(async () => (await group.fixture.read(queue)).length === 1);
       });
       assert.ok(
         performance.now() - startMs >= 400,
         "the broker's own time counts, not the writer's",
       );
-      const [written] = await bench.fixture.read(queue);
+      const [written] = await group.fixture.read(queue);
       assert.deepEqual(new Uint8Array(written!.value!), value);
       assert.equal(fieldText(written!.key), "");
       assert.deepEqual(headersOf(written!), [
@@ -82,27 +82,27 @@ test(
         ["x-a", "1"],
         ["x-a", "2"],
       ]);
-      assert.equal(await bench.fixture.committed(bench.reinjectGroupId, retryTopic(queue, 1)), 1n);
+      assert.equal(await group.fixture.committed(group.reinjectGroupId, retryTopic(queue, 1)), 1n);
     }),
   { ignore },
 );
 
 test(
-  "the time of whoever wrote counts on a topic that keeps it, within one tier from now",
+  "the producer's timestamp counts on a topic that keeps it, within one tier from now",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (bench) => {
-      const queue = await bench.queue(1);
+    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
+      const queue = await group.queue(1);
       const topic = retryTopic(queue, 1);
       const settings = { "message.timestamp.type": "CreateTime", "retention.ms": "-1" };
-      await bench.fixture.configure([topic], settings);
+      await group.fixture.configure([topic], settings);
       const future = Date.now() + 600_000;
       const headers = waitingHeaders(queue);
-      await bench.fixture.write(topic, [{ value: "old", headers, timestamp: 1 }]);
-      await bench.fixture.write(topic, [{ value: "future", headers, timestamp: future }]);
-      await reinjecting(bench, [queue], async () => {
-        await eventually(async () => (await bench.fixture.read(queue)).length === 2);
+      await group.fixture.write(topic, [{ value: "old", headers, timestamp: 1 }]);
+      await group.fixture.write(topic, [{ value: "future", headers, timestamp: future }]);
+      await reinjecting(group, [queue], async () => {
+        await eventually(async () => (await group.fixture.read(queue)).length === 2);
       });
-      const values = (await bench.fixture.read(queue)).map(({ value }) => fieldText(value));
+      const values = (await group.fixture.read(queue)).map(({ value }) => fieldText(value));
       assert.deepEqual(values, ["old", "future"]);
     }),
   { ignore },
@@ -111,20 +111,20 @@ test(
 test(
   "nothing overtakes on a tier, and a long run goes at once when its time is over",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (bench) => {
-      const queue = await bench.queue(1);
+    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
+      const queue = await group.queue(1);
       const records = Array.from({ length: 500 }, (_, n) => ({
         value: `${n}`,
         key: "k",
         headers: waitingHeaders(queue),
       }));
-      await bench.fixture.write(retryTopic(queue, 1), records);
-      await reinjecting(bench, [queue], async () => {
+      await group.fixture.write(retryTopic(queue, 1), records);
+      await reinjecting(group, [queue], async () => {
         await eventually(async () =>
-          await bench.fixture.committed(bench.reinjectGroupId, retryTopic(queue, 1)) === 500n
+          await group.fixture.committed(group.reinjectGroupId, retryTopic(queue, 1)) === 500n
         );
       });
-      const values = (await bench.fixture.read(queue)).map(({ value }) => fieldText(value));
+      const values = (await group.fixture.read(queue)).map(({ value }) => fieldText(value));
       assert.deepEqual(values, records.map(({ value }) => value));
     }),
   { ignore },
@@ -133,51 +133,51 @@ test(
 test(
   "V710 a record that cannot be written stays, holds up what is behind it, and goes when it can",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (bench) => {
-      const queue = await bench.queue(1);
+    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
+      const queue = await group.queue(1);
       const topic = retryTopic(queue, 1);
-      await bench.fixture.configure([queue], { "max.message.bytes": "1" });
+      await group.fixture.configure([queue], { "max.message.bytes": "1" });
       const headers = waitingHeaders(queue);
-      await bench.fixture.write(topic, ["a", "b"].map((value) => ({ value, key: "k", headers })));
-      await reinjecting(bench, [queue], async (events) => {
+      await group.fixture.write(topic, ["a", "b"].map((value) => ({ value, key: "k", headers })));
+      await reinjecting(group, [queue], async (events) => {
         await eventually(() => events.some(({ type }) => type === "warning"));
         const [warning] = events.filter((event) => event.type === "warning");
         assert.match(warning!.message, /offset 0 of partition 0 of '.*' stays and is tried again/);
-        assert.equal(await bench.fixture.committed(bench.reinjectGroupId, topic), 0n);
-        await bench.fixture.configure([queue], { "max.message.bytes": "1048588" });
+        assert.equal(await group.fixture.committed(group.reinjectGroupId, topic), 0n);
+        await group.fixture.configure([queue], { "max.message.bytes": "1048588" });
         await eventually(async () =>
-          await bench.fixture.committed(bench.reinjectGroupId, topic) === 2n
+          await group.fixture.committed(group.reinjectGroupId, topic) === 2n
         );
       });
-      const values = (await bench.fixture.read(queue)).map(({ value }) => fieldText(value));
+      const values = (await group.fixture.read(queue)).map(({ value }) => fieldText(value));
       assert.deepEqual(values, ["a", "b"]);
     }),
   { ignore },
 );
 
 test(
-  "what stands before a record that cannot be written goes once, what is behind it waits",
+  "records before an unwritable one are forwarded once, and later ones wait",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (bench) => {
-      const queue = await bench.queue(1);
+    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
+      const queue = await group.queue(1);
       const topic = retryTopic(queue, 1);
-      await bench.fixture.configure([queue], { "max.message.bytes": "2000" });
+      await group.fixture.configure([queue], { "max.message.bytes": "2000" });
       const headers = waitingHeaders(queue);
       const values = ["a", "B".repeat(5_000), "c"];
-      await bench.fixture.write(topic, values.map((value) => ({ value, key: "k", headers })));
-      const letters = async (): Promise<string> =>
-        (await bench.fixture.read(queue)).map(({ value }) => fieldText(value)[0]).join("");
-      await reinjecting(bench, [queue], async (events) => {
+      await group.fixture.write(topic, values.map((value) => ({ value, key: "k", headers })));
+      const initials = async (): Promise<string> =>
+        (await group.fixture.read(queue)).map(({ value }) => fieldText(value)[0]).join("");
+      await reinjecting(group, [queue], async (events) => {
         // It is tried again, and more than once.
         await eventually(() => events.filter(({ type }) => type === "warning").length >= 4);
-        assert.equal(await letters(), "a");
-        assert.equal(await bench.fixture.committed(bench.reinjectGroupId, topic), 1n);
-        await bench.fixture.configure([queue], { "max.message.bytes": "1048588" });
+        assert.equal(await initials(), "a");
+        assert.equal(await group.fixture.committed(group.reinjectGroupId, topic), 1n);
+        await group.fixture.configure([queue], { "max.message.bytes": "1048588" });
         await eventually(async () =>
-          await bench.fixture.committed(bench.reinjectGroupId, topic) === 3n
+          await group.fixture.committed(group.reinjectGroupId, topic) === 3n
         );
       });
-      assert.equal(await letters(), "aBc");
+      assert.equal(await initials(), "aBc");
     }),
   { ignore },
 );
@@ -185,28 +185,28 @@ test(
 test(
   "an onEvent that throws does not end the work",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (bench) => {
-      const queue = await bench.queue(1);
-      await bench.fixture.configure([queue], { "max.message.bytes": "1" });
+    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
+      const queue = await group.queue(1);
+      await group.fixture.configure([queue], { "max.message.bytes": "1" });
       const headers = waitingHeaders(queue);
-      await bench.fixture.write(retryTopic(queue, 1), [{ value: "a", key: "k", headers }]);
+      await group.fixture.write(retryTopic(queue, 1), [{ value: "a", key: "k", headers }]);
       const stopping = new AbortController();
-      let told = 0;
+      let reported = 0;
       const reinjector = new RetryReinjector({
         url: broker().url,
         queues: [queue],
         retryTiersMs: TIERS,
-        reinjectGroupId: bench.reinjectGroupId,
+        reinjectGroupId: group.reinjectGroupId,
         onEvent() {
-          told++;
+          reported++;
           throw new Error("the logger is broken");
         },
         ...FAST,
       });
       const running = reinjector.run({ signal: stopping.signal });
-      await eventually(() => told > 0);
-      await bench.fixture.configure([queue], { "max.message.bytes": "1048588" });
-      await eventually(async () => (await bench.fixture.read(queue)).length === 1);
+      await eventually(() => reported > 0);
+      await group.fixture.configure([queue], { "max.message.bytes": "1048588" });
+      await eventually(async () => (await group.fixture.read(queue)).length === 1);
       stopping.abort();
       await running;
     }),
@@ -216,21 +216,21 @@ test(
 test(
   "two re-injectors in one group share the work, and nothing is forwarded twice",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (bench) => {
-      const queue = await bench.queue();
-      await reinjecting(bench, [queue], () =>
-        reinjecting(bench, [queue], async () => {
+    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
+      const queue = await group.queue();
+      await reinjecting(group, [queue], () =>
+        reinjecting(group, [queue], async () => {
           const records = Array.from({ length: 60 }, (_, n) => ({
             value: `${n}`,
             key: `${n}`,
             headers: waitingHeaders(queue),
           }));
-          await bench.fixture.write(retryTopic(queue, 1), records);
+          await group.fixture.write(retryTopic(queue, 1), records);
           await eventually(async () =>
-            await bench.fixture.committed(bench.reinjectGroupId, retryTopic(queue, 1)) === 60n
+            await group.fixture.committed(group.reinjectGroupId, retryTopic(queue, 1)) === 60n
           );
         }));
-      const values = (await bench.fixture.read(queue)).map(({ value }) => Number(fieldText(value)));
+      const values = (await group.fixture.read(queue)).map(({ value }) => Number(fieldText(value)));
       assert.deepEqual(values.sort((a, b) => a - b), Array.from({ length: 60 }, (_, n) => n));
     }),
   { ignore },
@@ -242,17 +242,17 @@ test(
     withGroupFixture(
       broker(),
       { retryTiersMs: [4_000], sessionTimeoutMs: 1_200, heartbeatIntervalMs: 200, reinject: true },
-      async (bench) => {
-        const queue = await bench.queue();
-        const { bq, seen } = bench.client(queue, { deadLetter: true });
+      async (group) => {
+        const queue = await group.queue();
+        const { bq, seen } = group.client(queue, { deadLetter: true });
         bq.handle(U, () => {});
-        const stop = bench.work(bq);
+        const stop = group.work(bq);
         await seen.waitFor("started");
         await bq.publish(U, {}, { delayMs: 3_000 });
         await seen.waitFor("handled");
         await stop();
         assert.deepEqual(seen.of("warning"), []);
-        assert.equal((await bench.fixture.read(queue)).length, 1);
+        assert.equal((await group.fixture.read(queue)).length, 1);
       },
     ),
   { ignore },
@@ -261,22 +261,22 @@ test(
 test(
   "a re-injector beside the worker ends with it",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: TIERS, reinject: true }, async (bench) => {
-      const queue = await bench.queue();
-      const { bq, seen } = bench.client(queue, { deadLetter: true, maxAttempts: 2 });
+    withGroupFixture(broker(), { retryTiersMs: TIERS, reinject: true }, async (group) => {
+      const queue = await group.queue();
+      const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 2 });
       let failed = 0;
       bq.handle(U, () => {
         if (failed++ === 0) throw new Error("fails once");
       });
-      const stop = bench.work(bq);
+      const stop = group.work(bq);
       await bq.publishRaw(queue, new TextEncoder().encode(B0));
       await seen.waitFor("handled");
       await stop();
       await bq.close();
       const headers = waitingHeaders(queue);
-      await bench.fixture.write(retryTopic(queue, 1), [{ value: "stays", headers }]);
+      await group.fixture.write(retryTopic(queue, 1), [{ value: "stays", headers }]);
       await new Promise((resolve) => setTimeout(resolve, 1_000));
-      assert.equal((await bench.fixture.read(queue)).length, 2);
+      assert.equal((await group.fixture.read(queue)).length, 2);
     }),
   { ignore },
 );

@@ -19,7 +19,7 @@ export interface Scripted {
   /** Makes it. */
   consumer(events: ConsumerEvents): KafkaConsumer;
   /** Delivers the record to the membership. */
-  bring(): void;
+  deliver(): void;
   /** The offset of every commit that was not refused. */
   readonly committed: readonly bigint[];
 }
@@ -36,12 +36,12 @@ export function scripted(place: TopicPartition, answers: readonly Answer[] = [])
   };
   const committed: bigint[] = [];
   const left = [...answers];
-  let told: ConsumerEvents | undefined;
+  let callbacks: ConsumerEvents | undefined;
   return {
     committed,
-    bring: () => void told!.records(place, [record], 8n),
+    deliver: () => void callbacks!.records(place, [record], 8n),
     consumer(events) {
-      told = events;
+      callbacks = events;
       return {
         start: () => Promise.resolve(events.assigned("me", [place])).then(() => {}),
         commit: ([{ offset } = { offset: 0n }]) =>

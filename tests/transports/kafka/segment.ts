@@ -1,5 +1,5 @@
 /**
- * Spoils a batch where the broker keeps it. Brokers refuse to take most broken batches, and hand out
+ * Spoils a batch where the broker keeps it. Brokers refuse to take most broken batches, and deliver
  * what lies on their disk without a look at it.
  *
  * @module

@@ -17,21 +17,21 @@ for (const size of [1_000, 200_000, 900_000]) {
   test(
     `a message of ${size} bytes that fails has attempts 1, 2, 3 and a record`,
     () =>
-      withGroupFixture(broker(), { retryTiersMs: [50, 60], reinject: true }, async (bench) => {
-        const queue = await bench.queue(1);
-        const { bq, seen } = bench.client(queue, { deadLetter: true, maxAttempts: 3 });
+      withGroupFixture(broker(), { retryTiersMs: [50, 60], reinject: true }, async (group) => {
+        const queue = await group.queue(1);
+        const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 3 });
         const attempts: number[] = [];
         bq.handle(U, (_, ctx) => {
           attempts.push(ctx.attempt);
           throw new Error("fails");
         });
         await bq.publish(U, { pad: "x".repeat(size) });
-        const stop = bench.work(bq);
+        const stop = group.work(bq);
         await seen.waitFor(() => seen.of("deadLettered").length === 1);
         await stop();
         assert.deepEqual(attempts, [1, 2, 3]);
         assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), [50, 60]);
-        const [record] = await bench.fixture.read(`${queue}.dlq`);
+        const [record] = await group.fixture.read(`${queue}.dlq`);
         const { attempts: counted, dead_letter } = JSON.parse(
           new TextDecoder().decode(record!.value ?? new Uint8Array()),
         );

@@ -29,7 +29,7 @@ const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 const retryTiersMs = [5_000, 30_000];
 
-test("a queue has its topic, one a tier, and one for its dead letters", () => {
+test("a queue has its topic, one a tier, and one for its dead-letter records", () => {
   const names = topicsFor("shop", { retryTiersMs, prefix: "p." }).map(({ topic }) => topic);
   assert.deepEqual(names, ["p.shop", "p.shop.retry.1", "p.shop.retry.2", "p.shop.dlq"]);
 });
@@ -40,7 +40,7 @@ test("a name that no topic can have is refused before any call, with the rule", 
     /1 to 249 characters, each of a-z, A-Z, 0-9, '\.', '_' and '-', and is not '\.' or '\.\.'/;
   const isRefused = (error: unknown): boolean =>
     error instanceof BabelQueueError && error.code === "invalid_option" && rule.test(error.message);
-  const bad = ["{chaos}", "dead letters", "", ".", "..", "größe", "a".repeat(250), "a/b"];
+  const bad = ["{chaos}", "dead records", "", ".", "..", "größe", "a".repeat(250), "a/b"];
   for (const queue of bad) {
     assert.throws(() => topicsFor(queue), isRefused, queue);
     await assert.rejects(createTopics(never, ["fine", queue]), isRefused, queue);
@@ -55,15 +55,15 @@ test("a name that no topic can have is refused before any call, with the rule", 
 test(
   "a queue that no topic can be named after is refused by every verb, before any call",
   () =>
-    withGroupFixture(broker(), { retryTiersMs }, async (bench) => {
-      const transport = await bench.open();
-      const { bq } = bench.client("{chaos}");
+    withGroupFixture(broker(), { retryTiersMs }, async (group) => {
+      const transport = await group.open();
+      const { bq } = group.client("{chaos}");
       const rule =
         /Cannot use queue '\{chaos\}': the name of a Kafka topic has 1 to 249 characters/;
       await assert.rejects(bq.publish("urn:babel:a:b", {}), rule);
       await assert.rejects(transport.size("{chaos}"), rule);
       await assert.rejects(transport.check("{chaos}"), rule);
-      await assert.rejects(bench.subscribe("{chaos}", { transport }), rule);
+      await assert.rejects(group.subscribe("{chaos}", { transport }), rule);
       const long = "a".repeat(242);
       const body = new TextEncoder().encode(B0);
       await assert.rejects(
@@ -75,7 +75,7 @@ test(
 );
 
 test(
-  "what the broker refuses of createTopics() says what could not be made",
+  "createTopics() names the queue and the broker's reason when it fails",
   () =>
     withGroupFixture(broker(), {}, async ({ fixture }) => {
       const queue = fresh();
@@ -101,22 +101,22 @@ test(
 );
 
 test(
-  "a work topic that deletes by the time of the message is found, and told at the start without tiers",
+  "a work topic that deletes by the time of the message is found, and reported at the start without tiers",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
-      const queue = await bench.queue();
-      const transport = await bench.open();
+    withGroupFixture(broker(), {}, async (group) => {
+      const queue = await group.queue();
+      const transport = await group.open();
       assert.deepEqual(await transport.check(queue), []);
-      await bench.fixture.configure([queue], { "message.timestamp.type": "CreateTime" });
+      await group.fixture.configure([queue], { "message.timestamp.type": "CreateTime" });
       const [found, ...others] = await transport.check(queue);
       assert.deepEqual(others, []);
       assert.equal(found?.code, "createTime");
       assert.match(found.message, /records for 604800000 ms: .* confirmed and deleted/);
-      await bench.subscribe(queue, { transport });
+      await group.subscribe(queue, { transport });
       await eventually(() =>
-        bench.events.some((event) => event.type === "warning" && event.message === found.message)
+        group.events.some((event) => event.type === "warning" && event.message === found.message)
       );
-      await bench.fixture.configure([queue], {
+      await group.fixture.configure([queue], {
         "message.timestamp.type": "CreateTime",
         "retention.ms": "-1",
       });
@@ -176,20 +176,20 @@ test("createTopics() waits until the broker knows of what it made", async () => 
 });
 
 test(
-  "topics that would end a wait early or lose a record are found, and told at the start",
+  "topics that would end a wait early or lose a record are found, and reported at the start",
   () =>
-    withGroupFixture(broker(), { retryTiersMs }, async (bench) => {
-      const queue = await bench.queue();
-      await bench.fixture.configure([retryTopic(queue, 1)], {
+    withGroupFixture(broker(), { retryTiersMs }, async (group) => {
+      const queue = await group.queue();
+      await group.fixture.configure([retryTopic(queue, 1)], {
         "message.timestamp.type": "CreateTime",
         "retention.ms": "30000",
       });
-      const transport = await bench.open();
+      const transport = await group.open();
       const found = await transport.check(queue);
       assert.deepEqual(found.map(({ code }) => code), ["createTime", "retention"]);
-      await bench.subscribe(queue, { transport });
+      await group.subscribe(queue, { transport });
       const warnings = (): string[] =>
-        bench.events.flatMap((event) =>
+        group.events.flatMap((event) =>
           event.type === "warning" && event.code === "topic" ? [event.message] : []
         );
       await eventually(() => warnings().length === 2);
@@ -201,14 +201,14 @@ test(
 test(
   "a topic that is compacted is found, whatever it is for",
   () =>
-    withGroupFixture(broker(), { retryTiersMs }, async (bench) => {
-      const queue = await bench.queue();
+    withGroupFixture(broker(), { retryTiersMs }, async (group) => {
+      const queue = await group.queue();
       const compacted = [queue, `${queue}.dlq`];
-      await bench.fixture.configure(compacted, {
+      await group.fixture.configure(compacted, {
         "cleanup.policy": "compact",
         "message.timestamp.type": "LogAppendTime",
       });
-      const found = await (await bench.open()).check(queue);
+      const found = await (await group.open()).check(queue);
       assert.deepEqual(
         found.map(({ topic, code }) => [topic, code]),
         compacted.map((topic) => [topic, "compact"]),
@@ -220,9 +220,9 @@ test(
 test(
   "size() counts what waits on the tiers as delayed",
   () =>
-    withGroupFixture(broker(), { retryTiersMs }, async (bench) => {
-      const queue = await bench.queue();
-      const transport = await bench.open();
+    withGroupFixture(broker(), { retryTiersMs }, async (group) => {
+      const queue = await group.queue();
+      const transport = await group.open();
       const body = new TextEncoder().encode(B0);
       await transport.publish(queue, [{ body }, { body, delayMs: 1 }, { body, delayMs: 30_000 }]);
       await eventually(async () => {

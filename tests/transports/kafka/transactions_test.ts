@@ -17,8 +17,8 @@ withBoth(
   broker,
   "aborted 1 and 2, committed 3 and 4, aborted 5 and 6, then 7: 3, 4 and 7 are handled",
   { ignore },
-  async (bench, java) => {
-    const queue = await bench.queue(1);
+  async (group, java) => {
+    const queue = await group.queue(1);
     const one = fresh("tx");
     for (const [from, end] of [[1, "abort"], [3, "commit"], [5, "abort"]] as const) {
       await java.begin(one);
@@ -26,22 +26,22 @@ withBoth(
       await java.end(one, end);
     }
     await java.send({ topic: queue, values: [bodyOf(7)] });
-    const worker = collect(bench, queue);
+    const worker = collect(group, queue);
     await eventually(() => worker.numbers.includes(7));
-    await untilCommitted(bench, queue);
+    await untilCommitted(group, queue);
     assert.deepEqual(worker.numbers, [3, 4, 7]);
     // While it works, with nothing behind them.
     await java.begin(one);
     await java.send({ topic: queue, transaction: one, values: bodiesOf(8, 9) });
     await java.end(one, "abort");
-    await untilCommitted(bench, queue);
+    await untilCommitted(group, queue);
     await java.send({ topic: queue, values: [bodyOf(10)] });
     await eventually(() => worker.numbers.includes(10));
     await java.begin(one);
     await java.send({ topic: queue, transaction: one, values: [bodyOf(11)] });
     await java.end(one, "commit");
     await eventually(() => worker.numbers.includes(11));
-    await untilCommitted(bench, queue);
+    await untilCommitted(group, queue);
     await worker.stop();
     assert.deepEqual(worker.numbers, [3, 4, 7, 10, 11]);
   },
@@ -51,8 +51,8 @@ withBoth(
   broker,
   "an aborted transaction that is longer than one fetch",
   { ignore },
-  async (bench, java) => {
-    const queue = await bench.queue(1);
+  async (group, java) => {
+    const queue = await group.queue(1);
     const one = fresh("tx");
     const pad = "x".repeat(100_000);
     await java.begin(one);
@@ -63,9 +63,9 @@ withBoth(
     await java.begin(one);
     await java.send({ topic: queue, transaction: one, values: bodiesOf(41, 60, pad) });
     await java.end(one, "commit");
-    const worker = collect(bench, queue);
+    const worker = collect(group, queue);
     await eventually(() => worker.numbers.length >= 20);
-    await untilCommitted(bench, queue);
+    await untilCommitted(group, queue);
     await worker.stop();
     assert.deepEqual(worker.numbers, numbersOf(41, 60));
   },
@@ -75,8 +75,8 @@ withBoth(
   broker,
   "two producers whose transactions overlap: exactly what was committed is handled",
   { ignore },
-  async (bench, java) => {
-    const queue = await bench.queue(3);
+  async (group, java) => {
+    const queue = await group.queue(3);
     const [good, bad] = [fresh("good"), fresh("bad")];
     const pad = "x".repeat(2_000);
     let n = 0;
@@ -98,9 +98,9 @@ withBoth(
       await java.end(good, "commit");
     }
     await java.end(bad, "abort");
-    const worker = collect(bench, queue);
+    const worker = collect(group, queue);
     await eventually(() => worker.numbers.length >= 100);
-    await untilCommitted(bench, queue);
+    await untilCommitted(group, queue);
     await worker.stop();
     assert.deepEqual(worker.numbers.toSorted((a, b) => a - b), numbersOf(0, 99));
   },
@@ -110,8 +110,8 @@ withBoth(
   broker,
   "several aborted transactions of several producers, begun in one order and ended in another",
   { ignore },
-  async (bench, java) => {
-    const queue = await bench.queue(1);
+  async (group, java) => {
+    const queue = await group.queue(1);
     const [a, b, c] = [fresh("a"), fresh("b"), fresh("c")];
     await java.send({ topic: queue, values: [bodyOf(1)] });
     for (const one of [a, b, c]) await java.begin(one);
@@ -126,9 +126,9 @@ withBoth(
     await java.end(b, "commit");
     await java.end(c, "commit");
     await java.end(a, "abort");
-    const worker = collect(bench, queue);
+    const worker = collect(group, queue);
     await eventually(() => worker.numbers.length >= 5);
-    await untilCommitted(bench, queue);
+    await untilCommitted(group, queue);
     await worker.stop();
     assert.deepEqual(worker.numbers, [1, 2, 3, 4, 5]);
   },
@@ -138,10 +138,10 @@ withBoth(
   broker,
   "an open transaction holds what is behind it up, and no record is missing at its end",
   { ignore },
-  async (bench, java) => {
-    const queue = await bench.queue(2);
+  async (group, java) => {
+    const queue = await group.queue(2);
     const one = fresh("tx");
-    const worker = collect(bench, queue);
+    const worker = collect(group, queue);
     await java.send({ topic: queue, partition: 0, values: [bodyOf(1)] });
     await eventually(() => worker.numbers.includes(1));
     await java.begin(one);
@@ -151,13 +151,13 @@ withBoth(
     await eventually(() => worker.numbers.includes(5));
     // A worker that comes meanwhile begins before the transaction.
     await worker.stop();
-    const next = collect(bench, queue);
+    const next = collect(group, queue);
     await java.send({ topic: queue, partition: 1, values: [bodyOf(6)] });
     await eventually(() => next.numbers.includes(6));
     assert.deepEqual([...worker.numbers, ...next.numbers], [1, 5, 6]);
     await java.end(one, "commit");
     await eventually(() => next.numbers.includes(4));
-    await untilCommitted(bench, queue);
+    await untilCommitted(group, queue);
     await next.stop();
     assert.deepEqual(next.numbers, [6, 2, 3, 4]);
   },

@@ -81,48 +81,48 @@ test("every user and password that a URL can carry logs in, percent-encoded", as
 test(
   "while a record cannot be written its partition waits and the others go on",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
-      const queue = await bench.queue(2);
-      await bench.fixture.configure([`${queue}.dlq`], { "max.message.bytes": "1" });
-      await bench.fixture.write(queue, [
+    withGroupFixture(broker(), {}, async (group) => {
+      const queue = await group.queue(2);
+      await group.fixture.configure([`${queue}.dlq`], { "max.message.bytes": "1" });
+      await group.fixture.write(queue, [
         { value: B2, partition: 0, headers: { "bq-attempts": "2" } },
         { value: B0, partition: 0 },
         { value: B0, partition: 1 },
         { value: B0, partition: 1 },
       ]);
-      const { bq, seen } = bench.client(queue, { deadLetter: true });
+      const { bq, seen } = group.client(queue, { deadLetter: true });
       bq.handle(U, (_, ctx) => {
         if (ctx.attempt === 3) throw new Error("fails");
       });
-      const stop = bench.work(bq);
+      const stop = group.work(bq);
       await seen.waitFor(() =>
         seen.of("writeFailed").length >= 2 && seen.of("handled").length >= 2
       );
       assert.equal(seen.of("handled").length, 2, "nothing behind the record went on");
-      assert.equal(await bench.fixture.committed(bench.groupId, queue), 2n);
-      await bench.fixture.configure([`${queue}.dlq`], { "max.message.bytes": "1048588" });
+      assert.equal(await group.fixture.committed(group.groupId, queue), 2n);
+      await group.fixture.configure([`${queue}.dlq`], { "max.message.bytes": "1048588" });
       await seen.waitFor(() =>
         seen.of("handled").length === 3 && seen.of("deadLettered").length === 1
       );
       await stop();
-      assert.equal(await bench.fixture.committed(bench.groupId, queue), 4n);
+      assert.equal(await group.fixture.committed(group.groupId, queue), 4n);
     }),
   { ignore },
 );
 
 test(
-  "without tiers a failure holds its partition up, is told, and goes on with the next handler",
+  "without tiers a failure holds its partition up, is reported, and goes on with the next handler",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
-      const queue = await bench.queue(1);
-      await bench.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
-      const { bq, seen } = bench.client(queue, { deadLetter: true, maxAttempts: 3 });
+    withGroupFixture(broker(), {}, async (group) => {
+      const queue = await group.queue(1);
+      await group.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
+      const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 3 });
       const attempts: number[] = [];
       bq.handle(U, (_, ctx) => {
         attempts.push(ctx.attempt);
         if (attempts.length <= 2) throw new Error("not yet");
       });
-      const stop = bench.work(bq);
+      const stop = group.work(bq);
       await seen.waitFor(() => seen.of("handled").length === 2);
       await stop();
       // Nothing was written, so nothing was counted. Contract: K15, K25.
@@ -136,9 +136,9 @@ test(
 test(
   "a publish that is too large fails and says so, and the next one is written",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
-      const queue = await bench.queue();
-      const { bq } = bench.client(queue);
+    withGroupFixture(broker(), {}, async (group) => {
+      const queue = await group.queue();
+      const { bq } = group.client(queue);
       const failed = bq.publishRaw(queue, new Uint8Array(2_000_000));
       await assert.rejects(failed, (error) => {
         assert.ok(error instanceof BabelQueueError);
@@ -147,7 +147,7 @@ test(
         return true;
       });
       await bq.publishRaw(queue, bytes(B0));
-      assert.equal((await bench.fixture.read(queue)).length, 1);
+      assert.equal((await group.fixture.read(queue)).length, 1);
     }),
   { ignore },
 );
@@ -155,8 +155,8 @@ test(
 test(
   "a name that no topic can have is refused",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
-      const transport = await bench.open();
+    withGroupFixture(broker(), {}, async (group) => {
+      const transport = await group.open();
       for (const name of ["", "a b", "ü", "a".repeat(250)]) {
         await assert.rejects(transport.publish(name, [{ body: bytes(B0) }]), BabelQueueError);
       }
@@ -169,14 +169,14 @@ test("connections that are cut again and again lose nothing that was confirmed",
   const socketFactory = ({ onConnect }: { onConnect(): void }): unknown =>
     connect({ host: "127.0.0.1", port: proxy.port }, onConnect);
   try {
-    await withGroupFixture(broker(), { clientOptions: { socketFactory } }, async (bench) => {
-      const queue = await bench.queue();
-      const { bq, seen } = bench.client(queue, { deadLetter: true, maxAttempts: 1 });
+    await withGroupFixture(broker(), { clientOptions: { socketFactory } }, async (group) => {
+      const queue = await group.queue();
+      const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 1 });
       const handled = new Set<string>();
       bq.handle(U, (_, ctx) => {
         handled.add(ctx.messageId);
       });
-      const stop = bench.work(bq);
+      const stop = group.work(bq);
       await seen.waitFor("started");
       const confirmed: string[] = [];
       for (let n = 0; n < 200; n++) {

@@ -66,8 +66,8 @@ withBoth(
   broker,
   "a batch that cannot be read holds its partition up until it is deleted or passed over",
   { ignore, timeoutMs: 180_000 },
-  async (bench, java) => {
-    const queue = await bench.queue(FAULTS.length + 1);
+  async (group, java) => {
+    const queue = await group.queue(FAULTS.length + 1);
     // Three records before the batch, three in it, three behind it; the last partition has none.
     for (const [partition, { codec, change, sound }] of FAULTS.entries()) {
       for (const [part, how] of ["none", codec, "none"].entries()) {
@@ -81,21 +81,25 @@ withBoth(
     const sendGood = (n: number): Promise<void> =>
       java.send({ topic: queue, partition: last, values: [bodyOf(n)] });
     await sendGood(1_000);
-    const worker = collect(bench, queue);
-    const told = (): string[] => undecodableOf(worker.seen);
+    const worker = collect(group, queue);
+    const reported = (): string[] => undecodableOf(worker.seen);
     const before = FAULTS.flatMap((_, partition) =>
       numbersOf(100 * partition, 100 * partition + 2)
     );
-    await eventually(() => worker.numbers.length === before.length + 1 && told().length === last);
+    await eventually(() =>
+      worker.numbers.length === before.length + 1 && reported().length === last
+    );
     assert.deepEqual(worker.numbers.toSorted((a, b) => a - b), [...before, 1_000]);
     for (const [partition, { said }] of FAULTS.entries()) {
-      const message = told().find((text) => text.includes(`partition ${partition} of '${queue}'`));
+      const message = reported().find((text) =>
+        text.includes(`partition ${partition} of '${queue}'`)
+      );
       assert.match(
         message ?? "",
         /^Cannot read offset 3 .*, in a batch up to offset 5: /,
       );
       assert.match(message ?? "", said);
-      assert.match(message ?? "", new RegExp(`'${bench.groupId}' .* to 6 `));
+      assert.match(message ?? "", new RegExp(`'${group.groupId}' .* to 6 `));
     }
 
     // The others go on, and a running worker finds out that the batch was deleted.
@@ -105,16 +109,16 @@ withBoth(
     await eventually(() => worker.numbers.includes(8), { timeoutMs: 60_000 });
     await sendGood(1_002);
     await eventually(() => worker.numbers.includes(1_002));
-    assert.equal(told().length, last, "each was told once");
+    assert.equal(reported().length, last, "each was reported once");
     assert.deepEqual(worker.seen.of("receiveFailed"), []);
     assert.deepEqual(worker.seen.of("disconnected"), []);
     await worker.stop();
 
     // An operator moves the others past it.
     const moved = numbersOf(1, last - 1);
-    for (const partition of moved) await java.reset(bench.groupId, { topic: queue, partition }, 6);
-    const next = collect(bench, queue);
-    await untilCommitted(bench, queue);
+    for (const partition of moved) await java.reset(group.groupId, { topic: queue, partition }, 6);
+    const next = collect(group, queue);
+    await untilCommitted(group, queue);
     await next.stop();
     const behind = moved.flatMap((partition) =>
       numbersOf(100 * partition + 6, 100 * partition + 8)

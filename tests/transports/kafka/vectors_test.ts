@@ -27,14 +27,14 @@ const NOW = 1_760_000_001_000;
 function vector(
   name: string,
   tiersMs: readonly number[],
-  work: (bench: GroupFixture) => Promise<void>,
+  work: (group: GroupFixture) => Promise<void>,
 ): void {
   test(name, () => withGroupFixture(broker(), { retryTiersMs: tiersMs }, work), { ignore });
 }
 
 /** A worker that fails whatever it knows takes one record. */
-async function workOn(bench: GroupFixture, queue: string, options: object): Promise<string[]> {
-  const { bq, seen } = bench.client(queue, options);
+async function workOn(group: GroupFixture, queue: string, options: object): Promise<string[]> {
+  const { bq, seen } = group.client(queue, options);
   bq.handle(U, () => {
     throw new Error("fails");
   });
@@ -81,13 +81,13 @@ test("without tiers neither a delay nor a retry has one, and the error says so",
   assert.throws(() => retryTier([], 0), unsupported);
 });
 
-vector("V704 bq-delay is the delay that was asked for", TIERS, async (bench) => {
-  const queue = await bench.queue();
-  const transport = await bench.open();
+vector("V704 bq-delay is the delay that was asked for", TIERS, async (group) => {
+  const queue = await group.queue();
+  const transport = await group.open();
   const body = new TextEncoder().encode(B0);
   await transport.publish(queue, [{ body, delayMs: 1 }, { body, delayMs: 5_001 }]);
   for (const [tier, delay] of [[1, "1"], [2, "5001"]] as const) {
-    const [written] = await bench.fixture.read(retryTopic(queue, tier));
+    const [written] = await group.fixture.read(retryTopic(queue, tier));
     const headers = new Map(headersOf(written!));
     assert.deepEqual([headers.get("bq-delay"), headers.get("bq-original-topic")], [delay, queue]);
     assert.equal(fieldText(written!.value), B0);
@@ -95,11 +95,11 @@ vector("V704 bq-delay is the delay that was asked for", TIERS, async (bench) => 
   await assert.rejects(transport.publish(queue, [{ body, delayMs: 1_800_001 }]), BabelQueueError);
 });
 
-vector("V706 a second failure takes the second tier", TIERS, async (bench) => {
-  const queue = await bench.queue();
-  await bench.fixture.write(queue, [{ value: B0, headers: { "bq-attempts": "1" } }]);
-  await workOn(bench, queue, { deadLetter: true });
-  const [written] = await bench.fixture.read(retryTopic(queue, 2));
+vector("V706 a second failure takes the second tier", TIERS, async (group) => {
+  const queue = await group.queue();
+  await group.fixture.write(queue, [{ value: B0, headers: { "bq-attempts": "1" } }]);
+  await workOn(group, queue, { deadLetter: true });
+  const [written] = await group.fixture.read(retryTopic(queue, 2));
   const headers = new Map(headersOf(written!));
   assert.deepEqual([headers.get("bq-attempts"), headers.get("bq-delay")], ["2", "30000"]);
   assert.equal(fieldText(written!.value), B2);
@@ -137,12 +137,12 @@ test("V708 what is forwarded keeps its bytes, its key and every header but two",
 vector(
   "V712 a record at its cap is dead-lettered with its key, then committed",
   TIERS,
-  async (bench) => {
+  async (group) => {
     for (const key of [null, "", "k"]) {
-      const queue = await bench.queue();
-      await bench.fixture.write(queue, [{ value: B2, key, headers: { "bq-attempts": "2" } }]);
-      await workOn(bench, queue, { deadLetter: true });
-      const [written] = await bench.fixture.read(`${queue}.dlq`);
+      const queue = await group.queue();
+      await group.fixture.write(queue, [{ value: B2, key, headers: { "bq-attempts": "2" } }]);
+      await workOn(group, queue, { deadLetter: true });
+      const [written] = await group.fixture.read(`${queue}.dlq`);
       assert.equal(written!.key === null ? null : fieldText(written!.key), key);
       const { attempts, dead_letter } = JSON.parse(fieldText(written!.value));
       assert.deepEqual([attempts, dead_letter.attempts, dead_letter.reason], [3, 3, "failed"]);
@@ -152,108 +152,116 @@ vector(
         "3",
         queue,
       ]);
-      assert.equal(await bench.fixture.committed(bench.groupId, queue), 1n);
+      assert.equal(await group.fixture.committed(group.groupId, queue), 1n);
     }
   },
 );
 
-vector("V712 without dead-lettering it is committed, and that is told", TIERS, async (bench) => {
-  const queue = await bench.queue();
-  await bench.fixture.write(queue, [{ value: B2, headers: { "bq-attempts": "2" } }]);
-  assert.ok((await workOn(bench, queue, { deadLetter: false })).includes("dropped"));
-  assert.equal(await bench.fixture.committed(bench.groupId, queue), 1n);
-  assert.deepEqual(await bench.fixture.read(`${queue}.dlq`), []);
-});
+vector(
+  "V712 without dead-lettering it is committed, and that is reported",
+  TIERS,
+  async (group) => {
+    const queue = await group.queue();
+    await group.fixture.write(queue, [{ value: B2, headers: { "bq-attempts": "2" } }]);
+    assert.ok((await workOn(group, queue, { deadLetter: false })).includes("dropped"));
+    assert.equal(await group.fixture.committed(group.groupId, queue), 1n);
+    assert.deepEqual(await group.fixture.read(`${queue}.dlq`), []);
+  },
+);
 
 vector(
   "V714 poison is recorded with its key, dropped, or retried as it is",
   TIERS,
-  async (bench) => {
+  async (group) => {
     const poison = { value: '{"x":1}', key: "k" };
-    const recorded = await bench.queue();
-    await bench.fixture.write(recorded, [poison]);
-    await workOn(bench, recorded, { deadLetter: true });
-    const [record] = await bench.fixture.read(`${recorded}.dlq`);
+    const recorded = await group.queue();
+    await group.fixture.write(recorded, [poison]);
+    await workOn(group, recorded, { deadLetter: true });
+    const [record] = await group.fixture.read(`${recorded}.dlq`);
     assert.equal(fieldText(record!.key), "k");
     assert.match(fieldText(record!.value), /^\{"x":1,"dead_letter":\{"reason":"poison",/);
 
-    const deleted = await bench.queue();
-    await bench.fixture.write(deleted, [poison]);
-    await workOn(bench, deleted, { deadLetter: true, onUnknownUrn: "delete" });
-    assert.deepEqual(await bench.fixture.read(`${deleted}.dlq`), []);
+    const deleted = await group.queue();
+    await group.fixture.write(deleted, [poison]);
+    await workOn(group, deleted, { deadLetter: true, onUnknownUrn: "delete" });
+    assert.deepEqual(await group.fixture.read(`${deleted}.dlq`), []);
 
-    const retried = await bench.queue();
-    await bench.fixture.write(retried, [poison]);
-    await workOn(bench, retried, { deadLetter: false });
-    const [copy] = await bench.fixture.read(retryTopic(retried, 1));
+    const retried = await group.queue();
+    await group.fixture.write(retried, [poison]);
+    await workOn(group, retried, { deadLetter: false });
+    const [copy] = await group.fixture.read(retryTopic(retried, 1));
     assert.deepEqual([fieldText(copy!.value), fieldText(copy!.key)], ['{"x":1}', "k"]);
     assert.equal(new Map(headersOf(copy!)).get("bq-attempts"), "1");
     for (const queue of [recorded, deleted, retried]) {
-      assert.equal(await bench.fixture.committed(bench.groupId, queue), 1n);
+      assert.equal(await group.fixture.committed(group.groupId, queue), 1n);
     }
   },
 );
 
-vector("V714 poison without dead-lettering and tiers is committed and told", [], async (bench) => {
-  const queue = await bench.queue();
-  await bench.fixture.write(queue, [{ value: '{"x":1}' }]);
-  assert.ok((await workOn(bench, queue, { deadLetter: false })).includes("dropped"));
-  assert.equal(await bench.fixture.committed(bench.groupId, queue), 1n);
-});
+vector(
+  "V714 poison without dead-lettering and tiers is committed and reported",
+  [],
+  async (group) => {
+    const queue = await group.queue();
+    await group.fixture.write(queue, [{ value: '{"x":1}' }]);
+    assert.ok((await workOn(group, queue, { deadLetter: false })).includes("dropped"));
+    assert.equal(await group.fixture.committed(group.groupId, queue), 1n);
+  },
+);
 
-vector("V715 a gated record goes as it is, or is committed and told", TIERS, async (bench) => {
+vector("V715 a gated record goes as it is, or is committed and reported", TIERS, async (group) => {
   const gated = { value: "not json", key: "k", headers: { "bq-schema-version": "2" } };
-  const on = await bench.queue();
-  await bench.fixture.write(on, [gated]);
-  await workOn(bench, on, { deadLetter: true });
-  const [record] = await bench.fixture.read(`${on}.dlq`);
+  const on = await group.queue();
+  await group.fixture.write(on, [gated]);
+  await workOn(group, on, { deadLetter: true });
+  const [record] = await group.fixture.read(`${on}.dlq`);
   assert.deepEqual([fieldText(record!.value), fieldText(record!.key)], ["not json", "k"]);
   assert.deepEqual(headersOf(record!), [["bq-schema-version", "2"]]);
 
-  const off = await bench.queue();
-  await bench.fixture.write(off, [gated]);
-  assert.ok((await workOn(bench, off, { deadLetter: false })).includes("dropped"));
-  assert.deepEqual(await bench.fixture.read(`${off}.dlq`), []);
+  const off = await group.queue();
+  await group.fixture.write(off, [gated]);
+  assert.ok((await workOn(group, off, { deadLetter: false })).includes("dropped"));
+  assert.deepEqual(await group.fixture.read(`${off}.dlq`), []);
   for (const queue of [on, off]) {
-    assert.equal(await bench.fixture.committed(bench.groupId, queue), 1n);
+    assert.equal(await group.fixture.committed(group.groupId, queue), 1n);
   }
 });
 
 vector(
   "V715 a record that cannot be written leaves the original uncommitted",
   TIERS,
-  async (bench) => {
-    const queue = await bench.queue();
-    await bench.fixture.configure([`${queue}.dlq`], { "max.message.bytes": "1" });
-    await bench.fixture.write(queue, [{ value: "x", headers: { "bq-schema-version": "2" } }]);
-    assert.ok((await workOn(bench, queue, { deadLetter: true })).includes("writeFailed"));
-    assert.equal(await bench.fixture.committed(bench.groupId, queue), 0n);
-    await bench.fixture.configure([`${queue}.dlq`], { "max.message.bytes": "1048588" });
-    assert.ok((await workOn(bench, queue, { deadLetter: true })).includes("deadLettered"));
+  async (group) => {
+    const queue = await group.queue();
+    await group.fixture.configure([`${queue}.dlq`], { "max.message.bytes": "1" });
+    await group.fixture.write(queue, [{ value: "x", headers: { "bq-schema-version": "2" } }]);
+    assert.ok((await workOn(group, queue, { deadLetter: true })).includes("writeFailed"));
+    assert.equal(await group.fixture.committed(group.groupId, queue), 0n);
+    await group.fixture.configure([`${queue}.dlq`], { "max.message.bytes": "1048588" });
+    assert.ok((await workOn(group, queue, { deadLetter: true })).includes("deadLettered"));
   },
 );
 
-vector("V716 the first of two headers of a name counts", TIERS, async (bench) => {
-  const queue = await bench.queue();
-  await bench.fixture.write(queue, [{ value: B0, headers: { "bq-attempts": ["1", "2"] } }]);
-  const delivery = await bench.one(await bench.subscribe(queue));
+vector("V716 the first of two headers of a name counts", TIERS, async (group) => {
+  const queue = await group.queue();
+  await group.fixture.write(queue, [{ value: B0, headers: { "bq-attempts": ["1", "2"] } }]);
+  const delivery = await group.one(await group.subscribe(queue));
   assert.deepEqual(delivery.counting, { replaces: 1 });
 });
 
 vector(
   "V719 a restored record is the one that was taken, with a time of its own",
   TIERS,
-  async (bench) => {
-    const queue = await bench.queue();
+  async (group) => {
+    const queue = await group.queue();
     const headers = { "bq-job": U, "x-a": ["1", "2"], "bq-delay": "7" };
-    await bench.fixture.write(queue, [{ value: "not json", key: "", headers, timestamp: 1 }]);
-    const transport = await bench.open();
-    const subscription = await bench.subscribe(queue, { transport });
-    const delivery = await bench.one(subscription);
+    await group.fixture.write(queue, [{ value: "not json", key: "", headers, timestamp: 1 }]);
+    const transport = await group.open();
+    const subscription = await group.subscribe(queue, { transport });
+    const delivery = await group.one(subscription);
     const back = { body: delivery.body, from: delivery, verbatim: true } as const;
     await transport.publish(queue, [back]);
     await settleOne(subscription, delivery, { kind: "ack" });
-    const [first, second] = await bench.fixture.read(queue);
+    const [first, second] = await group.fixture.read(queue);
     assert.deepEqual([second!.value, second!.key], [first!.value, first!.key]);
     assert.deepEqual(headersOf(second!), headersOf(first!));
   },

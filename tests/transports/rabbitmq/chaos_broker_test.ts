@@ -90,8 +90,8 @@ test(
       await client.publish(URN, { n: 0 });
       scenario.expect(0);
       await new Promise((resolve) => setTimeout(resolve, WRITTEN_DOWN_MS));
-      const publishing = Promise.all(Array.from({ length: 8 }, async (_, lane) => {
-        for (let n = lane + 1; going; n += 8) {
+      const publishing = Promise.all(Array.from({ length: 8 }, async (_, offset) => {
+        for (let n = offset + 1; going; n += 8) {
           try {
             await client.publish(URN, { n }, { timeoutMs: 30_000 });
             confirmed.push(n);

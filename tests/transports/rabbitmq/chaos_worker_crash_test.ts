@@ -1,5 +1,5 @@
 /**
- * Workers on RabbitMQ that are killed at every stage of a message: nothing is lost.
+ * Workers on RabbitMQ that are killed at every step of a message: nothing is lost.
  *
  * @module
  */

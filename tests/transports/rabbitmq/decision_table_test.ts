@@ -184,9 +184,9 @@ async function unwritten(
   await admin.put(queue, body, { headers });
   await bq.consume({ maxMessages: 1 });
   await bq.close();
-  const told = seen.of("writeFailed").map(({ error }) => error.message);
-  assert.equal(told.length, 1, seen.events.map(({ type }) => type).join(" "));
-  assert.match(told[0]!, /the broker refused it/);
+  const reported = seen.of("writeFailed").map(({ error }) => error.message);
+  assert.equal(reported.length, 1, seen.events.map(({ type }) => type).join(" "));
+  assert.match(reported[0]!, /the broker refused it/);
   for (const event of ["retried", "released", "dropped", "deadLettered", "expired"] as const) {
     assert.equal(seen.of(event).length, 0, event);
   }
@@ -196,7 +196,7 @@ async function unwritten(
 }
 
 test(
-  "a retry copy that its queue refuses leaves the message where it is, and that is told",
+  "a retry copy that its queue refuses leaves the message where it is, and that is reported",
   () =>
     withFixture(broker(), async (fixture) => {
       const { admin, queue } = fixture;
@@ -239,7 +239,7 @@ for (
 }
 
 test(
-  "a dead-letter write that fails: held, told, and written when it can be; the handler runs once",
+  "a dead-letter write that fails is reported, and written when it can be; the handler runs once",
   () =>
     withFixture(broker(), async ({ client, admin, queue }) => {
       const { bq, seen } = client({ deadLetter: true, maxAttempts: 1 });
@@ -253,7 +253,7 @@ test(
       const stop = new AbortController();
       const run = bq.run({ signal: stop.signal });
       await seen.waitFor(() => seen.of("writeFailed").length >= 2);
-      assert.equal(await admin.count(queue), 0, "it stays in hand");
+      assert.equal(await admin.count(queue), 0, "it stays unsettled");
       assert.match(seen.of("writeFailed")[0]!.error.message, /refused/);
       assert.equal(seen.of("deadLettered").length, 0);
       await admin.delete(`${queue}.dlq`);

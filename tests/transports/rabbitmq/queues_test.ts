@@ -52,7 +52,7 @@ for (
   });
 }
 
-it("a declaration with arguments is made, also for dead letters and delays as far as it fits", async (fixture) => {
+it("a declaration with arguments is made, also for dead-letter records and delays as far as it fits", async (fixture) => {
   const { client, admin, queue } = fixture;
   const given = { ...QUORUM, "x-max-length": 10 };
   const { bq, seen } = client(

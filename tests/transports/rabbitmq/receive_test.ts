@@ -78,11 +78,13 @@ it("when receiving stops the window is returned, and deliveries in flight can st
 it("a worker that delays a whole window locally and asks for more gets more", async (fixture) => {
   const transport = await fill(fixture, 40);
   const { subscription } = await subscribe(transport, fixture.queue, 3);
-  const held: Delivery[] = [];
-  while (held.length < 20) held.push(...await subscription.receive(20 - held.length, 5_000));
+  const unsettled: Delivery[] = [];
+  while (unsettled.length < 20) {
+    unsettled.push(...await subscription.receive(20 - unsettled.length, 5_000));
+  }
   // And no more than a window is buffered.
   assert.ok((await fixture.admin.count(fixture.queue))! >= 20 - 2 * 3);
-  for (const delivery of held) await settleOne(subscription, delivery, { kind: "ack" });
+  for (const delivery of unsettled) await settleOne(subscription, delivery, { kind: "ack" });
   const [next] = await subscription.receive(1, 5_000);
   await settleOne(subscription, next!, { kind: "ack" });
   await eventually(async () => {

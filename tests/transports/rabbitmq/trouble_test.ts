@@ -294,7 +294,7 @@ it("a ready connection serves, stays open, and its loss is fatal", async (fixtur
   await second.seen.waitFor("started");
   await eventually(() => second.bq.health().queues[0]?.state === "working");
   await connection.close();
-  await assert.rejects(run, /connection that was given.*'recovery: true' comes back/);
+  await assert.rejects(run, /connection that was given.*'recovery: true' reconnects/);
   const third = working(fixture, fixture.transport({ client: connection }));
   await assert.rejects(third.bq.connect(), /connection that was given/);
 });

@@ -67,7 +67,7 @@ const COUNT_AT = 4;
  * UTF-8: of that it has the bytes.
  *
  * @param bytes The message.
- * @returns What was found; undefined when the client has to decode it.
+ * @returns The parts; undefined when the client has to decode it.
  */
 export function skim(bytes: Buffer): Skimmed | undefined {
   let deliveryCount: number | undefined = 0;

@@ -196,7 +196,7 @@ class Sockets {
   }
 }
 
-/** The client only clears up behind an error. */
+/** kafkajs cleans up a socket only after an error. */
 function closed(): Error {
   return new Error("the client is closed");
 }

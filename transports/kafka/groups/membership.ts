@@ -33,9 +33,9 @@ const START_TIMEOUT_MS = 1_000;
 export interface MembershipSetup extends Omit<ReceivedRecordsEvents, "passed"> {
   /** The task, for errors: `receive from 'orders'`. */
   readonly doing: string;
-  /** True when a partition may be read on while somebody works on a record of it. */
+  /** True when a partition may be read on while one of its records is in flight. */
   readonly ahead: boolean;
-  /** Time. */
+  /** The clock. */
   readonly clock: Clock;
   /** Records have arrived; called before `take` returns any of them. */
   received?(records: readonly IncomingRecord[]): void;
@@ -71,7 +71,7 @@ export class Membership {
   #starting: Promise<void> | undefined;
   #failure: Error | undefined;
 
-  /** @param setup What it works with. */
+  /** @param setup Its options and collaborators. */
   constructor(setup: MembershipSetup) {
     this.#setup = setup;
     const passed = (received: ReceivedBatch, offset: bigint): void => {
@@ -119,8 +119,8 @@ export class Membership {
   /**
    * Commits the offset behind settled records. Contract: K10, K61.
    *
-   * @param received What is done with.
-   * @param count How many of its records, from the oldest.
+   * @param received The settled records.
+   * @param count Number of its records, from the oldest.
    * @returns `"expired"` when the partition is not this member's any more: nothing was committed.
    */
   commit(

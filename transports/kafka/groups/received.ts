@@ -8,13 +8,13 @@
 import { keyOf } from "../partitions.ts";
 import type { IncomingRecord, PartitionOffset, TopicPartition } from "../client.ts";
 
-/** Records of one partition that somebody works on; they are next to each other. */
+/** Records of one partition in flight; they are next to each other. */
 export interface ReceivedBatch {
   /** Where they came from. */
   readonly partition: TopicPartition;
   /** The records, oldest first; none where there is nothing but what is passed over. */
   readonly records: readonly IncomingRecord[];
-  /** True when the partition is somebody else's by now. */
+  /** True when the partition belongs to another member. */
   readonly lost: boolean;
 }
 
@@ -42,9 +42,9 @@ interface PartitionState extends TopicPartition {
 
 /** The callbacks of received records. */
 export interface ReceivedRecordsEvents {
-  /** A partition has a record to hand out. */
+  /** A partition has a record to deliver. */
   available(): void;
-  /** Records that somebody works on went to another member. */
+  /** Records in flight went to another member. */
   lost(received: ReceivedBatch, cause: Error): void;
   /** All that is left before where a partition goes on is nothing to be handled, and can be committed. */
   passed(passed: ReceivedBatch, offset: bigint): void;
@@ -62,8 +62,8 @@ export class ReceivedRecords {
   #closed = false;
 
   /**
-   * @param events What it tells.
-   * @param ahead Whether a partition may be read on while somebody works on a record of it.
+   * @param events Its callbacks.
+   * @param ahead True when a partition may be read on while one of its records is in flight.
    */
   constructor(events: ReceivedRecordsEvents, ahead: boolean) {
     this.#events = events;
@@ -83,7 +83,7 @@ export class ReceivedRecords {
     );
   }
 
-  /** Returns true when somebody works on a record. */
+  /** Returns true when a record is in flight. */
   works({ topic, partition, offset }: PartitionOffset): boolean {
     const received = this.#partitions.get(keyOf({ topic, partition }))?.received;
     return received !== undefined && received.records.some((record) => record.offset === offset);
@@ -117,7 +117,7 @@ export class ReceivedRecords {
     return goOn;
   }
 
-  /** Takes records in; gives a promise when the partition is to be paused until it resolves. */
+  /** Adds fetched records; returns a promise when the partition is to be paused until it resolves. */
   records(
     place: TopicPartition,
     records: readonly IncomingRecord[],
@@ -181,7 +181,7 @@ export class ReceivedRecords {
     return state.settled = passing ? position : next;
   }
 
-  /** Done with: the partition goes on behind it. */
+  /** Marks records as settled, so that their partition continues. */
   done(received: ReceivedBatch): void {
     this.#release(received, []);
   }
@@ -191,7 +191,7 @@ export class ReceivedRecords {
     this.#release(received, received.records);
   }
 
-  /** True when records wait, be it behind one that somebody works on. */
+  /** True when records wait, be it behind one in flight. */
   get holds(): boolean {
     for (const { waiting } of this.#partitions.values()) if (waiting.length > 0) return true;
     return false;
@@ -214,7 +214,7 @@ export class ReceivedRecords {
     this.#hasJoined();
   }
 
-  /** Takes nothing in any more, and forgets what waits. What somebody works on can still be settled. */
+  /** Stops receiving and forgets the waiting records. Records in flight can still be settled. */
   close(): void {
     this.#closed = true;
     for (const state of this.#partitions.values()) state.waiting.length = 0;

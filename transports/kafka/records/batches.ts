@@ -63,7 +63,7 @@ const MAGIC = 16;
 const CRC = 17;
 const ATTRIBUTES = 21;
 const LAST_DELTA = 23;
-const FIRST_TIMESTAMP = 27;
+const BASE_TIMESTAMP = 27;
 const MAX_TIMESTAMP = 35;
 const PRODUCER = 43;
 const COUNT = 57;
@@ -78,11 +78,11 @@ const CONTROL = 0b10_0000;
 const ABORT = 0;
 
 /**
- * Reads what came.
+ * Reads fetched batches.
  *
  * @param from The partition, and from where on records are wanted.
- * @param raw What came.
- * @param codecs What decompresses.
+ * @param raw The fetched bytes.
+ * @param codecs The codecs.
  * @param known A batch that could not be read before: it is not decompressed again, since what fails
  * there leaves memory behind.
  */
@@ -170,7 +170,7 @@ function recordsOf(
 ): IncomingRecord[] {
   const attributes = batch.readInt16BE(ATTRIBUTES);
   const first = batch.readBigInt64BE(0);
-  const firstMs = Number(batch.readBigInt64BE(FIRST_TIMESTAMP));
+  const firstMs = Number(batch.readBigInt64BE(BASE_TIMESTAMP));
   const brokerMs = (attributes & LOG_APPEND_TIME) === 0
     ? undefined
     : Number(batch.readBigInt64BE(MAX_TIMESTAMP));
@@ -269,8 +269,8 @@ export class BatchReader {
   readonly #faults: Map<string, BatchFault> = new Map();
 
   /**
-   * @param setup Whom to tell.
-   * @param codecs What decompresses.
+   * @param setup The group and its callbacks.
+   * @param codecs The codecs.
    */
   constructor(setup: Pick<ConsumerSetup, "groupId" | "events">, codecs: Codecs) {
     this.#setup = setup;
@@ -278,9 +278,9 @@ export class BatchReader {
   }
 
   /**
-   * Reads what came of a partition.
+   * Reads the fetched batches of a partition.
    *
-   * @returns It; `blocked` when the first batch of it cannot be read, so that fetching again is of no use
+   * @returns The records; `blocked` when the first batch of it cannot be read, so that fetching again is of no use
    * for now.
    */
   read(from: PartitionOffset, raw: RawRecords): FetchedRecords & { readonly blocked: boolean } {

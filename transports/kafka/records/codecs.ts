@@ -71,7 +71,7 @@ function zstd(): Pick<typeof zlib, "zstdCompressSync" | "zstdDecompressSync"> {
   throw new Error("this platform has no zstd: Node has it from 22.15 on");
 }
 
-/** The package's own errors are those of its machine, and say nothing. */
+/** Names the codec in an error, because a WebAssembly error gives no reason. */
 function named(name: string, decompress: (data: Buffer) => Buffer): (data: Buffer) => Buffer {
   return (data) => {
     try {

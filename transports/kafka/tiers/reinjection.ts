@@ -62,7 +62,7 @@ export class Reinjection {
   #signal: AbortSignal = new AbortController().signal;
   #wake: () => void = () => {};
 
-  /** @param setup What it works with. */
+  /** @param setup Its options and collaborators. */
   constructor(setup: ReinjectionSetup) {
     this.#setup = setup;
     const { broker, queues, connection, context: { clock } } = setup;
@@ -134,7 +134,7 @@ export class Reinjection {
     }
   }
 
-  /** Lets what is under way end, as long as that does not take for ever. */
+  /** Drains the pending writes and leaves the group, within a time-out. */
   async #end(): Promise<void> {
     const end = async (): Promise<void> => {
       await Promise.all([...this.#working]);

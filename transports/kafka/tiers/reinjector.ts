@@ -89,7 +89,7 @@ export class RetryReinjector {
   /**
    * Checks the options; connects to nothing yet.
    *
-   * @param options Where, and which queues.
+   * @param options Brokers, tiers and queues.
    * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
    */
   constructor(options: ReinjectorOptions) {

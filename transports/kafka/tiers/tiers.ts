@@ -56,7 +56,7 @@ export function retryTopic(workTopic: string, tier: number): string {
 /**
  * Name of a queue's topic. Contract: K3.
  *
- * @param prefix What stands before the name of every queue.
+ * @param prefix Text before the name of every queue.
  * @param queue Name of the queue.
  * @throws {BabelQueueError} `invalid_option` when no topic can have that name.
  */

@@ -28,17 +28,17 @@ export const checkKafkaProjection: CaseCheck = async ({ value }, suite, servers)
   const body = suite.read(text(value, "envelope_file"));
   const port = await servers?.kafka?.();
   if (port === undefined) throw new AbsentServer("without a Kafka broker");
-  await withGroupFixture({ port }, {}, async (bench) => {
-    const queue = await bench.queue();
+  await withGroupFixture({ port }, {}, async (group) => {
+    const queue = await group.queue();
     // The timestamp is the record's own only where the broker does not write it.
-    await bench.fixture.configure([queue], {
+    await group.fixture.configure([queue], {
       "message.timestamp.type": "CreateTime",
       "retention.ms": "-1",
     });
-    const transport = await bench.open();
+    const transport = await group.open();
     const [outcome] = await transport.publish(queue, [{ body }]);
     assert.equal(outcome?.status, "confirmed");
-    const [written] = await bench.fixture.read(queue);
+    const [written] = await group.fixture.read(queue);
     assert.equal(textOf(written!.value), textOf(body), "the value");
     assert.equal(written!.key, null, "the key");
     assert.deepEqual(Object.fromEntries(headersOf(written!)), { ...record(value, "headers") });
@@ -132,10 +132,10 @@ export const checkKafkaRetry: CaseCheck = async (item, suite, servers) => {
   const { tiersMs } = placeOf(value);
   const attempts = attemptsOf(value);
   const body = reemit(suite.read("fixtures/order-created.json"), { attempts });
-  await withGroupFixture({ port }, { retryTiersMs: tiersMs }, async (bench) => {
-    const queue = await bench.queue();
-    await bench.fixture.write(queue, [{ value: body, headers: { "bq-attempts": `${attempts}` } }]);
-    const { bq } = bench.client(queue, { deadLetter: true, maxAttempts: 100 });
+  await withGroupFixture({ port }, { retryTiersMs: tiersMs }, async (group) => {
+    const queue = await group.queue();
+    await group.fixture.write(queue, [{ value: body, headers: { "bq-attempts": `${attempts}` } }]);
+    const { bq } = group.client(queue, { deadLetter: true, maxAttempts: 100 });
     bq.handle(JSON.parse(textOf(body)).job, () => {
       throw new Error("fails");
     });
@@ -144,13 +144,13 @@ export const checkKafkaRetry: CaseCheck = async (item, suite, servers) => {
     const expected = member(value, "expect");
     if (expected === "reject") {
       const settlement = { kind: "retry", body, attempts: attempts + 1, delayMs: 0 } as const;
-      const subscription = await bench.subscribe(queue);
-      const delivery = await bench.one(subscription);
+      const subscription = await group.subscribe(queue);
+      const delivery = await group.one(subscription);
       await assert.rejects(settleOne(subscription, delivery, settlement), BabelQueueError);
-      return assert.equal(await bench.fixture.committed(bench.groupId, queue), 0n, "the commits");
+      return assert.equal(await group.fixture.committed(group.groupId, queue), 0n, "the commits");
     }
     assert.ok(isRecord(expected));
-    const [written] = await bench.fixture.read(retryTopic(queue, number(expected, "n")));
+    const [written] = await group.fixture.read(retryTopic(queue, number(expected, "n")));
     assert.ok(written !== undefined, "nothing is on the tier's topic");
     assertBody(written, expected, queue);
   });

@@ -20,7 +20,7 @@ import org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory;
  * receive is one line of {@code name=base64} words, the answer to a send is {@code sent}.
  */
 public final class JmsPeer {
-  private static final long PATIENCE_MS = 20_000;
+  private static final long RECEIVE_TIMEOUT_MS = 20_000;
 
   public static void main(String[] args) throws Exception {
     BufferedReader in =
@@ -49,7 +49,7 @@ public final class JmsPeer {
 
   private static String receive(JMSContext context, String queue) throws Exception {
     try (JMSConsumer consumer = context.createConsumer(context.createQueue(queue))) {
-      Message message = consumer.receive(PATIENCE_MS);
+      Message message = consumer.receive(RECEIVE_TIMEOUT_MS);
       if (message == null) return "nothing";
       Map<String, String> seen = new TreeMap<>();
       seen.put("class", message instanceof TextMessage ? "TextMessage" : message.getClass().getName());

@@ -32,9 +32,9 @@ export class AdminPool {
   #closed = false;
 
   /**
-   * @param kafka What makes clients.
-   * @param clock Time.
-   * @param retry How they ask again.
+   * @param kafka The `Kafka`.
+   * @param clock The clock.
+   * @param retry Their retry options.
    */
   constructor(
     kafka: KafkajsLike,
@@ -46,7 +46,7 @@ export class AdminPool {
     this.#retry = retry;
   }
 
-  /** Asks. */
+  /** Sends a request on an idle admin client, or on a new one. */
   ask<T>(question: (admin: KafkajsAdmin) => Promise<T>): Promise<T> {
     const idle = this.#idle;
     this.#idle = undefined;
@@ -64,8 +64,8 @@ export class AdminPool {
   /**
    * Accepts requests again.
    *
-   * @param kafka What makes clients from now on.
-   * @param retry How they ask again.
+   * @param kafka The `Kafka` for new clients.
+   * @param retry Their retry options.
    */
   open(kafka: KafkajsLike = this.#kafka, retry: Record<string, unknown> = this.#retry): void {
     this.#closed = false;

@@ -53,7 +53,7 @@ export interface KafkajsOptions {
  * transport. A header without a value is written as an empty one, because the client cannot write it.
  *
  * @param kafka The `Kafka`.
- * @param options How it writes.
+ * @param options Options of its producer.
  * @returns The surface that the transport uses.
  */
 export function kafkajsClient(kafka: KafkajsLike, options: KafkajsOptions = {}): KafkaClient {

@@ -147,7 +147,7 @@ export function clusterMaker(kafka: KafkajsLike): MakeCluster | undefined {
  * A `Kafka` whose clusters ask for their own topics alone and work on where partitions have no leader.
  *
  * @param kafka The `Kafka`; it is not changed.
- * @param hooks What is done with its clusters.
+ * @param hooks Hooks on its clusters.
  */
 export function withClusters(kafka: KafkajsLike, hooks: ClusterHooks): KafkajsLike {
   const key = makerOf(kafka);
@@ -295,7 +295,7 @@ interface RetryOptions {
   readonly retries: number;
 }
 
-/** Some ten seconds. */
+/** About ten seconds in total. */
 const RETRY: RetryOptions = {
   initialRetryTime: 300,
   maxRetryTime: 1_000,
@@ -303,7 +303,7 @@ const RETRY: RetryOptions = {
   factor: 0.2,
   retries: 11,
 };
-/** Errors of the program itself, which are met again. */
+/** Programming errors, which a retry does not mend. */
 const OF_THE_PROGRAM: ReadonlySet<string> = new Set([
   "RangeError",
   "ReferenceError",
@@ -324,7 +324,7 @@ export class Session {
   /**
    * Options for a producer, a consumer or an admin client: it tries no more once this has ended.
    *
-   * @param options What is not as usual.
+   * @param options Values that replace the defaults.
    */
   retry(options: Partial<RetryOptions> = {}): Record<string, unknown> {
     const { retries, ...rest } = { ...RETRY, ...options };
@@ -335,7 +335,7 @@ export class Session {
    * A `Kafka` whose clusters end with this.
    *
    * @param kafka The `Kafka`.
-   * @param hooks What else is done with them.
+   * @param hooks Further hooks on them.
    */
   kafka(kafka: KafkajsLike, hooks: ClusterHooks = {}): KafkajsLike {
     const options = { ...RETRY, ...userRetry(kafka) };
@@ -376,7 +376,7 @@ export class Session {
     };
   }
 
-  /** As the client does it, but that the wait ends with this. */
+  /** Retries as kafkajs does, and ends the wait when the session ends. */
   #tried<T>(work: Retried<T>, options: RetryOptions): Promise<T> {
     const { initialRetryTime, maxRetryTime, multiplier, retries } = options;
     const { promise, resolve, reject } = Promise.withResolvers<T>();
@@ -403,7 +403,7 @@ export class Session {
   }
 }
 
-/** Neither is asked again by what called it. */
+/** An error that kafkajs does not retry. */
 class GivenUpError extends Error {
   override readonly name: string;
   readonly retriable: boolean = false;
@@ -433,7 +433,7 @@ function isRetriable(error: unknown): boolean {
 function destroy({ connectionPool }: KafkajsBroker): void {
   for (const connection of connectionPool?.pool ?? []) {
     connection.connect = () => Promise.reject(new ClosedError());
-    // The client only clears up behind an error.
+    // kafkajs cleans up a socket only after an error.
     connection.socket?.destroy(new ClosedError());
   }
 }

@@ -69,8 +69,8 @@ export class KafkajsMember implements KafkaConsumer {
   readonly #ended: AbortController = new AbortController();
 
   /**
-   * @param kafka What makes consumers.
-   * @param setup How it works.
+   * @param kafka The `Kafka`.
+   * @param setup Group, topics and callbacks.
    * @param session Ends its connections.
    */
   constructor(kafka: KafkajsLike, setup: ConsumerSetup, session: Session = new Session()) {
@@ -344,7 +344,7 @@ interface Payload {
  * Waits until a consumer has silently left its group. kafkajs hangs when a request meets the end of its
  * connection, and keeps fetching without a membership when a second join fails.
  *
- * @returns Why; undefined when the watch was ended.
+ * @returns The reason; undefined when the signal ends the wait.
  */
 async function faultOf({ consumer, setup, over }: LivenessCheck): Promise<string | undefined> {
   const { sessionTimeoutMs, rebalanceTimeoutMs, clock } = setup;
@@ -382,7 +382,7 @@ async function faultOf({ consumer, setup, over }: LivenessCheck): Promise<string
       fetching.set(nodeId, 0);
       if (clock.elapsed() - memberAtMs <= sessionTimeoutMs) return;
       end(
-        `the client fetches on, without a sign of life for its session of ${sessionTimeoutMs} ms`,
+        `the client fetches on, without a heartbeat for its session of ${sessionTimeoutMs} ms`,
       );
     },
     "consumer.fetch": ({ nodeId }) => fetching.delete(nodeId),

@@ -33,7 +33,7 @@ export interface Carrier {
   readonly carried: readonly IncomingRecord[];
 }
 
-/** Reads what came of a partition. */
+/** Reads the fetched batches of a partition. */
 export type Read = (from: PartitionOffset, raw: RawRecords) => FetchedRecords;
 
 interface FetchRequest {
@@ -71,7 +71,7 @@ interface Broker {
  * Reads the records of a consumer from now on.
  *
  * @param cluster The consumer's cluster.
- * @param read What reads them.
+ * @param read Reads the batches of a partition.
  */
 export function readFetches(cluster: KafkajsCluster, read: Read): void {
   const find = cluster.findBroker;

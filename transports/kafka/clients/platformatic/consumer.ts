@@ -52,7 +52,7 @@ interface JoinEvent {
   readonly assignments?: readonly { readonly topic: string; readonly partitions: number[] }[];
 }
 
-/** A member of a group, on `@platformatic/kafka`: joins and signs of life are the client's, fetches are made here. */
+/** A member of a group, on `@platformatic/kafka`: joins and heartbeats are the client's, fetches are made here. */
 export class PlatformaticMember implements KafkaConsumer {
   readonly #load: () => Promise<PlatformaticModule>;
   readonly #common: Record<string, unknown>;
@@ -78,7 +78,7 @@ export class PlatformaticMember implements KafkaConsumer {
   /**
    * @param load Imports the client.
    * @param common Options of the client.
-   * @param setup How it works.
+   * @param setup Group, topics and callbacks.
    * @param clients Takes what it works with.
    */
   constructor(

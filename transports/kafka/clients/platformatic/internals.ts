@@ -40,7 +40,7 @@ interface Answer {
 }
 
 /**
- * Lets a consumer hand out the bytes of records, as {@linkcode RawRecords} in `records`.
+ * Lets a consumer deliver the bytes of records, as {@linkcode RawRecords} in `records`.
  *
  * @param consumer The consumer.
  * @param module The client.
@@ -95,7 +95,7 @@ const MAX_WAIT_MS = 100;
  * Opens a reader.
  *
  * @param consumer A consumer of its own, which delivers raw records.
- * @param close Lets go of it.
+ * @param close Closes it.
  */
 export async function platformaticReader(
   consumer: Consumer,
@@ -215,13 +215,13 @@ export interface Endable {
 export class Clients {
   readonly #open: Set<Endable> = new Set();
 
-  /** One was made. */
+  /** Adds a new client. */
   add<C extends Endable>(client: C): C {
     this.#open.add(client);
     return client;
   }
 
-  /** One has ended in order. */
+  /** Removes a client that was closed gracefully. */
   delete(client: Endable): void {
     this.#open.delete(client);
   }

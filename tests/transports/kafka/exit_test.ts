@@ -15,7 +15,7 @@ import process from "node:process";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka({ own: true }));
-const program = fileURLToPath(new URL("programs/ending.ts", import.meta.url));
+const program = fileURLToPath(new URL("programs/exit.ts", import.meta.url));
 const root = fileURLToPath(new URL("../../..", import.meta.url));
 
 const RUN: Readonly<Record<Platform, readonly string[]>> = {

@@ -87,7 +87,7 @@ for (const whose of ["vhost", "user"] as const) {
   });
 }
 
-test("what passes by itself and what does not", () => {
+test("errors are classified as transient or fatal", () => {
   const rows: readonly (readonly [text: string, fatal: boolean])[] = [
     [
       "403 (ACCESS-REFUSED) with message \"ACCESS_REFUSED - queue 'q' in vhost '/' in exclusive use\"",

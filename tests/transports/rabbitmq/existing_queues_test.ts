@@ -79,9 +79,9 @@ for (
 it("'passive' uses an existing delay queue, and otherwise the worker delays locally", async (fixture) => {
   await fixture.admin.declare(fixture.queue);
   await fixture.admin.declare(`${fixture.queue}.dlq`);
-  const held = await failUntilOver(fixture, { queues: "passive" });
-  assert.deepEqual(held.attempts, [1, 2, 3]);
-  assert.ok(held.timesMs[1]! - held.timesMs[0]! >= 990, "it is held");
+  const delayed = await failUntilOver(fixture, { queues: "passive" });
+  assert.deepEqual(delayed.attempts, [1, 2, 3]);
+  assert.ok(delayed.timesMs[1]! - delayed.timesMs[0]! >= 990, "it is delayed locally");
   assert.equal(await fixture.admin.count(delayQueueOf(fixture.queue, 1_000)), null);
 });
 
@@ -118,7 +118,7 @@ it("a queue whose name has no room for that of a delay queue is retried by the w
   await channel.assertQueue(queue);
   const { attempts, timesMs } = await failUntilOver(fixture, {}, { queue });
   assert.deepEqual(attempts, [1, 2, 3]);
-  assert.ok(timesMs[1]! - timesMs[0]! >= 990, "it is held");
+  assert.ok(timesMs[1]! - timesMs[0]! >= 990, "it is delayed locally");
   await channel.deleteQueue(queue);
   await channel.deleteQueue(`${queue}.dlq`);
 });

@@ -9,11 +9,11 @@ import { fakeClock } from "@bq/core/testing";
 import { type ConsumerSetup, kafkajsClient, type KafkajsLike } from "@bq/kafka";
 import { test } from "../../fixtures/harness.ts";
 
-/** From the last sign of life to the end, in milliseconds. */
+/** From the last heartbeat to the end, in milliseconds. */
 const LIMIT_MS = 70_000;
 
 /** A member of a group whose client connects unless the test says no, and reports what the test says. */
-function bench({ connects = true } = {}) {
+function group({ connects = true } = {}) {
   const clock = fakeClock();
   const listeners = new Map<string, Set<(event: { payload: unknown }) => void>>();
   const failures: string[] = [];
@@ -48,7 +48,7 @@ function bench({ connects = true } = {}) {
 }
 
 test("a client that is silent for as long as the group may let it wait, and ten seconds, is given up", async () => {
-  const { clock, member, say, failures, left } = bench();
+  const { clock, member, say, failures, left } = group();
   await member.start();
   const apiName = "JoinGroup";
   for (const sign of ["network.request", "heartbeat", "group_join", "connect"]) {
@@ -65,7 +65,7 @@ test("a client that is silent for as long as the group may let it wait, and ten 
 });
 
 test("a client whose fetch from one broker does not end is given up, whatever the others say", async () => {
-  const { clock, member, say, failures } = bench();
+  const { clock, member, say, failures } = group();
   await member.start();
   const pass = async (times: number): Promise<void> => {
     for (const _ of Array(times)) {
@@ -86,8 +86,8 @@ test("a client whose fetch from one broker does not end is given up, whatever th
   assert.equal(failures.length, 1);
 });
 
-test("a client that fetches on without a sign of life for its session is given up at once", async () => {
-  const { clock, member, say, failures } = bench();
+test("a client that fetches on without a heartbeat for its session is given up at once", async () => {
+  const { clock, member, say, failures } = group();
   await member.start();
   const fetch = async (ms: number): Promise<void> => {
     await clock.advance(ms);
@@ -106,7 +106,7 @@ test("a client that fetches on without a sign of life for its session is given u
 });
 
 test("a process that was asleep for longer than that does not give its client up", async () => {
-  const { clock, member, say, failures } = bench();
+  const { clock, member, say, failures } = group();
   const { sleep } = clock;
   // Every sleep takes a day, in which no heartbeat could be sent.
   Object.assign(clock, { sleep: (_: number, signal?: AbortSignal) => sleep(86_400_000, signal) });
@@ -119,7 +119,7 @@ test("a process that was asleep for longer than that does not give its client up
 });
 
 test("a start that hangs fails, although the client can not be left either", async () => {
-  const { clock, member, left } = bench({ connects: false });
+  const { clock, member, left } = group({ connects: false });
   const started = assert.rejects(member.start(), /hangs for 70000 ms/);
   await clock.advance(LIMIT_MS);
   await clock.advance(LIMIT_MS);
@@ -128,7 +128,7 @@ test("a start that hangs fails, although the client can not be left either", asy
 });
 
 test("a client that has left is not watched any more", async () => {
-  const { clock, member, failures } = bench();
+  const { clock, member, failures } = group();
   await member.start();
   await member.stop();
   assert.equal(clock.pending, 0);

@@ -31,25 +31,25 @@ for (const [name, options] of Object.entries(clients)) {
   test(
     `${name}: new partitions are written to and read within a minute, by a group of two`,
     () =>
-      withGroupFixture(broker(), options(), async (bench) => {
-        const queue = await bench.queue(1);
+      withGroupFixture(broker(), options(), async (group) => {
+        const queue = await group.queue(1);
         const seen = new Set<number>();
-        const clients = [bench.client(queue), bench.client(queue)];
+        const clients = [group.client(queue), group.client(queue)];
         for (const { bq } of clients) {
           bq.handle(U, ({ id }) => void seen.add(Number(id)));
-          bench.work(bq);
+          group.work(bq);
         }
-        const publisher = bench.client(queue).bq;
+        const publisher = group.client(queue).bq;
         await publisher.publish(U, { id: -1 });
         await eventually(() => seen.has(-1), { timeoutMs: 60_000 });
 
-        const admin = bench.fixture.kafka.admin() as unknown as Admin;
+        const admin = group.fixture.kafka.admin() as unknown as Admin;
         await admin.connect();
         await admin.createPartitions({ topicPartitions: [{ topic: queue, count: 3 }] });
         await admin.disconnect();
         const grownMs = Date.now();
         await eventually(async () => {
-          const ranges = await bench.fixture.client.ranges(queue);
+          const ranges = await group.fixture.client.ranges(queue);
           return ranges.length === 3;
         });
         // What another program writes there at once, and what our own publisher does.
@@ -61,7 +61,7 @@ for (const [name, options] of Object.entries(clients)) {
             meta: { id: `m${id}`, queue, lang: "go", schema_version: 1, created_at: 0 },
             attempts: 0,
           });
-        await bench.fixture.write(
+        await group.fixture.write(
           queue,
           Array.from({ length: 30 }, (_, id) => ({ value: value(id), partition: id % 3 })),
         );
@@ -72,7 +72,7 @@ for (const [name, options] of Object.entries(clients)) {
         const usesAll = async (): Promise<boolean> => {
           await publisher.publish(U, { id: next++ });
           await new Promise((resolve) => setTimeout(resolve, 300));
-          return (await bench.fixture.client.ranges(queue)).every(({ high }) => high > 10n);
+          return (await group.fixture.client.ranges(queue)).every(({ high }) => high > 10n);
         };
         await eventually(usesAll, { timeoutMs: 75_000 });
         await eventually(() => seen.size === 31 + next - 100, { timeoutMs: 60_000 });

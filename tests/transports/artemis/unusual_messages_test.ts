@@ -49,7 +49,7 @@ async function recordOfRaw(
   fixture: Fixture,
   message: Uint8Array,
   format: number,
-  held: Uint8Array = message,
+  expected: Uint8Array = message,
 ): Promise<void> {
   const { bq } = fixture.client({ deadLetter: true });
   let handled = 0;
@@ -61,7 +61,7 @@ async function recordOfRaw(
   const [record = {}] = await fixture.peer.receive(fixture.dead);
   const { raw, raw_encoding, dead_letter } = JSON.parse(nativeText(record));
   const kept = raw_encoding === "base64" ? Buffer.from(raw, "base64") : Buffer.from(raw);
-  assert.deepEqual(new Uint8Array(kept), new Uint8Array(held));
+  assert.deepEqual(new Uint8Array(kept), new Uint8Array(expected));
   assert.equal(dead_letter.reason, "poison");
 }
 

@@ -83,7 +83,7 @@ test("size() does not ask again after an answer that stays", async () => {
   assert.equal(asked, 1);
 });
 
-test("a broker that does not answer is told as such, not as a TypeError", async () => {
+test("a broker that does not answer is reported as such, not as a TypeError", async () => {
   const client = remembering([{
     fetchTopicMetadata: () => Promise.reject(new TypeError("of null")),
   }]);
@@ -215,12 +215,12 @@ for (const [name, make] of Object.entries(clients)) {
 test(
   "size() counts a queue beside one whose topic was deleted",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
-      const [gone, stays] = [await bench.queue(), await bench.queue()];
-      const transport = await bench.open();
+    withGroupFixture(broker(), {}, async (group) => {
+      const [gone, stays] = [await group.queue(), await group.queue()];
+      const transport = await group.open();
       await transport.size(gone);
       await transport.size(stays);
-      await bench.fixture.remove(gone);
+      await group.fixture.remove(gone);
       assert.deepEqual(await transport.size(stays), { ready: 0, delayed: 0, inFlight: 0 });
       assert.deepEqual(await transport.size(gone), { ready: 0, delayed: 0, inFlight: 0 });
     }),

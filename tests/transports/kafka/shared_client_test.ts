@@ -32,12 +32,12 @@ const body = new TextEncoder().encode(B0);
 test(
   "a client that is shared stays open until the last one who works with it has ended",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
-      const queue = await bench.queue();
+    withGroupFixture(broker(), {}, async (group) => {
+      const queue = await group.queue();
       const client = kafkajsClient(kafkaOf(broker()));
-      const transport = await bench.open({ client });
+      const transport = await group.open({ client });
       const stopping = new AbortController();
-      const { reinjectGroupId } = bench;
+      const { reinjectGroupId } = group;
       const options = { client, queues: [queue], retryTiersMs: [400], reinjectGroupId, ...FAST };
       const running = new RetryReinjector(options).run({ signal: stopping.signal });
       stopping.abort();
@@ -49,7 +49,7 @@ test(
         client.send([{ topic: queue, key: null, value: body, headers: [], timestampMs: 0 }]),
         /closed/,
       );
-      assert.equal((await bench.fixture.read(queue)).length, 1);
+      assert.equal((await group.fixture.read(queue)).length, 1);
     }),
   { ignore },
 );
@@ -63,22 +63,22 @@ interface Admin {
 }
 
 test(
-  "where a group committed and nothing is any more, @platformatic/kafka goes on at the first record",
+  "when the committed offset is deleted, @platformatic/kafka goes on at the first record",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
-      const queue = await bench.queue(1);
+    withGroupFixture(broker(), {}, async (group) => {
+      const queue = await group.queue(1);
       const values = Array.from({ length: 10 }, (_, n) => ({ value: `${n}` }));
-      await bench.fixture.write(queue, values);
-      const admin = bench.fixture.kafka.admin() as unknown as Admin;
+      await group.fixture.write(queue, values);
+      const admin = group.fixture.kafka.admin() as unknown as Admin;
       await admin.connect();
       const at = (offset: string): object[] => [{ partition: 0, offset }];
-      await admin.setOffsets({ groupId: bench.groupId, topic: queue, partitions: at("2") });
+      await admin.setOffsets({ groupId: group.groupId, topic: queue, partitions: at("2") });
       await admin.deleteTopicRecords({ topic: queue, partitions: at("5") });
       await admin.disconnect();
       const client = platformaticClient({ bootstrapBrokers: [`127.0.0.1:${broker().port}`] });
-      const transport = await bench.open({ client });
-      const subscription = await bench.subscribe(queue, { transport });
-      assert.equal(fieldText((await bench.one(subscription)).body), "5");
+      const transport = await group.open({ client });
+      const subscription = await group.subscribe(queue, { transport });
+      assert.equal(fieldText((await group.one(subscription)).body), "5");
       await subscription.close();
     }),
   { ignore },
@@ -99,19 +99,19 @@ async function behindProxy(
 }
 
 test(
-  "of a transport whose broker does not answer no connection is left behind the deadline of close()",
+  "close() leaves no connection to a silent broker after its deadline",
   () =>
     behindProxy((proxy, connection) =>
-      withGroupFixture(broker(), { clientOptions: connection }, async (bench) => {
-        const queue = await bench.queue();
-        const transport = await bench.open();
-        await bench.subscribe(queue, { transport });
+      withGroupFixture(broker(), { clientOptions: connection }, async (group) => {
+        const queue = await group.queue();
+        const transport = await group.open();
+        await group.subscribe(queue, { transport });
         proxy.stall();
         const published = transport.publish(queue, [{ body }]);
         published.catch(() => {});
         const deadline = new AbortController();
         const closed = transport.close({ signal: deadline.signal });
-        await bench.fixture.read(queue);
+        await group.fixture.read(queue);
         deadline.abort();
         await closed;
         await eventually(() => proxy.connections === 0);
@@ -125,10 +125,10 @@ test(
   "a re-injector whose broker does not answer ends, and leaves no connection behind",
   () =>
     behindProxy((proxy, connection) =>
-      withGroupFixture(broker(), {}, async (bench) => {
-        const queue = await bench.queue();
+      withGroupFixture(broker(), {}, async (group) => {
+        const queue = await group.queue();
         const stopping = new AbortController();
-        const { reinjectGroupId } = bench;
+        const { reinjectGroupId } = group;
         const running = new RetryReinjector({
           clientOptions: connection,
           url: broker().url,

@@ -81,7 +81,7 @@ for (const how of ["closed by its owner", "given up by the client"] as const) {
       await assert.rejects(run, (error: unknown) => {
         assert.ok(error instanceof ConnectionError && error.fatal, `${error}`);
         assert.match(error.message, /the connection that was given/);
-        assert.doesNotMatch(error.message, /'recovery: true' comes back/);
+        assert.doesNotMatch(error.message, /'recovery: true' reconnects/);
         return true;
       });
     } finally {

@@ -22,71 +22,71 @@ const broker = brokerOfFile(ignore, () => startKafka());
 test(
   "a dead-letter topic that is made later gets every message that waits for it",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
+    withGroupFixture(broker(), {}, async (group) => {
       const queue = fresh();
-      await bench.fixture.topic(queue, 6);
+      await group.fixture.topic(queue, 6);
       const records = Array.from({ length: 6 }, (_, partition) => ({ value: B0, partition }));
-      await bench.fixture.write(queue, records);
-      const { bq, seen } = bench.client(queue, { maxAttempts: 1, deadLetter: true });
+      await group.fixture.write(queue, records);
+      const { bq, seen } = group.client(queue, { maxAttempts: 1, deadLetter: true });
       bq.handle(U, () => {
         throw new Error("fails");
       });
-      const stop = bench.work(bq, 6);
+      const stop = group.work(bq, 6);
       // Every message has met it once.
       await seen.waitFor(() => seen.of("writeFailed").length >= 6, {
         timeoutMs: 90_000,
       });
       assert.equal(seen.of("deadLettered").length, 0);
       assert.equal(seen.of("settleFailed").length, 0, "the worker heard of each before it gave up");
-      await bench.fixture.topic(`${queue}.dlq`, 1);
+      await group.fixture.topic(`${queue}.dlq`, 1);
       await seen.waitFor(() => seen.of("deadLettered").length >= 6, {
         timeoutMs: 90_000,
       });
       await stop();
-      assert.equal(await bench.fixture.committed(bench.groupId, queue), 6n);
+      assert.equal(await group.fixture.committed(group.groupId, queue), 6n);
     }),
   { ignore, timeoutMs: 240_000 },
 );
 
 test(
-  "a dead-letter queue that no topic can be named after holds its partition up and is told",
+  "a dead-letter queue that no topic can be named after holds its partition up and is reported",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
-      const queue = await bench.queue(1);
-      await bench.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
-      const { bq, seen } = bench.client(queue, { maxAttempts: 1, deadLetter: "dead letters" });
+    withGroupFixture(broker(), {}, async (group) => {
+      const queue = await group.queue(1);
+      await group.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
+      const { bq, seen } = group.client(queue, { maxAttempts: 1, deadLetter: "dead records" });
       bq.handle(U, () => {
         throw new Error("fails");
       });
-      const stop = bench.work(bq);
+      const stop = group.work(bq);
       await seen.waitFor(() => seen.of("writeFailed").length >= 2);
-      assert.match(seen.of("writeFailed")[0]!.error.message, /dead letters/);
+      assert.match(seen.of("writeFailed")[0]!.error.message, /dead records/);
       await stop();
-      assert.equal(await bench.fixture.committed(bench.groupId, queue), 0n);
+      assert.equal(await group.fixture.committed(group.groupId, queue), 0n);
     }),
   { ignore },
 );
 
 test(
-  "a topic that is made anew is read from its beginning, and what is in it is not committed over",
+  "a topic that is recreated is read from its beginning, and what is in it is not committed over",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
-      const queue = await bench.queue(1);
+    withGroupFixture(broker(), {}, async (group) => {
+      const queue = await group.queue(1);
       const numbers: number[] = [];
-      const { bq, seen } = bench.client(queue);
+      const { bq, seen } = group.client(queue);
       bq.handle(U, ({ id }) => void numbers.push(Number(id)));
       const write = (from: number, count: number): Promise<void> =>
-        bench.fixture.write(
+        group.fixture.write(
           queue,
           Array.from({ length: count }, (_, n) => ({
             value: B0.replace('"id":7', `"id":${from + n}`),
           })),
         );
       await write(0, 10);
-      const stop = bench.work(bq);
+      const stop = group.work(bq);
       await seen.waitFor(() => seen.of("handled").length === 10);
-      await bench.fixture.remove(queue);
-      await bench.fixture.topics([queue], { partitions: 1 });
+      await group.fixture.remove(queue);
+      await group.fixture.topics([queue], { partitions: 1 });
       // Fewer than before, so that the old place is not in it.
       await write(100, 5);
       await eventually(() => new Set(numbers).size === 15);
@@ -94,17 +94,17 @@ test(
       await eventually(() => new Set(numbers).size === 25);
       assert.ok(seen.of("warning").some(({ message }) => /starts again at offset 0/.test(message)));
       await stop();
-      assert.equal(await bench.fixture.committed(bench.groupId, queue), 15n);
+      assert.equal(await group.fixture.committed(group.groupId, queue), 15n);
     }),
   { ignore, timeoutMs: 120_000 },
 );
 
 test(
-  "what could not be sent before close() is not sent behind it",
+  "an unsent record is not sent after close()",
   () =>
-    withGroupFixture(broker(), {}, async (bench) => {
+    withGroupFixture(broker(), {}, async (group) => {
       const queue = fresh();
-      const { bq } = bench.client(queue, { shutdownTimeoutMs: 1_000 });
+      const { bq } = group.client(queue, { shutdownTimeoutMs: 1_000 });
       const publishes = Array.from(
         { length: 3 },
         (_, n) => bq.publish(U, { n }, { timeoutMs: 1_500 }),
@@ -112,15 +112,15 @@ test(
       const results = await Promise.allSettled(publishes);
       assert.deepEqual(results.map(({ status }) => status), Array(3).fill("rejected"));
       await bq.close();
-      await bench.fixture.topics([queue], { partitions: 1 });
+      await group.fixture.topics([queue], { partitions: 1 });
       // Longer than the client tries: its five waits are 17 s together at most.
       await new Promise((resolve) => setTimeout(resolve, 20_000));
-      assert.deepEqual(await bench.fixture.read(queue), []);
+      assert.deepEqual(await group.fixture.read(queue), []);
     }),
   { ignore },
 );
 
-test("a re-injector whose broker is away ends when it is told to", async () => {
+test("a re-injector whose broker is away ends when its signal aborts", async () => {
   const url = "kafka://127.0.0.1:1";
   const stopping = new AbortController();
   let warned = 0;

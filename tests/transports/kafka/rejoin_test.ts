@@ -28,17 +28,17 @@ async function failOnce(module: string, name: string, groupId: string, error: Er
 }
 
 test(
-  "a client that forgot to join anew is given up, and the worker goes on",
+  "a client that forgot to rejoin is given up, and the worker goes on",
   () =>
     withGroupFixture(
       broker(),
       { sessionTimeoutMs: 3_000, heartbeatIntervalMs: 300 },
-      async (bench) => {
-        const queue = await bench.queue(1);
-        const { bq, seen } = bench.client(queue);
+      async (group) => {
+        const queue = await group.queue(1);
+        const { bq, seen } = group.client(queue);
         bq.handle(U, () => {});
-        const stop = bench.work(bq);
-        await bench.fixture.write(queue, [{ value: B0 }]);
+        const stop = group.work(bq);
+        await group.fixture.write(queue, [{ value: B0 }]);
         await seen.waitFor("handled");
         const unknown = {
           name: "KafkaJSProtocolError",
@@ -46,7 +46,7 @@ test(
           retriable: false,
         };
         const away = { name: "KafkaJSConnectionError", retriable: true };
-        const { groupId } = bench;
+        const { groupId } = group;
         const refused = Object.assign(new Error("not aware of this member"), unknown);
         await failOnce("broker", "heartbeat", groupId, refused);
         await failOnce(
@@ -58,9 +58,9 @@ test(
         await seen.waitFor(() =>
           seen.of("receiveFailed").some(({ error }) => /fetches on/.test(error.message))
         );
-        await bench.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
+        await group.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
         await eventually(async () =>
-          assert.equal(await bench.fixture.committed(groupId, queue), 3n)
+          assert.equal(await group.fixture.committed(groupId, queue), 3n)
         );
         await stop();
       },

@@ -1,5 +1,5 @@
 /**
- * A worker that stops while its broker does not answer: `ending.ts <client> <port> <queue> <when>`. It
+ * A worker that stops while its broker does not answer: `exit.ts <client> <port> <queue> <when>`. It
  * writes `ready`, and ends when a line comes.
  *
  * @module

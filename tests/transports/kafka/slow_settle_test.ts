@@ -48,7 +48,7 @@ test("a re-injector that cannot commit what it wrote commits it later, and does 
   const stopping = new AbortController();
   const running = reinjection.run(stopping.signal);
   await clock.advance(0);
-  script.bring();
+  script.deliver();
   await clock.advance(60_000);
   assert.equal(writes, 1);
   assert.deepEqual(script.committed, [8n]);
@@ -61,7 +61,7 @@ test("a re-injector that cannot commit what it wrote commits it later, and does 
   await running;
 });
 
-test("a record whose settle took longer than the worker waits is handed out again", async () => {
+test("a record whose settle took longer than the worker waits is redelivered", async () => {
   const clock = fakeClock();
   const script = scripted({ topic: "shop", partition: 0 });
   const writing = Promise.withResolvers<void>();
@@ -81,7 +81,7 @@ test("a record whose settle took longer than the worker waits is handed out agai
     onClose: () => Promise.resolve(),
   });
   await subscription.start();
-  script.bring();
+  script.deliver();
   const [first] = await subscription.receive(1, 0);
   const body = new Uint8Array();
   const settling = settleOne(subscription, first!, {

@@ -19,6 +19,7 @@ export type ErrorCode =
   | "publish_failed"
   | "publish_uncertain"
   | "settle_write_failed"
+  | "redrive_failed"
   | "non_retriable"
   | "retry_after"
   | "deferred"

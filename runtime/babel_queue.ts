@@ -111,6 +111,7 @@ export class BabelQueue implements AsyncDisposable {
     this.#runner = {
       layers: [],
       checks: [],
+      replayChecks: [],
       subscriptions: [],
       publish: this.#publisher.publish.bind(this.#publisher),
     };
@@ -259,7 +260,7 @@ export class BabelQueue implements AsyncDisposable {
   use(plugin: Plugin | Middleware): this {
     const added = pluginOf(plugin);
     // A message that is inside them keeps the ones it began with.
-    addPlugin(this.#runner, added);
+    addPlugin(this.#runner, added, this.internals);
     if (added.event) this.#hub.observe((event) => added.event!(event));
     this.#publisher.use(added);
     return this;

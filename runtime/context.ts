@@ -5,7 +5,7 @@
  */
 
 import type { Envelope, JsonObject } from "../core/envelope.ts";
-import { bypassExternalEffects, isReplay } from "../core/headers.ts";
+import { bypassExternalEffects, isReplay, recordHeaders } from "../core/headers.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions } from "./publish_options.ts";
 import type { Delivery } from "../transports/kit/transport.ts";
@@ -132,6 +132,11 @@ export class MessageContext implements HandlerContext {
   /** The same context with other data. */
   with(data: unknown): MessageContext {
     return new MessageContext({ ...this.#parts, data, readEnvelope: () => this.envelope });
+  }
+
+  /** The same context without the replay marker. */
+  withoutReplay(): MessageContext {
+    return new MessageContext({ ...this.#parts, headers: recordHeaders(this.#parts.headers) });
   }
 
   // Both may be taken off the context by destructuring.

@@ -34,6 +34,9 @@ export interface OutboxSubject {
 /** Why a message was acknowledged without having been handled. */
 export type DropReason = DeadLetterReason;
 
+/** Reason why a replay marker does not verify. `badSignature`: forged, or moved from another message or queue. */
+export type ReplayProblem = "unsigned" | "unknownKey" | "badSignature" | "expired";
+
 /** Everything the library reports. `level` says how bad it is: `info`, `warn` (someone should look) or `error`. */
 export type BabelQueueEvent =
   & { readonly level: "info" | "warn" | "error" }
@@ -90,6 +93,14 @@ export type BabelQueueEvent =
     | ({ readonly type: "settleFailed"; readonly error: Error } & EventSubject)
     /** A handler ended after its message had been settled without it. */
     | ({ readonly type: "lateResult" } & EventSubject)
+    /** The replay guard verified the marker of a message; its effects are skipped. */
+    | ({ readonly type: "replayVerified"; readonly keyId: string } & EventSubject)
+    /** The marker of a message does not verify; the policy of the replay guard decides about `effects`. */
+    | ({
+      readonly type: "replayUnverified";
+      readonly problem: ReplayProblem;
+      readonly effects: "run" | "skipped";
+    } & EventSubject)
     /** A receive or a subscribe failed; the worker backs off for `backOffMs`. */
     | {
       readonly type: "receiveFailed";

@@ -7,6 +7,7 @@
 import type { ActiveDelivery } from "./active_delivery.ts";
 import { type ContextParts, type Handler, MessageContext } from "./context.ts";
 import { type Dispatch, envelopeFor } from "./examine.ts";
+import type { ClientInternals } from "./internals.ts";
 import { validate } from "./message.ts";
 import { activeOf, type Middleware, type PayloadCheck, type Plugin, runLayers } from "./plugin.ts";
 import type { Subscription } from "../transports/kit/transport.ts";
@@ -19,6 +20,8 @@ export interface HandlerRunner {
   checks: readonly PayloadCheck[];
   /** The plug-ins around every subscription, the first one outermost. Replaced as a whole when one is added. */
   subscriptions: readonly NonNullable<Plugin["subscription"]>[];
+  /** The plug-ins that decide if a replay marker counts. Replaced as a whole when one is added. */
+  replayChecks: readonly ((ctx: MessageContext) => boolean | Promise<boolean>)[];
   readonly publish: ContextParts["publish"];
 }
 
@@ -27,14 +30,18 @@ export interface HandlerRunner {
  *
  * @param runner Changed in place.
  * @param plugin The plug-in.
+ * @param client The client that uses it.
  */
-export function addPlugin(runner: HandlerRunner, plugin: Plugin): void {
-  const { active, check, handle, subscription } = plugin;
+export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientInternals): void {
+  const { active, check, handle, replay, subscription } = plugin;
   if (handle) {
     const layer = { handle: handle.bind(plugin), ...(active && { active: active.bind(plugin) }) };
     runner.layers = [...runner.layers, layer];
   }
   if (check) runner.checks = [...runner.checks, check.bind(plugin)];
+  if (replay) {
+    runner.replayChecks = [...runner.replayChecks, (ctx) => replay.call(plugin, ctx, client)];
+  }
   if (subscription) runner.subscriptions = [...runner.subscriptions, subscription.bind(plugin)];
 }
 
@@ -65,7 +72,7 @@ export function runHandler(
   { route, body }: Dispatch,
 ): Promise<void> {
   const { definition, handler } = route;
-  const { checks } = runner;
+  const { checks, replayChecks } = runner;
   const { message } = active;
   const ctx = new MessageContext({
     urn: message.urn,
@@ -89,6 +96,17 @@ export function runHandler(
     await (handler as Handler<unknown>)(data, at);
   };
   const layers = activeOf(runner.layers);
+  if (replayChecks.length === 0 || !ctx.replay) return runInside(layers, ctx, run);
+  return Promise.all(replayChecks.map(async (check) => await check(ctx))).then((answers) =>
+    runInside(layers, answers.every(Boolean) ? ctx : ctx.withoutReplay(), run)
+  );
+}
+
+function runInside(
+  layers: HandlerRunner["layers"],
+  ctx: MessageContext,
+  run: (ctx: MessageContext) => Promise<void>,
+): Promise<void> {
   if (layers.length === 0) return run(ctx);
   const handles = layers.map(({ handle }) => handle);
   return runLayers(handles, ctx, (at, data: unknown) => at.with(data), run) as Promise<void>;

@@ -8,6 +8,7 @@ import { BabelQueueError } from "../core/errors.ts";
 import type { JsonObject } from "../core/envelope.ts";
 import type { HandlerContext } from "./context.ts";
 import type { BabelQueueEvent } from "./events.ts";
+import type { ClientInternals } from "./internals.ts";
 import type { Subscription } from "../transports/kit/transport.ts";
 
 /** A message on its way out, as a plug-in sees it: the schema has accepted it, and nothing is sent yet. */
@@ -77,6 +78,18 @@ export interface Plugin {
    */
   handle?(ctx: HandlerContext, next: (data?: unknown) => Promise<void>): unknown;
   /**
+   * Decides if the replay marker of a delivery counts. It runs before every `handle`, and only for a
+   * delivery with a marker. An error takes the failure route.
+   *
+   * @param ctx The context, with the marker in its headers.
+   * @param client Clock and events of the client.
+   * @returns False hides the marker from plug-ins and handler, so that effects run.
+   */
+  replay?(
+    ctx: HandlerContext,
+    client: Pick<ClientInternals, "clock" | "emit">,
+  ): boolean | Promise<boolean>;
+  /**
    * Stands around the subscription of a queue, and with it around every receive and every settle. Called once
    * a subscription, when work on the queue starts.
    *
@@ -113,15 +126,18 @@ export type Middleware = NonNullable<Plugin["handle"]>;
  */
 export function pluginOf(given: Plugin | Middleware): Plugin {
   if (typeof given === "function") return { name: given.name || "function", handle: given };
-  const { name, check, publish, handle, subscription, event, active } = (given ?? {}) as Partial<
-    Plugin
-  >;
-  const sides = [check, publish, handle, subscription, event].filter((side) => side !== undefined);
+  const { name, check, publish, handle, replay, subscription, event, active } =
+    (given ?? {}) as Partial<
+      Plugin
+    >;
+  const sides = [check, publish, handle, replay, subscription, event].filter((side) =>
+    side !== undefined
+  );
   const works = sides.length > 0 && [...sides, active ?? pluginOf].every(isFunction);
   if (typeof name === "string" && name !== "" && works) return given;
   throw new BabelQueueError(
     "invalid_option",
-    "Cannot use a plug-in: it must be a function, or an object with a name and 'check', 'publish', 'handle', 'subscription' or 'event'",
+    "Cannot use a plug-in: it must be a function, or an object with a name and 'check', 'publish', 'handle', 'replay', 'subscription' or 'event'",
   );
 }
 

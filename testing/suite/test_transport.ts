@@ -21,6 +21,7 @@ import { inspectTests } from "./inspect.ts";
 import { leaseTests } from "./lease.ts";
 import { poisonTests } from "./poison.ts";
 import { publishTests } from "./publish.ts";
+import { redriveTests } from "./redrive.ts";
 import { restartTests } from "./restart.ts";
 import { retryTests } from "./retry.ts";
 import { settleTests } from "./settle.ts";
@@ -45,6 +46,7 @@ const TESTS: readonly SuiteTest[] = [
   ...leaseTests,
   ...shutdownTests,
   ...inspectTests,
+  ...redriveTests,
   ...gateTests,
   ...restartTests,
 ];

@@ -162,7 +162,7 @@ test("use() refuses what is no function", async () => {
         name: "BabelQueueError",
         code: "invalid_option",
         message:
-          "Cannot use a plug-in: it must be a function, or an object with a name and 'check', 'publish', 'handle', 'subscription' or 'event'",
+          "Cannot use a plug-in: it must be a function, or an object with a name and 'check', 'publish', 'handle', 'replay', 'subscription' or 'event'",
       });
     }
     await bq.connect();

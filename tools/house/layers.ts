@@ -20,7 +20,7 @@ const BELOW: Readonly<Record<string, readonly string[]>> = {
   sql: ["core", "transports/kit"],
   schema: ["core", "runtime", "transports/kit"],
   redrive: ["core", "runtime", "transports/kit"],
-  testing: ["core", "runtime", "transports/kit", "transports/memory", "mod.ts"],
+  testing: ["core", "runtime", "redrive", "transports/kit", "transports/memory", "mod.ts"],
   "transports/memory": ["core", "transports/kit"],
   transports: [],
 };

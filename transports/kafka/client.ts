@@ -49,6 +49,8 @@ export interface PartitionOffset extends TopicPartition {
 
 /** The callbacks of a consumer. Each one answers at once; none throws. */
 export interface ConsumerEvents {
+  /** The member is about to join, and waits for the result: until then it keeps its partitions and can commit. */
+  joining?(): Promise<void>;
   /**
    * The member has joined the group, for the first time or again: from now on these partitions are its own, and no other.
    * A member whose id is new was out of the group meanwhile.

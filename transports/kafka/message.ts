@@ -181,7 +181,7 @@ function extraHeaders(message: Outgoing, source: Source | undefined): RecordHead
   }
   return [
     ...without(foreignList(source.headers), ...Object.keys(own)),
-    ...headersOf(own).filter(([name]) => !isContract(name)),
+    ...headersOf(own).filter(([name]) => !isContract(name) && own[name] !== ""),
   ];
 }
 

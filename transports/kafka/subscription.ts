@@ -47,6 +47,10 @@ const RETRY_INTERVAL_MS = 1_000;
 const LOOK_TIMEOUT_MS = 15_000;
 /** Interval between two looks at the ends of the partitions, in milliseconds. */
 const LOOK_INTERVAL_MS = 50;
+/** Interval at which an idle snapshot reads the committed offsets, in milliseconds. */
+const SNAPSHOT_INTERVAL_MS = 500;
+/** Longest time that a snapshot delays a rebalance for its active deliveries, in milliseconds. */
+const JOIN_DELAY_TIMEOUT_MS = 8_000;
 
 /** The parts of a subscription. */
 export interface SubscriptionSetup {
@@ -93,6 +97,10 @@ export class KafkaSubscription implements Subscription {
   readonly #receivingStops: () => void;
   /** The ends of the partitions at the first receive without a wait. */
   #ends: Promise<ReadonlyMap<number, bigint>> | undefined;
+  /** True while the member of a snapshot joins its group: it delivers nothing meanwhile. */
+  #joining = false;
+  /** Partitions of a snapshot that another member has read to their end. */
+  readonly #finished: Set<number> = new Set();
   #closing: Promise<void> | undefined;
 
   /** @param setup Its options and collaborators. */
@@ -104,6 +112,7 @@ export class KafkaSubscription implements Subscription {
       ahead: true,
       clock: context.clock,
       consumer: (events) => setup.consumer(events),
+      ...(options.snapshot && { joining: () => this.#beforeJoin() }),
       available: () => this.#wake(),
       lost: (received, cause) => this.#lost(received, cause),
       restarted: (_, message) => context.emit({ type: "warning", code: "topic", message }),
@@ -149,7 +158,7 @@ export class KafkaSubscription implements Subscription {
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     this.#assertOpen("receive");
-    const { context: { clock }, options } = this.#setup;
+    const { context: { clock }, options, ends } = this.#setup;
     const endMs = clock.elapsed() + waitMs;
     for (;;) {
       if (this.#closing !== undefined || options.receiving.aborted) return [];
@@ -160,7 +169,7 @@ export class KafkaSubscription implements Subscription {
       const deliveries = this.#take(max);
       if (deliveries.length > 0 || this.#ended) return deliveries;
       const leftMs = endMs - clock.elapsed();
-      if (leftMs > 0) await this.#wait(leftMs);
+      if (leftMs > 0) await (ends ? this.#waitInSnapshot(ends, leftMs) : this.#wait(leftMs));
       else if (waitMs > 0 || leftMs < -LOOK_TIMEOUT_MS || !await this.#isBehind()) return [];
       else await this.#wait(LOOK_INTERVAL_MS);
       const { failure } = this.#membership;
@@ -258,10 +267,32 @@ export class KafkaSubscription implements Subscription {
     await this.#membership.leave().catch(() => {});
   }
 
+  /** Commits the active deliveries before their partitions can move, so that a second redrive repeats none. */
+  async #beforeJoin(): Promise<void> {
+    const { clock } = this.#setup.context;
+    this.#joining = true;
+    void this.#membership.receiving.joined.then(() => {
+      this.#joining = false;
+      this.#wake();
+    });
+    const endMs = clock.elapsed() + JOIN_DELAY_TIMEOUT_MS;
+    while (this.#deliveries.size > 0 && this.#closing === undefined && clock.elapsed() < endMs) {
+      await this.#wait(LOOK_INTERVAL_MS);
+    }
+  }
+
+  /** Waits for a record of a snapshot. A finished partition sends none, so it also reads the committed offsets. */
+  async #waitInSnapshot(ends: ReadonlyMap<number, bigint>, ms: number): Promise<void> {
+    await this.#wait(Math.min(ms, SNAPSHOT_INTERVAL_MS));
+    if (this.#membership.receiving.hasAvailable || this.#closing !== undefined) return;
+    const unread = await this.#setup.look();
+    for (const partition of ends.keys()) if (!unread.has(partition)) this.#finished.add(partition);
+  }
+
   #take(max: number): Delivery[] {
     const { queue, sources } = this.#setup;
     const deliveries: Delivery[] = [];
-    while (deliveries.length < max) {
+    while (deliveries.length < max && !this.#joining) {
       const [received] = this.#membership.receiving.take(1);
       if (received === undefined) break;
       const record = received.records[0]!;
@@ -284,12 +315,13 @@ export class KafkaSubscription implements Subscription {
   /** True when a snapshot has nothing left to come. */
   get #ended(): boolean {
     const { ends } = this.#setup;
-    if (ends === undefined) return false;
+    if (ends === undefined || this.#joining) return false;
     const { receiving } = this.#membership;
     return this.#received.size === 0 && !receiving.hasAvailable &&
       receiving.positions.every(({ partition, position }) => {
         const end = ends.get(partition);
-        return end === undefined || (position !== undefined && position >= end);
+        return end === undefined || this.#finished.has(partition) ||
+          (position !== undefined && position >= end);
       });
   }
 

@@ -214,11 +214,13 @@ class OnKafka implements KafkaTransport {
       options,
       ends,
       sources: this.#sources,
-      look: () => unread(client, groupId, topic, queue, context.clock, { skipLeaderless: true }),
+      look: () => unread(client, groupId, topic, queue, context.clock, { skipLeaderless: !ends }),
       topicOf: (name) => this.#topic(name),
       consumer: (events) => this.#consumer(topic, events, client, context),
       onClose: async (closed) => {
-        if (this.#subscriptions.delete(closed)) await reinjections?.release(queue);
+        if (this.#subscriptions.delete(closed) && !options.snapshot) {
+          await reinjections?.release(queue);
+        }
       },
     });
     try {
@@ -229,6 +231,8 @@ class OnKafka implements KafkaTransport {
       throw connectionError(`subscribe to '${queue}' in the group '${groupId}'`, error);
     }
     this.#subscriptions.add(subscription);
+    // A snapshot reads a dead-letter topic, which has no retry tiers.
+    if (options.snapshot) return subscription;
     reinjections?.acquire(queue);
     this.#warn(queue, client, context);
     return subscription;

@@ -7,7 +7,7 @@
 
 import type { Clock } from "../../core/clock.ts";
 import { BabelQueueError, PublishUncertainError } from "../../core/errors.ts";
-import type { HeaderCarrier } from "../../core/headers.ts";
+import { type HeaderCarrier, sanitizeHeaders } from "../../core/headers.ts";
 import { messageOf } from "../../core/thrown.ts";
 import { pause } from "./time_outs.ts";
 import type { Outgoing, PublishDelay, PublishOutcome } from "./transport.ts";
@@ -26,6 +26,11 @@ export function cannotOpen(transport: string, closed: boolean): BabelQueueError 
     closed ? "closed" : "invalid_option",
     `Cannot open the ${transport} transport: it is ${closed ? "closed" : "open already"}`,
   );
+}
+
+/** Returns true for the error of {@linkcode cannotOpen} about a transport that is open. */
+export function isOpenAlready(error: unknown): boolean {
+  return error instanceof BabelQueueError && error.message.includes("it is open already");
 }
 
 /**
@@ -219,5 +224,5 @@ export function outgoingHeaders(message: Outgoing): HeaderCarrier | undefined {
   const { from, headers, verbatim } = message;
   if (from === undefined) return headers;
   if (verbatim || headers === undefined) return from.headers;
-  return Object.assign(Object.create(null), from.headers, headers);
+  return sanitizeHeaders({ ...from.headers, ...headers });
 }

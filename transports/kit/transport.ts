@@ -115,7 +115,7 @@ export type TransportWarningCode =
 export interface Outgoing {
   /** The encoded envelope, or any bytes on a raw write. */
   readonly body: Uint8Array;
-  /** Foreign headers, already sanitised. */
+  /** Foreign headers, already sanitised. With `from`, an empty value removes the inherited header. */
   readonly headers?: Readonly<Record<string, string>>;
   /** Kafka record key, FIFO group, session, Pulsar key. Null and empty are different. */
   readonly key?: string | Uint8Array | null;

@@ -230,6 +230,7 @@ export function continuedProperties(
   user: string | undefined,
 ): RabbitProperties {
   const foreign = { ...foreignHeaders(properties.headers), ...extraHeaders };
+  for (const name in extraHeaders) if (extraHeaders[name] === "") delete foreign[name];
   const said = onlySet(newProperties(body, foreign, new Map()));
   return { ...carried(properties, user), ...said };
 }

@@ -6,9 +6,10 @@
  */
 
 import assert from "node:assert/strict";
+import { redrive } from "@bq/core/redrive";
 import { settleOne } from "@bq/core/testing";
 import { BabelQueueError } from "@bq/core";
-import { reconcile } from "@bq/core/transport";
+import { reconcile, systemClock } from "@bq/core/transport";
 import { DEFAULT_RETRY_TIERS_MS, delayTier, kafka, retryTier, retryTopic } from "@bq/kafka";
 import { bytes, fieldText } from "../../fixtures/bytes.ts";
 import { dueMs } from "../../../transports/kafka/tiers/reinjection.ts";
@@ -266,6 +267,52 @@ vector(
     assert.deepEqual(headersOf(second!), headersOf(first!));
   },
 );
+
+vector("C194 a redrive keeps each key: bytes, empty and null", [], async (group) => {
+  const queue = await group.queue(1);
+  const dlq = `${queue}.dlq`;
+  const keys = [new Uint8Array([0xff, 0]), "", null];
+  await group.fixture.write(dlq, keys.flatMap((key) => [{ key, value: B0 }, { key, value: "x" }]));
+  await redrive(group.transport(), dlq, { toQueue: queue, bypass: true });
+  const restored = (await group.fixture.read(dlq)).slice(6);
+  for (const records of [await group.fixture.read(queue), restored]) {
+    assert.deepEqual(records.map(({ key }) => key && [...key]), [[0xff, 0], [], null]);
+  }
+});
+
+vector("C195 a redrive commits nothing behind a failed restore", [], async (group) => {
+  const { fixture, groupId } = group;
+  const toQueue = await group.queue(1);
+  const dlq = `${toQueue}.dlq`;
+  await fixture.write(dlq, [{ value: B0 }, { value: "x" }, { value: B0 }]);
+  await fixture.configure([dlq], { "max.message.bytes": "1" });
+  const transport = await group.open();
+  await assert.rejects(redrive(transport, dlq, { toQueue }), /\(1 redriven, 1 skipped\)/);
+  assert.equal(await fixture.committed(groupId, dlq), 1n);
+  await fixture.configure([dlq], { "max.message.bytes": "1048588" });
+  const { items } = await redrive(transport, dlq, { toQueue });
+  assert.deepEqual(items.map(({ redriven }) => redriven), [false, true]);
+  assert.equal((await fixture.read(toQueue)).length, 2);
+});
+
+vector("C187 a redrive that joins a running one repeats no record", [], async (group) => {
+  const toQueue = await group.queue(2);
+  const dlq = `${toQueue}.dlq`;
+  await group.fixture.write(dlq, [0, 1, 0, 1].map((partition) => ({ value: B0, partition })));
+  const [first, other] = [await group.open(), await group.open()];
+  const publish = first.publish.bind(first);
+  let second: Promise<unknown> | undefined;
+  // The rebalance starts between a publish and its commit.
+  first.publish = async (...args) => {
+    const outcomes = await publish(...args);
+    second ??= redrive(other, dlq, { toQueue });
+    await systemClock.sleep(1_000);
+    return outcomes;
+  };
+  await redrive(first, dlq, { toQueue });
+  await second;
+  assert.equal((await group.fixture.read(toQueue)).length, 4);
+});
 
 test("V720 tiers that do not rise are refused", () => {
   for (const tiers of [[30_000, 5_000], [5_000, 5_000], [0, 5_000], [5_000, 1.5]]) {

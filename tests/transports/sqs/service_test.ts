@@ -1,6 +1,7 @@
 /** What only SQS does, on ElasticMQ: groups, polls that outlast their worker, batches, redrive policies. */
 
 import assert from "node:assert/strict";
+import { redrive } from "@bq/core/redrive";
 import { fakeClock, settleOne } from "@bq/core/testing";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
@@ -29,6 +30,23 @@ test("SQS FIFO: a failing message holds back the later ones of its own group alo
     assert.deepEqual(came.filter((one) => one.startsWith("a")), ["a1:1", "a1:2", "a2:1"]);
     assert.deepEqual(came.filter((one) => one.startsWith("b")), ["b1:1", "b2:1"]);
     assert.ok(came.indexOf("b2:1") < came.indexOf("a1:2"), `the other group went on: ${came}`);
+  }, { fifo: true });
+}, { ignore, timeoutMs: 60_000 });
+
+test("SQS FIFO: deduplication drops no redrive, restore or second record (S25, C198)", async () => {
+  await withFixture(broker().url, async (fixture) => {
+    const { bq } = fixture.client({ maxAttempts: 1, deadLetter: true });
+    const attempts: number[] = [];
+    bq.handle(U, (_, { attempt }) => {
+      if (attempts.push(attempt) < 3) throw new Error("fails twice");
+    });
+    await bq.publish(U, {}, { key: "a" });
+    for (const waiting of [1, 1, 0]) {
+      await bq.consume({ maxMessages: 1, waitMs: 10_000 });
+      assert.equal((await redrive(bq, fixture.dead, { dryRun: true })).skipped, waiting);
+      assert.equal((await redrive(bq, fixture.dead)).redriven, waiting);
+    }
+    assert.deepEqual(attempts, [1, 1, 1]);
   }, { fifo: true });
 }, { ignore, timeoutMs: 60_000 });
 

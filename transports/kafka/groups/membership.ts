@@ -37,6 +37,8 @@ export interface MembershipSetup extends Omit<ReceivedRecordsEvents, "passed"> {
   readonly ahead: boolean;
   /** The clock. */
   readonly clock: Clock;
+  /** As `joining` of the consumer's events. */
+  joining?(): Promise<void>;
   /** Records have arrived; called before `take` returns any of them. */
   received?(records: readonly IncomingRecord[]): void;
   /** Some partitions of a topic have no leader, which is news. */
@@ -181,6 +183,7 @@ export class Membership {
 
   async #joinOnce(): Promise<void> {
     const events: ConsumerEvents = {
+      ...(this.#setup.joining && { joining: this.#setup.joining }),
       assigned: (memberId, partitions) => this.receiving.assigned(memberId, partitions),
       records: (partition, records, next) => {
         this.#setup.received?.(records);

@@ -76,7 +76,10 @@ export class KafkajsMember implements KafkaConsumer {
   constructor(kafka: KafkajsLike, setup: ConsumerSetup, session: Session = new Session()) {
     this.#setup = setup;
     const hooked = session.kafka(kafka, {
-      made: (cluster) => readFetches(cluster, (from, raw) => this.#read(from, raw)),
+      made: (cluster) => {
+        readFetches(cluster, (from, raw) => this.#read(from, raw));
+        if (setup.events.joining) beforeJoin(cluster, setup.events.joining);
+      },
       refreshed: (topics) => this.#looked(topics),
       skipLeaderless: true,
     });
@@ -248,6 +251,19 @@ export class KafkajsMember implements KafkaConsumer {
       if (!this.#over) this.#consumer.resume([selection(key)]);
     });
   }
+}
+
+/** Lets every request to join wait for `joining`. */
+function beforeJoin(cluster: object, joining: () => Promise<void>): void {
+  type Coordinator = { joinGroup(request: unknown): Promise<unknown> };
+  const finder = cluster as { findGroupCoordinator(group: unknown): Promise<Coordinator> };
+  const find = finder.findGroupCoordinator;
+  finder.findGroupCoordinator = async (group) => {
+    const broker = await find.call(cluster, group);
+    const { joinGroup } = Object.getPrototypeOf(broker) as Coordinator;
+    broker.joinGroup = (request) => joining().then(() => joinGroup.call(broker, request));
+    return broker;
+  };
 }
 
 function selection(key: string): { topic: string; partitions: number[] } {

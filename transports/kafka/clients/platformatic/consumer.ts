@@ -5,6 +5,7 @@
  */
 
 import { settledWithin } from "@bq/core/transport";
+import { Buffer } from "node:buffer";
 import type { Consumer } from "@platformatic/kafka";
 import type {
   ConsumerSetup,
@@ -144,6 +145,9 @@ export class PlatformaticMember implements KafkaConsumer {
 
   async #join(): Promise<void> {
     const { sessionTimeoutMs, rebalanceTimeoutMs, heartbeatIntervalMs, clock } = this.#setup;
+    const { joining } = this.#setup.events;
+    // The client waits for this hook before each join.
+    const protocolsMetadata = (): Promise<Buffer> => joining!().then(() => Buffer.alloc(0));
     for (let failures = 0;; failures++) {
       try {
         await this.#member!.joinGroup({
@@ -152,6 +156,7 @@ export class PlatformaticMember implements KafkaConsumer {
           heartbeatInterval: heartbeatIntervalMs,
           protocols: [{ name: "range", version: 0 }],
           partitionAssigner: assign,
+          ...(joining && { protocolsMetadata }),
         } as never);
         return;
       } catch (error) {

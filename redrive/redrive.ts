@@ -1,0 +1,108 @@
+/**
+ * One run over a dead-letter queue: its batches, its rate and its counts.
+ *
+ * @module
+ */
+
+import type { BabelQueue } from "../runtime/babel_queue.ts";
+import { pause } from "../transports/kit/time_outs.ts";
+import type { Transport } from "../transports/kit/transport.ts";
+import { type BatchResult, moveBatch } from "./batch.ts";
+import { type RedriveOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
+import { plan } from "./plan.ts";
+import { RedriveError, type RedriveItem, type RedriveResult } from "./result.ts";
+import { Source } from "./source.ts";
+
+/** Maximum number of messages in flight, and so of duplicates after a crash. */
+const MAX_BATCH_SIZE = 100;
+/** Under a `rate`, the messages of one second are spread over so many batches. */
+const BATCHES_A_SECOND = 10;
+
+/**
+ * Moves the messages that wait on a dead-letter queue back to their queues, with `attempts` 0 and without
+ * `dead_letter`. Key, headers and all other members stay. It restores skipped messages byte for byte, and
+ * acknowledges a message only after the broker confirmed its copy. Plug-ins do not run.
+ * Contract: C182–C198.
+ *
+ * @param on A client or a transport. The run opens and closes a transport that is not open yet, so pass
+ * the client if the transport has one.
+ * @param deadLetterQueue The queue to read, for instance `orders.dlq`.
+ * @param options Target, filter, dry run, replay marker, rate.
+ * @returns The counts and the first items.
+ * @throws {RedriveError} when the run stops early; `result` has the part that is done.
+ * @throws {BabelQueueError} `invalid_option`, before the run touches a message.
+ *
+ * @example Handle a failed message again
+ * ```ts
+ * import { BabelQueue, memory } from "@bq/core";
+ * import { redrive } from "@bq/core/redrive";
+ * import assert from "node:assert/strict";
+ *
+ * await using bq = new BabelQueue(memory(), { queue: "orders", onUnknownUrn: "dead_letter" });
+ * await bq.publish("urn:babel:orders:created", { order_id: 1042 });
+ * await bq.consume({ waitMs: 0 });
+ *
+ * bq.handle("urn:babel:orders:created", () => {});
+ * assert.equal((await redrive(bq, "orders.dlq")).redriven, 1);
+ * assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
+ * ```
+ */
+export async function redrive(
+  on: BabelQueue | Transport,
+  deadLetterQueue: string,
+  options: RedriveOptions = {},
+): Promise<RedriveResult> {
+  const resolved = resolveOptions(deadLetterQueue, options);
+  const { signal: stop = new AbortController().signal, maxItems, onProgress } = resolved;
+  const source = new Source(on, deadLetterQueue, stop);
+  const counts = { redriven: 0, skipped: 0, unacknowledged: 0 };
+  const items: RedriveItem[] = [];
+  const errors: unknown[] = [];
+  try {
+    await source.connect();
+    for await (const batch of run(source, resolved, stop)) {
+      errors.push(...batch.errors);
+      counts.unacknowledged += batch.unacknowledged;
+      // Count the whole batch first, so that the result is right when `onProgress` throws.
+      const reports = batch.items.map((item) => {
+        counts[item.redriven ? "redriven" : "skipped"]++;
+        if (items.length < maxItems) items.push(item);
+        return { item, ...counts };
+      });
+      if (onProgress) { for (const report of reports) await onProgress(report); }
+      if (errors.length > 0) break;
+    }
+  } catch (error) {
+    errors.push(error);
+  }
+  await source.close().catch((error) => errors.push(error));
+  const result = { ...counts, items };
+  const failures = errors.filter((error) => !stop.aborted || error !== stop.reason);
+  if (failures.length > 0) throw new RedriveError(deadLetterQueue, result, failures);
+  return result;
+}
+
+async function* run(
+  source: Source,
+  options: ResolvedOptions,
+  stop: AbortSignal,
+): AsyncGenerator<BatchResult> {
+  const { queue, transport, clock } = source;
+  const { dryRun, max, rate } = options;
+  if (dryRun && transport.capabilities.peek) {
+    for await (const message of source.peek(max)) {
+      yield { items: [await plan(message, queue, options)], unacknowledged: 0, errors: [] };
+    }
+    return;
+  }
+  const size = Math.min(MAX_BATCH_SIZE, Math.ceil(rate / BATCHES_A_SECOND));
+  for await (const deliveries of source.batches(size, max)) {
+    const startMs = clock.elapsed();
+    const batch = await moveBatch(source, deliveries, options, stop);
+    yield batch;
+    // The run waits between two batches, when it holds no lease.
+    const moved = batch.items.filter(({ redriven }) => redriven).length;
+    const waitMs = startMs + 1_000 * moved / rate - clock.elapsed();
+    if (waitMs > 0) await pause(clock, waitMs, stop);
+  }
+}

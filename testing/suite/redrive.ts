@@ -1,0 +1,111 @@
+/**
+ * Suite: redrive of a dead-letter queue. Contract: C185–C187, C191, C196, C198.
+ *
+ * @module
+ */
+
+import { HEADER_REPLAY_BYPASS, redrive, replayGuard } from "../../redrive/mod.ts";
+import { check, equal } from "./assert.ts";
+import { bytes, envelope, text, TRACEPARENT, URN } from "./bodies.ts";
+import { eventually, type Fixture } from "./fixture.ts";
+import type { SuiteTest } from "./test_function.ts";
+
+/** A payload that `JSON.parse` and `JSON.stringify` would change. */
+const DATA = '{"n":12345678901234567890,"r":1.0,"s":"\\u00e9\\/"}';
+
+function message({ queue }: Fixture, id: string, attempts = 0): string {
+  return envelope(queue, { id, data: DATA, extra: '"extra_top":[],', attempts });
+}
+
+function record(fixture: Fixture, id: string): string {
+  const block = { reason: "failed", failed_at: 1, original_queue: fixture.queue, attempts: 3 };
+  return `${message(fixture, id, 3).slice(0, -1)},"dead_letter":${JSON.stringify(block)}}`;
+}
+
+async function fill(fixture: Fixture, bodies: readonly string[], headers = {}): Promise<void> {
+  const messages = bodies.map((body) => ({ body: bytes(body), headers }));
+  const outcomes = await (await fixture.open()).publish(fixture.deadLetterQueue, messages);
+  check(outcomes.every(({ status }) => status === "confirmed"), "every record is confirmed");
+}
+
+export const redriveTests: readonly SuiteTest[] = [
+  {
+    title: "redrive starts the count again, and its signed marker verifies on each delivery",
+    async run(fixture) {
+      const maxAttempts = fixture.attempts(2);
+      const keys = { k1: crypto.getRandomValues(new Uint8Array(32)) };
+      const client = fixture.client({ deadLetter: true, maxAttempts });
+      const calls: unknown[] = [];
+      client.bq.use(replayGuard({ keys })).handle(URN, (_, { attempt, replay }) => {
+        calls.push([attempt, replay]);
+        throw new Error("no stock");
+      });
+      const id = await client.bq.publish(URN, {});
+      const work = fixture.work(client);
+      await client.seen.waitFor("deadLettered");
+      const { items } = await redrive(client.bq, fixture.deadLetterQueue, { bypass: { keys } });
+      const { headers } = fixture.capabilities;
+      const moved = items.map((item) => [item.messageId, item.to, item.redriven, item.bypassed]);
+      equal(moved, [[id, fixture.queue, true, headers]], "the items");
+      await eventually("a second record", () => client.seen.of("deadLettered").length === 2);
+      await work.stop();
+
+      const round = (replay: boolean): unknown[] =>
+        Array.from({ length: maxAttempts }, (_, index) => [index + 1, replay]);
+      equal(calls, [...round(false), ...round(headers)], "attempt and replay of each delivery");
+      const [second] = await fixture.takeOff(fixture.deadLetterQueue, 1);
+      const { meta, dead_letter } = JSON.parse(text(second!.body));
+      equal([meta.id, dead_letter.attempts], [id, maxAttempts], "id and count of the record");
+      await fixture.expectEmpty(fixture.deadLetterQueue);
+    },
+  },
+  {
+    title: "redrive moves the selected record and restores the others unchanged, after a dry run",
+    async run(fixture) {
+      const { deadLetterQueue, capabilities } = fixture;
+      const staying = [record(fixture, "stays"), "not json", '{"raw":"x"}'];
+      const traced = capabilities.headers ? { traceparent: TRACEPARENT } : {};
+      const marked = capabilities.headers ? { ...traced, [HEADER_REPLAY_BYPASS]: "1" } : {};
+      await fill(fixture, [...staying, record(fixture, "moves")], marked);
+      for (const dryRun of [true, false]) {
+        const transport = dryRun ? await fixture.open() : fixture.transport();
+        const { items } = await redrive(transport, deadLetterQueue, {
+          dryRun,
+          select: ({ meta }) => meta.id === "moves",
+        });
+        equal(
+          items.map(({ skipped = "moved" }) => skipped).sort(),
+          [dryRun ? "dryRun" : "moved", "notSelected", "unreadable", "unreadable"],
+          "the items",
+        );
+      }
+      const [moved] = await fixture.takeOff(fixture.queue, 1);
+      equal(
+        [text(moved!.body), moved!.headers],
+        [message(fixture, "moves"), traced],
+        "the message",
+      );
+      const restored = await fixture.takeOff(deadLetterQueue, staying.length);
+      equal(restored.map(({ body }) => text(body)).sort(), staying.sort(), "the restored bodies");
+      for (const { headers } of restored) equal(headers, marked, "the restored headers");
+      await Promise.all([fixture.expectEmpty(), fixture.expectEmpty(deadLetterQueue)]);
+    },
+  },
+  {
+    title: "redrive runs twice at once and moves each record once",
+    async run(fixture) {
+      const ids = Array.from({ length: 30 }, (_, index) => `m${index}`).sort();
+      await fill(fixture, ids.map((id) => record(fixture, id)));
+      const transports = [await fixture.open(), await fixture.open()];
+      // The rate makes small batches, so that the runs overlap.
+      const results = await Promise.all(
+        transports.map((transport) => redrive(transport, fixture.deadLetterQueue, { rate: 50 })),
+      );
+      const reported = results.flatMap(({ items }) => items.map(({ messageId }) => messageId));
+      equal(reported.sort(), ids, "the ids that the runs report");
+      const moved = await fixture.takeOff(fixture.queue, ids.length);
+      equal(moved.map(({ body }) => JSON.parse(text(body)).meta.id).sort(), ids, "the moved ids");
+      await Promise.all([fixture.expectEmpty(), fixture.expectEmpty(fixture.deadLetterQueue)]);
+    },
+  },
+];

@@ -19,8 +19,7 @@
  * @module
  */
 
-export type { Clock } from "./core/clock.ts";
-export type { Envelope, JsonObject } from "./core/envelope.ts";
+export type { Envelope } from "./core/envelope.ts";
 export {
   BabelQueueError,
   ConnectionError,
@@ -33,10 +32,25 @@ export {
   PublishUncertainError,
   RetryAfterError,
 } from "./core/errors.ts";
-export * from "./runtime/mod.ts";
 export {
-  memory,
-  type MemoryOptions,
-  MemoryStore,
-  type MemoryTransport,
-} from "./transports/memory/mod.ts";
+  BabelQueue,
+  type BabelQueueEvent,
+  type BabelQueueOptions,
+  type ConsumeOptions,
+  type ConsumeResult,
+  defineMessage,
+  describeEvent,
+  type HandleOptions,
+  type Handler,
+  type HandlerContext,
+  type Health,
+  type MessageDefinition,
+  type Middleware,
+  type Plugin,
+  type PublishContext,
+  type PublishItem,
+  type PublishOptions,
+  type RunOptions,
+  type WarningCode,
+} from "./runtime/mod.ts";
+export { memory, MemoryStore } from "./transports/memory/mod.ts";

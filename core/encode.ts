@@ -114,7 +114,10 @@ function middleOf(queue: string): string {
     `,"schema_version":${SCHEMA_VERSION},"created_at":`;
 }
 
-/** The parts of the last message: a publisher mostly writes the same URN to the same queue. */
+/**
+ * The parts of the last message: a publisher mostly writes the same URN to the same queue. Bench line:
+ * `make + encode, text`, 0.3 KB, which loses 14 to 28 % without it.
+ */
 export class EncodeMemo {
   /** Text for the last URN. */
   readonly head: LastText = new LastText(headOf);

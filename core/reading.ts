@@ -12,11 +12,11 @@ import { holdsLongInteger, mayHoldLongInteger, overflows, parseExactly } from ".
 import {
   type Frame,
   frameOfText,
-  NO_ROUTE,
-  type Route,
-  routeOf,
-  routeOfEnvelope,
-  routeOfLayout,
+  NO_ROUTING_FIELDS,
+  type RoutingFields,
+  routingFieldsOf,
+  routingFieldsOfEnvelope,
+  routingFieldsOfLayout,
 } from "./routing_fields.ts";
 import { nestsTooDeep, type ObjectSpan, skipSpace } from "./scan.ts";
 import { splitsPair } from "./surrogates.ts";
@@ -78,7 +78,7 @@ export class EnvelopeReading {
   /** The body as it came. */
   readonly body: Uint8Array | string;
   readonly #options: ReadOptions;
-  #route: Route | undefined;
+  #route: RoutingFields | undefined;
   #validation: Validation | undefined;
 
   /**
@@ -128,8 +128,8 @@ export class EnvelopeReading {
     return this.#validation;
   }
 
-  #routed(): Route {
-    return this.#route ??= routeOf(this.body);
+  #routed(): RoutingFields {
+    return this.#route ??= routingFieldsOf(this.body);
   }
 }
 
@@ -140,7 +140,7 @@ export class EnvelopeReading {
  * @param options How it is read.
  * @returns The reading.
  *
- * @example Route without parsing the payload
+ * @example RoutingFields without parsing the payload
  * ```ts
  * import { EnvelopeCodec, readEnvelope } from "@bq/core/codec";
  * import assert from "node:assert/strict";
@@ -209,7 +209,9 @@ function validateText(
   }
   const cause = illTyped(text, root) ?? (dataOverflows(text, root) ? NOT_FINITE : null) ??
     (wide ? beyondCjson(text) : null);
-  const route = cause === null ? routeOfEnvelope(parsed) : routeOfLayout(text, root);
+  const route = cause === null
+    ? routingFieldsOfEnvelope(parsed)
+    : routingFieldsOfLayout(text, root);
   const data = lastMember(root, "data");
   let inexact = false;
   if (data !== undefined && mayHoldLongInteger(body)) {
@@ -250,7 +252,7 @@ function unreadable(status: "poison" | "no_identity", cause: string): DetailedVa
     status,
     cause,
     parsed: {},
-    route: NO_ROUTE,
+    route: NO_ROUTING_FIELDS,
     inexactIntegers: false,
     readable: false,
   });
@@ -261,7 +263,7 @@ const NONE: readonly never[] = /* @__PURE__ */ Object.freeze([]);
 /** A status, and what only the codec asks. */
 export interface DetailedValidation extends Validation {
   /** The routing fields. */
-  readonly route: Route;
+  readonly route: RoutingFields;
   /** True when the body is a JSON object at all. */
   readonly readable: boolean;
 }
@@ -350,7 +352,7 @@ export interface Findings {
   readonly status: "ok" | "no_identity" | "poison";
   readonly cause: string;
   readonly parsed: IncomingEnvelope;
-  readonly route: Route;
+  readonly route: RoutingFields;
   readonly inexactIntegers: boolean;
   readonly readable: boolean;
 }
@@ -367,7 +369,7 @@ export class FullValidation implements DetailedValidation {
   readonly inexactIntegers: boolean;
   readonly warnings: readonly EnvelopeWarning[];
   readonly canonical = false;
-  readonly route: Route;
+  readonly route: RoutingFields;
   readonly readable: boolean;
   readonly #envelope: IncomingEnvelope;
 

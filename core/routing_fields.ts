@@ -34,11 +34,8 @@ const LANG_TO_CREATED = '","schema_version":1,"created_at":'.length;
 /** A tail with a UUID and a queue of up to 64 characters is no longer. */
 const USUAL_TAIL = 240;
 
-/** A text up to this length is kept whole rather than cut to its head and tail. */
-const SHORT_TEXT = 4096;
-
-/** Bytes up to this length are decoded as a whole. */
-const SHORT_BYTES = 1024;
+/** A body up to this length is kept whole; a longer one is cut to its head and tail. */
+const MAX_SHORT_BODY = 4096;
 
 /** Number of bytes of a longer body that are scanned, at its head and at its tail. */
 const HEAD_WINDOW = 512;
@@ -48,7 +45,7 @@ const TAIL_WINDOW = 768;
  * The text around the `data` of a canonical envelope. It keeps the head and the tail, and cuts a
  * field out when it is read.
  */
-export class Frame implements Route {
+export class Frame implements RoutingFields {
   /** Position where `data` begins, counted from the start of the text. */
   readonly dataStart: number;
   /** Position where `data` ends, counted back from the end of the text. */
@@ -132,25 +129,29 @@ export function frameOfText(text: string): Frame | null {
   if (dataStart < 0) return null;
   const tailStart = startOfTail(text, dataStart);
   if (tailStart < 0) return null;
-  const around = text.length <= SHORT_TEXT
+  const around = text.length <= MAX_SHORT_BODY
     ? text
     : text.slice(0, dataStart) + text.slice(tailStart);
   return new Frame(around, dataStart, text.length - tailStart);
 }
 
-/** The frame of bytes that may not be valid UTF-8, or null. Its offsets count characters. */
+/**
+ * The frame of bytes that may not be valid UTF-8, or null. Its offsets count characters. Only the head and
+ * the tail of a long body are decoded (bench line: `route, bytes`, 64 KB).
+ */
 export function frameOfBytes(bytes: Uint8Array): Frame | null {
-  const isLong = bytes.length > SHORT_BYTES;
-  const head = decodeWindow(isLong ? bytes.subarray(0, HEAD_WINDOW) : bytes);
-  const dataStart = endOfHead(head);
-  if (dataStart < 0) return null;
-  const tail = isLong ? decodeWindow(bytes.subarray(-TAIL_WINDOW)) : head;
-  const tailStart = startOfTail(tail, isLong ? 0 : dataStart);
-  if (tailStart < 0) return null;
-  const around = isLong ? head.slice(0, dataStart) + tail.slice(tailStart) : head;
-  // It may stand for a byte that is no UTF-8.
-  if (around.includes("\uFFFD")) return null;
-  return new Frame(around, dataStart, tail.length - tailStart);
+  // Neither pattern matches a line feed, so neither reads across the cut.
+  const text = bytes.length <= MAX_SHORT_BODY
+    ? decodeWindow(bytes)
+    : `${decodeWindow(bytes.subarray(0, HEAD_WINDOW))}\n${
+      decodeWindow(bytes.subarray(-TAIL_WINDOW))
+    }`;
+  const frame = frameOfText(text);
+  if (frame === null) return null;
+  // The replacement character may stand for a byte that is no UTF-8.
+  const replaced = text.slice(0, frame.dataStart).includes("\uFFFD") ||
+    text.includes("\uFFFD", text.length - frame.dataTail);
+  return replaced ? null : frame;
 }
 
 /** Position where `data` begins in a text with a canonical head, or -1. */
@@ -174,7 +175,7 @@ function isTail(text: string, at: number): boolean {
 }
 
 /** The routing fields of a body. */
-export interface Route {
+export interface RoutingFields {
   readonly urn: string;
   readonly traceId: string | null;
   readonly messageId: string;
@@ -183,7 +184,7 @@ export interface Route {
 }
 
 /** The route of a body that cannot be read. */
-export const NO_ROUTE: Route = Object.freeze({
+export const NO_ROUTING_FIELDS: RoutingFields = Object.freeze({
   urn: "",
   traceId: null,
   messageId: "",
@@ -192,17 +193,17 @@ export const NO_ROUTE: Route = Object.freeze({
 });
 
 /** The routing fields of a body, found without parsing `data`. */
-export function routeOf(body: Uint8Array | string): Route {
+export function routingFieldsOf(body: Uint8Array | string): RoutingFields {
   const frame = typeof body === "string" ? frameOfText(body) : frameOfBytes(body);
   if (frame !== null) return frame;
   const text = textOf(body);
-  if (text === null) return NO_ROUTE;
+  if (text === null) return NO_ROUTING_FIELDS;
   const root = layoutOf(text);
-  return typeof root === "string" ? NO_ROUTE : routeOfLayout(text, root);
+  return typeof root === "string" ? NO_ROUTING_FIELDS : routingFieldsOfLayout(text, root);
 }
 
 /** The routing fields of any other envelope. */
-export function routeOfLayout(text: string, root: ObjectSpan): Route {
+export function routingFieldsOfLayout(text: string, root: ObjectSpan): RoutingFields {
   const meta = lastMember(root, "meta");
   const inner = meta === undefined ? null : metaSpan(text, meta);
   const attempts = integerOf(text, lastMember(root, "attempts"));
@@ -217,7 +218,7 @@ export function routeOfLayout(text: string, root: ObjectSpan): Route {
 }
 
 /** The routing fields of a parsed envelope whose members are well typed. */
-export function routeOfEnvelope(envelope: IncomingEnvelope): Route {
+export function routingFieldsOfEnvelope(envelope: IncomingEnvelope): RoutingFields {
   const meta = own(envelope, "meta");
   const id = own(meta, "id");
   const attempts = own(envelope, "attempts");

@@ -115,26 +115,4 @@ export class ActiveDelivery {
 }
 
 /** The reason of a settlement. */
-export type SettleCause =
-  | "handled"
-  | "failed"
-  | "deferred"
-  | "unknown_urn"
-  | "poison"
-  | "gated"
-  | "writeFailed"
-  | "shutdown";
-
-/** The reason of a settlement, by the outcome. */
-export function causeOf(outcome: Outcome): SettleCause {
-  switch (outcome.kind) {
-    case "unknownUrn":
-      return "unknown_urn";
-    case "writeFailed":
-      return "writeFailed";
-    case "neverSettled":
-      return "failed";
-    default:
-      return outcome.kind;
-  }
-}
+export type SettleCause = Exclude<Outcome["kind"], "neverSettled">;

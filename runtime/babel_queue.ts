@@ -23,7 +23,12 @@ import type { Health } from "./health.ts";
 import type { ClientInternals } from "./internals.ts";
 import { type Inspection, peekAt, sizeOf } from "./inspect.ts";
 import type { MessageDefinition } from "./message.ts";
-import { type BabelQueueOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
+import {
+  type BabelQueueOptions,
+  MIN_POLL_TIMEOUT_MS,
+  type ResolvedOptions,
+  resolveOptions,
+} from "./options.ts";
 import { type Middleware, type Plugin, pluginOf } from "./plugin.ts";
 import type {
   PublishItem,
@@ -277,7 +282,7 @@ export class BabelQueue implements AsyncDisposable {
     const given = checkOptions(options, RUN_CHECKS);
     const concurrency = given.concurrency ?? this.#options.concurrency;
     const queues = queuesOf(given.queues ?? [this.#options.queue], concurrency);
-    const waitMs = this.#options.pollTimeoutMs;
+    const waitMs = Math.max(this.#options.pollTimeoutMs, MIN_POLL_TIMEOUT_MS);
     const workers = this.#pool.start(
       queues.map(([queue, slots]) => ({ queue, concurrency: slots, waitMs })),
     );

@@ -18,7 +18,6 @@ import {
   settledWithin,
 } from "../transports/kit/time_outs.ts";
 import type { Transport, TransportEvent } from "../transports/kit/transport.ts";
-import { EventLoopYield } from "./event_loop_yield.ts";
 import type { EventHub } from "./events.ts";
 import { finalError } from "./final_errors.ts";
 
@@ -30,8 +29,6 @@ const CONNECT_TIMEOUT_MS = 30_000;
 
 /** Opens a transport once, however many ask for it at a time, and tries again while that can help. */
 export class Connection {
-  /** Every use of the transport takes it. */
-  readonly loopYield: EventLoopYield;
   readonly #transport: Transport;
   readonly #clock: Clock;
   readonly #random: () => number;
@@ -60,7 +57,6 @@ export class Connection {
     this.#random = random;
     this.#hub = hub;
     this.#deadlines = deadlines;
-    this.loopYield = new EventLoopYield(clock);
   }
 
   /** True when the transport is open and has not reported a loss. */
@@ -98,17 +94,7 @@ export class Connection {
   }
 
   /**
-   * Returns true when it can be used without a wait; where it cannot, `ready` is what to wait for.
-   *
-   * @param nowMs Now, in milliseconds of `Clock.elapsed`.
-   */
-  isReady(nowMs: number): boolean {
-    return this.#opened && !this.closed && this.loopYield.take(nowMs) === undefined;
-  }
-
-  /**
    * Resolves once the transport is open; tries again, with growing waits, until `signal` is aborted.
-   * A caller that asks in a loop lets the event loop turn.
    *
    * @throws {ConnectionError} of the last attempt; at once when it is fatal.
    */
@@ -124,8 +110,6 @@ export class Connection {
         this.#waits.delete(wait);
       });
     }
-    const turn = this.loopYield.take();
-    if (turn) await turn;
     this.refuseClosed();
   }
 
@@ -156,7 +140,6 @@ export class Connection {
   async close(signal: AbortSignal, leftMs: number): Promise<void> {
     this.#closing.abort();
     for (const wait of this.#waits) wait.abort();
-    this.loopYield.close();
     // An open that is under way still owns a half-made connection: it ends first.
     if (this.#unanswered.size > 0 && leftMs > 0) {
       await settledWithin(Promise.allSettled(this.#unanswered), leftMs / 2, this.#clock);

@@ -46,7 +46,7 @@ export type Outcome =
   /** No handler ran, since the broker's own count says that the attempts are used up. */
   | { readonly kind: "neverSettled"; readonly error: Error }
   /** No handler for the URN of a readable body. */
-  | { readonly kind: "unknownUrn"; readonly error: Error }
+  | { readonly kind: "unknown_urn"; readonly error: Error }
   /** The body cannot be read, has no identity or another version. */
   | { readonly kind: "poison"; readonly cause: string }
   /** The native version slot holds another version; the body was not looked at. */
@@ -112,7 +112,7 @@ export const ACK: Decision = Object.freeze({
  * @param policy The rules of the transport instance.
  * @param options The resolved options.
  * @returns The settlement, and how long to hold the message before it.
- * @throws {BabelQueueError} `invalid_envelope` when a `failed` or `unknownUrn` delivery has a body that
+ * @throws {BabelQueueError} `invalid_envelope` when a `failed` or `unknown_urn` delivery has a body that
  * is no JSON object, of which no record can be made; reading the `body` of its retry throws the same.
  *
  * @example Settle a message that cannot be read
@@ -156,7 +156,7 @@ export function decide(
       return deferred(of, outcome.error);
     case "neverSettled":
       return exhausted(of, "failed", outcome.error, saturate(subject.reconciled));
-    case "unknownUrn":
+    case "unknown_urn":
       return unknownUrn(of, outcome.error);
     case "poison":
       return poison(of, outcome.cause);

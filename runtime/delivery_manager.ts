@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { Clock, Moment } from "../core/clock.ts";
+import type { Clock } from "../core/clock.ts";
 import { BabelQueueError, HandlerTimeoutError } from "../core/errors.ts";
 import { codeOf } from "../core/thrown.ts";
 import { type Deadlines, issue } from "../transports/kit/time_outs.ts";
@@ -15,7 +15,7 @@ import type {
   Subscription,
   Transport,
 } from "../transports/kit/transport.ts";
-import { ActiveDelivery, causeOf, type SettleCause } from "./active_delivery.ts";
+import { ActiveDelivery, type SettleCause } from "./active_delivery.ts";
 import { ACK, decide, type Decision, type Outcome, thrownOutcome } from "./decide.ts";
 import type { EventHub } from "./events.ts";
 import { type Dispatch, type ExaminationRules, examine } from "./examine.ts";
@@ -79,8 +79,6 @@ export class DeliveryManager implements LeaseListener, SettleListener {
   readonly #active: Map<Delivery, ActiveDelivery> = new Map();
   readonly #ready: ActiveDelivery[] = [];
   readonly #delayedLocally: Set<ActiveDelivery> = new Set();
-  /** Every delivery that was ever received, to recognise one that is received twice. */
-  readonly #admitted: WeakMap<Delivery, true> = new WeakMap();
   readonly #lostEarly: WeakMap<Delivery, Error> = new WeakMap();
   /** Settlements of this tick, in the order in which they were decided. */
   #unsent: Settling[] = [];
@@ -124,33 +122,20 @@ export class DeliveryManager implements LeaseListener, SettleListener {
     };
   }
 
-  /**
-   * Admits a delivery; once receiving has stopped, it is returned at once.
-   *
-   * @param at Time of the delivery.
-   * @returns True when it waits for its slot; otherwise listeners were called, and may have taken long.
-   */
-  admit(delivery: Delivery, subscription: Subscription, at: Moment): boolean {
+  /** Admits a delivery; once receiving has stopped, it is returned at once. */
+  admit(delivery: Delivery, subscription: Subscription): void {
     const active = new ActiveDelivery(delivery, subscription);
-    if (this.#admitted.get(delivery)) {
-      this.#report.receivedTwice(active);
-      return false;
-    }
-    active.lease = new LeaseKeeper(active, this.#env.clock, this.#env.deadlines, at, this);
-    this.#admitted.set(delivery, true);
+    active.lease = new LeaseKeeper(active, this.#env.clock, this.#env.deadlines, this);
     this.#active.set(delivery, active);
     const lost = this.#lostEarly.get(delivery);
     if (lost) this.leaseLost(active, lost);
     else if (this.#ended) this.#conclude(active, { kind: "shutdown" });
-    else return this.#ready.push(active) > 0;
-    return false;
+    else this.#ready.push(active);
   }
 
   /** Returns a delivery of a receive that ended after the worker, if it can still be settled. */
   giveBackLate(delivery: Delivery, subscription: Subscription): void {
     const { clock } = this.#env;
-    if (this.#admitted.get(delivery)) return;
-    this.#admitted.set(delivery, true);
     const active = new ActiveDelivery(delivery, subscription);
     const lost = this.#lostEarly.get(delivery);
     if (lost || (delivery.leaseUntilMs ?? Infinity) <= clock.now()) {
@@ -163,17 +148,10 @@ export class DeliveryManager implements LeaseListener, SettleListener {
     );
   }
 
-  /**
-   * Starts ready deliveries while handler slots are free.
-   *
-   * @param atMs Now, in milliseconds of `Clock.elapsed`, where it is known.
-   */
-  startReady(atMs?: number): void {
-    let nowMs = atMs;
+  /** Starts ready deliveries while handler slots are free. */
+  startReady(): void {
     while (this.#ready.length > 0 && this.#working < this.#concurrency) {
-      this.#start(this.#ready.shift()!, nowMs ?? this.#env.clock.elapsed());
-      // The handler may have worked for long before it waited for anything.
-      nowMs = undefined;
+      this.#start(this.#ready.shift()!);
     }
   }
 
@@ -226,11 +204,11 @@ export class DeliveryManager implements LeaseListener, SettleListener {
     }
   }
 
-  #start(active: ActiveDelivery, nowMs: number): void {
+  #start(active: ActiveDelivery): void {
     // It waited for its slot longer than its lease lasted.
-    if (active.lease?.over(nowMs)) return this.leaseLost(active);
+    if (active.lease?.over) return this.leaseLost(active);
     active.state = "working";
-    active.startedAtMs = nowMs;
+    active.startedAtMs = this.#env.clock.elapsed();
     this.#working++;
     const next = this.#examine(active);
     // A listener may have stopped the worker at a warning: then it is returned already.
@@ -238,7 +216,7 @@ export class DeliveryManager implements LeaseListener, SettleListener {
     if (next.kind !== "dispatch") return this.#finish(active, next);
     const { deadlines, options, runner } = this.#env;
     const timeoutMs = next.route.timeoutMs ?? options.handlerTimeoutMs;
-    active.deadline = deadlines.at(nowMs + timeoutMs, () => {
+    active.deadline = deadlines.at(active.startedAtMs + timeoutMs, () => {
       const error = new HandlerTimeoutError(active.message.urn, timeoutMs);
       this.#cutOff(active, { kind: "failed", error }, error);
     });
@@ -286,7 +264,7 @@ export class DeliveryManager implements LeaseListener, SettleListener {
     // Before a listener is called: it may stop the worker, and this delivery is not at work any more.
     active.state = "deciding";
     this.#report.outcome(active, outcome);
-    const cause = causeOf(outcome);
+    const cause = outcome.kind === "neverSettled" ? "failed" : outcome.kind;
     let decision: Decision;
     try {
       decision = this.#decide(active, outcome);
@@ -366,13 +344,10 @@ export class DeliveryManager implements LeaseListener, SettleListener {
     if (this.#unsent.length === 0) return;
     const unsent = this.#unsent;
     this.#unsent = [];
-    const { clock, deadlines } = this.#env;
-    // Again: a listener was called, a handler ran, a local delay may have passed.
-    const nowMs = clock.elapsed();
-    const expired = unsent.filter(({ active }) => active.lost || active.lease?.over(nowMs));
+    const expired = unsent.filter(({ active }) => active.lost || active.lease?.over);
     const batch = expired.length === 0 ? unsent : unsent.filter((one) => !expired.includes(one));
     for (const { active } of batch) active.lease?.stop();
-    if (batch.length > 0) settleBatch(batch, nowMs, deadlines, this);
+    if (batch.length > 0) settleBatch(batch, this.#env.deadlines, this);
     // After the end of its lease another worker may have the message: a settle could hit that delivery.
     for (const { active } of expired) {
       this.#settling--;
@@ -409,9 +384,8 @@ export class DeliveryManager implements LeaseListener, SettleListener {
       this.#report.leaseLost(active);
       return this.#owner.wake();
     }
-    const nowMs = this.#env.clock.elapsed();
-    active.lease?.start(nowMs);
-    const failed = this.#failedWrites.failed(active, settlement, nowMs);
+    active.lease?.start();
+    const failed = this.#failedWrites.failed(active, settlement, this.#env.clock.elapsed());
     // A worker that stops has no time to try again.
     const again = this.#ended ? {} : { failed };
     active.state = "deciding";

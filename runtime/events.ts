@@ -56,7 +56,7 @@ export type BabelQueueEvent =
     /** A plug-in or a handler threw a `DeferError`; what follows is another event. */
     | ({ readonly type: "deferred"; readonly error: unknown } & EventSubject)
     /** No handler for the URN; what follows is another event. */
-    | ({ readonly type: "unknownUrn" } & EventSubject)
+    | ({ readonly type: "unknown_urn" } & EventSubject)
     /** The body cannot be handled by anyone. */
     | ({ readonly type: "poison"; readonly cause: string } & EventSubject)
     /** The native schema version is not supported; the body was not read. `version` is cut at 64 characters; `route`, made of it, is the reserved name of such messages and never on the wire. Contract: C79. */

@@ -17,12 +17,12 @@ import type { WarningCode } from "./events.ts";
 import { isNeverSettled, neverSettledError } from "./never_settled.ts";
 import type { SettlementPolicy } from "../transports/kit/policy.ts";
 import type { Delivery } from "../transports/kit/transport.ts";
-import type { Route, Router } from "./router.ts";
+import type { HandlerRoute, Router } from "./router.ts";
 
 /** A message that a handler may process. */
 export interface Dispatch {
   readonly kind: "dispatch";
-  readonly route: Route;
+  readonly route: HandlerRoute;
   readonly body: Validation;
 }
 
@@ -102,7 +102,7 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
   if (route === undefined) {
     return {
       message,
-      next: { kind: "unknownUrn", error: new UnknownUrnError(urn, queue) },
+      next: { kind: "unknown_urn", error: new UnknownUrnError(urn, queue) },
       warnings,
     };
   }
@@ -130,7 +130,7 @@ function warningsOf(
   body: Validation,
   urn: string,
   ownUrn: string,
-  route: Route | undefined,
+  route: HandlerRoute | undefined,
 ): readonly ExaminationWarning[] {
   const incomplete = body.missing.length > 0 && route !== undefined;
   const inexact = route?.bigint === false && body.inexactIntegers;

@@ -9,7 +9,7 @@ export interface QueueHealth {
   /** The queue. */
   readonly queue: string;
   /** The state. */
-  readonly state: "subscribing" | "working" | "backing_off" | "stopping";
+  readonly state: "subscribing" | "working" | "backingOff" | "stopping";
   /** When a receive last answered, in Unix milliseconds. */
   readonly lastPollAtMs: number | null;
   /** The last failure. */

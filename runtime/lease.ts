@@ -4,8 +4,8 @@
  * @module
  */
 
-import { type Clock, type Moment, momentOf } from "../core/clock.ts";
-import { asError, messageOf } from "../core/thrown.ts";
+import type { Clock } from "../core/clock.ts";
+import { asError } from "../core/thrown.ts";
 import { type Deadline, type Deadlines, issue } from "../transports/kit/time_outs.ts";
 import type { ActiveDelivery } from "./active_delivery.ts";
 
@@ -30,38 +30,37 @@ export class LeaseKeeper {
   /** The last failure to extend; goes with the report of the loss. */
   #failure: Error | undefined;
 
-  /** @param at Time of the delivery. */
   constructor(
     active: ActiveDelivery,
     clock: Clock,
     deadlines: Deadlines,
-    at: Moment,
     listener: LeaseListener,
   ) {
     this.#active = active;
     this.#clock = clock;
     this.#deadlines = deadlines;
     this.#listener = listener;
-    this.#overAtMs = overAtMs(active.delivery.leaseUntilMs ?? Infinity, at);
-    this.start(at.elapsedMs);
+    this.#overAtMs = overAtMs(active.delivery.leaseUntilMs ?? Infinity, clock);
+    this.start();
   }
 
-  /** Returns true when the lease is over by the worker's clock, at a time of `Clock.elapsed`. */
-  over(atMs: number): boolean {
-    return atMs >= this.#overAtMs;
+  /** True when the lease is over by the worker's clock. */
+  get over(): boolean {
+    return this.#clock.elapsed() >= this.#overAtMs;
   }
 
-  /** Begins, or begins again, at a time of `Clock.elapsed`. */
-  start(atMs: number): void {
+  /** Plans the next extension. */
+  start(): void {
     if (this.#overAtMs === Infinity) return;
     const turn = ++this.#turn;
+    const atMs = this.#clock.elapsed();
     const left = this.#overAtMs - atMs;
     const nextAtMs = this.#active.subscription.extend === undefined
       ? this.#overAtMs
       : atMs + Math.max(left / 2, Math.min(left, MIN_WAIT_MS));
     this.#wait(nextAtMs, () => {
       if (turn !== this.#turn) return;
-      if (this.over(this.#clock.elapsed())) return this.#lose();
+      if (this.over) return this.#lose();
       this.#extend(turn);
     });
   }
@@ -86,24 +85,16 @@ export class LeaseKeeper {
     const failed = (error: unknown): void => {
       if (turn !== this.#turn) return;
       this.#failure = asError(error);
-      const nowMs = this.#clock.elapsed();
-      if (this.over(nowMs)) this.#lose();
-      else this.start(nowMs);
+      if (this.over) this.#lose();
+      else this.start();
     };
     const { delivery, subscription } = this.#active;
     issue(() => subscription.extend!(delivery)).then((untilMs) => {
       if (turn !== this.#turn) return;
       if (untilMs === null) return this.#lose();
-      // An answer that is no time leaves the lease as it is.
-      if (!Number.isFinite(untilMs)) {
-        return failed(
-          new Error(`Cannot extend a lease: the transport answered ${messageOf(untilMs)}`),
-        );
-      }
       this.#failure = undefined;
-      const at = momentOf(this.#clock);
-      this.#overAtMs = overAtMs(untilMs, at);
-      this.start(at.elapsedMs);
+      this.#overAtMs = overAtMs(untilMs, this.#clock);
+      this.start();
     }, failed);
   }
 
@@ -114,6 +105,6 @@ export class LeaseKeeper {
 }
 
 /** A lease names its end in wall time; from here on only elapsed time counts. */
-function overAtMs(untilMs: number, { nowMs, elapsedMs }: Moment): number {
-  return untilMs - nowMs + elapsedMs;
+function overAtMs(untilMs: number, clock: Clock): number {
+  return untilMs - clock.now() + clock.elapsed();
 }

@@ -1,5 +1,5 @@
 /**
- * The runtime: the client, and the types of the interfaces that transports implement.
+ * The runtime: the client, and the types of its options, events and results.
  *
  * @module
  */
@@ -33,4 +33,3 @@ export type {
 } from "./publish_options.ts";
 export type { ClientInternals, EncodedMessage } from "./internals.ts";
 export type { HandleOptions } from "./router.ts";
-export type { Transport } from "../transports/kit/transport.ts";

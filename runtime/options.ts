@@ -19,6 +19,9 @@ import {
   text,
 } from "../transports/kit/option_checks.ts";
 
+/** Shortest wait of a receive in `run()`, in milliseconds: with 0 an idle worker would never rest. */
+export const MIN_POLL_TIMEOUT_MS = 10;
+
 /** The strategy for a message whose URN has no handler. Contract: C144–C147. */
 export type UnknownUrnStrategy = "fail" | "delete" | "release" | "dead_letter";
 
@@ -152,7 +155,7 @@ export interface BabelQueueOptions {
    */
   readonly handlerTimeoutMs?: number;
   /**
-   * Longest wait of one receive, in milliseconds.
+   * Longest wait of one receive, in milliseconds. `run()` uses at least 10.
    *
    * @default {1000}
    */

@@ -18,7 +18,7 @@ const MAX_ANSWER_MS = 1_000;
  */
 export class PublishWait {
   /** When the publish began, in milliseconds of `Clock.elapsed`. */
-  readonly sinceMs: number;
+  readonly #sinceMs: number;
   readonly #clock: Clock;
   readonly #deadlines: Deadlines;
   readonly #timeoutMs: number;
@@ -37,13 +37,13 @@ export class PublishWait {
     timeoutMs: number,
     signal: AbortSignal | undefined,
   ) {
-    this.sinceMs = clock.elapsed();
+    this.#sinceMs = clock.elapsed();
     this.#clock = clock;
     this.#deadlines = deadlines;
     this.#timeoutMs = timeoutMs;
     this.#signal = signal;
     const answerMs = Math.min(MAX_ANSWER_MS, timeoutMs * ANSWER_SHARE);
-    this.#next = deadlines.at(this.sinceMs + timeoutMs - answerMs, this.#callOff);
+    this.#next = deadlines.at(this.#sinceMs + timeoutMs - answerMs, this.#callOff);
     signal?.addEventListener("abort", this.#callOff, { once: true });
     if (signal?.aborted) this.#callOff();
   }
@@ -107,7 +107,7 @@ export class PublishWait {
     this.#calledOff.abort();
     this.#deadlines.remove(this.#next);
     const answerByMs = this.#clock.elapsed() + MAX_ANSWER_MS;
-    const endsAtMs = this.sinceMs + this.#timeoutMs;
+    const endsAtMs = this.#sinceMs + this.#timeoutMs;
     this.#next = this.#deadlines.at(Math.min(answerByMs, endsAtMs), () => this.#giveUp());
   };
 }

@@ -19,7 +19,6 @@ import { permissionError } from "../transports/kit/permission.ts";
 import { refuseDelays } from "../transports/kit/rules.ts";
 import { type Deadlines, issue } from "../transports/kit/time_outs.ts";
 import type { Outgoing, PublishOutcome, Transport } from "../transports/kit/transport.ts";
-import { outcomesOf } from "./answers.ts";
 import type { Connection } from "./connection.ts";
 import type { EncodedMessage } from "./internals.ts";
 import { isDefinition, type MessageDefinition, validate } from "./message.ts";
@@ -363,17 +362,15 @@ export class Publisher {
     let sent = false;
     try {
       if (wait.calledOff.aborted) throw wait.notSent(queue);
-      if (!this.#connection.isReady(wait.sinceMs)) {
-        await this.#connection.ready(wait.calledOff);
-        if (wait.calledOff.aborted) throw wait.notSent(queue);
-      }
+      if (!this.#connection.opened) await this.#connection.ready(wait.calledOff);
+      this.#connection.refuseClosed();
+      if (wait.calledOff.aborted) throw wait.notSent(queue);
       sent = true;
       const options = { signal: wait.calledOff };
-      const answer = await wait.sending(
+      return await wait.sending(
         () => this.#transport.publish(queue, messages, options),
         queue,
       );
-      return outcomesOf(answer, messages.length, queue);
     } catch (error) {
       const outcome: PublishOutcome = sent && codeOf(error) === "publish_uncertain"
         ? { status: "uncertain", error: asError(error) }

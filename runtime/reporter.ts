@@ -69,8 +69,8 @@ export class Reporter {
           error: outcome.error,
           ...active.subject(),
         });
-      case "unknownUrn":
-        return this.#emit({ level: "warn", type: "unknownUrn", ...active.subject() });
+      case "unknown_urn":
+        return this.#emit({ level: "warn", type: "unknown_urn", ...active.subject() });
       case "poison":
         return this.#emit({
           level: "warn",
@@ -162,10 +162,6 @@ export class Reporter {
       ...(error ? { error } : {}),
       ...active.subject(),
     });
-  }
-
-  receivedTwice(active: ActiveDelivery): void {
-    this.warn("transport", "a receive handed out the same delivery twice", active);
   }
 
   lateResult(active: ActiveDelivery): void {

@@ -39,7 +39,7 @@ export interface HandleOptions {
 }
 
 /** A handler and how it was registered. */
-export interface Route {
+export interface HandlerRoute {
   readonly urn: string;
   readonly handler: Handler<unknown>;
   readonly definition: MessageDefinition<unknown, unknown> | undefined;
@@ -58,7 +58,7 @@ const CHECKS = {
 
 /** Finds the handler of a URN, by the exact string. Contract: C131. */
 export class Router {
-  readonly #routes: Map<string, Route[]> = new Map();
+  readonly #routes: Map<string, HandlerRoute[]> = new Map();
 
   /** URNs with a handler. */
   get size(): number {
@@ -121,7 +121,7 @@ export class Router {
   }
 
   /** The handler for `urn` on `queue`. */
-  find(urn: string, queue: string): Route | undefined {
+  find(urn: string, queue: string): HandlerRoute | undefined {
     const routes = this.#routes.get(urn);
     if (routes === undefined) return undefined;
     return routes.find((route) => route.queue === undefined || route.queue === queue);

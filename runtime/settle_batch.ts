@@ -4,7 +4,6 @@
  * @module
  */
 
-import { messageOf } from "../core/thrown.ts";
 import type { Deadlines } from "../transports/kit/time_outs.ts";
 import type { SettleEntry, SettleResult } from "../transports/kit/transport.ts";
 import type { ActiveDelivery, SettleCause } from "./active_delivery.ts";
@@ -28,18 +27,16 @@ export interface SettleListener {
  * Settles a batch.
  *
  * @param batch At least one settlement, all of one subscription.
- * @param nowMs Now, in milliseconds of `Clock.elapsed`.
  * @param deadlines Keep the time-out.
  * @param listener Gets the answers.
  */
 export function settleBatch(
   batch: readonly Settling[],
-  nowMs: number,
   deadlines: Deadlines,
   listener: SettleListener,
 ): void {
   const open = new Set(batch);
-  const timeout = deadlines.at(nowMs + SETTLE_TIMEOUT_MS, () => {
+  const timeout = deadlines.add(SETTLE_TIMEOUT_MS, () => {
     for (const settling of open) failed(settling, new Error(NO_ANSWER));
   });
   /** True for the first answer alone. */
@@ -60,10 +57,7 @@ export function settleBatch(
     answers = batch.map(() => Promise.reject(error));
   }
   batch.forEach((settling, at) => {
-    Promise.resolve(answers[at]).then((result: unknown) => {
-      if (result !== "settled" && result !== "expired") {
-        return failed(settling, new Error(`the transport answered ${messageOf(result)}`));
-      }
+    answers[at]!.then((result) => {
       if (first(settling)) listener.settleAnswered(settling, result);
     }, (error) => failed(settling, error));
   });

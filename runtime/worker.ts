@@ -4,7 +4,6 @@
  * @module
  */
 
-import { type Moment, momentOf } from "../core/clock.ts";
 import { ConnectionError } from "../core/errors.ts";
 import { asError } from "../core/thrown.ts";
 import {
@@ -15,7 +14,6 @@ import {
   pause,
 } from "../transports/kit/time_outs.ts";
 import type { Delivery, Subscription } from "../transports/kit/transport.ts";
-import { deliveriesOf, subscriptionOf } from "./answers.ts";
 import type { Connection } from "./connection.ts";
 import {
   DeliveryManager,
@@ -29,12 +27,6 @@ import { earlierOf, type ShutdownPlan } from "./shutdown.ts";
 
 /** Time that a receive may take beyond its own wait before it counts as hung, in milliseconds. */
 const RECEIVE_GRACE_MS = 30_000;
-
-/** Shortest time between two receives that bring nothing, in milliseconds. */
-const MIN_ROUND_MS = 10;
-
-/** Shorter rounds in a row that do no harm: another worker was faster, a connection ended. */
-const FREE_ROUNDS = 3;
 
 /**
  * Promise jobs that a tick has for its handlers to end, before their settlements are sent and the next
@@ -89,10 +81,6 @@ export class Worker implements DeliveryManagerOwner {
   #failures = 0;
   /** Back-offs under way; two open receives can fail one after the other. */
   #backOffs = 0;
-  /** Rounds in a row that were too short. */
-  #shortRounds = 0;
-  /** Pauses after them under way. */
-  #rests = 0;
   #woken = false;
   #over = false;
   #lastPollAtMs: number | null = null;
@@ -172,8 +160,8 @@ export class Worker implements DeliveryManagerOwner {
       queue: this.#options.queue,
       state: this.#receiving.signal.aborted
         ? "stopping"
-        : this.#backOffs > 0 || this.#rests > 0
-        ? "backing_off"
+        : this.#backOffs > 0
+        ? "backingOff"
         : this.#subscription
         ? "working"
         : "subscribing",
@@ -190,7 +178,7 @@ export class Worker implements DeliveryManagerOwner {
     while (!receiving.aborted) {
       try {
         await connection.ready(receiving);
-        this.#subscription = await this.#patiently(() =>
+        this.#subscription = await this.#subscribeInTime(() =>
           transport.subscribe(queue, {
             prefetch: options.prefetch ?? concurrency,
             concurrency,
@@ -209,7 +197,7 @@ export class Worker implements DeliveryManagerOwner {
   }
 
   /** A subscribe that hangs counts as failed; what it brings later is closed. */
-  async #patiently(subscribe: () => Promise<Subscription>): Promise<Subscription> {
+  async #subscribeInTime(subscribe: () => Promise<Subscription>): Promise<Subscription> {
     const bounds = {
       deadlines: this.#deadlines,
       ms: SUBSCRIBE_TIMEOUT_MS,
@@ -219,7 +207,7 @@ export class Worker implements DeliveryManagerOwner {
       new ConnectionError(`Cannot subscribe to '${this.queue}': no answer in time`);
     let used = true;
     return await bounded(bounds, async () => {
-      const subscription = subscriptionOf(await subscribe(), this.queue);
+      const subscription = await subscribe();
       if (!used) await subscription.close();
       return surrounded(this.#env.runner, subscription, this.queue);
     }, late).catch((error) => {
@@ -245,35 +233,28 @@ export class Worker implements DeliveryManagerOwner {
     queueMicrotask(turn);
   }
 
-  /** @param atMs Now, in milliseconds of `Clock.elapsed`, where it is known. */
-  #pump(atMs?: number): void {
+  /** Starts the ready deliveries, and receives for the handler slots that are still free. */
+  #pump(): void {
     const subscription = this.#subscription;
     if (subscription === undefined || this.#over) return;
-    this.#manager.startReady(atMs);
+    this.#manager.startReady();
     const receiving = this.#receiving.signal;
     while (
       !receiving.aborted && this.#backOffs === 0 &&
       this.#receives < subscription.maxConcurrentReceives
     ) {
-      if (this.#rests > 0) break;
       const budget = (this.#options.maxMessages ?? Infinity) - this.#taken;
       const free = Math.min(this.#manager.free, budget) - this.#promised;
       if (free <= 0) break;
-      const nowMs = this.#env.clock.elapsed();
-      const turn = this.#env.connection.loopYield.take(nowMs);
-      if (turn) {
-        void turn.then(() => this.#pump());
-        break;
-      }
       this.#manager.sendSettles();
       // The free slots are shared among the receives that are not open, so that none takes all of them.
       const max = Math.ceil(free / (subscription.maxConcurrentReceives - this.#receives));
-      this.#receive(subscription, max, nowMs);
+      this.#receive(subscription, max);
     }
     this.#settleUp();
   }
 
-  #receive(subscription: Subscription, max: number, askedAtMs: number): void {
+  #receive(subscription: Subscription, max: number): void {
     const { clock } = this.#env;
     const { waitMs } = this.#options;
     const deadlines = this.#deadlines;
@@ -292,62 +273,36 @@ export class Worker implements DeliveryManagerOwner {
       ended();
       if (counted) void this.#backOff(error).then(() => this.#pump());
     };
-    const watchdog = deadlines.at(askedAtMs + waitMs + RECEIVE_GRACE_MS, () => {
+    const watchdog = deadlines.add(waitMs + RECEIVE_GRACE_MS, () => {
       failed(new ConnectionError(`Cannot receive from '${this.queue}': no answer in time`));
     });
     let answer: Promise<readonly Delivery[]>;
     try {
-      answer = Promise.resolve(subscription.receive(max, waitMs));
+      answer = subscription.receive(max, waitMs);
     } catch (error) {
       // Before the next receive is issued.
       return failed(error);
     }
-    answer.then((given) => {
-      const { deliveries, flaw } = deliveriesOf(given, this.queue);
-      const at = momentOf(clock);
-      this.#lastPollAtMs = at.nowMs;
-      if (flaw) {
-        failed(flaw);
-        if (deliveries.length === 0) return;
-      } else {
-        ended();
-        this.#failures = 0;
-        if (deliveries.length === 0) this.#rest(at.elapsedMs - askedAtMs);
-        else this.#shortRounds = 0;
-      }
-      this.#take(subscription, deliveries, at);
+    answer.then((deliveries) => {
+      this.#lastPollAtMs = clock.now();
+      ended();
+      this.#failures = 0;
+      this.#take(subscription, deliveries);
     }, failed);
   }
 
-  /** A transport that answers with nothing at once, again and again, must not keep the worker busy. */
-  #rest(tookMs: number): void {
-    const restMs = MIN_ROUND_MS - tookMs;
-    if (restMs <= 0) this.#shortRounds = 0;
-    else if (++this.#shortRounds > FREE_ROUNDS) {
-      this.#rests++;
-      void pause(this.#env.clock, restMs, this.#receiving.signal).then(() => {
-        this.#rests--;
-        this.#pump();
-      });
-    }
-  }
-
-  #take(subscription: Subscription, deliveries: readonly Delivery[], at: Moment): void {
+  #take(subscription: Subscription, deliveries: readonly Delivery[]): void {
     if (this.#over) {
       for (const delivery of deliveries) this.#manager.giveBackLate(delivery, subscription);
       return;
     }
     this.#taken += deliveries.length;
-    let nowMs: number | undefined = at.elapsedMs;
-    for (const delivery of deliveries) {
-      if (!this.#manager.admit(delivery, subscription, at)) nowMs = undefined;
-    }
+    for (const delivery of deliveries) this.#manager.admit(delivery, subscription);
     const { untilEmpty, maxMessages = Infinity } = this.#options;
     if ((untilEmpty && deliveries.length === 0) || this.#taken >= maxMessages) {
       this.#stopReceiving(true);
-      nowMs = undefined;
     }
-    this.#pump(nowMs);
+    this.#pump();
   }
 
   #stopReceiving(finishReady: boolean): void {

@@ -16,6 +16,7 @@ import type {
   Transport,
 } from "../../transports/kit/transport.ts";
 import { type Recorder, recorder } from "../recorder.ts";
+import { withCheckedAnswers } from "./answers.ts";
 import { check, equal } from "./assert.ts";
 import type { HarnessTransportOptions, ResolvedFeatures, TransportHarness } from "./harness.ts";
 import { settleOne } from "../settle_one.ts";
@@ -53,6 +54,8 @@ export class Fixture {
   readonly capabilities: Capabilities;
   readonly policy: SettlementPolicy;
   readonly #closing: (() => unknown)[] = [];
+  /** The first expectation that an answer broke; a worker catches the error and goes on. */
+  #wrongAnswer: string | undefined;
 
   constructor(harness: TransportHarness, features: ResolvedFeatures, queue: string) {
     this.harness = harness;
@@ -80,7 +83,10 @@ export class Fixture {
 
   /** A transport, not yet open. */
   transport(options?: HarnessTransportOptions): Transport {
-    const transport = this.harness.transport(options);
+    const transport = withCheckedAnswers(this.harness.transport(options), (holds, expectation) => {
+      if (!holds) this.#wrongAnswer ??= expectation;
+      check(holds, expectation);
+    });
     this.#closing.push(() => transport.close());
     return transport;
   }
@@ -188,6 +194,11 @@ export class Fixture {
     for (const close of this.#closing.reverse()) await attempt(close);
     await attempt(() => this.harness.close?.());
     if (errors.length > 0) throw errors[0];
+  }
+
+  /** Fails when an answer of a transport broke its interface. */
+  checkAnswers(): void {
+    if (this.#wrongAnswer !== undefined) check(false, this.#wrongAnswer);
   }
 }
 

@@ -97,7 +97,7 @@ function poisonTest(title: string, options: BabelQueueOptions): SuiteTest {
       );
       await work.stop();
       equal(handled, 1, "the number of messages that met the handler");
-      equal(client.seen.of("unknownUrn").length, 0, "the number of unknown URNs");
+      equal(client.seen.of("unknown_urn").length, 0, "the number of unknown URNs");
       const deliveries = route === "retry" ? MAX_ATTEMPTS : 1;
       if (route !== "leave") {
         equal(client.seen.of("poison").length, deliveries * bodies.length, "the poison deliveries");

@@ -115,7 +115,9 @@ async function inFixture(
   } catch (error) {
     // The first error is more useful than the clean-up errors that it caused.
     await fixture.close().catch(() => {});
+    fixture.checkAnswers();
     throw error;
   }
   await fixture.close();
+  fixture.checkAnswers();
 }

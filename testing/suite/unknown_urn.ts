@@ -18,7 +18,7 @@ export const unknownUrnTests: readonly SuiteTest[] = [
       const work = fixture.work(client);
       equal((await client.seen.waitFor("deadLettered")).reason, "unknown_urn", "the reason");
       await work.stop();
-      equal(client.seen.of("unknownUrn").length, maxAttempts, "the number of deliveries");
+      equal(client.seen.of("unknown_urn").length, maxAttempts, "the number of deliveries");
       const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
       const { attempts, dead_letter } = JSON.parse(text(record!.body));
       equal(attempts, maxAttempts, "attempts");
@@ -51,7 +51,7 @@ export const unknownUrnTests: readonly SuiteTest[] = [
       });
       const id = await stranger.bq.publish(URN, { n: 1 });
       const work = fixture.work(stranger);
-      await stranger.seen.waitFor("unknownUrn");
+      await stranger.seen.waitFor("unknown_urn");
       await work.stop();
       const known = fixture.client({ deadLetter: true, maxAttempts: 100 });
       const handled: [string, number][] = [];
@@ -108,7 +108,7 @@ export const unknownUrnTests: readonly SuiteTest[] = [
       const work = fixture.work(client);
       await client.seen.waitFor(() => client.seen.of("dropped").length === names.length);
       await work.stop();
-      const unknown = client.seen.of("unknownUrn").map(({ urn }) => urn);
+      const unknown = client.seen.of("unknown_urn").map(({ urn }) => urn);
       equal(unknown.sort(), names.sort(), "the unknown URNs");
     },
   },

@@ -94,7 +94,7 @@ function happening(label: string): { outcome: Outcome; delivery: Subject } {
       };
     case "unknown URN": {
       const error = new UnknownUrnError("urn:babel:shop:paid", RECEIVED_FROM);
-      return { outcome: { kind: "unknownUrn", error }, delivery: readable };
+      return { outcome: { kind: "unknown_urn", error }, delivery: readable };
     }
     case "poison":
       return {

@@ -9,10 +9,10 @@ import {
   type BabelQueueOptions,
   type ConsumeOptions,
   type Handler,
-  type JsonObject,
   memory,
-  type MemoryTransport,
 } from "@bq/core";
+import type { JsonObject } from "@bq/core/codec";
+import type { MemoryTransport } from "@bq/core/types";
 import {
   type Delivery,
   type Peeked,

@@ -56,7 +56,7 @@ test("a broker's own count replaces the one in the body in every record (G35)", 
   assert.equal(JSON.parse(text(failed.record)).attempts, 3);
   const error = new Error("unknown");
   const strategy = { onUnknownUrn: "dead_letter" } as const;
-  const direct = on("sqs", { kind: "unknownUrn", error }, reconciled, strategy, body).settlement;
+  const direct = on("sqs", { kind: "unknown_urn", error }, reconciled, strategy, body).settlement;
   assert(direct.kind === "deadLetter");
   assert.equal(JSON.parse(text(direct.record)).attempts, 2);
   assert.equal(blockOf(direct.record)["attempts"], 2);
@@ -64,7 +64,7 @@ test("a broker's own count replaces the one in the body in every record (G35)", 
 
 test("an unknown URN under dead_letter is recorded uncounted and without an error (V020)", () => {
   const error = new Error("unknown");
-  const { settlement } = on("memory", { kind: "unknownUrn", error }, 0, {
+  const { settlement } = on("memory", { kind: "unknown_urn", error }, 0, {
     onUnknownUrn: "dead_letter",
   });
   assert(settlement.kind === "deadLetter");

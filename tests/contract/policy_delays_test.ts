@@ -13,7 +13,7 @@ import { backoff, options, POLICIES, RECEIVED_FROM, say, subject } from "./decis
 
 const BOOM: Outcome = { kind: "failed", error: new Error("boom") };
 const UNKNOWN: Outcome = {
-  kind: "unknownUrn",
+  kind: "unknown_urn",
   error: new UnknownUrnError("urn:babel:shop:paid", RECEIVED_FROM),
 };
 

@@ -31,7 +31,7 @@ const outcomes: fc.Arbitrary<Outcome> = fc.oneof(
   fc.constantFrom<Outcome>({ kind: "handled" }, { kind: "writeFailed" }, { kind: "shutdown" }),
   thrown.map((error): Outcome => ({ kind: "failed", error })),
   fc.string().map((urn): Outcome => ({
-    kind: "unknownUrn",
+    kind: "unknown_urn",
     error: new UnknownUrnError(urn, "shop"),
   })),
   fc.string().map((cause): Outcome => ({ kind: "poison", cause })),
@@ -156,7 +156,7 @@ test("decide() treats an explicit fail like an unset strategy", () => {
 
 test("decide() treats release as fail for everything but an unknown URN (G24, C152)", () => {
   forEachDraw(({ outcome, delivery, set }, broker, policy) => {
-    if (outcome.kind === "unknownUrn") return;
+    if (outcome.kind === "unknown_urn") return;
     const release = decide(outcome, delivery, policy, { ...set, onUnknownUrn: "release" });
     const fail = decide(outcome, delivery, policy, { ...set, onUnknownUrn: "fail" });
     assert.deepEqual(release, fail, broker);

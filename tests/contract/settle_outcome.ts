@@ -135,7 +135,7 @@ function outcomeOf({ kind }: SettleCase, queue: string): Outcome {
     case "failed":
       return { kind: "failed", error: new Error("boom") };
     case "unknown_urn":
-      return { kind: "unknownUrn", error: new UnknownUrnError("urn:babel:shop:paid", queue) };
+      return { kind: "unknown_urn", error: new UnknownUrnError("urn:babel:shop:paid", queue) };
     case "poison":
       return { kind: "poison", cause: "not JSON" };
     case "gated":

@@ -30,7 +30,7 @@ import {
   U,
 } from "./vectors.ts";
 
-const UNKNOWN = { kind: "unknownUrn", error: new UnknownUrnError(U, "shop") } as const;
+const UNKNOWN = { kind: "unknown_urn", error: new UnknownUrnError(U, "shop") } as const;
 
 /** The record of the third failure: V019 of the worked cases. */
 const EXHAUSTED = `${b0({ attempts: '"attempts":3' }).slice(0, -1)},${

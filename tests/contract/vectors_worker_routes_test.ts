@@ -6,7 +6,7 @@
  */
 
 import assert from "node:assert/strict";
-import type { MemoryTransport } from "@bq/core";
+import type { MemoryTransport } from "@bq/core/types";
 import { inject } from "@bq/core/testing";
 import { bytes } from "../fixtures/bytes.ts";
 import { artemisPolicy } from "../../transports/artemis/policy.ts";

@@ -12,7 +12,7 @@ import { test } from "../fixtures/harness.ts";
 import { canonical, documents } from "./documents.ts";
 import { reference } from "./reference.ts";
 
-function routeOf(reading: EnvelopeReading): object {
+function routingFieldsOf(reading: EnvelopeReading): object {
   const { urn, traceId, messageId, metaQueue, attempts } = reading;
   return { urn, traceId, messageId, metaQueue, attempts };
 }
@@ -46,7 +46,7 @@ function isObject(text: string): boolean {
 
 function check(text: string): void {
   const reading = readEnvelope(text);
-  const before = routeOf(reading);
+  const before = routingFieldsOf(reading);
   const validation = reading.validate();
   const expected = reference(text);
   assert.equal(expected !== null, isObject(text) && text.isWellFormed(), text);
@@ -56,7 +56,7 @@ function check(text: string): void {
   } else {
     const { status: name, inexactIntegers, ...route } = expected;
     assert.equal(validation.status, name, text);
-    assert.deepEqual(routeOf(reading), route, text);
+    assert.deepEqual(routingFieldsOf(reading), route, text);
     if (name === "ok") {
       assert.deepEqual(validation.envelope()["data"] ?? null, validation.data);
       assert.equal(validation.inexactIntegers, inexactIntegers, text);
@@ -70,9 +70,9 @@ function check(text: string): void {
   assert.deepEqual(factsOf(validation), factsOf(long), text);
   if (!text.isWellFormed()) return;
   const fromBytes = readEnvelope(bytes(text));
-  assert.deepEqual(routeOf(fromBytes), before, text);
+  assert.deepEqual(routingFieldsOf(fromBytes), before, text);
   assert.deepEqual(factsOf(fromBytes.validate()), factsOf(validation), text);
-  assert.deepEqual(routeOf(fromBytes), routeOf(reading), text);
+  assert.deepEqual(routingFieldsOf(fromBytes), routingFieldsOf(reading), text);
 }
 
 test("readEnvelope() agrees with a simple reader and with itself on misleading documents", () => {

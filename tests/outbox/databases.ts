@@ -1,6 +1,7 @@
 /** A database and a broker for an outbox, by name and URL, as a test and the programs that it starts both open them. */
 
-import { BabelQueue, type BabelQueueEvent, type Clock } from "../../mod.ts";
+import { BabelQueue, type BabelQueueEvent } from "../../mod.ts";
+import type { Clock } from "@bq/core/transport";
 import {
   mysqlStore,
   postgresStore,

@@ -7,7 +7,8 @@
 
 import assert from "node:assert/strict";
 import { context, createTraceState, trace, TraceFlags } from "@opentelemetry/api";
-import type { HandlerContext, Transport } from "@bq/core";
+import type { HandlerContext } from "@bq/core";
+import type { Transport } from "@bq/core/transport";
 import { spanIdOf, uuidOf } from "../../otel/mod.ts";
 import { BAGGAGE, traced, URN } from "./traced.ts";
 

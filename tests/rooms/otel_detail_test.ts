@@ -7,8 +7,8 @@
 import assert from "node:assert/strict";
 import { type Attributes, SpanKind, SpanStatusCode } from "@opentelemetry/api";
 import { AggregationType, DataPointType } from "@opentelemetry/sdk-metrics";
-import { BabelQueue, DeferError, memory, type Transport } from "@bq/core";
-import type { SettleEntry } from "@bq/core/transport";
+import { BabelQueue, DeferError, memory } from "@bq/core";
+import type { SettleEntry, Transport } from "@bq/core/transport";
 import { bytes } from "../fixtures/bytes.ts";
 import { otel } from "../../otel/mod.ts";
 import { test } from "../fixtures/harness.ts";

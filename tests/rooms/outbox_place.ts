@@ -1,12 +1,7 @@
 /** An outbox on SQLite, and a broker that says of each message what a test wants. */
 
-import {
-  BabelQueue,
-  type BabelQueueEvent,
-  memory,
-  PublishUncertainError,
-  type Transport,
-} from "../../mod.ts";
+import { BabelQueue, type BabelQueueEvent, memory, PublishUncertainError } from "../../mod.ts";
+import type { Transport } from "@bq/core/transport";
 import type { Outgoing, PublishOutcome } from "../../transports/kit/mod.ts";
 import {
   Outbox,

@@ -1,7 +1,8 @@
 /** What the relay of an outbox does with each outcome of a publish, and with a database that is away. */
 
 import assert from "node:assert/strict";
-import { BabelQueue, ConnectionError, memory, type Transport } from "../../mod.ts";
+import { BabelQueue, ConnectionError, memory } from "../../mod.ts";
+import type { Transport } from "@bq/core/transport";
 import { OutboxRelay } from "../../outbox/mod.ts";
 import { eventually } from "../fixtures/harness.ts";
 import { FAST, on, running } from "./outbox_place.ts";

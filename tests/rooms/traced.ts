@@ -29,7 +29,8 @@ import {
   type ReadableSpan,
   SimpleSpanProcessor,
 } from "@opentelemetry/sdk-trace-base";
-import { BabelQueue, type BabelQueueOptions, memory, type Transport } from "@bq/core";
+import { BabelQueue, type BabelQueueOptions, memory } from "@bq/core";
+import type { Transport } from "@bq/core/transport";
 import { otel, type OtelOptions } from "../../otel/mod.ts";
 
 /** The URN of these tests. */

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { defineMessage, type HandlerContext, type JsonObject } from "@bq/core";
+import { defineMessage, type HandlerContext } from "@bq/core";
+import type { JsonObject } from "@bq/core/codec";
 import { inject, type InjectOptions } from "@bq/core/testing";
 import { z } from "zod";
 import { text } from "../fixtures/bytes.ts";

@@ -260,7 +260,7 @@ test("an unknown URN that nobody set a strategy for fails like any other message
       released: 0,
       returned: 0,
     });
-    assert.deepEqual(seen.of("unknownUrn").map(({ attempt }) => attempt), [1, 2, 3]);
+    assert.deepEqual(seen.of("unknown_urn").map(({ attempt }) => attempt), [1, 2, 3]);
     assert.equal(seen.of("dropped")[0]?.reason, "unknown_urn");
   });
 });

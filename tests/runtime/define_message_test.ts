@@ -1,11 +1,6 @@
 import assert from "node:assert/strict";
-import {
-  BabelQueue,
-  defineMessage,
-  InvalidPayloadError,
-  memory,
-  type StandardSchema,
-} from "@bq/core";
+import { BabelQueue, defineMessage, InvalidPayloadError, memory } from "@bq/core";
+import type { StandardSchema } from "@bq/core/types";
 import type { StandardIssue, StandardResult } from "@bq/core/schema";
 import { z } from "zod";
 import { bytes } from "../fixtures/bytes.ts";

@@ -48,10 +48,10 @@ const ROWS: Readonly<Record<string, Row>> = {
     handler: boom,
     told: ["warn failed", "warn dropped"],
   },
-  "nobody handles": { options: last, told: ["warn unknownUrn", "warn dropped"] },
+  "nobody handles": { options: last, told: ["warn unknown_urn", "warn dropped"] },
   "nobody handles and another consumer gets": {
     options: { onUnknownUrn: "release" },
-    told: ["warn unknownUrn", "info released"],
+    told: ["warn unknown_urn", "info released"],
   },
   "is poison": { options: keep, body: "no json", told: ["warn poison", "warn deadLettered"] },
   "is gated and left to the broker": {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
-import { test } from "../fixtures/harness.ts";
+import { eventually, test } from "../fixtures/harness.ts";
 import { URN } from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
@@ -59,67 +59,40 @@ test("a handler that publishes in a loop on memory is told of its time-out", asy
   await bq.close();
 });
 
-for (const brings of ["nothing", "a message"] as const) {
-  test(`a transport that brings ${brings} at once, for ever, lets timers run`, async () => {
-    let receives = 0;
-    const transport = new ScriptedTransport();
-    const { body } = transport.put("shop");
-    const delivery = () => ({ queue: "shop", body, headers: {}, counting: {} });
-    transport.script.receive = () => {
-      if (++receives > ENDLESS) throw new Error("no timer ever ran");
-      return Promise.resolve(brings === "nothing" ? [] : [delivery()]);
-    };
-    const bq = new BabelQueue(transport, { queue: "shop", deadLetter: true, onEvent: () => {} });
-    bq.handle(URN, () => {});
-    const running = bq.run();
-    await new Promise((resolve) => setTimeout(resolve, 50));
-    await bq.stop();
-    await running;
-    await bq.close();
-    assert.ok(receives < ENDLESS);
-    // A round that brings nothing takes 10 ms at least, but for the first few.
-    if (brings === "nothing") assert.ok(receives < 1_000, `${receives}`);
-  });
-}
-
-test("short rounds that bring nothing are paced, one that brings a message ends that", async () => {
-  const transport = new ScriptedTransport();
-  const { body } = transport.put("shop");
-  let receives = 0;
-  transport.script.receive = () => {
-    const brings = ++receives % 5 === 0;
-    return Promise.resolve(
-      brings ? [{ queue: "shop", body, headers: {}, counting: {} }] : [],
-    );
-  };
-  let slept = 0;
-  const clock = {
-    now: () => 0,
-    elapsed: () => 0,
-    sleep: (ms: number, signal?: AbortSignal) => {
-      if (ms > 0 && ms <= 10) slept++;
-      return new Promise<void>((resolve) => {
-        if (ms > 10) signal?.addEventListener("abort", () => resolve(), { once: true });
-        else setTimeout(resolve, 0);
-      });
-    },
-  };
-  const bq = new BabelQueue(transport, {
-    queue: "shop",
+test("a worker whose message fails again and again on memory lets timers run", async () => {
+  const bq = new BabelQueue(memory(), {
     deadLetter: true,
-    clock,
+    maxAttempts: ENDLESS,
     onEvent: () => {},
   });
-  let handled = 0;
-  const { promise, resolve } = Promise.withResolvers<void>();
+  let attempts = 0;
   bq.handle(URN, () => {
-    if (++handled === 4) resolve();
+    throw ++attempts;
   });
+  await bq.publish(URN, {});
   const running = bq.run();
-  await promise;
-  // Of four short rounds before each message the first three cost nothing.
-  assert.equal(slept, 4);
-  assert.equal(receives, 20);
+  await eventually(() => attempts > 1);
+  await Promise.all([bq.close(), running]);
+  assert.ok(attempts < ENDLESS);
+});
+
+test("run() waits 10 ms for a message when pollTimeoutMs is 0", async () => {
+  const transport = new ScriptedTransport();
+  const bq = new BabelQueue(transport, { deadLetter: true, pollTimeoutMs: 0, onEvent: () => {} });
+  const stop = new AbortController();
+  const waits: number[] = [];
+  bq.use({
+    name: "waits",
+    subscription: (inner) =>
+      Object.assign(inner, {
+        receive(_max: number, waitMs: number) {
+          waits.push(waitMs);
+          stop.abort();
+          return Promise.resolve([]);
+        },
+      }),
+  });
+  await bq.run({ signal: stop.signal });
   await bq.close();
-  await running;
+  assert.deepEqual(waits, [10]);
 });

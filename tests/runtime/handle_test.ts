@@ -94,7 +94,7 @@ test("a URN is matched exactly: no case, no prefix, no blank", async () => {
     }
     assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).dropped, 4);
     assert.equal(handled, 0);
-    assert.equal(seen.of("unknownUrn").length, 4);
+    assert.equal(seen.of("unknown_urn").length, 4);
   });
 });
 
@@ -105,7 +105,7 @@ test("a URN that is the name of an object's member is an unknown URN like any ot
     for (const name of names) await inject(bq, "shop", envelope({ job: `"${name}"` }));
     const counts = await ended(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual([counts.deadLettered, counts.handled], [names.length, 0]);
-    assert.deepEqual(seen.of("unknownUrn").map(({ urn }) => urn), names);
+    assert.deepEqual(seen.of("unknown_urn").map(({ urn }) => urn), names);
     const records = (await bodies(transport, "shop.dlq")).map(parsed);
     assert.deepEqual(records.map(({ job }) => job), names);
   });

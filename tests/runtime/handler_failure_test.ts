@@ -1,12 +1,7 @@
 import assert from "node:assert/strict";
-import {
-  BabelQueue,
-  type JsonObject,
-  memory,
-  NonRetriableError,
-  RetryAfterError,
-  type RetryOptions,
-} from "@bq/core";
+import { BabelQueue, memory, NonRetriableError, RetryAfterError } from "@bq/core";
+import type { JsonObject } from "@bq/core/codec";
+import type { RetryOptions } from "@bq/core/types";
 import { fakeClock, inject } from "@bq/core/testing";
 import { test } from "../fixtures/harness.ts";
 import {

@@ -98,7 +98,7 @@ test("health() of a queue says what its worker is doing", async () => {
     const broken = new Error("reset by peer");
     transport.script.receive = () => Promise.reject(broken);
     await clock.advance(1_000);
-    assert.equal(await state(), "backing_off");
+    assert.equal(await state(), "backingOff");
     assert.equal(bq.health().queues[0]?.lastError, broken);
     delete transport.script.receive;
     await clock.advance(100);
@@ -115,7 +115,7 @@ test("health() of a queue says what its worker is doing", async () => {
   });
 });
 
-test("health() says backing_off while a queue cannot be subscribed to", async () => {
+test("health() says backingOff while a queue cannot be subscribed to", async () => {
   const transport = new ScriptedTransport({
     subscribe: () => Promise.reject(new ConnectionError("no such queue")),
   });
@@ -123,7 +123,7 @@ test("health() says backing_off while a queue cannot be subscribed to", async ()
     const running = bq.run();
     await clock.advance(0);
     const [health] = bq.health().queues;
-    assert.deepEqual([health?.state, health?.lastError?.message], ["backing_off", "no such queue"]);
+    assert.deepEqual([health?.state, health?.lastError?.message], ["backingOff", "no such queue"]);
     await ended(Promise.all([bq.stop(), running]), clock);
   });
 });

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { Clock } from "@bq/core";
+import type { Clock } from "@bq/core/transport";
 import { SettleWriteError } from "@bq/core/codec";
 import { test } from "../fixtures/harness.ts";
 import { B0, ended, gate, NOW_MS, URN, withClient } from "../fixtures/client.ts";

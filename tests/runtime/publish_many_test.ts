@@ -100,13 +100,13 @@ test("publishMany() throws one error that says what became of each message", asy
         { status: "failed", error: full },
         { status: "uncertain", error: cut },
       ]),
-    short: () => Promise.resolve([{ status: "confirmed" }]),
+    half: () => Promise.resolve([{ status: "confirmed" }, { status: "uncertain", error: cut }]),
     broken: () => Promise.reject(full),
     fine: () => Promise.resolve([{ status: "confirmed" }]),
   };
   const transport = new ScriptedTransport({ publish: (queue) => answers[queue]!() });
   await withClient({ transport }, async ({ bq }) => {
-    const queues = ["shop", "short", "shop", "broken", "short", "shop", "fine"];
+    const queues = ["shop", "half", "shop", "broken", "half", "shop", "fine"];
     const publishing = bq.publishMany(queues.map((queue, n) => item(n, queue)));
     await assert.rejects(publishing, (error) => {
       assert.ok(error instanceof PublishManyError);
@@ -122,7 +122,7 @@ test("publishMany() throws one error that says what became of each message", asy
       const errors = error.results.map((result) => "error" in result ? result.error.message : null);
       assert.deepEqual(errors[2], "queue full");
       assert.deepEqual(errors[3], "Cannot publish to 'broken': queue full");
-      assert.match(errors[4]!, /'short': the transport gave no outcome/);
+      assert.match(errors[4]!, /connection cut/);
       assert.deepEqual(errors[5], "connection cut");
       const sent = transport.published.flatMap(({ messages }) =>
         messages.map(({ body }) => (parsed(text(body)).meta as { id: string }).id)

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { defineMessage, type StandardSchema } from "@bq/core";
+import { defineMessage } from "@bq/core";
+import type { StandardSchema } from "@bq/core/types";
 import type { Outgoing } from "@bq/core/transport";
 import { text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";

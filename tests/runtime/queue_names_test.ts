@@ -65,7 +65,7 @@ test("a handler bound to the queue in meta does not meet a message from another 
     bq.handle(URN, () => assert.fail("it met the handler of 'billing'"), { queue: "billing" });
     await inject(bq, "shop", B0);
     await ended(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(seen.of("unknownUrn").map(({ queue }) => queue), ["shop"]);
+    assert.deepEqual(seen.of("unknown_urn").map(({ queue }) => queue), ["shop"]);
   });
 });
 

@@ -268,27 +268,6 @@ test("what a hung receive brings after the end is left alone when its lease is o
   });
 });
 
-test("a delivery that is handed out twice is worked on once", async () => {
-  const transport = new ScriptedTransport();
-  await withClient({ transport, concurrency: 2 }, async ({ bq, clock, seen }) => {
-    const working = gate();
-    let handled = 0;
-    bq.handle(URN, () => {
-      handled++;
-      return working.opened;
-    });
-    const running = bq.run();
-    await clock.advance(0);
-    transport.hand(transport.put("shop"));
-    await clock.advance(0);
-    working.open();
-    await clock.advance(0);
-    assert.deepEqual([handled, transport.settlements], [1, ["ack"]]);
-    assert.equal(seen.of("warning").filter(({ code }) => code === "transport").length, 1);
-    await ended(Promise.all([bq.stop(), running]), clock);
-  });
-});
-
 test("one bad message never stops the loop: every kind of trouble in a row", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, maxAttempts: 1, handlerTimeoutMs: 50 }, async ({ bq, clock }) => {

@@ -16,9 +16,10 @@ import {
   type SignalOptions,
   type SubscribeOptions,
   type Subscription,
+  type Transport,
   type TransportContext,
 } from "@bq/core/transport";
-import { memory, type Transport } from "@bq/core";
+import { memory } from "@bq/core";
 import { bytes } from "../fixtures/bytes.ts";
 import { B0 } from "../fixtures/client.ts";
 

@@ -11,12 +11,12 @@ import {
   defineMessage,
   type Handler,
   type HandlerContext,
-  type JsonObject,
   memory,
   type Middleware,
   type PublishItem,
-  type StandardSchema,
 } from "@bq/core";
+import type { JsonObject } from "@bq/core/codec";
+import type { StandardSchema } from "@bq/core/types";
 import { z } from "zod";
 import { test } from "../fixtures/harness.ts";
 import { URN } from "../fixtures/client.ts";

@@ -5,8 +5,8 @@ import {
   defineMessage,
   memory,
   type MessageDefinition,
-  type StandardSchema,
 } from "@bq/core";
+import type { StandardSchema } from "@bq/core/types";
 import { test } from "../fixtures/harness.ts";
 import { ended, envelope, URN, withClient } from "../fixtures/client.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
@@ -180,7 +180,7 @@ test("a handler that throws what no instanceof can look at is counted like any o
 });
 
 test("a stop at once from inside a listener settles the message in hand once", async () => {
-  for (const type of ["handled", "failed", "unknownUrn", "warning"] as const) {
+  for (const type of ["handled", "failed", "unknown_urn", "warning"] as const) {
     const transport = new ScriptedTransport();
     const force = new AbortController();
     const onEvent = (event: { type: string }): void => {
@@ -188,7 +188,7 @@ test("a stop at once from inside a listener settles the message in hand once", a
     };
     await withClient({ transport, deadLetter: true, onEvent }, async ({ bq, clock }) => {
       let calls = 0;
-      if (type !== "unknownUrn") {
+      if (type !== "unknown_urn") {
         bq.handle(URN, () => {
           calls++;
           if (type === "failed") throw new Error("no stock");
@@ -199,7 +199,7 @@ test("a stop at once from inside a listener settles the message in hand once", a
       await ended(bq.run({ forceSignal: force.signal }), clock);
       const settles = transport.settled.filter((settle) => settle.delivery === delivery);
       assert.equal(settles.length, 1, type);
-      assert.equal(calls, type === "warning" || type === "unknownUrn" ? 0 : 1, type);
+      assert.equal(calls, type === "warning" || type === "unknown_urn" ? 0 : 1, type);
     });
   }
 });
@@ -235,4 +235,12 @@ test("two clients on one transport: the second one's work ends at once with the 
     await assert.rejects(second.publish(URN, {}), /open already/);
     await second.close();
   });
+});
+
+test("what has no capabilities or no policy is no transport", () => {
+  for (const missing of ["capabilities", "policy", "open"]) {
+    const transport = new ScriptedTransport();
+    Object.assign(transport, { [missing]: undefined });
+    assert.throws(() => new BabelQueue(transport), /the first argument is no transport$/);
+  }
 });

@@ -91,7 +91,7 @@ test("an incomplete message that nobody handles goes round without a warning", a
       await inject(bq, "shop", envelope({ trace_id: null, data: null }));
       await ended(bq.consume({ maxMessages: 5, waitMs: 0 }), clock);
       if (onUnknownUrn === "release") assert.equal(seen.of("released").length, 5);
-      assert.ok(seen.of("unknownUrn").length > 0);
+      assert.ok(seen.of("unknown_urn").length > 0);
       assert.deepEqual(seen.of("warning"), []);
     });
   }
@@ -229,7 +229,7 @@ test("version and strictness come before the route: what nobody handles is poiso
       await withClient(all, async ({ bq, transport, clock, seen }) => {
         await inject(bq, "shop", body);
         await ended(bq.consume({ maxMessages: 1, waitMs: 0 }), clock);
-        assert.deepEqual([seen.of("poison").length, seen.of("unknownUrn").length], [1, 0]);
+        assert.deepEqual([seen.of("poison").length, seen.of("unknown_urn").length], [1, 0]);
         const { dead_letter } = parsed((await bodies(transport, "shop.dlq"))[0]);
         assert.equal((dead_letter as { reason: string }).reason, "poison");
       });
@@ -290,7 +290,7 @@ test("a message that a broker counted is told with its number, an unknown URN to
     await inject(bq, "shop", envelope({ job: '"urn:babel:unknown"', attempts: "2" }));
     const counts = await ended(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual([counts.failed, counts.deadLettered], [0, 1]);
-    assert.equal(seen.of("unknownUrn")[0]?.attempt, 3);
+    assert.equal(seen.of("unknown_urn")[0]?.attempt, 3);
     assert.equal(seen.of("deadLettered")[0]?.reason, "unknown_urn");
   });
 });

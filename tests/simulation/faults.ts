@@ -22,7 +22,6 @@ export const FAULTS = [
   "receive fatal",
   "receive hangs",
   "receive late",
-  "receive repeats",
   "receive gives more",
   "message doubled",
   "settle throws",

@@ -33,14 +33,14 @@ export const MUTANTS: readonly Mutant[] = [
     name: "settles after its lease is over",
     file: manager,
     symbol: "DeliveryManager.sendSettles",
-    text: `active.lost || active.lease?.over(nowMs));`,
+    text: `active.lost || active.lease?.over);`,
     instead: `active.lost);`,
   },
   {
-    name: "starts a handler on an old look at the clock",
+    name: "starts a handler after its lease is over",
     file: manager,
-    symbol: "DeliveryManager.startReady",
-    text: `      nowMs = undefined;`,
+    symbol: "DeliveryManager.#start",
+    text: `if (active.lease?.over) return this.leaseLost(active);`,
     instead: ``,
   },
   {
@@ -148,7 +148,7 @@ export const MUTANTS: readonly Mutant[] = [
     name: "does not keep the lease of a message whose write failed",
     file: manager,
     symbol: "DeliveryManager.#writeFailed",
-    text: `    active.lease?.start(nowMs);
+    text: `    active.lease?.start();
     const failed`,
     instead: `    const failed`,
   },
@@ -238,22 +238,22 @@ export const MUTANTS: readonly Mutant[] = [
     name: "lets a handler run past its time-out",
     file: manager,
     symbol: "DeliveryManager.#start",
-    text: `active.deadline = deadlines.at(nowMs + timeoutMs, () => {`,
-    instead: `active.deadline = deadlines.at(nowMs + timeoutMs * 1e6, () => {`,
+    text: `active.deadline = deadlines.at(active.startedAtMs + timeoutMs, () => {`,
+    instead: `active.deadline = deadlines.at(active.startedAtMs + timeoutMs * 1e6, () => {`,
   },
   {
     name: "renews a lease only once",
     file: "runtime/lease.ts",
     symbol: "LeaseKeeper.#extend",
-    text: `      this.#overAtMs = overAtMs(untilMs, at);
-      this.start(at.elapsedMs);`,
-    instead: `      this.#overAtMs = overAtMs(untilMs, at);`,
+    text: `      this.#overAtMs = overAtMs(untilMs, this.#clock);
+      this.start();`,
+    instead: `      this.#overAtMs = overAtMs(untilMs, this.#clock);`,
   },
   {
     name: "reads a lease on the wall clock all the time",
     file: "runtime/lease.ts",
     symbol: "overAtMs",
-    text: `return untilMs - nowMs + elapsedMs;`,
+    text: `return untilMs - clock.now() + clock.elapsed();`,
     instead: `return untilMs;`,
   },
   {
@@ -340,13 +340,6 @@ export const MUTANTS: readonly Mutant[] = [
     symbol: "runHandler",
     text: `? at.data`,
     instead: `? {}`,
-  },
-  {
-    name: "takes the same delivery twice",
-    file: manager,
-    symbol: "DeliveryManager.admit",
-    text: `if (this.#admitted.get(delivery)) {`,
-    instead: `if (this.#admitted.get(delivery) && active.lost) {`,
   },
   {
     name: "drops what it has in hand after a fatal error",

@@ -138,7 +138,7 @@ const SETTLEMENTS = [
 const EVENTS = [
   "handled",
   "failed",
-  "unknownUrn",
+  "unknown_urn",
   "poison",
   "gated",
   "retried",

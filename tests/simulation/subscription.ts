@@ -104,10 +104,6 @@ export class SimSubscription implements Subscription, Owner {
       delivered.late = time.nowMs >= this.endedAtMs;
       this.delivered.push(delivered);
     }
-    if (batch.length < max && faults.strikes("receive repeats")) {
-      const open = this.delivered.filter((delivered) => delivered.held(time.nowMs));
-      if (open.length > 0) deliveries.push(chance.pick(open).delivery);
-    }
     const what = deliveries.map((delivery) => String(this.find(delivery)));
     log.step(this.host.name, `receive gives [${what.join(", ")}]`);
     return deliveries;

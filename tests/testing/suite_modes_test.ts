@@ -5,8 +5,8 @@
  * @module
  */
 
-import type { Capabilities, Delivery, SettlementPolicy } from "@bq/core/transport";
-import { memory, MemoryStore, type Transport } from "@bq/core";
+import type { Capabilities, Delivery, SettlementPolicy, Transport } from "@bq/core/transport";
+import { memory, MemoryStore } from "@bq/core";
 import { type SuiteFeatures, testTransport, type TransportHarness } from "@bq/core/testing";
 import { artemisPolicy } from "../../transports/artemis/policy.ts";
 import { kafkaPolicy } from "../../transports/kafka/policy.ts";

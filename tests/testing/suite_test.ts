@@ -11,8 +11,9 @@ import {
   settleEach,
   type Settlement,
   type Subscription,
+  type Transport,
 } from "@bq/core/transport";
-import { memory, MemoryStore, type Transport } from "@bq/core";
+import { memory, MemoryStore } from "@bq/core";
 import { reemit } from "@bq/core/codec";
 import { settleOne, type SuiteFeatures, testTransport } from "@bq/core/testing";
 import { bytes } from "../fixtures/bytes.ts";

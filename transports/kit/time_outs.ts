@@ -5,8 +5,8 @@
 
 import type { Clock } from "../../core/clock.ts";
 
-const FIRST_MS = 100;
-const MAX_MS = 30_000;
+const INITIAL_BACK_OFF_MS = 100;
+const MAX_BACK_OFF_MS = 30_000;
 
 /**
  * The wait after a failure, in milliseconds: doubled from 100, less up to 50 % random jitter, so that
@@ -177,8 +177,7 @@ export class Deadlines {
   }
 
   /**
-   * Adds a deadline, at once for what is no number; hand the result to `remove`. For who has looked at
-   * the clock already: a look costs more than the rest of this.
+   * Adds a deadline, at once for what is no number; pass the result to `remove`.
    *
    * @param atMs When, in milliseconds of `Clock.elapsed`.
    */

@@ -223,7 +223,8 @@ export interface Subscription {
   /**
    * Takes up to `max` messages, waiting up to `waitMs` milliseconds for the first; 0 = only what is
    * there. Resolves with `[]` on time-out and, when receiving stops, with what it has already taken.
-   * Rejects while the connection is in trouble.
+   * Rejects while the connection is in trouble. The worker calls it again at once after `[]`, so it must
+   * really wait. Each delivery is a new object, also when a message is redelivered.
    */
   receive(max: number, waitMs: number): Promise<readonly Delivery[]>;
   /**

@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { SettlementPolicy } from "../kit/policy.ts";
+import type { SettlementPolicy } from "../kit/mod.ts";
 
 /**
  * The rules of the memory transport: retries and releases are put back by the queue itself, poison

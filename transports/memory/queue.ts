@@ -3,7 +3,7 @@
  * @module
  */
 
-import type { Delivery, Peeked, QueueSize } from "../kit/transport.ts";
+import type { Delivery, Peeked, QueueSize } from "../kit/mod.ts";
 import { Fifo } from "./fifo.ts";
 import { Heap, type HeapItem } from "./heap.ts";
 

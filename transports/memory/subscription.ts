@@ -3,18 +3,19 @@
  * @module
  */
 
-import { BabelQueueError } from "../../core/errors.ts";
-import { recordHeaders } from "../../core/headers.ts";
-import { settleEach } from "../kit/settle_each.ts";
-import type {
-  Delivery,
-  SettleEntry,
-  Settlement,
-  SettleResult,
-  SubscribeOptions,
-  Subscription,
-  TransportContext,
-} from "../kit/transport.ts";
+import {
+  BabelQueueError,
+  type Delivery,
+  recordHeaders,
+  settleEach,
+  type SettleEntry,
+  type Settlement,
+  type SettleResult,
+  type SubscribeOptions,
+  type Subscription,
+  type TransportContext,
+} from "../kit/mod.ts";
+import type { EventLoopYield } from "./event_loop_yield.ts";
 import type { MemoryQueue, StoredMessage, Waiter } from "./queue.ts";
 import type { MemoryStore } from "./store.ts";
 
@@ -28,6 +29,8 @@ export interface SubscriptionSetup {
   readonly leaseMs: number;
   /** Time. */
   readonly context: TransportContext;
+  /** Shared by all calls of the transport. */
+  readonly eventLoopYield: EventLoopYield;
   /** Options of `subscribe`. */
   readonly options: SubscribeOptions;
   /** Called when the subscription has ended. */
@@ -63,6 +66,8 @@ export class MemorySubscription implements Subscription {
     this.#assertOpen("receive");
     const { clock } = this.#setup.context;
     const endMs = clock.elapsed() + waitMs;
+    const turn = this.#setup.eventLoopYield.ifOverdue();
+    if (turn !== undefined) await turn;
     while (!this.#closed && !this.#setup.options.receiving.aborted) {
       const nowMs = clock.elapsed();
       const taken = this.#take(max, nowMs);

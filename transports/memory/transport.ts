@@ -3,24 +3,27 @@
  * @module
  */
 
-import { BabelQueueError } from "../../core/errors.ts";
-import type { HeaderCarrier } from "../../core/headers.ts";
-import { checkOptions, duration } from "../kit/option_checks.ts";
-import { outgoingHeaders } from "../kit/rules.ts";
-import type { SettlementPolicy } from "../kit/policy.ts";
-import type {
-  Capabilities,
-  Outgoing,
-  Peeked,
-  PeekOptions,
-  PublishOutcome,
-  QueueSize,
-  SignalOptions,
-  SubscribeOptions,
-  Subscription,
-  Transport,
-  TransportContext,
-} from "../kit/transport.ts";
+import {
+  BabelQueueError,
+  type Capabilities,
+  checkOptions,
+  duration,
+  type HeaderCarrier,
+  NO_HEADERS,
+  type Outgoing,
+  outgoingHeaders,
+  type Peeked,
+  type PeekOptions,
+  type PublishOutcome,
+  type QueueSize,
+  type SettlementPolicy,
+  type SignalOptions,
+  type SubscribeOptions,
+  type Subscription,
+  type Transport,
+  type TransportContext,
+} from "../kit/mod.ts";
+import { EventLoopYield } from "./event_loop_yield.ts";
 import { memoryPolicy } from "./policy.ts";
 import { MemoryStore } from "./store.ts";
 import { MemorySubscription } from "./subscription.ts";
@@ -62,8 +65,6 @@ const CAPABILITIES: Capabilities = Object.freeze({
   peek: true,
   size: true,
 });
-
-const NO_HEADERS: HeaderCarrier = Object.freeze(Object.create(null));
 
 /**
  * A transport that keeps its queues in this process: for tests, for local work, and for hand-overs
@@ -118,6 +119,7 @@ class InMemory implements MemoryTransport {
   readonly #store: MemoryStore;
   readonly #subscriptions: Set<MemorySubscription> = new Set();
   #context: TransportContext | undefined;
+  #yield: EventLoopYield | undefined;
   #closed = false;
 
   constructor(leaseMs: number, store: MemoryStore) {
@@ -137,9 +139,9 @@ class InMemory implements MemoryTransport {
       );
     }
     this.#context = context;
+    this.#yield = new EventLoopYield(context.clock);
   }
 
-  // deno-lint-ignore require-await
   async publish(
     queue: string,
     messages: readonly Outgoing[],
@@ -162,6 +164,7 @@ class InMemory implements MemoryTransport {
         delayMs ?? 0,
       );
     }
+    await this.#yield?.ifOverdue();
     return messages.map(() => ({ status: "confirmed" }));
   }
 
@@ -173,6 +176,7 @@ class InMemory implements MemoryTransport {
       name: queue,
       leaseMs: this.#leaseMs,
       context,
+      eventLoopYield: this.#yield!,
       options,
       onClose: (closed) => this.#subscriptions.delete(closed),
     });
@@ -182,18 +186,20 @@ class InMemory implements MemoryTransport {
 
   async *peek(queue: string, options: PeekOptions = {}): AsyncIterable<Peeked> {
     const { clock } = this.#open(`peek at '${queue}'`);
+    await this.#yield?.ifOverdue();
     yield* this.#store.find(queue)?.peek(clock.elapsed(), options.max ?? 100) ?? [];
   }
 
-  // deno-lint-ignore require-await
   async size(queue: string): Promise<QueueSize> {
     const { clock } = this.#open(`count '${queue}'`);
+    await this.#yield?.ifOverdue();
     return this.#store.find(queue)?.size(clock.elapsed()) ?? { ready: 0, delayed: 0, inFlight: 0 };
   }
 
   async close(): Promise<void> {
     this.#closed = true;
     this.#context = undefined;
+    this.#yield?.close();
     await Promise.all([...this.#subscriptions].map((subscription) => subscription.close()));
   }
 

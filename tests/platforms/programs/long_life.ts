@@ -6,7 +6,8 @@
  */
 
 import process from "node:process";
-import { BabelQueue, memory, type Transport } from "@bq/core";
+import { BabelQueue, memory } from "@bq/core";
+import type { Transport } from "@bq/core/transport";
 import { handleVerbs, heldBytes, type Left, measure, URN, type Verb, verbsOf } from "./verbs.ts";
 
 const CALLS = 100_000;

@@ -5,7 +5,8 @@
  */
 
 import assert from "node:assert/strict";
-import { type Clock, ConnectionError } from "@bq/core";
+import { ConnectionError } from "@bq/core";
+import type { Clock } from "@bq/core/transport";
 import { systemClock } from "@bq/core/codec";
 import {
   BrokerConnection,

@@ -5,7 +5,7 @@
  */
 
 import assert from "node:assert/strict";
-import type { Clock } from "@bq/core";
+import type { Clock } from "@bq/core/transport";
 import { systemClock } from "@bq/core/codec";
 import {
   reconnectDelayMs,

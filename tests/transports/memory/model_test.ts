@@ -7,8 +7,8 @@
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import fc from "fast-check";
-import { type Clock, memory } from "@bq/core";
-import type { Delivery, Subscription } from "@bq/core/transport";
+import { memory } from "@bq/core";
+import type { Clock, Delivery, Subscription } from "@bq/core/transport";
 import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { Fifo } from "../../../transports/memory/fifo.ts";
 import { Heap } from "../../../transports/memory/heap.ts";

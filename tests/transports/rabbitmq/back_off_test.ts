@@ -6,7 +6,7 @@
 
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
-import type { Clock } from "@bq/core";
+import type { Clock } from "@bq/core/transport";
 import { fakeClock } from "@bq/core/testing";
 import type { RabbitConnection } from "@bq/rabbitmq";
 import { BrokerConnection } from "../../../transports/rabbitmq/connection.ts";

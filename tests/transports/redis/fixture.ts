@@ -5,9 +5,8 @@
  * @module
  */
 
-import type { Delivery, Subscription } from "@bq/core/transport";
+import type { Delivery, Subscription, Transport } from "@bq/core/transport";
 import { systemClock } from "@bq/core/codec";
-import type { Transport } from "@bq/core";
 import { legacyKeys, redis, type RedisOptions, type RedisTransport, zsetKeys } from "@bq/redis";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { latin, latinText } from "../../fixtures/bytes.ts";

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
-import type { Clock } from "@bq/core";
+import type { Clock } from "@bq/core/transport";
 import { systemClock } from "@bq/core/codec";
 import { redis, type RedisTransport } from "@bq/redis";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";

@@ -6,13 +6,9 @@
 
 import assert from "node:assert/strict";
 import { trace } from "@opentelemetry/api";
-import {
-  BabelQueue,
-  type BabelQueueOptions,
-  type HandlerContext,
-  type JsonObject,
-  type Transport,
-} from "@bq/core";
+import { BabelQueue, type BabelQueueOptions, type HandlerContext } from "@bq/core";
+import type { JsonObject } from "@bq/core/codec";
+import type { Transport } from "@bq/core/transport";
 import { AesGcmCipher, gdpr, keyRing } from "@bq/core/gdpr";
 import { mapProvider } from "@bq/core/schema";
 import { redis } from "@bq/redis";

@@ -1,0 +1,46 @@
+/**
+ * Yields to the event loop, so that timers and signals still run beside a busy queue in memory.
+ *
+ * @module
+ */
+
+import type { Clock } from "../kit/mod.ts";
+
+/** Interval of the probe, in milliseconds. A timer or a signal waits at most twice as long. */
+const YIELD_INTERVAL_MS = 15;
+
+/**
+ * Memory answers without I/O, so a loop of calls would never leave the promise jobs. A timer of 0 probes
+ * the event loop, and a call waits only when that timer is overdue.
+ */
+export class EventLoopYield {
+  readonly #clock: Clock;
+  readonly #closing: AbortController = new AbortController();
+  /** Start of the running probe, or end of the last one. */
+  #sinceMs: number;
+  #probe: Promise<void> | undefined;
+
+  constructor(clock: Clock) {
+    this.#clock = clock;
+    this.#sinceMs = clock.elapsed();
+  }
+
+  /** Returns the wait for the next turn of the event loop; undefined while the loop turns by itself. */
+  ifOverdue(): Promise<void> | undefined {
+    const nowMs = this.#clock.elapsed();
+    if (nowMs - this.#sinceMs < YIELD_INTERVAL_MS) return undefined;
+    if (this.#probe !== undefined) return this.#probe;
+    this.#sinceMs = nowMs;
+    const ended = (): void => {
+      this.#probe = undefined;
+      this.#sinceMs = this.#clock.elapsed();
+    };
+    this.#probe = this.#clock.sleep(0, this.#closing.signal).then(ended, ended);
+    return undefined;
+  }
+
+  /** Clears the timer; the calls that wait go on. */
+  close(): void {
+    this.#closing.abort();
+  }
+}

@@ -1,0 +1,33 @@
+/**
+ * The parts of the client's options, events and results. An application seldom names them: the types that
+ * it writes down come from `@bq/core`.
+ *
+ * @example Share a retry setting between clients
+ * ```ts
+ * import { BabelQueue, memory } from "@bq/core";
+ * import type { RetryOptions } from "@bq/core/types";
+ *
+ * const retry: RetryOptions = { maxLocalDelayMs: 10_000 };
+ * await new BabelQueue(memory(), { retry }).close();
+ * ```
+ *
+ * @module
+ */
+
+export type {
+  ClientInternals,
+  DeadLetterQueueOptions,
+  DropReason,
+  EncodedMessage,
+  EventSubject,
+  MessageOptions,
+  OutboxSubject,
+  PublishChange,
+  PublishRawOptions,
+  QueueHealth,
+  RetryOptions,
+  SendOptions,
+  StandardSchema,
+  UnknownUrnStrategy,
+} from "./runtime/mod.ts";
+export type { MemoryOptions, MemoryTransport } from "./transports/memory/mod.ts";

@@ -11,14 +11,15 @@ import { packages } from "./shell.ts";
 /** One way to run tests. */
 export interface Runner {
   readonly name: string;
-  readonly runtime: Platform;
-  /** Whether it is left out unless it is asked for by name. */
-  readonly alone?: boolean;
+  readonly platform: Platform;
+  /** All of its files; each runs in a process of its own. */
   files(): readonly string[];
-  args(files: readonly string[]): string[];
+  /** Returns true for a file of the short run, `npm test`. */
+  isShort(file: string): boolean;
+  args(file: string): string[];
 }
 
-/** What tests may do under Deno: they start the other runtimes and write to `.out/`. */
+/** Permissions of tests on Deno: they start the other platforms and write to `.out/`. */
 const PERMISSIONS: readonly string[] = [
   "--no-prompt",
   "--allow-read",
@@ -63,63 +64,58 @@ const PORTABLE_PLATFORM_TESTS: readonly string[] = [
   "tests/platforms/exit_test.ts",
 ];
 
-/** Brokers that a run of their own tests on Deno, since no run may take an hour. */
-const OTHER_BROKERS: readonly string[] = ["rabbitmq", "artemis", "pulsar", "sqs"]
-  .map((broker) => `tests/transports/${broker}`);
+/** Files that the short run leaves out on Deno. */
+const LONG = /^tests\/transports\/(?!kit|memory|redis)/;
 
-/** The runners, in the order they run. */
+/** Files that the short run takes on Bun and Node. */
+const SMOKE = /^tests\/(core|platforms|transports\/memory)\//;
+
+/** Stands for the examples of all documentation: one process checks their types together. */
+const EVERY_EXAMPLE = "documentation";
+
+/** The runners. `deno task check` checks the types of the tests once, so no run does it again. */
 export const RUNNERS: readonly Runner[] = [
   {
     name: "deno",
-    runtime: "deno",
-    files: () => ["--ignore=tests/simulation,tests/transports", "tests/"],
-    args: (files) => ["test", ...PERMISSIONS, ...files],
-  },
-  {
-    name: "brokers",
-    runtime: "deno",
-    files: () => [`--ignore=${OTHER_BROKERS.join(",")}`, "tests/transports/"],
-    args: (files) => ["test", ...PERMISSIONS, ...files],
-  },
-  {
-    name: "others",
-    runtime: "deno",
-    files: () => OTHER_BROKERS,
-    args: (files) => ["test", ...PERMISSIONS, ...files],
-  },
-  {
-    name: "sim",
-    runtime: "deno",
-    files: () => ["tests/simulation/"],
-    args: (files) => ["test", ...PERMISSIONS, ...files],
+    platform: "deno",
+    files: () => filesIn("tests", "_test.ts"),
+    isShort: (file) => !LONG.test(file),
+    args: (file) => ["test", "--no-check", ...PERMISSIONS, file],
   },
   {
     name: "doc",
-    runtime: "deno",
-    files: () => [...documented(), "README.md", ...filesIn("docs", ".md")],
-    args: (files) => ["test", "--doc", "--no-prompt", ...files],
+    platform: "deno",
+    files: () => [EVERY_EXAMPLE],
+    isShort: () => true,
+    args: (file) => [
+      "test",
+      "--doc",
+      "--no-prompt",
+      ...(file === EVERY_EXAMPLE
+        ? [...documented(), "README.md", ...filesIn("docs", ".md")]
+        : [file]),
+    ],
   },
-  // Bun gives hooks five seconds whatever they say, and a broker takes longer to start.
   {
     name: "bun",
-    runtime: "bun",
+    platform: "bun",
     files: portable,
-    args: (files) => ["test", "--timeout", "180000", ...files],
+    isShort: (file) => SMOKE.test(file),
+    // Bun gives hooks five seconds whatever they say, and a broker takes longer to start.
+    args: (file) => ["test", "--timeout", "300000", `./${file}`],
   },
-  { name: "node22", runtime: "node22", files: portable, args: nodeArgs },
-  { name: "node24", runtime: "node24", files: portable, args: nodeArgs },
   {
-    name: "workerd",
-    runtime: "deno",
-    alone: true,
-    files: () => ["tests/platforms/workerd_test.ts"],
-    args: (files) => ["test", ...PERMISSIONS, ...files],
+    name: "node22",
+    platform: "node22",
+    files: portable,
+    isShort: (file) => SMOKE.test(file),
+    args: nodeArgs,
   },
+  { name: "node24", platform: "node24", files: portable, isShort: () => false, args: nodeArgs },
 ];
 
-function nodeArgs(files: readonly string[]): string[] {
-  const quiet = "--disable-warning=ExperimentalWarning";
-  return [quiet, "--test", "--test-timeout=240000", "--test-reporter=spec", ...files];
+function nodeArgs(file: string): string[] {
+  return ["--disable-warning=ExperimentalWarning", "--test", "--test-reporter=spec", file];
 }
 
 function portable(): string[] {
@@ -128,7 +124,7 @@ function portable(): string[] {
     const name = path.split("/").at(-1) ?? "";
     return !inFolders.includes(path) && PORTABLE_BROKER_TESTS.includes(name);
   });
-  return [...inFolders, ...ofBrokers, ...PORTABLE_PLATFORM_TESTS].map((path) => `./${path}`);
+  return [...inFolders, ...ofBrokers, ...PORTABLE_PLATFORM_TESTS];
 }
 
 /** The published source: its examples run as tests. */

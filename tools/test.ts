@@ -1,82 +1,140 @@
 /**
- * Runs the tests on every runtime and adds up the counts. Without arguments all runners run; with
- * names only those: `deno task test bun node22`. What comes after `--` goes to the runner in place
- * of its own files: `deno task test deno -- tests/core/gate_test.ts`.
+ * Runs the tests, each file in a process of its own and several at a time, and adds up the counts.
  *
- * Platforms that are not installed are installed first, from the lock file, into `node_modules`.
+ * - `deno task test`: the short run.
+ * - `deno task test --all`: every test on every platform.
+ * - `deno task test bun node22`: every test of these runners.
+ * - `deno task test deno -- tests/core`: these files and folders.
+ *
+ * The output of each file stays in `.out/tests/`. `BQ_TEST_JOBS` sets the number of processes.
  *
  * @module
  */
 
 import { platformPath } from "../tests/fixtures/harness.ts";
-import { count, withoutPassed } from "./count.ts";
-import { deno, root, run } from "./shell.ts";
+import { count, type Counts, withoutPassed } from "./count.ts";
+import { filesIn } from "./files.ts";
 import { type Runner, RUNNERS } from "./runners.ts";
+import { deno, root, run } from "./shell.ts";
 
-const separator = Deno.args.indexOf("--");
-const names = separator < 0 ? Deno.args : Deno.args.slice(0, separator);
-const files = separator < 0 ? [] : Deno.args.slice(separator + 1);
+/** Time-out of one file, in milliseconds. */
+const FILE_TIMEOUT_MS = 1_200_000;
 
-const unknown = names.filter((name) => !RUNNERS.some((runner) => runner.name === name));
-if (unknown.length > 0) {
-  console.error(`Cannot run '${unknown[0]}': choose of ${RUNNERS.map((r) => r.name).join(", ")}`);
+/** Processes at a time. Most tests wait, so there are more than cores. */
+const JOBS = Number(Deno.env.get("BQ_TEST_JOBS")) || 4;
+
+/** One file on one runner. */
+interface Job {
+  readonly runner: Runner;
+  readonly file: string;
+}
+
+const separator = Deno.args.includes("--") ? Deno.args.indexOf("--") : Deno.args.length;
+const names = Deno.args.slice(0, separator).filter((name) => name !== "--all");
+const paths = Deno.args.slice(separator + 1).map((path) => path.replace(/^\.\/|\/$/g, ""));
+if (names.length === 0 && paths.length > 0) names.push("deno");
+
+const unknown = names.find((name) => !RUNNERS.some((runner) => runner.name === name));
+if (unknown !== undefined) {
+  console.error(`Cannot run '${unknown}': choose of ${RUNNERS.map((r) => r.name).join(", ")}`);
   Deno.exit(2);
 }
 
-const wanted = RUNNERS.filter(({ name, alone }) =>
-  names.length === 0 ? alone !== true : names.includes(name)
-);
-await installRuntimes();
-
-/** Time-out of a runner, in milliseconds; Node names the file that hangs. */
-const RUNNER_MS = 4_200_000;
-
-let passed = 0;
-let failed = 0;
-// Side by side, since most tests wait: the brokers on Deno in two groups, and the other platforms.
-await Promise.all([
-  inTurn(["brokers", "deno"]),
-  inTurn(["others", "sim", "doc", "workerd"]),
-  inTurn(["bun", "node22", "node24"]),
-]);
-console.log(`${passed} passed, ${failed} failed`);
-Deno.exit(failed === 0 ? 0 : 1);
-
-/** Runs the wanted ones of these, one after the other. */
-async function inTurn(names: readonly string[]): Promise<void> {
-  for (const runner of wanted.filter(({ name }) => names.includes(name))) {
-    const result = await runOne(runner);
-    passed += result.passed;
-    failed += result.failed;
-  }
+const runners = RUNNERS.filter(({ name }) => names.length === 0 || names.includes(name));
+const all = runners.flatMap((runner) => filesOf(runner).map((file) => ({ runner, file })));
+const jobs = all.filter(({ runner, file }) => Deno.args.length > 0 || runner.isShort(file));
+if (jobs.length === 0) {
+  console.error(`Cannot run '${paths.join(" ")}': there is no test file`);
+  Deno.exit(2);
 }
 
-async function runOne(runner: Runner): Promise<{ passed: number; failed: number }> {
-  const program = platformPath(runner.runtime);
+await installPlatforms();
+await Deno.mkdir(`${root}.out/tests`, { recursive: true });
+const results: (Job & Counts)[] = [];
+const skips = new Set<string>();
+const waiting = mixed(jobs).values();
+await Promise.all(Array.from({ length: JOBS }, async () => {
+  for (const job of waiting) {
+    results.push({ ...job, ...await runJob(job) });
+    if (results.length % 50 === 0) console.log(`${results.length} of ${jobs.length} files`);
+  }
+}));
+
+for (const [name, own] of Map.groupBy(results, ({ runner }) => runner.name)) {
+  console.log(`${name.padEnd(8)} ${summary(own)}, ${sum(own, "skipped")} skipped`);
+}
+for (const skip of skips) console.log(skip);
+reportLeftOut(all.filter((job) => !jobs.includes(job)));
+for (const { runner, file } of results.filter(({ failed }) => failed > 0)) {
+  console.log(`failed: deno task test ${runner.name} -- ${file}`);
+}
+console.log(summary(results));
+Deno.exit(sum(results, "failed") === 0 ? 0 : 1);
+
+function filesOf(runner: Runner): readonly string[] {
+  if (paths.length === 0) return runner.files();
+  if (runner.name === "doc") return paths;
+  return paths.flatMap((path) => path.endsWith(".ts") ? [path] : filesIn(path, "_test.ts"));
+}
+
+/** Spreads each folder over the whole run, so that files which compute run beside files which wait. */
+function mixed(jobs: readonly Job[]): Job[] {
+  const folders = [...Map.groupBy(jobs, ({ file }) => folderOf(file)).values()];
+  return folders
+    .flatMap((own, n) =>
+      own.map((job, at) => ({ job, place: (at + n / folders.length / 2) / own.length }))
+    )
+    .sort((left, right) => left.place - right.place)
+    .map(({ job }) => job);
+}
+
+async function runJob({ runner, file }: Job): Promise<Counts> {
+  const program = platformPath(runner.platform);
   if (program === null) {
-    const required = Deno.env.get("BQ_REQUIRE_BROKERS") === "1";
-    console.log(`${runner.name.padEnd(8)} skipped: ${runner.runtime} is not installed`);
-    return { passed: 0, failed: required ? 1 : 0 };
+    skips.add(`skipped, needs ${runner.platform}: 'npm ci' installs it on Linux`);
+    return { passed: 0, failed: Deno.env.get("BQ_REQUIRE_BROKERS") === "1" ? 1 : 0, skipped: 1 };
   }
-  const args = runner.args(files.length > 0 ? files : runner.files());
-  const { code, output, seconds } = await run(program, args, { timeoutMs: RUNNER_MS });
-  await Deno.mkdir(`${root}.out`, { recursive: true });
-  await Deno.writeTextFile(`${root}.out/test-${runner.name}.log`, output);
-  const counted = count(output, code);
-  if (counted.failed > 0) console.log(withoutPassed(output));
-  const skipped = counted.skipped > 0 ? `, ${counted.skipped} skipped` : "";
-  console.log(
-    `${runner.name.padEnd(8)} ${counted.passed} passed, ${counted.failed} failed${skipped} ` +
-      `(${seconds.toFixed(1)} s)`,
-  );
-  return counted;
+  const { code, output, seconds } = await run(program, runner.args(file), {
+    timeoutMs: FILE_TIMEOUT_MS,
+  });
+  const title = `${runner.name} ${file} (${seconds.toFixed(1)} s)`;
+  const log = `${root}.out/tests/${runner.name}-${file.replaceAll("/", "-")}.log`;
+  await Deno.writeTextFile(log, `${title}\n${output}`);
+  for (const [skip] of output.matchAll(/skipped, needs .*/g)) skips.add(skip);
+  const counts = count(output, code);
+  if (counts.failed > 0) console.log(`FAILED ${title}\n${withoutPassed(output)}`);
+  return counts;
 }
 
-/** A clone that has only Deno gets the other runtimes by npm's own program, run by Deno. */
-async function installRuntimes(): Promise<void> {
+function reportLeftOut(jobs: readonly Job[]): void {
+  if (jobs.length === 0) return;
+  console.log("The short run leaves these out; 'npm run test:all' runs everything:");
+  const commands = Map.groupBy(
+    jobs,
+    ({ runner: { name }, file }) => name === "deno" ? `deno -- ${folderOf(file)}` : name,
+  );
+  for (const [command, { length }] of commands) {
+    console.log(`${String(length).padStart(5)} files: deno task test ${command}`);
+  }
+}
+
+function folderOf(file: string): string {
+  return file.split("/").slice(0, -1).join("/");
+}
+
+function sum(counts: readonly Counts[], name: keyof Counts): number {
+  return counts.reduce((total, one) => total + one[name], 0);
+}
+
+function summary(counts: readonly Counts[]): string {
+  return `${sum(counts, "passed")} passed, ${sum(counts, "failed")} failed`;
+}
+
+/** A clone that has only Deno gets the other platforms by npm's own program, run by Deno. */
+async function installPlatforms(): Promise<void> {
   const missing = ["bun", "node22", "node24"] as const;
   if (Deno.build.os !== "linux" || !missing.some((name) => platformPath(name) === null)) return;
-  console.log("installing the runtimes that the tests need into node_modules …");
+  console.log("installing the platforms that the tests need into node_modules …");
   const npm = ["run", "--no-lock", "-A", "npm:npm@11", "ci", "--ignore-scripts", "--no-fund"];
   const { code, output } = await deno(npm);
   if (code !== 0) console.error(output);

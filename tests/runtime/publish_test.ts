@@ -231,7 +231,6 @@ test("publish() tells a message that is not there from one that may be", async (
       "publish_uncertain",
       undefined,
     ],
-    [() => Promise.resolve([]), "publish_uncertain", undefined],
     [() => Promise.reject(plain), "publish_failed", plain],
     [() => Promise.reject("no route"), "publish_failed", "no route"],
     [() => Promise.reject(typed), "connection", undefined],

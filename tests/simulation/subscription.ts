@@ -93,7 +93,7 @@ export class SimSubscription implements Subscription, Owner {
 
   /** Hands deliveries to the worker; from here on it answers for them. */
   deliver(batch: readonly Delivered[], { max, givenUp }: Receive): readonly Delivery[] {
-    const { log, faults, chance, time } = this.host.simulated;
+    const { log, time } = this.host.simulated;
     const deliveries = batch.map((delivered) => delivered.delivery);
     for (const [i, delivered] of batch.entries()) {
       delivered.surplus = givenUp || i >= max;

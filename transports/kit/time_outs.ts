@@ -16,8 +16,12 @@ const MAX_BACK_OFF_MS = 30_000;
  * @param random A number of at least 0 and below 1.
  * @param maxMs The longest wait; 30,000 by default.
  */
-export function backOffMs(failures: number, random: number, maxMs: number = MAX_MS): number {
-  const full = Math.min(maxMs, FIRST_MS * 2 ** Math.min(failures - 1, 20));
+export function backOffMs(
+  failures: number,
+  random: number,
+  maxMs: number = MAX_BACK_OFF_MS,
+): number {
+  const full = Math.min(maxMs, INITIAL_BACK_OFF_MS * 2 ** Math.min(failures - 1, 20));
   return full * (1 - random / 2);
 }
 

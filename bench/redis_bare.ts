@@ -1,6 +1,7 @@
 /**
- * What the client and the server can do at best, with no worker around them: the least there is
- * between a message and its handler. A worker cannot be faster than these.
+ * The bare client on the same scripts, without a worker.
+ *
+ * @module
  */
 
 import { Redis } from "ioredis";
@@ -21,7 +22,7 @@ async function connected(port: number): Promise<Redis> {
   return client;
 }
 
-/** One call: acknowledges the member before and reserves the next one. */
+/** Acknowledges the previous member and reserves the next one, in one call. */
 async function turn(
   client: Redis,
   member: Uint8Array | undefined,
@@ -90,10 +91,7 @@ export async function barePush(port: number, count: number): Promise<number> {
   return count / took * 1_000;
 }
 
-/**
- * Jobs a second that the server's own time for reserving and acknowledging allows, 64 a call: what a
- * worker that costs nothing would reach.
- */
+/** Returns the jobs per second that the server's own time allows, with 64 in a call. */
 export async function serverLimit(port: number, count: number): Promise<number> {
   const client = await RespClient.connect(port);
   try {

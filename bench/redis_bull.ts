@@ -1,4 +1,8 @@
-/** The worker that a user would pick instead. */
+/**
+ * The same work with BullMQ.
+ *
+ * @module
+ */
 
 import { Queue, Worker } from "bullmq";
 import { countdown, dataOf, inFlight, type Load, pages, type Peer, pickUp } from "./load.ts";
@@ -15,7 +19,7 @@ export async function fillBull(name: string, load: Load): Promise<void> {
   await queue.close();
 }
 
-/** Works a queue off; its time, in milliseconds. */
+/** Drains a queue and returns the time, in milliseconds. */
 export async function drainBull(name: string, load: Load): Promise<number> {
   const { port, count, concurrency } = load;
   const { queue, connection } = bull(port, name);
@@ -43,7 +47,7 @@ export const bullmq: Peer = async (load) => {
   return load.count / await drainBull(name, load) * 1_000;
 };
 
-/** `add` with so many in flight; messages a second. */
+/** Returns the messages per second with 50 calls of `add` in flight. */
 export async function publishBull(port: number, count: number): Promise<number> {
   const { queue } = bull(port);
   await queue.waitUntilReady();

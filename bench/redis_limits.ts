@@ -1,4 +1,8 @@
-/** What the server itself can do with the same scripts, without any worker around them. */
+/**
+ * The speed of the server alone on the same scripts.
+ *
+ * @module
+ */
 
 import { execFile } from "node:child_process";
 import { promisify } from "node:util";
@@ -21,7 +25,7 @@ export interface Reserve {
 
 /** The keys that the limits are measured on. */
 export const KEYS: ZsetKeys = zsetKeys("limit", "bench:");
-/** As the script takes them. */
+/** The keys in the order of the script. */
 export const NAMES: readonly string[] = [
   ...[KEYS.ready, KEYS.reserved, KEYS.notify, KEYS.delayed],
   `${KEYS.reserved}:scratch`,
@@ -33,7 +37,7 @@ export function argumentsOf({ mode, batch }: Reserve): string[] {
   return [...NAMES, String(batch), NOW, "1760000090", "-1", "1", "262144", mode, ""];
 }
 
-/** A body a message; no two are alike. */
+/** Returns a unique body. */
 export function bodyOf(data: string, at: number): string {
   const id = String(at).padStart(12, "0");
   return `{"job":"urn:babel:orders:created","trace_id":"7b3f9c2a-e41d-4f88-9b2a-${id}",` +
@@ -81,8 +85,8 @@ async function call(client: RespClient, script: Script, reserve: Reserve): Promi
 }
 
 /**
- * What redis-benchmark reaches with the same script on one connection; jobs a second, or null where the
- * program is not installed.
+ * Returns the jobs per second of redis-benchmark with the same script, or null if it is not
+ * installed.
  */
 export async function benchmarkRate(
   port: number,

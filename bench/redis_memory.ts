@@ -1,6 +1,8 @@
 /**
  * Memory of a process that has worked off a queue, which another one has filled. As a program:
  * `fill|work <peer> <port> <count> <queue>`.
+ *
+ * @module
  */
 
 import { execFile } from "node:child_process";

@@ -1,4 +1,8 @@
-/** The worker under test. */
+/**
+ * The worker under test.
+ *
+ * @module
+ */
 
 import { BabelQueue } from "@bq/core";
 import { redis, type RedisOptions } from "@bq/redis";
@@ -22,7 +26,7 @@ export async function fillOurs(queue: string, load: Load, options: RedisOptions)
   await bq.close();
 }
 
-/** Works a queue off with the whole worker; its time, in milliseconds. */
+/** Drains a queue with the whole worker and returns the time, in milliseconds. */
 export async function drainOurs(queue: string, load: Load, options: RedisOptions): Promise<number> {
   const { port, count, concurrency } = load;
   const transport = redis({ url: url(port), ...options });
@@ -41,7 +45,7 @@ export function ours(options: RedisOptions): Peer {
   };
 }
 
-/** Publishes with so many in flight; messages a second. */
+/** Returns the messages per second with 50 publishes in flight. */
 export async function publishOurs(
   port: number,
   count: number,

@@ -47,7 +47,7 @@ async function line(
   } else report(name, size, value, goal);
 }
 
-/** How many times as fast a worker is as another one on the same load. */
+/** Reports the speed of a worker relative to BullMQ on the same load. */
 function race(
   name: string,
   size: string,
@@ -70,7 +70,7 @@ for (
   const jobs = load(1, pad).count;
   for (const batch of [1, 50]) {
     const time = (mode: "splice" | "cjson") => () => serverTime(port, { mode, batch, pad }, jobs);
-    // Of times the larger one is the slower one.
+    // These are times, so the ratio is inverted.
     await line(
       `splice / cjson in the script, ${batch} a call`,
       size,
@@ -84,7 +84,7 @@ for (
 const zset = ours({ layout: "zset" });
 const legacy = ours({ layout: "legacy" });
 const one = load(1, 0, JOBS / 4);
-// Lines without a goal say what the client and the server allow: the next line cannot be above it.
+// A line without a goal shows the limit that the client and the server set.
 await line(
   "the bare client's loop, one by one / BullMQ",
   "0.3 KB",
@@ -142,14 +142,14 @@ await line(
 );
 
 const distant = await startLatencyProxy(port);
-const far = { ...one, port: distant.port, count: Math.min(1_000, one.count) };
-await race("zset, 1 handler, 2 ms away / BullMQ", "0.3 KB", 1.1, zset, far);
+const remote = { ...one, port: distant.port, count: Math.min(1_000, one.count) };
+await race("zset, 1 handler, 2 ms away / BullMQ", "0.3 KB", 1.1, zset, remote);
 await line(
   "the bare client's loop, 2 ms away / BullMQ",
   "0.3 KB",
   undefined,
-  () => bareLoop(far.port, far.count),
-  () => bullmq(far),
+  () => bareLoop(remote.port, remote.count),
+  () => bullmq(remote),
 );
 await distant.close();
 
@@ -178,7 +178,7 @@ await line(
   () => publishManyBull(port, JOBS),
 );
 
-// Of times the smaller one is the better one: 1 / 0.75.
+// These are times, so the ratio and its goal are inverted.
 await line(
   "BullMQ's idle pick-up, p50 / the bare client's",
   "0.3 KB",

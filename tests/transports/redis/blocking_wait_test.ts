@@ -1,4 +1,8 @@
-/** The reserve behind the blocking command: what wakes an idle worker brings the message with it. */
+/**
+ * The blocking wait of an idle worker, and the reserve that follows it.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
@@ -15,15 +19,15 @@ const broker = brokerOfFile(ignore, () => startRedis());
 const body = (n: number): string => `{"job":"urn:a:b:c","n":${n},"attempts":0}`;
 const FOREVER_MS = 600_000;
 
-/** A client that tells what it sends, and whose answers can be reserved back. */
-class Line implements RedisClient {
+/** A client that records its commands and can delay its replies. */
+class RecordingClient implements RedisClient {
   readonly #port: number;
   readonly #inner: Promise<RespClient>;
   readonly sent: string[] = [];
-  /** How long the server was asked to block, in seconds. */
+  /** The time-outs of its BLPOP commands, in seconds. */
   readonly slices: number[] = [];
-  readonly copies: Line[] = [];
-  /** An answer is handed on when this has resolved. */
+  readonly copies: RecordingClient[] = [];
+  /** Replies wait for this promise. */
   hold: Promise<void> = Promise.resolve();
   cut = false;
   closed = false;
@@ -38,7 +42,7 @@ class Line implements RedisClient {
   async call(args: readonly RedisArgument[]): Promise<never> {
     this.sent.push(String(args[0]));
     if (args[0] === "BLPOP") this.slices.push(Number(args.at(-1)));
-    if (this.cut) throw new Error("the line is cut");
+    if (this.cut) throw new Error("the connection is cut");
     const answer = await (await this.#inner).call(...args);
     await this.hold;
     return answer as never;
@@ -49,7 +53,7 @@ class Line implements RedisClient {
   }
 
   duplicate(): RedisClient {
-    const copy = new Line(this.#port);
+    const copy = new RecordingClient(this.#port);
     copy.connecting = this.connecting;
     this.copies.push(copy);
     return copy;
@@ -63,10 +67,10 @@ class Line implements RedisClient {
 
 interface Scenario {
   readonly fixture: Fixture;
-  readonly line: Line;
+  readonly client: RecordingClient;
   readonly subscription: Subscription;
   /** The connection that blocks, once there is one. */
-  readonly blocking: () => Line;
+  readonly blocking: () => RecordingClient;
   readonly receiving: AbortController;
 }
 
@@ -75,8 +79,8 @@ async function scenario(
   options: RedisOptions = {},
 ): Promise<void> {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
-  const line = new Line(broker().port);
-  const transport = redis({ client: line, layout: "zset", ...options });
+  const client = new RecordingClient(broker().port);
+  const transport = redis({ client, layout: "zset", ...options });
   const receiving = new AbortController();
   try {
     await transport.open({
@@ -90,11 +94,11 @@ async function scenario(
       receiving: receiving.signal,
       lost: () => {},
     });
-    await run({ fixture, line, subscription, receiving, blocking: () => line.copies.at(-1)! });
+    await run({ fixture, client, subscription, receiving, blocking: () => client.copies.at(-1)! });
   } finally {
     await transport.close();
     await fixture.close();
-    await line.close();
+    await client.close();
   }
 }
 
@@ -113,19 +117,19 @@ const bodies = (deliveries: readonly Delivery[]): string[] =>
   deliveries.map(({ body }) => latinText(body));
 
 test(
-  "a message comes with the answer of the blocking connection, several at a time",
+  "the reply on the blocking connection carries several messages",
   () =>
-    scenario(async ({ fixture, line, subscription, blocking }) => {
+    scenario(async ({ fixture, client, subscription, blocking }) => {
       const waiting = subscription.receive(8, FOREVER_MS);
       await isBlocked(fixture);
-      const before = line.sent.length;
+      const before = client.sent.length;
       await fixture.transport.publish(
         fixture.queue,
         [0, 1, 2].map((n) => ({ body: latin(body(n)) })),
       );
       const taken = await waiting;
       assert.deepEqual(bodies(taken), [body(0), body(1), body(2)]);
-      assert.equal(line.sent.length, before, line.sent.join());
+      assert.equal(client.sent.length, before, client.sent.join());
       assert.deepEqual(blocking().sent.slice(-2), ["BLPOP", "EVALSHA"]);
       for (const delivery of taken) {
         assert.equal(await settleOne(subscription, delivery, { kind: "ack" }), "settled");
@@ -136,7 +140,7 @@ test(
 );
 
 test(
-  "such a reservation lasts as long as any, however late in its wait it was made",
+  "a reservation at the end of a blocking wait gets a full lease",
   () =>
     scenario(async ({ fixture, subscription }) => {
       fixture.now = 1_760_000_000.9;
@@ -169,7 +173,7 @@ test(
   { ignore },
 );
 
-test("a message that comes together with the stop is handed out, or still waits", async () => {
+test("a message that arrives during the stop is delivered or stays in the queue", async () => {
   for (let round = 0; round < 60; round++) {
     await scenario(async ({ fixture, subscription, receiving }) => {
       const waiting = subscription.receive(1, FOREVER_MS);
@@ -191,7 +195,7 @@ test("a message that comes together with the stop is handed out, or still waits"
 }, { ignore });
 
 test(
-  "what comes after its subscription was closed by force is given back",
+  "a message that arrives after a forced close returns to the queue",
   () =>
     scenario(async ({ fixture, subscription, blocking }) => {
       const waiting = subscription.receive(1, FOREVER_MS);
@@ -214,10 +218,10 @@ test(
 test(
   "a stop that cannot wake drops the connection",
   () =>
-    scenario(async ({ fixture, line, subscription, receiving }) => {
+    scenario(async ({ fixture, client, subscription, receiving }) => {
       const waiting = subscription.receive(1, FOREVER_MS);
       await isBlocked(fixture);
-      line.cut = true;
+      client.cut = true;
       receiving.abort();
       assert.deepEqual(await waiting, []);
       await eventually(async () => {
@@ -228,7 +232,7 @@ test(
 );
 
 test(
-  "a wait that does not hear its wake is dropped",
+  "a wait that ignores its wake loses its connection",
   () =>
     scenario(async ({ fixture, subscription, receiving, blocking }) => {
       const waiting = subscription.receive(1, FOREVER_MS);
@@ -260,7 +264,7 @@ test(
 );
 
 test(
-  "messages come though the list of tokens is none",
+  "messages arrive although the notify key has the wrong type",
   () =>
     scenario(async ({ fixture, subscription }) => {
       await fixture.server.call("SET", fixture.keys["notify"]!, "no list");
@@ -298,7 +302,7 @@ test(
 );
 
 test(
-  "a full batch of one receive lets the next one look, whatever became of the tokens",
+  "a full batch wakes the next receive without a token",
   () =>
     scenario(async ({ fixture, subscription, blocking }) => {
       const waiting = [subscription.receive(1, FOREVER_MS), subscription.receive(1, FOREVER_MS)];
@@ -312,7 +316,7 @@ test(
 );
 
 test(
-  "a user who may not let a key expire stops without a loss",
+  "a user without EXPIRE stops without a loss",
   () =>
     scenario(async ({ fixture, subscription, receiving, blocking }) => {
       const waiting = subscription.receive(1, FOREVER_MS);
@@ -347,13 +351,13 @@ test(
 );
 
 test(
-  "the time of a reservation begins when its connection stands",
+  "a lease starts after the blocking connection is up",
   () =>
-    scenario(async ({ fixture, line, subscription }) => {
+    scenario(async ({ fixture, client, subscription }) => {
       const standing = Promise.withResolvers<void>();
-      line.connecting = standing.promise;
+      client.connecting = standing.promise;
       const waiting = subscription.receive(1, FOREVER_MS);
-      await eventually(() => line.copies.length === 1);
+      await eventually(() => client.copies.length === 1);
       fixture.now += 5;
       standing.resolve();
       await isBlocked(fixture);
@@ -368,10 +372,10 @@ test(
 test(
   "R19 a wait blocks for a second at a time, and no longer than the receive has",
   () =>
-    scenario(async ({ fixture, line, subscription, receiving, blocking }) => {
+    scenario(async ({ fixture, client, subscription, receiving, blocking }) => {
       assert.deepEqual(await subscription.receive(1, 500), []);
-      // On a machine that was too slow to block at all there are none.
-      for (const slice of line.copies[0]?.slices ?? []) {
+      // A slow machine may not block at all.
+      for (const slice of client.copies[0]?.slices ?? []) {
         assert.ok(slice > 0 && slice <= 0.5, `${slice} s`);
       }
       const waiting = subscription.receive(1, FOREVER_MS);

@@ -70,7 +70,7 @@ async function withFixture(
 }
 
 for (const { name, layout, state } of PLACES) {
-  test(`${name} come back a thousand a call by default, ${layout}`, async () => {
+  test(`one call requeues 1,000 ${name} by default, ${layout}`, async () => {
     await withFixture(layout, {}, async (fixture) => {
       await fixture.put(state(bodies(1_200)));
       await fixture.reserve(1);
@@ -82,7 +82,7 @@ for (const { name, layout, state } of PLACES) {
     });
   }, { ignore });
 
-  test(`${name} come back about a megabyte a call, and always one, ${layout}`, async () => {
+  test(`one call requeues about a megabyte of ${name}, and at least one, ${layout}`, async () => {
     await withFixture(layout, {}, async (fixture) => {
       await fixture.put(state(bodies(9, 400_000)));
       await fixture.reserve(1);
@@ -94,7 +94,7 @@ for (const { name, layout, state } of PLACES) {
     });
   }, { ignore });
 
-  test(`${name} come back all at once with -1, ${layout}`, async () => {
+  test(`one call requeues all ${name} with -1, ${layout}`, async () => {
     await withFixture(layout, { migrationBatchSize: -1 }, async (fixture) => {
       await fixture.put(state(bodies(1_200)));
       await fixture.reserve(1);
@@ -112,7 +112,7 @@ for (const { name, layout, state } of PLACES) {
       const bq = new BabelQueue(redis({ url: broker().url, layout }), { queue, deadLetter: true });
       const seen = new Set<string>();
       bq.handle("urn:babel:n", (data) => void seen.add(String(data["n"])));
-      // A receive that brings nothing ends it, while another one may still bring some that go back.
+      // An empty receive ends consume(), and it returns the messages of a concurrent receive.
       while (seen.size < 2_500) await bq.consume({ waitMs: 0, concurrency: 50 });
       await bq.close();
       assert.equal(seen.size, 2_500);
@@ -121,7 +121,7 @@ for (const { name, layout, state } of PLACES) {
 }
 
 for (const layout of ["legacy", "zset"] as const) {
-  test(`the operator's tool puts back more than fit into one call, ${layout}`, async () => {
+  test(`requeueUnexpiring() requeues more messages than fit into one call, ${layout}`, async () => {
     await withFixture(layout, {}, async (fixture) => {
       const all = bodies(1_201);
       const members = layout === "zset"
@@ -141,7 +141,7 @@ for (const layout of ["legacy", "zset"] as const) {
 }
 
 test(
-  "the operator's tool puts back what other programs left in flight without a deadline",
+  "requeueUnexpiring() requeues in-flight messages of programs that write no deadline",
   async () => {
     await withFixture("legacy", {}, async (fixture) => {
       const token = "0123456789abcdef0123456789abcdef";
@@ -165,7 +165,7 @@ test(
   { ignore },
 );
 
-test("a worker alone never touches what has no deadline", async () => {
+test("a worker never requeues a message that has no deadline", async () => {
   const queue = freshQueue();
   await withFixture("legacy", { queue }, async (fixture) => {
     await fixture.put({ processing: bodies(3) });

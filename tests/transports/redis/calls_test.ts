@@ -1,4 +1,8 @@
-/** How many calls the work of a queue takes, and how much one of them brings. */
+/**
+ * The number and the size of the calls that a worker makes.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
@@ -91,7 +95,7 @@ for (const layout of LAYOUTS) {
     });
   }, { ignore });
 
-  test(`one call brings no more than about 256 KB, and always one message, ${layout}`, async () => {
+  test(`one call reserves about 256 KB at most, and at least one message, ${layout}`, async () => {
     await counted(layout, {}, async (fixture, _, subscription) => {
       const large = [body(0, 400_000), body(1, 120_000), body(2, 120_000), body(3, 120_000)];
       await fixture.put({ ready: large });
@@ -112,7 +116,7 @@ for (const layout of LAYOUTS) {
         await fixture.put({ ready: Array.from({ length: 5 }, (_, n) => body(n)) });
         assert.equal((await subscription.receive(5, 0)).length, 2);
       });
-      await counted(layout, { prefetch: 1 }, (_lab, _client, subscription) => {
+      await counted(layout, { prefetch: 1 }, (_fixture, _client, subscription) => {
         assert.equal(subscription.maxConcurrentReceives, 2);
         return Promise.resolve();
       });
@@ -180,7 +184,7 @@ for (const layout of LAYOUTS) {
   }, { ignore });
 }
 
-test("delayed and immediate messages of one publish each find their place", async () => {
+test("one publish writes delayed and immediate messages to their own keys", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   try {
     const messages = [0, 1, 2, 3].map((n) => ({ body: latin(body(n)), delayMs: n % 2 * 1_500 }));

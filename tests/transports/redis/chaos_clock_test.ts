@@ -1,4 +1,8 @@
-/** Two workers whose clocks are two minutes apart. */
+/**
+ * Two workers whose clocks are two minutes apart.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
@@ -11,7 +15,7 @@ const redis = brokerOfFile(ignore, () => startRedis());
 const SKEW_MS = 60_000;
 const MESSAGES = 300;
 
-/** A worker ahead and a worker behind work the queue off; gives the one behind. */
+/** Drains the queue with both workers, and returns the one whose clock is behind. */
 async function workOff(scenario: Scenario): Promise<WorkerProcess> {
   await scenario.publish(0, MESSAGES / 2);
   const plan = { concurrency: 4, handlerMs: 20 };
@@ -25,7 +29,7 @@ async function workOff(scenario: Scenario): Promise<WorkerProcess> {
 
 for (const layout of LAYOUTS) {
   test(`${layout}: clocks 60 s ahead and behind lose nothing`, async () => {
-    // The worker ahead sees every reservation of the other as expired: duplicates are the price.
+    // The worker ahead sees every lease of the other as expired, which causes duplicates.
     await play({ layout, port: redis().port, retryAfter: 90 }, async (scenario) => {
       const behind = await workOff(scenario);
       const { lost, duplicates, dead } = await scenario.outcome();
@@ -35,7 +39,7 @@ for (const layout of LAYOUTS) {
     });
   }, { ignore, timeoutMs: 180_000 });
 
-  test(`${layout}: the worker ahead takes over what the one behind holds`, async () => {
+  test(`${layout}: the worker ahead takes over the messages of the worker behind`, async () => {
     await play({ layout, port: redis().port, retryAfter: 90 }, async (scenario) => {
       const concurrency = 4;
       await scenario.publish(0, concurrency);

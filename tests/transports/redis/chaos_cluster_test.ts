@@ -1,4 +1,8 @@
-/** Crashes on a Redis Cluster: of workers, and of its nodes. */
+/**
+ * Crashes on a Redis Cluster: of workers, and of its nodes.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";

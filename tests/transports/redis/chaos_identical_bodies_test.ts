@@ -1,4 +1,8 @@
-/** Two messages with the same bytes, as an outbox that publishes twice makes them. */
+/**
+ * Two messages with the same bytes, as an outbox that publishes twice makes them.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { EnvelopeCodec } from "@bq/core/codec";

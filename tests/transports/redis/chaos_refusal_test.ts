@@ -1,4 +1,8 @@
-/** A server that refuses: out of memory, or a key of the wrong type. */
+/**
+ * A server that refuses: out of memory, or a key of the wrong type.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
@@ -15,7 +19,7 @@ const redis = brokerOfFile(
 );
 const TIMEOUT_MS = 120_000;
 
-/** Takes all memory away, or gives it back. */
+/** Sets or removes a memory limit that refuses every write. */
 function limitMemory(scenario: Scenario, limit: "1" | "0"): Promise<unknown> {
   return scenario.withServer((client) => client.call("CONFIG", "SET", "maxmemory", limit));
 }

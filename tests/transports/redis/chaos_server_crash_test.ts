@@ -1,4 +1,8 @@
-/** A server that goes away and comes back under working workers: nothing confirmed is lost. */
+/**
+ * A server restarts under running workers, and no confirmed message is lost.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
@@ -9,10 +13,10 @@ const ignore = await absentRedis({ own: true });
 const redis = brokerOfFile(ignore, () => startRedis({ persistent: true }));
 const CONCURRENCY = 8;
 
-/** What a server can be told by anybody who is let in. */
+/** Commands that any logged-in client can send. */
 const COMMANDS: readonly Blow<Scenario>[] = [
   {
-    title: "told to close every connection",
+    title: "ordered to close every connection",
     platforms: ["deno"],
     strike: (scenario) =>
       scenario.withServer(async (client) => {
@@ -20,7 +24,7 @@ const COMMANDS: readonly Blow<Scenario>[] = [
       }),
   },
   {
-    title: "told to forget its scripts",
+    title: "ordered to forget its scripts",
     platforms: ["deno"],
     strike: (scenario) => scenario.withServer((client) => client.call("SCRIPT", "FLUSH")),
   },

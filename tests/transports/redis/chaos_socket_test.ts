@@ -1,4 +1,8 @@
-/** Connections that are cut, at the worst moment, and servers that cannot be reached. */
+/**
+ * Connections that are cut, at the worst moment, and servers that cannot be reached.
+ *
+ * @module
+ */
 
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { LAYOUTS, redisFixture, type Scenario } from "./scenario.ts";
@@ -14,7 +18,7 @@ import { proxyTest } from "../../fixtures/chaos/fixture.ts";
 const ignore = await absentRedis({ own: true });
 const redis = brokerOfFile(ignore, () => startRedis({ own: true }));
 
-/** Whether a request calls a script that names this queue. */
+/** Returns true when a request writes to this queue. */
 function calls(text: string, { queue }: Scenario): boolean {
   return /EVAL|RPUSH|ZADD/i.test(text) && text.includes(queue);
 }

@@ -1,4 +1,8 @@
-/** Crashes on Valkey: of workers, and of the server. */
+/**
+ * Crashes on Valkey: of workers, and of the server.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";

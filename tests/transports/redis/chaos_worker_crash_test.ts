@@ -1,4 +1,8 @@
-/** Workers that are killed, at every moment of a message's way: nothing is lost. */
+/**
+ * Workers that are killed, at every moment of a message's way: nothing is lost.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";

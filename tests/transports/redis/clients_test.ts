@@ -1,3 +1,9 @@
+/**
+ * The transport suite on each supported client.
+ *
+ * @module
+ */
+
 import { testTransport } from "@bq/core/testing";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { environment, test } from "../../fixtures/harness.ts";

@@ -1,4 +1,8 @@
-/** A client for one server that was given a node of a cluster. */
+/**
+ * A client for one server that was given a node of a cluster.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { ConnectionError } from "@bq/core";
@@ -13,7 +17,7 @@ const ignore = await absentRedis({ cluster: true });
 const broker = brokerOfFile(ignore, () => startRedis({ cluster: true }));
 const CONTEXT = { clock: systemClock, random: () => 0, bytes: randomBytes, emit: () => {} };
 
-/** What a publish to each of these queues ends with. */
+/** Publishes to each queue and returns the errors. */
 async function problems(queues: readonly string[]): Promise<string[]> {
   const transport = redis({ url: broker().url, layout: "zset" });
   try {
@@ -32,12 +36,16 @@ async function problems(queues: readonly string[]): Promise<string[]> {
   }
 }
 
-test("a client for one server on a node of a cluster is told what is missing", async () => {
-  const [untagged, ...rest] = await problems(["orders"]);
-  assert.deepEqual(rest, []);
-  assert.match(untagged!, /CROSSSLOT.*option 'cluster' and a hash tag.*'\{orders\}'/);
-  // Of three nodes, one has the slot; the others say where it is.
-  const tagged = await problems(Array.from({ length: 12 }, (_, n) => `{orders-${n}}`));
-  assert.ok(tagged.length > 0);
-  for (const message of tagged) assert.match(message, /MOVED.*option 'cluster'/);
-}, { ignore });
+test(
+  "a single-server client on a cluster node gets an error that names the missing option",
+  async () => {
+    const [untagged, ...rest] = await problems(["orders"]);
+    assert.deepEqual(rest, []);
+    assert.match(untagged!, /CROSSSLOT.*option 'cluster' and a hash tag.*'\{orders\}'/);
+    // Of three nodes, one has the slot; the others say where it is.
+    const tagged = await problems(Array.from({ length: 12 }, (_, n) => `{orders-${n}}`));
+    assert.ok(tagged.length > 0);
+    for (const message of tagged) assert.match(message, /MOVED.*option 'cluster'/);
+  },
+  { ignore },
+);

@@ -1,3 +1,9 @@
+/**
+ * The transport suite on a Redis Cluster.
+ *
+ * @module
+ */
+
 import { testTransport } from "@bq/core/testing";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";

@@ -1,4 +1,8 @@
-/** Connections that are silent, refused, or lead to a server that is not the master any more. */
+/**
+ * Connections that are silent, refused, or lead to a server that is not the master any more.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { type AddressInfo, createServer, type Socket } from "node:net";
@@ -21,12 +25,12 @@ import { randomBytes } from "./fixture.ts";
 
 const URN = "urn:babel:orders:created";
 /** The client gives its own connection to a Sentinel two seconds to end, and has a timer for that. */
-const LET_GO_MS = 2_500;
+const SENTINEL_CLOSE_MS = 2_500;
 const LAYOUTS = ["legacy", "zset"] as const;
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 
-/** A worker that runs, what it handled, and what it told. */
+/** A running worker with its handled messages and its events. */
 interface Working {
   readonly bq: BabelQueue;
   readonly queue: string;
@@ -86,7 +90,7 @@ async function withProxy(
 }
 
 for (const layout of LAYOUTS) {
-  test(`a worker comes back from a peer that accepts and says nothing, ${layout}`, async () => {
+  test(`a worker recovers from a peer that accepts and stays silent, ${layout}`, async () => {
     await withProxy((proxy) =>
       working({ url: `redis://127.0.0.1:${proxy.port}`, layout }, async ({ queue, handled }) => {
         const side = new BabelQueue(redis({ url: broker().url, layout }), { queue });
@@ -94,7 +98,7 @@ for (const layout of LAYOUTS) {
         proxy.cut();
         for (let n = 0; n < 10; n++) await side.publish(URN, { n });
         await side.close();
-        // Whoever dials now is accepted and hears nothing, also when the silence is over.
+        // Connections that open now stay silent for ever.
         await systemClock.sleep(5_000);
         await eventually(() => proxy.connections > 0);
         proxy.resumeNew();
@@ -103,45 +107,51 @@ for (const layout of LAYOUTS) {
     );
   }, { ignore, timeoutMs: 90_000 });
 
-  test(`a master that becomes a replica and keeps its sockets is left, ${layout}`, async () => {
-    const [a, b] = await Promise.all([startRedis({ own: true }), startRedis({ own: true })]);
-    const admin = await RespClient.connect(a.port);
-    try {
-      await withProxy(
-        (proxy) =>
-          working({ url: `redis://127.0.0.1:${proxy.port}`, layout }, async (scenario) => {
-            await admin.call("REPLICAOF", "127.0.0.1", `${b.port}`);
-            proxy.lead(b.port);
-            await Promise.all(Array.from({ length: 5 }, (_, n) => scenario.bq.publish(URN, { n })));
-            await eventually(() => scenario.handled.size === 6);
-            assert.ok(
-              scenario.events.some((event) => /^disconnected .*(replica|READONLY)/.test(event)),
-            );
-          }),
-        a.port,
-      );
-      // An idle worker writes nothing, and hears of it all the same.
-      await admin.call("REPLICAOF", "NO", "ONE");
-      await withProxy(
-        (proxy) =>
-          working(
-            { url: `redis://127.0.0.1:${proxy.port}`, layout },
-            async ({ queue, handled }) => {
+  test(
+    `a worker leaves a master that becomes a replica and keeps its sockets, ${layout}`,
+    async () => {
+      const [a, b] = await Promise.all([startRedis({ own: true }), startRedis({ own: true })]);
+      const admin = await RespClient.connect(a.port);
+      try {
+        await withProxy(
+          (proxy) =>
+            working({ url: `redis://127.0.0.1:${proxy.port}`, layout }, async (scenario) => {
               await admin.call("REPLICAOF", "127.0.0.1", `${b.port}`);
               proxy.lead(b.port);
-              const side = new BabelQueue(redis({ url: b.url, layout }), { queue });
-              await side.publish(URN, { n: 1 });
-              await side.close();
-              await eventually(() => handled.has(1));
-            },
-          ),
-        a.port,
-      );
-    } finally {
-      await admin.close();
-      await Promise.all([a.stop(), b.stop()]);
-    }
-  }, { ignore, timeoutMs: 90_000 });
+              await Promise.all(
+                Array.from({ length: 5 }, (_, n) => scenario.bq.publish(URN, { n })),
+              );
+              await eventually(() => scenario.handled.size === 6);
+              assert.ok(
+                scenario.events.some((event) => /^disconnected .*(replica|READONLY)/.test(event)),
+              );
+            }),
+          a.port,
+        );
+        // An idle worker writes nothing, and still detects the change.
+        await admin.call("REPLICAOF", "NO", "ONE");
+        await withProxy(
+          (proxy) =>
+            working(
+              { url: `redis://127.0.0.1:${proxy.port}`, layout },
+              async ({ queue, handled }) => {
+                await admin.call("REPLICAOF", "127.0.0.1", `${b.port}`);
+                proxy.lead(b.port);
+                const side = new BabelQueue(redis({ url: b.url, layout }), { queue });
+                await side.publish(URN, { n: 1 });
+                await side.close();
+                await eventually(() => handled.has(1));
+              },
+            ),
+          a.port,
+        );
+      } finally {
+        await admin.close();
+        await Promise.all([a.stop(), b.stop()]);
+      }
+    },
+    { ignore, timeoutMs: 90_000 },
+  );
 
   test(`an acknowledgement that is refused for a moment is tried again, ${layout}`, async () => {
     const server = await startRedis({ conf: [["min-replicas-to-write", "0"]] });
@@ -165,7 +175,7 @@ for (const layout of LAYOUTS) {
     }
   }, { ignore, timeoutMs: 90_000 });
 
-  test(`close() keeps its time while the peer is silent, ${layout}`, async () => {
+  test(`close() ends within its time-out while the peer is silent, ${layout}`, async () => {
     await withProxy(async (proxy) => {
       await working(
         { url: `redis://127.0.0.1:${proxy.port}`, layout },
@@ -202,7 +212,7 @@ async function flight(url: string, layout: "legacy" | "zset", queue: string): Pr
 }
 
 test(
-  "a waiting connection that is refused is told, dialled seldom, and messages still come",
+  "a refused blocking wait warns and backs off, and messages still arrive",
   async () => {
     const server = await startRedis({ own: true });
     const admin = await RespClient.connect(server.port);
@@ -235,7 +245,7 @@ test(
 );
 
 test(
-  "a waiting connection whose dial hears nothing holds up neither messages nor the end",
+  "a silent blocking connection delays neither messages nor close()",
   async () => {
     const sockets: Set<Socket> = new Set();
     const silent = createServer((socket) => {
@@ -278,7 +288,7 @@ test(
 );
 
 test(
-  "a full server is told as the reason, and the worker comes back when it has room",
+  "a worker reports a server at its client limit, and reconnects later",
   async () => {
     const server = await startRedis({ own: true });
     const admin = await RespClient.connect(server.port);
@@ -307,7 +317,7 @@ test(
   { ignore },
 );
 
-test("a Sentinel that is silent makes room for the next one", async () => {
+test("the client skips a silent Sentinel", async () => {
   const sentinel = await startRedisSentinel();
   const silent = await startProxy(sentinel.port);
   silent.stall();
@@ -323,7 +333,7 @@ test("a Sentinel that is silent makes room for the next one", async () => {
     const [outcome] = await transport.publish(freshQueue(), [{ body: latin("{}") }]);
     assert.equal(outcome!.status, "confirmed");
     await transport.close();
-    await systemClock.sleep(LET_GO_MS);
+    await systemClock.sleep(SENTINEL_CLOSE_MS);
   } finally {
     await silent.close();
     await sentinel.stop();
@@ -345,7 +355,7 @@ test(
       silent.resume();
       await open();
       await transport.close();
-      await systemClock.sleep(LET_GO_MS);
+      await systemClock.sleep(SENTINEL_CLOSE_MS);
     } finally {
       await silent.close();
       await sentinel.stop();
@@ -354,7 +364,7 @@ test(
   { ignore },
 );
 
-test("an address that leads to another kind of server is told so", async () => {
+test("the error says when the server does not speak Redis", async () => {
   const server = createServer((socket) => {
     socket.on("error", () => {});
     socket.resume();

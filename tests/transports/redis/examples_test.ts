@@ -1,4 +1,8 @@
-/** The examples that need a server, and the quick start of the README. */
+/**
+ * The examples that need a server, and the quick start of the README.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";

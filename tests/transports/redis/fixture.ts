@@ -1,6 +1,5 @@
 /**
- * A bench to try one queue on: the transport with a clock that stands where it is put, and the keys as
- * they are on the server.
+ * A fixture for one queue: a transport with a fixed clock, and direct access to the keys.
  *
  * @module
  */
@@ -35,7 +34,7 @@ export interface KeyState {
   readonly notify?: number;
 }
 
-/** What a fixture is set up with. */
+/** Options of a fixture. */
 export interface FixtureOptions extends RedisOptions {
   readonly layout: "legacy" | "zset";
   /** Random bytes for tokens. */
@@ -44,13 +43,13 @@ export interface FixtureOptions extends RedisOptions {
   readonly queue?: string;
 }
 
-/** One queue under the magnifying glass. */
+/** One queue, with direct access to its keys. */
 export class Fixture {
   readonly queue: string;
   readonly server: RespClient;
   readonly transport: RedisTransport;
   readonly options: FixtureOptions;
-  /** Where the clock stands, in seconds. */
+  /** The time of the clock, in seconds. */
   now = 1_760_000_000;
   readonly #client: RespClient;
   readonly #receiving: AbortController = new AbortController();
@@ -108,7 +107,7 @@ export class Fixture {
     });
   }
 
-  /** Reserves what is there. */
+  /** Reserves ready messages without waiting. */
   async reserve(max = 1): Promise<readonly Delivery[]> {
     return await (await this.subscription()).receive(max, 0);
   }
@@ -120,14 +119,14 @@ export class Fixture {
     return delivery;
   }
 
-  /** Brings back what is due, and reserves nothing. */
+  /** Migrates all due messages and reserves none. */
   async migrate(): Promise<void> {
     const { signal } = new AbortController();
     const options = { prefetch: 1, receiving: signal, lost: () => {}, snapshot: true };
     await (await this.transport.subscribe(this.queue, options)).close();
   }
 
-  /** One call that brings back what is due, and no second one. */
+  /** Migrates due messages with exactly one call. */
   async migrateOnce(): Promise<void> {
     const { migrationBatchSize = -1, layout, prefix = "queues:", retryAfterMs = 90_000 } = this
       .options;
@@ -142,7 +141,7 @@ export class Fixture {
     await this.server.call("EVAL", script.source, keys.length, ...keys, ...args);
   }
 
-  /** Makes the keys what they are to be. */
+  /** Writes the keys. */
   async put(state: KeyState): Promise<void> {
     const { server, keys } = this;
     await server.call("DEL", ...Object.values(keys));
@@ -159,7 +158,7 @@ export class Fixture {
     for (let n = 0; n < (state.notify ?? 0); n++) await server.call("RPUSH", keys["notify"]!, "1");
   }
 
-  /** The keys as they are. */
+  /** Reads the keys. */
   async look(): Promise<Required<KeyState>> {
     const { keys } = this;
     return {
@@ -185,7 +184,7 @@ export class Fixture {
     return this.list(this.deadLetterKey);
   }
 
-  /** Clears everything away. */
+  /** Deletes the keys and disconnects. */
   async close(): Promise<void> {
     await this.transport.close();
     await this.server.call("DEL", ...Object.values(this.keys), this.deadLetterKey);

@@ -1,4 +1,8 @@
-/** A user who may not run one of the scripts' commands: nothing is lost, and all goes on afterwards. */
+/**
+ * A user who may not run one of the scripts' commands: nothing is lost, and all goes on afterwards.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueOptions } from "@bq/core";
@@ -11,7 +15,7 @@ const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 
 const URN = "urn:babel:orders:created";
 const MESSAGES = 12;
-/** Every command that a script takes something away with, or puts something somewhere with. */
+/** Every command with which a script adds or removes a value. */
 const COMMANDS = ["rpush", "lrem", "ltrim", "lpos", "zadd", "zrem", "zremrangebyrank", "lmove"];
 
 for (const layout of ["legacy", "zset"] as const) {
@@ -54,7 +58,7 @@ for (const layout of ["legacy", "zset"] as const) {
           data: { n },
           ...(layout === "zset" && n % 2 === 0 ? { delayMs: 1 } : {}),
         })));
-        // Reserved and left: what is brought back when the reservation ends.
+        // This message stays reserved until its lease ends.
         const { signal } = new AbortController();
         const lost = (): void => {};
         const left = await admin.transport.subscribe(queue, {

@@ -1,4 +1,8 @@
-/** The header frame of the legacy layout. */
+/**
+ * The header frame of the legacy layout.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import * as fc from "fast-check";
@@ -6,7 +10,7 @@ import { bytes, text } from "../../fixtures/bytes.ts";
 import { frame, unframe } from "../../../transports/redis/message.ts";
 import { test } from "../../fixtures/harness.ts";
 
-test("V219 whatever is no frame is a bare value", () => {
+test("V219 a value that is not a frame is a bare body", () => {
   const bare = [
     '{"__bq_frame":0,"body":"x"}',
     '{"__bq_frame":null,"body":"x"}',
@@ -60,7 +64,7 @@ test("without a usable header, or with a body that is no text, there is no frame
   assert.equal(frame(bytes("x"), undefined).length, 1);
 });
 
-test("what is framed comes out of it again", () => {
+test("unframe() reverses frame()", () => {
   const name = fc.string({ unit: "grapheme", minLength: 1 });
   const headers = fc.dictionary(name, name, { minKeys: 1, noNullPrototype: true });
   fc.assert(fc.property(fc.string({ unit: "grapheme" }), headers, (body, riders) => {
@@ -72,7 +76,7 @@ test("what is framed comes out of it again", () => {
   }));
 });
 
-test("any bytes that are no frame are a body as they are", () => {
+test("bytes that are not a frame stay unchanged", () => {
   fc.assert(fc.property(fc.uint8Array(), (stored) => {
     assert.deepEqual(unframe(stored).body, stored);
   }));

@@ -1,4 +1,8 @@
-/** A client that was handed in: it stays its owner's, and one that is closed for good is told. */
+/**
+ * The user's own client: the transport never closes it, and reports when it has ended.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
@@ -34,7 +38,7 @@ async function withProxy(
   }
 }
 
-test("a first open that times out leaves a client that was handed in as it is", async () => {
+test("a first open that times out does not close the user's client", async () => {
   await withProxy(async (proxy) => {
     proxy.stall();
     const client = new Redis(`redis://127.0.0.1:${proxy.port}`, { lazyConnect: true });
@@ -53,7 +57,7 @@ test("a first open that times out leaves a client that was handed in as it is", 
   });
 }, { ignore });
 
-test("a client that was handed in and is closed for good is fatal", async () => {
+test("a user's client that is closed for good is a fatal error", async () => {
   const client = new Redis(broker().url, { lazyConnect: true, retryStrategy: () => null });
   client.on("error", () => {});
   const bq = new BabelQueue(redis({ client }), { queue: freshQueue(), onEvent: () => {} });

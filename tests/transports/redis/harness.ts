@@ -27,7 +27,7 @@ import { type Answer, RespClient, type RunningBroker } from "../../fixtures/brok
 /** The clients that the transport is tested with. `own` is the one it makes by itself. */
 export type ClientKind = "own" | "ioredis" | "iovalkey" | "node-redis" | "raw";
 
-/** What a harness runs on. */
+/** The server, layout and client of a harness. */
 export interface RedisFixture {
   readonly broker: RunningBroker;
   readonly layout: "legacy" | "zset";
@@ -39,19 +39,22 @@ export interface RedisFixture {
 /** A lease that a test can wait for, in milliseconds. */
 const SHORT_LEASE_MS = 5_000;
 
-/** What the suite may try on Redis. Leases count whole seconds, so that a shorter one may be over at once. */
+/**
+ * Returns the suite's features on Redis. Leases count whole seconds, so a shorter one may end at
+ * once.
+ */
 export function featuresOf(layout: "legacy" | "zset"): SuiteFeatures {
   return {
     failWrites: true,
     expireLease: true,
     leaseMs: 3_000,
     quietMs: 300,
-    // What comes back is the reserved member. Contract: R47.
+    // Recovery requeues the reserved member. Contract: R47.
     recoveryCounts: layout === "zset",
   };
 }
 
-/** Tests that spend seconds waiting for a clock, and that no client makes a difference to. */
+/** Slow tests whose result does not depend on the client. */
 const SLOW: Readonly<Record<string, string>> = Object.fromEntries([
   "a delayed message comes in its time, or is refused where publishes cannot be delayed",
   "the wait before a retry passes",
@@ -62,7 +65,9 @@ const SLOW: Readonly<Record<string, string>> = Object.fromEntries([
   "a message whose lease has ended goes to another worker; without leases it stays",
 ].map((title) => [title, "run with the transport's own client"]));
 
-/** What the suite tries with every further client and server, unless everything is asked for. */
+/**
+ * Returns the features for further clients and servers: no slow tests, unless `BQ_TEST_REDIS=all`.
+ */
 export function quickFeatures(layout: "legacy" | "zset"): SuiteFeatures {
   return environment("BQ_TEST_REDIS") === "all"
     ? featuresOf(layout)
@@ -104,7 +109,7 @@ export function redisHarness(harness: RedisFixture): TransportHarness {
       for (const member of members as readonly Uint8Array[]) {
         await ask(broker, key, "ZADD", key, "1", member);
       }
-      // Only a worker that looks for messages takes it back.
+      // Only a reserve call recovers an expired lease.
       await bringBack(harness, queue);
     },
     async close() {
@@ -156,7 +161,7 @@ export interface Given {
   close(): unknown;
 }
 
-/** The options that bring a client of this kind, and what closes it. */
+/** Makes a client of this kind, and returns its options and its clean-up. */
 export function clientOf({ broker, client = "own", cluster = false }: RedisFixture): Given {
   if (client === "own") {
     const given = cluster ? { cluster: [broker.url] } : { url: broker.url };
@@ -202,7 +207,7 @@ function clusterClient(kind: ClientKind, { url }: RunningBroker): {
   return { client, close: () => ended(client) };
 }
 
-/** A client of somebody's own, with nothing but the raw call. */
+/** Returns a custom client that has only `call`. */
 function raw(client: IoredisLike): RedisClientLike {
   const adapted = ioredisClient(client);
   return { call: (args) => adapted.call(args) };

@@ -1,4 +1,8 @@
-/** Headers where there is no place for them. */
+/**
+ * The warning about headers that a layout drops.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
@@ -13,9 +17,7 @@ const broker = brokerOfFile(ignore, () => startRedis());
 const URN = "urn:babel:orders:created";
 
 for (const layout of ["zset", "legacy"] as const) {
-  const what = layout === "zset"
-    ? "are dropped, which is told once"
-    : "travel, and nothing is told";
+  const what = layout === "zset" ? "are dropped with one warning" : "travel without a warning";
   test(`headers ${what}, ${layout}`, async () => {
     const seen = recorder();
     const bq = new BabelQueue(redis({ url: broker().url, layout }), {

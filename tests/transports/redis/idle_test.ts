@@ -1,4 +1,8 @@
-/** How an idle worker waits: blocked on the zset layout, polling on the other one. */
+/**
+ * An idle worker blocks on the zset layout and polls on the legacy layout.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
@@ -16,7 +20,7 @@ const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 const BODY = new TextEncoder().encode('{"job":"urn:a:b:c","attempts":0}');
 
-/** How often a client is blocked on the server right now. */
+/** Counts the clients that are blocked on the server. */
 async function blocked(fixture: Fixture): Promise<number> {
   return (await fixture.server.text("CLIENT", "LIST")).split("\n")
     .filter((line) => / cmd=blpop /.test(line)).length;
@@ -72,7 +76,7 @@ test("a client without a second connection polls", async () => {
   }
 }, { ignore });
 
-/** A clock on which sleeping is all that takes time, and that tells how long. */
+/** Makes a clock that records its sleeps and ends them at once. */
 function counting(): { clock: Clock; slept: number[] } {
   const slept: number[] = [];
   let elapsed = 0;
@@ -98,7 +102,7 @@ async function openWith(transport: RedisTransport, later: Clock): Promise<void> 
 }
 
 test(
-  "V223 polling grows from 100 to 1,000 ms, ends with its time, and begins anew after a message",
+  "V223 polling grows from 100 to 1,000 ms, ends at its deadline, and resets after a message",
   async () => {
     const queue = freshQueue();
     const { given, close } = clientOf({ broker: broker(), layout: "legacy", client: "raw" });
@@ -113,7 +117,7 @@ test(
       });
       assert.deepEqual(await subscription.receive(1, 5_000), []);
       assert.deepEqual(slept, [100, 200, 400, 800, 1000, 1000, 1000, 500]);
-      // It goes on where it was: with short waits it would never be patient.
+      // The back-off continues across receives.
       await subscription.receive(1, 1_000);
       assert.deepEqual(slept.slice(8), [1000]);
       await transport.publish(queue, [{ body: BODY }]);
@@ -149,7 +153,7 @@ test("a receive that filled its slots wakes the one that sleeps", async () => {
     const waiting = [subscription.receive(1, 600_000), subscription.receive(1, 600_000)];
     await eventually(() => sleeps.length === 1);
     for (let n = 0; n < 2; n++) await fixture.server.call("RPUSH", fixture.keys["ready"]!, BODY);
-    // Of the sleeps only the first one ends; the second is cut short.
+    // The test ends only the first sleep. The transport aborts the second.
     sleeps[0]!();
     assert.equal((await Promise.all(waiting)).flat().length, 2);
   } finally {

@@ -1,4 +1,8 @@
-/** Looking at queues without touching them. */
+/**
+ * Peek and size.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import type { Peeked } from "@bq/core/transport";
@@ -19,7 +23,7 @@ async function peeked(fixture: Fixture, queue: string, max?: number): Promise<[s
   return seen.map(({ state, body }) => [state, latinText(body)]);
 }
 
-test("peek() and size() show what waits, what is delayed and what is reserved, zset", async () => {
+test("peek() and size() show ready, delayed and reserved messages, zset", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   try {
     await fixture.put({
@@ -89,7 +93,7 @@ for (const layout of ["legacy", "zset"] as const) {
     }
   }, { ignore });
 
-  test(`a long queue is looked at in pages, as far as was asked for, ${layout}`, async () => {
+  test(`peek() reads a long queue in pages, up to max, ${layout}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout });
     try {
       const bodies = Array.from({ length: 250 }, (_, n) => `body ${n}`);
@@ -104,7 +108,7 @@ for (const layout of ["legacy", "zset"] as const) {
   }, { ignore });
 }
 
-test("a queue that never was is empty", async () => {
+test("a queue that does not exist is empty", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   try {
     assert.deepEqual(await fixture.transport.size("nowhere"), {
@@ -118,7 +122,7 @@ test("a queue that never was is empty", async () => {
   }
 }, { ignore });
 
-test("a key of the wrong type is told", async () => {
+test("a key of the wrong type is an error", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   try {
     await fixture.server.call("SET", fixture.keys["ready"]!, "no list");

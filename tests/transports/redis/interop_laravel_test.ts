@@ -1,4 +1,8 @@
-/** Our worker and Laravel's own on one Redis. */
+/**
+ * Our worker and Laravel's own on one Redis.
+ *
+ * @module
+ */
 
 import { absentRedis } from "../../fixtures/brokers/mod.ts";
 import { absentLaravel, startLaravel } from "../../fixtures/interop/laravel.ts";

@@ -1,4 +1,8 @@
-/** Our worker and the published Python SDK's on one Redis, in both layouts. */
+/**
+ * Our worker and the published Python SDK's on one Redis, in both layouts.
+ *
+ * @module
+ */
 
 import { absentRedis } from "../../fixtures/brokers/mod.ts";
 import { absentPython, startPython } from "../../fixtures/interop/python.ts";

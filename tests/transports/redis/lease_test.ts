@@ -1,4 +1,8 @@
-/** Leases on both layouts, beside workers that know nothing of them. */
+/**
+ * Leases on both layouts, beside workers that know nothing of them.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
@@ -37,7 +41,7 @@ for (const layout of ["legacy", "zset"] as const) {
     }
   }, { ignore });
 
-  test(`extend() makes no reservation anew, ${layout}`, async () => {
+  test(`extend() does not restore a lost reservation, ${layout}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout });
     try {
       await fixture.put({ ready: [B0] });
@@ -66,7 +70,7 @@ for (const layout of ["legacy", "zset"] as const) {
   }, { ignore });
 
   test(
-    `what a closed subscription still reserved goes to the next worker at once, ${layout}`,
+    `a closed subscription returns its unsettled messages at once, ${layout}`,
     async () => {
       const fixture = await Fixture.open(broker().port, { layout });
       try {
@@ -83,7 +87,7 @@ for (const layout of ["legacy", "zset"] as const) {
     { ignore },
   );
 
-  test(`a worker without leases never takes back what it holds, ${layout}`, async () => {
+  test(`a worker without leases never recovers its own messages, ${layout}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout, retryAfterMs: null });
     try {
       assert.equal(fixture.transport.capabilities.leases, false);
@@ -101,7 +105,7 @@ for (const layout of ["legacy", "zset"] as const) {
   }, { ignore });
 }
 
-test("a worker without leases recovers nobody's reservation on the zset layout", async () => {
+test("a worker without leases recovers no reservation on the zset layout", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset", retryAfterMs: null });
   try {
     await fixture.put({

@@ -1,4 +1,8 @@
-/** The legacy layout as it is meant: lists and a map. Members are Latin-1 text. */
+/**
+ * The legacy layout as it is meant: lists and a map. Members are Latin-1 text.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { RETRY_AFTER } from "./model.ts";
@@ -29,7 +33,7 @@ export class LegacyModel {
     }
   }
 
-  /** Whether a worker that looks now finds nothing. */
+  /** Returns true when a reserve would find nothing. */
   idleAt(now: number): boolean {
     return this.ready.length === 0 && ![...this.deadlines.values()].some((score) => score <= now);
   }

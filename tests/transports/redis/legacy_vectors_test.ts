@@ -1,4 +1,8 @@
-/** Worked cases of the contract on the legacy layout: V201 to V223. */
+/**
+ * Worked cases of the contract on the legacy layout: V201 to V223.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
@@ -139,14 +143,14 @@ vector("V210 malformed members only lose their deadline", async (fixture) => {
   });
 });
 
-vector("V210 the characters of a token are not looked at", async (fixture) => {
+vector("V210 the sweep accepts any characters in a token", async (fixture) => {
   const token = "Z".repeat(32);
   await fixture.put({ processing: [B0], deadlines: [{ member: `${token}:${B0}`, score: 1 }] });
   await fixture.migrate();
   assert.deepEqual(await fixture.look(), { ...EMPTY, ready: [B0] });
 });
 
-vector("V211 an orphan is removed and nothing comes of it", async (fixture) => {
+vector("V211 the sweep removes an orphan and requeues nothing", async (fixture) => {
   await fixture.put({ deadlines: [{ member: `${T1}:GONE`, score: 1 }] });
   await fixture.migrate();
   assert.deepEqual(await fixture.look(), EMPTY);
@@ -195,16 +199,19 @@ vector("V215 a retry keeps its headers, a return keeps every byte", async (fixtu
   assert.deepEqual((await fixture.look()).ready, [framed]);
 });
 
-vector("V217 a record is written once, by whoever has the reservation", async (fixture, tokens) => {
-  await fixture.put({ ready: [B0] });
-  const delivery = await fixture.reserveOne();
-  assert.equal(await deadLetter(fixture, delivery, '{"record":1}'), "settled");
-  assert.deepEqual(await fixture.records(), ['{"record":1}']);
-  assert.deepEqual(await fixture.look(), EMPTY);
-  const late = await tokens.reserve(fixture, T1, B0);
-  assert.equal(await deadLetter(fixture, late, '{"record":2}'), "expired");
-  assert.deepEqual(await fixture.records(), ['{"record":1}']);
-});
+vector(
+  "V217 only the owner of the reservation writes the record, once",
+  async (fixture, tokens) => {
+    await fixture.put({ ready: [B0] });
+    const delivery = await fixture.reserveOne();
+    assert.equal(await deadLetter(fixture, delivery, '{"record":1}'), "settled");
+    assert.deepEqual(await fixture.records(), ['{"record":1}']);
+    assert.deepEqual(await fixture.look(), EMPTY);
+    const late = await tokens.reserve(fixture, T1, B0);
+    assert.equal(await deadLetter(fixture, late, '{"record":2}'), "expired");
+    assert.deepEqual(await fixture.records(), ['{"record":1}']);
+  },
+);
 
 for (
   const [label, set] of [
@@ -238,7 +245,7 @@ for (
   }, { ignore });
 }
 
-vector("V221 the operator's script puts back what has no deadline", async (fixture) => {
+vector("V221 requeueUnexpiring() requeues messages without a deadline", async (fixture) => {
   await fixture.put({
     processing: [B0, "kept"],
     deadlines: [

@@ -1,3 +1,9 @@
+/**
+ * Logins from the URL and from `credentials`.
+ *
+ * @module
+ */
+
 import { BabelQueue } from "@bq/core";
 import { redis } from "@bq/redis";
 import assert from "node:assert/strict";

@@ -1,4 +1,8 @@
-/** The splice of a reserved member: the script raises the count, the client takes it back. */
+/**
+ * The splice of a reserved member: the script raises the count, the client takes it back.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import * as fc from "fast-check";
@@ -41,7 +45,7 @@ test("a member lowered by one, then raised by one, is the member again", () => {
 });
 
 for (const [size, pad] of [["small", ""], ["large", `,"data":"${"é".repeat(3_000)}"`]] as const) {
-  test(`the script raises every count that the client can take back, ${size}`, async () => {
+  test(`the script raises every count that the client can lower, ${size}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout: "zset" });
     try {
       const counts = [0, 1, 8, 9, 10, 98, 99, 100, 109, 999, 123456789, 999999999999998];
@@ -107,7 +111,7 @@ test("leading zeros are no count", async () => {
   }
 }, { ignore });
 
-/** JSON texts that lean towards what cjson is particular about. */
+/** JSON texts with many values that cjson may reject. */
 const number = fc.oneof(
   fc.double({ noNaN: true, noDefaultInfinity: true }).map(String),
   fc.constantFrom("1e400", "-1e400", "1E+309", "1e308", "1.8e308", "1e-400", "0e999", "123e306"),
@@ -146,8 +150,8 @@ test("the worker refuses exactly what cjson refuses", async () => {
     await fc.assert(
       fc.asyncProperty(body, async (value) => {
         const accepted = await server.call("EVAL", script, 0, bytes(value)) === 1;
-        const { status: verdict } = readEnvelope(bytes(value), { wide: true }).validate();
-        assert.equal(verdict === "poison", !accepted, value);
+        const { status } = readEnvelope(bytes(value), { wide: true }).validate();
+        assert.equal(status === "poison", !accepted, value);
       }),
       { numRuns: 1_000 },
     );
@@ -156,7 +160,7 @@ test("the worker refuses exactly what cjson refuses", async () => {
   }
 }, { ignore });
 
-test("what cjson refuses is poison on either path", async () => {
+test("a body that cjson rejects is poison on both paths", async () => {
   for (const reserve of ["splice", "cjson"] as const) {
     const { transport, queue, close } = openQueue(reserve);
     const seen = recorder();

@@ -1,4 +1,8 @@
-/** The Lua sources and what is made of them. */
+/**
+ * The Lua sources and the generated scripts.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";

@@ -1,4 +1,8 @@
-/** What the model-based tests of both layouts share. */
+/**
+ * The shared parts of the model-based tests.
+ *
+ * @module
+ */
 
 import * as fc from "fast-check";
 import type { Delivery } from "@bq/core/transport";
@@ -7,10 +11,10 @@ import type { Fixture } from "./fixture.ts";
 /** Seconds that a reservation lasts in a history. */
 export const RETRY_AFTER = 10;
 
-/** How a delivery is settled in a history. */
+/** The settlements of a history. */
 export type How = "ack" | "retry" | "return" | "deadLetter";
 
-/** One thing that happens. Whom it happens to is chosen among what there is when it does. */
+/** One step of a history. It picks its delivery when it runs. */
 export type Step =
   | { readonly do: "push"; readonly kind: "canonical" | "short" | "poison" | "again" }
   | { readonly do: "delay"; readonly delayMs: number }
@@ -37,7 +41,7 @@ export interface Choice {
 export interface History {
   readonly steps: readonly Step[];
   readonly migrationBatchSize: number;
-  /** How far the second worker's clock is ahead, in seconds. */
+  /** Lead of the second worker's clock, in seconds. */
   readonly skew: number;
 }
 
@@ -101,7 +105,7 @@ export function histories(stock: boolean, delays: boolean): fc.Arbitrary<History
   });
 }
 
-/** A delivery in a worker's hands. */
+/** An unsettled delivery. */
 export interface ReservedDelivery {
   readonly delivery: Delivery;
   /** The member that stands for it. */
@@ -116,7 +120,7 @@ export interface Hand {
   last: Delivery | undefined;
 }
 
-/** Bodies of a history: what was pushed, and what new ones look like. */
+/** Makes and records the bodies of a history. */
 export class Bodies {
   readonly pushed: string[] = [];
 
@@ -136,12 +140,12 @@ export class Bodies {
   }
 }
 
-/** Whether the script of the zset layout cannot count a body. */
+/** Returns true when the zset script cannot count a body. */
 export function isPoison(body: string): boolean {
   return body.startsWith("not json");
 }
 
-/** What a body is about, whatever its count. */
+/** Returns the identity of a body, without its count. */
 export function identityOf(body: string): string {
   return isPoison(body) ? body : JSON.parse(body).job;
 }

@@ -1,7 +1,10 @@
 /**
- * Random histories of one queue, each step reserved against a model: two workers with clocks of their own,
- * batches, settles that travel with a reserve, extensions, crashes, duplicates, and in some a third
- * worker: one that does what Laravel's own scripts do, or Laravel itself, or the Python SDK.
+ * Random histories of one queue, each step checked against a model: two workers with clocks of
+ * their own, batches, settles that travel with a reserve, extensions, crashes, duplicates, and in
+ * some a third worker: one that does what Laravel's own scripts do, or Laravel itself, or the
+ * Python SDK.
+ *
+ * @module
  */
 
 import assert from "node:assert/strict";
@@ -37,28 +40,28 @@ const RUNS = Number(environment("BQ_MODEL_RUNS") ?? "400");
 const PEER_RUNS = Number(environment("BQ_MODEL_PEER_RUNS") ?? "100");
 const NOW = 1_760_000_000;
 
-/** Who takes part beside our two workers. */
+/** The setting of a group of histories. */
 interface Beside {
-  /** How many histories. */
+  /** Number of histories. */
   readonly runs: number;
-  /** Whether a third worker does. */
+  /** True when a third worker takes part. */
   readonly third: boolean;
-  /** Whether a migration has a limit in some histories. */
+  /** True when some histories limit the migration. */
   readonly limits: boolean;
-  /** Where the clocks begin, in seconds. */
+  /** Start time of the clocks, in seconds. */
   now(): number;
   /** The third one, on a queue. */
   worker(fixture: Fixture, history: History): ThirdWorker;
 }
 
-const NOBODY: Beside = {
+const ALONE: Beside = {
   runs: RUNS,
   third: false,
   limits: true,
   now: () => NOW,
   worker: (fixture, { migrationBatchSize }) => new StockWorker(fixture, migrationBatchSize),
 };
-const STOCK: Beside = { ...NOBODY, third: true };
+const STOCK: Beside = { ...ALONE, third: true };
 
 /** A real worker: its clock is the machine's, and it migrates everything that is due. */
 function beside(peer: () => Peer, recounts: boolean): Beside {
@@ -113,7 +116,7 @@ function modelTest(
   }, { ignore: skip, timeoutMs: 300_000 });
 }
 
-/** A script that the server meets for the first time is sent twice, so that it comes later. */
+/** Load the scripts first: an unknown script is sent twice, which changes the order. */
 async function loadScripts(): Promise<void> {
   const server = await RespClient.connect(broker().port);
   for (const { source } of [LEGACY_DEAD_LETTER, LEGACY_WORK, ZSET_DEAD_LETTER, ZSET_WORK]) {
@@ -122,8 +125,8 @@ async function loadScripts(): Promise<void> {
   await server.close();
 }
 
-modelTest("histories of the legacy layout are those of the model", "legacy", NOBODY);
-modelTest("histories of the zset layout are those of the model", "zset", NOBODY);
+modelTest("histories of the legacy layout are those of the model", "legacy", ALONE);
+modelTest("histories of the zset layout are those of the model", "zset", ALONE);
 modelTest(
   "histories of the zset layout beside Laravel's own scripts are those of the model",
   "zset",

@@ -1,4 +1,8 @@
-/** What `redis()` takes and what it refuses, before anything is sent. */
+/**
+ * The options that `redis()` accepts and refuses.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { BabelQueueError } from "@bq/core";
@@ -20,7 +24,7 @@ function refused(options: unknown, message: RegExp): void {
   });
 }
 
-test("redis() refuses what cannot be, naming option, value and bound", () => {
+test("redis() refuses invalid options, naming option, value and bound", () => {
   refused({ retryAfterMs: -1 }, /'retryAfterMs' to -1: .* above 1000/);
   refused({ retryAfterMs: 0 }, /'retryAfterMs' to 0/);
   refused({ retryAfterMs: NaN }, /'retryAfterMs' to NaN/);
@@ -82,7 +86,7 @@ test("R90 laravel_compat is another name, false values are none, null means neve
   assert.equal(resolveOptions({ url: "redis://h?prefix=x:" }).layout, "legacy");
 });
 
-test("an option beside the URL comes first", () => {
+test("an option overrides the URL", () => {
   const url = "redis://h?laravel=1&retry_after=30";
   assert.equal(resolveOptions({ url, layout: "legacy" }).layout, "legacy");
   assert.equal(resolveOptions({ url, retryAfterMs: null }).retryAfter, null);
@@ -106,7 +110,7 @@ test("the defaults are the contract's", () => {
   });
 });
 
-test("V132 a lease says what it can do", () => {
+test("V132 the capabilities show whether there are leases", () => {
   assert.equal(redis({ retryAfterMs: null }).capabilities.leases, false);
   assert.equal(redis().capabilities.leases, true);
   assert.equal(redis().policy.broker, "redis-legacy");
@@ -178,7 +182,7 @@ test("slots are those of Redis", () => {
   for (const [key, slot] of Object.entries(slots)) assert.equal(slotOf(key), slot, key);
 });
 
-test("a URL that says something nobody reads is refused", () => {
+test("a URL with a parameter that has no effect is refused", () => {
   refused({ url: "redis://localhost/orders" }, /url path' to '\/orders'.*database number/);
   refused({ url: "redis://localhost/3/4" }, /url path/);
   refused({ url: "redis://localhost?laravel=ja" }, /url laravel' to 'ja'/);
@@ -186,7 +190,7 @@ test("a URL that says something nobody reads is refused", () => {
   refused({ url: "redis://localhost?retry_after=1" }, /url retry_after' to '1'.*seconds above 1/);
 });
 
-test("a client that throws is as good as one that rejects", async () => {
+test("a client that throws is treated like one that rejects", async () => {
   const transport = redis({
     client: {
       call([command, argument]) {

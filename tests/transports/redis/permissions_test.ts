@@ -1,4 +1,8 @@
-/** What a user has to be allowed, as the documentation says it, and what is said to one who is not. */
+/**
+ * The documented permissions, and the errors when one is missing.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -30,7 +34,7 @@ test("the documentation names every command that is sent", () => {
 });
 
 for (const layout of ["zset", "legacy"] as const) {
-  test(`the documented user can do everything, and nothing is warned of, ${layout}`, async () => {
+  test(`the documented user can do everything without a warning, ${layout}`, async () => {
     const rules = layout === "zset" ? RULES : RULES.replace("~queues:", "~");
     assert.match(rules, /~(queues:)?orders\*/);
     const server = await RespClient.connect(broker().port);
@@ -64,8 +68,10 @@ for (const layout of ["zset", "legacy"] as const) {
     } finally {
       console.warn = warn;
     }
-    const told = warned.filter((what) => !/failed|dead-letter|deadLettered/i.test(String(what)));
-    assert.deepEqual(told, []);
+    const warnings = warned.filter((what) =>
+      !/failed|dead-letter|deadLettered/i.test(String(what))
+    );
+    assert.deepEqual(warnings, []);
   }, { ignore });
 }
 
@@ -94,8 +100,8 @@ test("a forbidden command is fatal, and named as far as the server names it", as
   await server.close();
 }, { ignore });
 
-test("a server in protected mode is fatal, with what it says", async () => {
-  // A server of this machine lets this machine in, so its refusal is played here.
+test("a server in protected mode is a fatal error with the server's text", async () => {
+  // Protected mode accepts loopback clients, so the test imitates the refusal.
   const denying = createServer((socket) => {
     socket.on("error", () => {}).resume();
     socket.end("-DENIED Redis is running in protected mode because protected mode is enabled\r\n");

@@ -1,4 +1,8 @@
-/** Plays one history on a server, each step reserved against the model. */
+/**
+ * Runs one history on a server, and compares each step with the model.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
@@ -57,12 +61,13 @@ export class Play {
         await this.check();
       }
     } catch (error) {
-      // Where the history goes on from here nobody can say; that nothing is lost holds all the same.
+      // The model cannot predict the rest of this history. The test still checks that nothing is
+      // lost.
       if (!(error instanceof SecondPassedError)) throw error;
     }
   }
 
-  /** Whatever happened, nothing is lost: a worker that comes late ends every message. */
+  /** Checks that nothing is lost: a later worker finishes every message. */
   async drain(): Promise<void> {
     const hand = this.hands[0]!;
     hand.fixture.now = this.#now + 1_000_000;
@@ -140,7 +145,7 @@ export class Play {
       settleOne(subscription, reserved.delivery, settlement)
     );
     const taking = max > 0 ? subscription.receive(max, 0) : undefined;
-    // A record travels alone, and is on its way before what waits for the end of the tick.
+    // A record has its own call, which is sent before the fused call.
     const expected = new Map<ReservedDelivery, boolean>();
     const alone = settles.filter(({ settlement }) => settlement.kind === "deadLetter");
     for (

@@ -1,6 +1,8 @@
 /**
- * What another program left on a queue and no handler can have, wherever it lies: one record each with
- * its exact bytes, and the message behind it is handled. Contract: R34–R39, R50–R52, R78.
+ * Each unreadable member becomes one record with its exact bytes, and the next message is handled.
+ * Contract: R34–R39, R50–R52, R78.
+ *
+ * @module
  */
 
 import assert from "node:assert/strict";
@@ -16,14 +18,17 @@ import { Fixture, type KeyState, utf8 } from "./fixture.ts";
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 
-/** A member of a program that shares nothing but the name of the queue: a count, and no job. */
+/** A member of a foreign program: it has a count and no job. */
 const STRANGER = '{"id":"2XB7","attempts":81441}';
 
 const counted = (attempts: string): string => `{"id":"2XB7","attempts":${attempts}}`;
 
-/** What else has no job, as Latin-1 text; none of it twice, since a sorted set keeps equal bytes once. */
+/**
+ * More members without a job, as Latin-1 text. They differ, because a sorted set merges equal
+ * bytes.
+ */
 const KIN: readonly string[] = [
-  // Where the splice carries, where it ends, and where doubles and integers do.
+  // Counts at the limits of the splice, of doubles and of integers.
   ...["0", "8", "9", "99999999999999", "999999999999999", "1000000000000000", "9007199254740993"],
   ...["123456789012345678901234567890", "1e15", "1.5", "1.0", "-1", "-0", '"81441"', "1e400"],
   ...["null", "{}", "[81441]"],
@@ -55,7 +60,7 @@ const inSet = (members: readonly string[]): { member: string; score: number }[] 
 interface Place {
   readonly layout: "legacy" | "zset";
   readonly holding: (members: readonly string[]) => KeyState;
-  /** What cannot come from there. */
+  /** Members that this place cannot deliver. */
   readonly except?: string;
 }
 
@@ -115,7 +120,7 @@ async function recordsEach(
     assert.deepEqual(records.map(heldBy).sort(), members.map(kept).sort());
     for (const record of records) {
       const { dead_letter } = JSON.parse(new TextDecoder().decode(latin(record)));
-      // Nothing beside the body counts, and a count in a refused body is not believed.
+      // The layout has no count outside the body, and the count in a poison body is ignored.
       assert.deepEqual([dead_letter.original_queue, dead_letter.attempts], [fixture.queue, 0]);
     }
     assert.equal(seen.of("poison").length, members.length);
@@ -137,7 +142,7 @@ for (const [name, place] of Object.entries(PLACES)) {
       await recordsEach(place, [STRANGER], options);
     }, { ignore });
 
-    test(`so does each of its kind, all of them at once: ${where}`, async () => {
+    test(`many members without a job become one record each: ${where}`, async () => {
       await recordsEach(place, KIN.filter((member) => member !== place.except), options);
     }, { ignore });
   }

@@ -1,4 +1,8 @@
-/** The key in which a large job's count is raised: it is never there, and never in anybody's way. */
+/**
+ * The scratch key of large jobs leaves no trace and overwrites nothing.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
@@ -42,7 +46,7 @@ async function appended(server: RespClient): Promise<string> {
 }
 
 test(
-  "the key is gone when the script ends, and the append-only file has not heard of it",
+  "the scratch key is gone after the script, and is not in the append-only file",
   () =>
     reserved(
       () => Promise.resolve(),
@@ -56,14 +60,14 @@ test(
   { ignore },
 );
 
-test("whatever has that name stays as it is", () =>
+test("an existing key with the scratch key's name stays unchanged", () =>
   reserved(
     (fixture, scratch) => fixture.server.call("RPUSH", scratch, "somebody's"),
     async (fixture, scratch) => assert.deepEqual(await fixture.list(scratch), ["somebody's"]),
   ), { ignore });
 
 for (const denied of [["set"], ["setrange"], ["getdel"], ["setrange", "getdel"]]) {
-  test(`a user who may not ${denied.join(", ")} reserves large jobs all the same`, async () => {
+  test(`a user without ${denied.join(", ")} still reserves large jobs`, async () => {
     const server = await RespClient.connect(broker().port);
     try {
       // Every connection of the test is of that user.

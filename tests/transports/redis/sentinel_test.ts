@@ -1,3 +1,9 @@
+/**
+ * Discovery of the master and failover with Sentinel.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
@@ -15,7 +21,7 @@ import { randomBytes } from "./fixture.ts";
 
 const URN = "urn:babel:orders:created";
 /** The client gives its own connection to a Sentinel two seconds to end, and has a timer for that. */
-const LET_GO_MS = 2_500;
+const SENTINEL_CLOSE_MS = 2_500;
 const ignore = await absentRedis();
 let sentinel: RunningSentinel | undefined;
 if (!ignore) {
@@ -39,14 +45,14 @@ for (const layout of ["zset", "legacy"] as const) {
     await bq.consume({ maxMessages: 1, waitMs: 20_000 });
     assert.equal(handled, 1);
     await bq.close();
-    await systemClock.sleep(LET_GO_MS);
+    await systemClock.sleep(SENTINEL_CLOSE_MS);
   }, { ignore });
 }
 
-test("Sentinel: a name that it does not know is told as the reason", async () => {
+test("Sentinel: the error names an unknown master as the reason", async () => {
   const connection = {
     sentinels: [{ host: "127.0.0.1", port: sentinel!.port }],
-    name: "nobody",
+    name: "unknown",
   };
   const transport = redis({ clientOptions: connection });
   await assert.rejects(
@@ -54,7 +60,7 @@ test("Sentinel: a name that it does not know is told as the reason", async () =>
     { code: "connection", message: /Cannot connect to Redis: .*[Ss]entinel/ },
   );
   await transport.close();
-  await systemClock.sleep(LET_GO_MS);
+  await systemClock.sleep(SENTINEL_CLOSE_MS);
 }, { ignore });
 
 // The last test of the file: the master that it began with stays down.
@@ -78,7 +84,7 @@ test(
     await bq.publish(URN, { n: 2 });
     await eventually(async () => (await transport.size(queue)).inFlight === 1);
     const server = await RespClient.connect(master.port);
-    // A replica lags behind; what it does not have yet nobody could save.
+    // Wait for the replica: a failover loses writes that it does not have.
     assert.equal(await server.call("WAIT", 1, 20_000), 1);
     await server.close();
     await master.kill();

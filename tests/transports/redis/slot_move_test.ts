@@ -1,4 +1,8 @@
-/** A slot of a real cluster that moves to another node while a worker and a publisher are on it. */
+/**
+ * A slot of a real cluster that moves to another node while a worker and a publisher are on it.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
@@ -57,7 +61,7 @@ test("publishes and settles wait while a slot moves, and every handler runs once
     const move = (key: string): Promise<unknown> =>
       source.client.call("MIGRATE", "127.0.0.1", `${targetPort}`, key, "0", "5000");
     await move(reserved);
-    // Half of the keys is here and half is there: what needs both is told to try again.
+    // The keys are on two nodes now, so a script that needs both gets TRYAGAIN.
     letGo();
     const published = Promise.all([5, 6, 7].map((n) => bq.publish(URN, { n })));
     await systemClock.sleep(3_000);

@@ -1,9 +1,15 @@
+/**
+ * A worker that changes the keys as Laravel's Redis driver does.
+ *
+ * @module
+ */
+
 import { latin, latinText } from "../../fixtures/bytes.ts";
 import type { Fixture } from "./fixture.ts";
 import { RETRY_AFTER } from "./model.ts";
 import type { Released, Taken, ThirdWorker } from "./third_worker.ts";
 
-/** What a worker of Laravel does to the keys, in words of this project's. Contract: R4, R12. */
+/** Our own script with the effect that a Laravel worker has on the keys. Contract: R4, R12. */
 const POP = `local job = redis.call('LPOP', KEYS[1])
 if not job then return false end
 local counted = cjson.decode(job)

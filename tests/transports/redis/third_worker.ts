@@ -1,20 +1,24 @@
-/** A worker that is not ours: one that does what Laravel's scripts do, or a real one. */
+/**
+ * A worker that is not ours: one that does what Laravel's scripts do, or a real one.
+ *
+ * @module
+ */
 
 import { latinText } from "../../fixtures/bytes.ts";
 import type { Peer, PeerReservation } from "../../fixtures/interop/peer.ts";
 import type { Fixture } from "./fixture.ts";
 
-/** What it took. */
+/** A job that the worker reserved. */
 export interface Taken {
-  /** What stands for its reservation. */
+  /** The member of its reservation. */
   readonly member: string;
   /** The body. */
   readonly job: string;
-  /** In which second. */
+  /** The time, in seconds. */
   readonly now: number;
 }
 
-/** What it put back. */
+/** A job that the worker released. */
 export interface Released {
   readonly member: string;
   readonly payload: string;
@@ -29,11 +33,11 @@ export interface ThirdWorker {
   pop(): Promise<Taken | null>;
   /** Acknowledges one of those that it holds; null when it holds none. */
   ack(which: number): Promise<string | null>;
-  /** Puts one back. */
+  /** Releases one job. */
   release(which: number): Promise<Released | null>;
 }
 
-/** A second passed while a real worker looked at its clock, so nobody knows which one it saw. */
+/** The second changed during a real worker's call, so the time that it used is unknown. */
 export class SecondPassedError extends Error {}
 
 /** Laravel or the Python SDK, in a process of its own, with the clock of the machine. */
@@ -41,7 +45,7 @@ export class PeerWorker implements ThirdWorker {
   readonly #peer: Peer;
   readonly #fixture: Fixture;
   readonly #retryAfter: number;
-  /** Whether a release counts the delivery in the raw body, instead of putting the member back. */
+  /** True when a release raises the count in the raw body, instead of requeuing the member. */
   readonly #recounts: boolean;
   readonly #reserved: { readonly reservation: PeerReservation; readonly taken: Taken }[] = [];
 

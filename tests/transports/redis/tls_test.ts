@@ -1,3 +1,9 @@
+/**
+ * Redis over TLS, and the errors of wrong TLS settings.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
@@ -32,7 +38,7 @@ function url(): string {
   return `rediss://127.0.0.1:${broker().port + TLS_OFFSET}`;
 }
 
-/** What a client needs to know of a server whose authority is not one of the system's. */
+/** Returns the options that trust the test's certificate authority. */
 function trusting(): { readonly clientOptions: RedisOptions["clientOptions"] & object } {
   return { clientOptions: { tls: { ca: certificates.ca } } };
 }
@@ -93,7 +99,7 @@ test("a worker goes on after its TLS connections were cut", async () => {
   await bq.close();
 }, { ignore });
 
-test("a worker comes back from a peer that never answers the TLS handshake", async () => {
+test("a worker recovers from a peer that never answers the TLS handshake", async () => {
   await withFront(broker().port + TLS_OFFSET, async (front) => {
     const queue = freshQueue();
     const bq = new BabelQueue(

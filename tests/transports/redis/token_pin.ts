@@ -1,21 +1,24 @@
+/**
+ * Fixed reservation tokens for tests.
+ *
+ * @module
+ */
+
 import type { Delivery } from "@bq/core/transport";
 import { type Fixture, randomBytes } from "./fixture.ts";
 
-/** Chance that can be told what comes next, so that a test knows a token before it is drawn. */
+/** Random bytes that a test can set, so that it knows the next token. */
 export class TokenPin {
   #next: Uint8Array | undefined;
 
-  /** What the transport draws its tokens from. */
+  /** The transport's source of tokens. */
   readonly bytes = (length: number): Uint8Array => {
     const next = this.#next;
     this.#next = undefined;
     return next?.length === length ? next : randomBytes(length);
   };
 
-  /**
-   * Gives a delivery whose reservation has this token, whatever the server says about it: the value is
-   * reserved for real, and then the keys are put back to what they were.
-   */
+  /** Returns a delivery with this token. It reserves the value, then restores the keys. */
   async reserve(fixture: Fixture, token: string, raw: string): Promise<Delivery> {
     const before = await fixture.look();
     await fixture.put({ ready: [raw] });

@@ -1,4 +1,8 @@
-/** The zset layout as it is meant: lists and maps. Members are Latin-1 text. */
+/**
+ * The zset layout as it is meant: lists and maps. Members are Latin-1 text.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { attemptsOf, identityOf, isPoison, RETRY_AFTER } from "./model.ts";
@@ -38,8 +42,8 @@ export class ZsetModel {
   }
 
   /**
-   * Takes up to `max` jobs. What a member looks like that cjson made is looked up among those that are
-   * there now; it has to say the same as the job, counted once more.
+   * Takes up to `max` jobs. It finds a member that cjson made among the server's members: it must
+   * equal the job with one more attempt.
    */
   reserve(
     max: number,
@@ -56,7 +60,7 @@ export class ZsetModel {
     });
   }
 
-  /** Whether a worker that looks now finds nothing. */
+  /** Returns true when a reserve would find nothing. */
   idleAt(now: number): boolean {
     const due = [...this.delayed.values(), ...this.reserved.values()].some((score) => score <= now);
     return this.ready.length === 0 && !due;
@@ -82,7 +86,7 @@ export class ZsetModel {
     return true;
   }
 
-  /** A release of another worker is not gated: it is written even when somebody else has the message. */
+  /** Another SDK's release does not check the reservation: it always writes. */
   releaseForeign(member: string, payload: string, score: number): void {
     this.reserved.delete(member);
     this.delayed.set(payload, score);
@@ -130,7 +134,7 @@ export class ZsetModel {
       !isPoison(member) && identityOf(member) === identityOf(job) &&
       attemptsOf(member) === attemptsOf(job) + 1
     );
-    // Of duplicates, the one that was not there before; or it became one with one that was.
+    // Prefer the new member. An equal member may have merged with an older one.
     const found = counts.find(({ member }) => !this.reserved.has(member)) ??
       counts.find(({ score }) => score === deadline);
     assert.ok(found !== undefined, `no member counts '${job}'`);

@@ -1,4 +1,8 @@
-/** Worked cases of the contract on the zset layout: V101 to V138. */
+/**
+ * Worked cases of the contract on the zset layout: V101 to V138.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
@@ -16,7 +20,7 @@ const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 const NOW = 1_760_000_000;
 
-/** A vector on a queue of its own; Laravel's exact members unless told otherwise. */
+/** Tests a vector on its own queue, by default with Laravel's exact members. */
 function vector(
   name: string,
   run: (fixture: Fixture) => Promise<void>,
@@ -61,7 +65,7 @@ vector("V101 a publish appends the body and one wake-up token", async (fixture) 
   assert.equal(notify, 1);
 });
 
-vector("V102 headers are dropped without a word", async (fixture) => {
+vector("V102 headers are dropped without an error", async (fixture) => {
   const headers = { traceparent: TP };
   const [outcome] = await fixture.transport.publish(fixture.queue, [{ body: bytes(B0), headers }]);
   assert.equal(outcome!.status, "confirmed");
@@ -113,7 +117,7 @@ vector("V108 the second ack of a delivery is expired", async (fixture) => {
 });
 
 vector(
-  "V109 the member is settled as it was given, not as it would be made anew",
+  "V109 a settle names the member exactly as the script returned it",
   async (fixture) => {
     const body = b0({ data: '"data":{"id":7,"tags":[],"path":"a/b"}' });
     await fixture.put({ ready: [body] });
@@ -406,7 +410,7 @@ vector("a batch reserves each job as a pop of one would", async (fixture) => {
   assert.deepEqual((await fixture.look()).reserved, []);
 }, { reserve: "splice" });
 
-vector("what is not UTF-8 is sent and settled as the bytes it is", async (fixture) => {
+vector("bytes that are not UTF-8 are published and settled unchanged", async (fixture) => {
   await fixture.transport.publish(fixture.queue, [{ body: latin("\xff\x00\xfe\x80\n\r") }]);
   assert.deepEqual((await fixture.look()).ready, ["\xff\x00\xfe\x80\n\r"]);
 });

@@ -1,5 +1,5 @@
 /**
- * What a worker says about Laravel's key prefix and about a server that evicts.
+ * The warnings about Laravel's key prefix and about eviction.
  *
  * @module
  */
@@ -79,7 +79,7 @@ for (
   }
 }
 
-test("a worker on a queue that is just empty says nothing", async () => {
+test("a worker on an empty queue does not warn", async () => {
   for (const layout of ["legacy", "zset"] as const) {
     assert.deepEqual(await warnings(freshQueue(), { layout }), []);
   }
@@ -99,7 +99,7 @@ test("a worker warns of a server that evicts keys of any kind, and of no other",
   });
 }, { ignore });
 
-test("a worker that may ask neither works all the same", async () => {
+test("a worker runs although the server refuses both checks", async () => {
   await withServer(async (server) => {
     await server.call(
       "ACL",

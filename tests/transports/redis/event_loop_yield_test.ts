@@ -1,4 +1,8 @@
-/** Batches that came together are handed over one a turn of the event loop. */
+/**
+ * Batches that arrive together are delivered in separate turns of the event loop.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
@@ -15,7 +19,7 @@ const broker = brokerOfFile(ignore, () => startRedis());
 const body = (n: number): string => `{"job":"urn:a:b:c","n":${n},"attempts":0}`;
 const turn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 
-/** Every answer waits until three are there, and then they come in one piece. */
+/** A client that collects three replies and resolves them together. */
 class Together implements RedisClient {
   readonly #inner: RespClient;
   readonly #reserved: (() => void)[] = [];
@@ -38,7 +42,7 @@ class Together implements RedisClient {
   }
 }
 
-/** Three messages that wait, and a client that holds back what it is answered from now on. */
+/** Runs a test with three ready messages and a client that collects its replies. */
 async function scenario(
   layout: "legacy" | "zset",
   run: (fixture: Fixture, client: Together, subscription: Subscription) => Promise<void>,
@@ -74,9 +78,9 @@ async function scenario(
 
 for (const layout of ["legacy", "zset"] as const) {
   test(
-    `what follows one batch is sent before the next one is handed over, ${layout}`,
+    `the settle of one batch is sent before the next batch is delivered, ${layout}`,
     () =>
-      scenario(layout, async (_lab, client, subscription) => {
+      scenario(layout, async (_fixture, client, subscription) => {
         const done: string[] = [];
         const receiving = [0, 1, 2].map(async () => {
           const [delivery] = await subscription.receive(1, 0);
@@ -100,7 +104,7 @@ for (const layout of ["legacy", "zset"] as const) {
 }
 
 test(
-  "a batch that waits for its turn when all is called off is given back",
+  "a forced close returns the batches that wait for their turn",
   () =>
     scenario("zset", async (fixture, client, subscription) => {
       const receiving = [0, 1, 2].map(() => subscription.receive(1, 0));

@@ -79,7 +79,7 @@ const SCHEMA = {
     email: { type: "string", "x-gdpr-sensitive": "contact" },
     age: MARK,
     score: MARK,
-    nobody: MARK,
+    nothing: MARK,
     flag: MARK,
     profile: MARK,
     addresses: { type: "array", items: { properties: { line: MARK } } },
@@ -95,7 +95,7 @@ function personal(): JsonObject {
     email: 'Ad\u00e1 "\u{1F600}" <a&b>\u2028@example.com',
     age: 36,
     score: -0.5,
-    nobody: null,
+    nothing: null,
     flag: false,
     profile: { z: 1, a: { "\u00e4": [true, ""] } },
     addresses: [{ line: "Main Street 1", city: "X" }, { city: "Y" }],
@@ -156,7 +156,7 @@ async function sealed(side: Side, queue: string): Promise<string> {
   });
 }
 
-test("what we encrypt, both fail and we dead-letter is decrypted by the peer", async (side) => {
+test("the peer decrypts our message after retries on both sides and our dead letter", async (side) => {
   const { queue } = side;
   await withOurs(side, (bq) => bq.publish(URN, personal()));
   const first = await sealed(side, queue);
@@ -170,7 +170,7 @@ test("what we encrypt, both fail and we dead-letter is decrypted by the peer", a
   assert.deepEqual(await theyWork(side, `${queue}.dlq`, 1), [personal()]);
 });
 
-test("what the peer encrypts, both fail and it dead-letters is decrypted by us", async (side) => {
+test("we decrypt the peer's message after retries on both sides and its dead letter", async (side) => {
   const { queue, peer } = side;
   await peer.ask("publishProtected", {
     queue,
@@ -205,7 +205,7 @@ test("neither side decrypts what another key encrypted", async (side) => {
   });
 });
 
-/** A span as the peer tells it. */
+/** A span as the peer reports it. */
 interface PeerSpan {
   readonly name: string;
   readonly traceId: string;
@@ -281,7 +281,7 @@ test("the plug-in's cipher is the peer's, value by value", async (side) => {
   const opened = async (text: string): Promise<string> =>
     new TextDecoder().decode(await cipher.decrypt(text));
   assert.equal(await opened(data.age), "36");
-  assert.equal(await opened(data.nobody), "null");
+  assert.equal(await opened(data.nothing), "null");
   assert.equal(await opened(data.phones[1]), '""');
   assert.equal(await opened(data.profile), '{"a":{"\\u00e4":[true,""]},"z":1}');
 }, ["legacy"]);

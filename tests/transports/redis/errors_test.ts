@@ -1,4 +1,8 @@
-/** What each text of a server or a client means for what is done next. */
+/**
+ * The classification of error texts.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import {
@@ -10,7 +14,7 @@ import {
 } from "../../../transports/redis/errors.ts";
 import { test } from "../../fixtures/harness.ts";
 
-/** As Redis 6.2 tells what a script met. */
+/** Wraps an error of a script as Redis 6.2 does. */
 const wrapped = (text: string): string =>
   `ERR Error running script (call to f_0123): @user_script:31: @user_script: 31: -${text}`;
 
@@ -44,11 +48,11 @@ const TEXTS: readonly (readonly [text: string, kind: ErrorKind])[] = [
   ["Stream isn't writeable and enableOfflineQueue options is false", "unsent"],
 ];
 
-test("every text that a server or a client gives has its place in the table", () => {
+test("every error text of a server or a client has its kind", () => {
   for (const [text, kind] of TEXTS) assert.equal(errorKindOf(new Error(text)), kind, text);
 });
 
-test("a settle waits for what passes; one that writes tells of a full server at once", () => {
+test("a settle is retried after a temporary refusal; on a full server only an ack is", () => {
   assert.equal(settlesLater("MISCONF no", true), true);
   assert.equal(settlesLater(wrapped("READONLY no"), true), true);
   assert.equal(settlesLater("OOM no", false), true);
@@ -64,7 +68,7 @@ test("a publish is sent again only where nothing can have been written", () => {
   assert.equal(later("OOM no"), false);
 });
 
-test("an error never speaks of a client's options that the user did not set, and says what to do", () => {
+test("an error gives advice, and names no client option that the user did not set", () => {
   const said = (text: string): string => connectionError("reach Redis", new Error(text)).message;
   const retries = 'Reached the max retries per request limit (which is 0). Refer to "maxRetries"';
   assert.equal(said(retries), "Cannot reach Redis: the connection was lost before the answer came");

@@ -1,4 +1,8 @@
-/** Keys of the wrong type, a full server, and connections that break at the worst moment. */
+/**
+ * Keys of the wrong type, a full server, and connections that break at the worst moment.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
@@ -83,7 +87,7 @@ for (const layout of LAYOUTS) {
   }, { ignore });
 
   test(
-    `a full server: publish names the reason, what is in flight is settled, then all goes on, ${layout}`,
+    `a full server refuses publishes, accepts settles, and recovers, ${layout}`,
     async () => {
       await withFixture(layout, async (fixture) => {
         await fixture.put({ ready: [B0, B1] });
@@ -136,7 +140,7 @@ test("a migration into a key of the wrong type removes nothing", async () => {
   });
 }, { ignore });
 
-test("a retry copy that cannot be written is that delivery's own trouble", async () => {
+test("a retry copy that cannot be written fails only its own settle", async () => {
   await withFixture("zset", async (fixture) => {
     await fixture.put({ ready: [B0, B1], notify: 2 });
     const [first, second] = await fixture.reserve(2);
@@ -166,7 +170,7 @@ test("push and tokens are written together or not at all", async () => {
   });
 }, { ignore });
 
-/** A client whose connection breaks when it is told to: before a call is sent, or behind it. */
+/** A client whose next call fails on request, before or after the server runs it. */
 class Breaking implements RedisClient {
   readonly #inner: RespClient;
   break: "before" | "behind" | undefined;
@@ -306,7 +310,7 @@ test("wrong credentials are fatal, a server that is not there is not", async () 
       emit: () => {},
     }).finally(() => transport.close());
   };
-  await assert.rejects(open(`redis://nobody:wrong@127.0.0.1:${broker().port}`), {
+  await assert.rejects(open(`redis://unknown:wrong@127.0.0.1:${broker().port}`), {
     code: "connection",
     fatal: true,
     message: /WRONGPASS/,
@@ -323,7 +327,7 @@ test("wrong credentials are fatal, a server that is not there is not", async () 
   });
 }, { ignore });
 
-test("a user without permission is told so, and it is fatal", async () => {
+test("a missing permission is a fatal error that names the reason", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   const user = `u${crypto.randomUUID().slice(0, 8)}`;
   await fixture.server.call(
@@ -392,7 +396,7 @@ test("publishes of one tick share a call, and each has its own outcome", async (
       assert.deepEqual(ends, ["failed", "failed", "failed"]);
       assert.equal((await late)[0]!.status, "confirmed");
       assert.equal(client.calls, calls + 1);
-      // What was called off before it was sent is not sent.
+      // An aborted publish is not sent.
       assert.deepEqual((await fixture.look()).ready, ["body 0", "body 4"]);
     });
   }

@@ -1,6 +1,7 @@
 /**
- * What the transport's own client costs and says beside a command: tracers hear of each, and while
- * there is none nobody pays for them.
+ * The transport's own client traces commands only while a tracer listens.
+ *
+ * @module
  */
 
 import assert from "node:assert/strict";
@@ -20,7 +21,7 @@ async function ownClient(options: ResolvedOptions): Promise<RedisClient> {
   return await (await ioredisFactory(options))(new AbortController().signal, false);
 }
 
-/** A body that notices when a text is made of it. */
+/** A body that counts its conversions to a string. */
 class Watched {
   texts = 0;
   readonly bytes: Buffer = Object.assign(Buffer.from("a body"), {
@@ -34,21 +35,21 @@ class Watched {
 /** A command whose arguments ioredis shows to tracers in full. */
 const evaluate = (body: Uint8Array): RedisArgument[] => ["EVAL", "return 7", "1", "k", body];
 
-/** What tracers are told of a command. */
-interface Told {
+/** The trace message of a command. */
+interface TraceMessage {
   readonly args: readonly string[];
   readonly result?: unknown;
 }
 
-/** Listens to the steps that are named, as a tracer does, and gives what ends that. */
-function listen(heard: string[], ...steps: ("start" | "asyncEnd" | "error")[]): () => void {
+/** Subscribes to the steps as a tracer does. The result unsubscribes. */
+function listen(traced: string[], ...steps: ("start" | "asyncEnd" | "error")[]): () => void {
   const tracer = Object.fromEntries(steps.map((step) => [step, (message: unknown): void => {
-    const { args, result = "" } = message as Told;
-    if (args.at(-1) === TEXT) heard.push(`${step} ${result}`.trim());
+    const { args, result = "" } = message as TraceMessage;
+    if (args.at(-1) === TEXT) traced.push(`${step} ${result}`.trim());
   }]));
-  const told = tracingChannel(COMMANDS);
-  told.subscribe(tracer as never);
-  return () => void told.unsubscribe(tracer as never);
+  const channel = tracingChannel(COMMANDS);
+  channel.subscribe(tracer as never);
+  return () => void channel.unsubscribe(tracer as never);
 }
 
 for (const cluster of [false, true]) {
@@ -74,7 +75,7 @@ for (const cluster of [false, true]) {
       try {
         if (connection.enableOfflineQueue !== true) {
           await client.connect?.();
-          // What waits for a node of a cluster to connect is written by that node's own client.
+          // Connect to the node first: its own client writes the commands that wait for it.
           await client.call(evaluate(Buffer.from("the first")), "k");
         }
         await work(client, new Watched());
@@ -90,29 +91,32 @@ for (const cluster of [false, true]) {
     assert.equal(body.texts, 0);
   });
 
-  live("a tracer that comes later hears of every command, until it goes", async (client, body) => {
-    const heard: string[] = [];
-    await client.call(evaluate(body.bytes), "k");
-    const end = listen(heard, "start", "asyncEnd");
-    try {
-      assert.equal(await client.call(evaluate(body.bytes), "k"), 7);
-      assert.deepEqual(heard, ["start", "asyncEnd 7"]);
-    } finally {
-      end();
-    }
-    const { texts } = body;
-    assert.ok(texts > 0, "the body notices when a text is made of it");
-    await client.call(evaluate(body.bytes), "k");
-    assert.deepEqual([heard.length, body.texts], [2, texts]);
-  });
+  live(
+    "a tracer that subscribes later sees every command until it unsubscribes",
+    async (client, body) => {
+      const traced: string[] = [];
+      await client.call(evaluate(body.bytes), "k");
+      const end = listen(traced, "start", "asyncEnd");
+      try {
+        assert.equal(await client.call(evaluate(body.bytes), "k"), 7);
+        assert.deepEqual(traced, ["start", "asyncEnd 7"]);
+      } finally {
+        end();
+      }
+      const { texts } = body;
+      assert.ok(texts > 0, "the body notices when a text is made of it");
+      await client.call(evaluate(body.bytes), "k");
+      assert.deepEqual([traced.length, body.texts], [2, texts]);
+    },
+  );
 
-  live("one that wants nothing but errors hears of them", async (client, body) => {
-    const heard: string[] = [];
-    const end = listen(heard, "error");
+  live("a tracer that subscribes only to errors sees them", async (client, body) => {
+    const traced: string[] = [];
+    const end = listen(traced, "error");
     try {
       await client.call(evaluate(body.bytes), "k");
       await assert.rejects(client.call(["EVAL", "no script", "1", "k", body.bytes], "k"));
-      assert.deepEqual(heard, ["error"]);
+      assert.deepEqual(traced, ["error"]);
     } finally {
       end();
     }
@@ -120,20 +124,20 @@ for (const cluster of [false, true]) {
 
   // A cluster never lets a command wait.
   if (cluster) continue;
-  live("one that comes while a command waits hears of it, once", async (client, body) => {
-    const heard: string[] = [];
+  live("a tracer that subscribes while a command is queued sees it once", async (client, body) => {
+    const traced: string[] = [];
     const answer = client.call(evaluate(body.bytes), "k");
-    const end = listen(heard, "start");
+    const end = listen(traced, "start");
     try {
       assert.equal(await answer, 7);
-      assert.deepEqual(heard, ["start"]);
+      assert.deepEqual(traced, ["start"]);
     } finally {
       end();
     }
   }, { enableOfflineQueue: true });
 }
 
-test("nobody else's client is touched", async () => {
+test("other ioredis clients stay unchanged", async () => {
   const mine = new Redis({ lazyConnect: true });
   const { sendCommand } = mine;
   await ownClient(resolveOptions({ url: "redis://127.0.0.1:1" }));

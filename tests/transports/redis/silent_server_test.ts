@@ -1,4 +1,8 @@
-/** A server that takes everything and answers nothing. */
+/**
+ * The detection of a server that stops replying.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
@@ -15,7 +19,7 @@ import { randomBytes } from "./fixture.ts";
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 
-/** A clock whose sleeps end when they are told to. */
+/** Makes a clock whose sleeps the test ends. */
 function stepped(): { clock: Clock; slept: number[]; step(): Promise<void> } {
   const slept: number[] = [];
   let wake: () => void = () => {};
@@ -36,13 +40,13 @@ function stepped(): { clock: Clock; slept: number[]; step(): Promise<void> } {
   return { clock, slept, step };
 }
 
-test("a connection counts as broken when no answer came in ten seconds, and some are due", async () => {
+test("a connection is broken when pending commands get no reply for ten seconds", async () => {
   const { clock, slept, step } = stepped();
   const silent: string[] = [];
   const watch = new ReplyWatchdog(clock, ({ message }) => silent.push(message));
   watch.sent();
   for (let look = 0; look < 3; look++) await step();
-  // Any answer will do: answers come in the order of the commands.
+  // Any reply counts, because replies arrive in order.
   watch.sent();
   watch.answered();
   for (let look = 0; look < 4; look++) await step();
@@ -52,7 +56,7 @@ test("a connection counts as broken when no answer came in ten seconds, and some
   watch.answered();
   const looks = slept.length;
   await step();
-  assert.equal(slept.length, looks, "nothing is due, so that nobody looks");
+  assert.equal(slept.length, looks, "no command is pending, so the checks stop");
   watch.sent();
   assert.equal(slept.length, looks + 1);
   watch.end();
@@ -60,7 +64,7 @@ test("a connection counts as broken when no answer came in ten seconds, and some
   assert.equal(slept.length, looks + 1);
 });
 
-test("a transport whose server falls silent connects anew, and loses nothing", async () => {
+test("a transport reconnects to a silent server and loses nothing", async () => {
   const proxy = await startProxy(broker().port);
   const queue = freshQueue();
   const transport = redis({ url: `redis://127.0.0.1:${proxy.port}`, layout: "zset" });

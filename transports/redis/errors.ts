@@ -4,7 +4,7 @@
  * @module
  */
 
-import { ConnectionError, messageOf } from "@bq/core/transport";
+import { asError, ConnectionError, messageOf, tlsFailure } from "@bq/core/transport";
 
 /** A command that was not sent, since there is no connection. */
 export class UnsentError extends ConnectionError {}
@@ -13,13 +13,9 @@ export class UnsentError extends ConnectionError {}
 const FATAL =
   /^(WRONGPASS|NOAUTH|NOPERM|DENIED|NOPROTO|MOVED|CROSSSLOT)\b|unknown (redis )?command|DB index|invalid password|no password is set|SELECT is not allowed|ACL failure in script|user executing the script can't/i;
 
-/** Texts of OpenSSL, BoringSSL and rustls about a certificate that the client rejects. */
-const UNTRUSTED =
-  /self[- ]signed certificate|certificate (has expired|is not yet)|altname|unable to (verify|get)|invalid peer certificate/i;
-
-/** Symptoms of a connection on which only one side speaks TLS. */
+/** Symptoms of a connection on which only one side speaks TLS. Redis often just closes it, or waits. */
 const TLS_MISMATCH =
-  /wrong.version.number|packet.length|corrupt message|before secure TLS|handshake|ECONNRESET|EPIPE|connection is closed|RESP type 21|no answer/i;
+  /before secure TLS|handshake|ECONNRESET|EPIPE|connection is closed|RESP type 21|no answer|timeout/i;
 
 /** Replies that refuse a login. The server did not run the command. */
 const LOGIN_REFUSED = /\b(NOAUTH|WRONGPASS)\b|invalid password|no password is set/;
@@ -35,10 +31,6 @@ const HINTS: readonly (readonly [answer: RegExp, hint: string])[] = [
   [
     LOGIN_REFUSED,
     "give user and password as 'credentials', or in the URL: redis://user:password@host:6379",
-  ],
-  [
-    UNTRUSTED,
-    "the server's certificate is not trusted: give its authority as 'clientOptions.tls.ca', or its name as 'clientOptions.tls.servername'",
   ],
   [
     /Protocol error, got|Unknown RESP type/,
@@ -167,15 +159,20 @@ export function isLoginRefused(error: unknown): boolean {
  * @param tls True when the client uses TLS; undefined for the user's client.
  */
 export function openError(cause: unknown, tls: boolean | undefined): ConnectionError {
-  const error = connectionError("connect to Redis", cause);
   const native = messageOf(cause).trim();
-  if (UNTRUSTED.test(native)) return new ConnectionError(error.message, { cause, fatal: true });
-  if (tls === undefined || !TLS_MISMATCH.test(native)) return error;
-  // Not fatal: a server that restarts has the same symptoms.
-  const hint = tls
+  const failure = tlsFailure(asError(cause));
+  if (tls === undefined || (failure === undefined && !TLS_MISMATCH.test(native))) {
+    return connectionError("connect to Redis", cause);
+  }
+  const hint = failure === "certificate"
+    ? "a certificate is not trusted: give the server's authority as 'clientOptions.tls.ca', " +
+      "and check 'servername', 'cert' and 'key' there"
+    : tls
     ? "if this port does not speak TLS, use redis:// instead of rediss://"
     : "if this port needs TLS, use rediss:// instead of redis://";
-  return new ConnectionError(`Cannot connect to Redis: ${native}; ${hint}`, { cause });
+  // A symptom alone is not fatal: a server that restarts has the same ones.
+  const fatal = failure !== undefined;
+  return new ConnectionError(`Cannot connect to Redis: ${native}; ${hint}`, { cause, fatal });
 }
 
 /** Replacements for client texts that name options which the user did not set. */

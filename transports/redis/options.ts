@@ -16,17 +16,57 @@ import {
   readBrokerUrl,
   refuseOption,
   text,
+  type TlsOptions,
 } from "@bq/core/transport";
 import type { RedisClientLike } from "./clients/adapt.ts";
 
 /**
- * Options of ioredis, such as `sentinels`, `name`, `tls` and `family`. The transport connects and
- * reconnects by itself, so the options for that are left out.
+ * Common options of ioredis, with its defaults. They are declared here because the types of ioredis need
+ * `@types/node`. For other options pass a value of ioredis' own `RedisOptions` type. The transport
+ * overrides `lazyConnect` and the retry strategies.
  */
-export type RedisClientOptions = Omit<
-  import("ioredis").RedisOptions,
-  "lazyConnect" | "retryStrategy" | "sentinelRetryStrategy"
->;
+export interface RedisClientOptions {
+  /** Path of a Unix socket, instead of host and port. */
+  readonly path?: string | undefined;
+  /** Number of the database. */
+  readonly db?: number | undefined;
+  /** User, unless the URL or `credentials` name one. */
+  readonly username?: string | undefined;
+  /** Password, unless the URL or `credentials` have one. */
+  readonly password?: string | undefined;
+  /** Turns TLS on, and sets its options. */
+  readonly tls?: TlsOptions | undefined;
+  /** IP version of the host lookup: 4, 6, or 0 for both. */
+  readonly family?: number | undefined;
+  /** Version of the Redis protocol. */
+  readonly protocol?: 2 | 3 | undefined;
+  /** Name of the connection in `CLIENT LIST`. */
+  readonly connectionName?: string | undefined;
+  /** Time-out of the TCP connect, in milliseconds. A dial ends after 5 seconds in any case. */
+  readonly connectTimeout?: number | undefined;
+  /** Time-out of a command that does not block, in milliseconds. */
+  readonly commandTimeout?: number | undefined;
+  /** Time-out of a silent socket, in milliseconds. It must be above 1,000. */
+  readonly socketTimeout?: number | undefined;
+  /** Idle time before TCP keep-alive probes, in milliseconds. */
+  readonly keepAlive?: number | undefined;
+  /** False skips the `INFO` command that ioredis sends after a connect. */
+  readonly enableReadyCheck?: boolean | undefined;
+  /** True lets ioredis queue commands while it connects. */
+  readonly enableOfflineQueue?: boolean | undefined;
+  /** Addresses of the Sentinels. */
+  readonly sentinels?: readonly { readonly host?: string; readonly port?: number }[] | undefined;
+  /** Name of the master that the Sentinels monitor. */
+  readonly name?: string | undefined;
+  /** User on the Sentinels. */
+  readonly sentinelUsername?: string | undefined;
+  /** Password on the Sentinels. */
+  readonly sentinelPassword?: string | undefined;
+  /** TLS options for the Sentinels. */
+  readonly sentinelTLS?: TlsOptions | undefined;
+  /** True uses `tls` for a master that a Sentinel names. */
+  readonly enableTLSForSentinelMode?: boolean | undefined;
+}
 
 /** Options of {@linkcode redis}. Give a `url`, or nodes of a `cluster`, or a `client` of your own. */
 export interface RedisOptions {

@@ -171,7 +171,7 @@ class OnRedis implements RedisTransport {
     if (!options.snapshot) void this.#checks?.checkEviction(layout);
     const subscription = new RedisSubscription({
       queue,
-      layout,
+      layout: options.snapshot ? this.#layout.queue(queue, true) : layout,
       connection,
       context,
       options,

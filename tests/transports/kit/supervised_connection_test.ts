@@ -202,3 +202,15 @@ test("waits between dials grow to two seconds, with jitter", () => {
   ]);
   assert.equal(reconnectDelayMs(100, 0), 1_000);
 });
+
+test("start() reports a failed first dial and dials again", async () => {
+  const { clock, dials, events, kept } = scenario();
+  kept.start();
+  dials[0]!.fail(new Error("refused"));
+  await turns();
+  clock.sleeping[0]!.end();
+  await turns();
+  dials[1]!.answer("second");
+  await turns();
+  assert.deepEqual([kept.current, events], ["second", ["dial_failed", "up"]]);
+});

@@ -19,6 +19,7 @@ const CLIENTS: Readonly<Record<Exclude<ClientKind, "own">, Layout>> = {
   ioredis: "zset",
   iovalkey: "legacy",
   "node-redis": "zset",
+  "@db/redis": "zset",
   raw: "legacy",
 };
 

@@ -7,10 +7,10 @@
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
-import { redis } from "@bq/redis";
+import { ioredisClient, redis } from "@bq/redis";
 import { Redis } from "ioredis";
 import { createClient } from "redis";
-import { freshQueue } from "../../fixtures/queue_fixture.ts";
+import { freshQueue, QueueFixture } from "../../fixtures/queue_fixture.ts";
 import { latin } from "../../fixtures/bytes.ts";
 import {
   absentRedis,
@@ -20,11 +20,12 @@ import {
   startRedis,
 } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
+import { DenoRedisShape } from "./deno_redis_client.ts";
 import { randomBytes } from "./fixture.ts";
 
 const URN = "urn:babel:orders:created";
-const ignore = await absentRedis();
-const broker = brokerOfFile(ignore, () => startRedis());
+const ignore = await absentRedis({ own: true });
+const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 
 async function withProxy(
   run: (proxy: Proxy) => Promise<void>,
@@ -108,3 +109,71 @@ for (const goesOn of [true, false]) {
     });
   }, { ignore });
 }
+
+test(
+  "a user's client that reconnects to a silent peer is made to dial again",
+  () =>
+    withProxy((proxy) =>
+      new QueueFixture().run(async (fixture) => {
+        const client = new Redis(proxy.port, "127.0.0.1", {
+          lazyConnect: true,
+          disconnectTimeout: 50,
+        });
+        client.on("error", () => {});
+        fixture.onClose(() => ioredisClient(client).close?.());
+        const events: string[] = [];
+        const transport = await fixture.opened(redis({ client }), {
+          emit: ({ type }) => events.push(type),
+        });
+        proxy.stall();
+        proxy.cut();
+        await eventually(() => client.status === "connect" && proxy.connections > 0);
+        proxy.resumeNew();
+        const [outcome] = await transport.publish(fixture.queue, [{ body: latin("{}") }]);
+        assert.equal(outcome!.status, "confirmed");
+        assert.deepEqual(events, ["disconnected", "connected"]);
+      })
+    ),
+  { ignore },
+);
+
+test(
+  "@db/redis: error replies are understood, and the client stays open",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      const client = new DenoRedisShape(broker().port);
+      fixture.onClose(() => client.close());
+      const transport = await fixture.opened(redis({ client, layout: "zset" }));
+      const publish = async (): Promise<string> =>
+        (await transport.publish(fixture.queue, [{ body: latin("{}") }]))[0]!.status;
+      await client.sendCommand("SCRIPT", ["FLUSH"]);
+      assert.equal(await publish(), "confirmed");
+      await client.sendCommand("SET", [`queues:${fixture.queue}`, "not a list"]);
+      assert.equal(await publish(), "failed");
+      await transport.close();
+      assert.equal(await client.sendCommand("PING"), "PONG");
+    }),
+  { ignore },
+);
+
+test(
+  "@db/redis: a worker survives a reconnect, and ends when the client gives up",
+  () =>
+    withProxy((proxy) =>
+      new QueueFixture().run(async (fixture) => {
+        const client = new DenoRedisShape(proxy.port);
+        fixture.onClose(() => client.close());
+        const { bq } = fixture.clientOn(redis({ client }));
+        let handled = 0;
+        bq.handle(URN, () => void handled++);
+        await bq.connect();
+        const ended = assert.rejects(bq.run(), { code: "connection", message: /closed for good/ });
+        proxy.cut();
+        await bq.publish(URN, {});
+        await eventually(() => handled > 0);
+        proxy.refuse();
+        await ended;
+      })
+    ),
+  { ignore },
+);

@@ -21,11 +21,12 @@ import { Redis as Valkey } from "iovalkey";
 import { createClient, createCluster } from "redis";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { environment } from "../../fixtures/harness.ts";
+import { DenoRedisShape } from "./deno_redis_client.ts";
 import { randomBytes } from "./fixture.ts";
 import { type Answer, RespClient, type RunningBroker } from "../../fixtures/brokers/mod.ts";
 
 /** The clients that the transport is tested with. `own` is the one it makes by itself. */
-export type ClientKind = "own" | "ioredis" | "iovalkey" | "node-redis" | "raw";
+export type ClientKind = "own" | "ioredis" | "iovalkey" | "node-redis" | "@db/redis" | "raw";
 
 /** The server, layout and client of a harness. */
 export interface RedisFixture {
@@ -171,7 +172,7 @@ export function clientOf({ broker, client = "own", cluster = false }: RedisFixtu
   return { given: { client: made }, close };
 }
 
-function single(kind: ClientKind, { url }: RunningBroker): {
+function single(kind: ClientKind, { url, port }: RunningBroker): {
   client: RedisClientLike;
   close(): unknown;
 } {
@@ -183,6 +184,10 @@ function single(kind: ClientKind, { url }: RunningBroker): {
     });
     client.on("error", () => {});
     return { client, close: () => client.isOpen && client.destroy() };
+  }
+  if (kind === "@db/redis") {
+    const client = new DenoRedisShape(port);
+    return { client, close: () => client.close() };
   }
   const options = { lazyConnect: true, disconnectTimeout: 50 };
   const client = kind === "iovalkey" ? new Valkey(url, options) : new Redis(url, options);

@@ -1,5 +1,5 @@
 /**
- * Logins from the URL and from `credentials`.
+ * Logins from the URL.
  *
  * @module
  */

@@ -202,3 +202,28 @@ function openQueue(reserve: "splice" | "cjson"): {
     },
   };
 }
+
+test("a snapshot reserves every body unchanged, and its close returns them", async () => {
+  const fixture = await Fixture.open(broker().port, { layout: "zset" });
+  try {
+    const bodies = [
+      "not JSON",
+      '{"a":1,"attempts":0}',
+      '{"attempts":3,"n":9007199254740993,"list":[]}',
+    ];
+    await fixture.put({
+      ready: [bodies[0]!],
+      delayed: [{ member: bodies[1]!, score: 1 }],
+      reserved: [{ member: bodies[2]!, score: 1 }],
+    });
+    const { signal } = new AbortController();
+    const options = { prefetch: 5, receiving: signal, lost: () => {}, snapshot: true };
+    const snapshot = await fixture.transport.subscribe(fixture.queue, options);
+    assert.equal((await snapshot.receive(5, 0)).length, 3);
+    assert.deepEqual((await fixture.look()).reserved.map(({ member }) => member), bodies);
+    await snapshot.close();
+    assert.deepEqual((await fixture.look()).delayed.map(({ member }) => member), bodies);
+  } finally {
+    await fixture.close();
+  }
+}, { ignore });

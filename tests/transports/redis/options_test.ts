@@ -207,3 +207,15 @@ test("a client that throws is treated like one that rejects", async () => {
   await assert.rejects(subscription.receive(1, 0), { code: "connection", message: /not today/ });
   await transport.close();
 });
+
+test("credentials need a password, and cannot be used with a ready client", () => {
+  refused({ credentials: { username: "a" } }, /'password' has to be a string/);
+  refused({ client: { call: () => {} }, credentials: { password: "a" } }, /logs in by itself/);
+});
+
+test("clientOptions take the option type of ioredis, and a misspelt name does not compile", () => {
+  const clientOptions: import("ioredis").RedisOptions = { noDelay: false };
+  assert.deepEqual(resolveOptions({ clientOptions }).clientOptions, { noDelay: false });
+  // @ts-expect-error The option is `sentinels`.
+  resolveOptions({ clientOptions: { sentinel: [] } });
+});

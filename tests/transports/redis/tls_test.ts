@@ -6,7 +6,6 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
-import { systemClock } from "@bq/core/codec";
 import { redis, type RedisOptions } from "@bq/redis";
 import { createClient } from "redis";
 import { testTransport } from "@bq/core/testing";
@@ -21,10 +20,10 @@ import {
   startRedis,
   TLS_OFFSET,
 } from "../../fixtures/brokers/mod.ts";
+import { context } from "../../fixtures/context.ts";
 import { withFront } from "../../fixtures/front.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { quickFeatures, redisHarness } from "./harness.ts";
-import { randomBytes } from "./fixture.ts";
 
 const URN = "urn:babel:orders:created";
 let certificates: Certificates = { ca: "", cert: "", key: "" };
@@ -125,14 +124,32 @@ test("a worker recovers from a peer that never answers the TLS handshake", async
   });
 }, { ignore });
 
-test("a server that nobody vouches for is refused, and the error says why", async () => {
-  const transport = redis({ url: url() });
-  const opening = transport.open({
-    clock: systemClock,
-    random: () => 0,
-    bytes: randomBytes,
-    emit: () => {},
-  });
-  await assert.rejects(opening, { code: "connection", message: /certificate|issuer/i });
-  await transport.close();
+async function open(options: RedisOptions): Promise<void> {
+  const transport = redis(options);
+  await transport.open(context()).finally(() => transport.close());
+}
+
+test("an unknown authority or a wrong name is fatal, and the error names the option", async () => {
+  const expected = {
+    code: "connection",
+    fatal: true,
+    message: /not trusted.*clientOptions.tls.ca/,
+  };
+  await assert.rejects(open({ url: url() }), expected);
+  const tls = { ca: certificates.ca, servername: "other.example" };
+  await assert.rejects(open({ url: url(), clientOptions: { tls } }), expected);
 }, { ignore });
+
+test(
+  "a scheme that does not match the port gives an error that names the other scheme",
+  async () => {
+    await Promise.all([
+      assert.rejects(open({ url: url().replace("rediss", "redis") }), /needs TLS, use rediss:/),
+      assert.rejects(
+        open({ url: `rediss://127.0.0.1:${broker().port}` }),
+        /not speak TLS, use redis:/,
+      ),
+    ]);
+  },
+  { ignore },
+);

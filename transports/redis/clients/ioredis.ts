@@ -22,7 +22,7 @@ export interface IoredisLike {
   /** True on a `Cluster`. */
   readonly isCluster?: boolean;
   /** Sends any command and gives its reply as bytes. */
-  callBuffer(command: string, ...args: (string | Buffer)[]): Promise<unknown>;
+  callBuffer(command: string, ...args: never[]): Promise<unknown>;
   /** Connects, when it was made lazy. */
   connect(): Promise<unknown>;
   /** Disconnects at once. */
@@ -86,7 +86,9 @@ class Ioredis implements RedisClient {
 
   call(args: readonly RedisArgument[]): Promise<RedisReply> {
     const [command, ...rest] = args;
-    return this.client.callBuffer(command as string, ...rest.map(writable)) as Promise<RedisReply>;
+    return this.client.callBuffer(command as string, ...rest.map(writable) as never[]) as Promise<
+      RedisReply
+    >;
   }
 
   async connect(): Promise<void> {
@@ -181,7 +183,7 @@ class SingleServer extends Ioredis {
  * Wraps bytes in a `Buffer`. ioredis sends other byte arrays as decimal text, and node-redis
  * rejects them.
  */
-export function writable(argument: RedisArgument): string | Buffer {
+export function writable(argument: RedisArgument): RedisArgument {
   return typeof argument === "string" || Buffer.isBuffer(argument)
     ? argument
     : Buffer.from(argument.buffer, argument.byteOffset, argument.byteLength);
@@ -208,7 +210,7 @@ export async function ioredisFactory(
     autoResendUnfulfilledCommands: false,
     // ioredis ignores the reply to CLIENT SETINFO, which would hide "max number of clients reached".
     disableClientInfo: true,
-    ...clientOptions,
+    ...clientOptions as RedisOptions,
     retryStrategy: never,
     sentinelRetryStrategy: never,
     lazyConnect: true,

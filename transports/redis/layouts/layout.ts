@@ -124,8 +124,8 @@ export interface Layout {
   readonly capabilities: Capabilities;
   /** Its settlement policy. */
   readonly policy: SettlementPolicy;
-  /** One queue of it. */
-  queue(name: string): QueueLayout;
+  /** Returns one queue. A `snapshot` reserves messages unchanged, so a crash cannot alter them. */
+  queue(name: string, snapshot?: boolean): QueueLayout;
   /** Splits a stored element into body and headers. */
   unpack(stored: Uint8Array): {
     readonly body: Uint8Array;

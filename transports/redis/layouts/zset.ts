@@ -80,12 +80,16 @@ export function zsetLayout(options: ZsetOptions): Layout {
   return {
     capabilities,
     policy: redisPolicy({ layout: "zset" }),
-    queue: (name) => zsetQueue(name, options),
+    queue: (name, snapshot) => zsetQueue(name, options, snapshot ? "keep" : options.reserve),
     unpack: (stored) => ({ body: new Uint8Array(stored), headers: NO_HEADERS }),
   };
 }
 
-function zsetQueue(name: string, options: ZsetOptions): QueueLayout {
+function zsetQueue(
+  name: string,
+  options: ZsetOptions,
+  mode: "splice" | "cjson" | "keep",
+): QueueLayout {
   const { prefix, retryAfter, allocate } = options;
   const { ready, delayed, reserved, notify } = zsetKeys(name, prefix);
   // The scratch key exists only while the script runs.
@@ -122,7 +126,7 @@ function zsetQueue(name: string, options: ZsetOptions): QueueLayout {
       return {
         script: ZSET_WORK,
         keys,
-        args: [...head, options.reserve, ...settleArguments(settles, allocate)],
+        args: [...head, mode, ...settleArguments(settles, allocate)],
         reserved: (bodies, kinds) => reservedOf(name, bodies, kinds, deadline * 1_000),
       };
     },

@@ -6,13 +6,13 @@
 --         4 maximum number of members of one migration (-1 all; else about a megabyte of them)
 --         5 '1' when expired reservations are taken back
 --         6 approximate limit of body bytes; the first job is always taken
---         7 'splice' or 'cjson': how the reserved member is made
+--         7 'splice', 'cjson' or 'keep': how the reserved member is made
 --         8 the settles, one character each: `a` acknowledges, `r` releases
 --         9 and so on: for `a` the member, for `r` the member, a score and a payload
 -- Returns { settles, problem, kinds, body…, error… }: settles has one character each, '1' done, '0' the
 --         reservation is gone, 'e' failed, for which the text of the error follows at the end; problem
 --         is '' or why nothing was reserved; kinds has one character for each job: 's' one body, the member; 'c' two,
---         the job and the member; 'p' one, both of them.
+--         the job and the member; 'p' and 'k' one, both of them.
 -- Atomic  A settle that fails changes nothing. Jobs leave the ready list in the same step as they
 --         enter the reserved set. Contract: R10–R16, R40, R41.
 local ready, reserved, notify = KEYS[1], KEYS[2], KEYS[3]
@@ -56,8 +56,6 @@ if max < 0 then
 --@include parts/reply.lua
 end
 
-local lossless = ARGV[7] == 'splice'
-
 -- The write that can fail comes first, so that no job is lost.
 local function reserve()
   migrate(delayed, ARGV[2], ARGV[4])
@@ -67,7 +65,7 @@ local function reserve()
   if max == 1 then
     local job = redis.call('LINDEX', ready, 0)
     if job then
-      local member, kind = raise(job, lossless)
+      local member, kind = raise(job, ARGV[7])
       redis.call('ZADD', reserved, ARGV[3], member)
       -- LPOP would copy the job once more.
       local taken = redis.pcall('LTRIM', ready, 1, -1)
@@ -93,7 +91,7 @@ local function reserve()
   local kinds, members = {}, {}
   for i = 1, count do
     local job = jobs[i]
-    local member, kind = raise(job, lossless)
+    local member, kind = raise(job, ARGV[7])
     kinds[i] = kind
     members[2 * i - 1] = ARGV[3]
     members[2 * i] = member

@@ -31,8 +31,12 @@ end
 -- every other byte. cjson decodes and encodes any other body. A body that cjson rejects stays
 -- unchanged. Returns the member and its kind: 's' spliced, 'c' by cjson, 'p' unchanged poison.
 -- Contract: R15, R36.
-local function raise(job, lossless)
-  if lossless then
+local function raise(job, mode)
+  -- A snapshot is not a delivery to a handler, so it counts nothing: kind 'k'.
+  if mode == 'keep' then
+    return job, 'k'
+  end
+  if mode == 'splice' then
     local digit = string.byte(job, -2)
     if digit and digit >= 48 and digit < 57 and string.sub(job, -14, -3) == ',"attempts":'
       and string.byte(job, -1) == 125

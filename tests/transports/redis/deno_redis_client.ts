@@ -1,0 +1,71 @@
+/**
+ * A client with the shape and the behaviour of `@db/redis`, on a real server. The module itself is only
+ * on JSR, and the tests install nothing from there.
+ *
+ * @module
+ */
+
+import { systemClock } from "@bq/core/codec";
+import { isAnswer } from "../../../transports/redis/errors.ts";
+import { type Answer, RespClient } from "../../fixtures/brokers/mod.ts";
+import { bytes, text } from "../../fixtures/bytes.ts";
+
+type Value = string | number | Uint8Array;
+
+/**
+ * Like `@db/redis`, it runs one command at a time, returns text unless it is asked for bytes, keeps the
+ * minus sign of an error reply, and reconnects inside a command that failed.
+ */
+export class DenoRedisShape {
+  isClosed = false;
+  readonly #port: number;
+  readonly #maxRetryCount: number;
+  #connection: RespClient | undefined;
+  #last: Promise<unknown> = Promise.resolve();
+
+  constructor(port: number, maxRetryCount: number = 10) {
+    this.#port = port;
+    this.#maxRetryCount = maxRetryCount;
+  }
+
+  sendCommand(
+    command: string,
+    args: Value[] = [],
+    options?: { returnUint8Arrays?: boolean },
+  ): Promise<unknown> {
+    const reply = this.#last.then(() => this.#run([command, ...args]));
+    this.#last = reply.catch(() => {});
+    return reply.then((answer) => converted(answer, options?.returnUint8Arrays === true));
+  }
+
+  async close(): Promise<void> {
+    this.isClosed = true;
+    await this.#connection?.close();
+  }
+
+  async #run(command: Value[]): Promise<Answer> {
+    if (this.isClosed) throw new Error("Bad resource ID");
+    for (let retries = 0;; retries++) {
+      try {
+        this.#connection ??= await RespClient.connect(this.#port);
+        const answer = await this.#connection.call(...command);
+        if (retries > 0) this.isClosed = false;
+        return answer;
+      } catch (error) {
+        if (isAnswer(error)) throw new Error(`-${(error as Error).message}`);
+        // The module's EOFError has no text.
+        if (retries === this.#maxRetryCount || (retries === 0 && this.isClosed)) throw new Error();
+        await this.close();
+        this.#connection = undefined;
+        await systemClock.sleep(50);
+      }
+    }
+  }
+}
+
+function converted(answer: Answer, asBytes: boolean): unknown {
+  if (Array.isArray(answer)) return answer.map((one) => converted(one, asBytes));
+  if (typeof answer === "string") return asBytes ? bytes(answer) : answer;
+  if (answer instanceof Uint8Array) return asBytes ? new Uint8Array(answer) : text(answer);
+  return answer;
+}

@@ -117,7 +117,11 @@ export function bytesOf(reply: RedisReply | undefined): Uint8Array {
 /** Text of a reply. */
 export function replyText(reply: RedisReply | undefined): string {
   if (!(reply instanceof Uint8Array)) return String(reply ?? "");
-  return reply.length === 0 ? "" : decoder.decode(reply);
+  if (reply.length === 0) return "";
+  // With one message in flight most replies have one character, and the decoder is slow to start.
+  return reply.length === 1 && reply[0]! < 0x80
+    ? String.fromCharCode(reply[0]!)
+    : decoder.decode(reply);
 }
 
 /** Sends a command. A user's client may throw; this function always rejects instead. */

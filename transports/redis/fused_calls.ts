@@ -61,7 +61,6 @@ export class FusedCalls {
   readonly #ending: AbortController = new AbortController();
   readonly #yield: EventLoopYield = new EventLoopYield();
   #settles: Settle[] = [];
-  #reserves: PendingReserve[] = [];
   #collecting = false;
   #idle: (() => void)[] = [];
 
@@ -93,8 +92,7 @@ export class FusedCalls {
     const { promise, resolve, reject } = Promise.withResolvers<Reserved[]>();
     const reserve: PendingReserve = { max, resolve, reject };
     this.#openReserves.add(reserve);
-    this.#reserves.push(reserve);
-    this.#collect();
+    this.#send(reserve);
     return promise;
   }
 
@@ -113,27 +111,21 @@ export class FusedCalls {
     this.#unsettled.clear();
     this.#openReserves.clear();
     this.#settles = [];
-    this.#reserves = [];
     this.#wake();
   }
 
+  /** Sends the settles at the end of this tick, unless a reserve has taken them along. */
   #collect(): void {
     if (this.#collecting) return;
     this.#collecting = true;
-    queueMicrotask(() => this.#send());
+    void Promise.resolve().then(() => {
+      this.#collecting = false;
+      while (this.#settles.length > 0) this.#send(undefined);
+    });
   }
 
-  #send(): void {
-    this.#collecting = false;
-    const settles = this.#settles;
-    const reserves = this.#reserves;
-    this.#settles = [];
-    this.#reserves = [];
-    let at = 0;
-    for (let i = 0; i < reserves.length || at < settles.length; i++) {
-      void this.#call(settles.slice(at, at + MAX_SETTLES), reserves[i]);
-      at += MAX_SETTLES;
-    }
+  #send(reserve: PendingReserve | undefined): void {
+    void this.#call(this.#settles.splice(0, MAX_SETTLES), reserve);
   }
 
   async #call(settles: Settle[], reserve: PendingReserve | undefined): Promise<void> {
@@ -165,7 +157,8 @@ export class FusedCalls {
       return this.#refuse(reserve, error);
     }
     const jobs = call.reserved(reply.bodies, reply.kinds);
-    if (jobs.length > 0) await this.#yield.next(this.#openReserves.size > 1);
+    const turn = jobs.length > 0 ? this.#yield.next(this.#openReserves.size > 1) : undefined;
+    if (turn !== undefined) await turn;
     if (!this.#openReserves.delete(reserve)) return this.giveBack(jobs);
     reserve.resolve(jobs);
     this.#wake();
@@ -242,7 +235,7 @@ export class FusedCalls {
   }
 
   #wake(): void {
-    if (this.#unsettled.size + this.#openReserves.size > 0) return;
+    if (this.#idle.length === 0 || this.#unsettled.size + this.#openReserves.size > 0) return;
     for (const resolve of this.#idle.splice(0)) resolve();
   }
 }

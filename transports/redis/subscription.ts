@@ -136,11 +136,11 @@ export class RedisSubscription implements Subscription {
     return settleEach(batch, (delivery, settlement) => this.#settle(delivery, settlement));
   }
 
-  async #settle(delivery: Delivery, settlement: Settlement): Promise<SettleResult> {
+  #settle(delivery: Delivery, settlement: Settlement): Promise<SettleResult> {
     this.#assertOpen("settle");
     const { layout, context: { clock } } = this.#setup;
     const reserved = this.#reserved.get(delivery);
-    if (reserved === undefined) return "expired";
+    if (reserved === undefined) return Promise.resolve("expired");
     if (settlement.kind === "deadLetterNatively") {
       throw new BabelQueueError(
         "unsupported",
@@ -148,22 +148,22 @@ export class RedisSubscription implements Subscription {
       );
     }
     this.#reserved.delete(delivery);
-    if (settlement.kind === "leave") return "settled";
-    try {
-      if (settlement.kind === "deadLetter") return await this.#deadLetter(reserved, settlement);
-      if (settlement.kind === "ack" && reserved.reserved.memberLength >= LARGE_BYTES) {
-        const command = layout.acknowledge?.(reserved.reserved);
-        if (command !== undefined) return await this.#acknowledge(command, reserved);
-      }
-      return await this.#calls.settle(
+    if (settlement.kind === "leave") return Promise.resolve("settled");
+    if (settlement.kind === "ack" && reserved.reserved.memberLength >= LARGE_BYTES) {
+      const command = layout.acknowledge?.(reserved.reserved);
+      if (command !== undefined) return this.#acknowledge(command, reserved);
+    }
+    const result = settlement.kind === "deadLetter"
+      ? this.#deadLetter(reserved, settlement)
+      : this.#calls.settle(
         layout.settle(reserved.reserved, settlement, clock.now()),
         reserved.untilMs,
       );
-    } catch (error) {
+    return settlement.kind === "ack" ? result : result.catch((error) => {
       // The delivery is still unsettled, and the worker settles it again.
       if (error instanceof SettleWriteError) this.#reserved.set(delivery, reserved);
       throw error;
-    }
+    });
   }
 
   close(options: SignalOptions = {}): Promise<void> {
@@ -186,7 +186,7 @@ export class RedisSubscription implements Subscription {
     if (signal?.aborted) abort();
     try {
       await this.#calls.drained();
-      await Promise.all([...this.#open]);
+      await Promise.allSettled(this.#open);
       if (!this.#calls.ended.aborted) await this.#giveBackAll();
       this.#blockingWait?.close();
     } finally {
@@ -221,7 +221,8 @@ export class RedisSubscription implements Subscription {
       const wanted = Math.min(max, batchSize, this.#left);
       if (wanted <= 0) return [];
       if (!connection.up) throw connectionError(`receive from '${queue}'`, connection.unsent());
-      let jobs = await this.#reserve(wanted);
+      let jobs: readonly Reserved[] =
+        await (options.snapshot ? this.#reserveWithinBudget(wanted) : this.#calls.reserve(wanted));
       if (jobs.length === 0) {
         if (options.snapshot || clock.elapsed() >= endMs) return [];
         jobs = await this.#idle.wait(endMs, wanted);
@@ -234,7 +235,7 @@ export class RedisSubscription implements Subscription {
     }
   }
 
-  async #reserve(wanted: number): Promise<readonly Reserved[]> {
+  async #reserveWithinBudget(wanted: number): Promise<readonly Reserved[]> {
     this.#left -= wanted;
     let got = 0;
     try {
@@ -248,10 +249,11 @@ export class RedisSubscription implements Subscription {
 
   #deliver(jobs: readonly Reserved[]): readonly Delivery[] {
     const { clock } = this.#setup.context;
+    const offsetMs = clock.elapsed() - clock.now();
     let bytes = 0;
     for (const reserved of jobs) {
       bytes += reserved.memberLength;
-      const untilMs = reserved.endsAtMs - clock.now() + clock.elapsed();
+      const untilMs = reserved.endsAtMs + offsetMs;
       this.#reserved.set(reserved.delivery, { reserved, untilMs });
     }
     this.#bodyBytes += (bytes / jobs.length - this.#bodyBytes) / AVERAGED_BATCHES;
@@ -295,14 +297,11 @@ export class RedisSubscription implements Subscription {
   }
 
   /** Makes `close` wait for the work. */
-  async #awaited<T>(work: Promise<T>): Promise<T> {
-    const quiet = work.catch(() => {});
-    this.#open.add(quiet);
-    try {
-      return await work;
-    } finally {
-      this.#open.delete(quiet);
-    }
+  #awaited<T>(work: Promise<T>): Promise<T> {
+    const remove = (): void => void this.#open.delete(work);
+    this.#open.add(work);
+    work.then(remove, remove);
+    return work;
   }
 
   /**

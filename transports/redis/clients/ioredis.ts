@@ -199,7 +199,7 @@ const SOCKET_TIMEOUT_MS = 10_000;
 export async function ioredisFactory(
   { server, cluster, clientOptions, credentials }: ResolvedOptions,
 ): Promise<ClientFactory> {
-  const { Cluster, Redis } = await importClient("ioredis", () => import("ioredis"));
+  const { Cluster, Command, Redis } = await importClient("ioredis", () => import("ioredis"));
   const never = (): null => null;
   const common: RedisOptions = {
     connectTimeout: SOCKET_TIMEOUT_MS,
@@ -235,7 +235,7 @@ export async function ioredisFactory(
       } as never);
     // Without a listener ioredis prints every error.
     client.on("error", () => {});
-    return new Ioredis(untraced(client as never));
+    return new OwnIoredis(client as never, Command as never);
   };
 }
 
@@ -248,37 +248,84 @@ function defined(options: object): object {
   return Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
 }
 
-/** The part of a command of ioredis that is used. */
-interface Command {
+/** The part of a command of ioredis that the transport uses. */
+interface NativeCommand {
+  readonly name: string;
+  readonly args: readonly RedisArgument[];
   /** True when ioredis must not trace the command again. */
-  isTraced?: boolean;
+  isTraced: boolean;
+  /** Encodes the command. ioredis writes the result to the socket. */
+  toWritable(): Uint8Array | string;
 }
 
-/** The part of ioredis' `Redis` and `Cluster` that is used. */
-interface Sender {
-  sendCommand(command: Command, stream?: unknown, node?: unknown): unknown;
+type NativeCommandClass = new (
+  name: string,
+  args: RedisArgument[],
+  options: object,
+) => NativeCommand;
+
+interface NativeClient extends IoredisLike {
+  readonly options: { readonly keyPrefix?: string };
+  sendCommand(command: NativeCommand): Promise<RedisReply>;
 }
+
+/** A client that the transport made. It builds its commands itself, which is faster than `callBuffer`. */
+class OwnIoredis extends Ioredis {
+  readonly #Command: NativeCommandClass;
+  readonly #channels: readonly { readonly hasSubscribers: boolean }[];
+
+  constructor(client: NativeClient, Command: NativeCommandClass) {
+    super(client);
+    this.#Command = Command;
+    const { start, end, asyncStart, asyncEnd, error } = tracingChannel("ioredis:command");
+    this.#channels = [start, end, asyncStart, asyncEnd, error];
+  }
+
+  override call(args: readonly RedisArgument[]): Promise<RedisReply> {
+    const client = this.client as NativeClient;
+    const { keyPrefix } = client.options;
+    const name = (args[0] as string).toLowerCase();
+    const command = new this.#Command(name, args.slice(1).map(writable), { keyPrefix });
+    command.toWritable = encodeCommand;
+    // On Bun ioredis cannot see that no tracer listens, and converts every argument to a string.
+    command.isTraced = !this.#channels.some((channel) => channel.hasSubscribers);
+    const reply = client.sendCommand(command);
+    // A queued command is written later, and a tracer may listen by then.
+    command.isTraced = false;
+    return reply;
+  }
+}
+
+const NOT_ASCII = /[^\0-\x7f]/;
 
 /**
- * Skips the tracing of commands while no tracer listens. On Bun ioredis cannot see that, and converts
- * every argument to a string. Bench: "zset, 50 handlers / BullMQ, 64 KB".
+ * Encodes each run of string arguments in one step; ioredis makes four native calls for each string.
+ * Bench: "zset, 1 handler / the bare client's loop".
  */
-function untraced<Client extends Sender>(client: Client): Client {
-  if (tracingChannel("@bq/redis:unused").hasSubscribers === false) return client;
-  const { start, end, asyncStart, asyncEnd, error } = tracingChannel("ioredis:command");
-  const channels = [start, end, asyncStart, asyncEnd, error];
-  const send = client.sendCommand;
-  client.sendCommand = (command, stream, node): unknown => {
-    if (command.isTraced !== false || channels.some((channel) => channel.hasSubscribers)) {
-      return send.call(client, command, stream, node);
+function encodeCommand(this: NativeCommand): Uint8Array {
+  const { name, args } = this;
+  const parts: RedisArgument[] = [];
+  let text = `*${args.length + 1}\r\n$${name.length}\r\n${name}\r\n`;
+  let size = 0;
+  for (const given of args) {
+    const argument = typeof given === "string" && NOT_ASCII.test(given)
+      ? Buffer.from(given)
+      : given;
+    text += `$${argument.length}\r\n`;
+    if (typeof argument === "string") text += `${argument}\r\n`;
+    else {
+      parts.push(text, argument);
+      size += text.length + argument.length;
+      text = "\r\n";
     }
-    command.isTraced = true;
-    try {
-      return send.call(client, command, stream, node);
-    } finally {
-      // A queued command passes here again, and a tracer may listen by then.
-      command.isTraced = false;
-    }
-  };
-  return client;
+  }
+  parts.push(text);
+  const bytes = Buffer.allocUnsafe(size + text.length);
+  let at = 0;
+  for (const part of parts) {
+    if (typeof part === "string") bytes.write(part, at, "latin1");
+    else bytes.set(part, at);
+    at += part.length;
+  }
+  return bytes;
 }

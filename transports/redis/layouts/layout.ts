@@ -204,16 +204,16 @@ export interface WorkReply {
 
 /** Reads the reply of the work script. */
 export function readWork(reply: RedisReply): WorkReply {
-  const [results, problem, kinds, ...rest] = reply as readonly RedisReply[];
-  const settles = replyText(results);
-  const failures = settles.length - settles.replaceAll("e", "").length;
-  const bodies = rest.length - failures;
+  const parts = reply as readonly RedisReply[];
+  const settles = replyText(parts[0]);
+  let errorsAt = parts.length;
+  for (let at = 0; at < settles.length; at++) if (settles[at] === "e") errorsAt--;
   return {
     settles,
-    problem: replyText(problem),
-    kinds: replyText(kinds),
-    bodies: (failures > 0 ? rest.slice(0, bodies) : rest).map(bytesOf),
-    errors: failures > 0 ? rest.slice(bodies).map(replyText) : [],
+    problem: replyText(parts[1]),
+    kinds: replyText(parts[2]),
+    bodies: parts.slice(3, errorsAt).map(bytesOf),
+    errors: parts.slice(errorsAt).map(replyText),
   };
 }
 

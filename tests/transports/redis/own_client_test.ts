@@ -1,5 +1,5 @@
 /**
- * The transport's own client traces commands only while a tracer listens.
+ * The transport's own client encodes commands, and traces them only while a tracer listens.
  *
  * @module
  */
@@ -120,6 +120,18 @@ for (const cluster of [false, true]) {
     } finally {
       end();
     }
+  });
+
+  live("the client encodes every kind of argument", async (client) => {
+    const args = [
+      "",
+      "caf\u00e9 \u{1f600}",
+      Uint8Array.of(0xff, 13, 10),
+      new Uint8Array(0),
+      "a\r\nb",
+    ];
+    const reply = await client.call(["EVAL", "return ARGV", "1", "k", ...args], "k");
+    assert.deepEqual(reply, args.map((one) => Buffer.from(one as string)));
   });
 
   // A cluster never lets a command wait.

@@ -4,7 +4,7 @@
  *
  * Run `deno bench -A bench/redis_reserve.bench.ts`, `bun bench/redis_reserve.bench.ts` or
  * `node bench/redis_reserve.bench.ts`. `BQ_BENCH_ROUNDS` (3) says how often everything is measured,
- * `BQ_BENCH_JOBS` (20,000) how many messages there are.
+ * `BQ_BENCH_JOBS` (20,000) how many messages there are. `BQ_BENCH_ONLY` is a pattern that selects lines.
  *
  * @module
  */
@@ -22,6 +22,7 @@ import { memoryAfter } from "./redis_memory.ts";
 
 const ROUNDS = Number(process.env["BQ_BENCH_ROUNDS"] ?? 3);
 const JOBS = Number(process.env["BQ_BENCH_JOBS"] ?? 20_000);
+const ONLY = new RegExp(process.env["BQ_BENCH_ONLY"] ?? "");
 const KB2 = 1_750;
 const KB64 = 65_000;
 
@@ -41,6 +42,7 @@ async function line(
   own: () => Promise<number>,
   base: () => Promise<number | null>,
 ): Promise<void> {
+  if (!ONLY.test(`${name}, ${size}`)) return;
   const value = await ratioInTurn(ROUNDS, own, base);
   if (value === null) {
     console.log(`${name.padEnd(52)}${size.padEnd(20)}  left out: no redis-benchmark`);
@@ -91,6 +93,13 @@ await line(
   undefined,
   () => bareLoop(port, one.count),
   () => bullmq(one),
+);
+await line(
+  "zset, 1 handler / the bare client's loop",
+  "0.3 KB",
+  0.9,
+  () => zset(one),
+  () => bareLoop(port, one.count),
 );
 await race("zset, 1 handler / BullMQ", "0.3 KB", 2.0, zset, one);
 await race("legacy, 1 handler / BullMQ", "0.3 KB", 2.0, legacy, one);

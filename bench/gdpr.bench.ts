@@ -60,10 +60,9 @@ const decrypting = {
 console.log(`# ${runtime}`);
 for (const [name, { own, base }] of Object.entries({ encrypting, decrypting })) {
   const value = await ratioInTurn(ROUNDS, () => rate(own), () => rate(base));
-  const micros = 1e6 / await rate(own);
   report(
     `${name} ${FIELDS} fields at once, beside one by one`,
-    `${micros.toFixed(0)} µs`,
+    "",
     value,
     GOAL,
   );

@@ -9,7 +9,7 @@
 
 import { spawnSync } from "node:child_process";
 import process from "node:process";
-import { runtime } from "./measure.ts";
+import { report, runtime } from "./measure.ts";
 
 const ROUNDS = 15;
 const LIMIT_MS = 30;
@@ -52,8 +52,5 @@ for (let round = 0; round < ROUNDS; round++) {
 }
 const ms = median(full.map(([time]) => time)) - median(bare.map(([time]) => time));
 const mb = median(full.map(([, memory]) => memory)) - median(bare.map(([, memory]) => memory));
-const settlement = (value: number, limit: number): string =>
-  value <= limit ? `pass (${limit})` : `FALLS SHORT (${limit})`;
-console.log(`# ${runtime}`);
-console.log(`importing the core: ${ms.toFixed(1)} ms   ${settlement(ms, LIMIT_MS)}`);
-console.log(`importing the core: ${mb.toFixed(1)} MB   ${settlement(mb, LIMIT_MB)}`);
+report("time in ms", "", ms, { atMost: LIMIT_MS });
+report("resident memory in MB", "", mb, { atMost: LIMIT_MB });

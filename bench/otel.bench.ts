@@ -13,7 +13,7 @@ import { BasicTracerProvider } from "@opentelemetry/sdk-trace-base";
 import { BabelQueue, memory } from "@bq/core";
 import { otel } from "@bq/core/otel";
 import { median } from "./load.ts";
-import { runtime } from "./measure.ts";
+import { report, runtime } from "./measure.ts";
 
 const URN = "urn:babel:orders:created";
 const MESSAGES = 5_000;
@@ -55,12 +55,7 @@ async function added(): Promise<number> {
 }
 
 console.log(`# ${runtime}`);
-const idle = await added();
-console.log(
-  `otel, API and no provider:   ${idle.toFixed(2)} µs added   ${
-    idle < 2 ? "pass (2)" : "FALLS SHORT (2)"
-  }`,
-);
+report("API loaded, no provider", "", await added(), { atMost: 2 });
 trace.setGlobalTracerProvider(new BasicTracerProvider());
 metrics.setGlobalMeterProvider(new MeterProvider());
-console.log(`otel, two providers of the SDK: ${(await added()).toFixed(2)} µs added`);
+report("providers of the SDK: two spans, five metrics", "", await added(), undefined);

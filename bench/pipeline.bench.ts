@@ -94,11 +94,7 @@ let many = 0;
 for (const waiting of [1_000, 10_000, 100_000, 1_000_000]) {
   many = await worked(waiting, 1);
   few ||= many;
-  const settlement = many - own <= 25 ? "pass (25)" : "FALLS SHORT (25)";
-  console.log(
-    `worker, concurrency 1, ${String(waiting).padStart(7)} waiting: ` +
-      `${Math.round(1e6 / many)} messages/s, ${(many - own).toFixed(1)} µs added   ${settlement}`,
-  );
+  report("µs that the worker adds to a message", `${waiting} waiting`, many - own, { atMost: 25 });
 }
 report("throughput with 10^6 waiting, beside 10^3", "", few / many, 1);
 for (const concurrency of [10, 100]) {
@@ -116,7 +112,7 @@ report(
   "a held unread 64 KB delivery, its bytes beside its weight",
   "",
   bytes / (bytes + reading),
-  1 / 1.05,
+  0.95,
 );
 const small = weigh(bodies, (body) => {
   const { urn, messageId, traceId } = readEnvelope(body);

@@ -7,7 +7,7 @@
 import { BabelQueueError } from "../core/errors.ts";
 import type { JsonObject } from "../core/envelope.ts";
 import type { Plugin } from "../runtime/plugin.ts";
-import type { SchemaProvider } from "../schema/provider.ts";
+import type { SchemaProvider } from "../schema/mod.ts";
 import type { Cipher } from "./cipher.ts";
 import { type ForeignMark, foreignMarks, isRecord, type MarkedSchema } from "./marks.ts";
 import { protect, unprotect } from "./protect.ts";

@@ -21,11 +21,10 @@ import type { EventHub } from "./events.ts";
 import { type Dispatch, type ExaminationRules, examine } from "./examine.ts";
 import { FailedWrites, MAX_LOCALLY_DELAYED } from "./failed_writes.ts";
 import { type HandlerRunner, runHandler } from "./handler.ts";
-import { LeaseKeeper, type LeaseListener } from "./lease.ts";
+import { LeaseKeeper } from "./lease.ts";
 import type { ResolvedOptions } from "./options.ts";
-import { Reporter } from "./reporter.ts";
+import { type Counts, Reporter } from "./reporter.ts";
 import type { Router } from "./router.ts";
-import type { ConsumeResult } from "./run_options.ts";
 import { settleBatch, type SettleListener, type Settling } from "./settle_batch.ts";
 
 /** Shortest local delay of a message about which no decision could be made, in milliseconds. */
@@ -53,14 +52,11 @@ export interface DeliveryManagerOwner {
   wake(): void;
 }
 
-/** Counts of outcomes, while they rise. */
-export type Counts = { -readonly [Name in keyof ConsumeResult]: ConsumeResult[Name] };
-
 /**
  * Moves each delivery ready → working → (delayed locally →) settling → gone, unless it is lost on the way.
  * Its handler slot is free as soon as it is settling.
  */
-export class DeliveryManager implements LeaseListener, SettleListener {
+export class DeliveryManager implements SettleListener {
   readonly counts: Counts = {
     handled: 0,
     failed: 0,
@@ -125,7 +121,8 @@ export class DeliveryManager implements LeaseListener, SettleListener {
   /** Admits a delivery; once receiving has stopped, it is returned at once. */
   admit(delivery: Delivery, subscription: Subscription): void {
     const active = new ActiveDelivery(delivery, subscription);
-    active.lease = new LeaseKeeper(active, this.#env.clock, this.#env.deadlines, this);
+    const onLost = (error?: Error): void => this.leaseLost(active, error);
+    active.lease = new LeaseKeeper(active, this.#env.clock, this.#env.deadlines, onLost);
     this.#active.set(delivery, active);
     const lost = this.#lostEarly.get(delivery);
     if (lost) this.leaseLost(active, lost);

@@ -7,22 +7,23 @@
 import type { Clock } from "../core/clock.ts";
 import { asError } from "../core/thrown.ts";
 import { type Deadline, type Deadlines, issue } from "../transports/kit/time_outs.ts";
-import type { ActiveDelivery } from "./active_delivery.ts";
+import type { Delivery, Subscription } from "../transports/kit/transport.ts";
 
 /** Shortest wait between two tries to extend one lease, in milliseconds. */
 const MIN_WAIT_MS = 20;
 
-/** Gets the loss of a lease. */
-export interface LeaseListener {
-  leaseLost(active: ActiveDelivery, error?: Error): void;
+/** A delivery, and the subscription that can extend its lease. */
+interface Leased {
+  readonly delivery: Delivery;
+  readonly subscription: Subscription;
 }
 
 /** Extends one delivery's lease at half of what is left. A lease that cannot be extended is only watched. */
 export class LeaseKeeper {
-  readonly #active: ActiveDelivery;
+  readonly #leased: Leased;
   readonly #clock: Clock;
   readonly #deadlines: Deadlines;
-  readonly #listener: LeaseListener;
+  readonly #onLost: (error?: Error) => void;
   /** End of the lease, in milliseconds of `Clock.elapsed`. */
   #overAtMs: number;
   #next: Deadline | undefined;
@@ -31,16 +32,16 @@ export class LeaseKeeper {
   #failure: Error | undefined;
 
   constructor(
-    active: ActiveDelivery,
+    leased: Leased,
     clock: Clock,
     deadlines: Deadlines,
-    listener: LeaseListener,
+    onLost: (error?: Error) => void,
   ) {
-    this.#active = active;
+    this.#leased = leased;
     this.#clock = clock;
     this.#deadlines = deadlines;
-    this.#listener = listener;
-    this.#overAtMs = overAtMs(active.delivery.leaseUntilMs ?? Infinity, clock);
+    this.#onLost = onLost;
+    this.#overAtMs = overAtMs(leased.delivery.leaseUntilMs ?? Infinity, clock);
     this.start();
   }
 
@@ -55,7 +56,7 @@ export class LeaseKeeper {
     const turn = ++this.#turn;
     const atMs = this.#clock.elapsed();
     const left = this.#overAtMs - atMs;
-    const nextAtMs = this.#active.subscription.extend === undefined
+    const nextAtMs = this.#leased.subscription.extend === undefined
       ? this.#overAtMs
       : atMs + Math.max(left / 2, Math.min(left, MIN_WAIT_MS));
     this.#wait(nextAtMs, () => {
@@ -88,7 +89,7 @@ export class LeaseKeeper {
       if (this.over) this.#lose();
       else this.start();
     };
-    const { delivery, subscription } = this.#active;
+    const { delivery, subscription } = this.#leased;
     issue(() => subscription.extend!(delivery)).then((untilMs) => {
       if (turn !== this.#turn) return;
       if (untilMs === null) return this.#lose();
@@ -100,7 +101,7 @@ export class LeaseKeeper {
 
   #lose(): void {
     this.stop();
-    this.#listener.leaseLost(this.#active, this.#failure);
+    this.#onLost(this.#failure);
   }
 }
 

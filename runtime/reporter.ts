@@ -9,7 +9,7 @@ import { asError } from "../core/thrown.ts";
 import { describeVersion, gatedRoute } from "../core/gate.ts";
 import type { ActiveDelivery, SettleCause } from "./active_delivery.ts";
 import type { Outcome } from "./decide.ts";
-import type { Counts } from "./delivery_manager.ts";
+import type { ConsumeResult } from "./run_options.ts";
 import type { BabelQueueEvent, DropReason, EventHub, WarningCode } from "./events.ts";
 import type { RetryDelay } from "../transports/kit/policy.ts";
 import { brokerWaitMs } from "./retry.ts";
@@ -17,6 +17,9 @@ import type { Settlement } from "../transports/kit/transport.ts";
 
 /** Most URNs whose once-only warnings are remembered. */
 const MAX_MEMORY = 10_000;
+
+/** Counts of outcomes, while they rise. */
+export type Counts = { -readonly [Name in keyof ConsumeResult]: ConsumeResult[Name] };
 
 /** Turns what happens to a delivery into events and counts. */
 export class Reporter {

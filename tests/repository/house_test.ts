@@ -24,7 +24,7 @@ const CASES: readonly [rule: string, path: string, source: string][] = [
   ["layers", "runtime/a.ts", `import { memory } from "../transports/memory/mod.ts";`],
   ["layers", "runtime/a.ts", `import { App } from "../mod.ts";`],
   ["layers", "runtime/a.ts", `import { x } from "../tests/harness.ts";`],
-  ["layers", "runtime/a.ts", `import { x } from "../core/scan.ts";`],
+  ["layers", "runtime/a.ts", `import { x } from "../core/layout.ts";`],
   ["layers", "runtime/a.ts", `import { x } from "@bq/core";`],
   ["layers", "runtime/a.ts", `import { x } from "../core/scan";`],
   ["layers", "transports/redis/a.ts", `import { x } from "../transports/kafka/mod.ts";`],
@@ -41,6 +41,9 @@ const CASES: readonly [rule: string, path: string, source: string][] = [
   ["time", "runtime/a.ts", `export const f = () => performance.now();`],
   ["time", "runtime/a.ts", `export const f = () => AbortSignal.timeout(1);`],
   ["time", "transports/redis/a.ts", `export const f = () => crypto.randomUUID();`],
+  ["layers", "gdpr/a.ts", `import { x } from "../schema/provider.ts";`],
+  ["layers", "transports/memory/a.ts", `import { x } from "../../core/errors.ts";`],
+  ["files", "core/_private.ts", `export {};`],
   ["files", "core/camelCase.ts", `export {};`],
   ["files", "core/a.ts", "\n".repeat(451) + "export {};"],
   ["files", "core/a.ts", `export default 1;`],
@@ -67,7 +70,7 @@ for (const [rule, path, source] of CASES) {
 
 const FINE: readonly [path: string, source: string][] = [
   ["core/clock.ts", `export const f = () => Date.now();`],
-  ["core/a.ts", `import { f } from "./_scan.ts"; export const g = f(new Date(5));`],
+  ["core/a.ts", `import { f } from "./scan.ts"; export const g = f(new Date(5));`],
   ["runtime/a.ts", `import { x } from "../core/errors.ts"; export { x };`],
   [
     "transports/redis/a.ts",

@@ -1,5 +1,5 @@
 /**
- * Imports go down the house only, `cli → transports/* → transports/kit → core` and
+ * Imports go down the house only, `transports/* → transports/kit → core` and
  * `runtime → transports/kit → core`, and from another room only what it opens.
  *
  * @module
@@ -21,7 +21,7 @@ const BELOW: Readonly<Record<string, readonly string[]>> = {
   schema: ["core", "runtime", "transports/kit"],
   redrive: ["core", "runtime", "transports/kit"],
   testing: ["core", "runtime", "redrive", "transports/kit", "transports/memory", "mod.ts"],
-  "transports/memory": ["core", "transports/kit"],
+  "transports/memory": ["transports/kit"],
   transports: [],
 };
 

@@ -28,7 +28,6 @@ export const SHIPPED: readonly string[] = [
   "redrive",
   "process",
   "testing",
-  "cli",
   "sql",
   "transports",
   "mod.ts",
@@ -94,11 +93,10 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "permission.ts",
     "policy.ts",
     "rules.ts",
-    "settle_each.ts",
     "time_outs.ts",
     "transport.ts",
   ],
-  "transports/memory": [],
+  sql: ["executor.ts"],
 };
 
 /** Places a file by its absolute path, or by its path from the repository's root. */
@@ -120,5 +118,5 @@ export function within(room: string, rooms: readonly string[]): boolean {
 export function isOpen({ room, name, path }: Place): boolean {
   if (name === "mod.ts" || room === "mod.ts") return true;
   const inside = path.slice(room.length + 1);
-  return OPEN[room]?.includes(inside) ?? true;
+  return OPEN[room]?.includes(inside) ?? false;
 }

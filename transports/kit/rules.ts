@@ -96,9 +96,10 @@ export function refuseDelays(
   const { why = "the transport as it is set up cannot delay a message" } = delay.kind === "none"
     ? delay
     : {};
+  const hint = "hint" in delay ? `; ${delay.hint}` : "";
   const reason = longestMs === 0
     ? `${why}; the delay is ${delayMs} ms`
-    : `delay ${delayMs} ms exceeds the maximum of ${longestMs} ms`;
+    : `delay ${delayMs} ms exceeds the maximum of ${longestMs} ms${hint}`;
   throw new BabelQueueError("unsupported", `Cannot publish to '${queue}': ${reason}`);
 }
 

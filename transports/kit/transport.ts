@@ -24,7 +24,12 @@ export type PublishDelay =
     /** Why there is none, and which option changes that; a clause for messages. */
     readonly why?: string;
   }
-  | { readonly kind: "native"; readonly maxMs?: number }
+  | {
+    readonly kind: "native";
+    readonly maxMs?: number;
+    /** The alternatives for a longer delay; a clause for messages. */
+    readonly hint?: string;
+  }
   | { readonly kind: "tiers"; readonly tiersMs: readonly number[] };
 
 /** Capabilities of a transport; read by the client, the command line, the documentation and the transport suite. */

@@ -1,175 +1,133 @@
 /**
- * Looks at queues and creates them.
+ * Counts, inspects and creates queues.
  *
  * @module
  */
 
-import { BabelQueueError, type QueueSize, type TransportContext } from "@bq/core/transport";
+import { checkOptions, type QueueSize, refuseOption } from "@bq/core/transport";
 import type { BrokerConnection } from "./connection.ts";
-import { connectionError } from "./errors.ts";
+import { connectionError, isDenied } from "./errors.ts";
 import { isFifo } from "./fifo.ts";
-import type { ResolvedOptions } from "./options.ts";
+import { OPTION_CHECKS, type ResolvedOptions } from "./options.ts";
 import { sqsPolicy } from "./policy.ts";
-import type { QueueUrls } from "./queue_urls.ts";
 
-/** How queues are created. */
+/** Options of `createQueues`. */
 export interface CreateQueuesOptions {
   /**
-   * Receives after which SQS itself moves a message to the dead-letter queue: above `maxAttempts` of the
-   * workers, so that they write their records first; at most 1,000. Contract: S26.
+   * Number of receives after which SQS moves a message to the dead-letter queue, from 1 to 1,000. Keep it
+   * above `maxAttempts`, so that the worker writes its record first. Contract: S26.
    *
    * @default {10}
    */
   readonly maxReceiveCount?: number;
   /**
-   * Visibility time-out of the queues, in milliseconds.
+   * Visibility time-out of the queues, in milliseconds, from 1 second to 12 hours.
    *
    * @default {30000}
    */
   readonly visibilityTimeoutMs?: number;
 }
 
-/** What is known of a queue when a worker starts. */
-export interface KnownQueue {
-  /** Its visibility time-out, in seconds; undefined where it may not be looked at. */
-  readonly visibilityTimeout: number | undefined;
+const SIZES = ["", "Delayed", "NotVisible"].map((end) => `ApproximateNumberOfMessages${end}`);
+
+/** Returns the values of queue attributes, in the order of their names. */
+async function readAttributes(
+  connection: BrokerConnection,
+  verb: "count" | "inspect",
+  queue: string,
+  AttributeNames: readonly string[],
+): Promise<(string | undefined)[]> {
+  const input = { QueueUrl: await connection.urlOf(queue), AttributeNames };
+  const { Attributes } = await connection.call("GetQueueAttributes", input).catch((error) => {
+    throw connectionError(`${verb} '${queue}'`, error);
+  });
+  return AttributeNames.map((name) => Attributes?.[name]);
 }
 
-const SIZES = [
-  "ApproximateNumberOfMessages",
-  "ApproximateNumberOfMessagesDelayed",
-  "ApproximateNumberOfMessagesNotVisible",
-] as const;
-
-/** What admin works with. */
-export interface AdminSetup {
-  readonly connection: BrokerConnection;
-  readonly urls: QueueUrls;
-}
-
-/** Counts a queue, as well as the service knows. */
-export async function sizeOf({ connection, urls }: AdminSetup, queue: string): Promise<QueueSize> {
-  try {
-    const QueueUrl = await urls.of(queue);
-    const input = { QueueUrl, AttributeNames: SIZES };
-    const { Attributes = {} } = await connection.call("GetQueueAttributes", input);
-    const [ready, delayed, inFlight] = SIZES.map((name) => Number(Attributes[name] ?? 0));
-    return { ready: ready!, delayed: delayed!, inFlight: inFlight! };
-  } catch (error) {
-    throw connectionError(`count '${queue}'`, error);
-  }
+/** Returns the approximate size of a queue. */
+export async function sizeOf(connection: BrokerConnection, queue: string): Promise<QueueSize> {
+  const [ready = 0, delayed = 0, inFlight = 0] = await readAttributes(
+    connection,
+    "count",
+    queue,
+    SIZES,
+  );
+  return { ready: Number(ready), delayed: Number(delayed), inFlight: Number(inFlight) };
 }
 
 /**
- * Looks at a queue for a worker, and warns of a redrive policy that would move messages before the
- * worker writes their records. That it may not look is no error. Contract: S26, S28.
+ * Inspects the queue of a worker, and warns of a missing or too strict RedrivePolicy. The worker also
+ * starts without the permission to inspect. Contract: S26, S28.
  *
- * @param setup The connection.
- * @param queue The queue.
- * @param maxAttempts The most deliveries that a worker gives a message; undefined = not known.
- * @param context Whom to warn.
+ * @param maxAttempts The worker's limit; undefined skips the warning.
+ * @returns The queue's visibility time-out in seconds; undefined when it is unknown or 0.
  */
-export async function lookAt(
-  { connection, urls }: AdminSetup,
+export async function inspectQueue(
+  connection: BrokerConnection,
   queue: string,
   maxAttempts: number | undefined,
-  context: Pick<TransportContext, "emit">,
-): Promise<KnownQueue> {
-  const QueueUrl = await urls.of(queue);
-  let attributes: Readonly<Record<string, string>>;
-  try {
-    const AttributeNames = ["VisibilityTimeout", "RedrivePolicy"];
-    const answer = await connection.call("GetQueueAttributes", { QueueUrl, AttributeNames });
-    attributes = answer.Attributes ?? {};
-  } catch (error) {
-    const problem = connectionError(`look at '${queue}'`, error);
-    if (!/AccessDenied|UnauthorizedOperation/.test((error as Error)?.name)) throw problem;
-    return { visibilityTimeout: undefined };
+): Promise<number | undefined> {
+  await connection.urlOf(queue);
+  const names = ["VisibilityTimeout", "RedrivePolicy"];
+  const values = await readAttributes(connection, "inspect", queue, names).catch((error) => {
+    if (!isDenied(error.cause)) throw error;
+  });
+  if (values === undefined) return undefined;
+  const count = maxReceiveCountOf(values[1]);
+  if (maxAttempts !== undefined && (count === undefined || count <= maxAttempts)) {
+    const message = count === undefined
+      ? `'${queue}' has no RedrivePolicy: SQS redelivers a message that no worker can settle until ` +
+        "its retention ends"
+      : `the RedrivePolicy of '${queue}' moves a message after ${count} receives, and a worker needs ` +
+        `${maxAttempts} to write its record: set maxReceiveCount above ${maxAttempts}`;
+    connection.context.emit({ type: "warning", code: "redrivePolicy", message });
   }
-  const warn = (code: "redrivePolicy", message: string): void =>
-    context.emit({ type: "warning", code, message });
-  if (maxAttempts !== undefined) {
-    const count = maxReceiveCountOf(attributes["RedrivePolicy"]);
-    if (count === undefined) {
-      warn(
-        "redrivePolicy",
-        `'${queue}' has no RedrivePolicy: a message that no worker can settle comes again until its ` +
-          "retention is over",
-      );
-    } else if (count <= maxAttempts) {
-      warn(
-        "redrivePolicy",
-        `the RedrivePolicy of '${queue}' moves a message after ${count} receives, and a worker needs ` +
-          `${maxAttempts} to write its record: set maxReceiveCount above ${maxAttempts}`,
-      );
-    }
-  }
-  const seconds = Number(attributes["VisibilityTimeout"]);
-  // A queue may hide nothing at all; a worker needs a lease.
-  return { visibilityTimeout: seconds >= 1 ? seconds : undefined };
+  return Number(values[0]) || undefined;
 }
 
-/** How often a message is received before the service moves it; undefined when it never does. */
-export function maxReceiveCountOf(redrivePolicy: string | undefined): number | undefined {
-  if (redrivePolicy === undefined || redrivePolicy === "") return undefined;
+/** Reads `maxReceiveCount`, which is a number or a text, from the JSON of a RedrivePolicy. */
+export function maxReceiveCountOf(redrivePolicy: string = ""): number | undefined {
   try {
-    const count = Number(
-      (JSON.parse(redrivePolicy) as { maxReceiveCount?: unknown }).maxReceiveCount,
-    );
-    return Number.isFinite(count) ? count : undefined;
+    return Number(JSON.parse(redrivePolicy).maxReceiveCount) || undefined;
   } catch {
     return undefined;
   }
 }
 
-/**
- * Creates queues, each with its dead-letter queue and a redrive policy to it. A queue that is there with
- * the same attributes stays.
- *
- * @param setup The connection.
- * @param queues Names of the queues.
- * @param given How they are created.
- * @param options Which of them are FIFO queues.
- */
+/** Creates queues, each with a dead-letter queue and a RedrivePolicy. An equal queue may exist. */
 export async function createQueues(
-  { connection, urls }: AdminSetup,
+  connection: BrokerConnection,
   queues: readonly string[],
   given: CreateQueuesOptions,
-  options: Pick<ResolvedOptions, "fifo" | "contentBasedDeduplication">,
+  options: ResolvedOptions,
 ): Promise<void> {
-  const { maxReceiveCount = 10, visibilityTimeoutMs = 30_000 } = given;
-  if (!Number.isInteger(maxReceiveCount) || maxReceiveCount < 1 || maxReceiveCount > 1_000) {
-    throw new BabelQueueError(
-      "invalid_option",
-      `Cannot set option 'maxReceiveCount' to ${maxReceiveCount}: it must be an integer from 1 to 1000`,
-    );
-  }
-  const policy = sqsPolicy();
+  if (!Array.isArray(queues)) refuseOption("queues", queues, "an array of names");
+  const { maxReceiveCount = 10, visibilityTimeoutMs = 30_000 } = checkOptions(given, {
+    maxReceiveCount: (name, value) => {
+      if (!Number.isInteger(value) || Number(value) < 1 || Number(value) > 1_000) {
+        refuseOption(name, value, "an integer from 1 to 1000");
+      }
+    },
+    visibilityTimeoutMs: OPTION_CHECKS.visibilityTimeoutMs,
+  });
   const create = async (queue: string, more: Readonly<Record<string, string>>): Promise<void> => {
     const fifo = isFifo(queue, options);
     const Attributes = {
-      ...(fifo ? { FifoQueue: "true" } : {}),
-      ...(fifo && options.contentBasedDeduplication ? { ContentBasedDeduplication: "true" } : {}),
+      ...(fifo && { FifoQueue: "true" }),
+      ...(fifo && options.contentBasedDeduplication && { ContentBasedDeduplication: "true" }),
       ...more,
     };
-    try {
-      await connection.call("CreateQueue", { QueueName: queue, Attributes });
-    } catch (error) {
+    await connection.call("CreateQueue", { QueueName: queue, Attributes }).catch((error) => {
       throw connectionError(`create queue '${queue}'`, error);
-    }
-    urls.forget(queue);
+    });
   };
   for (const queue of queues) {
-    const dead = policy.deadLetterQueue(queue);
+    const dead = sqsPolicy().deadLetterQueue(queue);
     await create(dead, {});
-    const input = { QueueUrl: await urls.of(dead), AttributeNames: ["QueueArn"] };
-    const { Attributes = {} } = await connection.call("GetQueueAttributes", input);
+    const [deadLetterTargetArn] = await readAttributes(connection, "inspect", dead, ["QueueArn"]);
     await create(queue, {
       VisibilityTimeout: String(Math.ceil(visibilityTimeoutMs / 1_000)),
-      RedrivePolicy: JSON.stringify({
-        deadLetterTargetArn: Attributes["QueueArn"],
-        maxReceiveCount: String(maxReceiveCount),
-      }),
+      RedrivePolicy: JSON.stringify({ deadLetterTargetArn, maxReceiveCount }),
     });
   }
 }

@@ -1,98 +1,137 @@
 /**
- * Joins entries for one queue into batch calls: at most ten each, and at most so many bytes.
+ * Joins the sends, deletes or visibility changes of one queue into batch requests, and repeats the
+ * entries that fail with a transient error.
  *
  * @module
  */
 
-/** Most entries of a batch call. */
+import { backOffMs } from "@bq/core/transport";
+import type { BatchAction, BatchFields } from "./client.ts";
+import type { BrokerConnection } from "./connection.ts";
+import { errorKindOf, serviceError, statusOf, UnsentError } from "./errors.ts";
+
+/** Maximum number of entries in a batch request, and of messages in a receive. */
 export const MAX_ENTRIES = 10;
+const MAX_REQUESTS = 16;
+const MAX_BACK_OFF_MS = 2_000;
 
-/** What becomes of one entry. */
-export type EntryResult = { readonly ok: true } | { readonly ok: false; readonly error: unknown };
-
-/** How batches are made and sent. */
-export interface BatchOptions<Entry> {
-  /** Most bytes of a call. */
-  readonly maxBytes: number;
-  /** Most calls under way; 1 keeps the order. */
-  readonly maxCalls: number;
-  /** Bytes of an entry. */
-  sizeOf(entry: Entry): number;
-  /** Sends one batch and gives one result an entry, in the same order; it never rejects. */
-  send(entries: readonly Entry[]): Promise<readonly EntryResult[]>;
+/** One entry. {@linkcode Batches} keeps its state current, so the caller may stop waiting at any time. */
+export interface Entry<Action extends BatchAction> {
+  readonly fields: BatchFields[Action];
+  /** Its share of `maxBytes`. */
+  readonly bytes?: number;
+  /** Returns false when the entry must not be sent any more. */
+  wanted(): boolean;
+  /** `uncertain`: SQS may have accepted the entry. `failed`: it has not, so far. */
+  status: "confirmed" | "uncertain" | "failed";
+  /** The error of the last try. */
+  error?: unknown;
 }
 
-interface Waiting<Entry> {
-  readonly entry: Entry;
-  readonly resolve: (result: EntryResult) => void;
+/** Options of {@linkcode Batches}. */
+export interface BatchOptions<Action extends BatchAction> {
+  readonly connection: BrokerConnection;
+  readonly queue: string;
+  readonly action: Action;
+  /** Aborts the requests and ends the retries. */
+  readonly signal: AbortSignal;
+  /** True when a request without an answer may be repeated. */
+  readonly idempotent: boolean;
+  /** True to send one request at a time. */
+  readonly ordered?: boolean;
+  /** Maximum size of a request, in bytes. */
+  readonly maxBytes?: number;
 }
 
 /**
- * Collects what one tick brings. A full batch goes out at once; a smaller one too, unless another is
- * under way: then it fills up meanwhile, so that the number of calls stays small under load and nothing
- * waits without it.
+ * Collects the entries of one tick. A full batch goes out at once. A smaller one waits while another
+ * request is open and fills up meanwhile, because SQS charges for each request.
  */
-export class Batches<Entry> {
-  readonly #options: BatchOptions<Entry>;
-  readonly #underWay: Set<Promise<void>> = new Set();
-  #waiting: Waiting<Entry>[] = [];
-  #collecting = false;
+export class Batches<Action extends BatchAction> {
+  readonly #options: BatchOptions<Action>;
+  readonly #waiting: { readonly entry: Entry<Action>; readonly resolve: () => void }[] = [];
+  #requests = 0;
 
-  /** @param options How batches are made and sent. */
-  constructor(options: BatchOptions<Entry>) {
+  constructor(options: BatchOptions<Action>) {
     this.#options = options;
   }
 
-  /** Adds an entry and resolves with what became of it. */
-  add(entry: Entry): Promise<EntryResult> {
+  /** Sends an entry. Resolves when its state is final; never rejects. */
+  add(entry: Entry<Action>): Promise<void> {
     return new Promise((resolve) => {
       this.#waiting.push({ entry, resolve });
-      if (this.#collecting) return;
-      this.#collecting = true;
-      queueMicrotask(() => {
-        this.#collecting = false;
-        this.#send();
-      });
+      queueMicrotask(() => this.#flush());
     });
   }
 
-  /** Resolves when nothing waits and nothing is under way. */
-  async drained(): Promise<void> {
-    while (this.#waiting.length > 0 || this.#underWay.size > 0) {
-      if (this.#underWay.size > 0) await Promise.race(this.#underWay);
-      else await Promise.resolve();
-    }
-  }
-
-  #send(): void {
-    const { maxCalls } = this.#options;
-    while (this.#waiting.length > 0 && this.#underWay.size < maxCalls) {
-      const { count, full } = this.#next();
-      if (!full && this.#underWay.size > 0) return;
-      const batch = this.#waiting.splice(0, count);
-      const call = this.#call(batch).finally(() => {
-        this.#underWay.delete(call);
-        this.#send();
+  #flush(): void {
+    const { ordered, maxBytes = Infinity } = this.#options;
+    const waiting = this.#waiting;
+    while (waiting.length > 0 && this.#requests < (ordered ? 1 : MAX_REQUESTS)) {
+      let bytes = 0;
+      const count = waiting.slice(0, MAX_ENTRIES)
+        .filter(({ entry }, index) => (bytes += entry.bytes ?? 0) <= maxBytes || index === 0)
+        .length;
+      const full = count === MAX_ENTRIES || count < waiting.length;
+      if (!full && this.#requests > 0) return;
+      const batch = waiting.splice(0, count);
+      this.#requests++;
+      void this.#send(batch.map(({ entry }) => entry)).then(() => {
+        for (const { resolve } of batch) resolve();
+        this.#requests--;
+        this.#flush();
       });
-      this.#underWay.add(call);
     }
   }
 
-  /** How many of those that wait go into one call, and whether no more would. */
-  #next(): { count: number; full: boolean } {
-    const { maxBytes, sizeOf } = this.#options;
-    let bytes = 0;
-    for (const [count, { entry }] of this.#waiting.entries()) {
-      bytes += sizeOf(entry);
-      // One alone always goes: its caller checked its size.
-      if (count === MAX_ENTRIES || (count > 0 && bytes > maxBytes)) return { count, full: true };
+  async #send(entries: Entry<Action>[]): Promise<void> {
+    const { connection, queue, signal, idempotent } = this.#options;
+    const { context } = connection;
+    const wanted = (entry: Entry<Action>): boolean => !signal.aborted && entry.wanted();
+    const transient = ({ status, error }: Entry<Action>): boolean => {
+      const kind = status === "confirmed" ? undefined : errorKindOf(error);
+      return kind === "busy" || (kind === "lost" && (idempotent || error instanceof UnsentError));
+    };
+    for (let failures = 1;; failures++) {
+      try {
+        const url = await connection.urlOf(queue);
+        entries = entries.filter(wanted);
+        if (entries.length > 0) await this.#request(url, entries);
+      } catch (error) {
+        for (const entry of entries) entry.error = error;
+      }
+      entries = entries.filter(transient).filter(wanted);
+      if (entries.length === 0) return;
+      const waitMs = backOffMs(failures, context.random(), MAX_BACK_OFF_MS);
+      await context.clock.sleep(waitMs, signal).catch(() => {});
     }
-    const count = this.#waiting.length;
-    return { count, full: count === MAX_ENTRIES };
   }
 
-  async #call(batch: readonly Waiting<Entry>[]): Promise<void> {
-    const results = await this.#options.send(batch.map(({ entry }) => entry));
-    for (const [at, { resolve }] of batch.entries()) resolve(results[at]!);
+  async #request(QueueUrl: string, entries: readonly Entry<Action>[]): Promise<void> {
+    const { connection, action, signal } = this.#options;
+    // A refusal restores the status: it says nothing about an earlier try without an answer.
+    const before = entries.map(({ status }) => status);
+    const Entries = entries.map((entry, index) => {
+      entry.status = "uncertain";
+      return { Id: String(index), ...entry.fields };
+    });
+    const answer = await connection.call<BatchAction>(action, { QueueUrl, Entries }, signal)
+      .catch((error) => {
+        const refused = errorKindOf(error) !== "lost" && statusOf(error) < 500;
+        if (refused || error instanceof UnsentError) {
+          entries.forEach((entry, index) => entry.status = before[index]!);
+        }
+        throw error;
+      });
+    entries.forEach((entry, index) => {
+      const own = ({ Id }: { readonly Id?: string }): boolean => Id === String(index);
+      const refusal = answer.Failed?.find(own);
+      if (refusal !== undefined) {
+        const { Code = "", Message = "refused", SenderFault } = refusal;
+        entry.status = before[index]!;
+        entry.error = serviceError(Code, Message, SenderFault === false ? 500 : 400);
+      } else if (answer.Successful?.some(own)) entry.status = "confirmed";
+      else entry.error = new Error("the answer does not list the message");
+    });
   }
 }

@@ -1,41 +1,42 @@
 /**
- * What the transport needs of an SQS client, so that a ready one can be handed in, and the calls it
- * makes.
+ * The structural interface of an SQS client, the requests of the transport, and the adapter for the SDK.
  *
  * @module
  */
 
 import { importClient } from "@bq/core/transport";
+import { currentCredentials } from "./credentials.ts";
 import { FetchHandler } from "./fetch_handler.ts";
 import type { ResolvedOptions } from "./options.ts";
 
 /**
  * The surface of an `SQSClient` of `@aws-sdk/client-sqs` that the transport uses. It is structural, so
- * that any version 3 serves, and a client that was wrapped.
+ * that every version 3 and a wrapped client fit.
  */
 export interface SqsClient {
   /** Sends a command of `@aws-sdk/client-sqs`. */
   send(command: object, options?: { readonly abortSignal?: AbortSignal }): Promise<unknown>;
-  /** Ends its idle connections; called only for a client that the transport made. */
+  /** Closes idle connections. The transport destroys only its own client. */
   destroy?(): void;
 }
 
-/** A message attribute, as it is sent and as it comes. */
+/** A message attribute. */
 export interface Attribute {
   readonly DataType?: string | undefined;
   readonly StringValue?: string | undefined;
   readonly BinaryValue?: Uint8Array | undefined;
 }
 
-/** A message as it comes. */
+/** A received message. */
 export interface ReceivedMessage {
   readonly Body?: string;
-  readonly ReceiptHandle?: string;
+  readonly MessageId: string;
+  readonly ReceiptHandle: string;
   readonly Attributes?: Readonly<Record<string, string>>;
   readonly MessageAttributes?: Readonly<Record<string, Attribute>>;
 }
 
-/** A message as it is sent. */
+/** A message to send. */
 export interface OutgoingMessage {
   readonly MessageBody: string;
   readonly MessageAttributes: Readonly<Record<string, Attribute>>;
@@ -44,7 +45,7 @@ export interface OutgoingMessage {
   readonly MessageDeduplicationId?: string;
 }
 
-/** An entry of a batch call that was refused. */
+/** A refused entry of a batch request. */
 export interface FailedEntry {
   readonly Id?: string;
   readonly Code?: string;
@@ -52,19 +53,33 @@ export interface FailedEntry {
   readonly SenderFault?: boolean;
 }
 
-/** What every batch call answers. */
+/** The answer to a batch request. */
 export interface BatchAnswer {
   readonly Successful?: readonly { readonly Id?: string }[];
   readonly Failed?: readonly FailedEntry[];
 }
 
 type OfQueue<Input> = Input & { readonly QueueUrl: string };
-type Entries<Entry> = OfQueue<{ readonly Entries: readonly (Entry & { readonly Id: string })[] }>;
 
-/** The calls that are made: what goes in, and what comes out. */
-export interface Calls {
+/** The fields of one entry, for each batch request. */
+export interface BatchFields {
+  readonly SendMessageBatch: OutgoingMessage;
+  readonly DeleteMessageBatch: { readonly ReceiptHandle: string };
+  readonly ChangeMessageVisibilityBatch: {
+    readonly ReceiptHandle: string;
+    readonly VisibilityTimeout: number;
+  };
+}
+
+/** The name of a batch request. */
+export type BatchAction = keyof BatchFields;
+
+type BatchCall = [OfQueue<{ readonly Entries: readonly { readonly Id: string }[] }>, BatchAnswer];
+
+/** The input and the output of each request. */
+export interface Calls extends Record<BatchAction, BatchCall> {
   readonly ListQueues: [{ readonly MaxResults: number }, object];
-  readonly GetQueueUrl: [{ readonly QueueName: string }, { readonly QueueUrl?: string }];
+  readonly GetQueueUrl: [{ readonly QueueName: string }, { readonly QueueUrl: string }];
   readonly GetQueueAttributes: [
     OfQueue<{ readonly AttributeNames: readonly string[] }>,
     { readonly Attributes?: Readonly<Record<string, string>> },
@@ -83,42 +98,45 @@ export interface Calls {
     }>,
     { readonly Messages?: readonly ReceivedMessage[] },
   ];
-  readonly SendMessageBatch: [Entries<OutgoingMessage>, BatchAnswer];
-  readonly DeleteMessageBatch: [Entries<{ readonly ReceiptHandle: string }>, BatchAnswer];
-  readonly ChangeMessageVisibilityBatch: [
-    Entries<{ readonly ReceiptHandle: string; readonly VisibilityTimeout: number }>,
-    BatchAnswer,
-  ];
 }
 
-/** Makes a call. */
+/** Sends a request. */
 export type Call = <Name extends keyof Calls>(
   name: Name,
   input: Calls[Name][0],
   signal: AbortSignal,
 ) => Promise<Calls[Name][1]>;
 
-/** A client in use. */
+/** The adapter for a client. */
 export interface ClientInUse {
   readonly call: Call;
-  /** Ends what the transport made; a client that was handed in stays as it is. */
+  /** Destroys the client, unless it is the user's. */
   destroy(): void;
 }
 
 type Commands = Readonly<Record<string, new (input: object) => object>>;
 
-/** Takes the client that was handed in, or makes one. */
+/** Adapts the user's client, or creates one. */
 export async function useClient(options: ResolvedOptions): Promise<ClientInUse> {
   const module = await importClient("@aws-sdk/client-sqs", () => import("@aws-sdk/client-sqs"));
   const commands = module as unknown as Commands;
-  const { client: given, region, endpoint, clientOptions } = options;
+  const { client: given, region, endpoint, credentials, clientOptions } = options;
+  const destroyed = new AbortController();
   const client: SqsClient = given ?? new module.SQSClient({
     ...(region === undefined ? {} : { region }),
     ...(endpoint === undefined ? {} : { endpoint }),
-    // The transport tries again by itself, within the time of a publish or a lease.
+    ...(credentials === undefined ? {} : {
+      // Without an expiration the SDK would keep the first result and miss a rotation.
+      credentials: async () =>
+        ({
+          expiration: new Date(0),
+          ...await currentCredentials(credentials, destroyed.signal),
+        }) as never,
+    }),
+    // The transport retries, within the time-out of a publish or within a lease.
     maxAttempts: 1,
     requestHandler: new FetchHandler(),
-    // The client's own one asks for the version of the operating system, and Deno for permission to.
+    // The default reads the version of the operating system, which needs a permission on Deno.
     defaultUserAgentProvider: () => Promise.resolve([["bq-sqs"]]),
     ...clientOptions,
   });
@@ -128,6 +146,7 @@ export async function useClient(options: ResolvedOptions): Promise<ClientInUse> 
       return await client.send(command, { abortSignal: signal }) as never;
     },
     destroy: () => {
+      destroyed.abort();
       if (given === undefined) client.destroy?.();
     },
   };

@@ -1,181 +1,137 @@
 /**
- * The dial, the probe and the calls of SQS on the supervised connection. HTTP has no connection that
- * lasts: it counts as lost when a call has no answer, and as up when the service answers again.
+ * Sends requests to SQS on the supervised connection, and caches queue URLs. HTTP has no lasting
+ * connection: it counts as lost when a request gets no answer, and as up when the probe gets one.
  *
  * @module
  */
 
 import {
   asError,
-  closedError,
   ConnectionError,
   SupervisedConnection,
   type TransportContext,
+  unlessAborted,
   within,
 } from "@bq/core/transport";
 import type { Calls, ClientInUse } from "./client.ts";
-import { connectionError, troubleOf } from "./errors.ts";
+import { connectionError, errorKindOf, isDenied, UnsentError } from "./errors.ts";
 
-/** Longest wait for an answer, beyond what a long poll waits by itself, in milliseconds. */
+/** Time-out of a request, in addition to the wait of a long poll. */
 const ANSWER_TIMEOUT_MS = 15_000;
 const DIAL_TIMEOUT_MS = 10_000;
-/** Shortest and longest back-off after an answer that passes, in milliseconds. */
-const MIN_BACK_OFF_MS = 100;
-const MAX_BACK_OFF_MS = 5_000;
 
-/** What bounds a call. */
-export interface CallOptions {
-  /** Ends it. */
-  readonly signal?: AbortSignal;
-  /**
-   * What the service may wait before it answers, in milliseconds.
-   *
-   * @default {0}
-   */
-  readonly pollMs?: number;
-}
-
-/** One account in one region, as this transport uses it. */
+/** The requests of one transport. */
 export class BrokerConnection {
-  readonly #context: TransportContext;
+  readonly context: TransportContext;
   readonly #client: ClientInUse;
+  readonly #prefix: string | undefined;
   readonly #supervised: SupervisedConnection<ClientInUse>;
-  readonly #waiting: Set<() => void> = new Set();
+  readonly #urls: Map<string, Promise<string>> = new Map();
+  readonly #closing: AbortController = new AbortController();
   #lastError: Error | undefined;
-  #closed = false;
 
   /**
    * @param client The client.
-   * @param context Time, chance, and whom to tell.
-   * @param options `probe: false` opens it without a call.
+   * @param context Clock, random numbers and events.
+   * @param options The start of every queue URL; `probe: false` opens without a request.
    */
   constructor(
     client: ClientInUse,
     context: TransportContext,
-    { probe = true }: { readonly probe?: boolean } = {},
+    { prefix, probe = true }: { readonly prefix: string | undefined; readonly probe?: boolean },
   ) {
-    const { clock } = context;
+    this.context = context;
     this.#client = client;
-    this.#context = context;
+    this.#prefix = prefix;
     this.#supervised = new SupervisedConnection<ClientInUse>({
-      clock,
+      clock: context.clock,
       random: () => context.random(),
       dialTimeoutMs: DIAL_TIMEOUT_MS,
       dial: async (signal) => {
-        if (probe) await this.#probe(signal);
+        if (!probe) return client;
+        await client.call("ListQueues", { MaxResults: 1 }, signal).catch((error) => {
+          // Many roles may not list queues. The refusal proves that SQS knows the credentials.
+          if (!isDenied(error)) throw connectionError("connect to SQS", error);
+        });
         return client;
       },
-      // The client stays: what is over is only that it has answers.
+      // The next dial uses the same client.
       destroy: () => {},
       emit: (event) => {
-        if (event.code === "up") {
-          this.#lastError = undefined;
-          context.emit({ type: "connected" });
-        } else {
-          this.#lastError = event.error;
-          if (event.code === "lost") context.emit({ type: "disconnected", error: event.error });
-        }
-        const { fatal } = this.lost;
-        if (event.code === "up" || fatal) { for (const wake of this.#waiting) wake(); }
+        if (event.code === "up") return context.emit({ type: "connected" });
+        this.#lastError = event.error;
+        if (event.code === "lost") context.emit({ type: "disconnected", error: event.error });
       },
     });
   }
 
-  /** Proves that the service answers and knows the credentials. */
+  /** Aborted by `close`. */
+  get closing(): AbortSignal {
+    return this.#closing.signal;
+  }
+
+  /** Proves that SQS answers and knows the credentials. */
   async open(): Promise<void> {
     await this.#supervised.open();
   }
 
-  /** Whether a call would be made now. */
-  get up(): boolean {
-    return this.#supervised.current !== undefined;
-  }
-
-  /** Why no call is made. */
-  get lost(): ConnectionError {
-    return connectionError("reach SQS", this.#lastError ?? new Error("no connection"));
-  }
-
-  /** Resolves when there are answers again, when there never will be, or when the signal ends the wait. */
-  async ready(signal: AbortSignal): Promise<void> {
-    while (!this.up && !this.#closed && !signal.aborted && !this.lost.fatal) {
-      const { promise, resolve } = Promise.withResolvers<void>();
-      const wake = (): void => resolve();
-      this.#waiting.add(wake);
-      signal.addEventListener("abort", wake, { once: true });
-      await promise;
-      signal.removeEventListener("abort", wake);
-      this.#waiting.delete(wake);
-    }
-  }
-
   /**
-   * Makes a call.
+   * Sends one request.
    *
-   * @throws {UnsentError} when it was not made.
+   * @param signal Aborts the request.
+   * @param pollMs The wait of a long poll, in milliseconds.
+   * @throws {UnsentError} while the connection is lost or closed.
    */
   async call<Name extends keyof Calls>(
     name: Name,
     input: Calls[Name][0],
-    { signal, pollMs = 0 }: CallOptions = {},
+    signal: AbortSignal = this.closing,
+    pollMs: number = 0,
   ): Promise<Calls[Name][1]> {
-    if (this.#closed) throw closedError("reach SQS", "the transport is closed");
-    if (!this.up) {
-      const { message, fatal, cause } = this.lost;
+    if (this.closing.aborted) throw new UnsentError("the transport is closed", { fatal: true });
+    if (this.#supervised.current === undefined) {
+      const { message, fatal, cause } = connectionError("reach SQS", this.#lastError);
       throw new UnsentError(message, { fatal, cause });
     }
-    const { clock } = this.#context;
     const timeoutMs = pollMs + ANSWER_TIMEOUT_MS;
-    return await within(timeoutMs, clock, signal, async (over) => {
+    return await within(timeoutMs, this.context.clock, signal, async (over) => {
       try {
-        return await this.#client.call(name, input, over);
-      } catch (error) {
-        if (troubleOf(error) !== "lost") throw error;
-        if (signal?.aborted) throw new UnansweredError("no answer came in time", { cause: error });
-        const cause = over.aborted
-          ? new UnansweredError(`no answer within ${timeoutMs} ms`, { cause: error })
-          : asError(error);
-        this.#supervised.drop(cause);
-        throw cause;
+        // A function for credentials may ignore the signal.
+        return await unlessAborted(this.#client.call(name, input, over), over);
+      } catch (cause) {
+        if (signal.aborted || errorKindOf(cause) !== "lost") throw cause;
+        const error = over.aborted
+          ? new ConnectionError(`no answer within ${timeoutMs} ms`, { cause })
+          : asError(cause);
+        this.#supervised.drop(error);
+        throw error;
       }
     });
   }
 
   /**
-   * Waits after an answer that passes, longer after each.
+   * Returns the URL of a queue. Without a prefix it asks SQS once for each name. Contract: S5.
    *
-   * @param failures How many there were, from 1.
-   * @param signal Ends the wait.
+   * @throws {UnsentError} fatal when the queue does not exist.
    */
-  async backOff(failures: number, signal: AbortSignal): Promise<void> {
-    const { clock, random } = this.#context;
-    const most = Math.min(MAX_BACK_OFF_MS, MIN_BACK_OFF_MS * 2 ** Math.min(failures - 1, 16));
-    await clock.sleep(most / 2 + random() * most / 2, signal);
-    await this.ready(signal);
+  async urlOf(queue: string): Promise<string> {
+    if (this.#prefix !== undefined) return `${this.#prefix}/${queue}`;
+    const url = this.#urls.get(queue) ?? this.call("GetQueueUrl", { QueueName: queue }).then(
+      ({ QueueUrl }) => QueueUrl,
+      (cause) => {
+        this.#urls.delete(queue);
+        const { message, fatal } = connectionError(`find queue '${queue}'`, cause);
+        throw new UnsentError(message, { cause, fatal: fatal || errorKindOf(cause) === "refused" });
+      },
+    );
+    this.#urls.set(queue, url);
+    return await url;
   }
 
-  /** Ends it; calls under way are ended by their signals. */
+  /** Aborts the open requests and destroys the client. */
   close(): void {
-    if (this.#closed) return;
-    this.#closed = true;
+    this.#closing.abort();
     this.#supervised.close();
     this.#client.destroy();
-    for (const wake of this.#waiting) wake();
-  }
-
-  /** That it may not list queues is an answer too, and many may not. */
-  async #probe(signal: AbortSignal): Promise<void> {
-    try {
-      await this.#client.call("ListQueues", { MaxResults: 1 }, signal);
-    } catch (error) {
-      if (/AccessDenied|UnauthorizedOperation|InvalidSecurity/.test((error as Error)?.name)) return;
-      throw connectionError("connect to SQS", error);
-    }
   }
 }
-
-/** A call that was not made, since there are no answers. */
-export class UnsentError extends ConnectionError {}
-
-/** A call that was made and had no answer in time. */
-export class UnansweredError extends ConnectionError {}

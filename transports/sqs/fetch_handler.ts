@@ -1,13 +1,13 @@
 /**
  * Sends the client's requests by `fetch`, on every platform.
  *
- * The client's own handler is built on `node:http`, and there Deno sends a request again that was
- * aborted on a connection used before: an aborted long poll then goes on unseen and takes a message.
+ * The SDK's handler uses `node:http`. There, Deno repeats a request that was aborted on a reused
+ * connection, and the repeated long poll takes a message that no worker sees.
  *
  * @module
  */
 
-/** A request as the client makes it, signed. */
+/** A signed request of the SDK. */
 interface SignedRequest {
   readonly protocol: string;
   readonly hostname: string;
@@ -19,7 +19,7 @@ interface SignedRequest {
   readonly body?: string | Uint8Array<ArrayBuffer>;
 }
 
-/** An answer as the client reads it. */
+/** A response in the form of the SDK. */
 interface RawAnswer {
   readonly statusCode: number;
   readonly reason: string;
@@ -27,12 +27,12 @@ interface RawAnswer {
   readonly body: Uint8Array;
 }
 
-/** `fetch` says them itself, the same as they were signed. */
+/** `fetch` sets these headers itself, to the signed values. */
 const OF_FETCH: ReadonlySet<string> = new Set(["host", "content-length"]);
 
 /** The request handler of a client that the transport makes. */
 export class FetchHandler {
-  /** Which HTTP it speaks, for the client. */
+  /** The HTTP version, for the SDK. */
   readonly metadata: { readonly handlerProtocol: string } = { handlerProtocol: "http/1.1" };
 
   /** Sends one request and reads the whole answer. */
@@ -65,13 +65,13 @@ export class FetchHandler {
     };
   }
 
-  /** Nothing to end: the platform keeps the connections. */
+  /** Does nothing: the platform owns the connections. */
   destroy(): void {}
 
-  /** The client's settings of a handler do not concern it. */
+  /** Ignores the SDK's settings. */
   updateHttpClientConfig(): void {}
 
-  /** It has no settings. */
+  /** Returns no settings. */
   httpHandlerConfigs(): object {
     return {};
   }

@@ -1,44 +1,39 @@
 /**
- * Groups and deduplication ids of FIFO queues. Within five minutes the service swallows a message whose
- * deduplication id it has seen, so every write of a message but its first has an id of its own.
+ * Groups and deduplication ids of FIFO queues. Within five minutes SQS drops a message with a known
+ * deduplication id, so each later write of a message gets another id.
  *
  * @module
  */
 
-import { BabelQueueError, type Outgoing, type Projection } from "@bq/core/transport";
-import type { ReceivedMessage } from "./client.ts";
+import { BabelQueueError, type Projection } from "@bq/core/transport";
+import type { SqsOutgoing } from "./message.ts";
 import { isFifoId, type ResolvedOptions } from "./options.ts";
 
 /** Ending of the name of every FIFO queue. */
 const ENDING = ".fifo";
 
-/** Whether a queue is a FIFO queue. */
+/** Returns true for a FIFO queue. */
 export function isFifo(queue: string, options: Pick<ResolvedOptions, "fifo">): boolean {
   return options.fifo || queue.endsWith(ENDING);
 }
 
-/** What a message of a FIFO queue carries beside its body. */
+/** The fields that a FIFO queue needs. */
 export interface FifoIds {
   readonly MessageGroupId: string;
   readonly MessageDeduplicationId?: string;
 }
 
-/** What the ids of a message are made of. */
-export interface FifoSubject {
-  /** Where it goes. */
+/** A message for a FIFO queue. */
+export interface FifoSubject extends SqsOutgoing {
+  /** The target queue. */
   readonly queue: string;
-  readonly outgoing: Outgoing;
   readonly projection: Projection | null;
-  /** What it continues, as it came. */
-  readonly native: ReceivedMessage | undefined;
-  /** Whether it is a dead-letter record, and of what queue. */
-  readonly recordOf?: string;
-  /** An id that no other write has. */
+  /** Returns a random id. */
   unique(): string;
 }
 
 /**
- * Gives group and deduplication id. A key is the group; a record's is `meta.queue`, else the queue that
+ * Returns the group and the deduplication id. The key is the group. A record has `meta.queue`, else the queue that
  * its message came from. Contract: S3, S25.
  *
  * @param subject The message.
@@ -50,7 +45,7 @@ export function fifoIds(
   options: Pick<ResolvedOptions, "groupId" | "contentBasedDeduplication">,
 ): FifoIds {
   const MessageGroupId = groupOf(subject, options.groupId);
-  // A queue that compares contents would swallow what is written a second time all the same.
+  // Content-based deduplication would drop a later write with the same body.
   const first = subject.outgoing.from === undefined && subject.recordOf === undefined;
   if (options.contentBasedDeduplication && first) return { MessageGroupId };
   return { MessageGroupId, MessageDeduplicationId: deduplicationId(subject, first) };
@@ -78,20 +73,22 @@ function groupOfKey(queue: string, key: string | Uint8Array): string {
 }
 
 function deduplicationId(subject: FifoSubject, first: boolean): string {
-  const { outgoing: { body, from, verbatim }, projection, recordOf, unique } = subject;
+  const { outgoing: { body, from, verbatim, canonical }, projection, recordOf, unique } = subject;
   const id = projection?.messageId ?? "";
-  if (first) return isFifoId(id) ? id : unique();
-  // The record says when it was written; a redrive, made of it, takes the same form. Contract: S25.
-  const failedAt = verbatim ? undefined : failedAtOf(recordOf === undefined ? from?.body : body);
+  // A redrive takes the time from its record. A first write can be the record of a pushed message.
+  const record = first || recordOf !== undefined ? body : from?.body;
+  const failedAt = verbatim || canonical ? undefined : failedAtOf(record);
+  if (first && failedAt === undefined) return isFifoId(id) ? id : unique();
   const made = `${id}:${failedAt}`;
   return id === "" || failedAt === undefined || !isFifoId(made) ? unique() : made;
 }
 
-/** When the message of a dead-letter record failed; a record of poison has no id that counts. */
+/** Returns `failed_at` of a dead-letter record; undefined for poison, whose id is not reliable. */
 function failedAtOf(body: Uint8Array | undefined): number | undefined {
-  if (body === undefined) return undefined;
+  const text = new TextDecoder().decode(body);
+  if (!text.includes('"dead_letter"')) return undefined;
   try {
-    const { dead_letter: record } = JSON.parse(new TextDecoder().decode(body)) as {
+    const { dead_letter: record } = JSON.parse(text) as {
       readonly dead_letter?: { readonly failed_at?: unknown; readonly reason?: unknown };
     };
     const failedAt = record?.failed_at;

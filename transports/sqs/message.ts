@@ -1,5 +1,5 @@
 /**
- * Between the contract's messages and those of SQS: pure functions.
+ * Converts between the contract's messages and SQS messages, with pure functions.
  *
  * @module
  */
@@ -17,11 +17,20 @@ import {
 } from "@bq/core/transport";
 import type { Attribute, ReceivedMessage } from "./client.ts";
 
-/** Most attributes of a message. Contract: S9. */
+/** A message to publish, with the facts that only this transport knows. */
+export interface SqsOutgoing {
+  readonly outgoing: Outgoing;
+  /** The native message of `outgoing.from`. */
+  readonly native?: ReceivedMessage | undefined;
+  /** For a dead-letter record, the queue on which the message failed. */
+  readonly recordOf?: string;
+}
+
+/** Maximum number of attributes. Contract: S9. */
 const MAX_ATTRIBUTES = 10;
 const SCHEMA_VERSION = "bq-schema-version";
 
-/** Attributes that are the contract's own: never foreign headers. Contract: S1, S2. */
+/** The contract's attributes. They are never foreign headers. Contract: S1, S2. */
 const CONTRACT: ReadonlySet<string> = new Set([
   "bq-job",
   "bq-trace-id",
@@ -32,54 +41,49 @@ const CONTRACT: ReadonlySet<string> = new Set([
   "bq-attempts",
 ]);
 
-/** A name that the service takes. */
-const NAME = /^(?!AWS\.|Amazon\.)[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$/i;
+/** A valid attribute name. */
+const NAME = /^(?!__proto__$|AWS\.|Amazon\.)[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$/i;
 const MAX_NAME = 256;
 
-/** Characters that XML 1.0 has no place for, as the service has none. */
+/** Characters that XML 1.0 and SQS forbid. */
 // deno-lint-ignore no-control-regex
 const ILLEGAL = /[\u0000-\u0008\u000b\u000c\u000e-\u001f\ufffe\uffff]|\p{Surrogate}/u;
 
 const utf8 = new TextEncoder();
-const lossy = new TextDecoder("utf-8", { ignoreBOM: true });
 const strict = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true });
 
 /**
- * The body as the service takes it: text of XML characters.
+ * Decodes a body into text that SQS accepts.
  *
- * @param queue Where it goes, for the message.
+ * @param queue The target queue, for the error.
  * @param body The body.
- * @throws {BabelQueueError} `publish_failed`, naming the first character or saying that it is no text.
+ * @throws {BabelQueueError} `publish_failed`, for an empty body, invalid UTF-8 or a forbidden character.
  */
 export function textOf(queue: string, body: Uint8Array): string {
   const refuse = (why: string): never => {
     throw new BabelQueueError("publish_failed", `Cannot publish to '${queue}': ${why}`);
   };
-  if (body.length === 0) refuse("the body is empty, and SQS takes none without a character");
-  let text = lossy.decode(body);
-  // Only then it may stand for bytes that are no UTF-8; the strict decoder is the slower one.
-  if (text.includes("\ufffd")) {
-    try {
-      text = strict.decode(body);
-    } catch {
-      refuse("the body is not UTF-8, and SQS takes only text");
-    }
+  if (body.length === 0) refuse("the body is empty");
+  let text = "";
+  try {
+    text = strict.decode(body);
+  } catch {
+    refuse("the body is not UTF-8, and SQS takes only text");
   }
   const illegal = ILLEGAL.exec(text);
   if (illegal !== null) {
     const code = illegal[0].codePointAt(0)!.toString(16).toUpperCase().padStart(4, "0");
     refuse(
-      `character ${illegal.index} of the body is U+${code}, which SQS refuses; ` +
-        "in JSON a string can hold it as an escape",
+      `character ${illegal.index} of the body is U+${code}, which SQS refuses; escape or remove it`,
     );
   }
   return text;
 }
 
-/** The attributes of a message, and which headers found no place. */
+/** The attributes of a message, and the dropped headers. */
 export interface MadeAttributes {
   readonly attributes: Readonly<Record<string, Attribute>>;
-  /** Names of headers that the service has no place for. */
+  /** The names of the headers that do not fit. */
   readonly left: readonly string[];
 }
 
@@ -88,8 +92,8 @@ export interface MadeAttributes {
  * verbatim message keeps its own as they came. Contract: S1, S9, G25.
  *
  * @param outgoing The message.
- * @param projection What its body says.
- * @param native What it continues, as it came.
+ * @param projection The fields of its body.
+ * @param native The native message of `outgoing.from`.
  */
 export function attributesOf(
   outgoing: Outgoing,
@@ -110,11 +114,11 @@ export function attributesOf(
   for (const name of Object.keys(headers)) {
     const value = headers[name]!;
     if (CONTRACT.has(name)) continue;
-    // What came as a number goes on as one.
+    // An unchanged attribute keeps its type.
     const own = Object.hasOwn(came, name) ? came[name]! : undefined;
     foreign.set(name, own?.StringValue === value ? own : string(value));
   }
-  // Bytes are no header; they travel on beside them.
+  // Binary attributes are no headers, but a copy keeps them.
   for (const [name, attribute] of Object.entries(came)) {
     if (!CONTRACT.has(name) && attribute.BinaryValue !== undefined) foreign.set(name, attribute);
   }
@@ -159,7 +163,7 @@ const string = (value: string): Attribute => ({ DataType: "String", StringValue:
 const number = (value: number): Attribute => ({ DataType: "Number", StringValue: String(value) });
 
 /**
- * The size of a message as the service counts it: body, and name, type and value of every attribute.
+ * Returns the size of a message as SQS counts it: body, and name, type and value of every attribute.
  *
  * @param body The body.
  * @param attributes The attributes.
@@ -181,11 +185,11 @@ function utf8Length(text: string): number {
 }
 
 /**
- * Reads a message that came. Contract: S11, S27.
+ * Converts a received message. Contract: S11, S27.
  *
  * @param queue The queue it came from.
  * @param message The message.
- * @param leaseUntilMs When it becomes visible again, in Unix milliseconds.
+ * @param leaseUntilMs The end of its visibility time-out, in Unix milliseconds.
  */
 export function toDelivery(
   queue: string,

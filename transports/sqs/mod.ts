@@ -23,3 +23,4 @@ export type { SqsClientOptions, SqsOptions } from "./options.ts";
 export type { SqsClient } from "./client.ts";
 export type { CreateQueuesOptions } from "./admin.ts";
 export { sqsPolicy } from "./policy.ts";
+export type { AwsCredentials, AwsCredentialsOption } from "./credentials.ts";

@@ -1,12 +1,11 @@
 /**
- * Options of the SQS transport, and what of them a URL says.
+ * Options of the SQS transport, and its URL.
  *
  * @module
  */
 
 import {
   BabelQueueError,
-  type BrokerUrl,
   checkOptions,
   flag,
   integer,
@@ -16,10 +15,12 @@ import {
   text,
 } from "@bq/core/transport";
 import type { SqsClient } from "./client.ts";
+import { type AwsCredentialsOption, checkAwsCredentials } from "./credentials.ts";
+import { MAX_VISIBILITY_MS } from "./policy.ts";
 
-/** Options of `SQSClient`, handed on as they are; for instance `credentials`, `profile`, `requestHandler`. */
+/** Options of `SQSClient`, passed on unchanged; for instance `profile` or `requestHandler`. */
 export interface SqsClientOptions {
-  /** One of them. */
+  /** An option of the SDK. */
   readonly [option: string]: unknown;
 }
 
@@ -27,7 +28,7 @@ export interface SqsClientOptions {
 export interface SqsOptions {
   /**
    * Region and options: `sqs://region?endpoint=&prefix=&fifo=1&group_id=&content_dedup=1&wait_time=&visibility_timeout=`,
-   * the last two in seconds. Options beside it come first. Without a region the AWS SDK looks for one, as
+   * the last two in seconds. An explicit option overrides the URL. Without a region the AWS SDK looks for one, as
    * it does for credentials. Contract: S30.
    *
    * @default {"sqs://"}
@@ -47,13 +48,19 @@ export interface SqsOptions {
    */
   readonly clientOptions?: SqsClientOptions;
   /**
-   * Where the service is, for LocalStack, ElasticMQ or a VPC endpoint.
+   * The access key, or a function that returns the current one.
+   *
+   * @default {the credential chain of the AWS SDK}
+   */
+  readonly credentials?: AwsCredentialsOption;
+  /**
+   * The address of the service, for LocalStack, ElasticMQ or a VPC endpoint.
    *
    * @default {the endpoint of the region}
    */
   readonly endpoint?: string;
   /**
-   * What stands before the name in every queue URL, for instance
+   * The start of every queue URL, for instance
    * `https://sqs.eu-central-1.amazonaws.com/123456789012`. Without it each name is looked up once, which
    * needs the permission `sqs:GetQueueUrl`. Contract: S5.
    *
@@ -73,27 +80,27 @@ export interface SqsOptions {
    */
   readonly groupId?: string;
   /**
-   * Leaves deduplication to the queue, which has content-based deduplication on: messages go without a
+   * For FIFO queues with content-based deduplication: a new message gets no
    * deduplication id. Contract: S3.
    *
    * @default {false}
    */
   readonly contentBasedDeduplication?: boolean;
   /**
-   * Longest wait of one receive, in milliseconds, cut to whole seconds; at most 20,000. Contract: S10.
+   * Maximum wait of one receive, in milliseconds, cut to whole seconds; at most 20,000. Contract: S10.
    *
    * @default {20000}
    */
   readonly waitTimeMs?: number;
   /**
-   * How long a message that was received is hidden from other workers, in milliseconds, rounded up to
+   * Time that a received message is hidden from other workers, in milliseconds, rounded up to
    * whole seconds, from 1 second to 12 hours. A worker extends it while its handler runs.
    *
-   * @default {what the queue says, else 30000}
+   * @default {the queue's, else 30000}
    */
   readonly visibilityTimeoutMs?: number;
   /**
-   * Most bytes of a message with its attributes, and of all messages of one call. 262,144 for brokers
+   * Maximum bytes of a message with its attributes, and of one batch. 262,144 for brokers
    * and queues with the limit of before August 2025.
    *
    * @default {1048576}
@@ -105,6 +112,7 @@ export interface SqsOptions {
 export interface ResolvedOptions {
   readonly client: SqsClient | undefined;
   readonly clientOptions: SqsClientOptions;
+  readonly credentials: AwsCredentialsOption | undefined;
   readonly region: string | undefined;
   readonly endpoint: string | undefined;
   /** Without a slash at its end. */
@@ -120,16 +128,11 @@ export interface ResolvedOptions {
 }
 
 const MAX_WAIT_MS = 20_000;
-/** 12 hours. */
-const MAX_VISIBILITY_MS = 43_200_000;
 const DEFAULT_MAX_BYTES = 1_048_576;
 
-/** What a group id may be made of. */
-const GROUP_ID = /^[A-Za-z0-9!"#$%&'()*+,\-./:;<=>?@[\\\]^_`{|}~]{1,128}$/;
-
-/** Whether the service takes it as a group id or a deduplication id. */
+/** Returns true for a valid group id or deduplication id. */
 export function isFifoId(id: string): boolean {
-  return GROUP_ID.test(id);
+  return /^[!-~]{1,128}$/.test(id);
 }
 
 const between = (min: number, max: number): OptionCheck => (name, value) => {
@@ -147,10 +150,8 @@ const httpUrl: OptionCheck = (name, value) => {
 
 /** The check of each option. */
 export const OPTION_CHECKS: { readonly [K in keyof Required<SqsOptions>]: OptionCheck } = {
-  url: (name, value) => {
-    text(name, value);
-    readUrl(value as string, name);
-  },
+  url: text,
+  credentials: checkAwsCredentials,
   client: (name, value) => {
     if (typeof (value as Partial<SqsClient> | null)?.send !== "function") {
       refuseOption(name, value, "an SQSClient of @aws-sdk/client-sqs");
@@ -174,34 +175,41 @@ export const OPTION_CHECKS: { readonly [K in keyof Required<SqsOptions>]: Option
   maxMessageBytes: integer(1_024),
 };
 
-/** Names of a URL's query. */
-const QUERY: ReadonlySet<string> = new Set([
-  "endpoint",
-  "prefix",
-  "fifo",
-  "group_id",
-  "content_dedup",
-  "wait_time",
-  "visibility_timeout",
-]);
+type QueryOption = readonly [option: keyof SqsOptions, read: (value: string) => unknown];
+
+const seconds = (value: string): number => Number(value) * 1_000;
+/** Any other text stays text, which the check of the option refuses. */
+const truth = (value: string): boolean | string =>
+  /^(1|true|yes|on)$/i.test(value) || (/^(0|false|no|off)$/i.test(value) ? false : value);
+
+/** The option for each name in the query of a URL. */
+const QUERY: Readonly<Record<string, QueryOption>> = {
+  endpoint: ["endpoint", String],
+  prefix: ["prefix", String],
+  fifo: ["fifo", truth],
+  group_id: ["groupId", String],
+  content_dedup: ["contentBasedDeduplication", truth],
+  wait_time: ["waitTimeMs", seconds],
+  visibility_timeout: ["visibilityTimeoutMs", seconds],
+};
 
 /**
- * Checks the options, adds what the URL says, and fills in the defaults.
+ * Checks the options, adds those of the URL, and fills in the defaults.
  *
- * @param given What was given.
+ * @param given The user's options.
  * @returns Every option, set.
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
  */
 export function resolveOptions(given: SqsOptions): ResolvedOptions {
   const options = checkOptions(given, OPTION_CHECKS);
-  const { region, said } = saidBy(readUrl(options.url ?? "sqs://", "url"));
-  checkOptions(said, OPTION_CHECKS, "url.");
-  const all: SqsOptions = { ...said, ...options };
+  const { region, inUrl } = readUrl(options.url ?? "sqs://");
+  const all: SqsOptions = { ...checkOptions(inUrl, OPTION_CHECKS, "url."), ...options };
   if (all.client !== undefined) refuseBeside(region, all);
   const { visibilityTimeoutMs } = all;
   return {
     client: all.client,
     clientOptions: all.clientOptions ?? {},
+    credentials: all.credentials,
     region,
     endpoint: all.endpoint,
     prefix: all.prefix?.replace(/\/+$/, ""),
@@ -216,57 +224,33 @@ export function resolveOptions(given: SqsOptions): ResolvedOptions {
   };
 }
 
-function readUrl(url: string, option: string): BrokerUrl {
-  const parts = readBrokerUrl(url, { option, form: "sqs://region?options", schemes: ["sqs"] });
-  const { username, hosts: [{ port }], path = "", query } = parts;
+function readUrl(url: string): { region: string | undefined; inUrl: SqsOptions } {
+  const form = { option: "url", form: "sqs://region?options", schemes: ["sqs"] };
+  const { username, hosts: [{ host, port }], path = "", query } = readBrokerUrl(url, form);
   const refuse = (why: string): never => {
-    throw new BabelQueueError("invalid_option", `Cannot use option '${option}': ${why}`);
+    throw new BabelQueueError("invalid_option", `Cannot use option 'url': ${why}`);
   };
-  if (username !== undefined) {
-    refuse("credentials come from the environment of the AWS SDK, or of 'clientOptions'");
-  }
-  if (port !== undefined) refuse("a region has no port; give the address as its 'endpoint'");
+  if (username !== undefined) refuse("give the access key as 'credentials'");
+  if (port !== undefined) refuse("a region has no port; give the address as 'endpoint'");
   if (path !== "") refuse("it must end with the region; the queue is an option of BabelQueue");
-  const unknown = [...query.keys()].find((name) => !QUERY.has(name));
-  if (unknown !== undefined) {
-    refuse(`it has no option '${unknown}'; there are ${[...QUERY].join(", ")}`);
+  const inUrl: Record<string, unknown> = {};
+  for (const [name, value] of query) {
+    if (!Object.hasOwn(QUERY, name)) {
+      refuse(`it has no option '${name}'; the options here are ${Object.keys(QUERY).join(", ")}`);
+    }
+    const [option, read] = QUERY[name]!;
+    if (value !== "") inUrl[option] = read(value);
   }
-  return parts;
+  return { region: host || undefined, inUrl };
 }
 
-function saidBy({ hosts: [{ host }], query }: BrokerUrl): {
-  region: string | undefined;
-  said: SqsOptions;
-} {
-  const said: Record<string, unknown> = {};
-  const take = (name: string, option: keyof SqsOptions, read: (value: string) => unknown): void => {
-    const value = query.get(name);
-    if (value !== undefined && value !== "") said[option] = read(value);
-  };
-  const asIs = (value: string): string => value;
-  take("endpoint", "endpoint", asIs);
-  take("prefix", "prefix", asIs);
-  take("fifo", "fifo", truth("fifo"));
-  take("group_id", "groupId", asIs);
-  take("content_dedup", "contentBasedDeduplication", truth("content_dedup"));
-  take("wait_time", "waitTimeMs", (value) => Number(value) * 1_000);
-  take("visibility_timeout", "visibilityTimeoutMs", (value) => Number(value) * 1_000);
-  return { region: host === "" ? undefined : host, said: said as SqsOptions };
-}
-
-function truth(name: string): (value: string) => boolean {
-  return (value) => {
-    if (/^(1|true|yes|on)$/i.test(value)) return true;
-    if (/^(0|false|no|off)$/i.test(value)) return false;
-    return refuseOption(`url ${name}`, value, "one of 1, true, yes, on, 0, false, no, off");
-  };
-}
-
-/** What says how to connect says nothing to a client that is there. */
+/** Refuses connection options beside a ready client, which would ignore them. */
 function refuseBeside(region: string | undefined, options: SqsOptions): void {
   const beside = region !== undefined
     ? "url"
-    : (["endpoint", "clientOptions"] as const).find((name) => options[name] !== undefined);
+    : (["endpoint", "credentials", "clientOptions"] as const).find((name) =>
+      options[name] !== undefined
+    );
   if (beside === undefined) return;
   throw new BabelQueueError(
     "invalid_option",

@@ -1,16 +1,16 @@
 /**
- * What Amazon SQS can do, and how it settles.
+ * The capabilities and the settlement policy of Amazon SQS.
  *
  * @module
  */
 
-import type { Capabilities, SettlementPolicy } from "@bq/core/transport";
+import type { Capabilities, PublishDelay, SettlementPolicy } from "@bq/core/transport";
 
 /** 12 hours, the longest visibility time-out. Contract: S21. */
-const MAX_VISIBILITY_MS = 43_200_000;
+export const MAX_VISIBILITY_MS = 43_200_000;
 
 /** 15 minutes. Contract: S4. */
-export const MAX_DELAY_MS: number = 900_000;
+const MAX_DELAY_MS = 900_000;
 
 /** Ending that the name of every FIFO queue must have. */
 const FIFO = ".fifo";
@@ -21,8 +21,8 @@ function sqsDeadLetterQueue(queue: string, suffix: string = "-dlq"): string {
 }
 
 /**
- * The rules of SQS: a retry changes the visibility and sends nothing; what may not be written to a
- * dead-letter queue is left to the queue's own redrive policy, untouched.
+ * Returns the policy of SQS. A retry changes the visibility and sends nothing. Without dead-lettering,
+ * the worker leaves poison to the RedrivePolicy of the queue.
  * Contract: the table of bindings section 5, S20–S28.
  *
  * @returns The frozen policy.
@@ -40,13 +40,15 @@ export function sqsPolicy(): SettlementPolicy {
     exhaustedOff: "drop",
     writeFailed: Object.freeze({ kind: "leave", localDelayMs: 0 }),
     shutdown: "return",
-    brokerCount: "beside",
+    // A return and a release raise the receive count too, so the count does not prove that a handler ran.
+    // The RedrivePolicy moves a message that kills its workers.
+    brokerCount: "none",
     missingAttempts: "dispatch",
   });
 }
 
 /**
- * What SQS can do.
+ * Returns the capabilities of SQS.
  *
  * @param options `fifo`: every queue is a FIFO queue.
  * @returns The frozen capabilities.
@@ -54,11 +56,7 @@ export function sqsPolicy(): SettlementPolicy {
 export function sqsCapabilities({ fifo }: { readonly fifo: boolean }): Capabilities {
   return Object.freeze({
     headers: true,
-    publishDelay: Object.freeze(
-      fifo
-        ? { kind: "none", why: "a FIFO queue cannot delay a single message" }
-        : { kind: "native", maxMs: MAX_DELAY_MS },
-    ),
+    publishDelay: Object.freeze(publishDelayOf(fifo)),
     order: fifo ? "key" : "none",
     keys: true,
     nativeCount: true,
@@ -67,4 +65,12 @@ export function sqsCapabilities({ fifo }: { readonly fifo: boolean }): Capabilit
     peek: false,
     size: true,
   });
+}
+
+/** Returns the delay that a queue can apply, and the alternatives beyond it. Contract: S4. */
+export function publishDelayOf(fifo: boolean): PublishDelay {
+  const why = "a FIFO queue cannot delay a single message; set DelaySeconds of the queue";
+  const hint =
+    "use EventBridge Scheduler, or throw a RetryAfterError of up to 12 hours in the handler";
+  return fifo ? { kind: "none", why } : { kind: "native", maxMs: MAX_DELAY_MS, hint };
 }

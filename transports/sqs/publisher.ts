@@ -1,225 +1,133 @@
 /**
- * Publishes to one queue in batches, and says what became of each message.
+ * Publishes in batches, and gives each message its outcome.
  *
  * @module
  */
 
 import {
   asError,
+  assertQueueName,
   BabelQueueError,
-  type Clock,
   ConnectionError,
   failedOutcome,
-  type Outgoing,
   projectionOf,
   type PublishOutcome,
+  refuseDelays,
   uncertainOutcome,
   unlessAborted,
 } from "@bq/core/transport";
-import { sendBatch } from "./batch_call.ts";
-import { Batches, type EntryResult } from "./batches.ts";
-import type { BatchAnswer, OutgoingMessage, ReceivedMessage } from "./client.ts";
-import { type BrokerConnection, UnsentError } from "./connection.ts";
-import { connectionError, troubleOf, whyOf } from "./errors.ts";
+import { Batches, type Entry } from "./batches.ts";
+import type { BrokerConnection } from "./connection.ts";
+import { connectionError, errorKindOf, reasonOf } from "./errors.ts";
 import { fifoIds, isFifo } from "./fifo.ts";
-import { attributesOf, sizeOfMessage, textOf } from "./message.ts";
+import { attributesOf, sizeOfMessage, type SqsOutgoing, textOf } from "./message.ts";
 import type { ResolvedOptions } from "./options.ts";
-import { MAX_DELAY_MS } from "./policy.ts";
-import type { QueueUrls } from "./queue_urls.ts";
+import { publishDelayOf } from "./policy.ts";
 
-/** Most calls under way for one standard queue; a FIFO queue has one, which keeps the order. */
-const MAX_CALLS = 16;
+type Send = Entry<"SendMessageBatch">;
 
-/** Options that publishing follows. */
-export type PublishingOptions = Pick<
-  ResolvedOptions,
-  "fifo" | "groupId" | "contentBasedDeduplication" | "maxMessageBytes"
->;
+/** Publishes to the queues of one transport. */
+export class Publisher {
+  readonly #options: ResolvedOptions;
+  readonly #connection: BrokerConnection;
+  readonly #batches: Map<string, Batches<"SendMessageBatch">> = new Map();
+  #warnedOfHeaders = false;
 
-/** What the publishes of one queue need. */
-export interface PublishingSetup {
-  readonly queue: string;
-  readonly options: PublishingOptions;
-  readonly connection: BrokerConnection;
-  readonly urls: QueueUrls;
-  readonly clock: Clock;
-  /** Aborted when the transport closes. */
-  readonly closing: AbortSignal;
-  /** An id that no other write has. */
-  unique(): string;
-  /** Called with the names of headers that found no place. */
-  headersLeft(queue: string, names: readonly string[]): void;
-}
-
-/** A message and what it continues, as it came. */
-export interface Continuing {
-  readonly outgoing: Outgoing;
-  readonly native?: ReceivedMessage | undefined;
-  /** The queue of the message that this is the dead-letter record of. */
-  readonly recordOf?: string;
-}
-
-interface Entry {
-  readonly message: OutgoingMessage;
-  readonly bytes: number;
-  readonly signal: AbortSignal;
-  /** Whether a call holds or active it. */
-  sent: boolean;
-}
-
-/**
- * Refuses messages with a delay that the service cannot make: never cut short. Contract: S4.
- *
- * @param queue Where they go.
- * @param messages The messages.
- * @param fifo Whether it is a FIFO queue.
- * @throws {BabelQueueError} `unsupported`, naming the first such delay and what helps.
- */
-export function refuseDelay(
-  queue: string,
-  messages: readonly Pick<Outgoing, "delayMs">[],
-  fifo: boolean,
-): void {
-  const limitMs = fifo ? 0 : MAX_DELAY_MS;
-  const delayMs = messages.find(({ delayMs = 0 }) => delayMs > limitMs)?.delayMs;
-  if (delayMs === undefined) return;
-  const why = fifo
-    ? `a FIFO queue cannot delay a single message, and the delay is ${delayMs} ms; set DelaySeconds of ` +
-      "the whole queue, or publish to a standard queue"
-    : `delay ${delayMs} ms exceeds the SQS maximum of ${limitMs} ms; publish it later, from a row of the ` +
-      "outbox or by EventBridge Scheduler, or let the handler ask for a retry after up to 12 hours";
-  throw new BabelQueueError("unsupported", `Cannot publish to '${queue}': ${why}`);
-}
-
-/** Publishes to one queue. */
-export class Publishing {
-  readonly #setup: PublishingSetup;
-  readonly #fifo: boolean;
-  readonly #batches: Batches<Entry>;
-
-  /** @param setup What it works with. */
-  constructor(setup: PublishingSetup) {
-    this.#setup = setup;
-    this.#fifo = isFifo(setup.queue, setup.options);
-    this.#batches = new Batches({
-      maxBytes: setup.options.maxMessageBytes,
-      maxCalls: this.#fifo ? 1 : MAX_CALLS,
-      sizeOf: ({ bytes }) => bytes,
-      send: (entries) => this.#send(entries),
-    });
+  constructor(options: ResolvedOptions, connection: BrokerConnection) {
+    this.#options = options;
+    this.#connection = connection;
   }
 
-  /** Publishes; one outcome a message, in the same order. It never rejects. */
+  /**
+   * Publishes to a queue. Contract: S4.
+   *
+   * @returns One outcome for each message, in the same order.
+   * @throws {BabelQueueError} `unsupported` for a delay that SQS cannot apply; nothing is sent.
+   */
   async publish(
-    messages: readonly Continuing[],
-    signal: AbortSignal = this.#setup.closing,
+    queue: string,
+    messages: readonly SqsOutgoing[],
+    signal?: AbortSignal,
   ): Promise<readonly PublishOutcome[]> {
-    return await Promise.all(messages.map((message) => this.#one(message, signal)));
+    assertQueueName(queue);
+    const fifo = isFifo(queue, this.#options);
+    refuseDelays(queue, messages.map(({ outgoing }) => outgoing), publishDelayOf(fifo));
+    signal?.throwIfAborted();
+    const batches = this.#batchesOf(queue, fifo);
+    const wanted = (): boolean => !signal?.aborted;
+    const entries = messages.map((message): Send | Error => {
+      try {
+        return { ...this.#project(queue, fifo, message), wanted, status: "failed" };
+      } catch (error) {
+        return asError(error);
+      }
+    });
+    const sending = entries.map((entry) => entry instanceof Error || batches.add(entry));
+    await unlessAborted(Promise.all(sending), signal, () => {});
+    return entries.map((entry) => outcomeOf(`publish to '${queue}'`, entry));
   }
 
-  get #doing(): string {
-    return `publish to '${this.#setup.queue}'`;
+  #batchesOf(queue: string, fifo: boolean): Batches<"SendMessageBatch"> {
+    const batches = this.#batches.get(queue) ?? new Batches({
+      connection: this.#connection,
+      queue,
+      action: "SendMessageBatch",
+      signal: this.#connection.closing,
+      // A FIFO queue removes the second copy by its deduplication id.
+      idempotent: fifo,
+      ordered: fifo,
+      maxBytes: this.#options.maxMessageBytes,
+    });
+    this.#batches.set(queue, batches);
+    return batches;
   }
 
-  async #one(message: Continuing, signal: AbortSignal): Promise<PublishOutcome> {
-    let entry: Entry;
-    try {
-      entry = this.#entry(message, signal);
-    } catch (error) {
-      if (error instanceof BabelQueueError) return { status: "failed", error };
-      return failedOutcome(this.#doing, error);
-    }
-    const late = (): PublishOutcome => this.#late(entry);
-    const outcome = this.#batches.add(entry).then((result) => this.#outcome(entry, result));
-    return await unlessAborted(unlessAborted(outcome, signal, late), this.#setup.closing, late);
-  }
-
-  #entry({ outgoing, native, recordOf }: Continuing, signal: AbortSignal): Entry {
-    const { queue, options, unique, headersLeft } = this.#setup;
+  #project(queue: string, fifo: boolean, message: SqsOutgoing): Pick<Send, "fields" | "bytes"> {
+    const { outgoing, native } = message;
     const { body, canonical, delayMs = 0 } = outgoing;
+    const { maxMessageBytes } = this.#options;
     const MessageBody = textOf(queue, body);
     const projection = projectionOf(body, canonical);
     const { attributes, left } = attributesOf(outgoing, projection, native);
     const bytes = sizeOfMessage(body, attributes);
-    if (bytes > options.maxMessageBytes) {
+    if (bytes > maxMessageBytes) {
       throw new BabelQueueError(
         "publish_failed",
         `Cannot publish to '${queue}': message and attributes take ${bytes} bytes, limit ` +
-          `${options.maxMessageBytes}; keep large data elsewhere, in S3 for instance, and publish where ` +
-          "it is",
+          `${maxMessageBytes}; store large data in S3 and publish its address`,
       );
     }
-    if (left.length > 0) headersLeft(queue, left);
-    const subject = {
-      queue,
-      outgoing,
-      projection,
-      native,
-      unique,
-      ...(recordOf === undefined ? {} : { recordOf }),
-    };
-    const message: OutgoingMessage = {
+    if (left.length > 0) this.#warnOfHeaders(queue, left);
+    const unique = (): string => this.#connection.context.bytes(16).join("-");
+    const fields = {
       MessageBody,
       MessageAttributes: attributes,
-      ...(delayMs > 0 ? { DelaySeconds: Math.ceil(delayMs / 1_000) } : {}),
-      ...(this.#fifo ? fifoIds(subject, options) : {}),
+      ...(delayMs > 0 && { DelaySeconds: Math.ceil(delayMs / 1_000) }),
+      ...(fifo && fifoIds({ ...message, queue, projection, unique }, this.#options)),
     };
-    return { message, bytes, signal, sent: false };
+    return { fields, bytes };
   }
 
-  async #send(entries: readonly Entry[]): Promise<readonly EntryResult[]> {
-    const { connection, clock } = this.#setup;
-    return await sendBatch(entries, {
-      connection,
-      clock,
-      call: (some) => this.#call(some),
-      again: (trouble, error) =>
-        trouble === "busy" ||
-        // With its deduplication id a FIFO queue takes it once, however often it comes.
-        (trouble === "lost" && (this.#fifo || error instanceof UnsentError)),
+  /** Warns once, because the same headers usually come with every message. Contract: S9. */
+  #warnOfHeaders(queue: string, names: readonly string[]): void {
+    if (this.#warnedOfHeaders) return;
+    this.#warnedOfHeaders = true;
+    this.#connection.context.emit({
+      type: "warning",
+      code: "headersDropped",
+      message:
+        `headers of a message to '${queue}' were dropped: ${names.slice(0, 5).join(", ")}; ` +
+        "SQS has room for four, with names of letters, digits, '_', '-' and '.'",
     });
   }
+}
 
-  async #call(entries: readonly (readonly [number, Entry])[]): Promise<BatchAnswer> {
-    const { queue, urls, connection, closing } = this.#setup;
-    const url = await urls.of(queue).catch((error) => {
-      const { message, fatal } = connectionError(this.#doing, error);
-      throw new UnsentError(message, { fatal, cause: error });
-    });
-    // What was called off meanwhile has its outcome, and must not be sent.
-    const wanted = entries.filter(([, { signal }]) => !signal.aborted);
-    if (wanted.length === 0) throw new UnsentError(`Cannot ${this.#doing}: its time is over`);
-    for (const [, entry] of wanted) entry.sent = true;
-    const Entries = wanted.map(([index, { message }]) => ({ Id: String(index), ...message }));
-    const input = { QueueUrl: url, Entries };
-    try {
-      return await connection.call("SendMessageBatch", input, { signal: closing });
-    } catch (error) {
-      if (error instanceof UnsentError) { for (const [, entry] of wanted) entry.sent = false; }
-      if (troubleOf(error) === "fatal") urls.forget(queue);
-      throw error;
-    }
-  }
-
-  #outcome({ sent }: Entry, result: EntryResult): PublishOutcome {
-    if (result.ok) return { status: "confirmed" };
-    const { error } = result;
-    const trouble = troubleOf(error);
-    if (trouble === "lost" && sent && !(error instanceof UnsentError)) {
-      return uncertainOutcome(this.#doing, error);
-    }
-    if (trouble === "fatal" || error instanceof ConnectionError) {
-      return { status: "failed", error: connectionError(this.#doing, error) };
-    }
-    return failedOutcome(this.#doing, asError(error), whyOf(this.#doing, error));
-  }
-
-  #late({ sent }: Entry): PublishOutcome {
-    const { connection } = this.#setup;
-    if (sent) return uncertainOutcome(this.#doing, new Error("no answer came in time"));
-    if (!connection.up) {
-      return { status: "failed", error: connectionError(this.#doing, connection.lost) };
-    }
-    return failedOutcome(this.#doing, new Error("its time is over"));
-  }
+function outcomeOf(doing: string, entry: Send | Error): PublishOutcome {
+  if (entry instanceof Error) return { status: "failed", error: entry };
+  if (entry.status === "confirmed") return { status: "confirmed" };
+  const { error = new Error("no answer came in time") } = entry;
+  if (entry.status === "uncertain") return uncertainOutcome(doing, error, reasonOf(doing, error));
+  return error instanceof ConnectionError || errorKindOf(error) === "fatal"
+    ? { status: "failed", error: connectionError(doing, error) }
+    : failedOutcome(doing, error, reasonOf(doing, error));
 }

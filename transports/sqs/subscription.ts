@@ -1,18 +1,16 @@
 /**
- * Receives from and settles with one queue.
+ * Receives, settles and extends the messages of one queue.
  *
  * @module
  */
 
 import {
-  asError,
   BabelQueueError,
   closedError,
   ConnectionError,
   type Delivery,
   messageOf,
   type Outgoing,
-  type PublishOutcome,
   recordHeaders,
   settleEach,
   type SettleEntry,
@@ -29,361 +27,324 @@ import {
 import { MAX_ENTRIES } from "./batches.ts";
 import type { ReceivedMessage } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { connectionError, troubleOf } from "./errors.ts";
+import { connectionError } from "./errors.ts";
 import { toDelivery } from "./message.ts";
-import type { Continuing } from "./publisher.ts";
-import type { QueueUrls } from "./queue_urls.ts";
-import { type Handle, Settlements } from "./settlements.ts";
+import { MAX_VISIBILITY_MS } from "./policy.ts";
+import type { Publisher } from "./publisher.ts";
+import { type Receipt, Receipts } from "./receipts.ts";
 
-/** Most receives at a time. */
 const MAX_RECEIVES = 32;
-/** Between two looks within a wait of less than a second, in milliseconds. */
+/** Interval of short polls; they serve a wait of less than a second. */
 const POLL_INTERVAL_MS = 250;
-/** 12 hours: how long a message can be hidden in all, in seconds. Contract: S21. */
-const MAX_VISIBILITY = 43_200;
-const RECEIVE_COUNT = "ApproximateReceiveCount";
 /**
- * How long a receive that has worked before may be refused before that is fatal, in milliseconds. A queue
- * that was deleted can be created again after 60 s, and a policy takes a while to reach every server.
+ * Time after which the refusal of a receive that worked before is fatal. An operator can create a deleted
+ * queue again after 60 s, and a changed policy needs time to reach every server.
  */
-const REFUSED_MS = 120_000;
-/** Longest wait for the confirmation of a record, in milliseconds. */
-const WRITE_MS = 20_000;
+const REFUSAL_TIMEOUT_MS = 120_000;
+const WRITE_TIMEOUT_MS = 20_000;
+/** A snapshot ends when it has skipped this many messages more than it contains. */
+const MAX_EXTRA_SKIPS = 100;
+const SKIP_SECONDS = 900;
+const RECEIVE_COUNT = "ApproximateReceiveCount";
 
-/** What a subscription works with. */
+/** The parts that a subscription needs. */
 export interface SubscriptionSetup {
   readonly queue: string;
   readonly fifo: boolean;
   readonly connection: BrokerConnection;
-  readonly urls: QueueUrls;
-  readonly context: TransportContext;
+  readonly publisher: Publisher;
   readonly options: SubscribeOptions;
-  /** Longest wait of one call, in seconds. */
+  /** Maximum wait of one poll, in seconds. */
   readonly waitTime: number;
-  /** How long a message is hidden, in seconds. */
+  /** The lease, in seconds. */
   readonly visibilityTimeout: number;
-  /** Most deliveries; a snapshot's are counted. */
-  readonly budget: number;
-  /** What deliveries were made of, for messages that continue one. */
+  /** Maximum number of deliveries: the size of a snapshot, else infinite. */
+  readonly maxDeliveries: number;
+  /** The native message of each delivery, for a publish with `from`. */
   readonly natives: WeakMap<Delivery, ReceivedMessage>;
-  /** Writes a dead-letter record. */
-  write(queue: string, record: Continuing, signal: AbortSignal): Promise<PublishOutcome>;
-  /** Called when the subscription has ended. */
+  /** Called when the subscription has closed. */
   onClose(subscription: SqsSubscription): void;
 }
 
-/** A message in the worker's hands. */
-interface ActiveMessage extends Handle {
-  readonly native: ReceivedMessage;
-  /** When the service takes no more extension, by `Clock.elapsed`. */
-  readonly capMs: number;
-}
-
-/** Receives from and settles with one queue. */
+/** The subscription to one queue. */
 export class SqsSubscription implements Subscription {
+  /** One while the queue is idle, because SQS charges for each poll. It doubles after a full poll. */
+  maxConcurrentReceives = 1;
   readonly #setup: SubscriptionSetup;
-  readonly #settlements: Settlements;
-  readonly #active: Map<Delivery, ActiveMessage> = new Map();
-  readonly #polls: Set<Promise<unknown>> = new Set();
-  readonly #writes: Set<Promise<unknown>> = new Set();
-  /** Aborted when no more is received: receives resolve, polls run out. */
+  readonly #context: TransportContext;
+  readonly #receipts: Receipts;
+  readonly #active: Map<Delivery, Receipt> = new Map();
+  /** Messages that are newer than the snapshot, by id. `close` returns them. */
+  readonly #skipped: Map<string, Receipt> = new Map();
+  /** Polls and settlements that `close` waits for. */
+  readonly #pending: Set<Promise<unknown>> = new Set();
+  /** Aborted when receiving stops. Open polls continue. */
   readonly #stopped: AbortController = new AbortController();
-  /** Aborted when nothing may be waited for any more. */
+  /** Aborts all requests. */
   readonly #ended: AbortController = new AbortController();
-  readonly #stop: () => void;
-  #receives = 1;
-  #left: number;
-  #saidCount = false;
-  /** Whether a receive was answered already. */
-  #received = false;
-  /** Since when receives are refused, by `Clock.elapsed`. */
-  #refusedMs: number | undefined;
+  readonly #stop = (): void => this.#stopped.abort();
+  readonly #subscribedAtMs: number;
+  #remaining: number;
+  #warnedOfCount = false;
+  #hasReceived = false;
+  #refusedSinceMs: number | undefined;
   #closing: Promise<void> | undefined;
 
-  /** @param setup What it works with. */
   constructor(setup: SubscriptionSetup) {
-    const { queue, connection, urls, context: { clock }, options: { receiving } } = setup;
+    const { queue, connection, options: { receiving } } = setup;
     this.#setup = setup;
-    this.#left = setup.budget;
-    const ended = this.#ended.signal;
-    this.#settlements = new Settlements({ queue, connection, urls, clock, ended });
-    this.#stop = (): void => this.#stopped.abort();
+    this.#context = connection.context;
+    this.#subscribedAtMs = this.#context.clock.now();
+    this.#remaining = setup.maxDeliveries;
+    this.#receipts = new Receipts(connection, queue, this.#ended.signal);
     receiving.addEventListener("abort", this.#stop, { once: true });
     if (receiving.aborted) this.#stop();
   }
 
-  /**
-   * One while the queue is idle, since every long poll is paid for; more while polls come back full. A
-   * call to a FIFO queue asks for one message, so that one of each group is in hand at most.
-   */
-  get maxConcurrentReceives(): number {
-    return this.#receives;
-  }
-
+  /** Contract: S10. */
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    const { queue, context: { clock }, options, fifo, waitTime, connection } = this.#setup;
     this.#assertOpen("receive");
+    const { options: { snapshot }, fifo, waitTime, maxDeliveries } = this.#setup;
+    const { clock } = this.#context;
+    const stopped = this.#stopped.signal;
     const endMs = clock.elapsed() + waitMs;
-    for (;;) {
-      const wanted = Math.min(max, fifo ? 1 : MAX_ENTRIES, this.#left);
-      if (wanted <= 0 || this.#stopped.signal.aborted) return [];
-      if (!connection.up) throw connectionError(`receive from '${queue}'`, connection.lost);
-      const leftMs = options.snapshot ? 0 : Math.max(0, endMs - clock.elapsed());
-      // Contract: S10.
-      const seconds = Math.min(Math.floor(leftMs / 1_000), waitTime);
-      this.#left -= wanted;
-      const poll = this.#poll(wanted, seconds);
-      const came = await unlessAborted(poll, this.#stopped.signal, () => []);
-      this.#left += wanted - came.length;
-      this.#adapt(came.length, wanted);
-      if (came.length > 0) return came;
-      const restMs = endMs - clock.elapsed();
-      if (options.snapshot || restMs <= 0 || this.#stopped.signal.aborted) return [];
-      if (seconds === 0) {
-        await clock.sleep(Math.min(restMs, POLL_INTERVAL_MS), this.#stopped.signal);
-      }
+    for (let restMs = waitMs;;) {
+      // One message for each poll of a FIFO queue, so that a group has one unsettled delivery at most.
+      const wanted = Math.min(max, fifo ? 1 : MAX_ENTRIES, this.#remaining);
+      const skipped = this.#skipped.size;
+      if (wanted <= 0 || stopped.aborted || skipped > maxDeliveries + MAX_EXTRA_SKIPS) return [];
+      // A short poll asks only some servers of SQS, so its empty answer must not end a snapshot.
+      const seconds = snapshot ? 1 : Math.min(Math.floor(restMs / 1_000), waitTime);
+      this.#remaining -= wanted;
+      const poll = this.#track(this.#poll(wanted, seconds));
+      const deliveries = await unlessAborted(poll, stopped, () => null)
+        .finally(() => this.#remaining += wanted);
+      this.#adapt(deliveries?.length ?? 0, wanted);
+      if (deliveries !== null && deliveries.length > 0) return deliveries;
+      if (deliveries !== null) continue;
+      restMs = endMs - clock.elapsed();
+      if (snapshot || restMs <= 0) return [];
+      if (seconds === 0) await clock.sleep(Math.min(restMs, POLL_INTERVAL_MS), stopped);
     }
   }
 
   settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
-    return settleEach(batch, (delivery, settlement) => this.#settle(delivery, settlement));
+    return settleEach(batch, (...entry) => this.#track(this.#settle(...entry)));
   }
 
-  async #settle(delivery: Delivery, settlement: Settlement): Promise<SettleResult> {
-    this.#assertOpen("settle a message");
-    const { context: { clock } } = this.#setup;
-    const active = this.#active.get(delivery);
-    if (active === undefined) return "expired";
-    if (settlement.kind === "deadLetterNatively") {
-      throw new BabelQueueError(
-        "unsupported",
-        `Cannot dead-letter a message of '${delivery.queue}' natively: SQS moves it by the queue's ` +
-          "RedrivePolicy alone",
-      );
-    }
-    this.#active.delete(delivery);
-    // It is visible again, and maybe in other hands.
-    if (clock.elapsed() >= active.untilMs) return "expired";
-    switch (settlement.kind) {
-      case "ack":
-        return await this.#settlements.delete(active);
-      case "retry":
-        return await this.#settlements.change(active, this.#seconds(active, settlement), "retry");
-      case "release":
-        return await this.#settlements.change(
-          active,
-          this.#seconds(active, settlement),
-          "give back",
-        );
-      case "return":
-        return await this.#settlements.change(active, 0, "give back");
-      case "leave":
-        return "settled";
-      case "deadLetter":
-        return await this.#deadLetter(delivery, active, settlement);
-    }
-  }
-
+  /** Contract: S31. */
   async extend(delivery: Delivery): Promise<number | null> {
     this.#assertOpen("extend a lease");
-    const { context: { clock }, visibilityTimeout } = this.#setup;
-    const active = this.#active.get(delivery);
-    const nowMs = clock.elapsed();
-    if (active === undefined || nowMs >= active.untilMs) return null;
-    const seconds = Math.min(visibilityTimeout, Math.floor((active.capMs - nowMs) / 1_000));
-    // At the cap it stays as long as it is hidden already, and is lost then.
-    if (nowMs + seconds * 1_000 > active.untilMs) {
-      const answer = await this.#settlements.change(active, seconds, "extend the lease of");
-      if (answer === "expired") {
-        this.#active.delete(delivery);
-        return null;
-      }
-      active.untilMs = nowMs + seconds * 1_000;
+    const receipt = this.#active.get(delivery);
+    const nowMs = this.#context.clock.elapsed();
+    if (receipt === undefined || nowMs >= receipt.untilMs) return null;
+    const seconds = Math.min(this.#setup.visibilityTimeout, this.#secondsToCap(receipt));
+    // At the cap the lease keeps its end, and the worker emits `leaseLost` then.
+    const longer = nowMs + seconds * 1_000 > receipt.untilMs;
+    if (longer && await this.#track(this.#receipts.change(receipt, seconds)) === "expired") {
+      this.#active.delete(delivery);
+      return null;
     }
-    return clock.now() + active.untilMs - clock.elapsed();
+    return this.#leaseEnd(receipt);
   }
 
   async close({ signal }: SignalOptions = {}): Promise<void> {
-    // The signal of a later call ends the wait of the first.
-    const abort = (): void => this.#ended.abort();
-    signal?.addEventListener("abort", abort, { once: true });
     this.#closing ??= this.#close();
-    if (signal?.aborted) abort();
-    try {
-      await this.#closing;
-    } finally {
-      signal?.removeEventListener("abort", abort);
-    }
+    // The signal of a later call also ends the first call.
+    await unlessAborted(this.#closing, signal, () => this.#ended.abort());
+    await this.#closing;
   }
 
   async #close(): Promise<void> {
-    const { options: { receiving }, onClose } = this.#setup;
     this.#stop();
-    receiving.removeEventListener("abort", this.#stop);
-    const ended = this.#ended.signal;
-    try {
-      // A poll that is cut off could still take a message with it, so the last ones run out.
-      const open = Promise.all([...this.#polls, ...this.#writes]);
-      await unlessAborted(open, ended, () => {});
-      for (const active of this.#active.values()) this.#giveBack(active);
-      this.#active.clear();
-      await unlessAborted(Promise.all([...this.#writes]), ended, () => {});
-      await unlessAborted(this.#settlements.drained(), ended, () => {});
-    } finally {
-      this.#ended.abort();
-      onClose(this);
+    this.#setup.options.receiving.removeEventListener("abort", this.#stop);
+    // SQS can give a message to an aborted poll, so open polls finish first.
+    await this.#drain();
+    for (const held of [this.#active, this.#skipped]) {
+      for (const receipt of held.values()) this.#return(receipt);
+      held.clear();
+    }
+    await this.#drain();
+    this.#ended.abort();
+    this.#setup.onClose(this);
+  }
+
+  async #drain(): Promise<void> {
+    const { signal } = this.#ended;
+    while (this.#pending.size > 0 && !signal.aborted) {
+      await unlessAborted(Promise.allSettled(this.#pending), signal, () => {});
     }
   }
 
-  /** Asks once. What comes after receiving has stopped goes back at once. */
-  #poll(max: number, seconds: number): Promise<readonly Delivery[]> {
-    const poll = this.#ask(max, seconds);
-    const quiet = poll.then(() => {}, () => {});
-    this.#polls.add(quiet);
-    void quiet.then(() => this.#polls.delete(quiet));
-    return poll;
+  #track<T>(work: Promise<T>): Promise<T> {
+    const forget = (): void => void this.#pending.delete(work);
+    this.#pending.add(work);
+    work.then(forget, forget);
+    return work;
   }
 
-  async #ask(max: number, seconds: number): Promise<readonly Delivery[]> {
-    const { queue, connection, urls, visibilityTimeout } = this.#setup;
-    let messages: readonly ReceivedMessage[];
+  /** Polls once. Returns null when SQS has no message, and an empty list when all were skipped. */
+  async #poll(max: number, seconds: number): Promise<Delivery[] | null> {
+    const { visibilityTimeout, options: { snapshot } } = this.#setup;
+    const { clock } = this.#context;
+    // Counted from the request, because SQS refuses a change that ends after its own cap.
+    const capMs = clock.elapsed() + MAX_VISIBILITY_MS;
+    const messages = await this.#request(max, seconds);
+    const nowMs = clock.elapsed();
+    // The worker does not settle a delivery whose lease has ended.
+    for (const [delivery, { untilMs }] of this.#active) {
+      if (untilMs <= nowMs) this.#active.delete(delivery);
+    }
+    const deliveries: Delivery[] = [];
+    for (const native of messages) {
+      const receipt = { native, untilMs: nowMs + visibilityTimeout * 1_000, capMs };
+      if (this.#stopped.signal.aborted) this.#return(receipt);
+      else if (snapshot && Number(native.Attributes?.["SentTimestamp"]) > this.#subscribedAtMs) {
+        this.#skip(receipt);
+      } else deliveries.push(this.#deliver(receipt));
+    }
+    return messages.length === 0 ? null : deliveries;
+  }
+
+  async #request(max: number, seconds: number): Promise<readonly ReceivedMessage[]> {
+    const { queue, connection, visibilityTimeout } = this.#setup;
     try {
-      const answer = await connection.call("ReceiveMessage", {
-        QueueUrl: await urls.of(queue),
+      const input = {
+        QueueUrl: await connection.urlOf(queue),
         MaxNumberOfMessages: max,
         WaitTimeSeconds: seconds,
         VisibilityTimeout: visibilityTimeout,
         MessageAttributeNames: ["All"],
-        MessageSystemAttributeNames: [RECEIVE_COUNT, "MessageGroupId"],
-      }, { signal: this.#ended.signal, pollMs: seconds * 1_000 });
-      messages = answer.Messages ?? [];
-      this.#received = true;
-      this.#refusedMs = undefined;
-    } catch (error) {
-      if (troubleOf(error) === "fatal") urls.forget(queue);
-      throw this.#receiveError(error);
+        MessageSystemAttributeNames: [RECEIVE_COUNT, "MessageGroupId", "SentTimestamp"],
+      };
+      const { signal } = this.#ended;
+      const answer = await connection.call("ReceiveMessage", input, signal, seconds * 1_000);
+      this.#hasReceived = true;
+      this.#refusedSinceMs = undefined;
+      return answer.Messages ?? [];
+    } catch (cause) {
+      this.maxConcurrentReceives = 1;
+      const error = connectionError(`receive from '${queue}'`, cause);
+      if (!error.fatal || !this.#hasReceived) throw error;
+      const nowMs = this.#context.clock.elapsed();
+      const fatal = nowMs - (this.#refusedSinceMs ??= nowMs) >= REFUSAL_TIMEOUT_MS;
+      throw new ConnectionError(error.message, { cause, fatal });
     }
-    const active = messages.map((native) => this.#remember(native));
-    if (this.#stopped.signal.aborted) {
-      for (const one of active) this.#giveBack(one);
-      return [];
+  }
+
+  #adapt(received: number, wanted: number): void {
+    const { options: { prefetch }, fifo } = this.#setup;
+    const max = Math.min(MAX_RECEIVES, Math.ceil(prefetch / (fifo ? 1 : MAX_ENTRIES)));
+    if (received === 0) this.maxConcurrentReceives = 1;
+    else if (received === wanted) {
+      this.maxConcurrentReceives = Math.min(max, 2 * this.maxConcurrentReceives);
     }
-    return active.map((one) => this.#deliver(one));
   }
 
-  /** A refusal of what worked before is not fatal for a while: the queue may be created again. */
-  #receiveError(cause: unknown): ConnectionError {
-    const { queue, context: { clock } } = this.#setup;
-    const error = connectionError(`receive from '${queue}'`, cause);
-    if (!error.fatal || !this.#received) return error;
-    const nowMs = clock.elapsed();
-    this.#refusedMs ??= nowMs;
-    if (nowMs - this.#refusedMs >= REFUSED_MS) return error;
-    return new ConnectionError(error.message, { cause: error.cause, fatal: false });
+  /** Hides a message from the following polls. After a failure a poll skips it again. */
+  #skip(receipt: Receipt): void {
+    this.#skipped.set(receipt.native.MessageId, receipt);
+    void this.#track(this.#receipts.change(receipt, SKIP_SECONDS));
   }
 
-  #remember(native: ReceivedMessage): ActiveMessage {
-    const { context: { clock }, visibilityTimeout } = this.#setup;
-    const nowMs = clock.elapsed();
-    return {
-      native,
-      handle: native.ReceiptHandle ?? "",
-      untilMs: nowMs + visibilityTimeout * 1_000,
-      capMs: nowMs + MAX_VISIBILITY * 1_000,
-    };
-  }
-
-  #deliver(active: ActiveMessage): Delivery {
-    const { queue, context: { clock }, natives } = this.#setup;
-    const untilMs = clock.now() + active.untilMs - clock.elapsed();
-    const delivery = toDelivery(queue, active.native, untilMs);
-    if (active.native.Attributes?.[RECEIVE_COUNT] === undefined) this.#tellOfCount();
-    this.#active.set(delivery, active);
-    natives.set(delivery, active.native);
+  #deliver(receipt: Receipt): Delivery {
+    const { queue, natives } = this.#setup;
+    const delivery = toDelivery(queue, receipt.native, this.#leaseEnd(receipt));
+    if (receipt.native.Attributes?.[RECEIVE_COUNT] === undefined && !this.#warnedOfCount) {
+      this.#warnedOfCount = true;
+      const message = `messages of '${queue}' have no ${RECEIVE_COUNT}: their attempts do not ` +
+        "advance, so a failing message is retried without end";
+      this.#context.emit({ type: "warning", code: "noReceiveCount", message });
+    }
+    this.#remaining--;
+    this.#active.set(delivery, receipt);
+    natives.set(delivery, receipt.native);
     return delivery;
   }
 
-  #giveBack(active: ActiveMessage): void {
-    this.#write(
-      this.#settlements.change(active, 0, "give back").catch((error) => {
-        const { context } = this.#setup;
-        const message = `${messageOf(error)}; it comes again when its visibility time-out is over`;
-        context.emit({ type: "warning", code: "notGivenBack", message });
-      }),
-    );
-  }
-
-  /** Closing waits for it. */
-  #write<T>(work: Promise<T>): Promise<T> {
-    const quiet = work.then(() => {}, () => {});
-    this.#writes.add(quiet);
-    void quiet.then(() => this.#writes.delete(quiet));
-    return work;
-  }
-
-  /** Full polls ask for company, empty ones cost money for nothing. */
-  #adapt(came: number, wanted: number): void {
-    const { options: { prefetch }, fifo } = this.#setup;
-    const most = Math.min(MAX_RECEIVES, Math.ceil(prefetch / (fifo ? 1 : MAX_ENTRIES)));
-    if (came === 0) this.#receives = 1;
-    else if (came === wanted) this.#receives = Math.max(1, Math.min(most, 2 * this.#receives));
-  }
-
-  /** Rounded up, and cut to what is left of 12 hours since it was received. Contract: S21. */
-  #seconds(active: ActiveMessage, { delayMs }: { readonly delayMs: number }): number {
-    const { queue, context } = this.#setup;
-    const left = Math.floor((active.capMs - context.clock.elapsed()) / 1_000);
-    const seconds = Math.ceil(delayMs / 1_000);
-    if (seconds <= left) return seconds;
-    context.emit({
-      type: "warning",
-      code: "delayCut",
-      message:
-        `a message of '${queue}' comes again after ${left} s instead of ${seconds} s: 12 hours ` +
-        "after it was received SQS makes it visible",
-    });
-    return left;
-  }
-
-  /** Writes the record, waits for its confirmation, then deletes the original. Contract: G36, S23, S25. */
-  async #deadLetter(
-    delivery: Delivery,
-    active: ActiveMessage,
-    { record, queue, reason }: Extract<Settlement, { kind: "deadLetter" }>,
-  ): Promise<"settled" | "expired"> {
-    const { context: { clock }, write } = this.#setup;
-    const from: Delivery = { ...delivery, headers: recordHeaders(delivery.headers) };
-    // A gated record keeps the version that it was rejected for. Contract: G25.
-    const outgoing: Outgoing = reason === "gated"
-      ? { body: record, from, verbatim: true }
-      : { body: record, from };
-    const continuing: Continuing = { outgoing, native: active.native, recordOf: delivery.queue };
-    const ended = this.#ended.signal;
-    const writing = within(WRITE_MS, clock, ended, (over) => write(queue, continuing, over));
-    const outcome = await this.#write(writing).catch((error): PublishOutcome => ({
-      status: "failed",
-      error: asError(error),
-    }));
-    if (outcome.status !== "confirmed") {
-      this.#active.set(delivery, active);
-      throw new SettleWriteError(
-        `Cannot write a record to '${queue}': ${messageOf(outcome.error)}`,
-        { cause: outcome.error },
+  /** Contract: S6, S20, S21, S24, S28. */
+  async #settle(delivery: Delivery, settlement: Settlement): Promise<SettleResult> {
+    this.#assertOpen("settle a message");
+    const receipt = this.#active.get(delivery);
+    if (receipt === undefined) return "expired";
+    if (settlement.kind === "deadLetterNatively") {
+      throw new BabelQueueError(
+        "unsupported",
+        `Cannot dead-letter a message of '${delivery.queue}' natively: only the RedrivePolicy of ` +
+          "the queue can move it",
       );
     }
-    return await this.#settlements.delete(active);
+    this.#active.delete(delivery);
+    // Another worker may have the message by now.
+    if (this.#context.clock.elapsed() >= receipt.untilMs) return "expired";
+    switch (settlement.kind) {
+      case "ack":
+        return await this.#receipts.delete(receipt);
+      case "retry":
+      case "release":
+        return await this.#receipts.change(receipt, this.#delayOf(receipt, settlement.delayMs));
+      case "return":
+        return await this.#receipts.change(receipt, 0);
+      case "leave":
+        return "settled";
+      case "deadLetter":
+        await this.#writeRecord(delivery, receipt, settlement);
+        return await this.#receipts.delete(receipt);
+    }
   }
 
-  #tellOfCount(): void {
-    if (this.#saidCount) return;
-    this.#saidCount = true;
-    this.#setup.context.emit({
-      type: "warning",
-      code: "noReceiveCount",
-      message:
-        `messages of '${this.#setup.queue}' come without ApproximateReceiveCount: their attempts ` +
-        "do not advance, and one that fails is retried without end",
+  /** Writes a dead-letter record. After a failure the delivery is unsettled. Contract: G36, S23, S25. */
+  async #writeRecord(
+    delivery: Delivery,
+    receipt: Receipt,
+    { record, queue, reason }: Extract<Settlement, { kind: "deadLetter" }>,
+  ): Promise<void> {
+    const from: Delivery = { ...delivery, headers: recordHeaders(delivery.headers) };
+    // A gated record keeps the version that it was rejected for. Contract: G25.
+    const outgoing: Outgoing = {
+      body: record,
+      from,
+      ...(reason === "gated" && { verbatim: true }),
+    };
+    const message = { outgoing, native: receipt.native, recordOf: delivery.queue };
+    try {
+      await within(WRITE_TIMEOUT_MS, this.#context.clock, this.#ended.signal, async (signal) => {
+        const outcome = (await this.#setup.publisher.publish(queue, [message], signal))[0]!;
+        if (outcome.status !== "confirmed") throw outcome.error;
+      });
+    } catch (cause) {
+      this.#active.set(delivery, receipt);
+      const text = `Cannot write a record to '${queue}': ${messageOf(cause)}`;
+      throw new SettleWriteError(text, { cause });
+    }
+  }
+
+  /** Makes a message visible that no worker will settle. */
+  #return(receipt: Receipt): void {
+    this.#track(this.#receipts.change(receipt, 0)).catch((error) => {
+      const message = `${messageOf(error)}; SQS redelivers it after its visibility time-out`;
+      this.#context.emit({ type: "warning", code: "notGivenBack", message });
     });
+  }
+
+  /** Rounds a delay up to seconds and cuts it at the cap. Contract: S21. */
+  #delayOf(receipt: Receipt, delayMs: number): number {
+    const [seconds, max] = [Math.ceil(delayMs / 1_000), this.#secondsToCap(receipt)];
+    if (seconds <= max) return seconds;
+    const message = `a message of '${this.#setup.queue}' is delayed by ${max} s instead of ` +
+      `${seconds} s: SQS makes it visible 12 hours after the receive`;
+    this.#context.emit({ type: "warning", code: "delayCut", message });
+    return max;
+  }
+
+  #secondsToCap({ capMs }: Receipt): number {
+    return Math.max(0, Math.floor((capMs - this.#context.clock.elapsed()) / 1_000));
+  }
+
+  /** Returns the end of a lease in Unix milliseconds. */
+  #leaseEnd({ untilMs }: Receipt): number {
+    const { clock } = this.#context;
+    return clock.now() + untilMs - clock.elapsed();
   }
 
   #assertOpen(verb: string): void {

@@ -21,57 +21,56 @@ import {
   type TransportContext,
   unlessAborted,
 } from "@bq/core/transport";
-import { createQueues, type CreateQueuesOptions, lookAt, sizeOf } from "./admin.ts";
+import { createQueues, type CreateQueuesOptions, inspectQueue, sizeOf } from "./admin.ts";
 import { type ReceivedMessage, useClient } from "./client.ts";
 import { BrokerConnection } from "./connection.ts";
 import { connectionError } from "./errors.ts";
 import { isFifo } from "./fifo.ts";
 import { type ResolvedOptions, resolveOptions, type SqsOptions } from "./options.ts";
 import { sqsCapabilities, sqsPolicy } from "./policy.ts";
-import { Publishers } from "./publishers.ts";
-import type { QueueUrls } from "./queue_urls.ts";
+import { Publisher } from "./publisher.ts";
 import { SqsSubscription } from "./subscription.ts";
 
-/** How long a message is hidden where neither options nor queue say it, in seconds. */
+/** The visibility time-out when neither the options nor the queue set one, in seconds. */
 const DEFAULT_VISIBILITY = 30;
 
 /** The transport made by {@linkcode sqs}: it can count its queues and create them. */
 export interface SqsTransport extends Transport {
-  /** Counts a queue as well as SQS knows, which is roughly; a dead-letter queue is a queue like any other. */
+  /** Returns the approximate size of a queue. */
   size(queue: string): Promise<QueueSize>;
   /**
    * Creates queues for development and tests, each with its dead-letter queue and a redrive policy.
    * Call it on a transport that is open: after `connect()` of its client.
    *
    * @param queues Names; FIFO queues end with `.fifo`.
-   * @param options How they are created.
+   * @param options The RedrivePolicy and the visibility time-out.
+   * @throws {ConnectionError} when SQS refuses, for instance for an existing queue with other attributes.
    */
   createQueues(queues: readonly string[], options?: CreateQueuesOptions): Promise<void>;
 }
 
-/** What there is while it is open. */
+/** The parts of an open transport. */
 interface Open {
-  readonly context: TransportContext;
   readonly connection: BrokerConnection;
-  readonly urls: QueueUrls;
-  readonly publishers: Publishers;
+  readonly publisher: Publisher;
 }
 
 /**
  * Makes a transport on Amazon SQS.
  *
  * @param options A URL, or {@linkcode SqsOptions}.
- * @returns The transport, to be handed to {@linkcode BabelQueue}.
+ * @returns The transport, for {@linkcode BabelQueue}.
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
  *
  * @example A worker
- * ```ts ignore
+ * ```ts
  * import { BabelQueue } from "@bq/core";
  * import { sqs } from "@bq/sqs";
  *
  * const bq = new BabelQueue(sqs("sqs://eu-central-1"), { queue: "orders", deadLetter: true });
  * bq.handle("urn:babel:orders:created", (order) => console.log(order.order_id));
- * await bq.run({ concurrency: 10 });
+ * // await bq.run({ concurrency: 10 });
+ * await bq.close();
  * ```
  */
 export function sqs(options: string | SqsOptions = {}): SqsTransport {
@@ -101,10 +100,9 @@ class OnSqs implements SqsTransport {
     this.#opening = true;
     let connection: BrokerConnection | undefined;
     try {
-      connection = new BrokerConnection(await useClient(this.#options), context);
+      connection = new BrokerConnection(await useClient(this.#options), context, this.#options);
       await unlessAborted(unlessAborted(connection.open(), options.signal), closing);
-      const publishers = new Publishers(this.#options, connection, context);
-      this.#open = { context, connection, urls: publishers.urls, publishers };
+      this.#open = { connection, publisher: new Publisher(this.#options, connection) };
     } catch (error) {
       this.#opening = false;
       connection?.close();
@@ -117,21 +115,21 @@ class OnSqs implements SqsTransport {
     messages: readonly Outgoing[],
     options: SignalOptions = {},
   ): Promise<readonly PublishOutcome[]> {
-    const { publishers } = this.#opened(`publish to '${queue}'`);
-    const continuing = messages.map((outgoing) => ({
+    const { publisher } = this.#opened(`publish to '${queue}'`);
+    const withNatives = messages.map((outgoing) => ({
       outgoing,
       native: outgoing.from && this.#natives.get(outgoing.from),
     }));
-    return await publishers.publish(queue, continuing, options.signal);
+    return await publisher.publish(queue, withNatives, options.signal);
   }
 
   async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
     const open = this.#opened(`subscribe to '${queue}'`);
     assertQueueName(queue);
     const { snapshot, maxAttempts } = options;
-    const known = await lookAt(open, queue, snapshot ? undefined : maxAttempts, open.context);
-    const budget = snapshot ? (await sizeOf(open, queue)).ready : Infinity;
-    const { visibilityTimeout = known.visibilityTimeout ?? DEFAULT_VISIBILITY } = this.#options;
+    const ofQueue = await inspectQueue(open.connection, queue, snapshot ? undefined : maxAttempts);
+    const maxDeliveries = snapshot ? (await sizeOf(open.connection, queue)).ready : Infinity;
+    const { visibilityTimeout = ofQueue ?? DEFAULT_VISIBILITY } = this.#options;
     const subscription = new SqsSubscription({
       ...open,
       queue,
@@ -139,9 +137,8 @@ class OnSqs implements SqsTransport {
       options,
       waitTime: this.#options.waitTime,
       visibilityTimeout,
-      budget,
+      maxDeliveries,
       natives: this.#natives,
-      write: (to, record, signal) => open.publishers.write(to, record, signal),
       onClose: (closed) => this.#subscriptions.delete(closed),
     });
     this.#subscriptions.add(subscription);
@@ -151,20 +148,18 @@ class OnSqs implements SqsTransport {
   async size(queue: string): Promise<QueueSize> {
     const open = this.#opened(`count '${queue}'`);
     assertQueueName(queue);
-    return await sizeOf(open, queue);
+    return await sizeOf(open.connection, queue);
   }
 
   async createQueues(queues: readonly string[], options: CreateQueuesOptions = {}): Promise<void> {
-    await createQueues(this.#opened("create queues"), queues, options, this.#options);
+    await createQueues(this.#opened("create queues").connection, queues, options, this.#options);
   }
 
   async close(options: SignalOptions = {}): Promise<void> {
     await Promise.allSettled([...this.#subscriptions].map((one) => one.close(options)));
     this.#closing.abort();
-    const { connection, publishers } = this.#open ?? {};
+    this.#open?.connection.close();
     this.#open = undefined;
-    publishers?.close();
-    connection?.close();
   }
 
   [Symbol.asyncDispose](): Promise<void> {

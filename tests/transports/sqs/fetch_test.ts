@@ -261,7 +261,7 @@ test("SQS over fetch: options say what is missing, and name no secret", () => {
   const make = (options: object): () => void => () => sqsFetch(options as SqsFetchOptions);
   const credentials = CREDENTIALS;
   assert.throws(make({ url: "sqs://", credentials }), /'url': it names the region/);
-  assert.throws(make({ url: "sqs://r" }), /'credentials': nothing is looked for/);
+  assert.throws(make({ url: "sqs://r" }), /'credentials': this transport reads no environment/);
   assert.throws(make({ url: "sqs://r", credentials, waitTimeMs: 1 }), /'waitTimeMs'/);
   assert.throws(
     make({ url: "sqs://r", credentials: { accessKeyId: secret, secretAccessKey: 7 } }),

@@ -1,14 +1,18 @@
-/** What goes to SQS and what comes of it, without a server: attributes, limits, groups, names of trouble. */
+/**
+ * Tests the pure parts of SQS: attributes, limits, groups, options and errors.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
+import { BabelQueue } from "@bq/core";
 import { projectionOf } from "@bq/core/transport";
 import { sqs } from "@bq/sqs";
 import { maxReceiveCountOf } from "../../../transports/sqs/admin.ts";
-import { connectionError, troubleOf, troubleOfEntry } from "../../../transports/sqs/errors.ts";
+import { connectionError, errorKindOf } from "../../../transports/sqs/errors.ts";
 import { fifoIds } from "../../../transports/sqs/fifo.ts";
 import { attributesOf, sizeOfMessage, textOf } from "../../../transports/sqs/message.ts";
 import { resolveOptions } from "../../../transports/sqs/options.ts";
-import { refuseDelay } from "../../../transports/sqs/publisher.ts";
 import { B0 } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -43,16 +47,17 @@ test("V402 SQS: headers in sorted order, up to ten attributes, never the contrac
   assert.deepEqual(odd, { attributes: {}, left: ["a..b", "größe", "ok"] });
 });
 
-test("V404 SQS: a delay above 15 minutes, and any on FIFO, is refused with what helps", () => {
-  refuseDelay("shop", [{ delayMs: 900_000 }], false);
-  assert.throws(() => refuseDelay("shop", [{ delayMs: 901_000 }], false), {
+test("V404 SQS: publish() refuses a delay that SQS cannot apply and names the alternatives", async () => {
+  const [standard, fifo] = [new BabelQueue(sqs()), new BabelQueue(sqs({ fifo: true }))];
+  await assert.rejects(standard.publish(message.job, {}, { delayMs: 901_000 }), {
     code: "unsupported",
-    message: /'shop': delay 901000 ms exceeds the SQS maximum of 900000 ms; .*outbox.*Scheduler/,
+    message: /delay 901000 ms exceeds the maximum of 900000 ms; .*Scheduler.*RetryAfterError/,
   });
-  assert.throws(() => refuseDelay("shop.fifo", [{ delayMs: 1 }], true), {
+  await assert.rejects(fifo.publish(message.job, {}, { delayMs: 1 }), {
     code: "unsupported",
-    message: /FIFO queue cannot delay.*1 ms/,
+    message: /FIFO queue cannot delay.*DelaySeconds.*1 ms/,
   });
+  await Promise.all([standard.close(), fifo.close()]);
 });
 
 test("V413 SQS FIFO: group and deduplication id of first writes, records, redrives and poison", () => {
@@ -77,6 +82,10 @@ test("V413 SQS FIFO: group and deduplication id of first writes, records, redriv
   const written = { outgoing: { body: record("failed") }, recordOf: "q.fifo" };
   assert.deepEqual(of(written), {
     MessageGroupId: message.meta.queue,
+    MessageDeduplicationId: `${id}:1760000000999`,
+  });
+  assert.deepEqual(of({ outgoing: { body: record("failed") } }), {
+    MessageGroupId: "q.fifo",
     MessageDeduplicationId: `${id}:1760000000999`,
   });
   const from = { queue: "q-dlq.fifo", body: record("failed"), headers: {}, counting: {} };
@@ -131,7 +140,7 @@ test("SQS: the URL says region, endpoint and options; options beside it come fir
   assert.throws(() => sqs({ client: { send: () => Promise.resolve() }, endpoint: "http://h" }));
 });
 
-test("SQS: trouble has its name, and says what to look at", () => {
+test("SQS: each error has a kind and a hint", () => {
   const error = (name: string, status?: number): Error =>
     Object.assign(new Error("said"), {
       name,
@@ -144,20 +153,21 @@ test("SQS: trouble has its name, and says what to look at", () => {
     ["ExpiredToken", 403, "fatal"],
     ["ThrottlingException", 400, "busy"],
     ["RequestThrottled", 400, "busy"],
+    ["KMS.ThrottlingException", 400, "busy"],
+    ["KMS.DisabledException", 400, "fatal"],
+    ["SyntaxError", 200, "lost"],
     ["Unknown", 503, "busy"],
-    ["ReceiptHandleIsInvalid", 400, "gone"],
+    ["ReceiptHandleIsInvalid", 400, "expired"],
     ["InvalidAttributeValue", 400, "refused"],
     ["TypeError", undefined, "lost"],
   ];
-  for (const [name, status, trouble] of rows) {
-    assert.equal(troubleOf(error(name, status)), trouble, name);
+  for (const [name, status, kind] of rows) {
+    assert.equal(errorKindOf(error(name, status)), kind, name);
   }
   const denied = connectionError("receive from 'shop'", error("AccessDenied", 403));
   assert.match(denied.message, /lack the permission sqs:ReceiveMessage/);
   assert.equal(denied.fatal, true);
   assert.match(connectionError("x", error("ExpiredToken", 403)).message, /has expired/);
-  assert.equal(troubleOfEntry({ Code: "InternalError", SenderFault: false }), "busy");
-  assert.equal(troubleOfEntry({ Code: "InvalidMessageContents", SenderFault: true }), "refused");
 });
 
 test("SQS: the receive count of a redrive policy is read as number or text", () => {

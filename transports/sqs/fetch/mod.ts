@@ -3,15 +3,13 @@
  * other platforms without TCP, or without room for the AWS SDK.
  *
  * @example Publish from the edge
- * ```ts ignore
+ * ```ts
  * import { BabelQueue } from "@bq/core";
  * import { sqsFetch } from "@bq/sqs/fetch";
  *
- * const bq = new BabelQueue(
- *   sqsFetch({ url: "sqs://eu-central-1", credentials: { accessKeyId, secretAccessKey } }),
- *   { queue: "orders" },
- * );
- * await bq.publish("urn:babel:orders:created", { order_id: 1042 });
+ * const credentials = { accessKeyId: "AKIDEXAMPLE", secretAccessKey: "secret" };
+ * const bq = new BabelQueue(sqsFetch({ url: "sqs://eu-central-1", credentials }), { queue: "orders" });
+ * // await bq.publish("urn:babel:orders:created", { order_id: 1042 });
  * await bq.close();
  * ```
  *
@@ -20,5 +18,4 @@
 
 export { sqsFetch } from "./transport.ts";
 export type { SqsFetchOptions } from "./options.ts";
-export type { AwsCredentialsOption } from "./credentials.ts";
-export type { AwsCredentials } from "./sigv4.ts";
+export type { AwsCredentials, AwsCredentialsOption } from "../credentials.ts";

@@ -4,14 +4,14 @@
  * @module
  */
 
-import { BabelQueueError, checkOptions, type OptionCheck } from "@bq/core/transport";
+import { BabelQueueError, checkOptions } from "@bq/core/transport";
 import {
   OPTION_CHECKS,
   type ResolvedOptions,
   resolveOptions,
   type SqsOptions,
 } from "../options.ts";
-import { awsCredentials, type AwsCredentialsOption } from "./credentials.ts";
+import type { AwsCredentialsOption } from "../credentials.ts";
 
 /** Options of {@linkcode sqsFetch}. */
 export interface SqsFetchOptions extends
@@ -21,12 +21,11 @@ export interface SqsFetchOptions extends
   > {
   /**
    * Region and options, as for a worker: `sqs://region?endpoint=&prefix=&fifo=1&group_id=&content_dedup=1`.
-   * What it says about receiving has no effect here. Contract: S30.
+   * The options for receiving have no effect here. Contract: S30.
    */
   readonly url: string;
   /**
-   * The access key, with the session token of temporary credentials; or a function that every call asks.
-   * Nothing is looked for in an environment.
+   * The access key, or a function that returns the current one. This transport reads no environment.
    */
   readonly credentials: AwsCredentialsOption;
 }
@@ -38,41 +37,31 @@ export interface ResolvedFetchOptions extends ResolvedOptions {
   readonly credentials: AwsCredentialsOption;
 }
 
-const { url, endpoint, prefix, fifo, groupId, contentBasedDeduplication, maxMessageBytes } =
+const { client: _1, clientOptions: _2, waitTimeMs: _3, visibilityTimeoutMs: _4, ...CHECKS } =
   OPTION_CHECKS;
 
-const CHECKS: { readonly [K in keyof Required<SqsFetchOptions>]: OptionCheck } = {
-  url,
-  credentials: awsCredentials,
-  endpoint,
-  prefix,
-  fifo,
-  groupId,
-  contentBasedDeduplication,
-  maxMessageBytes,
-};
-
 /**
- * Checks the options, adds what the URL says, and fills in the defaults.
+ * Checks the options, adds those of the URL, and fills in the defaults.
  *
- * @param given What was given.
+ * @param given The user's options.
  * @returns Every option, set.
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
  */
 export function resolveFetchOptions(given: SqsFetchOptions): ResolvedFetchOptions {
-  const { credentials, ...options } = checkOptions(given, CHECKS);
-  const resolved = resolveOptions(options);
-  const { region } = resolved;
+  const resolved = resolveOptions(checkOptions(given, CHECKS));
+  const { region, credentials } = resolved;
   const refuse = (option: string, why: string): never => {
     throw new BabelQueueError("invalid_option", `Cannot leave out option '${option}': ${why}`);
   };
   if (region === undefined) {
     return refuse(
       "url",
-      "it names the region, which is a part of every signature: sqs://eu-central-1",
+      "it names the region, for instance sqs://eu-central-1",
     );
   }
-  if (credentials === undefined) return refuse("credentials", "nothing is looked for elsewhere");
+  if (credentials === undefined) {
+    return refuse("credentials", "this transport reads no environment");
+  }
   const domain = region.startsWith("cn-") ? "amazonaws.com.cn" : "amazonaws.com";
   return {
     ...resolved,

@@ -1,37 +1,23 @@
 /**
- * Signature Version 4 of AWS on WebCrypto: the headers of one request, signed. A pure function of its
- * input.
+ * Signs a request with Signature Version 4 of AWS, on WebCrypto.
  *
  * @module
  */
 
 import { signHmac } from "@bq/core/transport";
-
-/** What AWS signs with. */
-export interface AwsCredentials {
-  /** Id of the access key. */
-  readonly accessKeyId: string;
-  /** The secret of the access key. */
-  readonly secretAccessKey: string;
-  /**
-   * Token of temporary credentials, of STS or of a role.
-   *
-   * @default {undefined}
-   */
-  readonly sessionToken?: string;
-}
+import type { AwsCredentials } from "../credentials.ts";
 
 /** A request without its signature. */
 export interface UnsignedRequest {
   readonly method: string;
   /** Without a query: the calls of SQS have none. */
   readonly url: URL;
-  /** Everything that is sent beside `host`. */
+  /** All headers except `host`. */
   readonly headers: Readonly<Record<string, string>>;
   readonly body: Uint8Array<ArrayBuffer>;
 }
 
-/** Where and when a signature counts. */
+/** The region, the service and the time of a signature. */
 export interface SigningScope {
   readonly region: string;
   readonly service: string;
@@ -46,8 +32,8 @@ const utf8: TextEncoder = /* @__PURE__ */ new TextEncoder();
  * Signs a request.
  *
  * @param request The request.
- * @param credentials Who signs.
- * @param scope Where and when it counts.
+ * @param credentials The access key.
+ * @param scope Region, service and time.
  * @returns The headers to send: those of the request, the date, the session token and the signature.
  */
 export async function signed(
@@ -68,7 +54,7 @@ export async function signed(
   const names = lines.map(([name]) => name).join(";");
   const canonical = [
     method,
-    // Encoded once more, as every service but S3 wants it.
+    // Every service except S3 expects a second encoding.
     url.pathname.split("/").map(encodeURIComponent).join("/"),
     "",
     ...lines.map(([name, value]) => `${name}:${value}`),

@@ -5,7 +5,6 @@
  */
 
 import {
-  assertQueueName,
   cannotOpen,
   type Capabilities,
   notOpen,
@@ -20,28 +19,26 @@ import {
 } from "@bq/core/transport";
 import { BrokerConnection } from "../connection.ts";
 import { sqsCapabilities, sqsPolicy } from "../policy.ts";
-import { Publishers } from "../publishers.ts";
+import { Publisher } from "../publisher.ts";
 import { fetchClient } from "./client.ts";
 import { type ResolvedFetchOptions, resolveFetchOptions, type SqsFetchOptions } from "./options.ts";
 
 /**
  * Makes a transport on Amazon SQS that only publishes, for platforms without TCP or without room for the
- * AWS SDK. Opening it makes no call: the first publish meets wrong credentials and missing queues.
+ * AWS SDK. Opening it makes no call: the first publish reports wrong credentials and missing queues.
  *
  * @param options Region, credentials, and what differs from the defaults.
- * @returns The transport, to be handed to {@linkcode BabelQueue}.
+ * @returns The transport, for {@linkcode BabelQueue}.
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
  *
  * @example Publish from the edge
- * ```ts ignore
+ * ```ts
  * import { BabelQueue } from "@bq/core";
  * import { sqsFetch } from "@bq/sqs/fetch";
  *
- * const bq = new BabelQueue(
- *   sqsFetch({ url: "sqs://eu-central-1", credentials: { accessKeyId, secretAccessKey } }),
- *   { queue: "orders" },
- * );
- * await bq.publish("urn:babel:orders:created", { order_id: 1042 });
+ * const credentials = { accessKeyId: "AKIDEXAMPLE", secretAccessKey: "secret" };
+ * const bq = new BabelQueue(sqsFetch({ url: "sqs://eu-central-1", credentials }), { queue: "orders" });
+ * // await bq.publish("urn:babel:orders:created", { order_id: 1042 });
  * await bq.close();
  * ```
  */
@@ -54,7 +51,7 @@ class OnFetch implements Transport {
   readonly capabilities: Capabilities;
   readonly policy: SettlementPolicy = sqsPolicy();
   readonly #options: ResolvedFetchOptions;
-  #open: { readonly connection: BrokerConnection; readonly publishers: Publishers } | undefined;
+  #open: { readonly connection: BrokerConnection; readonly publisher: Publisher } | undefined;
   #closed = false;
 
   constructor(options: ResolvedFetchOptions) {
@@ -66,9 +63,9 @@ class OnFetch implements Transport {
     if (this.#closed || this.#open !== undefined) throw cannotOpen("SQS", this.#closed);
     signal?.throwIfAborted();
     const client = fetchClient({ ...this.#options, clock: context.clock });
-    // A call that proves it would double the time of a program that publishes once and ends.
-    const connection = new BrokerConnection(client, context, { probe: false });
-    this.#open = { connection, publishers: new Publishers(this.#options, connection, context) };
+    // A probe would double the time of a program that publishes once and ends.
+    const connection = new BrokerConnection(client, context, { ...this.#options, probe: false });
+    this.#open = { connection, publisher: new Publisher(this.#options, connection) };
     await connection.open();
   }
 
@@ -78,21 +75,18 @@ class OnFetch implements Transport {
     { signal }: SignalOptions = {},
   ): Promise<readonly PublishOutcome[]> {
     if (this.#open === undefined) throw notOpen(`publish to '${queue}'`, "SQS", this.#closed);
-    const { publishers } = this.#open;
-    return await publishers.publish(queue, messages.map((outgoing) => ({ outgoing })), signal);
+    const { publisher } = this.#open;
+    return await publisher.publish(queue, messages.map((outgoing) => ({ outgoing })), signal);
   }
 
   subscribe(queue: string): Promise<Subscription> {
-    assertQueueName(queue);
     return Promise.reject(publishOnly(queue, "@bq/sqs/fetch", "@bq/sqs"));
   }
 
   close(): Promise<void> {
     this.#closed = true;
-    const { connection, publishers } = this.#open ?? {};
+    this.#open?.connection.close();
     this.#open = undefined;
-    publishers?.close();
-    connection?.close();
     return Promise.resolve();
   }
 

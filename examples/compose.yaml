@@ -6,6 +6,10 @@ services:
     ports: ["127.0.0.1:6379:6379"]
     command: ["redis-server", "--appendonly", "yes"]
 
+  sqs:
+    image: softwaremill/elasticmq-native:1.6.14
+    ports: ["127.0.0.1:9324:9324"]
+
   rabbitmq:
     image: rabbitmq:4
     ports: ["127.0.0.1:5672:5672"]

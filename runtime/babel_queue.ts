@@ -125,6 +125,7 @@ export class BabelQueue implements AsyncDisposable {
       random,
       connected: () => connection.up,
       emit: this.#hub.emit.bind(this.#hub),
+      consumeFrom: (source, given) => this.#pool.consumeFrom(source, given),
       sendEncoded: this.#publisher.sendEncoded.bind(this.#publisher),
       publishInto: (write, ...publish) =>
         this.#publisher.publishInto(

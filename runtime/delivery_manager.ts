@@ -32,7 +32,7 @@ const MIN_UNDECIDED_DELAY_MS = 1_000;
 
 /** The parts of its client that a manager uses. */
 export interface DeliveryManagerEnvironment {
-  readonly transport: Transport;
+  readonly transport: Pick<Transport, "policy" | "subscribe">;
   readonly options: ResolvedOptions;
   readonly clock: Clock;
   readonly deadlines: Deadlines;

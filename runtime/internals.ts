@@ -6,6 +6,7 @@
 
 import type { Clock } from "../core/clock.ts";
 import type { PublishResult } from "../core/errors.ts";
+import type { Transport } from "../transports/kit/transport.ts";
 import type { BabelQueueEvent } from "./events.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions, SendOptions } from "./publish_options.ts";
@@ -36,6 +37,21 @@ export interface ClientInternals {
   connected(): boolean;
   /** Emits an event of the client. */
   emit(event: BabelQueueEvent): void;
+  /**
+   * Runs the handlers on messages that do not come from the client's transport. `stop` and `close` wait for
+   * it. A closed client receives nothing.
+   *
+   * @param source Delivers and settles the messages.
+   * @param options The number of messages; queue and concurrency default to the client's.
+   */
+  consumeFrom(
+    source: Pick<Transport, "policy" | "subscribe">,
+    options: {
+      readonly maxMessages: number;
+      readonly queue?: string;
+      readonly concurrency?: number;
+    },
+  ): Promise<void>;
   /**
    * Publishes into something else than the broker: schema, plug-ins and codec apply, and `write` stands
    * where the broker's confirmation would.

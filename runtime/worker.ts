@@ -53,7 +53,7 @@ export interface WorkerOptions {
 
 /** The parts that a worker shares with its client. */
 export interface WorkerEnvironment extends Omit<DeliveryManagerEnvironment, "deadlines"> {
-  readonly connection: Connection;
+  readonly connection: Pick<Connection, "ready">;
 }
 
 /**

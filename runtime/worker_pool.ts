@@ -13,6 +13,8 @@ import { Worker, type WorkerEnvironment, type WorkerOptions } from "./worker.ts"
 export class WorkerPool {
   readonly #env: WorkerEnvironment;
   readonly #workers: Map<string, Worker> = new Map();
+  /** The workers of `consumeFrom`; several may share a queue name. */
+  readonly #pushWorkers: Set<Worker> = new Set();
   readonly #runs: Set<Promise<unknown>> = new Set();
   readonly #budget: ShutdownBudget<Worker> = new ShutdownBudget();
   #closed = false;
@@ -79,6 +81,26 @@ export class WorkerPool {
     if (failed) throw failed.reason;
   }
 
+  /** Runs one worker on another source than the client's transport, which it does not open. */
+  async consumeFrom(
+    transport: WorkerEnvironment["transport"],
+    given: Partial<WorkerOptions>,
+  ): Promise<void> {
+    if (this.#closed) return;
+    const { options: { queue, concurrency }, clock } = this.#env;
+    const env = { ...this.#env, transport, connection: { ready: () => Promise.resolve() } };
+    const worker = new Worker(env, { queue, concurrency, waitMs: 0, untilEmpty: true, ...given });
+    this.#pushWorkers.add(worker);
+    this.#budget.begin(worker);
+    const run = worker.run(() => this.#stop([worker], 0)).finally(() => {
+      this.#runs.delete(run);
+      this.#pushWorkers.delete(worker);
+      this.#budget.end(worker, clock.elapsed());
+    });
+    this.#runs.add(run);
+    await run;
+  }
+
   /**
    * Ends the work of all, within `shutdownTimeoutMs` of the first request to stop.
    *
@@ -86,7 +108,7 @@ export class WorkerPool {
    */
   async stop(): Promise<number> {
     const { endsAtMs } = this.#stop(
-      [...this.#workers.values()],
+      [...this.#workers.values(), ...this.#pushWorkers],
       this.#env.options.shutdownTimeoutMs,
     );
     await Promise.allSettled(this.#runs);

@@ -1,33 +1,46 @@
 /**
- * Measures what the codec costs a browser or an edge function: bundled, minified and gzipped. Fails
- * above the budget.
+ * Measures the bundles that a browser or an edge function loads, minified and gzipped. Fails when one
+ * exceeds its budget.
  *
  * @module
  */
 
 import { deno, report, root } from "./shell.ts";
 
-const BUDGET = 12 * 1024;
-const ENTRY = "core/mod.ts";
+const ONCE = 'export { publishOnce } from "../edge/mod.ts";';
+const CLIENT = 'export { BabelQueue } from "../mod.ts";';
+const SQS = 'export * from "../transports/sqs/fetch/mod.ts";';
+const REDIS = 'export * from "../transports/redis/http/mod.ts";';
 
-const bundle = `${root}.out/codec.min.js`;
+const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
+  ["codec", 'export * from "../core/mod.ts";', 12],
+  ["publishOnce + sqsFetch", ONCE + SQS, 20],
+  ["publishOnce + redisHttp", ONCE + REDIS, 20],
+  ["BabelQueue + sqsFetch", CLIENT + SQS, 42],
+  ["BabelQueue + redisHttp", CLIENT + REDIS, 42],
+];
+
+async function gzippedBytes(source: string): Promise<number> {
+  const [entry, bundle] = [`${root}.out/size_entry.ts`, `${root}.out/size_bundle.js`];
+  await Deno.writeTextFile(entry, source);
+  const { code, output } = await deno([
+    "bundle",
+    "--platform=browser",
+    "--minify",
+    "-o",
+    bundle,
+    entry,
+  ]);
+  if (code !== 0) throw new Error(`Cannot bundle ${source}: ${output}`);
+  const gzip = (await Deno.open(bundle)).readable.pipeThrough(new CompressionStream("gzip"));
+  return (await new Response(gzip).bytes()).length;
+}
+
 await Deno.mkdir(`${root}.out`, { recursive: true });
-const { code, output } = await deno([
-  "bundle",
-  "--platform",
-  "browser",
-  "--minify",
-  "--output",
-  bundle,
-  ENTRY,
-]);
-if (code !== 0) throw new Error(`Cannot bundle ${ENTRY}: ${output}`);
-
-const minified = await Deno.readFile(bundle);
-const gzip = new Blob([minified]).stream().pipeThrough(new CompressionStream("gzip"));
-const gzipped = new Uint8Array(await new Response(gzip).arrayBuffer());
-const sizes = `${ENTRY}: ${minified.length} bytes minified, ${gzipped.length} gzipped`;
-report(
-  gzipped.length > BUDGET ? [`${sizes}, above the budget of ${BUDGET}`] : [],
-  `${sizes}, budget ${BUDGET}`,
-);
+const lines: string[] = [];
+const problems: string[] = [];
+for (const [name, source, budgetKiB] of BUNDLES) {
+  const [bytes, budget] = [await gzippedBytes(source), budgetKiB * 1_024];
+  (bytes > budget ? problems : lines).push(`${name}: ${bytes} bytes gzipped, budget ${budget}`);
+}
+report(problems, lines.join("\n"));

@@ -14,6 +14,8 @@ const BELOW: Readonly<Record<string, readonly string[]>> = {
   runtime: ["core", "transports/kit"],
   process: [],
   outbox: ["core", "runtime", "transports/kit", "sql"],
+  edge: ["core", "runtime", "transports/kit"],
+  webhook: ["core", "runtime", "transports/kit"],
   otel: ["core", "runtime", "transports/kit"],
   gdpr: ["core", "runtime", "transports/kit", "schema"],
   idempotency: ["core", "runtime", "transports/kit", "sql"],

@@ -46,6 +46,7 @@ export {
   type CredentialsOption,
 } from "./credentials.ts";
 export { tlsFailure, type TlsOptions } from "./tls.ts";
+export { type PublishFunction, publishOnlyTransport } from "./publish_only.ts";
 export { permissionError } from "./permission.ts";
 export {
   assertQueueName,
@@ -55,7 +56,6 @@ export {
   NO_HEADERS,
   notOpen,
   outgoingHeaders,
-  publishOnly,
   refuseDelays,
   uncertainOutcome,
   unlessAborted,

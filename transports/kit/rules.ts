@@ -55,18 +55,6 @@ export function closedError(doing: string, why: string): BabelQueueError {
 }
 
 /**
- * The error of a subscribe on a transport that only publishes.
- *
- * @param queue The queue.
- * @param transport The package that only publishes.
- * @param worker The package that works on the same queue.
- */
-export function publishOnly(queue: string, transport: string, worker: string): BabelQueueError {
-  const why = `'${transport}' only publishes; a worker needs '${worker}'`;
-  return new BabelQueueError("unsupported", `Cannot subscribe to '${queue}': ${why}`);
-}
-
-/**
  * Refuses a queue without a name.
  *
  * @param queue The name.

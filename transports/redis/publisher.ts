@@ -7,13 +7,16 @@
 import {
   BabelQueueError,
   type Clock,
+  type ConnectionError,
   failedOutcome,
   firstOf,
   type Outgoing,
+  outgoingHeaders,
   type PublishOutcome,
+  type TransportContext,
   uncertainOutcome,
 } from "@bq/core/transport";
-import type { BrokerConnection } from "./connection.ts";
+import type { Command } from "./client.ts";
 import { connectionError, isAnswer, publishesLater } from "./errors.ts";
 import { type PublishGroup, publishGroups, type QueueLayout } from "./layouts/layout.ts";
 
@@ -22,11 +25,22 @@ const RETRY_INTERVAL_MS = 50;
 
 const CONFIRMED: PublishOutcome = Object.freeze({ status: "confirmed" });
 
+/** The way to the server: TCP or HTTP. */
+export interface PublishConnection {
+  /** True when a command can be sent. */
+  readonly up: boolean;
+  send(command: Command): Promise<unknown>;
+  /** Returns the reason why no command can be sent. */
+  unsent(): ConnectionError;
+  /** Resolves when `up` may have changed, or when the signal aborts. */
+  ready(signal: AbortSignal): Promise<void>;
+}
+
 /** The parts that a publisher needs. */
 export interface PublisherSetup {
   readonly queue: string;
   readonly layout: QueueLayout;
-  readonly connection: BrokerConnection;
+  readonly connection: PublishConnection;
   readonly clock: Clock;
   /** Aborted when the transport closes. */
   readonly closing: AbortSignal;
@@ -155,4 +169,21 @@ function outcomeOf(doing: string, error: unknown): PublishOutcome {
 
 function failed(error: Error): PublishOutcome {
   return { status: "failed", error };
+}
+
+/** Warns that the zset layout drops headers. Returns true when a message has some. Contract: R5. */
+export function warnOfHeaders(
+  queue: string,
+  messages: readonly Outgoing[],
+  context: TransportContext,
+): boolean {
+  const some = messages.some((message) => Object.keys(outgoingHeaders(message) ?? {}).length > 0);
+  if (!some) return false;
+  context.emit({
+    type: "warning",
+    code: "headersDropped",
+    message: `headers of a message to '${queue}' were dropped, as all will be: the zset layout ` +
+      "has no place for them",
+  });
+  return true;
 }

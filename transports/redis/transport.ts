@@ -11,7 +11,6 @@ import {
   type Capabilities,
   notOpen,
   type Outgoing,
-  outgoingHeaders,
   type Peeked,
   type PeekOptions,
   type PublishOutcome,
@@ -37,7 +36,7 @@ import type { Layout, QueueLayout } from "./layouts/layout.ts";
 import { legacyLayout } from "./layouts/legacy.ts";
 import { zsetKeys, zsetLayout } from "./layouts/zset.ts";
 import { type RedisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
-import { Publisher } from "./publisher.ts";
+import { Publisher, warnOfHeaders } from "./publisher.ts";
 import { RedisSubscription } from "./subscription.ts";
 
 /** The transport that {@linkcode redis} makes. */
@@ -143,7 +142,7 @@ class OnRedis implements RedisTransport {
     const { context, connection } = this.#open(`publish to '${queue}'`);
     const layout = this.#queue(queue);
     refuseDelays(queue, messages, this.capabilities.publishDelay);
-    if (!this.#warnedOfHeaders && !this.capabilities.headers) this.#warnOfHeaders(queue, messages);
+    this.#warnedOfHeaders ||= this.capabilities.headers || warnOfHeaders(queue, messages, context);
     options.signal?.throwIfAborted();
     let publisher = this.#publishers.get(queue);
     if (publisher === undefined) {
@@ -262,19 +261,6 @@ class OnRedis implements RedisTransport {
 
   get #clustered(): boolean {
     return this.#options.cluster !== undefined || this.#given?.cluster === true;
-  }
-
-  /** Warns once that the layout drops headers. Contract: R5. */
-  #warnOfHeaders(queue: string, messages: readonly Outgoing[]): void {
-    const some = messages.some((message) => Object.keys(outgoingHeaders(message) ?? {}).length > 0);
-    if (!some) return;
-    this.#warnedOfHeaders = true;
-    this.#context?.emit({
-      type: "warning",
-      code: "headersDropped",
-      message: `headers of a message to '${queue}' were dropped, as all will be: the zset layout ` +
-        "has no place for them",
-    });
   }
 
   /** Migrates all due messages, and returns the number of ready ones. */

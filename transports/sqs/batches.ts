@@ -7,7 +7,7 @@
 
 import { backOffMs } from "@bq/core/transport";
 import type { BatchAction, BatchFields } from "./client.ts";
-import type { BrokerConnection } from "./connection.ts";
+import type { Requests } from "./connection.ts";
 import { errorKindOf, serviceError, statusOf, UnsentError } from "./errors.ts";
 
 /** Maximum number of entries in a batch request, and of messages in a receive. */
@@ -30,7 +30,7 @@ export interface Entry<Action extends BatchAction> {
 
 /** Options of {@linkcode Batches}. */
 export interface BatchOptions<Action extends BatchAction> {
-  readonly connection: BrokerConnection;
+  readonly connection: Requests;
   readonly queue: string;
   readonly action: Action;
   /** Aborts the requests and ends the retries. */

@@ -1,6 +1,5 @@
 /**
- * Sends requests to SQS on the supervised connection, and caches queue URLs. HTTP has no lasting
- * connection: it counts as lost when a request gets no answer, and as up when the probe gets one.
+ * Sends requests to SQS, caches queue URLs, and supervises the connection of the full transport.
  *
  * @module
  */
@@ -20,59 +19,26 @@ import { connectionError, errorKindOf, isDenied, UnsentError } from "./errors.ts
 const ANSWER_TIMEOUT_MS = 15_000;
 const DIAL_TIMEOUT_MS = 10_000;
 
-/** The requests of one transport. */
-export class BrokerConnection {
+/** The requests of one transport. The edge producer needs no more than this. */
+export class Requests {
   readonly context: TransportContext;
+  /** Aborted when the transport closes. */
+  readonly closing: AbortSignal;
   readonly #client: ClientInUse;
   readonly #prefix: string | undefined;
-  readonly #supervised: SupervisedConnection<ClientInUse>;
   readonly #urls: Map<string, Promise<string>> = new Map();
-  readonly #closing: AbortController = new AbortController();
-  #lastError: Error | undefined;
 
-  /**
-   * @param client The client.
-   * @param context Clock, random numbers and events.
-   * @param options The start of every queue URL; `probe: false` opens without a request.
-   */
+  /** @param prefix The start of every queue URL, where it is known. */
   constructor(
     client: ClientInUse,
     context: TransportContext,
-    { prefix, probe = true }: { readonly prefix: string | undefined; readonly probe?: boolean },
+    prefix: string | undefined,
+    closing: AbortSignal,
   ) {
     this.context = context;
+    this.closing = closing;
     this.#client = client;
     this.#prefix = prefix;
-    this.#supervised = new SupervisedConnection<ClientInUse>({
-      clock: context.clock,
-      random: () => context.random(),
-      dialTimeoutMs: DIAL_TIMEOUT_MS,
-      dial: async (signal) => {
-        if (!probe) return client;
-        await client.call("ListQueues", { MaxResults: 1 }, signal).catch((error) => {
-          // Many roles may not list queues. The refusal proves that SQS knows the credentials.
-          if (!isDenied(error)) throw connectionError("connect to SQS", error);
-        });
-        return client;
-      },
-      // The next dial uses the same client.
-      destroy: () => {},
-      emit: (event) => {
-        if (event.code === "up") return context.emit({ type: "connected" });
-        this.#lastError = event.error;
-        if (event.code === "lost") context.emit({ type: "disconnected", error: event.error });
-      },
-    });
-  }
-
-  /** Aborted by `close`. */
-  get closing(): AbortSignal {
-    return this.#closing.signal;
-  }
-
-  /** Proves that SQS answers and knows the credentials. */
-  async open(): Promise<void> {
-    await this.#supervised.open();
   }
 
   /**
@@ -80,33 +46,28 @@ export class BrokerConnection {
    *
    * @param signal Aborts the request.
    * @param pollMs The wait of a long poll, in milliseconds.
-   * @throws {UnsentError} while the connection is lost or closed.
    */
-  async call<Name extends keyof Calls>(
+  call<Name extends keyof Calls>(
     name: Name,
     input: Calls[Name][0],
     signal: AbortSignal = this.closing,
     pollMs: number = 0,
   ): Promise<Calls[Name][1]> {
-    if (this.closing.aborted) throw new UnsentError("the transport is closed", { fatal: true });
-    if (this.#supervised.current === undefined) {
-      const { message, fatal, cause } = connectionError("reach SQS", this.#lastError);
-      throw new UnsentError(message, { fatal, cause });
-    }
     const timeoutMs = pollMs + ANSWER_TIMEOUT_MS;
-    return await within(timeoutMs, this.context.clock, signal, async (over) => {
-      try {
-        // A function for credentials may ignore the signal.
-        return await unlessAborted(this.#client.call(name, input, over), over);
-      } catch (cause) {
-        if (signal.aborted || errorKindOf(cause) !== "lost") throw cause;
-        const error = over.aborted
-          ? new ConnectionError(`no answer within ${timeoutMs} ms`, { cause })
-          : asError(cause);
-        this.#supervised.drop(error);
-        throw error;
-      }
-    });
+    // A function for credentials may ignore the signal, so the wait ends here.
+    return within(
+      timeoutMs,
+      this.context.clock,
+      signal,
+      (over) =>
+        unlessAborted(this.#client.call(name, input, over), over).catch((cause) => {
+          if (!over.aborted) throw cause;
+          const message = signal.aborted
+            ? "closed before the answer"
+            : `no answer within ${timeoutMs} ms`;
+          throw new ConnectionError(message, { cause });
+        }),
+    );
   }
 
   /**
@@ -127,10 +88,68 @@ export class BrokerConnection {
     this.#urls.set(queue, url);
     return await url;
   }
+}
 
-  /** Aborts the open requests and destroys the client. */
+/**
+ * Adds supervision. HTTP has no lasting connection: it counts as lost when a request gets no answer, and
+ * as up when the probe gets one.
+ */
+export class BrokerConnection extends Requests {
+  readonly #client: ClientInUse;
+  readonly #supervised: SupervisedConnection<ClientInUse>;
+  #lastError: Error = new Error("the transport is closed");
+
+  constructor(...parts: ConstructorParameters<typeof Requests>) {
+    super(...parts);
+    const [client, context] = parts;
+    this.#client = client;
+    this.#supervised = new SupervisedConnection<ClientInUse>({
+      clock: context.clock,
+      random: () => context.random(),
+      dialTimeoutMs: DIAL_TIMEOUT_MS,
+      dial: async (signal) => {
+        await client.call("ListQueues", { MaxResults: 1 }, signal).catch((error) => {
+          // Many roles may not list queues. The refusal proves that SQS knows the credentials.
+          if (!isDenied(error)) throw connectionError("connect to SQS", error);
+        });
+        return client;
+      },
+      // The next dial uses the same client.
+      destroy: () => {},
+      emit: (event) => {
+        if (event.code === "up") return context.emit({ type: "connected" });
+        this.#lastError = event.error;
+        if (event.code === "lost") context.emit({ type: "disconnected", error: event.error });
+      },
+    });
+  }
+
+  /** Proves that SQS answers and knows the credentials. */
+  async open(): Promise<void> {
+    await this.#supervised.open();
+  }
+
+  /** @throws {UnsentError} while the connection is lost. */
+  override async call<Name extends keyof Calls>(
+    name: Name,
+    input: Calls[Name][0],
+    signal: AbortSignal = this.closing,
+    pollMs?: number,
+  ): Promise<Calls[Name][1]> {
+    if (this.#supervised.current === undefined) {
+      const { message, fatal, cause } = connectionError("reach SQS", this.#lastError);
+      throw new UnsentError(message, { fatal, cause });
+    }
+    try {
+      return await super.call(name, input, signal, pollMs);
+    } catch (error) {
+      if (!signal.aborted && errorKindOf(error) === "lost") this.#supervised.drop(asError(error));
+      throw error;
+    }
+  }
+
+  /** Stops reconnecting and destroys the client. */
   close(): void {
-    this.#closing.abort();
     this.#supervised.close();
     this.#client.destroy();
   }

@@ -17,7 +17,7 @@ import {
   unlessAborted,
 } from "@bq/core/transport";
 import { Batches, type Entry } from "./batches.ts";
-import type { BrokerConnection } from "./connection.ts";
+import type { Requests } from "./connection.ts";
 import { connectionError, errorKindOf, reasonOf } from "./errors.ts";
 import { fifoIds, isFifo } from "./fifo.ts";
 import { attributesOf, sizeOfMessage, type SqsOutgoing, textOf } from "./message.ts";
@@ -29,11 +29,11 @@ type Send = Entry<"SendMessageBatch">;
 /** Publishes to the queues of one transport. */
 export class Publisher {
   readonly #options: ResolvedOptions;
-  readonly #connection: BrokerConnection;
+  readonly #connection: Requests;
   readonly #batches: Map<string, Batches<"SendMessageBatch">> = new Map();
   #warnedOfHeaders = false;
 
-  constructor(options: ResolvedOptions, connection: BrokerConnection) {
+  constructor(options: ResolvedOptions, connection: Requests) {
     this.#options = options;
     this.#connection = connection;
   }

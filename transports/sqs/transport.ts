@@ -100,7 +100,8 @@ class OnSqs implements SqsTransport {
     this.#opening = true;
     let connection: BrokerConnection | undefined;
     try {
-      connection = new BrokerConnection(await useClient(this.#options), context, this.#options);
+      const client = await useClient(this.#options);
+      connection = new BrokerConnection(client, context, this.#options.prefix, closing);
       await unlessAborted(unlessAborted(connection.open(), options.signal), closing);
       this.#open = { connection, publisher: new Publisher(this.#options, connection) };
     } catch (error) {

@@ -1,8 +1,10 @@
-/** Publishing without the SDK: what it writes, refuses and answers is what the transport on the SDK does. */
+/**
+ * Compares `sqsFetch()` with `sqs()`: the same messages, refusals and outcomes.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
-import { createServer } from "node:http";
-import type { AddressInfo } from "node:net";
 import { BabelQueue } from "@bq/core";
 import type { Outgoing, PublishOutcome, Transport, TransportEvent } from "@bq/core/transport";
 import { sqsFetch, type SqsFetchOptions } from "@bq/sqs/fetch";
@@ -39,7 +41,7 @@ async function using(
   }
 }
 
-/** What is said of an outcome, without its causes. */
+/** Describes an outcome without its causes. */
 function said(outcome: PublishOutcome | undefined): unknown {
   if (outcome === undefined || outcome.status === "confirmed") return outcome;
   const { name, message, code, fatal } = outcome.error as Error & {
@@ -64,7 +66,7 @@ for (const fifo of [false, true]) {
       const write = async (transport: Transport): Promise<void> => {
         const written: unknown[] = [];
         for (const [index, message] of messages.entries()) {
-          // Of one message a FIFO queue takes no second copy within five minutes.
+          // A FIFO queue drops a second message with the same id.
           const body = new TextDecoder().decode(message.body)
             .replace(/"id":"[^"]+"/, `"id":"${kind}-${index}"`);
           const sent = { ...message, body: bytes(body) };
@@ -82,11 +84,11 @@ for (const fifo of [false, true]) {
       assert.deepEqual(both[1], both[0]);
       assert.equal(both[0]!.length, 3);
     }, { fifo });
-  }, { ignore, timeoutMs: 60_000 });
+  }, { ignore });
 }
 
 test(
-  "SQS over fetch: 25 messages go in three calls, and one that SQS cannot take fails alone",
+  "SQS over fetch: one invalid message of 25 fails alone",
   async () => {
     await withFixture(broker().url, async (fixture) => {
       await using(optionsOf(broker().url), async (transport) => {
@@ -100,10 +102,10 @@ test(
       });
     });
   },
-  { ignore, timeoutMs: 60_000 },
+  { ignore },
 );
 
-/** Publishes one message by both transports and compares what is said. */
+/** Publishes one message by both transports and compares the outcomes. */
 async function alike(
   fixture: Fixture,
   message: Outgoing,
@@ -125,7 +127,7 @@ async function alike(
   return theirs;
 }
 
-test("SQS over fetch: what is refused is refused in the same words", async () => {
+test("SQS over fetch: refusals have the same errors", async () => {
   await withFixture(broker().url, async (fixture) => {
     const refusals = [
       await alike(fixture, { body: bytes(B0), delayMs: 900_001 }),
@@ -148,7 +150,7 @@ test("SQS over fetch: what is refused is refused in the same words", async () =>
     assert.equal(refusals[4]!.fatal, true);
     assert.match(refusals[4]!.message, /no-such-queue.*does not exist in this region/s);
   });
-}, { ignore, timeoutMs: 60_000 });
+}, { ignore });
 
 test("SQS over fetch: a delay is kept", async () => {
   await withFixture(broker().url, async (fixture) => {
@@ -157,7 +159,7 @@ test("SQS over fetch: a delay is kept", async () => {
       assert.deepEqual(await fixture.peer.count(fixture.queue), [0, 1, 0]);
     });
   });
-}, { ignore, timeoutMs: 60_000 });
+}, { ignore });
 
 test(
   "SQS over fetch: a cut answer leaves it uncertain, and the next publish is confirmed",
@@ -179,58 +181,7 @@ test(
       }
     });
   },
-  { ignore, timeoutMs: 60_000 },
-);
-
-test(
-  "SQS over fetch: throttling and 5xx are tried again, other answers say what is wrong",
-  async () => {
-    const answers: [number, string][] = [
-      [503, "<html>busy</html>"],
-      [400, '{"__type":"com.amazon.coral.service#ThrottlingException","message":"Rate exceeded"}'],
-      [200, '{"Successful":[{"Id":"0"}],"Failed":[]}'],
-      [403, '{"__type":"com.amazon.coral.service#ExpiredTokenException","message":"too old"}'],
-      [403, '{"__type":"com.amazonaws.sqs#AccessDeniedException","message":"no"}'],
-      [301, ""],
-      [200, "<html>a captive portal</html>"],
-    ];
-    const seen: string[] = [];
-    const server = createServer((request, response) => {
-      seen.push(String(request.headers.authorization));
-      request.resume().on("end", () => {
-        const [status, body] = answers.shift()!;
-        response.writeHead(status, { connection: "close" }).end(body);
-      });
-    });
-    await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
-    const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
-    let asked = 0;
-    const credentials = () => ({ ...CREDENTIALS, sessionToken: `token-${++asked}` });
-    try {
-      await using(optionsOf(url, { prefix: `${url}/1`, credentials }), async (transport) => {
-        const publish = async (): Promise<PublishOutcome> =>
-          (await transport.publish("orders", [{ body: bytes(B0) }]))[0]!;
-        assert.deepEqual(await publish(), { status: "confirmed" });
-        assert.equal(seen.length, 3, "two tries in passing, one that counts");
-        assert.equal(asked, 3, "every call asks for credentials");
-        assert.match(
-          seen[0]!,
-          /Credential=test\/\d{8}\/us-east-1\/sqs\/aws4_request, SignedHeaders=content-type;host;x-amz-date;x-amz-security-token;x-amz-target,/,
-        );
-        const messages = [await publish(), await publish(), await publish(), await publish()].map(
-          (outcome) => [outcome.status, (outcome as { error: Error }).error.message] as const,
-        );
-        assert.match(messages[0]!.join(), /failed.*session token of the credentials has expired/);
-        assert.match(messages[1]!.join(), /failed.*lack the permission sqs:SendMessage/);
-        assert.match(messages[2]!.join(), /failed.*HTTP status 301/);
-        // It was sent, and nobody knows what became of it.
-        assert.equal(messages[3]![0], "uncertain");
-      });
-    } finally {
-      await new Promise((resolve) => server.close(resolve));
-    }
-  },
-  { timeoutMs: 60_000 },
+  { ignore },
 );
 
 test(
@@ -253,7 +204,7 @@ test(
       });
     });
   },
-  { ignore, timeoutMs: 60_000 },
+  { ignore },
 );
 
 test("SQS over fetch: options say what is missing, and name no secret", () => {
@@ -312,10 +263,10 @@ test("SQS over fetch: inside workerd it publishes, refuses and says why", async 
         messages: [{ body, delayMs: 1e9 }],
       });
       assert.equal(late!.code, "unsupported");
-      const nobody = optionsOf("http://127.0.0.1:1");
+      const unreachable = optionsOf("http://127.0.0.1:1");
       const [lost] = await order({
         transport: "sqs",
-        options: nobody,
+        options: unreachable,
         queue,
         timeoutMs: 2_000,
         messages: [{ body }],

@@ -1,6 +1,5 @@
 /**
- * One queue of one test, seen from both sides: transports and clients of ours, and a bare client. What
- * our side calls is recorded.
+ * One queue of one test, with our transports and a bare client. It records our requests.
  *
  * @module
  */
@@ -12,34 +11,29 @@ import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.
 import { bareClient, freshQueue, optionsFor } from "./harness.ts";
 import { Peer, type WireMessage } from "./peer.ts";
 
-/** A call of our side, as it went to the SDK. */
+/** A request of our transport. */
 export interface RecordedCall {
   readonly name: string;
   readonly input: Readonly<Record<string, unknown>>;
 }
 
-/** Stands between a transport and the SDK's client. */
-export type Around = (call: RecordedCall, go: () => Promise<unknown>) => Promise<unknown>;
-
-/** How a fixture is made. */
+/** Options of a fixture. */
 export interface FixtureOptions {
   readonly fifo?: boolean;
   /** Attributes of the queue. */
   readonly attributes?: Readonly<Record<string, string>>;
-  /** Stands between our side and the SDK's client. */
-  readonly around?: Around;
 }
 
-/** Everything that one test uses; whatever is made here is closed at its end. */
+/** The queue, transports and clients of one test. */
 export class Fixture extends QueueFixture {
   readonly url: string;
   readonly peer: Peer;
-  /** What our side called, in order. */
+  /** Our requests, in order. */
   readonly calls: RecordedCall[] = [];
   /** A client of the SDK that records. */
   readonly sdk: SqsClient;
 
-  private constructor(url: string, { fifo, around = (_, go) => go() }: FixtureOptions) {
+  private constructor(url: string, { fifo }: FixtureOptions) {
     super(freshQueue(fifo));
     this.url = url;
     this.peer = new Peer(url);
@@ -49,7 +43,7 @@ export class Fixture extends QueueFixture {
         const { input } = command as { input: RecordedCall["input"] };
         const call = { name: command.constructor.name.replace(/Command$/, ""), input };
         this.calls.push(call);
-        return around(call, () => bare.send(command as never, options as never));
+        return bare.send(command as never, options as never);
       },
     };
     this.onClose(() => bare.destroy());

@@ -5,15 +5,13 @@
  */
 
 import { SQSClient } from "@aws-sdk/client-sqs";
-import type { TransportContext } from "@bq/core/transport";
 import type { SuiteFeatures, TransportHarness } from "@bq/core/testing";
-import { sqs, type SqsOptions, type SqsTransport } from "@bq/sqs";
-import { context } from "../../fixtures/context.ts";
+import { sqs, type SqsOptions } from "@bq/sqs";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
 import { FetchHandler } from "../../../transports/sqs/fetch_handler.ts";
 import { Peer } from "./peer.ts";
 
-/** What the suite may try on a stand-in. */
+/** The features of the test servers. */
 export const FEATURES: SuiteFeatures = {
   versionGate: true,
   failWrites: true,
@@ -34,7 +32,7 @@ export const CREDENTIALS = { accessKeyId: "test", secretAccessKey: "test" };
 export function optionsFor(url: string, more: SqsOptions = {}): SqsOptions {
   return {
     url: `sqs://us-east-1?endpoint=${encodeURIComponent(url)}`,
-    clientOptions: { credentials: CREDENTIALS },
+    credentials: CREDENTIALS,
     waitTimeMs: 1_000,
     ...more,
   };
@@ -43,16 +41,6 @@ export function optionsFor(url: string, more: SqsOptions = {}): SqsOptions {
 /** A name that no test has used before. */
 export function freshQueue(fifo: boolean = false): string {
   return `q-${crypto.randomUUID()}${fifo ? ".fifo" : ""}`;
-}
-
-/** An open transport. */
-export async function opened(
-  options: SqsOptions,
-  more: Partial<TransportContext> = {},
-): Promise<SqsTransport> {
-  const transport = sqs(options);
-  await transport.open(context(more));
-  return transport;
 }
 
 /** A client of the SDK itself, which needs no permission for the system's name on Deno. */
@@ -99,7 +87,7 @@ export function sqsHarness(
   return {
     transport: ({ leaseMs = SHORT_LEASE_MS } = {}) =>
       sqs(optionsFor(broker.url, {
-        clientOptions: { credentials: CREDENTIALS, requestHandler: listening },
+        clientOptions: { requestHandler: listening },
         visibilityTimeoutMs: leaseMs,
         ...more,
       })),
@@ -120,9 +108,9 @@ export function sqsHarness(
     async expireLease() {
       for (const [QueueUrl, ReceiptHandle] of listening.handles.splice(0)) {
         const input = { QueueUrl, ReceiptHandle, VisibilityTimeout: 0 };
-        // Of one that is deleted already the handle is worth nothing.
+        // The handle of a deleted message is invalid.
         await peer.call("ChangeMessageVisibility", input).catch(() => {});
-        // Only another receive makes the first handle worthless.
+        // Only another receive makes the first handle invalid.
         const again = { QueueUrl, MaxNumberOfMessages: 10, VisibilityTimeout: 0 };
         await peer.call("ReceiveMessage", again);
       }

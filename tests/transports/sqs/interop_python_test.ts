@@ -1,4 +1,8 @@
-/** Our worker and the published Python SDK's on one stand-in of SQS. */
+/**
+ * Exchanges messages with the published Python SDK on ElasticMQ.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { bytes } from "../../fixtures/bytes.ts";

@@ -108,13 +108,10 @@ export class Peer {
     return Messages as WireMessage[];
   }
 
-  /** Makes a message that was received visible after so many seconds. */
-  async change(queue: string, { ReceiptHandle }: WireMessage, seconds: number): Promise<void> {
-    await this.call("ChangeMessageVisibility", {
-      QueueUrl: await this.urlOf(queue),
-      ReceiptHandle,
-      VisibilityTimeout: seconds,
-    });
+  /** Returns the bodies of all visible messages, which stay in flight. */
+  async bodies(queue: string): Promise<string[]> {
+    const page = (await this.receive(queue, 10, 3_600, 0)).map(({ Body }) => Body);
+    return page.length === 0 ? [] : [...page, ...await this.bodies(queue)];
   }
 
   /** Deletes a message. */

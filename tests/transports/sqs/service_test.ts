@@ -1,37 +1,23 @@
-/** What only SQS does, on ElasticMQ: groups, polls that outlast their worker, batches, redrive policies. */
+/**
+ * Tests the features of SQS on ElasticMQ: the settle table, groups, polls, batches and leases.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
 import { fakeClock, settleOne } from "@bq/core/testing";
+import { systemClock } from "@bq/core/transport";
+import { gate } from "../../fixtures/client.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withFixture } from "./fixture.ts";
+import { groupTest, tableTests } from "./table.ts";
 
 const ignore = await absentSqs();
 const broker = brokerOfFile(ignore, () => startSqs());
-
-test("SQS FIFO: a failing message holds back the later ones of its own group alone", async () => {
-  await withFixture(broker().url, async (fixture) => {
-    const { bq } = fixture.client({ maxAttempts: 3, deadLetter: true, retry: { baseMs: 2_000 } });
-    const came: string[] = [];
-    bq.handle(U, ({ name }, ctx) => {
-      came.push(`${name}:${ctx.attempt}`);
-      if (name === "a1" && ctx.attempt === 1) throw new Error("fails once");
-    });
-    for (const name of ["a1", "a2", "b1", "b2"]) {
-      await bq.publish(U, { name }, { key: name.slice(0, 1) });
-    }
-    const run = bq.run({ concurrency: 4 });
-    await eventually(() => came.length >= 5);
-    await bq.close();
-    await run;
-    assert.deepEqual(came.filter((one) => one.startsWith("a")), ["a1:1", "a1:2", "a2:1"]);
-    assert.deepEqual(came.filter((one) => one.startsWith("b")), ["b1:1", "b2:1"]);
-    assert.ok(came.indexOf("b2:1") < came.indexOf("a1:2"), `the other group went on: ${came}`);
-  }, { fifo: true });
-}, { ignore, timeoutMs: 60_000 });
 
 test("SQS FIFO: deduplication drops no redrive, restore or second record (S25, C198)", async () => {
   await withFixture(broker().url, async (fixture) => {
@@ -50,47 +36,8 @@ test("SQS FIFO: deduplication drops no redrive, restore or second record (S25, C
   }, { fifo: true });
 }, { ignore, timeoutMs: 60_000 });
 
-test("SQS: what a last poll brings after its worker stopped goes back at once", async () => {
-  await withFixture(broker().url, async (fixture) => {
-    // The transport's own client, whose handler is what Deno needs.
-    const transport = await fixture.transport(fixture.own({ waitTimeMs: 4_000 }));
-    const receiving = new AbortController();
-    const subscription = await transport.subscribe(fixture.queue, {
-      prefetch: 1,
-      receiving: receiving.signal,
-      lost: () => {},
-    });
-    const waiting = subscription.receive(1, 4_000);
-    // A request before it leaves a connection to use again.
-    await new Promise((resolve) => setTimeout(resolve, 500));
-    receiving.abort();
-    assert.deepEqual(await waiting, []);
-    await fixture.peer.send(fixture.queue, B0);
-    await subscription.close();
-    const [message] = await fixture.peer.receive(fixture.queue, 1, 30, 1);
-    assert.equal(message?.Body, B0, "it is visible, long before its visibility time-out");
-    assert.equal(message?.Attributes?.["ApproximateReceiveCount"], "2");
-  });
-}, { ignore, timeoutMs: 60_000 });
-
-test("SQS: a poll that is cut off takes no message by a request that is sent again", async () => {
-  await withFixture(broker().url, async (fixture) => {
-    const transport = await fixture.transport(fixture.own({ waitTimeMs: 20_000 }));
-    await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
-    await fixture.take();
-    const subscription = await fixture.subscribe(transport);
-    const waiting = subscription.receive(1, 20_000).catch(() => []);
-    await new Promise((resolve) => setTimeout(resolve, 500));
-    await subscription.close({ signal: AbortSignal.abort() });
-    await waiting;
-    // The server itself still gives one message to the poll that is gone; a request that was sent again
-    // would take another.
-    for (let n = 0; n < 3; n++) await fixture.peer.send(fixture.queue, B0);
-    await new Promise((resolve) => setTimeout(resolve, 1_000));
-    const [ready, , inFlight] = await fixture.peer.count(fixture.queue);
-    assert.ok(ready >= 2 && inFlight <= 1, `${ready} visible, ${inFlight} taken`);
-  });
-}, { ignore, timeoutMs: 60_000 });
+tableTests("ElasticMQ", () => broker().url, ignore);
+groupTest("ElasticMQ", () => broker().url, ignore);
 
 test("SQS: sends and deletes go ten at a time, and one bad entry fails alone", async () => {
   await withFixture(broker().url, async (fixture) => {
@@ -111,107 +58,44 @@ test("SQS: sends and deletes go ten at a time, and one bad entry fails alone", a
     const deletes = fixture.of("DeleteMessageBatch").map(({ Entries }) => (Entries as []).length);
     assert.deepEqual(deletes.sort((a, b) => b - a), [10, 10, 4]);
     assert.deepEqual(await fixture.peer.count(fixture.queue), [0, 0, 0]);
+    assert.equal(fixture.of("GetQueueUrl").length, 1, "Contract: S5");
   });
-}, { ignore, timeoutMs: 60_000 });
+}, { ignore });
 
-test("SQS: throttling and 5xx are tried again by themselves, entries alone too", async () => {
-  let bad = 3;
-  await withFixture(broker().url, async (fixture) => {
-    const transport = await fixture.transport();
-    const outcomes = await transport.publish(fixture.queue, [{ body: bytes(B0) }, {
-      body: bytes(B0),
-    }]);
-    assert.deepEqual(outcomes, [{ status: "confirmed" }, { status: "confirmed" }]);
-    assert.equal((await fixture.peer.count(fixture.queue))[0], 2);
-    assert.equal(fixture.of("SendMessageBatch").length, 4);
-    assert.equal((fixture.of("SendMessageBatch").at(-1)?.["Entries"] as []).length, 1);
-  }, {
-    around: async ({ name, input }, go) => {
-      if (name !== "SendMessageBatch" || bad === 0) return await go();
-      bad--;
-      const failure = (errorName: string, status: number): Error =>
-        Object.assign(new Error("no"), { name: errorName, $metadata: { httpStatusCode: status } });
-      if (bad === 2) throw failure("RequestThrottled", 400);
-      if (bad === 1) throw failure("Unknown", 503);
-      // The second entry is refused in passing, the first one is sent.
-      const entries = input["Entries"] as object[];
-      entries.pop();
-      const answer = await go() as object;
-      return { ...answer, Failed: [{ Id: "1", Code: "InternalError", SenderFault: false }] };
-    },
-  });
-}, { ignore, timeoutMs: 60_000 });
-
-test("SQS: a worker warns of a redrive policy that is quicker than itself", async () => {
+test("SQS: a worker warns of a RedrivePolicy that is missing or too strict", async () => {
   await withFixture(broker().url, async (fixture) => {
     const { bq, seen } = fixture.client({ maxAttempts: 3, deadLetter: true });
     const queue = `${fixture.queue}-r`;
     const transport = await fixture.transport();
     await transport.createQueues([queue], { maxReceiveCount: 3 });
     bq.handle(U, () => {});
-    const run = bq.run({ queues: [queue] });
-    await eventually(() =>
-      seen.of("warning").some(({ message }) => /after 3 receives/.test(message))
-    );
-    await bq.close();
-    await run;
+    await transport.createQueues([`${queue}.fifo`], { maxReceiveCount: 4 });
+    for (const name of [fixture.queue, queue, `${queue}.fifo`]) {
+      await bq.consume({ queue: name, waitMs: 0 });
+    }
+    const warnings = seen.of("warning").filter(({ code }) => code === "redrivePolicy");
+    assert.equal(warnings.length, 2);
+    assert.match(warnings[0]!.message, /has no RedrivePolicy/);
+    assert.match(warnings[1]!.message, /after 3 receives/);
     assert.deepEqual(await transport.size(`${queue}-dlq`), { ready: 0, delayed: 0, inFlight: 0 });
   });
-}, { ignore, timeoutMs: 60_000 });
+}, { ignore });
 
-test("SQS: a worker goes on when its queue was deleted and created again", async () => {
+test("SQS: a worker continues when its queue was deleted and created again", async () => {
   await withFixture(broker().url, async (fixture) => {
     const { bq, seen } = fixture.client();
-    bq.handle(U, () => {});
+    // The handler deletes the queue, because ElasticMQ never answers a poll that is open at that time.
+    bq.handle(U, ({ first }) => first && fixture.peer.deleteQueue(fixture.queue));
     const run = bq.run();
-    await bq.publish(U, {});
-    await seen.waitFor("handled");
-    await fixture.peer.deleteQueue(fixture.queue);
+    await bq.publish(U, { first: true });
     await seen.waitFor("receiveFailed");
     await fixture.peer.create(fixture.queue);
-    await bq.publish(U, {});
-    await eventually(() => seen.of("handled").length === 2);
+    const id = await bq.publish(U, {});
+    await eventually(() => seen.of("handled").some(({ messageId }) => messageId === id));
     await bq.close();
     await run;
   });
-}, { ignore, timeoutMs: 60_000 });
-
-test(
-  "SQS: a receive that worked before is refused for two minutes, then that is fatal",
-  async () => {
-    let refused = false;
-    const clock = fakeClock();
-    await withFixture(broker().url, async (fixture) => {
-      const transport = await fixture.transport(fixture.make(), { clock });
-      const subscription = await fixture.subscribe(transport);
-      const refusal = () =>
-        subscription.receive(1, 0).then(() => undefined, (error) => [error.fatal, error.message]);
-      assert.equal(await refusal(), undefined);
-      refused = true;
-      const message =
-        `Cannot receive from '${fixture.queue}': AccessDenied: no; these credentials lack ` +
-        "the permission sqs:ReceiveMessage for the queue";
-      assert.deepEqual(await refusal(), [false, message]);
-      await clock.advance(119_999);
-      assert.deepEqual(await refusal(), [false, message]);
-      await clock.advance(1);
-      assert.deepEqual(await refusal(), [true, message]);
-      refused = false;
-      assert.equal(await refusal(), undefined);
-      refused = true;
-      assert.deepEqual(await refusal(), [false, message]);
-    }, {
-      around: async ({ name }, go) => {
-        if (name !== "ReceiveMessage" || !refused) return await go();
-        throw Object.assign(new Error("no"), {
-          name: "AccessDenied",
-          $metadata: { httpStatusCode: 400 },
-        });
-      },
-    });
-  },
-  { ignore, timeoutMs: 60_000 },
-);
+}, { ignore });
 
 test("SQS: a queue that is not there is named, and run() rejects", async () => {
   await withFixture(broker().url, async (fixture) => {
@@ -223,4 +107,88 @@ test("SQS: a queue that is not there is named, and run() rejects", async () => {
       /'no-such-queue'.*does not exist/s,
     );
   });
-}, { ignore, timeoutMs: 60_000 });
+}, { ignore });
+
+test("SQS: a worker uses long polls, and asks only for its free handler slots", async () => {
+  await withFixture(broker().url, async (fixture) => {
+    const { bq } = fixture.client({ concurrency: 25 });
+    await bq.publishMany(Array.from({ length: 40 }, () => ({ message: U, data: {} })));
+    const { opened, open } = gate();
+    let started = 0;
+    const run = bq.handle(U, () => ++started && opened).run();
+    await eventually(() => started === 25);
+    const size = await bq.size();
+    const stopping = bq.stop();
+    open();
+    await Promise.all([run, stopping]);
+    assert.deepEqual(size, { ready: 15, delayed: 0, inFlight: 25 });
+    const [{ MaxNumberOfMessages, WaitTimeSeconds } = {}] = fixture.of("ReceiveMessage");
+    assert.deepEqual([MaxNumberOfMessages, WaitTimeSeconds], [10, 1], "Contract: S10");
+  });
+}, { ignore });
+
+test("SQS: a lease is extended up to 12 hours, then the worker emits leaseLost", async () => {
+  const HOUR_MS = 3_600_000;
+  await withFixture(broker().url, async (fixture) => {
+    await fixture.peer.send(fixture.queue, B0);
+    const clock = fakeClock();
+    const transport = fixture.make({ visibilityTimeoutMs: 10 * HOUR_MS });
+    const { bq, seen } = fixture.client({ clock, handlerTimeoutMs: 24 * HOUR_MS }, transport);
+    const [started, extended] = [gate(), gate()];
+    bq.use({
+      name: "observe extensions",
+      subscription(subscription) {
+        const extend = subscription.extend!.bind(subscription);
+        subscription.extend = (delivery) => extend(delivery).finally(extended.open);
+        return subscription;
+      },
+    });
+    bq.handle(U, async () => {
+      started.open();
+      await gate().opened;
+    });
+    const consuming = bq.consume({ maxMessages: 1 });
+    await started.opened;
+    await clock.advance(5 * HOUR_MS);
+    await extended.opened;
+    await clock.advance(7 * HOUR_MS - 1_000);
+    assert.equal(seen.of("leaseLost").length, 0);
+    await clock.advance(1_000);
+    await consuming;
+    assert.equal(seen.of("leaseLost").length, 1);
+    const changes = fixture.of("ChangeMessageVisibilityBatch")
+      .flatMap(({ Entries }) => Entries as { VisibilityTimeout: number }[]);
+    assert.deepEqual(changes.map((entry) => entry.VisibilityTimeout), [7 * 3_600], "Contract: S31");
+  });
+}, { ignore });
+
+test("SQS: a message that other workers only released still reaches its handler", async () => {
+  await withFixture(broker().url, async (fixture) => {
+    await fixture.peer.send(fixture.queue, B0);
+    const old = fixture.client({ maxAttempts: 2, onUnknownUrn: "release" }).bq;
+    assert.equal((await old.consume({ maxMessages: 3, waitMs: 30_000 })).released, 3);
+    const updated = fixture.client({ maxAttempts: 2 }).bq.handle(U, () => {});
+    assert.equal((await updated.consume({ maxMessages: 1, waitMs: 30_000 })).handled, 1);
+  });
+}, { ignore });
+
+test("SQS: a snapshot skips newer messages and returns them when it closes", async () => {
+  await withFixture(broker().url, async (fixture) => {
+    const { peer, queue } = fixture;
+    for (const body of ["taken", "old"]) await peer.send(queue, body);
+    const options = {
+      prefetch: 10,
+      receiving: new AbortController().signal,
+      lost() {},
+      snapshot: true,
+    };
+    const snapshot = await (await fixture.transport()).subscribe(queue, options);
+    await fixture.take();
+    await systemClock.sleep(5);
+    await peer.send(queue, "new");
+    assert.equal((await snapshot.receive(10, 0)).length, 1);
+    assert.deepEqual(await snapshot.receive(10, 60_000), []);
+    await snapshot.close();
+    assert.deepEqual(await peer.count(queue), [2, 0, 0]);
+  });
+}, { ignore });

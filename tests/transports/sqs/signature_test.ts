@@ -1,4 +1,8 @@
-/** Signatures of our own: as AWS publishes them, and as its SDK makes them. */
+/**
+ * Compares our signatures with the published vectors of AWS and with its SDK.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { SendMessageBatchCommand, SQSClient } from "@aws-sdk/client-sqs";
@@ -97,7 +101,7 @@ for (const { name, method, headers = {}, body = "", sessionToken, names, signatu
   });
 }
 
-test("a call that the AWS SDK signs has the same signature of us", async () => {
+test("the AWS SDK makes the same signature for the same request", async () => {
   let seen:
     | { headers: Record<string, string>; body: Uint8Array<ArrayBuffer>; hostname: string }
     | undefined;

@@ -1,4 +1,8 @@
-/** The universal suite on ElasticMQ. */
+/**
+ * Runs the transport suite on ElasticMQ.
+ *
+ * @module
+ */
 
 import { testTransport } from "@bq/core/testing";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";

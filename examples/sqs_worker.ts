@@ -1,0 +1,43 @@
+/**
+ * Handles the messages of `sqs_producer.ts` until SIGTERM, Ctrl-C, or a number of messages.
+ * Run it with: deno run -A examples/sqs_worker.ts [http://localhost:9324] [queue] [messages]
+ * or with: bun examples/sqs_worker.ts, node examples/sqs_worker.ts
+ *
+ * @module
+ */
+
+import process from "node:process";
+import { BabelQueue, describeEvent } from "@bq/core";
+import { shutdownSignal } from "@bq/core/process";
+import { sqs } from "@bq/sqs";
+
+const [endpoint = "http://localhost:9324", queue = "orders", messages] = process.argv.slice(2);
+const credentials = { accessKeyId: "local", secretAccessKey: "local" };
+let handled = 0;
+
+// On AWS, also set `pollTimeoutMs: 20_000`: SQS charges for each poll.
+const bq = new BabelQueue(sqs({ url: "sqs://us-east-1", endpoint, credentials }), {
+  queue,
+  deadLetter: true,
+  // A retry changes the visibility of the message, so the delay survives this process.
+  retry: { baseMs: 1_000, multiplier: 2 },
+  onEvent(event) {
+    if (event.level !== "info") console.warn(describeEvent(event));
+    if (event.type === "handled" && ++handled === Number(messages)) void bq.stop();
+  },
+});
+
+bq.handle("urn:babel:orders:created", ({ order_id }, { attempt }) => {
+  if (order_id === 1042 && attempt === 1) throw new Error("this order fails once, to show a retry");
+  console.log(`order ${order_id}, attempt ${attempt}`);
+});
+bq.handle(
+  "urn:babel:orders:remind",
+  ({ order_id }) => console.log(`reminded of order ${order_id}`),
+);
+
+const shutdown = shutdownSignal();
+await bq.run({ concurrency: 10, signal: shutdown.stop, forceSignal: shutdown.force });
+await bq.close();
+shutdown.dispose();
+console.log("stopped in order");

@@ -1,0 +1,51 @@
+/**
+ * A bridge from the HTTP format of Upstash to a real Redis.
+ *
+ * @module
+ */
+
+import { toBase64Text } from "../../../core/base64.ts";
+import { type Answer, RespClient } from "../../fixtures/brokers/mod.ts";
+import { withHttp } from "../../fixtures/http.ts";
+
+/** A running bridge. */
+export interface Bridge {
+  url: string;
+  /** The token that it accepts. */
+  token: string;
+  /** A direct connection to Redis. */
+  readonly redis: RespClient;
+  /** The commands that it has run. */
+  readonly commands: string[][];
+  /** Responses for the next requests, which then run no command. */
+  readonly faults: Response[];
+}
+
+function encoded(answer: Answer): unknown {
+  if (Array.isArray(answer)) return answer.map(encoded);
+  return answer instanceof Uint8Array ? toBase64Text(answer) : answer;
+}
+
+/** Runs a bridge to the Redis on a port while `work` runs. */
+export async function withBridge(
+  port: number,
+  work: (bridge: Bridge) => Promise<void>,
+): Promise<void> {
+  const redis = await RespClient.connect(port);
+  const bridge: Bridge = { url: "", token: "first-token", redis, commands: [], faults: [] };
+  await withHttp(async (request) => {
+    const command: string[] = await request.json();
+    if (request.headers.get("authorization") !== `Bearer ${bridge.token}`) {
+      return Response.json({ error: "Unauthorized" }, { status: 401 });
+    }
+    if (request.headers.get("upstash-encoding") !== "base64") {
+      return Response.json({ error: "ERR this bridge needs base64 replies" }, { status: 400 });
+    }
+    if (bridge.faults.length > 0) return bridge.faults.shift()!;
+    bridge.commands.push(command);
+    return await redis.call(...command).then(
+      (answer) => Response.json({ result: encoded(answer) }),
+      ({ message }) => Response.json({ error: message }, { status: 400 }),
+    );
+  }, (url) => work(Object.assign(bridge, { url }))).finally(() => redis.close());
+}

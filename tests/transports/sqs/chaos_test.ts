@@ -1,0 +1,91 @@
+/**
+ * Kills workers, cuts connections and fails at random on ElasticMQ, and accounts for every message.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import fc from "fast-check";
+import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
+import { proxyTest, scenarioTest, TIMEOUT_MS } from "../../fixtures/chaos/fixture.ts";
+import { URN } from "../../fixtures/chaos/plan.ts";
+import { cutOverAndOver } from "../../fixtures/chaos/socket_suite.ts";
+import { failAndKill, inOrderTest } from "../../fixtures/chaos/worker_crash_suite.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
+import { awsError, refuseFirst, withFaultProxy } from "./fault_proxy.ts";
+import { sqsFixture } from "./scenario.ts";
+
+const ignore = await absentSqs();
+const broker = brokerOfFile(ignore, () => startSqs());
+const chaos = sqsFixture(ignore, broker);
+
+scenarioTest(
+  chaos,
+  "SQS: the next worker handles the ten messages of a killed worker",
+  async (scenario) => {
+    await scenario.publish(0, 30);
+    const killed = await scenario.worker({ concurrency: 10, hangFrom: 0 });
+    await eventually(() => killed.begun.size >= 10);
+    await killed.kill();
+    const next = await scenario.worker({ concurrency: 10 });
+    await scenario.drained();
+    scenario.assertInOrder(await next.stop());
+    assert.deepEqual([killed.done.size, next.done.size, (await scenario.outcome()).dead], [
+      0,
+      30,
+      [],
+    ]);
+  },
+);
+
+inOrderTest(chaos);
+scenarioTest(
+  chaos,
+  "SQS: failing handlers and kills lose no message",
+  (scenario) => failAndKill(scenario),
+);
+proxyTest(
+  chaos,
+  "cut connections lose no message",
+  (scenario, proxy) => cutOverAndOver(scenario, 100, () => proxy.cut()),
+);
+
+test("SQS: the ledger of 10,000 messages is exact while handlers and requests fail", async () => {
+  // The number of failures of each message. The third failure writes a dead-letter record.
+  const failures = fc.sample(fc.noBias(fc.nat(39)), { seed: 17, numRuns: 10_000 })
+    .map((draw) => [3, 2, 1, 1, 1][draw] ?? 0);
+  const ledger: number[][] = failures.map(() => []);
+  await withFaultProxy(broker().url, async (fixture, proxy) => {
+    const faults = [awsError(400, "RequestThrottled"), awsError(500, "InternalFailure")];
+    let requests = 0;
+    proxy.fault = (request) => {
+      const turn = ++requests % 90;
+      const partial = turn === 60 && request.action.endsWith("Batch");
+      return (partial ? refuseFirst("InternalError", false) : faults[turn / 30])?.(request);
+    };
+    const clients = [1, 2].map(() => {
+      const transport = fixture.own({ ...proxy.options, visibilityTimeoutMs: 600_000 });
+      const { bq } = fixture.client({ maxAttempts: 3, deadLetter: true, onEvent() {} }, transport);
+      return bq.handle(URN, ({ n }, { attempt }) => {
+        ledger[Number(n)]!.push(attempt);
+        if (attempt <= failures[Number(n)]!) throw new Error("planned failure");
+      });
+    });
+    const items = failures.map((_, n) => ({ message: URN, data: { n } }));
+    await clients[0]!.publishMany(items, { timeoutMs: TIMEOUT_MS });
+    const runs = clients.map((bq) => bq.run({ concurrency: 100 }));
+    await eventually(() => ledger.every(({ length }) => length > 0), { timeoutMs: TIMEOUT_MS });
+    await eventually(
+      async () => assert.deepEqual(await fixture.peer.count(fixture.queue), [0, 0, 0]),
+      { timeoutMs: TIMEOUT_MS },
+    );
+    await Promise.all([...runs, ...clients.map((bq) => bq.stop())]);
+    assert.deepEqual(ledger, failures.map((count) => [1, 2, 3].slice(0, count + 1)));
+    const dead = (await fixture.peer.bodies(fixture.dead)).map((body) => JSON.parse(body).data.n);
+    assert.deepEqual(
+      dead.sort((a, b) => a - b),
+      [...failures.keys()].filter((n) => failures[n] === 3),
+    );
+    assert.ok(dead.length > 100, `${dead.length} records`);
+  });
+}, { ignore, timeoutMs: 2 * TIMEOUT_MS });

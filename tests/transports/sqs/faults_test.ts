@@ -1,0 +1,242 @@
+/**
+ * Injects the errors of AWS between the transport and ElasticMQ.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import { fakeClock, settleOne } from "@bq/core/testing";
+import { systemClock, type TransportEvent } from "@bq/core/transport";
+import { sqsFetch } from "@bq/sqs/fetch";
+import { B0, U } from "../../contract/vectors.ts";
+import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
+import { bytes } from "../../fixtures/bytes.ts";
+import { gate } from "../../fixtures/client.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
+import {
+  awsError,
+  type Fault,
+  type FaultProxy,
+  refuseFirst,
+  withFaultProxy,
+} from "./fault_proxy.ts";
+import type { Fixture, FixtureOptions } from "./fixture.ts";
+import { CREDENTIALS } from "./harness.ts";
+
+const ignore = await absentSqs();
+const broker = brokerOfFile(ignore, () => startSqs());
+
+const SEND = "SendMessageBatch";
+const CHANGE = "ChangeMessageVisibilityBatch";
+const throttle = awsError(400, "RequestThrottled");
+const deny = awsError(403, "AccessDenied");
+const unavailable: Fault = () => new Response("<html>busy</html>", { status: 503 });
+const garble: Fault = ({ forward }) => forward().then(() => new Response("<html>"));
+
+function faultTest(
+  title: string,
+  work: (fixture: Fixture, proxy: FaultProxy) => Promise<void>,
+  options?: FixtureOptions,
+): void {
+  test(`SQS: ${title}`, () => withFaultProxy(broker().url, work, options), { ignore });
+}
+
+for (const by of ["sqs()", "sqsFetch()"]) {
+  const make = (fixture: Fixture, proxy: FaultProxy, credentials = () => CREDENTIALS) => {
+    const options = { url: "sqs://us-east-1", ...proxy.options, credentials };
+    return by === "sqs()" ? fixture.own(options) : sqsFetch(options);
+  };
+
+  faultTest(
+    `${by} retries throttling, 5xx and transient entries, and reports others`,
+    async (fixture, proxy) => {
+      const transport = await fixture.opened(make(fixture, proxy));
+      const publish = async () =>
+        (await transport.publish(fixture.queue, [{ body: bytes(B0) }, { body: bytes(B0) }])).map((
+          { status },
+        ) => status);
+      proxy.next(SEND, throttle, unavailable, refuseFirst("InternalError", false));
+      assert.deepEqual(await publish(), ["confirmed", "confirmed"]);
+      proxy.next(SEND, refuseFirst("InvalidMessageContents", true));
+      assert.deepEqual(await publish(), ["failed", "confirmed"]);
+      assert.deepEqual(proxy.of(SEND).map(({ input }) => input.Entries.length), [2, 2, 2, 1, 2]);
+      assert.deepEqual(await fixture.peer.count(fixture.queue), [3, 0, 0]);
+    },
+  );
+
+  faultTest(`${by} names the cause of a failed publish`, async (fixture, proxy) => {
+    const { bq } = fixture.clientOn(make(fixture, proxy));
+    const cases: [Fault[], string, RegExp][] = [
+      [[awsError(403, "ExpiredTokenException")], "connection", /session token .* has expired/],
+      [[awsError(403, "InvalidClientTokenId")], "connection", /check the access key/],
+      [[throttle, deny], "connection", /lack the permission sqs:SendMessage/],
+      [[() => new Response("", { status: 404 })], "publish_failed", /^Cannot publish/],
+      [[() => new Response("", { status: 301 })], "publish_failed", /^Cannot publish/],
+      [[unavailable, deny], "publish_uncertain", /lack the permission/],
+      [[garble], "publish_uncertain", /^Cannot confirm/],
+    ];
+    for (const [faults, code, message] of cases) {
+      proxy.next(SEND, ...faults);
+      await assert.rejects(bq.publish(U, {}), { code, message });
+    }
+    assert.deepEqual(await fixture.peer.count(fixture.queue), [1, 0, 0]);
+  });
+
+  faultTest(
+    `${by} repeats a FIFO publish without an answer, and SQS keeps one copy`,
+    async (fixture, proxy) => {
+      proxy.next(SEND, garble);
+      await fixture.clientOn(make(fixture, proxy)).bq.publish(U, {});
+      assert.equal(proxy.of(SEND).length, 2);
+      assert.deepEqual(await fixture.peer.count(fixture.queue), [1, 0, 0]);
+    },
+    { fifo: true },
+  );
+
+  faultTest(
+    `${by} signs with rotated credentials, also after their function failed`,
+    async (fixture, proxy) => {
+      let [accessKeyId, failures] = ["", 0];
+      const { bq } = fixture.clientOn(make(fixture, proxy, () => {
+        if (failures-- > 0) throw new Error("the vault is down");
+        return { accessKeyId, secretAccessKey: "secret", sessionToken: `token-${accessKeyId}` };
+      }));
+      for (accessKeyId of ["first", "second"]) {
+        failures = 1;
+        await bq.publish(U, {});
+        const { headers } = proxy.of(SEND).at(-1)!;
+        assert.match(headers.get("authorization")!, new RegExp(`Credential=${accessKeyId}/`));
+        assert.equal(headers.get("x-amz-security-token"), `token-${accessKeyId}`);
+      }
+    },
+  );
+}
+
+faultTest(
+  "an aborted long poll on a reused connection is not sent again",
+  async (fixture, proxy) => {
+    const subscription = await fixture.subscribe(
+      await fixture.transport(fixture.own(proxy.options)),
+    );
+    const { opened, open } = gate();
+    fixture.onClose(open);
+    proxy.next("ReceiveMessage", () => opened.then(() => Response.json({})));
+    const receiving = subscription.receive(1, 20_000);
+    await eventually(() => proxy.of("ReceiveMessage").length === 1);
+    await subscription.close({ signal: AbortSignal.abort() });
+    assert.deepEqual(await receiving, []);
+    await systemClock.sleep(500);
+    assert.equal(proxy.of("ReceiveMessage").length, 1);
+  },
+);
+
+faultTest(
+  "a worker returns the message that its last poll receives after the stop",
+  async (fixture, proxy) => {
+    const { bq, seen } = fixture.client({}, fixture.own(proxy.options));
+    proxy.next("ReceiveMessage", async () => {
+      void bq.stop();
+      await fixture.peer.send(fixture.queue, B0);
+      return undefined;
+    });
+    await bq.handle(U, () => {}).run();
+    assert.deepEqual([seen.of("handled"), await fixture.peer.count(fixture.queue)], [[], [
+      1,
+      0,
+      0,
+    ]]);
+    assert.equal((await fixture.take()).Attributes?.["ApproximateReceiveCount"], "2");
+  },
+);
+
+faultTest(
+  "a worker needs no permission to list or inspect, and reports a denied delete",
+  async (fixture, proxy) => {
+    for (const action of ["ListQueues", "GetQueueAttributes", "DeleteMessageBatch"]) {
+      proxy.next(
+        action,
+        deny,
+      );
+    }
+    await fixture.peer.send(fixture.queue, B0);
+    const { bq, seen } = fixture.client({}, fixture.own(proxy.options));
+    await bq.handle(U, () => {}).consume({ maxMessages: 1 });
+    assert.match(seen.of("settleFailed")[0]!.error.message, /permission sqs:DeleteMessage/);
+    assert.deepEqual(await fixture.peer.count(fixture.queue), [0, 0, 1], "Contract: S20");
+  },
+);
+
+faultTest("an expired receipt affects only its own entry", async (fixture, proxy) => {
+  const subscription = await fixture.subscribe(await fixture.transport(fixture.own(proxy.options)));
+  for (let n = 0; n < 4; n++) await fixture.peer.send(fixture.queue, B0);
+  const [a, b, c, d] = await subscription.receive(4, 5_000);
+  proxy.next(
+    "DeleteMessageBatch",
+    refuseFirst("InvalidParameterValue", true, "The receipt handle has expired."),
+  );
+  const acks = [a!, b!].map((delivery) => settleOne(subscription, delivery, { kind: "ack" }));
+  assert.deepEqual(await Promise.all(acks), ["expired", "settled"]);
+  proxy.next(CHANGE, refuseFirst("MessageNotInflight", true));
+  const ends = await Promise.all([subscription.extend!(c!), subscription.extend!(d!)]);
+  assert.deepEqual([ends[0], typeof ends[1], proxy.of(CHANGE).length], [null, "number", 1]);
+});
+
+faultTest("a retry does not overtake a throttled extension", async (fixture, proxy) => {
+  const subscription = await fixture.subscribe(await fixture.transport(fixture.own(proxy.options)));
+  await fixture.peer.send(fixture.queue, B0);
+  const [delivery] = await subscription.receive(1, 5_000);
+  proxy.next(CHANGE, refuseFirst("InternalError", false));
+  await systemClock.sleep(2);
+  await Promise.all([
+    subscription.extend!(delivery!),
+    settleOne(subscription, delivery!, { kind: "release", delayMs: 0 }),
+  ]);
+  assert.deepEqual(await fixture.peer.count(fixture.queue), [1, 0, 0]);
+});
+
+faultTest(
+  "the transport warns of dropped headers, a missing count, a cut delay and a failed return",
+  async (fixture, proxy) => {
+    const codes: string[] = [];
+    const emit = (event: TransportEvent) => event.type === "warning" && codes.push(event.code);
+    const transport = await fixture.transport(fixture.own(proxy.options), { emit });
+    const message = { body: bytes(B0), headers: { "no name": "1" } };
+    await transport.publish(fixture.queue, [message, message]);
+    const subscription = await fixture.subscribe(transport);
+    proxy.next(
+      "ReceiveMessage",
+      ({ forward }) => forward({ MessageSystemAttributeNames: ["SentTimestamp"] }),
+    );
+    const [first] = await subscription.receive(2, 5_000);
+    await settleOne(subscription, first!, { kind: "release", delayMs: 43_200_000 });
+    proxy.next(CHANGE, deny);
+    await subscription.close();
+    assert.deepEqual(codes, ["headersDropped", "noReceiveCount", "delayCut", "notGivenBack"]);
+  },
+);
+
+faultTest(
+  "a denied receive that worked before is fatal after two minutes",
+  async (fixture, proxy) => {
+    const clock = fakeClock();
+    const subscription = await fixture.subscribe(
+      await fixture.transport(fixture.own(proxy.options), { clock }),
+    );
+    const denied = async (fatal: boolean): Promise<void> => {
+      proxy.next("ReceiveMessage", deny);
+      await assert.rejects(subscription.receive(1, 0), {
+        fatal,
+        message: /permission sqs:ReceiveMessage/,
+      });
+    };
+    await denied(true);
+    await subscription.receive(1, 0);
+    await denied(false);
+    await clock.advance(119_999);
+    await denied(false);
+    await clock.advance(1);
+    await denied(true);
+    await subscription.receive(1, 0);
+    await denied(false);
+  },
+);

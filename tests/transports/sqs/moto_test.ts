@@ -1,0 +1,45 @@
+/**
+ * Runs the suite, the settle table and the size limit of 1 MiB on moto, a second implementation of SQS.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import { testTransport } from "@bq/core/testing";
+import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
+import { test } from "../../fixtures/harness.ts";
+import { withFixture } from "./fixture.ts";
+import { FEATURES, sqsHarness } from "./harness.ts";
+import { groupTest, tableTests } from "./table.ts";
+
+const ignore = await absentSqs({ kind: "moto" });
+const moto = brokerOfFile(ignore, () => startSqs({ kind: "moto" }));
+
+testTransport(
+  (name, fn) => test(name, fn, { ignore }),
+  "moto",
+  () => sqsHarness(moto()),
+  // moto accepts a stale receipt handle, so the test cannot end a lease from outside.
+  { ...FEATURES, expireLease: false, bodyBytes: 1_000_000 },
+);
+tableTests("moto", () => moto().url, ignore);
+groupTest("moto", () => moto().url, ignore);
+
+test(
+  "moto: batches are split at 1 MiB, and a larger message is refused before the request",
+  async () => {
+    await withFixture(moto().url, async (fixture) => {
+      const sizes = [524_288, 524_288, 1, 1_048_577, 1_048_576];
+      const messages = sizes.map((size) => ({ body: new Uint8Array(size).fill(0x61) }));
+      const outcomes = await (await fixture.transport()).publish(fixture.queue, messages);
+      const [refused] = outcomes.filter((outcome) => outcome.status !== "confirmed");
+      assert.match(refused!.error.message, /1048577 bytes, limit 1048576/);
+      assert.deepEqual(
+        fixture.of("SendMessageBatch").map(({ Entries }) => (Entries as []).length),
+        [2, 1, 1],
+      );
+      assert.deepEqual(await fixture.peer.count(fixture.queue), [4, 0, 0]);
+    });
+  },
+  { ignore },
+);

@@ -1,0 +1,9 @@
+/**
+ * Publishes to Redis over HTTP, in the format of Upstash and serverless-redis-http. It needs only
+ * `fetch`, so it runs on platforms without TCP.
+ *
+ * @module
+ */
+
+export { redisHttp } from "./transport.ts";
+export type { RedisHttpCredentials, RedisHttpOptions } from "./options.ts";

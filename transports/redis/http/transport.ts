@@ -1,0 +1,88 @@
+/**
+ * The Redis transport that only publishes. It shares layouts, publisher and errors with `redis()`.
+ *
+ * @module
+ */
+
+import {
+  assertQueueName,
+  failedOutcome,
+  type Outgoing,
+  publishOnlyTransport,
+  type PublishOutcome,
+  refuseDelays,
+  type Transport,
+} from "@bq/core/transport";
+import { legacyLayout } from "../layouts/legacy.ts";
+import { zsetLayout } from "../layouts/zset.ts";
+import { Publisher, warnOfHeaders } from "../publisher.ts";
+import { argumentText, HttpConnection } from "./connection.ts";
+import { type RedisHttpOptions, resolveHttpOptions } from "./options.ts";
+
+/** Options of the layouts that only a worker uses. */
+const NO_WORKER = {
+  retryAfter: null,
+  migrationBatchSize: -1,
+  reserve: "splice",
+  processingSuffix: ":processing",
+  bytes: (length: number): Uint8Array => new Uint8Array(length),
+} as const;
+
+/**
+ * Makes a transport that publishes to Redis over HTTP. Opening it sends nothing, so the first publish
+ * reports a wrong token. Contract: R4, R6, R80.
+ *
+ * @param options The address, the token and the layout.
+ * @returns The transport. It cannot subscribe, count or peek.
+ * @throws {BabelQueueError} `invalid_option`.
+ *
+ * @example Publish to the queue of a Laravel application
+ * ```ts
+ * import { BabelQueue } from "@bq/core";
+ * import { redisHttp } from "@bq/redis/http";
+ *
+ * const credentials = { token: "secret" };
+ * const bq = new BabelQueue(redisHttp({ url: "https://example.upstash.io", credentials, layout: "zset" }));
+ * // await bq.publish("urn:babel:orders:created", { order_id: 1042 }, { queue: "orders" });
+ * await bq.close();
+ * ```
+ */
+export function redisHttp(options: RedisHttpOptions): Transport {
+  const resolved = resolveHttpOptions(options);
+  const layout = resolved.layout === "zset"
+    ? zsetLayout({ ...NO_WORKER, prefix: resolved.prefix })
+    : legacyLayout(NO_WORKER);
+  const { capabilities, policy } = layout;
+  const facts = { name: "redis", subpath: "@bq/redis/http", capabilities, policy };
+  return publishOnlyTransport(facts, (context, closing) => {
+    const connection = new HttpConnection(resolved, context, closing);
+    const publishers = new Map<string, Publisher>();
+    let warned = capabilities.headers;
+    return async (queue, messages, signal) => {
+      assertQueueName(queue);
+      refuseDelays(queue, messages, capabilities.publishDelay);
+      warned ||= warnOfHeaders(queue, messages, context);
+      const publisher = publishers.get(queue) ??
+        new Publisher({
+          queue,
+          layout: layout.queue(queue),
+          connection,
+          clock: context.clock,
+          closing,
+        });
+      publishers.set(queue, publisher);
+      const refusals = messages.map((message) => refusalOf(queue, message));
+      const texts = messages.filter((_, index) => refusals[index] === undefined);
+      const outcomes = (await publisher.publish(texts, signal)).values();
+      return refusals.map((refusal) => refusal ?? outcomes.next().value!);
+    };
+  });
+}
+
+function refusalOf(queue: string, { body }: Outgoing): PublishOutcome | undefined {
+  try {
+    return void argumentText(body);
+  } catch (error) {
+    return failedOutcome(`publish to '${queue}'`, error, "the body is not UTF-8, which HTTP needs");
+  }
+}

@@ -1,0 +1,54 @@
+/**
+ * Reads the body of a webhook request: one envelope, or a JSON array of messages.
+ *
+ * @module
+ */
+
+import { HEADER_TRACEPARENT, HEADER_TRACESTATE, sanitizeHeaders } from "../core/headers.ts";
+import { endOfContainer } from "../core/scan.ts";
+import { decodeUtf8 } from "../core/text.ts";
+import { checkMessage, type PushedMessage } from "./messages.ts";
+
+/** Reads the bytes of a request. Stops reading and returns undefined above `maxBytes`. */
+export async function readBody(
+  request: Request,
+  maxBytes: number,
+): Promise<Uint8Array | undefined> {
+  const chunks: Uint8Array<ArrayBuffer>[] = [];
+  const reader = request.body?.getReader();
+  let length = 0;
+  for (let next = await reader?.read(); next?.done === false; next = await reader?.read()) {
+    length += next.value.length;
+    if (length > maxBytes) return void await reader?.cancel();
+    chunks.push(next.value);
+  }
+  return new Uint8Array(await new Blob(chunks).arrayBuffer());
+}
+
+/**
+ * Splits a body into messages. Each envelope keeps its bytes, so a large integer keeps its digits.
+ *
+ * @param body The body of the request.
+ * @param http The headers of the request. They are not signed, so only the trace context is used.
+ * @throws {Error} when a batch is malformed.
+ */
+export function splitBody(body: Uint8Array, http: Headers): PushedMessage[] {
+  const headers = sanitizeHeaders({
+    [HEADER_TRACEPARENT]: http.get(HEADER_TRACEPARENT),
+    [HEADER_TRACESTATE]: http.get(HEADER_TRACESTATE),
+  });
+  const text = decodeUtf8(body);
+  if (text === null || !/^\s*\[/.test(text)) return [{ body, headers }];
+  let end = 0;
+  return (JSON.parse(text) as unknown[]).map((item, index) => {
+    if (typeof item !== "object" || item === null || Array.isArray(item)) {
+      throw new TypeError(`item ${index} is not an object`);
+    }
+    const start = text.indexOf("{", end);
+    end = endOfContainer(text, start, Infinity);
+    const wrapped = "body" in item && !("job" in item) && !("urn" in item);
+    return wrapped
+      ? checkMessage({ headers, ...item as PushedMessage }, index)
+      : { body: text.slice(start, end), headers };
+  });
+}

@@ -1,0 +1,206 @@
+/**
+ * Passes pushed messages through the pipeline of a client. A worker receives them from a list, and each
+ * settlement becomes a result for the sender.
+ *
+ * @module
+ */
+
+import { SettleWriteError } from "../core/errors.ts";
+import { recordHeaders, sanitizeHeaders } from "../core/headers.ts";
+import { encodeUtf8 } from "../core/text.ts";
+import { messageOf } from "../core/thrown.ts";
+import type { BabelQueue } from "../runtime/babel_queue.ts";
+import {
+  checkOptions,
+  integer,
+  type OptionCheck,
+  refuseOption,
+  text,
+} from "../transports/kit/option_checks.ts";
+import type { SettlementPolicy } from "../transports/kit/policy.ts";
+import type { Delivery, SettleEntry, Subscription } from "../transports/kit/transport.ts";
+
+/** A message that a platform has pushed. */
+export interface PushedMessage {
+  /** The envelope, byte for byte. */
+  readonly body: Uint8Array | string;
+  /**
+   * The headers for the handler. The replay marker is removed. Contract: C203.
+   *
+   * @default {{}}
+   */
+  readonly headers?: Readonly<Record<string, string>>;
+  /**
+   * The sender's count of deliveries, from 1. Without it, a retry does not count towards `maxAttempts`.
+   *
+   * @default {1}
+   */
+  readonly attempt?: number;
+}
+
+/** The result of one pushed message. */
+export type PushResult =
+  /** The message needs no further delivery: it is handled, or its record is on the dead-letter queue. */
+  | { readonly status: "done" | "deadLettered" }
+  /** The sender must deliver the message again, after `delayMs` milliseconds. */
+  | { readonly status: "retry"; readonly delayMs: number }
+  /** The message cannot be handled and the client has no dead-letter queue. The sender must keep it. */
+  | { readonly status: "rejected"; readonly reason: string };
+
+/** Options of {@linkcode receiveMessages}. */
+export interface PushOptions {
+  /**
+   * The queue name for handler routes, `ctx.queue` and the dead-letter queue.
+   *
+   * @default {the client's queue}
+   */
+  readonly queue?: string;
+  /**
+   * Handlers at a time for this call.
+   *
+   * @default {the client's concurrency}
+   */
+  readonly concurrency?: number;
+}
+
+/** The checks of {@linkcode PushOptions}. */
+export const PUSH_CHECKS: Readonly<Record<keyof PushOptions, OptionCheck>> = {
+  queue: text,
+  concurrency: integer(1),
+};
+
+const MESSAGE_CHECKS: Readonly<Record<keyof PushedMessage, OptionCheck>> = {
+  body: (name, value) => {
+    if (typeof value !== "string" && !(value instanceof Uint8Array)) {
+      refuseOption(name, value, "a string or a Uint8Array");
+    }
+  },
+  headers: (name, value) => {
+    if (typeof value !== "object" || Array.isArray(value)) refuseOption(name, value, "an object");
+  },
+  attempt: integer(1),
+};
+
+/** Time-out of the write of a dead-letter record, in milliseconds. The sender waits meanwhile. */
+const WRITE_TIMEOUT_MS = 10_000;
+const RETRY_NOW: PushResult = { status: "retry", delayMs: 0 };
+
+/**
+ * Handles messages whose sender you have authenticated, for instance a batch of Cloudflare Queues.
+ * Plug-ins, schemas, time-outs and events work as in `run()`. The client connects only to publish.
+ *
+ * @param bq The client with the handlers.
+ * @param messages The messages; handlers start in this order.
+ * @param options Queue and concurrency.
+ * @returns One result for each message, in the same order. A closed client answers `retry`.
+ * @throws {BabelQueueError} `invalid_option` for a wrong option or message; no handler has run.
+ *
+ * @example Reject a body that is no envelope
+ * ```ts
+ * import { BabelQueue, memory } from "@bq/core";
+ * import { receiveMessages } from "@bq/core/webhook";
+ * import assert from "node:assert/strict";
+ *
+ * const bq = new BabelQueue(memory(), { onEvent() {} });
+ * const results = await receiveMessages(bq, [{ body: "not JSON" }]);
+ * assert.deepEqual(results, [{ status: "rejected", reason: "poison" }]);
+ * await bq.close();
+ * ```
+ */
+export async function receiveMessages(
+  bq: BabelQueue,
+  messages: readonly PushedMessage[],
+  options: PushOptions = {},
+): Promise<PushResult[]> {
+  const given = checkOptions(options, PUSH_CHECKS);
+  if (!Array.isArray(messages)) refuseOption("messages", messages, "an array");
+  const checked = Array.from(messages, checkMessage);
+  // A message that the worker does not settle stays with the sender.
+  const results: PushResult[] = checked.map(() => RETRY_NOW);
+  if (checked.length === 0) return results;
+  await bq.internals.consumeFrom({
+    policy: pushPolicy(bq.transport.policy),
+    subscribe: (queue) => {
+      const deliveries = checked.map((message) => toDelivery(queue, message));
+      return Promise.resolve(listSubscription(bq, deliveries, results));
+    },
+  }, { ...given, maxMessages: checked.length });
+  return results;
+}
+
+/** Checks the message at an index of a batch. */
+export function checkMessage(message: PushedMessage, index: number): PushedMessage {
+  const checked = checkOptions(message, MESSAGE_CHECKS, `messages[${index}].`);
+  MESSAGE_CHECKS.body(`messages[${index}].body`, checked.body);
+  return checked;
+}
+
+/** The sender delays retries and keeps rejected messages. The broker names the dead-letter queue. */
+function pushPolicy(broker: SettlementPolicy): SettlementPolicy {
+  return {
+    broker: "webhook",
+    deadLetterQueue: (queue, suffix) => broker.deadLetterQueue(queue, suffix),
+    originalQueue: "meta",
+    retry: "possible",
+    retryDelay: { kind: "native" },
+    release: "unbounded",
+    poison: { deletable: true, off: "native", optedOut: "native" },
+    exhaustedOff: "native",
+    writeFailed: { kind: "return", localDelayMs: 0 },
+    shutdown: "return",
+    brokerCount: "none",
+    missingAttempts: "dispatch",
+  };
+}
+
+function toDelivery(queue: string, { body, headers, attempt = 1 }: PushedMessage): Delivery {
+  return {
+    queue,
+    body: typeof body === "string" ? encodeUtf8(body) : body,
+    headers: recordHeaders(sanitizeHeaders(headers)),
+    counting: { floor: attempt - 1 },
+  };
+}
+
+function listSubscription(
+  bq: BabelQueue,
+  deliveries: Delivery[],
+  results: PushResult[],
+): Subscription {
+  const indexes = new Map(deliveries.map((delivery, index) => [delivery, index]));
+  return {
+    maxConcurrentReceives: 1,
+    receive: (max) => Promise.resolve(deliveries.splice(0, max)),
+    settle: (batch) =>
+      batch.map(async (entry) => {
+        results[indexes.get(entry.delivery)!] = await settle(bq, entry);
+        return "settled" as const;
+      }),
+    close: () => Promise.resolve(),
+  };
+}
+
+async function settle(bq: BabelQueue, { delivery, settlement }: SettleEntry): Promise<PushResult> {
+  switch (settlement.kind) {
+    case "ack":
+      return { status: "done" };
+    case "retry":
+    case "release":
+      return { status: "retry", delayMs: settlement.delayMs };
+    case "return":
+    case "leave":
+      return RETRY_NOW;
+    case "deadLetterNatively":
+      // The description contains the handler's error, which the sender must not see.
+      return { status: "rejected", reason: settlement.reason };
+    case "deadLetter": {
+      const { queue, record } = settlement;
+      const options = { headers: delivery.headers, timeoutMs: WRITE_TIMEOUT_MS };
+      await bq.publishRaw(queue, record, options).catch((cause) => {
+        const message = `Cannot write a record to '${queue}': ${messageOf(cause)}`;
+        throw new SettleWriteError(message, { cause });
+      });
+      return { status: "deadLettered" };
+    }
+  }
+}

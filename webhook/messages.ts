@@ -6,9 +6,10 @@
  */
 
 import { SettleWriteError } from "../core/errors.ts";
-import { recordHeaders, sanitizeHeaders } from "../core/headers.ts";
+import { sanitizeHeaders } from "../core/headers.ts";
 import { encodeUtf8 } from "../core/text.ts";
 import { messageOf } from "../core/thrown.ts";
+import { stripReplay } from "../redrive/mod.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
 import {
   checkOptions,
@@ -157,7 +158,7 @@ function toDelivery(queue: string, { body, headers, attempt = 1 }: PushedMessage
   return {
     queue,
     body: typeof body === "string" ? encodeUtf8(body) : body,
-    headers: recordHeaders(sanitizeHeaders(headers)),
+    headers: sanitizeHeaders(stripReplay(headers)),
     counting: { floor: attempt - 1 },
   };
 }

@@ -15,7 +15,7 @@ const BELOW: Readonly<Record<string, readonly string[]>> = {
   process: [],
   outbox: ["core", "runtime", "transports/kit", "sql"],
   edge: ["core", "runtime", "transports/kit"],
-  webhook: ["core", "runtime", "transports/kit"],
+  webhook: ["core", "runtime", "transports/kit", "redrive"],
   otel: ["core", "runtime", "transports/kit"],
   gdpr: ["core", "runtime", "transports/kit", "schema"],
   idempotency: ["core", "runtime", "transports/kit", "sql"],

@@ -10,7 +10,7 @@ export const MAX_ATTEMPTS: number = Number.MAX_SAFE_INTEGER;
 
 /** The broker's count of earlier deliveries. */
 export interface Counting {
-  /** A native count that stands in for the body's own. */
+  /** A native count that replaces the body's own. */
   readonly replaces?: number;
   /** The broker's own count of earlier deliveries; the larger of both counts. */
   readonly floor?: number;

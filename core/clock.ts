@@ -17,7 +17,7 @@ export interface Clock {
   sleep(ms: number, signal?: AbortSignal): Promise<void>;
 }
 
-/** Longest delay that `setTimeout` takes without wrapping, in milliseconds. */
+/** Maximum delay that `setTimeout` takes without wrapping, in milliseconds. */
 const MAX_TIMEOUT_MS = 2_147_483_647;
 
 /** The real clock: `Date.now`, `performance.now` and `setTimeout`. */

@@ -251,7 +251,7 @@ function written(given: unknown): Record<string, unknown> {
 
 function decode(body: Uint8Array | string, options: DecodeOptions = {}): IncomingEnvelope {
   const validation = validateBody(body, { bigint: options.bigint === true });
-  const envelope = told(validation, options);
+  const envelope = envelopeWithWarnings(validation, options);
   if (validation.readable && identityOf(envelope) === "") {
     throw new BabelQueueError(
       "invalid_envelope",
@@ -265,17 +265,17 @@ function decodeLenient(
   body: Uint8Array | string,
   options: DecodeOptions = {},
 ): IncomingEnvelope {
-  return told(validateBody(body, { bigint: options.bigint === true }), options);
+  return envelopeWithWarnings(validateBody(body, { bigint: options.bigint === true }), options);
 }
 
-function told(status: Validation, { onWarning }: DecodeOptions): IncomingEnvelope {
+function envelopeWithWarnings(status: Validation, { onWarning }: DecodeOptions): IncomingEnvelope {
   for (const warning of status.warnings) onWarning?.(warning);
   return status.envelope();
 }
 
 function reject(envelope: unknown): RejectReason | null {
   const reason = attempt(() => reasonAgainst(envelope));
-  // What cannot even be looked at, such as a getter that throws, has no identity to go by.
+  // A value that cannot be read, such as one with a getter that throws, has no identity.
   return reason === undefined ? "missing_urn" : reason;
 }
 

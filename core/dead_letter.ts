@@ -116,7 +116,7 @@ export function deadLetterBlock(options: DeadLetterOptions): DeadLetter {
   });
 }
 
-/** A text as it is, and what else was given described: a caught error may be passed on as it came. */
+/** Returns a string unchanged and describes any other value, such as a caught error. */
 function textOrNull(given: unknown): string | null {
   return given === undefined || given === null ? null : messageOf(given);
 }

@@ -33,7 +33,7 @@ export type ErrorCode =
 /**
  * Base of every error raised by this library.
  *
- * The message says what could not be done, to what, which limit was met and which value met it.
+ * The message names the action, its target, the limit and the value.
  *
  * @example Branch on the code
  * ```ts
@@ -121,7 +121,7 @@ export class DecryptError extends BabelQueueError {
   }
 }
 
-/** A text is no ciphertext: no base64, or too short. Contract: C273. */
+/** A text is not a ciphertext: it is not base64, or too short. Contract: C273. */
 export class MalformedCiphertextError extends BabelQueueError {
   /**
    * Makes the error.

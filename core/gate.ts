@@ -1,13 +1,13 @@
 /**
- * The version gate: what a native schema-version slot beside the body lets pass, before the body is
- * looked at. Contract: C75–C79, G20–G27.
+ * The version gate: checks the native schema version before the body is read. Contract: C75–C79,
+ * G20–G27.
  *
  * @module
  */
 
 import { isBlank } from "./blank.ts";
 
-/** Longest part of a version that goes into a message. Contract: C79. */
+/** Maximum part of a version that goes into a message. Contract: C79. */
 const MAX_VERSION = 64;
 
 /**

@@ -18,8 +18,8 @@ export const HEADER_TRACEPARENT = "traceparent";
 export const HEADER_TRACESTATE = "tracestate";
 
 /**
- * Copies a map of headers without entries that have an empty name or an empty or null value; what is
- * no text becomes text. Contract: C304.
+ * Copies a map of headers without entries that have an empty name or an empty or null value; other
+ * values are converted to strings. Contract: C304.
  *
  * @param headers The map; null and undefined are an empty one.
  * @returns A new map without a prototype.

@@ -7,7 +7,7 @@ import { readEnvelope } from "./reading.ts";
 
 /** Result of {@linkcode identityVerdict}. */
 export interface IdentityVerdict {
-  /** `ok`, `no_identity` or `poison`; the last two have the same fate. */
+  /** `ok`, `no_identity` or `poison`; the last two are settled in the same way. */
   readonly verdict: "ok" | "no_identity" | "poison";
   /** Why it is not `ok`; empty otherwise. */
   readonly cause: string;
@@ -31,6 +31,6 @@ export interface IdentityVerdict {
  * ```
  */
 export function identityVerdict(body: Uint8Array | string): IdentityVerdict {
-  const { status: verdict, cause } = readEnvelope(body).validate();
-  return { verdict, cause };
+  const { status, cause } = readEnvelope(body).validate();
+  return { verdict: status, cause };
 }

@@ -76,7 +76,7 @@ export function resolved(value: unknown, key: string, pointer: string): unknown 
     if (toJSON === undefined) return value;
     const result: unknown = toJSON.call(value, key);
     if (!isObject(result) || toJsonOf(result) === undefined) return result;
-    // JSON.stringify asks once: what the answer would say about itself does not count.
+    // JSON.stringify calls toJSON once, and not again on its result.
     const { toJSON: _, ...members } = result;
     return members;
   } catch (cause) {

@@ -33,8 +33,8 @@ export interface Projection {
  * Reads what a transport projects.
  *
  * @param body The body, byte for byte.
- * @param canonical Whether this library encoded the body (`Outgoing.canonical`): then its
- * `data` is not looked at, so that the cost does not grow with it.
+ * @param canonical True if this library encoded the body (`Outgoing.canonical`): then its `data` is
+ * not looked at, so that the cost does not grow with it.
  * @returns The members; null for a body that does not decode, which travels without them.
  */
 export function projectionOf(body: Uint8Array, canonical: boolean = false): Projection | null {

@@ -42,7 +42,10 @@ export interface ReadOptions {
 
 /** Validation of a whole body, decided once, before a handler runs. Contract: C44–C48. */
 export interface Validation {
-  /** `ok`; `no_identity` when neither `job` nor `urn` is a non-blank string; `poison` when the body breaks a rule. The last two have the same fate. */
+  /**
+   * `ok`; `no_identity` when neither `job` nor `urn` is a non-blank string; `poison` when the body
+   * breaks a rule. The last two are settled in the same way.
+   */
   readonly status: "ok" | "no_identity" | "poison";
   /** Why it is not `ok`, without any part of the body; empty otherwise. */
   readonly cause: string;

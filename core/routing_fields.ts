@@ -148,7 +148,7 @@ export function frameOfBytes(bytes: Uint8Array): Frame | null {
     }`;
   const frame = frameOfText(text);
   if (frame === null) return null;
-  // The replacement character may stand for a byte that is no UTF-8.
+  // The replacement character may stand for a byte that is not UTF-8.
   const replaced = text.slice(0, frame.dataStart).includes("\uFFFD") ||
     text.includes("\uFFFD", text.length - frame.dataTail);
   return replaced ? null : frame;

@@ -15,13 +15,15 @@ const CLOSE_ARRAY = 0x5d;
 const OPEN_OBJECT = 0x7b;
 const CLOSE_OBJECT = 0x7d;
 
-/** The text is no JSON. */
+/** The text is not JSON. */
 export const MALFORMED = -1;
 
 /** Containers nest deeper than allowed. */
 export const TOO_DEEP = -2;
 
-/** Longest spelling of a name that is worth unescaping: fourteen characters as six each, and quotes. */
+/**
+ * Maximum spelling of a name that is worth unescaping: fourteen characters as six each, and quotes.
+ */
 const MAX_ESCAPED_NAME = 86;
 
 /** The names that are of interest, by their length. */
@@ -66,7 +68,7 @@ export interface ObjectSpan {
   readonly end: number;
 }
 
-/** The place of the first character at or after `at` that is no JSON white space. */
+/** The place of the first character at or after `at` that is not JSON white space. */
 export function skipSpace(text: string, at: number): number {
   while (isSpace(text.charCodeAt(at))) at++;
   return at;
@@ -207,7 +209,10 @@ export function stringAt(text: string, start: number, end: number): string | und
   }
 }
 
-/** Returns true when the containers of a text nest deeper than `room`; false on text that is no JSON. */
+/**
+ * Returns true when the containers of a text nest deeper than `room`; false on text that is not
+ * JSON.
+ */
 export function nestsTooDeep(text: string, room: number): boolean {
   // Each takes two characters. Counting is much the cheaper test, and few bodies contain that many.
   if (text.length < 2 * room) return false;

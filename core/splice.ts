@@ -29,8 +29,8 @@ export interface Edit {
    */
   readonly deadLetter?: DeadLetter | null;
   /**
-   * The `canonical` of this body's status. True spares a second look at `data`; it is a
-   * promise, and a wrong one leaves forbidden members where they are.
+   * The `canonical` of this body's validation. True skips a second scan of `data`; a wrong true
+   * leaves forbidden members in the body.
    *
    * @default {false}
    */

@@ -40,7 +40,7 @@ function isObject(value: unknown): value is object {
   return (typeof value === "object" && value !== null) || typeof value === "function";
 }
 
-/** Runs code of somebody else: getters, `toString`, proxies. What it throws is undefined. */
+/** Runs foreign code, such as a getter, `toString` or a proxy. Returns undefined if it throws. */
 export function attempt<T>(read: () => T): T | undefined {
   try {
     return read();

@@ -53,8 +53,8 @@ import { WorkerPool } from "./worker_pool.ts";
 /**
  * Publishes messages and works on queues, over one transport.
  *
- * It owns the transport: `close` disconnects it. Every delivery is at least once, so handlers must be
- * idempotent; `ctx.messageId` is what to deduplicate on.
+ * It owns the transport: `close` disconnects it. Every delivery is at least once, so handlers must
+ * be idempotent; deduplicate on `ctx.messageId`.
  *
  * @example Publish and handle
  * ```ts
@@ -288,11 +288,11 @@ export class BabelQueue implements AsyncDisposable {
       queues.map(([queue, slots]) => ({ queue, concurrency: slots, waitMs })),
     );
     this.#warnOfStart(queues.map(([queue]) => queue), false);
-    await this.#pool.work(workers, given.signal, given.forceSignal);
+    await this.#pool.run(workers, given.signal, given.forceSignal);
   }
 
   /**
-   * Works until the first receive that brings nothing, or until `maxMessages` have been taken.
+   * Handles messages until the first empty receive, or until it has received `maxMessages`.
    *
    * @param options Queue, limits.
    * @returns What became of the messages.
@@ -311,7 +311,7 @@ export class BabelQueue implements AsyncDisposable {
       ...(maxMessages === undefined ? {} : { maxMessages }),
     }]);
     this.#warnOfStart([queue ?? this.#options.queue], true);
-    await this.#pool.work([worker!], signal);
+    await this.#pool.run([worker!], signal);
     return { ...worker!.counts };
   }
 
@@ -341,7 +341,7 @@ export class BabelQueue implements AsyncDisposable {
   }
 
   /**
-   * Ends receiving, finishes and settles what is in flight, within `shutdownTimeoutMs` of the first
+   * Stops receiving and drains the running handlers, within `shutdownTimeoutMs` of the first
    * request to stop. The connection stays, and `run` may be called again.
    */
   async stop(): Promise<void> {
@@ -349,8 +349,8 @@ export class BabelQueue implements AsyncDisposable {
   }
 
   /**
-   * Stops and disconnects, within `shutdownTimeoutMs` of the first request to stop: after the signal of
-   * a `run`, or a `stop()`, it has what they left of the time. Further calls wait for the first.
+   * Stops and disconnects, within `shutdownTimeoutMs` of the first request to stop: after the
+   * signal of a `run`, or a `stop()`, it gets the remaining time. Further calls wait for the first.
    */
   close(): Promise<void> {
     this.#closing ??= this.#close();

@@ -21,7 +21,7 @@ import type { Transport, TransportEvent } from "../transports/kit/transport.ts";
 import type { EventHub } from "./events.ts";
 import { finalError } from "./final_errors.ts";
 
-/** Longest wait for one attempt to open, in milliseconds. */
+/** Maximum wait for one attempt to open, in milliseconds. */
 const OPEN_TIMEOUT_MS = 30_000;
 
 /** Time-out of `connect`, in milliseconds. */

@@ -70,7 +70,7 @@ export interface ContextParts {
   readonly readEnvelope: () => Envelope;
   /** The payload. */
   readonly data: unknown;
-  /** Gives the signal; called on first use, since most handlers never look. */
+  /** Returns the signal; called on first use, since most handlers never look. */
   readonly signal: () => AbortSignal;
   /** The client's publish. */
   readonly publish: (

@@ -17,7 +17,10 @@ import type { DeadLetterReason, Settlement } from "../transports/kit/transport.t
 import type { RetryOptions, UnknownUrnStrategy } from "./options.ts";
 import { backoffMs, type Pace, releasePace, retryPace } from "./retry.ts";
 
-/** The delivery that an outcome is about, with the time and the chance that the decision may use. */
+/**
+ * The delivery that an outcome is about, with the time and the random source that the decision may
+ * use.
+ */
 export interface Subject {
   /** Queue it was received from. */
   readonly queue: string;
@@ -66,7 +69,10 @@ export interface FailedWrite {
   readonly forMs: number;
 }
 
-/** The options that a decision reads, resolved; a handler's own `maxAttempts` stands in for the worker's. */
+/**
+ * The options that a decision reads, resolved; a handler's own `maxAttempts` overrides the
+ * worker's.
+ */
 export interface DecideOptions {
   /** Strategy for an unknown URN; undefined = not set = `fail`. */
   readonly onUnknownUrn?: UnknownUrnStrategy | undefined;
@@ -111,7 +117,7 @@ export const ACK: Decision = Object.freeze({
  * @param subject The delivery.
  * @param policy The rules of the transport instance.
  * @param options The resolved options.
- * @returns The settlement, and how long to hold the message before it.
+ * @returns The settlement, and the local delay before it.
  * @throws {BabelQueueError} `invalid_envelope` when a `failed` or `unknown_urn` delivery has a body that
  * is no JSON object, of which no record can be made; reading the `body` of its retry throws the same.
  *
@@ -362,7 +368,7 @@ function paced(settlement: Settlement, { localDelayMs, requestedMs }: Pace): Dec
     : { settlement, localDelayMs, requestedMs };
 }
 
-/** Longest description that goes with a native dead-lettering, in UTF-16 units. Contract: A15. */
+/** Maximum description that goes with a native dead-lettering, in UTF-16 units. Contract: A15. */
 const MAX_DESCRIPTION = 4096;
 
 /** Everything that a decision is made from. */
@@ -395,7 +401,7 @@ export function record(of: Case, reason: DeadLetterReason, bytes: Uint8Array): D
   return { settlement: { kind: "deadLetter", record: bytes, queue, reason }, localDelayMs: 0 };
 }
 
-/** The broker's own dead-letter place, with a reason for those who look there. Contract: A14, A15. */
+/** Dead-letters natively, with a reason for the operator. Contract: A14, A15. */
 export function native(reason: string, description: string | null): Decision {
   if (description === null) {
     return { settlement: { kind: "deadLetterNatively", reason }, localDelayMs: 0 };

@@ -27,7 +27,7 @@ import { type Counts, Reporter } from "./reporter.ts";
 import type { Router } from "./router.ts";
 import { settleBatch, type SettleListener, type Settling } from "./settle_batch.ts";
 
-/** Shortest local delay of a message about which no decision could be made, in milliseconds. */
+/** Minimum local delay of a message about which no decision could be made, in milliseconds. */
 const MIN_UNDECIDED_DELAY_MS = 1_000;
 
 /** The parts of its client that a manager uses. */
@@ -281,7 +281,7 @@ export class DeliveryManager implements SettleListener {
   }
 
   #decide(active: ActiveDelivery, outcome: Outcome): Decision {
-    // The outcome of nearly every message: it needs neither time nor chance.
+    // The most common outcome needs neither the clock nor a random number.
     if (outcome.kind === "handled") return ACK;
     const { options, transport, clock } = this.#env;
     const { delivery, message: { metaQueue, reconciled, canonical, maxAttempts } } = active;
@@ -308,7 +308,7 @@ export class DeliveryManager implements SettleListener {
       this.#report.delayEnded(localDelayMs, settlement, active);
       return this.#settle(active, settlement, cause);
     }
-    // What could not be written waits all the same: without a wait it would be tried without end.
+    // A failed write is always delayed; otherwise it would repeat in a busy loop.
     if (this.#delayedLocally.size >= MAX_LOCALLY_DELAYED && active.failedWrites === 0) {
       this.#report.localDelayLimit(MAX_LOCALLY_DELAYED, active);
       return this.#settle(active, settlement, cause);
@@ -402,7 +402,7 @@ export class DeliveryManager implements SettleListener {
   }
 }
 
-/** A handler's own cap stands in for the worker's. */
+/** A handler's own cap overrides the worker's. */
 function withCap(options: ResolvedOptions, maxAttempts: number | undefined): ResolvedOptions {
   return maxAttempts === undefined ? options : { ...options, maxAttempts };
 }

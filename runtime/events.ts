@@ -48,14 +48,14 @@ export type BabelQueueEvent =
     | { readonly type: "disconnected"; readonly error?: Error }
     /** A handler returned; the message is acknowledged next. */
     | ({ readonly type: "handled"; readonly durationMs: number } & EventSubject)
-    /** A handler threw, or ran past its time-out; what follows is another event. */
+    /** A handler threw, or ran past its time-out; another event reports the settlement. */
     | (
       & { readonly type: "failed"; readonly error: unknown; readonly durationMs: number }
       & EventSubject
     )
-    /** A plug-in or a handler threw a `DeferError`; what follows is another event. */
+    /** A plug-in or a handler threw a `DeferError`; another event reports the settlement. */
     | ({ readonly type: "deferred"; readonly error: unknown } & EventSubject)
-    /** No handler for the URN; what follows is another event. */
+    /** No handler for the URN; another event reports the settlement. */
     | ({ readonly type: "unknown_urn" } & EventSubject)
     /** The body cannot be handled by anyone. */
     | ({ readonly type: "poison"; readonly cause: string } & EventSubject)
@@ -64,11 +64,11 @@ export type BabelQueueEvent =
       & { readonly type: "gated"; readonly version: string; readonly route: string }
       & EventSubject
     )
-    /** The message is delivered again, after `delayMs` in all: what it waited in the worker, and what the broker makes of the rest. */
+    /** The message is redelivered after `delayMs`: the local delay plus the broker's delay. */
     | ({ readonly type: "retried"; readonly delayMs: number } & EventSubject)
     /** The message was given to another consumer. */
     | ({ readonly type: "released"; readonly delayMs: number } & EventSubject)
-    /** The message went back unchanged. */
+    /** The message was returned unchanged. */
     | ({
       readonly type: "returned";
       readonly cause: "shutdown" | "writeFailed" | "retryImpossible";
@@ -87,7 +87,7 @@ export type BabelQueueEvent =
     | ({ readonly type: "leaseLost"; readonly error?: Error } & EventSubject)
     /** The transport says that the delivery was lost or settled before: nothing was touched. */
     | ({ readonly type: "expired" } & EventSubject)
-    /** A write that had to come first failed; the message is unsettled and comes again. */
+    /** A write that had to come first failed; the message is unsettled and is redelivered. */
     | ({ readonly type: "writeFailed"; readonly error: Error } & EventSubject)
     /** The settle itself failed; the message may come again. */
     | ({ readonly type: "settleFailed"; readonly error: Error } & EventSubject)
@@ -141,7 +141,7 @@ export type BabelQueueEvent =
     }
     /** The shutdown deadline passed with handlers or settles unfinished. */
     | { readonly type: "shutdownTimedOut"; readonly unfinished: number }
-    /** Something deserves attention; `code` says what. */
+    /** A warning; `docs/warnings.md` explains each `code`. */
     | {
       readonly type: "warning";
       readonly code: WarningCode;

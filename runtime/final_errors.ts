@@ -8,7 +8,7 @@ import { attempt, codeOf, isA } from "../core/thrown.ts";
 import { ConnectionError } from "../core/errors.ts";
 import { permissionError } from "../transports/kit/permission.ts";
 
-/** Codes of mistakes in the program: the next try meets them again. */
+/** The codes of programming errors, which a retry cannot cure. */
 const MISTAKES: readonly string[] = ["closed", "invalid_option", "unsupported"];
 
 /**

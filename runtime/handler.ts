@@ -26,7 +26,7 @@ export interface HandlerRunner {
 }
 
 /**
- * Adds a plug-in to what handlers and subscriptions run with. What is under way keeps those it began with.
+ * Adds a plug-in. Running handlers and open subscriptions keep their earlier plug-ins.
  *
  * @param runner Changed in place.
  * @param plugin The plug-in.

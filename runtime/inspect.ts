@@ -12,7 +12,7 @@ import type { Connection } from "./connection.ts";
 
 const PEEK_CHECKS = { max: integer(1) };
 
-/** Longest wait for each answer, in milliseconds. */
+/** Maximum wait for each answer, in milliseconds. */
 const TIMEOUT_MS = 30_000;
 
 /** The parts that `peek` and `size` work with. */

@@ -9,7 +9,7 @@ import { asError } from "../core/thrown.ts";
 import { type Deadline, type Deadlines, issue } from "../transports/kit/time_outs.ts";
 import type { Delivery, Subscription } from "../transports/kit/transport.ts";
 
-/** Shortest wait between two tries to extend one lease, in milliseconds. */
+/** Minimum wait between two tries to extend one lease, in milliseconds. */
 const MIN_WAIT_MS = 20;
 
 /** A delivery, and the subscription that can extend its lease. */

@@ -10,8 +10,8 @@ import { BabelQueueError } from "../core/errors.ts";
 import type { SettlementPolicy } from "../transports/kit/policy.ts";
 
 /**
- * Returns true when the broker alone counted as many deliveries as a message may have. Then no handler meets it
- * any more: the deliveries that it counted ended without a settle, or this one would not have come.
+ * Returns true when the broker's own count has reached `maxAttempts`. The earlier deliveries were
+ * never settled, so the worker skips the handler.
  *
  * A count that only the body carries, on a broker that does not keep it, is a producer's or another
  * SDK's word: the handler runs once more. Contract: C138, R17.

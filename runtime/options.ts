@@ -19,7 +19,7 @@ import {
   text,
 } from "../transports/kit/option_checks.ts";
 
-/** Shortest wait of a receive in `run()`, in milliseconds: with 0 an idle worker would never rest. */
+/** Minimum wait of a receive in `run()`, in milliseconds: with 0 an idle worker would never rest. */
 export const MIN_POLL_TIMEOUT_MS = 10;
 
 /** The strategy for a message whose URN has no handler. Contract: C144–C147. */
@@ -40,7 +40,7 @@ export interface RetryOptions {
    */
   readonly multiplier?: number;
   /**
-   * Longest wait, in milliseconds; 0 = no limit.
+   * Maximum wait, in milliseconds; 0 = no limit.
    *
    * @default {0}
    */
@@ -52,7 +52,7 @@ export interface RetryOptions {
    */
   readonly jitter?: "none" | "full";
   /**
-   * Longest time that the worker itself holds a message, where the broker cannot delay, in
+   * Maximum time that the worker itself holds a message, where the broker cannot delay, in
    * milliseconds.
    *
    * @default {30000}
@@ -120,10 +120,10 @@ export interface BabelQueueOptions {
    */
   readonly unknownUrnReleaseDelayMs?: number;
   /**
-   * Time from the first request to stop (the signal of a `run`, `stop()`, `close()`) until everything
-   * has ended, in milliseconds; later requests get what is left of it. Handlers may run until a tenth of
-   * it, at most a second, is left; then their messages go back unchanged. With less than a second,
-   * giving back may still take that second.
+   * Time from the first request to stop (the signal of a `run`, `stop()`, `close()`) until
+   * everything has ended, in milliseconds; later requests get what is left of it. Handlers may run
+   * until a tenth of it, at most a second, is left; then the worker returns their messages
+   * unchanged. Returning may take a second, even if the time-out is shorter.
    *
    * @default {30000}
    */
@@ -155,7 +155,7 @@ export interface BabelQueueOptions {
    */
   readonly handlerTimeoutMs?: number;
   /**
-   * Longest wait of one receive, in milliseconds. `run()` uses at least 10.
+   * Maximum wait of one receive, in milliseconds. `run()` uses at least 10.
    *
    * @default {1000}
    */

@@ -1,5 +1,5 @@
 /**
- * Plug-ins: what stands around every publish and around every handler. The first one is outermost.
+ * Plug-ins wrap publishes and handlers. The first plug-in is the outermost.
  *
  * @module
  */
@@ -41,7 +41,7 @@ export type PublishChange = Partial<
 >;
 
 /**
- * Something that stands around publishes, handlers, or both. What it leaves out costs nothing.
+ * A plug-in wraps publishes, handlers or both. An omitted hook costs nothing.
  *
  * The order on the way out: the definition's schema, every `check`, every `publish`, the codec. On the way
  * in: the codec, every `handle`, every `check`, the definition's schema, the handler. Contract: C269.
@@ -50,16 +50,16 @@ export interface Plugin {
   /** Name, for messages. */
   readonly name: string;
   /**
-   * Looks at a payload in clear: before any plug-in changed it on the way out, and as all of them left
-   * it on the way in. What it throws is what the publish rejects with, or takes the failure route.
+   * Checks a payload in clear text: before all plug-ins on a publish, and after all of them on a
+   * delivery. An error fails the publish or the delivery.
    *
    * @param urn The URN.
    * @param data The payload.
    */
   check?(urn: string, data: unknown): void | Promise<void>;
   /**
-   * Stands around every publish, also around those of `publishMany` and `ctx.publish`; not around
-   * `publishRaw`. What it throws is what the publish rejects with.
+   * Wraps every publish, including `publishMany` and `ctx.publish`, but not `publishRaw`. An error
+   * fails the publish.
    *
    * @param message The message, as the plug-ins outside left it.
    * @param next Goes on, with what is changed; resolves with `meta.id` when the broker has confirmed.
@@ -70,7 +70,7 @@ export interface Plugin {
     next: (changed?: PublishChange) => Promise<string>,
   ): Promise<string>;
   /**
-   * Stands around every handler and the schema before it. What it throws takes the failure route.
+   * Wraps every handler and its schema. An error fails the delivery.
    *
    * @param ctx The context; its `data` is what the plug-ins outside left.
    * @param next Goes on, with other data where some is given; ends when the handler does and rejects
@@ -99,7 +99,7 @@ export interface Plugin {
    */
   subscription?(subscription: Subscription, queue: string): Subscription;
   /**
-   * Hears of every event of the client; what it throws is ignored.
+   * Receives every event of the client. Its errors are ignored.
    *
    * @param event What happened.
    */
@@ -114,7 +114,7 @@ export interface Plugin {
 /** The `check` of a plug-in. */
 export type PayloadCheck = NonNullable<Plugin["check"]>;
 
-/** A function that stands around every handler: a plug-in with `handle` alone. */
+/** A function that wraps every handler: a plug-in with `handle` alone. */
 export type Middleware = NonNullable<Plugin["handle"]>;
 
 /**
@@ -159,15 +159,15 @@ export function activeOf<Part extends Pick<Plugin, "active">>(
   return idle ? plugins.filter((plugin) => plugin.active?.() !== false) : plugins;
 }
 
-/** One layer: it is given what the layers outside left, and goes on once. */
+/** One layer. It gets the value of the outer layers and calls `next` once. */
 export type Layer<Context, Changed, Result> = (
   context: Context,
   next: (...changed: [changed?: Changed]) => Promise<Result>,
 ) => unknown;
 
 /**
- * Runs `last` inside layers, the first one outermost. A layer that goes on twice, or after it has ended,
- * has failed. The whole has not ended before all that was begun has.
+ * Runs `last` inside layers, the first one outermost. A layer fails if it calls `next` twice or
+ * after it has returned. The result waits for every layer that has started.
  *
  * @param layers The layers.
  * @param context What the first one is given.

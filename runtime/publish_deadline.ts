@@ -8,13 +8,17 @@ import type { Clock } from "../core/clock.ts";
 import { BabelQueueError, PublishUncertainError } from "../core/errors.ts";
 import { abortable, type Deadline, type Deadlines, issue } from "../transports/kit/time_outs.ts";
 
-/** Part of the time-out that is left to the transport to say what became of a publish that was called off; at most a second. */
+/**
+ * The part of the time-out in which the transport may report the result of an aborted publish; at
+ * most a second.
+ */
 const ANSWER_SHARE = 0.1;
 const MAX_ANSWER_MS = 1_000;
 
 /**
- * The time a publish may take. It is called off a tenth of the time-out, at most a second, before that
- * ends, so that the transport can still report whether it was sent; at the end no caller waits any more.
+ * The time a publish may take. It is aborted a tenth of the time-out, at most a second, before that
+ * ends, so that the transport can still report whether it was sent; at the end no caller waits any
+ * more.
  */
 export class PublishWait {
   /** When the publish began, in milliseconds of `Clock.elapsed`. */
@@ -53,7 +57,7 @@ export class PublishWait {
     return this.#calledOff.signal;
   }
 
-  /** Runs the work before the sending, at most until the publish is called off. */
+  /** Runs the work before the sending, at most until the publish is aborted. */
   before<T>(call: () => Promise<T>, queue: string): Promise<T> {
     return abortable(issue(call), this.calledOff, () => this.notSent(queue));
   }
@@ -70,7 +74,7 @@ export class PublishWait {
     });
   }
 
-  /** The error of a publish that was called off before it was sent. */
+  /** The error of a publish that was aborted before it was sent. */
   notSent(queue: string): Error {
     const { aborted, reason } = this.#signal ?? {};
     const cause = aborted ? { cause: reason as unknown } : undefined;
@@ -102,7 +106,7 @@ export class PublishWait {
     return `no confirmation within ${this.#timeoutMs} ms`;
   }
 
-  /** The transport has a second at most, and no longer than the publish, to say what became of it. */
+  /** The transport has a second at most, and no longer than the publish, to report the result. */
   #callOff = (): void => {
     this.#calledOff.abort();
     this.#deadlines.remove(this.#next);

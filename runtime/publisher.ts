@@ -157,7 +157,7 @@ export class Publisher {
     }
   }
 
-  /** One message, all the way but to the broker: `write` is given what it would have been. */
+  /** Runs the whole publish of one message, with `write` in place of the transport. */
   async publishInto(
     write: (message: Prepared) => Promise<void>,
     message: string | MessageDefinition<unknown, unknown>,
@@ -180,7 +180,7 @@ export class Publisher {
     }
   }
 
-  /** Messages that were encoded before; what became of each, also where it cannot be sent at all. */
+  /** Publishes encoded messages and returns the outcome of each, also of one that cannot be sent. */
   async sendEncoded(
     messages: readonly EncodedMessage[],
     given: SendOptions = {},
@@ -207,8 +207,7 @@ export class Publisher {
   }
 
   /**
-   * Through the plug-ins, at most until the publish is called off; from then on only the answer of what
-   * `send` does counts, which is the broker's.
+   * Runs the plug-ins until the publish is aborted. After that only the result of `send` counts.
    */
   #through(
     plugins: readonly PublishPlugin[],
@@ -305,7 +304,10 @@ export class Publisher {
     );
   }
 
-  /** Waits for the schema and the plug-ins' checks to agree; what the schema has to say comes before what the codec says. */
+  /**
+   * Waits for the schema and the checks of the plug-ins. A schema's error has priority over the
+   * codec's.
+   */
   async #prepareChecked(
     message: string | MessageDefinition<unknown, unknown>,
     data: unknown,
@@ -353,7 +355,7 @@ export class Publisher {
     };
   }
 
-  /** Never rejects for what became of a message: that is its outcome. */
+  /** A failed message does not cause a rejection; its outcome reports the failure. */
   async #send(
     queue: string,
     messages: readonly Outgoing[],

@@ -7,7 +7,10 @@
 import type { RetryOptions } from "./options.ts";
 import type { RetryDelay } from "../transports/kit/policy.ts";
 
-/** Longest delay handed to any broker: 100 years, so that now plus the delay stays an exact integer and a valid date everywhere. */
+/**
+ * Maximum delay handed to any broker: 100 years, so that now plus the delay stays an exact integer
+ * and a valid date everywhere.
+ */
 const MAX_DELAY_MS = 3_155_760_000_000;
 
 /** Pause before a release without a delay where the broker would give the message back at once, in milliseconds. */
@@ -50,7 +53,7 @@ export function backoffMs(
  * @param requestedMs The delay asked for.
  * @param by How the broker delays.
  * @param maxLocalDelayMs Longest time that the worker holds a message.
- * @returns The delay and the hold.
+ * @returns The broker's delay and the local delay.
  */
 export function retryPace(requestedMs: number, by: RetryDelay, maxLocalDelayMs: number): Pace {
   if (by.kind === "tiers") return { delayMs: 0, localDelayMs: 0 };
@@ -69,7 +72,7 @@ export function retryPace(requestedMs: number, by: RetryDelay, maxLocalDelayMs: 
  * @param requestedMs The delay asked for.
  * @param by How the broker delays.
  * @param maxLocalDelayMs Longest time that the worker holds a message.
- * @returns The delay and the hold.
+ * @returns The broker's delay and the local delay.
  */
 export function releasePace(requestedMs: number, by: RetryDelay, maxLocalDelayMs: number): Pace {
   if (by.kind === "local" && requestedMs === 0) {

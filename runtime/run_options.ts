@@ -51,7 +51,7 @@ export interface ConsumeOptions {
    */
   readonly queue?: string;
   /**
-   * Most messages to take.
+   * Maximum number of messages to take.
    *
    * @default {undefined}
    */
@@ -90,7 +90,7 @@ export interface ConsumeResult {
   readonly dropped: number;
   /** Messages of unknown URNs that were given to another consumer. */
   readonly released: number;
-  /** Messages that went back to their queue unchanged. */
+  /** Messages that was returned to their queue unchanged. */
   readonly returned: number;
 }
 

@@ -16,8 +16,8 @@ export interface ShutdownPlan {
 }
 
 /**
- * Splits the time for stopping: handlers get all but a tenth of it, at most a second, and what they
- * leave unfinished is given back in the rest. Giving back always has a second. Contract: C164–C168.
+ * Splits the shutdown time. The last tenth, at most a second, is reserved for returning unfinished
+ * messages; returning may always take a second. Contract: C164–C168.
  *
  * @param nowMs Now, in milliseconds of `Clock.elapsed`.
  * @param timeoutMs `shutdownTimeoutMs`; 0 = handlers get no time.
@@ -43,9 +43,8 @@ export function earlierOf(plan: ShutdownPlan, other: ShutdownPlan | undefined): 
 }
 
 /**
- * The one budget of a shutdown. The first request that leaves nothing at work begins it, whether it is
- * an aborted signal, `stop`, `close` or a fatal error, and every later one gets what is left of it.
- * Work that begins again ends it.
+ * The time budget of a shutdown. It starts with the first request that stops all work: an aborted
+ * signal, `stop`, `close` or a fatal error. Later requests share it. A new run resets it.
  *
  * `Worker` is whatever can be at work; each has at most one plan at a time.
  */
@@ -98,7 +97,10 @@ export class ShutdownBudget<Worker> {
     return plan;
   }
 
-  /** The plan of the whole, unless it was kept and its time is over: what comes then is another shutdown. */
+  /**
+   * Returns the shared plan, unless it was met and has expired: a later request is then a new
+   * shutdown.
+   */
   #current(nowMs: number): ShutdownPlan | undefined {
     const over = this.#whole !== undefined && nowMs >= this.#whole.endsAtMs;
     if (!over || this.#spent || this.#plans.size > 0) return this.#whole;

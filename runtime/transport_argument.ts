@@ -1,5 +1,5 @@
 /**
- * The first argument of a client, looked at: a transport, or what users hand over in its place.
+ * Checks the first argument of a client, and explains common mistakes.
  *
  * @module
  */
@@ -18,7 +18,7 @@ const FACTORIES: readonly (readonly [scheme: RegExp, name: string, make: string]
 ];
 
 /**
- * Refuses what is no transport, and says how one is made.
+ * Refuses a value that is not a transport, and says how one is made.
  *
  * @param given The argument.
  * @throws {BabelQueueError} `invalid_option`.

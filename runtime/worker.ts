@@ -1,5 +1,5 @@
 /**
- * Receives from one queue and ends in order.
+ * Receives from one queue and ends gracefully.
  *
  * @module
  */
@@ -47,7 +47,7 @@ export interface WorkerOptions {
   readonly waitMs: number;
   /** Ends at the first empty receive. */
   readonly untilEmpty?: boolean;
-  /** Most messages to take. */
+  /** Maximum number of messages to take. */
   readonly maxMessages?: number;
 }
 
@@ -57,8 +57,8 @@ export interface WorkerEnvironment extends Omit<DeliveryManagerEnvironment, "dea
 }
 
 /**
- * One queue's receiving: subscribes, receives for the free handler slots, backs off while the transport
- * is in trouble, and ends in order. What happens to a message is the {@linkcode DeliveryManager}'s business.
+ * Receives from one queue: subscribes, fills the free handler slots, backs off after failures and
+ * stops gracefully. The {@linkcode DeliveryManager} processes the deliveries.
  */
 export class Worker implements DeliveryManagerOwner {
   readonly #env: WorkerEnvironment;
@@ -196,7 +196,7 @@ export class Worker implements DeliveryManagerOwner {
     }
   }
 
-  /** A subscribe that hangs counts as failed; what it brings later is closed. */
+  /** A subscribe that hangs counts as failed; a late subscription is closed. */
   async #subscribeInTime(subscribe: () => Promise<Subscription>): Promise<Subscription> {
     const bounds = {
       deadlines: this.#deadlines,

@@ -51,8 +51,10 @@ export class WorkerPool {
     return workers;
   }
 
-  /** Lets hired workers work until they end; one that fails stops the others, which still end in order. */
-  async work(
+  /**
+   * Runs the workers until they end. If one fails, the others stop gracefully.
+   */
+  async run(
     workers: readonly Worker[],
     signal?: AbortSignal,
     forceSignal?: AbortSignal,
@@ -122,7 +124,7 @@ export class WorkerPool {
   }
 
   #stop(workers: readonly Worker[], timeoutMs: number): ShutdownPlan {
-    // The budget first: a listener that hears of it may ask for a stop as well.
+    // Start the budget first, because a listener may also request a stop.
     const plan = this.#budget.request(workers, timeoutMs, this.#env.clock.elapsed());
     for (const worker of workers) worker.stop(plan);
     return plan;

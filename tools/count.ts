@@ -1,6 +1,10 @@
-/** Reads how many tests passed out of what a runner printed. */
+/**
+ * Reads how many tests passed out of what a runner printed.
+ *
+ * @module
+ */
 
-/** How a run ended. */
+/** The result of a run. */
 export interface Counts {
   readonly passed: number;
   readonly failed: number;
@@ -26,7 +30,7 @@ const FORMS: readonly Form[] = [
   { passed: /^[#ℹ] pass (\d+)$/m, failed: /^[#ℹ] fail (\d+)$/m, skipped: /^[#ℹ] skipped (\d+)$/m },
 ];
 
-/** What the runners print for each test as they go; steps and subtests are indented and not counted. */
+/** The line that a runner prints for each test; steps and subtests are indented and not counted. */
 const LINES: Readonly<Record<keyof Counts, RegExp>> = {
   passed: /^(?:✔ .*|\(pass\) .*|\S.* \.\.\. ok \(.*\))$/gm,
   failed: /^(?:✖ .*|\(fail\) .*|\S.* \.\.\. FAILED \(.*\))$/gm,
@@ -53,7 +57,7 @@ export function count(output: string, code: number): Counts {
   return { passed, failed, skipped };
 }
 
-/** What the runners print for a test that passed, and for a file that they begin. */
+/** The lines that the runners print for a test that passed, and for a file that they begin. */
 const PASSED = /^( *(✔|\(pass\)|﹣) .*|.* \.\.\. (ok|ignored) \(.*\)|running \d+ tests? from .*)$/;
 
 /** The output without the lines about tests that passed. */

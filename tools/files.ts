@@ -1,4 +1,8 @@
-/** Looks for files in the repository. */
+/**
+ * Looks for files in the repository.
+ *
+ * @module
+ */
 
 import { root } from "./shell.ts";
 

@@ -11,7 +11,7 @@ import { type Mutant, MUTANTS } from "../tests/simulation/mutants.ts";
 import { withFault } from "../tests/simulation/with_fault.ts";
 import { deno, root } from "./shell.ts";
 
-/** What the simulation needs of the repository. */
+/** The files that the simulation needs. */
 const COPIED = [
   "core",
   "runtime",
@@ -30,7 +30,7 @@ const option = (name: string): string | undefined => {
 /** Seeds for one fault, as a rule and in the short form. */
 const SEEDS = 20_000;
 const SHORT_SEEDS = 2_000;
-/** How long one search may take, in milliseconds. */
+/** The time-out of one search, in milliseconds. */
 const SEARCH_TIMEOUT_MS = 600_000;
 
 const seeds = Number(option("--seeds") ?? (Deno.args.includes("--short") ? SHORT_SEEDS : SEEDS));

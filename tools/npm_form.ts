@@ -1,4 +1,8 @@
-/** Makes the npm form of one package. */
+/**
+ * Makes the npm form of one package.
+ *
+ * @module
+ */
 
 import { filesBelow } from "./files.ts";
 import { deno, type Finished, type Package, root, run } from "./shell.ts";
@@ -12,7 +16,7 @@ interface NpmFields {
 /** A finished tarball. */
 export interface Packed {
   readonly tarball: string;
-  /** What is wrong with it. */
+  /** Its problems. */
   readonly problems: readonly string[];
 }
 

@@ -34,7 +34,7 @@ console.log(JSON.stringify({ handled, seen, entries: [typeof shutdownSignal, typ
 `;
 const PRINTED = `{"handled":1,"seen":[{"order_id":1042}],"entries":["function","function"]}`;
 
-/** How a transport is made of each broker's package; none connects before it is used. */
+/** An expression that makes the transport of each package; none connects before it is used. */
 const FACTORIES: Readonly<Record<string, string>> = {
   "@bq/redis": `redis("redis://127.0.0.1:1/0")`,
   "@bq/rabbitmq": `rabbitmq("amqp://127.0.0.1:1")`,
@@ -82,16 +82,16 @@ async function use(): Promise<void> {
   const checked = await deno(["check", "--node-modules-dir=manual", "main.ts"], options);
   if (checked.code !== 0) problems.push(`types: ${checked.output}`);
   await checkTypes(options);
-  const runtimes: readonly Platform[] = ["bun", "node22", "node24"];
-  for (const runtime of runtimes) {
-    const program = platformPath(runtime);
+  const platforms: readonly Platform[] = ["bun", "node22", "node24"];
+  for (const platform of platforms) {
+    const program = platformPath(platform);
     if (program === null) {
-      problems.push(`${runtime}: not installed`);
+      problems.push(`${platform}: not installed`);
       continue;
     }
     const { code, output } = await run(program, ["main.ts"], options);
     const missing = printed.filter((line) => !output.includes(line));
-    if (code !== 0 || missing.length > 0) problems.push(`${runtime}: ${output}`);
+    if (code !== 0 || missing.length > 0) problems.push(`${platform}: ${output}`);
   }
 }
 

@@ -1,6 +1,6 @@
 /**
  * Computes every point of the JSR score that the repository decides, for each package, and fails
- * when one is missing. Provenance, the description and the runtime marks are set at the registry.
+ * when one is missing. Provenance, the description and the platform marks are set at the registry.
  *
  * @module
  */

@@ -1,6 +1,10 @@
-/** Runs programs for the tools, and knows where each runtime's program is. */
+/**
+ * Runs programs for the tools, and knows where each platform's program is.
+ *
+ * @module
+ */
 
-/** What a finished program left behind. */
+/** The exit code and the output of a program. */
 export interface Finished {
   readonly code: number;
   /** Standard output and standard error, in this order. */
@@ -9,7 +13,7 @@ export interface Finished {
   readonly seconds: number;
 }
 
-/** How a program runs. */
+/** The options of a program. */
 export interface RunOptions {
   readonly cwd?: string;
   readonly env?: Record<string, string>;
@@ -20,7 +24,7 @@ export interface RunOptions {
 /** Absolute path of the repository. */
 export const root: string = new URL("..", import.meta.url).pathname;
 
-/** How long a program that was told to end may still print, in milliseconds. */
+/** The time that a terminated program may still print, in milliseconds. */
 const LAST_WORDS_MS = 2_000;
 
 /**

@@ -61,7 +61,7 @@ const TESTS: readonly SuiteTest[] = [
  * @param features What the harness can do and the broker cannot.
  * @throws {RangeError} when `skip` names an unknown test.
  *
- * @example Hold the memory transport to it
+ * @example Test the memory transport
  * ```ts
  * import { memory, MemoryStore } from "@bq/core";
  * import { testTransport } from "@bq/core/testing";

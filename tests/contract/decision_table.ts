@@ -10,7 +10,7 @@
  * | `raw`                                 | the body itself on the dead-letter queue            |
  * | `native`                              | the broker's own dead-letter place                  |
  * | `release`, `return`, `leave`          | as the settlements                                     |
- * | `+1s`                                 | held in the worker first                            |
+ * | `+1s`                                 | delayed locally first                               |
  *
  * A row with one cell says the same for all columns. Bodies, names and blocks are checked beside.
  *

@@ -86,20 +86,20 @@ export function backoff(overrides: Partial<DecideOptions["retry"]> = {}): Decide
 
 /** One decision in a few words, for instance `retry 1 +1s` or `failed 3`. */
 export function say(outcome: Outcome, { settlement, localDelayMs }: Decision): string {
-  const hold = localDelayMs === 0 ? "" : ` +${localDelayMs / 1000}s`;
+  const localDelay = localDelayMs === 0 ? "" : ` +${localDelayMs / 1000}s`;
   switch (settlement.kind) {
     case "ack":
-      return (outcome.kind === "handled" ? "ack" : "drop") + hold;
+      return (outcome.kind === "handled" ? "ack" : "drop") + localDelay;
     case "retry":
-      return `retry ${settlement.attempts}${hold}`;
+      return `retry ${settlement.attempts}${localDelay}`;
     case "deadLetter":
       return settlement.reason === "gated"
-        ? `raw${hold}`
-        : `${settlement.reason} ${blockOf(settlement.record).attempts}${hold}`;
+        ? `raw${localDelay}`
+        : `${settlement.reason} ${blockOf(settlement.record).attempts}${localDelay}`;
     case "deadLetterNatively":
-      return `native${hold}`;
+      return `native${localDelay}`;
     default:
-      return settlement.kind + hold;
+      return settlement.kind + localDelay;
   }
 }
 

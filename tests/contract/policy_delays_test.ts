@@ -97,10 +97,10 @@ for (const broker of DELAYS) {
 
 for (const broker of HOLDS) {
   test(`decide() delays a retry locally on ${broker}`, () => {
-    const held = on(broker, BOOM, { retry: backoff({ baseMs: 2_000 }) });
-    assert.equal(delayOf(held), 0);
-    assert.equal(held.localDelayMs, 2_000);
-    assert.equal(held.requestedMs, undefined);
+    const delayed = on(broker, BOOM, { retry: backoff({ baseMs: 2_000 }) });
+    assert.equal(delayOf(delayed), 0);
+    assert.equal(delayed.localDelayMs, 2_000);
+    assert.equal(delayed.requestedMs, undefined);
     assert.equal(on(broker, BOOM).localDelayMs, 0);
   });
 

@@ -22,21 +22,13 @@ import {
   envelope,
   gate,
   META,
+  NO_COUNTS,
   URN,
   withClient,
 } from "../fixtures/client.ts";
 
 const ID = "6f1c2a3e-0000-4000-8000-000000000001";
 const B = envelope({});
-const NONE = {
-  handled: 0,
-  failed: 0,
-  retried: 0,
-  deadLettered: 0,
-  dropped: 0,
-  released: 0,
-  returned: 0,
-};
 
 interface Setup extends ClientFixture {
   readonly store: InMemoryStore;
@@ -103,7 +95,7 @@ test("a duplicate is acknowledged without its handler, with an event", async () 
     throw new Error("ignored");
   };
   await withPlugin({ onDuplicate }, async ({ deliver, runs, store }) => {
-    for (let n = 0; n < 3; n++) assert.deepEqual(await deliver(), { ...NONE, handled: 1 });
+    for (let n = 0; n < 3; n++) assert.deepEqual(await deliver(), { ...NO_COUNTS, handled: 1 });
     assert.deepEqual(runs, [1]);
     assert.deepEqual(duplicates, [ID, ID]);
     store.forget(ID);
@@ -130,9 +122,9 @@ test("a failure releases the message for its next attempt", async () => {
     if (fails) throw new Error("boom");
   };
   await withPlugin({ handler }, async ({ deliver, receive, runs, store }) => {
-    assert.deepEqual(await deliver(), { ...NONE, failed: 1, retried: 1 });
-    assert.deepEqual(await receive(), { ...NONE, failed: 1, retried: 1 });
-    assert.deepEqual(await receive(), { ...NONE, failed: 1, deadLettered: 1 });
+    assert.deepEqual(await deliver(), { ...NO_COUNTS, failed: 1, retried: 1 });
+    assert.deepEqual(await receive(), { ...NO_COUNTS, failed: 1, retried: 1 });
+    assert.deepEqual(await receive(), { ...NO_COUNTS, failed: 1, deadLettered: 1 });
     assert.deepEqual(runs, [1, 2, 3]);
     assert.equal(store.size, 0);
     fails = false;
@@ -146,14 +138,14 @@ test("a failure releases the message for its next attempt", async () => {
 test("while another worker has the message it is deferred, uncounted, and then acknowledged", async () => {
   await withPlugin({ maxAttempts: 1 }, async ({ deliver, receive, runs, store, clock, seen }) => {
     store.claim(ID, "another", 60_000);
-    assert.deepEqual(await deliver(), { ...NONE, released: 1 });
+    assert.deepEqual(await deliver(), { ...NO_COUNTS, released: 1 });
     for (let n = 0; n < 6; n++) {
       await clock.advance(5_000);
-      assert.deepEqual(await receive(), { ...NONE, released: 1 });
+      assert.deepEqual(await receive(), { ...NO_COUNTS, released: 1 });
     }
     store.remember(ID);
     await clock.advance(5_000);
-    assert.deepEqual(await receive(), { ...NONE, handled: 1 });
+    assert.deepEqual(await receive(), { ...NO_COUNTS, handled: 1 });
     assert.deepEqual(runs, []);
     const waits = seen.of("released").map(({ delayMs, attempt }) => [delayMs, attempt]);
     assert.deepEqual(waits, Array(7).fill([5_000, 1]));
@@ -253,9 +245,9 @@ test("a message without a usable id is handled, and the store is not asked", asy
 test("a store that is down at the claim fails the delivery: nothing is guessed (C210)", async () => {
   const around = (store: InMemoryStore): ClaimingStore => withMethods(store, { claim: down });
   await withPlugin({ around }, async ({ deliver, receive, runs, seen }) => {
-    assert.deepEqual(await deliver(), { ...NONE, failed: 1, retried: 1 });
-    assert.deepEqual(await receive(), { ...NONE, failed: 1, retried: 1 });
-    assert.deepEqual(await receive(), { ...NONE, failed: 1, deadLettered: 1 });
+    assert.deepEqual(await deliver(), { ...NO_COUNTS, failed: 1, retried: 1 });
+    assert.deepEqual(await receive(), { ...NO_COUNTS, failed: 1, retried: 1 });
+    assert.deepEqual(await receive(), { ...NO_COUNTS, failed: 1, deadLettered: 1 });
     assert.deepEqual(runs, []);
     assert.match(String(seen.of("failed")[0]?.error), /store down/);
   });
@@ -269,7 +261,7 @@ test("a store that is down at the mark changes nothing for the message, and is r
   };
   const around = (store: InMemoryStore): ClaimingStore => withMethods(store, { remember: down });
   await withPlugin({ around, onStoreError }, async ({ deliver, seen }) => {
-    assert.deepEqual(await deliver(), { ...NONE, handled: 1 });
+    assert.deepEqual(await deliver(), { ...NO_COUNTS, handled: 1 });
     assert.deepEqual(reported, [ID, "store down"]);
     assert.equal(seen.of("failed").length, 0);
   });

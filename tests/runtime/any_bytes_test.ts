@@ -1,4 +1,8 @@
-/** What becomes of any body at all: it meets a handler that may have it, or its exact bytes are kept. */
+/**
+ * Tests that any body either reaches its handler or is kept byte for byte.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { EnvelopeCodec, readEnvelope } from "@bq/core/codec";
@@ -28,8 +32,8 @@ const body: fc.Arbitrary<Uint8Array> = fc.oneof(
 
 /** The URN of a body that a handler may have; null of one that is poison. */
 function urnOf(sent: Uint8Array, strict: boolean): string | null {
-  const { status: verdict, versionSupported } = readEnvelope(sent).validate();
-  if (verdict !== "ok" || !versionSupported) return null;
+  const { status, versionSupported } = readEnvelope(sent).validate();
+  if (status !== "ok" || !versionSupported) return null;
   const decoded = EnvelopeCodec.decode(sent);
   return strict && !EnvelopeCodec.accepts(decoded) ? null : EnvelopeCodec.urn(decoded);
 }
@@ -53,7 +57,7 @@ function holds(record: string, sent: Uint8Array): void {
 
 for (const strict of [false, true]) {
   const mode = strict ? "with strict" : "without strict";
-  test(`any bytes are handled or kept, and the worker goes on, ${mode}`, async () => {
+  test(`any bytes are handled or kept, and the worker continues, ${mode}`, async () => {
     const check = async (sent: Uint8Array[]): Promise<void> => {
       await withClient({ maxAttempts: 1, deadLetter: true, strict }, async (fixture) => {
         const { bq, transport, clock } = fixture;

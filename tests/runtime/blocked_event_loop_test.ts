@@ -1,3 +1,9 @@
+/**
+ * Tests handlers and listeners that block the event loop.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import { type Clock, systemClock } from "@bq/core/transport";
@@ -48,7 +54,7 @@ test("the time in which one handler of a batch blocks is not the next one's", as
 test("the time in which a listener blocks is not the handler's either", async () => {
   const clock = new MovedClock();
   const transport = new ScriptedTransport({}, { leaseMs: 1_000, extends: false });
-  let told = 0;
+  let emitted = 0;
   const bq = new BabelQueue(transport, {
     queue: "shop",
     deadLetter: true,
@@ -56,7 +62,7 @@ test("the time in which a listener blocks is not the handler's either", async ()
     concurrency: 2,
     onEvent: ({ type }) => {
       if (type !== "poison") return;
-      told++;
+      emitted++;
       clock.atMs += 2_000;
     },
   });
@@ -66,6 +72,6 @@ test("the time in which a listener blocks is not the handler's either", async ()
   transport.put("shop", "no JSON");
   transport.put("shop");
   await bq.consume({ waitMs: 0 });
-  assert.deepEqual([told > 0, began, transport.settled], [true, 0, []]);
+  assert.deepEqual([emitted > 0, began, transport.settled], [true, 0, []]);
   await bq.close();
 });

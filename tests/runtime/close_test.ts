@@ -1,3 +1,9 @@
+/**
+ * Tests `close()`: its order of steps and its time-out.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueue, memory, MemoryStore } from "@bq/core";
 import { fakeClock, inject } from "@bq/core/testing";
@@ -100,7 +106,7 @@ test("close() ends within its time although a subscription never does", async ()
 });
 
 test("close() rejects with what the transport's close rejects with, for every caller", async () => {
-  const failure = new Error("cannot say goodbye");
+  const failure = new Error("cannot disconnect");
   const transport = new ScriptedTransport({ close: () => Promise.reject(failure) });
   const bq = new BabelQueue(transport, { clock: fakeClock() });
   await bq.connect();
@@ -188,7 +194,7 @@ test("a closed client leaves no wait behind", async () => {
   });
 });
 
-test("a client that is closed in order says nothing to anybody", async () => {
+test("a client that closes gracefully emits no warning", async () => {
   const lines = await warned(async () => {
     const clock = fakeClock();
     const bq = new BabelQueue(memory(), { clock, deadLetter: true });

@@ -1,3 +1,9 @@
+/**
+ * Tests `close()` while the client connects.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueueError, ConnectionError } from "@bq/core";
 import { test } from "../fixtures/harness.ts";
@@ -39,7 +45,7 @@ test("an open that is under way ends before the transport is closed, and counts 
   for (const succeeds of [true, false]) {
     const transport = new ScriptedTransport();
     transport.script.open = async ({ clock }) => {
-      // It heeds no signal, so it is still there when the client is told to close.
+      // It ignores its signal, so it still runs when the client closes.
       await clock.sleep(500);
       transport.log.push("opened");
       if (!succeeds) throw new Error("refused");

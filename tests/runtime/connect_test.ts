@@ -1,3 +1,9 @@
+/**
+ * Tests `connect()`: back-off, time-outs and fatal errors.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueue, BabelQueueError, ConnectionError, memory } from "@bq/core";
 import { test } from "../fixtures/harness.ts";
@@ -6,7 +12,7 @@ import { never, ScriptedTransport } from "./scripted.ts";
 
 const refused = (): Promise<never> => Promise.reject(new ConnectionError("refused"));
 
-test("connect() opens once, whoever asks for the connection and how often", async () => {
+test("connect() opens once for any number of callers", async () => {
   const opening = gate();
   const transport = new ScriptedTransport({ open: () => opening.opened });
   await withClient({ transport }, async ({ bq, clock, seen }) => {
@@ -44,7 +50,7 @@ test("connect() rejects at once with a fatal error, and may be called again", as
   });
 });
 
-test("what the platform has no permission for is fatal, however it is wrapped", async () => {
+test("a permission error of the platform is fatal, also when it is wrapped", async () => {
   const named = (name: string, message: string): Error =>
     Object.assign(new Error(message), { name });
   const refusal = named("NotCapable", 'Requires net access to "localhost:6379"');
@@ -64,7 +70,7 @@ test("what the platform has no permission for is fatal, however it is wrapped", 
       const stop = new AbortController();
       const running = assert.rejects(bq.run({ signal: stop.signal }), isIt);
       await clock.advance(0);
-      // A worker that tries again is called off here, and resolves.
+      // A worker that tries again is aborted here, and resolves.
       stop.abort();
       await running;
       assert.deepEqual([transport.opens, clock.now()], [3, NOW_MS]);
@@ -73,7 +79,7 @@ test("what the platform has no permission for is fatal, however it is wrapped", 
   }
 });
 
-test("a mistake in the program ends connecting and working at once, with what it is", async () => {
+test("a programming error ends connect() and run() at once, and is named", async () => {
   for (const code of ["invalid_option", "unsupported", "closed"] as const) {
     const mistake = new BabelQueueError(code, "Cannot open: not this way");
     const transport = new ScriptedTransport({ open: () => Promise.reject(mistake) });
@@ -84,7 +90,7 @@ test("a mistake in the program ends connecting and working at once, with what it
       const stop = new AbortController();
       const running = assert.rejects(bq.run({ signal: stop.signal }), isIt);
       await clock.advance(0);
-      // A worker that tries again is called off here, and resolves.
+      // A worker that tries again is aborted here, and resolves.
       stop.abort();
       await running;
       assert.deepEqual([transport.opens, clock.now()], [3, NOW_MS]);
@@ -112,7 +118,7 @@ test("an error whose cause is itself or cannot be looked at, or that a network r
   }
 });
 
-test("connect() tries again with doubling waits and tells every failure", async () => {
+test("connect() doubles its back-off and emits every failure", async () => {
   const failure = new ConnectionError("refused");
   const at: number[] = [];
   const transport = new ScriptedTransport({
@@ -129,7 +135,7 @@ test("connect() tries again with doubling waits and tells every failure", async 
   });
 });
 
-test("connect() takes up to a half of each wait by chance", async () => {
+test("connect() shortens each back-off by up to 50 % jitter", async () => {
   const at: number[] = [];
   const transport = new ScriptedTransport({
     open: ({ clock }) => {
@@ -143,7 +149,7 @@ test("connect() takes up to a half of each wait by chance", async () => {
   });
 });
 
-test("connect() gives up after 30 s with what the last try met", async () => {
+test("connect() gives up after 30 s with the last error", async () => {
   let tries = 0;
   const transport = new ScriptedTransport({
     open: () => Promise.reject(new ConnectionError(`refused ${++tries}`)),
@@ -211,7 +217,7 @@ test("a caller that gives up does not end the wait of another", async () => {
   });
 });
 
-test("what a transport throws that is no Error is told as one", async () => {
+test("a thrown value of a transport is reported as an Error", async () => {
   const transport = new ScriptedTransport({ open: () => Promise.reject("no route to host") });
   await withClient({ transport }, async ({ bq, clock, seen }) => {
     const outcome = assert.rejects(bq.connect(), (error) => {
@@ -260,7 +266,7 @@ test("an open that was given up and succeeds late is a connection, whatever the 
   });
 });
 
-test("a connection that is lost and found is told once each, and shown", async () => {
+test("a disconnect and a reconnect are each emitted once, and health() shows them", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, seen }) => {
     await bq.connect();

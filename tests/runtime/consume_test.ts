@@ -1,18 +1,24 @@
+/**
+ * Tests `consume()`: its counts and when it ends.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { inject } from "@bq/core/testing";
 import { test } from "../fixtures/harness.ts";
-import { B0, bodies, ended, envelope, gate, NOW_MS, URN, withClient } from "../fixtures/client.ts";
+import {
+  B0,
+  bodies,
+  ended,
+  envelope,
+  gate,
+  NO_COUNTS,
+  NOW_MS,
+  URN,
+  withClient,
+} from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
-
-const NONE = {
-  handled: 0,
-  failed: 0,
-  retried: 0,
-  deadLettered: 0,
-  dropped: 0,
-  released: 0,
-  returned: 0,
-};
 
 test("consume() counts what became of every delivery", async () => {
   await withClient({ deadLetter: true, onUnknownUrn: "dead_letter" }, async ({ bq, clock }) => {
@@ -25,15 +31,13 @@ test("consume() counts what became of every delivery", async () => {
     await inject(bq, "shop", envelope({ job: '"urn:babel:unknown"' }));
     await inject(bq, "shop", "not json");
     assert.deepEqual(await ended(bq.consume({ waitMs: 0 }), clock), {
+      ...NO_COUNTS,
       handled: 2,
       failed: 4,
       retried: 3,
       deadLettered: 3,
-      dropped: 0,
-      released: 0,
-      returned: 0,
     });
-    assert.deepEqual(await ended(bq.consume({ waitMs: 0 }), clock), NONE);
+    assert.deepEqual(await ended(bq.consume({ waitMs: 0 }), clock), NO_COUNTS);
   });
 });
 
@@ -46,7 +50,7 @@ test("consume() counts drops where nothing may be dead-lettered", async () => {
       await inject(bq, "shop", body);
     }
     const counts = await ended(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(counts, { ...NONE, failed: 1, dropped: 3 });
+    assert.deepEqual(counts, { ...NO_COUNTS, failed: 1, dropped: 3 });
     assert.deepEqual(seen.of("dropped").map(({ reason }) => reason), [
       "failed",
       "poison",
@@ -57,7 +61,7 @@ test("consume() counts drops where nothing may be dead-lettered", async () => {
 
 test("consume() of an empty queue ends after its wait, at once with a wait of 0", async () => {
   await withClient({}, async ({ bq, clock }) => {
-    assert.deepEqual(await bq.consume({ waitMs: 0 }), NONE);
+    assert.deepEqual(await bq.consume({ waitMs: 0 }), NO_COUNTS);
     for (const [options, waitMs] of [[{ waitMs: 250 }, 250], [{}, 1_000]] as const) {
       let over = false;
       const consuming = bq.consume(options).then(() => over = true);
@@ -96,7 +100,7 @@ test("consume() takes exactly maxMessages, whatever the concurrency and the rece
         });
         for (let n = 0; n < 20; n++) transport.put("shop");
         const working = bq.consume({ concurrency, maxMessages, waitMs: 1_000 });
-        assert.deepEqual(await ended(working, clock), { ...NONE, handled: maxMessages });
+        assert.deepEqual(await ended(working, clock), { ...NO_COUNTS, handled: maxMessages });
         assert.equal(transport.settled.length, maxMessages);
         assert.ok(transport.settlements.every((kind) => kind === "ack"));
         assert.equal(most, Math.min(concurrency, maxMessages));
@@ -123,7 +127,7 @@ test("every delivery counts towards maxMessages, a repeated one too", async () =
     });
     await inject(bq, "shop", B0);
     const counts = await ended(bq.consume({ maxMessages: 2, waitMs: 0 }), clock);
-    assert.deepEqual(counts, { ...NONE, failed: 2, retried: 2 });
+    assert.deepEqual(counts, { ...NO_COUNTS, failed: 2, retried: 2 });
     assert.deepEqual(attempts, [1, 2]);
     assert.deepEqual(await bodies(transport, "shop"), [envelope({ attempts: "2" })]);
   });
@@ -171,7 +175,7 @@ test("consume() does not wait for a message that is delayed beyond its wait", as
   await withClient({}, async ({ bq, transport, clock }) => {
     bq.handle(URN, () => {});
     await bq.publish(URN, {}, { delayMs: 5_000 });
-    assert.deepEqual(await ended(bq.consume(), clock), NONE);
+    assert.deepEqual(await ended(bq.consume(), clock), NO_COUNTS);
     assert.equal(clock.now(), NOW_MS + 1_000);
     assert.equal((await transport.size("shop")).delayed, 1);
   });

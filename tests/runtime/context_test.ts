@@ -1,3 +1,9 @@
+/**
+ * Tests the context of a handler.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { defineMessage, type HandlerContext } from "@bq/core";
 import type { JsonObject } from "@bq/core/codec";
@@ -37,7 +43,7 @@ async function inHandler(
   });
 }
 
-test("a handler is told what the message says", async () => {
+test("the context has the fields of the message", async () => {
   await inHandler(B0, (ctx, data) => {
     assert.deepEqual(data, { order_id: 1042 });
     assert.equal(ctx.urn, URN);

@@ -1,3 +1,9 @@
+/**
+ * Tests that each documented default is the real one.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
 import { bytes, text } from "../fixtures/bytes.ts";
@@ -8,6 +14,7 @@ import {
   type ClientFixture,
   ended,
   envelope,
+  NO_COUNTS,
   NOW_MS,
   parsed,
   URN,
@@ -83,7 +90,7 @@ test("a client without options publishes to and works on 'default'", async () =>
   });
 });
 
-/** What a documented default does, for each option that is not the client's own. */
+/** A check of each documented default of a call's options. */
 const BEHAVIOUR: Readonly<
   Record<
     string,
@@ -247,19 +254,11 @@ for (const [name, [value, check]] of Object.entries(BEHAVIOUR)) {
   });
 }
 
-test("an unknown URN that nobody set a strategy for fails like any other message", async () => {
+test("without a strategy an unknown URN fails like any other message", async () => {
   await withClient({}, async ({ bq, seen, clock }) => {
     await bq.publish(URN, {});
     const counts = await ended(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(counts, {
-      handled: 0,
-      failed: 0,
-      retried: 2,
-      deadLettered: 0,
-      dropped: 1,
-      released: 0,
-      returned: 0,
-    });
+    assert.deepEqual(counts, { ...NO_COUNTS, retried: 2, dropped: 1 });
     assert.deepEqual(seen.of("unknown_urn").map(({ attempt }) => attempt), [1, 2, 3]);
     assert.equal(seen.of("dropped")[0]?.reason, "unknown_urn");
   });
@@ -279,22 +278,14 @@ test("without a prefetch a broker may keep as many messages as there are handler
   });
 });
 
-test("a message that nobody set options for gets three deliveries and is then dropped", async () => {
+test("by default a message gets three deliveries and is then dropped", async () => {
   await withClient({}, async ({ bq, transport, seen, clock }) => {
     bq.handle(URN, () => {
       throw new Error("boom");
     });
     await bq.publishRaw("shop", bytes(B0));
     const counts = await ended(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(counts, {
-      handled: 0,
-      failed: 3,
-      retried: 2,
-      deadLettered: 0,
-      dropped: 1,
-      released: 0,
-      returned: 0,
-    });
+    assert.deepEqual(counts, { ...NO_COUNTS, failed: 3, retried: 2, dropped: 1 });
     assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), [0, 0]);
     assert.deepEqual(await transport.size("shop"), { ready: 0, delayed: 0, inFlight: 0 });
     assert.deepEqual(await transport.size("shop.dlq"), { ready: 0, delayed: 0, inFlight: 0 });

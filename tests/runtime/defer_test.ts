@@ -1,4 +1,9 @@
-/** A handler or a plug-in that throws a DeferError: the message goes back at any count, uncounted where the broker allows it. */
+/**
+ * Tests `DeferError`: the message is redelivered at any count, uncounted where the broker allows
+ * it.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { BabelQueueError, DeferError } from "@bq/core";
@@ -6,7 +11,7 @@ import { text } from "../fixtures/bytes.ts";
 import { decide, type DecideOptions, type Decision, thrownOutcome } from "../../runtime/decide.ts";
 import { options, POLICIES, subject } from "../contract/decisions.ts";
 import { test } from "../fixtures/harness.ts";
-import { ended, URN, withClient } from "../fixtures/client.ts";
+import { ended, NO_COUNTS, URN, withClient } from "../fixtures/client.ts";
 
 function deferred(
   broker: string,
@@ -84,7 +89,7 @@ test("new DeferError() rejects a delay that is no time", () => {
   ]);
 });
 
-test("a deferred message comes again after its wait, as the same attempt; the event and `released` tell it", async () => {
+test("a deferred message is redelivered after its wait, as the same attempt; the event and `released` tell it", async () => {
   await withClient({ maxAttempts: 1, deadLetter: true }, async ({ bq, clock, seen }) => {
     const attempts: number[] = [];
     bq.use(async (_ctx, next) => {
@@ -98,27 +103,19 @@ test("a deferred message comes again after its wait, as the same attempt; the ev
     await bq.publish(URN, {});
     for (let n = 0; n < 3; n++) {
       const counts = await ended(bq.consume({ waitMs: 0 }), clock);
-      assert.deepEqual(counts, {
-        handled: 0,
-        failed: 0,
-        retried: 0,
-        deadLettered: 0,
-        dropped: 0,
-        released: 1,
-        returned: 0,
-      });
+      assert.deepEqual(counts, { ...NO_COUNTS, released: 1 });
       await clock.advance(999);
       assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).handled, 0);
       await clock.advance(1);
     }
     assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).handled, 1);
     assert.deepEqual(attempts, [0, 0, 0, 1]);
-    const told = seen.of("deferred").map(({ level, attempt, error }) => [
+    const emitted = seen.of("deferred").map(({ level, attempt, error }) => [
       level,
       attempt,
       (error as Error).message,
     ]);
-    assert.deepEqual(told, Array(3).fill(["info", 1, "another worker has it"]));
+    assert.deepEqual(emitted, Array(3).fill(["info", 1, "another worker has it"]));
     assert.deepEqual(seen.of("released").map(({ delayMs }) => delayMs), [1_000, 1_000, 1_000]);
     assert.equal(seen.of("failed").length, 0);
   });

@@ -1,3 +1,9 @@
+/**
+ * Tests `defineMessage()` and its schema, on publish and before the handler.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueue, defineMessage, InvalidPayloadError, memory } from "@bq/core";
 import type { StandardSchema } from "@bq/core/types";
@@ -5,7 +11,7 @@ import type { StandardIssue, StandardResult } from "@bq/core/schema";
 import { z } from "zod";
 import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { bodies, ended, envelope, parsed, URN, withClient } from "../fixtures/client.ts";
+import { bodies, ended, envelope, NO_COUNTS, parsed, URN, withClient } from "../fixtures/client.ts";
 
 /** A schema of any behaviour. */
 function schema<Input, Output>(
@@ -19,7 +25,7 @@ const Order = defineMessage(
   z.object({ id: z.string().transform(Number), currency: z.string().default("EUR") }),
 );
 
-test("defineMessage() refuses a blank URN and what is no Standard Schema", () => {
+test("defineMessage() refuses a blank URN and a value that is not a Standard Schema", () => {
   const refusal = { name: "BabelQueueError", code: "invalid_option" };
   for (const urn of ["", " \t", undefined, 7]) {
     assert.throws(() => defineMessage(urn as string, z.object({})), refusal);
@@ -69,15 +75,7 @@ test("a message whose data the schema refuses takes the failure route, unhandled
     bq.handle(Order, () => void handled++);
     await bq.publish(URN, { id: 7 });
     const counts = await ended(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(counts, {
-      handled: 0,
-      failed: 2,
-      retried: 1,
-      deadLettered: 1,
-      dropped: 0,
-      released: 0,
-      returned: 0,
-    });
+    assert.deepEqual(counts, { ...NO_COUNTS, failed: 2, retried: 1, deadLettered: 1 });
     assert.equal(handled, 0);
     assert.ok(seen.of("failed").every(({ error }) => error instanceof InvalidPayloadError));
     const [record] = await bodies(transport, "shop.dlq");
@@ -170,7 +168,7 @@ test("a handler of a definition that asks for bigint gets exact integers to its 
   });
 });
 
-test("a definition is handled by its URN, whoever published the message", async () => {
+test("a definition is handled by its URN, also for a message that was published without it", async () => {
   await withClient({}, async ({ bq, clock }) => {
     const seen: unknown[] = [];
     bq.handle(Order, (order) => void seen.push(order.id));
@@ -180,7 +178,7 @@ test("a definition is handled by its URN, whoever published the message", async 
   });
 });
 
-test("a schema whose answer is none has not agreed, and its oddest path is printed", async () => {
+test("an invalid answer of a schema is a refusal, and any path can be printed", async () => {
   const rows: readonly (readonly [answer: unknown, violation: string])[] = [
     [null, "<root>: invalid"],
     [undefined, "<root>: invalid"],

@@ -1,3 +1,9 @@
+/**
+ * Tests the level of each event.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
 import type { Delivery, SettlementPolicy } from "@bq/core/transport";
@@ -6,7 +12,7 @@ import { test } from "../fixtures/harness.ts";
 import { B0, ended, URN, withClient } from "../fixtures/client.ts";
 import { never, type Script, ScriptedTransport } from "./scripted.ts";
 
-/** One message, and everything that is told about it. */
+/** One message and its expected events. */
 interface Row {
   readonly options?: BabelQueueOptions;
   readonly policy?: Partial<SettlementPolicy>;
@@ -14,10 +20,10 @@ interface Row {
   readonly delivery?: Partial<Delivery>;
   readonly script?: Script;
   readonly leaseMs?: number;
-  /** Without one nobody handles the message. `over` resolves when the worker has ended. */
+  /** The handler; without it the URN is unknown. `over` resolves when the worker has ended. */
   readonly handler?: (over: Promise<void>) => unknown;
   /** Levels and types, in order. */
-  readonly told: readonly string[];
+  readonly emitted: readonly string[];
 }
 
 const boom = (): never => {
@@ -36,79 +42,79 @@ function unwritable(): Script {
 }
 
 const ROWS: Readonly<Record<string, Row>> = {
-  "is handled": { handler: () => {}, told: ["info handled"] },
-  "is tried again": { handler: boom, told: ["warn failed", "info retried"] },
+  "is handled": { handler: () => {}, emitted: ["info handled"] },
+  "is tried again": { handler: boom, emitted: ["warn failed", "info retried"] },
   "fails for the last time": {
     options: keep,
     handler: boom,
-    told: ["warn failed", "warn deadLettered"],
+    emitted: ["warn failed", "warn deadLettered"],
   },
   "fails for the last time and is not kept": {
     options: last,
     handler: boom,
-    told: ["warn failed", "warn dropped"],
+    emitted: ["warn failed", "warn dropped"],
   },
-  "nobody handles": { options: last, told: ["warn unknown_urn", "warn dropped"] },
-  "nobody handles and another consumer gets": {
+  "has no handler": { options: last, emitted: ["warn unknown_urn", "warn dropped"] },
+  "has no handler and is released": {
     options: { onUnknownUrn: "release" },
-    told: ["warn unknown_urn", "info released"],
+    emitted: ["warn unknown_urn", "info released"],
   },
-  "is poison": { options: keep, body: "no json", told: ["warn poison", "warn deadLettered"] },
+  "is poison": { options: keep, body: "no json", emitted: ["warn poison", "warn deadLettered"] },
   "is gated and left to the broker": {
     policy: { gatedOff: "leave" },
     delivery: gated,
-    told: ["warn gated", "warn left"],
+    emitted: ["warn gated", "warn left"],
   },
   "is gated and the broker keeps": {
     policy: { gatedOff: "native" },
     delivery: gated,
-    told: ["warn gated", "warn deadLettered"],
+    emitted: ["warn gated", "warn deadLettered"],
   },
   "is gated and dropped": {
     policy: { gatedOff: "drop" },
     delivery: gated,
-    told: ["warn gated", "warn dropped"],
+    emitted: ["warn gated", "warn dropped"],
   },
   "is gated and kept as it is": {
     options: keep,
     delivery: gated,
-    told: ["warn gated", "warn deadLettered"],
+    emitted: ["warn gated", "warn deadLettered"],
   },
   "cannot be tried again on this broker": {
     policy: { retry: "impossible" },
     handler: boom,
-    told: ["warn failed", "warn returned"],
+    emitted: ["warn failed", "warn returned"],
   },
   "cannot be written": {
     options: keep,
     script: unwritable(),
     handler: boom,
-    told: ["warn failed", "error writeFailed", "info returned"],
+    emitted: ["warn failed", "error writeFailed", "info returned"],
   },
   "cannot be settled": {
     script: { settle: () => Promise.reject(new Error("reset by peer")) },
     handler: () => {},
-    told: ["info handled", "error settleFailed"],
+    emitted: ["info handled", "error settleFailed"],
   },
   "was settled by somebody else": {
     script: { settle: () => Promise.resolve("expired") },
     handler: () => {},
-    told: ["info handled", "warn expired"],
+    emitted: ["info handled", "warn expired"],
   },
   "is taken away by the end of its lease": {
     leaseMs: 1_000,
     handler: never,
-    told: ["warn leaseLost"],
+    emitted: ["warn leaseLost"],
   },
   "outlasts its time-out": {
     options: { ...last, handlerTimeoutMs: 1_000 },
     handler: (over) => over,
-    told: ["warn failed", "warn dropped", "info lateResult"],
+    emitted: ["warn failed", "warn dropped", "info lateResult"],
   },
 };
 
 for (const [what, row] of Object.entries(ROWS)) {
-  test(`what is told of a message that ${what} has its level`, async () => {
+  test(`the events of a message that ${what} have their levels`, async () => {
     const { script = {}, policy = {}, leaseMs } = row;
     const lease = leaseMs === undefined ? {} : { leaseMs, extends: false };
     const transport = new ScriptedTransport(script, { policy, ...lease });
@@ -122,7 +128,7 @@ for (const [what, row] of Object.entries(ROWS)) {
       over.resolve();
       await clock.advance(0);
       const about = seen.events.filter((event) => "messageId" in event);
-      assert.deepEqual(about.map(({ level, type }) => `${level} ${type}`), row.told);
+      assert.deepEqual(about.map(({ level, type }) => `${level} ${type}`), row.emitted);
     });
   });
 }

@@ -1,3 +1,9 @@
+/**
+ * Tests that busy loops yield to the event loop.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { eventually, test } from "../fixtures/harness.ts";
@@ -7,7 +13,7 @@ import { ScriptedTransport } from "./scripted.ts";
 /** More rounds than one turn of the event loop can take, however fast. */
 const ENDLESS = 500_000;
 
-/** Whether a timer runs while something goes round and round without ever waiting. */
+/** Checks whether a timer runs while something goes round and round without ever waiting. */
 async function letsTimersRun(round: () => Promise<unknown>): Promise<boolean> {
   let ran = false;
   const timer = setTimeout(() => ran = true, 20);
@@ -18,7 +24,7 @@ async function letsTimersRun(round: () => Promise<unknown>): Promise<boolean> {
   return ran;
 }
 
-test("whoever publishes, counts, looks or consumes in a loop on memory lets timers run", async () => {
+test("a loop of publish(), size(), peek() or consume() on memory lets timers run", async () => {
   const bq = new BabelQueue(memory(), { deadLetter: true, onEvent: () => {} });
   bq.handle(URN, () => {});
   const rounds: Record<string, () => Promise<unknown>> = {
@@ -35,27 +41,27 @@ test("whoever publishes, counts, looks or consumes in a loop on memory lets time
   await bq.close();
 });
 
-test("a handler that publishes in a loop on memory is told of its time-out", async () => {
+test("a handler that publishes in a loop on memory is aborted by its time-out", async () => {
   const bq = new BabelQueue(memory(), {
     deadLetter: true,
     maxAttempts: 1,
     handlerTimeoutMs: 100,
     onEvent: () => {},
   });
-  let told = false;
+  let aborted = false;
   const { promise, resolve } = Promise.withResolvers<void>();
   bq.handle(URN, async (_, ctx) => {
     const start = performance.now();
     while (!ctx.signal.aborted && performance.now() - start < 5_000) {
       await ctx.publish(URN, {}, { queue: "elsewhere" });
     }
-    told = ctx.signal.aborted;
+    aborted = ctx.signal.aborted;
     resolve();
   });
   await bq.publish(URN, {});
   await bq.consume({ waitMs: 0 });
   await promise;
-  assert.equal(told, true);
+  assert.equal(aborted, true);
   await bq.close();
 });
 

@@ -1,3 +1,9 @@
+/**
+ * Tests the event callback, the event iterator and the console output.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueEvent, describeEvent, memory } from "@bq/core";
 import { fakeClock, inject } from "@bq/core/testing";
@@ -43,7 +49,7 @@ test("the events of a message come in the order of what happens, each with its l
   });
 });
 
-test("a handled message is told with the time it took", async () => {
+test("the event of a handled message has its duration", async () => {
   await withClient({}, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => clock.sleep(250));
     await bq.publish(URN, {});
@@ -107,7 +113,7 @@ test("an iterator that is left ends, and forgets what it kept", async () => {
   });
 });
 
-test("an iterator that nobody reads keeps the last 10,000 events", async () => {
+test("an unread iterator keeps the last 10,000 events", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq }) => {
     await bq.connect();
@@ -147,7 +153,7 @@ async function life(
   });
 }
 
-test("while nobody listens warnings and errors go to the console, and nothing else", async () => {
+test("without a listener only warnings and errors go to the console", async () => {
   const subject = `queue=shop urn=${URN} messageId=6f1c2a3e-0000-4000-8000-000000000001`;
   const lines = await life({});
   assert.deepEqual(lines.map((line) => line.split("\n")[0]), [
@@ -190,15 +196,15 @@ test("once the last reader has left, warnings go to the console again", async ()
     const bq = new BabelQueue(transport);
     await bq.connect();
     const events = bq.events();
-    transport.context!.emit({ type: "warning", code: "topic", message: "told the reader" });
+    transport.context!.emit({ type: "warning", code: "topic", message: "for the reader" });
     await events.return?.();
-    transport.context!.emit({ type: "warning", code: "blocked", message: "told the console" });
+    transport.context!.emit({ type: "warning", code: "blocked", message: "for the console" });
     await bq.close();
   });
-  assert.deepEqual(lines, ["BabelQueue warning: code=blocked message=told the console"]);
+  assert.deepEqual(lines, ["BabelQueue warning: code=blocked message=for the console"]);
 });
 
-test("a callback that throws stops nothing, and is told once", async () => {
+test("a callback that throws stops nothing, and is reported once", async () => {
   for (
     const fail of [
       () => {
@@ -228,7 +234,7 @@ test("a callback may stop the client, publish, and look at its health", async ()
     deadLetter: true,
     onEvent: ({ type }) => {
       bq.health();
-      if (type === "handled") done.push(bq.publish("urn:babel:told", {}), bq.close());
+      if (type === "handled") done.push(bq.publish("urn:babel:emitted", {}), bq.close());
     },
   });
   bq.handle(URN, () => {});

@@ -1,3 +1,9 @@
+/**
+ * Tests how the worker treats a message that the version gate stops.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import type { Delivery } from "@bq/core/transport";
 import { bytes } from "../fixtures/bytes.ts";
@@ -5,7 +11,7 @@ import { test } from "../fixtures/harness.ts";
 import { B0, ended, envelope, URN, withClient } from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
-/** Hands out one delivery with a native version that nobody supports. */
+/** Delivers one message with an unsupported native version. */
 async function gated(
   delivery: Partial<Delivery>,
   look: (transport: ScriptedTransport, events: readonly object[]) => void,
@@ -21,7 +27,7 @@ async function gated(
   });
 }
 
-test("a gated message is told without anything that its body says, its count included", async () => {
+test("the event of a gated message has nothing from its body, not even the count", async () => {
   await gated({ body: bytes(envelope({ attempts: "5" })) }, (_, events) => {
     assert.deepEqual(events, [{
       level: "warn",
@@ -36,7 +42,7 @@ test("a gated message is told without anything that its body says, its count inc
   });
 });
 
-test("a gated message is told with what its broker counted", async () => {
+test("the event of a gated message has the broker's count", async () => {
   await gated({ counting: { floor: 3 } }, (_, events) => {
     assert.deepEqual(events.map((event) => (event as { attempt: number }).attempt), [4]);
   });
@@ -69,9 +75,9 @@ test("a gated event cuts a long version at 64 characters, in its route too", asy
   ];
   for (const [schemaVersion, version, route] of rows) {
     await gated({ schemaVersion }, (_, [event]) => {
-      const told = event as { version: string; route: string };
-      assert.equal(told.version, version);
-      assert.equal(told.route, `babelqueue:unsupported-schema-version:${route}`);
+      const emitted = event as { version: string; route: string };
+      assert.equal(emitted.version, version);
+      assert.equal(emitted.route, `babelqueue:unsupported-schema-version:${route}`);
     });
   }
 });

@@ -1,3 +1,9 @@
+/**
+ * Tests `handle()`: handler routes and the options of a handler.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueue, defineMessage, memory } from "@bq/core";
 import { inject } from "@bq/core/testing";
@@ -46,7 +52,7 @@ test("handle() refuses a second handler that a message could reach", async () =>
   }
 });
 
-test("handle() refuses a blank URN and what is no function", async () => {
+test("handle() refuses a blank URN and a value that is not a function", async () => {
   const bq = new BabelQueue(memory());
   const refusal = { name: "BabelQueueError", code: "invalid_option" };
   for (const urn of ["", " \r\n", undefined, null, 7, {}]) {

@@ -1,3 +1,9 @@
+/**
+ * Tests what follows when a handler throws.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueue, memory, NonRetriableError, RetryAfterError } from "@bq/core";
 import type { JsonObject } from "@bq/core/codec";
@@ -9,6 +15,7 @@ import {
   bodies,
   ended,
   envelope,
+  NO_COUNTS,
   parsed,
   URN,
   warned,
@@ -38,7 +45,10 @@ const oddlyNamed = Object.assign(new Error("odd"), { name: Symbol("odd") as unkn
 const circular: { self?: unknown } = {};
 circular.self = circular;
 
-/** What is thrown, and what the record says of it; undefined where only the worker's health counts. */
+/**
+ * Thrown values and their description in the record; undefined where the test only checks that the
+ * worker survives.
+ */
 const THROWN: readonly (readonly [name: string, thrown: unknown, error?: string, type?: string])[] =
   [
     ["an Error", new TypeError("boom"), "boom", "TypeError"],
@@ -61,7 +71,7 @@ const THROWN: readonly (readonly [name: string, thrown: unknown, error?: string,
 
 for (const [name, thrown, error, type] of THROWN) {
   for (const way of ["throws", "rejects with"]) {
-    test(`a handler that ${way} ${name} has failed, and the worker goes on`, async () => {
+    test(`a handler that ${way} ${name} has failed, and the worker continues`, async () => {
       await withClient(
         { maxAttempts: 2, deadLetter: true },
         async ({ bq, transport, clock, seen }) => {
@@ -75,13 +85,11 @@ for (const [name, thrown, error, type] of THROWN) {
           await bq.publish("urn:babel:other", {});
           const counts = await ended(bq.consume({ waitMs: 0 }), clock);
           assert.deepEqual(counts, {
+            ...NO_COUNTS,
             handled: 1,
             failed: 2,
             retried: 1,
             deadLettered: 1,
-            dropped: 0,
-            released: 0,
-            returned: 0,
           });
           assert.equal(others, 1);
           assert.ok(seen.of("failed").every((event) => Object.is(event.error, thrown)));
@@ -96,7 +104,7 @@ for (const [name, thrown, error, type] of THROWN) {
   }
 }
 
-test("whatever a handler throws can be told on the console when nobody listens", async () => {
+test("any value that a handler throws can be printed on the console", async () => {
   for (const [name, thrown] of THROWN) {
     const lines = await warned(async () => {
       const clock = fakeClock();
@@ -170,7 +178,7 @@ test("a handler that changes its data and headers changes nothing of the retry",
   });
 });
 
-test("the wait before a retry grows as the options say, and chance takes its part", async () => {
+test("the back-off before a retry grows as configured, with jitter", async () => {
   const rows: readonly [retry: RetryOptions, chance: number, delays: readonly number[]][] = [
     [{ baseMs: 100 }, 0.5, [100, 100, 100, 100]],
     [{ baseMs: 100, multiplier: 3 }, 0.5, [100, 300, 900, 2_700]],
@@ -268,7 +276,7 @@ test("a handler cannot change its headers: what is retried has them as they came
   });
 });
 
-test("a broker's limit cuts a retry's delay, and that is told once a queue", async () => {
+test("a broker's limit cuts a retry's delay, with one warning for each queue", async () => {
   const transport = new ScriptedTransport({}, {
     policy: { retryDelay: { kind: "native", maxMs: 5_000 } },
   });

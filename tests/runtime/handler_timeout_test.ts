@@ -1,3 +1,9 @@
+/**
+ * Tests the time-out of a handler.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { HandlerTimeoutError } from "@bq/core";
 import { inject } from "@bq/core/testing";

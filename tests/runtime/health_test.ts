@@ -1,3 +1,9 @@
+/**
+ * Tests `health()`.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { ConnectionError, RetryAfterError } from "@bq/core";
 import { test } from "../fixtures/harness.ts";
@@ -34,7 +40,7 @@ test("health() goes with the client from idle to closed", async () => {
   });
 });
 
-test("health() says stopping, whoever asked for it: stop(), close() or the signal", async () => {
+test("health() says stopping after stop(), close() or the signal", async () => {
   for (const way of ["stop", "close", "signal"]) {
     const transport = new ScriptedTransport();
     await withClient({ transport }, async ({ bq, clock }) => {
@@ -128,7 +134,7 @@ test("health() says backingOff while a queue cannot be subscribed to", async () 
   });
 });
 
-test("health() counts what is in flight, held and settling, and results that came late", async () => {
+test("health() counts what is in flight, delayed locally and settling, and results that came late", async () => {
   const transport = new ScriptedTransport({}, { policy: { retryDelay: { kind: "local" } } });
   await withClient({ transport, concurrency: 5, handlerTimeoutMs: 60_000 }, async (fixture) => {
     const { bq, clock } = fixture;

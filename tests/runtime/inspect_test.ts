@@ -1,3 +1,9 @@
+/**
+ * Tests `peek()` and `size()`.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { ConnectionError } from "@bq/core";
 import { text } from "../fixtures/bytes.ts";

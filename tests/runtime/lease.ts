@@ -8,14 +8,14 @@ import type { BabelQueueOptions } from "@bq/core";
 import { type ClientFixture, ended, gate, URN, withClient } from "../fixtures/client.ts";
 import { type ScriptedOptions, ScriptedTransport } from "./scripted.ts";
 
-/** What a test of leases works with. */
+/** The fixture of a lease test. */
 export interface LeaseFixture extends ClientFixture<ScriptedTransport> {
   /** Lets the handlers return. */
   readonly finish: () => void;
   readonly signals: AbortSignal[];
 }
 
-/** Runs a test with a worker at work whose handlers return when they are told to. */
+/** Runs a test with a running worker. The test decides when the handlers return. */
 export async function onLease(
   options: BabelQueueOptions & ScriptedOptions,
   work: (fixture: LeaseFixture) => Promise<void>,

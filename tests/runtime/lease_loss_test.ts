@@ -1,3 +1,9 @@
+/**
+ * Tests each way to lose a lease.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueueError } from "@bq/core";
 import { bytes } from "../fixtures/bytes.ts";

@@ -1,3 +1,9 @@
+/**
+ * Tests how the worker extends leases.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import type { Clock } from "@bq/core/transport";
 import { SettleWriteError } from "@bq/core/codec";

@@ -1,3 +1,9 @@
+/**
+ * Tests local delays, on a broker that cannot delay.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { type BabelQueueOptions, RetryAfterError } from "@bq/core";
 import type { Settlement, SettlementPolicy } from "@bq/core/transport";
@@ -14,13 +20,13 @@ import {
 } from "../fixtures/client.ts";
 import { never, type ScriptedOptions, ScriptedTransport } from "./scripted.ts";
 
-const held: ScriptedOptions = { policy: { retryDelay: { kind: "local" } } };
+const cannotDelay: ScriptedOptions = { policy: { retryDelay: { kind: "local" } } };
 
 /** Runs a test on a broker that cannot delay, its worker at work and its handler asking for delays. */
 async function whileDelayed(
   options: BabelQueueOptions,
   work: (fixture: ClientFixture<ScriptedTransport>, running: Promise<void>) => Promise<void>,
-  transport: ScriptedTransport = new ScriptedTransport({}, held),
+  transport: ScriptedTransport = new ScriptedTransport({}, cannotDelay),
 ): Promise<void> {
   await withClient({ transport, ...options }, async (fixture) => {
     const { bq, clock } = fixture;
@@ -42,7 +48,7 @@ function written(settlement: Settlement | undefined): unknown {
   return [settlement.attempts, settlement.delayMs, parsed(text(settlement.body)).attempts];
 }
 
-test("where the broker cannot delay, the worker holds the message off its slots, then retries it", async () => {
+test("where the broker cannot delay, the worker delays locally without a handler slot, then retries", async () => {
   await whileDelayed({}, async ({ bq, transport, clock, seen }) => {
     transport.put("shop", after(5_000));
     await clock.advance(0);
@@ -59,7 +65,7 @@ test("where the broker cannot delay, the worker holds the message off its slots,
   });
 });
 
-test("a hold takes as long as the options say when the handler asks for nothing", async () => {
+test("a local delay follows the retry options when the handler asks for no delay", async () => {
   await whileDelayed(
     { retry: { baseMs: 300, multiplier: 2 } },
     async ({ bq, transport, clock }) => {
@@ -75,7 +81,7 @@ test("a hold takes as long as the options say when the handler asks for nothing"
   );
 });
 
-test("a hold is cut by maxLocalDelayMs, with one warning for the worker", async () => {
+test("a local delay is cut by maxLocalDelayMs, with one warning for the worker", async () => {
   for (
     const [retry, maxMs] of [[{}, 30_000], [{ maxLocalDelayMs: 700 }, 700], [
       { maxLocalDelayMs: 0 },
@@ -97,7 +103,7 @@ test("a hold is cut by maxLocalDelayMs, with one warning for the worker", async 
   }
 });
 
-test("stop() cuts holds short: the messages are retried, counted, at once", async () => {
+test("stop() cuts local delays short: the messages are retried, counted, at once", async () => {
   await whileDelayed({ concurrency: 2 }, async ({ bq, transport, clock, seen }, running) => {
     for (let n = 0; n < 2; n++) transport.put("shop", after(10_000));
     await clock.advance(1_000);
@@ -111,7 +117,7 @@ test("stop() cuts holds short: the messages are retried, counted, at once", asyn
   });
 });
 
-test("a message that fails while the worker stops is not held", async () => {
+test("a message that fails while the worker stops is not delayed locally", async () => {
   await whileDelayed({}, async ({ bq, transport, clock }, running) => {
     bq.handle("urn:babel:slow", async () => {
       await clock.sleep(2_000);
@@ -127,8 +133,8 @@ test("a message that fails while the worker stops is not held", async () => {
   });
 });
 
-test("consume() that ends cuts holds short too", async () => {
-  const transport = new ScriptedTransport({}, held);
+test("consume() that ends cuts local delays short too", async () => {
+  const transport = new ScriptedTransport({}, cannotDelay);
   await withClient({ transport }, async ({ bq, clock }) => {
     await bq.connect();
     bq.handle(URN, () => {
@@ -144,7 +150,7 @@ test("consume() that ends cuts holds short too", async () => {
   });
 });
 
-test("a thousand messages are held at a time; further ones are retried at once, with one warning", async () => {
+test("a thousand messages are delayed locally at a time; further ones are retried at once, with one warning", async () => {
   await whileDelayed({ concurrency: 10 }, async ({ bq, transport, clock, seen }) => {
     for (let n = 0; n < 1_010; n++) transport.put("shop", after(5_000));
     await clock.advance(100);
@@ -158,7 +164,7 @@ test("a thousand messages are held at a time; further ones are retried at once, 
   });
 });
 
-test("the release of an unknown URN is held for a second where it would come back at once", async () => {
+test("the release of an unknown URN is delayed locally for a second where the broker redelivers at once", async () => {
   const options = { onUnknownUrn: "release" } as const;
   for (const [releaseMs, waitMs] of [[0, 1_000], [400, 400]] as const) {
     await whileDelayed(
@@ -176,8 +182,8 @@ test("the release of an unknown URN is held for a second where it would come bac
   }
 });
 
-test("the lease of a message that is held is extended", async () => {
-  const transport = new ScriptedTransport({}, { ...held, leaseMs: 1_000 });
+test("the lease of a message that is delayed locally is extended", async () => {
+  const transport = new ScriptedTransport({}, { ...cannotDelay, leaseMs: 1_000 });
   await whileDelayed({}, async ({ clock, seen }) => {
     const delivery = transport.put("shop", after(3_000));
     await clock.advance(3_000);
@@ -190,7 +196,7 @@ test("the lease of a message that is held is extended", async () => {
   }, transport);
 });
 
-test("a message that is lost while it is held is not settled", async () => {
+test("a message that is lost while it is delayed locally is not settled", async () => {
   const ways: Record<string, (fixture: ClientFixture<ScriptedTransport>) => Promise<void>> = {
     "the transport says so": async ({ transport, clock }) => {
       await clock.advance(100);
@@ -207,7 +213,7 @@ test("a message that is lost while it is held is not settled", async () => {
   };
   let last: ReturnType<ScriptedTransport["put"]> | undefined;
   for (const [way, happen] of Object.entries(ways)) {
-    const transport = new ScriptedTransport({}, { ...held, leaseMs: 1_000 });
+    const transport = new ScriptedTransport({}, { ...cannotDelay, leaseMs: 1_000 });
     await whileDelayed({}, async (fixture) => {
       last = transport.put("shop", after(20_000));
       await fixture.clock.advance(0);
@@ -220,7 +226,7 @@ test("a message that is lost while it is held is not settled", async () => {
   }
 });
 
-test("a broker whose tiers decide is not held for", async () => {
+test("a broker with retry tiers gets no local delay", async () => {
   const transport = new ScriptedTransport({}, { policy: { retryDelay: { kind: "tiers" } } });
   await whileDelayed({}, async ({ clock, seen }) => {
     transport.put("shop", after(60_000));
@@ -255,9 +261,9 @@ test("an event says how long a message waits in all, in the worker and at the br
   }
 });
 
-test("a wait in the worker that ends with it says how long it was, and warns as other cuts do", async () => {
+test("a local delay that a stop cuts short reports its real length, with a warning", async () => {
   for (const verb of ["stop", "consume"] as const) {
-    const transport = new ScriptedTransport({}, held);
+    const transport = new ScriptedTransport({}, cannotDelay);
     await withClient({ transport }, async ({ bq, clock, seen }) => {
       await bq.connect();
       bq.handle(URN, () => {

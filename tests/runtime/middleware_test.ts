@@ -1,3 +1,9 @@
+/**
+ * Tests middlewares around handlers.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import type { HandlerContext } from "@bq/core";
 import { bytes } from "../fixtures/bytes.ts";
@@ -136,7 +142,7 @@ test("a middleware does not run for a message that meets no handler", async () =
   });
 });
 
-test("a middleware added at work holds for messages received from then on", async () => {
+test("a middleware that is added to a running worker applies to later messages", async () => {
   await withClient({}, async ({ bq, clock }) => {
     const steps: string[] = [];
     bq.handle(URN, ({ n }) => {
@@ -155,7 +161,7 @@ test("a middleware added at work holds for messages received from then on", asyn
   });
 });
 
-test("use() refuses what is no function", async () => {
+test("use() refuses a value that is not a function", async () => {
   await withClient({}, async ({ bq }) => {
     for (const none of [undefined, null, {}, "log"]) {
       assert.throws(() => bq.use(none as never), {

@@ -1,4 +1,9 @@
-/** Messages that end their worker: where the broker counts by itself, they meet no handler at their cap. */
+/**
+ * Messages that end their worker: where the broker counts by itself, they meet no handler at their
+ * cap.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";

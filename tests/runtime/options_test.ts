@@ -1,3 +1,9 @@
+/**
+ * Tests the checks of all options.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueue, BabelQueueError, type BabelQueueOptions, memory } from "@bq/core";
 import { resolveOptions } from "../../runtime/options.ts";
@@ -369,7 +375,7 @@ test("headers without a prototype are plain too", async () => {
   await bq.close();
 });
 
-test("chance that is no number from 0 to 1, or throws, is 0", () => {
+test("a random() that throws or is outside 0 to 1 counts as 0", () => {
   for (const drawn of [NaN, -1, 1, 7, "0.5", undefined]) {
     assert.equal(resolveOptions({ random: () => drawn as number }).random(), 0);
   }

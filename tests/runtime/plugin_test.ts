@@ -72,7 +72,7 @@ test("handle: next(undefined) hands on undefined, next() hands on nothing", asyn
   });
 });
 
-test("handle: a plug-in's error takes the failure route, and the bytes go back as they came", async () => {
+test("handle: a plug-in's error takes the failure route, and the bytes stay unchanged", async () => {
   await withClient({ deadLetter: true, maxAttempts: 2 }, async ({ bq, clock }) => {
     bq.use({
       name: "decrypting",

@@ -1,3 +1,9 @@
+/**
+ * Tests the time-out and the abort signal of a publish.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueueError, PublishUncertainError } from "@bq/core";
 import { bytes } from "../fixtures/bytes.ts";
@@ -48,7 +54,7 @@ test("a publish that was sent and is not confirmed in time is uncertain", async 
   });
 });
 
-test("a publish is called off a tenth of its time before the end, at most a second", async () => {
+test("a publish is aborted a tenth of its time before the end, at most a second", async () => {
   for (const [timeoutMs, calledOffMs] of [[100, 90], [5_000, 4_500], [60_000, 59_000]] as const) {
     let signal: AbortSignal | undefined;
     const transport = new ScriptedTransport({
@@ -66,7 +72,7 @@ test("a publish is called off a tenth of its time before the end, at most a seco
   }
 });
 
-test("what the transport says within a second of being called off counts", async () => {
+test("what the transport says within a second of being aborted counts", async () => {
   const answers = [
     ["confirmed", [{ status: "confirmed" }]],
     ["publish_failed", [{ status: "failed", error: new Error("never written") }]],
@@ -162,7 +168,7 @@ test("a publish whose signal is aborted once it was sent is uncertain a second l
 test("a publish whose signal is aborted takes no longer for it than its time-out", async () => {
   const transport = new ScriptedTransport({ publish: () => never() });
   await withClient({ transport }, async ({ bq, clock }) => {
-    // Before it is called off, and after that.
+    // Before it is aborted, and after that.
     for (const abortedAtMs of [4_400, 4_600]) {
       const from = clock.now();
       const abort = new AbortController();
@@ -209,7 +215,7 @@ test("a publish that the transport confirms while it closes is confirmed", async
   });
 });
 
-test("an answer that comes after the deadline disturbs nobody", async () => {
+test("an answer that comes after the deadline is ignored", async () => {
   const rejecting = gate();
   const transport = new ScriptedTransport({
     publish: () => rejecting.opened.then(() => Promise.reject(new Error("too late"))),

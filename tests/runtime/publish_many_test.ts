@@ -1,3 +1,9 @@
+/**
+ * Tests `publishMany()`.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { defineMessage, PublishManyError } from "@bq/core";
 import type { PublishOutcome } from "@bq/core/transport";

@@ -1,3 +1,9 @@
+/**
+ * Tests that a publish uses its arguments as they are at the time of the call.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { defineMessage } from "@bq/core";
 import type { StandardSchema } from "@bq/core/types";
@@ -9,7 +15,7 @@ import { ScriptedTransport } from "./scripted.ts";
 
 const OTHER = "urn:babel:orders:changed";
 
-/** A schema that agrees, or does not, when it is told to. */
+/** A schema whose answer the test controls. */
 function schema(opened: Promise<void>, issue?: string): StandardSchema<object, object> {
   const validate = async (value: unknown) => {
     await opened;
@@ -18,7 +24,7 @@ function schema(opened: Promise<void>, issue?: string): StandardSchema<object, o
   return { "~standard": { version: 1, vendor: "test", validate } };
 }
 
-/** What was published while the connection opened late. */
+/** Returns the messages that were published on a connection that opened late. */
 async function published(
   work: (fixture: ClientFixture<ScriptedTransport>) => Promise<unknown>,
 ): Promise<readonly Outgoing[]> {
@@ -120,7 +126,7 @@ test("publishMany() rejects with the first message that is not valid", async () 
   });
 });
 
-test("publishMany() refuses what is no array of messages", async () => {
+test("publishMany() refuses a value that is not an array of messages", async () => {
   await withClient({}, async ({ bq }) => {
     for (const items of [null, {}, "ab", 5, undefined]) {
       await assert.rejects(bq.publishMany(items as never), {

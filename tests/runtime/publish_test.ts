@@ -1,3 +1,9 @@
+/**
+ * Tests `publish()` and `publishRaw()`.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueueError, ConnectionError, PublishUncertainError } from "@bq/core";
 import type { Capabilities, Outgoing, PublishOutcome } from "@bq/core/transport";
@@ -214,7 +220,7 @@ test("messages published without waiting arrive in the order of the calls", asyn
   });
 });
 
-test("publish() tells a message that is not there from one that may be", async () => {
+test("publish() distinguishes a failed publish from an uncertain one", async () => {
   const plain = new Error("queue full");
   const typed = new ConnectionError("gone");
   const outcomes: readonly [

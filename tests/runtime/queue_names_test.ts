@@ -1,3 +1,9 @@
+/**
+ * Tests where `meta.queue` counts and where the queue of the subscription counts.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
 import { inject } from "@bq/core/testing";
@@ -82,7 +88,7 @@ test("ctx.publish() without a queue goes to the client's own, wherever the messa
   });
 });
 
-test("a retry goes back to the queue received from, its meta untouched", async () => {
+test("a retry stays on the queue received from, its meta untouched", async () => {
   await withClient({ queue: "home", maxAttempts: 2 }, async ({ bq, transport, clock }) => {
     bq.handle(URN, () => {
       throw new Error("boom");

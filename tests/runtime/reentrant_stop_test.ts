@@ -1,3 +1,9 @@
+/**
+ * Tests handlers that force a stop from their abort listener.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
 import { ended, URN, withClient } from "../fixtures/client.ts";
@@ -21,7 +27,7 @@ test("a handler that forces the stop when its time is over leaves its own messag
   });
 });
 
-test("a handler that forces the stop when its lease is lost is not settled, and the others go back", async () => {
+test("a handler that forces the stop when its lease is lost is not settled, and the others are returned", async () => {
   await onLease({ concurrency: 2 }, async ({ bq, transport, clock, seen, signals }) => {
     const first = transport.put("shop");
     transport.put("shop");

@@ -1,11 +1,17 @@
+/**
+ * Tests `run()`: queues, handler slots and its end.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import type { RunOptions } from "@bq/core";
 import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { B0, bodies, ended, gate, NOW_MS, URN, withClient } from "../fixtures/client.ts";
+import { B0, bodies, ended, gate, NO_COUNTS, NOW_MS, URN, withClient } from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
-/** How many handlers were at work at a time, for each queue. */
+/** Tracks the number of concurrent handlers of each queue. */
 class Meter {
   readonly now: Record<string, number> = {};
   readonly most: Record<string, number> = {};
@@ -188,15 +194,7 @@ test("run() with a signal that was aborted before takes nothing and resolves", a
     const signal = AbortSignal.abort();
     await ended(bq.run({ signal }), clock);
     await ended(bq.run({ forceSignal: signal }), clock);
-    assert.deepEqual(await ended(bq.consume({ signal }), clock), {
-      handled: 0,
-      failed: 0,
-      retried: 0,
-      deadLettered: 0,
-      dropped: 0,
-      released: 0,
-      returned: 0,
-    });
+    assert.deepEqual(await ended(bq.consume({ signal }), clock), NO_COUNTS);
     assert.equal(clock.now(), NOW_MS);
     assert.equal(handled, 0);
     assert.deepEqual(await bodies(transport, "shop"), [B0]);

@@ -1,3 +1,9 @@
+/**
+ * Tests `run()` when the transport fails or hangs.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueueError, ConnectionError } from "@bq/core";
 import type { Delivery } from "@bq/core/transport";
@@ -7,7 +13,7 @@ import { never, ScriptedTransport } from "./scripted.ts";
 
 const revoked = new ConnectionError("access revoked", { fatal: true });
 
-test("a fatal receive rejects run(), and the other queue ends in order", async () => {
+test("a fatal receive rejects run(), and the other queue ends gracefully", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock, seen }) => {
     const working = gate();
@@ -73,7 +79,7 @@ test("a transport that is closed under the worker ends the run", async () => {
   });
 });
 
-test("receives that fail are told, waited for twice as long each time, and gone on after", async () => {
+test("the worker reports failed receives, doubles its back-off and continues", async () => {
   const failures: readonly unknown[] = [
     new ConnectionError("reset by peer"),
     new Error("protocol error"),
@@ -155,7 +161,7 @@ test("a receive that throws before it gives a promise is a failed receive", asyn
   });
 });
 
-test("a subscribe that fails is told and tried again", async () => {
+test("a subscribe that fails is reported and tried again", async () => {
   let tries = 0;
   const transport = new ScriptedTransport({
     subscribe: () => ++tries < 4 ? Promise.reject(new Error("no such queue yet")) : undefined,
@@ -206,7 +212,7 @@ test("consume() waits a second at most for a subscription that does not end", as
   });
 });
 
-test("a receive that never answers loses its lane 30 s past its wait, and its late messages are handled", async () => {
+test("a receive that never answers is abandoned 30 s past its wait, and its late messages are handled", async () => {
   const answering = gate();
   const transport = new ScriptedTransport();
   let late: Delivery | undefined;
@@ -233,7 +239,7 @@ test("a receive that never answers loses its lane 30 s past its wait, and its la
   });
 });
 
-test("what a hung receive brings after the end goes straight back", async () => {
+test("the messages of a hung receive are returned at once when the run has ended", async () => {
   const answering = gate();
   const transport = new ScriptedTransport();
   transport.script.receive = () => answering.opened.then(() => [transport.put("elsewhere")]);
@@ -251,7 +257,7 @@ test("what a hung receive brings after the end goes straight back", async () => 
   });
 });
 
-test("what a hung receive brings after the end is left alone when its lease is over", async () => {
+test("the messages of a hung receive are not settled when the run and their lease have ended", async () => {
   const answering = gate();
   const transport = new ScriptedTransport();
   await withClient({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock, seen }) => {

@@ -1,6 +1,6 @@
 /**
- * A transport whose every answer a test can write: what a broker does on a bad day and memory never
- * does. Without a script it opens, confirms, hands out what was put and settles.
+ * A transport whose answers a test scripts, including faults that memory never has. Without a
+ * script it opens, confirms, delivers and settles.
  *
  * @module
  */
@@ -39,14 +39,14 @@ export interface Script {
   close?(signal: AbortSignal | undefined): Promise<void> | undefined;
 }
 
-/** How the transport is. */
+/** The options of the scripted transport. */
 export interface ScriptedOptions {
   readonly capabilities?: Partial<Capabilities>;
   readonly policy?: Partial<SettlementPolicy>;
   readonly maxConcurrentReceives?: number;
   /** Leases of what is put, in milliseconds; without it there are none. */
   readonly leaseMs?: number;
-  /** Whether leases can be extended. */
+  /** True if leases can be extended. */
   readonly extends?: boolean;
 }
 
@@ -68,7 +68,7 @@ export class ScriptedTransport implements Transport {
   readonly settled: { readonly delivery: Delivery; readonly settlement: Settlement }[] = [];
   readonly extended: Delivery[] = [];
   readonly subscriptions: SubscribeOptions[] = [];
-  /** What was called, in order, for the ends of things. */
+  /** The calls in their order, for tests of a shutdown. */
   readonly log: string[] = [];
   context: TransportContext | undefined;
   readonly #options: ScriptedOptions;

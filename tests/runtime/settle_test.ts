@@ -1,3 +1,9 @@
+/**
+ * Tests settles that fail, expire or hang.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
 import type { Settlement } from "@bq/core/transport";
@@ -9,21 +15,12 @@ import {
   ended,
   envelope,
   gate,
+  NO_COUNTS,
   NOW_MS,
   URN,
   withClient,
 } from "../fixtures/client.ts";
 import { never, type Script, type ScriptedOptions, ScriptedTransport } from "./scripted.ts";
-
-const NONE = {
-  handled: 0,
-  failed: 0,
-  retried: 0,
-  deadLettered: 0,
-  dropped: 0,
-  released: 0,
-  returned: 0,
-};
 
 /** Runs a test with a handler that throws where the data says so. */
 async function onScript(
@@ -46,7 +43,7 @@ async function onScript(
 
 const fails = envelope({ data: '{"fails":true}' });
 
-test("a settle that fails is told and done with: no second call, and the next message is handled", async () => {
+test("a failed settle is reported and not repeated, and the next message is handled", async () => {
   const failures: readonly (() => Promise<never>)[] = [
     () => Promise.reject(new Error("channel gone")),
     () => Promise.reject("channel gone"),
@@ -66,7 +63,7 @@ test("a settle that fails is told and done with: no second call, and the next me
       async ({ bq, transport, clock, seen }) => {
         for (let n = 0; n < 2; n++) transport.put("shop");
         const counts = await ended(bq.consume({ waitMs: 0 }), clock);
-        assert.deepEqual(counts, { ...NONE, handled: 2 });
+        assert.deepEqual(counts, { ...NO_COUNTS, handled: 2 });
         assert.deepEqual(transport.settlements, ["ack", "ack"]);
         assert.deepEqual(
           seen.of("settleFailed").map(({ error, level }) => [error.message, level]),
@@ -79,12 +76,12 @@ test("a settle that fails is told and done with: no second call, and the next me
   }
 });
 
-test("a retry that fails on the way is told, and counted as no retry", async () => {
+test("a retry that fails on the way is reported, and counted as no retry", async () => {
   const settle = (): Promise<never> => Promise.reject(new Error("channel gone"));
   await onScript({ script: { settle } }, async ({ bq, transport, clock, seen }) => {
     transport.put("shop", fails);
     const counts = await ended(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(counts, { ...NONE, failed: 1 });
+    assert.deepEqual(counts, { ...NO_COUNTS, failed: 1 });
     assert.deepEqual(transport.settlements, ["retry"]);
     assert.deepEqual([seen.of("retried").length, seen.of("settleFailed").length], [0, 1]);
   });
@@ -104,7 +101,7 @@ test("a write that fails keeps the message in the broker's way, once", async () 
     await onScript({ script: writes(1), ...options }, async ({ bq, transport, clock, seen }) => {
       transport.put("shop", fails);
       const counts = await ended(bq.consume({ waitMs: 0 }), clock);
-      assert.deepEqual(counts, { ...NONE, failed: 1, returned: 1 });
+      assert.deepEqual(counts, { ...NO_COUNTS, failed: 1, returned: 1 });
       assert.deepEqual(transport.settlements, [wanted, "return"]);
       assert.deepEqual(seen.of("writeFailed").map(({ error }) => error.message), ["disk full"]);
       assert.deepEqual(seen.of("returned").map(({ cause }) => cause), ["writeFailed"]);
@@ -119,7 +116,7 @@ test("a write that fails keeps the message in the broker's way, once", async () 
   }
 });
 
-test("a decision that cannot be made keeps the message, and is told", async () => {
+test("a decision that cannot be made keeps the message, and is reported", async () => {
   const broken = (): never => {
     throw new Error("no name for it");
   };
@@ -144,8 +141,8 @@ test("a decision that cannot be made keeps the message, and is told", async () =
         first!.settlement.kind,
       );
       assert.equal(seen.of("settleFailed").length, 0);
-      const told = seen.of("writeFailed");
-      assert.deepEqual(told.map(({ error }) => error.message), ["no name for it"]);
+      const emitted = seen.of("writeFailed");
+      assert.deepEqual(emitted.map(({ error }) => error.message), ["no name for it"]);
       assert.equal(seen.of("dropped").length, 0);
     });
   }
@@ -176,7 +173,7 @@ const AGAIN = {
   writeFailed: { kind: "again", localDelayMs: 1_000, maxLocalDelayMs: 4_000, forMs: 20_000 },
 } as const;
 
-test("a write that may be tried again is, with back-off, in hand and without the handler", async () => {
+test("the worker repeats a failed write with back-off, keeps the delivery and does not rerun the handler", async () => {
   for (const deadLetter of [true, false]) {
     const options = { policy: AGAIN, deadLetter, maxAttempts: deadLetter ? 1 : 3 };
     const wanted: Settlement["kind"] = deadLetter ? "deadLetter" : "retry";
@@ -203,7 +200,7 @@ test("a write that may be tried again is, with back-off, in hand and without the
   }
 });
 
-test("what cannot be written goes back when the worker stops, and when its time is over", async () => {
+test("a message whose write fails is returned when the worker stops or its time is over", async () => {
   const settle = (_: unknown, settlement: Settlement): Promise<never> | undefined =>
     settlement.kind === "return" ? undefined : Promise.reject(new SettleWriteError("queue full"));
   for (const stops of [true, false]) {
@@ -241,7 +238,7 @@ test("while a thousand messages cannot be written no further one is taken, and o
   });
 });
 
-test("what the transport calls expired is told and counted as nothing", async () => {
+test("an expired settle is reported and not counted", async () => {
   const settle = (): Promise<"expired"> => Promise.resolve("expired");
   await onScript(
     { script: { settle }, deadLetter: true },
@@ -250,7 +247,7 @@ test("what the transport calls expired is told and counted as nothing", async ()
       transport.put("shop", fails);
       transport.put("shop", "not json");
       const counts = await ended(bq.consume({ waitMs: 0 }), clock);
-      assert.deepEqual(counts, { ...NONE, handled: 1, failed: 1 });
+      assert.deepEqual(counts, { ...NO_COUNTS, handled: 1, failed: 1 });
       assert.deepEqual(seen.of("expired").map(({ level }) => level), ["warn", "warn", "warn"]);
       assert.deepEqual([seen.of("retried").length, seen.of("deadLettered").length], [0, 0]);
     },
@@ -307,7 +304,7 @@ test("every end of a message that meets no handler is one call and one event", a
     body: string,
     settlement: Settlement["kind"],
     event: "left" | "deadLettered" | "dropped" | "returned" | "retried",
-    count: Partial<typeof NONE>,
+    count: Partial<typeof NO_COUNTS>,
   ][] = [
     [{ poison: { deletable: true, off: "leave", optedOut: "leave" } }, "[]", "leave", "left", {}],
     [
@@ -351,7 +348,7 @@ test("every end of a message that meets no handler is one call and one event", a
     await onScript({ policy }, async ({ bq, transport, clock, seen }) => {
       transport.put("shop", body);
       const counts = await ended(bq.consume({ waitMs: 0 }), clock);
-      assert.deepEqual(counts, { ...NONE, ...count }, settlement);
+      assert.deepEqual(counts, { ...NO_COUNTS, ...count }, settlement);
       assert.deepEqual(transport.settlements, [settlement]);
       assert.equal(seen.of(event).length, 1, event);
       assert.equal(clock.now(), NOW_MS);

@@ -115,7 +115,7 @@ test("a forced stop shortens the budget, and close() has no more than it left", 
   });
 });
 
-test("close() has the rest of the time when the run ended early, and the transport is told by its signal", async () => {
+test("close() has the rest of the time when the run ended early, and then aborts the transport's signal", async () => {
   let signal: AbortSignal | undefined;
   const transport = new ScriptedTransport({ close: (given) => (signal = given, never()) });
   await atWork(async ({ bq, clock, running, stop }) => {

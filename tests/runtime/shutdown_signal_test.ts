@@ -1,3 +1,9 @@
+/**
+ * Tests `shutdownSignal()` with real process signals.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import process from "node:process";
 import { Worker } from "node:worker_threads";
@@ -31,7 +37,7 @@ for (const signals of [["SIGTERM", "SIGTERM"], ["SIGINT", "SIGINT"], ["SIGINT", 
   });
 }
 
-test("shutdownSignal(): a third signal finds nobody listening and ends the process", async () => {
+test("shutdownSignal(): a third signal finds no listener and ends the process", async () => {
   const { stdout, code, timedOut } = await run("send", "SIGTERM", "SIGTERM", "SIGTERM");
   assert.equal(stdout.trim().split("\n").length, 3);
   assert.equal(timedOut, false);

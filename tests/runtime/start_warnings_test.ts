@@ -1,3 +1,9 @@
+/**
+ * Tests the warnings of a worker that starts.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueOptions, memory, type WarningCode } from "@bq/core";
 import { fakeClock } from "@bq/core/testing";
@@ -33,7 +39,7 @@ test("a worker without a handler says so when it starts", async () => {
   assert.deepEqual(await warnings({ handlers: 1, deadLetter: true }), []);
 });
 
-test("a worker whose dead-lettering nobody decided on says so when it starts", async () => {
+test("a worker without a deadLetter setting warns when it starts", async () => {
   assert.deepEqual(await warnings({}), ["deadLetterNotSet"]);
   for (
     const undecided of [
@@ -57,7 +63,7 @@ test("a worker whose dead-lettering nobody decided on says so when it starts", a
   }
 });
 
-test("a worker that is to try again on a broker that cannot says so when it starts", async () => {
+test("a worker with retries on a broker that cannot retry warns when it starts", async () => {
   const impossible: ScriptedOptions = { policy: { retry: "impossible" } };
   assert.deepEqual(await warnings({ deadLetter: true }, impossible), ["retryImpossible"]);
   assert.deepEqual(await warnings({ deadLetter: true, maxAttempts: 1 }, impossible), []);

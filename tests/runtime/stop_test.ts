@@ -1,3 +1,9 @@
+/**
+ * Tests `stop()`: draining, its deadline and a forced stop.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueueError, type HandlerContext } from "@bq/core";
 import { inject } from "@bq/core/testing";
@@ -57,7 +63,7 @@ test("stop() lets handlers finish, settles what they did, and takes nothing more
   });
 });
 
-test("a message that waits for a slot, or comes after the request to stop, goes back unhandled", async () => {
+test("a message that waits for a slot, or comes after the request to stop, is returned unhandled", async () => {
   const answering = gate();
   const transport = new ScriptedTransport({}, { maxConcurrentReceives: 2 });
   await withClient({ transport, concurrency: 2 }, async ({ bq, clock, seen }) => {
@@ -91,7 +97,7 @@ test("a message that waits for a slot, or comes after the request to stop, goes 
   });
 });
 
-test("at the deadline the handler's signal is aborted and its message goes back as it came", async () => {
+test("at the deadline the handler's signal is aborted and its message is returned as it came", async () => {
   const body = ` ${envelope({ data: '{"n":12345678901234567890, "x":1.0}', extra: "[1e400]" })}\n`;
   const rows: readonly [timeoutMs: number, handlersMs: number][] = [
     [30_000, 29_000],
@@ -136,7 +142,7 @@ test("at the deadline the handler's signal is aborted and its message goes back 
   }
 });
 
-test("a message that went back at the deadline is the first attempt of the next worker", async () => {
+test("a message that was returned at the deadline is the first attempt of the next worker", async () => {
   await withClient({ shutdownTimeoutMs: 100 }, async ({ bq, clock }) => {
     const attempts: number[] = [];
     bq.handle(URN, (_, ctx) => {
@@ -289,7 +295,7 @@ test("stop() called inside a handler and not awaited lets that handler finish", 
   });
 });
 
-test("stop() awaited inside a handler cannot end before it: the message goes back at the deadline", async () => {
+test("stop() awaited inside a handler cannot end before it: the message is returned at the deadline", async () => {
   await withClient({ shutdownTimeoutMs: 5_000 }, async ({ bq, transport, clock, seen }) => {
     let after = false;
     bq.handle(URN, async () => {

@@ -1,3 +1,9 @@
+/**
+ * Tests that errors of another copy of the library are recognised.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueueError, PublishUncertainError } from "@bq/core";
 import { test } from "../fixtures/harness.ts";

@@ -1,6 +1,5 @@
 /**
- * What the compiler has to know. `deno check` is the judge: an expected error that does not come is
- * an error. At run time it is enough that nothing here is wrong.
+ * Tests the public types. `deno check` fails when an expected error is missing.
  *
  * @module
  */
@@ -40,7 +39,7 @@ async function compiles(bq: BabelQueue): Promise<void> {
     void ctx.publish(Order, { id: "7" });
     // @ts-expect-error: the input is a text, the output a number
     void ctx.publish(Order, { id: 7 });
-    // @ts-expect-error: what a handler is told cannot be changed
+    // @ts-expect-error: the context cannot be changed
     ctx.attempt = 5;
     // @ts-expect-error: foreign headers cannot be changed
     ctx.headers.tenant = "7";

@@ -1,3 +1,9 @@
+/**
+ * Tests the client against faulty schemas, middlewares and listeners.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import {
   BabelQueue,
@@ -11,7 +17,7 @@ import { test } from "../fixtures/harness.ts";
 import { ended, envelope, URN, withClient } from "../fixtures/client.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
-/** A schema that answers as told. */
+/** A schema with the given answer. */
 function schema(answer: () => Promise<{ value: object }>): StandardSchema<object, object> {
   return { "~standard": { version: 1, vendor: "test", validate: answer } };
 }
@@ -46,7 +52,7 @@ test("a definition without a URN is refused, whatever was published before", asy
   });
 });
 
-test("a settle that rejects with something unprintable is reported, and the worker goes on", async () => {
+test("a settle that rejects with something unprintable is reported, and the worker continues", async () => {
   const transport = new ScriptedTransport({
     settle: () => Promise.reject(Object.create(null)),
   });
@@ -179,7 +185,7 @@ test("a handler that throws what no instanceof can look at is counted like any o
   });
 });
 
-test("a stop at once from inside a listener settles the message in hand once", async () => {
+test("a stop at once from inside a listener settles the active delivery once", async () => {
   for (const type of ["handled", "failed", "unknown_urn", "warning"] as const) {
     const transport = new ScriptedTransport();
     const force = new AbortController();
@@ -210,7 +216,7 @@ test("a definition whose URN publishing would trim is refused", () => {
   }
 });
 
-test("what is no transport is refused by the constructor", () => {
+test("a value that is not a transport is refused by the constructor", () => {
   const wrong: readonly (readonly [unknown, RegExp])[] = [
     [memory, /call it, for instance memory\(\)/],
     ["redis://localhost", /is no transport/],

@@ -1,13 +1,29 @@
+/**
+ * Tests how the worker treats incomplete, unknown and poison messages.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import type { BabelQueueOptions, WarningCode } from "@bq/core";
 import { inject } from "@bq/core/testing";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { B0, bodies, ended, envelope, META, parsed, URN, withClient } from "../fixtures/client.ts";
+import {
+  B0,
+  bodies,
+  ended,
+  envelope,
+  META,
+  NO_COUNTS,
+  parsed,
+  URN,
+  withClient,
+} from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
-/** Judges bodies: how many were handled, and what was warned about. */
-async function judged(
+/** Runs a worker on bodies; returns the number of handled messages and the warnings. */
+async function assertConsumed(
   options: BabelQueueOptions,
   sent: readonly (string | Uint8Array)[],
   expected: { readonly handled: number; readonly warnings?: readonly WarningCode[] },
@@ -65,7 +81,7 @@ test("an incomplete message is handled, with one warning that names what is miss
       });
     });
   }
-  await judged({}, [`{"job":"${URN}"}`], { handled: 1, warnings: ["incompleteEnvelope"] });
+  await assertConsumed({}, [`{"job":"${URN}"}`], { handled: 1, warnings: ["incompleteEnvelope"] });
 });
 
 test("an incomplete message is warned about once at each delivery that meets a handler", async () => {
@@ -84,7 +100,7 @@ test("an incomplete message is warned about once at each delivery that meets a h
   });
 });
 
-test("an incomplete message that nobody handles goes round without a warning", async () => {
+test("an incomplete message without a handler is redelivered without a warning", async () => {
   for (const onUnknownUrn of ["release", "fail", "delete", "dead_letter"] as const) {
     await withClient({ onUnknownUrn, deadLetter: false }, async ({ bq, clock, seen }) => {
       bq.handle("urn:babel:other", () => {});
@@ -140,9 +156,9 @@ test("a body without attempts is poison where the broker's rules say so, another
 
 test("with strict an incomplete message is poison", async () => {
   for (const [, body] of INCOMPLETE) {
-    await judged({ strict: true }, [body], { handled: 0, warnings: [] });
+    await assertConsumed({ strict: true }, [body], { handled: 0, warnings: [] });
   }
-  await judged({ strict: true }, [envelope({}), envelope({ extra: "1" })], { handled: 2 });
+  await assertConsumed({ strict: true }, [envelope({}), envelope({ extra: "1" })], { handled: 2 });
 });
 
 test("an empty object as data and unknown members are complete", async () => {
@@ -151,7 +167,7 @@ test("an empty object as data and unknown members are complete", async () => {
     envelope({ extra: '{"deep":[1]}' }),
     envelope({ meta: meta("}", ',"vendor":true}') }),
   ];
-  await judged({ strict: true }, bodies, { handled: 3, warnings: [] });
+  await assertConsumed({ strict: true }, bodies, { handled: 3, warnings: [] });
 });
 
 test("the alias urn is folded with a warning, and a job that is none is ignored with one", async () => {
@@ -163,7 +179,7 @@ test("the alias urn is folded with a warning, and a job that is none is ignored 
     [{ job: '{"a":1}', urn: `"${URN}"` }, ["jobIgnored"]],
   ];
   for (const [members, warnings] of rows) {
-    await judged({}, [envelope(members)], { handled: 1, warnings });
+    await assertConsumed({}, [envelope(members)], { handled: 1, warnings });
   }
 });
 
@@ -177,13 +193,13 @@ test("forbidden members are named in a warning each, and do not go on in the ret
     await ended(bq.consume({ waitMs: 0, maxMessages: 1 }), clock);
     const warnings = seen.of("warning");
     assert.deepEqual(warnings.map(({ code }) => code), Array(3).fill("forbiddenKey"));
-    const told = warnings.map(({ message }) => message).join(" ");
-    for (const name of ["timestamp", "ts", "attempts"]) assert.ok(told.includes(name), told);
+    const emitted = warnings.map(({ message }) => message).join(" ");
+    for (const name of ["timestamp", "ts", "attempts"]) assert.ok(emitted.includes(name), emitted);
     assert.deepEqual(await bodies(transport, "shop"), [envelope({ attempts: "1" })]);
   });
 });
 
-test("a body that nobody could handle meets no handler and no strategy for unknown URNs", async () => {
+test("a poison body reaches no handler and no strategy for unknown URNs", async () => {
   const poison = [
     "",
     " ",
@@ -211,11 +227,11 @@ test("a body that nobody could handle meets no handler and no strategy for unkno
     Uint8Array.of(...bytes(envelope({})).slice(0, -20), 0xc3, 0x28),
   ];
   for (const onUnknownUrn of ["release", "fail", "dead_letter"] as const) {
-    await judged({ onUnknownUrn }, poison, { handled: 0 });
+    await assertConsumed({ onUnknownUrn }, poison, { handled: 0 });
   }
 });
 
-test("version and strictness come before the route: what nobody handles is poison too", async () => {
+test("version and strictness are checked before the route, so a message without a handler can be poison", async () => {
   const other = { job: '"urn:babel:unknown"' };
   const version = { meta: meta('"schema_version":1', '"schema_version":2') };
   const rows: readonly (readonly [options: BabelQueueOptions, body: string])[] = [
@@ -285,7 +301,7 @@ test("what the transport calls undecodable is poison, however well it reads", as
   }
 });
 
-test("a message that a broker counted is told with its number, an unknown URN too", async () => {
+test("a message that a broker counted is reported with its number, an unknown URN too", async () => {
   await withClient({ deadLetter: true }, async ({ bq, clock, seen }) => {
     await inject(bq, "shop", envelope({ job: '"urn:babel:unknown"', attempts: "2" }));
     const counts = await ended(bq.consume({ waitMs: 0 }), clock);
@@ -295,7 +311,7 @@ test("a message that a broker counted is told with its number, an unknown URN to
   });
 });
 
-test("the strategies for an unknown URN do what they are called", async () => {
+test("each strategy for an unknown URN settles as its name says", async () => {
   const body = envelope({ job: '"urn:babel:unknown"' });
   const rows = [
     ["fail", { retried: 2, dropped: 1 }, "dropped", []],
@@ -309,15 +325,7 @@ test("the strategies for an unknown URN do what they are called", async () => {
       bq.handle(URN, () => {});
       await inject(bq, "shop", body);
       const got = await ended(bq.consume({ waitMs: 0 }), clock);
-      const none = {
-        handled: 0,
-        failed: 0,
-        retried: 0,
-        deadLettered: 0,
-        dropped: 0,
-        released: 0,
-        returned: 0,
-      };
+      const none = NO_COUNTS;
       assert.deepEqual(got, { ...none, ...counts }, onUnknownUrn);
       assert.equal(seen.of(event).length, 1, onUnknownUrn);
       assert.deepEqual(await bodies(transport, "shop"), left, onUnknownUrn);

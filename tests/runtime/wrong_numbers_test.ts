@@ -1,3 +1,9 @@
+/**
+ * Tests delays and deadlines that are not valid numbers.
+ *
+ * @module
+ */
+
 import assert from "node:assert/strict";
 import { BabelQueue, memory, RetryAfterError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
@@ -30,9 +36,9 @@ test("RetryAfterError takes a finite number of at least 0 and nothing else", () 
 });
 
 test("a wait that was changed to no number does not keep a message for ever", async () => {
-  const held = { policy: { retryDelay: { kind: "local" } } } as const;
+  const cannotDelay = { policy: { retryDelay: { kind: "local" } } } as const;
   for (const delayMs of [NaN, 5n, "5", -1, Infinity]) {
-    const transport = new ScriptedTransport({}, held);
+    const transport = new ScriptedTransport({}, cannotDelay);
     await withClient({ transport, maxAttempts: 3, deadLetter: true }, async ({ bq, clock }) => {
       bq.handle(URN, () => {
         throw Object.assign(new RetryAfterError(60_000), { delayMs });
@@ -46,7 +52,7 @@ test("a wait that was changed to no number does not keep a message for ever", as
   }
 });
 
-test("a message about which no decision can be made is held a second, and goes back", async () => {
+test("a message whose decision throws is delayed locally for a second and returned", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, maxAttempts: 1, deadLetter: true }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => assert.fail("no stock"));

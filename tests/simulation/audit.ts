@@ -32,8 +32,8 @@ export function ended(process: Process, run: Run): void {
   if (underWay && !late) log.broken("no end with a receive under way", name);
   for (const one of delivered) {
     // Before its time is over the worker gives back what handlers have not finished.
-    if (one.held(time.nowMs) && one.deliveredInStep < time.steps) {
-      log.broken("no end with a message in hand", `${name}: ${one}`);
+    if (one.isActive(time.nowMs) && one.deliveredInStep < time.steps) {
+      log.broken("no end with an active delivery", `${name}: ${one}`);
     }
     if (late) continue;
     const open = one.settles.some(({ answer, atMs }) =>
@@ -71,7 +71,7 @@ function asksForMessages(process: Process, health: QueueHealth): void {
 function holdsNothing({ name, simulated }: Process, { queue, delayedLocally }: QueueHealth): void {
   if (delayedLocally > 0) {
     simulated.log.broken(
-      "no hold after the end of receiving",
+      "no local delay after the end of receiving",
       `${name}: ${delayedLocally} on ${queue}`,
     );
   }
@@ -85,9 +85,11 @@ function knowsWhatItHas(process: Process, { queue, inFlight, delayedLocally }: Q
   const has = transport.subscriptions
     .filter((subscription) => subscription.queue === queue && subscription.endedAtMs === Infinity)
     .flatMap((subscription) => subscription.delivered)
-    .filter((one) => one.held(time.nowMs) && one.deliveredInStep < time.steps).length;
+    .filter((one) => one.isActive(time.nowMs) && one.deliveredInStep < time.steps).length;
   const known = inFlight + delayedLocally;
-  if (has > known) log.broken("nothing in hand is forgotten", `${name}: ${has}, knows of ${known}`);
+  if (has > known) {
+    log.broken("no active delivery is forgotten", `${name}: ${has}, knows of ${known}`);
+  }
 }
 
 /** Checks that the counts of `consume` equal the emitted events. */

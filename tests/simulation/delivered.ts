@@ -100,13 +100,13 @@ export class Delivered {
   }
 
   /** Checks whether it is the worker's, and nothing was settled yet, at this time. */
-  held(nowMs: number): boolean {
+  isActive(nowMs: number): boolean {
     return this.settles.length === 0 && !this.lost && !this.doubtful && nowMs < this.untilMs;
   }
 
   /** Checks whether it has a handler's slot, at this time. */
   inSlot(nowMs: number): boolean {
-    if (!this.dispatchable || !this.held(nowMs)) return false;
+    if (!this.dispatchable || !this.isActive(nowMs)) return false;
     // One that is too many waits until the worker knows of it.
     if (this.handler === null) return !this.surplus;
     const { state, startedAtMs, timeoutMs } = this.handler;

@@ -188,14 +188,14 @@ export const MUTANTS: readonly Mutant[] = [
     instead: `if (cause !== "writeFailed") {`,
   },
   {
-    name: "drops its holds at the end of receiving",
+    name: "drops its local delays at the end of receiving",
     file: manager,
     symbol: "DeliveryManager.stopReceiving",
     text: `for (const active of [...this.#delayedLocally]) active.afterLocalDelay?.(true);`,
     instead: `for (const active of [...this.#delayedLocally]) this.#leave(active);`,
   },
   {
-    name: "keeps its holds beyond the end of receiving",
+    name: "keeps its local delays beyond the end of receiving",
     file: manager,
     symbol: "DeliveryManager.stopReceiving",
     text: `for (const active of [...this.#delayedLocally]) active.afterLocalDelay?.(true);`,
@@ -314,7 +314,7 @@ export const MUTANTS: readonly Mutant[] = [
     instead: `this.#ready.length > 0 && this.#working <= this.#concurrency`,
   },
   {
-    name: "asks for slots that were promised to another lane",
+    name: "asks for slots that were promised to another receive",
     file: worker,
     symbol: "Worker.#pump",
     text: `Math.min(this.#manager.free, budget) - this.#promised;`,
@@ -342,7 +342,7 @@ export const MUTANTS: readonly Mutant[] = [
     instead: `? {}`,
   },
   {
-    name: "drops what it has in hand after a fatal error",
+    name: "drops its active deliveries after a fatal error",
     file: worker,
     symbol: "Worker.#backOff",
     text: `return this.#onFatal?.();`,
@@ -382,7 +382,7 @@ export const MUTANTS: readonly Mutant[] = [
   {
     name: "leaves a listener on the user's signal",
     file: "runtime/worker_pool.ts",
-    symbol: "WorkerPool.work",
+    symbol: "WorkerPool.run",
     text: `    signal?.removeEventListener("abort", stop);`,
     instead: ``,
   },

@@ -83,7 +83,7 @@ export class Rules {
         `${what}, lease over for ${nowMs - delivered.untilMs} ms`,
       );
     }
-    if (delivered.lease.overdue) this.broken("a lease in hand is kept", what);
+    if (delivered.lease.overdue) this.broken("a lease is extended in time", what);
     delivered.lease.waits();
     const last = delivered.settles.at(-1);
     const { writeFailed, shutdown } = simulated.plan.policy;
@@ -183,7 +183,7 @@ export class Rules {
   leaseEnds(delivered: Delivered): void {
     const last = delivered.settles.at(-1);
     if (!this.#host.alive || delivered.lost || (last && last.answer !== "write failed")) return;
-    if (delivered.lease.overdue) this.broken("a lease in hand is kept", String(delivered));
+    if (delivered.lease.overdue) this.broken("a lease is extended in time", String(delivered));
   }
 
   handlerStarts(
@@ -200,7 +200,7 @@ export class Rules {
       this.broken("only messages with a handler are handled", String(delivered));
     }
     if (delivered.settles.length > 0 || delivered.lost || nowMs >= delivered.untilMs) {
-      this.broken("only held messages are handled", String(delivered));
+      this.broken("only active deliveries are handled", String(delivered));
     }
     if (delivered.neverSettled(this.#host.options.maxAttempts)) {
       this.broken("no handler at the cap by the broker's count", String(delivered));

@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { drain, fakeClock } from "@bq/core/testing";
+import { NO_COUNTS } from "../fixtures/client.ts";
 import { test } from "../fixtures/harness.ts";
 
 const URN = "urn:babel:orders:created";
@@ -20,15 +21,7 @@ test("drain() handles what is there, does not wait, and gives the counts", async
   });
   for (let n = 0; n < 3; n++) await bq.publish(URN, { n });
   await bq.publish(URN, { n: "later" }, { delayMs: 1 });
-  assert.deepEqual(await drain(bq, { maxMessages: 2 }), {
-    handled: 2,
-    failed: 0,
-    retried: 0,
-    deadLettered: 0,
-    dropped: 0,
-    released: 0,
-    returned: 0,
-  });
+  assert.deepEqual(await drain(bq, { maxMessages: 2 }), { ...NO_COUNTS, handled: 2 });
   // The clock stands still: a wait would never end.
   assert.equal((await drain(bq)).handled, 1);
   assert.deepEqual(handled, [0, 1, 2]);

@@ -35,7 +35,7 @@ export const layers: Deno.lint.Rule = {
     const below = BELOW[from.room] ??
       (from.room.startsWith("transports/") ? BELOW["transports"] : undefined);
 
-    const judge = (specifier: string): string | null => {
+    const problemOf = (specifier: string): string | null => {
       if (/^(npm|jsr|https?|file):/.test(specifier)) {
         return `import by a bare name or a relative path, not by '${specifier}'`;
       }
@@ -67,7 +67,7 @@ export const layers: Deno.lint.Rule = {
     const check = (node: Deno.lint.Node, source: unknown): void => {
       const specifier = (source as { value?: unknown } | null | undefined)?.value;
       if (typeof specifier !== "string") return;
-      const problem = judge(specifier);
+      const problem = problemOf(specifier);
       if (problem !== null) context.report({ node, message: problem });
     };
     return {

@@ -1,6 +1,6 @@
 /**
- * The rules of the house as a `deno lint` plugin: which room may import which, who may tell time,
- * and what a file may look like.
+ * The project's `deno lint` plugin: imports between rooms, access to the clock, and the form of a
+ * file.
  *
  * @module
  */

@@ -113,12 +113,12 @@ export function place(file: string): Place {
   return { path, room: top === "transports" ? `${top}/${parts[1]}` : top, name };
 }
 
-/** Whether the room is one of the list; `transports` stands for every transport. */
+/** Checks whether the room is one of the list; `transports` stands for every transport. */
 export function within(room: string, rooms: readonly string[]): boolean {
   return rooms.includes(room) || (room.startsWith("transports/") && rooms.includes("transports"));
 }
 
-/** Whether files of other rooms may import it. */
+/** Checks whether files of other rooms may import it. */
 export function isOpen({ room, name, path }: Place): boolean {
   if (name === "mod.ts" || room === "mod.ts") return true;
   const inside = path.slice(room.length + 1);

@@ -1,4 +1,8 @@
-/** What a file may look like. */
+/**
+ * The lint rules for the length and the syntax of a file.
+ *
+ * @module
+ */
 
 import { place, SHIPPED, WEB_ONLY, within } from "./rooms.ts";
 
@@ -68,7 +72,7 @@ export const purity: Deno.lint.Rule = {
   },
 };
 
-/** What Node 22 cannot parse or does not have. */
+/** Syntax and built-ins that Node 22 lacks. */
 export const portable: Deno.lint.Rule = {
   create(context) {
     const here = place(context.filename);

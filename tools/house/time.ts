@@ -1,4 +1,9 @@
-/** Time and chance come from the clock and the transport's context, so that a test can own them. */
+/**
+ * Checks that time and random numbers come from the clock and the transport's context, so that a
+ * test controls them.
+ *
+ * @module
+ */
 
 import { place, WEB_ONLY, within } from "./rooms.ts";
 

@@ -1,6 +1,6 @@
 /**
- * The transport kit: the interfaces of a transport, the settlement policy, the option checks, and the rules that
- * are the same on every broker. Only who writes a transport, or a tool beside one, needs this.
+ * The transport kit: the interfaces of a transport, the settlement policy, the option checks, and
+ * the rules that are the same on every broker. Only authors of transports and tools need it.
  *
  * @module
  */

@@ -56,7 +56,7 @@ function refusalOf(error: unknown): unknown {
     if (typeof candidate !== "object" || candidate === null) continue;
     const { name, code, syscall, cause, errors } = candidate as SystemError;
     if (REFUSALS.includes(name as string)) return candidate;
-    // What Deno makes of it where a client looks up a host name through `node:dns`.
+    // Deno's form of the error when a client resolves a host name through `node:dns`.
     if (code === "EPERM" && syscall === "getaddrinfo") return candidate;
     if (candidate instanceof Error && TEXT.test(candidate.message)) return candidate;
     next.push(cause, ...(Array.isArray(errors) ? errors as unknown[] : []));

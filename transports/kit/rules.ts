@@ -19,7 +19,7 @@ export const NO_HEADERS: HeaderCarrier = /* @__PURE__ */ Object.freeze(Object.cr
  * The error of a transport that is opened when it cannot be.
  *
  * @param transport Its name, as it is written in a sentence.
- * @param closed Whether it is closed; else it is open already.
+ * @param closed True if it is closed; else it is open already.
  */
 export function cannotOpen(transport: string, closed: boolean): BabelQueueError {
   return new BabelQueueError(
@@ -38,14 +38,14 @@ export function isOpenAlready(error: unknown): boolean {
  *
  * @param doing What could not be done, for instance `publish to 'orders'`.
  * @param transport Its name, as it is written in a sentence.
- * @param closed Whether it is closed; else it is not open yet.
+ * @param closed True if it is closed; else it is not open yet.
  */
 export function notOpen(doing: string, transport: string, closed: boolean): BabelQueueError {
   return closedError(doing, `the ${transport} transport is ${closed ? "closed" : "not open yet"}`);
 }
 
 /**
- * The error of what is closed, or not yet open, and refuses work.
+ * Returns the error for a call on a transport that is closed or not yet open.
  *
  * @param doing What could not be done, for instance `receive from 'orders'`.
  * @param why What is closed, as a sentence.

@@ -8,7 +8,7 @@
 import type { Clock } from "../../core/clock.ts";
 import { asError } from "../../core/thrown.ts";
 
-/** Shortest and longest back-off between two dials, in milliseconds. */
+/** Minimum and longest back-off between two dials, in milliseconds. */
 const MIN_RECONNECT_DELAY_MS = 50;
 const MAX_RECONNECT_DELAY_MS = 2_000;
 

@@ -57,7 +57,7 @@ export function abortable<T>(
 /** Bounds of a call. */
 export interface Bounds {
   readonly deadlines: Deadlines;
-  /** Longest wait, in milliseconds. */
+  /** Maximum wait, in milliseconds. */
   readonly ms: number;
   /** Signal that ends the wait early. */
   readonly signals: readonly (AbortSignal | undefined)[];
@@ -140,8 +140,9 @@ export async function settledWithin(
 }
 
 /**
- * Longest sleep at a time, in milliseconds. A sleep is not cut when the last deadline is removed, since
- * the next message adds one at once; so it must be short enough not to keep a finished process alive.
+ * Maximum sleep at a time, in milliseconds. A sleep is not cut when the last deadline is removed,
+ * since the next message adds one at once; so it must be short enough not to keep a finished
+ * process alive.
  */
 const MAX_SLEEP_MS = 1_000;
 

@@ -38,7 +38,7 @@ export interface Capabilities {
   readonly headers: boolean;
   /** Way in which a publish can be delayed. */
   readonly publishDelay: PublishDelay;
-  /** Within what the order of publishing is kept. */
+  /** The scope in which messages keep their publish order. */
   readonly order: "queue" | "key" | "none";
   /** True when a message's `key` has a meaning. */
   readonly keys: boolean;
@@ -54,7 +54,10 @@ export interface Capabilities {
   readonly size: boolean;
 }
 
-/** Services that the runtime gives a transport: the only source of time and chance, and the only place to report to. */
+/**
+ * Services that the runtime gives a transport: the only source of time and random numbers, and the
+ * only place to report to.
+ */
 export interface TransportContext {
   /** Time. */
   readonly clock: Clock;
@@ -81,7 +84,7 @@ export type TransportWarningCode =
   | "blocked"
   /** RabbitMQ: the consumer's channel ended; its deliveries come again. */
   | "channelLost"
-  /** SQS: a message comes again sooner than was asked for. */
+  /** SQS: a message is redelivered sooner than was asked for. */
   | "delayCut"
   /** Redis: the server may evict queues. */
   | "eviction"
@@ -217,7 +220,7 @@ export interface SubscribeOptions {
   readonly receiving: AbortSignal;
   /** Reports to the worker that a delivery is lost: channel dead, partition revoked, lock gone. */
   lost(delivery: Delivery, cause: Error): void;
-  /** End at what was there at the time of subscribing. */
+  /** Delivers only the messages that were on the queue when the subscription began. */
   readonly snapshot?: boolean;
 }
 
@@ -258,7 +261,7 @@ export interface Peeked {
 /** Selection of messages to inspect. */
 export interface PeekOptions {
   /**
-   * Most messages to look at.
+   * Maximum number of messages to look at.
    *
    * @default {100}
    */

@@ -4,7 +4,7 @@
  */
 
 /** Slots given up at the front before the array is cut; a cut moves what is left. */
-const SMALLEST_CUT = 1_024;
+const MIN_CUT = 1_024;
 
 /** First in, first out, in amortised O(1) at any length; `Array.shift` moves a long array each time. */
 export class Fifo<T> {
@@ -34,7 +34,7 @@ export class Fifo<T> {
     if (this.#head === this.#items.length) {
       this.#items = [];
       this.#head = 0;
-    } else if (this.#head >= SMALLEST_CUT && 2 * this.#head >= this.#items.length) {
+    } else if (this.#head >= MIN_CUT && 2 * this.#head >= this.#items.length) {
       this.#items = this.#items.slice(this.#head);
       this.#head = 0;
     }

@@ -197,8 +197,8 @@ export class MemoryQueue {
   }
 
   /**
-   * Wakes each receive that would wait past the time of a message. A new lease wakes none: the message
-   * it is on woke everybody when it came, and they look at the leases before they wait again.
+   * Wakes each receive that would wait beyond a message's due time. A new lease needs no wake: its
+   * message has woken all receives, and they check the leases before they wait again.
    */
   #changed(atMs: number): void {
     for (const waiter of this.#waiters) {

@@ -33,7 +33,7 @@ export class MemoryStore {
   readonly #queues: Map<string, MemoryQueue> = new Map();
 
   /**
-   * The queue of that name, if there is one; who only looks makes none.
+   * Returns the queue of that name if it exists, without creating it.
    *
    * @internal
    */

@@ -77,11 +77,11 @@ export const checkRedisHistory: CaseCheck = async ({ value }, _suite, servers) =
   });
   try {
     await fixture.put(stateOf(record(value, "state")));
-    const held = new Map<string, Delivery>();
+    const leased = new Map<string, Delivery>();
     for (const step of list(value, "steps")) {
       assert.ok(isRecord(step), "a step is no object");
       fixture.now = number(step, "now");
-      const outcome = await perform(fixture, step, held, tokens);
+      const outcome = await perform(fixture, step, leased, tokens);
       const expected = member(step, "expect");
       if (!isRecord(expected)) continue;
       checkOutcome(outcome, expected);
@@ -98,7 +98,7 @@ type Outcome = Delivery | null | undefined;
 async function perform(
   fixture: Fixture,
   step: JsonRecord,
-  held: Map<string, Delivery>,
+  leased: Map<string, Delivery>,
   tokens: TokenPin,
 ): Promise<Outcome> {
   const op = text(step, "op");
@@ -118,11 +118,11 @@ async function perform(
     case "reserve": {
       const [delivery] = await fixture.reserve();
       const name = member(step, "as");
-      if (typeof name === "string" && delivery) held.set(name, delivery);
+      if (typeof name === "string" && delivery) leased.set(name, delivery);
       return delivery ?? null;
     }
     default:
-      await settle(fixture, step, await reservationOf(fixture, step, held, tokens));
+      await settle(fixture, step, await reservationOf(fixture, step, leased, tokens));
       return undefined;
   }
 }
@@ -131,12 +131,12 @@ async function perform(
 async function reservationOf(
   fixture: Fixture,
   step: JsonRecord,
-  held: Map<string, Delivery>,
+  leased: Map<string, Delivery>,
   tokens: TokenPin,
 ): Promise<Delivery> {
   const reservation = member(step, "reservation");
   if (typeof reservation === "string") {
-    const delivery = held.get(reservation);
+    const delivery = leased.get(reservation);
     assert.ok(delivery !== undefined, `nothing was reserved as '${reservation}'`);
     return delivery;
   }

@@ -24,7 +24,7 @@ const WINDOW = 100;
 const broker = await startArtemis();
 const distant = await startLatencyProxy(broker.port);
 
-/** How many times as fast one way is as another. */
+/** Reports the ratio of two rates. */
 async function line(
   name: string,
   place: string,

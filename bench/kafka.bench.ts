@@ -3,7 +3,8 @@
  * Only the ratios mean something; allow a tenth for noise. Needs a Kafka, which it starts.
  *
  * Run `deno bench -A bench/kafka.bench.ts`, `bun bench/kafka.bench.ts` or `node bench/kafka.bench.ts`.
- * `BQ_BENCH_ROUNDS` (3) says how often everything is measured.
+ * `BQ_BENCH_ROUNDS` (3) says how often everything is measured, `BQ_BENCH_JOBS` (10,000) how many messages
+ * a batched case has; use a multiple of 500.
  *
  * @module
  */
@@ -22,6 +23,7 @@ import {
 } from "./kafka_load.ts";
 
 const ROUNDS = Number(process.env["BQ_BENCH_ROUNDS"] ?? 3);
+const JOBS = Number(process.env["BQ_BENCH_JOBS"] ?? 10_000);
 const GOAL = 0.8;
 const KB2 = 1_750;
 
@@ -34,7 +36,7 @@ const load = (count: number, pad: number, batch: number): KafkaLoad => ({
   partitions: 3,
 });
 
-/** How many times as fast ours is, and the best rates of both. */
+/** Reports our rate divided by the bare one, and the best rates of both. */
 async function race(
   name: string,
   size: string,
@@ -57,11 +59,18 @@ async function race(
 
 console.log(`@bq/kafka on ${runtime}, ${ROUNDS} rounds; times as fast as bare kafkajs`);
 for (const [size, pad] of [["0.3 KB", 0], ["2 KB", KB2]] as const) {
-  await race("produce, one at a time", size, produceOurs, produceBare, load(3_000, pad, 1));
-  await race("produce, 100 in a call", size, produceManyOurs, produceBare, load(10_000, pad, 100));
+  await race("produce, one at a time", size, produceOurs, produceBare, load(JOBS / 5, pad, 1));
+  await race("produce, 100 in a call", size, produceManyOurs, produceBare, load(JOBS, pad, 100));
   const calls = "produce, 100 calls at a time";
-  await race(calls, size, produceOurs, produceEachBare, load(10_000, pad, 100));
-  await race(`${calls} / 1 of 100`, size, produceOurs, produceBare, load(10_000, pad, 100), null);
-  await race("consume and commit each", size, consumeOurs, consumeBare, load(4_000, pad, 500));
+  await race(calls, size, produceOurs, produceEachBare, load(JOBS, pad, 100));
+  await race(
+    `${calls} / one bare call of 100`,
+    size,
+    produceOurs,
+    produceBare,
+    load(JOBS, pad, 100),
+    null,
+  );
+  await race("consume and commit each", size, consumeOurs, consumeBare, load(JOBS / 5, pad, 100));
 }
 await broker.stop();

@@ -10,7 +10,7 @@ import { bareData, bareMessage } from "./bare_message.ts";
 import { createTopics, kafka } from "@bq/kafka";
 import kafkajs from "kafkajs";
 
-/** What is produced or consumed. */
+/** The messages of one round. */
 export interface KafkaLoad {
   readonly port: number;
   /** Messages in all. */
@@ -55,7 +55,7 @@ async function rateOf(count: number, work: () => Promise<void>): Promise<number>
   return count / (performance.now() - startMs) * 1_000;
 }
 
-/** Our publisher, with as many calls at a time as there are messages at hand. */
+/** Our publisher, with as many calls at a time as a batch has messages. */
 export function produceOurs(on: KafkaLoad): Promise<number> {
   return ours(
     on,
@@ -64,7 +64,7 @@ export function produceOurs(on: KafkaLoad): Promise<number> {
   );
 }
 
-/** Our publisher, with as many messages in a call as are at hand. */
+/** Our publisher, with one call for each batch. */
 export function produceManyOurs(on: KafkaLoad): Promise<number> {
   return ours(on, (bq, batch) => bq.publishMany(batch));
 }
@@ -108,19 +108,19 @@ function messageOf(pad: string, key: string): kafkajs.Message {
   return { key, value: Buffer.from(text), timestamp: `${createdAtMs}`, headers };
 }
 
-/** kafkajs alone, with as many calls of one message at a time as there are messages at hand. */
+/** kafkajs alone, with as many calls of one message at a time as a batch has messages. */
 export function produceEachBare(on: KafkaLoad): Promise<number> {
   const each = (send: Send): Promise<unknown> =>
     Promise.all(Array.from({ length: on.batch }, (_, n) => send(n, n + 1)));
   return filled(on, each).then(({ rate }) => rate);
 }
 
-/** kafkajs alone, with as many messages in a call as are at hand. */
+/** kafkajs alone, with one call for each batch. */
 export function produceBare(on: KafkaLoad): Promise<number> {
   return filled(on).then(({ rate }) => rate);
 }
 
-/** Sends a part of the messages at hand in one call. */
+/** Sends a part of a batch in one call. */
 type Send = (from: number, to: number) => Promise<unknown>;
 
 /** A topic that kafkajs has filled, and how fast it did after a first message. */

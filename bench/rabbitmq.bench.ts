@@ -36,7 +36,7 @@ interface Place {
 const NEAR: Place = { name: "loopback", url: broker.url, slow: JOBS / 4, fast: JOBS };
 const FAR: Place = { name: "2 ms away", url: far, slow: JOBS / 25, fast: JOBS };
 
-/** How many times as fast one way is as another. */
+/** Reports the ratio of two rates. */
 async function line(
   name: string,
   { name: place, url, slow, fast }: Place,

@@ -96,7 +96,7 @@ const KNOWN: readonly Known[] = [
   },
   { error: /does not speak AMQP 0-9-1/, fatal: true, hint: "look at host and port" },
   {
-    error: /ended while it was opened|closed abruptly|ECONNRESET|socket hang up|no answer from/i,
+    error: /ended while it was opened|closed abruptly|ECONNRESET|no answer from/i,
     fatal: false,
     hint:
       "the server there may not speak AMQP 0-9-1, or wants TLS (amqps://): look at scheme, host and port",

@@ -51,10 +51,10 @@ async function lifeAfterStop({ platform, client, queue, when }: Ending): Promise
     // A moment, so that something is under way.
     if (when === "working") await broker().pause();
     await new Promise((resolve) => setTimeout(resolve, 500));
-    const toldMs = Date.now();
+    const stoppedMs = Date.now();
     child.stdin.end("stop\n");
     await ended;
-    return Date.now() - toldMs;
+    return Date.now() - stoppedMs;
   } finally {
     clearTimeout(killed);
     await broker().resume();

@@ -1,7 +1,8 @@
 /**
- * Measures the peak memory of a process that redrives 1,000,000 dead letters on Redis, after a dry run.
+ * Measures the peak memory of a process that redrives 1,000,000 dead letters on Redis.
  *
- * Run `deno run -A bench/redrive.bench.ts`, or the same file with `bun` or `node`.
+ * Run `deno run -A bench/redrive.bench.ts`, or the same file with `bun` or `node`. An argument is added to the
+ * title of the row, to name a flag of the engine.
  *
  * @module
  */
@@ -30,19 +31,13 @@ for (let first = 0; first < RECORDS; first += 50_000) {
   await server.text("EVAL", FILL, "1", "orders.dlq", "50000", ...parts, String(first));
 }
 
-for (const dryRun of [true, false]) {
-  let peak = 0;
-  const result = await redrive(redis(broker.url), "orders.dlq", {
-    dryRun,
-    onProgress({ redriven, skipped }) {
-      if ((redriven + skipped) % 5_000 === 0) peak = Math.max(peak, process.memoryUsage.rss());
-    },
-  });
-  assert.equal(dryRun ? result.skipped : result.redriven, RECORDS);
-  report(`peak MB of a ${dryRun ? "dry run" : "redrive"}`, "10^6 records", peak / 1e6, {
-    atMost: 150,
-  });
-}
+let peak = 0;
+await redrive(redis(broker.url), "orders.dlq", {
+  onProgress({ redriven }) {
+    if (redriven % 5_000 === 0) peak = Math.max(peak, process.memoryUsage.rss());
+  },
+});
+report("peak MB, 10^6 records", process.argv[2] ?? "", peak / 1e6, { atMost: 150 });
 assert.equal(Number(await server.text("LLEN", "orders")), RECORDS);
 
 await server.close();

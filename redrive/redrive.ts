@@ -5,7 +5,7 @@
  */
 
 import type { BabelQueue } from "../runtime/babel_queue.ts";
-import { pause } from "../transports/kit/time_outs.ts";
+import { abortable, pause } from "../transports/kit/time_outs.ts";
 import type { Transport } from "../transports/kit/transport.ts";
 import { type BatchResult, moveBatch } from "./batch.ts";
 import { type RedriveOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
@@ -90,8 +90,13 @@ async function* run(
   const { queue, transport, clock } = source;
   const { dryRun, max, rate } = options;
   if (dryRun && transport.capabilities.peek) {
-    for await (const message of source.peek(max)) {
-      yield { items: [await plan(message, queue, options)], unacknowledged: 0, errors: [] };
+    for await (const messages of source.peek(MAX_BATCH_SIZE, max)) {
+      const plans = Promise.all(messages.map((message) => plan(message, queue, options)));
+      yield {
+        items: await abortable(plans, stop, () => stop.reason),
+        unacknowledged: 0,
+        errors: [],
+      };
     }
     return;
   }

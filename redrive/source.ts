@@ -76,16 +76,22 @@ export class Source {
     }
   }
 
-  /** Yields up to `max` waiting messages without a write. */
-  async *peek(max: number): AsyncGenerator<Peeked> {
+  /** Yields batches of waiting messages, `max` in all, without a write. */
+  async *peek(size: number, max: number): AsyncGenerator<readonly Peeked[]> {
     const options = { max: Math.min(max, Number.MAX_SAFE_INTEGER) };
     const messages = this.transport.peek!(this.queue, options)[Symbol.asyncIterator]();
-    try {
-      for (;;) {
-        const { done, value } = await this.#wait("peek", () => messages.next());
-        if (done) return;
-        if (value.state === "ready") yield value;
+    let ended = false;
+    const nextBatch = async (): Promise<Peeked[]> => {
+      const batch: Peeked[] = [];
+      while (!ended && batch.length < size) {
+        const { done, value } = await messages.next();
+        if (done) ended = true;
+        else if (value.state === "ready") batch.push(value);
       }
+      return batch;
+    };
+    try {
+      while (!ended) yield await this.#wait("peek", nextBatch);
     } finally {
       // After a time-out this call hangs too, and the time-out is the error to report.
       issue(async () => await messages.return?.()).catch(() => {});
@@ -103,7 +109,7 @@ export class Source {
       if (!unsupported || !this.transport.capabilities.peek) throw error;
       // Without a snapshot the length of the queue ends the run before the restored messages.
       left = 0;
-      for await (const _ of this.peek(max)) left++;
+      for await (const batch of this.peek(size, max)) left += batch.length;
       waitMs = QUIET_MS;
       await this.#subscribe(Math.min(size, max), false);
     }

@@ -17,8 +17,10 @@ import type { BrokerConnection } from "./connection.ts";
 import type { InFlightValues, Layout, QueueLayout } from "./layouts/layout.ts";
 import { SIZE } from "./lua/scripts.ts";
 
-/** Number of messages in one page of a peek. */
+/** Number of messages in the first page of a peek. */
 const PEEK_PAGE = 16;
+/** Pages double while they have fewer bytes: Redis walks the list for each one (bench/redrive.bench.ts). */
+const PEEK_PAGE_BYTES = 65_536;
 
 /** Counts a queue at one moment. */
 export async function sizeOf(
@@ -47,14 +49,15 @@ export async function* peekAt(
   const states = [["ready", ready], ["delayed", delayed], ["inFlight", inFlight]] as const;
   for (const [state, place] of states) {
     if (place === null) continue;
-    for (let start = 0; left > 0;) {
-      const count = Math.min(PEEK_PAGE, left);
+    for (let start = 0, size = PEEK_PAGE; left > 0;) {
+      const count = Math.min(size, left);
       const reply = await connection.call(page(place, start, start + count - 1), place);
       const members = (reply as readonly RedisReply[]).map(bytesOf);
       for (const member of members) yield { ...unpack(member), state };
       start += members.length;
       left -= members.length;
       if (members.length < count) break;
+      if (members.reduce((sum, { length }) => sum + length, size) < PEEK_PAGE_BYTES) size *= 2;
     }
   }
 }

@@ -14,7 +14,7 @@ import { OutboxRelay, postgresStore } from "@bq/core/outbox";
 import { redis } from "@bq/redis";
 import postgres from "postgres";
 import { RespClient, startRedis, startSql } from "../tests/fixtures/brokers/mod.ts";
-import { runtime } from "./measure.ts";
+import { report, runtime } from "./measure.ts";
 import { fill } from "./outbox_ours.ts";
 
 const ROWS = Number(process.env["BQ_BENCH_ROWS"] ?? 1_000_000);
@@ -58,9 +58,9 @@ console.log(
     tenths.join(" ")
   }`,
 );
-console.log(
-  growth <= MAX_GROWTH_MB ? `pass (grew by ${growth} MB)` : `FALLS SHORT (grew by ${growth} MB)`,
-);
+report("growth in MB from 20 % to 100 % of the rows", `${ROWS} rows`, growth, {
+  atMost: MAX_GROWTH_MB,
+});
 await bq.close();
 await server.close();
 await sql.end();

@@ -1,4 +1,8 @@
-/** The outbox under test. */
+/**
+ * The outbox under test.
+ *
+ * @module
+ */
 
 import { BabelQueue, memory } from "@bq/core";
 import { Outbox, OutboxRelay, postgresStore, type SqlOutboxStore } from "@bq/core/outbox";

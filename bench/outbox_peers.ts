@@ -1,4 +1,8 @@
-/** What the outbox is measured beside: a bare loop, and two job queues on the same PostgreSQL. */
+/**
+ * The baselines of the outbox: a bare loop, and two job queues on the same PostgreSQL.
+ *
+ * @module
+ */
 
 import { run } from "graphile-worker";
 import { Redis } from "ioredis";

@@ -2,6 +2,8 @@
  * An order and its message, or neither: the message is a row of the order's own transaction, and a relay publishes it.
  *
  * deno run examples/outbox.ts
+ *
+ * @module
  */
 
 import { BabelQueue, memory } from "@bq/core";

@@ -2,12 +2,14 @@
  * The outbox in a transaction of Drizzle.
  *
  * deno run -A examples/postgres_outbox_drizzle.ts postgres://localhost/shop
+ *
+ * @module
  */
 
 import process from "node:process";
 import { BabelQueue, memory } from "@bq/core";
-import { Outbox, OutboxRelay, postgresStore, type SqlRunner } from "@bq/core/outbox";
-import { type SQL, sql } from "drizzle-orm";
+import { drizzleRunner, Outbox, OutboxRelay, postgresStore } from "@bq/core/outbox";
+import { sql } from "drizzle-orm";
 import { pgTable, serial, text } from "drizzle-orm/pg-core";
 import { drizzle } from "drizzle-orm/postgres-js";
 import postgres from "postgres";
@@ -20,20 +22,6 @@ const orders = pgTable("orders", {
 const client = postgres(process.argv[2] ?? "", { onnotice: () => {} });
 const db = drizzle({ client });
 
-/** What the outbox needs of Drizzle, or of a transaction of it. */
-function runner(drizzle: { execute(query: SQL): PromiseLike<ArrayLike<unknown>> }): SqlRunner {
-  const run = async (text: string, values: readonly unknown[] = []) => {
-    const [first = "", ...parts] = text.split("?");
-    const chunks = parts.flatMap((part, at) => [sql`${values[at]}`, sql.raw(part)]);
-    return await drizzle.execute(sql.join([sql.raw(first), ...chunks]));
-  };
-  return {
-    dialect: "postgres",
-    query: async (sql, values) => Array.from(await run(sql, values)) as Record<string, unknown>[],
-    execute: async (sql, values) => ((await run(sql, values)) as { count?: number }).count ?? 0,
-  };
-}
-
 await client`DROP TABLE IF EXISTS orders, babelqueue_outbox`;
 await client`CREATE TABLE orders (id SERIAL PRIMARY KEY, customer TEXT NOT NULL)`;
 
@@ -44,13 +32,18 @@ const outbox = new Outbox(bq, store);
 
 await db.transaction(async (tx) => {
   const [order] = await tx.insert(orders).values({ customer: "Ada" }).returning({ id: orders.id });
-  await outbox.publish(runner(tx), "urn:babel:orders:created", { order_id: order!.id }, {
-    key: `${order!.id}`,
-  });
+  await outbox.publish(
+    drizzleRunner(tx, sql),
+    "urn:babel:orders:created",
+    { order_id: order!.id },
+    {
+      key: `${order!.id}`,
+    },
+  );
 });
 
 // A relay may run on Drizzle, too.
-const { published } = await new OutboxRelay(bq, postgresStore(runner(db))).drain();
+const { published } = await new OutboxRelay(bq, postgresStore(drizzleRunner(db, sql))).drain();
 console.log("published:", published);
 bq.handle("urn:babel:orders:created", (data) => console.log("handled: order", data.order_id));
 await bq.consume();

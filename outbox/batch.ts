@@ -1,5 +1,5 @@
 /**
- * One batch of rows on its way to the broker, and what becomes of each.
+ * Publishes one batch of rows and decides the next step of each.
  *
  * @module
  */
@@ -7,12 +7,12 @@
 import { BabelQueueError, type PublishResult } from "../core/errors.ts";
 import type { ClientInternals } from "../runtime/internals.ts";
 import type { ResolvedRelayOptions } from "./relay_options.ts";
-import { describeFailure, failureKind, flawOf, messageOfRow, wavesOf } from "./rows.ts";
+import { describeFailure, failureKind, flawOf, messageOfRow } from "./rows.ts";
 import type { OutboxClaim, OutboxFailure, OutboxRecord } from "./store.ts";
 
 /** A claim, and when it was asked for, in milliseconds of `Clock.elapsed`. */
 export interface Batch extends OutboxClaim {
-  /** When. */
+  /** Start of the claim. */
   readonly sinceMs: number;
 }
 
@@ -30,10 +30,10 @@ export interface Outcome {
   outage?: Error;
 }
 
-/** Rows whose publish ended in the dark are tried again after this time. */
+/** Wait after an uncertain publish, in milliseconds. */
 const UNCERTAIN_RETRY_MS = 1_000;
 
-/** Publishes batches, and says what became of each row by events. */
+/** Publishes batches, and emits their events. */
 export class BatchPublisher {
   readonly #client: ClientInternals;
   readonly #table: string;
@@ -46,56 +46,34 @@ export class BatchPublisher {
   }
 
   /**
-   * Publishes a batch, of each queue and key one row after the other.
+   * Publishes a batch. A claim has at most one row of each queue and key, so all rows travel together.
    *
    * @param batch The rows.
-   * @param signal Ends it between two rows of a key.
+   * @param signal If it is aborted, the relay sends nothing.
    */
   async publish({ token, records, sinceMs }: Batch, signal?: AbortSignal): Promise<Outcome> {
     const outcome: Outcome = { token, published: [], failed: [], untried: [] };
-    const sound = records.filter((record) => this.#parkFlawed(record, outcome));
-    /** Rows of keys whose earlier row failed. */
-    const stopped: Set<string> = new Set();
-    for (const wave of wavesOf(sound)) {
-      const going = wave.filter((record) => {
-        const goes = stopped.size === 0 || !stopped.has(unit(record));
-        if (!goes) outcome.untried.push(record.id);
-        return goes;
-      });
-      if (going.length === 0) continue;
-      // Nothing may be sent when the claim could end before the broker answers.
-      const { clock } = this.#client;
-      const endsMs = sinceMs + this.#options.leaseMs - this.#options.timeoutMs;
-      if (signal?.aborted || outcome.outage !== undefined || clock.elapsed() >= endsMs) {
-        outcome.untried.push(...going.map(({ id }) => id));
-        continue;
-      }
-      const results = await this.#send(going);
-      const connected = this.#client.connected();
-      let oldestMs = 0;
-      let count = 0;
-      going.forEach((record, index) => {
-        const result = results[index]!;
-        if (result.status === "confirmed") {
-          outcome.published.push(record.id);
-          count++;
-          oldestMs = Math.max(oldestMs, record.ageMs ?? 0);
-          return;
-        }
-        stopped.add(unit(record));
-        this.#note(record, result, connected, outcome);
-      });
-      if (count > 0) {
-        const table = this.#table;
-        this.#client.emit({ level: "info", type: "outboxPublished", table, count, oldestMs });
-      }
+    const valid = records.filter((record) => this.#parkFlawed(record, outcome));
+    const { leaseMs, timeoutMs } = this.#options;
+    // Send nothing when the lease could end before the broker answers.
+    const late = this.#client.clock.elapsed() >= sinceMs + leaseMs - timeoutMs;
+    if (valid.length === 0 || late || signal?.aborted) {
+      return { ...outcome, untried: valid.map(({ id }) => id) };
+    }
+    const results = await this.#client.sendEncoded(valid.map(messageOfRow), { timeoutMs });
+    const connected = this.#client.connected();
+    let oldestMs = 0;
+    valid.forEach((record, index) => {
+      const result = results[index]!;
+      if (result.status !== "confirmed") return this.#note(record, result, connected, outcome);
+      outcome.published.push(record.id);
+      oldestMs = Math.max(oldestMs, record.ageMs ?? 0);
+    });
+    const [table, count] = [this.#table, outcome.published.length];
+    if (count > 0) {
+      this.#client.emit({ level: "info", type: "outboxPublished", table, count, oldestMs });
     }
     return outcome;
-  }
-
-  async #send(records: readonly OutboxRecord[]): Promise<readonly PublishResult[]> {
-    const { timeoutMs } = this.#options;
-    return await this.#client.sendEncoded(records.map(messageOfRow), { timeoutMs });
   }
 
   /** Checks that a row can be published at all; one that cannot is parked. */
@@ -165,11 +143,4 @@ export class BatchPublisher {
       retryInMs,
     });
   }
-}
-
-/** The rows that a failed row stops: those of its key, or none but itself. */
-function unit({ id, queue, key }: OutboxRecord): string {
-  return key === undefined || key === null
-    ? JSON.stringify(["row", id])
-    : JSON.stringify([queue, typeof key === "string" ? key : [...key]]);
 }

@@ -1,5 +1,5 @@
 /**
- * Which client this is: by its shape a client of the database, or a transaction of it, becomes a runner.
+ * Recognises a database client or transaction by its methods, and makes a runner or a listener of it.
  *
  * @module
  */
@@ -19,7 +19,7 @@ import {
   type SqlRunner,
 } from "../sql/mod.ts";
 
-/** Listens to a channel of PostgreSQL ; resolves when it listens no more. */
+/** Listens to a channel of PostgreSQL; resolves when it listens no more. */
 export type Listen = (channel: string, wake: () => void, signal: AbortSignal) => Promise<void>;
 
 /** Parts by which clients are recognised. */
@@ -84,7 +84,7 @@ interface PgListener extends PgConnection {
  * Gives the function by which a client listens to a channel.
  *
  * @param given A client of PostgreSQL.
- * @returns How; undefined where it cannot.
+ * @returns The function; undefined when the client cannot listen.
  */
 export function listenerOf(given: unknown): Listen | undefined {
   const { unsafe, listen, connect, totalCount } = shapeOf(given);

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { fromBase64, toBase64Text } from "../core/base64.ts";
 import { BabelQueueError } from "../core/errors.ts";
 import { asError } from "../core/thrown.ts";
 import type { SqlRow, SqlValue } from "../sql/mod.ts";
@@ -27,17 +28,17 @@ export interface DetailColumns {
 }
 
 /**
- * Writes what stands beside a body.
+ * Converts key, headers and delay to column values.
  *
  * @param queue The queue, for messages.
- * @param details What stands beside the body.
+ * @param details Key, headers and delay.
  * @throws {BabelQueueError} `unsupported` when the key or the queue is too long.
  */
 export function toColumns(queue: string, details: OutboxDetails): DetailColumns {
   const { key, headers, delayMs } = details;
   const bytes = key instanceof Uint8Array;
   if (bytes && key.length > MAX_INDEXED) refuse(queue, "key", key.length, "bytes");
-  const written = bytes ? btoa(String.fromCharCode(...key)) : key ?? null;
+  const written = bytes ? toBase64Text(key) : key ?? null;
   for (const [what, text] of [["queue", queue], ["key", written ?? ""]] as const) {
     if (text.length > MAX_INDEXED) refuse(queue, what, text.length, "characters");
   }
@@ -71,15 +72,15 @@ export function toRecord(row: SqlRow): OutboxRecord {
   const ageMs = Math.max(0, Number(row["age_ms"] ?? 0));
   const record = { id, body, queue, attempts, ageMs, ...(delayMs > 0 ? { delayMs } : {}) };
   try {
-    return { ...record, ...readKey(row), ...readHeaders(row["headers"]) };
+    return Object.assign(record, readKey(row), readHeaders(row["headers"]));
   } catch (error) {
     return { ...record, broken: asError(error).message };
   }
 }
 
-/** Cuts an error to what a row keeps. */
+/** Cuts an error to the size of its column. PostgreSQL rejects NUL in a text. */
 export function errorText(error: string): SqlValue {
-  return error.slice(0, MAX_ERROR);
+  return error.slice(0, MAX_ERROR).replaceAll("\0", " ");
 }
 
 function readKey(row: SqlRow): Pick<OutboxDetails, "key"> {
@@ -87,8 +88,11 @@ function readKey(row: SqlRow): Pick<OutboxDetails, "key"> {
   switch (row["key_type"]) {
     case "null":
       return { key: null };
-    case "bytes":
-      return { key: Uint8Array.from(atob(key ?? ""), (char) => char.charCodeAt(0)) };
+    case "bytes": {
+      const bytes = fromBase64(text(key));
+      if (bytes === null) throw new Error("the key of the row is no base64");
+      return { key: bytes };
+    }
     default:
       return key === null || key === undefined ? {} : { key: text(key) };
   }

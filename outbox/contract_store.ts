@@ -7,7 +7,6 @@
 import type { Clock } from "../core/clock.ts";
 import type {
   LeasingOutboxStore,
-  OutboxBacklog,
   OutboxClaim,
   OutboxDetails,
   OutboxFailure,
@@ -23,10 +22,8 @@ export class ContractStore implements LeasingOutboxStore {
   readonly table: string = "outbox";
   readonly #store: OutboxStore;
   readonly #clock: Clock;
-  /** When failing rows are due, in milliseconds of `Clock.elapsed`; never, when parked. */
+  /** Due time of claimed and failing rows, in milliseconds of `Clock.elapsed`; never, when parked. */
   readonly #due: Map<string, number> = new Map();
-  readonly #claimed: Set<string> = new Set();
-  #parked = 0;
 
   constructor(store: OutboxStore, clock: Clock) {
     this.#store = store;
@@ -37,18 +34,18 @@ export class ContractStore implements LeasingOutboxStore {
     return this.#store.save(encoded, queue, details);
   }
 
-  async claim(limit: number, _leaseMs: number): Promise<OutboxClaim> {
+  async claim(limit: number, leaseMs: number): Promise<OutboxClaim> {
     const now = this.#clock.elapsed();
     // Rows that wait stand before those that are due, so as many more are asked for.
-    const waiting = this.#due.size + this.#claimed.size;
+    const waiting = this.#due.size;
     const records: OutboxRecord[] = [];
     const blocked: Set<string> = new Set();
     for (const record of await this.#store.fetchUnpublished(limit + waiting)) {
       const unit = orderingUnitOf(record);
-      const due = !this.#claimed.has(record.id) && (this.#due.get(record.id) ?? 0) <= now;
+      const due = (this.#due.get(record.id) ?? 0) <= now;
       if (due && !(unit !== undefined && blocked.has(unit)) && records.length < limit) {
         records.push(record);
-        this.#claimed.add(record.id);
+        this.#due.set(record.id, now + leaseMs);
       }
       if (unit !== undefined) blocked.add(unit);
     }
@@ -57,10 +54,7 @@ export class ContractStore implements LeasingOutboxStore {
 
   async published(ids: readonly string[]): Promise<void> {
     await this.#store.markPublished([...ids]);
-    for (const id of ids) {
-      this.#claimed.delete(id);
-      this.#due.delete(id);
-    }
+    for (const id of ids) this.#due.delete(id);
   }
 
   async failed(_token: string, failures: readonly OutboxFailure[]): Promise<void> {
@@ -68,32 +62,22 @@ export class ContractStore implements LeasingOutboxStore {
       if (counted) await this.#store.markFailed(id, error);
       if (this.#due.size >= MAX_FAILING) this.#due.delete(this.#due.keys().next().value!);
       this.#due.set(id, retryInMs === null ? Infinity : this.#clock.elapsed() + retryInMs);
-      if (retryInMs === null) this.#parked++;
-      this.#claimed.delete(id);
     }
   }
 
   release(_token: string, ids: readonly string[]): Promise<void> {
-    for (const id of ids) this.#claimed.delete(id);
-    return Promise.resolve();
-  }
-
-  backlog(): Promise<OutboxBacklog> {
-    return Promise.resolve({ pending: this.#claimed.size, parked: this.#parked, oldestMs: 0 });
-  }
-
-  purge(): Promise<void> {
+    for (const id of ids) this.#due.delete(id);
     return Promise.resolve();
   }
 }
 
 /**
- * Names what a row is ordered with: its queue and its key.
+ * Returns the ordering unit of a row: its queue and its key.
  *
  * @param record The row.
  * @returns The name; undefined for a row without a key.
  */
-export function orderingUnitOf({ queue, key }: OutboxRecord): string | undefined {
+function orderingUnitOf({ queue, key }: OutboxRecord): string | undefined {
   if (key === undefined || key === null) return undefined;
   return JSON.stringify([queue, typeof key === "string" ? key : [...key]]);
 }

@@ -24,7 +24,7 @@ export class InMemoryOutboxStore implements OutboxStore {
    *
    * @param encoded The encoded envelope.
    * @param queue Queue to publish to.
-   * @param details What stands beside the body.
+   * @param details Key, headers and delay.
    * @returns `ob-1`, `ob-2`, …
    */
   save(encoded: string, queue: string, details: OutboxDetails = {}): Promise<string> {
@@ -41,9 +41,9 @@ export class InMemoryOutboxStore implements OutboxStore {
   }
 
   /**
-   * Gives what is pending.
+   * Returns the pending rows.
    *
-   * @param limit How many at most.
+   * @param limit Maximum number of rows.
    * @returns The rows, the oldest first.
    */
   fetchUnpublished(limit: number): Promise<readonly OutboxRecord[]> {

@@ -1,5 +1,5 @@
 /**
- * The side that writes: a message becomes a row of the caller's own transaction.
+ * The writer: a message becomes a row of the caller's own transaction.
  *
  * @module
  */
@@ -39,7 +39,7 @@ export class Outbox {
    * Makes an outbox; nothing is opened, and the client need not be connected.
    *
    * @param bq The client whose definitions, plug-ins and default queue apply.
-   * @param store Where the rows go.
+   * @param store The store of the rows.
    */
   constructor(bq: BabelQueue, store: OutboxWriterStore) {
     if (typeof store?.save !== "function") {
@@ -80,7 +80,7 @@ export class Outbox {
    *
    * @param transaction The transaction that is open.
    * @param envelope The envelope; its `meta.queue` says where it goes, else `default`.
-   * @param details What stands beside the body.
+   * @param details Key, headers and delay.
    * @returns Id of the row.
    */
   write(

@@ -1,5 +1,5 @@
 /**
- * The side that publishes: it claims rows, publishes them, and marks each by its own outcome.
+ * The relay claims rows, publishes them, and marks each by its own outcome.
  *
  * @module
  */
@@ -34,7 +34,7 @@ export interface OutboxRelayResult {
 /** Passes of a `drain` that was given no number. Contract: C231. */
 const MAX_PASSES = 10_000;
 /** Most tries to mark the last rows of a run. */
-const LAST_TRIES = 3;
+const MAX_MARK_TRIES = 3;
 
 /**
  * Publishes the rows of an outbox. Several relays may work beside each other: a row is claimed by one of them, and
@@ -73,7 +73,7 @@ export class OutboxRelay {
    * Makes a relay; nothing is opened yet.
    *
    * @param bq The client that publishes; the user closes it.
-   * @param store Where the rows are.
+   * @param store The store of the rows.
    * @param options Batches, leases, back-off, parking.
    * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
    */
@@ -84,7 +84,7 @@ export class OutboxRelay {
   ) {
     this.#options = resolveRelayOptions(options);
     this.#client = bq.internals;
-    if ("claim" in store) this.#store = store;
+    if (typeof store === "object" && store !== null && "claim" in store) this.#store = store;
     else if (typeof store?.fetchUnpublished === "function") {
       this.#store = new ContractStore(store, bq.internals.clock);
     } else {
@@ -101,8 +101,8 @@ export class OutboxRelay {
    * marked, as far as the database answers.
    *
    * @param options `signal` ends it.
-   * @throws {BabelQueueError} `closed` when the client is closed, and when the relay runs already.
-   * @throws {ConnectionError} when the broker refuses for good, such as a wrong password.
+   * @throws {BabelQueueError} `closed` when the client is closed; `invalid_option` when the relay runs already.
+   * @throws {ConnectionError} when the broker reports a fatal error, such as a wrong password.
    */
   async run(options: SignalOptions = {}): Promise<void> {
     const { signal: given } = checkOptions(options, { signal: abortSignal });
@@ -110,17 +110,15 @@ export class OutboxRelay {
       throw new BabelQueueError("invalid_option", "Cannot run the relay: it runs already");
     }
     this.#running = true;
-    const ended = firstOf([given]);
-    const all = new AbortController();
-    ended.signal.addEventListener("abort", () => all.abort(), { once: true });
-    if (ended.signal.aborted) all.abort();
+    const done = new AbortController();
+    const all = firstOf([given, done.signal]);
     const waker = new Waker(this.#client.clock);
     const beside = [this.#listen(waker, all.signal), this.#watch(all.signal)];
     try {
       await this.#work(waker, all.signal);
     } finally {
-      all.abort();
-      ended.end();
+      done.abort();
+      all.end();
       await Promise.all(beside);
       this.#running = false;
     }
@@ -129,7 +127,7 @@ export class OutboxRelay {
   /**
    * Publishes one batch of what is due now.
    *
-   * @returns What became of it.
+   * @returns The counts of the batch.
    * @throws what the database throws; published rows may be published again then. Contract: C230.
    * @throws {BabelQueueError} when the broker cannot be reached; the rows wait.
    */
@@ -144,7 +142,7 @@ export class OutboxRelay {
    * and tests.
    *
    * @param maxPasses Batches at most; 0 = 10,000.
-   * @returns What became of them all; a row that failed in several batches counts in each.
+   * @returns The counts of all batches; a row that failed in several batches counts in each.
    * @throws as `flush`.
    */
   async drain(maxPasses: number = 0): Promise<OutboxRelayResult> {
@@ -167,50 +165,50 @@ export class OutboxRelay {
     return { outcome, result: { published, failed, attempted: published + failed } };
   }
 
-  /** While a full batch is published, the rows of the one before are marked and those of the next are claimed, in one. */
+  /** While it publishes a full batch, it marks the previous batch and claims the next one. */
   async #work(waker: Waker, signal: AbortSignal): Promise<void> {
     const { batchSize, pollIntervalMs } = this.#options;
     let failures = 0;
     let ahead: Promise<Batch> | undefined;
     let final: Error | undefined;
     while (!signal.aborted && final === undefined) {
-      let trouble: Error | undefined;
+      let failure: Error | undefined;
       const claimed = ahead;
       ahead = undefined;
       try {
         const woken = waker.arm();
         const batch = await (claimed ?? this.#claim());
         if (batch.records.length === 0) {
-          // What was claimed ahead did not see what has become free since.
+          // An early claim misses the keys that the last batch has freed.
           if (claimed === undefined) await woken(pollIntervalMs, signal);
         } else {
           if (batch.records.length === batchSize) ahead = quiet(this.#claim());
           const outcome = await this.#batches.publish(batch, signal);
-          trouble = outcome.outage;
+          failure = outcome.outage;
           this.#published.push(...outcome.published);
           await this.#markOthers(outcome);
-          // The next claim comes late.
-          if (trouble !== undefined) await this.#mark();
+          // Mark now: the back-off delays the next claim.
+          if (failure !== undefined) await this.#mark();
         }
       } catch (error) {
-        trouble = asError(error);
+        failure = asError(error);
       }
-      failures = trouble === undefined ? 0 : failures + 1;
-      if (trouble === undefined || signal.aborted) continue;
-      if (isFinal(trouble)) final = trouble;
+      failures = failure === undefined ? 0 : failures + 1;
+      if (failure === undefined || signal.aborted) continue;
+      if (isFinal(failure)) final = failure;
       else {
         const waitMs = backOffMs(failures, this.#client.random());
-        this.#blocked(trouble, waitMs);
+        this.#blocked(failure, waitMs);
         await pause(this.#client.clock, waitMs, signal);
       }
     }
     const unused = await ahead?.catch(() => undefined);
-    if (unused !== undefined) await this.#giveBack(unused);
+    if (unused !== undefined) await this.#release(unused);
     await this.#markLast();
     if (final !== undefined) throw final;
   }
 
-  async #giveBack({ token, records }: Batch): Promise<void> {
+  async #release({ token, records }: Batch): Promise<void> {
     // Where it fails, the lease ends by itself.
     await this.#store.release(token, records.map(({ id }) => id)).catch(() => {});
   }
@@ -259,7 +257,7 @@ export class OutboxRelay {
       } catch (error) {
         const waitMs = backOffMs(tries, this.#client.random());
         this.#blocked(asError(error), waitMs);
-        if (tries === LAST_TRIES) return;
+        if (tries === MAX_MARK_TRIES) return;
         await pause(this.#client.clock, waitMs);
       }
     }
@@ -270,7 +268,7 @@ export class OutboxRelay {
     this.#client.emit({ level: "warn", type: "outboxBlocked", table, error, backOffMs: waitMs });
   }
 
-  /** Polling goes on beneath, so trouble here costs time alone. */
+  /** The relay also polls, so a failure here only adds latency. */
   async #listen(waker: Waker, signal: AbortSignal): Promise<void> {
     for (let failures = 1; this.#store.listen !== undefined && !signal.aborted; failures++) {
       await this.#store.listen(waker.wake, signal).catch(() => {});
@@ -283,9 +281,9 @@ export class OutboxRelay {
     while (backlogIntervalMs > 0 && !signal.aborted) {
       try {
         const { table } = this.#store;
-        const backlog = await this.#store.backlog();
-        this.#client.emit({ level: "info", type: "outboxBacklog", table, ...backlog });
-        await this.#store.purge();
+        const backlog = await this.#store.backlog?.();
+        if (backlog) this.#client.emit({ level: "info", type: "outboxBacklog", table, ...backlog });
+        await this.#store.purge?.();
       } catch {
         // The next claim rejects with the reason.
       }
@@ -294,14 +292,14 @@ export class OutboxRelay {
   }
 }
 
-/** The client is closed, or the broker refuses for good: no other try can help. */
+/** The client is closed, or the broker reports a fatal error: no other try can help. */
 function isFinal(error: Error): boolean {
   const { code, fatal } = error as { code?: unknown; fatal?: unknown };
   // A database's client may say `fatal`, too, of a connection that recovers.
   return code === "closed" || (code === "connection" && fatal === true);
 }
 
-/** Its rejection is met where it is awaited, later. */
+/** Prevents an unhandled rejection; the caller awaits the promise later. */
 function quiet<T>(promise: Promise<T>): Promise<T> {
   promise.catch(() => {});
   return promise;

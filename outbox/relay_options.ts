@@ -21,8 +21,8 @@ export interface OutboxRelayOptions {
    */
   readonly batchSize?: number;
   /**
-   * Wait before an empty outbox is looked at again, in milliseconds. Where the database tells of writes it is
-   * what remains for those that were missed.
+   * Interval at which the relay polls an empty outbox, in milliseconds. On PostgreSQL it only covers
+   * missed notifications.
    *
    * @default {1000}
    */
@@ -94,7 +94,7 @@ const CHECKS: Readonly<Record<keyof ResolvedRelayOptions, OptionCheck>> = {
 /**
  * Checks the options and fills in the defaults.
  *
- * @param given What was given.
+ * @param given The user's options.
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
  */
 export function resolveRelayOptions(given: OutboxRelayOptions): ResolvedRelayOptions {

@@ -1,5 +1,5 @@
 /**
- * A row on its way to the broker: whether it can be published at all, in which order, and what a failure means.
+ * Validates a row, converts it to a message, and classifies a failed publish.
  *
  * @module
  */
@@ -7,7 +7,6 @@
 import { asError, attempt, codeOf } from "../core/thrown.ts";
 import { encodeUtf8 } from "../core/text.ts";
 import type { EncodedMessage } from "../runtime/internals.ts";
-import { orderingUnitOf } from "./contract_store.ts";
 import type { OutboxRecord } from "./store.ts";
 
 /**
@@ -37,24 +36,6 @@ export function messageOfRow(record: OutboxRecord): EncodedMessage {
   };
 }
 
-/**
- * Splits rows so that no two of a part have the same queue and key.
- *
- * @param records The rows, the oldest first.
- * @returns The parts, to be published one after the other.
- */
-export function wavesOf(records: readonly OutboxRecord[]): readonly OutboxRecord[][] {
-  const waves: OutboxRecord[][] = [];
-  const next: Map<string, number> = new Map();
-  for (const record of records) {
-    const unit = orderingUnitOf(record);
-    const at = unit === undefined ? 0 : next.get(unit) ?? 0;
-    if (unit !== undefined) next.set(unit, at + 1);
-    (waves[at] ??= []).push(record);
-  }
-  return waves;
-}
-
 /** Codes of refusals that no other try can change. */
 const FINAL_CODES: readonly string[] = ["unsupported", "invalid_option"];
 /** Codes that say that the broker was not reached. */
@@ -66,10 +47,10 @@ const MAX_CAUSES = 10;
 export type FailureKind = "final" | "refused" | "outage";
 
 /**
- * Says what a failed publish means.
+ * Classifies a failed publish.
  *
- * @param error What it failed with.
- * @param connected Whether the connection is up after it.
+ * @param error The error.
+ * @param connected True when the connection is still up.
  */
 export function failureKind(error: unknown, connected: boolean): FailureKind {
   if (!connected) return "outage";

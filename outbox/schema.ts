@@ -1,5 +1,5 @@
 /**
- * The table: the contract's column set, and behind it what leases, back-off and headers need.
+ * The table: the contract's column set, and our columns for leases, back-off and headers.
  *
  * @module
  */
@@ -7,7 +7,7 @@
 import { BabelQueueError } from "../core/errors.ts";
 import { checkTableName, type SqlDialect, type SqlRunner } from "../sql/executor.ts";
 
-/** Where the table of an outbox is. */
+/** The name of an outbox table. */
 export interface OutboxTableOptions {
   /**
    * Name of the table.
@@ -36,10 +36,10 @@ const DEFAULT_TABLE = "babelqueue_outbox";
 const MAX_TABLE = 50;
 
 /**
- * Checks where the table is.
+ * Checks the names of table and schema.
  *
  * @param options Table and schema.
- * @throws {BabelQueueError} `invalid_option` for a name that is none.
+ * @throws {BabelQueueError} `invalid_option` for an invalid name.
  */
 export function tableOf({ table = DEFAULT_TABLE, schema }: OutboxTableOptions): TableName {
   checkTableName(table);
@@ -106,7 +106,11 @@ const OURS: Columns = [
 /** Indexes by the end of their name; where the database can, only what is not published is in them. */
 const INDEXES = [
   ["due", "(status, id)", "(id) WHERE status = 'pending'"],
-  ["order", "(queue, message_key, id)", "(queue, message_key, id) WHERE status <> 'published'"],
+  [
+    "order",
+    "(queue, message_key, id)",
+    "(queue, message_key, id) WHERE status <> 'published' AND message_key IS NOT NULL",
+  ],
 ] as const;
 
 /**
@@ -115,7 +119,7 @@ const INDEXES = [
  * @param dialect The database.
  * @param options Table and schema.
  * @returns The statements, in order.
- * @throws {BabelQueueError} `invalid_option` for a name that is none.
+ * @throws {BabelQueueError} `invalid_option` for an invalid name.
  *
  * @example Print them
  * ```ts
@@ -137,7 +141,7 @@ export function outboxSchema(
   }
   const tail = dialect === "mysql"
     ? " ENGINE = InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
-    // Room on each page for a claim to be written beside its row, so that no index has to know of it.
+    // Free space on each page lets a claim update its row without an index write.
     : dialect === "postgres"
     ? " WITH (fillfactor = 50)"
     : "";
@@ -162,7 +166,7 @@ function indexOn(
 }
 
 /**
- * Makes the table, or adds to another SDK's what it lacks.
+ * Creates the table, or adds the missing columns and indexes.
  *
  * @param runner The database.
  * @param name The table.
@@ -193,13 +197,18 @@ function optionsOf({ schema, table }: TableName): OutboxTableOptions {
 
 async function columnsOf(runner: SqlRunner, { schema, table }: TableName): Promise<Set<unknown>> {
   if (runner.dialect === "sqlite") {
-    const rows = await runner.query("SELECT name FROM pragma_table_info(?)", [table]);
+    const rows = await runner.query("SELECT name FROM pragma_table_info(?, ?)", [
+      table,
+      schema ?? "main",
+    ]);
     return new Set(rows.map((row) => row["name"]));
   }
+  // PostgreSQL stores an unquoted name in lower case.
+  const name = runner.dialect === "postgres" ? "lower(?)" : "?";
   const own = runner.dialect === "mysql" ? "DATABASE()" : "current_schema()";
   const rows = await runner.query(
     "SELECT column_name AS name FROM information_schema.columns " +
-      `WHERE table_name = ? AND table_schema = ${schema === undefined ? own : "?"}`,
+      `WHERE table_name = ${name} AND table_schema = ${schema === undefined ? own : name}`,
     schema === undefined ? [table] : [table, schema],
   );
   return new Set(rows.map((row) => row["name"]));

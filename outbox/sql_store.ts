@@ -6,7 +6,14 @@
 
 import { uuid } from "../core/uuid.ts";
 import { BabelQueueError } from "../core/errors.ts";
-import { duration, flag, integer, refuseOption } from "../transports/kit/option_checks.ts";
+import {
+  checkOptions,
+  duration,
+  flag,
+  integer,
+  refuseOption,
+  text,
+} from "../transports/kit/option_checks.ts";
 import type { SqlDialect, SqlRunner, SqlValue } from "../sql/mod.ts";
 import { type Listen, runnerOf } from "./clients.ts";
 import { errorText, toColumns, toRecord } from "./columns.ts";
@@ -52,12 +59,20 @@ export interface SqlOutboxOptions extends OutboxTableOptions {
   readonly notify?: boolean;
 }
 
+const CHECKS = {
+  table: text,
+  schema: text,
+  keepPublishedMs: duration(0),
+  parkedStopsKey: flag,
+  notify: flag,
+};
+
 /** Rows that are deleted at a time when they were kept long enough. */
 const PURGE_ROWS = 1_000;
-/** Claims may meet on MySQL, which is not asked to lock and skip: one that got nothing tries again. */
+/** On MySQL two claims can choose the same rows; the loser tries again. */
 const MAX_CLAIM_TRIES = 3;
 
-/** Where it is looked for rows: behind one, and at how many. */
+/** A range of pending rows: the id before it, and its size. */
 type Window = readonly [after: string, width: number];
 
 /** A store in a table; made by {@linkcode postgresStore}, {@linkcode mysqlStore} and {@linkcode sqliteStore}. */
@@ -90,10 +105,10 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     listen: Listen | undefined,
     options: SqlOutboxOptions = {},
   ) {
-    const { keepPublishedMs = 0, parkedStopsKey = true, notify = true } = options;
-    duration(0)("keepPublishedMs", keepPublishedMs);
-    flag("parkedStopsKey", parkedStopsKey);
-    flag("notify", notify);
+    const { keepPublishedMs = 0, parkedStopsKey = true, notify = true } = checkOptions(
+      options,
+      CHECKS,
+    );
     if (runner !== undefined && runner.dialect !== kind) {
       refuseOption("client", runner.dialect, `a client of ${kind}`);
     }
@@ -110,9 +125,9 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     }
   }
 
-  /** Channel on which a write tells relays. */
+  /** Channel on which a write notifies relays; PostgreSQL allows 63 characters. */
   get #channel(): string {
-    return this.#name.full.replace(".", "_").toLowerCase();
+    return this.#name.full.replace(".", "_").toLowerCase().slice(0, 63);
   }
 
   get #db(): SqlRunner {
@@ -126,7 +141,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   /**
    * Makes the table where it is missing, and adds what another SDK's table lacks.
    *
-   * @param client What runs the statements; by default the store's own client.
+   * @param client The client for the statements; by default the store's own client.
    */
   async migrate(client?: unknown): Promise<void> {
     const runner = client === undefined ? this.#db : runnerOf(this.#kind, client);
@@ -138,8 +153,8 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    *
    * @param encoded The encoded envelope.
    * @param queue Queue to publish to.
-   * @param details What stands beside the body.
-   * @param transaction What the client gives for the transaction that is open, or a runner of it.
+   * @param details Key, headers and delay.
+   * @param transaction The client's open transaction, or a runner of it.
    * @returns Id of the row.
    * @throws {BabelQueueError} `invalid_option` when the transaction is no client of this database.
    */
@@ -154,10 +169,8 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     const { now, stamp } = this.#dialect;
     const insert = `INSERT INTO ${this.table} ` +
       "(queue, body, status, attempts, created_at, message_key, key_type, headers, deliver_at) " +
-      `VALUES (?, ?, 'pending', 0, ${stamp}, ?, ?, ?, ${
-        delayMs === null ? "NULL" : `${now} + ${delayMs}`
-      })`;
-    const values = [queue, encoded, key, keyType, headers];
+      `VALUES (?, ?, 'pending', 0, ${stamp}, ?, ?, ?, ${delayMs === null ? "NULL" : `${now} + ?`})`;
+    const values = [queue, encoded, key, keyType, headers, ...(delayMs === null ? [] : [delayMs])];
     if (this.#kind === "mysql") {
       await runner.execute(insert, values);
       return String((await runner.query("SELECT LAST_INSERT_ID() AS id"))[0]?.["id"]);
@@ -173,7 +186,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   /**
    * Claims pending rows.
    *
-   * @param limit How many at most.
+   * @param limit Maximum number of rows.
    * @param leaseMs Time for which no other relay may claim them.
    * @returns The rows, the oldest first.
    */
@@ -185,7 +198,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * Marks rows as published and claims others; on PostgreSQL in one statement.
    *
    * @param ids The rows that are published.
-   * @param limit How many are claimed at most.
+   * @param limit Maximum number of rows to claim.
    * @param leaseMs Time for which no other relay may claim them.
    * @returns The rows, the oldest first.
    */
@@ -242,7 +255,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     const sql = (marking === undefined ? "" : `WITH done AS (${marking.sql} RETURNING id) `) +
       `UPDATE ${this.table} SET claimed_by = ?, claimed_until = ${now} + ${ms(leaseMs)} ` +
       `WHERE id ${these} RETURNING ${columnsOf(this.#dialect)}`;
-    const values = [...marking?.values ?? [], token, after];
+    const values = [...marking?.values ?? [], token, after, after, after];
     return (await this.#db.query(sql, values)).map(toRecord);
   }
 
@@ -258,7 +271,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   ): Promise<OutboxRecord[]> {
     const { now, among } = this.#dialect;
     for (let tries = 1;; tries++) {
-      const found = await this.#db.query(this.#candidates(limit, width), [after]);
+      const found = await this.#db.query(this.#candidates(limit, width), [after, after, after]);
       if (found.length === 0) return [];
       const these = among(found.map((row) => String(row["id"])));
       const taken = await this.#db.execute(
@@ -299,7 +312,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   /**
-   * Notes why rows were not published, if the claim still holds them.
+   * Records the failures of rows, if the claim still holds them.
    *
    * @param token The claim.
    * @param failures One a row.
@@ -324,7 +337,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   /**
-   * Gives rows back as they were, if the claim still holds them.
+   * Releases rows unchanged, if the claim still holds them.
    *
    * @param token The claim.
    * @param ids Their ids.
@@ -343,7 +356,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   /**
-   * Counts what waits.
+   * Counts the backlog.
    *
    * @returns Pending and parked rows, and how long the oldest pending one has waited.
    */
@@ -364,13 +377,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   /** Deletes published rows that were kept long enough. */
   async purge(): Promise<void> {
     if (this.#keepMs === 0) return;
-    const { stamp } = this.#dialect;
-    const old = this.#kind === "postgres"
-      ? `published_at < ${stamp} - INTERVAL '1 millisecond' * ${ms(this.#keepMs)}`
-      : this.#kind === "mysql"
-      ? `published_at < ${stamp} - INTERVAL ${ms(this.#keepMs) * 1_000} MICROSECOND`
-      : `julianday(published_at) < julianday('now') - ${ms(this.#keepMs)} / 86400000.0`;
-    const rows = `status = 'published' AND ${old}`;
+    const rows = `status = 'published' AND ${this.#dialect.publishedBefore(ms(this.#keepMs))}`;
     const sql = this.#kind === "mysql"
       ? `DELETE FROM ${this.table} WHERE ${rows} LIMIT ${PURGE_ROWS}`
       : `DELETE FROM ${this.table} WHERE id IN (SELECT id FROM ${this.table} WHERE ${rows} LIMIT ${PURGE_ROWS})`;
@@ -378,9 +385,9 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   /**
-   * Gives the parked rows.
+   * Returns the parked rows.
    *
-   * @param limit How many at most.
+   * @param limit Maximum number of rows.
    * @returns The rows, the oldest first, each with its last error.
    */
   async parked(limit: number = 100): Promise<(OutboxRecord & { readonly lastError: string })[]> {
@@ -396,7 +403,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * Lets parked rows be tried again, from the first attempt on.
    *
    * @param ids Their ids; by default all.
-   * @returns How many there were.
+   * @returns The number of rows.
    */
   unpark(ids?: readonly string[]): Promise<number> {
     const these = this.#parkedOnes(ids);
@@ -411,7 +418,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * Deletes parked rows: their messages are never published.
    *
    * @param ids Their ids.
-   * @returns How many there were.
+   * @returns The number of rows.
    */
   discard(ids: readonly string[]): Promise<number> {
     const these = this.#parkedOnes(ids);

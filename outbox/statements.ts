@@ -21,6 +21,8 @@ export interface Dialect {
   readonly stamp: string;
   /** Age of a row, in milliseconds. */
   readonly age: string;
+  /** The condition that a row was published more than `ms` milliseconds ago. */
+  publishedBefore(ms: number): string;
   /** An id as a text. */
   readonly id: string;
   /** The condition that a row is one of some ids. Only digits are ids, so they may stand in the statement. */
@@ -41,13 +43,17 @@ const literal = (ids: readonly string[]): Statement => ({
 /** The dialects. */
 export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
   postgres: {
-    now: "(extract(epoch FROM statement_timestamp()) * 1000)::bigint",
+    // A subquery runs once a statement, and `date_part` avoids the slow type numeric.
+    now: "(SELECT (date_part('epoch', statement_timestamp()) * 1000)::bigint)",
     stamp: "statement_timestamp()",
-    age: "(extract(epoch FROM statement_timestamp() - created_at) * 1000)::bigint",
+    age: "(date_part('epoch', statement_timestamp() - created_at) * 1000)::bigint",
+    publishedBefore: (ms) =>
+      `published_at < statement_timestamp() - INTERVAL '1 millisecond' * ${ms}`,
     id: "id::text",
-    // One text for any number of ids, since the clients prepare each text once.
+    // One text for any number of ids, since the clients prepare each text once. Without the subquery a
+    // sequential scan parses the ids again for each row.
     among: (ids) => ({
-      sql: "id = ANY(string_to_array(?, ',')::bigint[])",
+      sql: "id = ANY(ARRAY(SELECT unnest(string_to_array(?, ',')::bigint[])))",
       values: [digits(ids).join(",")],
     }),
   },
@@ -55,6 +61,7 @@ export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
     now: "(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(3)) DIV 1000)",
     stamp: "UTC_TIMESTAMP(3)",
     age: "(TIMESTAMPDIFF(MICROSECOND, created_at, UTC_TIMESTAMP(3)) DIV 1000)",
+    publishedBefore: (ms) => `published_at < UTC_TIMESTAMP(3) - INTERVAL ${ms * 1_000} MICROSECOND`,
     id: "CAST(id AS CHAR)",
     among: literal,
   },
@@ -62,6 +69,7 @@ export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
     now: "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)",
     stamp: "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
     age: "CAST((julianday('now') - julianday(created_at)) * 86400000 AS INTEGER)",
+    publishedBefore: (ms) => `julianday(published_at) < julianday('now') - ${ms} / 86400000.0`,
     id: "CAST(id AS TEXT)",
     among: literal,
   },
@@ -80,8 +88,8 @@ export function dueOf({ now }: Dialect): string {
 }
 
 /**
- * The pending rows behind one, the oldest first; its one value is the id of that row. How many stands in it as a number
- * and not as a value: a plan that is made for any number is made for many.
+ * The pending rows after an id, the oldest first; that id is its one parameter. The width is a literal, because
+ * the planner assumes many rows for a parameter.
  */
 export function windowOf(table: string, width: number, gone: string = ""): string {
   return `(SELECT id, queue, message_key FROM ${table} WHERE status = 'pending' AND id > ?${gone} ` +
@@ -90,7 +98,8 @@ export function windowOf(table: string, width: number, gone: string = ""): strin
 
 /**
  * Ids of the rows of a window that may be claimed, the oldest first. A row with a key must be the oldest of its key,
- * claimed ones included: so one relay holds a key at a time, whatever the others see.
+ * claimed ones included: so one relay holds a key at a time, whatever the others see. All three parameters are
+ * the id before the window.
  */
 export function candidates(
   dialect: Dialect,
@@ -102,12 +111,12 @@ export function candidates(
   const blocking = parkedBlock ? "IN ('pending', 'parked')" : "= 'pending'";
   // A statement does not see what it deletes itself, so the rows must be left out by their ids.
   const gone = (id: string): string => marks ? ` AND ${id} NOT IN (SELECT id FROM done)` : "";
-  return `SELECT o.id FROM (SELECT min(id) AS id FROM ${windowOf(table, width, gone("id"))} ` +
-    "GROUP BY queue, message_key, CASE WHEN message_key IS NULL THEN id END) h " +
-    `JOIN ${table} o ON o.id = h.id WHERE ${
-      dueOf(dialect)
-    } AND (message_key IS NULL OR NOT EXISTS (` +
+  const window = windowOf(table, width, gone("id"));
+  // The scan stops at the limit, and only a row with a key pays for the grouping (bench/outbox.bench.ts).
+  return `SELECT o.id FROM ${table} o WHERE id > ? AND id <= (SELECT max(id) FROM ${window}) ` +
+    `AND ${dueOf(dialect)}${gone("id")} AND (message_key IS NULL OR (` +
+    `id IN (SELECT min(id) FROM ${window} GROUP BY queue, message_key) AND NOT EXISTS (` +
     `SELECT 1 FROM ${table} e WHERE e.queue = o.queue AND e.message_key = o.message_key ` +
-    `AND e.id < o.id AND e.status <> 'published' AND e.status ${blocking}${gone("e.id")})) ` +
+    `AND e.id < o.id AND e.status <> 'published' AND e.status ${blocking}${gone("e.id")}))) ` +
     "ORDER BY o.id LIMIT ";
 }

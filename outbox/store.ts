@@ -30,15 +30,15 @@ export interface OutboxRecord extends OutboxDetails {
   readonly ageMs?: number;
 }
 
-/** The first half of a store: what the side needs that writes. */
+/** The part of a store that the writer needs. */
 export interface OutboxWriterStore {
   /**
    * Saves one encoded envelope, within the transaction that the caller has opened. Contract: C221.
    *
    * @param encoded The encoded envelope.
    * @param queue Queue to publish to.
-   * @param details What stands beside the body.
-   * @param transaction What the caller gave to the outbox as its transaction.
+   * @param details Key, headers and delay.
+   * @param transaction The caller's transaction.
    * @returns Id of the row.
    */
   save(
@@ -51,7 +51,7 @@ export interface OutboxWriterStore {
 
 /** The contract's own store: a store that was written for another SDK fits. Contract: C221–C226. */
 export interface OutboxStore extends OutboxWriterStore {
-  /** Gives rows that are pending, the oldest first; it should lock or claim them. Contract: C225. */
+  /** Returns pending rows, the oldest first; it should lock or claim them. Contract: C225. */
   fetchUnpublished(limit: number): Promise<readonly OutboxRecord[]>;
   /** Marks rows as published. */
   markPublished(ids: string[]): Promise<unknown>;
@@ -61,7 +61,7 @@ export interface OutboxStore extends OutboxWriterStore {
 
 /** Rows that a relay owns until its lease ends. */
 export interface OutboxClaim {
-  /** Names the claim: what others claimed meanwhile is not touched in its name. */
+  /** Identifies the claim, so that a late update cannot change the rows of another relay. */
   readonly token: string;
   /** The rows, the oldest first. */
   readonly records: readonly OutboxRecord[];
@@ -97,7 +97,7 @@ export interface LeasingOutboxStore extends OutboxWriterStore {
    * Claims pending rows, the oldest first. Of rows with the same queue and key only the oldest may be claimed,
    * so that at most one is in flight.
    *
-   * @param limit How many at most.
+   * @param limit Maximum number of rows.
    * @param leaseMs Time for which no other relay may claim them, in milliseconds by the database's clock.
    */
   claim(limit: number, leaseMs: number): Promise<OutboxClaim>;
@@ -105,20 +105,20 @@ export interface LeasingOutboxStore extends OutboxWriterStore {
   markAndClaim?(ids: readonly string[], limit: number, leaseMs: number): Promise<OutboxClaim>;
   /** Marks rows as published, also those that another relay holds. */
   published(ids: readonly string[]): Promise<void>;
-  /** Notes why rows were not published, if the claim still holds them. */
+  /** Records the failures of rows, if the claim still holds them. */
   failed(token: string, failures: readonly OutboxFailure[]): Promise<void>;
-  /** Gives rows back as they were, if the claim still holds them. */
+  /** Releases rows unchanged, if the claim still holds them. */
   release(token: string, ids: readonly string[]): Promise<void>;
-  /** Counts the rows. */
-  backlog(): Promise<OutboxBacklog>;
+  /** Counts the rows; without it the relay emits no `outboxBacklog`. */
+  backlog?(): Promise<OutboxBacklog>;
   /** Deletes published rows that were kept long enough; does nothing where none are kept. */
-  purge(): Promise<void>;
+  purge?(): Promise<void>;
   /**
    * Calls back whenever rows may have been written; absent where the database cannot tell.
    *
    * @param wake Called at once and more than once.
    * @param signal Ends it.
-   * @returns When it listens no more, because of the signal or because the connection was lost.
+   * @returns Resolves when it stops listening, because of the signal or because the connection was lost.
    */
   listen?(wake: () => void, signal: AbortSignal): Promise<void>;
 }

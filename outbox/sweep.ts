@@ -1,5 +1,5 @@
 /**
- * Where a store looks for rows: in windows from the oldest row on. Rows behind a key that fails, or that others hold,
+ * Searches for claimable rows in windows, from the oldest row on. Rows behind a key that fails, or that others hold,
  * may be many; looking at all of them for each batch would cost more than publishing.
  *
  * @module
@@ -17,7 +17,7 @@ const MAX_CLAIMS = 20;
 
 /** One look at a window. */
 export interface SweepSteps<T> {
-  /** Claims what can be had of the window behind a row. */
+  /** Claims the free rows of the window after an id. */
   claim(after: string, width: number): Promise<T[]>;
   /** Id of the window's last row; undefined when nothing is behind the window. */
   end(after: string, width: number): Promise<string | undefined>;

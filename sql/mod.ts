@@ -32,6 +32,7 @@ export {
   postgresRunner,
   type PostgresTransaction,
 } from "./postgres.ts";
+export { drizzleRunner, kyselyRunner, type SqlTag } from "./query_builders.ts";
 export {
   type SqliteDatabase,
   sqliteExecutor,

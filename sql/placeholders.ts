@@ -20,9 +20,14 @@ const kept: Map<string, string> = new Map();
 export function numbered(sql: string): string {
   const known = kept.get(sql);
   if (known !== undefined) return known;
-  let count = 0;
-  const made = sql.replace(PARTS, (part) => part === "?" ? `$${++count}` : part);
+  const made = splitAtPlaceholders(sql).reduce((text, part, index) => `${text}$${index}${part}`);
   if (kept.size >= MAX_KEPT) kept.clear();
   kept.set(sql, made);
   return made;
+}
+
+/** Returns the texts before, between and after the placeholders of a statement. */
+export function splitAtPlaceholders(sql: string): string[] {
+  const marks = [...sql.matchAll(PARTS)].filter(([part]) => part === "?").map(({ index }) => index);
+  return [-1, ...marks].map((mark, index) => sql.slice(mark + 1, marks[index]));
 }

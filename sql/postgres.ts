@@ -22,7 +22,7 @@ export interface PostgresRows extends ArrayLike<unknown> {
 /** The part of `postgres` that runs a statement; structural, so that no version of it is a dependency. */
 export interface PostgresConnection {
   /** Runs a statement. */
-  unsafe(sql: string, values?: never[]): PromiseLike<PostgresRows>;
+  unsafe(sql: string, values?: never[], options?: { prepare: boolean }): PromiseLike<PostgresRows>;
 }
 
 /** The used part of `postgres(url)`. */
@@ -78,8 +78,9 @@ export function postgresExecutor<Client extends PostgresClient>(
  * @returns The runner.
  */
 export function postgresRunner(tx: PostgresConnection): SqlRunner {
+  // Preparing saves a round trip and a plan (bench/outbox.bench.ts). `prepare: false` of the client wins.
   const run = async (sql: string, values: readonly unknown[]): Promise<PostgresRows> =>
-    await tx.unsafe(numbered(sql), values as never[]);
+    await tx.unsafe(numbered(sql), values as never[], { prepare: values.length > 0 });
   return {
     dialect: "postgres",
     query: async (sql, values = []) => Array.from(await run(sql, values)) as SqlRow[],

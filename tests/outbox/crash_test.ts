@@ -1,12 +1,15 @@
 /**
  * The outbox with a ledger: the relay, the database and the broker are killed, and rows are messages all the same:
  * nothing is lost, each key keeps its order, and only what was in flight is published twice.
+ *
+ * @module
  */
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
 import process from "node:process";
 import { fileURLToPath } from "node:url";
+import { systemClock } from "../../core/clock.ts";
 import { OutboxRelay } from "../../outbox/mod.ts";
 import {
   absentRedis,
@@ -51,12 +54,12 @@ const databases: Readonly<Record<Kind, { ignore: boolean; url: () => string }>> 
 const redis = brokerOfFile(noRedis, () => startRedis({ persistent: true }));
 
 /** Runs with an outbox on a database, and a ledger. */
-async function inPlace(
+async function withLedger(
   kind: Kind,
   url: string,
   brokerUrl: string,
   body: (
-    place: { opened: OutboxDatabase; ledger: Ledger; table: string; queue: string; url: string },
+    fixture: { opened: OutboxDatabase; ledger: Ledger; table: string; queue: string; url: string },
   ) => Promise<void>,
 ): Promise<void> {
   const folder = kind === "sqlite" ? mkdtempSync(`${process.cwd()}/.out/outbox-`) : undefined;
@@ -79,7 +82,7 @@ for (const kind of ["postgres", "mysql2", "sqlite"] as const) {
   const { ignore, url } = databases[kind];
   for (const step of STEPS) {
     test(`outbox over ${kind}: a relay is killed ${step}, and the next one finishes`, async () => {
-      await inPlace(kind, url(), redis().url, async ({ ledger, table, queue, url }) => {
+      await withLedger(kind, url(), redis().url, async ({ ledger, table, queue, url }) => {
         await ledger.writeMany(60);
         const args = ["run", "-A", PROGRAM, kind, url, redis().url, table, queue];
         // The third time, so that there is something behind and something ahead.
@@ -102,7 +105,7 @@ async function relayThrough(
   kills: number,
   kill: () => Promise<void>,
 ): Promise<void> {
-  await inPlace(kind, url, brokerUrl, async ({ opened, ledger, queue }) => {
+  await withLedger(kind, url, brokerUrl, async ({ opened, ledger, queue }) => {
     const bq = openBroker(brokerUrl, queue);
     const relay = new OutboxRelay(bq, opened.store, {
       batchSize: BATCH,
@@ -185,22 +188,14 @@ for (const kind of ["postgres", "mysql2", "sqlite"] as const) {
   test(
     `outbox over ${kind}: three relays beside each other, whose clocks are hours apart, publish each row once`,
     async () => {
-      await inPlace(kind, url(), redis().url, async ({ opened, ledger, table, queue, url }) => {
+      await withLedger(kind, url(), redis().url, async ({ opened, ledger, table, queue, url }) => {
         await ledger.writeMany(600);
         const stop = new AbortController();
         const relays = await Promise.all([-3_600_000, 0, 7_200_000].map(async (aheadMs) => {
           const own = await openOutbox(kind, url, table);
           const bq = openBroker(redis().url, queue, () => {}, {
+            ...systemClock,
             now: () => Date.now() + aheadMs,
-            elapsed: () => performance.now(),
-            sleep: (ms, signal) =>
-              new Promise((resolve) => {
-                const timer = setTimeout(resolve, ms);
-                signal?.addEventListener("abort", () => (clearTimeout(timer), resolve()), {
-                  once: true,
-                });
-                if (signal?.aborted) (clearTimeout(timer), resolve());
-              }),
           });
           const relay = new OutboxRelay(bq, own.store, { batchSize: 25, pollIntervalMs: 10 });
           const run = relay.run({ signal: stop.signal });

@@ -1,4 +1,8 @@
-/** A database and a broker for an outbox, by name and URL, as a test and the programs that it starts both open them. */
+/**
+ * A database and a broker for an outbox, by name and URL, as a test and the programs that it starts both open them.
+ *
+ * @module
+ */
 
 import { BabelQueue, type BabelQueueEvent } from "../../mod.ts";
 import type { Clock } from "@bq/core/transport";

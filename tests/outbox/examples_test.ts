@@ -1,4 +1,8 @@
-/** The examples that need PostgreSQL run, on every platform. */
+/**
+ * The examples that need PostgreSQL run, on every platform.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { absentSql, brokerOfFile, startSql } from "../fixtures/brokers/mod.ts";

@@ -1,5 +1,5 @@
 /**
- * What was committed beside the rows of an outbox, and what came out of the broker for it.
+ * Compares the committed rows of an outbox with the messages on the broker.
  *
  * @module
  */
@@ -35,7 +35,7 @@ export class Ledger {
     );
   }
 
-  /** Commits one row and its entry; rejects when the database is away, and the commit may have been made all the same. */
+  /** Commits one row and its entry; rejects when the database is down, and the commit may have been made all the same. */
   async write(key: string | undefined): Promise<void> {
     const n = this.#next++;
     const outbox = new Outbox(this.#bq, this.#store);
@@ -55,7 +55,7 @@ export class Ledger {
    * Compares the ledger with what is on the queue: nothing is lost, nothing came from nowhere, each key is in order,
    * and no more was published twice than may be.
    */
-  async verify(queue: string, mostExtra: number): Promise<void> {
+  async verify(queue: string, maxDuplicates: number): Promise<void> {
     const rows = await this.#db.query(`SELECT n, message FROM ${this.#table}`);
     const seen: Map<string, number> = new Map();
     const last: Map<string, number> = new Map();
@@ -72,8 +72,8 @@ export class Ledger {
     const written = rows.map((row) => String(row["message"]));
     assert.deepEqual([...seen.keys()].sort(), written.sort(), "lost, or from nowhere");
     assert.ok(
-      all - written.length <= mostExtra,
-      `${all - written.length} extra, at most ${mostExtra}`,
+      all - written.length <= maxDuplicates,
+      `${all - written.length} extra, at most ${maxDuplicates}`,
     );
     const { pending, parked } = await this.#store.backlog();
     assert.deepEqual([pending, parked], [0, 0]);

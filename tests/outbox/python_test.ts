@@ -1,4 +1,8 @@
-/** The outbox with the published Python SDK: each relays the rows that the other has written, on one table. */
+/**
+ * The outbox with the published Python SDK: each relays the rows that the other has written, on one table.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
@@ -63,7 +67,8 @@ on(
       [1, 2, 3].map((n) => ({ job: URN, data: { ...data, n }, queue })),
     );
     const bq = openBroker(redis().url, queue);
-    const { records } = await store.claim(10, 1);
+    const { token, records } = await store.claim(10, 60_000);
+    await store.release(token, records.map(({ id }) => id));
     const result = await new OutboxRelay(bq, store).drain();
     const bodies: string[] = [];
     for await (const { body } of bq.peek(queue)) bodies.push(new TextDecoder().decode(body));

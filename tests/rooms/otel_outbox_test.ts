@@ -1,4 +1,8 @@
-/** What tracing and metrics see of an outbox. */
+/**
+ * What tracing and metrics see of an outbox.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { InMemoryOutboxStore, Outbox, OutboxRelay } from "../../outbox/mod.ts";

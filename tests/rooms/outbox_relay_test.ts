@@ -1,28 +1,32 @@
-/** What the relay of an outbox does with each outcome of a publish, and with a database that is away. */
+/**
+ * The relay's reaction to each publish result and to a database outage.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { BabelQueue, ConnectionError, memory } from "../../mod.ts";
 import type { Transport } from "@bq/core/transport";
 import { OutboxRelay } from "../../outbox/mod.ts";
 import { eventually } from "../fixtures/harness.ts";
-import { FAST, on, running } from "./outbox_place.ts";
+import { FAST, on, running } from "./outbox_fixture.ts";
 
 on(
   "publishes in the order of writing, however many batches that takes",
   () => "confirmed",
-  async ({ bq, store, write, published, told }) => {
+  async ({ bq, store, write, published, eventsOf }) => {
     for (let n = 0; n < 95; n++) await write(n);
     const relay = new OutboxRelay(bq, store, { ...FAST, batchSize: 10 });
     await running(relay, async () => assert.equal((await store.backlog()).pending, 0));
     assert.deepEqual(await published(), Array.from({ length: 95 }, (_, n) => n));
-    assert.equal(told("outboxPublished").reduce((sum, { count }) => sum + count, 0), 95);
+    assert.equal(eventsOf("outboxPublished").reduce((sum, { count }) => sum + count, 0), 95);
   },
 );
 
 on(
   "tries a refused row again with back-off; its key waits for it, and no other",
   (n, times) => n === 1 && times < 4 ? "refused" : "confirmed",
-  async ({ bq, store, write, published, told }) => {
+  async ({ bq, store, write, published, eventsOf }) => {
     await write(1, "a");
     await write(2, "b");
     await write(3, "a");
@@ -32,25 +36,25 @@ on(
       async () => assert.equal((await store.backlog()).pending, 0),
     );
     assert.deepEqual(await published(), [2, 4, 1, 3]);
-    const failed = told("outboxFailed");
+    const failed = eventsOf("outboxFailed");
     assert.deepEqual(failed.map(({ attempts, retryInMs }) => [attempts, retryInMs]), [[1, 1], [
       2,
       2,
     ], [3, 4]]);
-    assert.equal(told("outboxParked").length, 0);
+    assert.equal(eventsOf("outboxParked").length, 0);
   },
 );
 
 on(
   "parks a row after maxAttempts, with an event, and publishes it once it is unparked",
   (n, times) => n === 1 && times <= 3 ? "refused" : "confirmed",
-  async ({ bq, store, write, published, told }) => {
+  async ({ bq, store, write, published, eventsOf }) => {
     await write(1, "a");
     await write(2, "a");
     const relay = new OutboxRelay(bq, store, { ...FAST, maxAttempts: 3 });
     await running(relay, async () => assert.equal((await store.backlog()).parked, 1));
     assert.deepEqual(await published(), []);
-    const [event, ...more] = told("outboxParked");
+    const [event, ...more] = eventsOf("outboxParked");
     assert.deepEqual([event?.rowId, event?.attempts, event?.level, more.length], [
       "1",
       3,
@@ -65,7 +69,7 @@ on(
 );
 
 on(
-  "parks at once what no other try can change",
+  "parks a row at once after a permanent error",
   (n) => n === 1 ? "unsupported" : "confirmed",
   async ({ bq, store, write, published }) => {
     await write(1);
@@ -78,20 +82,20 @@ on(
 
 let cut = true;
 on(
-  "neither counts nor parks anything while the broker is away",
+  "neither counts nor parks anything while the broker is down",
   () => cut ? "down" : "confirmed",
-  async ({ bq, store, write, published, told }) => {
+  async ({ bq, store, write, published, eventsOf }) => {
     cut = true;
     for (let n = 0; n < 5; n++) await write(n, "a");
     const relay = new OutboxRelay(bq, store, { ...FAST, maxAttempts: 1 });
     await assert.rejects(relay.flush(), /the line is cut/);
     await running(relay, async () => {
-      if (told("outboxBlocked").length >= 3) cut = false;
+      if (eventsOf("outboxBlocked").length >= 3) cut = false;
       assert.equal((await store.backlog()).pending, 0);
     });
     assert.deepEqual(await published(), [0, 1, 2, 3, 4]);
-    assert.deepEqual([told("outboxFailed"), told("outboxParked")], [[], []]);
-    const waits = told("outboxBlocked").map(({ backOffMs }) => backOffMs);
+    assert.deepEqual([eventsOf("outboxFailed"), eventsOf("outboxParked")], [[], []]);
+    const waits = eventsOf("outboxBlocked").map(({ backOffMs }) => backOffMs);
     assert.ok(waits[2]! > 150, `${waits}`);
   },
 );
@@ -99,17 +103,20 @@ on(
 on(
   "publishes an uncertain row again, uncounted, and later ones of its key after it",
   (n, times) => n === 1 && times < 3 ? "uncertain" : "confirmed",
-  async ({ bq, store, write, published, told }) => {
+  async ({ bq, store, write, published, eventsOf }) => {
     await write(1, "a");
     await write(2, "a");
     const relay = new OutboxRelay(bq, store, { ...FAST, maxAttempts: 1 });
     await running(relay, async () => assert.equal((await store.backlog()).pending, 0));
     assert.deepEqual(await published(), [1, 1, 1, 2]);
-    assert.deepEqual(told("outboxFailed").map(({ uncertain, attempts }) => [uncertain, attempts]), [
-      [true, 0],
-      [true, 0],
-    ]);
-    assert.equal(told("outboxParked").length, 0);
+    assert.deepEqual(
+      eventsOf("outboxFailed").map(({ uncertain, attempts }) => [uncertain, attempts]),
+      [
+        [true, 0],
+        [true, 0],
+      ],
+    );
+    assert.equal(eventsOf("outboxParked").length, 0);
   },
 );
 
@@ -139,13 +146,13 @@ on(
 on(
   "marks what it published as soon as the database answers, and publishes it once",
   () => "confirmed",
-  async ({ bq, store, write, published, told }) => {
+  async ({ bq, store, write, published, eventsOf }) => {
     for (let n = 0; n < 5; n++) await write(n);
     let failures = 3;
     const shaky = Object.create(store, {
       published: {
         value: (ids: string[]) =>
-          failures-- > 0 ? Promise.reject(new Error("the database is away")) : store.published(ids),
+          failures-- > 0 ? Promise.reject(new Error("the database is down")) : store.published(ids),
       },
       markAndClaim: { value: undefined },
       claim: { value: store.claim.bind(store) },
@@ -154,14 +161,14 @@ on(
     const relay = new OutboxRelay(bq, shaky, { ...FAST, batchSize: 2 });
     await running(relay, async () => assert.equal((await store.backlog()).pending, 0));
     assert.deepEqual(await published(), [0, 1, 2, 3, 4]);
-    assert.equal(told("outboxBlocked").length, 3);
+    assert.equal(eventsOf("outboxBlocked").length, 3);
   },
 );
 
 on(
-  "goes on when the database was away at a claim",
+  "continues when the database was down at a claim",
   () => "confirmed",
-  async ({ bq, store, write, published, told }) => {
+  async ({ bq, store, write, published, eventsOf }) => {
     for (let n = 0; n < 9; n++) await write(n);
     let calls = 0;
     const shaky = Object.create(store, {
@@ -169,7 +176,7 @@ on(
         value: (limit: number, leaseMs: number) =>
           ++calls % 2 === 1
             // As a client says it of a connection that is lost.
-            ? Promise.reject(Object.assign(new Error("the database is away"), { fatal: true }))
+            ? Promise.reject(Object.assign(new Error("the database is down"), { fatal: true }))
             : store.claim(limit, leaseMs),
       },
       markAndClaim: { value: undefined },
@@ -177,10 +184,10 @@ on(
       release: { value: store.release.bind(store) },
     });
     const relay = new OutboxRelay(bq, shaky, { ...FAST, batchSize: 2 });
-    await assert.rejects(relay.flush(), /the database is away/);
+    await assert.rejects(relay.flush(), /the database is down/);
     await running(relay, async () => assert.equal((await store.backlog()).pending, 0));
     assert.deepEqual((await published()).sort(), [0, 1, 2, 3, 4, 5, 6, 7, 8]);
-    assert.ok(told("outboxBlocked").length > 0);
+    assert.ok(eventsOf("outboxBlocked").length > 0);
   },
 );
 
@@ -211,7 +218,7 @@ on(
 );
 
 on(
-  "ends with the error when the client is closed or the broker refuses for good",
+  "ends with the error when the client is closed or the broker reports a fatal error",
   () => "confirmed",
   async ({ bq, store, write }) => {
     await write(1);

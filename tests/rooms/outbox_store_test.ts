@@ -1,4 +1,8 @@
-/** The outbox in a database, over every client: what is written, claimed, marked, parked and kept. */
+/**
+ * The outbox in a database, over every client: what is written, claimed, marked, parked and kept.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueError, type BabelQueueEvent, memory } from "../../mod.ts";
@@ -15,13 +19,14 @@ import {
 } from "../../outbox/mod.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { clientsOfFile, tableName } from "./databases.ts";
+import { queryBuilders } from "./query_builders.ts";
 
 const URN = "urn:babel:orders:created";
 const MAKE = { postgres: postgresStore, mysql: mysqlStore, sqlite: sqliteStore };
 const LEASE_MS = 60_000;
 
-/** What a test of one client works with. */
-interface Place {
+/** The fixture of one database client. */
+interface Fixture {
   readonly db: SqlExecutor;
   /** The client itself. */
   readonly client: unknown;
@@ -38,7 +43,7 @@ const clients = await clientsOfFile();
 for (const { name, ignore, open } of clients) {
   const on = (
     behaviour: string,
-    body: (place: Place) => Promise<void>,
+    body: (fixture: Fixture) => Promise<void>,
     options: SqlOutboxOptions = {},
   ): void =>
     test(`outbox over ${name} ${behaviour}`, async () => {
@@ -200,7 +205,7 @@ for (const { name, ignore, open } of clients) {
   );
 
   on(
-    "touches nothing in the name of a claim that ended",
+    "ignores the updates of an expired claim",
     async ({ outbox, client, store, another }) => {
       await outbox.publish(client, URN, {});
       const old = await store.claim(1, 1);
@@ -222,7 +227,7 @@ for (const { name, ignore, open } of clients) {
   );
 
   on(
-    "parks, gives, unparks and discards rows; a parked one stops its key",
+    "parks, lists, unparks and discards rows; a parked one stops its key",
     async ({ outbox, client, store, another }) => {
       for (let n = 1; n <= 3; n++) await outbox.publish(client, URN, { n }, { key: "a" });
       const claim = await store.claim(10, LEASE_MS);
@@ -327,7 +332,7 @@ for (const { name, ignore, open } of clients) {
     },
   );
 
-  on("refuses a transaction that is none", async ({ outbox, db }) => {
+  on("rejects an invalid transaction", async ({ outbox, db }) => {
     for (
       const wrong of [undefined, null, {}, 1, "tx", { dialect: "oracle", query() {}, execute() {} }]
     ) {
@@ -349,13 +354,47 @@ for (const { name, ignore, open } of clients) {
     }
   });
 
+  on(
+    "migrates a table with capital letters twice, and stores an error with NUL",
+    async ({ db, client, another }) => {
+      const store = another({ table: tableName().toUpperCase() });
+      await store.migrate();
+      await store.migrate();
+      const id = await store.save("{}", "orders", { delayMs: 2 ** 40 }, client);
+      const { token } = await store.claim(1, LEASE_MS);
+      await store.failed(token, [{ id, error: "a\0b", counted: true, retryInMs: null }]);
+      assert.equal((await store.parked())[0]?.lastError, "a b");
+      await db.execute(`DROP TABLE ${store.table}`);
+    },
+  );
+
+  if (name.endsWith("sqlite")) continue;
+
+  on(
+    "writes, rolls back and relays through Drizzle and Kysely",
+    async ({ db, client, bq, store, outbox }) => {
+      for (const builder of queryBuilders(name, client)) {
+        const write = (tx: unknown) =>
+          outbox.publish(tx, URN, { text: "?" }, { key: "a", delayMs: 1 });
+        await builder.transaction(write);
+        await assert.rejects(
+          builder.transaction((tx) => write(tx).then(() => assert.fail("undo"))),
+          /undo/,
+        );
+        assert.equal(await builder.runner.execute(`UPDATE ${store.table} SET last_error = '?'`), 1);
+        const relay = new OutboxRelay(bq, MAKE[db.dialect](builder.runner, { table: store.table }));
+        assert.equal((await relay.drain()).published, 1);
+      }
+    },
+  );
+
   if (name !== "postgres" && name !== "pg") continue;
 
   on(
     "wakes the relay on a commit, long before it would look again",
     async ({ outbox, client, db, store, bq }) => {
       const stop = new AbortController();
-      const run = new OutboxRelay(bq, store, { pollIntervalMs: 60_000 }).run({
+      const run = new OutboxRelay(bq, store, { pollIntervalMs: 3_600_000 }).run({
         signal: stop.signal,
       });
       await db.transaction((tx) => outbox.publish(tx.client, URN, {}));
@@ -363,10 +402,8 @@ for (const { name, ignore, open } of clients) {
       // Whatever the first look found, the second message is found by the wake-up alone.
       for (let n = 2; n < 5; n++) {
         await new Promise((resolve) => setTimeout(resolve, 100));
-        const start = performance.now();
         await outbox.publish(client, URN, {});
         await eventually(async () => assert.equal((await bq.size()).ready, n));
-        assert.ok(performance.now() - start < 5_000);
       }
       stop.abort();
       await run;
@@ -374,7 +411,7 @@ for (const { name, ignore, open } of clients) {
   );
 }
 
-test("outboxSchema() prints the statements of every database, and refuses names that are none", () => {
+test("outboxSchema() prints the statements of every database, and rejects invalid names", () => {
   for (const dialect of ["postgres", "mysql", "sqlite"] as const) {
     const statements = outboxSchema(dialect, { table: "box", schema: "app" }).join(";\n");
     for (
@@ -400,5 +437,6 @@ test("outboxSchema() prints the statements of every database, and refuses names 
 
 test("a store without a client writes, and says that it cannot read", async () => {
   await assert.rejects(postgresStore().claim(1, 1), /made without a client/);
+  assert.throws(() => postgresStore(undefined, { keepMs: 1 } as never), /option 'keepMs'/);
   assert.throws(() => postgresStore({}), /no client of postgres/);
 });

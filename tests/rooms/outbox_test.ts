@@ -1,4 +1,8 @@
-/** What the outbox writes, which is what `publish` would have sent; and the stores that have no leases. */
+/**
+ * The writer of the outbox, and stores without leases.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import {
@@ -11,13 +15,14 @@ import {
 import { EnvelopeCodec } from "../../core/mod.ts";
 import type { Outgoing } from "../../transports/kit/mod.ts";
 import { InMemoryOutboxStore, Outbox, type OutboxRecord, OutboxRelay } from "../../outbox/mod.ts";
+import { fakeClock } from "../../testing/mod.ts";
 import { test } from "../fixtures/harness.ts";
-import { fated, URN } from "./outbox_place.ts";
+import { scripted, URN } from "./outbox_fixture.ts";
 
 test("Outbox.publish() writes what publish() would have sent", async () => {
   const sent: Outgoing[] = [];
   const bq = new BabelQueue(
-    fated((message) => {
+    scripted((message) => {
       sent.push(message);
       return "confirmed";
     }),
@@ -56,7 +61,7 @@ test("Outbox.publish() writes what publish() would have sent", async () => {
   await bq.close();
 });
 
-test("Outbox.publish() writes nothing that publish() would refuse, and says what the database says", async () => {
+test("Outbox.publish() writes nothing that publish() would refuse, and passes on the database's error", async () => {
   const bq = new BabelQueue(memory(), { queue: "orders" });
   const store = new InMemoryOutboxStore();
   const outbox = new Outbox(bq, store);
@@ -103,7 +108,7 @@ test("Outbox.write() takes an envelope of its own; the queue is the envelope's, 
 
 test("OutboxRelay takes the contract's own store, whose rows may fail and have keys", async () => {
   const bq = new BabelQueue(
-    fated(({ body }) => {
+    scripted(({ body }) => {
       const { n } = JSON.parse(new TextDecoder().decode(body)).data;
       return n === 1 ? "refused" : "confirmed";
     }),
@@ -139,6 +144,21 @@ test("OutboxRelay takes the contract's own store, whose rows may fail and have k
   ]);
   // Parked here means that this relay tries it no more.
   assert.deepEqual(await relay.flush(), { published: 0, failed: 0, attempted: 0 });
+  await bq.close();
+});
+
+test("OutboxRelay publishes a row again when the contract's store failed to mark it (C230)", async () => {
+  const clock = fakeClock();
+  const bq = new BabelQueue(memory(), { clock });
+  const store = new InMemoryOutboxStore();
+  await new Outbox(bq, store).publish(null, URN, {});
+  const relay = new OutboxRelay(bq, store);
+  const { markPublished } = store;
+  store.markPublished = () => Promise.reject(new Error("the database is down"));
+  await assert.rejects(relay.flush(), /the database is down/);
+  store.markPublished = markPublished;
+  await clock.advance(60_000);
+  assert.deepEqual([(await relay.flush()).published, store.pendingCount()], [1, 0]);
   await bq.close();
 });
 

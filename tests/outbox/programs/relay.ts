@@ -1,6 +1,8 @@
 /**
  * A relay that kills itself at a step: `relay.ts KIND DATABASE BROKER TABLE QUEUE STEP TIMES`. Without a step it ends
  * when the outbox is empty.
+ *
+ * @module
  */
 
 import process from "node:process";
@@ -31,7 +33,7 @@ async function during<T>(here: string, work: () => Promise<T>): Promise<T> {
 }
 
 const { store } = opened;
-const mortal: LeasingOutboxStore = {
+const crashing: LeasingOutboxStore = {
   table: store.table,
   save: store.save.bind(store),
   claim: (...args) => during("claim", () => store.claim(...args)),
@@ -47,7 +49,7 @@ const { transport } = bq;
 const publish = transport.publish.bind(transport);
 transport.publish = (...args) => during("publish", () => publish(...args));
 
-const relay = new OutboxRelay(bq, mortal, {
+const relay = new OutboxRelay(bq, crashing, {
   batchSize: 10,
   pollIntervalMs: 20,
   timeoutMs: 1_500,

@@ -1,4 +1,8 @@
-/** An outbox on SQLite, and a broker that says of each message what a test wants. */
+/**
+ * An outbox on SQLite, and a broker whose answer to each publish the test chooses.
+ *
+ * @module
+ */
 
 import { BabelQueue, type BabelQueueEvent, memory, PublishUncertainError } from "../../mod.ts";
 import type { Transport } from "@bq/core/transport";
@@ -20,15 +24,15 @@ export const FAST: OutboxRelayOptions = {
   backlogIntervalMs: 0,
 };
 
-export type Fate = "confirmed" | "refused" | "unsupported" | "uncertain" | "down";
+export type Answer = "confirmed" | "refused" | "unsupported" | "uncertain" | "down";
 
-/** Memory that says of each message what a test wants. */
-export function fated(fate: (message: Outgoing, queue: string) => Fate): Transport {
+/** Memory whose answer to each publish the test chooses. */
+export function scripted(answer: (message: Outgoing, queue: string) => Answer): Transport {
   const inner = memory();
   let emit: (event: { type: "connected" } | { type: "disconnected" }) => void;
   return {
     ...inner,
-    name: "fated",
+    name: "scripted",
     capabilities: inner.capabilities,
     policy: inner.policy,
     open(context, options) {
@@ -38,7 +42,7 @@ export function fated(fate: (message: Outgoing, queue: string) => Fate): Transpo
     async publish(queue, messages, options) {
       const outcomes: PublishOutcome[] = [];
       for (const message of messages) {
-        const word = fate(message, queue);
+        const word = answer(message, queue);
         if (word === "confirmed" || word === "uncertain") {
           await inner.publish(queue, [message], options);
         }
@@ -56,7 +60,7 @@ export function fated(fate: (message: Outgoing, queue: string) => Fate): Transpo
   };
 }
 
-function outcomeOf(word: Fate): PublishOutcome {
+function outcomeOf(word: Answer): PublishOutcome {
   switch (word) {
     case "confirmed":
       return { status: "confirmed" };
@@ -74,7 +78,7 @@ function outcomeOf(word: Fate): PublishOutcome {
   }
 }
 
-export interface Place {
+export interface Fixture {
   readonly bq: BabelQueue;
   readonly store: SqlOutboxStore;
   readonly events: BabelQueueEvent[];
@@ -82,23 +86,23 @@ export interface Place {
   /** Numbers on the queue, in order. */
   published(): Promise<number[]>;
   /** Events of a type. */
-  told<Type extends BabelQueueEvent["type"]>(
+  eventsOf<Type extends BabelQueueEvent["type"]>(
     type: Type,
   ): Extract<BabelQueueEvent, { type: Type }>[];
 }
 
-/** Runs a test on SQLite and a transport of which every message has its fate. */
+/** Runs a test on SQLite and a scripted transport. */
 export function on(
   behaviour: string,
-  fate: (n: number, times: number) => Fate,
-  body: (place: Place) => Promise<void>,
+  answer: (n: number, times: number) => Answer,
+  body: (fixture: Fixture) => Promise<void>,
 ): void {
   test(`OutboxRelay ${behaviour}`, async () => {
     const times: Map<number, number> = new Map();
-    const transport = fated(({ body }) => {
+    const transport = scripted(({ body }) => {
       const { n } = JSON.parse(new TextDecoder().decode(body)).data;
       times.set(n, (times.get(n) ?? 0) + 1);
-      return fate(n, times.get(n)!);
+      return answer(n, times.get(n)!);
     });
     const events: BabelQueueEvent[] = [];
     const bq = new BabelQueue(transport, {
@@ -116,7 +120,7 @@ export function on(
         events,
         write: (n, key) => outbox.publish(client, URN, { n }, key === undefined ? {} : { key }),
         published: () => numbersOn(bq),
-        told: (type) => events.filter((event) => event.type === type) as never,
+        eventsOf: (type) => events.filter((event) => event.type === type) as never,
       });
     } finally {
       await bq.close();

@@ -1,0 +1,99 @@
+/**
+ * Runners over the query builders Kysely and Drizzle. Their types are structural, so neither is a dependency.
+ *
+ * @module
+ */
+
+import {
+  refuseClient,
+  type SqlDialect,
+  type SqlRow,
+  type SqlRunner,
+  type SqlValue,
+} from "./executor.ts";
+import { splitAtPlaceholders } from "./placeholders.ts";
+
+/** The template tag `sql` of a query builder. */
+export type SqlTag<Query> = (parts: TemplateStringsArray, ...values: SqlValue[]) => Query;
+
+/**
+ * Makes a runner of a Kysely database or transaction.
+ *
+ * @param db The database or the transaction.
+ * @param sql The tag `sql` of `kysely`.
+ * @param dialect The database behind it; `postgres` by default.
+ * @returns The runner.
+ *
+ * @example Write to the outbox
+ * ```ts ignore
+ * await db.transaction().execute((trx) => outbox.publish(kyselyRunner(trx, sql), OrderCreated, order));
+ * ```
+ */
+export function kyselyRunner<Database>(
+  db: Database,
+  sql: SqlTag<{
+    execute(
+      db: NoInfer<Database>,
+    ): Promise<{ rows: unknown[]; numAffectedRows?: bigint | undefined }>;
+  }>,
+  dialect: SqlDialect = "postgres",
+): SqlRunner {
+  return {
+    dialect,
+    query: async (text, values) => (await build(sql, text, values).execute(db)).rows as SqlRow[],
+    execute: async (text, values) =>
+      Number((await build(sql, text, values).execute(db)).numAffectedRows ?? 0),
+  };
+}
+
+/**
+ * Makes a runner of a Drizzle database or transaction, over `postgres`, `pg` or `mysql2`.
+ *
+ * @param db The database or the transaction.
+ * @param sql The tag `sql` of `drizzle-orm`.
+ * @param dialect The database behind it; `postgres` by default.
+ * @returns The runner.
+ * @throws {BabelQueueError} `invalid_option` for a database without `execute`.
+ *
+ * @example Write to the outbox
+ * ```ts ignore
+ * await db.transaction((tx) => outbox.publish(drizzleRunner(tx, sql), OrderCreated, order));
+ * ```
+ */
+export function drizzleRunner<Query>(
+  db: { execute(query: NoInfer<Query>): PromiseLike<unknown> },
+  sql: SqlTag<Query>,
+  dialect: "postgres" | "mysql" = "postgres",
+): SqlRunner {
+  if (typeof db?.execute !== "function") {
+    refuseClient(
+      "Drizzle database of PostgreSQL or MySQL",
+      "on SQLite pass its '$client' to the store",
+    );
+  }
+  const run = async (text: string, values?: readonly SqlValue[]): Promise<DriverResult> => {
+    const result = await db.execute(build(sql, text, values));
+    return (dialect === "mysql" ? (result as unknown[])[0] : result) as DriverResult;
+  };
+  return {
+    dialect,
+    query: (text, values) => run(text, values).then((result) => result.rows ?? Array.from(result)),
+    execute: (text, values) =>
+      run(text, values).then((result) =>
+        result.rowCount ?? result.count ?? result.affectedRows ?? 0
+      ),
+  };
+}
+
+/** Drizzle returns the result of its driver unchanged. */
+interface DriverResult extends ArrayLike<SqlRow> {
+  readonly rows?: readonly SqlRow[];
+  readonly rowCount?: number | null;
+  readonly count?: number | null;
+  readonly affectedRows?: number;
+}
+
+function build<Query>(sql: SqlTag<Query>, text: string, values: readonly SqlValue[] = []): Query {
+  const parts = splitAtPlaceholders(text);
+  return sql(Object.assign([...parts], { raw: parts }), ...values);
+}

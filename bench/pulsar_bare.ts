@@ -1,4 +1,8 @@
-/** A bare WebSocket loop on Pulsar's service, and the Python native client: what there is to reach. */
+/**
+ * The baselines for Pulsar: a bare WebSocket loop, and Python's native client.
+ *
+ * @module
+ */
 
 import { spawnSync } from "node:child_process";
 import process from "node:process";
@@ -66,13 +70,13 @@ async function send(
   return took;
 }
 
-/** Publishes with so many unconfirmed. */
+/** Publishes with `window` unconfirmed messages. */
 export function barePublish(window: number): Way {
   return async (broker, count) =>
     perSecond(count, await send(broker, `bench-${crypto.randomUUID()}`, count, window));
 }
 
-/** Receives with so many permits, reads each body and acknowledges it. */
+/** Receives with `window` permits, reads each body and acknowledges it. */
 export function bareReceive(window: number): Way {
   return async (broker, count) => {
     const topic = `bench-${crypto.randomUUID()}`;

@@ -1,4 +1,8 @@
-/** The whole of this library on Pulsar. */
+/**
+ * Publisher and worker of this library on Pulsar.
+ *
+ * @module
+ */
 
 import { BabelQueue } from "@bq/core";
 import { pulsar } from "@bq/pulsar";
@@ -23,12 +27,12 @@ async function withClient<T>(
   }
 }
 
-/** Publishes with so many unconfirmed at a time. */
+/** Publishes with `window` unconfirmed messages at a time. */
 export function publish(window: number): Way {
   return (broker, count) => withClient(broker, 1, (bq) => publishes(bq, count, window));
 }
 
-/** A worker with so many handlers, and as many permits; so many messages wait at the service. */
+/** A worker with `concurrency` handlers. */
 export function work(concurrency: number, receiverQueueSize: number = 0): Way {
   return (broker, count) =>
     withClient(broker, concurrency, (bq) => works(bq, count), receiverQueueSize);

@@ -21,6 +21,11 @@ services:
       ARTEMIS_USER: guest
       ARTEMIS_PASSWORD: guest
 
+  pulsar:
+    image: apachepulsar/pulsar:4.0.7
+    ports: ["127.0.0.1:8080:8080"]
+    command: ["bin/pulsar", "standalone"]
+
   kafka:
     image: apache/kafka:4.1.0
     ports: ["127.0.0.1:9092:9092"]

@@ -12,6 +12,7 @@ export {
   readCount,
   reconcile,
 } from "../../core/attempts.ts";
+export { fromBase64, toBase64Text } from "../../core/base64.ts";
 export { type Clock, systemClock, systemRandom } from "../../core/clock.ts";
 export {
   BabelQueueError,

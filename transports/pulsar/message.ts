@@ -1,5 +1,5 @@
 /**
- * Between the contract's messages and those of Pulsar: pure functions.
+ * Converts between envelopes and Pulsar messages, with pure functions.
  *
  * @module
  */
@@ -13,32 +13,31 @@ import {
   NO_HEADERS,
   type Outgoing,
   outgoingHeaders,
+  type Peeked,
   type Projection,
   projectionOf,
 } from "@bq/core/transport";
 
-/** Properties as Pulsar has them: texts. */
+/** The properties of a message. Every value is a string. */
 export type Properties = Readonly<Record<string, string>>;
 
-/** A message as it is written. */
+/** A message to publish. */
 export interface PulsarOutgoing {
   readonly payload: Uint8Array;
   readonly properties: Properties;
   /** Absent and empty are different. */
-  readonly key?: string;
-  readonly deliverAfterMs?: number;
+  readonly key: string | undefined;
+  readonly deliverAfterMs: number | undefined;
 }
 
-/** A message as it came. */
+/** A received message. */
 export interface PulsarReceived {
   readonly payload: Uint8Array;
   readonly properties: Properties;
   readonly key: string | undefined;
-  /** How often the broker gave it out before, as far as it counts. */
+  /** Counts negative acknowledgements and acknowledgement time-outs, but no lost connection. */
   readonly redeliveryCount: number;
-  /** When the broker took it, in Unix milliseconds. */
-  readonly publishedMs: number;
-  /** What it is acknowledged by. */
+  /** The value that the client acknowledges. */
   readonly id: unknown;
 }
 
@@ -61,13 +60,13 @@ const CONTRACT: ReadonlySet<string> = new Set([
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /**
- * Makes the message for a body. What it continues gives its key, its foreign headers and the route that
- * it came by. Contract: P1, P3, P4, P12, G9a.
+ * Makes the message for a body. A message that continues a delivery keeps the key, the foreign headers and
+ * the `bq-job` of that delivery. Contract: P1, P3, P4, P12, G9a.
  *
- * @param outgoing The body, and what goes with it.
- * @param received What came as the delivery that is continued.
+ * @param outgoing The body and its options.
+ * @param received The native message of `outgoing.from`.
  * @param attempts The count beside the body, where it is not the body's own. Contract: P11.
- * @throws {BabelQueueError} `unsupported` for a key that is no UTF-8.
+ * @throws {BabelQueueError} `unsupported` for a key that is not UTF-8.
  */
 export function toMessage(
   outgoing: Outgoing,
@@ -77,7 +76,8 @@ export function toMessage(
   const { body, canonical, delayMs = 0, verbatim } = outgoing;
   const key = keyOf(outgoing, received);
   const headers = outgoingHeaders(outgoing);
-  const properties: Record<string, string> = Object.create(null);
+  // Only a foreign header can be named `__proto__`.
+  const properties: Record<string, string> = headers === undefined ? {} : Object.create(null);
   for (const name in headers) if (!CONTRACT.has(name)) properties[name] = headers[name]!;
   const slots = verbatim && received !== undefined ? null : projectionOf(body, canonical);
   if (slots !== null) project(slots, properties);
@@ -85,21 +85,16 @@ export function toMessage(
   const job = received && own(received.properties, JOB);
   if (job !== undefined) properties[JOB] = job;
   if (attempts !== undefined) properties[ATTEMPTS] = String(attempts);
-  const deliverAfterMs = Math.ceil(delayMs);
-  if (deliverAfterMs > 0) properties[DELAY] = String(deliverAfterMs);
-  return {
-    payload: body,
-    properties,
-    ...(key === undefined ? {} : { key }),
-    ...(deliverAfterMs > 0 ? { deliverAfterMs } : {}),
-  };
+  const deliverAfterMs = delayMs > 0 ? Math.ceil(delayMs) : undefined;
+  if (deliverAfterMs !== undefined) properties[DELAY] = String(deliverAfterMs);
+  return { payload: body, properties, key, deliverAfterMs };
 }
 
 /**
  * Makes the delivery of a message. It never throws. Contract: P1, P4, P10, P12a.
  *
  * @param queue The queue that it was received from.
- * @param received What came.
+ * @param received The native message.
  */
 export function toDelivery(queue: string, received: PulsarReceived): Delivery {
   const { payload, properties, redeliveryCount } = received;
@@ -119,7 +114,7 @@ export function toDelivery(queue: string, received: PulsarReceived): Delivery {
  *
  * @param properties The properties.
  */
-export function foreignHeaders(properties: Properties): HeaderCarrier {
+function foreignHeaders(properties: Properties): HeaderCarrier {
   let headers: Record<string, string> | undefined;
   for (const name in properties) {
     if (name === "" || CONTRACT.has(name) || !Object.hasOwn(properties, name)) continue;
@@ -131,14 +126,14 @@ export function foreignHeaders(properties: Properties): HeaderCarrier {
 }
 
 /**
- * When a message is due, in Unix milliseconds; that it waits can only be told by what its publisher
- * wrote beside it.
+ * Describes a message for `peek`. A reader sees a delay only in the property `bq-delay`.
  *
- * @param received What came.
+ * @param received The native message.
+ * @param ageMs The time since its publish, in milliseconds.
  */
-export function dueMs({ properties, publishedMs }: PulsarReceived): number {
-  const delay = own(properties, DELAY) ?? "";
-  return /^[0-9]+$/.test(delay) ? publishedMs + Number(delay) : publishedMs;
+export function toPeeked({ payload, properties }: PulsarReceived, ageMs: number): Peeked {
+  const state = Number(own(properties, DELAY)) > ageMs ? "delayed" : "ready";
+  return { body: payload, headers: foreignHeaders(properties), state };
 }
 
 function project(slots: Projection, properties: Record<string, string>): void {
@@ -146,16 +141,16 @@ function project(slots: Projection, properties: Record<string, string>): void {
   properties[JOB] = urn;
   if (traceId !== null) properties["bq-trace-id"] = traceId;
   if (messageId !== "") properties["bq-message-id"] = messageId;
-  // Of a body in another version the body tells: a property that does would keep it from being read.
+  // Another version stays in the body only: as a property it would make workers gate the message.
   if (schemaVersion === 1) properties[SCHEMA_VERSION] = "1";
   if (lang !== "") properties["bq-source-lang"] = lang;
   properties[ATTEMPTS] = String(attempts);
 }
 
-/** A body that cannot be read keeps the slots that it came with. */
-function keep(came: Properties, properties: Record<string, string>): void {
+/** An unreadable body keeps the contract properties that it arrived with. */
+function keep(arrived: Properties, properties: Record<string, string>): void {
   for (const name of CONTRACT) {
-    const value = own(came, name);
+    const value = own(arrived, name);
     if (value !== undefined && name !== DELAY) properties[name] = value;
   }
 }
@@ -169,7 +164,7 @@ function keyOf({ key, from }: Outgoing, received: PulsarReceived | undefined): s
   } catch (error) {
     throw new BabelQueueError(
       "unsupported",
-      `Cannot use a key of ${key.length} bytes: a key of Pulsar is text, and these are no UTF-8`,
+      `Cannot use a key of ${key.length} bytes: a key of Pulsar is text, and these are not UTF-8`,
       { cause: error },
     );
   }

@@ -1,5 +1,5 @@
 /**
- * Apache Pulsar as the broker of BabelQueue, over its WebSocket service.
+ * Apache Pulsar as the broker of BabelQueue, over its WebSocket service or its native client.
  *
  * @example A worker
  * ```ts
@@ -18,16 +18,13 @@
  */
 
 export { pulsar, type PulsarTransport } from "./transport.ts";
-export type { PulsarOptions } from "./options.ts";
+export type { PulsarClientOptions, PulsarOptions } from "./options.ts";
 export type {
   PulsarClient,
   PulsarClientConsumer,
   PulsarClientMessage,
   PulsarClientProducer,
-  PulsarSocketEvent,
-  PulsarWebSocket,
-  PulsarWebSocketFactory,
-} from "./client.ts";
+} from "./clients/native.ts";
 export {
   pulsarPolicy,
   type PulsarPolicyOptions,

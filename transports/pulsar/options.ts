@@ -1,13 +1,14 @@
 /**
- * Options of the Pulsar transport, and what of them a URL says.
+ * Options of the Pulsar transport, their checks and their defaults.
  *
  * @module
  */
 
 import {
   BabelQueueError,
-  callable,
+  checkCredentials,
   checkOptions,
+  type CredentialsOption,
   duration,
   integer,
   oneOf,
@@ -16,46 +17,63 @@ import {
   refuseOption,
   text,
 } from "@bq/core/transport";
-import type { PulsarClient, PulsarWebSocketFactory } from "./client.ts";
+import type { PulsarClient } from "./clients/native.ts";
+import { serverPlatform } from "./clients/platform.ts";
 import type { PulsarSubscriptionType } from "./policy.ts";
 import type { TopicSpace } from "./topics.ts";
+
+/**
+ * Options for the platform's `WebSocket` and `fetch`: for instance `client` on Deno, `tls` or `proxy` on Bun,
+ * `dispatcher` on Node.
+ */
+export interface PulsarClientOptions {
+  /**
+   * More headers for every handshake and request.
+   *
+   * @default {undefined}
+   */
+  readonly headers?: Readonly<Record<string, string>>;
+  /** Any other option of the platform. */
+  readonly [name: string]: unknown;
+}
 
 /** Options of {@linkcode pulsar}. */
 export interface PulsarOptions {
   /**
-   * Where the WebSocket service is: `ws://host:8080`, or `wss://host:8443` for TLS.
+   * The WebSocket service: `ws://host:8080`, or `wss://host:8443` for TLS. Contract: P19.
    *
    * @default {"ws://localhost:8080"}
    */
   readonly url?: string;
   /**
-   * A ready client of npm's `pulsar-client` in place of WebSockets. It stays yours, so it is not closed
-   * with the transport; address, token and reconnecting are its own.
+   * A ready client of npm's `pulsar-client` in place of WebSockets. You own it and close it. It has
+   * its own address and login, and it reconnects by itself.
    *
    * @default {undefined}
    */
   readonly client?: PulsarClient;
   /**
-   * Makes the WebSockets in place of the platform's own: for a private authority of TLS, or a proxy.
+   * Passed on to every `WebSocket` and `fetch`: for a private certificate authority, or a proxy.
    *
    * @default {undefined}
    */
-  readonly webSocket?: PulsarWebSocketFactory;
+  readonly clientOptions?: PulsarClientOptions;
   /**
-   * A token (JWT), or what gives one, asked at every connection.
+   * A token (JWT) as `{ password }`, or a function that every dial and every HTTP request asks for it.
+   * Beside `client` it is the login for `adminUrl`.
    *
    * @default {undefined}
    */
-  readonly token?: string | (() => string | Promise<string>);
+  readonly credentials?: CredentialsOption;
   /**
-   * Whether the token goes in a header of the handshake, or in its URL, where it ends up in access logs.
-   * Only Deno, Bun and Node can send headers, and a `webSocket` of your own.
+   * The place of the token in the handshake. A token in the query appears in access logs.
+   * Only Deno, Bun and Node can send headers.
    *
    * @default {"header" where the platform can, else "query"}
    */
   readonly tokenIn?: "header" | "query";
   /**
-   * Where the HTTP interface of the broker is, which counts queues and says where to peek.
+   * The HTTP interface of the broker, for `size`, `peek` and the checks of a topic.
    *
    * @default {the host and port of `url`; none beside a `client`}
    */
@@ -73,13 +91,13 @@ export interface PulsarOptions {
    */
   readonly namespace?: string;
   /**
-   * Put before a bare queue name, to make the topic's.
+   * Prefix of the topic name, for bare queue names.
    *
    * @default {""}
    */
   readonly prefix?: string;
   /**
-   * Name of the subscription that all workers of a queue share.
+   * Name of the subscription that all workers of a queue share. Contract: P5.
    *
    * @default {"babelqueue"}
    */
@@ -91,14 +109,14 @@ export interface PulsarOptions {
    */
   readonly subscriptionType?: PulsarSubscriptionType;
   /**
-   * Where a subscription begins that does not exist yet.
+   * The start position of a new subscription.
    *
    * @default {"earliest"}
    */
   readonly initialPosition?: "earliest" | "latest";
   /**
-   * Messages that wait for this worker before it has a free handler. With 0 none does; a topic with
-   * partitions, and one to which other publishers send batches, takes 1 at least.
+   * Messages that the broker prefetches for this worker, 0 to 1000. With 0 the work is shared fairly;
+   * more is faster. Partitioned topics, batches of other publishers and the native client use at least 1.
    *
    * @default {0}
    */
@@ -110,8 +128,8 @@ export interface PulsarOptions {
    */
   readonly maxFrameBytes?: number;
   /**
-   * A consumer from which nothing was heard for so long asks the broker for a sign of life, in
-   * milliseconds, and counts as lost when none comes within the same time.
+   * Interval of the pings of a consumer, in milliseconds. A connection that is silent for about twice this
+   * time is lost, and a producer that is idle for that time is closed.
    *
    * @default {15000}
    */
@@ -123,10 +141,10 @@ export interface ResolvedOptions extends TopicSpace {
   /** The WebSocket URL, without a slash at its end. */
   readonly url: string;
   readonly client: PulsarClient | undefined;
-  readonly webSocket: PulsarWebSocketFactory | undefined;
-  readonly token: (() => string | Promise<string>) | undefined;
+  readonly clientOptions: PulsarClientOptions;
+  readonly credentials: CredentialsOption | undefined;
   readonly tokenIn: "header" | "query";
-  /** Undefined where there is none to ask. */
+  /** Undefined beside a `client`, unless the user sets it. */
   readonly adminUrl: string | undefined;
   readonly subscription: string;
   readonly subscriptionType: PulsarSubscriptionType;
@@ -150,15 +168,10 @@ const CHECKS: { readonly [K in keyof Required<PulsarOptions>]: OptionCheck } = {
       refuseOption(name, value, "a client of pulsar-client");
     }
   },
-  webSocket: callable,
-  token(name, value) {
-    if (typeof value === "function" || (typeof value === "string" && value !== "")) return;
-    // The value is not shown.
-    throw new BabelQueueError(
-      "invalid_option",
-      `Cannot use option '${name}': it must be a string that is not empty, or a function`,
-    );
+  clientOptions(name, value) {
+    if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
   },
+  credentials: (_, value) => void checkCredentials(value as CredentialsOption),
   tokenIn: oneOf("header", "query"),
   adminUrl: (name, value) => void originOf(name, value, "http", "https"),
   tenant: part,
@@ -191,7 +204,7 @@ function originOf(option: string, value: unknown, ...schemes: readonly string[])
   if (/^pulsar(\+ssl)?:/i.test(url)) {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot use option '${option}': pulsar:// is the binary protocol, which the option 'client' takes a client of; the WebSocket service is at ws://host:8080`,
+      `Cannot use option '${option}': pulsar:// is the binary protocol, for which the option 'client' takes a native client; the WebSocket service is at ws://host:8080`,
     );
   }
   const form = schemes.map((scheme) => `${scheme}://host:port`).join(" or ");
@@ -213,25 +226,28 @@ function originOf(option: string, value: unknown, ...schemes: readonly string[])
 /**
  * Checks the options, reads the URL, and fills in the defaults.
  *
- * @param given What was given.
+ * @param given The user's options.
  * @returns Every option, set.
  * @throws {BabelQueueError} `invalid_option`, naming option and bound.
  */
 export function resolveOptions(given: PulsarOptions): ResolvedOptions {
   const options = checkOptions(given, CHECKS);
-  const { client, token, webSocket } = options;
+  const { client, clientOptions = {}, credentials } = options;
   if (client !== undefined) refuseBeside(options);
   const url = originOf("url", options.url ?? "ws://localhost:8080", "ws", "wss");
-  const headers = webSocket !== undefined || sendsHeaders();
+  const adminUrl = options.adminUrl && originOf("adminUrl", options.adminUrl, "http", "https");
+  const sendsHeaders = serverPlatform() !== undefined;
+  if (options.tokenIn === "header" && !sendsHeaders) {
+    refuseOption("tokenIn", "header", "'query' on a platform whose WebSocket sends no headers");
+  }
   return {
-    url,
+    // Beside a native client, `peek` uses the WebSocket service on the port of the HTTP interface.
+    url: client && adminUrl ? adminUrl.replace(/^http/, "ws") : url,
     client,
-    webSocket,
-    token: typeof token === "string" ? (): string => token : token,
-    tokenIn: options.tokenIn ?? (headers ? "header" : "query"),
-    adminUrl: options.adminUrl === undefined
-      ? client === undefined ? url.replace(/^ws/, "http") : undefined
-      : originOf("adminUrl", options.adminUrl, "http", "https"),
+    clientOptions,
+    credentials,
+    tokenIn: options.tokenIn ?? (sendsHeaders ? "header" : "query"),
+    adminUrl: adminUrl ?? (client ? undefined : url.replace(/^ws/, "http")),
     tenant: options.tenant ?? "public",
     namespace: options.namespace ?? "default",
     prefix: options.prefix ?? "",
@@ -244,19 +260,13 @@ export function resolveOptions(given: PulsarOptions): ResolvedOptions {
   };
 }
 
-/** What says how to connect says nothing about a client that is there. */
+/** Refuses the WebSocket options beside a native client. */
 function refuseBeside(options: PulsarOptions): void {
-  const names = ["url", "webSocket", "tokenIn", "maxFrameBytes", "keepAliveMs"] as const;
+  const names = ["url", "tokenIn", "maxFrameBytes"] as const;
   const beside = names.find((name) => options[name] !== undefined);
   if (beside === undefined) return;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${beside}' beside 'client': the client is made already`,
+    `Cannot set option '${beside}' beside 'client': it applies to WebSockets only`,
   );
-}
-
-/** Whether the platform's WebSocket takes headers, which the standard does not know. */
-export function sendsHeaders(): boolean {
-  const { navigator } = globalThis as { navigator?: { userAgent?: string } };
-  return /^(Deno|Bun|Node\.js)\//.test(navigator?.userAgent ?? "");
 }

@@ -1,5 +1,5 @@
 /**
- * How Apache Pulsar settles.
+ * The settlement policy of Apache Pulsar.
  *
  * @module
  */
@@ -9,7 +9,7 @@ import type { SettlementPolicy } from "@bq/core/transport";
 /** The subscription types, in the client's spelling. */
 export type PulsarSubscriptionType = "Exclusive" | "Failover" | "Shared" | "KeyShared";
 
-/** What the rules of Pulsar depend on. */
+/** Options of {@linkcode pulsarPolicy}. */
 export interface PulsarPolicyOptions {
   /** The type of the subscription. */
   readonly subscriptionType: PulsarSubscriptionType;
@@ -31,6 +31,11 @@ function pulsarDeadLetterQueue(queue: string, suffix: string = ".dlq"): string {
   return withoutPartition(queue) + suffix;
 }
 
+/** True for the types on which the broker delays and redelivers single messages. Contract: P3. */
+export function isShared(type: PulsarSubscriptionType): boolean {
+  return type === "Shared" || type === "KeyShared";
+}
+
 function withoutPartition(topic: string): string {
   return topic.replace(/-partition-[0-9]+$/, "");
 }
@@ -38,14 +43,14 @@ function withoutPartition(topic: string): string {
 /**
  * The rules of Pulsar: a retry is a copy on the same topic, then an acknowledgement; the release of an
  * unknown URN is such a copy too, so it is bounded. Delayed delivery exists on Shared and Key_Shared
- * only; elsewhere the worker holds the message.
- * Contract: the table of bindings section 7, P11–P18.
+ * only; elsewhere the worker delays the message locally.
+ * Contract: P11–P18.
  *
  * @param options `subscriptionType`: the type of the subscription.
  * @returns The frozen policy.
  */
 export function pulsarPolicy(options: PulsarPolicyOptions): SettlementPolicy {
-  const delays = options.subscriptionType === "Shared" || options.subscriptionType === "KeyShared";
+  const delays = isShared(options.subscriptionType);
   return Object.freeze({
     broker: delays ? "pulsar" : "pulsar-ordered",
     deadLetterQueue: pulsarDeadLetterQueue,

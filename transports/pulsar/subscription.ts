@@ -1,5 +1,5 @@
 /**
- * Receives from and settles with one queue.
+ * Receives and settles the messages of one queue.
  *
  * @module
  */
@@ -8,7 +8,6 @@ import {
   closedError,
   type Delivery,
   messageOf,
-  type Outgoing,
   recordHeaders,
   settleEach,
   type SettleEntry,
@@ -18,222 +17,131 @@ import {
   type SignalOptions,
   type SubscribeOptions,
   type Subscription,
-  type TransportContext,
   unlessAborted,
   within,
 } from "@bq/core/transport";
-import type { PulsarAccess, PulsarConsumer, PulsarProducer } from "./access.ts";
-import { connectionError } from "./errors.ts";
+import { type Consumer, REDELIVERY_DELAY_MS } from "./clients/adapter.ts";
+import type { Connection, Connections } from "./connection.ts";
+import { CONFLICT, connectionError, FORBIDDEN, statusOf } from "./errors.ts";
 import { type PulsarOutgoing, type PulsarReceived, toDelivery, toMessage } from "./message.ts";
-import type { PulsarSubscriptionType } from "./policy.ts";
-import type { Topic } from "./topics.ts";
-import { ReceiveWindow, type UnitOf } from "./window.ts";
+import { isShared } from "./policy.ts";
+import type { Publisher } from "./publisher.ts";
+import { Topic } from "./topics.ts";
+import { ReceiveWindow } from "./window.ts";
 
-/** Receives at a time: while one waits, slots that became free are asked for by the other. */
+/** While one receive waits, a second one asks for the handler slots that have become free. */
 const MAX_CONCURRENT_RECEIVES = 2;
-/** How long a receive that must not wait listens for what is there, in milliseconds. */
-const QUIET_MS = 250;
-/** Longest wait for what a snapshot counted and another worker may have taken, in milliseconds. */
-const SNAPSHOT_MS = 2_000;
-/** Longest wait for the confirmation of a copy or a record, in milliseconds. */
+/** The broker does not report an empty queue, so a receive without a wait takes this many milliseconds. */
+const MIN_WAIT_MS = 250;
+/** Longest wait for a message of a snapshot, which another worker may have taken, in milliseconds. */
+const SNAPSHOT_TIMEOUT_MS = 2_000;
+/** Time-out for the confirmation of a retry copy or a dead-letter record, in milliseconds. */
 const WRITE_TIMEOUT_MS = 20_000;
-/** Wait before a message that was given back goes out again where the order is kept, in milliseconds. */
-const GIVE_BACK_MS = 1_000;
 
-/** What a subscription works with. */
+/** The arguments of a {@linkcode PulsarSubscription}. */
 export interface SubscriptionSetup {
   readonly queue: string;
-  readonly topic: Topic;
-  readonly type: PulsarSubscriptionType;
-  readonly access: PulsarAccess;
-  readonly context: TransportContext;
+  readonly connections: Connections;
+  readonly publisher: Publisher;
   readonly options: SubscribeOptions;
-  /** Most deliveries; a snapshot's are counted. */
-  readonly budget: number;
-  /** What deliveries were made of, for messages that continue one. */
+  /** The size of a snapshot, or Infinity. */
+  readonly maxDeliveries: number;
+  /** The native message of each delivery, for a publish that continues a delivery. */
   readonly natives: WeakMap<Delivery, PulsarReceived>;
-  /** The producer of a queue. */
-  producer(queue: string): PulsarProducer;
-  /** Sees to it that the broker keeps what is written to a queue. */
-  kept(queue: string, signal: AbortSignal): Promise<void>;
-  /** Called when the subscription has ended. */
-  onClose(subscription: PulsarSubscription): void;
+  /** Called when the subscription is closed. */
+  onClose(): void;
 }
 
-/** A subscription of one queue. It opens a new consumer whenever its own was lost. */
+/** The subscription of one queue. It survives reconnects. */
 export class PulsarSubscription implements Subscription {
   readonly maxConcurrentReceives: number = MAX_CONCURRENT_RECEIVES;
   readonly #setup: SubscriptionSetup;
+  readonly #doing: string;
+  readonly #connection: Connection<Consumer>;
   readonly #window: ReceiveWindow;
-  readonly #active: Map<Delivery, PulsarReceived> = new Map();
-  /** Deliveries that are acknowledged as soon as a write is confirmed. */
-  readonly #replacing: Map<Delivery, PulsarReceived> = new Map();
+  readonly #active: Set<Delivery> = new Set();
+  /** Deliveries that are acknowledged as soon as their write is confirmed. */
+  readonly #replacing: Set<Delivery> = new Set();
   readonly #writes: Set<Promise<unknown>> = new Set();
-  readonly #receivingEnded: () => void;
-  /** Aborted when nothing may be waited for any more. */
+  /** The creation of the subscription of each dead-letter queue. */
+  readonly #retained: Map<string, Promise<void>> = new Map();
+  readonly #stopReceiving = (): void => this.#window.answerAll();
+  /** Aborted when every wait has to end. */
   readonly #ended: AbortController = new AbortController();
-  #consumer: PulsarConsumer | undefined;
-  #opening: Promise<PulsarConsumer> | undefined;
-  /** Messages that the broker may send and has not. */
-  #permits = 0;
   #left: number;
   #closing: Promise<void> | undefined;
 
-  /** @param setup What it works with. */
   constructor(setup: SubscriptionSetup) {
+    const { queue, connections } = setup;
+    const { adapter, options, context } = connections;
+    const topic = Topic.of(queue, options);
+    const arrived = (received: PulsarReceived): void => this.#window.push(received);
     this.#setup = setup;
-    this.#left = setup.budget;
-    this.#window = new ReceiveWindow(setup.context.clock, unitsOf(setup.type));
-    this.#receivingEnded = (): void => this.#window.answerAll();
-    setup.options.receiving.addEventListener("abort", this.#receivingEnded, { once: true });
+    this.#doing = `receive from '${queue}'`;
+    this.#left = setup.maxDeliveries;
+    this.#window = new ReceiveWindow(context.clock, options.subscriptionType !== "Shared");
+    this.#connection = connections.create(
+      this.#doing,
+      (dial) => adapter.openConsumer({ ...options, topic, arrived }, dial),
+      (cause) => this.#lost(cause),
+    );
+    setup.options.receiving.addEventListener("abort", this.#stopReceiving, { once: true });
   }
 
   /** Opens the consumer. */
   async open(): Promise<void> {
-    await this.#connected();
+    await this.#connection.open();
   }
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    const { queue, options: { receiving, snapshot } } = this.#setup;
-    if (this.#over) throw closedError(`receive from '${queue}'`, "the subscription is closed");
+    const { receiving, snapshot } = this.#setup.options;
+    if (this.#closed) throw closedError(this.#doing, "the subscription is closed");
     const wanted = Math.min(max, this.#left);
     if (receiving.aborted || wanted <= 0) return [];
-    const there = this.#window.take(wanted);
-    if (there.length > 0) return this.#deliver(there);
-    await this.#connected();
-    if (receiving.aborted || this.#over) return [];
-    const ms = waitMs <= 0 ? QUIET_MS : snapshot ? Math.min(waitMs, SNAPSHOT_MS) : waitMs;
-    const came = this.#window.wait(wanted, ms);
-    this.#permit();
-    return this.#deliver(await came);
+    const consumer = this.#connection.current ??
+      await unlessAborted(this.#connection.open(), receiving, () => undefined);
+    if (consumer === undefined || receiving.aborted || this.#closed) return [];
+    const ready = this.#window.take(wanted);
+    if (ready.length > 0) return this.#deliver(ready);
+    const ms = waitMs <= 0
+      ? MIN_WAIT_MS
+      : Math.min(waitMs, snapshot ? SNAPSHOT_TIMEOUT_MS : Infinity);
+    const arrival = this.#window.wait(wanted, ms);
+    // Permits equal free handler slots, so that no message waits here while another worker is idle.
+    const missing = Math.min(this.#window.wanted, this.#left) - consumer.permits -
+      this.#window.length;
+    if (missing > 0) consumer.permit(missing);
+    const messages = await arrival;
+    return consumer === this.#connection.current ? this.#deliver(messages) : [];
   }
 
   settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
     return settleEach(batch, (delivery, settlement) => this.#settle(delivery, settlement));
   }
 
-  async #settle(delivery: Delivery, settlement: Settlement): Promise<SettleResult> {
-    if (this.#over) {
-      const doing = `settle a message of '${delivery.queue}'`;
-      throw closedError(doing, "the subscription is closed");
-    }
-    const received = this.#active.get(delivery);
-    if (received === undefined) return "expired";
-    switch (settlement.kind) {
-      case "ack":
-        this.#active.delete(delivery);
-        return this.#acknowledge(received);
-      case "leave":
-        this.#active.delete(delivery);
-        return "settled";
-      case "return":
-      case "deadLetterNatively":
-        this.#active.delete(delivery);
-        return this.#giveBack(received);
-      case "retry": {
-        const { body, attempts, delayMs } = settlement;
-        const copy = toMessage({ body, from: delivery, delayMs }, received, attempts);
-        return await this.#replace(delivery, received, delivery.queue, copy);
-      }
-      case "release": {
-        const copy = toMessage(
-          { body: delivery.body, from: delivery, delayMs: settlement.delayMs },
-          received,
-        );
-        return await this.#replace(delivery, received, delivery.queue, copy);
-      }
-      case "deadLetter": {
-        const { record, queue, reason } = settlement;
-        const from: Delivery = { ...delivery, headers: recordHeaders(delivery.headers) };
-        // A gated record keeps the version that it was rejected for. Contract: G25, P16.
-        const outgoing: Outgoing = reason === "gated"
-          ? { body: record, from, verbatim: true }
-          : { body: record, from };
-        const message = toMessage(outgoing, received);
-        return await this.#replace(delivery, received, queue, message, true);
-      }
-    }
-  }
-
   async close({ signal }: SignalOptions = {}): Promise<void> {
-    // The signal of a later call ends the wait of the first.
-    const abort = (): void => this.#ended.abort();
-    signal?.addEventListener("abort", abort, { once: true });
     this.#closing ??= this.#close();
-    if (signal?.aborted) abort();
-    try {
-      await this.#closing;
-    } finally {
-      signal?.removeEventListener("abort", abort);
-    }
+    // The signal of a later call also ends the wait of the first one.
+    await unlessAborted(this.#closing, signal, () => this.#ended.abort());
+    await this.#closing;
   }
 
-  get #over(): boolean {
+  get #closed(): boolean {
     return this.#closing !== undefined;
   }
 
   async #close(): Promise<void> {
     const { options: { receiving }, onClose } = this.#setup;
-    receiving.removeEventListener("abort", this.#receivingEnded);
-    this.#window.answerAll();
-    try {
-      await unlessAborted(Promise.all(this.#writes), this.#ended.signal, () => {});
-      const opening = Promise.resolve(this.#opening).then(() => {}, () => {});
-      await unlessAborted(opening, this.#ended.signal, () => {});
-      // What is not acknowledged goes to others with the consumer. Contract: P20.
-      await this.#consumer?.close(this.#ended.signal);
-    } finally {
-      this.#consumer = undefined;
-      this.#window.clear();
-      this.#active.clear();
-      this.#ended.abort();
-      onClose(this);
-    }
-  }
-
-  async #connected(): Promise<PulsarConsumer> {
-    if (this.#consumer !== undefined) return this.#consumer;
-    this.#opening ??= this.#openConsumer().finally(() => {
-      this.#opening = undefined;
-    });
-    return await this.#opening;
-  }
-
-  async #openConsumer(): Promise<PulsarConsumer> {
-    const { access, topic, queue } = this.#setup;
-    const own: { consumer?: PulsarConsumer; lost?: Error } = {};
-    const consumer = await access.consumer({
-      topic,
-      queue,
-      signal: this.#ended.signal,
-      listener: {
-        arrived: (received) => this.#arrived(received),
-        gone: (error) => {
-          own.lost = error;
-          if (own.consumer !== undefined) this.#gone(own.consumer, error);
-        },
-      },
-    });
-    own.consumer = consumer;
-    if (own.lost !== undefined) throw connectionError(`receive from '${queue}'`, own.lost);
-    this.#consumer = consumer;
-    this.#permits = 0;
-    return consumer;
-  }
-
-  /** Asks for what is waited for, and no more: what waits here is missing elsewhere. */
-  #permit(): void {
-    const wanted = Math.min(this.#window.wanted, this.#left);
-    const missing = wanted - this.#permits - this.#window.length;
-    if (missing <= 0 || this.#consumer === undefined) return;
-    this.#permits += missing;
-    this.#consumer.permit(missing);
-  }
-
-  #arrived(received: PulsarReceived): void {
-    this.#permits = Math.max(0, this.#permits - 1);
-    // What comes after the end goes to others when the consumer ends.
-    if (!this.#over && !this.#setup.options.receiving.aborted) this.#window.push(received);
+    receiving.removeEventListener("abort", this.#stopReceiving);
+    this.#stopReceiving();
+    await Promise.allSettled(this.#writes);
+    // The broker gives the unacknowledged messages to other consumers. Contract: P20.
+    await this.#connection.close(this.#ended.signal);
+    this.#ended.abort();
+    this.#window.clear();
+    this.#active.clear();
+    await Promise.allSettled(this.#retained.values());
+    onClose();
   }
 
   #deliver(messages: readonly PulsarReceived[]): readonly Delivery[] {
@@ -241,95 +149,149 @@ export class PulsarSubscription implements Subscription {
     this.#left -= messages.length;
     return messages.map((received) => {
       const delivery = toDelivery(queue, received);
-      this.#active.set(delivery, received);
+      this.#active.add(delivery);
       natives.set(delivery, received);
       return delivery;
     });
   }
 
-  /** What a consumer brought comes again, as soon as it is gone. Contract: P20. */
-  #gone(consumer: PulsarConsumer, error: Error): void {
-    if (this.#consumer !== consumer) return;
-    const { queue, options: { lost } } = this.#setup;
-    this.#consumer = undefined;
-    this.#permits = 0;
+  /** The broker redelivers the messages of a lost consumer, so their settlements are dropped. */
+  #lost(cause: Error): void {
+    const deliveries = [...this.#active, ...this.#replacing];
+    this.#active.clear();
+    this.#replacing.clear();
     this.#window.clear();
-    for (const deliveries of [this.#active, this.#replacing]) {
-      for (const delivery of [...deliveries.keys()]) {
-        deliveries.delete(delivery);
-        lost(delivery, error);
+    for (const delivery of deliveries) this.#setup.options.lost(delivery, cause);
+    this.#window.answerAll(connectionError(this.#doing, cause));
+  }
+
+  async #settle(delivery: Delivery, settlement: Settlement): Promise<SettleResult> {
+    if (this.#closed) {
+      throw closedError(`settle a message of '${delivery.queue}'`, "the subscription is closed");
+    }
+    if (!this.#active.delete(delivery)) return "expired";
+    const received = this.#setup.natives.get(delivery)!;
+    switch (settlement.kind) {
+      case "ack":
+        return this.#acknowledge(received);
+      case "leave":
+        return "settled";
+      case "return":
+      case "deadLetterNatively":
+        return this.#return(received);
+      case "retry": {
+        const { body, attempts, delayMs } = settlement;
+        const copy = toMessage({ body, from: delivery, delayMs }, received, attempts);
+        return await this.#replace(delivery, received, delivery.queue, copy);
+      }
+      case "release": {
+        const { delayMs } = settlement;
+        const copy = toMessage({ body: delivery.body, from: delivery, delayMs }, received);
+        return await this.#replace(delivery, received, delivery.queue, copy);
+      }
+      case "deadLetter": {
+        const { record: body, queue, reason } = settlement;
+        const from: Delivery = { ...delivery, headers: recordHeaders(delivery.headers) };
+        // A gated record keeps the version that it was rejected for. Contract: G25, P16.
+        const record = toMessage(
+          { body, from, ...(reason === "gated" && { verbatim: true }) },
+          received,
+        );
+        return await this.#replace(delivery, received, queue, record);
       }
     }
-    this.#window.answerAll(connectionError(`receive from '${queue}'`, error));
   }
 
   #acknowledge(received: PulsarReceived): "settled" {
-    this.#consumer?.acknowledge(received);
+    this.#connection.current?.acknowledge(received);
     this.#window.release(received);
     return "settled";
   }
 
-  #giveBack(received: PulsarReceived): "settled" {
-    const { type, context: { clock }, options: { receiving } } = this.#setup;
-    if (type === "Shared" || type === "KeyShared") {
-      this.#consumer?.giveBack(received);
+  /** Contract: P17. */
+  #return(received: PulsarReceived): "settled" {
+    const { options, context: { clock } } = this.#setup.connections;
+    const consumer = this.#connection.current;
+    if (isShared(options.subscriptionType)) {
+      consumer?.negativeAcknowledge(received);
       this.#window.release(received);
       return "settled";
     }
-    // Where the order is kept the broker would give back all that is not acknowledged, so that it is
-    // delivered again from here.
-    const consumer = this.#consumer;
-    void clock.sleep(GIVE_BACK_MS, this.#ended.signal).then(() => {
-      if (this.#consumer !== consumer || this.#over || receiving.aborted) return;
-      this.#window.putBack(received);
-      this.#window.release(received);
+    // On Exclusive and Failover a negative acknowledgement redelivers every unacknowledged message, also
+    // those of running handlers. So the subscription redelivers this one itself.
+    void clock.sleep(REDELIVERY_DELAY_MS, this.#ended.signal).then(() => {
+      if (this.#connection.current === consumer) this.#window.putBack(received);
     });
     return "settled";
   }
 
-  /** Writes what takes the message's place, and then acknowledges it. Contract: G36, P11, P14. */
+  /** Writes a retry copy or a record, then acknowledges the original. Contract: G36, P11, P13, P14. */
   async #replace(
     delivery: Delivery,
     received: PulsarReceived,
     queue: string,
     message: PulsarOutgoing,
-    keep: boolean = false,
-  ): Promise<"settled" | "expired"> {
-    this.#active.delete(delivery);
-    this.#replacing.set(delivery, received);
-    const write = this.#write(queue, message, keep);
+  ): Promise<SettleResult> {
+    const { connections: { context: { clock } }, publisher } = this.#setup;
+    const isRecord = queue !== delivery.queue;
+    const write = within(WRITE_TIMEOUT_MS, clock, this.#ended.signal, async (over) => {
+      if (isRecord) await unlessAborted(this.#retain(queue), over);
+      const [outcome] = await publisher.publish(queue, [message], over);
+      if (outcome!.status !== "confirmed") throw outcome!.error;
+    });
+    this.#replacing.add(delivery);
     this.#writes.add(write);
-    const error = await write;
-    this.#writes.delete(write);
-    // The consumer may have gone meanwhile: then the message comes again, beside what was written.
-    const ours = this.#replacing.delete(delivery);
-    if (error !== undefined) {
-      if (ours) this.#active.set(delivery, received);
-      const what = keep ? "a record" : "the copy of a message";
-      throw new SettleWriteError(`Cannot write ${what} to '${queue}': ${messageOf(error)}`, {
-        cause: error,
-      });
-    }
-    return ours ? this.#acknowledge(received) : "expired";
-  }
-
-  /** Undefined when the broker has it, else why that is not known. */
-  async #write(queue: string, message: PulsarOutgoing, keep: boolean): Promise<unknown> {
-    const { context: { clock }, producer, kept } = this.#setup;
     try {
-      return await within(WRITE_TIMEOUT_MS, clock, this.#ended.signal, async (over) => {
-        if (keep) await kept(queue, over);
-        const [outcome] = await producer(queue).send([message], over);
-        return outcome === undefined || outcome.status === "confirmed" ? undefined : outcome.error;
+      await write;
+    } catch (cause) {
+      if (this.#replacing.delete(delivery)) this.#active.add(delivery);
+      const what = isRecord ? "a record" : "the copy of a message";
+      throw new SettleWriteError(`Cannot write ${what} to '${queue}': ${messageOf(cause)}`, {
+        cause,
       });
+    } finally {
+      this.#writes.delete(write);
+    }
+    // When the consumer was lost meanwhile, the broker redelivers the original beside the copy.
+    return this.#replacing.delete(delivery) ? this.#acknowledge(received) : "expired";
+  }
+
+  /** Creates the subscription of a dead-letter queue once. Without one the broker drops the records. */
+  #retain(queue: string): Promise<void> {
+    const created = this.#retained.get(queue) ?? this.#createSubscription(queue).catch((error) => {
+      this.#retained.delete(queue);
+      throw error;
+    });
+    this.#retained.set(queue, created);
+    return created;
+  }
+
+  async #createSubscription(queue: string): Promise<void> {
+    const { connections } = this.#setup;
+    const { adapter, options, context } = connections;
+    const setup = {
+      ...options,
+      topic: Topic.of(queue, options),
+      initialPosition: "earliest",
+      receiverQueueSize: 1,
+      arrived: (): void => {},
+    } as const;
+    const connection = connections.create(
+      `subscribe to '${queue}'`,
+      (dial) => adapter.openConsumer(setup, dial),
+      () => {},
+    );
+    try {
+      await unlessAborted(connection.open(), this.#ended.signal);
     } catch (error) {
-      return error;
+      // A conflict with another consumer proves that the subscription exists.
+      if (statusOf(error) === CONFLICT) return;
+      if (statusOf(error) !== FORBIDDEN) throw error;
+      const message = `the role may not subscribe to '${queue}'; the broker drops its records ` +
+        "unless it has a subscription or a retention policy";
+      context.emit({ type: "warning", code: "retention", message });
+    } finally {
+      await connection.close(this.#ended.signal);
     }
   }
-}
-
-/** Where the type keeps an order: that of a key, and of all messages without one. */
-function unitsOf(type: PulsarSubscriptionType): UnitOf {
-  if (type === "Shared") return () => undefined;
-  return ({ key }) => key === undefined ? "" : `key ${key}`;
 }

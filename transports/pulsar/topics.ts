@@ -1,13 +1,12 @@
 /**
- * The names of topics, and where they are in URLs.
+ * Maps queue names to topic names and URL paths.
  *
  * @module
  */
 
 import { assertQueueName, BabelQueueError } from "@bq/core/transport";
-import { pulsarQueueName } from "./policy.ts";
 
-/** Where bare queue names lead. */
+/** The place of topics whose queue has a bare name. */
 export interface TopicSpace {
   readonly tenant: string;
   readonly namespace: string;
@@ -17,7 +16,7 @@ export interface TopicSpace {
 
 const FULL = /^persistent:\/\/([^/]+)\/([^/]+)\/([^/]+)$/;
 
-/** A topic that persists. */
+/** A persistent topic. */
 export class Topic {
   readonly tenant: string;
   readonly namespace: string;
@@ -34,7 +33,7 @@ export class Topic {
    * The topic of a queue. Contract: P2.
    *
    * @param queue A bare name, or a full one of the form `persistent://tenant/namespace/name`.
-   * @param space Where bare names lead.
+   * @param space The place of bare names.
    * @throws {BabelQueueError} `invalid_option` for a name that no persistent topic can have.
    */
   static of(queue: string, space: TopicSpace): Topic {
@@ -42,8 +41,8 @@ export class Topic {
     const full = FULL.exec(queue);
     if (full !== null) return new Topic(full[1]!, full[2]!, full[3]!);
     const why = queue.startsWith("non-persistent://")
-      ? "a topic that does not persist loses what no worker takes at once"
-      : queue.includes("/")
+      ? "a non-persistent topic drops every message that no worker receives at once"
+      : /\/|^\.\.?$/.test(queue)
       ? "a topic has a bare name, or one of the form persistent://tenant/namespace/name"
       : undefined;
     if (why !== undefined) {
@@ -61,11 +60,6 @@ export class Topic {
   get path(): string {
     const parts = [this.tenant, this.namespace, this.local];
     return `persistent/${parts.map(encodeURIComponent).join("/")}`;
-  }
-
-  /** The topic of all its partitions. */
-  get whole(): Topic {
-    return new Topic(this.tenant, this.namespace, pulsarQueueName(this.local));
   }
 
   /** One of its partitions. */

@@ -1,5 +1,5 @@
 /**
- * What a subscription has received and not yet handed out, and the receives that wait for more.
+ * Matches the messages that have arrived with the `receive` calls that wait.
  *
  * @module
  */
@@ -15,71 +15,62 @@ interface Waiter {
   fail(error: Error): void;
 }
 
-/** Names the ordering unit of a message; undefined where order is not kept. */
-export type UnitOf = (received: PulsarReceived) => string | undefined;
-
 /**
- * The messages that wait for a receive, in order. Of an ordering unit at most one is out at a time.
+ * Messages that wait for a receive, in order. An ordering unit has at most one unsettled delivery.
  */
 export class ReceiveWindow {
   readonly #clock: Clock;
-  readonly #unitOf: UnitOf;
-  /** Ordering units of which a message is out. */
-  readonly #busy: Set<string> = new Set();
+  readonly #ordered: boolean;
+  /** Keys with an unsettled delivery. All messages without a key are one ordering unit. */
+  readonly #busy: Set<string | undefined> = new Set();
   #messages: PulsarReceived[] = [];
   #waiters: Waiter[] = [];
-  #handingOut = false;
+  #dispatching = false;
 
-  /**
-   * @param clock Time.
-   * @param unitOf Names the ordering unit of a message.
-   */
-  constructor(clock: Clock, unitOf: UnitOf) {
+  /** @param ordered True when the subscription keeps the order of each key. */
+  constructor(clock: Clock, ordered: boolean) {
     this.#clock = clock;
-    this.#unitOf = unitOf;
+    this.#ordered = ordered;
   }
 
-  /** How many messages wait here. */
+  /** Number of waiting messages. */
   get length(): number {
     return this.#messages.length;
   }
 
-  /** How many messages the receives wait for. */
+  /** Number of messages that the receives wait for. */
   get wanted(): number {
     return this.#waiters.reduce((sum, { max }) => sum + max, 0);
   }
 
-  /** Adds what came. */
+  /** Adds a message. */
   push(received: PulsarReceived): void {
     this.#messages.push(received);
-    this.#handOutSoon();
+    this.#dispatchSoon();
   }
 
-  /** Puts one that was out before all others. */
+  /** Puts a delivered message before all others. */
   putBack(received: PulsarReceived): void {
     this.#messages.unshift(received);
-    this.#handOutSoon();
+    this.#busy.delete(received.key);
+    this.#dispatchSoon();
   }
 
-  /** Its ordering unit has no message out any more. */
+  /** Frees the ordering unit of a settled message. */
   release(received: PulsarReceived): void {
-    const unit = this.#unitOf(received);
-    if (unit === undefined || !this.#busy.delete(unit)) return;
-    if (this.#messages.length > 0) this.#handOutSoon();
+    if (this.#busy.delete(received.key) && this.#messages.length > 0) this.#dispatchSoon();
   }
 
-  /** Takes up to `max` messages that may go out. */
+  /** Takes up to `max` messages whose ordering units are free. */
   take(max: number): readonly PulsarReceived[] {
     const taken: PulsarReceived[] = [];
     const left: PulsarReceived[] = [];
     for (const received of this.#messages) {
-      const unit = this.#unitOf(received);
-      const blocked = unit !== undefined && this.#busy.has(unit);
-      if (taken.length >= max || blocked) {
+      if (taken.length >= max || this.#busy.has(received.key)) {
         left.push(received);
         continue;
       }
-      if (unit !== undefined) this.#busy.add(unit);
+      if (this.#ordered) this.#busy.add(received.key);
       taken.push(received);
     }
     this.#messages = left;
@@ -95,7 +86,7 @@ export class ReceiveWindow {
     });
   }
 
-  /** Answers all that wait: with nothing, or with an error. */
+  /** Ends every waiting receive: with nothing, or with an error. */
   answerAll(error?: Error): void {
     const waiters = this.#waiters;
     this.#waiters = [];
@@ -119,12 +110,12 @@ export class ReceiveWindow {
     waiter.answer(this.take(waiter.max));
   }
 
-  /** All that came in one piece is handed out together. */
-  #handOutSoon(): void {
-    if (this.#handingOut) return;
-    this.#handingOut = true;
+  /** Answers the waiting receives after the current batch of settlements. */
+  #dispatchSoon(): void {
+    if (this.#dispatching) return;
+    this.#dispatching = true;
     queueMicrotask(() => {
-      this.#handingOut = false;
+      this.#dispatching = false;
       while (this.#waiters.length > 0) {
         const messages = this.take(this.#waiters[0]!.max);
         if (messages.length === 0) return;

@@ -1,4 +1,8 @@
-/** Workers that are killed and brokers that go away: nothing confirmed is lost. */
+/**
+ * Killed workers, killed brokers and random failures lose no confirmed message. Contract: P20.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
 import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/mod.ts";
@@ -11,7 +15,7 @@ import { workerCrashTests } from "../../fixtures/chaos/worker_crash_suite.ts";
 const ignore = await absentPulsar({ own: true });
 const fixture = pulsarFixture(ignore, brokerOfFile(ignore, () => startPulsar({ own: true })));
 const CONCURRENCY = 8;
-/** The broker stores acknowledgements a moment later: what it took in its last second may come again. */
+/** The broker stores acknowledgements lazily, so a kill can undo those of its last second. */
 const LATE_ACKNOWLEDGEMENTS = 400;
 
 workerCrashTests(fixture);

@@ -4,9 +4,11 @@
  * @module
  */
 
+import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
 import { pulsar, type PulsarOptions, type PulsarTransport } from "@bq/pulsar";
 import type { TransportContext } from "@bq/core/transport";
+import { eventually } from "../../fixtures/harness.ts";
 import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.ts";
 import {
   failSending,
@@ -17,11 +19,13 @@ import {
   takeFrames,
 } from "./peer.ts";
 
-/** Everything that one test uses; whatever is made here is closed at its end. */
+/** The queue, transports and clients of one test. */
 export class Fixture extends QueueFixture {
+  /** Selects the client. The program for the native client replaces it. */
+  static address = ({ url }: PulsarPlace): PulsarOptions => ({ url });
   readonly place: PulsarPlace;
 
-  /** @param url The WebSocket service of a broker that wants no token. */
+  /** @param url The WebSocket service of a broker. */
   constructor(url: string) {
     super();
     this.place = { url, adminUrl: url.replace(/^ws/, "http") };
@@ -32,7 +36,7 @@ export class Fixture extends QueueFixture {
     options: PulsarOptions = {},
     context: Partial<TransportContext> = {},
   ): Promise<PulsarTransport> {
-    return await this.opened(pulsar({ url: this.place.url, ...options }), context);
+    return await this.opened(pulsar({ ...Fixture.address(this.place), ...options }), context);
   }
 
   /** A client on its queue. */
@@ -40,7 +44,9 @@ export class Fixture extends QueueFixture {
     options: BabelQueueOptions = {},
     transport: PulsarTransport | PulsarOptions = {},
   ): RecordedClient {
-    const on = "policy" in transport ? transport : pulsar({ url: this.place.url, ...transport });
+    const on = "policy" in transport
+      ? transport
+      : pulsar({ ...Fixture.address(this.place), ...transport });
     return this.clientOn(on, options);
   }
 
@@ -58,12 +64,17 @@ export class Fixture extends QueueFixture {
     return takeFrames(this.place, queue, count);
   }
 
-  /** All that is on a queue, in whatever state. */
+  /** Counts the messages of a queue, in every state. */
   async size(queue: string = this.queue): Promise<number> {
     const transport = await this.transport();
     const { ready, delayed, inFlight } = await transport.size(queue);
     await transport.close();
     return ready + delayed + inFlight;
+  }
+
+  /** Waits until a queue has `count` messages. The broker gets acknowledgements a moment late. */
+  holds(queue: string, count: number): Promise<void> {
+    return eventually(async () => assert.equal(await this.size(queue), count, queue));
   }
 
   /** Makes writes to the dead-letter queue fail. */

@@ -4,15 +4,17 @@
  * @module
  */
 
+import assert from "node:assert/strict";
 import { pulsar, type PulsarOptions, type PulsarTransport } from "@bq/pulsar";
 import type { TransportContext } from "@bq/core/transport";
 import type { SuiteFeatures, TransportHarness } from "@bq/core/testing";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { context } from "../../fixtures/context.ts";
 import type { RunningPulsar } from "../../fixtures/brokers/mod.ts";
+import { child, type Platform } from "../../fixtures/harness.ts";
 import { failSending, sendFrame } from "./peer.ts";
 
-/** What the suite may try on Pulsar. */
+/** The optional parts of the suite that Pulsar supports. */
 export const FEATURES: SuiteFeatures = {
   versionGate: true,
   restartBroker: true,
@@ -57,4 +59,21 @@ export function pulsarHarness(
     },
     restartBroker: () => broker.restart(),
   };
+}
+
+/** Runs a file of `programs/`, which has to exit by itself, and returns its output. */
+export async function runProgram(
+  platform: Platform,
+  name: string,
+  args: readonly string[],
+  env: Readonly<Record<string, string>> = {},
+): Promise<string> {
+  const start = platform === "deno" ? ["run", "--allow-net=127.0.0.1"] : [];
+  const program = `tests/transports/pulsar/programs/${name}`;
+  const { code, stdout, stderr } = await child(platform, [...start, program, ...args], {
+    env,
+    timeoutMs: 90_000,
+  });
+  assert.equal(code, 0, `${platform}: ${stdout}${stderr}`);
+  return stdout.trim();
 }

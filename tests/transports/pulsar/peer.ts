@@ -4,15 +4,19 @@
  * @module
  */
 
-/** Where a broker is. */
+import { eventually } from "../../fixtures/harness.ts";
+
+/** The addresses of a broker. */
 export interface PulsarPlace {
   /** The WebSocket service. */
   readonly url: string;
   /** The HTTP interface. */
   readonly adminUrl: string;
+  /** The token for the HTTP interface. */
+  readonly adminToken?: string;
 }
 
-/** A message as the service gives it out. */
+/** A message in a frame of the service. */
 export interface NativeMessage {
   readonly messageId: string;
   readonly payload: string;
@@ -32,8 +36,7 @@ export function payload(text: string): string {
 }
 
 /**
- * Takes so many messages of a queue, as another member of the subscription; they are gone then, or
- * come again when they are only looked at.
+ * Receives messages as another member of the subscription. With `look` it does not acknowledge them.
  */
 export function takeFrames(
   { url }: PulsarPlace,
@@ -51,23 +54,25 @@ export function takeFrames(
       ...(token === undefined ? {} : { token }),
     });
     const socket = new WebSocket(`${url}/ws/v2/consumer/${topicPath(queue)}/babelqueue?${query}`);
-    const came: NativeMessage[] = [];
-    const late = setTimeout(() => socket.close(), 15_000);
+    const received: NativeMessage[] = [];
+    const late = setTimeout(() => socket.close(), 30_000);
     socket.onopen = (): void => {
       socket.send(JSON.stringify({ type: "permit", permitMessages: count }));
     };
     socket.onerror = (): void => reject(new Error(`Cannot receive from '${queue}'`));
     socket.onmessage = ({ data }): void => {
       const message = JSON.parse(data) as NativeMessage;
-      came.push(message);
+      received.push(message);
       const { messageId } = message;
       if (settling === "acknowledge") socket.send(JSON.stringify({ messageId }));
-      if (came.length === count) socket.close();
+      if (received.length === count) socket.close();
     };
     socket.onclose = (): void => {
       clearTimeout(late);
-      if (came.length === count) resolve(came);
-      else reject(new Error(`Cannot take ${count} messages of '${queue}': ${came.length} came`));
+      if (received.length === count) resolve(received);
+      else {reject(
+          new Error(`Cannot take ${count} messages of '${queue}': ${received.length} received`),
+        );}
     };
   });
 }
@@ -81,7 +86,10 @@ export async function admin(
 ): Promise<string> {
   const answer = await fetch(`${broker.adminUrl}/admin/v2/${path}`, {
     method,
-    headers: { "content-type": "application/json" },
+    headers: {
+      "content-type": "application/json",
+      ...(broker.adminToken && { authorization: `Bearer ${broker.adminToken}` }),
+    },
     ...(body === undefined ? {} : { body: JSON.stringify(body) }),
   });
   const text = await answer.text();
@@ -128,16 +136,8 @@ export async function failSending(
   if (!existing.ok) await admin(broker, "PUT", path);
   if (on) await admin(broker, "POST", `${path}/maxMessageSize`, 1);
   else await admin(broker, "DELETE", `${path}/maxMessageSize`);
-  // The broker takes over a topic's policy a moment later.
-  const body = btoa("xx");
-  const waited = { untilMs: Date.now() + 20_000 };
-  for (;;) {
-    const taken = await sendFrame(broker, queue, { payload: body }).then(() => true, () => false);
-    if (taken !== on) break;
-    if (Date.now() > waited.untilMs) {
-      throw new Error(`Cannot change whether '${queue}' takes messages`);
-    }
-    await new Promise((resolve) => setTimeout(resolve, 50));
-  }
+  // The broker applies the policy a moment later. The probe is never due, so no worker receives it.
+  const probe = { payload: btoa("xx"), deliverAfterMs: 3_600_000 };
+  await eventually(() => sendFrame(broker, queue, probe).then(() => !on, () => on));
   if (!on) await admin(broker, "POST", `${path}/subscription/babelqueue/skip_all`).catch(() => {});
 }

@@ -1,3 +1,9 @@
+/**
+ * The transport suite over WebSocket.
+ *
+ * @module
+ */
+
 import { testTransport } from "@bq/core/testing";
 import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";

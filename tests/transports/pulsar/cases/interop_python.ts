@@ -1,43 +1,38 @@
-/** Our worker over WebSocket and the published Python SDK's over the native client on one subscription. */
+/**
+ * Our worker over WebSocket and the Python SDK over its native client share one subscription.
+ *
+ * @module
+ */
 
 import assert from "node:assert/strict";
-import { absentPulsar, type RunningPulsar, startPulsar } from "../../fixtures/brokers/mod.ts";
-import { eventually } from "../../fixtures/harness.ts";
-import { DATA, TRACE, URN } from "../../fixtures/interop/messages.ts";
-import type { Peer } from "../../fixtures/interop/peer.ts";
-import { absentPython } from "../../fixtures/interop/python.ts";
+import type { RunningPulsar } from "../../../fixtures/brokers/mod.ts";
+import { DATA, TRACE, URN } from "../../../fixtures/interop/messages.ts";
+import type { Peer } from "../../../fixtures/interop/peer.ts";
+import { absentPython } from "../../../fixtures/interop/python.ts";
 import {
   type Exchange,
   peerFails,
   pythonTests,
   wePublish,
   weWork,
-} from "../../fixtures/interop/python_suite.ts";
-import { type Fixture, withFixture } from "./fixture.ts";
-import { admin, nativeText, takeFrames, topicPath } from "./peer.ts";
+} from "../../../fixtures/interop/python_suite.ts";
+import { type Fixture, withFixture } from "../fixture.ts";
+import { admin, nativeText, takeFrames, topicPath } from "../peer.ts";
+import { broker, ignore } from "../shared_broker.ts";
 
-/** An exchange, with another client at hand. */
+/** An exchange with access to the native messages. */
 interface PulsarExchange extends Exchange {
   readonly fixture: Fixture;
 }
 
-/** A broker as the peer finds it, by its binary protocol. */
-interface Meeting extends RunningPulsar {
-  readonly webSocketUrl: string;
-}
-
 async function exchangeOf(fixture: Fixture, peer: Peer): Promise<PulsarExchange> {
   const { place, queue, dead } = fixture;
-  // The peer's subscription would begin with what comes after it.
+  // The peer's subscription would start at the latest message.
   for (const name of [queue, dead]) {
     await admin(place, "PUT", topicPath(name));
     await admin(place, "PUT", `${topicPath(name)}/subscription/babelqueue`);
   }
   const transport = await fixture.transport();
-  const size = async (name: string): Promise<number> => {
-    const { ready, delayed, inFlight } = await transport.size(name);
-    return ready + delayed + inFlight;
-  };
   const next = async (name: string, settling: "acknowledge" | "look"): Promise<string> =>
     nativeText((await takeFrames(place, name, 1, settling))[0]!);
   return {
@@ -47,24 +42,21 @@ async function exchangeOf(fixture: Fixture, peer: Peer): Promise<PulsarExchange>
     dead,
     client: (options) => fixture.client(options),
     ready: async (name) => (await transport.size(name)).ready,
-    size,
-    // The broker counts a moment after it was told.
-    holds: (name, count) => eventually(async () => assert.equal(await size(name), count, name)),
+    size: (name) => fixture.size(name),
+    holds: (name, count) => fixture.holds(name, count),
     take: (name) => next(name, "acknowledge"),
     look: (name) => next(name, "look"),
   };
 }
 
-const exchange = pythonTests<Meeting, PulsarExchange>({
+const exchange = pythonTests<RunningPulsar, PulsarExchange>({
   name: "Pulsar",
   client: "pulsar",
-  ignore: await absentPulsar({ own: true }) || await absentPython("pulsar"),
-  async start() {
-    const broker = await startPulsar({ own: true });
-    return { ...broker, url: broker.binaryUrl, webSocketUrl: broker.url };
-  },
-  enter: (broker, peer, act) =>
-    withFixture(broker.webSocketUrl, async (fixture) => act(await exchangeOf(fixture, peer))),
+  ignore: ignore || await absentPython("pulsar"),
+  // The peer uses the binary protocol, and the shared broker outlives these tests.
+  start: () => Promise.resolve({ ...broker(), url: broker().binaryUrl, stop: async () => {} }),
+  enter: (_, peer, act) =>
+    withFixture(broker().url, async (fixture) => act(await exchangeOf(fixture, peer))),
 });
 
 exchange("the peer handles what we publish, with headers or without", async (x) => {

@@ -1,6 +1,5 @@
 /**
- * Publishes with Pulsar's native client, that of Python, and with what only that can: batches,
- * compression, chunks.
+ * Publishes batches, compressed messages and chunks with Pulsar's client for Python.
  *
  * @module
  */
@@ -26,13 +25,13 @@ client.close()
 /**
  * The native client publishes.
  *
- * @param url Where the binary protocol is.
+ * @param url The URL of the binary protocol.
  * @param queue The queue.
- * @param count How many messages.
+ * @param count The number of messages.
  * @param more Options of its producer, in Python.
  * @param body The body of each.
  */
-export async function nativePublish(
+export async function publishWithPython(
   url: string,
   queue: string,
   count: number,

@@ -1,0 +1,15 @@
+/**
+ * Every test that needs only a running Pulsar. They share one broker, because its start is slow. Each
+ * file in `cases/` also runs alone.
+ *
+ * @module
+ */
+
+import "./cases/contract.ts";
+import "./cases/subscription_types.ts";
+import "./cases/topics.ts";
+import "./cases/operations.ts";
+import "./cases/sockets.ts";
+import "./cases/foreign_publishers.ts";
+import "./cases/interop_python.ts";
+import "./cases/programs.ts";

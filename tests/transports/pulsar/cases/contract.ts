@@ -1,0 +1,219 @@
+/**
+ * The worked cases and every row of the decision table, as another client sees them on the broker.
+ * Contract: P1, P3, P4, P5, P10, P11, P12, P12a, P13, P14, P15, P16, P17, P18, P20.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import type { BabelQueueOptions } from "@bq/core";
+import { settleOne } from "@bq/core/testing";
+import { pulsar } from "@bq/pulsar";
+import { B0, b0, B1, B2, ID, TR, U } from "../../../contract/vectors.ts";
+import { bytes } from "../../../fixtures/bytes.ts";
+import type { Fixture } from "../fixture.ts";
+import { failSending, nativeText } from "../peer.ts";
+import { it } from "../shared_broker.ts";
+
+const ONE = { maxMessages: 1, waitMs: 30_000 } as const;
+const PROPERTIES = {
+  "bq-job": U,
+  "bq-trace-id": TR,
+  "bq-message-id": ID,
+  "bq-schema-version": "1",
+  "bq-source-lang": "go",
+  "bq-attempts": "0",
+};
+
+function fail(): never {
+  throw new Error("boom");
+}
+
+/** Raises the broker's redelivery count of the only message, with negative acknowledgements. */
+async function redeliver(fixture: Fixture, times: number): Promise<void> {
+  const subscription = await fixture.subscribe(await fixture.transport());
+  for (let count = 0; count <= times; count++) {
+    const [delivery] = await subscription.receive(1, 30_000);
+    if (count < times) await settleOne(subscription, delivery!, { kind: "return" });
+  }
+  await subscription.close();
+}
+
+it("V601: a publish writes the body and six properties, and no key or event time", async (fixture) => {
+  await fixture.client().bq.publishRaw(fixture.queue, bytes(B0));
+  const [message] = await fixture.take();
+  assert.deepEqual([nativeText(message!), message!.properties], [B0, PROPERTIES]);
+  assert.ok(!("key" in message!) && !("eventTime" in message!));
+});
+
+it("V602: the broker delays a message, and 'bq-delay' repeats the delay", async (fixture) => {
+  const startMs = Date.now();
+  await fixture.client().bq.publishRaw(fixture.queue, bytes(B0), { delayMs: 1_500 });
+  const [message] = await fixture.take();
+  // The broker rounds the due time down to its tick.
+  assert.ok(Date.now() - startMs >= 1_400);
+  assert.deepEqual(message!.properties, { ...PROPERTIES, "bq-delay": "1500" });
+});
+
+it("headers become properties, and never replace a property of the contract", async (fixture) => {
+  const foreign = JSON.parse('{"__proto__":"x","é":"\\"ü\\n"}');
+  const headers = { ...foreign, "bq-job": "urn:other", "bq-attempts": "9", "bq-delay": "9" };
+  await (await fixture.transport()).publish(fixture.queue, [{ body: bytes(B0), headers }]);
+  assert.deepEqual((await fixture.take())[0]!.properties, { ...foreign, ...PROPERTIES });
+});
+
+it("V603: a valid 'bq-attempts' replaces the count of the body", async (fixture) => {
+  const rows = [[4, "1", 1], [5, "0", 0], [0, "6", 6], [2, "x", 2], [2, " 1", 2], [2, "-1", 2], [
+    2,
+    "2147483648",
+    2,
+  ], [4, undefined, 4]] as const;
+  for (const [body, property] of rows) {
+    const properties = property === undefined ? {} : { "bq-attempts": property };
+    await fixture.send(b0({ attempts: `"attempts":${body}` }), { properties });
+  }
+  const { bq } = fixture.client({ maxAttempts: 99, concurrency: 1 });
+  const earlier: number[] = [];
+  bq.handle(U, (_, { attempt }) => void earlier.push(attempt - 1));
+  await bq.consume({ ...ONE, maxMessages: rows.length });
+  assert.deepEqual(earlier, rows.map((row) => row[2]));
+});
+
+it("V605: two negative acknowledgements count as two attempts, a closed consumer as none", async (fixture) => {
+  // The broker forgets its counts when the last consumer leaves.
+  await fixture.subscribe(await fixture.opened(pulsar(fixture.place.url)));
+  await fixture.send(B0, { properties: PROPERTIES });
+  await redeliver(fixture, 2);
+  const { bq } = fixture.client({ deadLetter: true, maxAttempts: 3 });
+  bq.handle(U, fail);
+  assert.equal((await bq.consume(ONE)).deadLettered, 1);
+  const [record] = await fixture.take(fixture.dead);
+  assert.equal(JSON.parse(nativeText(record!)).dead_letter.attempts, 3);
+});
+
+it("V607: 'bq-job' routes a message unless it is blank, and copies and records keep it", async (fixture) => {
+  const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 2 });
+  const routes: string[] = [];
+  bq.handle("urn:babel:alias:x", () => {
+    routes.push("alias");
+    fail();
+  });
+  bq.handle(U, () => void routes.push("body"));
+  await fixture.send(B0, { properties: { "bq-job": " " } });
+  await bq.consume(ONE);
+  await fixture.send(B0, { properties: { "bq-job": " urn:babel:alias:x " }, key: "k" });
+  await bq.consume(ONE);
+  assert.equal(seen.of("warning").filter(({ code }) => code === "routeMismatch").length, 1);
+  await bq.consume(ONE);
+  assert.deepEqual(routes, ["body", "alias", "alias"]);
+  const [record] = await fixture.take(fixture.dead);
+  assert.deepEqual([record!.properties["bq-job"], record!.key], [" urn:babel:alias:x ", "k"]);
+  assert.equal(JSON.parse(nativeText(record!)).job, U);
+});
+
+/** The messages of the table: a body, and the properties beside `bq-attempts`. */
+const MESSAGES = {
+  ok: [B0, {}],
+  failing: [B0, {}],
+  unknown: [B0, {}],
+  poison: ["not json \xff", {}],
+  "poison with a count": ['{"x":1,"attempts":9}', { "bq-job": U }],
+  gated: [B0, { "bq-schema-version": "2" }],
+} as const;
+
+type Row = readonly [
+  message: keyof typeof MESSAGES,
+  earlierAttempts: number,
+  options: BabelQueueOptions,
+  result: "handled" | "dropped" | "copy" | "raw record" | `${string} record`,
+];
+
+const ON = { deadLetter: true } as const;
+const OFF = { deadLetter: false } as const;
+const DELETE = { onUnknownUrn: "delete" } as const;
+const RELEASE = { onUnknownUrn: "release", unknownUrnReleaseDelayMs: 1 } as const;
+const DEAD_LETTER = { onUnknownUrn: "dead_letter" } as const;
+
+const ROWS: readonly Row[] = [
+  ...[ON, OFF, DELETE].flatMap((
+    options,
+  ): Row[] => [["ok", 0, options, "handled"], ["failing", 0, options, "copy"]]),
+  ["failing", 2, ON, "failed record"],
+  ["failing", 2, { ...ON, ...DELETE }, "failed record"],
+  // V606
+  ["failing", 2, OFF, "dropped"],
+  ["failing", 0, { ...ON, maxAttempts: 1 }, "failed record"],
+  ...[{}, RELEASE].flatMap((strategy): Row[] => [
+    ["unknown", 0, { ...ON, ...strategy }, "copy"],
+    ["unknown", 1, { ...OFF, ...strategy }, "copy"],
+    ["unknown", 2, { ...ON, ...strategy }, "unknown_urn record"],
+    ["unknown", 2, { ...OFF, ...strategy }, "dropped"],
+  ]),
+  ["unknown", 0, { ...ON, ...DELETE }, "dropped"],
+  ["unknown", 0, { ...OFF, ...DELETE }, "dropped"],
+  ["unknown", 0, DEAD_LETTER, "unknown_urn record"],
+  ["unknown", 0, { ...OFF, ...DEAD_LETTER }, "dropped"],
+  // V609, V612
+  ["poison", 0, ON, "poison record"],
+  ["poison", 0, OFF, "copy"],
+  ["poison", 1, RELEASE, "copy"],
+  ["poison", 2, OFF, "dropped"],
+  ["poison", 0, { ...ON, ...DELETE }, "dropped"],
+  ["poison", 1, DEAD_LETTER, "poison record"],
+  ["poison with a count", 0, OFF, "copy"],
+  // V610
+  ["gated", 0, ON, "raw record"],
+  ["gated", 9, DEAD_LETTER, "raw record"],
+  ["gated", 0, OFF, "dropped"],
+  ["gated", 0, { ...ON, ...DELETE }, "dropped"],
+];
+
+for (const [message, earlier, options, result] of ROWS) {
+  it(`${message}, attempt ${earlier + 1}, ${JSON.stringify(options)}: ${result}`, async (fixture) => {
+    const [body, more] = MESSAGES[message];
+    const properties = {
+      tenant: "7",
+      ...more,
+      ...(earlier > 0 && { "bq-attempts": `${earlier}` }),
+    };
+    await fixture.send(body, { properties, key: "k" });
+    const { bq } = fixture.client({ maxAttempts: 3, ...options });
+    if (message !== "unknown") bq.handle(U, message === "failing" ? fail : () => {});
+    const counts = await bq.consume(ONE);
+    await fixture.holds(fixture.queue, result === "copy" ? 1 : 0);
+    await fixture.holds(fixture.dead, result.endsWith("record") ? 1 : 0);
+    if (result === "handled" || result === "dropped") return assert.equal(counts[result], 1);
+    const written = (await fixture.take(result === "copy" ? fixture.queue : fixture.dead))[0]!;
+    const { "bq-delay": _, ...kept } = written.properties;
+    assert.deepEqual([written.key, kept["tenant"], written.redeliveryCount], ["k", "7", 0]);
+    if (result === "copy") {
+      assert.equal(nativeText(written), body === B0 ? [B1, B2][earlier] : body);
+      assert.deepEqual(kept, {
+        ...(body === B0 && PROPERTIES),
+        ...properties,
+        "bq-attempts": `${earlier + 1}`,
+      });
+    } else if (result === "raw record") {
+      assert.deepEqual([nativeText(written), kept], [body, properties]);
+    } else {
+      const { reason, attempts } = JSON.parse(nativeText(written)).dead_letter;
+      assert.equal(`${reason} record`, result);
+      if (reason === "failed") assert.equal(attempts, earlier + 1);
+    }
+  });
+}
+
+for (const write of ["retry copy", "record"]) {
+  it(`a refused ${write} is reported, and the broker redelivers the original`, async (fixture) => {
+    await fixture.send(B0);
+    await failSending(fixture.place, write === "record" ? fixture.dead : fixture.queue, true);
+    const { bq, seen } = fixture.client({ ...ON, maxAttempts: write === "record" ? 1 : 99 });
+    bq.handle(U, fail);
+    const run = bq.run();
+    await seen.waitFor(() => seen.of("writeFailed").length >= 2);
+    await bq.close();
+    await run;
+    assert.deepEqual([seen.of("retried"), seen.of("deadLettered")], [[], []]);
+    assert.equal(nativeText((await fixture.take())[0]!), B0);
+  });
+}

@@ -1,0 +1,63 @@
+/**
+ * Batches, compression and chunks, written by Pulsar's client for Python.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import { settleOne } from "@bq/core/testing";
+import { B0, U } from "../../../contract/vectors.ts";
+import { bodyText } from "../../../fixtures/bytes.ts";
+import { eventually } from "../../../fixtures/harness.ts";
+import { absentPython } from "../../../fixtures/interop/python.ts";
+import { publishWithPython } from "../python_publisher.ts";
+import { broker, ignore, it } from "../shared_broker.ts";
+
+const noPython = ignore || await absentPython("pulsar");
+/** One batch, which the final flush sends. */
+const BATCHES = "dict(batching_enabled=True, batching_max_publish_delay_ms=60000," +
+  " compression_type=pulsar.CompressionType.ZLib)";
+/** Above the broker's `maxMessageSize`, so the publisher cuts it into chunks. */
+const LARGE = B0.replace('"id":7', `"id":7,"big":"${"x".repeat(2_600_000)}"`);
+
+for (const receiverQueueSize of [0, 1]) {
+  it(
+    `a compressed batch is peeked and handled message by message, receiver queue ${receiverQueueSize}`,
+    async (fixture) => {
+      await publishWithPython(broker().binaryUrl, fixture.queue, 20, BATCHES);
+      const { bq, seen } = fixture.client({}, { receiverQueueSize, keepAliveMs: 2_000 });
+      assert.equal((await Array.fromAsync(bq.peek(fixture.queue))).length, 20);
+      let handled = 0;
+      bq.handle(U, () => void handled++);
+      const run = bq.run({ concurrency: 2 });
+      await eventually(() => assert.ok(handled >= 20, `${handled} were handled`));
+      await fixture.holds(fixture.queue, 0);
+      await bq.close();
+      await run;
+      const warnings = seen.of("warning").filter(({ code }) => code === "batches");
+      assert.equal(warnings.length, receiverQueueSize === 0 ? 1 : 0);
+    },
+    noPython,
+  );
+
+  it(
+    `chunks are assembled, and a copy above the frame limit loses nothing, receiver queue ${receiverQueueSize}`,
+    async (fixture) => {
+      await publishWithPython(
+        broker().binaryUrl,
+        fixture.queue,
+        1,
+        "dict(chunking_enabled=True)",
+        LARGE,
+      );
+      const subscription = await fixture.subscribe(await fixture.transport({ receiverQueueSize }));
+      const [delivery] = await subscription.receive(1, 60_000);
+      assert.ok(delivery !== undefined && bodyText(delivery) === LARGE);
+      const retry = { kind: "retry", body: delivery.body, attempts: 1, delayMs: 0 } as const;
+      await assert.rejects(settleOne(subscription, delivery, retry), /option 'maxFrameBytes'/);
+      assert.equal(await settleOne(subscription, delivery, { kind: "ack" }), "settled");
+      await fixture.holds(fixture.queue, 0);
+    },
+    noPython,
+  );
+}

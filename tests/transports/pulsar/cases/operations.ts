@@ -1,0 +1,108 @@
+/**
+ * Changes that an operator makes to a topic, and the checks at the start of a worker.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import { settleOne } from "@bq/core/testing";
+import { B0, U } from "../../../contract/vectors.ts";
+import { bodyText, bytes } from "../../../fixtures/bytes.ts";
+import { eventually } from "../../../fixtures/harness.ts";
+import { admin, topicPath } from "../peer.ts";
+import { it } from "../shared_broker.ts";
+
+for (
+  const [change, method, resource] of [["unloaded, as a load balancer does", "PUT", "/unload"], [
+    "deleted",
+    "DELETE",
+    "?force=true",
+  ]] as const
+) {
+  it(`worker and publisher continue after the topic is ${change}`, async (fixture) => {
+    const { bq } = fixture.client({}, { keepAliveMs: 2_000 });
+    const handled = new Set<unknown>();
+    bq.handle(U, ({ n }) => void handled.add(n));
+    const run = bq.run({ concurrency: 4 });
+    await bq.publish(U, { n: 1 });
+    await fixture.holds(fixture.queue, 0);
+    await eventually(() => admin(fixture.place, method, topicPath(fixture.queue) + resource));
+    await eventually(() => bq.publish(U, { n: 2 }));
+    await eventually(() => handled.has(2), { timeoutMs: 60_000 });
+    await bq.close();
+    await run;
+  });
+}
+
+it("a publish to a terminated topic fails, and succeeds when the topic is replaced", async (fixture) => {
+  const { bq } = fixture.client();
+  await bq.publish(U, {});
+  await admin(fixture.place, "POST", `${topicPath(fixture.queue)}/terminate`);
+  await assert.rejects(bq.publish(U, {}), { code: "publish_failed", message: /TopicTerminated/ });
+  await admin(fixture.place, "DELETE", `${topicPath(fixture.queue)}?force=true`);
+  await bq.publish(U, {});
+});
+
+it("a worker warns of a TTL, a quota that evicts, and compaction", async (fixture) => {
+  const warnings = async (): Promise<string> => {
+    const { bq, seen } = fixture.client();
+    await bq.consume({ waitMs: 1 });
+    return seen.of("warning").filter(({ code }) => code === "retention").map(({ message }) =>
+      message
+    ).join("\n");
+  };
+  assert.equal(await warnings(), "");
+  const quota = { limitSize: 1_000_000, limitTime: -1, policy: "consumer_backlog_eviction" };
+  for (
+    const [policy, value, warning] of [
+      ["messageTTL?messageTTL=600", undefined, /wait for 600 s \(TTL\)/],
+      ["backlogQuota", quota, /at its backlog quota/],
+      ["compactionThreshold", 1_000_000, /is compacted/],
+    ] as const
+  ) {
+    await admin(fixture.place, "POST", `${topicPath(fixture.queue)}/${policy}`, value);
+    await eventually(async () => assert.match(await warnings(), warning));
+  }
+});
+
+it("a dead-letter queue has its subscription before the first record", async (fixture) => {
+  await fixture.send("not json");
+  await fixture.client({ deadLetter: true }).bq.consume({ maxMessages: 1, waitMs: 30_000 });
+  const names = await admin(fixture.place, "GET", `${topicPath(fixture.dead)}/subscriptions`);
+  assert.deepEqual(JSON.parse(names), ["babelqueue"]);
+});
+
+it("a busy worker prefetches nothing, so another worker gets the next message", async (fixture) => {
+  const busy = await fixture.subscribe(await fixture.transport());
+  for (const body of ["1", "2"]) await fixture.send(body);
+  assert.deepEqual((await busy.receive(1, 30_000)).map(bodyText), ["1"]);
+  const other = await fixture.subscribe(await fixture.transport());
+  assert.deepEqual((await other.receive(1, 30_000)).map(bodyText), ["2"]);
+});
+
+it("peek skips acknowledged messages, also on a subscription with an unusual name", async (fixture) => {
+  const transport = await fixture.transport({ subscription: "a b:é" });
+  const subscription = await fixture.subscribe(transport);
+  const bodies = Array.from({ length: 300 }, (_, n) => `${n}`);
+  await transport.publish(fixture.queue, bodies.map((body) => ({ body: bytes(body) })));
+  const acknowledged = ["0", "2", "3", "5"];
+  for (let n = 0; n < 6; n++) {
+    const [delivery] = await subscription.receive(1, 30_000);
+    if (acknowledged.includes(`${n}`)) await settleOne(subscription, delivery!, { kind: "ack" });
+  }
+  await eventually(async () => {
+    const peeked = await Array.fromAsync(transport.peek(fixture.queue, { max: 1_000 }), bodyText);
+    assert.deepEqual(peeked, bodies.filter((body) => !acknowledged.includes(body)));
+  });
+});
+
+it("an idle producer closes without a 'disconnected' event, and the next publish opens one", async (fixture) => {
+  const { bq, seen } = fixture.client({}, { keepAliveMs: 2_000 });
+  await bq.publishRaw(fixture.queue, bytes(B0));
+  await eventually(async () => {
+    const stats = await admin(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
+    assert.deepEqual(JSON.parse(stats).publishers, []);
+  });
+  await bq.publishRaw(fixture.queue, bytes(B0));
+  assert.deepEqual(seen.of("disconnected"), []);
+});

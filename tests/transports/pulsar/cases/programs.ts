@@ -1,0 +1,61 @@
+/**
+ * Programs in their own processes: the examples, the exit beside a silent broker, and the native client.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import { absent, startProxy } from "../../../fixtures/brokers/mod.ts";
+import { pulsarAddon } from "../../../fixtures/brokers/pulsar_addon.ts";
+import { exampleTests } from "../../../fixtures/examples.ts";
+import { child, test } from "../../../fixtures/harness.ts";
+import { freshQueue } from "../../../fixtures/queue_fixture.ts";
+import { runProgram } from "../harness.ts";
+import { broker, ignore, it } from "../shared_broker.ts";
+
+exampleTests({
+  name: "Pulsar",
+  files: "pulsar",
+  ignore,
+  needs: [],
+  url: () => broker().url,
+  queue: freshQueue,
+  prints: [/order 1042, attempt 2/, /reminded of order 1042/],
+});
+
+it("a process exits after close() on every platform, although the broker is silent", async (fixture) => {
+  const proxy = await startProxy(broker().port);
+  fixture.onClose(() => proxy.close());
+  const platforms = ["deno", "bun", "node22", "node24"] as const;
+  const url = `ws://127.0.0.1:${proxy.port}`;
+  const exits = Promise.all(
+    platforms.map((platform) => runProgram(platform, "silent.ts", [url, fixture.queue])),
+  );
+  await fixture.holds(fixture.queue, platforms.length);
+  proxy.stall();
+  assert.deepEqual(await exits, platforms.map(() => "closed"));
+});
+
+it("Deno without --allow-net gets a fatal error that names the flag", async () => {
+  const { stderr } = await child("deno", [
+    "run",
+    "--no-prompt",
+    "--allow-read",
+    "examples/pulsar_producer.ts",
+  ]);
+  assert.match(stderr, /Cannot connect to Pulsar: .*run Deno with --allow-net/);
+});
+
+test("the native client passes the transport suite and the contract's cases, on Node", async () => {
+  const addon = await pulsarAddon();
+  // libpulsar needs the C++ library of conda-forge, and Node would load the older one of the system.
+  const env = { BQ_TEST_PULSAR_URL: broker().url, LD_LIBRARY_PATH: `${addon}/../../lib` };
+  const { code, stdout, stderr } = await child("node24", [
+    "--test-reporter=tap",
+    "tests/transports/pulsar/programs/native.ts",
+    addon,
+    broker().binaryUrl,
+  ], { env, timeoutMs: 600_000 });
+  assert.equal(code, 0, stdout + stderr);
+  assert.ok(Number(/^# pass (\d+)/m.exec(stdout)?.[1]) > 60, stdout);
+}, { ignore: ignore || await absent("pulsar-client", pulsarAddon), timeoutMs: 620_000 });

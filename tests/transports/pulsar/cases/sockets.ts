@@ -1,0 +1,102 @@
+/**
+ * Connections that a proxy cuts, stalls and leaves half-open. Contract: P20.
+ *
+ * @module
+ */
+
+import { BabelQueue, PublishUncertainError } from "@bq/core";
+import { pulsar } from "@bq/pulsar";
+import assert from "node:assert/strict";
+import { proxyTest } from "../../../fixtures/chaos/fixture.ts";
+import { URN } from "../../../fixtures/chaos/plan.ts";
+import { pulsarFixture } from "../scenario.ts";
+import { cutOverAndOver, socketTests } from "../../../fixtures/chaos/socket_suite.ts";
+import { eventually } from "../../../fixtures/harness.ts";
+import { opened } from "../harness.ts";
+import { broker, ignore } from "../shared_broker.ts";
+
+const fixture = pulsarFixture(ignore, broker);
+
+proxyTest(
+  fixture,
+  "a worker whose connection was cut, over and over, loses nothing",
+  (scenario, proxy) => cutOverAndOver(scenario, 100, () => proxy.cut()),
+);
+
+socketTests(fixture, {
+  cut: "an idle worker whose connections were cut",
+  stalled: "its connections were stalled",
+  broker: "broker",
+});
+
+proxyTest(
+  fixture,
+  "half-open connections are replaced",
+  async (scenario, proxy) => {
+    const gone = Promise.withResolvers<void>();
+    const worker = new BabelQueue(pulsar({ url: scenario.url, keepAliveMs: 2_000 }), {
+      queue: scenario.queue,
+      onEvent: ({ type }) => type === "disconnected" && gone.resolve(),
+    });
+    const handled: number[] = [];
+    worker.handle(URN, ({ n }) => {
+      handled.push(Number(n));
+    });
+    const run = worker.run();
+    await worker.publish(URN, { n: 1 });
+    await eventually(() => handled.length === 1);
+    proxy.stall();
+    proxy.resumeNew();
+    await gone.promise;
+    await eventually(() => worker.publish(URN, { n: 2 }, { timeoutMs: 5_000 }));
+    await eventually(() => handled.includes(2));
+    await worker.close();
+    await run;
+  },
+);
+
+proxyTest(
+  fixture,
+  "a publish without an answer is uncertain, and is stored once",
+  async (scenario, proxy) => {
+    const client = new BabelQueue(pulsar({ url: scenario.url, keepAliveMs: 2_000 }), {
+      queue: scenario.queue,
+      onEvent: () => {},
+    });
+    let stored = 0;
+    for (const how of ["cut", "silence"] as const) {
+      // This opens the producer, so that the proxy cuts a confirmation and not the handshake.
+      await client.publish(URN, { n: 0 });
+      stored += 2;
+      const cut = how === "cut" ? proxy.cutAnswer() : Promise.resolve(proxy.delay(0, 60_000));
+      await assert.rejects(
+        client.publish(URN, { n: 1 }, { timeoutMs: 600_000 }),
+        (error: unknown) => error instanceof PublishUncertainError,
+      );
+      await cut;
+      proxy.delay(0, 0);
+      // The broker has it; the publisher may not say that it failed, nor send it again.
+      await eventually(async () => assert.equal(await scenario.size(), stored));
+    }
+    await eventually(() => client.publish(URN, { n: 2 }, { timeoutMs: 5_000 }));
+    await client.close();
+  },
+);
+
+proxyTest(
+  fixture,
+  "a full window on a half-open socket is uncertain, and the rest uses a new socket",
+  async (scenario, proxy) => {
+    const transport = await opened({ url: scenario.url, keepAliveMs: 2_000 });
+    const message = { body: new Uint8Array(1) };
+    await transport.publish(scenario.queue, [message]);
+    proxy.stall();
+    proxy.resumeNew();
+    const outcomes = await transport.publish(scenario.queue, Array(510).fill(message));
+    await transport.close();
+    assert.deepEqual(outcomes.map(({ status }) => status), [
+      ...Array(500).fill("uncertain"),
+      ...Array(10).fill("confirmed"),
+    ]);
+  },
+);

@@ -1,0 +1,72 @@
+/**
+ * Requests to the broker's HTTP interface, and the token that they share with the WebSocket handshake.
+ *
+ * @module
+ */
+
+import { askCredentials, ConnectionError, unlessAborted } from "@bq/core/transport";
+import { FORBIDDEN, StatusError, UNAUTHORIZED } from "../errors.ts";
+import type { ResolvedOptions } from "../options.ts";
+
+const MAX_REDIRECTS = 10;
+const TEMPORARY_REDIRECT = 307;
+/** The broker answers 401 with this text to a valid token whose role lacks a permission. */
+const NOT_PERMITTED = /"reason":"Unauthorized to/;
+
+/** Asks the option `credentials` for the token. No error contains the token. */
+export async function askToken(
+  { credentials }: ResolvedOptions,
+  signal: AbortSignal,
+): Promise<string | undefined> {
+  if (credentials === undefined) return undefined;
+  const { username, password } = await unlessAborted(askCredentials(credentials, signal), signal);
+  // A token from a file ends with a line break.
+  const token = password.trim();
+  if (username === undefined && /^[!-~]+$/.test(token)) return token;
+  throw new ConnectionError(
+    "Cannot use 'credentials': Pulsar takes a token of visible ASCII characters as 'password', and no 'username'",
+    { fatal: typeof credentials !== "function" || username !== undefined },
+  );
+}
+
+/** The options of `fetch` and of `WebSocket`: `clientOptions`, the token as a header, and `more` headers. */
+export function requestOptions(
+  { clientOptions }: ResolvedOptions,
+  token: string | undefined,
+  more: Readonly<Record<string, string>> = {},
+): Readonly<Record<string, unknown>> {
+  const login = token === undefined ? {} : { authorization: `Bearer ${token}` };
+  return { ...clientOptions, headers: { ...clientOptions.headers, ...login, ...more } };
+}
+
+/**
+ * Gets a JSON document; undefined for an empty answer.
+ *
+ * @throws {StatusError} when the broker answers with an error.
+ */
+export async function getJson<T>(
+  options: ResolvedOptions,
+  path: string,
+  signal: AbortSignal,
+): Promise<T | undefined> {
+  // After a network fault, each half-open connection in the pool of `fetch` would cost a whole time-out.
+  const init = requestOptions(options, await askToken(options, signal), { connection: "close" });
+  let url = new URL(path, options.adminUrl);
+  for (let redirects = 0; redirects <= MAX_REDIRECTS; redirects++) {
+    // A cluster redirects to the broker that owns the topic, and `fetch` would drop the token there.
+    const response = await fetch(url, { ...init, signal, redirect: "manual" });
+    const { ok, status, headers } = response;
+    const text = await response.text();
+    if (ok) return text === "" ? undefined : JSON.parse(text);
+    if (status !== TEMPORARY_REDIRECT) {
+      const forbidden = status === UNAUTHORIZED && NOT_PERMITTED.test(text);
+      throw new StatusError(forbidden ? FORBIDDEN : status, "the HTTP request failed");
+    }
+    const next = new URL(headers.get("location") ?? "", url);
+    if (next.protocol !== url.protocol && next.protocol !== "https:") {
+      throw new Error(`the broker redirects to ${next.origin}, which has no TLS`);
+    }
+    url = next;
+  }
+  throw new Error(`the broker redirects too often, limit ${MAX_REDIRECTS}`);
+}

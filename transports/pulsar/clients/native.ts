@@ -1,0 +1,229 @@
+/**
+ * The native client, npm's `pulsar-client`: its structural interface and its adapter.
+ *
+ * @module
+ */
+
+import { asError, messageOf } from "@bq/core/transport";
+import { FORBIDDEN, StatusError, UNAUTHORIZED } from "../errors.ts";
+import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
+import type { PulsarSubscriptionType } from "../policy.ts";
+import type { Topic } from "../topics.ts";
+import {
+  type Adapter,
+  type Answered,
+  type Consumer,
+  type ConsumerSetup,
+  type Dial,
+  type Encoded,
+  type Producer,
+  REDELIVERY_DELAY_MS,
+} from "./adapter.ts";
+
+/**
+ * The methods of a `Client` of npm's `pulsar-client` that the transport uses. The interface is structural,
+ * because that package is a native addon and most users do not need it.
+ */
+export interface PulsarClient {
+  /** Creates a producer. */
+  createProducer(config: {
+    readonly topic: string;
+    readonly batchingEnabled?: boolean;
+    readonly hashingScheme?: "JavaStringHash";
+  }): Promise<PulsarClientProducer>;
+  /** Creates a consumer. */
+  subscribe(config: {
+    readonly topic: string;
+    readonly subscription: string;
+    readonly subscriptionType?: PulsarSubscriptionType;
+    readonly subscriptionInitialPosition?: "Earliest" | "Latest";
+    readonly receiverQueueSize?: number;
+    readonly nAckRedeliverTimeoutMs?: number;
+  }): Promise<PulsarClientConsumer>;
+  /** Lists the partitions of a topic. The transport uses it as a probe. */
+  getPartitionsForTopic(topic: string): Promise<readonly string[]>;
+}
+
+/** A producer of a {@linkcode PulsarClient}. */
+export interface PulsarClientProducer {
+  /** Sends a message, and resolves when the broker confirms it. */
+  send(message: {
+    readonly data: Uint8Array;
+    readonly properties?: { [name: string]: string };
+    readonly partitionKey?: string;
+    readonly deliverAfter?: number;
+  }): Promise<unknown>;
+  /** Closes the producer. */
+  close(): Promise<unknown>;
+}
+
+/** A consumer of a {@linkcode PulsarClient}. */
+export interface PulsarClientConsumer {
+  /** Waits for the next message. Rejects when the consumer closes. */
+  receive(): Promise<PulsarClientMessage>;
+  /** Acknowledges a message. */
+  acknowledge(message: PulsarClientMessage): Promise<unknown>;
+  /** Asks for a redelivery. */
+  negativeAcknowledge(message: PulsarClientMessage): void;
+  /** Closes the consumer. */
+  close(): Promise<unknown>;
+}
+
+/** A message of a {@linkcode PulsarClient}. */
+export interface PulsarClientMessage {
+  /** The payload. */
+  getData(): Uint8Array;
+  /** The properties. */
+  getProperties(): { readonly [name: string]: string };
+  /** The key; empty when the message has none. */
+  getPartitionKey(): string;
+  /** The broker's count of redeliveries. */
+  getRedeliveryCount(): number;
+}
+
+interface NativeEncoded extends Encoded {
+  readonly id: number;
+  readonly message: Parameters<PulsarClientProducer["send"]>[0];
+}
+
+/** The client's names of refusals, with the status that the WebSocket service gives for them. */
+const REFUSALS: readonly (readonly [RegExp, number])[] = [
+  [/InvalidConfiguration|InvalidUrl|InvalidTopicName/, 400],
+  [/AuthenticationError/, UNAUTHORIZED],
+  [/AuthorizationError/, FORBIDDEN],
+  [/TopicNotFound/, 404],
+  [/ConsumerBusy/, 409],
+];
+
+/** Adapts a client that the user owns. That client reconnects by itself. */
+export class NativeAdapter implements Adapter {
+  readonly #client: PulsarClient;
+
+  constructor(client: PulsarClient) {
+    this.#client = client;
+  }
+
+  async probe(topic: Topic): Promise<void> {
+    await this.#client.getPartitionsForTopic(topic.name).catch(withStatus);
+  }
+
+  encode({ payload, properties, key, deliverAfterMs }: PulsarOutgoing, id: number): NativeEncoded {
+    // The addon takes a Buffer, and runs only on platforms that have that class.
+    const { Buffer } = globalThis as unknown as { Buffer: { from(bytes: Uint8Array): Uint8Array } };
+    const message = {
+      data: Buffer.from(payload),
+      properties,
+      ...(key === undefined ? {} : { partitionKey: key }),
+      ...(deliverAfterMs === undefined ? {} : { deliverAfter: deliverAfterMs }),
+    };
+    return { id, message, length: payload.length };
+  }
+
+  async openProducer(topic: Topic, answered: Answered): Promise<Producer> {
+    const producer = await this.#client.createProducer({
+      topic: topic.name,
+      // The broker redelivers a whole batch when one of its messages is not acknowledged.
+      batchingEnabled: false,
+      // The WebSocket service uses this hash, so a key has the same partition with both clients.
+      hashingScheme: "JavaStringHash",
+    }).catch(withStatus);
+    let closing: Promise<void> | undefined;
+    const close = (): Promise<void> => closing ??= closeQuietly(producer);
+    return {
+      send({ id, message }: NativeEncoded): void {
+        producer.send(message).then(() => answered(id), (error) => answered(id, messageOf(error)));
+      },
+      close,
+      destroy: close,
+    };
+  }
+
+  async openConsumer(setup: ConsumerSetup, { lost }: Dial): Promise<Consumer> {
+    const consumer = await this.#client.subscribe({
+      topic: setup.topic.name,
+      subscription: setup.subscription,
+      subscriptionType: setup.subscriptionType,
+      subscriptionInitialPosition: setup.initialPosition === "earliest" ? "Earliest" : "Latest",
+      // Without a receiver queue the client reads neither batches nor partitioned topics.
+      receiverQueueSize: Math.max(1, setup.receiverQueueSize),
+      nAckRedeliverTimeoutMs: REDELIVERY_DELAY_MS,
+    }).catch(withStatus);
+    return new NativeConsumer(consumer, setup.arrived, lost);
+  }
+}
+
+/** Calls `receive` once for each permit. */
+class NativeConsumer implements Consumer {
+  permits = 0;
+  readonly #consumer: PulsarClientConsumer;
+  readonly #arrived: ConsumerSetup["arrived"];
+  readonly #lost: Dial["lost"];
+  #closing: Promise<void> | undefined;
+
+  constructor(
+    consumer: PulsarClientConsumer,
+    arrived: ConsumerSetup["arrived"],
+    lost: Dial["lost"],
+  ) {
+    this.#consumer = consumer;
+    this.#arrived = arrived;
+    this.#lost = lost;
+  }
+
+  permit(count: number): void {
+    const receiving = this.permits > 0;
+    this.permits += count;
+    if (!receiving) this.#receive().catch((error) => this.#failed(error));
+  }
+
+  acknowledge({ id }: PulsarReceived): void {
+    this.#consumer.acknowledge(id as PulsarClientMessage).catch((error) => this.#failed(error));
+  }
+
+  negativeAcknowledge({ id }: PulsarReceived): void {
+    this.#consumer.negativeAcknowledge(id as PulsarClientMessage);
+  }
+
+  close(): Promise<void> {
+    return this.#closing ??= closeQuietly(this.#consumer);
+  }
+
+  destroy(): void {
+    void this.close();
+  }
+
+  async #receive(): Promise<void> {
+    while (this.permits > 0) {
+      // With a time-out, each call would block one of the four threads of Node's pool.
+      const message = await this.#consumer.receive();
+      if (this.#closing !== undefined) return;
+      this.permits--;
+      this.#arrived(receivedOf(message));
+    }
+  }
+
+  #failed(error: unknown): void {
+    if (this.#closing === undefined) this.#lost(asError(error));
+  }
+}
+
+function receivedOf(message: PulsarClientMessage): PulsarReceived {
+  return {
+    id: message,
+    payload: new Uint8Array(message.getData()),
+    properties: message.getProperties(),
+    key: message.getPartitionKey() || undefined,
+    redeliveryCount: message.getRedeliveryCount(),
+  };
+}
+
+function withStatus(cause: unknown): never {
+  const text = messageOf(cause);
+  const status = REFUSALS.find(([name]) => name.test(text))?.[1];
+  throw status === undefined ? cause : new StatusError(status, text, { cause });
+}
+
+/** A close fails when the connection is lost; the broker has dropped the endpoint then. */
+async function closeQuietly(endpoint: { close(): Promise<unknown> }): Promise<void> {
+  await endpoint.close().catch(() => {});
+}

@@ -1,0 +1,220 @@
+/**
+ * The adapter for Pulsar's WebSocket service: one socket for each producer and each consumer.
+ *
+ * @module
+ */
+
+import type { Clock, TransportContext } from "@bq/core/transport";
+import type { Admin } from "../admin.ts";
+import { isUnsupported, StatusError } from "../errors.ts";
+import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
+import type { ResolvedOptions } from "../options.ts";
+import type { Topic } from "../topics.ts";
+import {
+  type Adapter,
+  type Answered,
+  type Consumer,
+  type ConsumerSetup,
+  type Dial,
+  type Producer,
+  REDELIVERY_DELAY_MS,
+} from "./adapter.ts";
+import { type Frame, frameOf, receivedOf } from "./frames.ts";
+import { getJson } from "./http.ts";
+import { Socket } from "./socket.ts";
+
+/** The only command that the service answers. It also resets the service's idle time-out. */
+const PING = '{"type":"isEndOfTopic"}';
+/** Checks of a consumer without a receiver queue within one `keepAliveMs`. */
+const CHECKS_PER_KEEP_ALIVE = 3;
+
+/** Opens producers and consumers on the WebSocket service. */
+export class WebSocketAdapter implements Adapter {
+  readonly #options: ResolvedOptions;
+  readonly #context: TransportContext;
+  readonly #admin: Admin;
+  /** Topics that contain batches: their consumers need a receiver queue. */
+  readonly #batched: Set<string> = new Set();
+
+  constructor(options: ResolvedOptions, context: TransportContext, admin: Admin) {
+    this.#options = options;
+    this.#context = context;
+    this.#admin = admin;
+  }
+
+  async probe(topic: Topic, signal: AbortSignal): Promise<void> {
+    await getJson(this.#options, `/lookup/v2/topic/${topic.path}`, signal);
+  }
+
+  encode(message: PulsarOutgoing, id: number): string {
+    return frameOf(message, id, this.#options.maxFrameBytes);
+  }
+
+  openProducer(topic: Topic, answered: Answered, dial: Dial): Promise<Producer> {
+    return Socket.open(this.#options, {
+      ...dial,
+      path: `producer/${topic.path}`,
+      frame({ result, errorMsg = "", context }): void {
+        const error = result === "ok" ? undefined : `${result} ${errorMsg}`;
+        // An error can overtake confirmations, so the order does not show which message it belongs to.
+        if (typeof context !== "string") throw new Error(`an answer names no message: ${error}`);
+        answered(Number(context), error);
+      },
+    });
+  }
+
+  async openConsumer(setup: ConsumerSetup, dial: Dial): Promise<Consumer> {
+    const { topic, receiverQueueSize } = setup;
+    const fair = receiverQueueSize === 0 && !this.#batched.has(topic.name)
+      ? await this.#openWithoutQueue(setup, dial)
+      : undefined;
+    return fair ?? await this.#open({ ...setup, receiverQueueSize: receiverQueueSize || 1 }, dial);
+  }
+
+  async #open(setup: ConsumerSetup, dial: Dial): Promise<WebSocketConsumer> {
+    const { clock, bytes } = this.#context;
+    const name = `bq-${bytes(8).reduce((hex, byte) => hex + byte.toString(16), "")}`;
+    const consumer = new WebSocketConsumer(name, setup);
+    await consumer.open(this.#options, dial);
+    void consumer.keepAlive(clock, this.#options.keepAliveMs, dial.lost);
+    return consumer;
+  }
+
+  /**
+   * Opens a consumer that prefetches nothing. Returns undefined for a partitioned topic, which refuses such
+   * a consumer, and when the HTTP interface does not show the consumer, so that `#watch` cannot work.
+   */
+  async #openWithoutQueue(setup: ConsumerSetup, dial: Dial): Promise<Consumer | undefined> {
+    const { topic } = setup;
+    let consumer: WebSocketConsumer | undefined;
+    try {
+      if (await this.#admin.partitions(topic, dial.signal) > 0) return undefined;
+      consumer = await this.#open(setup, dial);
+      if (await this.#admin.permitsOf(topic, consumer.name, dial.signal) !== undefined) {
+        void this.#watch(consumer, topic, dial.lost);
+        return consumer;
+      }
+    } catch (error) {
+      // The broker may have created the topic with partitions just now.
+      const maybePartitioned = error instanceof StatusError && [400, 500].includes(error.status);
+      if (!maybePartitioned && !isUnsupported(error)) {
+        consumer?.destroy();
+        throw error;
+      }
+    }
+    consumer?.destroy();
+    return undefined;
+  }
+
+  /**
+   * A consumer without a receiver queue can stop inside the service while its socket stays healthy: a batch
+   * closes it, and it loses its permit when the topic moves to another broker. Only the topic's statistics
+   * show that. One bad check can be a message in transit, so it takes two.
+   */
+  async #watch(consumer: WebSocketConsumer, topic: Topic, lost: Dial["lost"]): Promise<void> {
+    const { closed, name } = consumer;
+    let permits: number | undefined;
+    for (let bad = 0; bad < 2;) {
+      const before = consumer.messages;
+      const waiting = (): boolean => consumer.permits > 0 && consumer.messages === before;
+      await this.#context.clock.sleep(this.#options.keepAliveMs / CHECKS_PER_KEEP_ALIVE, closed);
+      const last = permits;
+      // A failed request proves nothing; the keep-alive detects a broker that is down.
+      permits = waiting() ? await this.#admin.permitsOf(topic, name, closed).catch(() => 1) : 1;
+      if (closed.aborted) return;
+      if (!waiting() || (permits ?? 0) > 0) bad = 0;
+      else bad = permits === last ? bad + 1 : 1;
+    }
+    if (permits === undefined) {
+      this.#batched.add(topic.name);
+      const message =
+        `the broker closed the consumer of '${topic.name}', probably because another ` +
+        "publisher sends batches; the worker continues with 'receiverQueueSize: 1'";
+      this.#context.emit({ type: "warning", code: "batches", message });
+    }
+    lost(new Error("the consumer has stopped inside the WebSocket service"));
+  }
+}
+
+/** A consumer in pull mode: the service sends one message for each permit. */
+class WebSocketConsumer implements Consumer {
+  readonly name: string;
+  permits = 0;
+  /** Number of messages that have arrived. */
+  messages = 0;
+  readonly #setup: ConsumerSetup;
+  readonly #closed: AbortController = new AbortController();
+  #socket!: Socket;
+  #heard = true;
+
+  constructor(name: string, setup: ConsumerSetup) {
+    this.name = name;
+    this.#setup = setup;
+  }
+
+  get closed(): AbortSignal {
+    return this.#closed.signal;
+  }
+
+  async open(options: ResolvedOptions, dial: Dial): Promise<void> {
+    const { topic, subscription, subscriptionType, initialPosition, receiverQueueSize } =
+      this.#setup;
+    this.#socket = await Socket.open(options, {
+      ...dial,
+      path: `consumer/${topic.path}/${encodeURIComponent(subscription)}`,
+      query: {
+        pullMode: "true",
+        receiverQueueSize: String(receiverQueueSize),
+        subscriptionInitialPosition: initialPosition === "earliest" ? "Earliest" : "Latest",
+        subscriptionType: subscriptionType === "KeyShared" ? "Key_Shared" : subscriptionType,
+        negativeAckRedeliveryDelay: String(REDELIVERY_DELAY_MS),
+        consumerName: this.name,
+      },
+      frame: (frame) => this.#read(frame),
+    });
+  }
+
+  /** Pings at every interval. A whole interval without a frame means that the socket is half-open. */
+  async keepAlive(clock: Clock, intervalMs: number, lost: Dial["lost"]): Promise<void> {
+    for (;;) {
+      await clock.sleep(intervalMs, this.closed);
+      // After a blocked event loop, timers run before the frames that have arrived meanwhile.
+      if (!this.#heard) await clock.sleep(intervalMs / 10, this.closed);
+      if (this.closed.aborted) return;
+      if (!this.#heard) return lost(new Error(`the broker was silent for ${intervalMs} ms`));
+      this.#heard = false;
+      this.#socket.send(PING);
+    }
+  }
+
+  permit(count: number): void {
+    this.permits += count;
+    this.#socket.send(`{"type":"permit","permitMessages":${count}}`);
+  }
+
+  acknowledge({ id }: PulsarReceived): void {
+    this.#socket.send(JSON.stringify({ messageId: id }));
+  }
+
+  negativeAcknowledge({ id }: PulsarReceived): void {
+    this.#socket.send(JSON.stringify({ type: "negativeAcknowledge", messageId: id }));
+  }
+
+  close(): Promise<void> {
+    this.#closed.abort();
+    return this.#socket.close();
+  }
+
+  destroy(): void {
+    this.#closed.abort();
+    this.#socket.destroy();
+  }
+
+  #read(frame: Frame): void {
+    this.#heard = true;
+    if (typeof frame["messageId"] !== "string") return;
+    this.permits = Math.max(0, this.permits - 1);
+    this.messages++;
+    this.#setup.arrived(receivedOf(frame));
+  }
+}

@@ -1,0 +1,156 @@
+/**
+ * The connections of one transport. Each producer and each consumer has its own supervised connection;
+ * this file probes the broker, reports their common state, and decides when a refusal is fatal.
+ *
+ * @module
+ */
+
+import {
+  type ConnectionError,
+  SupervisedConnection,
+  type TransportContext,
+  unlessAborted,
+  within,
+} from "@bq/core/transport";
+import type { Adapter, Dial, Endpoint } from "./clients/adapter.ts";
+import {
+  connectionError,
+  FORBIDDEN,
+  isRefusal,
+  NOT_FOUND,
+  statusOf,
+  UNAUTHORIZED,
+} from "./errors.ts";
+import type { ResolvedOptions } from "./options.ts";
+import { Topic } from "./topics.ts";
+
+/** Time-out of one dial or probe, in milliseconds. */
+const DIAL_TIMEOUT_MS = 15_000;
+/** Longest wait for the broker's answer to a close, in milliseconds. */
+const CLOSE_TIMEOUT_MS = 1_000;
+/** A starting broker refuses valid requests, so a refusal is fatal only after this many milliseconds. */
+const REFUSAL_TIMEOUT_MS = 10_000;
+/** A refusal that does not repeat within this many milliseconds is forgotten. */
+const MAX_REFUSAL_AGE_MS = 60_000;
+/** The probe looks this topic up. */
+const PROBE_TOPIC = "babelqueue-probe";
+
+/** The supervised connection of one producer or consumer. */
+export interface Connection<T extends Endpoint> {
+  /** The endpoint, while it is up. */
+  readonly current: T | undefined;
+  /** Returns the endpoint, and dials when there is none. Rejects with a `ConnectionError`. */
+  open(): Promise<T>;
+  /** Destroys the endpoint and reconnects. */
+  drop(cause: Error): void;
+  /** Closes gracefully; destroys the endpoint after a time-out, or when `signal` is aborted. */
+  close(signal?: AbortSignal): Promise<void>;
+}
+
+/** Creates the connections of one transport. */
+export class Connections {
+  readonly adapter: Adapter;
+  readonly options: ResolvedOptions;
+  readonly context: TransportContext;
+  /** Refusals by action. They outlive a connection, because a failed subscribe closes its own. */
+  readonly #refusals: Map<string, { readonly firstMs: number; readonly lastMs: number }> =
+    new Map();
+  #connected = true;
+
+  constructor(adapter: Adapter, options: ResolvedOptions, context: TransportContext) {
+    this.adapter = adapter;
+    this.options = options;
+    this.context = context;
+  }
+
+  /** Proves that the broker answers and accepts the token. A refused token is fatal. */
+  async probe(signal: AbortSignal): Promise<void> {
+    const topic = Topic.of(PROBE_TOPIC, this.options);
+    await within(DIAL_TIMEOUT_MS, this.context.clock, signal, async (over) => {
+      try {
+        await unlessAborted(this.adapter.probe(topic, over), over);
+      } catch (error) {
+        const status = statusOf(error);
+        // The role may have other topics, and a separate WebSocket proxy has no lookup.
+        if (status === FORBIDDEN || status === NOT_FOUND) return;
+        const cause = over.aborted ? new Error("no answer in time") : error;
+        throw connectionError("connect to Pulsar", cause, status === UNAUTHORIZED);
+      }
+    });
+  }
+
+  /**
+   * Creates a connection that is not dialled yet.
+   *
+   * @param doing Its purpose in error messages, for instance `receive from 'orders'`.
+   * @param dial Opens the endpoint. The handshake is the broker's first answer.
+   * @param lost Called when an open endpoint is lost.
+   */
+  create<T extends Endpoint>(
+    doing: string,
+    dial: (dial: Dial) => Promise<T>,
+    lost: (cause: Error) => void,
+  ): Connection<T> {
+    const { clock, random } = this.context;
+    const supervised = new SupervisedConnection<T>({
+      clock,
+      random,
+      dialTimeoutMs: DIAL_TIMEOUT_MS,
+      dial: (signal, lost) => dial({ signal, lost }),
+      destroy: (endpoint) => endpoint.destroy(),
+      emit: (event) => {
+        if (event.code === "up") {
+          this.#refusals.delete(doing);
+          this.#report();
+        } else if (event.code === "lost") {
+          this.#report(connectionError(doing, event.error));
+          lost(event.error);
+        }
+      },
+    });
+    return {
+      get current(): T | undefined {
+        return supervised.current;
+      },
+      open: () => supervised.open().catch((error) => Promise.reject(this.#dialError(doing, error))),
+      drop: (cause) => supervised.drop(cause),
+      close: async (signal) => {
+        const closed = supervised.current?.close();
+        if (closed !== undefined) {
+          await within(
+            CLOSE_TIMEOUT_MS,
+            clock,
+            signal,
+            (over) => unlessAborted(closed, over, () => {}),
+          );
+        }
+        supervised.close();
+      },
+    };
+  }
+
+  /** Emits `disconnected` at the first loss, and `connected` at the next successful dial. */
+  #report(error?: Error): void {
+    const connected = error === undefined;
+    if (connected === this.#connected) return;
+    this.#connected = connected;
+    this.context.emit(
+      error === undefined ? { type: "connected" } : { type: "disconnected", error },
+    );
+  }
+
+  #dialError(doing: string, error: unknown): ConnectionError {
+    if (statusOf(error) === UNAUTHORIZED) {
+      // During a rotation the function may return the old token for a while.
+      return connectionError(doing, error, typeof this.options.credentials !== "function");
+    }
+    if (!isRefusal(error)) return connectionError(doing, error);
+    const nowMs = this.context.clock.elapsed();
+    for (const [action, { lastMs }] of this.#refusals) {
+      if (nowMs - lastMs > MAX_REFUSAL_AGE_MS) this.#refusals.delete(action);
+    }
+    const firstMs = this.#refusals.get(doing)?.firstMs ?? nowMs;
+    this.#refusals.set(doing, { firstMs, lastMs: nowMs });
+    return connectionError(doing, error, nowMs - firstMs >= REFUSAL_TIMEOUT_MS);
+  }
+}

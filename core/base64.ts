@@ -31,7 +31,8 @@ export function toBase64Text(bytes: Uint8Array): string {
   let binary = "";
   // A call takes a limited number of arguments.
   for (let at = 0; at < bytes.length; at += 8_192) {
-    binary += String.fromCharCode(...bytes.subarray(at, at + 8_192));
+    // A spread is several times slower on Node: the publish line of bench/pulsar.bench.ts.
+    binary += Reflect.apply(String.fromCharCode, null, bytes.subarray(at, at + 8_192));
   }
   return btoa(binary);
 }

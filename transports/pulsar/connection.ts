@@ -19,6 +19,7 @@ import {
   isRefusal,
   NOT_FOUND,
   statusOf,
+  TEMPORARY_REDIRECT,
   UNAUTHORIZED,
 } from "./errors.ts";
 import type { ResolvedOptions } from "./options.ts";
@@ -71,8 +72,8 @@ export class Connections {
         await unlessAborted(this.adapter.probe(topic, over), over);
       } catch (error) {
         const status = statusOf(error);
-        // The role may have other topics, and a separate WebSocket proxy has no lookup.
-        if (status === FORBIDDEN || status === NOT_FOUND) return;
+        // The role may have other topics, a separate WebSocket proxy has no lookup, and a cluster redirects.
+        if (status === FORBIDDEN || status === NOT_FOUND || status === TEMPORARY_REDIRECT) return;
         const cause = over.aborted ? new Error("no answer in time") : error;
         throw connectionError("connect to Pulsar", cause, status === UNAUTHORIZED);
       }

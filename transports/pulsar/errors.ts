@@ -14,6 +14,7 @@ import {
   uncertainOutcome,
 } from "@bq/core/transport";
 
+export const TEMPORARY_REDIRECT = 307;
 export const UNAUTHORIZED = 401;
 export const FORBIDDEN = 403;
 export const NOT_FOUND = 404;

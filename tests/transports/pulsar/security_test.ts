@@ -168,14 +168,25 @@ it("the token follows a redirect to the broker that owns the topic", async (fixt
   assert.equal((await bq.size(fixture.queue)).ready, 1);
 });
 
-it("a worker runs when a gateway refuses the HTTP interface; size is unsupported", async (fixture) => {
-  const adminUrl = await serve(fixture, (_, response) => response.writeHead(403).end());
-  const { bq } = fixture.client({}, { ...login("admin"), adminUrl });
-  bq.handle(U, () => {});
-  await bq.publish(U, {});
-  assert.equal((await bq.consume(ONE)).handled, 1);
-  await assert.rejects(bq.size(fixture.queue), { code: "unsupported" });
-});
+for (
+  const [fault, status, code] of [["refuses requests", 403, "unsupported"], [
+    "redirects to an unreachable broker",
+    307,
+    "connection",
+  ]] as const
+) {
+  it(`a worker runs when the HTTP interface ${fault}, and size fails`, async (fixture) => {
+    const adminUrl = await serve(
+      fixture,
+      (_, response) => response.writeHead(status, { location: "http://127.0.0.1:2" }).end(),
+    );
+    const { bq } = fixture.client({}, { ...login("admin"), adminUrl });
+    bq.handle(U, () => {});
+    await bq.publish(U, {});
+    assert.equal((await bq.consume(ONE)).handled, 1);
+    await assert.rejects(bq.size(fixture.queue), { code });
+  });
+}
 
 for (const platform of ["deno", "bun", "node22", "node24"] as const) {
   it(`${platform}: half a megabyte travels over TLS, and a refused handshake has its status`, async ({ queue }) => {

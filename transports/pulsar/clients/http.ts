@@ -5,11 +5,10 @@
  */
 
 import { askCredentials, ConnectionError, unlessAborted } from "@bq/core/transport";
-import { FORBIDDEN, StatusError, UNAUTHORIZED } from "../errors.ts";
+import { FORBIDDEN, StatusError, TEMPORARY_REDIRECT, UNAUTHORIZED } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 const MAX_REDIRECTS = 10;
-const TEMPORARY_REDIRECT = 307;
 /** The broker answers 401 with this text to a valid token whose role lacks a permission. */
 const NOT_PERMITTED = /"reason":"Unauthorized to/;
 
@@ -48,17 +47,18 @@ export async function getJson<T>(
   options: ResolvedOptions,
   path: string,
   signal: AbortSignal,
+  maxRedirects: number = MAX_REDIRECTS,
 ): Promise<T | undefined> {
   // After a network fault, each half-open connection in the pool of `fetch` would cost a whole time-out.
   const init = requestOptions(options, await askToken(options, signal), { connection: "close" });
   let url = new URL(path, options.adminUrl);
-  for (let redirects = 0; redirects <= MAX_REDIRECTS; redirects++) {
+  for (let redirects = 0;; redirects++) {
     // A cluster redirects to the broker that owns the topic, and `fetch` would drop the token there.
     const response = await fetch(url, { ...init, signal, redirect: "manual" });
     const { ok, status, headers } = response;
     const text = await response.text();
     if (ok) return text === "" ? undefined : JSON.parse(text);
-    if (status !== TEMPORARY_REDIRECT) {
+    if (status !== TEMPORARY_REDIRECT || redirects === maxRedirects) {
       const forbidden = status === UNAUTHORIZED && NOT_PERMITTED.test(text);
       throw new StatusError(forbidden ? FORBIDDEN : status, "the HTTP request failed");
     }
@@ -68,5 +68,4 @@ export async function getJson<T>(
     }
     url = next;
   }
-  throw new Error(`the broker redirects too often, limit ${MAX_REDIRECTS}`);
 }

@@ -45,11 +45,14 @@ export function createSocket(url: string, options: Options): PlatformSocket {
 function createOnNode(url: string, options: Options): PlatformSocket {
   // Node loads its HTTP client, and creates the global dispatcher, at the first use of this name.
   const constructor = WebSocket;
-  const real = (options["dispatcher"] ??
-    Reflect.get(globalThis, Symbol.for("undici.globalDispatcher.2")) ??
-    Reflect.get(globalThis, Symbol.for("undici.globalDispatcher.1"))) as Dispatcher | undefined;
+  const [legacy, current] = [1, 2].map((version) =>
+    (options["dispatcher"] ??
+      Reflect.get(globalThis, Symbol.for(`undici.globalDispatcher.${version}`))) as
+        | Dispatcher
+        | undefined
+  );
   let tcp: { destroy?(): void } | undefined;
-  const dispatcher: Dispatcher | undefined = real && {
+  const dispatcher: Dispatcher | undefined = legacy && {
     dispatch(request, callbacks): boolean {
       observe(callbacks, ["onUpgrade", "onRequestUpgrade"], (args) => {
         tcp = args.at(-1) as typeof tcp;
@@ -57,7 +60,8 @@ function createOnNode(url: string, options: Options): PlatformSocket {
       observe(callbacks, ["onHeaders", "onResponseStart"], (args) => {
         created.status = args.find((arg) => typeof arg === "number");
       });
-      return real.dispatch(request, callbacks);
+      // Each version of the dispatcher takes its own form of callbacks.
+      return ("onHeaders" in callbacks ? legacy : current ?? legacy).dispatch(request, callbacks);
     },
   };
   const created: PlatformSocket = {

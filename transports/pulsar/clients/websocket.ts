@@ -6,7 +6,7 @@
 
 import type { Clock, TransportContext } from "@bq/core/transport";
 import type { Admin } from "../admin.ts";
-import { isUnsupported, StatusError } from "../errors.ts";
+import { StatusError } from "../errors.ts";
 import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import type { Topic } from "../topics.ts";
@@ -43,7 +43,7 @@ export class WebSocketAdapter implements Adapter {
   }
 
   async probe(topic: Topic, signal: AbortSignal): Promise<void> {
-    await getJson(this.#options, `/lookup/v2/topic/${topic.path}`, signal);
+    await getJson(this.#options, `/lookup/v2/topic/${topic.path}`, signal, 0);
   }
 
   encode(message: PulsarOutgoing, id: number): string {
@@ -95,14 +95,11 @@ export class WebSocketAdapter implements Adapter {
         return consumer;
       }
     } catch (error) {
-      // The broker may have created the topic with partitions just now.
-      const maybePartitioned = error instanceof StatusError && [400, 500].includes(error.status);
-      if (!maybePartitioned && !isUnsupported(error)) {
-        consumer?.destroy();
-        throw error;
-      }
+      // A handshake gets 400 or 500 when the broker has just created the topic with partitions.
+      if (error instanceof StatusError && ![400, 500].includes(error.status)) throw error;
     }
     consumer?.destroy();
+    dial.signal.throwIfAborted();
     return undefined;
   }
 

@@ -15,12 +15,19 @@ import { groupTest, tableTests } from "./table.ts";
 const ignore = await absentSqs({ kind: "moto" });
 const moto = brokerOfFile(ignore, () => startSqs({ kind: "moto" }));
 
+const SLOW = "moto is too slow for so many messages within the suite's time-out; ElasticMQ runs it";
+const skip = {
+  "of 500 messages with failing handlers none is lost and none ends twice": SLOW,
+  "a worker that is stopped and one that takes over handle every message, none twice": SLOW,
+  "redrive runs twice at once and moves each record once": SLOW,
+};
+
 testTransport(
   (name, fn) => test(name, fn, { ignore }),
   "moto",
   () => sqsHarness(moto()),
   // moto accepts a stale receipt handle, so the test cannot end a lease from outside.
-  { ...FEATURES, expireLease: false, bodyBytes: 1_000_000 },
+  { ...FEATURES, expireLease: false, bodyBytes: 1_000_000, skip },
 );
 tableTests("moto", () => moto().url, ignore);
 groupTest("moto", () => moto().url, ignore);

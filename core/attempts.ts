@@ -42,16 +42,6 @@ export function reconcile(bodyAttempts: number | null, counting: Counting): numb
 }
 
 /**
- * Reads a Service Bus `DeliveryCount`, which counts this delivery too. Contract: A11.
- *
- * @param deliveryCount The property as it came.
- * @returns The count of earlier deliveries as a floor; nothing when it is no integer.
- */
-export function serviceBusCounting(deliveryCount: unknown): Counting {
-  return nativeCounting(deliveryCount, 1);
-}
-
-/**
  * Reads a broker's own count of deliveries as a floor.
  *
  * @param count The count as it came.

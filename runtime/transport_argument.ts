@@ -14,6 +14,7 @@ const FACTORIES: readonly (readonly [scheme: RegExp, name: string, make: string]
   [/^kafka(\+ssl)?:/i, "@bq/kafka", "kafka"],
   [/^artemis(\+ssl)?:/i, "@bq/artemis", "artemis"],
   [/^(wss?|pulsar(\+ssl)?):/i, "@bq/pulsar", "pulsar"],
+  [/^(sb|(azure)?servicebus):|^Endpoint=sb:/i, "@bq/azure-service-bus", "serviceBus"],
   [/^sqs:/i, "@bq/sqs", "sqs"],
 ];
 

@@ -40,6 +40,7 @@ const FACTORIES: Readonly<Record<string, string>> = {
   "@bq/rabbitmq": `rabbitmq("amqp://127.0.0.1:1")`,
   "@bq/kafka": `kafka("kafka://127.0.0.1:1")`,
   "@bq/artemis": `artemis("artemis://127.0.0.1:1")`,
+  "@bq/azure-service-bus": `serviceBus("sb://name:key@127.0.0.1:1")`,
   "@bq/sqs": `sqs("sqs://us-east-1?endpoint=http://127.0.0.1:1")`,
   "@bq/pulsar": `pulsar("ws://127.0.0.1:1")`,
 };

@@ -11,11 +11,13 @@ const ONCE = 'export { publishOnce } from "../edge/mod.ts";';
 const CLIENT = 'export { BabelQueue } from "../mod.ts";';
 const SQS = 'export * from "../transports/sqs/fetch/mod.ts";';
 const REDIS = 'export * from "../transports/redis/http/mod.ts";';
+const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts";';
 
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
   ["codec", 'export * from "../core/mod.ts";', 12],
   ["publishOnce + sqsFetch", ONCE + SQS, 20],
   ["publishOnce + redisHttp", ONCE + REDIS, 20],
+  ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
   ["BabelQueue + sqsFetch", CLIENT + SQS, 42],
   ["BabelQueue + redisHttp", CLIENT + REDIS, 42],
 ];

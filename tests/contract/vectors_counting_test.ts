@@ -5,7 +5,8 @@
  */
 
 import assert from "node:assert/strict";
-import { reconcile, serviceBusCounting } from "../../core/attempts.ts";
+import { reconcile } from "../../core/attempts.ts";
+import { serviceBusCounting } from "../../transports/azure-service-bus/message.ts";
 import { artemisCounting } from "../../transports/artemis/message.ts";
 import { kafkaCounting } from "../../transports/kafka/message.ts";
 import { pulsarCounting } from "../../transports/pulsar/message.ts";

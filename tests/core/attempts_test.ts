@@ -7,13 +7,8 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { bytes } from "../fixtures/bytes.ts";
-import {
-  type Counting,
-  MAX_ATTEMPTS,
-  reconcile,
-  saturate,
-  serviceBusCounting,
-} from "../../core/attempts.ts";
+import { type Counting, MAX_ATTEMPTS, reconcile, saturate } from "../../core/attempts.ts";
+import { serviceBusCounting } from "../../transports/azure-service-bus/message.ts";
 import { artemisCounting } from "../../transports/artemis/message.ts";
 import { kafkaCounting } from "../../transports/kafka/message.ts";
 import { pulsarCounting } from "../../transports/pulsar/message.ts";

@@ -12,7 +12,7 @@ const folder = new URL("../../examples/", import.meta.url);
 const examples = existsSync(folder)
   // Examples that need a broker run in tests/transports/<broker>/examples_test.ts.
   ? readdirSync(folder).filter((name) =>
-    /^(?!_|redis_|rabbitmq_|artemis_|kafka_|pulsar_|sqs_|postgres_).*\.ts$/.test(name)
+    /^(?!_|redis_|rabbitmq_|artemis_|kafka_|pulsar_|sqs_|service_bus_|postgres_).*\.ts$/.test(name)
   ).sort()
   : [];
 

@@ -54,7 +54,9 @@ for (const folder of ["", ...members.map((path) => `${path}/`)]) {
 
   test(`${folder}deno.json and package.json ask for the same packages in the same ranges`, () => {
     const imports = foreign(here.imports ?? {}).map(([name, target]) => {
-      assert.ok(target.startsWith(`npm:${name}@^`), `${name}: ${target}`);
+      // The transport uses private members of the Azure SDK, so only patches may differ.
+      const range = name === "@azure/service-bus" ? "~" : "^";
+      assert.ok(target.startsWith(`npm:${name}@${range}`), `${name}: ${target}`);
       return [name, target.slice(`npm:${name}@`.length)] as const;
     });
     assert.deepEqual(

@@ -1,23 +1,24 @@
 /**
- * How Azure Service Bus settles.
+ * The settlement policy and the capabilities of Azure Service Bus.
  *
  * @module
  */
 
-import type { SettlementPolicy } from "@bq/core/transport";
+import type { Capabilities, SettlementPolicy } from "@bq/core/transport";
+import { asQueueName } from "./entities.ts";
 
 /**
- * The rules of Service Bus: a retry abandons the lock and sends no copy, which duplicate detection
- * would swallow; the worker holds a message that is to be delayed. What may not be written to a
- * dead-letter queue goes to the native one.
- * Contract: the table of bindings section 6, A4, A13–A17.
+ * The settlement rules of Service Bus. A retry abandons the lock and sends no copy, because duplicate
+ * detection would drop the copy. With dead-lettering off, a message moves to the dead-letter sub-queue.
+ * Contract: A4, A13–A17, A20.
  *
  * @returns The frozen policy.
  */
 export function serviceBusPolicy(): SettlementPolicy {
   return Object.freeze({
     broker: "azure-service-bus",
-    deadLetterQueue: (queue: string, suffix: string = ".dlq"): string => queue + suffix,
+    deadLetterQueue: (queue: string, suffix: string = ".dlq"): string =>
+      asQueueName(queue) + suffix,
     originalQueue: "meta",
     retry: "possible",
     retryDelay: Object.freeze({ kind: "local" }),
@@ -27,7 +28,27 @@ export function serviceBusPolicy(): SettlementPolicy {
     exhaustedOff: "native",
     writeFailed: Object.freeze({ kind: "return", localDelayMs: 1_000 }),
     shutdown: "return",
-    brokerCount: "beside",
+    // A return raises the delivery count too, so the count does not prove that a handler ran.
+    brokerCount: "none",
     missingAttempts: "dispatch",
+  });
+}
+
+/**
+ * The capabilities of the transport.
+ *
+ * @param ordered True when every queue has sessions.
+ */
+export function serviceBusCapabilities(ordered: boolean): Capabilities {
+  return Object.freeze({
+    headers: true,
+    publishDelay: Object.freeze({ kind: "native" }),
+    order: ordered ? "key" : "none",
+    keys: true,
+    nativeCount: true,
+    versionGate: true,
+    leases: true,
+    peek: true,
+    size: true,
   });
 }

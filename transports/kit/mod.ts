@@ -14,6 +14,7 @@ export {
 } from "../../core/attempts.ts";
 export { fromBase64, toBase64Text } from "../../core/base64.ts";
 export { type Clock, systemClock, systemRandom } from "../../core/clock.ts";
+export { toBase64Text } from "../../core/base64.ts";
 export {
   BabelQueueError,
   ConnectionError,
@@ -48,6 +49,7 @@ export {
 } from "./credentials.ts";
 export { tlsFailure, type TlsOptions } from "./tls.ts";
 export { type PublishFunction, publishOnlyTransport } from "./publish_only.ts";
+export { failedAtOf } from "./deduplication.ts";
 export { permissionError } from "./permission.ts";
 export {
   assertQueueName,

@@ -96,6 +96,8 @@ export type TransportWarningCode =
   | "headersLost"
   /** Kafka: partitions have no leader. */
   | "noLeader"
+  /** Service Bus: the entity can move a message before the worker has used its attempts. */
+  | "maxDeliveryCount"
   /** SQS: messages come without a count of their deliveries. */
   | "noReceiveCount"
   /** Kafka: a worker has retry tiers, and no re-injector is seen on them. */

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { BabelQueueError, type Projection } from "@bq/core/transport";
+import { BabelQueueError, failedAtOf, type Projection } from "@bq/core/transport";
 import type { SqsOutgoing } from "./message.ts";
 import { isFifoId, type ResolvedOptions } from "./options.ts";
 
@@ -81,21 +81,4 @@ function deduplicationId(subject: FifoSubject, first: boolean): string {
   if (first && failedAt === undefined) return isFifoId(id) ? id : unique();
   const made = `${id}:${failedAt}`;
   return id === "" || failedAt === undefined || !isFifoId(made) ? unique() : made;
-}
-
-/** Returns `failed_at` of a dead-letter record; undefined for poison, whose id is not reliable. */
-function failedAtOf(body: Uint8Array | undefined): number | undefined {
-  const text = new TextDecoder().decode(body);
-  if (!text.includes('"dead_letter"')) return undefined;
-  try {
-    const { dead_letter: record } = JSON.parse(text) as {
-      readonly dead_letter?: { readonly failed_at?: unknown; readonly reason?: unknown };
-    };
-    const failedAt = record?.failed_at;
-    return Number.isSafeInteger(failedAt) && record?.reason !== "poison"
-      ? failedAt as number
-      : undefined;
-  } catch {
-    return undefined;
-  }
 }

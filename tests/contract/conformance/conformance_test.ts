@@ -23,6 +23,7 @@ import {
   startRedis,
   startSqs,
 } from "../../fixtures/brokers/mod.ts";
+import { absentPeer, startPeer } from "../../transports/azure-service-bus/peer/mod.ts";
 import { environment, requireOrSkip, test } from "../../fixtures/harness.ts";
 import { conformance, type ConformanceRun, OWN_SUITE, ROOT } from "./conformance.ts";
 import { PLAN } from "./plan.ts";
@@ -45,7 +46,10 @@ const noPulsar = await absentPulsar();
 const pulsar = brokerOfFile(noPulsar, () => startPulsar());
 const noSqs = await absentSqs();
 const sqs = brokerOfFile(noSqs, () => startSqs());
+const noServiceBus = absentPeer();
+const serviceBus = brokerOfFile(noServiceBus, () => startPeer());
 const servers: Servers = {
+  ...(noServiceBus ? {} : { serviceBus: () => Promise.resolve(serviceBus().url) }),
   ...(noPulsar ? {} : { pulsar: () => Promise.resolve(pulsar().url) }),
   ...(noArtemis ? {} : { artemis: () => Promise.resolve(artemis().url) }),
   ...(noKafka ? {} : { kafka: () => Promise.resolve(kafka().port) }),

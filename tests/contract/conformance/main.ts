@@ -31,6 +31,7 @@ import {
   startRedis,
   startSqs,
 } from "../../fixtures/brokers/mod.ts";
+import { startPeer } from "../../transports/azure-service-bus/peer/mod.ts";
 
 const folder = resolve(process.env["BQ_CONFORMANCE_DIR"] || OWN_SUITE);
 const file = resolve(process.env["BQ_RESULTS"] || resolve(ROOT, ".out/results.json"));
@@ -55,7 +56,9 @@ const pulsar = once(() => startPulsar());
 const redis = once(() => startRedis());
 const rabbitmq = once(() => startRabbitmq());
 const sqs = once(() => startSqs());
+const serviceBus = once(() => startPeer());
 const servers: Servers = {
+  serviceBus: async () => (await serviceBus())?.url,
   artemis: async () => (await artemis())?.url,
   kafka: async () => (await kafka())?.port,
   pulsar: async () => (await pulsar())?.url,

@@ -17,10 +17,8 @@ import { checkPulsarGate, checkPulsarProjection, checkPulsarVersionGate } from "
 import {
   checkArtemisAttempts,
   checkBackoff,
-  checkGate,
   checkKafkaAttempts,
   checkPulsarAttempts,
-  checkServiceBusAttempts,
   checkSqsAttempts,
 } from "./checks/counting.ts";
 import { checkCase, checkDataShape } from "./checks/envelope.ts";
@@ -47,7 +45,7 @@ import {
 import { checkExtensionWrite, checkForbiddenKey, checkReemit } from "./checks/reemit.ts";
 import { checkEncodeReject } from "./checks/reject.ts";
 import { checkPayloadSchema } from "./checks/schema.ts";
-import { checkPulsarExhaustion, checkVersionGate } from "./checks/settle.ts";
+import { checkPulsarExhaustion } from "./checks/settle.ts";
 import {
   checkSqsDelay,
   checkSqsGate,
@@ -55,9 +53,15 @@ import {
   checkSqsRelease,
   checkSqsVersionGate,
 } from "./checks/sqs.ts";
+import {
+  checkServiceBusCount,
+  checkServiceBusGate,
+  checkServiceBusProjection,
+  checkServiceBusVersionGate,
+} from "./checks/service_bus.ts";
 import { checkTraceparent } from "./checks/traceparent.ts";
 import { checkIdentityVerdict } from "./checks/validation.ts";
-import type { CaseCheck, Plan, PlanEntry, SectionPlan } from "./run.ts";
+import type { Plan } from "./run.ts";
 
 /** The room whose presence makes the repository carry a binding. */
 export const BINDING_ROOMS: ReadonlyMap<string, string> = new Map([
@@ -70,20 +74,6 @@ export const BINDING_ROOMS: ReadonlyMap<string, string> = new Map([
   ["artemis", "transports/artemis/transport.ts"],
   ["otel", "otel/mod.ts"],
 ]);
-
-const needs = (path: string): PlanEntry => ({ needs: path });
-const transport = (folder: string): PlanEntry => needs(`transports/${folder}/transport.ts`);
-
-/** The common entries of the five bindings with a version slot. */
-function binding(folder: string, projection: string, attempts: CaseCheck): SectionPlan {
-  return {
-    blocks: {
-      [projection]: transport(folder),
-      attempts_reconciliation: { check: attempts },
-      schema_version_gate: { check: checkGate },
-    },
-  };
-}
 
 /** The blocks of `redis_layout` that need a live server. */
 const REDIS_HISTORIES: readonly string[] = [
@@ -154,8 +144,14 @@ export const PLAN: Plan = {
   },
   version_gate_sqs: { check: checkSqsVersionGate },
   // asb
-  asb: binding("azure-service-bus", "property_projection", checkServiceBusAttempts),
-  version_gate_asb: { check: checkVersionGate("asb") },
+  asb: {
+    blocks: {
+      property_projection: { check: checkServiceBusProjection },
+      attempts_reconciliation: { check: checkServiceBusCount },
+      schema_version_gate: { check: checkServiceBusGate },
+    },
+  },
+  version_gate_asb: { check: checkServiceBusVersionGate },
   // pulsar
   pulsar: {
     blocks: {

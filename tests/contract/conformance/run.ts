@@ -26,6 +26,8 @@ export interface Servers {
   redis?(): Promise<number | undefined>;
   /** URL of a RabbitMQ. */
   rabbitmq?(): Promise<string | undefined>;
+  /** Connection string of the Service Bus test peer. */
+  serviceBus?(): Promise<string | undefined>;
   /** URL of a stand-in of SQS. */
   sqs?(): Promise<string | undefined>;
 }

@@ -1,0 +1,112 @@
+/**
+ * Measures `@bq/azure-service-bus` beside bare loops of the Azure SDK, in turn, on the test peer.
+ * `BQ_BENCH_ROUNDS` (3) is the number of rounds, `BQ_BENCH_JOBS` (4,000) the number of messages.
+ *
+ * @module
+ */
+
+import { Buffer } from "node:buffer";
+import process from "node:process";
+import { ServiceBusClient, type ServiceBusMessage } from "@azure/service-bus";
+import { BabelQueue } from "@bq/core";
+import { Fixture } from "../tests/transports/azure-service-bus/fixture.ts";
+import { startPeer } from "../tests/transports/azure-service-bus/peer/mod.ts";
+import type { SdkClient } from "../transports/azure-service-bus/client.ts";
+import { connect, contextOf } from "../transports/azure-service-bus/sdk_internals.ts";
+import { bareData, bareMessage } from "./bare_message.ts";
+import { publishes, publishesMany, works } from "./broker_ours.ts";
+import { countdown, dataOf, inFlight, perSecond, URN } from "./load.ts";
+import { ratioInTurn, report } from "./measure.ts";
+
+const ROUNDS = Number(process.env["BQ_BENCH_ROUNDS"] ?? 3);
+const JOBS = Number(process.env["BQ_BENCH_JOBS"] ?? 4_000);
+const WINDOW = 100;
+
+type BareLoop = (client: ServiceBusClient, queue: string) => Promise<number>;
+
+function message(): ServiceBusMessage {
+  const { id, traceId, createdAtMs, text } = bareMessage(URN, dataOf(0));
+  return {
+    body: Buffer.from(text),
+    messageId: id,
+    correlationId: traceId,
+    subject: URN,
+    contentType: "application/json",
+    applicationProperties: {
+      "bq-schema-version": 1,
+      "bq-source-lang": "node",
+      "bq-created-at": createdAtMs,
+    },
+  };
+}
+
+function bareSends(count: number, window: number, batch: number): BareLoop {
+  return async (client, queue) => {
+    const sender = client.createSender(queue);
+    await sender.createMessageBatch();
+    const send = (): Promise<void> =>
+      sender.sendMessages(batch > 1 ? Array.from({ length: batch }, message) : message());
+    return perSecond(count, await inFlight(count / batch, window, send));
+  };
+}
+
+const bareWorks: BareLoop = async (client, queue) => {
+  await bareSends(JOBS, 1, WINDOW)(client, queue);
+  const { done, tick } = countdown(JOBS);
+  const start = performance.now();
+  client.createReceiver(queue, { skipParsingBodyAsJson: true, maxAutoLockRenewalDurationInMs: 0 })
+    .subscribe({
+      processMessage({ body }) {
+        bareData(body.toString());
+        return Promise.resolve(tick());
+      },
+      processError: ({ error }) => Promise.reject(error),
+    }, { maxConcurrentCalls: WINDOW });
+  await done;
+  return perSecond(JOBS, performance.now() - start);
+};
+
+const peer = await startPeer();
+
+async function line(
+  name: string,
+  ours: (bq: BabelQueue) => Promise<number>,
+  bare: BareLoop,
+): Promise<void> {
+  const value = await ratioInTurn(ROUNDS, async () => {
+    const fixture = await new Fixture(peer.url).create();
+    const bq = new BabelQueue(fixture.make(), {
+      queue: fixture.queue,
+      concurrency: WINDOW,
+      deadLetter: true,
+    });
+    return await ours(bq).finally(() => bq.close());
+  }, async () => {
+    const { queue } = await new Fixture(peer.url).create();
+    const client = new ServiceBusClient(peer.url);
+    // The bare client gets the same TCP option as ours, so that the ratio shows the cost of the library.
+    await connect(
+      contextOf(client as unknown as SdkClient),
+      new AbortController().signal,
+      () => {},
+    );
+    return await bare(client, queue).finally(() => client.close());
+  });
+  report(`${name} / bare SDK`, "", value, 0.8);
+}
+
+await line(
+  `publish, ${WINDOW} unconfirmed`,
+  (bq) => publishes(bq, JOBS, WINDOW),
+  bareSends(JOBS, WINDOW, 1),
+);
+await line("publish, each awaited", (bq) => publishes(bq, JOBS / 4, 1), bareSends(JOBS / 4, 1, 1));
+await line(
+  `publishMany of ${WINDOW}`,
+  (bq) => publishesMany(bq, JOBS, WINDOW),
+  bareSends(JOBS, 1, WINDOW),
+);
+await line(`worker, ${WINDOW} handlers`, (bq) => works(bq, JOBS), bareWorks);
+
+await peer.stop();
+process.exit(0);

@@ -1,0 +1,42 @@
+/**
+ * Works on an entity of Azure Service Bus until SIGTERM, Ctrl-C, or a number of messages.
+ * Run it with: deno run -A examples/service_bus_worker.ts '<connection string>' [entity] [messages]
+ * The entity is a queue, or <topic>/Subscriptions/<name>.
+ *
+ * @module
+ */
+
+import process from "node:process";
+import { serviceBus } from "@bq/azure-service-bus";
+import { BabelQueue } from "@bq/core";
+import { shutdownSignal } from "@bq/core/process";
+
+const [connectionString = "", queue = "orders", messages = "Infinity"] = process.argv.slice(2);
+let left = Number(messages);
+
+const bq: BabelQueue = new BabelQueue(serviceBus(connectionString), {
+  queue,
+  // Below the MaxDeliveryCount of the entity, which is 10 by default.
+  maxAttempts: 5,
+  // A failed message moves to the native sub-queue, so no second queue is needed.
+  deadLetter: false,
+  onEvent(event) {
+    if (event.level === "warn" || event.level === "error") console.warn(event);
+    if (event.type === "handled" && --left === 0) void bq.stop();
+  },
+});
+
+bq.handle(
+  "urn:babel:orders:created",
+  ({ order_id }, { attempt }) => console.log(`order ${order_id}, attempt ${attempt}`),
+);
+bq.handle(
+  "urn:babel:orders:remind",
+  ({ order_id }) => console.log(`reminder for order ${order_id}`),
+);
+
+const { stop, force, dispose } = shutdownSignal();
+await bq.run({ concurrency: 16, signal: stop, forceSignal: force });
+await bq.close();
+dispose();
+console.log("stopped in order");

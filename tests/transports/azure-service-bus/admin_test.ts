@@ -1,0 +1,92 @@
+/**
+ * Peek, size, the check of `MaxDeliveryCount`, and redrives with duplicate detection and from the sub-queue.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import { redrive } from "@bq/core/redrive";
+import { B0, ID, U } from "../../contract/vectors.ts";
+import { bytes } from "../../fixtures/bytes.ts";
+import { eventually } from "../../fixtures/harness.ts";
+import { numbered, peerTests } from "./fixture.ts";
+
+const test = peerTests();
+
+test("size reads page after page, waits when it is throttled, and locks nothing", async (fixture) => {
+  await fixture.client().bq.publishMany(numbered(321));
+  await fixture.call("configure", fixture.queue, { throttle: 1 });
+  const transport = await fixture.transport();
+  assert.deepEqual(await transport.size(fixture.queue), { ready: 321, delayed: 0, inFlight: 0 });
+  assert.ok((await fixture.messages()).every(({ count, locked }) => count === 0 && !locked));
+  await assert.rejects(transport.size("missing"), { fatal: true });
+});
+
+test(
+  "a worker warns with 'maxDeliveryCount' only at or below maxAttempts (A14)",
+  async (fixture) => {
+    await fixture.call("policy", "listener", { key: "key", rights: ["Listen"] });
+    const clients = [
+      fixture.client({ maxAttempts: 4 }),
+      fixture.client({ maxAttempts: 5 }, {
+        credentials: { username: "listener", password: "key" },
+      }),
+      fixture.client({ maxAttempts: 5 }),
+    ];
+    for (const { bq } of clients) await bq.consume({ waitMs: 0 });
+    const warnings = (): number[] =>
+      clients.map(({ seen }) =>
+        seen.of("warning").filter(({ code }) => code === "maxDeliveryCount").length
+      );
+    await eventually(() => assert.deepEqual(warnings(), [0, 0, 1]));
+  },
+  { maxDeliveryCount: 5 },
+);
+
+test(
+  "a record and its redrive have the id <meta.id>:<failed_at>, and keep key and types (A4)",
+  async (fixture) => {
+    await fixture.store(B0, {
+      group_id: "one",
+      reply_to: "answers",
+      application_properties: { priority: 7 },
+    });
+    const { bq } = fixture.client({ deadLetter: true, maxAttempts: 1 });
+    await bq.consume({ maxMessages: 1, waitMs: 30_000 });
+    const [record] = await fixture.messages(fixture.dead);
+    await redrive(bq, fixture.dead, { toQueue: fixture.queue });
+    const id = `${ID}:${JSON.parse(record!.body).dead_letter.failed_at}`;
+    for (const { fields, properties } of [record!, await fixture.call("take", fixture.queue)]) {
+      assert.deepEqual([
+        fields["message_id"],
+        fields["group_id"],
+        fields["reply_to"],
+        properties["priority"],
+      ], [id, "one", "answers", 7]);
+    }
+  },
+  { duplicateDetection: true, sessions: true },
+);
+
+for (const sessions of [false, true]) {
+  test(
+    `a redrive moves selected messages from the sub-queue and leaves the others, sessions: ${sessions}`,
+    async (fixture) => {
+      const { bq } = fixture.client({ deadLetter: false, maxAttempts: 1 });
+      bq.handle(U, () => assert.fail());
+      await bq.publishRaw(fixture.queue, bytes("not json"));
+      await bq.publishMany(numbered(220, 1));
+      await bq.consume({ maxMessages: 221, waitMs: 30_000 });
+      const before = await fixture.bodies(fixture.subQueue);
+      const result = await redrive(bq, fixture.subQueue, {
+        select: ({ data }) => Number(data["n"]) >= 200,
+      });
+      assert.equal(result.redriven, 20);
+      assert.deepEqual(await fixture.bodies(), before.slice(201));
+      assert.deepEqual(await fixture.bodies(fixture.subQueue), before.slice(0, 201));
+      assert.equal((await fixture.call("state", fixture.subQueue)).locked, 0);
+      assert.equal((await fixture.messages())[0]!.properties["DeadLetterReason"], undefined);
+    },
+    { duplicateDetection: true, sessions },
+  );
+}

@@ -1,0 +1,49 @@
+/**
+ * Our worker and the published Python SDK on one Service Bus peer.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import type { RunningBroker } from "../../fixtures/brokers/broker.ts";
+import { bytes } from "../../fixtures/bytes.ts";
+import { eventually } from "../../fixtures/harness.ts";
+import { DATA, TRACE, URN } from "../../fixtures/interop/messages.ts";
+import { absentPython } from "../../fixtures/interop/python.ts";
+import { type Exchange, pythonTests } from "../../fixtures/interop/python_suite.ts";
+import { type Fixture, withFixture } from "./fixture.ts";
+import { absentPeer, startPeer } from "./peer/mod.ts";
+
+const exchange = pythonTests<RunningBroker, Exchange & { readonly fixture: Fixture }>({
+  name: "Service Bus",
+  client: "asb",
+  ignore: absentPeer() || await absentPython("asb"),
+  start: () => startPeer(),
+  enter: ({ url }, peer, act) =>
+    withFixture(url, (fixture) => {
+      const { queue, dead, call } = fixture;
+      const size = async (name: string): Promise<number> => (await call("state", name)).size;
+      return act({
+        fixture,
+        peer,
+        queue,
+        dead,
+        // Version 1.24 takes the AMQP header field, which starts at 0, for the DeliveryCount of A11.
+        missesFirstRetry: true,
+        client: (options) => fixture.client(options),
+        ready: (name) => call("state", name).then(({ size, locked }) => size - locked),
+        size,
+        holds: (name, count) => eventually(async () => assert.equal(await size(name), count)),
+        take: async (name) => (await call("take", name)).body,
+        look: async (name) => (await fixture.bodies(name))[0]!,
+      });
+    }),
+});
+
+exchange("both sides write the same fields and properties", async ({ fixture, peer, queue }) => {
+  await peer.publish({ queue, job: URN, data: DATA, traceId: TRACE });
+  const theirs = await fixture.call("take", queue);
+  await fixture.client().bq.publishRaw(queue, bytes(theirs.body));
+  const ours = await fixture.call("take", queue);
+  assert.deepEqual([ours.fields, ours.properties], [theirs.fields, theirs.properties]);
+});

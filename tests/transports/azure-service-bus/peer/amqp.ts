@@ -1,0 +1,302 @@
+/**
+ * The AMQP 1.0 side of the test peer: one connection with its tokens and links.
+ *
+ * @module
+ */
+
+import { Buffer } from "node:buffer";
+import type { Socket } from "node:net";
+import rhea, {
+  type Delivery,
+  type EventContext,
+  type Message,
+  type Receiver,
+  type Sender,
+} from "rhea";
+import { type Consumer, type Entity, type Lock, ServiceError } from "./entity.ts";
+import { maxBytesOf, type Namespace, pathOf, type Right } from "./namespace.ts";
+import { annotated, operate } from "./operations.ts";
+
+/** The members of a link that the types of rhea leave out. */
+interface LinkState {
+  readonly credit: number;
+  readonly local: { readonly attach: Record<string, unknown> };
+  readonly session: {
+    readonly outgoing: { next_delivery_id: number; next_pending_delivery: number };
+  };
+  readonly connection: { _register(): void };
+  _process?: () => void;
+}
+
+const SESSION_FILTER = "com.microsoft:session-filter";
+/** [sdk] The format of a batch: each data section is one message. */
+const BATCH_FORMAT = 0x80013700;
+/** Smaller than the frames of the service, so that a message of the standard tier needs several. */
+const MAX_FRAME_BYTES = 65_536;
+
+// rhea returns only the decoded form of a message. The peer stores the bytes.
+const encodings = new WeakMap<object, Buffer>();
+const { decode } = rhea.message;
+rhea.message.decode = (bytes) => {
+  const message = decode(bytes);
+  encodings.set(message, bytes);
+  return message;
+};
+
+/** One client connection. */
+export class AmqpConnection {
+  readonly #namespace: Namespace;
+  /** The last token for each entity. */
+  readonly #tokens: Map<string, string> = new Map();
+  readonly #senders: Map<Receiver, Entity> = new Map();
+  readonly #consumers: Map<LinkConsumer, Entity> = new Map();
+
+  constructor(namespace: Namespace, socket: Socket) {
+    this.#namespace = namespace;
+    const container = rhea.create_container({
+      autoaccept: false,
+      treat_modified_as_released: false,
+    });
+    // [sdk] JavaScript offers ANONYMOUS and Python MSSBCBS. The token follows on $cbs.
+    container.sasl_server_mechanisms.enable_anonymous();
+    container.sasl_server_mechanisms["MSSBCBS"] = container.sasl_server_mechanisms["ANONYMOUS"];
+    container.on(
+      "receiver_open",
+      ({ receiver }) => attach(receiver, () => this.#openInbound(receiver)),
+    );
+    container.on("sender_open", ({ sender }) => attach(sender, () => this.#openOutbound(sender)));
+    for (const event of ["disconnected", "error"]) container.on(event, () => socket.destroy());
+    socket.on("close", () => this.#consumers.forEach((_, consumer) => consumer.leave()));
+    const connection = container.create_connection({ max_frame_size: MAX_FRAME_BYTES } as never);
+    // rhea splits a message only at the limit of the client, and the JavaScript SDK announces none.
+    connection.on(
+      "connection_open",
+      () => connection["remote"].open.max_frame_size = MAX_FRAME_BYTES,
+    );
+    connection["accept"](socket);
+  }
+
+  /** Detaches the links of an entity with an error. */
+  detach(entity: Entity, error: ServiceError): void {
+    for (const [link, target] of this.#senders) if (target === entity) link.close(amqpError(error));
+    for (const [consumer, source] of this.#consumers) if (source === entity) consumer.detach(error);
+  }
+
+  #openInbound(link: Receiver): void {
+    const { address } = link.target;
+    if (isRequestNode(address)) link.on("message", (event) => this.#request(address, event));
+    else {
+      const entity = this.#entity(address, "Send");
+      this.#senders.set(link, entity);
+      // [sdk] The SDK reads the size limit from the link.
+      stateOf(link).local.attach["max_message_size"] = maxBytesOf(entity);
+      link.on("message", ({ message, delivery }) => {
+        if (!link.is_open()) return;
+        const batch = delivery.format === BATCH_FORMAT;
+        const bytes: Buffer = batch ? message : encodings.get(message);
+        const parts = batch ? [decode(bytes)["body"].content].flat() : [bytes];
+        answer(delivery, () => this.#namespace.send(address, parts, bytes.length));
+      });
+    }
+    echoTermini(link);
+  }
+
+  #openOutbound(link: Sender): void {
+    const { address, filter = {} } = link.source;
+    if (isRequestNode(address)) return echoTermini(link);
+    const entity = this.#entity(address, "Listen");
+    // [sessions] An entity with sessions serves only session receivers.
+    if (SESSION_FILTER in (filter ?? {}) !== (entity.settings.sessions ?? false)) {
+      throw new ServiceError(
+        400,
+        "amqp:not-allowed",
+        "The receiver and the entity differ in their use of sessions.",
+      );
+    }
+    this.#consumers.set(new LinkConsumer(link, entity), entity);
+  }
+
+  /** [guide: Claims-based authorization] A sender needs the Send right and a receiver the Listen right. */
+  #entity(address: string, right: Right): Entity {
+    this.#namespace.authorize(this.#tokens.get(pathOf(address)) ?? "", address, right);
+    return this.#namespace.find(address);
+  }
+
+  /** [guide: AMQP management] The response has the id of the request, and uses the link of `reply-to`. */
+  #request(node: string, { message, delivery, session }: EventContext): void {
+    delivery!.accept();
+    let [status, body, error]: [number, unknown, ServiceError?] = [202, null];
+    try {
+      if (node === "$cbs") this.#putToken(message!);
+      else [status, body] = operate(this.#namespace, this.#entity(node, "Listen"), message!);
+    } catch (thrown) {
+      error = serviceError(thrown);
+    }
+    const [code, description, condition] = node === "$cbs"
+      ? ["status-code", "status-description", "error-condition"] as const
+      : ["statusCode", "statusDescription", "errorCondition"] as const;
+    // [sdk] Both SDKs put the two links of a node on one AMQP session.
+    session!.find_sender((link: Sender) => link.source.address === node)?.send({
+      correlation_id: message!.message_id!,
+      body,
+      application_properties: {
+        [code]: rhea.types.wrap_int(error?.status ?? status),
+        [description]: error?.message ?? "OK",
+        ...(error && { [condition]: error.condition }),
+      },
+    });
+  }
+
+  /** [guide: Claims-based authorization] `put-token` ties a token to the entity in `name`. */
+  #putToken({ body, application_properties: { name } = {} }: Message): void {
+    this.#namespace.authorize(String(body), String(name));
+    this.#tokens.set(pathOf(String(name)), String(body));
+  }
+}
+
+/** The link on which a client receives. */
+class LinkConsumer implements Consumer {
+  session?: { readonly id: string; untilMs: number };
+  readonly #link: Sender;
+  readonly #entity: Entity;
+  readonly #tokens: WeakMap<Delivery, string> = new WeakMap();
+  #timer: ReturnType<typeof setTimeout> | undefined;
+  #draining = false;
+
+  constructor(link: Sender, entity: Entity) {
+    this.#link = link;
+    this.#entity = entity;
+    stateOf(link).local.attach["rcv_settle_mode"] = 1;
+    link.on("sender_flow", () => {
+      this.#draining = false;
+      entity.dispatch();
+    });
+    link.on("sender_draining", () => this.#draining = true);
+    link.on("sender_close", () => this.leave());
+    // [guide: Flow control] Accepted removes the message. [sdk] Modified abandons it; rejected dead-letters it.
+    link.on("accepted", ({ delivery }) => this.#settle(delivery, "complete"));
+    link.on("released", ({ delivery }) => this.#settle(delivery, "abandon"));
+    link.on("modified", ({ delivery }) => this.#settle(delivery, "abandon"));
+    link.on(
+      "rejected",
+      ({ delivery }) => this.#settle(delivery, delivery.remote_state.error?.info ?? {}),
+    );
+    entity.consumers.add(this);
+    entity.dispatch();
+    if (entity.settings.sessions) this.#awaitSession();
+    else echoTermini(link);
+  }
+
+  credit(): number {
+    const { credit, session: { outgoing } } = stateOf(this.#link);
+    const queued = outgoing.next_delivery_id - outgoing.next_pending_delivery;
+    return this.#link.sendable() ? credit - queued : 0;
+  }
+
+  /** [operations: Message Renew Lock] The delivery tag is the lock token. [sdk] It has the byte order of .NET. */
+  transfer({ token, stored, untilMs }: Lock): void {
+    const tag = Buffer.from(token, "hex");
+    for (const [from, to] of [[0, 4], [4, 6], [6, 8]]) tag.subarray(from, to).reverse();
+    this.#tokens.set(this.#link.send(annotated(stored, untilMs), tag), token);
+  }
+
+  served(): void {
+    if (!this.#draining) return;
+    this.#draining = false;
+    this.#link.set_drained(true);
+    stateOf(this.#link).connection._register();
+  }
+
+  /** [sdk] The attach names the session, and the end of its lock in ticks of .NET. */
+  accepted(): void {
+    const { id, untilMs } = this.session!;
+    const ticks = Buffer.alloc(8);
+    ticks.writeBigInt64BE(BigInt(untilMs) * 10_000n + 621_355_968_000_000_000n);
+    stateOf(this.#link).local.attach["properties"] = {
+      "com.microsoft:locked-until-utc": rhea.types.wrap_long(ticks),
+    };
+    echoTermini(this.#link, { filter: { [SESSION_FILTER]: id } });
+    this.#answerAttach();
+  }
+
+  detach(error: ServiceError): void {
+    this.#link.close(amqpError(error));
+    this.leave();
+  }
+
+  leave(): void {
+    this.#answerAttach();
+    this.#entity.leave(this);
+  }
+
+  /** [sdk] The service delays its attach until a session is free, or until the time-out of the link. */
+  #awaitSession(): void {
+    stateOf(this.#link)._process = () => {};
+    this.#timer = setTimeout(
+      () => this.detach(new ServiceError(408, "com.microsoft:timeout", "No session is free.")),
+      this.#link.properties?.["com.microsoft:timeout"] ?? 60_000,
+    );
+  }
+
+  #answerAttach(): void {
+    clearTimeout(this.#timer);
+    delete stateOf(this.#link)._process;
+    stateOf(this.#link).connection._register();
+  }
+
+  #settle(delivery: Delivery, outcome: Parameters<Entity["settle"]>[1]): void {
+    answer(delivery, () => this.#entity.settle(this.#tokens.get(delivery)!, outcome));
+  }
+}
+
+/** [guide: Send (success), Send (error)] [locks] A send and a settlement get `accepted` or `rejected`. */
+function answer(delivery: Delivery, work: () => void): void {
+  const outcomes = rhea.message as unknown as Record<
+    string,
+    (fields?: object) => { described(): unknown }
+  >;
+  const update = (outcome: string, fields?: object): void => {
+    delivery.update(true, outcomes[outcome]!(fields).described());
+    Object.assign(delivery, { remote_settled: true });
+  };
+  try {
+    work();
+    update("accepted");
+  } catch (error) {
+    // In a tick of its own, or rhea merges it with another answer.
+    setImmediate(() => update("rejected", { error: amqpError(error) }));
+  }
+}
+
+/** [guide: Create message sender (error)] A refusal is an attach without termini, then a detach. */
+function attach(link: Sender | Receiver, open: () => void): void {
+  try {
+    open();
+  } catch (error) {
+    link.close(amqpError(error));
+  }
+}
+
+function echoTermini(link: Sender | Receiver, source: object = {}): void {
+  link.set_source({ address: link.source?.address, ...source });
+  link.set_target({ address: link.target?.address });
+}
+
+function isRequestNode(address: string): boolean {
+  return address === "$cbs" || address.endsWith("$management");
+}
+
+function stateOf(link: Sender | Receiver): LinkState {
+  return link as unknown as LinkState;
+}
+
+function amqpError(error: unknown): { condition: string; description: string } {
+  const { condition, message } = serviceError(error);
+  return { condition, description: message };
+}
+
+/** Returns a defect of the peer as an internal error, so that the test shows it. */
+export function serviceError(error: unknown): ServiceError {
+  if (error instanceof ServiceError) return error;
+  return new ServiceError(500, "amqp:internal-error", String((error as Error).stack));
+}

@@ -1,0 +1,53 @@
+/**
+ * The `$management` operations of the test peer, and the form in which a client sees a stored message.
+ *
+ * @module
+ */
+
+import type { Buffer } from "node:buffer";
+import rhea, { type Message } from "rhea";
+import { type Entity, isScheduled, ServiceError, type Stored } from "./entity.ts";
+import type { Namespace } from "./namespace.ts";
+
+/** [assumed] A peek can return fewer messages than it was asked for. */
+const MAX_PEEKED = 100;
+
+/** Runs an operation. It returns the status code and the body of the response. */
+export function operate(namespace: Namespace, entity: Entity, request: Message): [number, unknown] {
+  const { body, application_properties: { operation } = {} } = request;
+  switch (operation) {
+    // [operations: Message Renew Lock]
+    case "com.microsoft:renew-lock": {
+      const ends = body["lock-tokens"].map((token: Buffer) => entity.renew(token.toString("hex")));
+      return [200, { expirations: rhea.types.wrap_array(ends, 0x83, undefined) }];
+    }
+    // [operations: Session Renew Lock]
+    case "com.microsoft:renew-session-lock":
+      return [200, { expiration: new Date(entity.renewSession(body["session-id"])) }];
+    // [operations: Peek Message] [browsing] Locked and scheduled messages too, without their locks.
+    case "com.microsoft:peek-message": {
+      namespace.throttle(entity);
+      const messages = entity.messages.values()
+        .filter(({ sequence }) => sequence >= body["from-sequence-number"])
+        .take(Math.min(body["message-count"], MAX_PEEKED))
+        .map((stored) => ({ message: rhea.message.encode(annotated(stored)) })).toArray();
+      return [messages.length > 0 ? 200 : 204, { messages }];
+    }
+    default:
+      throw new ServiceError(501, "amqp:not-implemented", `The peer has no ${operation}.`);
+  }
+}
+
+/** [guide: Message annotations] [count] The header counts earlier deliveries. [sdk] State 2 is scheduled. */
+export function annotated(stored: Stored, lockedUntilMs?: number): Message {
+  return {
+    ...stored.message,
+    delivery_count: stored.count,
+    message_annotations: {
+      ...stored.message.message_annotations,
+      "x-opt-sequence-number": rhea.types.wrap_long(stored.sequence),
+      "x-opt-message-state": rhea.types.wrap_int(isScheduled(stored) ? 2 : 0),
+      ...(lockedUntilMs === undefined ? {} : { "x-opt-locked-until": new Date(lockedUntilMs) }),
+    },
+  };
+}

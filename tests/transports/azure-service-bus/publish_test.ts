@@ -1,0 +1,132 @@
+/**
+ * Publishes: the projection, ids, keys, batches, limits and throttling.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import { systemClock } from "@bq/core/transport";
+import { B0, ID, TR, U } from "../../contract/vectors.ts";
+import { bytes } from "../../fixtures/bytes.ts";
+import { eventually } from "../../fixtures/harness.ts";
+import { numbered, peerTests } from "./fixture.ts";
+
+const test = peerTests();
+
+test("V501 the body is a data section and the integers are AMQP integers (A1, A2, A3)", async (fixture) => {
+  const headers = { "bq-schema-version": "9" };
+  await fixture.client().bq.publishRaw(fixture.queue, bytes(B0), { headers });
+  const { body, fields, properties, types } = await fixture.call("take", fixture.queue);
+  assert.equal(body, B0);
+  assert.deepEqual(fields, {
+    subject: U,
+    correlation_id: TR,
+    message_id: ID,
+    content_type: "application/json",
+  });
+  assert.deepEqual(properties, {
+    "bq-schema-version": 1,
+    "bq-source-lang": "go",
+    "bq-created-at": 1760000000123,
+  });
+  assert.deepEqual(Object.values(types), ["SmallUint", "Str8", "Ulong"]);
+});
+
+test("V504 a delay is the scheduled enqueue time (A5)", async (fixture) => {
+  const clock = { ...systemClock, now: () => 1760000000000 };
+  // A signature from this clock would be expired.
+  await fixture.call("policy", "entra", { rights: ["Send"] });
+  const getToken = () =>
+    Promise.resolve({ token: "entra", expiresOnTimestamp: Date.now() + 3_600_000 });
+  const transport = await fixture.opened(fixture.make({ credentials: { getToken } }), { clock });
+  const outcomes = await transport.publish(
+    fixture.queue,
+    [30_000, 2 ** 52].map((delayMs) => ({ body: bytes(B0), delayMs })),
+  );
+  assert.deepEqual(outcomes.map(({ status }) => status), ["confirmed", "failed"]);
+  const { annotations } = await fixture.call("take", fixture.queue);
+  assert.deepEqual(annotations, { "x-opt-scheduled-enqueue-time": "2025-10-09T08:53:50.000Z" });
+});
+
+test(
+  "duplicate detection drops a repeated envelope, and no body without an id (A4)",
+  async (fixture) => {
+    const { bq } = fixture.client();
+    const longId = B0.replace(ID, "x".repeat(129));
+    for (const body of [B0, B0, "raw", "raw", longId]) {
+      await bq.publishRaw(
+        fixture.queue,
+        bytes(body),
+      );
+    }
+    assert.deepEqual(await fixture.bodies(), [B0, "raw", "raw", longId]);
+  },
+  { duplicateDetection: true },
+);
+
+test("batches follow the size limit of the link, and one large message fails alone", async (fixture) => {
+  const transport = await fixture.transport();
+  const sizes = [100_000, 100_000, 100_000, 300_000, 262_140, 10];
+  const outcomes = await transport.publish(
+    fixture.queue,
+    sizes.map((size) => ({ body: new Uint8Array(size) })),
+  );
+  const errors = outcomes.map((one) => one.status === "failed" ? one.error.message : one.status);
+  assert.match(
+    errors.join("|"),
+    /^(confirmed\|){3}.*300000 bytes, limit 262144\|.*limit of 262144.\|confirmed$/,
+  );
+  assert.deepEqual((await fixture.call("state", fixture.queue)).sends, [2, 1, 1]);
+});
+
+test("a premium link accepts a large message, and batches stay below 1 MB", async (fixture) => {
+  const sizes = [2_000_000, 400_000, 400_000, 400_000];
+  await (await fixture.transport()).publish(
+    fixture.queue,
+    sizes.map((size) => ({ body: new Uint8Array(size) })),
+  );
+  assert.deepEqual((await fixture.call("state", fixture.queue)).sends, [1, 2, 1]);
+}, { maxBytes: 104_857_600 });
+
+test("the key is the partition key, and a batch has one key", async (fixture) => {
+  const { bq } = fixture.client();
+  await bq.publishMany(numbered(4, 2));
+  const keys = (await fixture.messages()).map(({ annotations }) =>
+    annotations["x-opt-partition-key"]
+  );
+  assert.deepEqual(keys, ["key-0", "key-0", "key-1", "key-1"]);
+  await assert.rejects(
+    bq.publish(U, {}, { key: "k".repeat(129) }),
+    /129 characters, limit 1 to 128/,
+  );
+}, { partitioned: true });
+
+test("an entity that refuses a batch gets the messages one by one", async (fixture) => {
+  await fixture.client().bq.publishMany(numbered(3));
+  assert.deepEqual((await fixture.call("state", fixture.queue)).sends, [1, 1, 1]);
+}, { partitioned: true, duplicateDetection: true });
+
+test("a throttled publish is repeated in order, and fails at its deadline", async (fixture) => {
+  const { bq } = fixture.client();
+  const ids = await bq.publishMany(numbered(250, 1));
+  assert.deepEqual((await fixture.messages()).map(({ fields }) => fields["message_id"]), ids);
+  await fixture.call("configure", fixture.queue, { throttle: 1_000 });
+  await assert.rejects(bq.publish(U, {}, { timeoutMs: 500 }));
+  assert.equal((await fixture.messages()).length, 250);
+}, { throttle: 3 });
+
+test("a detached sender attaches again", async (fixture) => {
+  const { bq, seen } = fixture.client();
+  await bq.publish(U, {});
+  await fixture.call("detach", fixture.queue, "amqp:link:detach-forced");
+  await eventually(() => bq.publish(U, {}));
+  assert.deepEqual([(await fixture.messages()).length, seen.of("disconnected")], [2, []]);
+});
+
+test("a publish to a wrong target names the reason", async (fixture) => {
+  const { bq } = fixture.client({}, { sessions: false });
+  await assert.rejects(bq.publish(U, {}), /option 'sessions' must match/);
+  await assert.rejects(bq.publish(U, {}, { queue: "missing" }), /'missing' could not be found/);
+  await assert.rejects(bq.publish(U, {}, { queue: "a/../b" }), /a name has only/);
+  await assert.rejects(bq.publish(U, {}, { queue: "a/Subscriptions/b" }), /publish to 'a'$/);
+}, { sessions: true });

@@ -1,0 +1,21 @@
+/**
+ * The transport suite on the Service Bus peer, on queues with sessions.
+ *
+ * @module
+ */
+
+import { testTransport } from "@bq/core/testing";
+import { brokerOfFile } from "../../fixtures/brokers/lifetime.ts";
+import { test } from "../../fixtures/harness.ts";
+import { FEATURES, peerHarness } from "./harness.ts";
+import { absentPeer, startPeer } from "./peer/mod.ts";
+
+const ignore = absentPeer();
+const peer = brokerOfFile(ignore, () => startPeer());
+
+testTransport(
+  (name, fn) => test(name, fn, { ignore }),
+  "service bus sessions",
+  () => peerHarness(peer(), true),
+  { ...FEATURES, concurrency: 6 },
+);

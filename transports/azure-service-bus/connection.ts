@@ -1,0 +1,122 @@
+/**
+ * The dial, the probe and the end of a connection to a namespace, on the kit's supervised connection.
+ *
+ * @module
+ */
+
+import { setMaxListeners } from "node:events";
+import {
+  ConnectionError,
+  importClient,
+  SupervisedConnection,
+  type TransportContext,
+} from "@bq/core/transport";
+import type { SdkClient } from "./client.ts";
+import { connectionError, kindOf } from "./errors.ts";
+import type { Namespace, ResolvedOptions } from "./options.ts";
+import { connect, contextOf, destroyClient } from "./sdk_internals.ts";
+import { authorization, tokenProvider } from "./tokens.ts";
+
+/** Longest wait for an answer of the service, in milliseconds. */
+export const ANSWER_TIMEOUT_MS = 20_000;
+
+/** One AMQP connection. */
+export interface Connection {
+  readonly client: SdkClient;
+  /** Aborted when the connection is lost or closed. */
+  readonly ended: AbortSignal;
+  /** Reports the connection as lost, so that the transport reconnects. */
+  drop(cause: Error): void;
+  destroy(): void;
+}
+
+/** The connection that reconnects. */
+export type BrokerConnection = SupervisedConnection<Connection>;
+
+/** Makes the supervised connection. It does not dial yet. */
+export async function brokerConnection(
+  options: ResolvedOptions,
+  context: TransportContext,
+): Promise<BrokerConnection> {
+  const makeClient = await clientFactory(options, context);
+  const namespace = "namespace" in options ? options.namespace : undefined;
+  return new SupervisedConnection<Connection>({
+    clock: context.clock,
+    random: () => context.random(),
+    dialTimeoutMs: ANSWER_TIMEOUT_MS,
+    async dial(signal, lost) {
+      const ending = linkController();
+      const client = makeClient(ending.signal);
+      const destroy = (): void => {
+        if (ending.signal.aborted) return;
+        const cause = new ConnectionError("Cannot reach Service Bus: the connection ended");
+        ending.abort(cause);
+        if (namespace !== undefined) destroyClient(client, cause);
+      };
+      signal.addEventListener("abort", destroy);
+      try {
+        await connect(contextOf(client), ending.signal, lost);
+        if (namespace !== undefined) await probeLogin(client, namespace);
+      } catch (error) {
+        destroy();
+        throw error;
+      }
+      return { client, ended: ending.signal, drop: lost, destroy };
+    },
+    destroy: (connection) => connection.destroy(),
+    emit(event) {
+      if (event.code === "up") context.emit({ type: "connected" });
+      if (event.code === "lost") context.emit({ type: "disconnected", error: event.error });
+    },
+  });
+}
+
+/**
+ * Makes a controller that ends a connection or a link. Every open call listens to its signal.
+ *
+ * @param parent Aborts it too.
+ */
+export function linkController(parent?: AbortSignal): AbortController {
+  const controller = new AbortController();
+  setMaxListeners(0, controller.signal);
+  const abort = (): void => controller.abort(parent?.reason);
+  parent?.addEventListener("abort", abort);
+  controller.signal.addEventListener("abort", () => parent?.removeEventListener("abort", abort));
+  if (parent?.aborted) abort();
+  return controller;
+}
+
+async function clientFactory(
+  options: ResolvedOptions,
+  { clock }: TransportContext,
+): Promise<(ended: AbortSignal) => SdkClient> {
+  if ("client" in options) return () => options.client as SdkClient;
+  const sdk = await importClient("@azure/service-bus", () => import("@azure/service-bus"));
+  const { namespace: { host, emulator, login }, clientOptions = {} } = options;
+  // The SDK demands a key here. The token provider below replaces it.
+  const address = `Endpoint=sb://${host};SharedAccessKeyName=none;SharedAccessKey=none;` +
+    `UseDevelopmentEmulator=${emulator}`;
+  return (ended) => {
+    // A retry by the SDK would send an unconfirmed message twice, without a report.
+    const defaults = { maxRetries: 0, timeoutInMs: ANSWER_TIMEOUT_MS };
+    const client = new sdk.ServiceBusClient(address, {
+      ...clientOptions,
+      retryOptions: { ...defaults, ...clientOptions["retryOptions"] as object },
+    }) as unknown as SdkClient;
+    contextOf(client).tokenCredential = tokenProvider(login, clock, ended);
+    return client;
+  };
+}
+
+/** Gets a token, and presents it if it is from a key. The entities of other logins are not known here. */
+async function probeLogin(client: SdkClient, { entityPath, login }: Namespace): Promise<void> {
+  const { config, cbsSession, tokenCredential } = contextOf(client);
+  const audience = config.endpoint + entityPath;
+  const token = await authorization(tokenCredential, audience);
+  if (!("key" in login)) return;
+  try {
+    await cbsSession.negotiateClaim(audience, token, "servicebus.windows.net:sastoken");
+  } catch (error) {
+    if (kindOf(error) !== "notFound") throw connectionError(`log in to ${audience}`, error);
+  }
+}

@@ -1,0 +1,70 @@
+/**
+ * Classifies the errors of the SDK and of the service.
+ *
+ * @module
+ */
+
+import {
+  asError,
+  ConnectionError,
+  messageOf,
+  permissionError,
+  tlsFailure,
+} from "@bq/core/transport";
+
+/** The kind of an error. After `timeout` and `unknown`, the service may have done the operation. */
+export type ErrorKind =
+  | "unauthorized"
+  | "notFound"
+  | "notAllowed"
+  | "refused"
+  | "throttled"
+  | "lockLost"
+  | "timeout"
+  | "unknown";
+
+/** Codes of the SDK and AMQP conditions. */
+const KINDS: readonly (readonly [RegExp, ErrorKind])[] = [
+  [/^(Unauthorized|amqp:unauthorized-access)/, "unauthorized"],
+  [/^(MessagingEntityNotFound|amqp:not-found)/, "notFound"],
+  [/^(InvalidOperation|amqp:not-allowed)/, "notAllowed"],
+  [/^(MessageSizeExceeded|QuotaExceeded|MessagingEntityDisabled|Argument)/, "refused"],
+  [/:(message-size-exceeded|entity-disabled)$/, "refused"],
+  [/^(ServiceBusy|ServerBusy|SenderBusy|SenderNotReady|com.microsoft:server-busy)/, "throttled"],
+  [/^(Message|Session)LockLost/, "lockLost"],
+  [/^(ServiceTimeout|SessionCannotBeLocked)/, "timeout"],
+];
+
+/** Returns the kind of an error. */
+export function kindOf(thrown: unknown): ErrorKind {
+  const error = lastOf(thrown);
+  const { code } = (error ?? {}) as { readonly code?: unknown };
+  // The message of a general error begins with the code of the AMQP layer.
+  const name = code === "GeneralError" ? messageOf(error) : String(code);
+  return KINDS.find(([pattern]) => pattern.test(name))?.[1] ?? "unknown";
+}
+
+/** Returns the text of an error, with the option that helps. */
+export function explain(error: unknown): string {
+  const text = messageOf(lastOf(error));
+  const sessions = kindOf(error) === "notAllowed" && /session/i.test(text);
+  return sessions ? `${text} (option 'sessions' must match the entity)` : text;
+}
+
+/**
+ * Wraps an error. It is fatal when a login, an entity or an option must change first.
+ *
+ * @param doing The operation, for instance `receive from 'orders'`.
+ */
+export function connectionError(doing: string, cause: unknown): ConnectionError {
+  if (cause instanceof ConnectionError) return cause;
+  const fatal = ["unauthorized", "notFound", "notAllowed"].includes(kindOf(cause)) ||
+    tlsFailure(asError(cause)) !== undefined;
+  return permissionError(doing, cause) ??
+    new ConnectionError(`Cannot ${doing}: ${explain(cause)}`, { fatal, cause });
+}
+
+/** A client with retries reports the errors of all tries together. */
+function lastOf(error: unknown): unknown {
+  return error instanceof AggregateError ? error.errors.at(-1) : error;
+}

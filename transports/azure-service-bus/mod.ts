@@ -1,0 +1,23 @@
+/**
+ * Azure Service Bus as the broker of BabelQueue: queues, topics and sessions.
+ *
+ * @example A worker
+ * ```ts
+ * import { BabelQueue } from "@bq/core";
+ * import { serviceBus } from "@bq/azure-service-bus";
+ *
+ * const url = "Endpoint=sb://shop.servicebus.windows.net;SharedAccessKeyName=worker;SharedAccessKey=key";
+ * const bq = new BabelQueue(serviceBus(url), { queue: "orders", deadLetter: true });
+ * bq.handle("urn:babel:orders:created", (order) => console.log(order.order_id));
+ * // await bq.run({ concurrency: 16 });
+ * await bq.close();
+ * ```
+ *
+ * @module
+ */
+
+export { serviceBus, type ServiceBusTransport } from "./transport.ts";
+export type { NamespaceOptions, ServiceBusOptions } from "./options.ts";
+export type { ServiceBusClient } from "./client.ts";
+export type { AccessToken, TokenCredential } from "./tokens.ts";
+export { serviceBusPolicy } from "./policy.ts";

@@ -1,0 +1,187 @@
+/**
+ * Receives from an entity without sessions. A link has credit only for the free handler slots. Contract: A10.
+ *
+ * @module
+ */
+
+import { nextTick } from "node:process";
+import { ConnectionError, settledWithin, unlessAborted } from "@bq/core/transport";
+import { type ReceivedMessage, type Receiver, receiverOptions } from "../client.ts";
+import { ANSWER_TIMEOUT_MS, linkController } from "../connection.ts";
+import { explain } from "../errors.ts";
+import { attachWithoutCredit, closeReceiver, type CreditLink } from "../sdk_internals.ts";
+import { type Disposition, sendDisposition, type Source, type SourceSetup } from "./source.ts";
+
+/**
+ * The SDK stops a link 2,048 messages after its oldest unsettled one. A new link takes over at this
+ * distance, so that one slow handler or one lost lock does not stop the others.
+ */
+const MAX_DISTANCE = 1_024;
+const MAX_CREDIT = 512;
+
+/** The current link of a subscription, and older links until their messages are settled. */
+export class LinkSource implements Source {
+  readonly minWaitMs: number = 200;
+  readonly ready: Promise<void>;
+  readonly #setup: SourceSetup;
+  #link: ReceiverLink;
+  #replacing: Promise<void> | undefined;
+  /** Messages that were requested and have not arrived. */
+  #wanted = 0;
+
+  constructor(setup: SourceSetup) {
+    this.#setup = {
+      ...setup,
+      arrived: (locked) => {
+        this.#wanted--;
+        setup.arrived(locked);
+      },
+    };
+    this.#link = new ReceiverLink(this.#setup);
+    this.ready = this.#link.attached;
+  }
+
+  request(count: number): void {
+    this.#wanted = Math.min(count, MAX_CREDIT);
+    if (this.#replacing !== undefined) return;
+    if (this.#link.distance < MAX_DISTANCE) return this.#link.credit(this.#wanted);
+    this.#replacing = this.#replace().catch((error) => this.#setup.ending.abort(error));
+  }
+
+  async drain(): Promise<void> {
+    await this.#replacing;
+    this.#wanted = 0;
+    await this.#link.drain();
+  }
+
+  async #replace(): Promise<void> {
+    await this.#link.drain();
+    this.#setup.ending.signal.throwIfAborted();
+    this.#link.retire();
+    this.#link = new ReceiverLink(this.#setup);
+    await this.#link.attached;
+    this.#replacing = undefined;
+    this.#link.credit(this.#wanted);
+  }
+}
+
+/** One AMQP link. */
+class ReceiverLink {
+  readonly attached: Promise<void>;
+  readonly #setup: SourceSetup;
+  readonly #receiver: Receiver;
+  readonly #ending: AbortController;
+  /** Arrival numbers of the unsettled messages, oldest first. */
+  readonly #unsettled: Set<number> = new Set();
+  #link: CreditLink | undefined;
+  #arrivals = 0;
+  /** Arrival number of the oldest message that stays unsettled for ever. */
+  #forgotten = Infinity;
+  #retired = false;
+  #draining: PromiseWithResolvers<void> | undefined;
+  /** The last dispositions in the order of sending; see {@linkcode ReceiverLink.#turn}. */
+  #last = { completes: true, turn: Promise.resolve() };
+
+  constructor(setup: SourceSetup) {
+    this.#setup = setup;
+    this.#receiver = setup.connection.client.createReceiver(setup.queue, receiverOptions());
+    this.#ending = linkController(setup.ending.signal);
+    const { signal } = this.#ending;
+    const attach = Promise.withResolvers<void>();
+    this.attached = unlessAborted(attach.promise, signal);
+    attachWithoutCredit(this.#receiver, signal, {
+      attached: (link) => {
+        this.#link = link;
+        link.on("receiver_drained", () => this.#drained());
+        attach.resolve();
+      },
+      message: (message) => this.#arrived(message),
+      failed: (cause) => {
+        if (signal.aborted) return;
+        // Only a refused attach is fatal. After a detach, a new link can succeed with a new key.
+        const detached = `Cannot receive from '${setup.queue}': ${explain(cause)}`;
+        setup.ending.abort(this.#link ? new ConnectionError(detached, { cause }) : cause);
+      },
+    });
+    signal.addEventListener("abort", () => {
+      this.#drained();
+      void closeReceiver(this.#receiver, signal.reason);
+    });
+  }
+
+  /** Number of messages since the oldest unsettled one. */
+  get distance(): number {
+    const [oldest = this.#arrivals] = this.#unsettled;
+    return this.#arrivals - Math.min(oldest, this.#forgotten);
+  }
+
+  /** Raises the credit to `count`. */
+  credit(count: number): void {
+    const link = this.#link;
+    if (link !== undefined && count > link.credit) link.addCredit(count - link.credit);
+  }
+
+  /** Takes the credit back. A service that does not answer counts as lost. */
+  async drain(): Promise<void> {
+    if (!this.#link?.credit || this.#ending.signal.aborted) return;
+    if (this.#draining === undefined) this.#link.drainCredit();
+    this.#draining ??= Promise.withResolvers();
+    const { clock, connection } = this.#setup;
+    if (await settledWithin(this.#draining.promise, ANSWER_TIMEOUT_MS, clock)) return;
+    connection.drop(new Error(`no answer within ${ANSWER_TIMEOUT_MS} ms`));
+  }
+
+  /** Closes the link as soon as it has no unsettled message. */
+  retire(): void {
+    this.#retired = true;
+    if (this.#unsettled.size === 0) this.#ending.abort();
+  }
+
+  #drained(): void {
+    if (this.#link !== undefined) this.#link.drain = false;
+    this.#draining?.resolve();
+    this.#draining = undefined;
+  }
+
+  #arrived(message: ReceivedMessage): void {
+    if (this.#ending.signal.aborted) return;
+    const number = this.#arrivals++;
+    const release = (settled: boolean): void => {
+      this.#unsettled.delete(number);
+      if (!settled) this.#forgotten = Math.min(this.#forgotten, number);
+      if (this.#retired) this.retire();
+    };
+    this.#unsettled.add(number);
+    this.#setup.arrived({
+      message,
+      lockedUntil: message.lockedUntilUtc,
+      renew: () => this.#receiver.renewMessageLock(message),
+      settle: async (disposition) => {
+        let settled = false;
+        try {
+          await this.#turn(disposition);
+          this.#ending.signal.throwIfAborted();
+          await sendDisposition(this.#receiver, message, disposition);
+          settled = true;
+        } finally {
+          release(settled);
+        }
+      },
+      forget: () => release(false),
+    });
+    if (this.#link?.credit === 0) this.#drained();
+  }
+
+  /**
+   * Resolves when a disposition may be sent. rhea 3.0 merges the first two dispositions of a tick even
+   * when they differ: an abandon after a complete would delete its message. So only completes share a tick.
+   */
+  #turn(disposition: Disposition): Promise<void> {
+    const completes = disposition === "complete";
+    if (!completes || !this.#last.completes) {
+      const turn = this.#last.turn.then(() => new Promise<void>((resolve) => nextTick(resolve)));
+      this.#last = { completes, turn };
+    }
+    return this.#last.turn;
+  }
+}

@@ -1,0 +1,152 @@
+/**
+ * Receives from an entity with sessions. Several sessions run side by side. Each has at most one unsettled
+ * message, and the session lock is the lease of that message.
+ *
+ * @module
+ */
+
+import { type ReceivedMessage, receiverOptions, type SessionReceiver } from "../client.ts";
+import { kindOf } from "../errors.ts";
+import { closeReceiver, onSessionDetached } from "../sdk_internals.ts";
+import { sendDisposition, type Source, type SourceSetup } from "./source.ts";
+
+/** Most open requests for the next free session. */
+const MAX_ACCEPTS = 8;
+/** A session is released after this many messages, so that a busy key does not block the others. */
+const MAX_MESSAGES = 100;
+/** Waits for the first message of a session, which exists, and for a further one, which may not. */
+const INITIAL_TIMEOUT_MS = 5_000;
+const IDLE_TIMEOUT_MS = 25;
+
+/** A locked session. */
+interface Session {
+  readonly receiver: SessionReceiver;
+  /** Half of its first lock period, in milliseconds of `Clock.elapsed`. It gets no message after that. */
+  readonly releaseAtMs: number;
+  messages: number;
+}
+
+/** The sessions of one subscription. */
+export class SessionSource implements Source {
+  readonly minWaitMs: number = 1_000;
+  readonly ready: Promise<void> = Promise.resolve();
+  readonly #setup: SourceSetup;
+  readonly #sessions: Set<Session> = new Set();
+  readonly #receives: Set<Promise<void>> = new Set();
+  #wanted = 0;
+  #accepts = 0;
+  #settling = 0;
+
+  constructor(setup: SourceSetup) {
+    this.#setup = setup;
+    setup.ending.signal.addEventListener("abort", () => {
+      this.#wanted = 0;
+      for (const session of this.#sessions) this.#release(session);
+    });
+  }
+
+  request(count: number): void {
+    this.#wanted = count;
+    this.#acceptMore();
+  }
+
+  async drain(): Promise<void> {
+    this.#wanted = 0;
+    await Promise.all(this.#receives);
+  }
+
+  /** A session that waits for the answer to a settlement fills its slot again by itself. */
+  #acceptMore(): void {
+    const missing = this.#wanted - this.#receives.size - this.#settling;
+    while (this.#accepts < Math.min(missing, MAX_ACCEPTS)) void this.#accept();
+  }
+
+  async #accept(): Promise<void> {
+    const { connection, queue, clock } = this.#setup;
+    this.#accepts++;
+    try {
+      const receiver = await connection.client.acceptNextSession(queue, receiverOptions());
+      const leftMs = receiver.sessionLockedUntilUtc.getTime() - clock.now();
+      const session = { receiver, releaseAtMs: clock.elapsed() + leftMs / 2, messages: 0 };
+      this.#sessions.add(session);
+      onSessionDetached(receiver, () => this.#release(session));
+      this.#continue(session);
+    } catch (error) {
+      // The service answers with a time-out when no session has a message.
+      if (kindOf(error) === "timeout") await clock.sleep(IDLE_TIMEOUT_MS, connection.ended);
+      else this.#fail(error);
+    }
+    this.#accepts--;
+    this.#acceptMore();
+  }
+
+  /** Receives the next message of a session, or releases the session when no slot is free for it. */
+  #continue(session: Session): void {
+    const { messages, releaseAtMs } = session;
+    const over = messages >= MAX_MESSAGES ||
+      (messages > 0 && this.#setup.clock.elapsed() > releaseAtMs);
+    if (over || this.#receives.size >= this.#wanted) return this.#release(session);
+    const receive = this.#receive(session).then((message) => {
+      this.#receives.delete(receive);
+      if (message === undefined || session.receiver.isClosed) this.#release(session);
+      else this.#arrived(session, message);
+      this.#acceptMore();
+    });
+    this.#receives.add(receive);
+  }
+
+  async #receive({ receiver, messages }: Session): Promise<ReceivedMessage | undefined> {
+    const maxWaitTimeInMs = messages === 0 ? INITIAL_TIMEOUT_MS : IDLE_TIMEOUT_MS;
+    const abortSignal = this.#setup.ending.signal;
+    try {
+      return (await receiver.receiveMessages(1, { maxWaitTimeInMs, abortSignal }))[0];
+    } catch (error) {
+      if (!receiver.isClosed) this.#fail(error);
+      return undefined;
+    }
+  }
+
+  #arrived(session: Session, message: ReceivedMessage): void {
+    const { receiver } = session;
+    session.messages++;
+    this.#wanted--;
+    this.#setup.arrived({
+      message,
+      lockedUntil: receiver.sessionLockedUntilUtc,
+      renew: async () => await locked(receiver).renewSessionLock(),
+      settle: async (disposition) => {
+        this.#settling++;
+        try {
+          await sendDisposition(locked(receiver), message, disposition);
+          this.#continue(session);
+        } catch (error) {
+          this.#release(session);
+          throw error;
+        } finally {
+          this.#settling--;
+          this.#acceptMore();
+        }
+      },
+      forget: () => this.#release(session),
+    });
+  }
+
+  #release(session: Session): void {
+    if (this.#sessions.delete(session)) void closeReceiver(session.receiver, lockLost());
+  }
+
+  #fail(cause: unknown): void {
+    this.#wanted = 0;
+    if (!this.#setup.ending.signal.aborted) this.#setup.failed(cause);
+  }
+}
+
+/** Returns a receiver that still has its lock. The service detaches the link when the lock ends. */
+function locked(receiver: SessionReceiver): SessionReceiver {
+  if (receiver.isClosed) throw lockLost();
+  return receiver;
+}
+
+function lockLost(): Error {
+  return Object.assign(new Error("the session lock is lost"), { code: "SessionLockLost" });
+}

@@ -1,0 +1,59 @@
+/**
+ * The interface between a subscription and its two sources of messages: plain links, and sessions.
+ *
+ * @module
+ */
+
+import type { Clock } from "@bq/core/transport";
+import type { ReceivedMessage, Receiver } from "../client.ts";
+import type { Connection } from "../connection.ts";
+
+/** A settlement in the terms of the service. An object has the options of a native dead-letter call. */
+export type Disposition = "complete" | "abandon" | object;
+
+/** A message and its lock. */
+export interface LockedMessage {
+  readonly message: ReceivedMessage;
+  /** End of the first lock period, on the clock of the service. */
+  readonly lockedUntil: Date | undefined;
+  /** Renews the lock and returns its new end. */
+  renew(): Promise<Date>;
+  settle(disposition: Disposition): Promise<void>;
+  /** Gives the message up without a settlement. */
+  forget(): void;
+}
+
+/** The inputs of a source. */
+export interface SourceSetup {
+  readonly queue: string;
+  readonly connection: Connection;
+  readonly clock: Clock;
+  /** Ends the source and all its locks. The source aborts it when its link fails. */
+  readonly ending: AbortController;
+  arrived(locked: LockedMessage): void;
+  /** Reports a failure that leaves the existing locks valid. */
+  failed(cause: unknown): void;
+}
+
+/** The messages of one entity on one connection. */
+export interface Source {
+  /** Shortest wait after which an entity counts as empty, in milliseconds. */
+  readonly minWaitMs: number;
+  /** Resolves when messages can flow. */
+  readonly ready: Promise<void>;
+  /** Asks for messages until `count` are outstanding. */
+  request(count: number): void;
+  /** Withdraws the outstanding requests. Resolves when the messages on their way have arrived. */
+  drain(): Promise<void>;
+}
+
+/** Sends a disposition and waits for the answer of the service. */
+export function sendDisposition(
+  receiver: Receiver,
+  message: ReceivedMessage,
+  disposition: Disposition,
+): Promise<void> {
+  if (disposition === "complete") return receiver.completeMessage(message);
+  if (disposition === "abandon") return receiver.abandonMessage(message);
+  return receiver.deadLetterMessage(message, disposition);
+}

@@ -1,0 +1,9 @@
+/**
+ * Publishes to Azure Service Bus with `fetch` and WebCrypto alone, for platforms without TCP.
+ *
+ * @module
+ */
+
+export { serviceBusRest, type ServiceBusRestOptions } from "./transport.ts";
+export type { NamespaceOptions } from "../options.ts";
+export type { AccessToken, TokenCredential } from "../tokens.ts";

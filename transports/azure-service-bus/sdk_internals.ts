@@ -1,0 +1,196 @@
+/**
+ * Every use of a private member of `@azure/service-bus`. The version range of the package is narrow because
+ * of this file. The public API cannot connect without an entity, report a lost connection, destroy a socket
+ * or give exact credit. Its `receiveMessages` waits one more second for a batch that is not full, and closes
+ * the link, with all its locks, when a drain takes more than 200 ms.
+ *
+ * @module
+ */
+
+import { asError, ConnectionError } from "@bq/core/transport";
+import type { ReceivedMessage, Receiver, SdkClient, Sender } from "./client.ts";
+import type { TokenProvider } from "./tokens.ts";
+
+/** An AMQP error. */
+interface AmqpError {
+  readonly condition?: string;
+  readonly description?: string;
+}
+
+interface Socket {
+  setNoDelay?(on: boolean): void;
+  on(event: "error", listener: () => void): void;
+}
+
+type Listener = (event: { readonly error?: unknown }) => void;
+
+/** A connection of rhea, the AMQP library of the SDK. */
+interface AmqpConnection {
+  readonly socket?: Socket;
+  abort_socket(socket: Socket): void;
+  on(event: string, listener: Listener): void;
+  off(event: string, listener: Listener): void;
+}
+
+/** A receiving link of rhea. */
+export interface CreditLink {
+  readonly source?: { readonly address?: string };
+  readonly credit: number;
+  drain: boolean;
+  addCredit(count: number): void;
+  drainCredit(): void;
+  on(event: "receiver_drained", listener: () => void): void;
+}
+
+interface RequestLink {
+  readonly _responsesMap: Map<
+    string,
+    { cleanupBeforeResolveOrReject(): void; reject(error: Error): void }
+  >;
+}
+
+interface SettlingLink {
+  close(): Promise<void>;
+  readonly _deliveryDispositionMap: Map<number, { timer: number; reject(error: Error): void }>;
+}
+
+interface ReceiverInternals {
+  readonly _messageSession?: SettlingLink & { _onError(): void };
+  readonly _streamingReceiver?: SettlingLink & {
+    readonly link?: CreditLink;
+    readonly _receiverHelper: { addCredit(): void; drain(): void };
+    onDetached(error?: AmqpError): Promise<void>;
+  };
+}
+
+/** The state that all links of a client share. */
+export interface ConnectionContext {
+  readonly config: { readonly endpoint: string; readonly useDevelopmentEmulator?: boolean };
+  readonly connection: { readonly _connection: AmqpConnection };
+  readonly managementClients: Readonly<Record<string, { readonly link?: RequestLink }>>;
+  readonly cbsSession: {
+    readonly _cbsSenderReceiverLink?: RequestLink;
+    init(): Promise<void>;
+    negotiateClaim(audience: string, token: string, type: string): Promise<unknown>;
+  };
+  tokenCredential: TokenProvider;
+  readyToOpenLink(): Promise<void>;
+  isConnectionClosing(): boolean;
+}
+
+/**
+ * Returns the shared state of a client.
+ *
+ * @throws {ConnectionError} `fatal` for an SDK version that has another shape.
+ */
+export function contextOf(client: SdkClient): ConnectionContext {
+  const context = (client as { _connectionContext?: ConnectionContext })._connectionContext;
+  if (typeof context?.connection?._connection?.abort_socket === "function") return context;
+  throw new ConnectionError("Cannot use the client: it must be of @azure/service-bus 7.9", {
+    fatal: true,
+  });
+}
+
+/** Connects, and reports the loss of this connection until the signal is aborted. */
+export async function connect(
+  context: ConnectionContext,
+  signal: AbortSignal,
+  lost: (cause: Error) => void,
+): Promise<void> {
+  await context.readyToOpenLink();
+  signal.throwIfAborted();
+  const amqp = context.connection._connection;
+  await context.cbsSession.init();
+  signal.throwIfAborted();
+  // A settlement and the next credit are two small writes. The second must not wait for a TCP acknowledgement.
+  amqp.socket?.setNoDelay?.(true);
+  const listener: Listener = ({ error }) => lost(asError(error ?? "the connection was closed"));
+  for (const event of ["disconnected", "connection_close"]) {
+    amqp.on(event, listener);
+    signal.addEventListener("abort", () => amqp.off(event, listener));
+  }
+}
+
+/** Destroys the socket and the timers of a client, whatever the service does. */
+export function destroyClient(client: SdkClient, cause: Error): void {
+  const context = contextOf(client);
+  // A call that still waits must not open a new connection.
+  context.isConnectionClosing = () => true;
+  const links = Object.values(context.managementClients).map(({ link }) => link);
+  for (const link of [context.cbsSession._cbsSenderReceiverLink, ...links]) {
+    for (const request of link?._responsesMap.values() ?? []) {
+      request.cleanupBeforeResolveOrReject();
+      request.reject(cause);
+    }
+  }
+  const amqp = context.connection._connection;
+  if (amqp.socket !== undefined) {
+    amqp.abort_socket(amqp.socket);
+    amqp.socket.on("error", () => {});
+  }
+  client.close().catch(() => {});
+}
+
+/** Reports that the service detached a sender. The SDK only logs this, and lets each send time out. */
+export function onSenderDetached(sender: Sender, detached: (cause: Error) => void): void {
+  const { _sender } = sender as unknown as {
+    _sender: { _onAmqpError(event: { sender?: { error?: AmqpError } }): void };
+  };
+  _sender._onAmqpError = (event) => detached(detachError(event.sender?.error));
+}
+
+/** Reports that the service detached a session. The SDK lets an open settlement wait for a minute. */
+export function onSessionDetached(receiver: Receiver, detached: () => void): void {
+  (receiver as ReceiverInternals)._messageSession!._onError = detached;
+}
+
+/** The events of a link whose credit the caller gives. */
+export interface LinkListener {
+  attached(link: CreditLink): void;
+  message(message: ReceivedMessage): void;
+  failed(cause: Error): void;
+}
+
+/** Attaches a receiver. The SDK gives it no credit, does not drain it, and does not attach it again. */
+export function attachWithoutCredit(
+  receiver: Receiver,
+  abortSignal: AbortSignal,
+  listener: LinkListener,
+): void {
+  receiver.subscribe({
+    processMessage: listener.message,
+    processError: ({ error }: { error: Error }) => listener.failed(error),
+    postInitialize: () => {
+      // The service refuses a link by an attach without a source. A detach with the error follows.
+      if (streaming.link?.source?.address) listener.attached(streaming.link);
+      return Promise.resolve();
+    },
+  }, { autoCompleteMessages: false, abortSignal });
+  const streaming = (receiver as ReceiverInternals)._streamingReceiver!;
+  streaming._receiverHelper.addCredit = streaming._receiverHelper.drain = () => {};
+  streaming.onDetached = (error) => Promise.resolve(listener.failed(detachError(error)));
+}
+
+/** Closes a receiver and rejects its open settlements, whose timers would keep the process alive. */
+export async function closeReceiver(receiver: Receiver, cause: Error): Promise<void> {
+  const { _messageSession, _streamingReceiver } = receiver as ReceiverInternals;
+  const link = (_messageSession ?? _streamingReceiver)!;
+  for (const { timer, reject } of link._deliveryDispositionMap.values()) {
+    clearTimeout(timer);
+    reject(cause);
+  }
+  // `receiver.close()` leaves the token timer of the link when the connection is down.
+  await link.close().catch(() => {});
+}
+
+/** Returns a sequence number in the shape of the package `long`, as far as a peek reads it. */
+export function asLong(value: bigint): object {
+  const bytes = new Uint8Array(8);
+  new DataView(bytes.buffer).setBigInt64(0, value);
+  return { __isLong__: true, toBytesBE: () => bytes };
+}
+
+function detachError(error: AmqpError | undefined): Error {
+  const message = error?.description ?? "the service detached the link";
+  return Object.assign(new Error(message), { code: error?.condition });
+}

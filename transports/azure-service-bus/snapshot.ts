@@ -1,0 +1,59 @@
+/**
+ * Limits a subscription to the messages that its entity had at the start.
+ *
+ * @module
+ */
+
+import type { ReceivedMessage } from "./client.ts";
+import { sequenceOf } from "./message.ts";
+import type { LockedMessage } from "./receivers/source.ts";
+
+/** The bits of a sequence number below the number of its partition. */
+const PARTITION_SHIFT = 48n;
+
+/** The messages that an entity had at one moment. */
+export class Snapshot {
+  /** The highest sequence number of each partition. */
+  readonly #last: Map<bigint, bigint> = new Map();
+  readonly #kept: Map<bigint, LockedMessage> = new Map();
+  #left = 0;
+
+  /** Makes the snapshot of the peeked messages. */
+  static async of(messages: AsyncIterable<ReceivedMessage>): Promise<Snapshot> {
+    const snapshot = new Snapshot();
+    for await (const message of messages) {
+      if (message.state !== "active") continue;
+      const sequence = sequenceOf(message);
+      snapshot.#last.set(sequence >> PARTITION_SHIFT, sequence);
+      snapshot.#left++;
+    }
+    return snapshot;
+  }
+
+  /** Number of messages that have not arrived yet. */
+  get left(): number {
+    return this.#left;
+  }
+
+  /** Returns true for a message to deliver. It keeps a newer message, and a kept one that arrives again. */
+  admit(locked: LockedMessage): boolean {
+    const sequence = sequenceOf(locked.message);
+    const last = this.#last.get(sequence >> PARTITION_SHIFT) ?? -1n;
+    const admitted = this.#left > 0 && sequence <= last && !this.#kept.has(sequence);
+    if (admitted) this.#left--;
+    else this.keep(locked);
+    return admitted;
+  }
+
+  /** Keeps a message locked until the end. An abandoned message would be the next one again. */
+  keep(locked: LockedMessage): void {
+    const sequence = sequenceOf(locked.message);
+    this.#kept.get(sequence)?.forget();
+    this.#kept.set(sequence, locked);
+  }
+
+  /** The messages to abandon at the end. */
+  get kept(): Iterable<LockedMessage> {
+    return this.#kept.values();
+  }
+}

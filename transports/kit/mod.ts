@@ -14,7 +14,6 @@ export {
 } from "../../core/attempts.ts";
 export { fromBase64, toBase64Text } from "../../core/base64.ts";
 export { type Clock, systemClock, systemRandom } from "../../core/clock.ts";
-export { toBase64Text } from "../../core/base64.ts";
 export {
   BabelQueueError,
   ConnectionError,

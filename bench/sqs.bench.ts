@@ -3,7 +3,7 @@
  * HTTP handler and one loop for every ten handlers. Only the ratios have a meaning.
  *
  * Run it with `deno run -A`, `bun` or `node`. `BQ_BENCH_ROUNDS` (3) sets the rounds and `BQ_BENCH_JOBS`
- * (2,000) the messages of a round.
+ * (1,500) the messages of a round.
  *
  * @module
  */
@@ -27,7 +27,7 @@ import { countdown, median, perSecond, URN } from "./load.ts";
 import { report } from "./measure.ts";
 
 const ROUNDS = Number(process.env["BQ_BENCH_ROUNDS"] ?? 3);
-const JOBS = Number(process.env["BQ_BENCH_JOBS"] ?? 2_000);
+const JOBS = Number(process.env["BQ_BENCH_JOBS"] ?? 1_500);
 
 const broker = await startSqs();
 const peer = new Peer(broker.url);

@@ -56,7 +56,11 @@ export function spanned(
 ): Subscription {
   const { extend } = subscription;
   return {
-    maxConcurrentReceives: subscription.maxConcurrentReceives,
+    // A transport may change it while it runs.
+    get maxConcurrentReceives() {
+      return subscription.maxConcurrentReceives;
+    },
+    receiveBatchSize: subscription.receiveBatchSize,
     receive(max, waitMs) {
       const startedMs = systemClock.now();
       const answer = subscription.receive(max, waitMs);

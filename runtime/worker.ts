@@ -248,8 +248,8 @@ export class Worker implements DeliveryManagerOwner {
       if (free <= 0) break;
       this.#manager.sendSettles();
       // The free slots are shared among the receives that are not open, so that none takes all of them.
-      const max = Math.ceil(free / (subscription.maxConcurrentReceives - this.#receives));
-      this.#receive(subscription, max);
+      const share = Math.ceil(free / (subscription.maxConcurrentReceives - this.#receives));
+      this.#receive(subscription, Math.min(free, subscription.receiveBatchSize ?? share));
     }
     this.#settleUp();
   }

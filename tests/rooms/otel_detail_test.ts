@@ -332,3 +332,10 @@ test("histograms advise boundaries, and a view of the SDK makes them exponential
     }],
   );
 });
+
+test("detail 'all': the worker sees the current receive limits of the subscription", () => {
+  const inner = { maxConcurrentReceives: 1, receiveBatchSize: 10 };
+  const outer = otel({ detail: "all" }).subscription!(inner as never, "orders");
+  inner.maxConcurrentReceives = 4;
+  assert.deepEqual([outer.maxConcurrentReceives, outer.receiveBatchSize], [4, 10]);
+});

@@ -231,6 +231,11 @@ export interface Subscription {
   /** Maximum number of concurrent `receive` calls. */
   readonly maxConcurrentReceives: number;
   /**
+   * The number of messages that fills one `receive`. The worker then fills one receive before it opens the
+   * next. Without it, the worker shares its free handler slots evenly among the receives.
+   */
+  readonly receiveBatchSize?: number | undefined;
+  /**
    * Takes up to `max` messages, waiting up to `waitMs` milliseconds for the first; 0 = only what is
    * there. Resolves with `[]` on time-out and, when receiving stops, with what it has already taken.
    * Rejects while the connection is in trouble. The worker calls it again at once after `[]`, so it must

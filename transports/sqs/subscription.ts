@@ -70,6 +70,11 @@ export interface SubscriptionSetup {
 export class SqsSubscription implements Subscription {
   /** One while the queue is idle, because SQS charges for each poll. It doubles after a full poll. */
   maxConcurrentReceives = 1;
+  /**
+   * One on a FIFO queue, so that a group has at most one unsettled delivery. Bench: "worker, 100 handlers"
+   * needs almost twice the polls when they are not filled.
+   */
+  readonly receiveBatchSize: number;
   readonly #setup: SubscriptionSetup;
   readonly #context: TransportContext;
   readonly #receipts: Receipts;
@@ -93,6 +98,7 @@ export class SqsSubscription implements Subscription {
   constructor(setup: SubscriptionSetup) {
     const { queue, connection, options: { receiving } } = setup;
     this.#setup = setup;
+    this.receiveBatchSize = setup.fifo ? 1 : MAX_ENTRIES;
     this.#context = connection.context;
     this.#subscribedAtMs = this.#context.clock.now();
     this.#remaining = setup.maxDeliveries;
@@ -104,13 +110,12 @@ export class SqsSubscription implements Subscription {
   /** Contract: S10. */
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     this.#assertOpen("receive");
-    const { options: { snapshot }, fifo, waitTime, maxDeliveries } = this.#setup;
+    const { options: { snapshot }, waitTime, maxDeliveries } = this.#setup;
     const { clock } = this.#context;
     const stopped = this.#stopped.signal;
     const endMs = clock.elapsed() + waitMs;
     for (let restMs = waitMs;;) {
-      // One message for each poll of a FIFO queue, so that a group has one unsettled delivery at most.
-      const wanted = Math.min(max, fifo ? 1 : MAX_ENTRIES, this.#remaining);
+      const wanted = Math.min(max, this.receiveBatchSize, this.#remaining);
       const skipped = this.#skipped.size;
       if (wanted <= 0 || stopped.aborted || skipped > maxDeliveries + MAX_EXTRA_SKIPS) return [];
       // A short poll asks only some servers of SQS, so its empty answer must not end a snapshot.
@@ -233,8 +238,8 @@ export class SqsSubscription implements Subscription {
   }
 
   #adapt(received: number, wanted: number): void {
-    const { options: { prefetch }, fifo } = this.#setup;
-    const max = Math.min(MAX_RECEIVES, Math.ceil(prefetch / (fifo ? 1 : MAX_ENTRIES)));
+    const { prefetch } = this.#setup.options;
+    const max = Math.min(MAX_RECEIVES, Math.ceil(prefetch / this.receiveBatchSize));
     if (received === 0) this.maxConcurrentReceives = 1;
     else if (received === wanted) {
       this.maxConcurrentReceives = Math.min(max, 2 * this.maxConcurrentReceives);

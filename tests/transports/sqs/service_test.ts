@@ -109,7 +109,7 @@ test("SQS: a queue that is not there is named, and run() rejects", async () => {
   });
 }, { ignore });
 
-test("SQS: a worker uses long polls, and asks only for its free handler slots", async () => {
+test("SQS: a worker fills its long polls, up to its free handler slots", async () => {
   await withFixture(broker().url, async (fixture) => {
     const { bq } = fixture.client({ concurrency: 25 });
     await bq.publishMany(Array.from({ length: 40 }, () => ({ message: U, data: {} })));
@@ -122,8 +122,10 @@ test("SQS: a worker uses long polls, and asks only for its free handler slots", 
     open();
     await Promise.all([run, stopping]);
     assert.deepEqual(size, { ready: 15, delayed: 0, inFlight: 25 });
-    const [{ MaxNumberOfMessages, WaitTimeSeconds } = {}] = fixture.of("ReceiveMessage");
-    assert.deepEqual([MaxNumberOfMessages, WaitTimeSeconds], [10, 1], "Contract: S10");
+    const polls = fixture.of("ReceiveMessage").map((
+      poll,
+    ) => [poll["MaxNumberOfMessages"], poll["WaitTimeSeconds"]]);
+    assert.deepEqual(polls, [[10, 1], [10, 1], [5, 1]], "Contract: S10");
   });
 }, { ignore });
 

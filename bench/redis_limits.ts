@@ -23,8 +23,8 @@ export interface Reserve {
   readonly pad: number;
 }
 
-/** The keys that the limits are measured on. */
-export const KEYS: ZsetKeys = zsetKeys("limit", "bench:");
+/** The keys of the measurements. Their names are as long as those of the worker's queue. */
+export const KEYS: ZsetKeys = zsetKeys(`b-${crypto.randomUUID()}`);
 /** The keys in the order of the script. */
 export const NAMES: readonly string[] = [
   ...[KEYS.ready, KEYS.reserved, KEYS.notify, KEYS.delayed],

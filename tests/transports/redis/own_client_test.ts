@@ -123,15 +123,11 @@ for (const cluster of [false, true]) {
   });
 
   live("the client encodes every kind of argument", async (client) => {
-    const args = [
-      "",
-      "caf\u00e9 \u{1f600}",
-      Uint8Array.of(0xff, 13, 10),
-      new Uint8Array(0),
-      "a\r\nb",
-    ];
-    const reply = await client.call(["EVAL", "return ARGV", "1", "k", ...args], "k");
-    assert.deepEqual(reply, args.map((one) => Buffer.from(one as string)));
+    for (const text of ["", "a\r\nb", "x".repeat(10), "x".repeat(9_999), "caf\u00e9 \u{1f600}"]) {
+      const args = [Uint8Array.of(0xff, 13, 10), text, new Uint8Array(0)];
+      const reply = await client.call(["EVAL", "return ARGV", "1", "k", ...args], "k");
+      assert.deepEqual(reply, args.map((one) => Buffer.from(one as string)));
+    }
   });
 
   // A cluster never lets a command wait.

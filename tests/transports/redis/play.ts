@@ -38,19 +38,19 @@ export class Play {
   readonly #now: number;
 
   constructor(
-    labs: readonly [Fixture, Fixture],
+    fixtures: readonly [Fixture, Fixture],
     history: History,
     third: ThirdWorker,
     now: number,
   ) {
     const { migrationBatchSize, skew } = history;
-    this.model = labs[0].options.layout === "zset"
+    this.model = fixtures[0].options.layout === "zset"
       ? new ZsetModel(migrationBatchSize)
       : new LegacyModel(migrationBatchSize);
     this.#now = now;
-    labs[0].now = now;
-    labs[1].now = now + skew;
-    this.hands = labs.map((fixture) => ({ fixture, reserved: [], last: undefined }));
+    fixtures[0].now = now;
+    fixtures[1].now = now + skew;
+    this.hands = fixtures.map((fixture) => ({ fixture, reserved: [], last: undefined }));
     this.#third = third;
   }
 

@@ -15,7 +15,7 @@ import { startArtemis } from "../tests/fixtures/brokers/mod.ts";
 import { startLatencyProxy } from "./latency_proxy.ts";
 import { barePublish, bareReceive, type Way } from "./artemis_bare.ts";
 import { publish, work } from "./artemis_ours.ts";
-import { ratioInTurn, report, runtime } from "./measure.ts";
+import { platform, ratioInTurn, report } from "./measure.ts";
 
 const ROUNDS = Number(process.env["BQ_BENCH_ROUNDS"] ?? 3);
 const JOBS = Number(process.env["BQ_BENCH_JOBS"] ?? 10_000);
@@ -38,7 +38,7 @@ async function line(
   report(name, place, value, goal);
 }
 
-console.log(`@bq/artemis on ${runtime}, ${ROUNDS} rounds of ${JOBS} messages; times as fast`);
+console.log(`@bq/artemis on ${platform}, ${ROUNDS} rounds of ${JOBS} messages; times as fast`);
 for (
   const [place, port, slow] of [["loopback", broker.port, 4], [
     "2 ms away",

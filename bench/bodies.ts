@@ -1,3 +1,9 @@
+/**
+ * The message bodies of the benches.
+ *
+ * @module
+ */
+
 /** One kind of body, a new one on each call, so that no engine answers from its cache. */
 export interface Sample {
   text(): string;

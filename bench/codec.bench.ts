@@ -13,7 +13,7 @@ import { poisonBlock, poisonRecord } from "../core/poison.ts";
 import { readEnvelope } from "../core/reading.ts";
 import { reemit, reemitText } from "../core/splice.ts";
 import { bodiesOf, hostileBodies, type Sample, SIZES } from "./bodies.ts";
-import { type Goal, ratio, report, runtime, timeOnce } from "./measure.ts";
+import { type Goal, platform, ratio, report, timeOnce } from "./measure.ts";
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
@@ -82,7 +82,7 @@ function accepted(body: string | Uint8Array): unknown {
     : null;
 }
 
-const onBun = runtime === "bun";
+const onBun = platform === "bun";
 
 /** The goals, by size of the body. */
 const GOALS: Record<string, Partial<Record<string, Goal>>> = {
@@ -205,14 +205,14 @@ function measure(size: string, { text, bytes, data }: Sample): void {
   );
 }
 
-console.log(`codec on ${runtime}: how many times as fast as the other way\n`);
+console.log(`codec on ${platform}: how many times as fast as the other way\n`);
 for (const size of SIZES) measure(size, bodiesOf(size));
 
 const MEGABYTES = [1, 2, 4, 10];
 // Ten times the body may take this many times as long; squared it would be a hundred times.
 const LINEAR = 40;
 
-console.log("\nhostile bodies, verdict and poison record: ms at 1, 2, 4 and 10 MB\n");
+console.log("\nhostile bodies, validation and poison record: ms at 1, 2, 4 and 10 MB\n");
 for (const [name, make] of hostileBodies()) {
   const times = MEGABYTES.map((megabytes) => {
     const body = encoder.encode(make(megabytes * 1_000_000));
@@ -223,6 +223,6 @@ for (const [name, make] of hostileBodies()) {
   });
   const growth = (times.at(-1) ?? 0) / Math.max(times[0] ?? 0, 0.1);
   const cells = times.map((ms) => ms.toFixed(1).padStart(9)).join("");
-  const verdict = growth <= LINEAR ? "pass" : "FALLS SHORT";
-  console.log(`${name.padEnd(34)}${cells}   x ${growth.toFixed(0)} ${verdict} (${LINEAR})`);
+  const result = growth <= LINEAR ? "pass" : "FALLS SHORT";
+  console.log(`${name.padEnd(34)}${cells}   x ${growth.toFixed(0)} ${result} (${LINEAR})`);
 }

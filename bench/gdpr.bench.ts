@@ -8,13 +8,13 @@
  */
 
 import { AesGcmCipher, protect, unprotect } from "@bq/core/gdpr";
-import { ratioInTurn, report, runtime } from "./measure.ts";
+import { platform, ratioInTurn, report } from "./measure.ts";
 
 const FIELDS = 20;
 const MESSAGES = 100;
 const ROUNDS = 15;
 /** The goal; the cost of one awaited call differs between the engines. */
-const GOAL = runtime === "bun" ? 8 : 3;
+const GOAL = platform === "bun" ? 8 : 3;
 
 const names = Array.from({ length: FIELDS }, (_, n) => `field_${n}`);
 const schema = {
@@ -57,7 +57,7 @@ const decrypting = {
   },
 };
 
-console.log(`# ${runtime}`);
+console.log(`# ${platform}`);
 for (const [name, { own, base }] of Object.entries({ encrypting, decrypting })) {
   const value = await ratioInTurn(ROUNDS, () => rate(own), () => rate(base));
   report(

@@ -9,7 +9,7 @@
 
 import { spawnSync } from "node:child_process";
 import process from "node:process";
-import { report, runtime } from "./measure.ts";
+import { platform, report } from "./measure.ts";
 
 const ROUNDS = 15;
 const LIMIT_MS = 30;
@@ -30,9 +30,9 @@ function child(withCore: boolean): readonly [number, number] {
     "IMPORT",
     withCore ? `await import(${JSON.stringify(core)});` : "",
   );
-  const args = runtime === "deno"
+  const args = platform === "deno"
     ? ["eval", "--ext=ts", program]
-    : runtime === "bun"
+    : platform === "bun"
     ? ["-e", program]
     : ["--input-type=module", "-e", program];
   const { stdout } = spawnSync(process.execPath, args, { encoding: "utf8" });

@@ -11,7 +11,7 @@
 
 import process from "node:process";
 import { startKafka } from "../tests/fixtures/brokers/mod.ts";
-import { ratioInTurn, report, runtime } from "./measure.ts";
+import { platform, ratioInTurn, report } from "./measure.ts";
 import {
   consumeBare,
   consumeOurs,
@@ -57,7 +57,7 @@ async function race(
   console.log(`${"".padEnd(52)}ours ${best("ours")}/s, bare ${best("bare")}/s`);
 }
 
-console.log(`@bq/kafka on ${runtime}, ${ROUNDS} rounds; times as fast as bare kafkajs`);
+console.log(`@bq/kafka on ${platform}, ${ROUNDS} rounds; times as fast as bare kafkajs`);
 for (const [size, pad] of [["0.3 KB", 0], ["2 KB", KB2]] as const) {
   await race("produce, one at a time", size, produceOurs, produceBare, load(JOBS / 5, pad, 1));
   await race("produce, 100 in a call", size, produceManyOurs, produceBare, load(JOBS, pad, 100));

@@ -14,8 +14,8 @@ export type { Goal };
 
 const globals = globalThis as { Deno?: unknown; Bun?: unknown };
 
-/** Which runtime this is. */
-export const runtime: string = globals.Deno ? "deno" : globals.Bun ? "bun" : "node";
+/** The name of this platform. */
+export const platform: string = globals.Deno ? "deno" : globals.Bun ? "bun" : "node";
 
 const ROUNDS = 40;
 const ROUND_MS = 3;
@@ -30,7 +30,10 @@ function timeOf(work: () => unknown, calls: number): number {
   return (performance.now() - start) / calls;
 }
 
-/** How often `work` has to be called to fill a round; every compiler has seen it by then. */
+/**
+ * Returns the number of calls of `work` that fill a round. Counting them also warms up the
+ * compiler.
+ */
 function callsOf(work: () => unknown): number {
   let calls = 1;
   for (let spent = 0;;) {
@@ -42,8 +45,8 @@ function callsOf(work: () => unknown): number {
 }
 
 /**
- * How many times as fast `own` is as `base`: the fastest rounds of both, taken in turn, so that what
- * else the machine does counts least.
+ * Returns the speed of `own` relative to `base`. It alternates them and compares their fastest
+ * rounds, which reduces noise.
  */
 export function ratio(base: () => unknown, own: () => unknown): number {
   const baseCalls = callsOf(base);
@@ -57,9 +60,8 @@ export function ratio(base: () => unknown, own: () => unknown): number {
 }
 
 /**
- * How many times as fast `own` is as `base`, in messages a second, each measured in turn; the median of
- * the rounds. Both are run once before that, since a compiler needs some thousand messages of either to
- * have seen them.
+ * Returns the throughput of `own` relative to `base`: the median of alternating rounds, after one
+ * round of each to warm up.
  *
  * @returns The ratio; null when `base` has nothing to be measured with.
  */
@@ -93,7 +95,7 @@ export function report(name: string, size: string, value: number, goal: Goal): v
   if (process.env["BQ_BENCH_WRITE"] !== "1") return;
   const page = new URL("../docs/benchmarks.md", import.meta.url);
   const bench = `bench/${basename(process.argv[1] ?? "")}`;
-  writeFileSync(page, withCell(readFileSync(page, "utf8"), bench, title, runtime, cell));
+  writeFileSync(page, withCell(readFileSync(page, "utf8"), bench, title, platform, cell));
 }
 
 /** Keeps the engines from dropping the work. */

@@ -13,7 +13,7 @@ import { BasicTracerProvider } from "@opentelemetry/sdk-trace-base";
 import { BabelQueue, memory } from "@bq/core";
 import { otel } from "@bq/core/otel";
 import { median } from "./load.ts";
-import { report, runtime } from "./measure.ts";
+import { platform, report } from "./measure.ts";
 
 const URN = "urn:babel:orders:created";
 const MESSAGES = 5_000;
@@ -54,7 +54,7 @@ async function added(): Promise<number> {
   return median(differences);
 }
 
-console.log(`# ${runtime}`);
+console.log(`# ${platform}`);
 report("API loaded, no provider", "", await added(), { atMost: 2 });
 trace.setGlobalTracerProvider(new BasicTracerProvider());
 metrics.setGlobalMeterProvider(new MeterProvider());

@@ -13,7 +13,7 @@ import process from "node:process";
 import postgres from "postgres";
 import { startRedis, startSql } from "../tests/fixtures/brokers/mod.ts";
 import { dataOf } from "./load.ts";
-import { ratioInTurn, report, runtime } from "./measure.ts";
+import { platform, ratioInTurn, report } from "./measure.ts";
 import { fill, relays, writesToHandled } from "./outbox_ours.ts";
 import { bareRelay, boss, graphile } from "./outbox_peers.ts";
 
@@ -25,7 +25,7 @@ const broker = await startRedis({ own: true });
 const sql = postgres(database.url, { onnotice: () => {}, max: 10 });
 const name = (): string => `t_${crypto.randomUUID().slice(0, 8)}`;
 
-console.log(`outbox on ${runtime}, ${ROUNDS} rounds of ${JOBS} rows; times as fast`);
+console.log(`outbox on ${platform}, ${ROUNDS} rounds of ${JOBS} rows; times as fast`);
 
 for (const [batch, goal] of [[100, 0.8], [500, undefined]] as const) {
   const filled = async (): Promise<string> => {

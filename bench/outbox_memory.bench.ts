@@ -14,7 +14,7 @@ import { OutboxRelay, postgresStore } from "@bq/core/outbox";
 import { redis } from "@bq/redis";
 import postgres from "postgres";
 import { RespClient, startRedis, startSql } from "../tests/fixtures/brokers/mod.ts";
-import { report, runtime } from "./measure.ts";
+import { platform, report } from "./measure.ts";
 import { fill } from "./outbox_ours.ts";
 
 const ROWS = Number(process.env["BQ_BENCH_ROWS"] ?? 1_000_000);
@@ -54,7 +54,7 @@ await new OutboxRelay(bq, postgresStore(sql, { table: "million" }), {
 const seconds = (performance.now() - start) / 1_000;
 const growth = tenths[9]! - tenths[1]!;
 console.log(
-  `outbox on ${runtime}: ${count} rows in ${seconds.toFixed(0)} s; MB after each tenth: ${
+  `outbox on ${platform}: ${count} rows in ${seconds.toFixed(0)} s; MB after each tenth: ${
     tenths.join(" ")
   }`,
 );

@@ -12,12 +12,12 @@ import process from "node:process";
 import { BabelQueue, memory } from "@bq/core";
 import { encodeNew } from "../core/encode.ts";
 import { readEnvelope } from "../core/reading.ts";
-import { report, runtime } from "./measure.ts";
+import { platform, report } from "./measure.ts";
 
 const URN = "urn:babel:orders:created";
 const started = process.memoryUsage().rss;
 
-/** How many messages one measurement handles. */
+/** The number of messages in one measurement. */
 const HANDLED = 50_000;
 
 /**
@@ -70,7 +70,7 @@ function bare(messages: number): number {
   return (performance.now() - start) / messages * 1_000;
 }
 
-/** What `keep` gives of each body weighs on the heap; bytes each. */
+/** Returns the heap size of the result of `keep`, in bytes for each body. */
 function weigh(bodies: readonly Uint8Array[], keep: (body: Uint8Array) => unknown): number {
   const { gc, Bun: bun } = globalThis as {
     gc?: () => void;
@@ -87,7 +87,7 @@ function weigh(bodies: readonly Uint8Array[], keep: (body: Uint8Array) => unknow
   return kept.length === bodies.length ? weight : 0;
 }
 
-console.log(`# ${runtime}`);
+console.log(`# ${platform}`);
 const own = bare(1_000_000) + Math.min(await published(), await published());
 let few = 0;
 let many = 0;

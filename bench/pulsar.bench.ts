@@ -13,7 +13,7 @@
 import process from "node:process";
 import { startPulsar } from "../tests/fixtures/brokers/mod.ts";
 import { absentPython } from "../tests/fixtures/interop/python.ts";
-import { ratioInTurn, report, runtime } from "./measure.ts";
+import { platform, ratioInTurn, report } from "./measure.ts";
 import { barePublish, bareReceive, native, type Way } from "./pulsar_bare.ts";
 import { publish, work } from "./pulsar_ours.ts";
 
@@ -36,7 +36,7 @@ async function line(
   report(name, "", value, goal);
 }
 
-console.log(`@bq/pulsar on ${runtime}, ${ROUNDS} rounds of ${JOBS} messages; times as fast`);
+console.log(`@bq/pulsar on ${platform}, ${ROUNDS} rounds of ${JOBS} messages; times as fast`);
 const publishes = `publish, ${WINDOW} unconfirmed`;
 const worker = `worker, ${WINDOW} handlers`;
 const prefetching = `worker, receiver queue of ${WINDOW}`;

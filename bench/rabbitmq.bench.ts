@@ -13,7 +13,7 @@
 import process from "node:process";
 import { startRabbitmq } from "../tests/fixtures/brokers/mod.ts";
 import { startLatencyProxy } from "./latency_proxy.ts";
-import { ratioInTurn, report, runtime } from "./measure.ts";
+import { platform, ratioInTurn, report } from "./measure.ts";
 import { bareConsume, bareGet, barePublish, type Way } from "./rabbitmq_bare.ts";
 import { publishEach, publishMany, work } from "./rabbitmq_ours.ts";
 
@@ -23,7 +23,7 @@ const WINDOW = 100;
 
 const broker = await startRabbitmq();
 const distant = await startLatencyProxy(broker.port);
-const far = broker.url.replace(`:${broker.port}`, `:${distant.port}`);
+const distantUrl = broker.url.replace(`:${broker.port}`, `:${distant.port}`);
 
 interface Place {
   readonly name: string;
@@ -34,7 +34,7 @@ interface Place {
 }
 
 const NEAR: Place = { name: "loopback", url: broker.url, slow: JOBS / 4, fast: JOBS };
-const FAR: Place = { name: "2 ms away", url: far, slow: JOBS / 25, fast: JOBS };
+const DISTANT: Place = { name: "2 ms away", url: distantUrl, slow: JOBS / 25, fast: JOBS };
 
 /** Reports the ratio of two rates. */
 async function line(
@@ -50,8 +50,8 @@ async function line(
   report(name, place, value, goal);
 }
 
-console.log(`@bq/rabbitmq on ${runtime}, ${ROUNDS} rounds of ${JOBS} messages; times as fast`);
-for (const place of [NEAR, FAR]) {
+console.log(`@bq/rabbitmq on ${platform}, ${ROUNDS} rounds of ${JOBS} messages; times as fast`);
+for (const place of [NEAR, DISTANT]) {
   const isNear = place === NEAR;
   const publishes = `publishMany, ${WINDOW} unconfirmed`;
   const worker = `worker, window of ${WINDOW}`;

@@ -12,7 +12,7 @@
 import process from "node:process";
 import { startRedis } from "../tests/fixtures/brokers/mod.ts";
 import { startLatencyProxy } from "./latency_proxy.ts";
-import { ratioInTurn, report, runtime } from "./measure.ts";
+import { platform, ratioInTurn, report } from "./measure.ts";
 import { benchmarkRate, serverTime } from "./redis_limits.ts";
 import { bareLoop, barePickUp, barePush, serverLimit } from "./redis_bare.ts";
 import { bullmq, pickUpBull, publishBull, publishManyBull } from "./redis_bull.ts";
@@ -60,7 +60,7 @@ function race(
   return line(name, size, goal, () => own(on), () => bullmq(on));
 }
 
-console.log(`@bq/redis on ${runtime}, ${ROUNDS} rounds of ${JOBS} messages; times as fast`);
+console.log(`@bq/redis on ${platform}, ${ROUNDS} rounds of ${JOBS} messages; times as fast`);
 
 for (
   const [size, pad, goal] of [["0.3 KB", 0, 1.35], ["2 KB", KB2, 2.3], [

@@ -10,13 +10,13 @@ export interface ShutdownSignals {
   readonly stop: AbortSignal;
   /** Aborted by the second one. */
   readonly force: AbortSignal;
-  /** Stops listening; afterwards the runtime handles the signals itself again. */
+  /** Stops listening; afterwards the platform handles the signals itself again. */
   dispose(): void;
 }
 
 type Listen = (signal: string, listener: () => void) => void;
 
-interface Runtime {
+interface Platform {
   /** Names of the two requests to stop; Deno on Windows has no SIGTERM. */
   readonly names: readonly string[];
   readonly add: Listen;
@@ -46,7 +46,7 @@ interface Runtime {
  * ```
  */
 export function shutdownSignal(): ShutdownSignals {
-  const runtime = currentRuntime();
+  const platform = currentPlatform();
   const stop = new AbortController();
   const force = new AbortController();
   const listener = (): void => {
@@ -55,13 +55,13 @@ export function shutdownSignal(): ShutdownSignals {
     dispose();
   };
   const dispose = (): void => {
-    for (const name of runtime.names) runtime.remove(name, listener);
+    for (const name of platform.names) platform.remove(name, listener);
   };
-  for (const name of runtime.names) runtime.add(name, listener);
+  for (const name of platform.names) platform.add(name, listener);
   return { stop: stop.signal, force: force.signal, dispose };
 }
 
-/** The part of a runtime's global that is used here. */
+/** The part of a platform's global that is used here. */
 interface Globals {
   readonly Deno?: {
     readonly build: { readonly os: string };
@@ -75,7 +75,7 @@ interface Globals {
   };
 }
 
-function currentRuntime(): Runtime {
+function currentPlatform(): Platform {
   const { Deno: deno, process } = globalThis as Globals;
   if (deno?.addSignalListener) {
     return {

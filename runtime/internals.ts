@@ -53,8 +53,8 @@ export interface ClientInternals {
     },
   ): Promise<void>;
   /**
-   * Publishes into something else than the broker: schema, plug-ins and codec apply, and `write` stands
-   * where the broker's confirmation would.
+   * Publishes to another target than the broker. Schema, plug-ins and codec apply, and `write`
+   * replaces the transport.
    *
    * @param write Is given the message as the plug-ins left it, once.
    * @param message The URN, or a definition.

@@ -1,5 +1,5 @@
 /**
- * What tracing and metrics see of an outbox.
+ * Tests the spans and metrics of an outbox.
  *
  * @module
  */

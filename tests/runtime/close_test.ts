@@ -105,6 +105,19 @@ test("close() ends within its time although a subscription never does", async ()
   });
 });
 
+test("a subscription that fails to close causes a warning, and consume() still resolves", async () => {
+  const transport = new ScriptedTransport({
+    endSubscription: () => Promise.reject(new Error("refused")),
+  });
+  await withClient({ transport }, async ({ bq, clock, seen }) => {
+    await ended(bq.consume({ waitMs: 0 }), clock);
+    const warnings = seen.of("warning").filter(({ code }) => code === "transport");
+    assert.deepEqual(warnings.map(({ message }) => message), [
+      "the subscription of 'shop' did not end: refused",
+    ]);
+  });
+});
+
 test("close() rejects with what the transport's close rejects with, for every caller", async () => {
   const failure = new Error("cannot disconnect");
   const transport = new ScriptedTransport({ close: () => Promise.reject(failure) });

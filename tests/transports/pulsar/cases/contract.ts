@@ -1,6 +1,6 @@
 /**
  * The worked cases and every row of the decision table, as another client sees them on the broker.
- * Contract: P1, P3, P4, P5, P10, P11, P12, P12a, P13, P14, P15, P16, P17, P18, P20.
+ * Contract: P1, P3, P4, P5, P10, P11, P12, P12a, P13, P14, P15, P16, P18, P20.
  *
  * @module
  */
@@ -12,7 +12,7 @@ import { pulsar } from "@bq/pulsar";
 import { B0, b0, B1, B2, ID, TR, U } from "../../../contract/vectors.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import type { Fixture } from "../fixture.ts";
-import { failSending, nativeText } from "../peer.ts";
+import { nativeText } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
 const ONE = { maxMessages: 1, waitMs: 30_000 } as const;
@@ -200,20 +200,5 @@ for (const [message, earlier, options, result] of ROWS) {
       assert.equal(`${reason} record`, result);
       if (reason === "failed") assert.equal(attempts, earlier + 1);
     }
-  });
-}
-
-for (const write of ["retry copy", "record"]) {
-  it(`a refused ${write} is reported, and the broker redelivers the original`, async (fixture) => {
-    await fixture.send(B0);
-    await failSending(fixture.place, write === "record" ? fixture.dead : fixture.queue, true);
-    const { bq, seen } = fixture.client({ ...ON, maxAttempts: write === "record" ? 1 : 99 });
-    bq.handle(U, fail);
-    const run = bq.run();
-    await seen.waitFor(() => seen.of("writeFailed").length >= 2);
-    await bq.close();
-    await run;
-    assert.deepEqual([seen.of("retried"), seen.of("deadLettered")], [[], []]);
-    assert.equal(nativeText((await fixture.take())[0]!), B0);
   });
 }

@@ -1,5 +1,5 @@
 /**
- * Changes that an operator makes to a topic, and the checks at the start of a worker.
+ * Changes that an operator makes to a topic, and the checks at the start of a worker. Contract: P11, P17.
  *
  * @module
  */
@@ -9,7 +9,7 @@ import { settleOne } from "@bq/core/testing";
 import { B0, U } from "../../../contract/vectors.ts";
 import { bodyText, bytes } from "../../../fixtures/bytes.ts";
 import { eventually } from "../../../fixtures/harness.ts";
-import { admin, topicPath } from "../peer.ts";
+import { admin, failSending, nativeText, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
 for (
@@ -106,3 +106,21 @@ it("an idle producer closes without a 'disconnected' event, and the next publish
   await bq.publishRaw(fixture.queue, bytes(B0));
   assert.deepEqual(seen.of("disconnected"), []);
 });
+
+for (const write of ["retry copy", "record"]) {
+  it(`a refused ${write} is reported, and the broker redelivers the original`, async (fixture) => {
+    await fixture.send(B0);
+    await failSending(fixture.place, write === "record" ? fixture.dead : fixture.queue, true);
+    const { bq, seen } = fixture.client({
+      deadLetter: true,
+      maxAttempts: write === "record" ? 1 : 99,
+    });
+    bq.handle(U, () => Promise.reject(new Error("boom")));
+    const run = bq.run();
+    await seen.waitFor(() => seen.of("writeFailed").length >= 2);
+    await bq.close();
+    await run;
+    assert.deepEqual([seen.of("retried"), seen.of("deadLettered")], [[], []]);
+    assert.equal(nativeText((await fixture.take())[0]!), B0);
+  });
+}

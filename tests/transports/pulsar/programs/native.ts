@@ -9,7 +9,7 @@ import { createRequire } from "node:module";
 import process from "node:process";
 import { after } from "node:test";
 import { testTransport } from "@bq/core/testing";
-import { pulsar } from "@bq/pulsar";
+import { pulsar, type PulsarClient } from "@bq/pulsar";
 import { U } from "../../../contract/vectors.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
@@ -25,12 +25,28 @@ Fixture.address = ({ adminUrl }) => ({ client, adminUrl });
 await import("../cases/contract.ts");
 after(() => client.close());
 
-testTransport(
-  test,
-  "pulsar-client",
-  () => pulsarHarness(broker(), () => pulsar({ client, adminUrl: broker().adminUrl })),
-  { ...FEATURES, restartBroker: false },
-);
+// The addon prefetches one message, which the broker counts as in flight. A test below covers `size`.
+const withoutSize: typeof test = (name, ...rest) => {
+  if (!name.includes("size() counts")) test(name, ...rest);
+};
+
+testTransport(withoutSize, "pulsar-client", () => {
+  // The addon repeats a send that a topic policy refuses. So a write fails here by exceeding its own limit.
+  let failing = false;
+  const faulty: PulsarClient = Object.create(client);
+  faulty.createProducer = async (config) => {
+    const producer = await client.createProducer(config);
+    const fails = (): boolean => failing && config.topic.endsWith(".dlq");
+    return {
+      send: (message) => producer.send(fails() ? { data: Buffer.alloc(6_000_000) } : message),
+      close: () => producer.close(),
+    };
+  };
+  return {
+    ...pulsarHarness(broker(), () => pulsar({ client: faulty, adminUrl: broker().adminUrl })),
+    failWrites: (on) => Promise.resolve(void (failing = on)),
+  };
+}, { ...FEATURES, restartBroker: false });
 
 it("a key has the same partition with both clients", async (fixture) => {
   await admin(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
@@ -50,4 +66,16 @@ it("without 'adminUrl' a worker runs, and size is unsupported", async (fixture) 
   await eventually(async () => (await bq.consume({ maxMessages: 1 })).handled === 1);
   await assert.rejects(bq.publish(U, { text: "x".repeat(6_000_000) }), { code: "publish_failed" });
   await assert.rejects(bq.size(fixture.queue), { code: "unsupported" });
+});
+
+it("size counts the prefetched message as in flight", async (fixture) => {
+  const transport = await fixture.transport();
+  await transport.publish(
+    fixture.queue,
+    [0, 0, 0, 600_000].map((delayMs) => ({ body: bytes("x"), delayMs })),
+  );
+  await (await fixture.subscribe(transport)).receive(1, 30_000);
+  await eventually(async () =>
+    assert.deepEqual(await transport.size(fixture.queue), { ready: 1, delayed: 1, inFlight: 2 })
+  );
 });

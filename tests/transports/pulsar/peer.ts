@@ -102,6 +102,13 @@ export function topicPath(queue: string): string {
   return `persistent/public/default/${queue}`;
 }
 
+/** The backlog of a queue; undefined without a subscription. It costs the broker far less than `size()`. */
+export async function backlog(broker: PulsarPlace, queue: string): Promise<number | undefined> {
+  const path = `${topicPath(queue)}/stats?getPreciseBacklog=true`;
+  const stats = await admin(broker, "GET", path).catch(() => "{}");
+  return JSON.parse(stats).subscriptions?.babelqueue?.msgBacklog;
+}
+
 /** Sends one frame to a topic as another client would, and waits for its confirmation. */
 export function sendFrame(
   broker: PulsarPlace,

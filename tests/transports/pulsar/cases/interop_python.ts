@@ -17,7 +17,7 @@ import {
   weWork,
 } from "../../../fixtures/interop/python_suite.ts";
 import { type Fixture, withFixture } from "../fixture.ts";
-import { admin, nativeText, takeFrames, topicPath } from "../peer.ts";
+import { admin, backlog, nativeText, takeFrames, topicPath } from "../peer.ts";
 import { broker, ignore } from "../shared_broker.ts";
 
 /** An exchange with access to the native messages. */
@@ -42,7 +42,7 @@ async function exchangeOf(fixture: Fixture, peer: Peer): Promise<PulsarExchange>
     dead,
     client: (options) => fixture.client(options),
     ready: async (name) => (await transport.size(name)).ready,
-    size: (name) => fixture.size(name),
+    size: async (name) => (await backlog(place, name))!,
     holds: (name, count) => fixture.holds(name, count),
     take: (name) => next(name, "acknowledge"),
     look: (name) => next(name, "look"),

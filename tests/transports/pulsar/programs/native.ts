@@ -13,6 +13,7 @@ import { pulsar, type PulsarClient } from "@bq/pulsar";
 import { U } from "../../../contract/vectors.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
+import "../cases/contract.ts";
 import { Fixture } from "../fixture.ts";
 import { FEATURES, pulsarHarness } from "../harness.ts";
 import { admin, topicPath } from "../peer.ts";
@@ -22,7 +23,6 @@ const [addon = "", serviceUrl] = process.argv.slice(2);
 const { Client } = createRequire(import.meta.url)(addon);
 const client = new Client({ serviceUrl });
 Fixture.address = ({ adminUrl }) => ({ client, adminUrl });
-await import("../cases/contract.ts");
 after(() => client.close());
 
 // The addon prefetches one message, which the broker counts as in flight. A test below covers `size`.

@@ -19,7 +19,7 @@ import {
   resolveRelayOptions,
 } from "./relay_options.ts";
 import type { LeasingOutboxStore, OutboxStore } from "./store.ts";
-import { Waker } from "./waker.ts";
+import { WAKE_INTERVAL_MS, Waker } from "./waker.ts";
 
 /** The result of a pass. */
 export interface OutboxRelayResult {
@@ -169,6 +169,7 @@ export class OutboxRelay {
   async #work(waker: Waker, signal: AbortSignal): Promise<void> {
     const { batchSize, pollIntervalMs } = this.#options;
     let failures = 0;
+    let idleMs = pollIntervalMs;
     let ahead: Promise<Batch> | undefined;
     let final: Error | undefined;
     while (!signal.aborted && final === undefined) {
@@ -180,8 +181,12 @@ export class OutboxRelay {
         const batch = await (claimed ?? this.#claim());
         if (batch.records.length === 0) {
           // An early claim misses the keys that the last batch has freed.
-          if (claimed === undefined) await woken(pollIntervalMs, signal);
+          if (claimed === undefined) {
+            await woken(Math.min(idleMs, pollIntervalMs), signal);
+            idleMs *= 2;
+          }
         } else {
+          idleMs = WAKE_INTERVAL_MS;
           if (batch.records.length === batchSize) ahead = quiet(this.#claim());
           const outcome = await this.#batches.publish(batch, signal);
           failure = outcome.outage;

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { systemClock } from "../core/clock.ts";
 import { uuid } from "../core/uuid.ts";
 import { BabelQueueError } from "../core/errors.ts";
 import {
@@ -27,6 +28,7 @@ import {
   type Statement,
   windowOf,
 } from "./statements.ts";
+import { WAKE_INTERVAL_MS } from "./waker.ts";
 import { Sweep } from "./sweep.ts";
 import type {
   LeasingOutboxStore,
@@ -52,7 +54,7 @@ export interface SqlOutboxOptions extends OutboxTableOptions {
    */
   readonly parkedStopsKey?: boolean;
   /**
-   * True: a write wakes relays up, on PostgreSQL.
+   * True: a write wakes relays up, on PostgreSQL; a store notifies at most every 10 ms.
    *
    * @default {true}
    */
@@ -89,6 +91,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   readonly #notify: boolean;
   readonly #parkedStopsKey: boolean;
   readonly #sweep: Sweep = new Sweep();
+  #notifiedAtMs = -Infinity;
 
   /**
    * Makes a store; use the function of the database instead.
@@ -176,7 +179,10 @@ export class SqlOutboxStore implements LeasingOutboxStore {
       return String((await runner.query("SELECT LAST_INSERT_ID() AS id"))[0]?.["id"]);
     }
     const { id } = this.#dialect;
-    const sql = this.#notify
+    const nowMs = systemClock.elapsed();
+    const notifies = this.#notify && nowMs - this.#notifiedAtMs >= WAKE_INTERVAL_MS;
+    if (notifies) this.#notifiedAtMs = nowMs;
+    const sql = notifies
       ? `WITH written AS (${insert} RETURNING id) ` +
         `SELECT ${id} AS id, pg_notify('${this.#channel}', '') FROM written`
       : `${insert} RETURNING ${id} AS id`;

@@ -7,6 +7,12 @@
 import type { Clock } from "../core/clock.ts";
 import { firstOf, pause } from "../transports/kit/time_outs.ts";
 
+/**
+ * Minimum interval between two notifications of a store, in milliseconds: commits with a NOTIFY wait for
+ * each other (bench/outbox.bench.ts). A relay that found rows polls again after this time, then less often.
+ */
+export const WAKE_INTERVAL_MS = 10;
+
 /** Waits that a call ends. */
 export class Waker {
   readonly #clock: Clock;

@@ -80,6 +80,19 @@ on(
   },
 );
 
+on(
+  "polls again soon after it found a row",
+  () => "confirmed",
+  async ({ bq, store, write, published }) => {
+    let written = 1;
+    await write(0);
+    await running(new OutboxRelay(bq, store, { pollIntervalMs: 3_600_000 }), async () => {
+      if (written < 4 && (await store.backlog()).pending === 0) await write(written++);
+      assert.equal((await published()).length, 4);
+    });
+  },
+);
+
 let cut = true;
 on(
   "neither counts nor parks anything while the broker is down",

@@ -27,6 +27,7 @@ type Listener = (event: { readonly error?: unknown }) => void;
 /** A connection of rhea, the AMQP library of the SDK. */
 interface AmqpConnection {
   readonly socket?: Socket;
+  setMaxListeners(count: number): void;
   abort_socket(socket: Socket): void;
   on(event: string, listener: Listener): void;
   off(event: string, listener: Listener): void;
@@ -104,6 +105,8 @@ export async function connect(
   signal.throwIfAborted();
   // A settlement and the next credit are two small writes. The second must not wait for a TCP acknowledgement.
   amqp.socket?.setNoDelay?.(true);
+  // Each session that is accepted or released adds a listener for a moment.
+  amqp.setMaxListeners(0);
   const listener: Listener = ({ error }) => lost(asError(error ?? "the connection was closed"));
   for (const event of ["disconnected", "connection_close"]) {
     amqp.on(event, listener);

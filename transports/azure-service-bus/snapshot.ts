@@ -17,6 +17,8 @@ export class Snapshot {
   readonly #last: Map<bigint, bigint> = new Map();
   readonly #kept: Map<bigint, LockedMessage> = new Map();
   #left = 0;
+  /** Number of arrivals of kept messages whose lock had expired. */
+  repeats: number = 0;
 
   /** Makes the snapshot of the peeked messages. */
   static async of(messages: AsyncIterable<ReceivedMessage>): Promise<Snapshot> {
@@ -40,6 +42,7 @@ export class Snapshot {
     const sequence = sequenceOf(locked.message);
     const last = this.#last.get(sequence >> PARTITION_SHIFT) ?? -1n;
     const admitted = this.#left > 0 && sequence <= last && !this.#kept.has(sequence);
+    if (this.#kept.has(sequence)) this.repeats++;
     if (admitted) this.#left--;
     else this.keep(locked);
     return admitted;

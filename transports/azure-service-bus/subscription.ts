@@ -157,7 +157,7 @@ export class ServiceBusSubscription implements Subscription {
     const { clock, snapshot } = this.#setup;
     const { signal: stopped } = this.#stopping;
     const source = this.#source;
-    const endMs = clock.elapsed() + Math.max(waitMs, source?.minWaitMs ?? 0);
+    let endMs = clock.elapsed() + Math.max(waitMs, source?.minWaitMs ?? 0);
     while (this.#inbox.length === 0 && !stopped.aborted && snapshot?.left !== 0) {
       if (source === undefined || this.#failure !== undefined) throw this.#failure;
       const leftMs = endMs - clock.elapsed();
@@ -170,7 +170,10 @@ export class ServiceBusSubscription implements Subscription {
       // With a reason, an abort makes no exception object.
       this.#wake = () => woken.abort(null);
       source.request(Math.min(max, snapshot?.left ?? max));
+      const repeats = snapshot?.repeats;
       await clock.sleep(leftMs, woken.signal);
+      // The rest of a snapshot waits behind its kept messages.
+      if (snapshot?.repeats !== repeats) endMs = clock.elapsed() + waitMs;
     }
   }
 

@@ -6,8 +6,9 @@
 
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
+import { settleOne } from "@bq/core/testing";
 import { B0, ID, U } from "../../contract/vectors.ts";
-import { bytes } from "../../fixtures/bytes.ts";
+import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { eventually } from "../../fixtures/harness.ts";
 import { numbered, peerTests } from "./fixture.ts";
 
@@ -67,6 +68,29 @@ test(
   },
   { duplicateDetection: true, sessions: true },
 );
+
+test("a snapshot does not deliver a restored message again when its lock expires", async (fixture) => {
+  for (const body of ["first", "second"]) await fixture.store(body);
+  await fixture.client({ deadLetter: false }).bq.consume({ maxMessages: 2, waitMs: 30_000 });
+  const transport = await fixture.transport();
+  const options = {
+    prefetch: 1,
+    snapshot: true,
+    receiving: new AbortController().signal,
+    lost() {},
+  };
+  const subscription = await transport.subscribe(fixture.subQueue, options);
+  const from = (await subscription.receive(1, 30_000))[0]!;
+  await transport.publish(fixture.subQueue, [{ body: from.body, from, verbatim: true }]);
+  await settleOne(subscription, from, { kind: "ack" });
+  await fixture.call("expireLocks", fixture.subQueue);
+  assert.deepEqual((await subscription.receive(1, 30_000)).map(bodyText), ["second"]);
+  await subscription.close();
+  assert.deepEqual((await fixture.messages(fixture.subQueue)).map(({ locked }) => locked), [
+    false,
+    false,
+  ]);
+});
 
 for (const sessions of [false, true]) {
   test(

@@ -18,7 +18,7 @@ export const FEATURES: SuiteFeatures = {
   failWrites: true,
   expireLease: true,
   leaseMs: 3_000,
-  clockMs: 400,
+  clockMs: 600,
   quietMs: 200,
 };
 

@@ -153,6 +153,16 @@ test("two workers keep the order of each session through retries", async (fixtur
   assert.deepEqual([handled.sort(byKey), overlaps], [[...Array(360).keys()].sort(byKey), 0]);
 }, { sessions: true });
 
+test("forty sessions run side by side", async (fixture) => {
+  const { bq, seen } = fixture.client();
+  const { promise, resolve } = Promise.withResolvers<void>();
+  let begun = 0;
+  bq.handle(U, () => ++begun === 40 ? resolve() : promise);
+  await bq.publishMany(numbered(40, 40));
+  void bq.run({ concurrency: 40 });
+  await eventually(() => seen.of("handled").length === 40);
+}, { sessions: true });
+
 test("a worker outlasts the time-outs of an empty session queue", async (fixture) => {
   const { bq, seen } = fixture.client({ deadLetter: true }, {
     clientOptions: { retryOptions: { timeoutInMs: 100 } },

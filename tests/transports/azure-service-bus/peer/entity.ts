@@ -39,6 +39,7 @@ export class ServiceError extends Error {
 export interface Stored {
   readonly sequence: number;
   readonly message: Message;
+  readonly scheduled: boolean;
   /** Deliveries that ended with an abandon or with an expired lock. */
   count: number;
   lock?: Lock | undefined;
@@ -83,8 +84,10 @@ export class Entity {
   readonly sends: number[] = [];
   readonly #journal: (change: Change) => void;
   readonly #subQueue: Entity | undefined;
+  /** Scheduled messages, each with the change that added it. */
+  readonly #waiting: Map<Stored, Change> = new Map();
   #sequence = 0;
-  #scheduled = false;
+  #dispatching = false;
 
   constructor(journal: (change: Change) => void, subQueue?: Entity) {
     this.#journal = journal;
@@ -105,7 +108,9 @@ export class Entity {
     else {
       const sequence = ++this.#sequence;
       const message = decode(Buffer.from(change.add, "base64"));
-      this.messages.set(sequence, { sequence, message, count: change.count });
+      const stored = { sequence, message, scheduled: !isDue(message), count: change.count };
+      this.messages.set(sequence, stored);
+      if (stored.scheduled) this.#waiting.set(stored, change);
     }
     this.dispatch();
   }
@@ -129,6 +134,16 @@ export class Entity {
     if (outcome === "complete") this.change({ remove: lock.stored.sequence });
     else this.#deadLetter(lock.stored, outcome);
     this.locks.delete(token);
+  }
+
+  /** [assumed] A scheduled message that is due moves to the end, with a new sequence number. */
+  activate(): void {
+    for (const [stored, add] of this.#waiting) {
+      if (!isDue(stored.message) || !this.messages.has(stored.sequence)) continue;
+      this.#waiting.delete(stored);
+      this.change(add);
+      this.change({ remove: stored.sequence });
+    }
   }
 
   /** Ends the locks that are over at a time. [sessions] An expired session lock counts as a delivery. */
@@ -157,10 +172,10 @@ export class Entity {
 
   /** Serves the links after the current frames. */
   dispatch(): void {
-    if (this.#scheduled) return;
-    this.#scheduled = true;
+    if (this.#dispatching) return;
+    this.#dispatching = true;
     setImmediate(() => {
-      this.#scheduled = false;
+      this.#dispatching = false;
       for (const consumer of this.consumers) {
         if (this.settings.sessions && !consumer.session) this.#offerSession(consumer);
         else this.#serve(consumer);
@@ -172,7 +187,7 @@ export class Entity {
   #serve(consumer: Consumer): void {
     for (const stored of this.messages.values()) {
       if (consumer.credit() <= 0) break;
-      if (stored.lock || isScheduled(stored)) continue;
+      if (stored.lock || stored.scheduled) continue;
       if (consumer.session && stored.message.group_id !== consumer.session.id) continue;
       const token = randomUUID().replaceAll("-", "");
       stored.lock = { token, stored, consumer, untilMs: this.#lockEnd() };
@@ -186,7 +201,7 @@ export class Entity {
   #offerSession(consumer: Consumer): void {
     const taken = new Set([...this.consumers].map(({ session }) => session?.id));
     for (const stored of this.messages.values()) {
-      if (taken.has(stored.message.group_id) || isScheduled(stored)) continue;
+      if (taken.has(stored.message.group_id) || stored.scheduled) continue;
       consumer.session = { id: stored.message.group_id!, untilMs: this.#lockEnd() };
       return consumer.accepted();
     }
@@ -226,8 +241,8 @@ export class Entity {
 }
 
 /** [guide: Message annotations] A message appears at its `x-opt-scheduled-enqueue-time`. */
-export function isScheduled({ message }: Stored): boolean {
-  return Number(message.message_annotations?.["x-opt-scheduled-enqueue-time"]) > Date.now();
+function isDue(message: Message): boolean {
+  return Number(message.message_annotations?.["x-opt-scheduled-enqueue-time"] ?? 0) <= Date.now();
 }
 
 interface SectionReader {

@@ -54,7 +54,9 @@ function serve(socket: net.Socket): void {
 
 if (cert && key) tls.createServer({ cert, key }, serve).listen(Number(port) + 1, "127.0.0.1");
 net.createServer(serve).listen(Number(port), "127.0.0.1");
-setInterval(
-  () => namespace.entities.forEach((entity) => entity.expire(Date.now())),
-  EXPIRY_INTERVAL_MS,
-);
+setInterval(() => {
+  for (const entity of namespace.entities.values()) {
+    entity.activate();
+    entity.expire(Date.now());
+  }
+}, EXPIRY_INTERVAL_MS);

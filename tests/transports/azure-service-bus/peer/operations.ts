@@ -6,7 +6,7 @@
 
 import type { Buffer } from "node:buffer";
 import rhea, { type Message } from "rhea";
-import { type Entity, isScheduled, ServiceError, type Stored } from "./entity.ts";
+import { type Entity, ServiceError, type Stored } from "./entity.ts";
 import type { Namespace } from "./namespace.ts";
 
 /** [assumed] A peek can return fewer messages than it was asked for. */
@@ -46,7 +46,7 @@ export function annotated(stored: Stored, lockedUntilMs?: number): Message {
     message_annotations: {
       ...stored.message.message_annotations,
       "x-opt-sequence-number": rhea.types.wrap_long(stored.sequence),
-      "x-opt-message-state": rhea.types.wrap_int(isScheduled(stored) ? 2 : 0),
+      "x-opt-message-state": rhea.types.wrap_int(stored.scheduled ? 2 : 0),
       ...(lockedUntilMs === undefined ? {} : { "x-opt-locked-until": new Date(lockedUntilMs) }),
     },
   };

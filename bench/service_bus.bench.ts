@@ -1,6 +1,6 @@
 /**
  * Measures `@bq/azure-service-bus` beside bare loops of the Azure SDK, in turn, on the test peer.
- * `BQ_BENCH_ROUNDS` (3) is the number of rounds, `BQ_BENCH_JOBS` (4,000) the number of messages.
+ * `BQ_BENCH_ROUNDS` (7) is the number of rounds, `BQ_BENCH_JOBS` (4,000) the number of messages.
  *
  * @module
  */
@@ -18,7 +18,7 @@ import { publishes, publishesMany, works } from "./broker_ours.ts";
 import { countdown, dataOf, inFlight, perSecond, URN } from "./load.ts";
 import { ratioInTurn, report } from "./measure.ts";
 
-const ROUNDS = Number(process.env["BQ_BENCH_ROUNDS"] ?? 3);
+const ROUNDS = Number(process.env["BQ_BENCH_ROUNDS"] ?? 7);
 const JOBS = Number(process.env["BQ_BENCH_JOBS"] ?? 4_000);
 const WINDOW = 100;
 

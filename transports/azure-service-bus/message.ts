@@ -167,7 +167,7 @@ export function toDelivery(
 
 /** Returns the bytes of one or more data sections, or of an AMQP string. Other AMQP values become JSON. */
 export function bodyOf({ body }: ReceivedMessage): Uint8Array {
-  if (body instanceof Uint8Array) return new Uint8Array(body);
+  if (body instanceof Uint8Array) return new Uint8Array(body.buffer, body.byteOffset, body.length);
   if (Array.isArray(body) && body.every((section) => section instanceof Uint8Array)) {
     return Uint8Array.from(body.flatMap((section) => [...section]));
   }

@@ -80,7 +80,8 @@ export const RUNNERS: readonly Runner[] = [
   {
     name: "deno",
     platform: "deno",
-    files: () => filesIn("tests", "_test.ts"),
+    // `deno task test:live` runs the tests that need a cloud service.
+    files: () => filesIn("tests", "_test.ts").filter((file) => !file.startsWith("tests/live/")),
     isShort: (file) => !LONG.test(file),
     args: (file) => ["test", "--no-check", ...PERMISSIONS, file],
   },

@@ -240,3 +240,17 @@ faultTest(
     await denied(false);
   },
 );
+
+faultTest(
+  "a publish that ends during a back-off is failed, and names the throttling",
+  async (fixture, proxy) => {
+    const deadline = new AbortController();
+    // The transport draws the jitter when its back-off begins.
+    const random = (): number => (deadline.abort(), 0);
+    const transport = await fixture.transport(fixture.own(proxy.options), { random });
+    proxy.next(SEND, throttle);
+    const [outcome] = await transport.publish(fixture.queue, [{ body: bytes(B0) }], deadline);
+    assert.ok(outcome?.status === "failed");
+    assert.match(outcome.error.message, /RequestThrottled/);
+  },
+);

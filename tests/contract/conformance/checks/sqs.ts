@@ -6,7 +6,7 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { fakeClock, settleOne } from "@bq/core/testing";
 import { versionGate } from "../../../../core/gate.ts";
 import { BabelQueueError } from "@bq/core";
 import { type Fixture, withFixture } from "../../../transports/sqs/fixture.ts";
@@ -92,17 +92,15 @@ export const checkSqsDelay: CaseCheck = async ({ value }, _suite, servers) => {
 export const checkSqsRelease: CaseCheck = async ({ value }, _suite, servers) => {
   await withFixture(await urlOf(servers), async (fixture) => {
     await fixture.peer.send(fixture.queue, B0);
-    const subscription = await fixture.subscribe(await fixture.transport());
+    // The limit of 12 hours counts from the receive, so the clock stands still.
+    const transport = await fixture.transport(fixture.make(), { clock: fakeClock() });
+    const subscription = await fixture.subscribe(transport);
     const [delivery] = await subscription.receive(1, 10_000);
     const delayMs = number(value, "delay_seconds") * 1_000;
     assert.equal(await settleOne(subscription, delivery!, { kind: "release", delayMs }), "settled");
     const [{ Entries } = {}] = fixture.of("ChangeMessageVisibilityBatch");
     const [entry = {}] = Entries as Record<string, unknown>[];
-    const wanted = record(value, "expect")["visibility_timeout"] as number;
-    const sent = entry["VisibilityTimeout"] as number;
-    // The limit of 12 hours counts from the receipt, so the time since then is subtracted.
-    const elapsed = wanted === 43_200 ? 2 : 0;
-    assert.ok(sent <= wanted && sent >= wanted - elapsed, `${sent} for ${wanted}`);
+    assert.equal(entry["VisibilityTimeout"], record(value, "expect")["visibility_timeout"]);
   });
 };
 

@@ -64,7 +64,8 @@ export async function publishOnce(
       if (outcome.status !== "confirmed") throw outcome.error;
       return id;
     } finally {
-      await transport.close({ signal });
+      // An error here must not hide the outcome: the caller would publish the message again.
+      await transport.close({ signal }).catch(() => {});
     }
   });
 }

@@ -38,7 +38,9 @@ export function splitBody(body: Uint8Array, http: Headers): PushedMessage[] {
     [HEADER_TRACESTATE]: http.get(HEADER_TRACESTATE),
   });
   const text = decodeUtf8(body);
-  if (text === null || !/^\s*\[/.test(text)) return [{ body, headers }];
+  if (!/^\s*\[/.test(text ?? new TextDecoder().decode(body))) return [{ body, headers }];
+  // As one poison message, the batch would take its valid messages with it.
+  if (text === null) throw new TypeError("it is not UTF-8");
   let end = 0;
   return (JSON.parse(text) as unknown[]).map((item, index) => {
     if (typeof item !== "object" || item === null || Array.isArray(item)) {

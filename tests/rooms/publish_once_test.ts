@@ -51,3 +51,12 @@ test("publishOnce() ends at its time-out, throws the outcome and closes the tran
   });
   await assert.rejects(publishOnce(transport, URN, {}), { code: "closed" });
 });
+
+test("publishOnce() reports the outcome of the publish when the close fails", async () => {
+  const transport = publishOnlyTransport(
+    FACTS,
+    () => () => Promise.resolve([{ status: "confirmed" }]),
+  );
+  const close = () => Promise.reject(new Error("cannot close"));
+  assert.equal((await publishOnce({ ...transport, close }, URN, {})).length, 36);
+});

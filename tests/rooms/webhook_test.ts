@@ -15,6 +15,7 @@ import {
 } from "@bq/core/webhook";
 import { Webhook } from "standardwebhooks";
 import { B0, b0, TP, U } from "../contract/vectors.ts";
+import { latin } from "../fixtures/bytes.ts";
 import { bodies, ended, gate, NOW_MS, withClient } from "../fixtures/client.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 
@@ -29,7 +30,7 @@ function post(body: BodyInit, headers: Record<string, string>): Request {
 }
 
 async function signed(
-  body: string,
+  body: string | Uint8Array<ArrayBuffer>,
   headers: Record<string, string> = {},
   nowMs = NOW_MS,
 ): Promise<Request> {
@@ -83,6 +84,7 @@ test("webhook: a refused request runs no handler", async () => {
       [await signed(B0, {}, NOW_MS + 301_000), 401, /301000 ms off/],
       [post(endless, headers), 413, /limit 1000 bytes/],
       [await signed(`[${B0},`), 400, /malformed/],
+      [await signed(new Uint8Array(latin(`[${B0},{"a":"é"}]`))), 400, /not UTF-8/],
       [await signed(`[${B0},7]`), 400, /item 1 is not an object/],
       [await signed(`[${B0},{"body":{}}]`), 400, /messages\[1\].body/],
       [await signed(`[{"body":"","attempt":0}]`), 400, /messages\[0\].attempt/],

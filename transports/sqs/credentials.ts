@@ -59,6 +59,6 @@ export async function currentCredentials(
 function faultOf(credentials: unknown): string | undefined {
   const { accessKeyId, secretAccessKey, sessionToken = "-" } = Object(credentials);
   const wrong = Object.entries({ accessKeyId, secretAccessKey, sessionToken })
-    .find(([, value]) => typeof value !== "string" || value === "");
-  return wrong && `'${wrong[0]}' has to be a string that is not empty`;
+    .find(([, value]) => typeof value !== "string" || !/^.+$/.test(value));
+  return wrong && `'${wrong[0]}' has to be a string that is not empty and has no line break`;
 }

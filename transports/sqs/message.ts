@@ -8,6 +8,7 @@ import {
   BabelQueueError,
   type Counting,
   type Delivery,
+  HEADER_REPLAY_BYPASS,
   type HeaderCarrier,
   nativeCounting,
   NO_HEADERS,
@@ -123,7 +124,9 @@ export function attributesOf(
     if (!CONTRACT.has(name) && attribute.BinaryValue !== undefined) foreign.set(name, attribute);
   }
   const left: string[] = [];
-  for (const name of [...foreign.keys()].sort()) {
+  // The marker comes first: a replay without it would run its effects again.
+  const rank = (name: string): string => name === HEADER_REPLAY_BYPASS ? "" : name;
+  for (const name of [...foreign.keys()].sort((a, b) => rank(a) < rank(b) ? -1 : 1)) {
     const attribute = foreign.get(name)!;
     const room = Object.keys(attributes).length < MAX_ATTRIBUTES;
     if (room && isAttribute(name, attribute)) put(attributes, name, attribute);

@@ -214,6 +214,12 @@ test("SQS over fetch: options say what is missing, and name no secret", () => {
   assert.throws(make({ url: "sqs://", credentials }), /'url': it names the region/);
   assert.throws(make({ url: "sqs://r" }), /'credentials': this transport reads no environment/);
   assert.throws(make({ url: "sqs://r", credentials, waitTimeMs: 1 }), /'waitTimeMs'/);
+  for (const name of ["accessKeyId", "secretAccessKey", "sessionToken"]) {
+    assert.throws(
+      make({ url: "sqs://r", credentials: { ...credentials, [name]: `${secret}\n` } }),
+      { message: new RegExp(`^(?!.*${secret}).*'${name}'.*line break`) },
+    );
+  }
   assert.throws(
     make({ url: "sqs://r", credentials: { accessKeyId: secret, secretAccessKey: 7 } }),
     (error: Error) => /'secretAccessKey'/.test(error.message) && !error.message.includes(secret),

@@ -47,6 +47,11 @@ test("V402 SQS: headers in sorted order, up to ten attributes, never the contrac
   assert.deepEqual(odd, { attributes: {}, left: ["a..b", "größe", "ok"] });
 });
 
+test("SQS: the replay marker gets an attribute before the other headers (S9, C191)", () => {
+  const headers = { A: "x", B: "x", C: "x", D: "x", "bq-replay-bypass": "1" };
+  assert.deepEqual(attributesOf({ body, headers }, projectionOf(body), undefined).left, ["D"]);
+});
+
 test("V404 SQS: publish() refuses a delay that SQS cannot apply and names the alternatives", async () => {
   const [standard, fifo] = [new BabelQueue(sqs()), new BabelQueue(sqs({ fifo: true }))];
   await assert.rejects(standard.publish(message.job, {}, { delayMs: 901_000 }), {

@@ -6,7 +6,12 @@
 
 import { BabelQueueError } from "../core/errors.ts";
 import { codeOf } from "../core/thrown.ts";
-import { checkTableName, type SqlExecutor, type SqlTransaction } from "../sql/executor.ts";
+import {
+  checkTableName,
+  runMigration,
+  type SqlExecutor,
+  type SqlTransaction,
+} from "../sql/executor.ts";
 import { checkOptions } from "../transports/kit/option_checks.ts";
 import { MAX_ID_BYTES, type Statements, statementsOf } from "./sql_text.ts";
 import { type ClaimingStore, type ClaimResult, storedId } from "./store.ts";
@@ -109,7 +114,9 @@ class TableStore<Client> implements SqlStore<Client> {
   }
 
   async migrate(): Promise<void> {
-    for (const statement of this.#sql.migrate) await this.executor.execute(statement);
+    await runMigration(async () => {
+      for (const statement of this.#sql.migrate) await this.executor.execute(statement);
+    });
   }
 
   async seen(id: string): Promise<boolean> {

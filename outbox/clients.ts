@@ -32,6 +32,7 @@ interface Shape {
   readonly listen?: unknown;
   readonly connect?: unknown;
   readonly totalCount?: unknown;
+  readonly options?: { readonly max?: unknown };
 }
 
 /**
@@ -87,12 +88,15 @@ interface PgListener extends PgConnection {
  * @returns The function; undefined when the client cannot listen.
  */
 export function listenerOf(given: unknown): Listen | undefined {
-  const { unsafe, listen, connect, totalCount } = shapeOf(given);
+  const { unsafe, listen, connect, totalCount, options } = shapeOf(given);
   if (typeof unsafe === "function" && typeof listen === "function") {
     return (channel, wake, signal) =>
       listenPostgres(given as PostgresListener, channel, wake, signal);
   }
-  if (typeof connect === "function" && typeof totalCount === "number") {
+  // Listening holds a connection of the pool, and the statements need another one.
+  if (
+    typeof connect === "function" && typeof totalCount === "number" && Number(options?.max) !== 1
+  ) {
     const pool = given as { connect(): Promise<PgListener> };
     return (channel, wake, signal) => listenPg(pool, channel, wake, signal);
   }

@@ -16,6 +16,8 @@ import type {
 
 /** Most failing rows that are remembered; of one that is forgotten the next try comes at once. */
 const MAX_FAILING = 100_000;
+/** A claim ends its search behind so many rows that wait. */
+const MAX_WAITING = 100_000;
 
 /** Leases for a store that has none: one relay at a time. */
 export class ContractStore implements LeasingOutboxStore {
@@ -24,6 +26,8 @@ export class ContractStore implements LeasingOutboxStore {
   readonly #clock: Clock;
   /** Due time of claimed and failing rows, in milliseconds of `Clock.elapsed`; never, when parked. */
   readonly #due: Map<string, number> = new Map();
+  /** Number of rows in the last fetch that were not due. */
+  #waiting = 0;
 
   constructor(store: OutboxStore, clock: Clock) {
     this.#store = store;
@@ -35,21 +39,32 @@ export class ContractStore implements LeasingOutboxStore {
   }
 
   async claim(limit: number, leaseMs: number): Promise<OutboxClaim> {
+    // A store may claim the rows that it returns, so ask for more only when it returns rows that wait.
+    for (let wanted = limit + this.#waiting;; wanted *= 2) {
+      const fetched = await this.#store.fetchUnpublished(wanted);
+      const records = this.#lease(fetched, limit, leaseMs);
+      if (records.length > 0 || fetched.length < wanted || wanted >= MAX_WAITING) {
+        return { token: "", records };
+      }
+    }
+  }
+
+  /** Leases the rows that are due and the oldest of their key. */
+  #lease(fetched: readonly OutboxRecord[], limit: number, leaseMs: number): OutboxRecord[] {
     const now = this.#clock.elapsed();
-    // Rows that wait stand before those that are due, so as many more are asked for.
-    const waiting = this.#due.size;
     const records: OutboxRecord[] = [];
     const blocked: Set<string> = new Set();
-    for (const record of await this.#store.fetchUnpublished(limit + waiting)) {
+    this.#waiting = 0;
+    for (const record of fetched) {
       const unit = orderingUnitOf(record);
-      const due = (this.#due.get(record.id) ?? 0) <= now;
-      if (due && !(unit !== undefined && blocked.has(unit)) && records.length < limit) {
+      if ((this.#due.get(record.id) ?? 0) > now) this.#waiting++;
+      else if (!(unit !== undefined && blocked.has(unit)) && records.length < limit) {
         records.push(record);
         this.#due.set(record.id, now + leaseMs);
       }
       if (unit !== undefined) blocked.add(unit);
     }
-    return { token: "", records };
+    return records;
   }
 
   async published(ids: readonly string[]): Promise<void> {

@@ -102,7 +102,7 @@ export class OutboxRelay {
    *
    * @param options `signal` ends it.
    * @throws {BabelQueueError} `closed` when the client is closed; `invalid_option` when the relay runs already.
-   * @throws {ConnectionError} when the broker reports a fatal error, such as a wrong password.
+   * @throws {ConnectionError} when connecting fails with a fatal error, such as a wrong password.
    */
   async run(options: SignalOptions = {}): Promise<void> {
     const { signal: given } = checkOptions(options, { signal: abortSignal });

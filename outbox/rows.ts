@@ -57,6 +57,8 @@ export function failureKind(error: unknown, connected: boolean): FailureKind {
   let at: unknown = error;
   for (let depth = 0; depth < MAX_CAUSES && at !== undefined; depth++) {
     const code: unknown = codeOf(at);
+    // The broker is up and says no, for instance to a missing queue. Other queues may work.
+    if (code === "connection" && (at as { fatal?: unknown }).fatal === true) return "refused";
     if (typeof code === "string" && OUTAGE_CODES.includes(code)) return "outage";
     if (typeof code === "string" && FINAL_CODES.includes(code)) return "final";
     at = attempt(() => (at as { cause?: unknown }).cause);

@@ -5,7 +5,7 @@
  */
 
 import { BabelQueueError } from "../core/errors.ts";
-import { checkTableName, type SqlDialect, type SqlRunner } from "../sql/executor.ts";
+import { checkTableName, runMigration, type SqlDialect, type SqlRunner } from "../sql/executor.ts";
 
 /** The name of an outbox table. */
 export interface OutboxTableOptions {
@@ -171,7 +171,11 @@ function indexOn(
  * @param runner The database.
  * @param name The table.
  */
-export async function migrate(runner: SqlRunner, name: TableName): Promise<void> {
+export function migrate(runner: SqlRunner, name: TableName): Promise<void> {
+  return runMigration(() => createMissing(runner, name));
+}
+
+async function createMissing(runner: SqlRunner, name: TableName): Promise<void> {
   const { dialect } = runner;
   const [create, ...indexes] = outboxSchema(dialect, optionsOf(name));
   await runner.execute(create);

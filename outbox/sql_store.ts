@@ -426,9 +426,10 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * @param ids Their ids.
    * @returns The number of rows.
    */
-  discard(ids: readonly string[]): Promise<number> {
+  async discard(ids: readonly string[]): Promise<number> {
+    if (!Array.isArray(ids)) refuseOption("ids", ids, "an array");
     const these = this.#parkedOnes(ids);
-    return this.#db.execute(`DELETE FROM ${this.table} WHERE ${these.sql}`, these.values);
+    return await this.#db.execute(`DELETE FROM ${this.table} WHERE ${these.sql}`, these.values);
   }
 
   #parkedOnes(ids: readonly string[] | undefined): Statement {

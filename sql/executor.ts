@@ -5,6 +5,7 @@
  */
 
 import { BabelQueueError } from "../core/errors.ts";
+import { messageOf } from "../core/thrown.ts";
 
 /** The SQL that a database speaks. MariaDB counts as `mysql`. */
 export type SqlDialect = "postgres" | "mysql" | "sqlite";
@@ -97,5 +98,27 @@ export async function rollBackQuietly(rollback: () => unknown): Promise<void> {
     await rollback();
   } catch {
     // The connection is gone, and with it the transaction.
+  }
+}
+
+/** More than any migration has statements: each try can lose the race for one of them. */
+const MAX_MIGRATION_TRIES = 20;
+
+/**
+ * Runs a migration, and repeats it when another process created the same table, column or index at the
+ * same time. On PostgreSQL, `IF NOT EXISTS` does not prevent that error.
+ *
+ * @param migrate Creates the parts that are missing.
+ */
+export async function runMigration(migrate: () => Promise<void>): Promise<void> {
+  for (let tries = 1;; tries++) {
+    try {
+      return await migrate();
+    } catch (error) {
+      // Drizzle wraps the error of the database.
+      const text = messageOf(Object(error).cause ?? error);
+      const raced = /already exists|duplicate|concurrently|deadlock/i.test(text);
+      if (!raced || tries === MAX_MIGRATION_TRIES) throw error;
+    }
   }
 }

@@ -4,7 +4,13 @@
  * @module
  */
 
-import { BabelQueue, type BabelQueueEvent, memory, PublishUncertainError } from "../../mod.ts";
+import {
+  BabelQueue,
+  type BabelQueueEvent,
+  ConnectionError,
+  memory,
+  PublishUncertainError,
+} from "../../mod.ts";
 import type { Transport } from "@bq/core/transport";
 import type { Outgoing, PublishOutcome } from "../../transports/kit/mod.ts";
 import {
@@ -24,7 +30,7 @@ export const FAST: OutboxRelayOptions = {
   backlogIntervalMs: 0,
 };
 
-export type Answer = "confirmed" | "refused" | "unsupported" | "uncertain" | "down";
+export type Answer = "confirmed" | "refused" | "denied" | "unsupported" | "uncertain" | "down";
 
 /** Memory whose answer to each publish the test chooses. */
 export function scripted(answer: (message: Outgoing, queue: string) => Answer): Transport {
@@ -73,6 +79,8 @@ function outcomeOf(word: Answer): PublishOutcome {
         status: "failed",
         error: Object.assign(new Error("too large"), { code: "unsupported" }),
       };
+    case "denied":
+      return { status: "failed", error: new ConnectionError("no such queue", { fatal: true }) };
     case "refused":
       return { status: "failed", error: new Error("refused") };
   }

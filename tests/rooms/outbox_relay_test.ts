@@ -93,6 +93,19 @@ on(
   },
 );
 
+on(
+  "parks a row whose queue is missing or forbidden, and publishes the others",
+  (n) => n === 1 ? "denied" : "confirmed",
+  async ({ bq, store, write, published }) => {
+    await write(1);
+    await write(2);
+    const relay = new OutboxRelay(bq, store, { ...FAST, batchSize: 1, maxAttempts: 2 });
+    assert.equal((await relay.flush()).failed, 1);
+    await running(relay, async () => assert.equal((await store.backlog()).pending, 0));
+    assert.deepEqual([await published(), (await store.backlog()).parked], [[2], 1]);
+  },
+);
+
 let cut = true;
 on(
   "neither counts nor parks anything while the broker is down",

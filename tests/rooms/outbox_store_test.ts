@@ -5,18 +5,20 @@
  */
 
 import assert from "node:assert/strict";
+import pg from "pg";
 import { BabelQueue, type BabelQueueError, type BabelQueueEvent, memory } from "../../mod.ts";
 import {
   mysqlStore,
   Outbox,
   OutboxRelay,
-  outboxSchema,
   postgresStore,
   type SqlExecutor,
   sqliteStore,
   type SqlOutboxOptions,
   type SqlOutboxStore,
 } from "../../outbox/mod.ts";
+import { sqlStore } from "../../idempotency/mod.ts";
+import { FAST, running } from "./outbox_fixture.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { clientsOfFile, tableName } from "./databases.ts";
 import { queryBuilders } from "./query_builders.ts";
@@ -249,6 +251,7 @@ for (const { name, ignore, open } of clients) {
       const again = await store.claim(10, LEASE_MS);
       assert.deepEqual(again.records.map(({ id, attempts }) => [id, attempts]), [[id, 0]]);
       await store.failed(again.token, [{ id, error, counted: true, retryInMs: null }]);
+      await assert.rejects(store.discard(undefined as never), { code: "invalid_option" });
       assert.equal(await store.discard([id]), 1);
       assert.equal(JSON.parse((await store.claim(10, LEASE_MS)).records[0]!.body).data.n, 2);
     },
@@ -368,6 +371,21 @@ for (const { name, ignore, open } of clients) {
     },
   );
 
+  on(
+    "migrates in several processes at once, as the idempotency store does",
+    async ({ db, another }) => {
+      const [table, ids] = [tableName(), tableName()];
+      const atOnce = (work: () => Promise<unknown>) => Promise.all(Array.from({ length: 4 }, work));
+      // Open the connections first, so that the statements overlap.
+      await atOnce(() => db.query("SELECT 1"));
+      await atOnce(() => another({ table }).migrate());
+      await db.execute(`ALTER TABLE ${table} DROP COLUMN headers`);
+      await atOnce(() => another({ table }).migrate());
+      await atOnce(() => sqlStore(db, { table: ids }).migrate());
+      for (const made of [table, ids]) await db.execute(`DROP TABLE ${made}`);
+    },
+  );
+
   if (name.endsWith("sqlite")) continue;
 
   on(
@@ -409,34 +427,14 @@ for (const { name, ignore, open } of clients) {
       await run;
     },
   );
+
+  if (name !== "pg") continue;
+
+  on("relays over a pool of one connection", async ({ outbox, client, store, bq }) => {
+    await outbox.publish(client, URN, {});
+    const pool = new pg.Pool({ ...(client as pg.Pool).options, max: 1 });
+    const relay = new OutboxRelay(bq, postgresStore(pool, { table: store.table }), FAST);
+    await running(relay, async () => assert.equal((await bq.size()).ready, 1))
+      .finally(() => pool.end());
+  });
 }
-
-test("outboxSchema() prints the statements of every database, and rejects invalid names", () => {
-  for (const dialect of ["postgres", "mysql", "sqlite"] as const) {
-    const statements = outboxSchema(dialect, { table: "box", schema: "app" }).join(";\n");
-    for (
-      const column of [
-        "queue",
-        "body",
-        "status",
-        "attempts",
-        "last_error",
-        "message_key",
-        "headers",
-      ]
-    ) {
-      assert.match(statements, new RegExp(`\\b${column} `));
-    }
-    for (const wrong of ["a;b", "", "1a", "a b", "x".repeat(51), 'a"']) {
-      const refused = (error: BabelQueueError): boolean => error.code === "invalid_option";
-      assert.throws(() => outboxSchema(dialect, { table: wrong }), refused);
-      if (wrong.length < 50) assert.throws(() => outboxSchema(dialect, { schema: wrong }), refused);
-    }
-  }
-});
-
-test("a store without a client writes, and says that it cannot read", async () => {
-  await assert.rejects(postgresStore().claim(1, 1), /made without a client/);
-  assert.throws(() => postgresStore(undefined, { keepMs: 1 } as never), /option 'keepMs'/);
-  assert.throws(() => postgresStore({}), /no client of postgres/);
-});

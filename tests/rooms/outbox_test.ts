@@ -14,10 +14,17 @@ import {
 } from "../../mod.ts";
 import { EnvelopeCodec } from "../../core/mod.ts";
 import type { Outgoing } from "../../transports/kit/mod.ts";
-import { InMemoryOutboxStore, Outbox, type OutboxRecord, OutboxRelay } from "../../outbox/mod.ts";
+import {
+  InMemoryOutboxStore,
+  Outbox,
+  type OutboxRecord,
+  OutboxRelay,
+  outboxSchema,
+  postgresStore,
+} from "../../outbox/mod.ts";
 import { fakeClock } from "../../testing/mod.ts";
 import { test } from "../fixtures/harness.ts";
-import { scripted, URN } from "./outbox_fixture.ts";
+import { FAST, running, scripted, URN } from "./outbox_fixture.ts";
 
 test("Outbox.publish() writes what publish() would have sent", async () => {
   const sent: Outgoing[] = [];
@@ -162,6 +169,28 @@ test("OutboxRelay publishes a row again when the contract's store failed to mark
   await bq.close();
 });
 
+test("OutboxRelay finds the rows behind a blocked key in the contract's store (C236)", async () => {
+  const bq = new BabelQueue(memory(), { onEvent() {} });
+  const store = new InMemoryOutboxStore();
+  await store.save("no JSON", "orders", { key: "a" });
+  for (const key of "aaaaaaaaab") await store.save("{}", "orders", { key });
+  const relay = new OutboxRelay(bq, store, { batchSize: 2 });
+  assert.equal((await relay.flush()).failed, 1);
+  assert.deepEqual([(await relay.drain()).published, store.pendingCount()], [1, 10]);
+  await bq.close();
+});
+
+test("OutboxRelay publishes every row that the contract's store has claimed for it (C225)", async () => {
+  const bq = new BabelQueue(memory());
+  const store = new InMemoryOutboxStore();
+  for (let n = 0; n < 9; n++) await store.save("{}", "orders");
+  const unclaimed = [...await store.fetchUnpublished(9)];
+  store.fetchUnpublished = (limit) => Promise.resolve(unclaimed.splice(0, limit));
+  const relay = new OutboxRelay(bq, store, { ...FAST, batchSize: 2 });
+  await running(relay, () => assert.equal(store.pendingCount(), 0));
+  await bq.close();
+});
+
 test("OutboxRelay refuses options and stores that cannot work", async () => {
   const bq = new BabelQueue(memory());
   const store = new InMemoryOutboxStore();
@@ -182,4 +211,34 @@ test("OutboxRelay refuses options and stores that cannot work", async () => {
   assert.throws(() => new OutboxRelay(bq, {} as never), /neither 'claim' nor 'fetchUnpublished'/);
   await assert.rejects(new OutboxRelay(bq, store).drain(-1), /maxPasses/);
   await bq.close();
+});
+
+test("outboxSchema() prints the statements of every database, and rejects invalid names", () => {
+  for (const dialect of ["postgres", "mysql", "sqlite"] as const) {
+    const statements = outboxSchema(dialect, { table: "box", schema: "app" }).join(";\n");
+    for (
+      const column of [
+        "queue",
+        "body",
+        "status",
+        "attempts",
+        "last_error",
+        "message_key",
+        "headers",
+      ]
+    ) {
+      assert.match(statements, new RegExp(`\\b${column} `));
+    }
+    for (const wrong of ["a;b", "", "1a", "a b", "x".repeat(51), 'a"']) {
+      const refused = (error: BabelQueueError): boolean => error.code === "invalid_option";
+      assert.throws(() => outboxSchema(dialect, { table: wrong }), refused);
+      if (wrong.length < 50) assert.throws(() => outboxSchema(dialect, { schema: wrong }), refused);
+    }
+  }
+});
+
+test("a store without a client writes, and says that it cannot read", async () => {
+  await assert.rejects(postgresStore().claim(1, 1), /made without a client/);
+  assert.throws(() => postgresStore(undefined, { keepMs: 1 } as never), /option 'keepMs'/);
+  assert.throws(() => postgresStore({}), /no client of postgres/);
 });

@@ -23,6 +23,7 @@ import {
   postgresStore,
 } from "../../outbox/mod.ts";
 import { fakeClock } from "../../testing/mod.ts";
+import { bodyText } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
 import { FAST, running, scripted, URN } from "./outbox_fixture.ts";
 
@@ -188,6 +189,16 @@ test("OutboxRelay publishes every row that the contract's store has claimed for 
   store.fetchUnpublished = (limit) => Promise.resolve(unclaimed.splice(0, limit));
   const relay = new OutboxRelay(bq, store, { ...FAST, batchSize: 2 });
   await running(relay, () => assert.equal(store.pendingCount(), 0));
+  await bq.close();
+});
+
+test("OutboxRelay.drain() publishes the stored bytes, and stops at maxPasses (C224, C231)", async () => {
+  const bq = new BabelQueue(memory());
+  const store = new InMemoryOutboxStore();
+  const body = '{ "n": 9007199254740993, "2": "\\/" }';
+  for (let n = 0; n < 3; n++) await store.save(body, "orders");
+  await new OutboxRelay(bq, store, { batchSize: 1 }).drain(2);
+  assert.deepEqual(await Array.fromAsync(bq.peek("orders"), bodyText), [body, body]);
   await bq.close();
 });
 

@@ -248,3 +248,18 @@ testWith("rejects wrong arguments", [], async (bq) => {
   await assert.rejects(redrive(bq, ""), { code });
   await assert.rejects(redrive("redis://" as never, DLQ), { code, message: /no client/ });
 });
+
+testWith("removes an inherited marker, and keeps other headers (C196)", [], async (bq) => {
+  await bq.publishRaw(DLQ, bytes(record("a")), { headers: { "bq-replay-bypass": "1", a: "b" } });
+  await redrive(bq, DLQ);
+  const [moved] = await Array.fromAsync(bq.peek("orders"));
+  assert.deepEqual({ ...moved?.headers }, { a: "b" });
+});
+
+testWith("skips a message whose header names another version (C192)", records(1), async (bq) => {
+  const peek = bq.transport.peek!.bind(bq.transport);
+  bq.transport.peek = async function* (...args) {
+    for await (const message of peek(...args)) yield { ...message, schemaVersion: "2" };
+  };
+  assert.equal((await redrive(bq, DLQ, { dryRun: true })).items[0]?.skipped, "unreadable");
+});

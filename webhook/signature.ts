@@ -80,6 +80,9 @@ export async function signWebhook(
     },
     nowMs: duration(0),
   });
+  if (typeof body !== "string" && !(body instanceof Uint8Array)) {
+    refuseOption("body", body, "a string or a Uint8Array, exactly as you send it");
+  }
   const timestamp = String(Math.floor(nowMs / 1_000));
   const content = contentOf(id, timestamp, typeof body === "string" ? encodeUtf8(body) : body);
   const signatures = await Promise.all(readSecrets(secret).map((key) => signHmac(key, content)));

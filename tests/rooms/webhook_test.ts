@@ -203,3 +203,12 @@ test("webhook: a wrong set-up throws, and the error contains no secret", async (
     await assert.rejects(send(bq, used), /its body was read before/);
   });
 });
+
+test("signWebhook() refuses a body that is neither text nor bytes", async () => {
+  for (const body of [JSON.parse(B0), [B0], new ArrayBuffer(2), undefined]) {
+    await assert.rejects(signWebhook(body, { secret }), {
+      code: "invalid_option",
+      message: /a string or a Uint8Array/,
+    });
+  }
+});

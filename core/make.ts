@@ -19,7 +19,7 @@ export function jobOf(urn: string): string {
   return job;
 }
 
-/** The trace id of a new message: the given one, trimmed, or a new one. Contract: C91. */
+/** Trims the trace id of a new message. A missing or blank trace id gives a new one. Contract: C91. */
 export function traceIdOf(traceId: string | null | undefined, newId: () => string): string {
   return trimAscii(optionalText("traceId", traceId)) || newId();
 }

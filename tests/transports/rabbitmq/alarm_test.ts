@@ -41,7 +41,8 @@ async function duringAlarm(
     // The broker blocks a connection when it publishes.
     const first = bq.publish(U, {}, { queue, timeoutMs: 60_000 });
     await seen.waitFor((event) =>
-      event.type === "warning" && /takes no publishes/.test(event.message)
+      event.type === "warning" && event.code === "blocked" &&
+      /takes no publishes/.test(event.message)
     );
     await work();
     await alarm(false);

@@ -59,12 +59,15 @@ export type ClientSource =
 export class BrokerConnection {
   readonly #source: ClientSource;
   readonly #context: TransportContext;
-  readonly #supervised: SupervisedConnection<RedisClient>;
   readonly #watchdog: ReplyWatchdog | undefined;
   readonly #role: RoleCheck = new RoleCheck();
   readonly #listeners: Set<() => void> = new Set();
   readonly #closed: AbortController = new AbortController();
   readonly #closingClients: Map<RedisClient, Promise<unknown>> = new Map();
+  #supervised: SupervisedConnection<RedisClient>;
+  /** True from the end of the user's client until its user connects it again. No dial runs meanwhile. */
+  #suspended = false;
+  #checkingRole = false;
   #stopListening: (() => void) | undefined;
   #opened = false;
   #userClientUp = true;
@@ -75,14 +78,7 @@ export class BrokerConnection {
     const { user } = source;
     this.#source = source;
     this.#context = context;
-    this.#supervised = new SupervisedConnection<RedisClient>({
-      clock,
-      random: () => context.random(),
-      dialTimeoutMs: user ? USER_DIAL_TIMEOUT_MS : DIAL_TIMEOUT_MS,
-      dial: (signal, lost) => user ? this.#awaitUserClient(user, signal) : this.dial(signal, lost),
-      destroy: (client) => void (user ?? this.destroy(client)),
-      emit: (event) => this.#changed(event),
-    });
+    this.#supervised = this.#supervise();
     if (user === undefined || user.reconnect !== undefined) {
       this.#watchdog = new ReplyWatchdog(clock, (cause) => this.#reconnect(cause));
     }
@@ -107,7 +103,7 @@ export class BrokerConnection {
     this.#stopListening = this.#source.user?.onConnection?.((up, error) =>
       this.#userClientChanged(up, error)
     );
-    if (this.#canReconnect) void this.#checkRoleRegularly();
+    void this.#checkRoleRegularly();
   }
 
   /**
@@ -231,6 +227,18 @@ export class BrokerConnection {
     return reply;
   };
 
+  #supervise(): SupervisedConnection<RedisClient> {
+    const { user } = this.#source;
+    return new SupervisedConnection<RedisClient>({
+      clock: this.#context.clock,
+      random: () => this.#context.random(),
+      dialTimeoutMs: user ? USER_DIAL_TIMEOUT_MS : DIAL_TIMEOUT_MS,
+      dial: (signal, lost) => user ? this.#awaitUserClient(user, signal) : this.dial(signal, lost),
+      destroy: (client) => void (user ?? this.destroy(client)),
+      emit: (event) => this.#changed(event),
+    });
+  }
+
   #reconnect(cause: Error): void {
     const { user } = this.#source;
     if (user === undefined) this.#supervised.drop(cause);
@@ -248,10 +256,20 @@ export class BrokerConnection {
   #userClientChanged(up: boolean, error: Error | undefined): void {
     this.#userClientUp = up;
     this.#lastError = up ? undefined : error ?? this.#lastError;
-    // This skips the back-off. When the probe fails, the supervised connection dials again.
-    if (up) this.#supervised.open().catch(() => {});
-    else this.#supervised.drop(error ?? new Error(CLOSED));
-    if (this.#ended) this.#supervised.close();
+    if (up && this.#suspended) {
+      this.#suspended = false;
+      this.#supervised = this.#supervise();
+      this.#supervised.start();
+    }
+    if (up) {
+      // This skips the back-off. When the probe fails, the supervised connection dials again.
+      this.#supervised.open().catch(() => {});
+      void this.#checkRoleRegularly();
+    } else this.#supervised.drop(error ?? new Error(CLOSED));
+    if (this.#ended) {
+      this.#suspended = true;
+      this.#supervised.close();
+    }
     for (const listener of this.#listeners) listener();
   }
 
@@ -282,6 +300,8 @@ export class BrokerConnection {
 
   /** A master can become a replica and keep its connections. An idle worker would not notice that. */
   async #checkRoleRegularly(): Promise<void> {
+    if (this.#checkingRole || !this.#canReconnect) return;
+    this.#checkingRole = true;
     const { signal } = this.#closed;
     while (!signal.aborted && !this.#ended) {
       await this.#context.clock.sleep(ROLE_INTERVAL_MS, signal);
@@ -291,6 +311,7 @@ export class BrokerConnection {
         if (!signal.aborted && errorKindOf(error) === "redial") this.#reconnect(error);
       });
     }
+    this.#checkingRole = false;
   }
 }
 

@@ -71,6 +71,36 @@ test("a user's client that is closed for good is a fatal error", async () => {
   await bq.close();
 }, { ignore });
 
+for (const kind of ["ioredis", "node-redis"]) {
+  test(`${kind}: a client that its user closes and connects again works again`, async () => {
+    const { url } = broker();
+    const client = kind === "ioredis"
+      ? new Redis(url, { lazyConnect: true })
+      : createClient({ url });
+    client.on("error", () => {});
+    const close = async (): Promise<void> => {
+      if (!(client instanceof Redis)) return client.destroy();
+      client.disconnect();
+      await eventually(() => client.status === "end");
+    };
+    const bq = new BabelQueue(redis({ client }), { queue: freshQueue(), onEvent: () => {} });
+    bq.handle(URN, () => {});
+    try {
+      await bq.connect();
+      for (let round = 0; round < 2; round++) {
+        await close();
+        await assert.rejects(bq.publish(URN, {}), /closed for good/);
+        await client.connect();
+        await bq.publish(URN, {}, { timeoutMs: 10_000 });
+      }
+      assert.equal((await bq.consume({ waitMs: 0 })).handled, 2);
+    } finally {
+      await bq.close();
+      await close();
+    }
+  }, { ignore });
+}
+
 for (const goesOn of [true, false]) {
   test(`node-redis with a socketTimeout ${goesOn ? "and" : "without"} a strategy`, async () => {
     await withProxy(async (proxy) => {

@@ -17,6 +17,7 @@ import {
   pause,
   settledWithin,
 } from "../transports/kit/time_outs.ts";
+import { EventLoopYield } from "../transports/kit/event_loop_yield.ts";
 import type { Transport, TransportEvent } from "../transports/kit/transport.ts";
 import type { EventHub } from "./events.ts";
 import { finalError } from "./final_errors.ts";
@@ -29,6 +30,11 @@ const CONNECT_TIMEOUT_MS = 30_000;
 
 /** Opens a transport once, however many ask for it at a time, and tries again while that can help. */
 export class Connection {
+  /**
+   * A disconnected transport may refuse a call without I/O. Without this yield, a caller that retries at
+   * once would block the timer of the reconnect for ever.
+   */
+  readonly yieldAfterFailure: EventLoopYield;
   readonly #transport: Transport;
   readonly #clock: Clock;
   readonly #random: () => number;
@@ -57,6 +63,7 @@ export class Connection {
     this.#random = random;
     this.#hub = hub;
     this.#deadlines = deadlines;
+    this.yieldAfterFailure = new EventLoopYield(clock);
   }
 
   /** True when the transport is open and has not reported a loss. */
@@ -140,6 +147,7 @@ export class Connection {
   async close(signal: AbortSignal, leftMs: number): Promise<void> {
     this.#closing.abort();
     for (const wait of this.#waits) wait.abort();
+    this.yieldAfterFailure.close();
     // An open that is under way still owns a half-made connection: it ends first.
     if (this.#unanswered.size > 0 && leftMs > 0) {
       await settledWithin(Promise.allSettled(this.#unanswered), leftMs / 2, this.#clock);

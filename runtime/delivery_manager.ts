@@ -308,8 +308,9 @@ export class DeliveryManager implements SettleListener {
       this.#report.delayEnded(localDelayMs, settlement, active);
       return this.#settle(active, settlement, cause);
     }
-    // A failed write is always delayed; otherwise it would repeat in a busy loop.
-    if (this.#delayedLocally.size >= MAX_LOCALLY_DELAYED && active.failedWrites === 0) {
+    // A failed write and a return are always delayed: nothing counts them, so they would repeat in a busy loop.
+    const mustWait = active.failedWrites > 0 || settlement.kind === "return";
+    if (this.#delayedLocally.size >= MAX_LOCALLY_DELAYED && !mustWait) {
       this.#report.localDelayLimit(MAX_LOCALLY_DELAYED, active);
       return this.#settle(active, settlement, cause);
     }

@@ -69,7 +69,10 @@ async function answered<T>(
       connection.closed
         ? new BabelQueueError("closed", `Cannot ${what}: the client was closed`)
         : new ConnectionError(`Cannot ${what}: no answer within ${TIMEOUT_MS} ms`),
-  );
+  ).catch(async (error) => {
+    await connection.yieldAfterFailure.ifOverdue();
+    throw error;
+  });
 }
 
 function unsupported({ transport: { name } }: Inspection, verb: string): BabelQueueError {

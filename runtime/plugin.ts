@@ -95,7 +95,8 @@ export interface Plugin {
    *
    * @param subscription The transport's own, as the plug-ins inside left it.
    * @param queue The queue.
-   * @returns A subscription that calls that one, in the same tick and with the same deliveries.
+   * @returns A subscription that calls that one, in the same tick and with the same deliveries. Its `receive`
+   * must wait before it answers `[]`, because the worker calls it again at once.
    */
   subscription?(subscription: Subscription, queue: string): Subscription;
   /**

@@ -362,6 +362,7 @@ export class Publisher {
     wait: PublishWait,
   ): Promise<readonly PublishOutcome[]> {
     let sent = false;
+    let outcomes: readonly PublishOutcome[];
     try {
       if (wait.calledOff.aborted) throw wait.notSent(queue);
       if (!this.#connection.opened) await this.#connection.ready(wait.calledOff);
@@ -369,7 +370,7 @@ export class Publisher {
       if (wait.calledOff.aborted) throw wait.notSent(queue);
       sent = true;
       const options = { signal: wait.calledOff };
-      return await wait.sending(
+      outcomes = await wait.sending(
         () => this.#transport.publish(queue, messages, options),
         queue,
       );
@@ -377,8 +378,10 @@ export class Publisher {
       const outcome: PublishOutcome = sent && codeOf(error) === "publish_uncertain"
         ? { status: "uncertain", error: asError(error) }
         : { status: "failed", error: asPublishError(error, queue) };
-      return messages.map(() => outcome);
+      outcomes = messages.map(() => outcome);
     }
+    if (outcomes[0]?.status === "failed") await this.#connection.yieldAfterFailure.ifOverdue();
+    return outcomes;
   }
 
   /** Begins the time of a whole publish, preparation included. */

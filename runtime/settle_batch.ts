@@ -57,10 +57,12 @@ export function settleBatch(
     answers = batch.map(() => Promise.reject(error));
   }
   batch.forEach((settling, at) => {
-    answers[at]!.then((result) => {
+    // A user's plug-in may stand around the subscription.
+    Promise.resolve(answers?.[at] ?? Promise.reject(new Error(NO_PROMISE))).then((result) => {
       if (first(settling)) listener.settleAnswered(settling, result);
     }, (error) => failed(settling, error));
   });
 }
 
+const NO_PROMISE = "settle() must return an array with one promise for each entry";
 const NO_ANSWER = `no answer within ${SETTLE_TIMEOUT_MS} ms`;

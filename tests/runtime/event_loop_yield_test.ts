@@ -41,6 +41,29 @@ test("a loop of publish(), size(), peek() or consume() on memory lets timers run
   await bq.close();
 });
 
+test("a loop of calls that a disconnected transport refuses at once lets timers run", async () => {
+  const error = new Error("no connection");
+  const refuse = () => Promise.reject(error);
+  const transport = Object.assign(
+    new ScriptedTransport({
+      publish: (queue) =>
+        queue === "rejects" ? refuse() : Promise.resolve([{ status: "failed", error }]),
+    }),
+    { size: refuse, peek: () => ({ [Symbol.asyncIterator]: () => ({ next: refuse }) }) },
+  );
+  const bq = new BabelQueue(transport, { onEvent: () => {} });
+  const rounds: Record<string, () => Promise<unknown>> = {
+    "a failed outcome": () => bq.publish(URN, {}),
+    "a rejected publish": () => bq.publish(URN, {}, { queue: "rejects" }),
+    size: () => bq.size("shop"),
+    peek: () => Array.fromAsync(bq.peek("shop")),
+  };
+  for (const [name, round] of Object.entries(rounds)) {
+    assert.ok(await letsTimersRun(() => assert.rejects(round, /no connection/)), name);
+  }
+  await bq.close();
+});
+
 test("a handler that publishes in a loop on memory is aborted by its time-out", async () => {
   const bq = new BabelQueue(memory(), {
     deadLetter: true,

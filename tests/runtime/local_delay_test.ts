@@ -164,6 +164,22 @@ test("a thousand messages are delayed locally at a time; further ones are retrie
   });
 });
 
+test("a message that cannot be retried waits before its return, also beyond a thousand", async () => {
+  const transport = new ScriptedTransport({}, {
+    policy: { retry: "impossible", writeFailed: { kind: "return", localDelayMs: 1_000 } },
+  });
+  await withClient({ transport, concurrency: 10 }, async ({ bq, clock }) => {
+    bq.handle(URN, () => Promise.reject(new Error("boom")));
+    for (let n = 0; n < 1_010; n++) transport.put("shop");
+    const running = bq.run();
+    await clock.advance(999);
+    assert.equal(transport.settled.length, 0);
+    await clock.advance(1);
+    assert.deepEqual(transport.settlements, Array(1_010).fill("return"));
+    await ended(Promise.all([bq.stop(), running]), clock);
+  });
+});
+
 test("the release of an unknown URN is delayed locally for a second where the broker redelivers at once", async () => {
   const options = { onUnknownUrn: "release" } as const;
   for (const [releaseMs, waitMs] of [[0, 1_000], [400, 400]] as const) {

@@ -274,6 +274,23 @@ test("the messages of a hung receive are not settled when the run and their leas
   });
 });
 
+test("a plug-in whose settle() is async fails the settle, and does not crash the process", async () => {
+  const transport = new ScriptedTransport();
+  await withClient({ transport }, async ({ bq, clock, seen }) => {
+    bq.use({
+      name: "async",
+      subscription: (inner) => ({
+        ...inner,
+        settle: (batch) => Promise.all(inner.settle(batch)) as never,
+      }),
+    });
+    bq.handle(URN, () => {});
+    transport.put("shop");
+    await ended(bq.consume({ waitMs: 0 }), clock);
+    assert.match(seen.of("settleFailed")[0]!.error.message, /one promise for each/);
+  });
+});
+
 test("one bad message never stops the loop: every kind of trouble in a row", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, maxAttempts: 1, handlerTimeoutMs: 50 }, async ({ bq, clock }) => {

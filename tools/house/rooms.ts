@@ -93,6 +93,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "publish_options.ts",
   ],
   "transports/kit": [
+    "event_loop_yield.ts",
     "option_checks.ts",
     "permission.ts",
     "policy.ts",

@@ -31,6 +31,7 @@ export {
 export { signHmac } from "../../core/hmac.ts";
 export { type Projection, projectionOf } from "../../core/projection.ts";
 export { asError, messageOf } from "../../core/thrown.ts";
+export { EventLoopYield } from "./event_loop_yield.ts";
 export { settleEach } from "./settle_each.ts";
 export { backOffMs, type EndedSignal, firstOf, settledWithin } from "./time_outs.ts";
 export {

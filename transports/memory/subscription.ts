@@ -6,6 +6,7 @@
 import {
   BabelQueueError,
   type Delivery,
+  type EventLoopYield,
   recordHeaders,
   settleEach,
   type SettleEntry,
@@ -15,7 +16,6 @@ import {
   type Subscription,
   type TransportContext,
 } from "../kit/mod.ts";
-import type { EventLoopYield } from "./event_loop_yield.ts";
 import type { MemoryQueue, StoredMessage, Waiter } from "./queue.ts";
 import type { MemoryStore } from "./store.ts";
 

@@ -8,6 +8,7 @@ import {
   type Capabilities,
   checkOptions,
   duration,
+  EventLoopYield,
   type HeaderCarrier,
   NO_HEADERS,
   type Outgoing,
@@ -23,7 +24,6 @@ import {
   type Transport,
   type TransportContext,
 } from "../kit/mod.ts";
-import { EventLoopYield } from "./event_loop_yield.ts";
 import { memoryPolicy } from "./policy.ts";
 import { MemoryStore } from "./store.ts";
 import { MemorySubscription } from "./subscription.ts";

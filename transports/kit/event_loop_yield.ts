@@ -1,16 +1,16 @@
 /**
- * Yields to the event loop, so that timers and signals still run beside a busy queue in memory.
+ * Yields to the event loop, so that timers and signals still run beside a loop of calls without I/O.
  *
  * @module
  */
 
-import type { Clock } from "../kit/mod.ts";
+import type { Clock } from "../../core/clock.ts";
 
 /** Interval of the probe, in milliseconds. A timer or a signal waits at most twice as long. */
 const YIELD_INTERVAL_MS = 15;
 
 /**
- * Memory answers without I/O, so a loop of calls would never leave the promise jobs. A timer of 0 probes
+ * A loop of calls that end without I/O would never leave the promise jobs. A timer of 0 probes
  * the event loop, and a call waits only when that timer is overdue.
  */
 export class EventLoopYield {
@@ -20,6 +20,7 @@ export class EventLoopYield {
   #sinceMs: number;
   #probe: Promise<void> | undefined;
 
+  /** Makes a yield whose timer is not yet set. */
   constructor(clock: Clock) {
     this.#clock = clock;
     this.#sinceMs = clock.elapsed();

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { backOffMs } from "@bq/core/transport";
+import { backOffMs, settledWithin } from "@bq/core/transport";
 import type { BatchAction, BatchFields } from "./client.ts";
 import type { Requests } from "./connection.ts";
 import { errorKindOf, serviceError, statusOf, UnsentError } from "./errors.ts";
@@ -14,6 +14,8 @@ import { errorKindOf, serviceError, statusOf, UnsentError } from "./errors.ts";
 export const MAX_ENTRIES = 10;
 const MAX_REQUESTS = 16;
 const MAX_BACK_OFF_MS = 2_000;
+/** After this time a request no longer holds back a small batch, which may extend a lease. */
+const SLOW_REQUEST_MS = 1_000;
 
 /** One entry. {@linkcode Batches} keeps its state current, so the caller may stop waiting at any time. */
 export interface Entry<Action extends BatchAction> {
@@ -51,6 +53,8 @@ export class Batches<Action extends BatchAction> {
   readonly #options: BatchOptions<Action>;
   readonly #waiting: { readonly entry: Entry<Action>; readonly resolve: () => void }[] = [];
   #requests = 0;
+  /** Open requests that are not slow yet. */
+  #recent = 0;
 
   constructor(options: BatchOptions<Action>) {
     this.#options = options;
@@ -65,7 +69,7 @@ export class Batches<Action extends BatchAction> {
   }
 
   #flush(): void {
-    const { ordered, maxBytes = Infinity } = this.#options;
+    const { connection, ordered, maxBytes = Infinity } = this.#options;
     const waiting = this.#waiting;
     while (waiting.length > 0 && this.#requests < (ordered ? 1 : MAX_REQUESTS)) {
       let bytes = 0;
@@ -73,14 +77,23 @@ export class Batches<Action extends BatchAction> {
         .filter(({ entry }, index) => (bytes += entry.bytes ?? 0) <= maxBytes || index === 0)
         .length;
       const full = count === MAX_ENTRIES || count < waiting.length;
-      if (!full && this.#requests > 0) return;
+      if (!full && this.#recent > 0) return;
       const batch = waiting.splice(0, count);
       this.#requests++;
-      void this.#send(batch.map(({ entry }) => entry)).then(() => {
-        for (const { resolve } of batch) resolve();
-        this.#requests--;
-        this.#flush();
-      });
+      this.#recent++;
+      const sending = this.#send(batch.map(({ entry }) => entry));
+      void settledWithin(sending, SLOW_REQUEST_MS, connection.context.clock).then(
+        async (inTime) => {
+          this.#recent--;
+          if (!inTime) {
+            this.#flush();
+            await sending;
+          }
+          for (const { resolve } of batch) resolve();
+          this.#requests--;
+          this.#flush();
+        },
+      );
     }
   }
 

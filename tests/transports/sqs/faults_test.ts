@@ -254,3 +254,16 @@ faultTest(
     assert.match(outcome.error.message, /RequestThrottled/);
   },
 );
+
+faultTest("a request without an answer does not hold back the next one", async (fixture, proxy) => {
+  const transport = await fixture.opened(fixture.own(proxy.options));
+  const publish = async () =>
+    (await transport.publish(fixture.queue, [{ body: bytes(B0) }]))[0]!.status;
+  const { promise, resolve } = Promise.withResolvers<undefined>();
+  proxy.next(SEND, () => promise);
+  const first = publish();
+  await eventually(() => proxy.of(SEND).length === 1);
+  const second = await publish();
+  resolve(undefined);
+  assert.deepEqual([await first, second], ["confirmed", "confirmed"]);
+});

@@ -190,6 +190,12 @@ function headerText(value: unknown): string {
   return ["string", "number", "boolean"].includes(typeof value) ? String(value) : "";
 }
 
+/** Returns true when a receiver can get a peeked message. The state `scheduled` can outlast the delay. */
+export function isReady(message: ReceivedMessage, nowMs: number): boolean {
+  const { state, scheduledEnqueueTimeUtc } = message;
+  return state === "scheduled" ? Number(scheduledEnqueueTimeUtc) <= nowMs : state === "active";
+}
+
 /** Returns the sequence number. It has 64 bits; the upper 16 name the partition. */
 export function sequenceOf(message: ReceivedMessage): bigint {
   return BigInt(message.sequenceNumber.toString());

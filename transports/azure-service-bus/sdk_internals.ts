@@ -27,6 +27,7 @@ type Listener = (event: { readonly error?: unknown }) => void;
 /** A connection of rhea, the AMQP library of the SDK. */
 interface AmqpConnection {
   readonly socket?: Socket;
+  readonly local: { readonly open: { idle_time_out: number } };
   setMaxListeners(count: number): void;
   abort_socket(socket: Socket): void;
   on(event: string, listener: Listener): void;
@@ -127,6 +128,8 @@ export function destroyClient(client: SdkClient, cause: Error): void {
     }
   }
   const amqp = context.connection._connection;
+  // After a close frame of the service, rhea would start its idle timer again.
+  amqp.local.open.idle_time_out = 0;
   if (amqp.socket !== undefined) {
     amqp.abort_socket(amqp.socket);
     amqp.socket.on("error", () => {});

@@ -4,12 +4,15 @@
  * @module
  */
 
+import type { TransportContext } from "@bq/core/transport";
 import type { ReceivedMessage } from "./client.ts";
-import { sequenceOf } from "./message.ts";
+import { isReady, sequenceOf } from "./message.ts";
 import type { LockedMessage } from "./receivers/source.ts";
 
 /** The bits of a sequence number below the number of its partition. */
 const PARTITION_SHIFT = 48n;
+/** Time for the peek at all messages. A redrive gives up when a subscribe takes twice as long. */
+const PEEK_TIMEOUT_MS = 45_000;
 
 /** The messages that an entity had at one moment. */
 export class Snapshot {
@@ -21,10 +24,25 @@ export class Snapshot {
   repeats: number = 0;
 
   /** Makes the snapshot of the peeked messages. */
-  static async of(messages: AsyncIterable<ReceivedMessage>): Promise<Snapshot> {
+  static async of(
+    queue: string,
+    messages: AsyncIterable<ReceivedMessage>,
+    context: TransportContext,
+  ): Promise<Snapshot> {
     const snapshot = new Snapshot();
+    const { clock } = context;
+    const endMs = clock.elapsed() + PEEK_TIMEOUT_MS;
     for await (const message of messages) {
-      if (message.state !== "active") continue;
+      if (clock.elapsed() > endMs) {
+        context.emit({
+          type: "warning",
+          code: "transport",
+          message: `this run reads only the first ${snapshot.#left} messages of '${queue}', ` +
+            `because a peek at all takes more than ${PEEK_TIMEOUT_MS} ms; run it again for the rest`,
+        });
+        break;
+      }
+      if (!isReady(message, clock.now())) continue;
       const sequence = sequenceOf(message);
       snapshot.#last.set(sequence >> PARTITION_SHIFT, sequence);
       snapshot.#left++;

@@ -27,7 +27,7 @@ import type { ReceivedMessage } from "./client.ts";
 import { type BrokerConnection, brokerConnection } from "./connection.ts";
 import { acceptsPublishes, assertEntity, assertPublishTarget, isSubQueue } from "./entities.ts";
 import { connectionError } from "./errors.ts";
-import { bodyOf, headersOf, sequenceOf, toNative, type Write } from "./message.ts";
+import { bodyOf, headersOf, isReady, sequenceOf, toNative, type Write } from "./message.ts";
 import {
   hasSessions,
   type ResolvedOptions,
@@ -166,7 +166,9 @@ class OnServiceBus implements ServiceBusTransport {
       connection,
       clock: context.clock,
       sessions: hasSessions(this.#options, queue),
-      snapshot: options.snapshot ? await Snapshot.of(browse(open, queue)) : undefined,
+      snapshot: options.snapshot
+        ? await Snapshot.of(queue, browse(open, queue), context)
+        : undefined,
       originals: this.#originals,
       writeRecord: (to, record, original, signal) =>
         this.#write(to, [record], signal, { original, record: true }),
@@ -196,7 +198,7 @@ class OnServiceBus implements ServiceBusTransport {
       [...this.#subscriptions].flatMap((one) => one.lockedOn(queue)).map(sequenceOf),
     );
     for await (const message of browse(open, queue, max)) {
-      const waiting = message.state === "active" ? "ready" : "delayed";
+      const waiting = isReady(message, open.context.clock.now()) ? "ready" : "delayed";
       const state = locked.has(sequenceOf(message)) ? "inFlight" : waiting;
       yield { body: bodyOf(message), headers: headersOf(message), state };
     }

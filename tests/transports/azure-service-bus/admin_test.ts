@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
 import { settleOne } from "@bq/core/testing";
+import { systemClock, type TransportEvent } from "@bq/core/transport";
 import { B0, ID, U } from "../../contract/vectors.ts";
 import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { eventually } from "../../fixtures/harness.ts";
@@ -90,6 +91,33 @@ test("a snapshot does not deliver a restored message again when its lock expires
     false,
     false,
   ]);
+});
+
+test("a message whose delay is over counts as ready, and a redrive moves it", async (fixture) => {
+  const { bq } = fixture.client({ deadLetter: false, maxAttempts: 1 });
+  await bq.publish(U, {}, { delayMs: 1 });
+  await bq.consume({ maxMessages: 1, waitMs: 30_000 });
+  const size = await (await fixture.transport()).size(fixture.subQueue);
+  const { redriven } = await redrive(bq, fixture.subQueue);
+  assert.deepEqual([size, redriven], [{ ready: 1, delayed: 0, inFlight: 0 }, 1]);
+});
+
+test("a snapshot of a queue that takes too long to peek has its first messages, and warns", async (fixture) => {
+  await fixture.client().bq.publishMany(numbered(20));
+  const events: TransportEvent[] = [];
+  let [stepMs, aheadMs] = [10_000, 0];
+  const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + (aheadMs += stepMs) };
+  const transport = await fixture.opened(fixture.make(), {
+    clock,
+    emit: (one) => events.push(one),
+  });
+  const { signal: receiving } = new AbortController();
+  const options = { prefetch: 1, snapshot: true, receiving, lost() {} };
+  const subscription = await transport.subscribe(fixture.queue, options);
+  stepMs = 0;
+  let count = 0;
+  while ((await subscription.receive(1, 30_000)).length > 0) count++;
+  assert.match(JSON.stringify(events), new RegExp(`only the first ${count} messages`));
 });
 
 for (const sessions of [false, true]) {

@@ -83,6 +83,18 @@ test("a message that arrives after the last receive is abandoned at the stop", a
   assert.deepEqual((await fixture.messages()).map(({ count }) => count), [1]);
 }, { lockMs: 300_000 });
 
+test("the late answer to a drain does not falsify the next credit", async (fixture) => {
+  const crossing = rhea.message.encode({ body: "first" }).toString("base64");
+  await fixture.call("configure", fixture.queue, { crossing });
+  const subscription = await fixture.subscribe(await fixture.transport());
+  assert.deepEqual((await subscription.receive(1, 0)).map(bodyText), ["first"]);
+  await fixture.store("second");
+  assert.deepEqual((await subscription.receive(3, 30_000)).map(bodyText), ["second"]);
+  await subscription.close();
+  const left = (await fixture.messages()).map(({ count, locked }) => [count, locked]);
+  assert.deepEqual(left, [[1, false], [1, false]]);
+});
+
 test("one slow handler does not stop the 2,500 messages behind it", async (fixture) => {
   const { bq } = fixture.client({ concurrency: 100 });
   const { promise, resolve } = Promise.withResolvers<void>();
@@ -118,6 +130,21 @@ for (const sessions of [false, true]) {
     await seen.waitFor("leaseLost");
     await eventually(async () => (await fixture.bodies()).length === 0);
   }, { sessions, lockMs: 2_000 });
+
+  test(
+    `a worker continues after the service closes the connection, sessions: ${sessions}`,
+    async (fixture) => {
+      const { bq, seen } = fixture.client();
+      bq.handle(U, () => {});
+      void bq.run();
+      await eventually(async () => (await fixture.call("state", fixture.queue)).receivers > 0);
+      await fixture.call("closeConnections");
+      await seen.waitFor("disconnected");
+      await bq.publish(U, {});
+      await seen.waitFor("handled");
+    },
+    { sessions, lockMs: 5_000 },
+  );
 
   test(`option 'sessions: ${!sessions}' on the other kind of queue is fatal`, async (fixture) => {
     await assert.rejects(

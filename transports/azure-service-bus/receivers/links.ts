@@ -75,6 +75,8 @@ class ReceiverLink {
   readonly #unsettled: Set<number> = new Set();
   #link: CreditLink | undefined;
   #arrivals = 0;
+  /** The last credit that was given since the last drain. */
+  #given = 0;
   /** Arrival number of the oldest message that stays unsettled for ever. */
   #forgotten = Infinity;
   #retired = false;
@@ -92,7 +94,7 @@ class ReceiverLink {
     attachWithoutCredit(this.#receiver, signal, {
       attached: (link) => {
         this.#link = link;
-        link.on("receiver_drained", () => this.#drained());
+        link.on("receiver_drained", () => this.#drainAnswered(link));
         attach.resolve();
       },
       message: (message) => this.#arrived(message),
@@ -118,12 +120,15 @@ class ReceiverLink {
   /** Raises the credit to `count`. */
   credit(count: number): void {
     const link = this.#link;
-    if (link !== undefined && count > link.credit) link.addCredit(count - link.credit);
+    if (link === undefined || count <= link.credit) return;
+    this.#given = count;
+    link.addCredit(count - link.credit);
   }
 
   /** Takes the credit back. A service that does not answer counts as lost. */
   async drain(): Promise<void> {
     if (!this.#link?.credit || this.#ending.signal.aborted) return;
+    this.#given = 0;
     if (this.#draining === undefined) this.#link.drainCredit();
     this.#draining ??= Promise.withResolvers();
     const { clock, connection } = this.#setup;
@@ -135,6 +140,15 @@ class ReceiverLink {
   retire(): void {
     this.#retired = true;
     if (this.#unsettled.size === 0) this.#ending.abort();
+  }
+
+  /**
+   * A message that takes the last credit ends a drain before its answer. At that late answer rhea sets
+   * the credit to 0, although the service keeps the credit that was given meanwhile.
+   */
+  #drainAnswered(link: CreditLink): void {
+    this.#drained();
+    if (this.#given > 0) link.addCredit(this.#given);
   }
 
   #drained(): void {

@@ -7,6 +7,7 @@
 import { Buffer } from "node:buffer";
 import type { Socket } from "node:net";
 import rhea, {
+  type Connection,
   type Delivery,
   type EventContext,
   type Message,
@@ -20,9 +21,11 @@ import { annotated, operate } from "./operations.ts";
 /** The members of a link that the types of rhea leave out. */
 interface LinkState {
   readonly credit: number;
+  readonly delivery_count: number;
   readonly local: { readonly attach: Record<string, unknown> };
   readonly session: {
     readonly outgoing: { next_delivery_id: number; next_pending_delivery: number };
+    _write_flow(link: object): void;
   };
   readonly connection: { _register(): void };
   _process?: () => void;
@@ -33,6 +36,8 @@ const SESSION_FILTER = "com.microsoft:session-filter";
 const BATCH_FORMAT = 0x80013700;
 /** Smaller than the frames of the service, so that a message of the standard tier needs several. */
 const MAX_FRAME_BYTES = 65_536;
+/** [assumed] The service announces an idle time-out, so a client has a timer for heartbeats. */
+const IDLE_TIMEOUT_MS = 240_000;
 
 // rhea returns only the decoded form of a message. The peer stores the bytes.
 const encodings = new WeakMap<object, Buffer>();
@@ -46,6 +51,7 @@ rhea.message.decode = (bytes) => {
 /** One client connection. */
 export class AmqpConnection {
   readonly #namespace: Namespace;
+  readonly #connection: Connection;
   /** The last token for each entity. */
   readonly #tokens: Map<string, string> = new Map();
   readonly #senders: Map<Receiver, Entity> = new Map();
@@ -67,13 +73,19 @@ export class AmqpConnection {
     container.on("sender_open", ({ sender }) => attach(sender, () => this.#openOutbound(sender)));
     for (const event of ["disconnected", "error"]) container.on(event, () => socket.destroy());
     socket.on("close", () => this.#consumers.forEach((_, consumer) => consumer.leave()));
-    const connection = container.create_connection({ max_frame_size: MAX_FRAME_BYTES } as never);
+    const options = { max_frame_size: MAX_FRAME_BYTES, idle_time_out: IDLE_TIMEOUT_MS };
+    const connection = this.#connection = container.create_connection(options as never);
     // rhea splits a message only at the limit of the client, and the JavaScript SDK announces none.
     connection.on(
       "connection_open",
       () => connection["remote"].open.max_frame_size = MAX_FRAME_BYTES,
     );
     connection["accept"](socket);
+  }
+
+  /** [assumed] The service closes an idle connection, and all connections at an upgrade. */
+  close(): void {
+    this.#connection.close({ condition: "amqp:connection:forced", description: "It was idle." });
   }
 
   /** Detaches the links of an entity with an error. */
@@ -171,7 +183,10 @@ class LinkConsumer implements Consumer {
       this.#draining = false;
       entity.dispatch();
     });
-    link.on("sender_draining", () => this.#draining = true);
+    link.on("sender_draining", () => {
+      if (entity.settings.crossing) this.#crossDrain(entity.settings.crossing);
+      else this.#draining = true;
+    });
     link.on("sender_close", () => this.leave());
     // [guide: Flow control] Accepted removes the message. [sdk] Modified abandons it; rejected dead-letters it.
     link.on("accepted", ({ delivery }) => this.#settle(delivery, "complete"));
@@ -236,6 +251,16 @@ class LinkConsumer implements Consumer {
       () => this.detach(new ServiceError(408, "com.microsoft:timeout", "No session is free.")),
       this.#link.properties?.["com.microsoft:timeout"] ?? 60_000,
     );
+  }
+
+  /** [assumed] A drain gets an answer even when a message took the last credit. Here it is a late one. */
+  #crossDrain(add: string): void {
+    this.#entity.change({ settings: { crossing: "" } });
+    this.#entity.change({ add, count: 0 });
+    this.#link.once("sender_flow", () => {
+      const { session, local, delivery_count } = stateOf(this.#link);
+      session._write_flow({ local, delivery_count, credit: 0, _get_drain: () => true });
+    });
   }
 
   #answerAttach(): void {

@@ -71,6 +71,10 @@ export class Control {
     }
   }
 
+  closeConnections(): void {
+    for (const connection of this.#connections) connection.close();
+  }
+
   state(name: string): EntityState {
     const { messages, locks, consumers, sends } = this.#namespace.find(name);
     const credit = [...consumers].reduce((sum, consumer) => sum + consumer.credit(), 0);

@@ -21,6 +21,8 @@ export interface EntitySettings {
   readonly sendDisabled?: boolean;
   /** Number of further sends and peeks that are throttled. */
   readonly throttle?: number;
+  /** A message, as base64, that is on its way to the client when the next drain arrives. */
+  readonly crossing?: string;
 }
 
 /** An error of the service, with its AMQP condition and its HTTP status. */

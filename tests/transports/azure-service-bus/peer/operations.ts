@@ -40,13 +40,15 @@ export function operate(namespace: Namespace, entity: Entity, request: Message):
 
 /** [guide: Message annotations] [count] The header counts earlier deliveries. [sdk] State 2 is scheduled. */
 export function annotated(stored: Stored, lockedUntilMs?: number): Message {
+  // [state] A message can keep the state after its time has come.
+  const scheduled = stored.message.message_annotations?.["x-opt-scheduled-enqueue-time"];
   return {
     ...stored.message,
     delivery_count: stored.count,
     message_annotations: {
       ...stored.message.message_annotations,
       "x-opt-sequence-number": rhea.types.wrap_long(stored.sequence),
-      "x-opt-message-state": rhea.types.wrap_int(stored.scheduled ? 2 : 0),
+      "x-opt-message-state": rhea.types.wrap_int(scheduled ? 2 : 0),
       ...(lockedUntilMs === undefined ? {} : { "x-opt-locked-until": new Date(lockedUntilMs) }),
     },
   };

@@ -88,6 +88,8 @@ export function bareReceive(window: number): Way {
       subscriptionInitialPosition: "Earliest",
     });
     const path = `consumer/persistent/public/default/${topic}/babelqueue`;
+    // The time of the worker includes its subscribe, too.
+    const start = performance.now();
     const socket = await opened(`${broker.url}/ws/v2/${path}?${query}`);
     const { done, tick } = countdown(count);
     socket.onmessage = ({ data }): void => {
@@ -97,7 +99,6 @@ export function bareReceive(window: number): Way {
       socket.send('{"type":"permit","permitMessages":1}');
       tick();
     };
-    const start = performance.now();
     socket.send(JSON.stringify({ type: "permit", permitMessages: window }));
     await done;
     const took = performance.now() - start;

@@ -198,7 +198,7 @@ await line(
 await line(
   "BullMQ's idle pick-up, p50 / zset's",
   "0.3 KB",
-  1 / 0.75,
+  1.33,
   () => pickUpBull(port, 200),
   () => pickUpOurs(port, 200),
 );

@@ -41,7 +41,6 @@ const PORTABLE_FOLDERS: readonly string[] = [
   "tests/testing",
   "tests/transports/kit",
   "tests/transports/memory",
-  "tests/fixtures/brokers",
 ];
 
 /**

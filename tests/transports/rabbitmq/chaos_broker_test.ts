@@ -93,7 +93,7 @@ test(
       const publishing = Promise.all(Array.from({ length: 8 }, async (_, offset) => {
         for (let n = offset + 1; going; n += 8) {
           try {
-            await client.publish(URN, { n }, { timeoutMs: 30_000 });
+            await client.publish(URN, { n }, { timeoutMs: TIMEOUT_MS });
             confirmed.push(n);
           } catch {
             failed++;
@@ -104,7 +104,7 @@ test(
       await broker().kill();
       await broker().restart();
       const before = confirmed.length;
-      await eventually(() => confirmed.length > before + 100);
+      await eventually(() => confirmed.length > before + 100, { timeoutMs: TIMEOUT_MS });
       going = false;
       await publishing;
       for (const n of confirmed) scenario.expect(n);

@@ -26,7 +26,8 @@ const { workspaces }: { workspaces: string[] } = JSON.parse(
 
 for (const broker of workspaces.map((path) => path.replace("transports/", ""))) {
   test(`@bq/${broker} resolves by its name, and stands on the same core`, async () => {
-    const { [broker]: transport }: Record<string, (options: unknown) => unknown> = await import(
+    const factory = broker === "azure-service-bus" ? "serviceBus" : broker;
+    const { [factory]: transport }: Record<string, (options: unknown) => unknown> = await import(
       `@bq/${broker}`
     );
     assert.throws(() => transport?.(5), (error) => error instanceof named.BabelQueueError);

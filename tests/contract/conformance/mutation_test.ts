@@ -100,7 +100,8 @@ for (const section of suite.sections) {
     for (const item of section.cases ?? []) {
       const status = await outcomeOf(section, item, item.value);
       if (status !== "absent") reachable = true;
-      if (status !== "pass") continue;
+      // The checks of Service Bus compare the values before they ask for the peer.
+      if (status !== (section.name === "asb" ? "absent" : "pass")) continue;
       for (const { at, value } of mutants(item.value)) {
         if (isIdle(section.name, at, value)) continue;
         altered++;

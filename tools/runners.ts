@@ -66,7 +66,15 @@ const PORTABLE_PLATFORM_TESTS: readonly string[] = [
 ];
 
 /** Files that the short run leaves out on Deno. */
-const LONG = /^tests\/transports\/(?!kit|memory|redis)/;
+const LONG: readonly RegExp[] = [
+  // Rare brokers, and all of RabbitMQ but the suite: each file starts a broker.
+  /^tests\/transports\/(?!kit|memory|redis|rabbitmq\/suite)/,
+  /^tests\/fixtures\/|conformance_test/,
+  // Killed processes, long lives and other languages.
+  /chaos|crash|long_life|leak|interop|python/,
+  // Variants of Redis, and tests that wait for its time-outs.
+  /redis\/(clients|cluster|valkey|tls|model|bounded|connection|given_client|forbidden_commands)_test/,
+];
 
 /** Files that the short run takes on Bun and Node. */
 const SMOKE = /^tests\/(core|platforms|transports\/memory)\//;
@@ -81,7 +89,7 @@ export const RUNNERS: readonly Runner[] = [
     platform: "deno",
     // `deno task test:live` runs the tests that need a cloud service.
     files: () => filesIn("tests", "_test.ts").filter((file) => !file.startsWith("tests/live/")),
-    isShort: (file) => !LONG.test(file),
+    isShort: (file) => !LONG.some((pattern) => pattern.test(file)),
     args: (file) => ["test", "--no-check", ...PERMISSIONS, file],
   },
   {

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { turn } from "../core/clock.ts";
 import { BabelQueueError } from "../core/errors.ts";
 import { asError } from "../core/thrown.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
@@ -187,7 +188,12 @@ export class OutboxRelay {
           }
         } else {
           idleMs = WAKE_INTERVAL_MS;
-          if (batch.records.length === batchSize) ahead = quiet(this.#claim());
+          if (batch.records.length === batchSize) {
+            ahead = quiet(this.#claim());
+            // The database client writes in the next turn. The database then claims while the relay
+            // publishes (bench line: `relay / bare loop`, 0.6 without this).
+            await turn().then(turn);
+          }
           const outcome = await this.#batches.publish(batch, signal);
           failure = outcome.outage;
           this.#published.push(...outcome.published);

@@ -4,8 +4,7 @@
  * @module
  */
 
-import { type Clock, systemClock } from "../core/clock.ts";
-import { turn } from "./turn.ts";
+import { type Clock, systemClock, turn } from "../core/clock.ts";
 
 /** A clock whose time stands still until a test moves it. */
 export interface FakeClock extends Clock {

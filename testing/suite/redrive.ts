@@ -41,12 +41,15 @@ export const redriveTests: readonly SuiteTest[] = [
         throw new Error("no stock");
       });
       const id = await client.bq.publish(URN, {});
-      const work = fixture.work(client);
+      const first = fixture.work(client);
       await client.seen.waitFor("deadLettered");
+      // On Kafka a redrive rebalances the group, which may repeat a delivery of a running worker.
+      await first.stop();
       const { items } = await redrive(client.bq, fixture.deadLetterQueue, { bypass: { keys } });
       const { headers } = fixture.capabilities;
       const moved = items.map((item) => [item.messageId, item.to, item.redriven, item.bypassed]);
       equal(moved, [[id, fixture.queue, true, headers]], "the items");
+      const work = fixture.work(client);
       await eventually("a second record", () => client.seen.of("deadLettered").length === 2);
       await work.stop();
 

@@ -34,7 +34,7 @@ for (const [batch, goal] of [[100, 0.8], [500, undefined]] as const) {
     return table;
   };
   const value = await ratioInTurn(
-    ROUNDS,
+    3 * ROUNDS, // These rounds are short.
     async () => await relays(sql, broker.port, await filled(), name(), batch),
     async () => await bareRelay(sql, broker.port, await filled(), name(), batch),
   );

@@ -6,7 +6,7 @@
  */
 
 /** Rows that are looked at for each that is wanted: a batch may be in flight, and one be marked. */
-const WINDOW_FACTOR = 4;
+const WINDOW_FACTOR = 3;
 /** A window without a row to claim is followed by a wider one. */
 const GROWTH = 4;
 const MAX_WIDTH = 10_000;

@@ -5,6 +5,7 @@
  */
 
 import { type Clock, ConnectionError, SettleWriteError } from "@bq/core/transport";
+import { setImmediate } from "node:timers";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError, isTransient, settlesLater, UnsentError } from "./errors.ts";
 import {
@@ -58,6 +59,7 @@ export class FusedCalls {
   readonly #unsettled: Set<Settle> = new Set();
   readonly #openReserves: Set<PendingReserve> = new Set();
   readonly #ending: AbortController = new AbortController();
+  readonly #yield: BatchYield = new BatchYield();
   #settles: Settle[] = [];
   #collecting = false;
   #idle: (() => void)[] = [];
@@ -155,6 +157,8 @@ export class FusedCalls {
       return this.#refuse(reserve, error);
     }
     const jobs = call.reserved(reply.bodies, reply.kinds);
+    const turn = jobs.length > 0 ? this.#yield.next(this.#openReserves.size > 1) : undefined;
+    if (turn !== undefined) await turn;
     if (!this.#openReserves.delete(reserve)) return this.giveBack(jobs);
     reserve.resolve(jobs);
     this.#wake();
@@ -233,5 +237,39 @@ export class FusedCalls {
   #wake(): void {
     if (this.#idle.length === 0 || this.#unsettled.size + this.#openReserves.size > 0) return;
     for (const resolve of this.#idle.splice(0)) resolve();
+  }
+}
+
+/**
+ * Delivers one batch in each turn of the event loop. Two replies may arrive together. If the worker
+ * handled both before it sent the next call, worker and server would never work at the same time.
+ * Bench line: `50 handlers / BullMQ, 64 KB`, on Bun 1.05 with it and 0.94 without.
+ */
+class BatchYield {
+  readonly #waiting: (() => void)[] = [];
+  #taken = false;
+
+  /**
+   * Returns a promise of the next turn, or nothing when the current turn is free.
+   *
+   * @param more True when another batch may arrive in the same turn.
+   */
+  next(more: boolean): Promise<void> | undefined {
+    if (this.#taken) return new Promise((resolve) => this.#waiting.push(resolve));
+    if (more) this.#take();
+    return undefined;
+  }
+
+  #take(): void {
+    this.#taken = true;
+    // deno-lint-ignore house/time -- this yields to the event loop; a timer would take a millisecond
+    setImmediate(() => {
+      const next = this.#waiting.shift();
+      if (next === undefined) this.#taken = false;
+      else {
+        next();
+        this.#take();
+      }
+    });
   }
 }

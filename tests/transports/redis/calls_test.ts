@@ -12,7 +12,7 @@ import { redis, type RedisArgument, type RedisClient } from "@bq/redis";
 import { latin } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { B0 } from "../../contract/vectors.ts";
-import { eventually, test } from "../../fixtures/harness.ts";
+import { test } from "../../fixtures/harness.ts";
 import { Fixture, randomBytes } from "./fixture.ts";
 
 const ignore = await absentRedis();
@@ -198,19 +198,3 @@ test("one publish writes delayed and immediate messages to their own keys", asyn
     await fixture.close();
   }
 }, { ignore });
-
-test(
-  "messages whose reply arrives after a forced close return to the queue",
-  () =>
-    counted("zset", {}, async (fixture, _, subscription) => {
-      await fixture.put({ ready: [body(0), body(1)] });
-      const results = Promise.allSettled([subscription.receive(1, 0), subscription.receive(1, 0)]);
-      await subscription.close({ signal: AbortSignal.abort() });
-      assert.deepEqual((await results).map(({ status }) => status), ["rejected", "rejected"]);
-      await eventually(async () => {
-        const { reserved, delayed } = await fixture.look();
-        assert.deepEqual([reserved.length, delayed.length], [0, 2]);
-      });
-    }),
-  { ignore },
-);

@@ -52,7 +52,8 @@ export function count(output: string, code: number): Counts {
   const passed = read(form?.passed);
   const cancelled = read(/^[#ℹ] cancelled (\d+)$/m);
   const failed = read(form?.failed) + cancelled;
-  const skipped = read(form?.skipped);
+  // A file may register no test at all when its data is absent.
+  const skipped = read(form?.skipped) || Number(output.includes("skipped, needs "));
   if (failed === 0 && (code !== 0 || passed + skipped === 0)) return { passed, failed: 1, skipped };
   return { passed, failed, skipped };
 }

@@ -58,3 +58,8 @@ test("a run without a single test counts as one failure", () => {
     skipped: 0,
   });
 });
+
+test("a file that runs nothing and names what it needs is skipped", () => {
+  const output = "skipped, needs a suite: not set\nok | 0 passed | 0 failed (1ms)";
+  assert.deepEqual(count(output, 0), { passed: 0, failed: 0, skipped: 1 });
+});

@@ -6,7 +6,7 @@
 
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { bytes } from "../fixtures/bytes.ts";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
 import { canonical } from "../core/documents.ts";
 import { absentPython } from "../fixtures/interop/python.ts";
@@ -49,7 +49,7 @@ function report(body: Uint8Array, found: readonly Disagreement[]): string {
   );
   return [
     "Both sides differ where no rule lets them, on the body",
-    `  ${JSON.stringify(new TextDecoder().decode(body)).slice(0, SHOWN)}`,
+    `  ${JSON.stringify(text(body)).slice(0, SHOWN)}`,
     `  in base64 ${Buffer.from(body).toString("base64").slice(0, SHOWN)}`,
     ...lines,
   ].join("\n");

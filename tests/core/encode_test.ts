@@ -6,13 +6,12 @@
 
 import assert from "node:assert/strict";
 import fc from "fast-check";
+import { text } from "../fixtures/bytes.ts";
 import { EnvelopeCodec } from "../../core/codec.ts";
 import { EncodeMemo, encodeNew } from "../../core/encode.ts";
 import type { Envelope } from "../../core/envelope.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
-
-const decoder = new TextDecoder();
 
 function counter(): () => string {
   let next = 0;
@@ -185,11 +184,11 @@ test("EnvelopeCodec.encode() writes what toJSON gives, asked once as by JSON.str
 
 test("EnvelopeCodec.encodeBytes() is encode() in UTF-8", () => {
   const envelope = EnvelopeCodec.make("u", { text: "\u00e9\u{1f600}" });
-  assert.equal(decoder.decode(EnvelopeCodec.encodeBytes(envelope)), EnvelopeCodec.encode(envelope));
+  assert.equal(text(EnvelopeCodec.encodeBytes(envelope)), EnvelopeCodec.encode(envelope));
 });
 
 test("encodeNew() writes the bytes that make() and encode() write", () => {
-  const text = fc.string({ unit: "binary", minLength: 1 });
+  const anyText = fc.string({ unit: "binary", minLength: 1 });
   // A name like "1" stands before all others in an object of JavaScript.
   const number = fc.nat({ max: 4_294_967_294 }).map(String);
   const key = fc.oneof({ weight: 4, arbitrary: fc.string() }, number);
@@ -201,15 +200,15 @@ test("encodeNew() writes the bytes that make() and encode() write", () => {
     ),
     { nil: undefined },
   );
-  const traceId = fc.option(text, { nil: undefined });
+  const traceId = fc.option(anyText, { nil: undefined });
   fc.assert(
-    fc.property(text, text, data, meta, traceId, (name, queue, payload, extension, trace) => {
+    fc.property(anyText, anyText, data, meta, traceId, (name, queue, payload, extension, trace) => {
       const urn = `u${name}`;
       const options = { queue, traceId: trace, meta: extension };
       const made = EnvelopeCodec.make(urn, payload, { ...options, now: 5, newId: counter() });
       const coded = encodeNew(urn, payload, { ...options, nowMs: 5, newId: counter() });
       assert.equal(coded.text, inOrder(made, extension));
-      assert.equal(decoder.decode(coded.body), coded.text);
+      assert.equal(text(coded.body), coded.text);
       assert.equal(coded.id, made.meta.id);
       assert.equal(coded.traceId, made.trace_id);
     }),

@@ -5,6 +5,7 @@
  */
 
 import assert from "node:assert/strict";
+import { bytes } from "../fixtures/bytes.ts";
 import { identityVerdict } from "../../core/identity.ts";
 import { poisonBlock, poisonRecord } from "../../core/poison.ts";
 import { readEnvelope } from "../../core/reading.ts";
@@ -12,7 +13,6 @@ import { reemit } from "../../core/splice.ts";
 import { test } from "../fixtures/harness.ts";
 import { canonical } from "./documents.ts";
 
-const encoder = new TextEncoder();
 const SIZE = 1_000_000;
 const BLOCK = poisonBlock({ cause: "x", originalQueue: "q", attempts: 0, failedAtMs: 0 });
 
@@ -62,13 +62,13 @@ function hostile(): [name: string, body: string, ok: boolean][] {
 
 for (const [name, body, ok] of hostile()) {
   test(`a megabyte of ${name} is validated without recursion`, () => {
-    const bytes = encoder.encode(body);
-    const reading = readEnvelope(bytes);
+    const encoded = bytes(body);
+    const reading = readEnvelope(encoded);
     assert.equal(typeof reading.urn, "string");
     assert.equal(reading.validate().status === "ok", ok);
     assert.equal(typeof reading.validate().inexactIntegers, "boolean");
     assert.equal(identityVerdict(body).verdict, reading.validate().status);
-    assert(poisonRecord(bytes, BLOCK).length > bytes.length / 2);
-    if (ok) assert(reemit(bytes, { attempts: 1 }).length > 2);
+    assert(poisonRecord(encoded, BLOCK).length > encoded.length / 2);
+    if (ok) assert(reemit(encoded, { attempts: 1 }).length > 2);
   });
 }

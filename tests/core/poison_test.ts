@@ -6,13 +6,11 @@
 
 import assert from "node:assert/strict";
 import fc from "fast-check";
+import { bytes, strictText } from "../fixtures/bytes.ts";
 import { poisonBlock, poisonRecord } from "../../core/poison.ts";
 import { test } from "../fixtures/harness.ts";
 import { documents } from "./documents.ts";
 import { type Node, parseJson } from "./reference.ts";
-
-const encoder = new TextEncoder();
-const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 const BLOCK = poisonBlock({
   cause: "why",
@@ -25,8 +23,8 @@ const D = `"dead_letter":{"reason":"poison","error":"Undecodable BabelQueue body
   `"attempts":2,"lang":"node"}`;
 
 function recordOf(body: string | Uint8Array): string {
-  const bytes = typeof body === "string" ? encoder.encode(body) : body;
-  return decoder.decode(poisonRecord(bytes, BLOCK));
+  const encoded = typeof body === "string" ? bytes(body) : body;
+  return strictText(poisonRecord(encoded, BLOCK));
 }
 
 function levels(count: number): string {
@@ -104,7 +102,7 @@ test("poisonRecord() writes bytes that are not UTF-8 as padded base64", () => {
 test("poisonRecord() gives back what it was given", () => {
   const bodies = fc.oneof(
     fc.uint8Array({ maxLength: 40 }),
-    documents.map((t) => encoder.encode(t)),
+    documents.map((t) => bytes(t)),
   );
   fc.assert(
     fc.property(bodies, (body) => {
@@ -117,12 +115,12 @@ test("poisonRecord() gives back what it was given", () => {
         const text = own.get("raw")?.text ?? "";
         assert.deepEqual(Uint8Array.from(atob(text), (c) => c.charCodeAt(0)), body);
       } else if (members.length === 2 && members[0]?.[0] === "raw") {
-        assert.equal(own.get("raw")?.text, decoder.decode(body));
+        assert.equal(own.get("raw")?.text, strictText(body));
       } else {
         const spliced = record.slice(0, -D.length - 1).replace(/,$/, "");
         assert.equal(
           spliced,
-          members.length === 1 ? "{" : decoder.decode(body).trim().slice(0, -1),
+          members.length === 1 ? "{" : strictText(body).trim().slice(0, -1),
         );
       }
     }),

@@ -6,7 +6,7 @@
 
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { bytes } from "../fixtures/bytes.ts";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { type EnvelopeReading, readEnvelope, type Validation } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
 import { canonical, documents } from "./documents.ts";
@@ -91,15 +91,15 @@ const FLIPPED: readonly string[] = [
 ];
 
 test("readEnvelope() agrees with a simple reader and with itself on a body with any bit flipped", () => {
-  for (const body of FLIPPED.map((text) => bytes(text))) {
+  for (const body of FLIPPED.map((json) => bytes(json))) {
     for (const [at, byte] of body.entries()) {
       for (const mask of [1, 2, 4, 8, 16, 32, 64, 128, 255]) {
         const flipped = body.with(at, byte ^ mask);
-        const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(flipped);
-        if (text.includes("\ufffd")) {
+        const json = text(flipped);
+        if (json.includes("\ufffd")) {
           const { status } = readEnvelope(flipped).validate();
-          assert.equal(status, "poison", text);
-        } else check(text);
+          assert.equal(status, "poison", json);
+        } else check(json);
       }
     }
   }

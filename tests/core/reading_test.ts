@@ -5,13 +5,12 @@
  */
 
 import assert from "node:assert/strict";
+import { bytes } from "../fixtures/bytes.ts";
 import { EnvelopeCodec } from "../../core/codec.ts";
 import { type EnvelopeReading, readEnvelope } from "../../core/reading.ts";
 import { reemitText } from "../../core/splice.ts";
 import { test } from "../fixtures/harness.ts";
 import { canonical } from "./documents.ts";
-
-const encoder = new TextEncoder();
 
 function facts(reading: EnvelopeReading): unknown[] {
   const { urn, traceId, messageId, metaQueue, attempts } = reading;
@@ -21,7 +20,7 @@ function facts(reading: EnvelopeReading): unknown[] {
 /** Reads a body as text and as bytes, and both have to agree. */
 function route(body: string): unknown[] {
   const fromText = facts(readEnvelope(body));
-  assert.deepEqual(facts(readEnvelope(encoder.encode(body))), fromText);
+  assert.deepEqual(facts(readEnvelope(bytes(body))), fromText);
   return fromText;
 }
 
@@ -33,7 +32,7 @@ const PLAIN = [URN, TRACE, ID, "shop", 0];
 test("a reading routes without looking at data", () => {
   const broken = canonical("{this is no JSON");
   assert.deepEqual(route(broken), PLAIN);
-  for (const body of [broken, encoder.encode(broken)]) {
+  for (const body of [broken, bytes(broken)]) {
     const reading = readEnvelope(body);
     assert.equal(reading.urn, URN);
     assert.equal(reading.validate().status, "poison");
@@ -66,7 +65,7 @@ test("a reading routes bodies of every shape alike", () => {
 test("a reading finds the frame of a long body, and of one with long members", () => {
   const filler = JSON.stringify({ text: "\u00e9\u2615 x".repeat(20_000) });
   assert.deepEqual(route(canonical(filler)), PLAIN);
-  assert(readEnvelope(encoder.encode(canonical(filler))).validate().canonical);
+  assert(readEnvelope(bytes(canonical(filler))).validate().canonical);
   const nested = JSON.stringify({ copy: canonical(filler), inner: JSON.parse(canonical()) });
   assert.deepEqual(route(canonical(nested)), PLAIN);
   for (const length of [300, 480, 511, 512, 513, 700, 3000]) {
@@ -81,16 +80,16 @@ test("a reading finds the frame of a long body, and of one with long members", (
 test("a reading keeps a replacement character apart from a byte that is not UTF-8", () => {
   const body = canonical().replace(URN, "urn:\ufffd");
   assert.equal(route(body)[0], "urn:\ufffd");
-  const bytes = encoder.encode(canonical());
-  bytes[12] = 0xff;
-  const reading = readEnvelope(bytes);
+  const encoded = bytes(canonical());
+  encoded[12] = 0xff;
+  const reading = readEnvelope(encoded);
   assert.equal(reading.urn, "");
   assert.equal(reading.validate().status, "poison");
 });
 
 test("a member hidden behind data shows once the whole body is parsed", () => {
   const body = canonical('{"id":7},"job":"urn:other","trace_id":"t2"');
-  const reading = readEnvelope(encoder.encode(body));
+  const reading = readEnvelope(bytes(body));
   assert.equal(reading.urn, URN);
   const validation = reading.validate();
   assert.deepEqual([validation.status, validation.canonical], ["ok", false]);
@@ -171,7 +170,7 @@ test("a number in data that is no finite double is poison with bigint too", () =
   for (const literal of ["1e400", "-1e400", digits, `-${digits}`]) {
     for (const data of [`{"n":${literal}}`, `{"a":[12345678901234567890,{"n":${literal}}]}`]) {
       for (const body of [canonical(data), ` ${canonical(data)}`, `{"job":"u","data":${data}}`]) {
-        for (const given of [body, encoder.encode(body)]) {
+        for (const given of [body, bytes(body)]) {
           const validation = readEnvelope(given, { bigint: true }).validate();
           assert.equal(validation.status, "poison", body);
           assert.equal(validation.cause, readEnvelope(given).validate().cause);
@@ -203,7 +202,7 @@ test("integers beyond 2^53 are reported, and are bigint on demand", () => {
   for (const [literal, inexact] of rows) {
     const data = `{"n":[${literal}],"m":1}`;
     for (const body of [canonical(data), ` ${canonical(data)}`]) {
-      for (const given of [body, encoder.encode(body)]) {
+      for (const given of [body, bytes(body)]) {
         const plain = readEnvelope(given).validate();
         assert.equal(plain.inexactIntegers, inexact, literal);
         assert.deepEqual(plain.data, JSON.parse(data));

@@ -6,15 +6,13 @@
 
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { bytes } from "../fixtures/bytes.ts";
+import { bytes, text } from "../fixtures/bytes.ts";
 import type { DeadLetter } from "../../core/envelope.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import { type Edit, reemit, reemitText } from "../../core/splice.ts";
 import { test } from "../fixtures/harness.ts";
 import { accepted, canonical, documents } from "./documents.ts";
 import { type Node, parseJson, reference } from "./reference.ts";
-
-const decoder = new TextDecoder();
 
 const BLOCK: DeadLetter = {
   reason: "failed",
@@ -89,21 +87,21 @@ const edits: fc.Arbitrary<Edit> = fc.record({
 
 test("reemit() changes what the edit says, drops what is forbidden and keeps every literal", () => {
   fc.assert(
-    fc.property(documents, edits, (text, edit) => {
-      const facts = reference(text);
+    fc.property(documents, edits, (json, edit) => {
+      const facts = reference(json);
       if (facts === null) {
-        assert.throws(() => reemitText(text, edit), { code: "invalid_envelope" });
+        assert.throws(() => reemitText(json, edit), { code: "invalid_envelope" });
         return;
       }
-      const root = parseJson(text);
-      const result = reemitText(text, edit);
+      const root = parseJson(json);
+      const result = reemitText(json, edit);
       const expected = expectedMembers(root, facts.urn, edit);
-      assert.deepEqual(actualMembers(result, expected), expected, text);
-      assert.equal(decoder.decode(reemit(bytes(text), edit)), result);
-      if (readEnvelope(text).validate().canonical) {
+      assert.deepEqual(actualMembers(result, expected), expected, json);
+      assert.equal(text(reemit(bytes(json), edit)), result);
+      if (readEnvelope(json).validate().canonical) {
         const hinted = { ...edit, canonical: true };
-        assert.equal(reemitText(text, hinted), result);
-        assert.equal(decoder.decode(reemit(bytes(text), hinted)), result);
+        assert.equal(reemitText(json, hinted), result);
+        assert.equal(text(reemit(bytes(json), hinted)), result);
       }
     }),
     { numRuns: 4000 },

@@ -5,14 +5,12 @@
  */
 
 import assert from "node:assert/strict";
-import { bytes } from "../fixtures/bytes.ts";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { EnvelopeCodec } from "../../core/codec.ts";
 import { deadLetterBlock } from "../../core/dead_letter.ts";
 import { type Edit, reemit, reemitText, resetForRedrive } from "../../core/splice.ts";
 import { test } from "../fixtures/harness.ts";
 import { canonical } from "./documents.ts";
-
-const decoder = new TextDecoder();
 
 const BLOCK = deadLetterBlock({
   reason: "failed",
@@ -24,9 +22,9 @@ const BLOCK = deadLetterBlock({
 const D = `"dead_letter":${JSON.stringify(BLOCK)}`;
 
 function both(body: string, edit: Edit): string {
-  const text = reemitText(body, edit);
-  assert.equal(decoder.decode(reemit(bytes(body), edit)), text);
-  return text;
+  const json = reemitText(body, edit);
+  assert.equal(text(reemit(bytes(body), edit)), json);
+  return json;
 }
 
 function rows(table: readonly (readonly [body: string, edit: Edit, result: string])[]): void {
@@ -187,7 +185,7 @@ test("reemit() leaves the bytes it was given alone, also a view of a larger buff
   for (const hint of [true, false]) {
     for (const attempts of [5, 12]) {
       const result = reemit(body, { attempts, canonical: hint });
-      assert.equal(decoder.decode(result), canonical(undefined, String(attempts)));
+      assert.equal(text(result), canonical(undefined, String(attempts)));
       assert.deepEqual(body, before);
       assert.notEqual(result.buffer, buffer.buffer);
     }
@@ -199,7 +197,7 @@ test("resetForRedrive() takes the dead letter away and starts the count again", 
   const reset = canonical('{"n":1.0}', "0");
   assert.equal(resetForRedrive(canonical('{"n":1.0}', `3,${D}`)), reset);
   assert.equal(
-    decoder.decode(resetForRedrive(bytes(record))),
+    text(resetForRedrive(bytes(record))),
     reset.replace(/\}$/, ',"x":1e400}'),
   );
   const envelope = { ...JSON.parse(record), y: 2 };

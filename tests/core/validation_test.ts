@@ -5,6 +5,7 @@
  */
 
 import assert from "node:assert/strict";
+import { bytes } from "../fixtures/bytes.ts";
 import { identityVerdict } from "../../core/identity.ts";
 import { readEnvelope, type Validation } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
@@ -14,8 +15,8 @@ function statusOf(body: string | Uint8Array): Validation["status"] {
   const { verdict: status, cause } = identityVerdict(body);
   assert.equal(cause === "", status === "ok", cause);
   if (typeof body === "string") {
-    const bytes = new TextEncoder().encode(body);
-    assert.deepEqual(identityVerdict(bytes), { verdict: status, cause });
+    const encoded = bytes(body);
+    assert.deepEqual(identityVerdict(encoded), { verdict: status, cause });
   }
   return status;
 }
@@ -164,7 +165,7 @@ test("a body without an identity is distinguished from one that cannot be read",
 });
 
 test("bytes that are not UTF-8 are poison, also inside a string", () => {
-  const body = new TextEncoder().encode('{"job":"u","data":{"a":"xyz"}}');
+  const body = bytes('{"job":"u","data":{"a":"xyz"}}');
   for (const bad of [[0xff], [0xc0, 0x80], [0xed, 0xa0, 0x80], [0xf4, 0x90, 0x80], [0x80]]) {
     const broken = body.slice();
     broken.set(bad, body.length - 6);

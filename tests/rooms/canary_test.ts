@@ -9,6 +9,7 @@ import { inspect } from "node:util";
 import type { ReadableSpan } from "@opentelemetry/sdk-trace-base";
 import { BabelQueue, defineMessage, memory, type Plugin } from "@bq/core";
 import { z } from "zod";
+import { text } from "../fixtures/bytes.ts";
 import { AesGcmCipher, type Cipher, gdpr } from "../../gdpr/mod.ts";
 import { definitionProvider, schema } from "../../schema/mod.ts";
 import { test } from "../fixtures/harness.ts";
@@ -62,7 +63,7 @@ async function overheard(
         await work(bq, (error) => void errors.push(everythingOf(error)));
         for (const queue of ["users", "users.dlq"]) {
           for await (const { body, headers } of bq.peek(queue)) {
-            queues.push(new TextDecoder().decode(body), inspect(headers));
+            queues.push(text(body), inspect(headers));
           }
         }
         traces.push(...spans().map(everythingOn), inspect(await measured(), { depth: 20 }));

@@ -6,7 +6,7 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueEvent, defineMessage, memory, type Plugin } from "@bq/core";
-import { bytes } from "../fixtures/bytes.ts";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { AesGcmCipher, gdpr, keyRing } from "../../gdpr/mod.ts";
 import { mapProvider, schema } from "../../schema/mod.ts";
 import { test } from "../fixtures/harness.ts";
@@ -24,11 +24,10 @@ const schemas = mapProvider({
   },
 });
 const cipher = new AesGcmCipher(new Uint8Array(32).fill(7));
-const decoder = new TextDecoder();
 
 async function bodiesOn(bq: BabelQueue, queue: string): Promise<string[]> {
   const found: string[] = [];
-  for await (const { body } of bq.peek(queue)) found.push(decoder.decode(body));
+  for await (const { body } of bq.peek(queue)) found.push(text(body));
   return found;
 }
 

@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import fc from "fast-check";
+import { bytes, text } from "../fixtures/bytes.ts";
 import {
   AesGcmCipher,
   audit,
@@ -24,8 +25,8 @@ const cipher = new AesGcmCipher(KEY);
 
 /** Puts the plaintext beside the path, so that a test sees what was encrypted. */
 const visible: Cipher = {
-  encrypt: (bytes) => `<${new TextDecoder().decode(bytes)}>`,
-  decrypt: (text) => new TextEncoder().encode(text.slice(1, -1)),
+  encrypt: (bytes) => `<${text(bytes)}>`,
+  decrypt: (text) => bytes(text.slice(1, -1)),
 };
 
 /** A schema, its sensitive paths, data, and the data with its marked members encrypted by `visible`. */
@@ -268,9 +269,9 @@ test("no error holds clear text or a ciphertext", async () => {
     [{ a: canary }, cipher],
     [sealed, other],
     [{ a: sealed.a.slice(0, -8) + "AAAAAAA=" }, cipher],
-    [{ a: "x" }, { ...visible, decrypt: () => new TextEncoder().encode(`{"${canary}`) }],
+    [{ a: "x" }, { ...visible, decrypt: () => bytes(`{"${canary}`) }],
     // Engines quote what is not JSON at all.
-    [{ a: "x" }, { ...visible, decrypt: () => new TextEncoder().encode(canary) }],
+    [{ a: "x" }, { ...visible, decrypt: () => bytes(canary) }],
   ];
   for (const [data, with_] of cases) {
     const error: unknown = await unprotect(data, schema, with_).catch((thrown: unknown) => thrown);
@@ -302,9 +303,9 @@ test("AesGcmCipher reads a ciphertext that Node's own crypto wrote", async () =>
     const nonce = new Uint8Array(12).fill(3);
     const seal = createCipheriv(`aes-${bytes * 8 as 128 | 256}-gcm`, key, nonce);
     const parts = [nonce, seal.update('"Ada"'), seal.final(), seal.getAuthTag()];
-    const text = btoa(String.fromCharCode(...parts.flatMap((part) => [...part])));
-    const plain = await new AesGcmCipher(key).decrypt(text);
-    assert.equal(new TextDecoder().decode(plain), '"Ada"');
+    const sealed = btoa(String.fromCharCode(...parts.flatMap((part) => [...part])));
+    const plain = await new AesGcmCipher(key).decrypt(sealed);
+    assert.equal(text(plain), '"Ada"');
   }
 });
 

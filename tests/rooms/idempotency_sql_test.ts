@@ -5,6 +5,7 @@
  */
 
 import assert from "node:assert/strict";
+import { systemClock } from "@bq/core/codec";
 import { type SqlExecutor, sqlStore } from "../../idempotency/mod.ts";
 import { test } from "../fixtures/harness.ts";
 import { clientsOfFile, tableName } from "./databases.ts";
@@ -41,7 +42,7 @@ for (const { name, ignore, open } of await clientsOfFile()) {
     await store.remember("over", 1);
     await store.claim("claimed", "t", 60_000);
     await store.claim("over too", "t", 1);
-    await new Promise((resolve) => setTimeout(resolve, 50));
+    await systemClock.sleep(50);
     assert.equal(await store.purge(), 2);
     const [row] = await db.query(`SELECT COUNT(*) AS n FROM ${table}`);
     assert.equal(Number(row?.["n"]), 3);

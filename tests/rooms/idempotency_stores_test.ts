@@ -5,6 +5,7 @@
  */
 
 import assert from "node:assert/strict";
+import { systemClock } from "@bq/core/codec";
 import type { ClaimingStore } from "../../idempotency/mod.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { storesOfFile } from "./stores.ts";
@@ -87,7 +88,7 @@ for (const { name, ignore, open } of await storesOfFile()) {
     assert.equal(await store.extend("m", "t", LONG_MS), false, "it is another one's");
     await store.claim("n", "t", 400);
     assert.equal(await store.extend("n", "t", LONG_MS), true);
-    await new Promise((resolve) => setTimeout(resolve, 600));
+    await systemClock.sleep(600);
     assert.equal((await store.claim("n", "u", LONG_MS)).kind, "held");
   });
 

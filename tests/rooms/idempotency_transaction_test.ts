@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueEvent, memory } from "@bq/core";
+import { systemClock } from "@bq/core/codec";
 import { bytes } from "../fixtures/bytes.ts";
 import {
   idempotent,
@@ -150,7 +151,7 @@ for (const { name, ignore, open } of await clientsOfFile()) {
   on("keeps the mark for its ttl", async ({ bq, store, effect, effects, deliver }) => {
     bq.handle(URN, withTransaction(store, effect, { ttlMs: 200 }));
     await deliver();
-    await new Promise((resolve) => setTimeout(resolve, 400));
+    await systemClock.sleep(400);
     await deliver();
     assert.equal(await effects(), 2);
   });

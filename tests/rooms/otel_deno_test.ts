@@ -8,6 +8,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
+import { text } from "../fixtures/bytes.ts";
 import { child, test } from "../fixtures/harness.ts";
 
 interface Exported {
@@ -24,7 +25,7 @@ test("with OTEL_DENO=true spans and metrics reach a collector without a provider
     const parts: Uint8Array[] = [];
     request.on("data", (part: Uint8Array) => parts.push(part));
     request.on("end", () => {
-      const body = JSON.parse(new TextDecoder().decode(Buffer.concat(parts)) || "{}");
+      const body = JSON.parse(text(Buffer.concat(parts)) || "{}");
       for (const { scopeSpans = [] } of body.resourceSpans ?? []) {
         for (const { spans: some = [] } of scopeSpans) spans.push(...some);
       }

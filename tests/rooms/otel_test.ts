@@ -18,7 +18,7 @@ import {
   SimpleSpanProcessor,
 } from "@opentelemetry/sdk-trace-base";
 import { BabelQueue, memory } from "@bq/core";
-import { bytes } from "../fixtures/bytes.ts";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { otel, uuidOf } from "../../otel/mod.ts";
 import { test } from "../fixtures/harness.ts";
 import { BAGGAGE, traced, URN } from "./traced.ts";
@@ -29,7 +29,7 @@ test("a publish and its handler are one trace, and what they are is on the spans
     bq.handle(URN, () => void (active = trace.getActiveSpan()?.spanContext().spanId));
     const id = await bq.publish(URN, { order_id: 1042 });
     let body: Record<string, unknown> = {};
-    for await (const one of bq.peek()) body = JSON.parse(new TextDecoder().decode(one.body));
+    for await (const one of bq.peek()) body = JSON.parse(text(one.body));
     await bq.consume({ waitMs: 0 });
     const [sent, handled] = [span(`publish ${URN}`), span(`process ${URN}`)];
     assert.equal(sent.kind, SpanKind.PRODUCER);
@@ -117,7 +117,7 @@ test("ctx.publish is a child of the handler's span and keeps a trace id that is 
     assert.equal(handled.spanContext().traceId, "3bf8b157c4238eefe5ae4a66eca81c6b");
     assert.equal(handled.parentSpanContext?.spanId, "b6e264bb68d2452d");
     for await (const { body } of bq.peek("mail")) {
-      assert.equal(JSON.parse(new TextDecoder().decode(body)).trace_id, "order-42");
+      assert.equal(JSON.parse(text(body)).trace_id, "order-42");
     }
   });
 });
@@ -211,7 +211,7 @@ test("the trace of the publish wins over a trace id that the caller gives", asyn
     await bq.publish(URN, {}, { traceId: "7b3f9c2a-e41d-4f88-9b2a-1c0d5e6f7a8b" });
     const { traceId } = span(`publish ${URN}`).spanContext();
     for await (const { body } of bq.peek()) {
-      assert.equal(JSON.parse(new TextDecoder().decode(body)).trace_id, uuidOf(traceId));
+      assert.equal(JSON.parse(text(body)).trace_id, uuidOf(traceId));
     }
     assert.notEqual(traceId, "7b3f9c2ae41d4f889b2a1c0d5e6f7a8b");
   });

@@ -9,6 +9,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { BabelQueue, defineMessage, memory, type MessageDefinition } from "@bq/core";
 import { z } from "zod";
+import { text } from "../fixtures/bytes.ts";
 import { OrdersCreated, UsersCreated } from "../../examples/contracts/contracts.ts";
 import { AesGcmCipher, gdpr, sensitivePaths } from "../../gdpr/mod.ts";
 import {
@@ -236,7 +237,7 @@ test("one definition is the source of types, validation and encryption", async (
   await bq.publish(definition, { id: 1, phone: "+49" });
   await bq.publish(definition, { id: 1, phone: null });
   for await (const { body } of bq.peek()) {
-    const { data } = JSON.parse(new TextDecoder().decode(body));
+    const { data } = JSON.parse(text(body));
     assert.match(data.phone, /^[A-Za-z0-9+/]{40,}={0,2}$/);
   }
   await bq.consume({ waitMs: 0 });

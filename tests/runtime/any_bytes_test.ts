@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { EnvelopeCodec, readEnvelope } from "@bq/core/codec";
 import fc from "fast-check";
-import { bytes } from "../fixtures/bytes.ts";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { canonical, documents } from "../core/documents.ts";
 import { test } from "../fixtures/harness.ts";
 import { bodies, ended, envelope, parsed, withClient } from "../fixtures/client.ts";
@@ -48,7 +48,7 @@ function holds(record: string, sent: Uint8Array): void {
   } else {
     const block = record.lastIndexOf('"dead_letter":{"reason"');
     const object = record.slice(0, block).replace(/,$/, "") + "}";
-    const white = new TextDecoder("utf-8", { ignoreBOM: true }).decode(sent);
+    const white = text(sent);
     const trimmed = white.replace(/^[ \t\r\n]+|[ \t\r\n]+$/g, "");
     // White space is kept beside members, and goes with an object that has none. Contract: C116, C327.
     assert.equal(object, trimmed.replace(/^\{[ \t\r\n]+\}$/, "{}"));

@@ -9,8 +9,9 @@ import process from "node:process";
 import { BabelQueue, memory } from "@bq/core";
 import { shutdownSignal, type ShutdownSignals } from "@bq/core/process";
 import { recorder } from "@bq/core/testing";
+import { systemClock } from "@bq/core/codec";
 
-const pause = (): Promise<void> => new Promise((resolve) => setTimeout(resolve, 5));
+const pause = (): Promise<void> => systemClock.sleep(5);
 
 async function until(check: () => boolean): Promise<void> {
   while (!check()) await pause();

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { bytes } from "../fixtures/bytes.ts";
+import { bytes, text } from "../fixtures/bytes.ts";
 
 export type MessageKind = "good" | "foreign" | "bare" | "unknown" | "poison" | "gated";
 
@@ -63,12 +63,10 @@ export class Messages {
   }
 }
 
-const decoder = new TextDecoder();
-
 /** The serial number in a body, or in a record made of it; -1 when there is none. */
 export function serialOf(body: Uint8Array): number {
-  const text = decoder.decode(body);
-  const found = /serial\W*(\d+)/.exec(text) ?? /serial\W*(\d+)/.exec(unwrapped(text));
+  const json = text(body);
+  const found = /serial\W*(\d+)/.exec(json) ?? /serial\W*(\d+)/.exec(unwrapped(json));
   return found ? Number(found[1]) : -1;
 }
 
@@ -81,7 +79,7 @@ function unwrapped(text: string): string {
 /** The count in a body that can be read; null otherwise. */
 export function attemptsOf(body: Uint8Array): number | null {
   try {
-    const { attempts } = JSON.parse(decoder.decode(body)) as { attempts?: unknown };
+    const { attempts } = JSON.parse(text(body)) as { attempts?: unknown };
     return typeof attempts === "number" ? attempts : null;
   } catch {
     return null;
@@ -92,14 +90,14 @@ export function attemptsOf(body: Uint8Array): number | null {
 export function raised(body: Uint8Array): Uint8Array {
   const attempts = attemptsOf(body);
   if (attempts === null) return body;
-  const whole = JSON.parse(decoder.decode(body)) as object;
+  const whole = JSON.parse(text(body)) as object;
   return bytes(JSON.stringify({ ...whole, attempts: attempts + 1 }));
 }
 
 /** `attempts` in the `dead_letter` block of a record; null when there is none. */
 export function recordedAttemptsOf(record: Uint8Array): number | null {
   try {
-    const { dead_letter } = JSON.parse(decoder.decode(record)) as {
+    const { dead_letter } = JSON.parse(text(record)) as {
       dead_letter?: { attempts?: number };
     };
     return dead_letter?.attempts ?? null;

@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
+import { systemClock } from "@bq/core/codec";
 import { environment, test } from "../fixtures/harness.ts";
 import { FAULTS } from "./faults.ts";
 import { simulate } from "./history.ts";
@@ -158,5 +159,5 @@ const EVENTS = [
 
 /** A history runs on promise jobs alone; between some of them the runner gets its turn. */
 function turn(): Promise<void> {
-  return new Promise((resolve) => setTimeout(resolve));
+  return systemClock.sleep(0);
 }

@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import { fakeClock } from "@bq/core/testing";
+import { systemClock } from "@bq/core/codec";
 import { test } from "../fixtures/harness.ts";
 
 test("fakeClock() stands still until it is moved", async () => {
@@ -13,7 +14,7 @@ test("fakeClock() stands still until it is moved", async () => {
   assert.equal(clock.now(), 1_000);
   let over = false;
   const sleeping = clock.sleep(10).then(() => over = true);
-  await new Promise((resolve) => setTimeout(resolve, 20));
+  await systemClock.sleep(20);
   assert.equal(over, false);
   assert.equal(clock.pending, 1);
   await clock.advance(9);

@@ -8,6 +8,7 @@ import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { inject } from "@bq/core/testing";
+import { text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
 
 test("inject() puts bytes and texts on a queue as they are, through a client and through a transport", async () => {
@@ -20,7 +21,7 @@ test("inject() puts bytes and texts on a queue as they are, through a client and
   assert.deepEqual(first!.body, bytes);
   assert.deepEqual({ ...first!.headers }, { tenant: "7" });
   assert.equal(first!.state, "ready");
-  assert.equal(new TextDecoder().decode(second!.body), "größe");
+  assert.equal(text(second!.body), "größe");
   assert.equal(second!.state, "delayed");
   await bq.close();
 });

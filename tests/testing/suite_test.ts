@@ -16,7 +16,7 @@ import {
 import { memory, MemoryStore } from "@bq/core";
 import { reemit } from "@bq/core/codec";
 import { settleOne, type SuiteFeatures, testTransport } from "@bq/core/testing";
-import { bytes } from "../fixtures/bytes.ts";
+import { bytes, text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
 
 /** The defect of a broken transport. */
@@ -101,8 +101,8 @@ function suite(breakage: Breakage, features: SuiteFeatures = {}): Map<string, ()
 }
 
 const rewritten = ({ body }: Outgoing): Uint8Array => {
-  const text = new TextDecoder().decode(body);
-  return bytes(JSON.stringify(JSON.parse(text)));
+  const json = text(body);
+  return bytes(JSON.stringify(JSON.parse(json)));
 };
 
 const counted = ({ body }: Delivery): Uint8Array => reemit(body, { attempts: 1 });

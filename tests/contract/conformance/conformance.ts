@@ -5,11 +5,11 @@
  */
 
 import assert from "node:assert/strict";
-import { existsSync, readFileSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import { resolve } from "node:path";
 import { fileURLToPath } from "node:url";
-import { isRecord, text } from "./json.ts";
-import { BINDING_ROOMS, PLAN } from "./plan.ts";
+import { isRecord, string } from "./json.ts";
+import { BINDINGS, PLAN } from "./plan.ts";
 import { type Results, resultsOf } from "./results.ts";
 import { runSuite, type SectionOutcome, type Servers } from "./run.ts";
 import { violations } from "./schema.ts";
@@ -35,14 +35,13 @@ export async function conformance(
   servers: Servers = {},
 ): Promise<ConformanceRun> {
   const suite = loadSuite(folder);
-  const exists = (path: string): boolean => existsSync(resolve(ROOT, path));
-  const bindings = [...BINDING_ROOMS].filter(([, room]) => exists(room)).map(([name]) => name);
-  const sections = await runSuite(suite, { bindings, plan: PLAN, exists, servers });
+  const bindings = BINDINGS;
+  const sections = await runSuite(suite, { bindings, plan: PLAN, servers });
   const about: unknown = JSON.parse(readFileSync(resolve(ROOT, "package.json"), "utf8"));
   assert.ok(isRecord(about), "package.json holds no object");
   const results = resultsOf({
-    sdk: text(about, "name"),
-    version: text(about, "version"),
+    sdk: string(about, "name"),
+    version: string(about, "version"),
     conformanceVersion: suite.version,
     generatedAt: new Date(),
     bindings,

@@ -8,6 +8,7 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { resolve } from "node:path";
+import { text } from "../../fixtures/bytes.ts";
 import {
   absentArtemis,
   absentKafka,
@@ -30,9 +31,6 @@ import { PLAN } from "./plan.ts";
 import { failuresOf, type Servers } from "./run.ts";
 import { violations } from "./schema.ts";
 import { loadSuite } from "./suite.ts";
-
-/** Sections of scope `core` whose subject does not exist yet. A change here is a change of what is claimed. */
-const NOT_BUILT_YET: readonly string[] = [];
 
 const noRedis = await absentRedis();
 const broker = brokerOfFile(noRedis, () => startRedis());
@@ -83,15 +81,8 @@ function testSuite(label: string, folder: string): void {
     }, WHOLE_RUN);
   }
 
-  test(`conformance, ${label}: only what is not built yet stays unclaimed`, async () => {
+  test(`conformance, ${label}: the results list exactly the sections in scope`, async () => {
     const { bindings, sections, results } = await runOf(folder);
-    const unbuilt = sections.filter(({ scope, outcomes }) =>
-      scope === "core" && outcomes.some(({ status }) => status === "unbuilt")
-    );
-    assert.deepEqual(unbuilt.map(({ name }) => name).sort(), NOT_BUILT_YET);
-    for (const { name, outcomes } of unbuilt) {
-      for (const { id } of outcomes) assert.equal(results.sections[name]?.[id]?.status, "fail");
-    }
     assert.deepEqual(results.bindings, bindings);
     for (const { name, scope } of sections) {
       const claimed = scope === "core" || bindings.includes(scope);
@@ -134,7 +125,7 @@ if (!absent) {
   test("the suite's own example of a results file follows its schema", () => {
     const suite = loadSuite(publicSuite);
     const example: unknown = JSON.parse(
-      new TextDecoder().decode(suite.read("schema/results.example.json")),
+      text(suite.read("schema/results.example.json")),
     );
     assert.deepEqual(violations(example, suite.resultsSchema), []);
     assert.deepEqual(violations(example, loadSuite(OWN_SUITE).resultsSchema), []);
@@ -146,8 +137,7 @@ if (!absent) {
   });
 
   test("the project's own vectors copy no file of the public suite", () => {
-    const digest = (folder: string, path: string): string =>
-      new TextDecoder().decode(loadSuite(folder).read(path));
+    const digest = (folder: string, path: string): string => text(loadSuite(folder).read(path));
     const own = loadSuite(OWN_SUITE);
     const paths = new Set(
       own.sections.flatMap(({ cases = [] }) => cases.map(({ value }) => value["file"]))

@@ -23,7 +23,7 @@ export function record(owner: JsonRecord, name: string): JsonRecord {
 }
 
 /** A member that has to be a string. */
-export function text(owner: JsonRecord, name: string): string {
+export function string(owner: JsonRecord, name: string): string {
   const value = member(owner, name);
   assert.ok(typeof value === "string", `the case's '${name}' is no string`);
   return value;

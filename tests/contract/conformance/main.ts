@@ -7,10 +7,7 @@
  * and with `BQ_REQUIRE_REDIS` they fail.
  *
  * The suite knows three results, pass, fail and skip, and wants every case of every section in scope.
- * A section whose subject is not built yet is neither left out nor skipped, since no decision record
- * allows that: its cases are written as `fail`, with the missing part as the reason, and the run says
- * so in a line of its own. Such cases alone do not make the program fail; a wrong answer, an unknown
- * or missing section, and a section that still waits for a part that exists do.
+ * A wrong answer, an unknown section or a missing section makes the program fail.
  *
  * @module
  */

@@ -87,7 +87,6 @@ async function outcomeOf(section: SuiteSection, item: SuiteCase, value: JsonReco
   const { outcomes } = await runSection(changed, suite, {
     bindings: [],
     plan: PLAN,
-    exists: () => false,
   });
   return outcomes[0]?.status;
 }
@@ -110,8 +109,7 @@ for (const section of suite.sections) {
       }
     }
     assert.deepEqual(unnoticed, []);
-    const built = !("needs" in (PLAN[section.name] ?? {}));
     // Where every case needs a server there is nothing to alter here.
-    assert.equal(altered > 0, built && reachable, "nothing was altered");
+    assert.equal(altered > 0, reachable, "nothing was altered");
   });
 }

@@ -1,9 +1,5 @@
 /**
- * Which check runs which section, and what is carried: the one table to edit when a room is built.
- *
- * An entry that `needs` a file is not built yet. It never counts as a pass: its cases are printed in
- * a list of their own and stand in the results file as `fail` with that reason. The file it waits
- * for must not exist; when it does, the run fails until the entry is replaced by a check.
+ * The check of each section, and the bindings that the repository carries.
  *
  * @module
  */
@@ -63,17 +59,17 @@ import { checkTraceparent } from "./checks/traceparent.ts";
 import { checkIdentityVerdict } from "./checks/validation.ts";
 import type { Plan } from "./run.ts";
 
-/** The room whose presence makes the repository carry a binding. */
-export const BINDING_ROOMS: ReadonlyMap<string, string> = new Map([
-  ["redis", "transports/redis/mod.ts"],
-  ["amqp", "transports/rabbitmq/transport.ts"],
-  ["sqs", "transports/sqs/mod.ts"],
-  ["asb", "transports/azure-service-bus/mod.ts"],
-  ["pulsar", "transports/pulsar/mod.ts"],
-  ["kafka", "transports/kafka/transport.ts"],
-  ["artemis", "transports/artemis/transport.ts"],
-  ["otel", "otel/mod.ts"],
-]);
+/** The bindings that the repository carries. */
+export const BINDINGS: readonly string[] = [
+  "redis",
+  "amqp",
+  "sqs",
+  "asb",
+  "pulsar",
+  "kafka",
+  "artemis",
+  "otel",
+];
 
 /** The blocks of `redis_layout` that need a live server. */
 const REDIS_HISTORIES: readonly string[] = [

@@ -15,7 +15,6 @@ export function reportOf(
 ): readonly string[] {
   const scoped = sections.filter(({ inScope }) => inScope);
   const ahead = sections.filter((section) => !section.inScope && section.outcomes.length > 0);
-  const unbuilt = scoped.filter((section) => countOf([section], "unbuilt") > 0);
   const failures = failuresOf(sections);
   const absent = countOf(sections, "absent");
   return [
@@ -31,13 +30,8 @@ export function reportOf(
       `${countOf(sections, "pass")} passed`,
       `${failures.length} failed`,
       `${countOf(sections, "skip")} skipped`,
-      `${countOf(sections, "unbuilt")} not built yet`,
       ...(absent === 0 ? [] : [`${absent} LEFT OUT without a server`]),
     ].join(", "),
-    ...(unbuilt.length === 0 ? [] : [
-      `NOT BUILT YET, so not claimed: ${unbuilt.map(({ name }) => name).join(", ")}; ` +
-      "their cases are failures in the results file",
-    ]),
   ];
 }
 

@@ -33,8 +33,7 @@ export interface ResultsHeader {
 
 /**
  * Makes the results file. Sections out of scope are absent, every case of a section in scope is
- * listed unless its server is absent, and a case whose subject is not built yet is a failed one: the
- * suite knows no fourth state.
+ * listed unless its server is absent.
  */
 export function resultsOf(header: ResultsHeader, sections: readonly SectionOutcome[]): Results {
   return {
@@ -56,5 +55,5 @@ export function resultsOf(header: ResultsHeader, sections: readonly SectionOutco
 function resultOf({ id, status, reason }: CaseOutcome): readonly (readonly [string, CaseResult])[] {
   if (status === "absent") return [];
   const why = reason === undefined || reason === "" ? {} : { reason };
-  return [[id, { status: status === "unbuilt" ? "fail" : status, ...why }]];
+  return [[id, { status, ...why }]];
 }

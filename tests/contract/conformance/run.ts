@@ -1,6 +1,6 @@
 /**
  * Runs a suite through a plan. What is in scope counts for the results file; what belongs to a
- * binding that is not carried yet runs as far as its parts stand, and is only printed.
+ * binding that is not carried runs too, and is only printed.
  *
  * @module
  */
@@ -32,8 +32,8 @@ export interface Servers {
   sqs?(): Promise<string | undefined>;
 }
 
-/** The plan of a section or block: a check, or the file that must exist first. */
-export type PlanEntry = { readonly check: CaseCheck } | { readonly needs: string };
+/** The plan of a section or block. */
+export type PlanEntry = { readonly check: CaseCheck };
 
 /** One entry for a whole section, or one a block; `cases` is the section's own list. */
 export type SectionPlan = PlanEntry | { readonly blocks: { readonly [block: string]: PlanEntry } };
@@ -56,13 +56,10 @@ export class SkippedCase extends Error {
 /** Thrown by a check that needs a server which is not there and not required: the case gets no result. Contract: T2. */
 export class AbsentServer extends Error {}
 
-/**
- * The result of one case. `unbuilt`: what it tests does not exist yet. `absent`: its server does
- * not.
- */
+/** The result of one case. `absent` means that its server is missing. */
 export interface CaseOutcome {
   readonly id: string;
-  readonly status: "pass" | "fail" | "skip" | "unbuilt" | "absent";
+  readonly status: "pass" | "fail" | "skip" | "absent";
   readonly reason?: string;
 }
 
@@ -83,8 +80,6 @@ export interface RunOptions {
   readonly bindings: readonly string[];
   /** Which section is run by what. */
   readonly plan: Plan;
-  /** Checks whether a file of the repository exists: a part that a plan still waits for must not. */
-  exists(path: string): boolean;
   /** Where live servers are. */
   readonly servers?: Servers;
 }
@@ -127,9 +122,6 @@ export async function runSection(
     if (seen.has(item.id)) problems.add(`two cases are called '${item.id}'`);
     seen.add(item.id);
     const entry = entryOf(plan, item.block);
-    if (entry !== undefined && "needs" in entry && options.exists(entry.needs)) {
-      problems.add(`${entry.needs} exists, and nothing runs '${item.block}' yet`);
-    }
     if (entry === undefined && !inScope) continue; // a later block of a binding that is not carried
     outcomes.push(await runCase(item, suite, entry, options.servers ?? {}));
   }
@@ -153,9 +145,6 @@ async function runCase(
   const { id } = item;
   if (entry === undefined) {
     return { id, status: "fail", reason: `the runner does not know '${item.block}'` };
-  }
-  if ("needs" in entry) {
-    return { id, status: "unbuilt", reason: `not built yet: needs ${entry.needs}` };
   }
   try {
     await entry.check(item, suite, servers);

@@ -62,17 +62,16 @@ const PLAN: Plan = {
       throw new AbsentServer("needs a server");
     },
   },
-  late: { needs: "late/mod.ts" },
-  parted: { blocks: { cases: { check: () => {} }, extra: { needs: "late/mod.ts" } } },
+  parted: { blocks: { cases: { check: () => {} } } },
 };
 
 const ONE = { cases: [{ name: "a" }] };
 
 function run(
   suite: Suite,
-  { bindings = [], present = [] }: { bindings?: string[]; present?: string[] } = {},
+  { bindings = [] }: { bindings?: string[] } = {},
 ): Promise<readonly SectionOutcome[]> {
-  return runSuite(suite, { bindings, plan: PLAN, exists: (path) => present.includes(path) });
+  return runSuite(suite, { bindings, plan: PLAN });
 }
 
 function results(sections: readonly SectionOutcome[], bindings: string[] = []): JsonRecord {
@@ -149,34 +148,6 @@ test("a section out of scope is absent from the results and runs all the same", 
   });
 });
 
-test("what is not built yet is never a pass and never left out", async () => {
-  const late = { block: { cases: [{ name: "x" }, {}] }, single: {} };
-  const suite = suiteOf({ late: "core" }, { late });
-  const sections = await run(suite);
-  assert.deepEqual(failuresOf(sections), []);
-  assert.equal(countOf(sections, "unbuilt"), 3);
-  const reason = "not built yet: needs late/mod.ts";
-  assert.deepEqual(results(sections)["sections"], {
-    late: {
-      "block/x": { status: "fail", reason },
-      "block/1": { status: "fail", reason },
-      single: { status: "fail", reason },
-    },
-  });
-  const lines = reportOf(suite, sections, []).join("\n");
-  assert.match(lines, /0 passed, 0 failed, 0 skipped, 3 not built yet/);
-  assert.match(lines, /NOT BUILT YET, so not claimed: late;/);
-});
-
-test("a section that waits for a part that exists fails the run", async () => {
-  const sections = await run(
-    suiteOf({ late: "core", parted: "core" }, { late: ONE, parted: { extra: { cases: [{}] } } }),
-    { present: ["late/mod.ts"] },
-  );
-  assert.equal(failuresOf(sections).length, 2);
-  assert.match(failuresOf(sections)[0]!, /late\/mod.ts exists/);
-});
-
 test("a skip cites its decision record", async () => {
   assert.throws(() => new SkippedCase("later", "because"));
   const sections = await run(suiteOf({ skips: "core" }, { skips: ONE }));
@@ -213,7 +184,7 @@ test("a results file that breaks its schema is refused", () => {
       of([]),
       of({ s: { c: "pass" } }),
       of({ s: { c: {} } }),
-      of({ s: { c: { status: "unbuilt" } } }),
+      of({ s: { c: { status: "absent" } } }),
       of({ s: { c: { status: "skip" } } }),
       of({ s: { c: { status: "skip", reason: "later" } } }),
       of({ s: { c: { status: "fail", reason: "" } } }),

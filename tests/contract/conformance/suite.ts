@@ -8,6 +8,7 @@
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
 import { resolve } from "node:path";
+import { text } from "../../fixtures/bytes.ts";
 import { isRecord, type JsonRecord, member } from "./json.ts";
 
 /** One case, with everything around it that it may refer to. */
@@ -57,13 +58,13 @@ export function loadSuite(folder: string): Suite {
   }
   const read = (path: string): Uint8Array => new Uint8Array(readFileSync(resolve(folder, path)));
   const readJson = (path: string): JsonRecord => {
-    const value: unknown = JSON.parse(new TextDecoder().decode(read(path)));
+    const value: unknown = JSON.parse(text(read(path)));
     assert.ok(isRecord(value), `${path} holds no JSON object`);
     return value;
   };
   return {
     folder,
-    version: new TextDecoder().decode(read("CONFORMANCE_VERSION")).trim(),
+    version: text(read("CONFORMANCE_VERSION")).trim(),
     sections: sectionsOf(readJson("manifest.json")),
     resultsSchema: readJson("schema/results.schema.json"),
     read,

@@ -7,9 +7,8 @@
  */
 
 import fc from "fast-check";
+import { bytes } from "../../fixtures/bytes.ts";
 import { accepted, canonical, documents } from "../../core/documents.ts";
-
-const encoder = new TextEncoder();
 
 /** A placeholder for optional white space. */
 const GAP = "\ue000";
@@ -287,7 +286,7 @@ export function everyMember(): Uint8Array[] {
       }
     }
   }
-  return found.map((text) => encoder.encode(text));
+  return found.map((text) => bytes(text));
 }
 
 /** Any text that could be a body. */
@@ -323,15 +322,15 @@ const damages = fc.constantFrom<(body: Uint8Array, at: number, pick: number) => 
 
 const damaged: fc.Arbitrary<Uint8Array> = fc.tuple(texts, damages, fc.nat(), fc.nat()).map(
   ([body, damage, place, pick]) => {
-    const bytes = encoder.encode(body);
-    return damage(bytes, place % (bytes.length + 1), pick);
+    const encoded = bytes(body);
+    return damage(encoded, place % (encoded.length + 1), pick);
   },
 );
 
 /** Any body. */
 export const bodies: fc.Arbitrary<Uint8Array> = fc.oneof(
-  { weight: 30, arbitrary: texts.map((body) => encoder.encode(body)) },
+  { weight: 30, arbitrary: texts.map((body) => bytes(body)) },
   { weight: 8, arbitrary: damaged },
-  { weight: 1, arbitrary: extreme.map((body) => encoder.encode(body)) },
+  { weight: 1, arbitrary: extreme.map((body) => bytes(body)) },
   { weight: 1, arbitrary: fc.uint8Array({ maxLength: 24 }) },
 );

@@ -11,6 +11,7 @@ import {
   readEnvelope,
   reemit,
 } from "@bq/core/codec";
+import { strictText } from "../../fixtures/bytes.ts";
 import { reconcile, saturate } from "../../../core/attempts.ts";
 import { type Node, parseJson } from "../../core/reference.ts";
 import type { PythonAnswer } from "./python.ts";
@@ -35,12 +36,10 @@ export interface Disagreement {
 
 type Facts = Readonly<Partial<Record<Aspect, string>>>;
 
-const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
-
 /** The text of a body, or null when it is not UTF-8. */
 export function textOf(body: Uint8Array): string | null {
   try {
-    return decoder.decode(body);
+    return strictText(body);
   } catch {
     return null;
   }

@@ -8,6 +8,7 @@
 import { BabelQueue } from "@bq/core";
 import type { Transport } from "@bq/core/transport";
 import { sqsFetch } from "@bq/sqs/fetch";
+import { bytes } from "../../fixtures/bytes.ts";
 
 /** The body of a request. */
 export interface EdgeOrder {
@@ -40,7 +41,7 @@ const program: { fetch(request: Request): Promise<Response> } = {
     const results = await Promise.all(
       messages.map(async ({ body, ...rest }): Promise<EdgeResult> => {
         try {
-          await bq.publishRaw(queue, new TextEncoder().encode(body), { ...rest, timeoutMs });
+          await bq.publishRaw(queue, bytes(body), { ...rest, timeoutMs });
           return null;
         } catch (error) {
           const { code, message } = error as { code: string; message: string };

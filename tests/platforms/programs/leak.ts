@@ -7,6 +7,7 @@
 
 import process from "node:process";
 import { BabelQueue, memory } from "@bq/core";
+import { systemClock } from "@bq/core/codec";
 
 const PADDING = "x".repeat(8_000);
 const MESSAGES = 25;
@@ -52,7 +53,7 @@ async function live(): Promise<void> {
 async function footprint(): Promise<Footprint> {
   const { Bun, gc } = globalThis as { Bun?: { gc(sync: boolean): void }; gc?: () => void };
   for (let i = 0; i < 5; i++) {
-    await new Promise((resolve) => setTimeout(resolve, 20));
+    await systemClock.sleep(20);
     if (Bun) Bun.gc(true);
     else gc?.();
   }

@@ -8,6 +8,7 @@
 import process from "node:process";
 import { BabelQueue, memory } from "@bq/core";
 import type { Transport } from "@bq/core/transport";
+import { systemClock } from "@bq/core/codec";
 import { handleVerbs, heldBytes, type Left, measure, URN, type Verb, verbsOf } from "./verbs.ts";
 
 const CALLS = 100_000;
@@ -51,7 +52,7 @@ async function connected(): Promise<Left[]> {
   ];
   const left = await measure(verbs, CALLS, async () => {
     for (let size = await bq.size("work"); size.ready + size.delayed + size.inFlight > 0;) {
-      await new Promise((resolve) => setTimeout(resolve, 5));
+      await systemClock.sleep(5);
       size = await bq.size("work");
     }
   });
@@ -88,7 +89,7 @@ async function unconnected(): Promise<Left> {
   open();
   await Promise.all(publishes);
   publishes.length = 0;
-  while ((await bq.size()).ready > 0) await new Promise((resolve) => setTimeout(resolve, 5));
+  while ((await bq.size()).ready > 0) await systemClock.sleep(5);
   const bytes = await heldBytes() - before;
   await bq.stop();
   await running;

@@ -7,6 +7,8 @@
 
 import process from "node:process";
 import type { BabelQueue } from "@bq/core";
+import { systemClock } from "@bq/core/codec";
+import { bytes } from "../../fixtures/bytes.ts";
 import { CountedAbort } from "../../fixtures/counted_abort.ts";
 
 export const URN = "urn:babel:orders:created";
@@ -74,7 +76,7 @@ export async function heldBytes(): Promise<number> {
   const { Bun, gc } = globalThis as { Bun?: { gc(sync: boolean): void }; gc?: () => void };
   let least = Infinity;
   for (let i = 0; i < 6; i++) {
-    await new Promise((resolve) => setTimeout(resolve, 20));
+    await systemClock.sleep(20);
     if (Bun) Bun.gc(true);
     else gc?.();
     const { heapUsed, external } = process.memoryUsage();
@@ -85,7 +87,7 @@ export async function heldBytes(): Promise<number> {
 
 /** The verbs of a client whose queue `work` is worked on by a handler that does as the message says. */
 export function verbsOf(bq: BabelQueue, queue: string): Verb[] {
-  const body = new TextEncoder().encode("no message");
+  const body = bytes("no message");
   return [
     { name: "publish", run: (signal) => bq.publish(URN, {}, { queue, signal }) },
     {

@@ -9,6 +9,7 @@ import process from "node:process";
 import { Redis as Ioredis } from "ioredis";
 import { BabelQueue } from "@bq/core";
 import { redis } from "@bq/redis";
+import { systemClock } from "@bq/core/codec";
 import {
   type ClaimingStore,
   idempotent,
@@ -89,7 +90,7 @@ async function work(effect: () => Promise<unknown>): Promise<void> {
   runs++;
   await die("claimed");
   await effect();
-  await new Promise((resolve) => setTimeout(resolve, plan.workMs));
+  await systemClock.sleep(plan.workMs);
   await die("effect");
 }
 

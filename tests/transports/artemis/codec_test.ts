@@ -8,6 +8,7 @@ import assert from "node:assert/strict";
 import fc from "fast-check";
 import rhea from "rhea";
 import { Buffer } from "node:buffer";
+import { bytes } from "../../fixtures/bytes.ts";
 import { sectionOf, toDelivery, toMessage } from "../../../transports/artemis/message.ts";
 import type { AmqpMessage, Codec } from "../../../transports/artemis/client.ts";
 import { Received } from "../../../transports/artemis/wire/decode.ts";
@@ -18,7 +19,6 @@ import { test } from "../../fixtures/harness.ts";
 const codec = rhea as unknown as Codec;
 const encode = rhea.message.encode as unknown as (message: object) => Buffer;
 const { types } = rhea as unknown as { types: Record<string, (value: unknown) => unknown> };
-const utf8 = new TextEncoder();
 
 const anyText = fc.oneof(
   { weight: 30, arbitrary: fc.string({ maxLength: 20 }) },
@@ -149,10 +149,13 @@ test("a message that is cut short, or has a wrong byte, is still what the client
   }));
 
 test("a text that is no UTF-8 keeps its bytes", () => {
-  const bytes = encode(toMessage({ body: utf8.encode(B0) }, 0));
-  bytes[bytes.length - 3] = 0xff;
-  const { body } = toDelivery("shop", new Received({ message: bytes as never, format: 1 }, codec));
-  assert.deepEqual(Buffer.from(body), bytes.subarray(bytes.length - utf8.encode(B0).length));
+  const encoded = encode(toMessage({ body: bytes(B0) }, 0));
+  encoded[encoded.length - 3] = 0xff;
+  const { body } = toDelivery(
+    "shop",
+    new Received({ message: encoded as never, format: 1 }, codec),
+  );
+  assert.deepEqual(Buffer.from(body), encoded.subarray(encoded.length - bytes(B0).length));
 });
 
 /** A message whose body is one value. */

@@ -7,6 +7,7 @@
 import { artemis, type ArtemisOptions, type ArtemisTransport } from "@bq/artemis";
 import type { TransportContext } from "@bq/core/transport";
 import type { SuiteFeatures, TransportHarness } from "@bq/core/testing";
+import { text } from "../../fixtures/bytes.ts";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { context } from "../../fixtures/context.ts";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
@@ -57,7 +58,7 @@ export function artemisHarness(
     async publishVersion(queue, body, version) {
       await withPeer(broker.port, (peer) =>
         peer.send(queue, {
-          body: new TextDecoder().decode(body),
+          body: text(body),
           application_properties: { bq_schema_version: version },
         }));
     },

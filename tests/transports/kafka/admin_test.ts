@@ -216,7 +216,7 @@ test(
   "size() counts a queue beside one whose topic was deleted",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const [gone, stays] = [await group.queue(), await group.queue()];
+      const [gone, stays] = [await group.newQueue(), await group.newQueue()];
       const transport = await group.open();
       await transport.size(gone);
       await transport.size(stays);

@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { Buffer } from "node:buffer";
+import { bytes } from "../../fixtures/bytes.ts";
 import {
   type Assign,
   ASSIGNORS,
@@ -94,7 +95,7 @@ test("a key goes where the Java clients put it", () => {
     ["a-little-bit-longer-string", -1486304829],
     ["lkjh234lh9fiuh90y23oiuhsafujhadof229phr9h19h89h8", -58897971],
   ];
-  for (const [key, hash] of known) assert.equal(murmur2(new TextEncoder().encode(key)), hash, key);
+  for (const [key, hash] of known) assert.equal(murmur2(bytes(key)), hash, key);
 });
 
 test("a record without a key goes to each partition in turn, an empty key always to the same", () => {

@@ -29,7 +29,7 @@ withBoth(
   "batches of Java's client are read with every codec, on one of three partitions",
   { ignore },
   async (group, java) => {
-    const queue = await group.queue(3);
+    const queue = await group.newQueue(3);
     await java.send({ topic: queue, partition: 0, values: bodiesOf(1, 5) });
     let last = 5;
     for (const codec of CODECS) {
@@ -53,7 +53,7 @@ withBoth(
   { ignore },
   async (group, java) => {
     for (const compression of CODECS) {
-      const queue = await group.queue(1);
+      const queue = await group.newQueue(1);
       const { bq } = group.client(queue, {}, group.transport({ compression }));
       const items = numbersOf(1, 40).map((id) => ({ message: U, data: { id, pad: LONG } }));
       await bq.publishMany(items);

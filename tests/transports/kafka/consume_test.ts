@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import { type KafkaOptions, platformaticClient } from "@bq/kafka";
+import { systemClock } from "@bq/core/codec";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -26,11 +27,11 @@ for (const [name, options] of Object.entries(clients)) {
     `${name}: consume({ waitMs: 0 }) handles all that waits, and ends at once where nothing does`,
     () =>
       withGroupFixture(broker(), options(), async (group) => {
-        const queue = await group.queue(3);
+        const queue = await group.newQueue(3);
         const records = Array.from({ length: 60 }, (_, n) => ({ value: B0, partition: n % 3 }));
         await group.fixture.write(queue, records);
         const { bq } = group.client(queue);
-        bq.handle(U, () => new Promise((resolve) => setTimeout(resolve, 5)));
+        bq.handle(U, () => systemClock.sleep(5));
         const first = await bq.consume({ waitMs: 0, concurrency: 3 });
         assert.equal(first.handled, 60);
         const beganMs = Date.now();

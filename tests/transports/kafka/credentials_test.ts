@@ -123,7 +123,7 @@ test(
           saslMechanism: "scram-sha-256",
           credentials,
         });
-        const { bq } = group.client(await group.queue(), { deadLetter: true }, transport);
+        const { bq } = group.client(await group.newQueue(), { deadLetter: true }, transport);
         const handled = new Set<string>();
         const confirmed: string[] = [];
         bq.handle(U, (_, { messageId }) => void handled.add(messageId));

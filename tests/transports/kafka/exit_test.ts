@@ -8,6 +8,7 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { fileURLToPath } from "node:url";
 import { createTopics } from "@bq/kafka";
+import { systemClock } from "@bq/core/codec";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { type Platform, platformPath, test } from "../../fixtures/harness.ts";
 import { fresh } from "./fixture.ts";
@@ -50,7 +51,7 @@ async function lifeAfterStop({ platform, client, queue, when }: Ending): Promise
     await Promise.race([ready, ended]);
     // A moment, so that something is under way.
     if (when === "working") await broker().pause();
-    await new Promise((resolve) => setTimeout(resolve, 500));
+    await systemClock.sleep(500);
     const stoppedMs = Date.now();
     child.stdin.end("stop\n");
     await ended;

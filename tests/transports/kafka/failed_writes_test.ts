@@ -52,7 +52,7 @@ test(
   "a dead-letter queue that no topic can be named after holds its partition up and is reported",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const queue = await group.queue(1);
+      const queue = await group.newQueue(1);
       await group.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
       const { bq, seen } = group.client(queue, { maxAttempts: 1, deadLetter: "dead records" });
       bq.handle(U, () => {
@@ -71,7 +71,7 @@ test(
   "a topic that is recreated is read from its beginning, and what is in it is not committed over",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const queue = await group.queue(1);
+      const queue = await group.newQueue(1);
       const numbers: number[] = [];
       const { bq, seen } = group.client(queue);
       bq.handle(U, ({ id }) => void numbers.push(Number(id)));
@@ -114,7 +114,7 @@ test(
       await bq.close();
       await group.fixture.topics([queue], { partitions: 1 });
       // Longer than the client tries: its five waits are 17 s together at most.
-      await new Promise((resolve) => setTimeout(resolve, 20_000));
+      await systemClock.sleep(20_000);
       assert.deepEqual(await group.fixture.read(queue), []);
     }),
   { ignore },

@@ -143,7 +143,7 @@ export function openFixture(broker: Pick<RunningBroker, "port">): Fixture {
         );
       });
       // What the broker tells is a moment ahead of what it does.
-      await new Promise((resolve) => setTimeout(resolve, 200));
+      await systemClock.sleep(200);
     },
     async committed(groupId, topic) {
       const offsets = await client.committed(groupId, topic);

@@ -4,16 +4,16 @@
  * @module
  */
 
-import { BabelQueue, type BabelQueueOptions } from "@bq/core";
+import type { BabelQueue, BabelQueueOptions } from "@bq/core";
 import type { Delivery, SubscribeOptions, Subscription, TransportEvent } from "@bq/core/transport";
-import { type Recorder, recorder } from "@bq/core/testing";
 import { kafka, type KafkaOptions, type KafkaTransport } from "@bq/kafka";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
 import { eventually } from "../../fixtures/harness.ts";
+import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.ts";
 import { contextOf, FAST, type Fixture, fresh, openFixture } from "./fixture.ts";
 
 /** Everything that one test uses; what is made here is closed at its end. */
-export class GroupFixture {
+export class GroupFixture extends QueueFixture {
   /** A client beside the transport. */
   readonly fixture: Fixture;
   /** The group of its workers. */
@@ -24,20 +24,21 @@ export class GroupFixture {
   readonly events: TransportEvent[] = [];
   readonly #broker: Pick<RunningBroker, "port">;
   readonly #options: KafkaOptions;
-  readonly #closing: (() => unknown)[] = [];
 
   /**
    * @param broker The broker.
    * @param options Options of every transport.
    */
   constructor(broker: Pick<RunningBroker, "port">, options: KafkaOptions = {}) {
+    super();
     this.#broker = broker;
     this.#options = options;
     this.fixture = openFixture(broker);
+    this.onClose(() => this.fixture.close());
   }
 
   /** Makes a queue with its topics. */
-  async queue(partitions: number = 3): Promise<string> {
+  async newQueue(partitions: number = 3): Promise<string> {
     const queue = fresh();
     const { retryTiersMs = [], prefix = "" } = this.#options;
     await this.fixture.topics([queue], { retryTiersMs, prefix, partitions });
@@ -58,7 +59,7 @@ export class GroupFixture {
       ...this.#options,
       ...options,
     });
-    this.#closing.push(() => transport.close());
+    this.onClose(() => transport.close());
     return transport;
   }
 
@@ -70,7 +71,7 @@ export class GroupFixture {
   }
 
   /** A subscription; `lost` collects what it lost. */
-  async subscribe(
+  async subscribeTo(
     queue: string,
     options: Partial<SubscribeOptions> & { readonly transport?: KafkaTransport } = {},
   ): Promise<Subscription> {
@@ -107,11 +108,8 @@ export class GroupFixture {
     queue: string,
     options: BabelQueueOptions = {},
     transport: KafkaTransport = this.transport(),
-  ): { bq: BabelQueue; seen: Recorder } {
-    const seen = recorder();
-    const bq = new BabelQueue(transport, { queue, pollTimeoutMs: 200, onEvent: seen, ...options });
-    this.#closing.push(() => bq.close());
-    return { bq, seen };
+  ): RecordedClient {
+    return this.clientOn(transport, { queue, pollTimeoutMs: 200, ...options });
   }
 
   /** Lets a client work until the function it gives is called, which waits for its end. */
@@ -123,27 +121,16 @@ export class GroupFixture {
       stopping.abort();
       return ended;
     };
-    this.#closing.push(stop);
+    this.onClose(stop);
     return stop;
-  }
-
-  /** Closes everything, the last first. */
-  async close(): Promise<void> {
-    for (const close of this.#closing.reverse()) await close();
-    await this.fixture.close();
   }
 }
 
 /** Runs a test on a fixture of its own. */
-export async function withGroupFixture(
+export function withGroupFixture(
   broker: Pick<RunningBroker, "port">,
   options: KafkaOptions,
   work: (group: GroupFixture) => Promise<void>,
 ): Promise<void> {
-  const group = new GroupFixture(broker, options);
-  try {
-    await work(group);
-  } finally {
-    await group.close();
-  }
+  return new GroupFixture(broker, options).run(work);
 }

@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
+import { systemClock } from "@bq/core/codec";
 import { fieldText } from "../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
@@ -15,7 +16,6 @@ import { FAST } from "./fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
-const pause = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** Numbered messages of some keys. */
 function numbered(count: number, keys: number): { value: string; key: string }[] {
@@ -29,7 +29,7 @@ function numbered(count: number, keys: number): { value: string; key: string }[]
 function noting(group: GroupFixture, queue: string, came: number[], handlerMs = 0) {
   const client = group.client(queue, { deadLetter: true, maxAttempts: 100 });
   client.bq.handle(U, async ({ id }, ctx) => {
-    if (handlerMs > 0) await pause(handlerMs);
+    if (handlerMs > 0) await systemClock.sleep(handlerMs);
     ctx.signal.throwIfAborted();
     came.push(Number(id));
   });
@@ -52,7 +52,7 @@ test(
   "two queues in one process, in one group, are both worked on",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const [one, two] = [await group.queue(), await group.queue()];
+      const [one, two] = [await group.newQueue(), await group.newQueue()];
       const { bq, seen } = group.client(one, { deadLetter: true });
       bq.handle(U, () => {});
       await group.fixture.write(one, numbered(6, 6));
@@ -72,7 +72,7 @@ test(
   "members with different queues share a group, with any of them as its leader",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const [one, two] = [await group.queue(), await group.queue()];
+      const [one, two] = [await group.newQueue(), await group.newQueue()];
       const came: number[][] = [[], []];
       const first = noting(group, one, came[0]!);
       const stopFirst = group.work(first.bq);
@@ -97,7 +97,7 @@ test(
       broker(),
       { sessionTimeoutMs: 1_500, heartbeatIntervalMs: 300 },
       async (group) => {
-        const queue = await group.queue();
+        const queue = await group.newQueue();
         const came: number[] = [];
         const { bq, seen } = noting(group, queue, came, 4_500);
         const stop = group.work(bq);
@@ -116,17 +116,17 @@ test(
   "a rebalance throws away nothing that waits behind an unsettled record, and keeps its order",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const queue = await group.queue();
+      const queue = await group.newQueue();
       const lost: string[] = [];
-      const first = await group.subscribe(queue, {
+      const first = await group.subscribeTo(queue, {
         lost: (_, cause) => void lost.push(cause.message),
       });
       await group.fixture.write(queue, numbered(60, 6));
       const received = [];
       while (received.length < 3) received.push(...await first.receive(3, 5_000));
       // All partitions are paused now, with records behind the ones that the worker has.
-      await pause(3 * FAST.maxWaitMs);
-      const second = await group.subscribe(queue);
+      await systemClock.sleep(3 * FAST.maxWaitMs);
+      const second = await group.subscribeTo(queue);
       await eventually(() => lost.length > 0);
       const kept = received.length - lost.length;
       assert.ok(kept > 0 && lost.length > 0, `${kept} kept, ${lost.length} lost`);
@@ -158,7 +158,7 @@ test(
   "workers that join and leave under load lose nothing and keep the order of a key",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const queue = await group.queue();
+      const queue = await group.newQueue();
       const count = 600;
       const keys = 12;
       const came: number[] = [];
@@ -188,10 +188,10 @@ test(
       broker(),
       { sessionTimeoutMs: 1_200, heartbeatIntervalMs: 300 },
       async (group) => {
-        const queue = await group.queue(1);
+        const queue = await group.newQueue(1);
         await group.fixture.write(queue, numbered(2, 1));
         const lost: string[] = [];
-        const first = await group.subscribe(queue, {
+        const first = await group.subscribeTo(queue, {
           lost: (_, { message }) => void lost.push(message),
         });
         const late = await group.one(first);
@@ -199,7 +199,7 @@ test(
         const endMs = Date.now() + 4_000;
         while (Date.now() < endMs);
         // Both are members by then, and either may be given the partition.
-        const again = await group.oneOf([first, await group.subscribe(queue)]);
+        const again = await group.oneOf([first, await group.subscribeTo(queue)]);
         assert.equal(fieldText(again.body), fieldText(late.body));
         assert.equal(await settleOne(first, late, { kind: "ack" }), "expired");
         assert.equal(await group.fixture.committed(group.groupId, queue), 0n);

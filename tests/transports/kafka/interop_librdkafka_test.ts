@@ -35,7 +35,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
         const peer = await Peer.start(["python3", PROGRAM, `127.0.0.1:${broker().port}`], env);
         try {
           for (const codec of CODECS) {
-            const queue = await group.queue(1);
+            const queue = await group.newQueue(1);
             const values = [...bodiesOf(1, 3), ...bodiesOf(4, 30, LONG)];
             await peer.ask("send", { topic: queue, partition: 0, codec, values });
             const { bq } = group.client(queue, {}, group.transport({ compression: codec }));

@@ -7,6 +7,7 @@
 
 import assert from "node:assert/strict";
 import { RetryReinjector, retryTopic } from "@bq/kafka";
+import { systemClock } from "@bq/core/codec";
 import { fieldText } from "../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
@@ -88,7 +89,7 @@ const ours = (group: GroupFixture, queue: string): Promise<string> => {
 };
 
 exchange("the peer handles what we publish, and we what it publishes", async (group, peer) => {
-  const [one, two] = [await group.queue(), await group.queue()];
+  const [one, two] = [await group.newQueue(), await group.newQueue()];
   const id = await ours(group, one);
   const { handled: [seen] } = await peer.work({ queue: one, urns: [URN], count: 1, idle: 20 });
   const { headers: _, ...message } = seen!;
@@ -102,7 +103,7 @@ exchange("the peer handles what we publish, and we what it publishes", async (gr
 exchange(
   "a message that we fail waits on the tier for its re-injector, and it handles it",
   async (group, peer) => {
-    const queue = await group.queue();
+    const queue = await group.newQueue();
     const id = await ours(group, queue);
     assert.equal(await weTake(group, queue, true), undefined);
     assert.equal(await peer.reinject(queue, group.reinjectGroupId, 1), 1);
@@ -116,7 +117,7 @@ exchange(
 exchange(
   "a message that the peer fails waits on the tier for our re-injector, and we handle it",
   async (group, peer) => {
-    const queue = await group.queue();
+    const queue = await group.newQueue();
     const id = await peer.publish({ queue, job: URN, data: DATA, traceId: TRACE });
     const { failed } = await peer.work({ queue, urns: [URN], count: 1, fail: 1, idle: 20 });
     assert.equal(failed, 1);
@@ -131,7 +132,7 @@ exchange(
 );
 
 exchange("both count on, until one dead-letters with the count of both", async (group, peer) => {
-  const queue = await group.queue();
+  const queue = await group.newQueue();
   const id = await ours(group, queue);
   await withOurReinjector(group, queue, async () => {
     await weTake(group, queue, true);
@@ -148,7 +149,7 @@ exchange("both count on, until one dead-letters with the count of both", async (
 exchange(
   "a delay that either asks for is served by the other's re-injector",
   async (group, peer) => {
-    const [one, two] = [await group.queue(), await group.queue()];
+    const [one, two] = [await group.newQueue(), await group.newQueue()];
     const { bq } = group.client(one);
     const id = await bq.publish(URN, DATA, { delayMs: 300 });
     assert.equal(await peer.reinject(one, group.reinjectGroupId, 1), 1);
@@ -165,7 +166,7 @@ exchange(
 exchange(
   "its worker and ours share the partitions of a topic in one group",
   async (group, peer) => {
-    const queue = await group.queue();
+    const queue = await group.newQueue();
     const { bq, seen } = group.client(queue, { deadLetter: true });
     const mine: string[] = [];
     bq.handle(URN, (_, { messageId }) => {
@@ -179,7 +180,7 @@ exchange(
     const working = peer.work({ queue, urns: [URN], idle: 8 });
     for (let n = 0; n < 60; n++) {
       ids.push(await publisher.bq.publish(URN, { n }, { key: `key-${n}` }));
-      await new Promise((resolve) => setTimeout(resolve, 100));
+      await systemClock.sleep(100);
     }
     const { handled } = await working;
     const theirs = handled.map(({ id }) => id!);
@@ -193,7 +194,7 @@ exchange(
 exchange(
   "its re-injector and ours share a group, and neither forwards what the other did",
   async (group, peer) => {
-    const queue = await group.queue();
+    const queue = await group.newQueue();
     await withOurReinjector(group, queue, async () => {
       // It works until it has had that many, or half a minute is over.
       const working = peer.reinject(queue, group.reinjectGroupId, 20);
@@ -204,7 +205,7 @@ exchange(
       while (!ended) {
         const key = `${ids.length}`;
         ids.push(await bq.publish(URN, { n: ids.length }, { delayMs: 1, key }));
-        await new Promise((resolve) => setTimeout(resolve, 50));
+        await systemClock.sleep(50);
       }
       assert.ok(await working >= 20, "the peer took its share");
       await eventually(async () => (await group.fixture.read(queue)).length >= ids.length);

@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { PublishUncertainError } from "@bq/core";
 import { type KafkaOptions, platformaticClient } from "@bq/kafka";
+import { bytes } from "../../fixtures/bytes.ts";
 import { murmur2 } from "../../../transports/kafka/partitions.ts";
 import {
   absentKafka,
@@ -33,7 +34,7 @@ const clients: Readonly<Record<string, () => KafkaOptions>> = {
 /** A key whose records lie in a partition. */
 function keyFor(partition: number, count: number): string {
   for (let n = 0;; n++) {
-    const hash = murmur2(new TextEncoder().encode(`key-${n}`)) & 0x7fffffff;
+    const hash = murmur2(bytes(`key-${n}`)) & 0x7fffffff;
     if (hash % count === partition) return `key-${n}`;
   }
 }

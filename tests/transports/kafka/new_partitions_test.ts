@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import { type KafkaOptions, platformaticClient } from "@bq/kafka";
+import { systemClock } from "@bq/core/codec";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
@@ -32,7 +33,7 @@ for (const [name, options] of Object.entries(clients)) {
     `${name}: new partitions are written to and read within a minute, by a group of two`,
     () =>
       withGroupFixture(broker(), options(), async (group) => {
-        const queue = await group.queue(1);
+        const queue = await group.newQueue(1);
         const seen = new Set<number>();
         const clients = [group.client(queue), group.client(queue)];
         for (const { bq } of clients) {
@@ -71,7 +72,7 @@ for (const [name, options] of Object.entries(clients)) {
         let next = 100;
         const usesAll = async (): Promise<boolean> => {
           await publisher.publish(U, { id: next++ });
-          await new Promise((resolve) => setTimeout(resolve, 300));
+          await systemClock.sleep(300);
           return (await group.fixture.client.ranges(queue)).every(({ high }) => high > 10n);
         };
         await eventually(usesAll, { timeoutMs: 75_000 });

@@ -49,7 +49,7 @@ for (const [name, options] of Object.entries(clients)) {
         await admin.connect();
         const groups = async (): Promise<string[]> =>
           (await admin.listGroups()).groups.map(({ groupId }) => groupId).sort();
-        const queue = await group.queue(1);
+        const queue = await group.newQueue(1);
         const transport = await group.open();
         assert.equal(transport.capabilities.peek, true);
         await transport.publish(queue, ["a", "b", "c"].map((one) => ({ body: bytes(one) })));
@@ -73,7 +73,7 @@ for (const [name, options] of Object.entries(clients)) {
         await admin.disconnect();
         assert.equal(await group.fixture.committed(group.groupId, queue), 0n);
 
-        const subscription = await group.subscribe(queue, { transport });
+        const subscription = await group.subscribeTo(queue, { transport });
         const first = await group.one(subscription);
         await settleOne(subscription, first, { kind: "ack" });
         const second = await group.one(subscription);
@@ -91,7 +91,7 @@ for (const [name, options] of Object.entries(clients)) {
     `${name}: peek() shows as much as it is asked for, of all partitions in turn`,
     () =>
       withGroupFixture(broker(), options(), async (group) => {
-        const queue = await group.queue(3);
+        const queue = await group.newQueue(3);
         const large = "x".repeat(2_000);
         // No more than a broker takes at a time.
         for (let from = 0; from < 3_000; from += 600) {

@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import { kafkajsClient, type KafkajsLike } from "@bq/kafka";
+import { bytes } from "../../fixtures/bytes.ts";
 import { publishRecord } from "../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
@@ -16,7 +17,7 @@ const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
 test("a record is written with the time of its envelope", () => {
-  const body = new TextEncoder().encode(B0);
+  const body = bytes(B0);
   const place = { topic: "shop", tiersMs: [], nowMs: 7 };
   const { timestampMs } = publishRecord({ body }, undefined, place);
   assert.equal(timestampMs, JSON.parse(B0).meta.created_at);
@@ -27,7 +28,7 @@ test(
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       // One partition, so that they are read in their order.
-      const queue = await group.queue(1);
+      const queue = await group.newQueue(1);
       const { bq } = group.client(queue);
       const keys = [undefined, "", "c-77", new Uint8Array([0, 255])];
       for (const key of keys) await bq.publish(U, {}, key === undefined ? {} : { key });
@@ -35,7 +36,7 @@ test(
       assert.deepEqual(records.map(({ key }) => key && [...key]), [
         null,
         [],
-        [...new TextEncoder().encode("c-77")],
+        [...bytes("c-77")],
         [0, 255],
       ]);
     }),

@@ -97,7 +97,7 @@ test(
   "a record without a value, and one that cannot be read, do not keep good ones",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const queue = await group.queue(1);
+      const queue = await group.newQueue(1);
       await group.fixture.write(queue, [
         { value: null, key: "tombstone" },
         { value: Uint8Array.of(0xff, 0xfe), key: "bytes" },
@@ -126,7 +126,7 @@ test(
   "a gated record without a value stays one",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const queue = await group.queue(1);
+      const queue = await group.newQueue(1);
       await group.fixture.write(queue, [{ value: null, headers: { "bq-schema-version": "9" } }]);
       const { bq } = group.client(queue, { deadLetter: true });
       await bq.consume({ maxMessages: 1, waitMs: 20_000 });
@@ -140,7 +140,7 @@ test(
   "five hops through the tiers leave our headers once, and foreign ones as they came",
   () =>
     withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (group) => {
-      const queue = await group.queue(1);
+      const queue = await group.newQueue(1);
       await group.fixture.write(queue, [{
         value: B0,
         key: "k",
@@ -177,9 +177,9 @@ test(
   "a record that waits and does not say for what goes to the topic that its tier is named for",
   () =>
     withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (group) => {
-      const queue = await group.queue(1);
+      const queue = await group.newQueue(1);
       const transport = await group.open();
-      const subscription = await group.subscribe(queue, { transport });
+      const subscription = await group.subscribeTo(queue, { transport });
       await group.fixture.write(retryTopic(queue, 1), [{ value: "anything", key: "k" }]);
       const delivery = await group.one(subscription);
       assert.equal(fieldText(delivery.body), "anything");

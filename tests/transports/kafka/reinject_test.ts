@@ -8,7 +8,8 @@ import assert from "node:assert/strict";
 import { BabelQueueError } from "@bq/core";
 import type { TransportEvent } from "@bq/core/transport";
 import { type KafkaClient, RetryReinjector, retryTopic } from "@bq/kafka";
-import { fieldText } from "../../fixtures/bytes.ts";
+import { systemClock } from "@bq/core/codec";
+import { bytes, fieldText } from "../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { B0, TP, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
@@ -56,7 +57,7 @@ test(
   "a record waits on its tier, then is on the work topic byte for byte",
   () =>
     withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
-      const queue = await group.queue();
+      const queue = await group.newQueue();
       const value = Uint8Array.of(0x7b, 0xff, 0x00);
       const headers = {
         ...waitingHeaders(queue),
@@ -91,7 +92,7 @@ test(
   "the producer's timestamp counts on a topic that keeps it, within one tier from now",
   () =>
     withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
-      const queue = await group.queue(1);
+      const queue = await group.newQueue(1);
       const topic = retryTopic(queue, 1);
       const settings = { "message.timestamp.type": "CreateTime", "retention.ms": "-1" };
       await group.fixture.configure([topic], settings);
@@ -112,7 +113,7 @@ test(
   "nothing overtakes on a tier, and a long run goes at once when its time is over",
   () =>
     withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
-      const queue = await group.queue(1);
+      const queue = await group.newQueue(1);
       const records = Array.from({ length: 500 }, (_, n) => ({
         value: `${n}`,
         key: "k",
@@ -134,7 +135,7 @@ test(
   "V710 a record that cannot be written stays, holds up what is behind it, and goes when it can",
   () =>
     withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
-      const queue = await group.queue(1);
+      const queue = await group.newQueue(1);
       const topic = retryTopic(queue, 1);
       await group.fixture.configure([queue], { "max.message.bytes": "1" });
       const headers = waitingHeaders(queue);
@@ -159,7 +160,7 @@ test(
   "records before an unwritable one are forwarded once, and later ones wait",
   () =>
     withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
-      const queue = await group.queue(1);
+      const queue = await group.newQueue(1);
       const topic = retryTopic(queue, 1);
       await group.fixture.configure([queue], { "max.message.bytes": "2000" });
       const headers = waitingHeaders(queue);
@@ -186,7 +187,7 @@ test(
   "an onEvent that throws does not end the work",
   () =>
     withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
-      const queue = await group.queue(1);
+      const queue = await group.newQueue(1);
       await group.fixture.configure([queue], { "max.message.bytes": "1" });
       const headers = waitingHeaders(queue);
       await group.fixture.write(retryTopic(queue, 1), [{ value: "a", key: "k", headers }]);
@@ -217,7 +218,7 @@ test(
   "two re-injectors in one group share the work, and nothing is forwarded twice",
   () =>
     withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
-      const queue = await group.queue();
+      const queue = await group.newQueue();
       await reinjecting(group, [queue], () =>
         reinjecting(group, [queue], async () => {
           const records = Array.from({ length: 60 }, (_, n) => ({
@@ -243,7 +244,7 @@ test(
       broker(),
       { retryTiersMs: [4_000], sessionTimeoutMs: 1_200, heartbeatIntervalMs: 200, reinject: true },
       async (group) => {
-        const queue = await group.queue();
+        const queue = await group.newQueue();
         const { bq, seen } = group.client(queue, { deadLetter: true });
         bq.handle(U, () => {});
         const stop = group.work(bq);
@@ -262,20 +263,20 @@ test(
   "a re-injector beside the worker ends with it",
   () =>
     withGroupFixture(broker(), { retryTiersMs: TIERS, reinject: true }, async (group) => {
-      const queue = await group.queue();
+      const queue = await group.newQueue();
       const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 2 });
       let failed = 0;
       bq.handle(U, () => {
         if (failed++ === 0) throw new Error("fails once");
       });
       const stop = group.work(bq);
-      await bq.publishRaw(queue, new TextEncoder().encode(B0));
+      await bq.publishRaw(queue, bytes(B0));
       await seen.waitFor("handled");
       await stop();
       await bq.close();
       const headers = waitingHeaders(queue);
       await group.fixture.write(retryTopic(queue, 1), [{ value: "stays", headers }]);
-      await new Promise((resolve) => setTimeout(resolve, 1_000));
+      await systemClock.sleep(1_000);
       assert.equal((await group.fixture.read(queue)).length, 2);
     }),
   { ignore },
@@ -295,7 +296,7 @@ for (const [name, client] of Object.entries(CLIENTS)) {
     `a worker with 'reinject: false' warns only while no re-injector serves its queue, with ${name}`,
     () =>
       withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
-        const [served, unserved] = [await group.queue(1), await group.queue(1)];
+        const [served, unserved] = [await group.newQueue(1), await group.newQueue(1)];
         const warned = (queue: string): number =>
           group.events.filter((event) =>
             event.type === "warning" && event.code === "noReinjector" &&
@@ -311,7 +312,7 @@ for (const [name, client] of Object.entries(CLIENTS)) {
               groupId: queue,
               sessionTimeoutMs: 3_000,
             });
-            await group.subscribe(queue, { transport });
+            await group.subscribeTo(queue, { transport });
           }
           await eventually(() => warned(unserved) > 0);
           assert.equal(warned(served), 0);

@@ -34,7 +34,7 @@ test(
       broker(),
       { sessionTimeoutMs: 3_000, heartbeatIntervalMs: 300 },
       async (group) => {
-        const queue = await group.queue(1);
+        const queue = await group.newQueue(1);
         const { bq, seen } = group.client(queue);
         bq.handle(U, () => {});
         const stop = group.work(bq);

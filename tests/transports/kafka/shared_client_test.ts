@@ -12,7 +12,7 @@ import {
   platformaticClient,
   RetryReinjector,
 } from "@bq/kafka";
-import { fieldText } from "../../fixtures/bytes.ts";
+import { bytes, fieldText } from "../../fixtures/bytes.ts";
 import {
   absentKafka,
   brokerOfFile,
@@ -27,13 +27,13 @@ import { FAST, kafkaOf } from "./fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
-const body = new TextEncoder().encode(B0);
+const body = bytes(B0);
 
 test(
   "a client that is shared stays open until the last one who works with it has ended",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const queue = await group.queue();
+      const queue = await group.newQueue();
       const client = kafkajsClient(kafkaOf(broker()));
       const transport = await group.open({ client });
       const stopping = new AbortController();
@@ -66,7 +66,7 @@ test(
   "when the committed offset is deleted, @platformatic/kafka goes on at the first record",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const queue = await group.queue(1);
+      const queue = await group.newQueue(1);
       const values = Array.from({ length: 10 }, (_, n) => ({ value: `${n}` }));
       await group.fixture.write(queue, values);
       const admin = group.fixture.kafka.admin() as unknown as Admin;
@@ -77,7 +77,7 @@ test(
       await admin.disconnect();
       const client = platformaticClient({ bootstrapBrokers: [`127.0.0.1:${broker().port}`] });
       const transport = await group.open({ client });
-      const subscription = await group.subscribe(queue, { transport });
+      const subscription = await group.subscribeTo(queue, { transport });
       assert.equal(fieldText((await group.one(subscription)).body), "5");
       await subscription.close();
     }),
@@ -103,9 +103,9 @@ test(
   () =>
     behindProxy((proxy, connection) =>
       withGroupFixture(broker(), { clientOptions: connection }, async (group) => {
-        const queue = await group.queue();
+        const queue = await group.newQueue();
         const transport = await group.open();
-        await group.subscribe(queue, { transport });
+        await group.subscribeTo(queue, { transport });
         proxy.stall();
         const published = transport.publish(queue, [{ body }]);
         published.catch(() => {});
@@ -126,7 +126,7 @@ test(
   () =>
     behindProxy((proxy, connection) =>
       withGroupFixture(broker(), {}, async (group) => {
-        const queue = await group.queue();
+        const queue = await group.newQueue();
         const stopping = new AbortController();
         const { reinjectGroupId } = group;
         const running = new RetryReinjector({

@@ -5,6 +5,7 @@
  */
 
 import assert from "node:assert/strict";
+import { text } from "../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { U } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -18,7 +19,7 @@ for (const size of [1_000, 200_000, 900_000]) {
     `a message of ${size} bytes that fails has attempts 1, 2, 3 and a record`,
     () =>
       withGroupFixture(broker(), { retryTiersMs: [50, 60], reinject: true }, async (group) => {
-        const queue = await group.queue(1);
+        const queue = await group.newQueue(1);
         const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 3 });
         const attempts: number[] = [];
         bq.handle(U, (_, ctx) => {
@@ -33,7 +34,7 @@ for (const size of [1_000, 200_000, 900_000]) {
         assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), [50, 60]);
         const [record] = await group.fixture.read(`${queue}.dlq`);
         const { attempts: counted, dead_letter } = JSON.parse(
-          new TextDecoder().decode(record!.value ?? new Uint8Array()),
+          text(record!.value ?? new Uint8Array()),
         );
         assert.deepEqual([counted, dead_letter.attempts], [3, 3]);
       }),

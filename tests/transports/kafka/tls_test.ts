@@ -45,13 +45,13 @@ for (const [name, options] of Object.entries(CLIENTS)) {
     `a body of a megabyte goes and comes over TLS with ${name}`,
     () =>
       withGroupFixture(broker(), {}, async (group) => {
-        const queue = await group.queue();
+        const queue = await group.newQueue();
         const transport = await group.open(options());
         const body = crypto.getRandomValues(new Uint8Array(60_000));
         const large = Uint8Array.from({ length: 1_000_000 }, (_, n) => body[n % body.length]!);
         const [outcome] = await transport.publish(queue, [{ body: large }]);
         assert.equal(outcome!.status, "confirmed");
-        const subscription = await group.subscribe(queue, { transport });
+        const subscription = await group.subscribeTo(queue, { transport });
         const delivery = await group.one(subscription);
         assert.deepEqual(new Uint8Array(delivery.body), large);
         assert.equal(await settleOne(subscription, delivery, { kind: "ack" }), "settled");

@@ -16,6 +16,7 @@ import {
   topicsFor,
   workTopicOf,
 } from "@bq/kafka";
+import { bytes } from "../../fixtures/bytes.ts";
 import { resolveOptions } from "../../../transports/kafka/options.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { B0 } from "../../contract/vectors.ts";
@@ -63,9 +64,9 @@ test(
       await assert.rejects(bq.publish("urn:babel:a:b", {}), rule);
       await assert.rejects(transport.size("{chaos}"), rule);
       await assert.rejects(transport.check("{chaos}"), rule);
-      await assert.rejects(group.subscribe("{chaos}", { transport }), rule);
+      await assert.rejects(group.subscribeTo("{chaos}", { transport }), rule);
       const long = "a".repeat(242);
-      const body = new TextEncoder().encode(B0);
+      const body = bytes(B0);
       await assert.rejects(
         transport.publish(long, [{ body, delayMs: 1 }]),
         /whose topic 'a+\.retry\.2' has 250 characters/,
@@ -104,7 +105,7 @@ test(
   "a work topic that deletes by the time of the message is found, and reported at the start without tiers",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const queue = await group.queue();
+      const queue = await group.newQueue();
       const transport = await group.open();
       assert.deepEqual(await transport.check(queue), []);
       await group.fixture.configure([queue], { "message.timestamp.type": "CreateTime" });
@@ -112,7 +113,7 @@ test(
       assert.deepEqual(others, []);
       assert.equal(found?.code, "createTime");
       assert.match(found.message, /records for 604800000 ms: .* confirmed and deleted/);
-      await group.subscribe(queue, { transport });
+      await group.subscribeTo(queue, { transport });
       await eventually(() =>
         group.events.some((event) => event.type === "warning" && event.message === found.message)
       );
@@ -179,7 +180,7 @@ test(
   "topics that would end a wait early or lose a record are found, and reported at the start",
   () =>
     withGroupFixture(broker(), { retryTiersMs }, async (group) => {
-      const queue = await group.queue();
+      const queue = await group.newQueue();
       await group.fixture.configure([retryTopic(queue, 1)], {
         "message.timestamp.type": "CreateTime",
         "retention.ms": "30000",
@@ -187,7 +188,7 @@ test(
       const transport = await group.open();
       const found = await transport.check(queue);
       assert.deepEqual(found.map(({ code }) => code), ["createTime", "retention"]);
-      await group.subscribe(queue, { transport });
+      await group.subscribeTo(queue, { transport });
       const warnings = (): string[] =>
         group.events.flatMap((event) =>
           event.type === "warning" && event.code === "topic" ? [event.message] : []
@@ -202,7 +203,7 @@ test(
   "a topic that is compacted is found, whatever it is for",
   () =>
     withGroupFixture(broker(), { retryTiersMs }, async (group) => {
-      const queue = await group.queue();
+      const queue = await group.newQueue();
       const compacted = [queue, `${queue}.dlq`];
       await group.fixture.configure(compacted, {
         "cleanup.policy": "compact",
@@ -221,9 +222,9 @@ test(
   "size() counts what waits on the tiers as delayed",
   () =>
     withGroupFixture(broker(), { retryTiersMs }, async (group) => {
-      const queue = await group.queue();
+      const queue = await group.newQueue();
       const transport = await group.open();
-      const body = new TextEncoder().encode(B0);
+      const body = bytes(B0);
       await transport.publish(queue, [{ body }, { body, delayMs: 1 }, { body, delayMs: 30_000 }]);
       await eventually(async () => {
         const size = await transport.size(queue);

@@ -18,7 +18,7 @@ withBoth(
   "aborted 1 and 2, committed 3 and 4, aborted 5 and 6, then 7: 3, 4 and 7 are handled",
   { ignore },
   async (group, java) => {
-    const queue = await group.queue(1);
+    const queue = await group.newQueue(1);
     const one = fresh("tx");
     for (const [from, end] of [[1, "abort"], [3, "commit"], [5, "abort"]] as const) {
       await java.begin(one);
@@ -52,7 +52,7 @@ withBoth(
   "an aborted transaction that is longer than one fetch",
   { ignore },
   async (group, java) => {
-    const queue = await group.queue(1);
+    const queue = await group.newQueue(1);
     const one = fresh("tx");
     const pad = "x".repeat(100_000);
     await java.begin(one);
@@ -76,7 +76,7 @@ withBoth(
   "two producers whose transactions overlap: exactly what was committed is handled",
   { ignore },
   async (group, java) => {
-    const queue = await group.queue(3);
+    const queue = await group.newQueue(3);
     const [good, bad] = [fresh("good"), fresh("bad")];
     const pad = "x".repeat(2_000);
     let n = 0;
@@ -111,7 +111,7 @@ withBoth(
   "several aborted transactions of several producers, begun in one order and ended in another",
   { ignore },
   async (group, java) => {
-    const queue = await group.queue(1);
+    const queue = await group.newQueue(1);
     const [a, b, c] = [fresh("a"), fresh("b"), fresh("c")];
     await java.send({ topic: queue, values: [bodyOf(1)] });
     for (const one of [a, b, c]) await java.begin(one);
@@ -139,7 +139,7 @@ withBoth(
   "an open transaction holds what is behind it up, and no record is missing at its end",
   { ignore },
   async (group, java) => {
-    const queue = await group.queue(2);
+    const queue = await group.newQueue(2);
     const one = fresh("tx");
     const worker = collect(group, queue);
     await java.send({ topic: queue, partition: 0, values: [bodyOf(1)] });

@@ -82,7 +82,7 @@ test(
   "while a record cannot be written its partition waits and the others go on",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const queue = await group.queue(2);
+      const queue = await group.newQueue(2);
       await group.fixture.configure([`${queue}.dlq`], { "max.message.bytes": "1" });
       await group.fixture.write(queue, [
         { value: B2, partition: 0, headers: { "bq-attempts": "2" } },
@@ -114,7 +114,7 @@ test(
   "without tiers a failure holds its partition up, is reported, and goes on with the next handler",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const queue = await group.queue(1);
+      const queue = await group.newQueue(1);
       await group.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
       const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 3 });
       const attempts: number[] = [];
@@ -137,7 +137,7 @@ test(
   "a publish that is too large fails and says so, and the next one is written",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const queue = await group.queue();
+      const queue = await group.newQueue();
       const { bq } = group.client(queue);
       const failed = bq.publishRaw(queue, new Uint8Array(2_000_000));
       await assert.rejects(failed, (error) => {
@@ -170,7 +170,7 @@ test("connections that are cut again and again lose nothing that was confirmed",
     connect({ host: "127.0.0.1", port: proxy.port }, onConnect);
   try {
     await withGroupFixture(broker(), { clientOptions: { socketFactory } }, async (group) => {
-      const queue = await group.queue();
+      const queue = await group.newQueue();
       const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 1 });
       const handled = new Set<string>();
       bq.handle(U, (_, ctx) => {

@@ -67,7 +67,7 @@ withBoth(
   "a batch that cannot be read holds its partition up until it is deleted or passed over",
   { ignore, timeoutMs: 180_000 },
   async (group, java) => {
-    const queue = await group.queue(FAULTS.length + 1);
+    const queue = await group.newQueue(FAULTS.length + 1);
     // Three records before the batch, three in it, three behind it; the last partition has none.
     for (const [partition, { codec, change, sound }] of FAULTS.entries()) {
       for (const [part, how] of ["none", codec, "none"].entries()) {

@@ -83,9 +83,9 @@ test("without tiers neither a delay nor a retry has one, and the error says so",
 });
 
 vector("V704 bq-delay is the delay that was asked for", TIERS, async (group) => {
-  const queue = await group.queue();
+  const queue = await group.newQueue();
   const transport = await group.open();
-  const body = new TextEncoder().encode(B0);
+  const body = bytes(B0);
   await transport.publish(queue, [{ body, delayMs: 1 }, { body, delayMs: 5_001 }]);
   for (const [tier, delay] of [[1, "1"], [2, "5001"]] as const) {
     const [written] = await group.fixture.read(retryTopic(queue, tier));
@@ -97,7 +97,7 @@ vector("V704 bq-delay is the delay that was asked for", TIERS, async (group) => 
 });
 
 vector("V706 a second failure takes the second tier", TIERS, async (group) => {
-  const queue = await group.queue();
+  const queue = await group.newQueue();
   await group.fixture.write(queue, [{ value: B0, headers: { "bq-attempts": "1" } }]);
   await workOn(group, queue, { deadLetter: true });
   const [written] = await group.fixture.read(retryTopic(queue, 2));
@@ -140,7 +140,7 @@ vector(
   TIERS,
   async (group) => {
     for (const key of [null, "", "k"]) {
-      const queue = await group.queue();
+      const queue = await group.newQueue();
       await group.fixture.write(queue, [{ value: B2, key, headers: { "bq-attempts": "2" } }]);
       await workOn(group, queue, { deadLetter: true });
       const [written] = await group.fixture.read(`${queue}.dlq`);
@@ -162,7 +162,7 @@ vector(
   "V712 without dead-lettering it is committed, and that is reported",
   TIERS,
   async (group) => {
-    const queue = await group.queue();
+    const queue = await group.newQueue();
     await group.fixture.write(queue, [{ value: B2, headers: { "bq-attempts": "2" } }]);
     assert.ok((await workOn(group, queue, { deadLetter: false })).includes("dropped"));
     assert.equal(await group.fixture.committed(group.groupId, queue), 1n);
@@ -175,19 +175,19 @@ vector(
   TIERS,
   async (group) => {
     const poison = { value: '{"x":1}', key: "k" };
-    const recorded = await group.queue();
+    const recorded = await group.newQueue();
     await group.fixture.write(recorded, [poison]);
     await workOn(group, recorded, { deadLetter: true });
     const [record] = await group.fixture.read(`${recorded}.dlq`);
     assert.equal(fieldText(record!.key), "k");
     assert.match(fieldText(record!.value), /^\{"x":1,"dead_letter":\{"reason":"poison",/);
 
-    const deleted = await group.queue();
+    const deleted = await group.newQueue();
     await group.fixture.write(deleted, [poison]);
     await workOn(group, deleted, { deadLetter: true, onUnknownUrn: "delete" });
     assert.deepEqual(await group.fixture.read(`${deleted}.dlq`), []);
 
-    const retried = await group.queue();
+    const retried = await group.newQueue();
     await group.fixture.write(retried, [poison]);
     await workOn(group, retried, { deadLetter: false });
     const [copy] = await group.fixture.read(retryTopic(retried, 1));
@@ -203,7 +203,7 @@ vector(
   "V714 poison without dead-lettering and tiers is committed and reported",
   [],
   async (group) => {
-    const queue = await group.queue();
+    const queue = await group.newQueue();
     await group.fixture.write(queue, [{ value: '{"x":1}' }]);
     assert.ok((await workOn(group, queue, { deadLetter: false })).includes("dropped"));
     assert.equal(await group.fixture.committed(group.groupId, queue), 1n);
@@ -212,14 +212,14 @@ vector(
 
 vector("V715 a gated record goes as it is, or is committed and reported", TIERS, async (group) => {
   const gated = { value: "not json", key: "k", headers: { "bq-schema-version": "2" } };
-  const on = await group.queue();
+  const on = await group.newQueue();
   await group.fixture.write(on, [gated]);
   await workOn(group, on, { deadLetter: true });
   const [record] = await group.fixture.read(`${on}.dlq`);
   assert.deepEqual([fieldText(record!.value), fieldText(record!.key)], ["not json", "k"]);
   assert.deepEqual(headersOf(record!), [["bq-schema-version", "2"]]);
 
-  const off = await group.queue();
+  const off = await group.newQueue();
   await group.fixture.write(off, [gated]);
   assert.ok((await workOn(group, off, { deadLetter: false })).includes("dropped"));
   assert.deepEqual(await group.fixture.read(`${off}.dlq`), []);
@@ -232,7 +232,7 @@ vector(
   "V715 a record that cannot be written leaves the original uncommitted",
   TIERS,
   async (group) => {
-    const queue = await group.queue();
+    const queue = await group.newQueue();
     await group.fixture.configure([`${queue}.dlq`], { "max.message.bytes": "1" });
     await group.fixture.write(queue, [{ value: "x", headers: { "bq-schema-version": "2" } }]);
     assert.ok((await workOn(group, queue, { deadLetter: true })).includes("writeFailed"));
@@ -243,9 +243,9 @@ vector(
 );
 
 vector("V716 the first of two headers of a name counts", TIERS, async (group) => {
-  const queue = await group.queue();
+  const queue = await group.newQueue();
   await group.fixture.write(queue, [{ value: B0, headers: { "bq-attempts": ["1", "2"] } }]);
-  const delivery = await group.one(await group.subscribe(queue));
+  const delivery = await group.one(await group.subscribeTo(queue));
   assert.deepEqual(delivery.counting, { replaces: 1 });
 });
 
@@ -253,11 +253,11 @@ vector(
   "V719 a restored record is the one that was taken, with a time of its own",
   TIERS,
   async (group) => {
-    const queue = await group.queue();
+    const queue = await group.newQueue();
     const headers = { "bq-job": U, "x-a": ["1", "2"], "bq-delay": "7" };
     await group.fixture.write(queue, [{ value: "not json", key: "", headers, timestamp: 1 }]);
     const transport = await group.open();
-    const subscription = await group.subscribe(queue, { transport });
+    const subscription = await group.subscribeTo(queue, { transport });
     const delivery = await group.one(subscription);
     const back = { body: delivery.body, from: delivery, verbatim: true } as const;
     await transport.publish(queue, [back]);
@@ -269,7 +269,7 @@ vector(
 );
 
 vector("C194 a redrive keeps each key: bytes, empty and null", [], async (group) => {
-  const queue = await group.queue(1);
+  const queue = await group.newQueue(1);
   const dlq = `${queue}.dlq`;
   const keys = [new Uint8Array([0xff, 0]), "", null];
   await group.fixture.write(dlq, keys.flatMap((key) => [{ key, value: B0 }, { key, value: "x" }]));
@@ -282,7 +282,7 @@ vector("C194 a redrive keeps each key: bytes, empty and null", [], async (group)
 
 vector("C195 a redrive commits nothing behind a failed restore", [], async (group) => {
   const { fixture, groupId } = group;
-  const toQueue = await group.queue(1);
+  const toQueue = await group.newQueue(1);
   const dlq = `${toQueue}.dlq`;
   await fixture.write(dlq, [{ value: B0 }, { value: "x" }, { value: B0 }]);
   await fixture.configure([dlq], { "max.message.bytes": "1" });
@@ -296,7 +296,7 @@ vector("C195 a redrive commits nothing behind a failed restore", [], async (grou
 });
 
 vector("C187 a redrive that joins a running one repeats no record", [], async (group) => {
-  const toQueue = await group.queue(2);
+  const toQueue = await group.newQueue(2);
   const dlq = `${toQueue}.dlq`;
   await group.fixture.write(dlq, [0, 1, 0, 1].map((partition) => ({ value: B0, partition })));
   const [first, other] = [await group.open(), await group.open()];

@@ -18,6 +18,7 @@ import {
   within,
 } from "@bq/core/transport";
 import { fakeClock } from "@bq/core/testing";
+import { systemClock } from "@bq/core/codec";
 import { test } from "../../fixtures/harness.ts";
 
 const never = new Promise<string>(() => {});
@@ -104,7 +105,7 @@ test("a promise may still reject after the wait for it has ended", async () => {
   const late = Promise.withResolvers<string>();
   assert.equal(await unlessAborted(late.promise, AbortSignal.abort(), () => "b"), "b");
   late.reject(new Error("too late"));
-  await new Promise((resolve) => setTimeout(resolve));
+  await systemClock.sleep(0);
 });
 
 test("work is aborted by its time-out and by the caller's signal", async () => {

@@ -8,6 +8,7 @@ import amqp from "amqplib";
 import type { Channel, ChannelModel, GetMessage } from "amqplib";
 import { Buffer } from "node:buffer";
 import { delayQueueOf, DELAYS_MS } from "@bq/rabbitmq";
+import { systemClock } from "@bq/core/codec";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 
 /** A connection, and a channel on it for calls that cannot close a channel. */
@@ -109,7 +110,7 @@ export class Admin {
     for (let tries = 0; tries < 500; tries++) {
       const message = await channel.get(queue, { noAck: true });
       if (message !== false) return message;
-      await new Promise((resolve) => setTimeout(resolve, 20));
+      await systemClock.sleep(20);
     }
     throw new Error(`Cannot take a message from '${queue}': it is empty after ten seconds`);
   }

@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import type { BabelQueue, BabelQueueOptions } from "@bq/core";
 import type { Recorder } from "@bq/core/testing";
+import { systemClock } from "@bq/core/codec";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
@@ -88,7 +89,7 @@ for (
     await duringAlarm(fixture, { bq, seen }, async () => {
       working = bq.consume({ maxMessages: 1 });
       await seen.waitFor("failed");
-      await new Promise((resolve) => setTimeout(resolve, QUIET_MS));
+      await systemClock.sleep(QUIET_MS);
       assert.equal(await fixture.admin.count(target), 0);
       assert.deepEqual([seen.of(event).length, seen.of("writeFailed").length], [0, 0]);
     });

@@ -5,6 +5,7 @@
  */
 
 import assert from "node:assert/strict";
+import { systemClock } from "@bq/core/codec";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { URN } from "../../fixtures/chaos/plan.ts";
@@ -25,7 +26,7 @@ for (const type of ["classic", "quorum"] as const) {
     () =>
       playOnRabbitmq({ broker: broker(), type }, async (scenario) => {
         await scenario.publish(0, 300);
-        await new Promise((resolve) => setTimeout(resolve, WRITTEN_DOWN_MS));
+        await systemClock.sleep(WRITTEN_DOWN_MS);
         const worker = await scenario.worker({
           concurrency: CONCURRENCY,
           handlerMs: 10,
@@ -89,7 +90,7 @@ test(
       let going = true;
       await client.publish(URN, { n: 0 });
       scenario.expect(0);
-      await new Promise((resolve) => setTimeout(resolve, WRITTEN_DOWN_MS));
+      await systemClock.sleep(WRITTEN_DOWN_MS);
       const publishing = Promise.all(Array.from({ length: 8 }, async (_, offset) => {
         for (let n = offset + 1; going; n += 8) {
           try {

@@ -9,6 +9,7 @@ import { settleOne } from "@bq/core/testing";
 import { Buffer } from "node:buffer";
 import { RetryAfterError } from "@bq/core";
 import { delayQueueOf, type RabbitMessage, type RabbitProperties } from "@bq/rabbitmq";
+import { bytes } from "../../fixtures/bytes.ts";
 import { copyProperties } from "../../../transports/rabbitmq/message.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { B0, B1, ID, TR, U } from "../../contract/vectors.ts";
@@ -249,7 +250,7 @@ test("a timestamp that has lost its digits is left out, since the client does no
     fields: { deliveryTag: 1, exchange: "", routingKey: "q" },
     properties: { timestamp, priority: 4 },
   });
-  const body = new TextEncoder().encode(B0);
+  const body = bytes(B0);
   const carriedOn = (timestamp: number): RabbitProperties =>
     copyProperties(original(timestamp), body, 1, undefined);
   assert.equal(carriedOn(2 ** 64).timestamp, undefined);
@@ -291,7 +292,7 @@ it("a message that continues another one elsewhere keeps its headers and gets a 
     lost: () => {},
   });
   const [delivery] = await subscription.receive(1, 10_000);
-  const body = new TextEncoder().encode(B1);
+  const body = bytes(B1);
   await transport.publish(target, [
     { body, from: delivery!, headers: { tenant: "8" } },
     { body, from: delivery!, verbatim: true },

@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { type BabelQueueOptions, RetryAfterError } from "@bq/core";
 import { delayQueueOf } from "@bq/rabbitmq";
+import { bytes } from "../../fixtures/bytes.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -249,7 +250,7 @@ test(
         throw new Error("boom");
       });
       await admin.declare(`${queue}.dlq`, limitedTo(0));
-      await bq.publishRaw(queue, new TextEncoder().encode(B0));
+      await bq.publishRaw(queue, bytes(B0));
       const stop = new AbortController();
       const run = bq.run({ signal: stop.signal });
       await seen.waitFor(() => seen.of("writeFailed").length >= 2);

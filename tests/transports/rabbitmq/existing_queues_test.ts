@@ -9,6 +9,7 @@ import type { BabelQueueOptions } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { delayQueueOf, type RabbitmqOptions } from "@bq/rabbitmq";
 import amqp from "amqplib";
+import { bytes } from "../../fixtures/bytes.ts";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { RENEW_MS } from "../../../transports/rabbitmq/delays.ts";
 import { context } from "../../fixtures/context.ts";
@@ -24,7 +25,7 @@ const broker = brokerOfFile(ignore, () => startRabbitmq({ vm: VM, own: true }));
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore });
 
-const body: Uint8Array = new TextEncoder().encode(B0);
+const body: Uint8Array = bytes(B0);
 const QUORUM = { "x-queue-type": "quorum" } as const;
 
 /** Fails a message until its attempts are over; returns the attempts and the start of each. */
@@ -153,13 +154,13 @@ it("a dead-letter queue that exists is used as it is, whatever is declared for w
 it("a delayed message for a full quorum queue waits until there is room", async (fixture) => {
   const full = { ...QUORUM, "x-max-length": 1, "x-overflow": "reject-publish" };
   const { transport } = await fixture.open({ arguments: full, delay: "queues" });
-  const filler = { body: new TextEncoder().encode("filler") };
+  const filler = { body: bytes("filler") };
   await eventually(async () => {
     const [outcome] = await transport.publish(fixture.queue, [filler]);
     return outcome!.status === "failed";
   });
   await transport.publish(fixture.queue, [{ body, delayMs: 1_000 }]);
-  await new Promise((resolve) => setTimeout(resolve, 2_500));
+  await systemClock.sleep(2_500);
   const taken: string[] = [];
   await eventually(async () => {
     if (await fixture.admin.count(fixture.queue)) {

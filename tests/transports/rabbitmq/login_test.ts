@@ -7,6 +7,7 @@
 import { BabelQueue } from "@bq/core";
 import { rabbitmq } from "@bq/rabbitmq";
 import assert from "node:assert/strict";
+import { bytes } from "../../fixtures/bytes.ts";
 import {
   absentRabbitmq,
   brokerOfFile,
@@ -22,7 +23,7 @@ const URN = "urn:babel:orders:created";
 
 /** A text as Erlang takes it whatever the locale. */
 function binary(text: string): string {
-  return `<<${new TextEncoder().encode(text).join(",")}>>`;
+  return `<<${bytes(text).join(",")}>>`;
 }
 
 test(

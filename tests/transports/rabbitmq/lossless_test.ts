@@ -5,6 +5,7 @@
  */
 
 import assert from "node:assert/strict";
+import { systemClock } from "@bq/core/codec";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
@@ -26,7 +27,7 @@ for (const receive of ["consume", "get"] as const) {
         );
         const handled: Map<number, number> = new Map();
         bq.handle(U, async ({ n }, ctx) => {
-          if (Math.random() < 0.1) await new Promise((resolve) => setTimeout(resolve, 1));
+          if (Math.random() < 0.1) await systemClock.sleep(1);
           // A third fails, and one in 27 at every of its three attempts.
           if (Math.random() < 1 / 3) throw new Error(`fails at attempt ${ctx.attempt}`);
           handled.set(Number(n), (handled.get(Number(n)) ?? 0) + 1);

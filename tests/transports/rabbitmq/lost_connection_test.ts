@@ -8,6 +8,7 @@ import assert from "node:assert/strict";
 import { createServer, type Server, type Socket } from "node:net";
 import { BabelQueue, ConnectionError } from "@bq/core";
 import { rabbitmq } from "@bq/rabbitmq";
+import { systemClock } from "@bq/core/codec";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { child, eventually, type Platform, test } from "../../fixtures/harness.ts";
 import { absent, PLATFORMS } from "../../platforms/start.ts";
@@ -39,7 +40,7 @@ for (const platform of PLATFORMS) {
           try {
             await eventually(async () => await admin.count(queue) === 1, { timeoutMs: 40_000 });
             // The confirmation has to arrive, and the worker to receive.
-            await new Promise((resolve) => setTimeout(resolve, 1_000));
+            await systemClock.sleep(1_000);
             await broker().pause();
             const ended = await running;
             const said = `${ended.stdout}${ended.stderr}`;

@@ -6,6 +6,8 @@
 
 import assert from "node:assert/strict";
 import { type BabelQueueError, PublishUncertainError } from "@bq/core";
+import { systemClock } from "@bq/core/codec";
+import { bytes, latinText } from "../../fixtures/bytes.ts";
 import {
   absentRabbitmq,
   brokerOfFile,
@@ -22,7 +24,7 @@ const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore });
 
-const body: Uint8Array = new TextEncoder().encode(B0);
+const body: Uint8Array = bytes(B0);
 
 /** The URL of the broker behind a proxy. */
 function through({ url }: Fixture, proxy: Proxy): string {
@@ -103,8 +105,7 @@ it("after a message that was not confirmed no further one of the same call is se
 });
 
 /** The canonical body, that many bytes longer. */
-const grown = (by: number): Uint8Array =>
-  new TextEncoder().encode(b0({ data: `"data":{"id":"${"x".repeat(by)}"}` }));
+const grown = (by: number): Uint8Array => bytes(b0({ data: `"data":{"id":"${"x".repeat(by)}"}` }));
 const MIB = 2 ** 20;
 
 for (
@@ -125,7 +126,7 @@ for (
         bodies.map((body) => ({ body })),
         { signal: called.signal },
       );
-      await new Promise((resolve) => setTimeout(resolve, 300));
+      await systemClock.sleep(300);
       called.abort();
       const statuses = (await sending).map(({ status }) => status);
       assert.deepEqual(statuses, bodies.map((_, n) => n < most ? "uncertain" : "failed"));
@@ -140,7 +141,7 @@ it("a publish whose confirmation was cut off is uncertain, and there once", asyn
     const { bq } = fixture.client({}, fixture.transport({ url: through(fixture, proxy) }));
     await bq.publish(U, { n: 0 });
     const cut = proxy.cutAnswer({
-      request: (bytes) => new TextDecoder("latin1").decode(bytes).includes(fixture.queue),
+      request: (bytes) => latinText(bytes).includes(fixture.queue),
     });
     await assert.rejects(bq.publish(U, { n: 1 }, { timeoutMs: 20_000 }), PublishUncertainError);
     await cut;
@@ -179,7 +180,7 @@ it("a URN too long for its property stands in the body alone", async (fixture) =
   const { transport } = await fixture.open();
   const urn = `urn:babel:${"ü".repeat(130)}`;
   await transport.publish(fixture.queue, [{
-    body: new TextEncoder().encode(b0({ job: `"job":"${urn}"` })),
+    body: bytes(b0({ job: `"job":"${urn}"` })),
   }]);
   const message = await fixture.admin.take(fixture.queue);
   assert.equal(message.properties.type, undefined);
@@ -226,7 +227,7 @@ it("a call may have more messages than a function takes arguments", async (fixtu
 
 it("a raw body that is no envelope has the slots that need none", async (fixture) => {
   const { bq } = fixture.client();
-  await bq.publishRaw(fixture.queue, new TextEncoder().encode("not json"), {
+  await bq.publishRaw(fixture.queue, bytes("not json"), {
     headers: { tenant: "7" },
   });
   const { properties } = await fixture.admin.take(fixture.queue);

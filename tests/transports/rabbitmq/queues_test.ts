@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { type ConnectionError, RetryAfterError } from "@bq/core";
 import { delayQueueOf, DELAYS_MS, type rabbitmq } from "@bq/rabbitmq";
+import { bytes } from "../../fixtures/bytes.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
@@ -18,7 +19,7 @@ const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore });
 
 const QUORUM = { "x-queue-type": "quorum" } as const;
-const body: Uint8Array = new TextEncoder().encode(B0);
+const body: Uint8Array = bytes(B0);
 
 /** Fails one message so that it is delayed; returns the last events of the worker. */
 async function delayOnce(

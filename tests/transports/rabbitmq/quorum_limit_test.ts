@@ -5,6 +5,8 @@
  */
 
 import assert from "node:assert/strict";
+import { systemClock } from "@bq/core/codec";
+import { bytes } from "../../fixtures/bytes.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
@@ -18,7 +20,7 @@ const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
 /** After two counted deliveries, the third one loses the message. */
 const LIMIT = 2;
 const QUORUM = { "x-queue-type": "quorum", "x-delivery-limit": LIMIT };
-const body: Uint8Array = new TextEncoder().encode(B0);
+const body: Uint8Array = bytes(B0);
 const never = (): Promise<never> => new Promise(() => {});
 
 /** Bodies in a queue, in any order; it is empty afterwards. */
@@ -38,8 +40,7 @@ for (const receive of ["consume", "get"] as const) {
       .sort();
     assert.equal(new Set(bodies).size, 100);
     const { bq: producer } = client();
-    const encoder = new TextEncoder();
-    await Promise.all(bodies.map((one) => producer.publishRaw(queue, encoder.encode(one))));
+    await Promise.all(bodies.map((one) => producer.publishRaw(queue, bytes(one))));
     let begun = 0;
     for (let restart = 0; restart < 50; restart++) {
       const { bq, seen } = client(
@@ -155,7 +156,7 @@ it("the window on a quorum queue is no larger than the handlers, and on a classi
     await eventually(async () => started === 2 && await admin.count(queue) === (quorum ? 58 : 8), {
       timeoutMs: 30_000,
     });
-    await new Promise((resolve) => setTimeout(resolve, 300));
+    await systemClock.sleep(300);
     assert.ok(await admin.count(queue) as number >= (quorum ? 58 : 8));
     stop.abort();
     await run;

@@ -7,6 +7,8 @@
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import type { Delivery, Subscription } from "@bq/core/transport";
+import { systemClock } from "@bq/core/codec";
+import { bytes, latinText } from "../../fixtures/bytes.ts";
 import {
   absentRabbitmq,
   brokerOfFile,
@@ -22,7 +24,7 @@ const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore });
 
-const body: Uint8Array = new TextEncoder().encode(B0);
+const body: Uint8Array = bytes(B0);
 
 interface Reader {
   readonly subscription: Subscription;
@@ -135,7 +137,7 @@ it("'get' fetches one message at a time, and asks an empty queue once an interva
     await eventually(() => handled.length === 3);
     count();
     const startedMs = performance.now();
-    await new Promise((resolve) => setTimeout(resolve, 2_000));
+    await systemClock.sleep(2_000);
     const intervals = Math.ceil((performance.now() - startedMs) / 400);
     assert.ok(
       asked >= 1 && asked <= intervals + 1,
@@ -152,7 +154,7 @@ it("'get' fetches one message at a time, and asks an empty queue once an interva
   /** Counts the polls from now on: `basic.get` is method 70 of class 60. */
   function count(): void {
     const look = (bytes: Uint8Array): boolean => {
-      const text = new TextDecoder("latin1").decode(bytes);
+      const text = latinText(bytes);
       asked += text.split("\0\x3c\0\x46").length - 1;
       return false;
     };

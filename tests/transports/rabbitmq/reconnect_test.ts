@@ -10,6 +10,7 @@ import amqp from "amqplib";
 import { Buffer } from "node:buffer";
 import { ConnectionError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
+import { bytes } from "../../fixtures/bytes.ts";
 import { BrokerConnection } from "../../../transports/rabbitmq/connection.ts";
 import { type Bound, Queues } from "../../../transports/rabbitmq/admin.ts";
 import { resolveOptions } from "../../../transports/rabbitmq/options.ts";
@@ -29,7 +30,7 @@ const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore, timeoutMs: 120_000 });
 
-const body: Uint8Array = new TextEncoder().encode(B0);
+const body: Uint8Array = bytes(B0);
 
 it("a producer whose password was changed reconnects when it is right again", async (fixture) => {
   const { ctl } = broker();

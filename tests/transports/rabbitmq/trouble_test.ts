@@ -9,6 +9,7 @@ import { settleOne } from "@bq/core/testing";
 import amqp from "amqplib";
 import { ConnectionError } from "@bq/core";
 import type { RabbitmqOptions } from "@bq/rabbitmq";
+import { bytes } from "../../fixtures/bytes.ts";
 import {
   absentRabbitmq,
   brokerOfFile,
@@ -106,7 +107,7 @@ both(
 
 both("a settle on a dead channel touches nothing of the next one", async (fixture, way) => {
   const { transport } = await fixture.open(way);
-  const body = new TextEncoder().encode("any");
+  const body = bytes("any");
   await transport.publish(fixture.queue, [{ body }]);
   const lost: unknown[] = [];
   const { signal } = new AbortController();

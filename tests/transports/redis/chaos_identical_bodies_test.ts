@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import { EnvelopeCodec } from "@bq/core/codec";
+import { bytes } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { URN } from "../../fixtures/chaos/plan.ts";
@@ -22,7 +23,7 @@ async function publishTwice(
   delayMs: number = 0,
 ): Promise<void> {
   const made = EnvelopeCodec.make(URN, { n: serial }, { queue: scenario.queue });
-  const body = new TextEncoder().encode(EnvelopeCodec.encode(made));
+  const body = bytes(EnvelopeCodec.encode(made));
   const client = scenario.client();
   for (let times = 0; times < 2; times++) {
     await client.publishRaw(scenario.queue, body, delayMs > 0 ? { delayMs } : {});

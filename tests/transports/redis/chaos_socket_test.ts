@@ -4,12 +4,12 @@
  * @module
  */
 
+import { latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { LAYOUTS, redisFixture, type Scenario } from "./scenario.ts";
 import {
   cutOverAndOver,
   frozenCloseTest,
-  latin1,
   socketTests,
   uncertainPublishTest,
 } from "../../fixtures/chaos/socket_suite.ts";
@@ -32,7 +32,7 @@ for (const layout of LAYOUTS) {
     fixture,
     "calls of a worker whose answers were cut off lose nothing",
     (scenario, proxy) => {
-      const request = (bytes: Uint8Array): boolean => calls(latin1(bytes), scenario);
+      const request = (bytes: Uint8Array): boolean => calls(latinText(bytes), scenario);
       return cutOverAndOver(scenario, 10, () => proxy.cutAnswer({ request }));
     },
   );

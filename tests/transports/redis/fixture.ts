@@ -7,8 +7,8 @@
 import type { Delivery, Subscription, Transport } from "@bq/core/transport";
 import { systemClock } from "@bq/core/codec";
 import { legacyKeys, redis, type RedisOptions, type RedisTransport, zsetKeys } from "@bq/redis";
-import { freshQueue } from "../../fixtures/queue_fixture.ts";
-import { latin, latinText } from "../../fixtures/bytes.ts";
+import { QueueFixture } from "../../fixtures/queue_fixture.ts";
+import { bytes, latin, latinText } from "../../fixtures/bytes.ts";
 import { legacyLayout } from "../../../transports/redis/layouts/legacy.ts";
 import { zsetLayout } from "../../../transports/redis/layouts/zset.ts";
 import { RespClient } from "../../fixtures/brokers/mod.ts";
@@ -44,26 +44,28 @@ export interface FixtureOptions extends RedisOptions {
 }
 
 /** One queue, with direct access to its keys. */
-export class Fixture {
-  readonly queue: string;
+export class Fixture extends QueueFixture {
   readonly server: RespClient;
   readonly transport: RedisTransport;
   readonly options: FixtureOptions;
   /** The time of the clock, in seconds. */
   now = 1_760_000_000;
-  readonly #client: RespClient;
-  readonly #receiving: AbortController = new AbortController();
   #subscription: Subscription | undefined;
 
   private constructor(server: RespClient, client: RespClient, options: FixtureOptions) {
-    const { bytes: _, queue = freshQueue(), ...rest } = options;
-    this.queue = queue;
+    const { bytes: _, queue, ...rest } = options;
+    super(queue);
     this.server = server;
-    this.#client = client;
     this.options = options;
     this.transport = redis({
       ...rest,
       client: { call: (args) => client.call(...args) as never },
+    });
+    this.onClose(async () => {
+      const { keys, deadLetterKey } = this;
+      await server.call("DEL", ...Object.values(keys), deadLetterKey, `${deadLetterKey}:notify`);
+      await client.close();
+      await server.close();
     });
   }
 
@@ -71,11 +73,10 @@ export class Fixture {
   static async open(port: number, options: FixtureOptions): Promise<Fixture> {
     const server = await RespClient.connect(port);
     const fixture = new Fixture(server, await RespClient.connect(port), options);
-    await fixture.transport.open({
+    await fixture.opened(fixture.transport, {
       clock: fixture.clock,
       random: () => 0,
       bytes: options.bytes ?? randomBytes,
-      emit: () => {},
     });
     return fixture;
   }
@@ -94,17 +95,13 @@ export class Fixture {
 
   /** The dead-letter list. */
   get deadLetterKey(): string {
-    const name = `${this.queue}.dlq`;
+    const name = this.dead;
     return this.options.layout === "zset" ? zsetKeys(name, this.options.prefix).ready : name;
   }
 
   /** The subscription, made when it is first used. */
   async subscription(): Promise<Subscription> {
-    return this.#subscription ??= await this.transport.subscribe(this.queue, {
-      prefetch: 10,
-      receiving: this.#receiving.signal,
-      lost: () => {},
-    });
+    return this.#subscription ??= await this.subscribe(this.transport);
   }
 
   /** Reserves ready messages without waiting. */
@@ -184,15 +181,6 @@ export class Fixture {
     return this.list(this.deadLetterKey);
   }
 
-  /** Deletes the keys and disconnects. */
-  async close(): Promise<void> {
-    await this.transport.close();
-    await this.server.call("DEL", ...Object.values(this.keys), this.deadLetterKey);
-    await this.server.call("DEL", `${this.deadLetterKey}:notify`);
-    await this.#client.close();
-    await this.server.close();
-  }
-
   async #scored(key: string | undefined): Promise<Scored[]> {
     if (key === undefined) return [];
     const answer = await this.server.call("ZRANGE", key, 0, -1, "WITHSCORES") as Uint8Array[];
@@ -205,7 +193,7 @@ export class Fixture {
 
 /** UTF-8 text as Latin-1 text, as the fixture shows it. */
 export function utf8(value: string): string {
-  return latinText(new TextEncoder().encode(value));
+  return latinText(bytes(value));
 }
 
 function scoreText(score: number): string {

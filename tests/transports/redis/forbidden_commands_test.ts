@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueOptions } from "@bq/core";
 import { redis, type RedisOptions } from "@bq/redis";
+import { systemClock } from "@bq/core/codec";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 
@@ -81,7 +82,7 @@ for (const layout of ["legacy", "zset"] as const) {
         );
         const restricted = client(`${user}:pw@`);
         const run = restricted.run().catch(() => {});
-        await new Promise((resolve) => setTimeout(resolve, 3_500));
+        await systemClock.sleep(3_500);
         await restricted.close();
         await run;
         const working = admin.run();

@@ -10,7 +10,7 @@ import type { Clock } from "@bq/core/transport";
 import { systemClock } from "@bq/core/codec";
 import { redis, type RedisTransport } from "@bq/redis";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
-import { latinText } from "../../fixtures/bytes.ts";
+import { bytes, latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type ClientKind, clientOf } from "./harness.ts";
@@ -18,7 +18,7 @@ import { Fixture, randomBytes } from "./fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
-const BODY = new TextEncoder().encode('{"job":"urn:a:b:c","attempts":0}');
+const BODY = bytes('{"job":"urn:a:b:c","attempts":0}');
 
 /** Counts the clients that are blocked on the server. */
 async function blocked(fixture: Fixture): Promise<number> {

@@ -12,6 +12,7 @@ import type { Transport } from "@bq/core/transport";
 import { AesGcmCipher, gdpr, keyRing } from "@bq/core/gdpr";
 import { mapProvider } from "@bq/core/schema";
 import { redis } from "@bq/redis";
+import { text } from "../../fixtures/bytes.ts";
 import {
   absentRedis,
   aroundFile,
@@ -148,7 +149,7 @@ function theyWork({ peer }: Side, queue: string, count: number, fail = 0): Promi
 async function sealed(side: Side, queue: string): Promise<string> {
   return await withOurs(side, async (bq) => {
     const bodies: string[] = [];
-    for await (const { body } of bq.peek(queue)) bodies.push(new TextDecoder().decode(body));
+    for await (const { body } of bq.peek(queue)) bodies.push(text(body));
     assert.equal(bodies.length, 1);
     assert.doesNotMatch(bodies[0]!, /example\.com|Main Street/);
     assert.match(bodies[0]!, /"order_id":1042|"order_id": 1042/);
@@ -198,7 +199,7 @@ test("neither side decrypts what another key encrypted", async (side) => {
   assert.deepEqual(await weWork(side, queue, 2), []);
   await withOurs(side, async (bq) => {
     for await (const { body } of bq.peek(`${queue}.dlq`)) {
-      const { dead_letter } = JSON.parse(new TextDecoder().decode(body));
+      const { dead_letter } = JSON.parse(text(body));
       assert.equal(dead_letter.exception, "DecryptError");
       assert.match(dead_letter.error, /^Cannot decrypt '[\w.[\]]+': /);
     }
@@ -278,8 +279,7 @@ test("the plug-in's cipher is the peer's, value by value", async (side) => {
     key: KEY_TEXT,
   });
   const data = JSON.parse(await sealed(side, queue));
-  const opened = async (text: string): Promise<string> =>
-    new TextDecoder().decode(await cipher.decrypt(text));
+  const opened = async (sealed: string): Promise<string> => text(await cipher.decrypt(sealed));
   assert.equal(await opened(data.age), "36");
   assert.equal(await opened(data.nothing), "null");
   assert.equal(await opened(data.phones[1]), '""');

@@ -8,6 +8,7 @@ import assert from "node:assert/strict";
 import { BabelQueueError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { redis, type RedisOptions } from "@bq/redis";
+import { bytes } from "../../fixtures/bytes.ts";
 import { resolveOptions } from "../../../transports/redis/options.ts";
 import { slotOf } from "../../../transports/redis/admin.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -127,7 +128,7 @@ test("a client that turns replies into text is refused at once", () => {
 });
 
 test("a raw client that is found to change bytes does not open", async () => {
-  const lossy = { call: () => Promise.resolve(new TextEncoder().encode("\ufffd")) };
+  const lossy = { call: () => Promise.resolve(bytes("\ufffd")) };
   await assert.rejects(redis({ client: lossy }).open(CONTEXT), /changes bytes/);
   const text = { call: () => Promise.resolve("text") };
   await assert.rejects(redis({ client: text }).open(CONTEXT), /does not return bytes/);

@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import { recorder } from "@bq/core/testing";
 import { redis, type RedisOptions } from "@bq/redis";
-import { latin } from "../../fixtures/bytes.ts";
+import { latin, text } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -88,7 +88,7 @@ const PLACES: Readonly<Record<string, Place>> = {
 
 /** The body that a record holds, as Latin-1 text. Contract: C112–C119. */
 function heldBy(record: string): string {
-  const { raw, raw_encoding } = JSON.parse(new TextDecoder().decode(latin(record)));
+  const { raw, raw_encoding } = JSON.parse(text(latin(record)));
   if (raw_encoding === "base64") return atob(raw);
   if (raw !== undefined) return utf8(raw);
   const object = record.slice(0, record.lastIndexOf('"dead_letter":{"reason":"poison"'));
@@ -119,7 +119,7 @@ async function recordsEach(
     const records = await fixture.records();
     assert.deepEqual(records.map(heldBy).sort(), members.map(kept).sort());
     for (const record of records) {
-      const { dead_letter } = JSON.parse(new TextDecoder().decode(latin(record)));
+      const { dead_letter } = JSON.parse(text(latin(record)));
       // The layout has no count outside the body, and the count in a poison body is ignored.
       assert.deepEqual([dead_letter.original_queue, dead_letter.attempts], [fixture.queue, 0]);
     }

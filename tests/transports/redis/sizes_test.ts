@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import { redis } from "@bq/redis";
+import { text } from "../../fixtures/bytes.ts";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -40,7 +41,7 @@ for (const layout of ["legacy", "zset"] as const) {
         await bq.run({ signal: stop.signal });
         const records: { attempts: number; dead_letter: { attempts: number } }[] = [];
         for await (const { body } of bq.peek(`${queue}.dlq`)) {
-          records.push(JSON.parse(new TextDecoder().decode(body)));
+          records.push(JSON.parse(text(body)));
         }
         await bq.close();
         assert.deepEqual(attempts, [1, 2, 3]);

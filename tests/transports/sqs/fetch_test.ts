@@ -8,7 +8,7 @@ import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import type { Outgoing, PublishOutcome, Transport, TransportEvent } from "@bq/core/transport";
 import { sqsFetch, type SqsFetchOptions } from "@bq/sqs/fetch";
-import { bytes } from "../../fixtures/bytes.ts";
+import { bytes, text } from "../../fixtures/bytes.ts";
 import { absentSqs, brokerOfFile, startProxy, startSqs } from "../../fixtures/brokers/mod.ts";
 import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -67,7 +67,7 @@ for (const fifo of [false, true]) {
         const written: unknown[] = [];
         for (const [index, message] of messages.entries()) {
           // A FIFO queue drops a second message with the same id.
-          const body = new TextDecoder().decode(message.body)
+          const body = text(message.body)
             .replace(/"id":"[^"]+"/, `"id":"${kind}-${index}"`);
           const sent = { ...message, body: bytes(body) };
           const outcomes = await transport.publish(fixture.queue, [sent]);

@@ -7,6 +7,7 @@
 import { SQSClient } from "@aws-sdk/client-sqs";
 import type { SuiteFeatures, TransportHarness } from "@bq/core/testing";
 import { sqs, type SqsOptions } from "@bq/sqs";
+import { text } from "../../fixtures/bytes.ts";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
 import { FetchHandler } from "../../../transports/sqs/fetch_handler.ts";
 import { Peer } from "./peer.ts";
@@ -67,7 +68,7 @@ class Listening extends FetchHandler {
     const target = new Headers(request.headers).get("x-amz-target");
     if (target !== "AmazonSQS.ReceiveMessage") return answer;
     const decode = (body: string | Uint8Array): Record<string, unknown> =>
-      JSON.parse(typeof body === "string" ? body : new TextDecoder().decode(body));
+      JSON.parse(typeof body === "string" ? body : text(body));
     const { Messages = [] } = decode(answer.response.body);
     for (const { ReceiptHandle } of Messages as { ReceiptHandle: string }[]) {
       this.handles.push([String(decode(request.body!)["QueueUrl"]), ReceiptHandle]);
@@ -98,7 +99,7 @@ export function sqsHarness(
       return queue;
     },
     async publishVersion(queue, body, version) {
-      await peer.send(queue, new TextDecoder().decode(body), {
+      await peer.send(queue, text(body), {
         "bq-schema-version": { DataType: "String", StringValue: version },
       });
     },

@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import { SendMessageBatchCommand, SQSClient } from "@aws-sdk/client-sqs";
+import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { signed } from "../../../transports/sqs/fetch/sigv4.ts";
 
@@ -89,7 +90,7 @@ for (const { name, method, headers = {}, body = "", sessionToken, names, signatu
       method,
       url: new URL("https://example.amazonaws.com/"),
       headers,
-      body: new TextEncoder().encode(body),
+      body: bytes(body).slice(),
     };
     const credentials = { ...CREDENTIALS, ...(sessionToken === undefined ? {} : { sessionToken }) };
     const { authorization } = await signed(request, credentials, SCOPE);

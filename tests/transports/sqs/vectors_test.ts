@@ -8,6 +8,7 @@ import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import { projectionOf } from "@bq/core/transport";
 import { sqs } from "@bq/sqs";
+import { bytes } from "../../fixtures/bytes.ts";
 import { maxReceiveCountOf } from "../../../transports/sqs/admin.ts";
 import { connectionError, errorKindOf } from "../../../transports/sqs/errors.ts";
 import { fifoIds } from "../../../transports/sqs/fifo.ts";
@@ -16,7 +17,7 @@ import { resolveOptions } from "../../../transports/sqs/options.ts";
 import { B0 } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
 
-const body = new TextEncoder().encode(B0);
+const body = bytes(B0);
 const message = JSON.parse(B0);
 
 test("V401 SQS: the six attributes, and none for attempts", () => {
@@ -81,7 +82,7 @@ test("V413 SQS FIFO: group and deduplication id of first writes, records, redriv
   const keyed = of({ outgoing: { body, key: "k7" } });
   assert.deepEqual(keyed, { MessageGroupId: "k7", MessageDeduplicationId: id });
   const record = (reason: string): Uint8Array =>
-    new TextEncoder().encode(
+    bytes(
       B0.slice(0, -1) + `,"dead_letter":{"reason":"${reason}","failed_at":1760000000999}}`,
     );
   const written = { outgoing: { body: record("failed") }, recordOf: "q.fifo" };
@@ -111,7 +112,7 @@ test("V413 SQS FIFO: group and deduplication id of first writes, records, redriv
 });
 
 test("SQS: a body that is no XML text is refused before any call, with its character", () => {
-  const of = (text: string): string => textOf("shop", new TextEncoder().encode(text));
+  const of = (text: string): string => textOf("shop", bytes(text));
   assert.equal(of("é😀<&>\r\n\t"), "é😀<&>\r\n\t");
   assert.equal(of("\ufeff{}"), "\ufeff{}");
   assert.equal(of("a\ufffd"), "a\ufffd");

@@ -8,10 +8,11 @@
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
+import { text } from "../../../fixtures/bytes.ts";
 import { versionGate } from "../../../../core/gate.ts";
 import { eventually } from "../../../fixtures/harness.ts";
 import { type Fixture, nativeText, withFixture } from "../../../transports/artemis/fixture.ts";
-import { type JsonRecord, member, record, text } from "../json.ts";
+import { type JsonRecord, member, record, string } from "../json.ts";
 import { AbsentServer, type CaseCheck } from "../run.ts";
 import { checkGate } from "./counting.ts";
 import { checkVersionGate, gatedBodies, gatedOptions } from "./settle.ts";
@@ -20,17 +21,17 @@ import { checkVersionGate, gatedBodies, gatedOptions } from "./settle.ts";
 export const checkArtemisProjection: CaseCheck = async ({ value }, suite, servers) => {
   const url = await servers?.artemis?.();
   if (url === undefined) throw new AbsentServer("without an Artemis broker");
-  const body = suite.read(text(value, "envelope_file"));
+  const body = suite.read(string(value, "envelope_file"));
   await withFixture(url, async (fixture) => {
     const transport = await fixture.transport();
     const [outcome] = await transport.publish(fixture.queue, [{ body }]);
     assert.equal(outcome?.status, "confirmed");
     const [message = {}] = await fixture.peer.receive(fixture.queue);
-    assert.equal(message.body, new TextDecoder().decode(body), "the body");
-    const type = message.message_annotations?.[text(value, "jms_type_annotation")];
-    assert.equal(type, text(value, "jms_type"), "the annotation");
-    assert.equal(message.correlation_id, text(value, "correlation_id"), "the correlation id");
-    const created = JSON.parse(new TextDecoder().decode(body)).meta.created_at;
+    assert.equal(message.body, text(body), "the body");
+    const type = message.message_annotations?.[string(value, "jms_type_annotation")];
+    assert.equal(type, string(value, "jms_type"), "the annotation");
+    assert.equal(message.correlation_id, string(value, "correlation_id"), "the correlation id");
+    const created = JSON.parse(text(body)).meta.created_at;
     assert.deepEqual(message.creation_time, new Date(created), "the creation time");
     const properties = { ...record(value, "properties") };
     assert.deepEqual({ ...message.application_properties }, properties, "the properties");
@@ -43,15 +44,15 @@ export const checkArtemisGate: CaseCheck = async (item, suite, servers) => {
   const { value, parent } = item;
   const url = await servers?.artemis?.();
   if (url === undefined) return;
-  const property = text(parent, "property");
-  const body = new TextDecoder().decode(suite.read(text(parent, "fixture")));
+  const property = string(parent, "property");
+  const body = text(suite.read(string(parent, "fixture")));
   const properties = value["absent"] === true ? {} : { [property]: member(value, "value") };
   await withFixture(url, async (fixture) => {
     await fixture.peer.send(fixture.queue, { body, application_properties: properties });
     const subscription = await fixture.subscribe(await fixture.transport());
     const [delivery] = await subscription.receive(1, 10_000);
     assert.ok(delivery !== undefined, "nothing came");
-    const expected = text(value, "expect") === "decode" ? "pass" : "gated";
+    const expected = string(value, "expect") === "decode" ? "pass" : "gated";
     assert.equal(versionGate(delivery.schemaVersion), expected, "the gate behind a broker");
     await settleOne(subscription, delivery, { kind: "ack" });
   });
@@ -96,7 +97,7 @@ async function settleGated(
   assert.equal(seen.of("gated").length, bodies.length, "the gated messages");
   const size = async (queue: string): Promise<number> =>
     (await (await fixture.transport()).size(queue)).ready;
-  switch (text(record(value, "expect"), "outcome")) {
+  switch (string(record(value, "expect"), "outcome")) {
     case "ack":
       // The broker counts an acknowledged message off a little later.
       await eventually(async () => await size(fixture.queue) === 0);

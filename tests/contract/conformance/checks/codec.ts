@@ -5,11 +5,12 @@
  */
 
 import assert from "node:assert/strict";
+import { strictText, text } from "../../../fixtures/bytes.ts";
 import { EnvelopeCodec } from "../../../../core/codec.ts";
 import { encodeNew } from "../../../../core/encode.ts";
 import type { EnvelopeWarning, IncomingEnvelope, JsonObject } from "../../../../core/envelope.ts";
 import { readEnvelope } from "../../../../core/reading.ts";
-import { assertSameJson, follow, type JsonRecord, member, text } from "../json.ts";
+import { assertSameJson, follow, type JsonRecord, member, string } from "../json.ts";
 import type { Suite, SuiteCase } from "../suite.ts";
 
 /** The result of `decode`. */
@@ -22,13 +23,13 @@ export interface Decoded {
 
 /** The bytes of the file that a case names. */
 export function bodyOf(item: SuiteCase, suite: Suite): Uint8Array {
-  return suite.read(text(item.value, "file"));
+  return suite.read(string(item.value, "file"));
 }
 
 /** Decodes bytes and the same text, which have to agree, and collects the warnings. */
 export function decodeBoth(body: Uint8Array): Decoded {
   const fromBytes = decodeOnce(body);
-  const fromText = decodeOnce(new TextDecoder("utf-8", { ignoreBOM: true }).decode(body));
+  const fromText = decodeOnce(text(body));
   assertSameJson(fromText.envelope, fromBytes.envelope, "the envelope decoded from text");
   assertSameJson(pointers(fromText), pointers(fromBytes), "the warnings of the same text");
   return fromBytes;
@@ -64,9 +65,9 @@ export function isComplete(body: Uint8Array): boolean {
  * worker's fast path.
  */
 export function encodeAll(value: JsonRecord): readonly string[] {
-  const urn = text(value, "urn");
+  const urn = string(value, "urn");
   const data = (member(value, "data") ?? {}) as JsonObject;
-  const queue = text({ queue: "default", ...value }, "queue");
+  const queue = string({ queue: "default", ...value }, "queue");
   const traceId = member(value, "trace_id") as string | null | undefined;
   const traced = traceId === undefined || traceId === null ? {} : { traceId };
   const message = {
@@ -78,7 +79,7 @@ export function encodeAll(value: JsonRecord): readonly string[] {
   return [
     EnvelopeCodec.encode(EnvelopeCodec.make(urn, data, { queue, ...traced })),
     EnvelopeCodec.encode(EnvelopeCodec.fromMessage(message, queue)),
-    new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(fast.body),
+    strictText(fast.body),
   ];
 }
 

@@ -15,7 +15,7 @@ import { sqsCounting } from "../../../../transports/sqs/message.ts";
 import { versionGate } from "../../../../core/gate.ts";
 import { readEnvelope } from "../../../../core/reading.ts";
 import { backoffMs } from "../../../../runtime/retry.ts";
-import { isRecord, type JsonRecord, member, number, record, text } from "../json.ts";
+import { isRecord, type JsonRecord, member, number, record, string } from "../json.ts";
 import { type CaseCheck, SkippedCase } from "../run.ts";
 
 type Counting = Parameters<typeof reconcile>[1];
@@ -62,13 +62,13 @@ export const checkArtemisAttempts: CaseCheck = checkReconciliation((value) =>
 
 /** A block `schema_version_gate`. Contract: G22, C76–C78. */
 export const checkGate: CaseCheck = ({ value, parent }, suite) => {
-  const body = readEnvelope(suite.read(text(parent, "fixture"))).validate();
+  const body = readEnvelope(suite.read(string(parent, "fixture"))).validate();
   assert.equal(body.status, "ok", "the body of every case has to be valid");
   assert.ok(body.versionSupported, "the body of every case has to be valid");
   if (value["value_type"] === "float" && Number.isInteger(value["value"])) {
     throw new SkippedCase("ADR-0037", "JavaScript has one number type: 1.0 arrives as 1");
   }
-  const expected = text(value, "expect");
+  const expected = string(value, "expect");
   assert.ok(expected === "decode" || expected === "reject", `unknown expectation '${expected}'`);
   const result = expected === "decode" ? "pass" : "gated";
   for (const native of natives(value)) {
@@ -85,7 +85,7 @@ function natives(value: JsonRecord): readonly unknown[] {
 
 /** Section `retry_backoff`. Contract: G46, C157–C159. */
 export const checkBackoff: CaseCheck = ({ value }) => {
-  const jitter = text(value, "retry_jitter");
+  const jitter = string(value, "retry_jitter");
   assert.ok(jitter === "none" || jitter === "full", `unknown jitter '${jitter}'`);
   const retry = {
     baseMs: number(value, "retry_backoff") * 1000,

@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { EnvelopeCodec } from "../../../../core/codec.ts";
 import { readEnvelope } from "../../../../core/reading.ts";
-import { follow, isRecord, record, text } from "../json.ts";
+import { follow, isRecord, record, string } from "../json.ts";
 import type { CaseCheck } from "../run.ts";
 import { compact, scanMembers } from "../scan.ts";
 import { assertAt, bodyOf, decodeBoth, encodeAll, isComplete } from "./codec.ts";
@@ -54,7 +54,7 @@ const POINTERS: ReadonlyMap<string, string> = new Map([
 
 /** Section `data_shape`. Contract: C84. */
 export const checkDataShape: CaseCheck = (item, suite) => {
-  const mode = text(item.value, "mode");
+  const mode = string(item.value, "mode");
   if (mode === "decode") {
     const body = bodyOf(item, suite);
     const { envelope } = decodeBoth(body);
@@ -64,7 +64,7 @@ export const checkDataShape: CaseCheck = (item, suite) => {
     return;
   }
   assert.equal(mode, "encode", "a mode that the runner does not know");
-  const expected = text(item.value, "expect_encoded_data_json");
+  const expected = string(item.value, "expect_encoded_data_json");
   for (const encoded of encodeAll(item.value)) {
     const data = scanMembers(encoded).filter(({ name }) => name === "data");
     assert.equal(data.length, 1, "not exactly one data member");

@@ -8,16 +8,17 @@
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { EnvelopeCodec } from "@bq/core/codec";
+import { bytes } from "../../../fixtures/bytes.ts";
 import { idempotent, InMemoryStore, type Store, wrap } from "../../../../idempotency/mod.ts";
-import { isRecord, type JsonRecord, list, member, number, text } from "../json.ts";
+import { isRecord, type JsonRecord, list, member, number, string } from "../json.ts";
 import type { CaseCheck } from "../run.ts";
 
 const URN = "urn:babel:orders:created";
 
 /** The one key that a store is asked for is `meta.id`. Contract: C206. */
 export const checkDedupKey: CaseCheck = async (item, suite) => {
-  assert.equal(text(item.value, "key_field"), "meta.id");
-  const envelope = EnvelopeCodec.decode(suite.read(text(item.value, "envelope_file")));
+  assert.equal(string(item.value, "key_field"), "meta.id");
+  const envelope = EnvelopeCodec.decode(suite.read(string(item.value, "envelope_file")));
   const keys = new Set<string>();
   const store: Store = {
     seen: (id) => keys.has(id),
@@ -25,13 +26,13 @@ export const checkDedupKey: CaseCheck = async (item, suite) => {
     forget: (id) => void keys.delete(id),
   };
   await wrap(store, () => {})(envelope);
-  assert.deepEqual([...keys], [text(item.value, "expected_key")]);
+  assert.deepEqual([...keys], [string(item.value, "expected_key")]);
 };
 
 /** One sequence of deliveries. The effects are all runs of the handler, failing ones too. Contract: C213, C214. */
 export const checkSequence: CaseCheck = async (item) => {
   const deliveries = list(item.value, "deliveries").filter(isRecord);
-  const expected = deliveries.map((delivery) => text(delivery, "expect_effect"));
+  const expected = deliveries.map((delivery) => string(delivery, "expect_effect"));
   const total = number(item.value, "expected_effects");
   for (const drive of [throughWrap, throughPlugin]) {
     const effects = await drive(deliveries);
@@ -64,7 +65,7 @@ async function throughPlugin(deliveries: readonly JsonRecord[]): Promise<string[
       return async (id) => {
         const meta = { id, queue: "shop", lang: "go", schema_version: 1, created_at: 0 };
         const body = JSON.stringify({ job: URN, trace_id: "t", data: {}, meta, attempts: 0 });
-        await bq.publishRaw("shop", new TextEncoder().encode(body));
+        await bq.publishRaw("shop", bytes(body));
         const { handled, failed } = await bq.consume({ waitMs: 0 });
         assert.equal(handled + failed, 1, "the delivery is settled");
       };
@@ -87,7 +88,7 @@ async function effectsOf(
   });
   const effects: string[] = [];
   for (const delivery of deliveries) {
-    const id = text(delivery, "meta_id");
+    const id = string(delivery, "meta_id");
     if (member(delivery, "forget_before") === true) store.forget(id);
     fails = member(delivery, "outcome") === "throw";
     const before = runs;

@@ -5,10 +5,11 @@
  */
 
 import assert from "node:assert/strict";
+import { text } from "../../../fixtures/bytes.ts";
 import { EnvelopeCodec } from "../../../../core/codec.ts";
 import { encodeNew } from "../../../../core/encode.ts";
 import { readEnvelope } from "../../../../core/reading.ts";
-import { follow, type JsonRecord, record, text } from "../json.ts";
+import { follow, type JsonRecord, record, string } from "../json.ts";
 import type { CaseCheck } from "../run.ts";
 import type { Suite, SuiteCase } from "../suite.ts";
 import { assertAt, bodyOf, decodeBoth, encodeAll, pointers, UUID_V4 } from "./codec.ts";
@@ -16,7 +17,7 @@ import { checkReemit } from "./reemit.ts";
 
 /** Section `trim`. Contract: C24, C30, C38, C90, C91. */
 export const checkTrim: CaseCheck = (item, suite) => {
-  const mode = text(item.value, "mode");
+  const mode = string(item.value, "mode");
   if (mode === "make") return checkMake(item.value);
   if (mode === "decode") return checkDecode(item, suite);
   if (mode === "accepts") return checkAccepts(item, suite);
@@ -26,10 +27,10 @@ export const checkTrim: CaseCheck = (item, suite) => {
 
 function checkMake(value: JsonRecord): void {
   if (value["expect"] === "reject") {
-    assert.throws(() => EnvelopeCodec.make(text(value, "urn"), {}), { name: "BabelQueueError" });
+    assert.throws(() => EnvelopeCodec.make(string(value, "urn"), {}), { name: "BabelQueueError" });
     assert.throws(() => encodeAll(value), { name: "BabelQueueError" });
     assert.throws(
-      () => encodeNew(text(value, "urn"), {}, { queue: "default", nowMs: 0 }),
+      () => encodeNew(string(value, "urn"), {}, { queue: "default", nowMs: 0 }),
       { name: "BabelQueueError" },
     );
     return;
@@ -76,7 +77,7 @@ function checkAccepts(item: SuiteCase, suite: Suite): void {
 export const checkJobType: CaseCheck = (item, suite) => {
   checkDecode(item, suite);
   const body = bodyOf(item, suite);
-  const job = follow(JSON.parse(new TextDecoder().decode(body)), "/job");
+  const job = follow(JSON.parse(text(body)), "/job");
   if (item.value["valid"] !== true || !job.found || typeof job.value === "string") return;
   const named = pointers(decodeBoth(body)).filter((pointer) => pointer === "/job");
   assert.equal(named.length, 1, "not exactly one warning names /job");

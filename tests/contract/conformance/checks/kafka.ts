@@ -15,7 +15,7 @@ import { bytes, fieldText as textOf } from "../../../fixtures/bytes.ts";
 import { deliveryOf, publishRecord, retryRecord } from "../../../../transports/kafka/message.ts";
 import { withGroupFixture } from "../../../transports/kafka/group_fixture.ts";
 import { headersOf } from "../../../transports/kafka/fixture.ts";
-import { isRecord, type JsonRecord, list, member, number, record, text } from "../json.ts";
+import { isRecord, type JsonRecord, list, member, number, record, string } from "../json.ts";
 import { AbsentServer, type CaseCheck } from "../run.ts";
 import { faultsOf } from "./kafka_faults.ts";
 import { checkGate } from "./counting.ts";
@@ -25,11 +25,11 @@ const NOW_MS = 1_760_000_000_000;
 
 /** Headers, timestamp and value of a published envelope. */
 export const checkKafkaProjection: CaseCheck = async ({ value }, suite, servers) => {
-  const body = suite.read(text(value, "envelope_file"));
+  const body = suite.read(string(value, "envelope_file"));
   const port = await servers?.kafka?.();
   if (port === undefined) throw new AbsentServer("without a Kafka broker");
   await withGroupFixture({ port }, {}, async (group) => {
-    const queue = await group.queue();
+    const queue = await group.newQueue();
     // The timestamp is the record's own only where the broker does not write it.
     await group.fixture.configure([queue], {
       "message.timestamp.type": "CreateTime",
@@ -53,17 +53,17 @@ export const checkKafkaGate: CaseCheck = async (item, suite, servers) => {
   const given = member(value, "value");
   const header = value["absent"] === true
     ? []
-    : [[text(parent, "property"), given === null ? null : bytes(String(given))] as const];
+    : [[string(parent, "property"), given === null ? null : bytes(String(given))] as const];
   const { schemaVersion } = deliveryOf("orders", {
     topic: "orders",
     partition: 0,
     offset: 0n,
     key: null,
-    value: suite.read(text(parent, "fixture")),
+    value: suite.read(string(parent, "fixture")),
     headers: header,
     timestampMs: NOW_MS,
   });
-  const expected = text(value, "expect") === "decode" ? "pass" : "gated";
+  const expected = string(value, "expect") === "decode" ? "pass" : "gated";
   assert.equal(versionGate(schemaVersion), expected, "the gate on a record");
 };
 
@@ -74,12 +74,12 @@ export const checkKafkaPoison: CaseCheck = async (item, suite, servers) => {
   if (port === undefined) return;
   const bodies = list(item.parent, "cases").map((one) => {
     assert.ok(isRecord(one));
-    return [text(one, "name"), rawBody({ value: one })] as const;
+    return [string(one, "name"), rawBody({ value: one })] as const;
   });
-  const fault = (await faultsOf(suite, port, bodies)).get(text(item.value, "name"));
+  const fault = (await faultsOf(suite, port, bodies)).get(string(item.value, "name"));
   // The status does not cover the version, which must be supported before a handler runs.
   const { versionSupported } = readEnvelope(rawBody(item)).validate();
-  const isGood = text(item.value, "expect") === "ok" && versionSupported;
+  const isGood = string(item.value, "expect") === "ok" && versionSupported;
   const expected = isGood ? "handled" : "poison record";
   assert.equal(fault, expected, "what a worker did");
 };
@@ -117,7 +117,7 @@ export const checkKafkaRetryTier: CaseCheck = ({ value }, suite) => {
   const tier = retryTier(place.tiersMs, before);
   assert.deepEqual(tier, { number: number(expected, "n"), delayMs: number(expected, "tier_ms") });
   const written = retry();
-  assert.equal(written.topic, text(expected, "topic"), "the topic");
+  assert.equal(written.topic, string(expected, "topic"), "the topic");
   const expectedKey = member(expected, "key");
   assert.equal(written.key === null ? undefined : textOf(written.key), expectedKey, "the key");
   assertBody(written, expected);
@@ -133,7 +133,7 @@ export const checkKafkaRetry: CaseCheck = async (item, suite, servers) => {
   const attempts = attemptsOf(value);
   const body = reemit(suite.read("fixtures/order-created.json"), { attempts });
   await withGroupFixture({ port }, { retryTiersMs: tiersMs }, async (group) => {
-    const queue = await group.queue();
+    const queue = await group.newQueue();
     await group.fixture.write(queue, [{ value: body, headers: { "bq-attempts": `${attempts}` } }]);
     const { bq } = group.client(queue, { deadLetter: true, maxAttempts: 100 });
     bq.handle(JSON.parse(textOf(body)).job, () => {
@@ -144,7 +144,7 @@ export const checkKafkaRetry: CaseCheck = async (item, suite, servers) => {
     const expected = member(value, "expect");
     if (expected === "reject") {
       const settlement = { kind: "retry", body, attempts: attempts + 1, delayMs: 0 } as const;
-      const subscription = await group.subscribe(queue);
+      const subscription = await group.subscribeTo(queue);
       const delivery = await group.one(subscription);
       await assert.rejects(settleOne(subscription, delivery, settlement), BabelQueueError);
       return assert.equal(await group.fixture.committed(group.groupId, queue), 0n, "the commits");
@@ -158,8 +158,8 @@ export const checkKafkaRetry: CaseCheck = async (item, suite, servers) => {
 
 /** The name of a tier's topic. */
 export const checkKafkaTopicName: CaseCheck = ({ value }) => {
-  const topic = retryTopic(text(value, "work_topic"), number(value, "n"));
-  assert.equal(topic, text(value, "expect_topic"));
+  const topic = retryTopic(string(value, "work_topic"), number(value, "n"));
+  assert.equal(topic, string(value, "expect_topic"));
 };
 
 /** The recommended tiers. */
@@ -173,7 +173,7 @@ function attemptsOf(value: JsonRecord): number {
 
 function placeOf(value: JsonRecord): { topic: string; tiersMs: number[]; nowMs: number } {
   const tiersMs = list(value, "retry_tiers_ms").map(Number);
-  return { topic: text(value, "work_topic"), tiersMs, nowMs: NOW_MS };
+  return { topic: string(value, "work_topic"), tiersMs, nowMs: NOW_MS };
 }
 
 type Written = Parameters<typeof headersOf>[0] & { readonly value: Uint8Array | null };

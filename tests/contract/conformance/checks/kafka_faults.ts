@@ -4,6 +4,7 @@
  * @module
  */
 
+import { text } from "../../../fixtures/bytes.ts";
 import { withGroupFixture } from "../../../transports/kafka/group_fixture.ts";
 import { headersOf } from "../../../transports/kafka/fixture.ts";
 import type { Suite } from "../suite.ts";
@@ -34,18 +35,18 @@ async function workOn(
   bodies: readonly (readonly [string, Uint8Array])[],
 ): Promise<ReadonlyMap<string, string>> {
   const seenFaults = new Map<string, string>();
-  await withGroupFixture({ port }, {}, async (bench) => {
-    const queue = await bench.queue();
-    await bench.fixture.write(
+  await withGroupFixture({ port }, {}, async (group) => {
+    const queue = await group.newQueue();
+    await group.fixture.write(
       queue,
       bodies.map(([name, value]) => ({ value, key: name, headers: { [CASE]: name } })),
     );
     // There is no handler, so a valid body leaves an `unknown_urn` record.
-    const { bq } = bench.client(queue, { deadLetter: true, maxAttempts: 1 });
+    const { bq } = group.client(queue, { deadLetter: true, maxAttempts: 1 });
     await bq.consume({ maxMessages: bodies.length, waitMs: 20_000 });
     await bq.close();
-    for (const record of await bench.fixture.read(`${queue}.dlq`)) {
-      const { reason } = JSON.parse(new TextDecoder().decode(record.value!)).dead_letter;
+    for (const record of await group.fixture.read(`${queue}.dlq`)) {
+      const { reason } = JSON.parse(text(record.value!)).dead_letter;
       const name = new Map(headersOf(record)).get(CASE) ?? "";
       seenFaults.set(name, reason === "unknown_urn" ? "handled" : `${reason} record`);
     }

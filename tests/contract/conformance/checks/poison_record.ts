@@ -5,8 +5,17 @@
  */
 
 import assert from "node:assert/strict";
+import { strictText } from "../../../fixtures/bytes.ts";
 import { poisonBlock, poisonRecord } from "../../../../core/poison.ts";
-import { assertSameJson, isRecord, type JsonRecord, list, member, record, text } from "../json.ts";
+import {
+  assertSameJson,
+  isRecord,
+  type JsonRecord,
+  list,
+  member,
+  record,
+  string,
+} from "../json.ts";
 import type { CaseCheck } from "../run.ts";
 import { depthOf, scanMembers } from "../scan.ts";
 import { rawBody } from "./validation.ts";
@@ -16,7 +25,7 @@ const MAX_SPLICE = 1000;
 
 /** Section `poison_dlq`. Contract: C112–C119. */
 export const checkPoisonRecord: CaseCheck = (item) => {
-  const originalQueue = text(item.parent, "original_queue");
+  const originalQueue = string(item.parent, "original_queue");
   const block = poisonBlock({
     cause: "test",
     originalQueue,
@@ -24,7 +33,7 @@ export const checkPoisonRecord: CaseCheck = (item) => {
     failedAtMs: 1_790_000_000_000,
   });
   const bytes = poisonRecord(rawBody(item), block);
-  const written = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+  const written = strictText(bytes);
   assert.ok(!written.includes("\ufffd") || isReplacementInBody(item.value), "a replaced character");
   const members = scanMembers(written);
   const blocks = members.filter(({ name }) => name === "dead_letter");
@@ -36,7 +45,7 @@ export const checkPoisonRecord: CaseCheck = (item) => {
 
   const expected = record(item.value, "expect");
   const wanted = record(expected, "record");
-  const shape = text(expected, "shape");
+  const shape = string(expected, "shape");
   const others = members.filter(({ name }) => name !== "dead_letter");
   const isWrapper = others.some(({ name }) => name === "raw") &&
     others.every(({ name }) => name === "raw" || name === "raw_encoding");
@@ -49,7 +58,7 @@ export const checkPoisonRecord: CaseCheck = (item) => {
     return;
   }
   if (shape === "splice_or_wrapper") {
-    const depth = depthOf(text(item.value, "body"));
+    const depth = depthOf(string(item.value, "body"));
     assert.ok(depth > MAX_SPLICE, "a body that can be spliced was wrapped");
   } else {
     assert.ok(shape === "splice" || shape === "wrapper", `the runner does not know '${shape}'`);

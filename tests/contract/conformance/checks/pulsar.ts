@@ -8,11 +8,12 @@
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
+import { text } from "../../../fixtures/bytes.ts";
 import { versionGate } from "../../../../core/gate.ts";
 import { eventually } from "../../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "../../../transports/pulsar/fixture.ts";
 import { nativeText } from "../../../transports/pulsar/peer.ts";
-import { type JsonRecord, member, record, text } from "../json.ts";
+import { type JsonRecord, member, record, string } from "../json.ts";
 import { AbsentServer, type CaseCheck } from "../run.ts";
 import { checkGate } from "./counting.ts";
 import { checkVersionGate, gatedBodies, gatedOptions } from "./settle.ts";
@@ -21,7 +22,7 @@ import { checkVersionGate, gatedBodies, gatedOptions } from "./settle.ts";
 export const checkPulsarProjection: CaseCheck = async ({ value }, suite, servers) => {
   const url = await servers?.pulsar?.();
   if (url === undefined) throw new AbsentServer("without a Pulsar broker");
-  const body = suite.read(text(value, "envelope_file"));
+  const body = suite.read(string(value, "envelope_file"));
   await withFixture(url, async (fixture) => {
     const transport = await fixture.transport();
     const [outcome] = await transport.publish(fixture.queue, [{ body }]);
@@ -38,8 +39,8 @@ export const checkPulsarGate: CaseCheck = async (item, suite, servers) => {
   const { value, parent } = item;
   const url = await servers?.pulsar?.();
   if (url === undefined) return;
-  const property = text(parent, "property");
-  const body = new TextDecoder().decode(suite.read(text(parent, "fixture")));
+  const property = string(parent, "property");
+  const body = text(suite.read(string(parent, "fixture")));
   const given = member(value, "value");
   // A property is a text: what is none cannot be sent.
   if (value["absent"] !== true && typeof given !== "string") return;
@@ -51,7 +52,7 @@ export const checkPulsarGate: CaseCheck = async (item, suite, servers) => {
     const subscription = await fixture.subscribe(await fixture.transport());
     const [delivery] = await subscription.receive(1, 10_000);
     assert.ok(delivery !== undefined, "nothing came");
-    const expected = text(value, "expect") === "decode" ? "pass" : "gated";
+    const expected = string(value, "expect") === "decode" ? "pass" : "gated";
     assert.equal(versionGate(delivery.schemaVersion), expected, "the gate behind a broker");
     await settleOne(subscription, delivery, { kind: "ack" });
   });
@@ -87,7 +88,7 @@ async function settleGated(
   await bq.consume({ maxMessages: bodies.length, waitMs: 10_000 });
   await bq.close();
   assert.ok(seen.of("gated").length >= bodies.length, "the gated messages");
-  switch (text(record(value, "expect"), "outcome")) {
+  switch (string(record(value, "expect"), "outcome")) {
     case "ack":
       await eventually(async () => assert.equal(await fixture.size(), 0));
       assert.equal(await fixture.size(fixture.dead), 0, "what is left");

@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
 import { rabbitmq } from "@bq/rabbitmq";
 import { Admin } from "../../../transports/rabbitmq/admin.ts";
-import { isRecord, record, text } from "../json.ts";
+import { isRecord, record, string } from "../json.ts";
 import { AbsentServer, type CaseCheck } from "../run.ts";
 
 /** Names of the suite, which are those of AMQP, as the client spells them. */
@@ -27,7 +27,7 @@ const PROPERTIES: Readonly<Record<string, string>> = {
 export const checkRabbitmqProjection: CaseCheck = async ({ value }, suite, servers) => {
   const url = await servers?.rabbitmq?.();
   if (url === undefined) throw new AbsentServer("without a RabbitMQ server");
-  const body = suite.read(text(value, "envelope_file"));
+  const body = suite.read(string(value, "envelope_file"));
   const admin = await Admin.open(url);
   const queue = admin.queue();
   const transport = rabbitmq(url);

@@ -22,7 +22,7 @@ import {
   member,
   number,
   record,
-  text,
+  string,
 } from "../json.ts";
 import { AbsentServer, type CaseCheck, type Servers } from "../run.ts";
 import { assertState, stateOf } from "./redis_state.ts";
@@ -35,7 +35,7 @@ export const checkRedisDelay: CaseCheck = ({ value }) => {
 
 /** Names of the keys. Contract: R1. */
 export const checkRedisKeys: CaseCheck = ({ value }) => {
-  const keys = zsetKeys(text(value, "queue"), text(value, "key_prefix"));
+  const keys = zsetKeys(string(value, "queue"), string(value, "key_prefix"));
   assertSameJson({ ...keys }, record(value, "expect"), "the keys");
 };
 
@@ -44,7 +44,7 @@ export const checkRedisKeys: CaseCheck = ({ value }) => {
  * R61.
  */
 export const checkRedisIdentity: CaseCheck = async ({ value }, suite, servers) => {
-  const body = suite.read(text(value, "envelope_file"));
+  const body = suite.read(string(value, "envelope_file"));
   for (const layout of ["legacy", "zset"] as const) {
     const fixture = await Fixture.open(await portOf(servers), { layout });
     try {
@@ -60,7 +60,7 @@ export const checkRedisIdentity: CaseCheck = async ({ value }, suite, servers) =
 
 /** A history of one queue on a live server. Contract: R6, R10–R17, R35, R36, R42, R64–R75. */
 export const checkRedisHistory: CaseCheck = async ({ value }, _suite, servers) => {
-  const layout = text(value, "layout");
+  const layout = string(value, "layout");
   assert.ok(layout === "zset" || layout === "legacy", `unknown layout '${layout}'`);
   const retryAfter = member(value, "retry_after");
   const batch = member(value, "migration_batch_size");
@@ -101,10 +101,10 @@ async function perform(
   leased: Map<string, Delivery>,
   tokens: TokenPin,
 ): Promise<Outcome> {
-  const op = text(step, "op");
+  const op = string(step, "op");
   switch (op) {
     case "push_delayed": {
-      const body = latin(utf8(text(step, "body")));
+      const body = latin(utf8(string(step, "body")));
       await fixture.transport.publish(fixture.queue, [{
         body,
         delayMs: number(step, "delay") * 1_000,
@@ -141,13 +141,17 @@ async function reservationOf(
     return delivery;
   }
   assert.ok(isRecord(reservation), "the reservation is neither a name nor an object");
-  return await tokens.reserve(fixture, text(reservation, "token"), utf8(text(reservation, "raw")));
+  return await tokens.reserve(
+    fixture,
+    string(reservation, "token"),
+    utf8(string(reservation, "raw")),
+  );
 }
 
 async function settle(fixture: Fixture, step: JsonRecord, delivery: Delivery): Promise<void> {
   const subscription = await fixture.subscription();
   const attempts = (readEnvelope(delivery.body).attempts ?? 0) + 1;
-  switch (text(step, "op")) {
+  switch (string(step, "op")) {
     case "ack":
       await settleOne(subscription, delivery, { kind: "ack" });
       return;
@@ -168,7 +172,7 @@ async function settle(fixture: Fixture, step: JsonRecord, delivery: Delivery): P
       });
       return;
     default:
-      assert.fail(`unknown op '${text(step, "op")}'`);
+      assert.fail(`unknown op '${string(step, "op")}'`);
   }
 }
 

@@ -5,6 +5,7 @@
  */
 
 import assert from "node:assert/strict";
+import { text } from "../../../fixtures/bytes.ts";
 import {
   type Fixture,
   type KeyState,
@@ -19,7 +20,7 @@ import {
   member,
   number,
   record,
-  text,
+  string,
 } from "../json.ts";
 
 const ANY_TOKEN = "<any>";
@@ -102,7 +103,7 @@ function matches(actual: Scored, expected: JsonRecord): boolean {
   }
   if (member(expected, "token") === ANY_TOKEN) {
     return /^[0-9a-f]{32}:/.test(actual.member) &&
-      actual.member.slice(33) === utf8(text(expected, "raw"));
+      actual.member.slice(33) === utf8(string(expected, "raw"));
   }
   return actual.member === scored(expected).member;
 }
@@ -113,9 +114,9 @@ function scored(value: unknown): Scored {
   const json = member(value, "member_json") ?? member(value, "body_json");
   return {
     member: typeof token === "string"
-      ? `${token}:${utf8(text(value, "raw"))}`
+      ? `${token}:${utf8(string(value, "raw"))}`
       : json === undefined
-      ? utf8(text(value, "member"))
+      ? utf8(string(value, "member"))
       : utf8(JSON.stringify(json)),
     score: scoreOf(value),
   };
@@ -133,7 +134,7 @@ function plain(value: unknown): string {
 function generated(state: JsonRecord, name: string): string[] {
   const rule = member(state, name);
   if (!isRecord(rule)) return [];
-  const pattern = text(rule, "member");
+  const pattern = string(rule, "member");
   return Array.from(
     { length: number(rule, "count") },
     (_, at) => pattern.replace("%03d", String(at).padStart(3, "0")),
@@ -141,5 +142,5 @@ function generated(state: JsonRecord, name: string): string[] {
 }
 
 function latinToUtf8(value: string): string {
-  return new TextDecoder().decode(Uint8Array.from(value, (character) => character.charCodeAt(0)));
+  return text(Uint8Array.from(value, (character) => character.charCodeAt(0)));
 }

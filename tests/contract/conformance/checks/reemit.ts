@@ -7,6 +7,7 @@
  */
 
 import assert from "node:assert/strict";
+import { bytes, strictText } from "../../../fixtures/bytes.ts";
 import { EnvelopeCodec } from "../../../../core/codec.ts";
 import { annotate, deadLetterBlock } from "../../../../core/dead_letter.ts";
 import type { Envelope, IncomingEnvelope, JsonObject } from "../../../../core/envelope.ts";
@@ -21,7 +22,7 @@ import {
   list,
   member,
   record,
-  text,
+  string,
 } from "../json.ts";
 import type { CaseCheck } from "../run.ts";
 import { bodyOf, decodeBoth, pointers, UUID_V4 } from "./codec.ts";
@@ -59,7 +60,7 @@ function hop(
     ...(attempts === undefined ? {} : { attempts }),
     ...(block === undefined ? {} : { deadLetter: block }),
   });
-  const written = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+  const written = strictText(bytes);
   return [
     ["the object way", JSON.parse(EnvelopeCodec.encode(object))],
     ["the bytes way", JSON.parse(written)],
@@ -96,7 +97,7 @@ export const checkReemit: CaseCheck = (item, suite) => {
 function deadLetterStep(value: unknown): DeadLetterStep | undefined {
   if (value === undefined) return undefined;
   assert.ok(isRecord(value), "apply_dead_letter is no object");
-  return { reason: text(value, "reason"), originalQueue: text(value, "original_queue") };
+  return { reason: string(value, "reason"), originalQueue: string(value, "original_queue") };
 }
 
 /** Section `forbidden_keys`. Contract: C32, C85. */
@@ -106,7 +107,7 @@ export const checkForbiddenKey: CaseCheck = (item, suite) => {
   const decoded = decodeBoth(body);
   assert.ok(decoded.envelope !== undefined, "decode threw");
   assert.ok(EnvelopeCodec.accepts(decoded.envelope), "it is not accepted");
-  const key = text(item.value, "forbidden_key");
+  const key = string(item.value, "forbidden_key");
   assert.ok(pointers(decoded).includes(key), `no warning names ${key}: ${pointers(decoded)}`);
   const warning = decoded.warnings.find(({ pointer }) => pointer === key);
   assert.ok(warning!.message.includes(key), `the text of the warning does not name ${key}`);
@@ -121,9 +122,9 @@ export const checkForbiddenKey: CaseCheck = (item, suite) => {
 /** Section `extension_write`. Contract: C51, C85. */
 export const checkExtensionWrite: CaseCheck = (item) => {
   const meta = record(item.value, "meta");
-  const queue = text(item.value, "queue");
+  const queue = string(item.value, "queue");
   const made = EnvelopeCodec.make(
-    text(item.value, "urn"),
+    string(item.value, "urn"),
     record(item.value, "data") as JsonObject,
     { queue, meta },
   );
@@ -132,7 +133,7 @@ export const checkExtensionWrite: CaseCheck = (item) => {
   const document: unknown = JSON.parse(encoded);
   assertPreserved(document, expected, "the first encode");
   assertCoreMeta(document, queue, "the first encode");
-  const body = new TextEncoder().encode(encoded);
+  const body = bytes(encoded);
   const { envelope, warnings } = decodeBoth(body);
   assert.ok(envelope !== undefined && EnvelopeCodec.accepts(envelope), "it is not accepted");
   assert.equal(warnings.length, 0, `warnings: ${warnings.map(({ pointer }) => pointer)}`);

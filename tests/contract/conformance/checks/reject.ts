@@ -8,7 +8,7 @@ import assert from "node:assert/strict";
 import { EnvelopeCodec } from "../../../../core/codec.ts";
 import type { Envelope, JsonObject } from "../../../../core/envelope.ts";
 import { EnvelopeKeyError } from "../../../../core/errors.ts";
-import { isRecord, type JsonRecord, list, member, record, text } from "../json.ts";
+import { isRecord, type JsonRecord, list, member, record, string } from "../json.ts";
 import { type CaseCheck, SkippedCase } from "../run.ts";
 
 /** Names that are refused somewhere; which of several is named first is no matter of the suite. */
@@ -28,9 +28,9 @@ export const checkEncodeReject: CaseCheck = ({ value }) => {
   let refusal: unknown;
   try {
     const made = EnvelopeCodec.make(
-      text(value, "urn"),
+      string(value, "urn"),
       record(value, "data") as JsonObject,
-      { queue: text(value, "queue"), ...(meta === undefined ? {} : { meta }) },
+      { queue: string(value, "queue"), ...(meta === undefined ? {} : { meta }) },
     );
     const carried = { ...made, ...top, meta: { ...made.meta, ...extra } } as Envelope;
     written = EnvelopeCodec.encode(carried);
@@ -42,7 +42,7 @@ export const checkEncodeReject: CaseCheck = ({ value }) => {
   const offered = [meta, top, extra].flatMap((entries) => Object.keys(entries ?? {}))
     .filter((name) => RESERVED.has(name));
   if (offered.length === 1) {
-    assert.equal(refusal.pointer, text(value, "offending_key"), "the pointer of the error");
+    assert.equal(refusal.pointer, string(value, "offending_key"), "the pointer of the error");
     assert.ok(refusal.message.includes(refusal.pointer), "the message does not name the key");
   }
 };

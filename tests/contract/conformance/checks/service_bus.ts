@@ -7,9 +7,10 @@
 import assert from "node:assert/strict";
 import { type Delivery, reconcile, versionGate } from "@bq/core/transport";
 import rhea from "rhea";
+import { text } from "../../../fixtures/bytes.ts";
 import { type Fixture, withFixture } from "../../../transports/azure-service-bus/fixture.ts";
 import { B0 } from "../../vectors.ts";
-import { number, record, text } from "../json.ts";
+import { number, record, string } from "../json.ts";
 import { AbsentServer, type CaseCheck, type Servers } from "../run.ts";
 import { checkGate, checkServiceBusAttempts } from "./counting.ts";
 import { checkVersionGate, gatedBodies, gatedOptions } from "./settle.ts";
@@ -31,10 +32,10 @@ async function receive(fixture: Fixture): Promise<Delivery> {
 /** Checks the fields and the typed properties of a published envelope. */
 export const checkServiceBusProjection: CaseCheck = ({ value }, suite, servers) =>
   onPeer(servers, async (fixture) => {
-    const body = suite.read(text(value, "envelope_file"));
+    const body = suite.read(string(value, "envelope_file"));
     await (await fixture.transport()).publish(fixture.queue, [{ body }]);
     const stored = await fixture.call("take", fixture.queue);
-    assert.equal(stored.body, new TextDecoder().decode(body));
+    assert.equal(stored.body, text(body));
     assert.deepEqual(stored.fields, { ...record(value, "message") });
     assert.deepEqual(stored.properties, { ...record(value, "application_properties") });
   });
@@ -76,7 +77,7 @@ export const checkServiceBusGate: CaseCheck = async (item, suite, servers) => {
 export const checkServiceBusVersionGate: CaseCheck = async (item, suite, servers) => {
   await checkVersionGate("asb")(item, suite, servers);
   const bodies = gatedBodies(item);
-  const outcome = text(record(item.value, "expect"), "outcome");
+  const outcome = string(record(item.value, "expect"), "outcome");
   await onPeer(servers, async (fixture) => {
     const { queue, dead, subQueue } = fixture;
     for (const body of bodies) {

@@ -7,9 +7,10 @@
 
 import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
+import { bytes, strictText } from "../../../fixtures/bytes.ts";
 import { versionGate } from "../../../../core/gate.ts";
 import { settleOutcome } from "../../settle_outcome.ts";
-import { isRecord, type JsonRecord, list, member, number, record, text } from "../json.ts";
+import { isRecord, type JsonRecord, list, member, number, record, string } from "../json.ts";
 import type { CaseCheck } from "../run.ts";
 import type { SuiteCase } from "../suite.ts";
 
@@ -34,14 +35,14 @@ function strategyOf(value: unknown): "fail" | "delete" | "release" | "dead_lette
   return value;
 }
 
-const BODY = new TextEncoder().encode(
+const BODY = bytes(
   '{"job":"urn:babel:shop:paid","trace_id":"t","data":{},"meta":{"id":"i","queue":"shop",' +
     '"lang":"go","schema_version":1,"created_at":1},"attempts":0}',
 );
 
 /** Section `pulsar_exhaustion`; a writer exists, so `outcome_no_writer` is never read. Contract: P10, P11, P14, P15. */
 export const checkPulsarExhaustion: CaseCheck = ({ value }) => {
-  const kind = text(value, "kind");
+  const kind = string(value, "kind");
   assert.ok(kind === "failed" || kind === "unknown_urn" || kind === "poison", `kind '${kind}'`);
   const deadLetter = member(value, "dead_letter");
   assert.ok(typeof deadLetter === "boolean", "dead_letter is no boolean");
@@ -56,7 +57,7 @@ export const checkPulsarExhaustion: CaseCheck = ({ value }) => {
     ...optionsOf(value),
   });
   const expected = record(value, "expect");
-  assert.equal(settled.outcome, text(expected, "outcome"), "the outcome");
+  assert.equal(settled.outcome, string(expected, "outcome"), "the outcome");
   const reason = member(expected, "reason");
   if (reason !== undefined) assert.equal(settled.reason, reason, "the reason");
   const attempts = member(expected, "dead_letter_attempts");
@@ -66,7 +67,7 @@ export const checkPulsarExhaustion: CaseCheck = ({ value }) => {
 
 function assertRecord(bytes: Uint8Array | undefined, reason: unknown, attempts: unknown): void {
   assert.ok(bytes !== undefined, "no record");
-  const written: unknown = JSON.parse(new TextDecoder("utf-8", { fatal: true }).decode(bytes));
+  const written: unknown = JSON.parse(strictText(bytes));
   assert.ok(isRecord(written), "the record is no object");
   const block = record(written, "dead_letter");
   assert.equal(block["reason"], reason, "dead_letter.reason of the record");
@@ -84,18 +85,18 @@ export function checkVersionGate(broker: Broker): CaseCheck {
     assert.ok(bodies.length > 0, "there is no incoming body");
     for (const incoming of bodies) {
       assert.ok(isRecord(incoming), "an incoming body is no object");
-      const body = new TextEncoder().encode(text(incoming, "body"));
+      const body = bytes(string(incoming, "body"));
       for (const counters of [{}, { redeliveryCount: 9, maxAttempts: 1 }]) {
         const settled = settleOutcome({
           broker,
           kind: "gated",
-          deadLetter: isOn(text(value, "dead_letter")),
+          deadLetter: isOn(string(value, "dead_letter")),
           ...writeOf(value),
           body,
           ...counters,
           ...optionsOf(value),
         });
-        assert.equal(settled.outcome, text(expected, "outcome"), "the outcome");
+        assert.equal(settled.outcome, string(expected, "outcome"), "the outcome");
         if (settled.outcome !== "dlq_raw") continue;
         assert.equal(expected["record"], "incoming_body", "a record that the runner does not know");
         assert.deepEqual(settled.record, body, "the record differs from the incoming body");
@@ -119,7 +120,7 @@ function writeOf(value: JsonRecord): Partial<Question> {
 export function gatedBodies({ parent }: SuiteCase): string[] {
   return list(parent, "incoming_bodies").map((incoming) => {
     assert.ok(isRecord(incoming), "an incoming body is no object");
-    return text(incoming, "body");
+    return string(incoming, "body");
   });
 }
 
@@ -127,7 +128,7 @@ export function gatedBodies({ parent }: SuiteCase): string[] {
 export function gatedOptions(value: JsonRecord): BabelQueueOptions {
   const strategy = member(value, "on_unknown_urn");
   return {
-    ...(text(value, "dead_letter") === "on" ? { deadLetter: true } : {}),
+    ...(string(value, "dead_letter") === "on" ? { deadLetter: true } : {}),
     ...(strategy === undefined ? {} : { onUnknownUrn: strategyOf(strategy) }),
   };
 }

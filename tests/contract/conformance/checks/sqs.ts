@@ -7,11 +7,12 @@
 
 import assert from "node:assert/strict";
 import { fakeClock, settleOne } from "@bq/core/testing";
+import { text } from "../../../fixtures/bytes.ts";
 import { versionGate } from "../../../../core/gate.ts";
 import { BabelQueueError } from "@bq/core";
 import { type Fixture, withFixture } from "../../../transports/sqs/fixture.ts";
 import { B0 } from "../../vectors.ts";
-import { isRecord, member, number, record, text } from "../json.ts";
+import { isRecord, member, number, record, string } from "../json.ts";
 import { AbsentServer, type CaseCheck, type Servers } from "../run.ts";
 import { checkGate } from "./counting.ts";
 import { checkVersionGate, gatedBodies, gatedOptions } from "./settle.ts";
@@ -30,13 +31,13 @@ function carried(text: string): boolean {
 
 /** Attributes and body of a published envelope. */
 export const checkSqsProjection: CaseCheck = async ({ value }, suite, servers) => {
-  const body = suite.read(text(value, "envelope_file"));
+  const body = suite.read(string(value, "envelope_file"));
   await withFixture(await urlOf(servers), async (fixture) => {
     const transport = await fixture.transport();
     const [outcome] = await transport.publish(fixture.queue, [{ body }]);
     assert.equal(outcome?.status, "confirmed");
     const { Body, MessageAttributes = {} } = await fixture.take();
-    assert.equal(Body, new TextDecoder().decode(body), "the body");
+    assert.equal(Body, text(body), "the body");
     const seen = Object.entries(MessageAttributes)
       .map(([name, { DataType, StringValue }]) => [name, { DataType, StringValue }]);
     assert.deepEqual(Object.fromEntries(seen), { ...record(value, "message_attributes") });
@@ -49,7 +50,7 @@ export const checkSqsGate: CaseCheck = async (item, suite, servers) => {
   const { value, parent } = item;
   const version = member(value, "value");
   if (value["absent"] !== true && (typeof version !== "string" || !carried(version))) return;
-  const body = new TextDecoder().decode(suite.read(text(parent, "fixture")));
+  const body = text(suite.read(string(parent, "fixture")));
   await withFixture(await urlOf(servers), async (fixture) => {
     await fixture.peer.send(
       fixture.queue,
@@ -61,7 +62,7 @@ export const checkSqsGate: CaseCheck = async (item, suite, servers) => {
     const subscription = await fixture.subscribe(await fixture.transport());
     const [delivery] = await subscription.receive(1, 10_000);
     assert.ok(delivery !== undefined, "nothing came");
-    const expected = text(value, "expect") === "decode" ? "pass" : "gated";
+    const expected = string(value, "expect") === "decode" ? "pass" : "gated";
     assert.equal(versionGate(delivery.schemaVersion), expected, "the gate behind the service");
     await settleOne(subscription, delivery, { kind: "ack" });
   });
@@ -69,7 +70,7 @@ export const checkSqsGate: CaseCheck = async (item, suite, servers) => {
 
 /** The delay of a publish, as the call carries it. */
 export const checkSqsDelay: CaseCheck = async ({ value }, _suite, servers) => {
-  const fifo = text(value, "queue_type") === "fifo";
+  const fifo = string(value, "queue_type") === "fifo";
   const delayMs = number(value, "delay_seconds") * 1_000;
   await withFixture(await urlOf(servers), async (fixture) => {
     const { bq } = fixture.client();

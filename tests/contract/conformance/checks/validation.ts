@@ -5,18 +5,22 @@
  */
 
 import assert from "node:assert/strict";
+import { bytes } from "../../../fixtures/bytes.ts";
 import { identityVerdict } from "../../../../core/identity.ts";
 import { readEnvelope } from "../../../../core/reading.ts";
-import { member, text } from "../json.ts";
+import { member, string } from "../json.ts";
 import type { CaseCheck } from "../run.ts";
 import type { SuiteCase } from "../suite.ts";
 
 /** The raw body of a case: text, or base64 where the bytes are not UTF-8. */
 export function rawBody({ value }: Pick<SuiteCase, "value">): Uint8Array {
   if (member(value, "body_base64") === undefined) {
-    return new TextEncoder().encode(text(value, "body"));
+    return bytes(string(value, "body"));
   }
-  return Uint8Array.from(atob(text(value, "body_base64")), (character) => character.charCodeAt(0));
+  return Uint8Array.from(
+    atob(string(value, "body_base64")),
+    (character) => character.charCodeAt(0),
+  );
 }
 
 /** Validates the bytes, and checks that the text and the worker's reading give the same status. */
@@ -27,7 +31,7 @@ function statusOf(item: SuiteCase): string {
   assert.equal(readEnvelope(body).validate().status, status, "the worker's status differs");
   if (Object.hasOwn(item.value, "body")) {
     assert.equal(
-      identityVerdict(text(item.value, "body")).verdict,
+      identityVerdict(string(item.value, "body")).verdict,
       status,
       "text and bytes differ",
     );
@@ -37,11 +41,11 @@ function statusOf(item: SuiteCase): string {
 
 /** Section `kafka_poison`: all three statuses are distinguished. Contract: C44–C48, K53. */
 export const checkThreeStatuses: CaseCheck = (item) => {
-  assert.equal(statusOf(item), text(item.value, "expect"), "the status");
+  assert.equal(statusOf(item), string(item.value, "expect"), "the status");
 };
 
 /** Section `identity_verdict`: what is not `ok` takes the poison route. Contract: C44–C48, G10. */
 export const checkIdentityVerdict: CaseCheck = (item) => {
   const status = statusOf(item) === "ok" ? "ok" : "poison";
-  assert.equal(status, text(item.value, "expect"), "the status");
+  assert.equal(status, string(item.value, "expect"), "the status");
 };

@@ -5,6 +5,7 @@
  */
 
 import assert from "node:assert/strict";
+import { bytes } from "../../../fixtures/bytes.ts";
 import { eventually } from "../../../fixtures/harness.ts";
 import { B0, U } from "../../../contract/vectors.ts";
 import { admin, nativeText, topicPath } from "../peer.ts";
@@ -59,8 +60,8 @@ it("a queue name may contain characters that a URL has to encode", async (fixtur
 
 it("a key is text, empty or absent; bytes that are not UTF-8 are refused", async (fixture) => {
   const transport = await fixture.transport();
-  const body = new TextEncoder().encode(B0);
-  const keys = ["k", "", null, new TextEncoder().encode("é")];
+  const body = bytes(B0);
+  const keys = ["k", "", null, bytes("é")];
   await transport.publish(fixture.queue, keys.map((key) => ({ body, key })));
   const messages = await fixture.take(fixture.queue, 4);
   assert.deepEqual(messages.map(({ key }) => key), ["k", "", undefined, "é"]);

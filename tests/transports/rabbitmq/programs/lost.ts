@@ -8,6 +8,7 @@
 import process from "node:process";
 import { BabelQueue } from "@bq/core";
 import { rabbitmq } from "@bq/rabbitmq";
+import { systemClock } from "@bq/core/codec";
 
 const [url = "", queue = "", mode = ""] = process.argv.slice(2);
 let lost = (): void => {};
@@ -21,7 +22,7 @@ bq.handle("urn:babel:orders:taken", () => {}, { queue: "other" });
 if (mode === "work") bq.run({ queues: [`${queue}.work`] }).catch(() => {});
 await bq.publish("urn:babel:orders:created", { order_id: 1042 });
 await isLost;
-if (mode === "later") await new Promise((resolve) => setTimeout(resolve, 4_000));
+if (mode === "later") await systemClock.sleep(4_000);
 const startMs = performance.now();
 await bq.close();
 console.log(`closed ${performance.now() - startMs < 6_000 ? "in time" : "late"}`);

@@ -67,13 +67,24 @@ const PORTABLE_PLATFORM_TESTS: readonly string[] = [
 
 /** Files that the short run leaves out on Deno. */
 const LONG: readonly RegExp[] = [
-  // Rare brokers, and all of RabbitMQ but the suite: each file starts a broker.
-  /^tests\/transports\/(?!kit|memory|redis|rabbitmq\/suite)/,
-  /^tests\/fixtures\/|conformance_test/,
-  // Killed processes, long lives and other languages.
-  /chaos|crash|long_life|leak|interop|python/,
-  // Variants of Redis, and tests that wait for its time-outs.
-  /redis\/(clients|cluster|valkey|tls|model|bounded|connection|given_client|forbidden_commands)_test/,
+  // They need a rare broker. The files in brackets need none.
+  /transports\/kafka\/(?!assign|batches|codecs|connection|fetch_response|liveness|membership|slow_settle)/,
+  /transports\/artemis\/(?!codec|options|reconnect)/,
+  /transports\/pulsar\/(?!options)/,
+  /transports\/sqs\/(?!signature|vectors)/,
+  /transports\/azure-service-bus\//,
+  /brokers\/(amqp|artemis|kafka)_test|conformance_test/,
+  // They compute too long for two cores.
+  /long_life|rabbitmq\/(chaos_broker|launcher)/,
+];
+
+/** The slow files of the short run, the slowest first. Most of their time is waiting. */
+export const SLOW: readonly RegExp[] = [
+  /crash_test|(redis|rabbitmq)\/suite_test|documentation$|simulation_test/,
+  /chaos_socket|redis\/(clients|interop_python|connection|forbidden|bounded|cluster_test)/,
+  /rabbitmq\/(alarm|credentials|modes|quorum|trouble|transient)|idempotency_stores/,
+  /rabbitmq|chaos|interop|examples|redis\/(valkey|tls|given_client|model)/,
+  /redis|rooms|fixtures|testing|memory_test/,
 ];
 
 /** Files that the short run takes on Bun and Node. */

@@ -2,6 +2,7 @@
  * Runs the tests, each file in a process of its own and several at a time, and adds up the counts.
  *
  * - `deno task test`: the short run.
+ * - `deno task test --short -- tests/core`: a part of the short run.
  * - `deno task test --all`: every test on every platform.
  * - `deno task test bun node22`: every test of these runners.
  * - `deno task test deno -- tests/core`: these files and folders.
@@ -11,17 +12,23 @@
  * @module
  */
 
+import { absentRabbitmq, startRabbitmq } from "../tests/fixtures/brokers/rabbitmq.ts";
 import { platformPath } from "../tests/fixtures/harness.ts";
 import { count, type Counts, withoutPassed } from "./count.ts";
 import { filesIn } from "./files.ts";
-import { type Runner, RUNNERS } from "./runners.ts";
+import { type Runner, RUNNERS, SLOW } from "./runners.ts";
 import { deno, root, run } from "./shell.ts";
 
 /** Time-out of one file, in milliseconds. */
 const FILE_TIMEOUT_MS = 1_200_000;
 
+/** The report names the folder when it leaves out more files of it than this. */
+const MAX_NAMED_FILES = 5;
+
+const isShort = Deno.args.length === 0 || Deno.args.includes("--short");
+
 /** Processes at a time. Most tests wait, so there are more than cores. */
-const JOBS = Number(Deno.env.get("BQ_TEST_JOBS")) || 4;
+const JOBS = Number(Deno.env.get("BQ_TEST_JOBS")) || (isShort ? 10 : 4);
 
 /** One file on one runner. */
 interface Job {
@@ -30,7 +37,9 @@ interface Job {
 }
 
 const separator = Deno.args.includes("--") ? Deno.args.indexOf("--") : Deno.args.length;
-const names = Deno.args.slice(0, separator).filter((name) => name !== "--all");
+const names = Deno.args.slice(0, separator).filter((name) =>
+  name !== "--all" && name !== "--short"
+);
 const paths = Deno.args.slice(separator + 1).map((path) => path.replace(/^\.\/|\/$/g, ""));
 if (names.length === 0 && paths.length > 0) names.push("deno");
 
@@ -42,7 +51,7 @@ if (unknown !== undefined) {
 
 const runners = RUNNERS.filter(({ name }) => names.length === 0 || names.includes(name));
 const all = runners.flatMap((runner) => filesOf(runner).map((file) => ({ runner, file })));
-const jobs = all.filter(({ runner, file }) => Deno.args.length > 0 || runner.isShort(file));
+const jobs = all.filter(({ runner, file }) => !isShort || runner.isShort(file));
 if (jobs.length === 0) {
   console.error(`Cannot run '${paths.join(" ")}': there is no test file`);
   Deno.exit(2);
@@ -52,13 +61,23 @@ await installPlatforms();
 await Deno.mkdir(`${root}.out/tests`, { recursive: true });
 const results: (Job & Counts)[] = [];
 const skips = new Set<string>();
-const waiting = mixed(jobs).values();
-await Promise.all(Array.from({ length: JOBS }, async () => {
-  for (const job of waiting) {
+// Files that do not control their broker share one in the short run: a start costs seconds of CPU.
+const isShared = isShort && jobs.some(({ file }) => file.includes("/rabbitmq/"));
+const rabbitmq = isShared && !await absentRabbitmq() ? await startRabbitmq() : undefined;
+const env = {
+  BQ_TEST_SHORT: isShort ? "1" : "0",
+  ...(rabbitmq && { BQ_TEST_RABBITMQ_URL: rabbitmq.url }),
+};
+const waiting = isShort ? slowestFirst(jobs) : mixed(jobs);
+await Promise.all(Array.from({ length: JOBS }, async (_, slot) => {
+  while (waiting.length > 0) {
+    // One process of the short run takes the quick files, which compute while the slow ones wait.
+    const job = isShort && slot === 0 ? waiting.pop()! : waiting.shift()!;
     results.push({ ...job, ...await runJob(job) });
     if (results.length % 50 === 0) console.log(`${results.length} of ${jobs.length} files`);
   }
 }));
+await rabbitmq?.stop();
 
 for (const [name, own] of Map.groupBy(results, ({ runner }) => runner.name)) {
   console.log(`${name.padEnd(8)} ${summary(own)}, ${sum(own, "skipped")} skipped`);
@@ -88,6 +107,11 @@ function mixed(jobs: readonly Job[]): Job[] {
     .map(({ job }) => job);
 }
 
+function slowestFirst(jobs: readonly Job[]): Job[] {
+  const rank = ({ file }: Job): number => [...SLOW, /./].findIndex((pattern) => pattern.test(file));
+  return mixed(jobs).sort((left, right) => rank(left) - rank(right));
+}
+
 async function runJob({ runner, file }: Job): Promise<Counts> {
   const program = platformPath(runner.platform);
   if (program === null) {
@@ -95,6 +119,7 @@ async function runJob({ runner, file }: Job): Promise<Counts> {
     return { passed: 0, failed: Deno.env.get("BQ_REQUIRE_BROKERS") === "1" ? 1 : 0, skipped: 1 };
   }
   const { code, output, seconds } = await run(program, runner.args(file), {
+    env,
     timeoutMs: FILE_TIMEOUT_MS,
   });
   const title = `${runner.name} ${file} (${seconds.toFixed(1)} s)`;
@@ -113,9 +138,12 @@ function reportLeftOut(jobs: readonly Job[]): void {
     jobs,
     ({ runner: { name }, file }) => name === "deno" ? `deno -- ${folderOf(file)}` : name,
   );
-  for (const [command, { length }] of commands) {
-    console.log(`${String(length).padStart(5)} files: deno task test ${command}`);
+  for (const [command, own] of commands) {
+    const files = `${own[0]!.runner.name} -- ${own.map(({ file }) => file).join(" ")}`;
+    const args = own.length <= MAX_NAMED_FILES ? files : command;
+    console.log(`${String(own.length).padStart(5)} files: deno task test ${args}`);
   }
+  console.log("      all seeds, and programs on Bun and Node beside a broker: deno task test deno");
 }
 
 function folderOf(file: string): string {

@@ -5,7 +5,7 @@
  */
 
 import assert from "node:assert/strict";
-import { test } from "../fixtures/harness.ts";
+import { test, testedPlatforms } from "../fixtures/harness.ts";
 import { absent, PLATFORMS, start } from "./start.ts";
 
 /** The program handles 40 MB of messages between its two measurements; a twentieth of them shows. */
@@ -13,7 +13,7 @@ const ALLOWED_BYTES = 2_000_000;
 /** It makes and closes 200 clients between them; what one in five leaves behind shows. */
 const ALLOWED_OBJECTS = 40;
 
-for (const platform of PLATFORMS) {
+for (const platform of testedPlatforms(PLATFORMS)) {
   test(`memory and open handles return to where they were on ${platform}`, async () => {
     const ended = await start(platform, "leak.ts");
     assert.equal(ended.code, 0, ended.stdout + ended.stderr);

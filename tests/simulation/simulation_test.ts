@@ -7,14 +7,14 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { systemClock } from "@bq/core/codec";
-import { environment, test } from "../fixtures/harness.ts";
+import { environment, IS_SHORT_RUN, test } from "../fixtures/harness.ts";
 import { FAULTS } from "./faults.ts";
 import { simulate } from "./history.ts";
 import { MUTANTS } from "./mutants.ts";
 import { expectGreen, report } from "./report.ts";
 import { placeOf, withFault } from "./with_fault.ts";
 
-const SEEDS = Number(environment("BQ_SIM_SEEDS") ?? 10_000);
+const SEEDS = Number(environment("BQ_SIM_SEEDS") ?? (IS_SHORT_RUN ? 1_000 : 10_000));
 const SEEDS_A_TEST = 1_000;
 
 for (let first = 1; first <= SEEDS; first += SEEDS_A_TEST) {
@@ -22,7 +22,7 @@ for (let first = 1; first <= SEEDS; first += SEEDS_A_TEST) {
   test(`every rule holds in the simulated histories of seeds ${first} to ${last}`, async () => {
     for (let seed = first; seed <= last; seed++) {
       await expectGreen(seed);
-      if (seed % 50 === 0) await turn();
+      if (seed % 50 === 0) await systemClock.sleep(0);
     }
   }, { timeoutMs: 900_000 });
 }
@@ -32,7 +32,7 @@ test("a seed always gives the same simulated history", async () => {
     const [first, second] = [await simulate(seed, true), await simulate(seed, true)];
     assert.deepEqual(second.trace, first.trace);
     assert.equal((await simulate(seed)).steps, first.steps);
-    await turn();
+    await systemClock.sleep(0);
   }
 }, { timeoutMs: 300_000 });
 
@@ -43,7 +43,7 @@ test(
     // The rarest fault strikes in one history of 250.
     for (let seed = 1; seed <= 2_000; seed++) {
       for (const what of (await simulate(seed)).seen) seen.add(what);
-      if (seed % 50 === 0) await turn();
+      if (seed % 50 === 0) await systemClock.sleep(0);
     }
     const wanted = [
       ...FAULTS.map((fault) => `fault ${fault}`),
@@ -156,8 +156,3 @@ const EVENTS = [
   "receiveFailed",
   "shutdownTimedOut",
 ];
-
-/** A history runs on promise jobs alone; between some of them the runner gets its turn. */
-function turn(): Promise<void> {
-  return systemClock.sleep(0);
-}

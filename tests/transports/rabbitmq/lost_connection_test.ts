@@ -10,7 +10,7 @@ import { BabelQueue, ConnectionError } from "@bq/core";
 import { rabbitmq } from "@bq/rabbitmq";
 import { systemClock } from "@bq/core/codec";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
-import { child, eventually, type Platform, test } from "../../fixtures/harness.ts";
+import { child, eventually, type Platform, test, testedPlatforms } from "../../fixtures/harness.ts";
 import { absent, PLATFORMS } from "../../platforms/start.ts";
 import { U } from "../../contract/vectors.ts";
 import { withFixture } from "./fixture.ts";
@@ -27,7 +27,7 @@ const START: Readonly<Record<Platform, readonly string[]>> = {
 
 const program = "tests/transports/rabbitmq/programs/lost.ts";
 
-for (const platform of PLATFORMS) {
+for (const platform of testedPlatforms(PLATFORMS)) {
   for (const mode of ["publish", "work", "later"]) {
     test(
       `a process on ${platform} whose broker froze exits after close(): ${mode}`,

@@ -14,7 +14,7 @@ import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, headersOf, withFixture } from "./fixture.ts";
 
 const ignore = await absentRabbitmq();
-const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
+const broker = brokerOfFile(ignore, () => startRabbitmq());
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore });
 

@@ -13,7 +13,7 @@ import { eventually, test } from "../../fixtures/harness.ts";
 import { bodyOf, type Fixture, headersOf, propertiesOf, withFixture } from "./fixture.ts";
 
 const ignore = await absentRabbitmq();
-const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
+const broker = brokerOfFile(ignore, () => startRabbitmq());
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore, timeoutMs: 240_000 });
 

@@ -22,7 +22,7 @@ import {
   RespClient,
   startRedis,
 } from "../../fixtures/brokers/mod.ts";
-import { environment, test } from "../../fixtures/harness.ts";
+import { environment, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 import { absentLaravel, startLaravel } from "../../fixtures/interop/laravel.ts";
 import type { Peer } from "../../fixtures/interop/peer.ts";
 import { absentPython, startPython } from "../../fixtures/interop/python.ts";
@@ -35,9 +35,9 @@ import { PeerWorker, type ThirdWorker } from "./third_worker.ts";
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 /** Histories of each kind. */
-const RUNS = Number(environment("BQ_MODEL_RUNS") ?? "400");
+const RUNS = Number(environment("BQ_MODEL_RUNS") ?? (IS_SHORT_RUN ? 80 : 400));
 /** Histories with a real worker of another implementation beside ours. */
-const PEER_RUNS = Number(environment("BQ_MODEL_PEER_RUNS") ?? "100");
+const PEER_RUNS = Number(environment("BQ_MODEL_PEER_RUNS") ?? (IS_SHORT_RUN ? 20 : 100));
 const NOW = 1_760_000_000;
 
 /** The setting of a group of histories. */

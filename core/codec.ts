@@ -286,6 +286,7 @@ function reasonAgainst(envelope: unknown): RejectReason | null {
   if (own(meta, "schema_version") !== SCHEMA_VERSION) return "unsupported_schema_version";
   if (!isObject(own(envelope, "data"))) return "invalid_data";
   const traceId = own(envelope, "trace_id");
+  // The strict check rejects a blank trace id like a missing one.
   if (typeof traceId !== "string" || isBlank(traceId)) return "missing_trace_id";
   return Number.isInteger(own(envelope, "attempts")) ? null : "invalid_attempts";
 }

@@ -19,7 +19,7 @@ export function jobOf(urn: string): string {
   return job;
 }
 
-/** Trims the trace id of a new message. A missing or blank trace id gives a new one. Contract: C91. */
+/** On publish, a missing or blank trace id gives a new one. Any other is trimmed. Contract: C91. */
 export function traceIdOf(traceId: string | null | undefined, newId: () => string): string {
   return trimAscii(optionalText("traceId", traceId)) || newId();
 }

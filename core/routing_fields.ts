@@ -231,6 +231,7 @@ export function routingFieldsOfEnvelope(envelope: IncomingEnvelope): RoutingFiel
   };
 }
 
+/** On receive, a blank trace id or queue name counts as missing. */
 function content(value: unknown): string | null {
   return isIdentity(value) ? value : null;
 }

@@ -91,6 +91,7 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
   const message: MessageFacts = {
     urn,
     messageId: reading.messageId,
+    // The handler gets a new id for a missing or blank trace id. The body stays unchanged.
     traceId: reading.traceId ?? uuid(),
     metaQueue: reading.metaQueue,
     reconciled,

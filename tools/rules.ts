@@ -21,16 +21,21 @@ const SOURCES: readonly string[] = [
   "gdpr",
   "idempotency",
   "otel",
+  "outbox",
+  "redrive",
+  "edge",
+  "webhook",
 ];
-/** Letters of rules whose brokers have a chapter in the book; others are cited ahead of theirs. */
-const CHAPTERS = "CGMRQKXP";
 
 const problems: string[] = [];
 const rules = definedRules();
-const code = citations(SOURCES.flatMap((folder) => filesIn(folder, ".ts")), commentsOf);
+const sources = SOURCES.flatMap((
+  folder,
+) => [...filesIn(folder, ".ts"), ...filesIn(folder, ".lua")]);
+const code = citations(sources, commentsOf);
 const tests = citations(filesIn("tests", ".ts"), (text) => text);
 for (const [rule, files] of code) {
-  if (CHAPTERS.includes(rule.charAt(0)) && !rules.has(rule)) {
+  if (!rules.has(rule)) {
     problems.push(`${files[0]} cites ${rule}, which ${BOOK} does not explain`);
   }
 }
@@ -47,6 +52,9 @@ function definedRules(): Map<string, string> {
   const found = new Map<string, string>();
   for (const path of filesIn("docs/contract", ".md")) {
     if (path === INDEX) continue;
+    for (const [, rule] of read(path).matchAll(/^- \*\*([A-Z]\d+[a-z]?)\*\*.*\n +\S/gm)) {
+      problems.push(`${path}: write ${rule} on one line, so that a search prints all of it`);
+    }
     for (const [, rule = ""] of read(path).matchAll(/^(?:- |\| )\*\*([A-Z]\d+[a-z]?)\*\*/gm)) {
       const other = found.get(rule);
       if (other !== undefined) problems.push(`${path}: ${rule} stands in ${other} already`);
@@ -65,7 +73,9 @@ function citations(
   for (const path of paths) {
     const cited = new Set<string>();
     for (
-      const match of part(read(path)).matchAll(/\b([CGMRQKXSAP])(\d+)([a-z]?)(?:[–-]\1(\d+))?\b/g)
+      const match of part(read(path)).matchAll(
+        /\b([CGMRQKXSAP]|(?<=Contract: )T)(\d+)([a-z]?)(?:[–-]\1(\d+))?\b/g,
+      )
     ) {
       const [, letter = "", first = "", suffix = "", last] = match;
       if (last === undefined) cited.add(letter + first + suffix);
@@ -84,7 +94,7 @@ function range(letter: string, first: number, last: number): string[] {
 
 /** The comments of a source file: there the rules are cited. */
 function commentsOf(source: string): string {
-  return (source.match(/\/\*[^]*?\*\/|\/\/.*/g) ?? []).join("\n");
+  return (source.match(/\/\*[^]*?\*\/|\/\/.*|^ *-- .*/gm) ?? []).join("\n");
 }
 
 function index(): string {

@@ -49,7 +49,7 @@ test("V026 what an incomplete body lacks is named, and a retry copy changes atte
   assert.equal(again(body), body.replace('"attempts":0', '"attempts":1'));
 });
 
-test("V028 the alias stands in for a job that is none, and is never written again", () => {
+test("V028 the alias replaces an invalid job, and is never written again", () => {
   const folded = b0({ job: `"job":7,"urn":"${U}"` });
   assert.equal(readEnvelope(folded).urn, U);
   assert.deepEqual(warned(folded), ["/job"]);

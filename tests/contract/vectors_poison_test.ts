@@ -120,7 +120,7 @@ test("V125 attempts in cjson's exponent form are poison by the literal", () => {
   assert.equal(identityVerdict(b0({ attempts: '"attempts":1e+17' })).verdict, "poison");
 });
 
-test("V126 a frame is no envelope", () => {
+test("V126 a frame is not an envelope", () => {
   const frame = JSON.stringify({ __bq_frame: 1, headers: { traceparent: TP }, body: B0 });
   assert.equal(frame.length, 388);
   assert.equal(identityVerdict(frame).verdict, "no_identity");

@@ -116,7 +116,7 @@ for (const [broker, [policy, deadLetterQueue, off]] of Object.entries(GATING)) {
   });
 }
 
-test("V607 a native route decides, the body stays, and one event tells of the mismatch", async () => {
+test("V607 a native route decides, the body stays, and one event reports the mismatch", async () => {
   const alias = "urn:babel:alias:x";
   const routed = dressed({ route: ` ${alias}\t` });
   await withFixture({}, boom, async ({ bq, transport, seen, calls }) => {

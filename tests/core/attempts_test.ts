@@ -133,7 +133,7 @@ test("counts stay between 0 and 2^53-1", () => {
   ]);
 });
 
-test("a count kept beside the body stands in for one that cannot be read", () => {
+test("a count kept beside the body replaces one that cannot be read", () => {
   table([[null, { beside: 2 }, 2], [1, { beside: 2 }, 1], [null, { beside: 2, floor: 5 }, 5]]);
 });
 

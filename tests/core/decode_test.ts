@@ -188,7 +188,7 @@ test("EnvelopeCodec.decode() and make() agree", () => {
   assert.equal(EnvelopeCodec.encode(EnvelopeCodec.decode(text)), text);
 });
 
-test("what is neither bytes nor a text reads as a body of nothing", () => {
+test("a value that is neither bytes nor a string reads as an empty body", () => {
   for (const odd of [undefined, null, 5, 5n, Symbol("5"), {}, [], () => {}, new Date(0)]) {
     const reading = readEnvelope(odd as never);
     assert.deepEqual([reading.urn, reading.attempts, reading.metaQueue], ["", null, null]);

@@ -87,7 +87,7 @@ test("EnvelopeCodec.encode() refuses forbidden members in a fixed order", () => 
   assert.equal(typeof EnvelopeCodec.encode(left), "string");
 });
 
-test("EnvelopeCodec.encode() refuses what JSON would lose, wherever it stands", () => {
+test("EnvelopeCodec.encode() refuses what JSON would lose, at any position", () => {
   const base = EnvelopeCodec.make("u", {});
   const envelopes: [object, string][] = [
     [{ ...base, x: [Number.NaN] }, "/x/0"],

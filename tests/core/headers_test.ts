@@ -80,7 +80,7 @@ test("isReplay() takes any value but an empty one", () => {
   assert(!isReplay(Object.create({ "bq-replay-bypass": "1" })));
 });
 
-test("bypassExternalEffects() runs the effect, or skips it on a replay and tells", async () => {
+test("bypassExternalEffects() runs the effect, or skips it on a replay and reports that", async () => {
   let ran = 0;
   let skipped = 0;
   const effect = (): number => ++ran;

@@ -36,7 +36,7 @@ test("a record has the projection of its message", () => {
   assert.deepEqual(ofText(CANONICAL.replace(/}$/, ',"dead_letter":{"reason":"failed"}}')), SLOTS);
 });
 
-test("what a body lacks is empty in its projection, and the alias of the identity counts", () => {
+test("the projection leaves missing members empty, and reads the alias urn", () => {
   assert.deepEqual(ofText('{"urn":"u"}'), {
     urn: "u",
     traceId: null,
@@ -81,12 +81,12 @@ test("a body that does not decode has no projection, whatever its ends look like
   assert.equal(projectionOf(Uint8Array.of(0x7b, 0xff, 0x7d)), null);
 });
 
-test("of a member that is repeated behind data the last one is projected", () => {
+test("the projection takes the last value of a member that is repeated after data", () => {
   const twice = CANONICAL.replace(',"meta":', ',"job":"urn:babel:shop:sent","meta":');
   assert.equal(projectionOf(bytes(twice))?.urn, "urn:babel:shop:sent");
 });
 
-test("of a body that the publisher encoded itself only the ends are read", () => {
+test("the projection reads only the start and the end of a body that the publisher encoded", () => {
   assert.deepEqual(projectionOf(bytes(CANONICAL), true), SLOTS);
   const unread = CANONICAL.replace('"id":7', '"id":1e400');
   assert.deepEqual(projectionOf(bytes(unread), true), SLOTS);

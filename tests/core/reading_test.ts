@@ -165,7 +165,7 @@ test("a lang that no SDK writes is read and kept", () => {
   }
 });
 
-test("a number in data that is no finite double is poison with bigint too", () => {
+test("a number in data that is not a finite double is poison with bigint too", () => {
   const digits = "9".repeat(400);
   for (const literal of ["1e400", "-1e400", digits, `-${digits}`]) {
     for (const data of [`{"n":${literal}}`, `{"a":[12345678901234567890,{"n":${literal}}]}`]) {

@@ -127,7 +127,7 @@ test("reemit() carries any JSON value through, byte for byte", () => {
   );
 });
 
-test("reemit() with the count that is there gives a compact body back byte for byte", () => {
+test("reemit() with an unchanged count returns a compact body byte for byte", () => {
   fc.assert(
     fc.property(accepted, ({ body, attempts }) => {
       assert.equal(readEnvelope(body).validate().status, "ok");

@@ -115,7 +115,7 @@ test("reemit() folds urn into job", () => {
   ]);
 });
 
-test("reemit() drops forbidden members, every occurrence, wherever they stand", () => {
+test("reemit() drops forbidden members, every occurrence, at any position", () => {
   rows([
     ['{"timestamp":1}', {}, "{}"],
     [
@@ -216,7 +216,7 @@ test("resetForRedrive() refuses a value that is not a record", () => {
   }
 });
 
-test("a count that is no number is 0", () => {
+test("a count that is not a number is 0", () => {
   for (const attempts of [5n, Symbol("5"), "5", null]) {
     const edit = { attempts: attempts as unknown as number };
     assert.equal(reemitText('{"job":"u","attempts":7}', edit), '{"job":"u","attempts":0}');

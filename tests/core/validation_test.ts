@@ -244,7 +244,7 @@ test("the version is the second step: present and not 1 is not supported", () =>
   assert.equal(read("1.0").status, "poison");
 });
 
-test("what a complete envelope has and a body lacks is named", () => {
+test("validation names the missing members of an incomplete envelope", () => {
   const rows: [string, string[]][] = [
     [canonical(), []],
     [` ${canonical()}`, []],

@@ -22,6 +22,11 @@ test("the README shows the demo and the tests as one line each", () => {
   assert.ok(tasks["demo"] && tasks["test"] && scripts["test"]);
 });
 
+test("a guide has about 120 lines", () => {
+  const guides = pages.filter((page) => /^docs\/(?!contract\/|architecture|benchmarks)/.test(page));
+  assert.deepEqual(guides.filter((page) => read(page).split("\n").length > 140), []);
+});
+
 for (const page of pages) {
   test(`the links of ${page} lead to files that exist`, () => {
     for (const [, target = ""] of read(page).matchAll(/\]\(([^)#\s]+)[^)]*\)/g)) {

@@ -170,7 +170,7 @@ for (const [title, work] of Object.entries(WAYS)) {
   }
 }
 
-test("the canary is found where it does leak: what a handler throws is its own", async () => {
+test("the check finds a canary that a handler leaks in its own error", async () => {
   const heard = await overheard(cipher, async (bq) => {
     bq.handle(definition, (user) => {
       throw new Error(`cannot mail ${user.email}`);

@@ -231,7 +231,7 @@ for (const [bytes, key, sealed] of FROM_GO) {
   });
 }
 
-test("unprotect() leaves a value that is no text alone", async () => {
+test("unprotect() leaves a value that is not a text alone", async () => {
   const data = { a: 5, b: null };
   await unprotect(data, { properties: { a: MARK, b: MARK } }, cipher);
   assert.deepEqual(data, { a: 5, b: null });

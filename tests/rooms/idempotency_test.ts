@@ -360,7 +360,7 @@ test("idempotent() rejects a value that is not a store and options out of bounds
   }
 });
 
-test("redisStore() rejects a value that is not a client, and fails on an answer that is none", async () => {
+test("redisStore() rejects a value that is not a client, and fails on an invalid answer", async () => {
   for (const wrong of [null, undefined, {}, "redis://", 7, { get() {} }]) {
     assert.throws(() => redisStore(wrong as never), {
       code: "invalid_option",

@@ -266,7 +266,7 @@ test("the age of a message is measured at its first delivery alone, in seconds s
   );
 });
 
-test("a delivery that was put off is counted and is no failure; its age is measured when it is handled", async () => {
+test("a deferred delivery is counted and is not a failure; its age is measured when it is handled", async () => {
   await traced(
     async ({ bq, spans, measured }) => {
       let calls = 0;

@@ -99,7 +99,7 @@ test("a retry is in the same trace, and baggage and tracestate survive it and a 
   );
 });
 
-test("ctx.publish is a child of the handler's span and keeps a trace id that is no UUID", async () => {
+test("ctx.publish is a child of the handler's span and keeps a trace id that is not a UUID", async () => {
   await traced(async ({ bq, span }) => {
     const next = "urn:babel:mail:send";
     bq.handle(URN, async (_, ctx) => {
@@ -152,7 +152,7 @@ test("a message without a trace id begins a trace; the relation 'link' begins on
   }
 });
 
-test("the span around consume() is no parent of what it handles", async () => {
+test("the span around consume() is not a parent of what it handles", async () => {
   await traced(async ({ bq, spans, span }) => {
     bq.handle(URN, () => {});
     const body = `{"job":"${URN}","data":{},"meta":{"schema_version":1},"attempts":0}`;
@@ -173,7 +173,7 @@ test("the span around consume() is no parent of what it handles", async () => {
   });
 });
 
-test("a malformed traceparent is no error: the trace is that of the trace id", async () => {
+test("a malformed traceparent is not an error: the trace is that of the trace id", async () => {
   await traced(async ({ bq, span }) => {
     bq.handle(URN, () => {});
     const traceId = "7b3f9c2a-e41d-4f88-9b2a-1c0d5e6f7a8b";
@@ -191,7 +191,7 @@ test("a malformed traceparent is no error: the trace is that of the trace id", a
   });
 });
 
-test("what a message lacks is empty on its span, and its attempts are 0", async () => {
+test("missing members of a message are empty on its span, and its attempts are 0", async () => {
   await traced(async ({ bq, span }) => {
     bq.handle(URN, () => {});
     const body = `{"job":"${URN}","data":{},"meta":{"schema_version":1}}`;
@@ -247,7 +247,7 @@ test("a publish that fails is an error on its span", async () => {
   });
 });
 
-test("what is sent, handled, retried and dead-lettered is measured", async () => {
+test("metrics count sent, handled, retried and dead-lettered messages", async () => {
   await traced(
     async ({ bq, measured }) => {
       let fail = false;

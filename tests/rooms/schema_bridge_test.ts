@@ -68,7 +68,7 @@ test("jsonSchemaOf() gives what a zod definition takes, marks included", () => {
   });
 });
 
-test("what zod and the exported schema agree on, both refuse", async () => {
+test("zod and the exported schema refuse the same values", async () => {
   const shape = z.strictObject({ id: z.int().min(1), name: z.string().min(2), n: z.number() });
   const exported = jsonSchemaOf(defineMessage(URN, shape));
   const good = { id: 1, name: "\u{1F600}a", n: 0.5 };

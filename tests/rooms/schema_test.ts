@@ -236,7 +236,7 @@ test("directoryProvider() reads a registry and its files when they are asked for
   });
 });
 
-test("directoryProvider() refuses a registry that is not there or is none", () => {
+test("directoryProvider() refuses a missing or invalid registry", () => {
   inFolder((folder) => {
     const path = join(folder, "registry.json");
     assert.throws(() => directoryProvider(path), { code: "invalid_option", message: /registry/ });

@@ -225,7 +225,7 @@ test("a client that closes gracefully emits no warning", async () => {
   assert.deepEqual(lines, []);
 });
 
-test("a message that closing leaves is there for the next client, as its first attempt", async () => {
+test("the next client receives a message that close() left, as its first attempt", async () => {
   const store = new MemoryStore();
   const first = { transport: memory({ store }), shutdownTimeoutMs: 1_000 };
   await withClient(first, async ({ bq, clock }) => {

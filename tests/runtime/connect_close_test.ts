@@ -65,7 +65,7 @@ test("an open that is under way ends before the transport is closed, and counts 
   }
 });
 
-test("a transport whose open never ends is closed all the same, within the time", async () => {
+test("a transport whose open never ends is still closed by the deadline", async () => {
   let signal: AbortSignal | undefined;
   const transport = new ScriptedTransport({
     open: () => never(),

@@ -74,7 +74,7 @@ test("consume() of an empty queue ends after its wait, at once with a wait of 0"
   });
 });
 
-test("consume() waits for each next message again, and ends when one wait brings none", async () => {
+test("consume() waits for each next message again, and ends after an empty receive", async () => {
   await withClient({}, async ({ bq, clock }) => {
     bq.handle(URN, () => {});
     for (const delayMs of [80, 160, 261]) await bq.publish(URN, {}, { delayMs });

@@ -64,7 +64,7 @@ test("a wait that was made wrong by hand counts as none", () => {
   }
 });
 
-test("thrownOutcome() tells a deferral from a failure by its code, of another copy of the library too", () => {
+test("thrownOutcome() distinguishes a deferral from a failure by its code, of another copy of the library too", () => {
   assert.equal(thrownOutcome(new DeferError(1)).kind, "deferred");
   assert.equal(thrownOutcome({ code: "deferred", delayMs: 1 }).kind, "deferred");
   for (const error of [new Error("x"), null, undefined, "deferred", { code: "DEFERRED" }]) {
@@ -72,7 +72,7 @@ test("thrownOutcome() tells a deferral from a failure by its code, of another co
   }
 });
 
-test("new DeferError() rejects a delay that is no time", () => {
+test("new DeferError() rejects an invalid delay", () => {
   for (const delayMs of [-1, NaN, Infinity, "1" as unknown as number, 1n as unknown as number]) {
     assert.throws(() => new DeferError(delayMs), {
       code: "invalid_option",
@@ -89,7 +89,7 @@ test("new DeferError() rejects a delay that is no time", () => {
   ]);
 });
 
-test("a deferred message is redelivered after its wait, as the same attempt; the event and `released` tell it", async () => {
+test("a deferred message is redelivered after its wait, as the same attempt; the event and `released` report it", async () => {
   await withClient({ maxAttempts: 1, deadLetter: true }, async ({ bq, clock, seen }) => {
     const attempts: number[] = [];
     bq.use(async (_ctx, next) => {

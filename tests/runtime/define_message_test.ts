@@ -43,7 +43,7 @@ test("a definition cannot be changed", () => {
   assert.deepEqual(Object.keys(Order), ["urn", "schema"]);
 });
 
-test("what is published is the schema's input as given; a handler gets its output", async () => {
+test("publish() writes the schema's input unchanged; a handler gets its output", async () => {
   await withClient({}, async ({ bq, transport, clock }) => {
     const seen: unknown[] = [];
     bq.handle(Order, (order, ctx) => void seen.push([order, ctx.envelope.data]));

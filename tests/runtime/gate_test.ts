@@ -48,7 +48,7 @@ test("the event of a gated message has the broker's count", async () => {
   });
 });
 
-test("a gated body is not looked at: one that cannot be read at all goes on as it is", async () => {
+test("the worker does not parse a gated body, and forwards an unreadable one unchanged", async () => {
   const unreadable = new Proxy(bytes(B0), {
     get(target, name) {
       // A promise asks what it resolves with whether it is a promise.

@@ -126,7 +126,7 @@ test("a URN that is the name of an object's member is an unknown URN like any ot
   });
 });
 
-test("a handler's own maxAttempts stands in for the client's, above and below it", async () => {
+test("a handler's own maxAttempts overrides the client's, above and below it", async () => {
   const rows = [[1, 1], [5, 5], [undefined, 3]] as const;
   for (const [maxAttempts, deliveries] of rows) {
     await withClient({ maxAttempts: 3, deadLetter: true }, async ({ bq, transport, clock }) => {
@@ -148,7 +148,7 @@ test("a handler's own maxAttempts stands in for the client's, above and below it
   }
 });
 
-test("a handler's own timeoutMs stands in for the client's", async () => {
+test("a handler's own timeoutMs overrides the client's", async () => {
   await withClient({ handlerTimeoutMs: 60_000, maxAttempts: 1 }, async ({ bq, seen, clock }) => {
     bq.handle(URN, () => never(), { timeoutMs: 500 });
     bq.handle("urn:babel:slow", () => never());

@@ -252,7 +252,7 @@ test("NonRetriableError ends a message at once, with a record or without", async
   }
 });
 
-test("a handler cannot change its headers: what is retried has them as they came", async () => {
+test("a handler cannot change its headers: a retry carries the original ones", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock, seen }) => {
     await bq.connect();

@@ -62,7 +62,7 @@ test("health() says stopping after stop(), close() or the signal", async () => {
   }
 });
 
-test("health() says working while one queue of several goes on", async () => {
+test("health() says working while one queue of several continues", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock }) => {
     const stop = new AbortController();
@@ -210,7 +210,7 @@ test("health() shows a consume() like a run()", async () => {
   });
 });
 
-test("what health() gave does not change afterwards", async () => {
+test("health() returns a snapshot", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock }) => {
     bq.handle(URN, () => never());

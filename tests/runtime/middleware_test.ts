@@ -53,7 +53,7 @@ test("a middleware gets the context that the handler gets", async () => {
   });
 });
 
-test("a middleware that does not go on has handled the message", async () => {
+test("a middleware that does not call next() has handled the message", async () => {
   await withClient({}, async ({ bq, transport, seen, clock }) => {
     let handled = 0;
     bq.use(() => "not today");
@@ -66,7 +66,7 @@ test("a middleware that does not go on has handled the message", async () => {
   });
 });
 
-test("what a middleware throws, before or after, takes the failure route", async () => {
+test("an error of a middleware, before or after next(), takes the failure route", async () => {
   for (const when of ["before", "after"]) {
     await withClient({ maxAttempts: 2 }, async ({ bq, seen, clock }) => {
       const failure = new Error(`thrown ${when}`);

@@ -122,7 +122,7 @@ test("where the broker counts in the body, a message at its cap meets no handler
   });
 });
 
-test("the handler's own cap stands in for the client's, in both directions", async () => {
+test("the handler's own cap overrides the client's, in both directions", async () => {
   await delivered({}, { counting: { floor: 3 }, own: 5 }, (_, handled) => {
     assert.deepEqual(handled, [4]);
   });

@@ -78,7 +78,7 @@ test("publish: a plug-in that only looks leaves the same bytes as none", async (
   assert.equal(bodies[2], bodies[0]);
 });
 
-test("publish: what a plug-in changes is written, and what it leaves stays", async () => {
+test("publish: the message has a plug-in's changes and keeps its other fields", async () => {
   const transport = memory();
   await withClient({ transport }, async ({ bq, clock }) => {
     bq.use({
@@ -187,7 +187,7 @@ for (
   });
 }
 
-test("publish: a plug-in goes on once", async () => {
+test("publish: a plug-in may call next() only once", async () => {
   await withClient({}, async ({ bq }) => {
     bq.use({
       name: "twice",
@@ -201,7 +201,7 @@ test("publish: a plug-in goes on once", async () => {
   });
 });
 
-test("publish: a plug-in that does not go on has published by its own means", async () => {
+test("publish: a plug-in that does not call next() has published by its own means", async () => {
   await withClient({}, async ({ bq }) => {
     bq.use({ name: "sink", publish: () => Promise.resolve("elsewhere") });
     assert.equal(await bq.publish(URN, {}), "elsewhere");
@@ -224,7 +224,7 @@ test("publish: a plug-in that hangs is left at the time-out, and nothing is sent
   });
 });
 
-test("publish: what the broker said counts when a plug-in hangs afterwards", async () => {
+test("publish: the broker's answer counts when a plug-in hangs afterwards", async () => {
   await withClient({}, async ({ bq, clock }) => {
     bq.use({
       name: "hanging",

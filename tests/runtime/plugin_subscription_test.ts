@@ -79,7 +79,7 @@ test("active: while it says false, publish and handle are left out; the other si
 });
 
 for (const side of ["subscription", "active"]) {
-  test(`use() refuses a plug-in whose ${side} is no function`, () => {
+  test(`use() refuses a plug-in whose ${side} is not a function`, () => {
     const bq = new BabelQueue(memory());
     const plugin = { name: "bad", handle: () => {}, [side]: true };
     assert.throws(() => bq.use(plugin as unknown as Plugin), { code: "invalid_option" });

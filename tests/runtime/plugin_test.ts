@@ -130,7 +130,7 @@ test("use() keeps a plug-in's own this", async () => {
   });
 });
 
-test("check: sees clear data on both ways, wherever the plug-in stands", async () => {
+test("check: sees clear data in both directions, at any position of the plug-in", async () => {
   for (const first of [true, false]) {
     await withClient({}, async ({ bq, clock }) => {
       const seen: unknown[] = [];
@@ -150,7 +150,7 @@ test("check: sees clear data on both ways, wherever the plug-in stands", async (
   }
 });
 
-test("check: what it throws fails the publish, and takes the failure route on the way in", async () => {
+test("check: its error fails the publish, and takes the failure route on the way in", async () => {
   await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     let handled = 0;
     bq.use({

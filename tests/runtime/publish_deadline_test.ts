@@ -72,7 +72,7 @@ test("a publish is aborted a tenth of its time before the end, at most a second"
   }
 });
 
-test("what the transport says within a second of being aborted counts", async () => {
+test("the transport's answer counts if it arrives within a second of the abort", async () => {
   const answers = [
     ["confirmed", [{ status: "confirmed" }]],
     ["publish_failed", [{ status: "failed", error: new Error("never written") }]],

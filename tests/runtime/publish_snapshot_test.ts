@@ -98,7 +98,7 @@ test("publishRaw() takes the bytes as they are in the call, of a subclass of Uin
   }
 });
 
-test("what the schema says comes before what the codec says, and nothing is sent", async () => {
+test("a schema error comes before a codec error, and nothing is sent", async () => {
   const Refusing = defineMessage(URN, schema(Promise.resolve(), "not today"));
   const Agreeing = defineMessage(URN, schema(Promise.resolve()));
   const transport = new ScriptedTransport();

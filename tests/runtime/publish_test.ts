@@ -54,7 +54,7 @@ test("publishes on an open connection reach the transport in the call itself, in
   });
 });
 
-test("publish() gives every message an id of its own, and a blank trace a new one", async () => {
+test("publish() gives every message its own id, and replaces a blank trace id", async () => {
   await withClient({}, async ({ bq, transport }) => {
     const ids = [];
     for (const traceId of ["", " \t"]) ids.push(await bq.publish(URN, {}, { traceId }));

@@ -225,7 +225,7 @@ test("run() resolves when its signal is aborted and what is in flight is settled
   });
 });
 
-test("run() tells when it starts and stops, and on which queues", async () => {
+test("run() reports when it starts and stops, and on which queues", async () => {
   await withClient({}, async ({ bq, clock, seen }) => {
     const running = bq.run({ queues: ["shop", "video"] });
     await clock.advance(0);

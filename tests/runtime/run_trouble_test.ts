@@ -41,7 +41,7 @@ test("a fatal receive rejects run(), and the other queue ends gracefully", async
   });
 });
 
-test("what a worker has in flight is settled before a fatal error rejects run()", async () => {
+test("a worker settles its active deliveries before a fatal error rejects run()", async () => {
   const transport = new ScriptedTransport({}, { maxConcurrentReceives: 2 });
   await withClient({ transport, concurrency: 2 }, async ({ bq, clock }) => {
     const working = gate();
@@ -177,7 +177,7 @@ test("a subscribe that fails is reported and tried again", async () => {
   });
 });
 
-test("a subscribe without an answer is given up after 30 s, and what it brings later is closed", async () => {
+test("a subscribe without an answer times out after 30 s, and a late subscription is closed", async () => {
   const answering = gate();
   const transport = new ScriptedTransport();
   let tries = 0;

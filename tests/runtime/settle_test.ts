@@ -284,7 +284,7 @@ test("a settle without an answer is given up after 30 s, and a late answer chang
   }
 });
 
-test("a worker whose settles all hang goes on once they are given up", async () => {
+test("a worker whose settles all hang continues once they are given up", async () => {
   const script = { settle: () => never<"settled">() };
   await onScript({ script }, async ({ bq, transport, clock, seen }) => {
     const running = bq.run();

@@ -146,7 +146,7 @@ test("close() while a first connection is still being made keeps the time, the s
   });
 });
 
-test("a run after a stop, or work that goes on, begins the next budget", async () => {
+test("a run after a stop, or work that continues, begins the next budget", async () => {
   const transport = new ScriptedTransport({ close: () => never() });
   await atWork(async ({ bq, clock, running }) => {
     await bq.stop();

@@ -11,7 +11,7 @@ import { test } from "../fixtures/harness.ts";
 import { B0, bodies, ended, envelope, gate, NOW_MS, URN, withClient } from "../fixtures/client.ts";
 import { never, ScriptedTransport } from "./scripted.ts";
 
-test("stop() before any use, and again, is no error, and work may follow", async () => {
+test("stop() before any use, and again, is not an error, and work may follow", async () => {
   await withClient({}, async ({ bq, clock }) => {
     await bq.stop();
     await bq.stop();

@@ -67,7 +67,7 @@ test("a fatal error ends connecting, whichever copy says so, and no other error 
   }
 });
 
-test("what a handler throws is obeyed, whichever copy it is of", async () => {
+test("the worker recognises a handler's error from another copy of the library", async () => {
   const rows: readonly (readonly [error: Error, delivered: number, retriedAfter: number[]])[] = [
     [foreign("NonRetriableError", "non_retriable"), 1, []],
     [foreign("RetryAfterError", "retry_after", { delayMs: 70 }), 2, [70]],

@@ -243,7 +243,7 @@ test("two clients on one transport: the second one's work ends at once with the 
   });
 });
 
-test("what has no capabilities or no policy is no transport", () => {
+test("a client refuses a transport without capabilities or policy", () => {
   for (const missing of ["capabilities", "policy", "open"]) {
     const transport = new ScriptedTransport();
     Object.assign(transport, { [missing]: undefined });

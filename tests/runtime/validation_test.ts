@@ -170,7 +170,7 @@ test("an empty object as data and unknown members are complete", async () => {
   await assertConsumed({ strict: true }, bodies, { handled: 3, warnings: [] });
 });
 
-test("the alias urn is folded with a warning, and a job that is none is ignored with one", async () => {
+test("the alias urn is folded with a warning, and an invalid job is ignored with one", async () => {
   const rows: readonly [members: Record<string, string | null>, warnings: WarningCode[]][] = [
     [{ job: null, urn: `"${URN}"` }, []],
     [{ urn: `"${URN}"` }, ["urnAlias"]],
@@ -183,7 +183,7 @@ test("the alias urn is folded with a warning, and a job that is none is ignored 
   }
 });
 
-test("forbidden members are named in a warning each, and do not go on in the retry", async () => {
+test("forbidden members are named in a warning each, and are removed from the retry", async () => {
   await withClient({}, async ({ bq, transport, clock, seen }) => {
     bq.handle(URN, () => {
       throw new Error("boom");
@@ -278,7 +278,7 @@ test("poison takes its route on its first delivery, whatever its count says", as
   }
 });
 
-test("what the transport calls undecodable is poison, however well it reads", async () => {
+test("a delivery that the transport marks undecodable is poison, even with a valid body", async () => {
   const latin1 = Uint8Array.of(0xe9);
   const rows = [
     [bytes(B0), (record: string) => record.startsWith(`${B0.slice(0, -1)},"dead_letter":{`)],

@@ -13,7 +13,7 @@ import { test } from "../fixtures/harness.ts";
 import { ended, URN, withClient } from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";
 
-test("a deadline that is no number is due at once, and the others keep theirs", async () => {
+test("a deadline that is not a number is due at once, and the others keep theirs", async () => {
   const clock = fakeClock();
   const deadlines = new Deadlines(clock);
   const due: string[] = [];

@@ -117,8 +117,8 @@ export function fill(box: Box): void {
   );
 });
 
-test("docs/testing.md lists every known fault and its symbol, found within the seeds of CI", () => {
-  const page = readFileSync(new URL("../../docs/testing.md", import.meta.url), "utf8");
+test("docs/mutants.md lists every known fault and its symbol, found within the seeds of CI", () => {
+  const page = readFileSync(new URL("../../docs/mutants.md", import.meta.url), "utf8");
   const rows = [...page.matchAll(/^\| (\S.*?) +\| `(\S+)` +\| +(\d+) \| \S/gm)];
   assert.deepEqual(
     rows.map(([, name, symbol]) => [name, symbol]),

@@ -12,7 +12,7 @@ import { test } from "../fixtures/harness.ts";
 
 const URN = "urn:babel:orders:created";
 
-test("drain() handles what is there, does not wait, and gives the counts", async () => {
+test("drain() handles the ready messages, does not wait, and gives the counts", async () => {
   const clock = fakeClock();
   const bq = new BabelQueue(memory(), { clock, deadLetter: true });
   const handled: unknown[] = [];

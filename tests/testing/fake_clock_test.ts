@@ -85,7 +85,7 @@ test("fakeClock().sleep() of nothing, and an aborted one, end without an advance
   assert.equal(clock.now(), 0);
 });
 
-test("fakeClock().advance() refuses what is no way forward", async () => {
+test("fakeClock().advance() refuses an invalid duration", async () => {
   const clock = fakeClock();
   await assert.rejects(clock.advance(-1), RangeError);
   await assert.rejects(clock.advance(Infinity), /Cannot advance the clock by Infinity ms/);

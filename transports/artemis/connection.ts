@@ -1,5 +1,5 @@
 /**
- * A connection to the broker: one that the transport dials and keeps up, or a ready one that the user gave.
+ * An Artemis connection: one that the transport dials and keeps up, or a ready one that the user gave.
  *
  * @module
  */

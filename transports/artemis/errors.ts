@@ -1,5 +1,5 @@
 /**
- * The meaning and the text of errors of the broker, the client and the system.
+ * Classifies and describes Artemis errors, client errors and system errors.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * Between the contract's messages and those of AMQP 1.0, as a JMS peer sees them: pure functions.
+ * Converts between envelopes and Artemis messages, as a JMS peer sees them: pure functions.
  *
  * @module
  */

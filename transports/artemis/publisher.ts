@@ -1,5 +1,5 @@
 /**
- * The publish window of one queue, its confirmations and its outcomes.
+ * The Artemis publisher of one queue: its window, its confirmations and its outcomes.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * One receiving link: its credit, its arrivals, and the receives that wait for them.
+ * One receiving link: its Artemis credit, its arrivals, and the receives that wait for them.
  *
  * @module
  */

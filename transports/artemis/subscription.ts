@@ -1,5 +1,5 @@
 /**
- * Receives from and settles with one queue.
+ * The Artemis subscription receives and settles the messages of one queue.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * The dial, the probe and the end of a connection to a namespace, on the kit's supervised connection.
+ * The dial, the probe and the end of a Service Bus connection, on the kit's supervised connection.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * Classifies the errors of the SDK and of the service.
+ * Classifies Service Bus errors and SDK errors.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * Publishes to one queue or topic. Messages that wait together are sent as batches, in order for each key.
+ * The Service Bus publisher. Messages that wait together are sent as batches, in order for each key.
  *
  * @module
  */

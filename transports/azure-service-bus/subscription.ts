@@ -1,5 +1,5 @@
 /**
- * Receives from one entity, renews locks, and settles. Contract: A10, A13–A18.
+ * Receives from one entity, renews Service Bus locks, and settles. Contract: A10, A13–A18.
  *
  * @module
  */

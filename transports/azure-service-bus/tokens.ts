@@ -1,5 +1,5 @@
 /**
- * Access tokens for AMQP and HTTP: a shared access signature by WebCrypto, or a token of Microsoft Entra ID.
+ * Service Bus tokens for AMQP and HTTP: a shared access signature by WebCrypto, or a token of Microsoft Entra ID.
  * Contract: A19.
  *
  * @module

@@ -1,5 +1,5 @@
 /**
- * Looks at what waits on a queue's topics, as a reader that belongs to no group and commits nothing.
+ * Counts and peeks at the Kafka topics of a queue, as a reader that belongs to no group and commits nothing.
  *
  * @module
  */

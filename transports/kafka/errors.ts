@@ -1,5 +1,5 @@
 /**
- * Errors of clients and brokers as this library's own: refused, uncertain, fatal, or over soon.
+ * Classifies Kafka errors and client errors: refused, uncertain, fatal or transient.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * From a message or a settlement to the record that is written. Pure: the same input gives the same
+ * Builds the Kafka record of a message or a settlement. Pure: the same input gives the same
  * record.
  *
  * @module

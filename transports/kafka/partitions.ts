@@ -1,5 +1,5 @@
 /**
- * Partitions: which one gets a record, and which ones have no leader. A key selects the same partition as
+ * Chooses the Kafka partition of a record, and finds those without a leader. A key selects the same partition as
  * in the Java client. Records without a key go to each partition in turn.
  *
  * @module

@@ -1,5 +1,5 @@
 /**
- * Writes of one transport: one batch of a topic at a time, and everything that comes meanwhile is the
+ * The Kafka publisher writes one batch of a topic at a time, and everything that comes meanwhile is the
  * next batch. So the order is kept, and under load a request carries many records.
  *
  * @module

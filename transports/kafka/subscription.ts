@@ -1,5 +1,5 @@
 /**
- * A subscription on one topic: receive, settle, and the end of a snapshot.
+ * A Kafka subscription on one topic: receive, settle, and the end of a snapshot.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * The topics that a queue needs: its own, its tiers', its dead-letter topic; how they are made, and what is
+ * The Kafka topics that a queue needs: its own, its tiers', its dead-letter topic; how they are made, and what is
  * wrong with them.
  *
  * @module

@@ -1,5 +1,5 @@
 /**
- * The connections of one transport. Each producer and each consumer has its own supervised connection;
+ * The Pulsar connections of one transport. Each producer and each consumer has its own supervised connection;
  * this file probes the broker, reports their common state, and decides when a refusal is fatal.
  *
  * @module

@@ -1,5 +1,5 @@
 /**
- * Publishes with either client: one producer for each topic, a window of unconfirmed messages, and one
+ * The Pulsar publisher: one producer for each topic, a window of unconfirmed messages, and one
  * outcome for each message.
  *
  * @module

@@ -1,5 +1,5 @@
 /**
- * Receives and settles the messages of one queue.
+ * The Pulsar subscription receives and settles the messages of one queue.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * Maps queue names to topic names and URL paths.
+ * Maps queue names to Pulsar topic names and URL paths.
  *
  * @module
  */

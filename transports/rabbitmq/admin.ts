@@ -1,5 +1,5 @@
 /**
- * Topology and counts: declares and checks queues, delay queues and the delay exchange once for each
+ * RabbitMQ topology and counts: declares and checks queues, delay queues and the delay exchange once for each
  * connection, and counts their messages.
  *
  * @module

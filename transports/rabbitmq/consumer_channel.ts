@@ -1,5 +1,5 @@
 /**
- * The life of one channel for receiving: what arrived on it, and what is settled on it.
+ * One RabbitMQ consumer channel, with its deliveries and their settlements.
  *
  * @module
  */

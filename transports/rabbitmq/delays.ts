@@ -1,5 +1,5 @@
 /**
- * The steps of delays, and the queues that delay.
+ * The RabbitMQ delay queues and their steps.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * Classifies the errors of the broker, of the client and of the sockets: passing or fatal, with a hint.
+ * Classifies RabbitMQ errors, client errors and socket errors: transient or fatal, with a hint.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * The native form of a message: its properties and headers, made of the body or copied from the delivery that
+ * The native form of a RabbitMQ message: its properties and headers, made of the body or copied from the delivery that
  * it continues.
  *
  * @module

@@ -1,5 +1,5 @@
 /**
- * Publishes with confirmations, in order and within a window.
+ * The RabbitMQ publisher sends with confirmations, in order and within a window.
  *
  * @module
  */

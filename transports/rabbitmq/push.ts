@@ -1,5 +1,5 @@
 /**
- * The window that the broker pushes messages into, and its size.
+ * The RabbitMQ prefetch window, into which the broker pushes messages.
  *
  * @module
  */

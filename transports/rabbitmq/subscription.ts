@@ -1,5 +1,5 @@
 /**
- * Receives from one queue and settles its deliveries.
+ * The RabbitMQ subscription receives from one queue and settles its deliveries.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * Classifies the errors of the server and the clients, and turns them into errors of this library.
+ * Classifies Redis errors and client errors, and turns them into errors of this library.
  *
  * @module
  */

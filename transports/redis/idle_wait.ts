@@ -1,5 +1,5 @@
 /**
- * The wait of an idle worker: a blocking command on a second connection, or polling with back-off.
+ * The wait of an idle Redis worker: a blocking command on a second connection, or polling with back-off.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * Converts between bodies and stored values: the header frame of the legacy layout, and the
+ * Converts between bodies and stored values: the Redis header frame of the legacy layout, and the
  * reserved member of the zset layout. Pure and web-standard.
  *
  * @module

@@ -15,7 +15,7 @@ export interface RedisPolicyOptions {
 /**
  * The rules of Redis: poison always becomes a record, even with dead-lettering off. The names are
  * logical; the zset layout adds its prefix in the transport.
- * Contract: the tables of bindings sections 2.6 and 3.1, R50, R76, R78.
+ * Contract: the tables in docs/contract/redis.md, R50, R76, R78.
  *
  * @param options `layout`: `zset` delays natively and needs `attempts` in the body; in `legacy` the
  * worker delays a message locally.

@@ -1,5 +1,5 @@
 /**
- * Publishes to one queue, and gives each message its outcome.
+ * The Redis publisher writes to one queue, and gives each message its outcome.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * Receives, settles and extends the messages of one queue.
+ * The Redis subscription receives and settles the messages of one queue, and extends each Redis lease.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * Counts, inspects and creates queues.
+ * Counts, inspects and creates SQS queues.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * Joins the sends, deletes or visibility changes of one queue into batch requests, and repeats the
+ * Joins the sends, deletes or visibility changes of one queue into SQS batch requests, and repeats the
  * entries that fail with a transient error.
  *
  * @module

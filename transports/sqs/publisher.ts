@@ -1,5 +1,5 @@
 /**
- * Publishes in batches, and gives each message its outcome.
+ * The SQS publisher sends in batches, and gives each message its outcome.
  *
  * @module
  */

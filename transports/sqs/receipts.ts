@@ -1,5 +1,5 @@
 /**
- * Deletes received messages and changes their visibility, by their receipt handles.
+ * Deletes received messages and changes their SQS visibility time-out, by their receipt handles.
  *
  * @module
  */

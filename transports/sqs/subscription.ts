@@ -1,5 +1,5 @@
 /**
- * Receives, settles and extends the messages of one queue.
+ * The SQS subscription receives, settles and extends the messages of one queue.
  *
  * @module
  */

@@ -131,7 +131,7 @@ test("two cases of one id fail the run", async () => {
   assert.match(failuresOf(await run(suiteOf({ good: "core" }, { good }))).join(), /'a'/);
 });
 
-test("a section out of scope is absent from the results and runs all the same", async () => {
+test("a section out of scope is absent from the results and runs anyway", async () => {
   const bad = { cases: [{ name: "a" }, { name: "b", wrong: true }] };
   const suite = suiteOf({ good: "core", bad: "kafka", strange: "nats" }, {
     good: ONE,

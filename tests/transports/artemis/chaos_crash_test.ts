@@ -14,7 +14,7 @@ const ignore = await absentArtemis({ own: true });
 const fixture = artemisFixture(ignore, brokerOfFile(ignore, () => startArtemis({ own: true })));
 const CONCURRENCY = 8;
 
-workerCrashTests(fixture);
+workerCrashTests(fixture, "nothing is lost when an Artemis worker is killed");
 deadlyMessageTest(fixture, false);
 
 brokerCrashTests(fixture, {

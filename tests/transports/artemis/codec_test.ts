@@ -148,7 +148,7 @@ test("a message that is cut short, or has a wrong byte, is still what the client
     }
   }));
 
-test("a text that is no UTF-8 keeps its bytes", () => {
+test("a text that is not UTF-8 keeps its bytes", () => {
   const encoded = encode(toMessage({ body: bytes(B0) }, 0));
   encoded[encoded.length - 3] = 0xff;
   const { body } = toDelivery(

@@ -15,7 +15,7 @@ const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
 const COUNT = 10_000;
 
-test(`of ${COUNT} messages with handlers that fail at random none is lost`, async () => {
+test(`nothing is lost when Artemis handlers fail at random, ${COUNT} messages`, async () => {
   await withFixture(broker().url, async (fixture) => {
     const { bq } = fixture.client({ deadLetter: true, maxAttempts: 3 });
     const publisher = fixture.client().bq;

@@ -172,7 +172,7 @@ for (const asksCredentials of [false, true]) {
   });
 }
 
-test("closing ends the wait for the next attempt, and there is none", async () => {
+test("closing ends the wait for the next attempt, and no attempt follows", async () => {
   const fixture = await opened(() => 0);
   fixture.clock.stopped = true;
   fixture.cut();

@@ -43,7 +43,7 @@ class SecretStore {
   }
 }
 
-test("a rotated password: worker and publisher ask again, go on, and lose nothing", async () => {
+test("a rotated password: worker and publisher ask again, continue, and lose nothing", async () => {
   const { usersUrl = "", setPassword } = broker();
   const port = Number(new URL(usersUrl.replace("artemis:", "http:")).port);
   const proxy = await startProxy(port);

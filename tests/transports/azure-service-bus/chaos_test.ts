@@ -78,4 +78,4 @@ brokerCrashTests(chaos, {
   concurrency: CONCURRENCY,
   inFlight: 3 * CONCURRENCY,
 });
-workerCrashTests(chaos);
+workerCrashTests(chaos, "nothing is lost when a Service Bus worker is killed");

@@ -78,7 +78,7 @@ test("members say what they want in the bytes that every client reads", () => {
   assert.deepEqual(decodeSubscription(later), ["ab", "ü"]);
 });
 
-test("the leader tells shares in the bytes that every client reads", () => {
+test("the leader encodes assignments in the format that every client reads", () => {
   const hex = Buffer.from(encodeAssignment({ ab: [0, 258] })).toString("hex");
   assert.equal(
     hex,

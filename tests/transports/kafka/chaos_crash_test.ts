@@ -26,7 +26,7 @@ const wide: ChaosFixture<KafkaScenario> = {
 
 scenarioTest(
   wide,
-  "kafka: workers killed in their handlers leave their messages to the next one",
+  "nothing is lost when a Kafka worker is killed in its handlers",
   async (scenario) => {
     await scenario.publish(0, 300);
     for (const platform of ["deno", "bun", "node22"] as const) {
@@ -73,14 +73,14 @@ inOrderTest(fixture);
 
 scenarioTest(
   fixture,
-  "kafka: published = handled + dead-lettered, with tiers, failing handlers and kills",
+  "nothing is lost when a Kafka worker is killed while handlers fail, with tiers",
   // A re-injector is killed with each worker.
   (scenario) => failAndKill(scenario, { concurrency: PARTITIONS, recordedTwice: 2 * IN_FLIGHT }),
 );
 
 scenarioTest(
   fixture,
-  "kafka: of 10,000 messages with failing handlers none is lost",
+  "nothing is lost when Kafka handlers fail, 10,000 messages",
   async (scenario) => {
     const plan = { concurrency: PARTITIONS, failEvery: 7, maxAttempts: 2 };
     await scenario.publish(0, 10_000);

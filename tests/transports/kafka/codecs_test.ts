@@ -28,7 +28,7 @@ for (const [name, number] of Object.entries(COMPRESSIONS)) {
   });
 }
 
-test("snappy of Java's is read: blocks in a frame, and none of them may be cut off", async () => {
+test("the reader accepts Java's framed snappy, and rejects a truncated block", async () => {
   const codec = (await loadCodecs()).byNumber.get(COMPRESSIONS.snappy)!;
   const head = Buffer.from("82534e41505059000000000100000001", "hex");
   const blocks = ["one block, ", "and another"].flatMap((text) => {

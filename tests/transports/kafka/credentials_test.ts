@@ -106,7 +106,7 @@ test(
 );
 
 test(
-  "a password is rotated under load: the worker goes on and no confirmed message is lost",
+  "a password is rotated under load: the worker continues and no confirmed message is lost",
   () =>
     withProxy((proxy, options) =>
       withGroupFixture(broker(), options, async (group) => {

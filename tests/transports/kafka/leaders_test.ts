@@ -67,7 +67,7 @@ async function spread(group: GroupFixture): Promise<string> {
 
 for (const [name, options] of Object.entries(clients)) {
   test(
-    `${name}: what has a leader goes on, running and after a restart, and an event names what has none`,
+    `${name}: partitions with a leader continue, also after a restart, and an event names the others`,
     () =>
       withGroupFixture(pair(), options(), async (group) => {
         const queue = await spread(group);

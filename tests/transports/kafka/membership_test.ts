@@ -38,7 +38,7 @@ async function withRecord(...answers: readonly Answer[]) {
   return { membership, clock, received: received!, committed: script.committed };
 }
 
-test("a commit is tried at once when the group was rejoined before its refusal was heard", async () => {
+test("a commit is tried at once when the group was rejoined before its refusal arrived", async () => {
   const rejoined: Answer = (events) => {
     events.assigned("me", [PLACE]);
     refuse();

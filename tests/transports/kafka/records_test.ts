@@ -51,7 +51,7 @@ test("a delivery has foreign headers alone, the first of each, without those tha
   assert.deepEqual(counting, {});
 });
 
-test("a version header without a value is no version", () => {
+test("a version header without a value is not a version", () => {
   assert.equal(deliveryOf("shop", record([["bq-schema-version", null]])).schemaVersion, undefined);
   const first = record([["bq-schema-version", bytes("2")], ["bq-schema-version", bytes("1")]]);
   assert.equal(deliveryOf("shop", first).schemaVersion, "2");
@@ -188,7 +188,7 @@ test(
 );
 
 test(
-  "a topic that does not exist is reported, and is worked on once it is there",
+  "a topic that does not exist is reported, and is consumed once it exists",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = fresh();

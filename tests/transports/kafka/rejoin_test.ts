@@ -28,7 +28,7 @@ async function failOnce(module: string, name: string, groupId: string, error: Er
 }
 
 test(
-  "a client that forgot to rejoin is given up, and the worker goes on",
+  "a client that forgot to rejoin is given up, and the worker continues",
   () =>
     withGroupFixture(
       broker(),

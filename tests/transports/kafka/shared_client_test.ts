@@ -63,7 +63,7 @@ interface Admin {
 }
 
 test(
-  "when the committed offset is deleted, @platformatic/kafka goes on at the first record",
+  "when the committed offset is deleted, @platformatic/kafka continues at the first record",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);

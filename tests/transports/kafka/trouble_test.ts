@@ -79,7 +79,7 @@ test("every user and password that a URL can carry logs in, percent-encoded", as
 }, { ignore });
 
 test(
-  "while a record cannot be written its partition waits and the others go on",
+  "while a record cannot be written its partition waits and the others continue",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(2);
@@ -111,7 +111,7 @@ test(
 );
 
 test(
-  "without tiers a failure holds its partition up, is reported, and goes on with the next handler",
+  "without tiers a failure holds its partition up, is reported, and continues with the next handler",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);

@@ -31,7 +31,7 @@ test("every part of a broker's URL is decoded as UTF-8", () => {
   assert.deepEqual([raw.path, [...raw.query]], ["pfäd/a+b", [["ä", "ö ü"], ["b", ""], ["c", ""]]]);
 });
 
-test("what a broker's URL leaves out is undefined, and what is empty is empty", () => {
+test("a missing part of a broker's URL is undefined, and an empty part stays empty", () => {
   const parts = (url: string): unknown[] => {
     const { username, password, path, hosts: [{ host, port }] } = read(url);
     return [username, password, host, port, path];

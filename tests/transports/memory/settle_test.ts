@@ -46,7 +46,7 @@ test("memory: a release goes to the tail as it is, at once or after its delay", 
   await receive(subscription, ["b"]);
 });
 
-test("memory: what is returned goes to the head, in the order of publishing", async () => {
+test("memory: a returned message goes to the head, in the order of publishing", async () => {
   const { put, subscribe } = await memoryFixture();
   await put(["a", "b", "c", "d"]);
   const subscription = await subscribe();
@@ -57,7 +57,7 @@ test("memory: what is returned goes to the head, in the order of publishing", as
   await receive(subscription, ["a", "b", "c", "d"]);
 });
 
-test("memory: what is returned is not counted, whatever its body", async () => {
+test("memory: a returned message is not counted, whatever its body", async () => {
   const bodies = ["not json", "", '{"job":"u"}', '{"job":"u","attempts":4}'];
   for (const body of bodies) {
     const { put, subscribe } = await memoryFixture();
@@ -166,7 +166,7 @@ test("memory: extend() holds a message past its first lease, again and again", a
   await receive(other, ["message"]);
 });
 
-test("memory: what continues a delivery carries its headers on; verbatim it is the same again", async () => {
+test("memory: a forwarded delivery keeps its headers; a verbatim copy is identical", async () => {
   const { put, subscribe, transport } = await memoryFixture();
   await put(["message"], { headers: { tenant: "7", color: "red" } });
   const subscription = await subscribe();

@@ -42,7 +42,7 @@ test("memory: two transports over one store are producers and workers of the sam
   assert.deepEqual(await producer.size(QUEUE), { ready: 1, delayed: 0, inFlight: 1 });
 });
 
-test("memory: what a closed worker held is there for the next one, in its place", async () => {
+test("memory: the next worker receives the unsettled messages of a closed one, in order", async () => {
   const { put, subscribe } = await memoryFixture();
   await put(["a", "b", "c"]);
   const first = await subscribe();

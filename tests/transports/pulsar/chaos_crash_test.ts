@@ -18,7 +18,7 @@ const CONCURRENCY = 8;
 /** The broker stores acknowledgements lazily, so a kill can undo those of its last second. */
 const LATE_ACKNOWLEDGEMENTS = 400;
 
-workerCrashTests(fixture);
+workerCrashTests(fixture, "nothing is lost when a Pulsar worker is killed");
 
 brokerCrashTests(fixture, {
   blows: blowsTo(fixture, { frozen: "frozen for a while" }),

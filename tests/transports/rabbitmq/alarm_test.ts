@@ -77,7 +77,7 @@ for (
     ["a dead-letter record", { maxAttempts: 1, deadLetter: true }, "deadLettered", ".dlq"],
   ] as const satisfies readonly (readonly [string, BabelQueueOptions, string, string])[]
 ) {
-  it(`while the broker is short of memory ${what} waits, and is there once when it is not`, async (fixture) => {
+  it(`while the broker is short of memory ${what} waits, and arrives once after the alarm`, async (fixture) => {
     const { bq, seen } = fixture.client(options);
     bq.handle(U, () => {
       throw new Error("boom");

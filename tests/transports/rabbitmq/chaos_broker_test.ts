@@ -22,7 +22,7 @@ const WRITTEN_DOWN_MS = 6_000;
 
 for (const type of ["classic", "quorum"] as const) {
   test(
-    `rabbitmq, ${type}: a broker killed with SIGKILL mid-flight loses nothing`,
+    `nothing is lost when the RabbitMQ broker is killed under load, ${type} queue`,
     () =>
       playOnRabbitmq({ broker: broker(), type }, async (scenario) => {
         await scenario.publish(0, 300);
@@ -47,7 +47,7 @@ for (const type of ["classic", "quorum"] as const) {
   );
 
   test(
-    `rabbitmq, ${type}: a worker goes on after a restart and after its connections were closed`,
+    `rabbitmq, ${type}: a worker continues after a restart and after its connections were closed`,
     () =>
       playOnRabbitmq({ broker: broker(), type }, async (scenario) => {
         await scenario.publish(0, 300);
@@ -81,7 +81,7 @@ async function settled(
 }
 
 test(
-  "rabbitmq: publishes around a SIGKILL are confirmed and there, or said to be uncertain",
+  "rabbitmq: publishes around a SIGKILL are confirmed and stored, or reported as uncertain",
   () =>
     playOnRabbitmq({ broker: broker() }, async (scenario) => {
       const client = scenario.client();

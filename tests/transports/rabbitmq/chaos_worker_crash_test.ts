@@ -9,4 +9,6 @@ import { rabbitmqFixture } from "./scenario.ts";
 import { workerCrashTests } from "../../fixtures/chaos/worker_crash_suite.ts";
 
 const ignore = await absentRabbitmq({ own: true });
-workerCrashTests(rabbitmqFixture(ignore, brokerOfFile(ignore, () => startRabbitmq({ own: true }))));
+const fixture = rabbitmqFixture(ignore, brokerOfFile(ignore, () => startRabbitmq({ own: true })));
+
+workerCrashTests(fixture, "nothing is lost when a RabbitMQ worker is killed");

@@ -259,7 +259,7 @@ test("a timestamp that has lost its digits is left out, since the client does no
   assert.equal(carriedOn(0).timestamp, 0);
 });
 
-it("handlers see foreign headers as texts; what is no text travels unseen", async (fixture) => {
+it("handlers see foreign headers as texts; other types are hidden and preserved", async (fixture) => {
   const { bq } = fixture.client();
   const seen: Record<string, string>[] = [];
   bq.handle(U, (_, ctx) => void seen.push({ ...ctx.headers }));

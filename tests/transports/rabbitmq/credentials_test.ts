@@ -56,7 +56,7 @@ const isFatal = (error: unknown): boolean => error instanceof ConnectionError &&
 
 const ROTATIONS = 3;
 
-it("a password is rotated under load: worker and publisher go on, no message is lost, no text holds a credential", async (fixture) => {
+it("a password is rotated under load: worker and publisher continue, no message is lost, no text holds a credential", async (fixture) => {
   const { ctl } = broker();
   const secrets = [secret()];
   await withUser(secrets[0]!, async (username) => {

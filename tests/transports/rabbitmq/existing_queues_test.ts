@@ -94,7 +94,7 @@ it("a delayed publish to a missing delay queue fails, and says so", async (fixtu
   assert.match((outcome as { error: Error }).error.message, /delay\.1000'.*does not exist/);
 });
 
-it("a user that may declare nothing retries all the same, and every attempt counts", async (fixture) => {
+it("a user that may declare nothing retries anyway, and every attempt counts", async (fixture) => {
   const { ctl } = broker();
   await fixture.admin.declare(fixture.queue);
   await fixture.admin.declare(`${fixture.queue}.dlq`);

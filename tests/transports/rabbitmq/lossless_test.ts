@@ -18,7 +18,7 @@ const MESSAGES = 10_000;
 for (const receive of ["consume", "get"] as const) {
   const count = receive === "consume" ? MESSAGES : MESSAGES / 10;
   test(
-    `of ${count} messages by '${receive}' with random failures none is lost and none ends twice`,
+    `nothing is lost when RabbitMQ handlers fail at random, and nothing ends twice: ${count} messages by '${receive}'`,
     () =>
       withFixture(broker(), async ({ client, admin, queue, transport }) => {
         const { bq, seen } = client(

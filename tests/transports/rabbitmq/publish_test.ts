@@ -54,7 +54,7 @@ it("a publish that no queue takes fails and says so, where nothing is declared",
   assert.equal(await fixture.admin.count(fixture.queue), 1);
 });
 
-it("of many publishes exactly those that no queue takes fail", async (fixture) => {
+it("only the unroutable publishes of a batch fail", async (fixture) => {
   const { transport } = await fixture.open({ queues: "leave" });
   const there = fixture.admin.queue();
   await fixture.admin.declare(there);
@@ -225,7 +225,7 @@ it("a call may have more messages than a function takes arguments", async (fixtu
   assert.equal((await sending).length, messages.length);
 });
 
-it("a raw body that is no envelope has the slots that need none", async (fixture) => {
+it("a raw body that is not an envelope has the slots that need none", async (fixture) => {
   const { bq } = fixture.client();
   await bq.publishRaw(fixture.queue, bytes("not json"), {
     headers: { tenant: "7" },

@@ -33,7 +33,7 @@ async function drain({ admin }: Fixture, queue: string): Promise<string[]> {
 }
 
 for (const receive of ["consume", "get"] as const) {
-  it(`of 100 messages none is lost in 50 restarts while no handler ends, by '${receive}'`, async (fixture) => {
+  it(`nothing is lost when a worker with unfinished handlers restarts 50 times, by '${receive}'`, async (fixture) => {
     const { admin, client, queue, transport } = fixture;
     await admin.declare(queue, QUORUM);
     const bodies = Array.from({ length: 100 }, (_, n) => B0.replace('"id":7', `"id":${1_000 + n}`))

@@ -20,11 +20,11 @@ for (const layout of LAYOUTS) {
     return { layout, port, cluster: ports, retryAfter: 2 };
   };
 
-  test(`${layout}: five workers on a cluster killed under load, one finishes`, async () => {
+  test(`${layout}: nothing is lost when a Redis Cluster worker is killed under load`, async () => {
     await play(options(), (scenario) => killUnderLoad(scenario));
   }, { ignore, timeoutMs: TIMEOUT_MS });
 
-  test(`${layout}: a worker goes on after all nodes were restarted`, async () => {
+  test(`${layout}: a worker continues after all nodes were restarted`, async () => {
     await play(options(), async (scenario) => {
       await scenario.publish(0, 200);
       const worker = await scenario.worker({ handlerMs: 10 });

@@ -25,41 +25,45 @@ function limitMemory(scenario: Scenario, limit: "1" | "0"): Promise<unknown> {
 }
 
 for (const layout of LAYOUTS) {
-  test(`${layout}: a server out of memory refuses publishes, takes acks, and goes on`, async () => {
-    await play({ layout, port: redis().port, retryAfter: 600 }, async (scenario) => {
-      const seen = recorder();
-      const bq = scenario.client({ concurrency: 1, onEvent: seen });
-      const done: unknown[] = [];
-      let begun = false;
-      const goOn = Promise.withResolvers<void>();
-      bq.handle(URN, async ({ n }) => {
-        begun = true;
-        if (n === 0) await goOn.promise;
-        done.push(n);
-      });
-      await bq.publish(URN, { n: 0 });
-      const run = bq.run();
-      await eventually(() => begun);
-      await limitMemory(scenario, "1");
-      try {
-        await assert.rejects(bq.publish(URN, { n: 1 }, { timeoutMs: 5_000 }), (error: Error) => {
-          assert.match(`${error.message} ${error.cause}`, /OOM|memory/);
-          return true;
+  test(
+    `${layout}: a server out of memory refuses publishes, takes acks, and continues`,
+    async () => {
+      await play({ layout, port: redis().port, retryAfter: 600 }, async (scenario) => {
+        const seen = recorder();
+        const bq = scenario.client({ concurrency: 1, onEvent: seen });
+        const done: unknown[] = [];
+        let begun = false;
+        const goOn = Promise.withResolvers<void>();
+        bq.handle(URN, async ({ n }) => {
+          begun = true;
+          if (n === 0) await goOn.promise;
+          done.push(n);
         });
-        goOn.resolve();
-        await eventually(async () => await scenario.size() === 0);
-        assert.deepEqual(seen.of("settleFailed"), []);
-      } finally {
-        await limitMemory(scenario, "0");
-      }
-      await bq.publish(URN, { n: 2 });
-      await eventually(() => done.includes(2));
-      await bq.stop();
-      await run;
-      assert.deepEqual(done, [0, 2]);
-      assert.equal(await scenario.size(), 0);
-    });
-  }, { ignore, timeoutMs: TIMEOUT_MS });
+        await bq.publish(URN, { n: 0 });
+        const run = bq.run();
+        await eventually(() => begun);
+        await limitMemory(scenario, "1");
+        try {
+          await assert.rejects(bq.publish(URN, { n: 1 }, { timeoutMs: 5_000 }), (error: Error) => {
+            assert.match(`${error.message} ${error.cause}`, /OOM|memory/);
+            return true;
+          });
+          goOn.resolve();
+          await eventually(async () => await scenario.size() === 0);
+          assert.deepEqual(seen.of("settleFailed"), []);
+        } finally {
+          await limitMemory(scenario, "0");
+        }
+        await bq.publish(URN, { n: 2 });
+        await eventually(() => done.includes(2));
+        await bq.stop();
+        await run;
+        assert.deepEqual(done, [0, 2]);
+        assert.equal(await scenario.size(), 0);
+      });
+    },
+    { ignore, timeoutMs: TIMEOUT_MS },
+  );
 
   test(`${layout}: messages that wait while memory is out are all handled afterwards`, async () => {
     await play({ layout, port: redis().port, retryAfter: 600 }, async (scenario) => {

@@ -41,7 +41,7 @@ for (const layout of LAYOUTS) {
   brokerCrashTests(fixture, {
     blows: [...blows, ...COMMANDS],
     titleOf: (blow, platform) =>
-      `${layout}, ${platform}: a worker goes on after the server was ${blow}`,
+      `${layout}, ${platform}: a worker continues after the server was ${blow}`,
     concurrency: CONCURRENCY,
     handlerMs: 20,
     inFlight: 3 * CONCURRENCY,

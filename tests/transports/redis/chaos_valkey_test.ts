@@ -15,14 +15,14 @@ const valkey = brokerOfFile(ignore, () => startRedis({ kind: "valkey", persisten
 const TIMEOUT_MS = 240_000;
 
 for (const layout of LAYOUTS) {
-  test(`${layout}: five workers on Valkey killed under load, one finishes`, async () => {
+  test(`${layout}: nothing is lost when a Valkey worker is killed under load`, async () => {
     await play(
       { layout, port: valkey().port, retryAfter: 2 },
       (scenario) => killUnderLoad(scenario),
     );
   }, { ignore, timeoutMs: TIMEOUT_MS });
 
-  test(`${layout}: a worker goes on after Valkey was restarted`, async () => {
+  test(`${layout}: a worker continues after Valkey was restarted`, async () => {
     await play({ layout, port: valkey().port }, async (scenario) => {
       await scenario.publish(0, 200);
       const worker = await scenario.worker({ handlerMs: 10 });

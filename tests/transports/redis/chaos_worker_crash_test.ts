@@ -1,5 +1,5 @@
 /**
- * Workers that are killed, at every moment of a message's way: nothing is lost.
+ * Kills Redis workers at each step of a message.
  *
  * @module
  */
@@ -18,13 +18,15 @@ for (const layout of LAYOUTS) {
   const fixture = redisFixture(ignore, layout, redis);
 
   // A kill between a write and its answer cannot write twice: record and settle are one step.
-  workerCrashTests(fixture, { recordedTwice: 0 });
+  workerCrashTests(fixture, `${layout}: nothing is lost when a Redis worker is killed`, {
+    recordedTwice: 0,
+  });
   // The other layout counts nothing that was not settled. Contract: R71.
   if (layout === "zset") deadlyMessageTest(fixture, true);
 
   scenarioTest(
     fixture,
-    `${layout}: a worker killed while it stops leaves its messages to the next one`,
+    `${layout}: nothing is lost when a Redis worker is killed while it stops`,
     async (scenario) => {
       await scenario.publish(0, 40);
       const first = await scenario.worker({ concurrency: 8, handlerMs: 500 });

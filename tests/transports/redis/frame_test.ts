@@ -57,7 +57,7 @@ test("a frame as Go writes it is read", () => {
   assert.deepEqual({ ...headers }, { a: "<", b: "2" });
 });
 
-test("without a usable header, or with a body that is no text, there is no frame", () => {
+test("without a usable header, or with a body that is not a text, there is no frame", () => {
   const body = Uint8Array.of(0xff, 0x00);
   assert.equal(frame(body, { a: "1" }), body);
   assert.equal(frame(bytes("x"), { a: "", "": "b" }).length, 1);

@@ -58,7 +58,7 @@ test("a first open that times out does not close the user's client", async () =>
   });
 }, { ignore });
 
-test("a user's client that is closed for good is a fatal error", async () => {
+test("a user's client that is closed permanently is a fatal error", async () => {
   const client = new Redis(broker().url, { lazyConnect: true, retryStrategy: () => null });
   client.on("error", () => {});
   const bq = new BabelQueue(redis({ client }), { queue: freshQueue(), onEvent: () => {} });

@@ -65,7 +65,7 @@ test("Sentinel: the error names an unknown master as the reason", async () => {
 
 // The last test of the file: the master that it began with stays down.
 test(
-  "Sentinel: when the master dies the worker goes on with its replica, and nothing is lost",
+  "Sentinel: when the master dies the worker continues with its replica, and nothing is lost",
   async () => {
     const { port, name, master, replica, masterPort } = sentinel!;
     const connection = { sentinels: [{ host: "127.0.0.1", port }], name };

@@ -74,7 +74,7 @@ test("a body of a megabyte comes whole over TLS, with either client", async () =
   client.destroy();
 }, { ignore });
 
-test("a worker goes on after its TLS connections were cut", async () => {
+test("a worker continues after its TLS connections were cut", async () => {
   const queue = freshQueue();
   const events: string[] = [];
   const bq = new BabelQueue(redis({ url: url(), layout: "zset", ...trusting() }), {

@@ -21,7 +21,7 @@ const chaos = sqsFixture(ignore, broker);
 
 scenarioTest(
   chaos,
-  "SQS: the next worker handles the ten messages of a killed worker",
+  "nothing is lost when an SQS worker is killed in its handlers",
   async (scenario) => {
     await scenario.publish(0, 30);
     const killed = await scenario.worker({ concurrency: 10, hangFrom: 0 });
@@ -41,7 +41,7 @@ scenarioTest(
 inOrderTest(chaos);
 scenarioTest(
   chaos,
-  "SQS: failing handlers and kills lose no message",
+  "nothing is lost when an SQS worker is killed while handlers fail",
   (scenario) => failAndKill(scenario),
 );
 proxyTest(

@@ -111,7 +111,7 @@ test("V413 SQS FIFO: group and deduplication id of first writes, records, redriv
   assert.throws(() => of({ outgoing: { body, key: "not a group" } }), /cannot be a message group/);
 });
 
-test("SQS: a body that is no XML text is refused before any call, with its character", () => {
+test("SQS: a body that is not XML text is refused before any call, with its character", () => {
   const of = (text: string): string => textOf("shop", bytes(text));
   assert.equal(of("é😀<&>\r\n\t"), "é😀<&>\r\n\t");
   assert.equal(of("\ufeff{}"), "\ufeff{}");

@@ -100,7 +100,7 @@ export function workTopicOf(topic: string): string | null {
 }
 
 /**
- * Picks the tier of a retry: the next one with every attempt, the last one from then on.
+ * Chooses the Kafka tier of a retry: the next one with every attempt, the last one from then on.
  * Contract: K22.
  *
  * @param tiersMs The tiers.
@@ -115,7 +115,7 @@ export function retryTier(tiersMs: readonly number[], attemptsBefore: number): T
 }
 
 /**
- * Picks the tier of a delayed publish: the smallest that is long enough. Contract: K22.
+ * Chooses the Kafka tier of a delayed publish: the smallest that is long enough. Contract: K22.
  *
  * @param tiersMs The tiers.
  * @param delayMs The delay that was asked for.

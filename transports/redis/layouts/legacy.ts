@@ -110,6 +110,7 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
 
     work(max, settles, nowMs, withinMs = 0): WorkCall {
       const now = secondsOf(nowMs);
+      // Computes the Redis deadline; lua/legacy_work.lua writes it.
       const deadline = secondsOf(nowMs + withinMs) + (retryAfter ?? Infinity);
       const tokens = pool.take(Math.max(0, max));
       const head = [String(max), String(now), scoreText(deadline), batch, cap, tokens.join("")];

@@ -121,6 +121,7 @@ function zsetQueue(
 
     work(max, settles, nowMs, withinMs = 0): WorkCall {
       const now = secondsOf(nowMs);
+      // Computes the Redis deadline; lua/zset_work.lua writes it.
       const deadline = secondsOf(nowMs + withinMs) + (retryAfter ?? Infinity);
       const head = [String(max), String(now), scoreText(deadline), batch, recover, cap];
       return {

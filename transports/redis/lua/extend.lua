@@ -10,5 +10,6 @@ end
 if tonumber(deadline) >= tonumber(ARGV[2]) then
   return deadline
 end
+-- Writes the Redis deadline of an extended lease.
 redis.call('ZADD', KEYS[1], ARGV[2], ARGV[1])
 return ARGV[2]

@@ -115,6 +115,7 @@ local function reserve()
     members[2 * i] = string.sub(ARGV[6], 32 * i - 31, 32 * i) .. ':' .. jobs[i]
   end
   -- The writes that can fail come first, so that no job is lost.
+  -- Writes the Redis deadline of each received message: the end of its lease.
   redis.call('ZADD', deadlines, unpack(members))
   local moved
   if count == 1 then

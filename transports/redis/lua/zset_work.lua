@@ -66,6 +66,7 @@ local function reserve()
     local job = redis.call('LINDEX', ready, 0)
     if job then
       local member, kind = raise(job, ARGV[7])
+      -- Writes the Redis deadline of a single received message.
       redis.call('ZADD', reserved, ARGV[3], member)
       -- LPOP would copy the job once more.
       local taken = redis.pcall('LTRIM', ready, 1, -1)
@@ -100,6 +101,7 @@ local function reserve()
     end
     reply[#reply + 1] = member
   end
+  -- Writes the Redis deadline of each received message: the end of its lease.
   redis.call('ZADD', reserved, unpack(members))
   local taken = redis.pcall('LTRIM', ready, count, -1)
   if failed(taken) then

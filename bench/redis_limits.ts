@@ -23,8 +23,10 @@ export interface Reserve {
   readonly pad: number;
 }
 
-/** The keys of the measurements. Their names are as long as those of the worker's queue. */
-export const KEYS: ZsetKeys = zsetKeys(`b-${crypto.randomUUID()}`);
+/** As long as the name of the worker's queue, so that keys and bodies have the same sizes. */
+const QUEUE = `b-${crypto.randomUUID()}`;
+/** The keys of the measurements. */
+export const KEYS: ZsetKeys = zsetKeys(QUEUE);
 /** The keys in the order of the script. */
 export const NAMES: readonly string[] = [
   ...[KEYS.ready, KEYS.reserved, KEYS.notify, KEYS.delayed],
@@ -42,7 +44,7 @@ export function bodyOf(data: string, at: number): string {
   const id = String(at).padStart(12, "0");
   return `{"job":"urn:babel:orders:created","trace_id":"7b3f9c2a-e41d-4f88-9b2a-${id}",` +
     `"data":${data},"meta":{"id":"f1e2d3c4-b5a6-4789-90ab-${id}",` +
-    `"queue":"orders","lang":"node","schema_version":1,"created_at":1749132727000},"attempts":0}`;
+    `"queue":"${QUEUE}","lang":"node","schema_version":1,"created_at":1749132727000},"attempts":0}`;
 }
 
 /** Fills the ready list. */

@@ -28,7 +28,7 @@ export async function memoryAfter(
 }
 
 const [program, verb, peer, port, count, queue = ""] = process.argv.slice(1);
-if (program?.endsWith("_redis_memory.ts") && verb !== undefined) {
+if (program === SELF) {
   const load = { port: Number(port), count: Number(count), concurrency: 50, pad: 0 };
   if (peer === "zset") {
     const { drainOurs, fillOurs } = await import("./redis_ours.ts");

@@ -1,23 +1,24 @@
 /**
  * Measures the peak memory of a process that redrives 1,000,000 dead letters on Redis.
  *
- * Run `deno run -A bench/redrive.bench.ts`, or the same file with `bun` or `node`. An argument is added to the
- * title of the row, to name a flag of the engine.
+ * Run `deno run -A bench/redrive.bench.ts`, or the same file with `bun` or `node`.
  *
  * @module
  */
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import process from "node:process";
+import { fileURLToPath } from "node:url";
 import { annotate, EnvelopeCodec } from "@bq/core/codec";
-import { redrive } from "@bq/core/redrive";
-import { redis } from "@bq/redis";
 import { startRedis } from "../tests/fixtures/brokers/redis.ts";
 import { RespClient } from "../tests/fixtures/brokers/resp.ts";
 import { dataOf, URN } from "./load.ts";
-import { report } from "./measure.ts";
+import { platform, report } from "./measure.ts";
 
 const RECORDS = 1_000_000;
+const PROGRAM = fileURLToPath(new URL("redrive_program.ts", import.meta.url));
+const SMALL_YOUNG_GENERATION = "--max-semi-space-size=4";
 const FILL =
   "for i = 1, ARGV[1] do redis.call('RPUSH', KEYS[1], ARGV[2] .. ARGV[4] + i .. ARGV[3]) end";
 
@@ -25,20 +26,25 @@ const broker = await startRedis({ own: true });
 const server = await RespClient.connect(broker.port);
 const message = EnvelopeCodec.make(URN, dataOf(0), { queue: "orders" });
 const record = EnvelopeCodec.encode(annotate(message, "failed", "orders"));
-// The server makes the records, so that they do not count as memory of this process.
-for (let first = 0; first < RECORDS; first += 50_000) {
-  const parts = record.split(message.meta.id);
-  await server.text("EVAL", FILL, "1", "orders.dlq", "50000", ...parts, String(first));
+
+async function line(title: string, flags: readonly string[]): Promise<void> {
+  for (let first = 0; first < RECORDS; first += 50_000) {
+    const parts = record.split(message.meta.id);
+    await server.text("EVAL", FILL, "1", "orders.dlq", "50000", ...parts, String(first));
+  }
+  const before = platform === "deno"
+    ? ["run", "-A", ...flags.map((flag) => `--v8-flags=${flag}`)]
+    : flags;
+  const peak = execFileSync(process.execPath, [...before, PROGRAM, broker.url], {
+    encoding: "utf8",
+  });
+  assert.equal(Number(await server.text("LLEN", "orders")), RECORDS);
+  await server.text("DEL", "orders");
+  report("peak MB, 10^6 records", title, Number(peak) / 1e6, { atMost: 150 });
 }
 
-let peak = 0;
-await redrive(redis(broker.url), "orders.dlq", {
-  onProgress({ redriven }) {
-    if (redriven % 5_000 === 0) peak = Math.max(peak, process.memoryUsage.rss());
-  },
-});
-report("peak MB, 10^6 records", process.argv[2] ?? "", peak / 1e6, { atMost: 150 });
-assert.equal(Number(await server.text("LLEN", "orders")), RECORDS);
+await line("", []);
+if (platform !== "bun") await line("semi-space of 4 MB", [SMALL_YOUNG_GENERATION]);
 
 await server.close();
 await broker.stop();

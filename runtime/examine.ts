@@ -79,7 +79,8 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
     return { message, next: { kind: "poison", cause }, warnings: NO_WARNINGS };
   }
   // Only now: the validation alone sees a second `job` behind `data`, and the last one counts.
-  const urn = urnOf(delivery.route, reading.urn);
+  const ownUrn = reading.urn;
+  const urn = urnOf(delivery.route, ownUrn);
   const route = rules.router.find(urn, queue);
   if (route?.bigint && body.inexactIntegers) {
     body = readEnvelope(bytes, { bigint: true, wide }).validate();
@@ -99,7 +100,7 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
     maxAttempts: route?.maxAttempts,
     canonical: body.canonical,
   };
-  const warnings = warningsOf(body, urn, reading.urn, route);
+  const warnings = warningsOf(body, urn, ownUrn, route);
   if (route === undefined) {
     return {
       message,

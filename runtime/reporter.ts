@@ -45,15 +45,21 @@ export class Reporter {
 
   outcome(active: ActiveDelivery, outcome: Outcome): void {
     switch (outcome.kind) {
-      case "handled":
+      case "handled": {
         this.#counts.handled++;
         if (!this.#hub.listening) return;
+        const { queue, urn, messageId, attempt } = active.subject();
+        const durationMs = this.#durationMs(active);
         return this.#emit({
           level: "info",
           type: "handled",
-          durationMs: this.#durationMs(active),
-          ...active.subject(),
+          durationMs,
+          queue,
+          urn,
+          messageId,
+          attempt,
         });
+      }
       case "failed":
       case "neverSettled":
         this.#counts.failed++;

@@ -35,19 +35,21 @@ export function settleBatch(
   deadlines: Deadlines,
   listener: SettleListener,
 ): void {
-  const open = new Set(batch);
-  const timeout = deadlines.add(SETTLE_TIMEOUT_MS, () => {
-    for (const settling of open) failed(settling, new Error(NO_ANSWER));
-  });
+  const answered = batch.map(() => false);
+  let open = batch.length;
   /** True for the first answer alone. */
-  const first = (settling: Settling): boolean => {
-    if (!open.delete(settling)) return false;
-    if (open.size === 0) deadlines.remove(timeout);
+  const first = (at: number): boolean => {
+    if (answered[at]) return false;
+    answered[at] = true;
+    if (--open === 0) deadlines.remove(timeout);
     return true;
   };
-  const failed = (settling: Settling, error: unknown): void => {
-    if (first(settling)) listener.settleFailed(settling, error);
+  const failed = (at: number, error: unknown): void => {
+    if (first(at)) listener.settleFailed(batch[at]!, error);
   };
+  const timeout = deadlines.add(SETTLE_TIMEOUT_MS, () => {
+    for (const at of batch.keys()) failed(at, new Error(NO_ANSWER));
+  });
   const { subscription } = batch[0]!.active;
   let answers: readonly Promise<SettleResult>[];
   try {
@@ -59,8 +61,8 @@ export function settleBatch(
   batch.forEach((settling, at) => {
     // A user's plug-in may stand around the subscription.
     Promise.resolve(answers?.[at] ?? Promise.reject(new Error(NO_PROMISE))).then((result) => {
-      if (first(settling)) listener.settleAnswered(settling, result);
-    }, (error) => failed(settling, error));
+      if (first(at)) listener.settleAnswered(settling, result);
+    }, (error) => failed(at, error));
   });
 }
 

@@ -223,14 +223,14 @@ export class Worker implements DeliveryManagerOwner {
   wake(): void {
     if (this.#woken) return;
     this.#woken = true;
-    let turns = COLLECTING_TURNS;
-    const turn = (): void => {
-      if (--turns > 0) return queueMicrotask(turn);
-      this.#woken = false;
-      this.#manager.sendSettles();
-      this.#pump();
-    };
-    queueMicrotask(turn);
+    void this.#endTick();
+  }
+
+  async #endTick(): Promise<void> {
+    for (let turn = 0; turn < COLLECTING_TURNS; turn++) await undefined;
+    this.#woken = false;
+    this.#manager.sendSettles();
+    this.#pump();
   }
 
   /** Starts the ready deliveries, and receives for the handler slots that are still free. */

@@ -67,10 +67,10 @@ export const MUTANTS: readonly Mutant[] = [
   {
     name: "does not send the settlements of a tick",
     file: worker,
-    symbol: "Worker.wake",
-    text: `      this.#manager.sendSettles();
-      this.#pump();`,
-    instead: `      this.#pump();`,
+    symbol: "Worker.#endTick",
+    text: `    this.#manager.sendSettles();
+    this.#pump();`,
+    instead: `    this.#pump();`,
   },
   {
     name: "loses the settlements of a batch behind the first",

@@ -56,7 +56,7 @@ export interface CallsSetup {
  */
 export class FusedCalls {
   readonly #setup: CallsSetup;
-  readonly #unsettled: Set<Settle> = new Set();
+  #unsettled: Set<Settle> = new Set();
   readonly #openReserves: Set<PendingReserve> = new Set();
   readonly #ending: AbortController = new AbortController();
   readonly #yield: BatchYield = new BatchYield();
@@ -79,21 +79,23 @@ export class FusedCalls {
    * @throws {SettleWriteError} when the server refuses its write.
    */
   settle(part: SettlePart, untilMs: number): Promise<"settled" | "expired"> {
-    const { promise, resolve, reject } = Promise.withResolvers<"settled" | "expired">();
-    const settle: Settle = { part, untilMs, uncertain: false, resolve, reject };
-    this.#unsettled.add(settle);
-    this.#settles.push(settle);
-    this.#collect();
-    return promise;
+    return new Promise((resolve, reject) => {
+      const settle: Settle = { part, untilMs, uncertain: false, resolve, reject };
+      // A new set, for the reason in `RedisSubscription.#deliver`.
+      if (this.#unsettled.size === 0) this.#unsettled = new Set();
+      this.#unsettled.add(settle);
+      this.#settles.push(settle);
+      this.#collect();
+    });
   }
 
   /** Reserves up to `max` jobs. With 0 it only migrates due messages. */
   reserve(max: number): Promise<Reserved[]> {
-    const { promise, resolve, reject } = Promise.withResolvers<Reserved[]>();
-    const reserve: PendingReserve = { max, resolve, reject };
-    this.#openReserves.add(reserve);
-    this.#send(reserve);
-    return promise;
+    return new Promise((resolve, reject) => {
+      const reserve: PendingReserve = { max, resolve, reject };
+      this.#openReserves.add(reserve);
+      this.#send(reserve);
+    });
   }
 
   /** Resolves when no call is pending. */
@@ -125,7 +127,9 @@ export class FusedCalls {
   }
 
   #send(reserve: PendingReserve | undefined): void {
-    void this.#call(this.#settles.splice(0, MAX_SETTLES), reserve);
+    const settles = this.#settles;
+    this.#settles = settles.length > MAX_SETTLES ? settles.splice(MAX_SETTLES) : [];
+    void this.#call(settles, reserve);
   }
 
   async #call(settles: Settle[], reserve: PendingReserve | undefined): Promise<void> {

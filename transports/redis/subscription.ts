@@ -79,7 +79,7 @@ export class RedisSubscription implements Subscription {
   readonly #calls: FusedCalls;
   readonly #idle: Idle<Reserved>;
   readonly #blockingWait: BlockingWait | undefined;
-  readonly #reserved: Map<Delivery, ReservedDelivery> = new Map();
+  #reserved: Map<Delivery, ReservedDelivery> = new Map();
   readonly #ending: () => void;
   #left: number;
   /** Average size of recent bodies, in bytes. */
@@ -250,6 +250,8 @@ export class RedisSubscription implements Subscription {
   #deliver(jobs: readonly Reserved[]): readonly Delivery[] {
     const { clock } = this.#setup.context;
     const offsetMs = clock.elapsed() - clock.now();
+    // In V8 an old map keeps its deleted entries until a full collection. Bench: `redrive.bench.ts`.
+    if (this.#reserved.size === 0) this.#reserved = new Map();
     let bytes = 0;
     for (const reserved of jobs) {
       bytes += reserved.memberLength;

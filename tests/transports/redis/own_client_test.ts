@@ -63,7 +63,7 @@ for (const cluster of [false, true]) {
   const live = (
     name: string,
     work: (client: RedisClient, body: Watched) => Promise<void>,
-    connection: { readonly enableOfflineQueue?: boolean } = {},
+    connection: { readonly enableOfflineQueue?: boolean; readonly keyPrefix?: string } = {},
   ): void => {
     test(`${name}, ${kind}`, async () => {
       const { url } = broker();
@@ -129,6 +129,22 @@ for (const cluster of [false, true]) {
       assert.deepEqual(reply, args.map((one) => Buffer.from(one as string)));
     }
   });
+
+  live("commands that begin alike keep their own arguments", async (client) => {
+    const one = Uint8Array.of(1);
+    const calls = [["a", one], ["a", one, one], ["b", one], ["b"], ["b", "\u00e9"], ["b", one], []];
+    const replies = calls.map((args) =>
+      client.call(["EVAL", "return ARGV", "1", "k", ...args], "k")
+    );
+    assert.deepEqual(
+      await Promise.all(replies),
+      calls.map((args) => args.map((argument) => Buffer.from(argument as string))),
+    );
+  });
+
+  live("the client option keyPrefix reaches the keys of a script", async (client) => {
+    assert.equal(String(await client.call(["EVAL", "return KEYS[1]", "1", "k"], "k")), "app:k");
+  }, { keyPrefix: "app:" });
 
   // A cluster never lets a command wait.
   if (cluster) continue;

@@ -250,29 +250,28 @@ function defined(options: object): object {
 
 /** The part of a command of ioredis that the transport uses. */
 interface NativeCommand {
-  readonly name: string;
-  readonly args: readonly RedisArgument[];
+  args: readonly RedisArgument[];
   /** True when ioredis must not trace the command again. */
   isTraced: boolean;
   /** Encodes the command. ioredis writes the result to the socket. */
   toWritable(): Uint8Array | string;
 }
 
-type NativeCommandClass = new (
-  name: string,
-  args: RedisArgument[],
-  options: object,
-) => NativeCommand;
+type NativeCommandClass = new (name: string) => NativeCommand;
 
 interface NativeClient extends IoredisLike {
   readonly options: { readonly keyPrefix?: string };
   sendCommand(command: NativeCommand): Promise<RedisReply>;
 }
 
-/** A client that the transport made. It builds its commands itself, which is faster than `callBuffer`. */
+/**
+ * A client that the transport made. It builds and encodes its commands itself.
+ * Bench: "zset, 1 handler / the bare client's loop".
+ */
 class OwnIoredis extends Ioredis {
   readonly #Command: NativeCommandClass;
   readonly #channels: readonly { readonly hasSubscribers: boolean }[];
+  readonly #encoder: CommandEncoder = new CommandEncoder();
 
   constructor(client: NativeClient, Command: NativeCommandClass) {
     super(client);
@@ -283,49 +282,59 @@ class OwnIoredis extends Ioredis {
 
   override call(args: readonly RedisArgument[]): Promise<RedisReply> {
     const client = this.client as NativeClient;
-    const { keyPrefix } = client.options;
-    const name = (args[0] as string).toLowerCase();
-    const command = new this.#Command(name, args.slice(1).map(writable), { keyPrefix });
-    command.toWritable = encodeCommand;
+    // Only ioredis knows which arguments are keys.
+    if (client.options.keyPrefix) return super.call(args);
+    const command = new this.#Command((args[0] as string).toLowerCase());
+    command.args = args.slice(1).map(writable);
+    command.toWritable = () => this.#encoder.encode(args);
     // On Bun ioredis cannot see that no tracer listens, and converts every argument to a string.
     command.isTraced = !this.#channels.some((channel) => channel.hasSubscribers);
     const reply = client.sendCommand(command);
     // A queued command is written later, and a tracer may listen by then.
     command.isTraced = false;
-    return reply;
+    return reply.then((value) => {
+      // V8 keeps a command of ioredis until a full collection, so it must not keep the bodies.
+      // Bench: `redrive.bench.ts`, on Deno 20 MB less.
+      args = command.args = [];
+      return Array.isArray(value) ? value.splice(0) : value;
+    });
   }
 }
 
-const NOT_ASCII = /[^\0-\x7f]/;
-
 /**
- * Encodes each run of string arguments in one step; ioredis makes four native calls for each string.
- * Bench: "zset, 1 handler / the bare client's loop".
+ * Encodes commands as RESP. The calls of a worker begin with the same strings (script, keys, time in
+ * seconds), so it keeps the bytes of that head.
  */
-function encodeCommand(this: NativeCommand): Uint8Array {
-  const { name, args } = this;
-  const parts: RedisArgument[] = [];
-  let text = `*${args.length + 1}\r\n$${name.length}\r\n${name}\r\n`;
-  let size = 0;
-  for (const given of args) {
-    const argument = typeof given === "string" && NOT_ASCII.test(given)
-      ? Buffer.from(given)
-      : given;
-    text += `$${argument.length}\r\n`;
-    if (typeof argument === "string") text += `${argument}\r\n`;
-    else {
-      parts.push(text, argument);
-      size += text.length + argument.length;
-      text = "\r\n";
+class CommandEncoder {
+  #head: readonly string[] = [];
+  #headBytes: Uint8Array = new Uint8Array();
+
+  encode(args: readonly RedisArgument[]): Uint8Array {
+    let strings = 0;
+    while (typeof args[strings] === "string") strings++;
+    if (strings !== this.#head.length || this.#head.some((text, at) => text !== args[at])) {
+      this.#head = args.slice(0, strings) as string[];
+      const framed = this.#head.map((text) => `$${Buffer.byteLength(text)}\r\n${text}\r\n`);
+      this.#headBytes = Buffer.from(framed.join(""));
     }
+    const parts: RedisArgument[] = [`*${args.length}\r\n`, this.#headBytes];
+    for (let at = strings; at < args.length; at++) {
+      const given = args[at]!;
+      const bytes = typeof given === "string" ? Buffer.from(given) : given;
+      parts.push(`$${bytes.length}\r\n`, bytes, "\r\n");
+    }
+    return joined(parts);
   }
-  parts.push(text);
-  const bytes = Buffer.allocUnsafe(size + text.length);
-  let at = 0;
+}
+
+/** Joins bytes and short ASCII strings. A native call for each string would cost more than the loop. */
+function joined(parts: readonly RedisArgument[]): Uint8Array {
+  const bytes = Buffer.allocUnsafe(parts.reduce((sum, part) => sum + part.length, 0));
+  let end = 0;
   for (const part of parts) {
-    if (typeof part === "string") bytes.write(part, at, "latin1");
-    else bytes.set(part, at);
-    at += part.length;
+    if (typeof part !== "string") bytes.set(part, end);
+    else for (let at = 0; at < part.length; at++) bytes[end + at] = part.charCodeAt(at);
+    end += part.length;
   }
   return bytes;
 }

@@ -206,31 +206,29 @@ export interface WorkReply {
 export function readWork(reply: RedisReply): WorkReply {
   const parts = reply as readonly RedisReply[];
   const settles = replyText(parts[0]);
+  const kinds = replyText(parts[2]);
   let errorsAt = parts.length;
   for (let at = 0; at < settles.length; at++) if (settles[at] === "e") errorsAt--;
-  return {
-    settles,
-    problem: replyText(parts[1]),
-    kinds: replyText(parts[2]),
-    bodies: parts.slice(3, errorsAt).map(bytesOf),
-    errors: parts.slice(errorsAt).map(replyText),
-  };
+  const bodies: Uint8Array[] = [];
+  const errors: string[] = [];
+  for (let at = 3; at < parts.length; at++) {
+    if (at < errorsAt) bodies.push(bytesOf(parts[at]));
+    else errors.push(replyText(parts[at]));
+  }
+  return { settles, problem: replyText(parts[1]), kinds, bodies, errors };
 }
 
-/**
- * Returns the script arguments of settles: their kinds in one string, then the arguments of each.
- */
-export function settleArguments(
+/** Appends settles to the arguments of a script: their kinds in one string, then the arguments of each. */
+export function appendSettles(
+  args: RedisArgument[],
   parts: readonly SettlePart[],
   allocate: Allocate | undefined,
 ): RedisArgument[] {
-  let kinds = "";
-  const args: RedisArgument[] = [""];
-  for (const { reserved, kind, rest } of parts) {
-    kinds += kind;
-    args.push(reserved.member(allocate), ...rest);
+  args.push(parts.reduce((kinds, { kind }) => kinds + kind, ""));
+  for (const { reserved, rest } of parts) {
+    args.push(reserved.member(allocate));
+    for (const argument of rest) args.push(argument);
   }
-  args[0] = kinds;
   return args;
 }
 

@@ -22,6 +22,7 @@ import { frame, unframe } from "../message.ts";
 import { redisPolicy } from "../policy.ts";
 import {
   type Allocate,
+  appendSettles,
   type Layout,
   type LayoutOptions,
   MAX_BATCH_BYTES,
@@ -29,7 +30,6 @@ import {
   type Reserved,
   scoreText,
   secondsOf,
-  settleArguments,
   type WorkCall,
 } from "./layout.ts";
 
@@ -117,7 +117,7 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
       return {
         script: LEGACY_WORK,
         keys,
-        args: [...head, ...settleArguments(settles, allocate)],
+        args: appendSettles(head, settles, allocate),
         reserved(stored) {
           pool.giveBack(tokens.slice(stored.length));
           return stored.map((raw, index) =>

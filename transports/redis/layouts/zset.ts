@@ -10,6 +10,7 @@ import { EXTEND, ZSET_DEAD_LETTER, ZSET_PUSH, ZSET_REQUEUE, ZSET_WORK } from "..
 import { lowered, SplicedReservation } from "../message.ts";
 import { redisPolicy } from "../policy.ts";
 import {
+  appendSettles,
   delayedScore,
   isDelayed,
   type Layout,
@@ -19,7 +20,6 @@ import {
   type Reserved,
   scoreText,
   secondsOf,
-  settleArguments,
   type WorkCall,
 } from "./layout.ts";
 
@@ -123,11 +123,11 @@ function zsetQueue(
       const now = secondsOf(nowMs);
       // Computes the Redis deadline; lua/zset_work.lua writes it.
       const deadline = secondsOf(nowMs + withinMs) + (retryAfter ?? Infinity);
-      const head = [String(max), String(now), scoreText(deadline), batch, recover, cap];
+      const head = [String(max), String(now), scoreText(deadline), batch, recover, cap, mode];
       return {
         script: ZSET_WORK,
         keys,
-        args: [...head, mode, ...settleArguments(settles, allocate)],
+        args: appendSettles(head, settles, allocate),
         reserved: (bodies, kinds) => reservedOf(name, bodies, kinds, deadline * 1_000),
       };
     },

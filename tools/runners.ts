@@ -75,7 +75,7 @@ const LONG: readonly RegExp[] = [
   /transports\/azure-service-bus\//,
   /brokers\/(amqp|artemis|kafka)_test|conformance_test/,
   // They compute too long for two cores.
-  /long_life|rabbitmq\/(chaos_broker|launcher)/,
+  /long_life|outbox\/crash|rabbitmq\/(chaos_broker|launcher)/,
 ];
 
 /** The slow files of the short run, the slowest first. Most of their time is waiting. */

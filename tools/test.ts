@@ -143,7 +143,9 @@ function reportLeftOut(jobs: readonly Job[]): void {
     const args = own.length <= MAX_NAMED_FILES ? files : command;
     console.log(`${String(own.length).padStart(5)} files: deno task test ${args}`);
   }
-  console.log("      all seeds, and programs on Bun and Node beside a broker: deno task test deno");
+  console.log(
+    "      all seeds and messages, and programs on Bun and Node beside a broker: deno task test deno",
+  );
 }
 
 function folderOf(file: string): string {

@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { bytes, text } from "../fixtures/bytes.ts";
-import { test } from "../fixtures/harness.ts";
+import { IS_SHORT_RUN, test } from "../fixtures/harness.ts";
 import { canonical } from "../core/documents.ts";
 import { absentPython } from "../fixtures/interop/python.ts";
 import { bodies, everyMember } from "./python_validation/bodies.ts";
@@ -22,7 +22,7 @@ import {
 const ignore = await absentPython();
 
 /** Bodies for each seed. */
-const RUNS = 12_000;
+const RUNS = IS_SHORT_RUN ? 3_000 : 12_000;
 /** Seed whose corpus is the same on every run; the other one is new each time. */
 const FIXED_SEED = 1_240;
 /** The maximum length of a body in a failure message, in characters. */

@@ -8,12 +8,12 @@ import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { U } from "../../contract/vectors.ts";
-import { eventually, test } from "../../fixtures/harness.ts";
+import { eventually, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 import { withFixture } from "./fixture.ts";
 
 const ignore = await absentRabbitmq({ own: true });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
-const MESSAGES = 10_000;
+const MESSAGES = IS_SHORT_RUN ? 2_000 : 10_000;
 
 for (const receive of ["consume", "get"] as const) {
   const count = receive === "consume" ? MESSAGES : MESSAGES / 10;

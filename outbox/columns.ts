@@ -7,7 +7,7 @@
 import { fromBase64, toBase64Text } from "../core/base64.ts";
 import { BabelQueueError } from "../core/errors.ts";
 import { asError } from "../core/thrown.ts";
-import type { SqlRow, SqlValue } from "../sql/mod.ts";
+import type { SqlRow } from "../sql/mod.ts";
 import type { OutboxDetails, OutboxRecord } from "./store.ts";
 
 /** Longest key, in characters, and longest queue: both have an index, and MySQL's is the smallest. */
@@ -79,7 +79,7 @@ export function toRecord(row: SqlRow): OutboxRecord {
 }
 
 /** Cuts an error to the size of its column. PostgreSQL rejects NUL in a text. */
-export function errorText(error: string): SqlValue {
+export function errorText(error: string): string {
   return error.slice(0, MAX_ERROR).replaceAll("\0", " ");
 }
 
@@ -113,4 +113,9 @@ function readHeaders(given: unknown): Pick<OutboxDetails, "headers"> {
 function text(value: unknown): string {
   if (value instanceof Uint8Array) return new TextDecoder().decode(value);
   return value === null || value === undefined ? "" : String(value);
+}
+
+/** Orders rows by their ids, which are numbers of any length. */
+export function byId(a: OutboxRecord, b: OutboxRecord): number {
+  return a.id.length - b.id.length || (a.id < b.id ? -1 : 1);
 }

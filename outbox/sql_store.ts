@@ -17,14 +17,16 @@ import {
 } from "../transports/kit/option_checks.ts";
 import type { SqlDialect, SqlRunner, SqlValue } from "../sql/mod.ts";
 import { type Listen, runnerOf } from "./clients.ts";
-import { errorText, toColumns, toRecord } from "./columns.ts";
+import { byId, errorText, toColumns, toRecord } from "./columns.ts";
 import { migrate, type OutboxTableOptions, type TableName, tableOf } from "./schema.ts";
 import {
   candidates,
+  changesOf,
   columnsOf,
   type Dialect,
   DIALECTS,
   dueOf,
+  ms,
   type Statement,
   windowOf,
 } from "./statements.ts";
@@ -86,6 +88,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   readonly #kind: SqlDialect;
   readonly #dialect: Dialect;
   readonly #name: TableName;
+  readonly #change: Record<"update" | "delete", string>;
   readonly #runner: SqlRunner | undefined;
   readonly #keepMs: number;
   readonly #notify: boolean;
@@ -123,6 +126,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     this.#notify = notify && kind === "postgres";
     this.#parkedStopsKey = parkedStopsKey;
     this.table = this.#name.full;
+    this.#change = changesOf(kind, this.table);
     if (listen !== undefined && this.#notify) {
       this.listen = (wake, signal) => listen(this.#channel, wake, signal);
     }
@@ -276,21 +280,18 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     [after, width]: Window,
   ): Promise<OutboxRecord[]> {
     const { now, among } = this.#dialect;
+    const owner = `claimed_by = ${this.#dialect.text(token).sql}`;
     for (let tries = 1;; tries++) {
       const found = await this.#db.query(this.#candidates(limit, width), [after, after, after]);
       if (found.length === 0) return [];
       const these = among(found.map((row) => String(row["id"])));
       const taken = await this.#db.execute(
-        `UPDATE ${this.table} SET claimed_by = ?, claimed_until = ${now} + ${ms(leaseMs)} ` +
+        `${this.#change.update} SET ${owner}, claimed_until = ${now} + ${ms(leaseMs)} ` +
           `WHERE ${these.sql} AND ${dueOf(this.#dialect)}`,
-        [token, ...these.values],
       );
       if (taken === 0 && tries < MAX_CLAIM_TRIES) continue;
       const rows = await this.#db.query(
-        `SELECT ${
-          columnsOf(this.#dialect)
-        } FROM ${this.table} WHERE ${these.sql} AND claimed_by = ?`,
-        [...these.values, token],
+        `SELECT ${columnsOf(this.#dialect)} FROM ${this.table} WHERE ${these.sql} AND ${owner}`,
       );
       return rows.map(toRecord);
     }
@@ -311,8 +312,8 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     const { stamp, among } = this.#dialect;
     const these = among(ids);
     const sql = this.#keepMs === 0
-      ? `DELETE FROM ${this.table} WHERE ${these.sql}`
-      : `UPDATE ${this.table} SET status = 'published', published_at = ${stamp}, ` +
+      ? `${this.#change.delete} ${these.sql}`
+      : `${this.#change.update} SET status = 'published', published_at = ${stamp}, ` +
         `claimed_by = NULL, claimed_until = NULL WHERE ${these.sql}`;
     return { sql, values: these.values };
   }
@@ -335,9 +336,10 @@ export class SqlOutboxStore implements LeasingOutboxStore {
         ? "status = 'parked', available_at = NULL"
         : `available_at = ${now} + ${ms(retryInMs)}`;
       const count = counted ? ", attempts = attempts + 1" : "";
+      const reason = this.#dialect.text(errorText(error));
       await this.#update(token, rows.map(({ id }) => id), {
-        sql: `last_error = ?, failed_at = ${stamp}${count}, ${outcome}`,
-        values: [errorText(error)],
+        sql: `last_error = ${reason.sql}, failed_at = ${stamp}${count}, ${outcome}`,
+        values: reason.values,
       });
     }
   }
@@ -354,10 +356,11 @@ export class SqlOutboxStore implements LeasingOutboxStore {
 
   async #update(token: string, ids: readonly string[], set: Statement): Promise<void> {
     const these = this.#dialect.among(ids);
+    const owner = this.#dialect.text(token);
     await this.#db.execute(
-      `UPDATE ${this.table} SET ${set.sql}, claimed_by = NULL, claimed_until = NULL ` +
-        `WHERE ${these.sql} AND claimed_by = ? AND status = 'pending'`,
-      [...set.values, ...these.values, token],
+      `${this.#change.update} SET ${set.sql}, claimed_by = NULL, claimed_until = NULL ` +
+        `WHERE ${these.sql} AND claimed_by = ${owner.sql} AND status = 'pending'`,
+      [...set.values, ...these.values, ...owner.values],
     );
   }
 
@@ -384,10 +387,12 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   async purge(): Promise<void> {
     if (this.#keepMs === 0) return;
     const rows = `status = 'published' AND ${this.#dialect.publishedBefore(ms(this.#keepMs))}`;
-    const sql = this.#kind === "mysql"
-      ? `DELETE FROM ${this.table} WHERE ${rows} LIMIT ${PURGE_ROWS}`
-      : `DELETE FROM ${this.table} WHERE id IN (SELECT id FROM ${this.table} WHERE ${rows} LIMIT ${PURGE_ROWS})`;
-    while (await this.#db.execute(sql) === PURGE_ROWS);
+    const select = `SELECT ${this.#dialect.id} AS id FROM ${this.table} WHERE ${rows}`;
+    for (let deleted = PURGE_ROWS; deleted === PURGE_ROWS;) {
+      const found = await this.#db.query(`${select} LIMIT ${PURGE_ROWS}`);
+      const { sql, values } = this.#dialect.among(found.map((row) => String(row["id"])));
+      deleted = await this.#db.execute(`${this.#change.delete} ${sql}`, values);
+    }
   }
 
   /**
@@ -437,14 +442,4 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     const sql = `status = 'parked'${these === undefined ? "" : ` AND ${these.sql}`}`;
     return { sql, values: these?.values ?? [] as SqlValue[] };
   }
-}
-
-/** Whole milliseconds, as they stand in a statement. */
-function ms(value: number): number {
-  return Math.ceil(value);
-}
-
-/** Ids are numbers of any length. */
-function byId(a: OutboxRecord, b: OutboxRecord): number {
-  return a.id.length - b.id.length || (a.id < b.id ? -1 : 1);
 }

@@ -5,6 +5,7 @@
  * @module
  */
 
+import { encodeUtf8 } from "../core/text.ts";
 import type { SqlDialect, SqlValue } from "../sql/mod.ts";
 
 /** A statement and its values. */
@@ -27,6 +28,8 @@ export interface Dialect {
   readonly id: string;
   /** The condition that a row is one of some ids. Only digits are ids, so they may stand in the statement. */
   among(ids: readonly string[]): Statement;
+  /** A text in a statement that uses `among`. */
+  text(value: string): Statement;
 }
 
 /** Ids that are no digits belong to no row. */
@@ -39,6 +42,17 @@ const literal = (ids: readonly string[]): Statement => ({
   sql: `id IN (${digits(ids).join(",")})`,
   values: [],
 });
+
+const parameter = (value: string): Statement => ({ sql: "?", values: [value] });
+
+/**
+ * `mysql2` prepares each statement that has a parameter and keeps it. With ids in it each statement is new, and a
+ * server allows 16,382 for all its clients. A hexadecimal literal needs no parameter and no escaping.
+ */
+function hexLiteral(value: string): Statement {
+  const hex = Array.from(encodeUtf8(value), (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return { sql: `_utf8mb4 X'${hex}'`, values: [] };
+}
 
 /** The dialects. */
 export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
@@ -56,6 +70,7 @@ export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
       sql: "id = ANY(ARRAY(SELECT unnest(string_to_array(?, ',')::bigint[])))",
       values: [digits(ids).join(",")],
     }),
+    text: parameter,
   },
   mysql: {
     now: "(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(3)) DIV 1000)",
@@ -64,6 +79,7 @@ export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
     publishedBefore: (ms) => `published_at < UTC_TIMESTAMP(3) - INTERVAL ${ms * 1_000} MICROSECOND`,
     id: "CAST(id AS CHAR)",
     among: literal,
+    text: hexLiteral,
   },
   sqlite: {
     now: "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)",
@@ -72,8 +88,28 @@ export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
     publishedBefore: (ms) => `julianday(published_at) < julianday('now') - ${ms} / 86400000.0`,
     id: "CAST(id AS TEXT)",
     among: literal,
+    text: parameter,
   },
 };
+
+/**
+ * The starts of the statements that change rows by their ids. Without the hint MySQL scans a small table, and
+ * waits for the row of each open transaction.
+ */
+export function changesOf(kind: SqlDialect, table: string): Record<"update" | "delete", string> {
+  if (kind !== "mysql") return { update: `UPDATE ${table}`, delete: `DELETE FROM ${table} WHERE` };
+  const hinted = `${table} FORCE INDEX (PRIMARY)`;
+  // A DELETE that reads only the id scans the table despite the hint.
+  return {
+    update: `UPDATE ${hinted}`,
+    delete: `DELETE ${table} FROM ${hinted} WHERE status <> '' AND`,
+  };
+}
+
+/** Whole milliseconds, as they stand in a statement. */
+export function ms(value: number): number {
+  return Math.ceil(value);
+}
 
 /** Columns that a relay reads. */
 export function columnsOf({ id, age, now }: Dialect): string {

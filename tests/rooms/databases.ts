@@ -95,6 +95,10 @@ export async function clientsOfFile(): Promise<readonly Client[]> {
     over("postgres", postgresServer),
     over("pg", postgresServer),
     over("mysql2", mariadbServer),
+    // The client is the same as on MariaDB, so one platform is enough.
+    ..."Deno" in globalThis
+      ? [{ ...over("mysql2", await server("mysql")), name: "mysql2 on MySQL" }]
+      : [],
     {
       name: "Bun" in globalThis ? "bun:sqlite" : "node:sqlite",
       ignore: false,

@@ -391,7 +391,7 @@ for (const { name, ignore, open } of clients) {
   on(
     "writes, rolls back and relays through Drizzle and Kysely",
     async ({ db, client, bq, store, outbox }) => {
-      for (const builder of queryBuilders(name, client)) {
+      for (const builder of queryBuilders(db.dialect === "mysql" ? "mysql2" : name, client)) {
         const write = (tx: unknown) =>
           outbox.publish(tx, URN, { text: "?" }, { key: "a", delayMs: 1 });
         await builder.transaction(write);
@@ -410,21 +410,22 @@ for (const { name, ignore, open } of clients) {
 
   on(
     "wakes the relay on a commit, long before it would look again",
-    async ({ outbox, client, db, store, bq }) => {
-      const stop = new AbortController();
-      const run = new OutboxRelay(bq, store, { pollIntervalMs: 3_600_000 }).run({
-        signal: stop.signal,
+    async ({ outbox, db, store, bq }) => {
+      // Write only when the relay listens and has found nothing since then: no poll can find the row.
+      const idle = Promise.withResolvers<void>();
+      const [listen, claim] = [store.listen!, store.claim.bind(store)];
+      const listening = (wake: () => void) => (): void => {
+        store.claim = (...args) => claim(...args).finally(idle.resolve);
+        wake();
+      };
+      Object.assign(store, {
+        listen: (wake: () => void, signal: AbortSignal) => listen(listening(wake), signal),
       });
-      await db.transaction((tx) => outbox.publish(tx.client, URN, {}));
-      await eventually(async () => assert.equal((await bq.size()).ready, 1), { timeoutMs: 10_000 });
-      // Whatever the first look found, the second message is found by the wake-up alone.
-      for (let n = 2; n < 5; n++) {
-        await new Promise((resolve) => setTimeout(resolve, 100));
-        await outbox.publish(client, URN, {});
-        await eventually(async () => assert.equal((await bq.size()).ready, n));
-      }
-      stop.abort();
-      await run;
+      const written = idle.promise.then(() => db.transaction((tx) => outbox.publish(tx, URN, {})));
+      await running(new OutboxRelay(bq, store, { pollIntervalMs: 3_600_000 }), async () => {
+        await written;
+        assert.equal((await bq.size()).ready, 1);
+      });
     },
   );
 

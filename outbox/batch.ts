@@ -5,7 +5,9 @@
  */
 
 import { BabelQueueError, type PublishResult } from "../core/errors.ts";
+import { asError } from "../core/thrown.ts";
 import type { ClientInternals } from "../runtime/internals.ts";
+import { settledWithin } from "../transports/kit/time_outs.ts";
 import type { ResolvedRelayOptions } from "./relay_options.ts";
 import { describeFailure, failureKind, flawOf, messageOfRow } from "./rows.ts";
 import type { OutboxClaim, OutboxFailure, OutboxRecord } from "./store.ts";
@@ -16,7 +18,7 @@ export interface Batch extends OutboxClaim {
   readonly sinceMs: number;
 }
 
-/** The result of a batch. */
+/** The known results of a batch. The relay removes each row that it marks. */
 export interface Outcome {
   /** The claim. */
   readonly token: string;
@@ -28,10 +30,14 @@ export interface Outcome {
   readonly untried: string[];
   /** Why the broker could not be used, where that is so. */
   outage?: Error;
+  /** The error of a mark that failed while the batch was incomplete. */
+  markError?: Error;
 }
 
 /** Wait after an uncertain publish, in milliseconds. */
 const UNCERTAIN_RETRY_MS = 1_000;
+/** Interval at which known results are marked while a batch is incomplete, in milliseconds. */
+const MARK_INTERVAL_MS = 20;
 
 /** Publishes batches, and emits their events. */
 export class BatchPublisher {
@@ -46,12 +52,19 @@ export class BatchPublisher {
   }
 
   /**
-   * Publishes a batch. A claim has at most one row of each queue and key, so all rows travel together.
+   * Publishes a batch. A claim has at most one row of each queue and key, so all rows travel together. A transport
+   * answers once for each queue, so a slow queue does not delay the results of the others.
    *
    * @param batch The rows.
+   * @param markKnown Called repeatedly while a queue has not answered, until it rejects.
    * @param signal If it is aborted, the relay sends nothing.
+   * @returns The results that `markKnown` has not removed.
    */
-  async publish({ token, records, sinceMs }: Batch, signal?: AbortSignal): Promise<Outcome> {
+  async publish(
+    { token, records, sinceMs }: Batch,
+    markKnown: (outcome: Outcome) => Promise<void>,
+    signal?: AbortSignal,
+  ): Promise<Outcome> {
     const outcome: Outcome = { token, published: [], failed: [], untried: [] };
     const valid = records.filter((record) => this.#parkFlawed(record, outcome));
     const { leaseMs, timeoutMs } = this.#options;
@@ -60,20 +73,36 @@ export class BatchPublisher {
     if (valid.length === 0 || late || signal?.aborted) {
       return { ...outcome, untried: valid.map(({ id }) => id) };
     }
-    const results = await this.#client.sendEncoded(valid.map(messageOfRow), { timeoutMs });
+    const queues = [...Map.groupBy(valid, ({ queue }) => queue).values()];
+    const sent = Promise.all(queues.map((rows) => this.#send(rows, outcome)));
+    try {
+      while (!await settledWithin(sent, MARK_INTERVAL_MS, this.#client.clock)) {
+        await markKnown(outcome);
+      }
+    } catch (error) {
+      outcome.markError = asError(error);
+    }
+    await sent;
+    return outcome;
+  }
+
+  /** Publishes the rows of one queue and adds their results to the outcome. */
+  async #send(rows: readonly OutboxRecord[], outcome: Outcome): Promise<void> {
+    const { timeoutMs } = this.#options;
+    const results = await this.#client.sendEncoded(rows.map(messageOfRow), { timeoutMs });
     const connected = this.#client.connected();
+    const before = outcome.published.length;
     let oldestMs = 0;
-    valid.forEach((record, index) => {
+    rows.forEach((record, index) => {
       const result = results[index]!;
       if (result.status !== "confirmed") return this.#note(record, result, connected, outcome);
       outcome.published.push(record.id);
       oldestMs = Math.max(oldestMs, record.ageMs ?? 0);
     });
-    const [table, count] = [this.#table, outcome.published.length];
+    const [table, count] = [this.#table, outcome.published.length - before];
     if (count > 0) {
       this.#client.emit({ level: "info", type: "outboxPublished", table, count, oldestMs });
     }
-    return outcome;
   }
 
   /** Checks that a row can be published at all; one that cannot is parked. */

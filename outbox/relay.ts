@@ -20,6 +20,7 @@ import {
   resolveRelayOptions,
 } from "./relay_options.ts";
 import type { LeasingOutboxStore, OutboxStore } from "./store.ts";
+import { type RelayStore, timedStore } from "./timed_store.ts";
 import { WAKE_INTERVAL_MS, Waker } from "./waker.ts";
 
 /** The result of a pass. */
@@ -63,7 +64,7 @@ const MAX_MARK_TRIES = 3;
  */
 export class OutboxRelay {
   readonly #client: ClientInternals;
-  readonly #store: LeasingOutboxStore;
+  readonly #store: RelayStore;
   readonly #options: ResolvedRelayOptions;
   readonly #batches: BatchPublisher;
   /** Rows that are published and not yet marked. */
@@ -85,21 +86,24 @@ export class OutboxRelay {
   ) {
     this.#options = resolveRelayOptions(options);
     this.#client = bq.internals;
-    if (typeof store === "object" && store !== null && "claim" in store) this.#store = store;
+    const { clock } = bq.internals;
+    let leasing: LeasingOutboxStore;
+    if (typeof store === "object" && store !== null && "claim" in store) leasing = store;
     else if (typeof store?.fetchUnpublished === "function") {
-      this.#store = new ContractStore(store, bq.internals.clock);
+      leasing = new ContractStore(store, clock);
     } else {
       throw new BabelQueueError(
         "invalid_option",
         "Cannot make a relay: the store has neither 'claim' nor 'fetchUnpublished'",
       );
     }
+    this.#store = timedStore(leasing, this.#options.databaseTimeoutMs, clock);
     this.#batches = new BatchPublisher(bq.internals, this.#store.table, this.#options);
   }
 
   /**
    * Publishes until stopped, over outages of database and broker. When it ends, every row that it published is
-   * marked, as far as the database answers.
+   * marked, as far as the database answers within `databaseTimeoutMs`.
    *
    * @param options `signal` ends it.
    * @throws {BabelQueueError} `closed` when the client is closed; `invalid_option` when the relay runs already.
@@ -133,9 +137,19 @@ export class OutboxRelay {
    * @throws {BabelQueueError} when the broker cannot be reached; the rows wait.
    */
   async flush(): Promise<OutboxRelayResult> {
-    const { outcome, result } = await this.#pass();
-    if (outcome.outage !== undefined && result.published === 0) throw outcome.outage;
-    return result;
+    let [published, failed] = [0, 0];
+    const mark = async (outcome: Outcome): Promise<void> => {
+      const ids = outcome.published.splice(0);
+      published += ids.length;
+      if (ids.length > 0) await this.#store.published(ids);
+      failed += outcome.failed.length;
+      await this.#markOthers(outcome);
+    };
+    const outcome = await this.#batches.publish(await this.#claim(), mark);
+    await mark(outcome);
+    if (outcome.markError !== undefined) throw outcome.markError;
+    if (outcome.outage !== undefined && published === 0) throw outcome.outage;
+    return { published, failed, attempted: published + failed };
   }
 
   /**
@@ -156,14 +170,6 @@ export class OutboxRelay {
       if (result.published === 0) break;
     }
     return { published, failed, attempted: published + failed };
-  }
-
-  async #pass(): Promise<{ outcome: Outcome; result: OutboxRelayResult }> {
-    const outcome = await this.#batches.publish(await this.#claim());
-    if (outcome.published.length > 0) await this.#store.published(outcome.published);
-    await this.#markOthers(outcome);
-    const [published, failed] = [outcome.published.length, outcome.failed.length];
-    return { outcome, result: { published, failed, attempted: published + failed } };
   }
 
   /** While it publishes a full batch, it marks the previous batch and claims the next one. */
@@ -194,8 +200,8 @@ export class OutboxRelay {
             // publishes (bench line: `relay / bare loop`, 0.6 without this).
             await turn().then(turn);
           }
-          const outcome = await this.#batches.publish(batch, signal);
-          failure = outcome.outage;
+          const outcome = await this.#batches.publish(batch, this.#markKnown, signal);
+          failure = outcome.outage ?? outcome.markError;
           this.#published.push(...outcome.published);
           await this.#markOthers(outcome);
           // Mark now: the back-off delays the next claim.
@@ -214,8 +220,7 @@ export class OutboxRelay {
       }
     }
     const unused = await ahead?.catch(() => undefined);
-    if (unused !== undefined) await this.#release(unused);
-    await this.#markLast();
+    await Promise.all([unused && this.#release(unused), this.#markLast()]);
     if (final !== undefined) throw final;
   }
 
@@ -242,10 +247,17 @@ export class OutboxRelay {
     return { ...await this.#store.claim(batchSize, leaseMs), sinceMs };
   }
 
+  /** Marks every row whose result is known, also those of the previous batch. */
+  readonly #markKnown = async (outcome: Outcome): Promise<void> => {
+    this.#published.push(...outcome.published.splice(0));
+    await this.#mark();
+    await this.#markOthers(outcome);
+  };
+
   /** Marks the rows that were not published. */
   async #markOthers({ token, failed, untried }: Outcome): Promise<void> {
-    if (failed.length > 0) await this.#store.failed(token, failed);
-    if (untried.length > 0) await this.#store.release(token, untried);
+    if (failed.length > 0) await this.#store.failed(token, failed.splice(0));
+    if (untried.length > 0) await this.#store.release(token, untried.splice(0));
   }
 
   /** Marks what is published without claiming more. */
@@ -262,14 +274,16 @@ export class OutboxRelay {
 
   /** At the end there is no next claim. Published rows that are not marked are published again. */
   async #markLast(): Promise<void> {
+    const { clock } = this.#client;
+    const endMs = clock.elapsed() + this.#options.databaseTimeoutMs;
     for (let tries = 1;; tries++) {
       try {
         return await this.#mark();
       } catch (error) {
         const waitMs = backOffMs(tries, this.#client.random());
         this.#blocked(asError(error), waitMs);
-        if (tries === MAX_MARK_TRIES) return;
-        await pause(this.#client.clock, waitMs);
+        if (tries === MAX_MARK_TRIES || clock.elapsed() + waitMs >= endMs) return;
+        await pause(clock, waitMs);
       }
     }
   }
@@ -295,8 +309,8 @@ export class OutboxRelay {
         const backlog = await this.#store.backlog?.();
         if (backlog) this.#client.emit({ level: "info", type: "outboxBacklog", table, ...backlog });
         await this.#store.purge?.();
-      } catch {
-        // The next claim rejects with the reason.
+      } catch (error) {
+        this.#blocked(asError(error), backlogIntervalMs);
       }
       await pause(this.#client.clock, backlogIntervalMs, signal);
     }

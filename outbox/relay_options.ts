@@ -34,6 +34,13 @@ export interface OutboxRelayOptions {
    */
   readonly timeoutMs?: number;
   /**
+   * Time for each call of the store, in milliseconds. After it the relay emits `outboxBlocked` and tries again; it
+   * does not cancel the statement.
+   *
+   * @default {10000}
+   */
+  readonly databaseTimeoutMs?: number;
+  /**
    * Length of a claim, in milliseconds by the database's clock: after it another relay takes the rows of one
    * that died. It must be at least twice `timeoutMs`.
    *
@@ -73,6 +80,7 @@ const DEFAULTS: ResolvedRelayOptions = {
   batchSize: 100,
   pollIntervalMs: 1_000,
   timeoutMs: 15_000,
+  databaseTimeoutMs: 10_000,
   leaseMs: 60_000,
   maxAttempts: 20,
   backoffStepMs: 1_000,
@@ -84,6 +92,7 @@ const CHECKS: Readonly<Record<keyof ResolvedRelayOptions, OptionCheck>> = {
   batchSize: integer(1),
   pollIntervalMs: duration(1),
   timeoutMs: duration(1),
+  databaseTimeoutMs: duration(1),
   leaseMs: duration(1),
   maxAttempts: integer(1),
   backoffStepMs: duration(0),

@@ -89,6 +89,8 @@ function outcomeOf(word: Answer): PublishOutcome {
 export interface Fixture {
   readonly bq: BabelQueue;
   readonly store: SqlOutboxStore;
+  /** The database client, as a transaction for `save`. */
+  readonly client: unknown;
   readonly events: BabelQueueEvent[];
   write(n: number, key?: string): Promise<string>;
   /** Numbers on the queue, in order. */
@@ -125,6 +127,7 @@ export function on(
       await body({
         bq,
         store,
+        client,
         events,
         write: (n, key) => outbox.publish(client, URN, { n }, key === undefined ? {} : { key }),
         published: () => numbersOn(bq),

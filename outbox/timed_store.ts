@@ -1,0 +1,65 @@
+/**
+ * Puts a time-out on each call of a store, so that a silent database cannot block a relay.
+ *
+ * @module
+ */
+
+import type { Clock } from "../core/clock.ts";
+import { ConnectionError } from "../core/errors.ts";
+import { abortable, issue, settledWithin } from "../transports/kit/time_outs.ts";
+import type { LeasingOutboxStore, OutboxClaim } from "./store.ts";
+
+/** The part of a store that a relay uses. */
+export type RelayStore = Omit<LeasingOutboxStore, "save">;
+
+/**
+ * Wraps a store. A time-out ends only the wait: the database may still run the statement. That is safe, because
+ * a mark can be repeated, and a late update changes only the rows of its own claim.
+ *
+ * @param store The store.
+ * @param timeoutMs Time for each call, in milliseconds.
+ * @param clock The client's clock.
+ */
+export function timedStore(store: RelayStore, timeoutMs: number, clock: Clock): RelayStore {
+  const { table } = store;
+
+  async function timed<T>(
+    verb: string,
+    call: () => Promise<T>,
+    onLate?: (result: T) => Promise<void>,
+  ): Promise<T> {
+    const answer = issue(call);
+    if (await settledWithin(answer, timeoutMs, clock)) return answer;
+    answer.then(onLate).catch(() => {});
+    throw new ConnectionError(
+      `Cannot ${verb} rows of '${table}': the database did not answer within databaseTimeoutMs, ` +
+        `which is ${timeoutMs}`,
+    );
+  }
+
+  /** Without this, the rows of a late claim wait until their lease ends. */
+  const release = ({ token, records }: OutboxClaim): Promise<void> =>
+    store.release(token, records.map(({ id }) => id));
+
+  const wrapped: RelayStore = {
+    table,
+    claim: (...args) => timed("claim", () => store.claim(...args), release),
+    published: (ids) => timed("mark", () => store.published(ids)),
+    failed: (...args) => timed("mark", () => store.failed(...args)),
+    release: (...args) => timed("release", () => store.release(...args)),
+  };
+  if (store.markAndClaim) {
+    wrapped.markAndClaim = (...args) => timed("claim", () => store.markAndClaim!(...args), release);
+  }
+  if (store.backlog) wrapped.backlog = () => timed("count", () => store.backlog!());
+  if (store.purge) wrapped.purge = () => timed("purge", () => store.purge!());
+  if (store.listen) {
+    wrapped.listen = async (wake, signal) => {
+      const listening = store.listen!(wake, signal);
+      // The time-out starts at the stop.
+      await abortable(listening, signal, () => signal.reason).catch(() => {});
+      await settledWithin(listening, timeoutMs, clock);
+    };
+  }
+  return wrapped;
+}

@@ -7,10 +7,10 @@
 import { BabelQueueError, type PublishResult } from "../core/errors.ts";
 import { asError } from "../core/thrown.ts";
 import type { ClientInternals } from "../runtime/internals.ts";
-import { settledWithin } from "../transports/kit/time_outs.ts";
 import type { ResolvedRelayOptions } from "./relay_options.ts";
 import { describeFailure, failureKind, flawOf, messageOfRow } from "./rows.ts";
 import type { OutboxClaim, OutboxFailure, OutboxRecord } from "./store.ts";
+import type { TimeOuts } from "./time_outs.ts";
 
 /** A claim, and when it was asked for, in milliseconds of `Clock.elapsed`. */
 export interface Batch extends OutboxClaim {
@@ -44,11 +44,18 @@ export class BatchPublisher {
   readonly #client: ClientInternals;
   readonly #table: string;
   readonly #options: ResolvedRelayOptions;
+  readonly #timeOuts: TimeOuts;
 
-  constructor(client: ClientInternals, table: string, options: ResolvedRelayOptions) {
+  constructor(
+    client: ClientInternals,
+    table: string,
+    options: ResolvedRelayOptions,
+    timeOuts: TimeOuts,
+  ) {
     this.#client = client;
     this.#table = table;
     this.#options = options;
+    this.#timeOuts = timeOuts;
   }
 
   /**
@@ -76,7 +83,7 @@ export class BatchPublisher {
     const queues = [...Map.groupBy(valid, ({ queue }) => queue).values()];
     const sent = Promise.all(queues.map((rows) => this.#send(rows, outcome)));
     try {
-      while (!await settledWithin(sent, MARK_INTERVAL_MS, this.#client.clock)) {
+      while (!await this.#timeOuts.settledWithin(sent, MARK_INTERVAL_MS)) {
         await markKnown(outcome);
       }
     } catch (error) {

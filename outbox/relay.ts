@@ -20,6 +20,7 @@ import {
   resolveRelayOptions,
 } from "./relay_options.ts";
 import type { LeasingOutboxStore, OutboxStore } from "./store.ts";
+import { TimeOuts } from "./time_outs.ts";
 import { type RelayStore, timedStore } from "./timed_store.ts";
 import { WAKE_INTERVAL_MS, Waker } from "./waker.ts";
 
@@ -67,6 +68,7 @@ export class OutboxRelay {
   readonly #store: RelayStore;
   readonly #options: ResolvedRelayOptions;
   readonly #batches: BatchPublisher;
+  readonly #timeOuts: TimeOuts;
   /** Rows that are published and not yet marked. */
   readonly #published: string[] = [];
   #running = false;
@@ -97,8 +99,14 @@ export class OutboxRelay {
         "Cannot make a relay: the store has neither 'claim' nor 'fetchUnpublished'",
       );
     }
-    this.#store = timedStore(leasing, this.#options.databaseTimeoutMs, clock);
-    this.#batches = new BatchPublisher(bq.internals, this.#store.table, this.#options);
+    this.#timeOuts = new TimeOuts(clock);
+    this.#store = timedStore(leasing, this.#options.databaseTimeoutMs, this.#timeOuts);
+    this.#batches = new BatchPublisher(
+      bq.internals,
+      this.#store.table,
+      this.#options,
+      this.#timeOuts,
+    );
   }
 
   /**
@@ -120,7 +128,7 @@ export class OutboxRelay {
     const waker = new Waker(this.#client.clock);
     const beside = [this.#listen(waker, all.signal), this.#watch(all.signal)];
     try {
-      await this.#work(waker, all.signal);
+      await this.#timeOuts.during(this.#work(waker, all.signal));
     } finally {
       done.abort();
       all.end();

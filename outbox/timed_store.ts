@@ -4,10 +4,10 @@
  * @module
  */
 
-import type { Clock } from "../core/clock.ts";
 import { ConnectionError } from "../core/errors.ts";
-import { abortable, issue, settledWithin } from "../transports/kit/time_outs.ts";
+import { abortable, issue } from "../transports/kit/time_outs.ts";
 import type { LeasingOutboxStore, OutboxClaim } from "./store.ts";
+import type { TimeOuts } from "./time_outs.ts";
 
 /** The part of a store that a relay uses. */
 export type RelayStore = Omit<LeasingOutboxStore, "save">;
@@ -18,9 +18,9 @@ export type RelayStore = Omit<LeasingOutboxStore, "save">;
  *
  * @param store The store.
  * @param timeoutMs Time for each call, in milliseconds.
- * @param clock The client's clock.
+ * @param timeOuts The time-outs of the relay.
  */
-export function timedStore(store: RelayStore, timeoutMs: number, clock: Clock): RelayStore {
+export function timedStore(store: RelayStore, timeoutMs: number, timeOuts: TimeOuts): RelayStore {
   const { table } = store;
 
   async function timed<T>(
@@ -29,7 +29,7 @@ export function timedStore(store: RelayStore, timeoutMs: number, clock: Clock): 
     onLate?: (result: T) => Promise<void>,
   ): Promise<T> {
     const answer = issue(call);
-    if (await settledWithin(answer, timeoutMs, clock)) return answer;
+    if (await timeOuts.settledWithin(answer, timeoutMs)) return answer;
     answer.then(onLate).catch(() => {});
     throw new ConnectionError(
       `Cannot ${verb} rows of '${table}': the database did not answer within databaseTimeoutMs, ` +
@@ -58,7 +58,7 @@ export function timedStore(store: RelayStore, timeoutMs: number, clock: Clock): 
       const listening = store.listen!(wake, signal);
       // The time-out starts at the stop.
       await abortable(listening, signal, () => signal.reason).catch(() => {});
-      await settledWithin(listening, timeoutMs, clock);
+      await timeOuts.settledWithin(listening, timeoutMs);
     };
   }
   return wrapped;

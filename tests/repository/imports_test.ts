@@ -1,12 +1,13 @@
 /**
- * Checks that published files import no undeclared package.
+ * Checks that published files import no undeclared package, and that no two of them import each other.
  *
  * @module
  */
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
+import { SHIPPED } from "../../tools/house/rooms.ts";
 import { test } from "../fixtures/harness.ts";
 
 const ROOMS = [
@@ -20,14 +21,18 @@ const ROOMS = [
   "transports/memory",
 ];
 
-/** Returns the package imports of a source text. */
-function bareImports(text: string): string[] {
+/** Returns the imports of a source text, those of types included. */
+function importsOf(text: string): string[] {
   const code = text.replaceAll(/\/\*[^]*?\*\/|^\s*\/\/.*$/gm, "");
   const statements =
     /^(?:import|export)\s(?:[\w*{}\s,]*\bfrom\s)?"([^"]+)"|\bimport\(\s*"([^"]+)"/gm;
   const found = code.matchAll(statements);
-  return [...found].map(([, name, called]) => name ?? called ?? "")
-    .filter((name) => !name.startsWith("."));
+  return [...found].map(([, name, called]) => name ?? called ?? "");
+}
+
+/** Returns the package imports of a source text. */
+function bareImports(text: string): string[] {
+  return importsOf(text).filter((name) => !name.startsWith("."));
 }
 
 test("bareImports() sees every way to import", () => {
@@ -57,3 +62,20 @@ for (const room of ROOMS) {
     }
   });
 }
+
+test("no two source files import each other", () => {
+  const files = SHIPPED.flatMap((room) =>
+    room.endsWith(".ts")
+      ? [room]
+      : readdirSync(room, { recursive: true, encoding: "utf8" }).map((name) => join(room, name))
+  ).filter((path) => path.endsWith(".ts") && !path.includes("node_modules"));
+  const imports = new Map(files.map((path) => [
+    path,
+    importsOf(readFileSync(path, "utf8")).map((name) => join(dirname(path), name)),
+  ]));
+  assert.ok(imports.get("transports/sqs/options.ts")?.includes("transports/sqs/client.ts"));
+  const circles = [...imports].flatMap(([path, others]) =>
+    others.filter((other) => imports.get(other)?.includes(path)).map((other) => [path, other])
+  );
+  assert.deepEqual(circles, []);
+});

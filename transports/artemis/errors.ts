@@ -5,7 +5,12 @@
  */
 
 import { type Clock, ConnectionError, messageOf, tlsFailure } from "@bq/core/transport";
-import type { AmqpError } from "./client.ts";
+
+/** An error as a peer sends it. */
+export interface AmqpError {
+  readonly condition?: string;
+  readonly description?: string;
+}
 
 /**
  * The chance that trying again helps: it may; it may while the broker is starting, and not after that; it

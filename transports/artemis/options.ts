@@ -9,7 +9,6 @@ import {
   type BrokerUrl,
   checkCredentials,
   checkOptions,
-  type Credentials,
   type CredentialsOption,
   duration,
   flag,
@@ -20,7 +19,7 @@ import {
   text,
   type TlsOptions,
 } from "@bq/core/transport";
-import type { AmqpConnection } from "./client.ts";
+import type { AmqpConnection, Login, Target } from "./client.ts";
 
 /** Options of a connection, with the names of rhea. Those of TLS need an `artemis+ssl://` URL. */
 export interface ArtemisClientOptions extends TlsOptions {
@@ -85,25 +84,6 @@ export interface ArtemisOptions {
    * @default {true}
    */
   readonly scheduler?: boolean;
-}
-
-/** User and password as far as the URL or the options say them; without a password the login is anonymous. */
-export interface Login {
-  readonly username?: string | undefined;
-  readonly password?: string | undefined;
-}
-
-/** Where and how a connection of this package's own is made. */
-export interface Target {
-  readonly host: string;
-  readonly port: number;
-  /** Undefined without TLS. */
-  readonly tls: TlsOptions | undefined;
-  /** A login, or the function that every dial asks. */
-  readonly login: Login | Exclude<CredentialsOption, Credentials>;
-  /** Fields of the open frame. */
-  readonly open: ArtemisClientOptions;
-  readonly idleTimeoutMs: number;
 }
 
 /** Options with every default filled in. */

@@ -35,10 +35,10 @@ import {
   Receiver,
   type ReceiverListener,
   released,
+  type Uncounted,
   type Waiter,
   Waiters,
 } from "./receiver.ts";
-import type { Uncounted } from "./uncounted.ts";
 import type { Received } from "./wire/decode.ts";
 
 /** Concurrent receives: while one waits, the other asks for slots that became free. */

@@ -25,15 +25,15 @@ import {
   within,
 } from "@bq/core/transport";
 import { assertAddress, browse, sizeOf } from "./admin.ts";
+import { dial, unanswered } from "./client.ts";
 import { BrokerConnection, type Dialler } from "./connection.ts";
-import { dial, unanswered } from "./dial.ts";
 import { Refusals } from "./errors.ts";
 import { toMessage } from "./message.ts";
 import { type ArtemisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { artemisPolicy } from "./policy.ts";
 import { Publisher } from "./publisher.ts";
+import { Uncounted } from "./receiver.ts";
 import { ArtemisSubscription } from "./subscription.ts";
-import { Uncounted } from "./uncounted.ts";
 import type { Received } from "./wire/decode.ts";
 
 /**

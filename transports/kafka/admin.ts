@@ -1,30 +1,44 @@
 /**
- * Counts and peeks at the Kafka topics of a queue, as a reader that belongs to no group and commits nothing.
+ * Administers the Kafka topics of a queue: counts and peeks without joining a group, creates the work topic, the
+ * tiers and the dead-letter topic, and checks their settings.
  *
  * @module
  */
 
-import type { Clock, Peeked, QueueSize } from "@bq/core/transport";
+import {
+  checkOptions,
+  type Clock,
+  ConnectionError,
+  flag,
+  integer,
+  type Peeked,
+  type QueueSize,
+  refuseOption,
+  systemClock,
+} from "@bq/core/transport";
 import type {
   IncomingRecord,
   KafkaClient,
   KafkaReader,
+  NewTopic,
   PartitionOffset,
   RangeOptions,
 } from "./client.ts";
-import { connectionError, whenReady } from "./errors.ts";
-import { foreignHeaders } from "./message.ts";
-import type { ResolvedOptions } from "./options.ts";
-import { retryTopic, workTopicOf } from "./tiers/tiers.ts";
+import { withConnection } from "./connection.ts";
+import { connectionError, NotYetError, whenReady } from "./errors.ts";
+import { foreignHeaders, relatedTopic, topicOf } from "./message.ts";
+import {
+  type KafkaOptions,
+  type ResolvedOptions,
+  resolveOptions,
+  type TopicOptions,
+  type TopicSize,
+} from "./options.ts";
+import { retryTopic, workTopicOf } from "./tiers/choose_tier.ts";
 
 /**
  * Where the partitions of a topic end that hold something a group has not read.
  *
- * @param client A client.
- * @param groupId The group.
- * @param topic The topic.
- * @param queue The queue, for the message.
- * @param clock The clock.
  * @param options `skipLeaderless`: leaves out partitions without a leader.
  * @throws {ConnectionError} when that cannot be known.
  */
@@ -37,13 +51,8 @@ export async function unread(
   options: RangeOptions = {},
 ): Promise<ReadonlyMap<number, bigint>> {
   try {
-    const ranges = await whenReady(clock, () => client.ranges(topic, options));
-    const committed = await whenReady(clock, () => client.committed(groupId, topic));
-    return new Map(
-      ranges
-        .filter(({ partition, low, high }) => largest(committed.get(partition), low) < high)
-        .map(({ partition, high }) => [partition, high]),
-    );
+    const ranges = await whenReady(clock, () => unreadRanges(client, groupId, topic, options));
+    return new Map(ranges.map(({ partition, end }) => [partition, end]));
   } catch (error) {
     throw connectionError(`subscribe to '${queue}'`, error);
   }
@@ -52,8 +61,6 @@ export async function unread(
 /**
  * Counts a queue: the records behind what its group and the re-injectors' have committed.
  *
- * @param client A client.
- * @param options Groups and tiers.
  * @param topic The work topic.
  * @param inFlight Number of its unsettled deliveries.
  */
@@ -75,23 +82,9 @@ export async function sizeOf(
 }
 
 async function lag(client: KafkaClient, groupId: string, topic: string): Promise<number> {
-  const [ranges, committed] = await Promise.all([
-    client.ranges(topic),
-    client.committed(groupId, topic),
-  ]);
-  let sum = 0n;
-  for (const { partition, low, high } of ranges) {
-    const from = largest(committed.get(partition), low);
-    if (high > from) sum += high - from;
-  }
-  return Number(sum);
+  const ranges = await unreadRanges(client, groupId, topic);
+  return Number(ranges.reduce((sum, { offset, end }) => sum + end - offset, 0n));
 }
-
-function largest(committed: bigint | undefined, low: bigint): bigint {
-  return committed !== undefined && committed > low ? committed : low;
-}
-
-const EMPTY = new Uint8Array(0);
 
 /** The parts that a peek works with. */
 export interface PeekSetup {
@@ -100,10 +93,7 @@ export interface PeekSetup {
   /** The reader of their records. */
   readonly reader: KafkaReader;
   /** Groups, tiers, sizes. */
-  readonly options: Pick<
-    ResolvedOptions,
-    "groupId" | "reinjectGroupId" | "tiersMs" | "maxBytesPerPartition"
-  >;
+  readonly options: ResolvedOptions;
   /** Says whether this process works on a record. */
   inFlight(record: IncomingRecord): boolean;
 }
@@ -117,7 +107,6 @@ interface OffsetRange extends PartitionOffset {
  * The messages of a queue behind what its group has committed, then those on its tiers behind what the
  * re-injectors have: a partition after the other in turn, each in its order.
  *
- * @param setup Its options and collaborators.
  * @param topic A work topic, a tier's topic or a dead-letter topic.
  */
 export async function* peekAt(setup: PeekSetup, topic: string): AsyncGenerator<Peeked, void> {
@@ -126,38 +115,36 @@ export async function* peekAt(setup: PeekSetup, topic: string): AsyncGenerator<P
   const tiers = isTier ? [topic] : tiersMs.map((_, index) => retryTopic(topic, index + 1));
   const there = await client.partitions([topic, ...tiers]);
   if (!isTier && there.has(topic)) {
-    for await (const record of inTurn(setup, await unreadRanges(client, groupId, topic))) {
+    for await (const record of inTurn(setup, groupId, topic)) {
       yield peekedOf(record, setup.inFlight(record) ? "inFlight" : "ready");
     }
   }
   for (const tier of tiers) {
     if (!there.has(tier)) continue;
-    for await (const record of inTurn(setup, await unreadRanges(client, reinjectGroupId, tier))) {
+    for await (const record of inTurn(setup, reinjectGroupId, tier)) {
       yield peekedOf(record, "delayed");
     }
   }
 }
 
+/** The records that a group has not committed, for each partition that has some. */
 async function unreadRanges(
   client: KafkaClient,
   groupId: string,
   topic: string,
+  options: RangeOptions = {},
 ): Promise<OffsetRange[]> {
-  const [ranges, committed] = await Promise.all([
-    client.ranges(topic, { skipLeaderless: true }),
-    client.committed(groupId, topic),
-  ]);
-  return [...ranges].sort((a, b) => a.partition - b.partition).map(({ partition, low, high }) => {
+  const ranges = await client.ranges(topic, options);
+  const committed = await client.committed(groupId, topic);
+  return ranges.map(({ partition, low, high }) => {
     const known = committed.get(partition) ?? low;
     return { topic, partition, offset: known > low ? known : low, end: high };
-  });
+  }).filter(({ offset, end }) => offset < end).sort((a, b) => a.partition - b.partition);
 }
 
-/** One record of each partition after the other. */
-async function* inTurn(
-  setup: PeekSetup,
-  all: readonly OffsetRange[],
-): AsyncGenerator<IncomingRecord, void> {
+/** One unread record of each partition after the other. */
+async function* inTurn(setup: PeekSetup, groupId: string, topic: string) {
+  const all = await unreadRanges(setup.client, groupId, topic, { skipLeaderless: true });
   let open = all.map((range) => recordsOf(setup, range));
   while (open.length > 0) {
     const still: typeof open = [];
@@ -176,10 +163,8 @@ async function* recordsOf(
   { topic, partition, offset, end }: OffsetRange,
 ): AsyncGenerator<IncomingRecord, void> {
   for (let at = offset; at < end;) {
-    const { records, next } = await reader.read(
-      { topic, partition, offset: at },
-      maxBytesPerPartition,
-    );
+    const from = { topic, partition, offset: at };
+    const { records, next } = await reader.read(from, maxBytesPerPartition);
     for (const record of records) if (record.offset < end) yield record;
     // Nothing of it can be read any more, or for now.
     if (next <= at) return;
@@ -188,5 +173,263 @@ async function* recordsOf(
 }
 
 function peekedOf({ value, headers }: IncomingRecord, state: Peeked["state"]): Peeked {
-  return { body: value ?? EMPTY, headers: foreignHeaders(headers), state };
+  return { body: value ?? new Uint8Array(), headers: foreignHeaders(headers), state };
+}
+
+/** A fault of a topic. */
+export interface TopicFinding {
+  /** The topic. */
+  readonly topic: string;
+  /** Kind of the fault. */
+  readonly code: "missing" | "createTime" | "retention" | "compact";
+  /** The same in a sentence. */
+  readonly message: string;
+}
+
+/** Waits on a tier come on top of the longest time that the re-injector may be down. */
+const RETENTION_MS = 7 * 86_400_000;
+
+/**
+ * By the broker's own clock, or an old message would fall to the topic's retention as soon as it is
+ * written; and never compacted, or of the messages with one key only the last would stay.
+ */
+const SETTINGS = { "message.timestamp.type": "LogAppendTime", "cleanup.policy": "delete" };
+/** A dead-letter record stays until an operator has looked at it. */
+const FOR_EVER = { "retention.ms": "-1" };
+
+/**
+ * Names the topics that a queue needs, with their settings: times are the broker's own, a record on a
+ * tier may not end before its wait, and a dead letter does not end at all. Contract: K20, G34, K45.
+ *
+ * @param queue Name of the queue.
+ * @param options Its tiers.
+ * @returns The work topic, the tiers in order, and the dead-letter topic.
+ * @throws {BabelQueueError} `invalid_option` when no topic can have such a name.
+ */
+export function topicsFor(queue: string, options: TopicOptions = {}): NewTopic[] {
+  const { retryTiersMs = [], prefix = "", partitions, replicas } = options;
+  const size = {
+    ...(partitions === undefined ? {} : { partitions }),
+    ...(replicas === undefined ? {} : { replicas }),
+  };
+  const work = topicOf(prefix, queue);
+  return [
+    { topic: work, configs: SETTINGS, ...size },
+    ...retryTiersMs.map((tierMs, index) => ({
+      topic: relatedTopic(queue, retryTopic(work, index + 1)),
+      configs: { ...SETTINGS, "retention.ms": `${tierMs + RETENTION_MS}` },
+      ...size,
+    })),
+    { topic: relatedTopic(queue, `${work}.dlq`), configs: { ...SETTINGS, ...FOR_EVER }, ...size },
+  ];
+}
+
+/**
+ * Makes the topics of queues as far as they are missing, and waits until the broker knows of them. What
+ * is there already is not changed; {@linkcode checkTopics} says whether it will do.
+ *
+ * @param options A URL, or the options of `kafka()`: brokers, login, `prefix` and `retryTiersMs` count.
+ * @param queues Names of the queues.
+ * @param size Partitions and replicas.
+ * @throws {BabelQueueError} `invalid_option` when no topic can have such a name.
+ * @throws {ConnectionError} when the broker refuses, or does not know of them after 30 s.
+ *
+ * @example Before the first start
+ * ```ts ignore
+ * const options = { url: "kafka://localhost:9092", retryTiersMs: DEFAULT_RETRY_TIERS_MS };
+ * await createTopics(options, ["orders"], { partitions: 6 });
+ * const transport = kafka(options);
+ * ```
+ */
+export async function createTopics(
+  options: string | KafkaOptions,
+  queues: readonly string[],
+  size: TopicSize = {},
+): Promise<void> {
+  const checked = checkOptions(size, { partitions: integer(1), replicas: integer(1) });
+  await withClient(options, queues, checked, createMissing);
+}
+
+/** Checks options and names, connects, and disconnects after the work. */
+function withClient<T>(
+  options: string | KafkaOptions,
+  queues: readonly string[],
+  more: TopicSize & { readonly deadLetter?: boolean },
+  work: (client: KafkaClient, queues: readonly string[], names: TopicOptions) => Promise<T>,
+): Promise<T> {
+  const broker = resolveOptions(options);
+  const names = { retryTiersMs: broker.tiersMs, prefix: broker.prefix };
+  if (!Array.isArray(queues)) refuseOption("queues", queues, "a list of names of queues");
+  for (const queue of queues) topicsFor(queue, names);
+  return withConnection(broker, async (connection) => {
+    await connection.open();
+    return await work(connection.client, queues, { ...names, ...more });
+  });
+}
+
+/** The work of {@linkcode createTopics}, on a client that stays open. */
+export async function createMissing(
+  client: KafkaClient,
+  queues: readonly string[],
+  options: TopicOptions = {},
+): Promise<void> {
+  const wanted = queues.flatMap((queue) => topicsFor(queue, options));
+  try {
+    const names = wanted.map(({ topic }) => topic);
+    const there = await whenReady(systemClock, () => client.partitions(names));
+    const missing = wanted.filter(({ topic }) => !there.has(topic));
+    if (missing.length === 0) return;
+    await client.createTopics(missing);
+    await awaitTopics(client, missing.map(({ topic }) => topic));
+  } catch (error) {
+    throw connectionError(`create the topics of '${queues.join("', '")}'`, error);
+  }
+}
+
+/**
+ * Looks for topics of queues that are missing, or whose settings would end a wait early or lose a
+ * record: compaction on any of them, timestamps and retention of the work topic and the tiers.
+ * Contract: K45.
+ *
+ * @param options A URL, or the options of `kafka()`.
+ * @param queues Names of the queues.
+ * @param needs `deadLetter: false` when the queues need no dead-letter topic.
+ * @returns The faults; empty when there is none.
+ * @throws {BabelQueueError} `invalid_option` when no topic can have such a name.
+ * @throws {ConnectionError} when the broker refuses or does not answer.
+ */
+export async function checkTopics(
+  options: string | KafkaOptions,
+  queues: readonly string[],
+  needs: { readonly deadLetter?: boolean } = {},
+): Promise<TopicFinding[]> {
+  const checked = checkOptions(needs, { deadLetter: flag });
+  return await withClient(options, queues, checked, findFaults);
+}
+
+/** The work of {@linkcode checkTopics}, on a client that stays open. */
+export async function findFaults(
+  client: KafkaClient,
+  queues: readonly string[],
+  options: TopicOptions & { readonly deadLetter?: boolean },
+): Promise<TopicFinding[]> {
+  const { retryTiersMs = [], deadLetter = true, prefix = "" } = options;
+  const wanted = queues.flatMap((queue) => topicsFor(queue, options))
+    .filter(({ topic }) => deadLetter || !topic.endsWith(".dlq"))
+    .map(({ topic }) => topic);
+  const [there, configs] = await whenReady(systemClock, async () => {
+    const there = await client.partitions(wanted);
+    const existing = wanted.filter((topic) => there.has(topic));
+    return [there, existing.length === 0 ? new Map() : await client.configs(existing)] as const;
+  }).catch((error) => {
+    throw connectionError(`check the topics of '${queues.join("', '")}'`, error);
+  });
+  const existing = wanted.filter((topic) => there.has(topic));
+  const tiers = new Set(
+    queues.flatMap((queue) => retryTiersMs.map((_, tier) => retryTopic(prefix + queue, tier + 1))),
+  );
+  const work = new Set(queues.map((queue) => prefix + queue));
+  const largestMs = retryTiersMs.at(-1) ?? 0;
+  return [
+    ...wanted.filter((topic) => !there.has(topic)).map((topic): TopicFinding => ({
+      topic,
+      code: "missing",
+      message: `the topic '${topic}' does not exist`,
+    })),
+    ...existing.flatMap((topic) => {
+      const settings: ReadonlyMap<string, string> = configs.get(topic) ?? new Map();
+      const compacted = compactions(topic, settings);
+      if (tiers.has(topic)) return [...compacted, ...findings(topic, settings, largestMs)];
+      return work.has(topic) ? [...compacted, ...outdated(topic, settings)] : compacted;
+    }),
+  ];
+}
+
+function compactions(topic: string, configs: ReadonlyMap<string, string>): TopicFinding[] {
+  const cleanup = configs.get("cleanup.policy") ?? "delete";
+  if (!cleanup.includes("compact")) return [];
+  const message =
+    `the topic '${topic}' is compacted (cleanup.policy=${cleanup}): of the messages ` +
+    "with one key only the last stays, and one without a key is refused; set cleanup.policy=delete";
+  return [{ topic, code: "compact", message }];
+}
+
+/** A message that is published again long after it was made would be deleted as soon as it is written. */
+function outdated(topic: string, configs: ReadonlyMap<string, string>): TopicFinding[] {
+  const retentionMs = Number(configs.get("retention.ms") ?? -1);
+  if (configs.get("message.timestamp.type") !== "CreateTime" || retentionMs < 0) return [];
+  const message =
+    `the topic '${topic}' keeps the time of a record as it was written, which is when its message was ` +
+    `made, and records for ${retentionMs} ms: a message that is published again later than that is ` +
+    "confirmed and deleted; set message.timestamp.type=LogAppendTime";
+  return [{ topic, code: "createTime", message }];
+}
+
+function findings(
+  topic: string,
+  configs: ReadonlyMap<string, string>,
+  largestMs: number,
+): TopicFinding[] {
+  const found: TopicFinding[] = [];
+  const timestamps = configs.get("message.timestamp.type");
+  if (timestamps !== undefined && timestamps !== "LogAppendTime") {
+    const message =
+      `the topic '${topic}' keeps the timestamps of the producer: a wait counted from an old one ` +
+      "ends at once; set message.timestamp.type=LogAppendTime";
+    found.push({ topic, code: "createTime", message });
+  }
+  const retentionMs = Number(configs.get("retention.ms") ?? -1);
+  if (retentionMs >= 0 && retentionMs <= largestMs) {
+    const message =
+      `the topic '${topic}' keeps records for ${retentionMs} ms, which is no longer than the ` +
+      `largest tier of ${largestMs} ms; raise retention.ms`;
+    found.push({ topic, code: "retention", message });
+  }
+  return found;
+}
+
+/** Time-out for the brokers to know of topics that were made, in milliseconds. */
+const CREATION_TIMEOUT_MS = 30_000;
+
+/**
+ * Waits until topics that were made can be used: a controller says that they are there before the
+ * brokers have heard of them, and of who leads them.
+ *
+ * @throws {ConnectionError} when they cannot be used after 30 s.
+ */
+export async function awaitTopics(client: KafkaClient, topics: readonly string[]): Promise<void> {
+  const usable = async (): Promise<void> => {
+    const there = await client.partitions(topics);
+    const unknown = topics.find((topic) => !there.has(topic));
+    if (unknown !== undefined) {
+      throw new NotYetError(
+        `Cannot use the topic '${unknown}': the broker does not know of it ${CREATION_TIMEOUT_MS} ms after it was made`,
+      );
+    }
+    for (const topic of topics) await client.ranges(topic);
+  };
+  try {
+    await whenReady(systemClock, usable, { timeoutMs: CREATION_TIMEOUT_MS });
+  } catch (error) {
+    throw connectionError(`use the topics '${topics.join("', '")}'`, error);
+  }
+}
+
+/**
+ * Makes sure that a topic is there. A group could be joined without it, and would wait in silence.
+ *
+ * @throws {ConnectionError} when it is not; trying again helps once it is made.
+ */
+export async function assertTopic(
+  client: KafkaClient,
+  queue: string,
+  topic: string,
+  clock: Clock,
+): Promise<void> {
+  const doing = `subscribe to '${queue}'`;
+  const there = await whenReady(clock, () => client.partitions([topic])).catch((error) => {
+    throw connectionError(doing, error);
+  });
+  if (there.has(topic)) return;
+  throw new ConnectionError(`Cannot ${doing}: the topic '${topic}' does not exist`);
 }

@@ -1,6 +1,5 @@
 /**
- * Builds the Kafka record of a message or a settlement. Pure: the same input gives the same
- * record.
+ * Maps messages and settlements to Kafka records, records to deliveries, and queues to topics. All is pure.
  *
  * @module
  */
@@ -22,7 +21,13 @@ import {
 } from "@bq/core/transport";
 import type { IncomingRecord, OutgoingRecord, RecordHeaders } from "./client.ts";
 import { textOf } from "./errors.ts";
-import { delayTier, retryTier, retryTopic, type Tier, workTopicOf } from "./tiers/tiers.ts";
+import {
+  chooseDelayTier,
+  chooseRetryTier,
+  retryTopic,
+  type Tier,
+  workTopicOf,
+} from "./tiers/choose_tier.ts";
 
 /** A record that another one continues. */
 export type Source = Omit<OutgoingRecord, "timestampMs">;
@@ -69,7 +74,7 @@ export function publishRecord(
   const headers = others.length === 0 ? contract : [...contract, ...others];
   const { delayMs = 0 } = message;
   if (delayMs > 0) {
-    const tier = delayTier(place.tiersMs, delayMs, topic);
+    const tier = chooseDelayTier(place.tiersMs, delayMs, topic);
     return {
       topic: retryTopic(topic, tier.number),
       value: message.body,
@@ -96,7 +101,7 @@ export function retryRecord(
   place: Place,
 ): OutgoingRecord {
   const { body, attempts } = settlement;
-  const tier: Tier = retryTier(place.tiersMs, attempts - 1);
+  const tier: Tier = chooseRetryTier(place.tiersMs, attempts - 1);
   const workTopic = firstHeader(source.headers, HEADER.originalTopic) || place.topic;
   return {
     topic: retryTopic(workTopic, tier.number),
@@ -388,4 +393,46 @@ function made(queue: string, make: () => OutgoingRecord): OutgoingRecord {
     const text = `Cannot make a record of a message of '${queue}': ${textOf(error)}`;
     throw new SettleWriteError(text, { cause: error });
   }
+}
+
+/** Most characters of a topic's name. */
+const MAX_NAME = 249;
+const NAME_RULE =
+  `the name of a Kafka topic has 1 to ${MAX_NAME} characters, each of a-z, A-Z, 0-9, '.', '_' and ` +
+  "'-', and is not '.' or '..'";
+
+/**
+ * Name of a queue's topic. Contract: K3.
+ *
+ * @param prefix Text before the name of every queue.
+ * @param queue Name of the queue.
+ * @throws {BabelQueueError} `invalid_option` when no topic can have that name.
+ */
+export function topicOf(prefix: string, queue: string): string {
+  const topic = prefix + queue;
+  if (queue !== "" && isTopicName(topic)) return topic;
+  throw new BabelQueueError(
+    "invalid_option",
+    `Cannot use queue '${queue}'${
+      prefix === "" ? "" : ` with the prefix '${prefix}'`
+    }: ${NAME_RULE}`,
+  );
+}
+
+/**
+ * The name of a topic that belongs to a queue's, such as a tier's.
+ *
+ * @param queue Name of the queue, for the message.
+ * @param topic The name.
+ * @throws {BabelQueueError} `invalid_option` when no topic can have that name.
+ */
+export function relatedTopic(queue: string, topic: string): string {
+  if (isTopicName(topic)) return topic;
+  const text = `Cannot use queue '${queue}', whose topic '${topic}' has ${topic.length} characters`;
+  throw new BabelQueueError("invalid_option", `${text}: ${NAME_RULE}`);
+}
+
+function isTopicName(topic: string): boolean {
+  return topic !== "." && topic !== ".." && topic.length <= MAX_NAME &&
+    /^[a-zA-Z0-9._-]+$/.test(topic);
 }

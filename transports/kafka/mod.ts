@@ -22,30 +22,33 @@ export type {
   KafkaClientOptions,
   KafkaOptions,
   SaslMechanism,
+  TopicOptions,
+  TopicSize,
 } from "./options.ts";
 export { type ReinjectorOptions, RetryReinjector } from "./tiers/reinjector.ts";
+export { checkTopics, createTopics, type TopicFinding, topicsFor } from "./admin.ts";
 export {
-  checkTopics,
-  createTopics,
-  type TopicFinding,
-  type TopicOptions,
-  topicsFor,
-  type TopicSize,
-} from "./topics.ts";
-export {
+  chooseDelayTier,
+  chooseRetryTier,
   DEFAULT_RETRY_TIERS_MS,
-  delayTier,
-  retryTier,
   retryTopic,
   type Tier,
   workTopicOf,
-} from "./tiers/tiers.ts";
+} from "./tiers/choose_tier.ts";
 export type {
   ConsumerEvents,
   ConsumerSetup,
   IncomingRecord,
   KafkaClient,
   KafkaConsumer,
+  KafkajsAdmin,
+  KafkajsBatchPayload,
+  KafkajsConsumer,
+  KafkajsLike,
+  KafkajsMessage,
+  KafkajsOffsets,
+  KafkajsProducer,
+  KafkajsRecord,
   KafkaReader,
   NewTopic,
   OutgoingRecord,
@@ -58,15 +61,6 @@ export type {
   WriteOptions,
 } from "./client.ts";
 export type { Compression } from "./records/codecs.ts";
-export { kafkajsClient, type KafkajsLike, type KafkajsOptions } from "./clients/kafkajs/client.ts";
-export type {
-  KafkajsAdmin,
-  KafkajsBatchPayload,
-  KafkajsConsumer,
-  KafkajsMessage,
-  KafkajsOffsets,
-  KafkajsProducer,
-  KafkajsRecord,
-} from "./clients/kafkajs/types.ts";
+export { kafkajsClient, type KafkajsOptions } from "./clients/kafkajs/client.ts";
 export { platformaticClient, type PlatformaticOptions } from "./clients/platformatic/client.ts";
 export { kafkaPolicy, type KafkaPolicyOptions } from "./policy.ts";

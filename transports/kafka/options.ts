@@ -21,10 +21,9 @@ import {
   text,
   type TlsOptions,
 } from "@bq/core/transport";
-import type { KafkaClient, WriteOptions } from "./client.ts";
-import type { KafkajsLike } from "./clients/kafkajs/client.ts";
+import type { KafkaClient, KafkajsLike, WriteOptions } from "./client.ts";
 import { type Compression, COMPRESSIONS, HAS_ZSTD } from "./records/codecs.ts";
-import { checkTiers } from "./tiers/tiers.ts";
+import { checkTiers } from "./tiers/choose_tier.ts";
 
 /** A SASL mechanism that works with a user and a password, or with a token as the password. */
 export type SaslMechanism = "plain" | "scram-sha-256" | "scram-sha-512" | "oauthbearer";
@@ -403,3 +402,35 @@ function brokerOf({ host, port = 9_092 }: BrokerHost): string {
 
 /** A client that `kafka({ client })` takes. */
 export type KafkaClientLike = KafkaClient | KafkajsLike;
+
+/** Options of {@linkcode topicsFor}. */
+export interface TopicOptions extends TopicSize {
+  /**
+   * The retry tiers.
+   *
+   * @default {[]}
+   */
+  readonly retryTiersMs?: readonly number[];
+  /**
+   * Text before the name of the queue.
+   *
+   * @default {""}
+   */
+  readonly prefix?: string;
+}
+
+/** The size of new topics; without it, the defaults of the broker. */
+export interface TopicSize {
+  /**
+   * Partitions of each topic: the most handlers of all workers together that can be at work on a queue.
+   *
+   * @default {undefined}
+   */
+  readonly partitions?: number;
+  /**
+   * Replicas of each topic.
+   *
+   * @default {undefined}
+   */
+  readonly replicas?: number;
+}

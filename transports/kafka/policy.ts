@@ -5,7 +5,7 @@
  */
 
 import type { SettlementPolicy } from "@bq/core/transport";
-import { retryTier } from "./tiers/tiers.ts";
+import { chooseRetryTier } from "./tiers/choose_tier.ts";
 
 /** Options of {@linkcode kafkaPolicy}. */
 export interface KafkaPolicyOptions {
@@ -37,7 +37,7 @@ export function kafkaPolicy(options: KafkaPolicyOptions): SettlementPolicy {
     retryDelay: Object.freeze({
       kind: "tiers",
       waitsMs: (attempts: number) =>
-        tiersMs.length === 0 ? 0 : retryTier(tiersMs, attempts - 1).delayMs,
+        tiersMs.length === 0 ? 0 : chooseRetryTier(tiersMs, attempts - 1).delayMs,
     }),
     release: "counted",
     poison: Object.freeze({

@@ -23,7 +23,7 @@ import {
   type TransportContext,
   unlessAborted,
 } from "@bq/core/transport";
-import { peekAt, sizeOf, unread } from "./admin.ts";
+import { assertTopic, findFaults, peekAt, sizeOf, type TopicFinding, unread } from "./admin.ts";
 import type {
   ConsumerEvents,
   IncomingRecord,
@@ -33,7 +33,7 @@ import type {
 } from "./client.ts";
 import { adapted, BrokerConnection } from "./connection.ts";
 import { connectionError, whenReady } from "./errors.ts";
-import { publishRecord } from "./message.ts";
+import { publishRecord, relatedTopic, topicOf } from "./message.ts";
 import {
   type KafkaOptions,
   type ResolvedOptions,
@@ -43,9 +43,8 @@ import {
 import { kafkaPolicy } from "./policy.ts";
 import { CONFIRMED, outcomeOf, Publisher } from "./publisher.ts";
 import { KafkaSubscription } from "./subscription.ts";
+import { retryTopic } from "./tiers/choose_tier.ts";
 import { Reinjections } from "./tiers/reinjector.ts";
-import { relatedTopic, retryTopic, topicOf } from "./tiers/tiers.ts";
-import { assertTopic, findFaults, type TopicFinding } from "./topics.ts";
 
 /** The transport made by {@linkcode kafka}: it can count its queues and check their topics. */
 export interface KafkaTransport extends Transport {

@@ -12,7 +12,7 @@ import {
   unlessAborted,
   within,
 } from "@bq/core/transport";
-import type { Adapter, Dial, Endpoint } from "./clients/adapter.ts";
+import type { Adapter, Dial, Endpoint } from "./client.ts";
 import {
   connectionError,
   FORBIDDEN,

@@ -13,7 +13,7 @@ import {
   reconnectDelayMs,
   uncertainOutcome,
 } from "@bq/core/transport";
-import type { Encoded, Producer } from "./clients/adapter.ts";
+import type { Encoded, Producer } from "./client.ts";
 import type { Connection, Connections } from "./connection.ts";
 import { publishFailure } from "./errors.ts";
 import type { PulsarOutgoing } from "./message.ts";

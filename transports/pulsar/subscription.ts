@@ -20,7 +20,7 @@ import {
   unlessAborted,
   within,
 } from "@bq/core/transport";
-import { type Consumer, REDELIVERY_DELAY_MS } from "./clients/adapter.ts";
+import { type Consumer, REDELIVERY_DELAY_MS } from "./client.ts";
 import type { Connection, Connections } from "./connection.ts";
 import { CONFLICT, connectionError, FORBIDDEN, statusOf } from "./errors.ts";
 import { type PulsarOutgoing, type PulsarReceived, toDelivery, toMessage } from "./message.ts";

@@ -10,13 +10,14 @@ import {
   type Clock,
   ConnectionError,
   type ConnectionStateEvent,
+  importClient,
   SupervisedConnection,
   unlessAborted,
   within,
 } from "@bq/core/transport";
 import type { RabbitConnection } from "./client.ts";
-import { cut } from "./dial.ts";
-import { connectionError, isGone, isRefusedLogin } from "./errors.ts";
+import { connectionError, isGone, isRefusedLogin, refused } from "./errors.ts";
+import { loginOf, type ResolvedOptions, targetOf } from "./options.ts";
 
 /** Longest back-off between two dials, in milliseconds. Contract: Q15. */
 const MAX_RECONNECT_DELAY_MS = 5_000;
@@ -351,4 +352,62 @@ async function closeQuietly(connection: RabbitConnection): Promise<void> {
   } catch {
     // It was closed already.
   }
+}
+
+/** The client's texts about a first answer that does not follow the protocol. */
+const FOREIGN = /^(Invalid frame|Unknown frame type|Frame size \d+ exceeds|Frame on channel != 0)/;
+
+/**
+ * Dials. Without `noDelay` a small write that follows another waits 40 ms for the answer to the first on
+ * Deno and Node.
+ *
+ * @param options The peer, the login and the sockets.
+ * @param signal Destroys the socket when it is aborted during the dial.
+ */
+export async function dial(
+  options: ResolvedOptions,
+  signal: AbortSignal,
+): Promise<RabbitConnection> {
+  const { default: amqp } = await importClient("amqplib", () => import("amqplib"));
+  const target = targetOf(options, await loginOf(options, signal));
+  const { hostname, port } = target;
+  // The client's types do not know the signal; it hands the socket whatever it gets.
+  const socket = {
+    keepAlive: true,
+    ...options.clientOptions,
+    noDelay: true,
+    signal,
+    timeout: options.connectTimeoutMs,
+  };
+  const connecting: Promise<RabbitConnection> = amqp.connect(target as never, socket as never);
+  try {
+    return await unlessAborted(connecting, signal, () => {
+      // It may be up after its time-out.
+      connecting.then(cut, () => {});
+      throw new Error(`no answer from ${hostname}:${port}`);
+    });
+  } catch (error) {
+    const cause = error ?? new Error("the connection ended while it was opened");
+    const { message } = asError(cause);
+    if (FOREIGN.test(message)) {
+      throw new Error(`the server at ${hostname}:${port} does not speak AMQP 0-9-1: ${message}`, {
+        cause,
+      });
+    }
+    if (!/Expected ConnectionOpenOk/.test(message)) throw cause;
+    throw await refused(options, target, asError(cause), signal);
+  }
+}
+
+/**
+ * Destroys the socket of a connection, without a close to the broker: a broker that does not answer would
+ * otherwise keep the process alive until its heartbeat is missed.
+ */
+function cut(connection: RabbitConnection): void {
+  const { stream } = (connection as { connection?: { stream?: Stream } }).connection ?? {};
+  stream?.destroy?.(new Error("the connection was destroyed"));
+}
+
+interface Stream {
+  destroy?(error: Error): unknown;
 }

@@ -240,10 +240,7 @@ export function verbatimProperties(
   { properties }: RabbitMessage,
   user: string | undefined,
 ): RabbitProperties {
-  const headers: Record<string, unknown> = {};
-  for (const [name, value] of Object.entries(properties.headers ?? {})) {
-    if (!BROKER.test(name)) headers[name] = value;
-  }
+  const headers = withoutBrokerHeaders(properties);
   return { ...slots(null, headers), ...carried(properties, user), headers };
 }
 
@@ -258,12 +255,13 @@ export function returnedProperties(
   properties: RabbitProperties,
   user: string | undefined,
 ): RabbitProperties {
-  const headers: Record<string, unknown> = {};
-  for (const [name, value] of Object.entries(properties.headers ?? {})) {
-    if (!BROKER.test(name)) headers[name] = value;
-  }
+  const headers = withoutBrokerHeaders(properties);
   const { deliveryMode } = properties;
   return onlySet({ deliveryMode, ...carried(properties, user), headers });
+}
+
+function withoutBrokerHeaders({ headers = {} }: RabbitProperties): RabbitHeaders {
+  return Object.fromEntries(Object.entries(headers).filter(([name]) => !BROKER.test(name)));
 }
 
 function slots(projection: Projection | null, headers: RabbitHeaders): RabbitProperties {

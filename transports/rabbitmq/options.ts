@@ -1,10 +1,11 @@
 /**
- * Options of the RabbitMQ transport.
+ * Options of the RabbitMQ transport, and the peer and the login that they give.
  *
  * @module
  */
 
 import {
+  askCredentials,
   BabelQueueError,
   type BrokerUrl,
   checkCredentials,
@@ -307,4 +308,70 @@ function refuseBoth(
     "invalid_option",
     `Cannot use the options '${one}' and '${other}' together: ${why}`,
   );
+}
+
+/** User and password of one dial. */
+export interface Login {
+  readonly username: string;
+  readonly password: string;
+}
+
+/** The peer and the login of one dial, as the client takes them. */
+export interface Target extends Login {
+  readonly hostname: string;
+  readonly port: number;
+  readonly vhost: string;
+  readonly [option: string]: unknown;
+}
+
+const GUEST: Login = { username: "guest", password: "guest" };
+
+function hostOf({ url }: ResolvedOptions): { readonly hostname: string; readonly port: number } {
+  const [{ host, port }] = url.hosts;
+  return {
+    hostname: host === "" ? "localhost" : host,
+    port: port ?? (url.scheme === "amqps" ? 5671 : 5672),
+  };
+}
+
+/** Host and port, for the text of a time-out. */
+export function peerOf(options: ResolvedOptions): string {
+  const { hostname, port } = hostOf(options);
+  return `${hostname}:${port}`;
+}
+
+/** The client gets this instead of the URL, of which it would unescape some parts as Latin-1. */
+export function targetOf(options: ResolvedOptions, login: Login): Target {
+  const { url, heartbeatMs } = options;
+  return {
+    ...Object.fromEntries(url.query),
+    heartbeat: url.query.get("heartbeat") ?? `${heartbeatMs / 1_000}`,
+    protocol: url.scheme,
+    ...hostOf(options),
+    ...login,
+    // The client unescapes this part, as UTF-8.
+    vhost: encodeURIComponent(url.path ?? ""),
+  };
+}
+
+/** User and password of a dial: those of the option `credentials`, of the URL, or the broker's default user. */
+export async function loginOf(options: ResolvedOptions, signal: AbortSignal): Promise<Login> {
+  const { credentials, url } = options;
+  if (credentials === undefined) return urlLogin(url);
+  const { username = GUEST.username, password } = await askCredentials(credentials, signal);
+  return { username, password };
+}
+
+function urlLogin({ username = "", password = "" }: ResolvedOptions["url"]): Login {
+  return username === "" && password === "" ? GUEST : { username, password };
+}
+
+/** The user of the connections; undefined where only the dial or the user's own client knows it. */
+export function userOf(options: ResolvedOptions): string | undefined {
+  const { url, client, clientOptions, credentials } = options;
+  if (client !== undefined || clientOptions.credentials) return undefined;
+  if (typeof credentials === "function") return undefined;
+  return credentials === undefined
+    ? urlLogin(url).username
+    : credentials.username ?? GUEST.username;
 }

@@ -24,10 +24,9 @@ import {
 } from "@bq/core/transport";
 import { assertName, type Bound, type Place, Queues } from "./admin.ts";
 import type { RabbitMessage, RabbitProperties } from "./client.ts";
-import { BrokerConnection } from "./connection.ts";
+import { BrokerConnection, dial } from "./connection.ts";
 import type { KnownQueues } from "./consumer_channel.ts";
 import { delayFor, delayQueueOf, MAX_DELAY_MS } from "./delays.ts";
-import { dial, peerOf, userOf } from "./dial.ts";
 import { connectionError } from "./errors.ts";
 import {
   continuedProperties,
@@ -35,7 +34,13 @@ import {
   newProperties,
   verbatimProperties,
 } from "./message.ts";
-import { type RabbitmqOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
+import {
+  peerOf,
+  type RabbitmqOptions,
+  type ResolvedOptions,
+  resolveOptions,
+  userOf,
+} from "./options.ts";
 import { rabbitmqPolicy } from "./policy.ts";
 import { type PendingPublish, Publisher } from "./publisher.ts";
 import { RabbitmqSubscription } from "./subscription.ts";

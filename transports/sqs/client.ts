@@ -5,9 +5,8 @@
  */
 
 import { importClient } from "@bq/core/transport";
-import { currentCredentials } from "./credentials.ts";
+import { type AwsCredentialsOption, currentCredentials } from "./credentials.ts";
 import { FetchHandler } from "./fetch_handler.ts";
-import type { ResolvedOptions } from "./options.ts";
 
 /**
  * The surface of an `SQSClient` of `@aws-sdk/client-sqs` that the transport uses. It is structural, so
@@ -114,10 +113,19 @@ export interface ClientInUse {
   destroy(): void;
 }
 
+/** The user's client, or the options of a new one. */
+export interface ClientSetup {
+  readonly client: SqsClient | undefined;
+  readonly clientOptions: object;
+  readonly credentials: AwsCredentialsOption | undefined;
+  readonly region: string | undefined;
+  readonly endpoint: string | undefined;
+}
+
 type Commands = Readonly<Record<string, new (input: object) => object>>;
 
 /** Adapts the user's client, or creates one. */
-export async function useClient(options: ResolvedOptions): Promise<ClientInUse> {
+export async function useClient(options: ClientSetup): Promise<ClientInUse> {
   const module = await importClient("@aws-sdk/client-sqs", () => import("@aws-sdk/client-sqs"));
   const commands = module as unknown as Commands;
   const { client: given, region, endpoint, credentials, clientOptions } = options;

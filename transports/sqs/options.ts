@@ -14,7 +14,7 @@ import {
   refuseOption,
   text,
 } from "@bq/core/transport";
-import type { SqsClient } from "./client.ts";
+import type { ClientSetup, SqsClient } from "./client.ts";
 import { type AwsCredentialsOption, checkAwsCredentials } from "./credentials.ts";
 import { MAX_VISIBILITY_MS } from "./policy.ts";
 
@@ -109,12 +109,7 @@ export interface SqsOptions {
 }
 
 /** Options with every default filled in. */
-export interface ResolvedOptions {
-  readonly client: SqsClient | undefined;
-  readonly clientOptions: SqsClientOptions;
-  readonly credentials: AwsCredentialsOption | undefined;
-  readonly region: string | undefined;
-  readonly endpoint: string | undefined;
+export interface ResolvedOptions extends ClientSetup {
   /** Without a slash at its end. */
   readonly prefix: string | undefined;
   readonly fifo: boolean;

@@ -14,10 +14,11 @@ import {
   decodeSubscription,
   encodeAssignment,
   encodeSubscription,
+  murmur2,
+  Partitioner,
   range,
   roundRobin,
-} from "../../../transports/kafka/groups/assignment.ts";
-import { murmur2, Partitioner } from "../../../transports/kafka/partitions.ts";
+} from "../../../transports/kafka/partitions.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const member = (memberId: string, ...topics: string[]) => ({ memberId, topics });

@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import * as platformatic from "@platformatic/kafka";
-import { splitFetch } from "../../../transports/kafka/records/fetch_response.ts";
+import { splitFetch } from "../../../transports/kafka/records/batches.ts";
 import { test } from "../../fixtures/harness.ts";
 
 /** A partition of an answer. */

@@ -8,11 +8,11 @@ import assert from "node:assert/strict";
 import { SettleWriteError } from "@bq/core/transport";
 import { fakeClock, settleOne } from "@bq/core/testing";
 import type { Publisher } from "../../../transports/kafka/publisher.ts";
-import { Reinjection } from "../../../transports/kafka/tiers/reinjection.ts";
+import { Reinjection } from "../../../transports/kafka/tiers/reinjector.ts";
 import type { KafkaClient } from "../../../transports/kafka/client.ts";
 import { resolveBroker } from "../../../transports/kafka/options.ts";
 import { KafkaSubscription } from "../../../transports/kafka/subscription.ts";
-import { retryTopic } from "../../../transports/kafka/tiers/tiers.ts";
+import { retryTopic } from "../../../transports/kafka/tiers/choose_tier.ts";
 import { test } from "../../fixtures/harness.ts";
 import { type Answer, scripted } from "./scripted.ts";
 

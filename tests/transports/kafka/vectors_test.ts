@@ -10,9 +10,15 @@ import { redrive } from "@bq/core/redrive";
 import { settleOne } from "@bq/core/testing";
 import { BabelQueueError } from "@bq/core";
 import { reconcile, systemClock } from "@bq/core/transport";
-import { DEFAULT_RETRY_TIERS_MS, delayTier, kafka, retryTier, retryTopic } from "@bq/kafka";
+import {
+  chooseDelayTier,
+  chooseRetryTier,
+  DEFAULT_RETRY_TIERS_MS,
+  kafka,
+  retryTopic,
+} from "@bq/kafka";
 import { bytes, fieldText } from "../../fixtures/bytes.ts";
-import { dueMs } from "../../../transports/kafka/tiers/reinjection.ts";
+import { dueMs } from "../../../transports/kafka/tiers/choose_tier.ts";
 import { forwardRecord, kafkaCounting } from "../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -61,25 +67,25 @@ test("V702 the header counts where it is a number, else the body", () => {
 
 test("V703 every attempt takes the next tier, from then on the last", () => {
   const picked = [0, 1, 2, 3, 4, 9].map((attempts) =>
-    retryTopic("shop", retryTier(TIERS, attempts).number)
+    retryTopic("shop", chooseRetryTier(TIERS, attempts).number)
   );
   assert.deepEqual(picked, [1, 2, 3, 4, 4, 4].map((tier) => `shop.retry.${tier}`));
 });
 
 test("V704 a delay takes the smallest tier that is long enough", () => {
   const delays = [1, 5_000, 5_001, 300_000, 1_800_000];
-  const picked = delays.map((delayMs) => delayTier(TIERS, delayMs, "shop").number);
+  const picked = delays.map((delayMs) => chooseDelayTier(TIERS, delayMs, "shop").number);
   assert.deepEqual(picked, [1, 1, 2, 3, 4]);
   assert.throws(
-    () => delayTier(TIERS, 1_800_001, "shop"),
+    () => chooseDelayTier(TIERS, 1_800_001, "shop"),
     /Cannot publish to 'shop': delay 1800001 ms exceeds the largest retry tier of 1800000 ms/,
   );
 });
 
 test("without tiers neither a delay nor a retry has one, and the error says so", () => {
   const unsupported = { code: "unsupported", message: /no retry tiers are set/ };
-  assert.throws(() => delayTier([], 1, "shop"), unsupported);
-  assert.throws(() => retryTier([], 0), unsupported);
+  assert.throws(() => chooseDelayTier([], 1, "shop"), unsupported);
+  assert.throws(() => chooseRetryTier([], 0), unsupported);
 });
 
 vector("V704 bq-delay is the delay that was asked for", TIERS, async (group) => {

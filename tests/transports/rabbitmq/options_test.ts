@@ -15,7 +15,7 @@ import {
   rabbitmqPolicy,
   type RabbitmqPolicyOptions,
 } from "@bq/rabbitmq";
-import { dial } from "../../../transports/rabbitmq/dial.ts";
+import { dial } from "../../../transports/rabbitmq/connection.ts";
 import { resolveOptions } from "../../../transports/rabbitmq/options.ts";
 import { delayFor } from "../../../transports/rabbitmq/delays.ts";
 import { test } from "../../fixtures/harness.ts";

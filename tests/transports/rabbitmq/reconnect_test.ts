@@ -6,15 +6,13 @@
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
-import amqp from "amqplib";
 import { Buffer } from "node:buffer";
 import { ConnectionError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { bytes } from "../../fixtures/bytes.ts";
 import { BrokerConnection } from "../../../transports/rabbitmq/connection.ts";
 import { type Bound, Queues } from "../../../transports/rabbitmq/admin.ts";
-import { resolveOptions } from "../../../transports/rabbitmq/options.ts";
-import { userOf } from "../../../transports/rabbitmq/dial.ts";
+import { resolveOptions, userOf } from "../../../transports/rabbitmq/options.ts";
 import {
   absentRabbitmq,
   brokerOfFile,
@@ -24,6 +22,7 @@ import {
 import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "./fixture.ts";
+import amqp from "amqplib";
 
 const ignore = await absentRabbitmq();
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));

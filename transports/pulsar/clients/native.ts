@@ -5,10 +5,6 @@
  */
 
 import { asError, messageOf } from "@bq/core/transport";
-import { FORBIDDEN, StatusError, UNAUTHORIZED } from "../errors.ts";
-import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
-import type { PulsarSubscriptionType } from "../policy.ts";
-import type { Topic } from "../topics.ts";
 import {
   type Adapter,
   type Answered,
@@ -18,7 +14,11 @@ import {
   type Encoded,
   type Producer,
   REDELIVERY_DELAY_MS,
-} from "./adapter.ts";
+} from "../client.ts";
+import { FORBIDDEN, StatusError, UNAUTHORIZED } from "../errors.ts";
+import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
+import type { PulsarSubscriptionType } from "../policy.ts";
+import type { Topic } from "../topics.ts";
 
 /**
  * The methods of a `Client` of npm's `pulsar-client` that the transport uses. The interface is structural,

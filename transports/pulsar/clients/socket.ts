@@ -5,9 +5,9 @@
  */
 
 import { asError, unlessAborted } from "@bq/core/transport";
+import type { Dial, Endpoint } from "../client.ts";
 import { StatusError } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
-import type { Dial, Endpoint } from "./adapter.ts";
 import type { Frame } from "./frames.ts";
 import { askToken, requestOptions } from "./http.ts";
 import { createSocket, type PlatformSocket } from "./platform.ts";

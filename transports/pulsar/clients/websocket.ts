@@ -6,10 +6,6 @@
 
 import type { Clock, TransportContext } from "@bq/core/transport";
 import type { Admin } from "../admin.ts";
-import { StatusError } from "../errors.ts";
-import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
-import type { ResolvedOptions } from "../options.ts";
-import type { Topic } from "../topics.ts";
 import {
   type Adapter,
   type Answered,
@@ -18,7 +14,11 @@ import {
   type Dial,
   type Producer,
   REDELIVERY_DELAY_MS,
-} from "./adapter.ts";
+} from "../client.ts";
+import { StatusError } from "../errors.ts";
+import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
+import type { ResolvedOptions } from "../options.ts";
+import type { Topic } from "../topics.ts";
 import { type Frame, frameOf, receivedOf } from "./frames.ts";
 import { getJson } from "./http.ts";
 import { Socket } from "./socket.ts";

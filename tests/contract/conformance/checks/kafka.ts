@@ -10,7 +10,7 @@ import { settleOne } from "@bq/core/testing";
 import { BabelQueueError } from "@bq/core";
 import { readEnvelope, reemit } from "@bq/core/codec";
 import { versionGate } from "@bq/core/transport";
-import { DEFAULT_RETRY_TIERS_MS, retryTier, retryTopic } from "@bq/kafka";
+import { chooseRetryTier, DEFAULT_RETRY_TIERS_MS, retryTopic } from "@bq/kafka";
 import { bytes, fieldText as textOf } from "../../../fixtures/bytes.ts";
 import { deliveryOf, publishRecord, retryRecord } from "../../../../transports/kafka/message.ts";
 import { withGroupFixture } from "../../../transports/kafka/group_fixture.ts";
@@ -114,7 +114,7 @@ export const checkKafkaRetryTier: CaseCheck = ({ value }, suite) => {
   const expected = member(value, "expect");
   if (expected === "reject") return void assert.throws(retry, BabelQueueError);
   assert.ok(isRecord(expected));
-  const tier = retryTier(place.tiersMs, before);
+  const tier = chooseRetryTier(place.tiersMs, before);
   assert.deepEqual(tier, { number: number(expected, "n"), delayMs: number(expected, "tier_ms") });
   const written = retry();
   assert.equal(written.topic, string(expected, "topic"), "the topic");

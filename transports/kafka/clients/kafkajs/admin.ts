@@ -5,8 +5,8 @@
  */
 
 import { type Clock, closedError, systemClock, unlessAborted, within } from "@bq/core/transport";
+import type { KafkajsAdmin, KafkajsLike } from "../../client.ts";
 import { isUnknownTopic, NotYetError } from "../../errors.ts";
-import type { KafkajsAdmin, KafkajsLike } from "./types.ts";
 
 /**
  * Retries of the client itself, under a second in all: it cannot recover from a topic that is gone; a new

@@ -10,6 +10,9 @@ import type {
   ConsumerSetup,
   KafkaClient,
   KafkaConsumer,
+  KafkajsLike,
+  KafkajsMessage,
+  KafkajsProducer,
   KafkaReader,
   NewTopic,
   OutgoingRecord,
@@ -19,16 +22,12 @@ import type {
   WriteOptions,
 } from "../../client.ts";
 import { isNoLeader, NoLeaderError, NotYetError, PartialWriteError } from "../../errors.ts";
-import { decodeSubscription } from "../../groups/assignment.ts";
-import { LEADERLESS, Partitioner } from "../../partitions.ts";
+import { decodeSubscription, LEADERLESS, Partitioner } from "../../partitions.ts";
 import { COMPRESSIONS } from "../../records/codecs.ts";
 import { AdminPool, partitionsOf, RETRY } from "./admin.ts";
 import { clusterMaker, type KafkajsCluster, type PartitionMetadata, Session } from "./cluster.ts";
 import { KafkajsMember } from "./consumer.ts";
 import { kafkajsReader, registerCodecs } from "./fetch.ts";
-import type { KafkajsLike, KafkajsMessage, KafkajsProducer } from "./types.ts";
-
-export type { KafkajsLike };
 
 const EMPTY = new Uint8Array(0);
 /** The client's number for records as they are. */

@@ -9,8 +9,8 @@
 
 import { systemClock } from "@bq/core/transport";
 import type { Buffer } from "node:buffer";
+import type { KafkajsLike } from "../../client.ts";
 import { LEADERLESS } from "../../partitions.ts";
-import type { KafkajsLike } from "./types.ts";
 
 /** A partition in a broker's metadata. */
 export interface PartitionMetadata {

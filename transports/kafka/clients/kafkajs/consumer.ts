@@ -10,6 +10,12 @@ import type {
   ConsumerSetup,
   IncomingRecord,
   KafkaConsumer,
+  KafkajsAssigner,
+  KafkajsBatchPayload,
+  KafkajsConsumer as Consumer,
+  KafkajsLike,
+  KafkajsOffsets,
+  KafkajsRecord,
   PartitionOffset,
   RecordHeaders,
   TopicPartition,
@@ -19,9 +25,10 @@ import {
   decodeSubscription,
   encodeAssignment,
   encodeSubscription,
+  keyOf,
+  partitionOf,
   topicsOf,
-} from "../../groups/assignment.ts";
-import { keyOf, partitionOf } from "../../partitions.ts";
+} from "../../partitions.ts";
 import {
   BatchReader,
   type FetchedRecords,
@@ -29,17 +36,8 @@ import {
   type RawRecords,
 } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
-import { leaderlessOf, Session, type TopicMetadata } from "./cluster.ts";
+import { type KafkajsCluster, leaderlessOf, Session, type TopicMetadata } from "./cluster.ts";
 import { readFetches, registerCodecs } from "./fetch.ts";
-import type {
-  KafkajsAssigner,
-  KafkajsBatchPayload,
-  KafkajsCluster,
-  KafkajsConsumer as Consumer,
-  KafkajsLike,
-  KafkajsOffsets,
-  KafkajsRecord,
-} from "./types.ts";
 
 /**
  * Time that a batch may keep the client from fetching before its partition is paused instead, in

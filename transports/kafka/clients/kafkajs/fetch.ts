@@ -14,9 +14,13 @@
 import type { Buffer } from "node:buffer";
 import type { IncomingRecord, KafkaReader, PartitionOffset, ReadRecords } from "../../client.ts";
 import { NoLeaderError } from "../../errors.ts";
-import { type FetchedRecords, type RawRecords, readBatches } from "../../records/batches.ts";
+import {
+  type FetchedRecords,
+  type RawRecords,
+  readBatches,
+  splitFetch,
+} from "../../records/batches.ts";
 import { COMPRESSIONS, loadCodecs } from "../../records/codecs.ts";
-import { splitFetch } from "../../records/fetch_response.ts";
 import type { KafkajsBroker, KafkajsCluster } from "./cluster.ts";
 
 /** Number of the request. */

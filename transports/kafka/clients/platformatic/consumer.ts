@@ -5,8 +5,8 @@
  */
 
 import { settledWithin } from "@bq/core/transport";
-import { Buffer } from "node:buffer";
 import type { Consumer } from "@platformatic/kafka";
+import { Buffer } from "node:buffer";
 import type {
   ConsumerSetup,
   KafkaConsumer,
@@ -14,8 +14,7 @@ import type {
   TopicPartition,
 } from "../../client.ts";
 import { isMovedOn, isOutOfRange } from "../../errors.ts";
-import { range } from "../../groups/assignment.ts";
-import { keyOf, LEADERLESS } from "../../partitions.ts";
+import { keyOf, LEADERLESS, range } from "../../partitions.ts";
 import { BatchReader, LOOK_INTERVAL_MS, type RawRecords } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
 import {

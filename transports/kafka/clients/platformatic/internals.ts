@@ -10,9 +10,8 @@ import type { Consumer, Reader } from "@platformatic/kafka";
 import type { Buffer } from "node:buffer";
 import type { KafkaReader, PartitionOffset, ReadRecords } from "../../client.ts";
 import { NoLeaderError } from "../../errors.ts";
-import { type RawRecords, readBatches } from "../../records/batches.ts";
+import { type RawRecords, readBatches, splitFetch } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
-import { splitFetch } from "../../records/fetch_response.ts";
 
 type Parse = (correlationId: number, apiKey: number, apiVersion: number, reader: Reader) => unknown;
 

@@ -5,9 +5,9 @@
  * @module
  */
 
-import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
-import type { ResolvedOptions } from "../options.ts";
-import type { Topic } from "../topics.ts";
+import type { PulsarOutgoing, PulsarReceived } from "./message.ts";
+import type { ResolvedOptions } from "./options.ts";
+import type { Topic } from "./topics.ts";
 
 /** Delay before a returned message is redelivered, in milliseconds. */
 export const REDELIVERY_DELAY_MS = 1_000;

@@ -1,6 +1,6 @@
 /**
- * Retry tiers: topics on which a record waits, one delay each. A tier's number is its place in the
- * list, so every program on the topics has to have the same list.
+ * A Kafka tier is chosen here. A tier is a topic on which every record waits for the same delay. Its number
+ * is its place in the list, so every program on the topics needs the same list.
  *
  * @module
  */
@@ -14,12 +14,6 @@ export const DEFAULT_RETRY_TIERS_MS: readonly number[] = Object.freeze([
   300_000,
   1_800_000,
 ]);
-
-/** Most characters of a topic's name. */
-const MAX_NAME = 249;
-const NAME_RULE =
-  `the name of a Kafka topic has 1 to ${MAX_NAME} characters, each of a-z, A-Z, 0-9, '.', '_' and ` +
-  "'-', and is not '.' or '..'";
 
 /** A tier of a work topic. */
 export interface Tier {
@@ -54,42 +48,6 @@ export function retryTopic(workTopic: string, tier: number): string {
 }
 
 /**
- * Name of a queue's topic. Contract: K3.
- *
- * @param prefix Text before the name of every queue.
- * @param queue Name of the queue.
- * @throws {BabelQueueError} `invalid_option` when no topic can have that name.
- */
-export function topicOf(prefix: string, queue: string): string {
-  const topic = prefix + queue;
-  if (queue !== "" && isTopicName(topic)) return topic;
-  throw new BabelQueueError(
-    "invalid_option",
-    `Cannot use queue '${queue}'${
-      prefix === "" ? "" : ` with the prefix '${prefix}'`
-    }: ${NAME_RULE}`,
-  );
-}
-
-/**
- * The name of a topic that belongs to a queue's, such as a tier's.
- *
- * @param queue Name of the queue, for the message.
- * @param topic The name.
- * @throws {BabelQueueError} `invalid_option` when no topic can have that name.
- */
-export function relatedTopic(queue: string, topic: string): string {
-  if (isTopicName(topic)) return topic;
-  const text = `Cannot use queue '${queue}', whose topic '${topic}' has ${topic.length} characters`;
-  throw new BabelQueueError("invalid_option", `${text}: ${NAME_RULE}`);
-}
-
-function isTopicName(topic: string): boolean {
-  return topic !== "." && topic !== ".." && topic.length <= MAX_NAME &&
-    /^[a-zA-Z0-9._-]+$/.test(topic);
-}
-
-/**
  * The work topic that a tier's topic belongs to. Contract: K43.
  *
  * @param topic The tier's topic.
@@ -100,14 +58,14 @@ export function workTopicOf(topic: string): string | null {
 }
 
 /**
- * Chooses the Kafka tier of a retry: the next one with every attempt, the last one from then on.
+ * Chooses the Kafka tier of a retry: the next tier is chosen with every attempt, then always the last one.
  * Contract: K22.
  *
  * @param tiersMs The tiers.
  * @param attemptsBefore Earlier deliveries before the one that failed, from 0.
  * @throws {BabelQueueError} `unsupported` when there are no tiers. Contract: K25.
  */
-export function retryTier(tiersMs: readonly number[], attemptsBefore: number): Tier {
+export function chooseRetryTier(tiersMs: readonly number[], attemptsBefore: number): Tier {
   const index = Math.min(Math.max(0, attemptsBefore), tiersMs.length - 1);
   const delayMs = tiersMs[index];
   if (delayMs === undefined) throw noTiers("retry a record");
@@ -115,14 +73,15 @@ export function retryTier(tiersMs: readonly number[], attemptsBefore: number): T
 }
 
 /**
- * Chooses the Kafka tier of a delayed publish: the smallest that is long enough. Contract: K22.
+ * Chooses the Kafka tier of a delayed publish: the shortest sufficient tier is chosen.
+ * Contract: K22.
  *
  * @param tiersMs The tiers.
  * @param delayMs The delay that was asked for.
  * @param topic The work topic, for the message.
  * @throws {BabelQueueError} `unsupported` when no tier is long enough, or there is none.
  */
-export function delayTier(tiersMs: readonly number[], delayMs: number, topic: string): Tier {
+export function chooseDelayTier(tiersMs: readonly number[], delayMs: number, topic: string): Tier {
   const index = tiersMs.findIndex((tierMs) => tierMs >= delayMs);
   const tierMs = tiersMs[index];
   if (tierMs !== undefined) return { number: index + 1, delayMs: tierMs };
@@ -139,4 +98,19 @@ function noTiers(verb: string): BabelQueueError {
     "unsupported",
     `Cannot ${verb}: Kafka has no delays of its own, and no retry tiers are set`,
   );
+}
+
+/**
+ * When a record's wait is over: its own time plus the tier's, but never longer from now than the tier
+ * and never before now. A record without a time that could be used waits for the whole tier.
+ * Contract: K40, K41.
+ *
+ * @param timestampMs The record's time.
+ * @param tierMs The tier's delay, from the configuration.
+ * @param nowMs When it was received.
+ */
+export function dueMs(timestampMs: number, tierMs: number, nowMs: number): number {
+  const usable = Number.isFinite(timestampMs) && timestampMs >= 0;
+  if (!usable) return nowMs + tierMs;
+  return Math.min(Math.max(timestampMs + tierMs, nowMs), nowMs + tierMs);
 }

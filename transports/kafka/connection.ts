@@ -67,6 +67,8 @@ export class BrokerConnection {
   /** The client. It takes calls while the connection is lost, too. */
   readonly client: KafkaClient;
   readonly #supervised: SupervisedConnection<KafkaClient>;
+  readonly #clock: ConnectionContext["clock"];
+  #probing: AbortController | undefined;
 
   /** Makes a connection that is not yet dialled, on the given client or on a new one. */
   static async create(
@@ -82,13 +84,14 @@ export class BrokerConnection {
 
   private constructor(client: KafkaClient, context: ConnectionContext) {
     this.client = client;
+    this.#clock = context.clock;
     users.set(client, (users.get(client) ?? 0) + 1);
     this.#supervised = new SupervisedConnection({
       clock: context.clock,
       random: () => context.random(),
       dialTimeoutMs: DIAL_TIMEOUT_MS,
       dial: () => client.connect().then(() => client),
-      destroy: () => {},
+      destroy: () => this.#probing?.abort(),
       emit(event) {
         if (event.code === "up") context.emit({ type: "connected" });
         if (event.code === "lost") context.emit({ type: "disconnected", error: event.error });
@@ -109,7 +112,18 @@ export class BrokerConnection {
     }
   }
 
-  /** Reports a failure after the client's own retries: a consumer that ended, or an unanswered write. */
+  /** Probes after an uncertain write. The connection is lost only when no broker answers. Never rejects. */
+  async probe(cause: Error): Promise<void> {
+    if (this.#probing !== undefined || this.#supervised.current === undefined) return;
+    const { signal } = this.#probing = new AbortController();
+    const answer = (over: AbortSignal) => unlessAborted(this.client.connect(), over);
+    await within(DIAL_TIMEOUT_MS, this.#clock, signal, answer).catch(() => {
+      if (!signal.aborted) this.lost(cause);
+    });
+    this.#probing = undefined;
+  }
+
+  /** Reports a failure after the client's own retries, such as a consumer that ended. */
   lost(cause: Error): void {
     this.#supervised.drop(cause);
   }

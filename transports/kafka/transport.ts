@@ -186,7 +186,7 @@ class OnKafka implements KafkaTransport {
     return results.map((result, index) => {
       if (result.status === "fulfilled") return CONFIRMED;
       const outcome = outcomeOf(queue, records[index]!, result.reason);
-      if (outcome.status === "uncertain") connection.lost(outcome.error);
+      if (outcome.status === "uncertain") void connection.probe(outcome.error);
       return outcome;
     });
   }

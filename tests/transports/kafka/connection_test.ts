@@ -1,18 +1,30 @@
 /**
- * The supervised connection of Kafka and the commit of a settle batch, on a fake clock with a scripted client.
+ * The supervised connection of Kafka, the restart of the re-injector and the batching of requests, on a
+ * fake clock with a scripted client.
  *
  * @module
  */
 
 import assert from "node:assert/strict";
 import { fakeClock } from "@bq/core/testing";
-import { type ConsumerEvents, kafka, type KafkaClient, type PartitionOffset } from "@bq/kafka";
+import type { TransportEvent } from "@bq/core/transport";
+import {
+  type ConsumerEvents,
+  kafka,
+  type KafkaClient,
+  type KafkaTransport,
+  type PartitionOffset,
+  RetryReinjector,
+} from "@bq/kafka";
 import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const done = (): Promise<void> => Promise.resolve();
 const silent = (): Promise<void> => new Promise(() => {});
 const refused = (): Promise<void> => Promise.reject(new Error("no broker"));
+const RECORD = { offset: 0n, key: null, value: new Uint8Array(), headers: [], timestampMs: 0 };
+const MESSAGE = { body: new Uint8Array() };
+const FORBIDDEN = Object.assign(new Error("forbidden"), { type: "GROUP_AUTHORIZATION_FAILED" });
 const PLACES = [0, 1, 2].map((partition) => ({ topic: "shop", partition }));
 
 /** A transport whose dials end as listed; later ones succeed. */
@@ -47,7 +59,7 @@ function scriptedTransport(...dials: (() => Promise<void>)[]) {
       receiving: new AbortController().signal,
       lost: () => {},
     });
-  return { transport, open, subscribe, clock, states, members, commits, dials };
+  return { client, transport, open, subscribe, clock, states, members, commits, dials };
 }
 
 test("a silent broker ends open() after the dial time-out, and the next open() works", async () => {
@@ -80,23 +92,123 @@ test("after a consumer fails, the connection is down until a probe gets an answe
   await transport.close();
 });
 
-test("an unanswered publish marks the connection as lost, and close() ends the probes", async () => {
-  const { transport, open, clock, states, dials } = scriptedTransport(done, done);
+async function publishUncertain(transport: KafkaTransport): Promise<void> {
+  const outcomes = await transport.publish("shop", [MESSAGE, MESSAGE]);
+  assert.deepEqual(outcomes.map(({ status }) => status), ["uncertain", "uncertain"]);
+}
+
+test("uncertain publishes emit no event while a broker answers", async () => {
+  const { transport, open, clock, states } = scriptedTransport();
   await open();
-  const [outcome] = await transport.publish("shop", [{ body: new Uint8Array() }]);
-  assert.equal(outcome?.status, "uncertain");
+  for (let n = 0; n < 3; n++) {
+    await publishUncertain(transport);
+    await clock.advance(30_000);
+  }
+  assert.deepEqual(states, ["connected"]);
+  await transport.close();
+});
+
+for (const probe of [refused, silent]) {
+  test(`uncertain publishes emit one pair of events for each outage: ${probe.name}`, async () => {
+    const { client, transport, open, clock, states } = scriptedTransport();
+    await open();
+    for (let outage = 0; outage < 2; outage++) {
+      states.length = 0;
+      client.connect = probe;
+      for (let n = 0; n < 4; n++) {
+        await publishUncertain(transport);
+        await clock.advance(10_000);
+      }
+      assert.deepEqual(states, ["disconnected"]);
+      client.connect = done;
+      await clock.advance(60_000);
+      assert.deepEqual(states, ["disconnected", "connected"]);
+    }
+    await transport.close();
+  });
+}
+
+test("a probe from before a reconnect does not report a second loss", async () => {
+  const { transport, open, subscribe, clock, states, members } = scriptedTransport(done, silent);
+  await open();
+  await subscribe();
+  await publishUncertain(transport);
+  members[0]!.failed(new Error("the broker is gone"));
+  await clock.advance(60_000);
+  assert.deepEqual(states, ["connected", "disconnected", "connected"]);
+  await transport.close();
+});
+
+test("an unanswered publish and probe mark the connection as lost, and close() ends the probes", async () => {
+  const { transport, open, clock, states, dials } = scriptedTransport(done, refused, done);
+  await open();
+  await publishUncertain(transport);
+  await clock.advance(0);
   await transport.close();
   await clock.advance(10_000);
   assert.deepEqual(states, ["connected", "disconnected"]);
   assert.equal(dials.length, 1);
 });
 
+test("the re-injector of a worker restarts with back-off after fatal errors", async () => {
+  const { client, clock, members, commits } = scriptedTransport();
+  const tier = { topic: "shop.retry.1", partition: 0 };
+  const written: string[] = [];
+  client.send = ([record]) => Promise.resolve(void written.push(record!.topic));
+  const events: TransportEvent[] = [];
+  const transport = kafka({ client, retryTiersMs: [1_000] });
+  await transport.open(context({ clock, random: () => 0, emit: (one) => void events.push(one) }));
+  await transport.subscribe("shop", {
+    prefetch: 1,
+    receiving: new AbortController().signal,
+    lost: () => {},
+  });
+  await clock.advance(0);
+  for (const backOffMs of [100, 200, 400]) {
+    const { length } = members;
+    members.at(-1)!.failed(FORBIDDEN);
+    await clock.advance(0);
+    await clock.advance(backOffMs - 1);
+    assert.equal(members.length, length);
+    await clock.advance(1);
+    assert.equal(members.length, length + 1);
+  }
+  members.at(-1)!.assigned("me", [tier]);
+  members.at(-1)!.records(tier, [{ ...tier, ...RECORD }], 1n);
+  await clock.advance(1_000);
+  assert.deepEqual(written, ["shop"]);
+  assert.deepEqual(commits, [[{ ...tier, offset: 1n }]]);
+  const message =
+    "Cannot serve the retry tiers: forbidden; retried and delayed messages wait meanwhile";
+  const warning = { type: "warning", code: "reinject", message };
+  assert.deepEqual(events, [{ type: "connected" }, warning, warning, warning]);
+  await transport.close();
+});
+
+test("a re-injector of its own rejects with a fatal error", async () => {
+  const { client, clock, members } = scriptedTransport();
+  const reinjector = new RetryReinjector({ client, clock, queues: ["shop"], retryTiersMs: [1] });
+  const running = reinjector.run({ signal: new AbortController().signal });
+  await clock.advance(0);
+  members[0]!.failed(FORBIDDEN);
+  await assert.rejects(running, { fatal: true });
+});
+
+test("the publishes of one tick are one request", async () => {
+  const { client, transport, open } = scriptedTransport();
+  const sizes: number[] = [];
+  client.send = ({ length }) => Promise.resolve(void sizes.push(length));
+  await open();
+  await Promise.all(Array.from({ length: 100 }, () => transport.publish("shop", [MESSAGE])));
+  assert.deepEqual(sizes, [100]);
+  await transport.close();
+});
+
 test("the acknowledgements of a batch are one commit, sent before settle() returns", async () => {
   const { transport, open, subscribe, members, commits } = scriptedTransport();
   await open();
   const subscription = await subscribe();
-  const record = { offset: 0n, key: null, value: new Uint8Array(), headers: [], timestampMs: 0 };
-  for (const place of PLACES) members[0]!.records(place, [{ ...place, ...record }], 1n);
+  for (const place of PLACES) members[0]!.records(place, [{ ...place, ...RECORD }], 1n);
   const deliveries = await subscription.receive(3, 0);
   const results = subscription.settle(
     deliveries.map((delivery) => ({ delivery, settlement: { kind: "ack" } })),

@@ -186,7 +186,7 @@ export class Reinjections {
     if (running !== undefined) return void running.users++;
     const stopping = new AbortController();
     const work = this.#runsHere
-      ? new Reinjection({ ...this.#setup, queues: [queue] }).run(stopping.signal)
+      ? new Reinjection({ ...this.#setup, queues: [queue] }).run(stopping.signal, "restart")
       : this.#check(queue, stopping.signal);
     const ended = work.catch((error) =>
       this.#setup.context.emit({ type: "warning", code: "reinject", message: messageOf(error) })
@@ -307,7 +307,8 @@ export class Reinjection {
       leaderless: (topic, partitions) => this.#warn(noLeaderText(topic, partitions), "noLeader"),
       undecodable: (message) => this.#warn(message, "undecodableBatch"),
       failed: (error) => {
-        connection.lost(error);
+        // A broker that refuses has answered.
+        if (!connectionError("serve the retry tiers", error).fatal) connection.lost(error);
         this.#wake();
       },
     });
@@ -317,15 +318,16 @@ export class Reinjection {
    * Works until stopped; joins again as often as it has to.
    *
    * @param signal Ends it.
-   * @throws {ConnectionError} with `fatal: true` when trying again cannot help.
+   * @param onFatal A worker restarts: its retries need the re-injector, and an operator may remove the cause.
+   * @throws {ConnectionError} with `fatal: true`, unless it restarts.
    */
-  async run(signal: AbortSignal): Promise<void> {
+  async run(signal: AbortSignal, onFatal: "throw" | "restart" = "throw"): Promise<void> {
     this.#signal = signal;
     const { connection, context } = this.#setup;
     const stop = (): void => this.#wake();
     signal.addEventListener("abort", stop, { once: true });
     try {
-      for (let failures = 0; !signal.aborted;) {
+      for (let failures = 0, refusals = 0; !signal.aborted;) {
         try {
           await connection.open(signal);
           await this.#membership.join(signal);
@@ -337,9 +339,11 @@ export class Reinjection {
         } catch (error) {
           if (signal.aborted) break;
           const cause = connectionError("serve the retry tiers", error);
-          if (cause.fatal) throw cause;
-          this.#warn(cause.message);
-          await context.clock.sleep(backOffMs(++failures, context.random()), signal);
+          if (cause.fatal && onFatal === "throw") throw cause;
+          this.#warn(`${cause.message}; retried and delayed messages wait meanwhile`);
+          // A refusal can follow each successful join, so a join does not reset its back-off.
+          const count = cause.fatal ? ++refusals : ++failures;
+          await context.clock.sleep(backOffMs(count, context.random()), signal);
         }
       }
     } finally {

@@ -85,7 +85,6 @@ export class ArtemisSubscription implements Subscription {
   /** Links that get no more credit, until all that they brought is settled. */
   readonly #retired: Set<Receiver> = new Set();
   #left: number;
-  #deliveryScheduled = false;
   #closing: Promise<void> | undefined;
 
   /** @param setup Its options and collaborators. */
@@ -264,14 +263,10 @@ export class ArtemisSubscription implements Subscription {
       return arrival.receiver.settle(arrival, released);
     }
     this.#window.push(arrival);
-    if (this.#deliveryScheduled) return;
-    this.#deliveryScheduled = true;
-    // All that arrived in one piece goes to the receives together.
-    queueMicrotask(() => this.#deliver());
+    this.#deliver();
   }
 
   #deliver(): void {
-    this.#deliveryScheduled = false;
     while (this.#window.length > 0) {
       const waiter = this.#waiters.next();
       if (waiter === undefined) return;

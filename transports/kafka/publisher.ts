@@ -168,7 +168,8 @@ export class Publisher {
   }
 
   async #run(topic: string, queue: Waiting[]): Promise<void> {
-    // Publishes of one tick share a request: "produce, 100 calls at a time" in bench/kafka.bench.ts.
+    // Publishes of one tick share a request. "produce, 100 calls at a time" of bench/kafka.bench.ts sends
+    // 10 requests for 1,000 messages with this wait, and 20 without it.
     await Promise.resolve();
     while (queue.length > 0) await this.#send(nextBatch(queue));
     this.#topics.delete(topic);

@@ -25,7 +25,6 @@ export class ReceiveWindow {
   readonly #busy: Set<string | undefined> = new Set();
   #messages: PulsarReceived[] = [];
   #waiters: Waiter[] = [];
-  #dispatching = false;
 
   /** @param ordered True when the subscription keeps the order of each key. */
   constructor(clock: Clock, ordered: boolean) {
@@ -46,19 +45,19 @@ export class ReceiveWindow {
   /** Adds a message. */
   push(received: PulsarReceived): void {
     this.#messages.push(received);
-    this.#dispatchSoon();
+    this.#dispatch();
   }
 
   /** Puts a delivered message before all others. */
   putBack(received: PulsarReceived): void {
     this.#messages.unshift(received);
     this.#busy.delete(received.key);
-    this.#dispatchSoon();
+    this.#dispatch();
   }
 
   /** Frees the ordering unit of a settled message. */
   release(received: PulsarReceived): void {
-    if (this.#busy.delete(received.key) && this.#messages.length > 0) this.#dispatchSoon();
+    if (this.#busy.delete(received.key) && this.#messages.length > 0) this.#dispatch();
   }
 
   /** Takes up to `max` messages whose ordering units are free. */
@@ -110,19 +109,14 @@ export class ReceiveWindow {
     waiter.answer(this.take(waiter.max));
   }
 
-  /** Answers the waiting receives after the current batch of settlements. */
-  #dispatchSoon(): void {
-    if (this.#dispatching) return;
-    this.#dispatching = true;
-    queueMicrotask(() => {
-      this.#dispatching = false;
-      while (this.#waiters.length > 0) {
-        const messages = this.take(this.#waiters[0]!.max);
-        if (messages.length === 0) return;
-        const waiter = this.#waiters.shift()!;
-        waiter.done.abort();
-        waiter.answer(messages);
-      }
-    });
+  /** Answers the waiting receives, the oldest first. */
+  #dispatch(): void {
+    while (this.#waiters.length > 0) {
+      const messages = this.take(this.#waiters[0]!.max);
+      if (messages.length === 0) return;
+      const waiter = this.#waiters.shift()!;
+      waiter.done.abort();
+      waiter.answer(messages);
+    }
   }
 }

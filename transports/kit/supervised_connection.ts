@@ -16,7 +16,7 @@ const MAX_RECONNECT_DELAY_MS = 2_000;
 export type ConnectionStateEvent =
   | { readonly code: "up" }
   | { readonly code: "lost"; readonly error: Error }
-  | { readonly code: "dial_failed"; readonly error: Error; readonly failures: number };
+  | { readonly code: "dialFailed"; readonly error: Error; readonly failures: number };
 
 /** Options of a {@linkcode SupervisedConnection}. */
 export interface SupervisedConnectionOptions<Connection> {
@@ -105,7 +105,7 @@ export class SupervisedConnection<Connection> {
   start(): void {
     this.open().catch((error) => {
       if (this.#closing.signal.aborted) return;
-      this.#options.emit({ code: "dial_failed", error: asError(error), failures: 1 });
+      this.#options.emit({ code: "dialFailed", error: asError(error), failures: 1 });
       void this.#keep();
     });
   }
@@ -142,7 +142,7 @@ export class SupervisedConnection<Connection> {
         await this.open();
       } catch (error) {
         failures++;
-        if (!signal.aborted) emit({ code: "dial_failed", error: asError(error), failures });
+        if (!signal.aborted) emit({ code: "dialFailed", error: asError(error), failures });
       }
     }
   }

@@ -104,7 +104,7 @@ test("a connection that is lost is dialled again with growing waits, until one a
   await turns();
   assert.equal(kept.current, "second");
   assert.deepEqual(waits, [50, 100, 200]);
-  assert.deepEqual(events, ["up", "lost", "dial_failed", "dial_failed", "up"]);
+  assert.deepEqual(events, ["up", "lost", "dialFailed", "dialFailed", "up"]);
   assert.deepEqual(gaveUp, ["first"]);
   dials[0]!.lost(new Error("an old one"));
   assert.equal(kept.current, "second");
@@ -212,5 +212,5 @@ test("start() reports a failed first dial and dials again", async () => {
   await turns();
   dials[1]!.answer("second");
   await turns();
-  assert.deepEqual([kept.current, events], ["second", ["dial_failed", "up"]]);
+  assert.deepEqual([kept.current, events], ["second", ["dialFailed", "up"]]);
 });

@@ -112,6 +112,31 @@ for (const by of ["sqs()", "sqsFetch()"]) {
   );
 }
 
+faultTest("a key is rotated under load, and no message is lost", async (fixture, proxy) => {
+  let accessKeyId = "first";
+  const credentials = () => ({ accessKeyId, secretAccessKey: "secret" });
+  const transport = fixture.own({ ...proxy.options, credentials, waitTimeMs: 1_000 });
+  const { bq, seen } = fixture.client({ concurrency: 10 }, transport);
+  const handled = new Set<unknown>();
+  const running = bq.handle(U, ({ n }) => void handled.add(n)).run();
+  const signs = (action: string): boolean =>
+    proxy.of(action).some(({ headers }) =>
+      headers.get("authorization")!.includes(`=${accessKeyId}/`)
+    );
+  let published = 0;
+  for (accessKeyId of ["first", "second", "third"]) {
+    await eventually(async () => {
+      await Promise.all(Array.from({ length: 20 }, () => bq.publish(U, { n: published++ })));
+      return [SEND, "ReceiveMessage", "DeleteMessageBatch"].every(signs);
+    });
+  }
+  await eventually(() => handled.size === published);
+  await bq.stop();
+  await running;
+  assert.deepEqual(await fixture.peer.count(fixture.queue), [0, 0, 0]);
+  assert.deepEqual(seen.of("disconnected"), []);
+});
+
 faultTest(
   "an aborted long poll on a reused connection is not sent again",
   async (fixture, proxy) => {

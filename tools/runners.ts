@@ -75,14 +75,17 @@ const LONG: readonly RegExp[] = [
   /transports\/azure-service-bus\//,
   /brokers\/(amqp|artemis|kafka)_test|conformance_test/,
   // They compute too long for two cores.
-  /long_life|outbox\/crash|rabbitmq\/(chaos_broker|launcher)/,
+  /long_life|outbox\/\w*crash/,
+  // Each starts its own RabbitMQ, which costs seconds of CPU.
+  /rabbitmq\/(alarm|chaos_broker|credentials|existing|launcher|login|lost_connection)/,
+  /rabbitmq\/(publish|reconnect|tls|transient|trouble)/,
 ];
 
 /** The slow files of the short run, the slowest first. Most of their time is waiting. */
 export const SLOW: readonly RegExp[] = [
   /crash_test|(redis|rabbitmq)\/suite_test|documentation$|simulation_test/,
   /chaos_socket|redis\/(clients|interop_python|connection|forbidden|bounded|cluster_test)/,
-  /rabbitmq\/(alarm|credentials|modes|quorum|trouble|transient)|idempotency_stores/,
+  /rabbitmq\/(modes|quorum)|idempotency_stores/,
   /rabbitmq|chaos|interop|examples|redis\/(valkey|tls|given_client|model)/,
   /redis|rooms|fixtures|testing|memory_test/,
 ];

@@ -28,7 +28,7 @@ const MAX_NAMED_FILES = 5;
 const isShort = Deno.args.length === 0 || Deno.args.includes("--short");
 
 /** Processes at a time. Most tests wait, so there are more than cores. */
-const JOBS = Number(Deno.env.get("BQ_TEST_JOBS")) || (isShort ? 10 : 4);
+const JOBS = Number(Deno.env.get("BQ_TEST_JOBS")) || (isShort ? 8 : 4);
 
 /** One file on one runner. */
 interface Job {

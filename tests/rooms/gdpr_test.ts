@@ -171,11 +171,12 @@ test("when one member fails, none is changed", async () => {
   const data = { a: "x", b: "y" };
   await protect(data, schema, cipher);
   const half = { a: data.a, b: "clear" };
-  await assert.rejects(unprotect(half, schema, cipher), {
-    name: "DecryptError",
-    code: "decrypt_failed",
-    message: /'b'/,
-  });
+  const calls: Promise<Uint8Array>[] = [];
+  const decrypt = (sealed: string) => calls[calls.push(cipher.decrypt(sealed)) - 1]!;
+  const expected = { name: "DecryptError", code: "decrypt_failed", message: /'b'/ };
+  await assert.rejects(unprotect(half, schema, { ...visible, decrypt }), expected);
+  // The decryption of 'a' may end after the rejection.
+  await Promise.allSettled(calls);
   assert.deepEqual(half, { a: data.a, b: "clear" });
 });
 

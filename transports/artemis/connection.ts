@@ -15,16 +15,15 @@ import {
   unlessAborted,
 } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import {
-  type AmqpConnection,
-  type AmqpContext,
-  type AmqpMessage,
-  type AmqpSession,
-  closeGracefully,
-  type Codec,
-  type OpenConnection,
-  type RheaConnection,
+import type {
+  AmqpConnection,
+  AmqpContext,
+  AmqpMessage,
+  AmqpSession,
+  Codec,
+  RheaConnection,
 } from "./client.ts";
+import { closeGracefully, type OpenConnection } from "./dial.ts";
 import { connectionError, Refusals, retryable } from "./errors.ts";
 
 /** Longest back-off between two dials, in milliseconds. */

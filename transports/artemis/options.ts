@@ -19,7 +19,8 @@ import {
   text,
   type TlsOptions,
 } from "@bq/core/transport";
-import type { AmqpConnection, Login, Target } from "./client.ts";
+import type { AmqpConnection } from "./client.ts";
+import type { Login, Target } from "./dial.ts";
 
 /** Options of a connection, with the names of rhea. Those of TLS need an `artemis+ssl://` URL. */
 export interface ArtemisClientOptions extends TlsOptions {

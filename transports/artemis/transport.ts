@@ -25,8 +25,8 @@ import {
   within,
 } from "@bq/core/transport";
 import { assertAddress, browse, sizeOf } from "./admin.ts";
-import { dial, unanswered } from "./client.ts";
 import { BrokerConnection, type Dialler } from "./connection.ts";
+import { dial, unanswered } from "./dial.ts";
 import { Refusals } from "./errors.ts";
 import { toMessage } from "./message.ts";
 import { type ArtemisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";

@@ -33,7 +33,14 @@ export { type Projection, projectionOf } from "../../core/projection.ts";
 export { asError, messageOf } from "../../core/thrown.ts";
 export { EventLoopYield } from "./event_loop_yield.ts";
 export { settleEach } from "./settle_each.ts";
-export { backOffMs, type EndedSignal, firstOf, settledWithin } from "./time_outs.ts";
+export {
+  backOffMs,
+  type EndedSignal,
+  firstOf,
+  settledWithin,
+  unlessAborted,
+  within,
+} from "./time_outs.ts";
 export {
   type BrokerHost,
   type BrokerUrl,
@@ -61,8 +68,6 @@ export {
   outgoingHeaders,
   refuseDelays,
   uncertainOutcome,
-  unlessAborted,
-  within,
 } from "./rules.ts";
 export {
   abortSignal,

@@ -1,15 +1,13 @@
 /**
- * The rules that every transport shares: it opens once, refuses what cannot be done, waits within bounds, and
+ * The rules that every transport shares: it opens once, refuses what cannot be done, and
  * reports the result of a publish.
  *
  * @module
  */
 
-import type { Clock } from "../../core/clock.ts";
 import { BabelQueueError, PublishUncertainError } from "../../core/errors.ts";
 import { type HeaderCarrier, sanitizeHeaders } from "../../core/headers.ts";
 import { messageOf } from "../../core/thrown.ts";
-import { pause } from "./time_outs.ts";
 import type { Outgoing, PublishDelay, PublishOutcome } from "./transport.ts";
 
 /** The headers of a message that has none, frozen and without a prototype. */
@@ -137,69 +135,6 @@ export function uncertainOutcome(
 ): PublishOutcome {
   const error = new PublishUncertainError(`Cannot confirm a ${doing}: ${why}`, { cause });
   return { status: "uncertain", error };
-}
-
-/**
- * Waits for a promise, at most until the signal is aborted. What the promise rejects with later is
- * swallowed.
- *
- * @param promise What is waited for.
- * @param signal Ends the wait; undefined = nothing does.
- * @param otherwise Gives the result of a wait that was ended, or throws its error; by default the
- * signal's reason.
- * @returns What the promise gives, or `otherwise`.
- */
-export async function unlessAborted<T, U = never>(
-  promise: Promise<T>,
-  signal: AbortSignal | undefined,
-  otherwise: (reason: unknown) => U = raise,
-): Promise<T | U> {
-  if (signal === undefined) return await promise;
-  const { promise: aborted, resolve } = Promise.withResolvers<void>();
-  const abort = (): void => resolve();
-  signal.addEventListener("abort", abort, { once: true });
-  if (signal.aborted) abort();
-  try {
-    return await Promise.race([promise, aborted.then(() => otherwise(signal.reason))]);
-  } finally {
-    signal.removeEventListener("abort", abort);
-  }
-}
-
-function raise(reason: unknown): never {
-  throw reason;
-}
-
-/**
- * Gives work a signal that is aborted when its time is over, or when another one is. The work itself
- * ends the wait.
- *
- * @param ms The time, in milliseconds.
- * @param clock Reads it.
- * @param ended Ends it early; undefined = nothing does.
- * @param work The work.
- * @returns What the work gives.
- */
-export async function within<T>(
-  ms: number,
-  clock: Clock,
-  ended: AbortSignal | undefined,
-  work: (over: AbortSignal) => Promise<T>,
-): Promise<T> {
-  const over = new AbortController();
-  const done = new AbortController();
-  const abort = (): void => {
-    if (!done.signal.aborted) over.abort();
-  };
-  ended?.addEventListener("abort", abort, { once: true });
-  if (ended?.aborted) abort();
-  void pause(clock, ms, done.signal).then(abort);
-  try {
-    return await work(over.signal);
-  } finally {
-    done.abort();
-    ended?.removeEventListener("abort", abort);
-  }
 }
 
 /**

@@ -125,6 +125,69 @@ export async function bounded<T>(
   }
 }
 
+/**
+ * Waits for a promise, at most until the signal is aborted. What the promise rejects with later is
+ * swallowed.
+ *
+ * @param promise What is waited for.
+ * @param signal Ends the wait; undefined = nothing does.
+ * @param otherwise Gives the result of a wait that was ended, or throws its error; by default the
+ * signal's reason.
+ * @returns What the promise gives, or `otherwise`.
+ */
+export async function unlessAborted<T, U = never>(
+  promise: Promise<T>,
+  signal: AbortSignal | undefined,
+  otherwise: (reason: unknown) => U = raise,
+): Promise<T | U> {
+  if (signal === undefined) return await promise;
+  const { promise: aborted, resolve } = Promise.withResolvers<void>();
+  const abort = (): void => resolve();
+  signal.addEventListener("abort", abort, { once: true });
+  if (signal.aborted) abort();
+  try {
+    return await Promise.race([promise, aborted.then(() => otherwise(signal.reason))]);
+  } finally {
+    signal.removeEventListener("abort", abort);
+  }
+}
+
+function raise(reason: unknown): never {
+  throw reason;
+}
+
+/**
+ * Gives work a signal that is aborted when its time is over, or when another one is. The work itself
+ * ends the wait.
+ *
+ * @param ms The time, in milliseconds.
+ * @param clock Reads it.
+ * @param ended Ends it early; undefined = nothing does.
+ * @param work The work.
+ * @returns What the work gives.
+ */
+export async function within<T>(
+  ms: number,
+  clock: Clock,
+  ended: AbortSignal | undefined,
+  work: (over: AbortSignal) => Promise<T>,
+): Promise<T> {
+  const over = new AbortController();
+  const done = new AbortController();
+  const abort = (): void => {
+    if (!done.signal.aborted) over.abort();
+  };
+  ended?.addEventListener("abort", abort, { once: true });
+  if (ended?.aborted) abort();
+  void pause(clock, ms, done.signal).then(abort);
+  try {
+    return await work(over.signal);
+  } finally {
+    done.abort();
+    ended?.removeEventListener("abort", abort);
+  }
+}
+
 /** Waits for `promise` at most `ms` milliseconds; whether it ended in time. Never rejects. */
 export async function settledWithin(
   promise: Promise<unknown>,

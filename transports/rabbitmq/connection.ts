@@ -16,8 +16,9 @@ import {
   within,
 } from "@bq/core/transport";
 import type { RabbitConnection } from "./client.ts";
-import { connectionError, isGone, isRefusedLogin, refused } from "./errors.ts";
+import { connectionError, isGone, isRefusedLogin } from "./errors.ts";
 import { loginOf, type ResolvedOptions, targetOf } from "./options.ts";
+import { refused } from "./refusal_probe.ts";
 
 /** Longest back-off between two dials, in milliseconds. Contract: Q15. */
 const MAX_RECONNECT_DELAY_MS = 5_000;

@@ -21,14 +21,7 @@ import {
 } from "@bq/core/transport";
 import { NoDelayError, type Place } from "./admin.ts";
 import type { RabbitMessage, RabbitProperties } from "./client.ts";
-import {
-  type Arrived,
-  type ConsumerChannel,
-  type Died,
-  PullSource,
-  type Source,
-  type SourceSetup,
-} from "./consumer_channel.ts";
+import type { Arrived, ConsumerChannel, Died, Source, SourceSetup } from "./consumer_channel.ts";
 import {
   copyProperties,
   deliveriesOf,
@@ -37,6 +30,7 @@ import {
   returnedProperties,
 } from "./message.ts";
 import type { PendingPublish, Publisher } from "./publisher.ts";
+import { PullSource } from "./pull.ts";
 import { PushSource } from "./push.ts";
 
 /** Longest local delay, in milliseconds; the `consumer_timeout` of the broker must not end the channel meanwhile. */

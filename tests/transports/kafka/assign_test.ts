@@ -7,18 +7,17 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { Buffer } from "node:buffer";
-import { bytes } from "../../fixtures/bytes.ts";
 import {
   type Assign,
   ASSIGNORS,
   decodeSubscription,
   encodeAssignment,
   encodeSubscription,
-  murmur2,
-  Partitioner,
   range,
   roundRobin,
-} from "../../../transports/kafka/partitions.ts";
+} from "../../../transports/kafka/groups/assignment.ts";
+import { bytes } from "../../fixtures/bytes.ts";
+import { murmur2, Partitioner } from "../../../transports/kafka/partitions.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const member = (memberId: string, ...topics: string[]) => ({ memberId, topics });

@@ -22,7 +22,8 @@ import type {
   WriteOptions,
 } from "../../client.ts";
 import { isNoLeader, NoLeaderError, NotYetError, PartialWriteError } from "../../errors.ts";
-import { decodeSubscription, LEADERLESS, Partitioner } from "../../partitions.ts";
+import { decodeSubscription } from "../../groups/assignment.ts";
+import { LEADERLESS, Partitioner } from "../../partitions.ts";
 import { COMPRESSIONS } from "../../records/codecs.ts";
 import { AdminPool, partitionsOf, RETRY } from "./admin.ts";
 import { clusterMaker, type KafkajsCluster, type PartitionMetadata, Session } from "./cluster.ts";

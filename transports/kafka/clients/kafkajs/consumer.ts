@@ -25,10 +25,9 @@ import {
   decodeSubscription,
   encodeAssignment,
   encodeSubscription,
-  keyOf,
-  partitionOf,
   topicsOf,
-} from "../../partitions.ts";
+} from "../../groups/assignment.ts";
+import { keyOf, partitionOf } from "../../partitions.ts";
 import {
   BatchReader,
   type FetchedRecords,

@@ -14,7 +14,8 @@ import type {
   TopicPartition,
 } from "../../client.ts";
 import { isMovedOn, isOutOfRange } from "../../errors.ts";
-import { keyOf, LEADERLESS, range } from "../../partitions.ts";
+import { range } from "../../groups/assignment.ts";
+import { keyOf, LEADERLESS } from "../../partitions.ts";
 import { BatchReader, LOOK_INTERVAL_MS, type RawRecords } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
 import {

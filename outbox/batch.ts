@@ -10,7 +10,7 @@ import type { ClientInternals } from "../runtime/internals.ts";
 import type { ResolvedRelayOptions } from "./relay_options.ts";
 import { describeFailure, failureKind, flawOf, messageOfRow } from "./rows.ts";
 import type { OutboxClaim, OutboxFailure, OutboxRecord } from "./store.ts";
-import type { TimeOuts } from "./time_outs.ts";
+import type { SharedTimer } from "./shared_timer.ts";
 
 /** A claim, and when it was asked for, in milliseconds of `Clock.elapsed`. */
 export interface Batch extends OutboxClaim {
@@ -44,18 +44,18 @@ export class BatchPublisher {
   readonly #client: ClientInternals;
   readonly #table: string;
   readonly #options: ResolvedRelayOptions;
-  readonly #timeOuts: TimeOuts;
+  readonly #timer: SharedTimer;
 
   constructor(
     client: ClientInternals,
     table: string,
     options: ResolvedRelayOptions,
-    timeOuts: TimeOuts,
+    timer: SharedTimer,
   ) {
     this.#client = client;
     this.#table = table;
     this.#options = options;
-    this.#timeOuts = timeOuts;
+    this.#timer = timer;
   }
 
   /**
@@ -83,7 +83,7 @@ export class BatchPublisher {
     const queues = [...Map.groupBy(valid, ({ queue }) => queue).values()];
     const sent = Promise.all(queues.map((rows) => this.#send(rows, outcome)));
     try {
-      while (!await this.#timeOuts.settledWithin(sent, MARK_INTERVAL_MS)) {
+      while (!await this.#timer.settledWithin(sent, MARK_INTERVAL_MS)) {
         await markKnown(outcome);
       }
     } catch (error) {

@@ -28,6 +28,8 @@ export class ContractStore implements LeasingOutboxStore {
   readonly #due: Map<string, number> = new Map();
   /** Number of rows in the last fetch that were not due. */
   #waiting = 0;
+  /** Fetches without an answer: the end of their lease, and the rows that were marked since their start. */
+  readonly #fetches: Set<{ readonly endMs: number; readonly marked: Set<string> }> = new Set();
 
   constructor(store: OutboxStore, clock: Clock) {
     this.#store = store;
@@ -41,10 +43,20 @@ export class ContractStore implements LeasingOutboxStore {
   async claim(limit: number, leaseMs: number): Promise<OutboxClaim> {
     // A store may claim the rows that it returns, so ask for more only when it returns rows that wait.
     for (let wanted = limit + this.#waiting;; wanted *= 2) {
-      const fetched = await this.#store.fetchUnpublished(wanted);
-      const records = this.#lease(fetched, limit, leaseMs);
-      if (records.length > 0 || fetched.length < wanted || wanted >= MAX_WAITING) {
-        return { token: "", records };
+      const open = { endMs: this.#clock.elapsed() + leaseMs, marked: new Set<string>() };
+      this.#fetches.add(open);
+      try {
+        const fetched = await this.#store.fetchUnpublished(wanted);
+        // The store may have read a row before its mark.
+        const fresh = open.marked.size === 0
+          ? fetched
+          : fetched.filter(({ id }) => !open.marked.has(id));
+        const records = this.#lease(fresh, limit, leaseMs);
+        if (records.length > 0 || fetched.length < wanted || wanted >= MAX_WAITING) {
+          return { token: "", records };
+        }
+      } finally {
+        this.#fetches.delete(open);
       }
     }
   }
@@ -69,6 +81,11 @@ export class ContractStore implements LeasingOutboxStore {
 
   async published(ids: readonly string[]): Promise<void> {
     await this.#store.markPublished([...ids]);
+    for (const open of this.#fetches) {
+      // A fetch may never answer. After its lease the relay sends none of its rows.
+      if (this.#clock.elapsed() >= open.endMs) this.#fetches.delete(open);
+      else for (const id of ids) open.marked.add(id);
+    }
     for (const id of ids) this.#due.delete(id);
   }
 

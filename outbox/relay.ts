@@ -20,7 +20,7 @@ import {
   resolveRelayOptions,
 } from "./relay_options.ts";
 import type { LeasingOutboxStore, OutboxStore } from "./store.ts";
-import { TimeOuts } from "./time_outs.ts";
+import { SharedTimer } from "./shared_timer.ts";
 import { type RelayStore, timedStore } from "./timed_store.ts";
 import { WAKE_INTERVAL_MS, Waker } from "./waker.ts";
 
@@ -65,10 +65,11 @@ const MAX_MARK_TRIES = 3;
  */
 export class OutboxRelay {
   readonly #client: ClientInternals;
+  readonly #untimedStore: RelayStore;
   readonly #store: RelayStore;
   readonly #options: ResolvedRelayOptions;
   readonly #batches: BatchPublisher;
-  readonly #timeOuts: TimeOuts;
+  readonly #timer: SharedTimer;
   /** Rows that are published and not yet marked. */
   readonly #published: string[] = [];
   #running = false;
@@ -99,13 +100,14 @@ export class OutboxRelay {
         "Cannot make a relay: the store has neither 'claim' nor 'fetchUnpublished'",
       );
     }
-    this.#timeOuts = new TimeOuts(clock);
-    this.#store = timedStore(leasing, this.#options.databaseTimeoutMs, this.#timeOuts);
+    this.#timer = new SharedTimer(clock);
+    this.#untimedStore = leasing;
+    this.#store = timedStore(leasing, this.#options.databaseTimeoutMs, this.#timer);
     this.#batches = new BatchPublisher(
       bq.internals,
       this.#store.table,
       this.#options,
-      this.#timeOuts,
+      this.#timer,
     );
   }
 
@@ -128,7 +130,7 @@ export class OutboxRelay {
     const waker = new Waker(this.#client.clock);
     const beside = [this.#listen(waker, all.signal), this.#watch(all.signal)];
     try {
-      await this.#timeOuts.during(this.#work(waker, all.signal));
+      await this.#timer.during(this.#work(waker, all.signal));
     } finally {
       done.abort();
       all.end();
@@ -153,7 +155,7 @@ export class OutboxRelay {
       failed += outcome.failed.length;
       await this.#markOthers(outcome);
     };
-    const outcome = await this.#batches.publish(await this.#claim(), mark);
+    const outcome = await this.#batches.publish(await this.#claim(this.#store), mark);
     await mark(outcome);
     if (outcome.markError !== undefined) throw outcome.markError;
     if (outcome.outage !== undefined && published === 0) throw outcome.outage;
@@ -183,6 +185,7 @@ export class OutboxRelay {
   /** While it publishes a full batch, it marks the previous batch and claims the next one. */
   async #work(waker: Waker, signal: AbortSignal): Promise<void> {
     const { batchSize, pollIntervalMs } = this.#options;
+    const store = this.#storeForClaims(signal);
     let failures = 0;
     let idleMs = pollIntervalMs;
     let ahead: Promise<Batch> | undefined;
@@ -193,7 +196,7 @@ export class OutboxRelay {
       ahead = undefined;
       try {
         const woken = waker.arm();
-        const batch = await (claimed ?? this.#claim());
+        const batch = await (claimed ?? this.#claim(store));
         if (batch.records.length === 0) {
           // An early claim misses the keys that the last batch has freed.
           if (claimed === undefined) {
@@ -203,7 +206,7 @@ export class OutboxRelay {
         } else {
           idleMs = WAKE_INTERVAL_MS;
           if (batch.records.length === batchSize) {
-            ahead = quiet(this.#claim());
+            ahead = quiet(this.#claim(store));
             // The database client writes in the next turn. The database then claims while the relay
             // publishes (bench line: `relay / bare loop`, 0.6 without this).
             await turn().then(turn);
@@ -232,27 +235,40 @@ export class OutboxRelay {
     if (final !== undefined) throw final;
   }
 
+  /**
+   * A run waits for a late claim while its lease allows a publish. A second claim could be as slow, and in a store
+   * that picks its rows it would overtake the first.
+   */
+  #storeForClaims(signal: AbortSignal): RelayStore {
+    const { databaseTimeoutMs, leaseMs, timeoutMs } = this.#options;
+    return timedStore(this.#untimedStore, databaseTimeoutMs, this.#timer, (error, waitedMs) => {
+      if (signal.aborted || waitedMs >= leaseMs - timeoutMs) return false;
+      this.#blocked(error, 0);
+      return true;
+    });
+  }
+
   async #release({ token, records }: Batch): Promise<void> {
     // Where it fails, the lease ends by itself.
     await this.#store.release(token, records.map(({ id }) => id)).catch(() => {});
   }
 
   /** Claims the next rows and marks what is published; where that fails, it is marked with the next claim. */
-  async #claim(): Promise<Batch> {
+  async #claim(store: RelayStore): Promise<Batch> {
     const sinceMs = this.#client.clock.elapsed();
     const { batchSize, leaseMs } = this.#options;
     const published = this.#published.splice(0);
     try {
-      if (published.length > 0 && this.#store.markAndClaim !== undefined) {
-        const claim = await this.#store.markAndClaim(published, batchSize, leaseMs);
+      if (published.length > 0 && store.markAndClaim !== undefined) {
+        const claim = await store.markAndClaim(published, batchSize, leaseMs);
         return { ...claim, sinceMs };
       }
-      if (published.length > 0) await this.#store.published(published);
+      if (published.length > 0) await store.published(published);
     } catch (error) {
       this.#published.unshift(...published);
       throw error;
     }
-    return { ...await this.#store.claim(batchSize, leaseMs), sinceMs };
+    return { ...await store.claim(batchSize, leaseMs), sinceMs };
   }
 
   /** Marks every row whose result is known, also those of the previous batch. */
@@ -316,7 +332,7 @@ export class OutboxRelay {
         const { table } = this.#store;
         const backlog = await this.#store.backlog?.();
         if (backlog) this.#client.emit({ level: "info", type: "outboxBacklog", table, ...backlog });
-        await this.#store.purge?.();
+        while (!signal.aborted && await this.#store.purge?.()) await turn();
       } catch (error) {
         this.#blocked(asError(error), backlogIntervalMs);
       }

@@ -35,7 +35,7 @@ export interface OutboxRelayOptions {
   readonly timeoutMs?: number;
   /**
    * Time for each call of the store, in milliseconds. After it the relay emits `outboxBlocked` and tries again; it
-   * does not cancel the statement.
+   * does not cancel the statement. `run` replaces a claim only after `leaseMs` minus `timeoutMs`.
    *
    * @default {10000}
    */

@@ -383,16 +383,14 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     return { pending: of("pending"), parked: of("parked"), oldestMs };
   }
 
-  /** Deletes published rows that were kept long enough. */
-  async purge(): Promise<void> {
-    if (this.#keepMs === 0) return;
+  /** Deletes up to 1,000 published rows that were kept long enough; returns true if more may be left. */
+  async purge(): Promise<boolean> {
+    if (this.#keepMs === 0) return false;
     const rows = `status = 'published' AND ${this.#dialect.publishedBefore(ms(this.#keepMs))}`;
     const select = `SELECT ${this.#dialect.id} AS id FROM ${this.table} WHERE ${rows}`;
-    for (let deleted = PURGE_ROWS; deleted === PURGE_ROWS;) {
-      const found = await this.#db.query(`${select} LIMIT ${PURGE_ROWS}`);
-      const { sql, values } = this.#dialect.among(found.map((row) => String(row["id"])));
-      deleted = await this.#db.execute(`${this.#change.delete} ${sql}`, values);
-    }
+    const found = await this.#db.query(`${select} LIMIT ${PURGE_ROWS}`);
+    const { sql, values } = this.#dialect.among(found.map((row) => String(row["id"])));
+    return await this.#db.execute(`${this.#change.delete} ${sql}`, values) === PURGE_ROWS;
   }
 
   /**

@@ -111,8 +111,8 @@ export interface LeasingOutboxStore extends OutboxWriterStore {
   release(token: string, ids: readonly string[]): Promise<void>;
   /** Counts the rows; without it the relay emits no `outboxBacklog`. */
   backlog?(): Promise<OutboxBacklog>;
-  /** Deletes published rows that were kept long enough; does nothing where none are kept. */
-  purge?(): Promise<void>;
+  /** Deletes one chunk of the published rows that were kept long enough; returns true if more may be left. */
+  purge?(): Promise<boolean>;
   /**
    * Calls back whenever rows may have been written; absent where the database cannot tell.
    *

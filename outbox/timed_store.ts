@@ -7,7 +7,7 @@
 import { ConnectionError } from "../core/errors.ts";
 import { abortable, issue } from "../transports/kit/time_outs.ts";
 import type { LeasingOutboxStore, OutboxClaim } from "./store.ts";
-import type { TimeOuts } from "./time_outs.ts";
+import type { SharedTimer } from "./shared_timer.ts";
 
 /** The part of a store that a relay uses. */
 export type RelayStore = Omit<LeasingOutboxStore, "save">;
@@ -18,9 +18,16 @@ export type RelayStore = Omit<LeasingOutboxStore, "save">;
  *
  * @param store The store.
  * @param timeoutMs Time for each call, in milliseconds.
- * @param timeOuts The time-outs of the relay.
+ * @param timer The timer of the relay.
+ * @param keepWaiting Called at each time-out, with the sum of the call's time-outs. If it returns true, the wait
+ * continues.
  */
-export function timedStore(store: RelayStore, timeoutMs: number, timeOuts: TimeOuts): RelayStore {
+export function timedStore(
+  store: RelayStore,
+  timeoutMs: number,
+  timer: SharedTimer,
+  keepWaiting?: (error: Error, waitedMs: number) => boolean,
+): RelayStore {
   const { table } = store;
 
   async function timed<T>(
@@ -29,12 +36,20 @@ export function timedStore(store: RelayStore, timeoutMs: number, timeOuts: TimeO
     onLate?: (result: T) => Promise<void>,
   ): Promise<T> {
     const answer = issue(call);
-    if (await timeOuts.settledWithin(answer, timeoutMs)) return answer;
-    answer.then(onLate).catch(() => {});
-    throw new ConnectionError(
-      `Cannot ${verb} rows of '${table}': the database did not answer within databaseTimeoutMs, ` +
-        `which is ${timeoutMs}`,
-    );
+    for (
+      let waitedMs = timeoutMs;
+      !await timer.settledWithin(answer, timeoutMs);
+      waitedMs += timeoutMs
+    ) {
+      const error = new ConnectionError(
+        `Cannot ${verb} rows of '${table}': the database did not answer within databaseTimeoutMs, ` +
+          `which is ${timeoutMs}`,
+      );
+      if (keepWaiting?.(error, waitedMs)) continue;
+      answer.then(onLate).catch(() => {});
+      throw error;
+    }
+    return answer;
   }
 
   /** Without this, the rows of a late claim wait until their lease ends. */
@@ -58,7 +73,7 @@ export function timedStore(store: RelayStore, timeoutMs: number, timeOuts: TimeO
       const listening = store.listen!(wake, signal);
       // The time-out starts at the stop.
       await abortable(listening, signal, () => signal.reason).catch(() => {});
-      await timeOuts.settledWithin(listening, timeoutMs);
+      await timer.settledWithin(listening, timeoutMs);
     };
   }
   return wrapped;

@@ -132,7 +132,10 @@ export type BabelQueueEvent =
       readonly parked: number;
       readonly oldestMs: number;
     }
-    /** The relay of an outbox cannot reach its database or the broker; it backs off for `backOffMs`. */
+    /**
+     * A call of an outbox relay to its database or the broker failed or is late. The next try comes after `backOffMs`;
+     * 0 while the relay waits for a late claim. If only a count or a purge failed, publishing continues.
+     */
     | {
       readonly type: "outboxBlocked";
       readonly table: string;

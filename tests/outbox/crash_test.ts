@@ -121,7 +121,7 @@ async function relayThrough(
     const writer = (async () => {
       for (let n = 0; writing; n++) {
         await ledger.write(n % 3 === 0 ? undefined : `k${n % 5}`).then(() => written++, () => {});
-        await new Promise((resolve) => setTimeout(resolve, 2));
+        await systemClock.sleep(2);
       }
     })();
     try {
@@ -158,7 +158,7 @@ for (
       try {
         await relayThrough(kind, database.url, redis().url, 3, async () => {
           await database.kill();
-          await new Promise((resolve) => setTimeout(resolve, 300));
+          await systemClock.sleep(300);
           // What the killed server held may be held for a moment yet.
           await eventually(() => database.restart());
         });
@@ -174,7 +174,7 @@ for (
     try {
       await relayThrough(kind, databases[kind].url(), broker.url, 3, async () => {
         await broker.kill();
-        await new Promise((resolve) => setTimeout(resolve, 500));
+        await systemClock.sleep(500);
         await broker.restart();
       });
     } finally {

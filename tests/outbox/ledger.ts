@@ -5,6 +5,7 @@
  */
 
 import assert from "node:assert/strict";
+import { text } from "../fixtures/bytes.ts";
 import type { BabelQueue } from "../../mod.ts";
 import { Outbox, type SqlExecutor, type SqlOutboxStore } from "../../outbox/mod.ts";
 
@@ -61,7 +62,7 @@ export class Ledger {
     const last: Map<string, number> = new Map();
     let all = 0;
     for await (const { body } of this.#bq.peek(queue, { max: 1_000_000 })) {
-      const { meta: { id }, data: { n, key } } = JSON.parse(new TextDecoder().decode(body));
+      const { meta: { id }, data: { n, key } } = JSON.parse(text(body));
       all++;
       const first = !seen.has(id);
       seen.set(id, (seen.get(id) ?? 0) + 1);

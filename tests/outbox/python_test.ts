@@ -10,6 +10,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import process from "node:process";
 import { fileURLToPath } from "node:url";
 import { Outbox, OutboxRelay } from "../../outbox/mod.ts";
+import { text } from "../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../fixtures/brokers/mod.ts";
 import { childEnvironment } from "../fixtures/brokers/shell.ts";
 import { test } from "../fixtures/harness.ts";
@@ -71,7 +72,7 @@ on(
     await store.release(token, records.map(({ id }) => id));
     const result = await new OutboxRelay(bq, store).drain();
     const bodies: string[] = [];
-    for await (const { body } of bq.peek(queue)) bodies.push(new TextDecoder().decode(body));
+    for await (const { body } of bq.peek(queue)) bodies.push(text(body));
     const peer = await startPythonOn("redis", `${redis().url}/0`);
     try {
       assert.deepEqual([result.published, written.length], [3, 3]);

@@ -20,6 +20,7 @@ import {
   sqliteStore,
   type SqlOutboxStore,
 } from "../../outbox/mod.ts";
+import { text } from "../fixtures/bytes.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { openSqlite } from "./databases.ts";
 
@@ -110,7 +111,7 @@ export function on(
   test(`OutboxRelay ${behaviour}`, async () => {
     const times: Map<number, number> = new Map();
     const transport = scripted(({ body }) => {
-      const { n } = JSON.parse(new TextDecoder().decode(body)).data;
+      const { n } = JSON.parse(text(body)).data;
       times.set(n, (times.get(n) ?? 0) + 1);
       return answer(n, times.get(n)!);
     });
@@ -143,7 +144,7 @@ export function on(
 async function numbersOn(bq: BabelQueue): Promise<number[]> {
   const numbers: number[] = [];
   for await (const { body } of bq.peek("orders", { max: 1_000 })) {
-    numbers.push(JSON.parse(new TextDecoder().decode(body)).data.n);
+    numbers.push(JSON.parse(text(body)).data.n);
   }
   return numbers;
 }

@@ -5,8 +5,9 @@
  */
 
 import assert from "node:assert/strict";
+import { systemClock } from "../../core/clock.ts";
 import type { BabelQueue } from "../../mod.ts";
-import { OutboxRelay } from "../../outbox/mod.ts";
+import { InMemoryOutboxStore, OutboxRelay, sqliteStore } from "../../outbox/mod.ts";
 import { eventually } from "../fixtures/harness.ts";
 import { FAST, on, running } from "./outbox_fixture.ts";
 
@@ -130,3 +131,93 @@ on(
     await eventually(async () => assert.equal((await claim(1, 1)).records.length, 1));
   },
 );
+
+on(
+  "does not publish a row again that was marked during a fetch",
+  () => "confirmed",
+  async ({ bq, published }) => {
+    const answer = blockSlowQueue(bq);
+    const store = new InMemoryOutboxStore();
+    await store.save(BODY, "orders");
+    await store.save(BODY, "slow");
+    const read = store.fetchUnpublished.bind(store);
+    let fetches = 0;
+    store.fetchUnpublished = async (limit) => {
+      const rows = await read(limit);
+      if (++fetches === 2) {
+        await eventually(() => assert.equal(store.pendingCount(), 1)).finally(answer);
+      }
+      return rows;
+    };
+    const relay = new OutboxRelay(bq, store, { ...LONG, batchSize: 2 });
+    await running(relay, () => assert.equal(store.pendingCount(), 0));
+    assert.deepEqual(await published(), [0]);
+  },
+);
+
+on(
+  "keeps the order of a key when a store that picks its rows answers late",
+  () => "confirmed",
+  async ({ bq, published, eventsOf }) => {
+    const store = new InMemoryOutboxStore();
+    for (const n of [1, 2]) await store.save(`{"data":{"n":${n}}}`, "orders", { key: "k" });
+    const free = [...await store.fetchUnpublished(2)];
+    let fetches = 0;
+    store.fetchUnpublished = async (limit) => {
+      const rows = free.splice(0, limit);
+      if (++fetches === 1) await eventually(() => assert.ok(eventsOf("outboxBlocked").length >= 2));
+      return rows;
+    };
+    const relay = new OutboxRelay(bq, store, { ...LONG, batchSize: 1, databaseTimeoutMs: 20 });
+    await running(relay, () => assert.equal(store.pendingCount(), 0));
+    assert.deepEqual(await published(), [1, 2]);
+  },
+);
+
+on(
+  "publishes when every claim answers after its time-out",
+  () => "confirmed",
+  async ({ bq, store, write, published }) => {
+    await write(1, "k");
+    await write(2, "k");
+    const claim = store.markAndClaim.bind(store);
+    const end = new AbortController();
+    store.markAndClaim = (...args) =>
+      claim(...args).finally(() => systemClock.sleep(30, end.signal));
+    const relay = new OutboxRelay(bq, store, { ...LONG, databaseTimeoutMs: 5 });
+    await running(relay, async () => assert.deepEqual(await published(), [1, 2])).finally(() =>
+      end.abort()
+    );
+  },
+);
+
+on(
+  "replaces a claim that does not answer within its lease",
+  () => "confirmed",
+  async ({ bq, store }) => {
+    let claims = 0;
+    store.claim = () => (claims++, hang());
+    const options = { ...FAST, databaseTimeoutMs: 20, timeoutMs: 50, leaseMs: 100 };
+    await running(new OutboxRelay(bq, store, options), () => assert.ok(claims >= 2));
+  },
+);
+
+on("purges chunk by chunk until the stop", () => "confirmed", async ({ bq, client }) => {
+  const store = sqliteStore(client as Parameters<typeof sqliteStore>[0], { keepPublishedMs: 1 });
+  for (let n = 0; n < 3_001; n++) {
+    await store.published([await store.save(BODY, "orders", {}, client)]);
+  }
+  await systemClock.sleep(5);
+  const stop = new AbortController();
+  const purge = store.purge.bind(store);
+  let chunks = 0;
+  store.purge = () => {
+    if (++chunks === 2) stop.abort();
+    return purge();
+  };
+  const run = new OutboxRelay(bq, store, { backlogIntervalMs: 3_600_000 }).run({
+    signal: stop.signal,
+  });
+  await eventually(() => assert.ok(stop.signal.aborted)).finally(() => (stop.abort(), run));
+  assert.deepEqual([chunks, await purge(), await purge()], [2, true, false]);
+});

@@ -5,6 +5,7 @@
  */
 
 import assert from "node:assert/strict";
+import { systemClock } from "../../core/clock.ts";
 import { BabelQueue, ConnectionError, memory } from "../../mod.ts";
 import type { Transport } from "@bq/core/transport";
 import { OutboxRelay } from "../../outbox/mod.ts";
@@ -155,7 +156,7 @@ on(
       claim: {
         value: async (limit: number, leaseMs: number) => {
           const claim = await store.claim(limit, leaseMs);
-          await new Promise((resolve) => setTimeout(resolve, 120));
+          await systemClock.sleep(120);
           return claim;
         },
       },

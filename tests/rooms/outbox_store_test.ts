@@ -18,6 +18,7 @@ import {
   type SqlOutboxStore,
 } from "../../outbox/mod.ts";
 import { sqlStore } from "../../idempotency/mod.ts";
+import { bodyText } from "../fixtures/bytes.ts";
 import { FAST, running } from "./outbox_fixture.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { clientsOfFile, tableName } from "./databases.ts";
@@ -314,7 +315,7 @@ for (const { name, ignore, open } of clients) {
       });
       const bodies = [];
       for await (const peeked of bq.peek("orders")) {
-        bodies.push(new TextDecoder().decode(peeked.body));
+        bodies.push(bodyText(peeked));
       }
       assert.deepEqual(bodies, [body, body]);
       assert.deepEqual(

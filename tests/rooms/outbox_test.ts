@@ -5,6 +5,7 @@
  */
 
 import assert from "node:assert/strict";
+import { systemClock } from "../../core/clock.ts";
 import {
   BabelQueue,
   type BabelQueueError,
@@ -23,6 +24,7 @@ import {
   postgresStore,
 } from "../../outbox/mod.ts";
 import { fakeClock } from "../../testing/mod.ts";
+import { text } from "../fixtures/bytes.ts";
 import { bodyText } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
 import { FAST, running, scripted, URN } from "./outbox_fixture.ts";
@@ -117,7 +119,7 @@ test("Outbox.write() takes an envelope of its own; the queue is the envelope's, 
 test("OutboxRelay takes the contract's own store, whose rows may fail and have keys", async () => {
   const bq = new BabelQueue(
     scripted(({ body }) => {
-      const { n } = JSON.parse(new TextDecoder().decode(body)).data;
+      const { n } = JSON.parse(text(body)).data;
       return n === 1 ? "refused" : "confirmed";
     }),
     { queue: "orders", onEvent: () => {} },
@@ -143,7 +145,7 @@ test("OutboxRelay takes the contract's own store, whose rows may fail and have k
   const relay = new OutboxRelay(bq, store, { maxAttempts: 2, backoffStepMs: 1, backoffCapMs: 1 });
   assert.deepEqual(await relay.flush(), { published: 1, failed: 1, attempted: 2 });
   assert.deepEqual(calls, ["published ob-4", "failed ob-1"]);
-  await new Promise((resolve) => setTimeout(resolve, 5));
+  await systemClock.sleep(5);
   assert.deepEqual(await relay.flush(), { published: 0, failed: 1, attempted: 1 });
   assert.deepEqual([rows.attemptsOf("ob-1"), rows.lastErrorOf("ob-1"), rows.pendingCount()], [
     2,

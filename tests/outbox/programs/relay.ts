@@ -6,6 +6,7 @@
  */
 
 import process from "node:process";
+import { systemClock } from "../../../core/clock.ts";
 import { type LeasingOutboxStore, OutboxRelay } from "../../../outbox/mod.ts";
 import { type Kind, openBroker, openOutbox } from "../databases.ts";
 
@@ -25,7 +26,7 @@ async function during<T>(here: string, work: () => Promise<T>): Promise<T> {
   at(`before ${here}`);
   const running = work();
   // The statement or the command has left by then, or is about to: which of the two is left to chance.
-  if (here !== "publish") await new Promise((resolve) => setTimeout(resolve));
+  if (here !== "publish") await systemClock.sleep(0);
   at(`during ${here}`);
   const result = await running;
   at(`after ${here}`);
@@ -58,7 +59,7 @@ const relay = new OutboxRelay(bq, crashing, {
 });
 const stop = new AbortController();
 const run = relay.run({ signal: stop.signal });
-while ((await store.backlog()).pending > 0) await new Promise((resolve) => setTimeout(resolve, 20));
+while ((await store.backlog()).pending > 0) await systemClock.sleep(20);
 stop.abort();
 await run;
 await bq.close();

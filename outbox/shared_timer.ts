@@ -1,5 +1,5 @@
 /**
- * The time-outs of a relay. They share one timer (bench line: `relay / bare loop`).
+ * One timer for all time-outs of a relay (bench line: `relay / bare loop`).
  *
  * @module
  */
@@ -8,7 +8,7 @@ import type { Clock } from "../core/clock.ts";
 import { Deadlines } from "../transports/kit/time_outs.ts";
 
 /** Limits waits, and leaves no timer behind. */
-export class TimeOuts {
+export class SharedTimer {
   readonly #clock: Clock;
   #deadlines: Deadlines;
   #users = 0;

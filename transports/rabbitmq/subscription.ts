@@ -179,7 +179,16 @@ export class RabbitmqSubscription implements Subscription {
   }
 
   #giveBack(arrived: Arrived): Promise<boolean> {
-    return this.#writing(this.#returns.giveBack(arrived), arrived.consumerChannel);
+    return this.#writing(this.#return(arrived), arrived.consumerChannel);
+  }
+
+  async #return(arrived: Arrived): Promise<boolean> {
+    // amqplib cancels one consumer at a time. Until the last is gone, a quorum queue could deliver the
+    // message here again, and the end of the channel would count it once more.
+    if (this.#stopped.signal.aborted && deliveriesOf(arrived.message.properties.headers) > 0) {
+      await unlessAborted(this.#source.quiet(), arrived.consumerChannel.ended, () => {});
+    }
+    return await this.#returns.giveBack(arrived);
   }
 
   /** Keeps a write, so that close() waits for it. */

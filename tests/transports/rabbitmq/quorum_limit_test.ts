@@ -103,6 +103,26 @@ it("a message that is returned often is a copy with all properties, and is not c
   assert.deepEqual(propertiesOf(found[0]!), wanted);
 });
 
+it("a message that is returned at the stop does not reach a second consumer of the same worker", async (fixture) => {
+  const { admin, queue } = fixture;
+  await admin.declare(queue, QUORUM);
+  await admin.put(queue, body);
+  const { transport } = await fixture.open();
+  for (let round = 0; round < LIMIT; round++) {
+    const stop = new AbortController();
+    const options = { prefetch: 1, receiving: stop.signal, lost: () => {} };
+    const subscription = await transport.subscribe(queue, options);
+    const [delivery] = await subscription.receive(1, 30_000);
+    // A receive on a full window adds a consumer.
+    if (round > 0) await subscription.receive(1, 500);
+    stop.abort();
+    await subscription.settle([{ delivery: delivery!, settlement: { kind: "return" } }])[0];
+    await subscription.close();
+  }
+  await eventually(async () => await admin.count(queue) === 1, { timeoutMs: 30_000 });
+  assert.equal(headersOf(await admin.take(queue))["x-delivery-count"], LIMIT);
+});
+
 it("a record that its full queue refuses is kept on a quorum queue, and written when there is room", async (fixture) => {
   const { admin, client, queue } = fixture;
   await admin.declare(queue, QUORUM);

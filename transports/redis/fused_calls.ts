@@ -81,8 +81,6 @@ export class FusedCalls {
   settle(part: SettlePart, untilMs: number): Promise<"settled" | "expired"> {
     return new Promise((resolve, reject) => {
       const settle: Settle = { part, untilMs, uncertain: false, resolve, reject };
-      // A new set, for the reason in `RedisSubscription.#deliver`.
-      if (this.#unsettled.size === 0) this.#unsettled = new Set();
       this.#unsettled.add(settle);
       this.#settles.push(settle);
       this.#collect();
@@ -152,6 +150,8 @@ export class FusedCalls {
       if (typeof answer === "string" && this.#mayRetry(settle, answer)) later.push(settle);
       else this.#answer(settle, answer);
     });
+    // A new set, for the reason in `RedisSubscription.#deliver`.
+    if (settles.length > 1 && this.#unsettled.size === 0) this.#unsettled = new Set();
     reply.errors.forEach((text) => connection.checkErrorText(text));
     connection.checkErrorText(reply.problem);
     if (later.length > 0) void this.#retry(later);

@@ -251,7 +251,7 @@ export class RedisSubscription implements Subscription {
     const { clock } = this.#setup.context;
     const offsetMs = clock.elapsed() - clock.now();
     // In V8 an old map keeps its deleted entries until a full collection. Bench: `redrive.bench.ts`.
-    if (this.#reserved.size === 0) this.#reserved = new Map();
+    if (jobs.length > 1 && this.#reserved.size === 0) this.#reserved = new Map();
     let bytes = 0;
     for (const reserved of jobs) {
       bytes += reserved.memberLength;

@@ -95,6 +95,16 @@ export const redriveTests: readonly SuiteTest[] = [
     },
   },
   {
+    title: "a dry run of redrive skips a record whose native version is not supported",
+    needs: "versionGate",
+    async run(fixture) {
+      const { deadLetterQueue, harness } = fixture;
+      await harness.publishVersion?.(deadLetterQueue, bytes(record(fixture, "newer")), "2");
+      const { items } = await redrive(await fixture.open(), deadLetterQueue, { dryRun: true });
+      equal(items.map(({ skipped }) => skipped), ["unreadable"], "the items");
+    },
+  },
+  {
     title: "redrive runs twice at once and moves each record once",
     async run(fixture) {
       const ids = Array.from({ length: 30 }, (_, index) => `m${index}`).sort();

@@ -38,6 +38,11 @@ function posed(inner: Transport, { capabilities, policy }: Pose): Transport {
     shown.set(as, delivery);
     return as;
   };
+  const peek: NonNullable<Transport["peek"]> = async function* (queue, options) {
+    for await (const message of inner.peek!(queue, options)) {
+      yield { ...message, schemaVersion: message.headers[VERSION] };
+    }
+  };
   return {
     name: inner.name,
     capabilities: can,
@@ -74,7 +79,7 @@ function posed(inner: Transport, { capabilities, policy }: Pose): Transport {
       };
     },
     ...(can.size ? { size: inner.size!.bind(inner) } : {}),
-    ...(can.peek ? { peek: inner.peek!.bind(inner) } : {}),
+    ...(can.peek ? { peek } : {}),
     close: () => inner.close(),
     [Symbol.asyncDispose]: () => inner.close(),
   };

@@ -68,8 +68,8 @@ export async function* browse(
       // rhea frees the places of settled messages at the end of the tick.
       await clock.sleep(0);
       for (const { received } of page) {
-        const { body, headers } = toDelivery(queue, received);
-        yield { body, headers, state: "ready" };
+        const { body, headers, schemaVersion } = toDelivery(queue, received);
+        yield { body, headers, schemaVersion, state: "ready" };
       }
     }
   } finally {

@@ -166,7 +166,7 @@ export function toDelivery(
 }
 
 /** Returns the bytes of one or more data sections, or of an AMQP string. Other AMQP values become JSON. */
-export function bodyOf({ body }: ReceivedMessage): Uint8Array {
+function bodyOf({ body }: ReceivedMessage): Uint8Array {
   if (body instanceof Uint8Array) return new Uint8Array(body.buffer, body.byteOffset, body.length);
   if (Array.isArray(body) && body.every((section) => section instanceof Uint8Array)) {
     return Uint8Array.from(body.flatMap((section) => [...section]));
@@ -176,7 +176,7 @@ export function bodyOf({ body }: ReceivedMessage): Uint8Array {
 }
 
 /** Returns the application properties that are foreign headers. */
-export function headersOf({ applicationProperties = {} }: ReceivedMessage): HeaderCarrier {
+function headersOf({ applicationProperties = {} }: ReceivedMessage): HeaderCarrier {
   let headers: Record<string, string> | undefined;
   for (const name of Object.keys(applicationProperties)) {
     const value = SLOTS.includes(name) ? "" : headerText(applicationProperties[name]);

@@ -27,7 +27,7 @@ import type { ReceivedMessage } from "./client.ts";
 import { type BrokerConnection, brokerConnection } from "./connection.ts";
 import { acceptsPublishes, assertEntity, assertPublishTarget, isSubQueue } from "./entities.ts";
 import { connectionError } from "./errors.ts";
-import { bodyOf, headersOf, isReady, sequenceOf, toNative, type Write } from "./message.ts";
+import { isReady, sequenceOf, toDelivery, toNative, type Write } from "./message.ts";
 import {
   hasSessions,
   type ResolvedOptions,
@@ -200,7 +200,8 @@ class OnServiceBus implements ServiceBusTransport {
     for await (const message of browse(open, queue, max)) {
       const waiting = isReady(message, open.context.clock.now()) ? "ready" : "delayed";
       const state = locked.has(sequenceOf(message)) ? "inFlight" : waiting;
-      yield { body: bodyOf(message), headers: headersOf(message), state };
+      const { body, headers, schemaVersion } = toDelivery(queue, message, 0);
+      yield { body, headers, schemaVersion, state };
     }
   }
 

@@ -26,7 +26,7 @@ import type {
 } from "./client.ts";
 import { withConnection } from "./connection.ts";
 import { connectionError, NotYetError, whenReady } from "./errors.ts";
-import { foreignHeaders, relatedTopic, topicOf } from "./message.ts";
+import { deliveryOf, relatedTopic, topicOf } from "./message.ts";
 import {
   type KafkaOptions,
   type ResolvedOptions,
@@ -172,8 +172,9 @@ async function* recordsOf(
   }
 }
 
-function peekedOf({ value, headers }: IncomingRecord, state: Peeked["state"]): Peeked {
-  return { body: value ?? new Uint8Array(), headers: foreignHeaders(headers), state };
+function peekedOf(record: IncomingRecord, state: Peeked["state"]): Peeked {
+  const { body, headers, schemaVersion } = deliveryOf(record.topic, record);
+  return { body, headers, schemaVersion, state };
 }
 
 /** A fault of a topic. */

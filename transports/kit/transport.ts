@@ -261,6 +261,8 @@ export interface Peeked {
   readonly body: Uint8Array;
   /** Foreign headers. */
   readonly headers: Readonly<Record<string, string>>;
+  /** The native schema version, as in a {@linkcode Delivery}. */
+  readonly schemaVersion?: unknown;
   /** Its state. */
   readonly state: "ready" | "delayed" | "inFlight";
 }

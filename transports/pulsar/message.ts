@@ -133,7 +133,8 @@ function foreignHeaders(properties: Properties): HeaderCarrier {
  */
 export function toPeeked({ payload, properties }: PulsarReceived, ageMs: number): Peeked {
   const state = Number(own(properties, DELAY)) > ageMs ? "delayed" : "ready";
-  return { body: payload, headers: foreignHeaders(properties), state };
+  const schemaVersion = own(properties, SCHEMA_VERSION);
+  return { body: payload, headers: foreignHeaders(properties), schemaVersion, state };
 }
 
 function project(slots: Projection, properties: Record<string, string>): void {

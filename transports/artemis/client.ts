@@ -60,6 +60,9 @@ export interface AmqpMessage {
   readonly undecodable?: boolean;
 }
 
+/** A message to send, or its bytes. */
+export type AmqpOutgoing = AmqpMessage | Uint8Array;
+
 /** A message on its way, in either direction. */
 export interface AmqpDelivery {
   /** Its number on its session. */
@@ -96,7 +99,8 @@ export interface AmqpSender extends AmqpLink {
   readonly target?: { readonly address?: string } | null;
   /** Messages sent, in the sequence in which the broker gives credit. */
   readonly delivery_count: number;
-  send(message: AmqpMessage): AmqpDelivery;
+  /** With a format, rhea sends bytes unchanged. 0 is the format of a message. */
+  send(message: AmqpOutgoing, tag?: undefined, format?: 0): AmqpDelivery;
 }
 
 /** A link that receives. */

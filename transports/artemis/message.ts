@@ -16,8 +16,9 @@ import {
   type Projection,
   projectionOf,
 } from "@bq/core/transport";
-import type { AmqpMap, AmqpMessage } from "./client.ts";
+import type { AmqpMap, AmqpMessage, AmqpOutgoing } from "./client.ts";
 import type { Received, TypedParts } from "./wire/decode.ts";
+import { encoded, type PlainMessage, type Texts } from "./wire/encode.ts";
 
 /** Where a JMS peer reads the URN, as JMSType. Contract: X1. */
 const JMS_TYPE = "x-opt-jms-type";
@@ -68,19 +69,24 @@ export interface MessageOptions {
  * @param nowMs Now, in Unix milliseconds.
  * @param received The native message of the delivery that is continued.
  * @param overrides Values that replace those of the body and of that delivery.
- * @returns The message.
+ * @returns The message, or its bytes.
  */
 export function toMessage(
   outgoing: Outgoing,
   nowMs: number,
   received?: Received,
   { expires = true, attempts }: MessageOptions = {},
-): AmqpMessage {
+): AmqpOutgoing {
   const { body, canonical, delayMs = 0, verbatim } = outgoing;
   const delayed = delayMs > 0;
   const headers = outgoingHeaders(outgoing);
   const read = projectionOf(body, canonical);
   const slots = read === null || attempts === undefined ? read : { ...read, attempts };
+  // A body that has slots is UTF-8.
+  if (slots !== null && received === undefined && !delayed) {
+    const bytes = encoded(plain(slots, headers), body);
+    if (bytes !== undefined) return bytes;
+  }
   const section = sectionOf(body);
   const origin = received?.message;
   const came = received?.typed;
@@ -137,9 +143,22 @@ export function deliveryCount(received: Received): number {
   return artemisCounting(received.deliveryCount).floor ?? 0;
 }
 
+/** The usual message: it continues no delivery, and its headers are strings. */
+function plain(slots: Projection, headers: HeaderCarrier | undefined): PlainMessage {
+  const properties = contractProperties(slots);
+  return {
+    durable: true,
+    ...identityOf(slots),
+    message_annotations: { [JMS_TYPE]: slots.urn },
+    application_properties: headers === undefined
+      ? properties
+      : { ...foreignProperties(headers) as Texts, ...properties },
+  };
+}
+
 function identityOf(
   { urn, traceId, createdAtMs }: Projection,
-): Pick<AmqpMessage, "subject" | "correlation_id" | "creation_time"> {
+): Pick<PlainMessage, "subject" | "correlation_id" | "creation_time"> {
   return {
     // The broker gives JMS clients the subject as JMSType, and not the annotation.
     subject: urn,
@@ -151,7 +170,7 @@ function identityOf(
 
 function contractProperties(
   { schemaVersion, lang, attempts }: Projection,
-): AmqpMap {
+): Texts {
   return {
     // Of a body in another version the body tells: a slot that does would keep it from being read.
     ...(schemaVersion === 1 ? { [SCHEMA_VERSION]: "1" } : {}),

@@ -14,7 +14,7 @@ import {
   uncertainOutcome,
   within,
 } from "@bq/core/transport";
-import type { AmqpContext, AmqpDelivery, AmqpMessage, AmqpSender, AmqpSession } from "./client.ts";
+import type { AmqpContext, AmqpDelivery, AmqpOutgoing, AmqpSender, AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { brokerError, connectionError } from "./errors.ts";
 
@@ -37,7 +37,7 @@ interface Batch {
 
 /** One message on its way. */
 interface Entry {
-  readonly message: AmqpMessage;
+  readonly message: AmqpOutgoing;
   readonly batch: Batch;
   readonly index: number;
   sent: boolean;
@@ -93,7 +93,7 @@ export class Publisher {
    * @returns One outcome a message. It never rejects.
    */
   send(
-    messages: readonly AmqpMessage[],
+    messages: readonly AmqpOutgoing[],
     signal: AbortSignal | undefined,
   ): Promise<readonly PublishOutcome[]> {
     return new Promise((resolve) => {
@@ -157,13 +157,19 @@ export class Publisher {
       if (attached.handed >= link.delivery_count + link.credit) return;
       this.#waiting.delete(entry);
       try {
-        this.#pending.set(link.send(this.#connection.writable(entry.message)), entry);
+        this.#pending.set(this.#transfer(link, entry.message), entry);
         entry.sent = true;
         attached.handed++;
       } catch (error) {
         this.#end(entry, failed(this.#doing, error));
       }
     }
+  }
+
+  #transfer(link: AmqpSender, message: AmqpOutgoing): AmqpDelivery {
+    return message instanceof Uint8Array
+      ? link.send(message, undefined, 0)
+      : link.send(this.#connection.writable(message));
   }
 
   #attach(): OpenLink {
@@ -272,7 +278,7 @@ const WRITE_TIMEOUT_MS = 20_000;
  */
 export async function confirmed(
   sender: () => Publisher,
-  message: AmqpMessage,
+  message: AmqpOutgoing,
   clock: Clock,
   ended: AbortSignal,
 ): Promise<Error | undefined> {

@@ -1,5 +1,5 @@
 /**
- * Messages of Artemis as bytes: the transport reads the same as rhea, and keeps bytes that rhea cannot read.
+ * Messages of Artemis as bytes: the transport reads and writes the same as rhea, and keeps bytes that rhea cannot read.
  *
  * @module
  */
@@ -7,11 +7,13 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import rhea from "rhea";
+import type { Delivery } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { bytes } from "../../fixtures/bytes.ts";
 import { sectionOf, toDelivery, toMessage } from "../../../transports/artemis/message.ts";
 import type { AmqpMessage, Codec } from "../../../transports/artemis/client.ts";
 import { Received } from "../../../transports/artemis/wire/decode.ts";
+import { encoded, type PlainMessage } from "../../../transports/artemis/wire/encode.ts";
 import { skim } from "../../../transports/artemis/wire/skim.ts";
 import { B0 } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -26,6 +28,92 @@ const anyText = fc.oneof(
   { weight: 1, arbitrary: fc.string({ unit: "grapheme", maxLength: 9 }) },
 );
 const texts = fc.dictionary(fc.string({ minLength: 1, maxLength: 9 }), anyText, { maxKeys: 5 });
+
+/** A message as plain values, the dates and buffers too. */
+function plainOf(message: AmqpMessage): object {
+  return JSON.parse(JSON.stringify(message)) as object;
+}
+
+const plainMessage: fc.Arbitrary<PlainMessage> = fc.record({
+  durable: fc.constant(true as const),
+  subject: anyText,
+  correlation_id: anyText,
+  creation_time: fc.oneof(
+    fc.integer({ min: 0, max: Number.MAX_SAFE_INTEGER }),
+    fc.constantFrom(0, 1, -1, 2 ** 32 - 1, 2 ** 32, 1_760_000_000_123),
+  ),
+  message_annotations: texts,
+  application_properties: texts,
+}, {
+  requiredKeys: ["durable", "subject", "message_annotations", "application_properties"],
+});
+
+test("the encoder's bytes decode to the same message as rhea's", () => {
+  let written = 0;
+  fc.assert(
+    fc.property(plainMessage, anyText, (message, body) => {
+      const ours = encoded(message, bytes(body));
+      if (ours === undefined) return;
+      written++;
+      const theirs = codec.message.decode(encode({ ...message, body }));
+      assert.deepEqual(plainOf(codec.message.decode(ours)), plainOf(theirs));
+    }),
+    { numRuns: 1_000 },
+  );
+  assert.ok(written > 100, `${written} were encoded`);
+});
+
+test("rhea encodes a message that does not fit the short form", () => {
+  const message = (own: object): PlainMessage => ({
+    durable: true,
+    subject: "urn:babel:a:b",
+    message_annotations: {},
+    application_properties: {},
+    ...own,
+  });
+  const body = bytes("{}");
+  for (
+    const own of [
+      { subject: "ü" },
+      { correlation_id: "x".repeat(256) },
+      { subject: "x".repeat(150), correlation_id: "x".repeat(100) },
+      { application_properties: { a: "x".repeat(252) } },
+      { creation_time: -1 },
+    ]
+  ) assert.equal(encoded(message(own), body), undefined, JSON.stringify(own));
+  assert.ok(encoded(message({ correlation_id: "x".repeat(200) }), body) !== undefined);
+});
+
+test("a publish is the same message with both encoders", () => {
+  const long = B0.replace('"id":7', `"id":"${"x".repeat(70_000)}"`);
+  const foreign: Delivery = {
+    queue: "elsewhere",
+    body: bytes(B0),
+    headers: { tenant: "7", "bq-replay-bypass": "1" },
+    schemaVersion: undefined,
+    counting: {},
+  };
+  for (const outgoing of [{}, { headers: { traceparent: "00-1" } }, { from: foreign }]) {
+    for (const body of [B0, long]) {
+      const ours = toMessage({ body: bytes(body), ...outgoing }, 0);
+      assert.ok(ours instanceof Uint8Array);
+      const read = codec.message.decode(ours);
+      assert.equal(read.body, body);
+      // rhea encodes a delayed message.
+      const theirs = toMessage({ body: bytes(body), ...outgoing, delayMs: 1 }, 0);
+      assert.ok(!(theirs instanceof Uint8Array));
+      const { bq_delay, ...properties } = theirs.application_properties!;
+      const { "x-opt-delivery-time": time, ...annotations } = theirs.message_annotations!;
+      assert.deepEqual([bq_delay, time], ["1", 1]);
+      const same = {
+        ...theirs,
+        application_properties: properties,
+        message_annotations: annotations,
+      };
+      assert.deepEqual(plainOf(read), plainOf(codec.message.decode(encode(same))));
+    }
+  }
+});
 
 /** Values of every type that a peer can put into a map. */
 const value = fc.oneof(
@@ -149,7 +237,7 @@ test("a message that is cut short, or has a wrong byte, is still what the client
   }));
 
 test("a text that is not UTF-8 keeps its bytes", () => {
-  const encoded = encode(toMessage({ body: bytes(B0) }, 0));
+  const encoded = Buffer.from(toMessage({ body: bytes(B0) }, 0) as Uint8Array);
   encoded[encoded.length - 3] = 0xff;
   const { body } = toDelivery(
     "shop",

@@ -67,7 +67,8 @@ vector(
 );
 
 test("V801 on the wire: a string value, a timestamp, a symbol as the annotation's name", () => {
-  const wire = rhea.message.encode(toMessage({ body: bytes(B0) }, NOW_MS));
+  const wire = toMessage({ body: bytes(B0) }, NOW_MS);
+  assert.ok(wire instanceof Uint8Array);
   const hex = Buffer.from(wire).toString("hex");
   const utf8 = (value: string): string => Buffer.from(value).toString("hex");
   assert.ok(hex.includes(`005377a1f4${utf8(B0)}`), "the body");

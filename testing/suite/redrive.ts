@@ -98,9 +98,9 @@ export const redriveTests: readonly SuiteTest[] = [
     title: "a dry run of redrive skips a record whose native version is not supported",
     needs: "versionGate",
     async run(fixture) {
-      const { deadLetterQueue, harness } = fixture;
-      await harness.publishVersion?.(deadLetterQueue, bytes(record(fixture, "newer")), "2");
-      const { items } = await redrive(await fixture.open(), deadLetterQueue, { dryRun: true });
+      const { queue, harness } = fixture;
+      await harness.publishVersion?.(queue, bytes(record(fixture, "newer")), "2");
+      const { items } = await redrive(await fixture.open(), queue, { dryRun: true });
       equal(items.map(({ skipped }) => skipped), ["unreadable"], "the items");
     },
   },

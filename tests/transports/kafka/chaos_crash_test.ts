@@ -98,6 +98,4 @@ brokerCrashTests(fixture, {
   blows: blowsTo(fixture, { frozen: "frozen beyond the session" }),
   concurrency: PARTITIONS,
   inFlight: IN_FLIGHT,
-  // A broker can lose its leadership between a write and its answer. A new producer then writes again.
-  publishMayRepeat: true,
 });

@@ -162,6 +162,5 @@ test(
         await stop();
       })
     ),
-  // After a broken login, a connect of kafkajs can wait for its lock. The timer of that wait outlives the close.
-  { ignore, timeoutMs: 300_000, sanitize: false },
+  { ignore, timeoutMs: 300_000 },
 );

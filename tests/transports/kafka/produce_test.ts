@@ -6,7 +6,11 @@
 
 import assert from "node:assert/strict";
 import { kafkajsClient, type KafkajsLike } from "@bq/kafka";
-import { bytes } from "../../fixtures/bytes.ts";
+import { bytes, text } from "../../fixtures/bytes.ts";
+import {
+  type KafkajsCluster,
+  withClusters,
+} from "../../../transports/kafka/clients/kafkajs/cluster.ts";
 import { publishRecord } from "../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
@@ -61,3 +65,48 @@ test("kafkajs is asked for an idempotent producer, for all replicas, and once fo
   await client.close();
   assert.deepEqual(asked, [{ idempotent: true }, { acks: -1, records: 2 }]);
 });
+
+/** The broker writes the first batch, answers that it is not the leader, and has no leader for a moment. */
+function loseLeaderOnce(cluster: KafkajsCluster): void {
+  const { createBroker } = cluster.brokerPool;
+  const partitionsOf = cluster.findTopicPartitionMetadata.bind(cluster);
+  let writes = 0;
+  let leaderlessLooks = 0;
+  cluster.findTopicPartitionMetadata = (topic) =>
+    leaderlessLooks-- > 0
+      ? partitionsOf(topic).map((partition) => ({ ...partition, leader: -1 }))
+      : partitionsOf(topic);
+  cluster.brokerPool.createBroker = (options) => {
+    const node = createBroker(options);
+    const { produce } = node as unknown as { produce(request: unknown): Promise<unknown> };
+    return Object.assign(node, {
+      async produce(request: unknown): Promise<unknown> {
+        const answer = await produce.call(node, request);
+        if (++writes > 1) return answer;
+        leaderlessLooks = 2;
+        throw Object.assign(new Error("not the leader"), { type: "NOT_LEADER_FOR_PARTITION" });
+      },
+    });
+  };
+}
+
+test(
+  "a batch whose leader goes before it answers is written once, and so is the next batch",
+  () =>
+    withGroupFixture(broker(), {}, async (group) => {
+      const topic = await group.newQueue(1);
+      const client = kafkajsClient(withClusters(group.fixture.kafka, { made: loseLeaderOnce }));
+      const send = (value: string): Promise<void> =>
+        client.send([{
+          topic,
+          key: null,
+          value: bytes(value),
+          headers: [],
+          timestampMs: Date.now(),
+        }]);
+      await Promise.all([send("first"), send("second")]).finally(() => client.close());
+      const records = await group.fixture.read(topic);
+      assert.deepEqual(records.map(({ value }) => text(value!)), ["first", "second"]);
+    }),
+  { ignore },
+);

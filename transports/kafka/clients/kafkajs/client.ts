@@ -21,14 +21,15 @@ import type {
   RecordHeaders,
   WriteOptions,
 } from "../../client.ts";
-import { isNoLeader, NoLeaderError, NotYetError, PartialWriteError } from "../../errors.ts";
+import { NoLeaderError, NotYetError, PartialWriteError } from "../../errors.ts";
 import { decodeSubscription } from "../../groups/assignment.ts";
 import { LEADERLESS, Partitioner } from "../../partitions.ts";
 import { COMPRESSIONS } from "../../records/codecs.ts";
 import { AdminPool, partitionsOf, RETRY } from "./admin.ts";
-import { clusterMaker, type KafkajsCluster, type PartitionMetadata, Session } from "./cluster.ts";
+import { clusterMaker, type KafkajsCluster, type PartitionMetadata } from "./cluster.ts";
 import { KafkajsMember } from "./consumer.ts";
 import { kafkajsReader, registerCodecs } from "./fetch.ts";
+import { Session } from "./session.ts";
 
 const EMPTY = new Uint8Array(0);
 /** The client's number for records as they are. */
@@ -83,6 +84,8 @@ class Kafkajs implements KafkaClient {
   readonly #partitioner: Partitioner = new Partitioner();
   readonly #admins: AdminPool;
   readonly #closing: Set<Promise<void>> = new Set();
+  /** The end of the last write to each topic that has one under way. */
+  readonly #writes: Map<string, Promise<unknown>> = new Map();
   #codecs: Promise<void> | undefined;
   #closed = false;
   #writer: Writer | undefined;
@@ -119,26 +122,15 @@ class Kafkajs implements KafkaClient {
     { compression }: WriteOptions = {},
   ): Promise<void> {
     if (compression !== undefined) await (this.#codecs ??= registerCodecs());
-    const writer = this.#writing();
-    writer.sending++;
-    try {
-      await writer.connected;
-      const number = compression === undefined ? NO_COMPRESSION : COMPRESSIONS[compression];
-      await this.#send(writer, records, number);
-    } catch (error) {
-      if (error instanceof PartialWriteError && [...error.left.values()].every(isNoLeader)) {
-        throw error;
-      }
-
-      // Its sequence numbers may not be the broker's any more: the next batch could be taken for this
-      // one and never be written.
-      writer.retired = true;
-      if (this.#writer === writer) this.#writer = undefined;
-      throw error;
-    } finally {
-      writer.sending--;
-      if (writer.retired && writer.sending === 0) this.#end(writer.producer);
+    const number = compression === undefined ? NO_COMPRESSION : COMPRESSIONS[compression];
+    const left = new Map<OutgoingRecord, unknown>();
+    for (const [topic, all] of byTopic(records)) {
+      await this.#inTurn(
+        topic,
+        (writer) => this.#send(writer, { topic, compression: number }, all, left),
+      );
     }
+    if (left.size > 0) throw new PartialWriteError(left);
   }
 
   consumer(setup: ConsumerSetup): KafkaConsumer {
@@ -246,32 +238,49 @@ class Kafkajs implements KafkaClient {
     this.#session.end();
   }
 
+  /**
+   * Runs one write to a topic at a time. Between two tries of a batch, kafkajs gives its sequence numbers
+   * to the next one, which the broker would drop as a duplicate.
+   */
+  async #inTurn(topic: string, write: (writer: Writer) => Promise<void>): Promise<void> {
+    const before = this.#writes.get(topic);
+    const { promise: ended, resolve } = Promise.withResolvers<void>();
+    this.#writes.set(topic, ended);
+    let writer: Writer | undefined;
+    try {
+      if (before !== undefined) await before;
+      writer = this.#writing();
+      writer.sending++;
+      await writer.connected;
+      await write(writer);
+    } finally {
+      if (writer && --writer.sending === 0 && writer.retired) this.#end(writer.producer);
+      if (this.#writes.get(topic) === ended) this.#writes.delete(topic);
+      resolve();
+    }
+  }
+
   /** One request for each leader, so that one that is gone fails no record of another. */
   async #send(
-    { producer, cluster }: Writer,
-    records: readonly OutgoingRecord[],
-    compression: number,
+    writer: Writer,
+    { topic, compression }: { readonly topic: string; readonly compression: number },
+    all: readonly Written[],
+    left: Map<OutgoingRecord, unknown>,
   ): Promise<void> {
-    const left = new Map<OutgoingRecord, unknown>();
-    for (const [topic, all] of byTopic(records)) {
-      const shares = cluster === undefined ? [all] : await this.#shares(cluster, topic, all, left);
-      const sent = await Promise.allSettled(
-        shares.map((share) =>
-          producer.send({
-            topic,
-            acks: -1,
-            compression,
-            messages: share.map(({ message }) => message),
-          })
-        ),
-      );
-      sent.forEach((result, index) => {
-        if (result.status === "fulfilled") return;
-        if (shares.length === 1 && left.size === 0) throw result.reason;
-        for (const { record } of shares[index]!) left.set(record, result.reason);
-      });
-    }
-    if (left.size > 0) throw new PartialWriteError(left);
+    const { producer, cluster } = writer;
+    const shares = cluster === undefined ? [all] : await this.#shares(cluster, topic, all, left);
+    const sent = await Promise.allSettled(shares.map((share) => {
+      const messages = share.map(({ message }) => message);
+      return producer.send({ topic, acks: -1, compression, messages });
+    }));
+    sent.forEach((result, index) => {
+      if (result.status === "fulfilled") return;
+      // Its sequence numbers may not be the broker's any more.
+      writer.retired = true;
+      if (this.#writer === writer) this.#writer = undefined;
+      if (shares.length === 1 && left.size === 0) throw result.reason;
+      for (const { record } of shares[index]!) left.set(record, result.reason);
+    });
   }
 
   /** Records by the node that leads their partition; `left` takes those that no node does. */
@@ -344,8 +353,13 @@ class Kafkajs implements KafkaClient {
       allowAutoTopicCreation: false,
       metadataMaxAge: METADATA_MAX_AGE_MS,
       retry: this.#session.retry(),
-      createPartitioner: () => ({ topic, message, partitionMetadata }: Place) =>
-        this.#place(topic, message, partitionMetadata),
+      createPartitioner: () => ({ topic, message, partitionMetadata }: Place) => {
+        const mayBeWritten = message.partition !== undefined;
+        if (mayBeWritten && partitionMetadata.every(({ leader }) => leader === LEADERLESS)) {
+          throw new LeaderLostError(`topic '${topic}' has no leader`);
+        }
+        return this.#place(topic, message, partitionMetadata);
+      },
     });
     const connected = producer.connect();
     const writer = { producer, cluster: this.#made, connected, sending: 0, retired: false };
@@ -360,6 +374,14 @@ class Kafkajs implements KafkaClient {
     const ended = producer.disconnect().catch(() => {}).finally(() => this.#closing.delete(ended));
     this.#closing.add(ended);
   }
+}
+
+/**
+ * A topic lost all its leaders during a write. By this name kafkajs loads the metadata and tries again with
+ * the same producer, so the broker recognises records that it has written already.
+ */
+class LeaderLostError extends Error {
+  override readonly name: string = "KafkaJSMetadataNotLoaded";
 }
 
 interface Place {

@@ -35,7 +35,8 @@ import {
   type RawRecords,
 } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
-import { type KafkajsCluster, leaderlessOf, Session, type TopicMetadata } from "./cluster.ts";
+import { type KafkajsCluster, leaderlessOf, type TopicMetadata } from "./cluster.ts";
+import { Session } from "./session.ts";
 import { readFetches, registerCodecs } from "./fetch.ts";
 
 /**

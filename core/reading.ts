@@ -8,7 +8,14 @@ import { MAX_NESTING, SCHEMA_VERSION } from "./contract.ts";
 import type { EnvelopeWarning, IncomingEnvelope, JsonObject } from "./envelope.ts";
 import { fold, isIdentity, isObject, own } from "./fold.ts";
 import { illTyped, lastMember, layoutOf } from "./layout.ts";
-import { holdsLongInteger, mayHoldLongInteger, overflows, parseExactly } from "./numbers.ts";
+import {
+  hasManyDigits,
+  holdsLongInteger,
+  mayHoldLongInteger,
+  overflows,
+  parseExactly,
+} from "./numbers.ts";
+import { isPlain } from "./prescan.ts";
 import {
   type Frame,
   frameOfText,
@@ -183,7 +190,11 @@ function validateFrame(
   { bigint = false, wide = false }: ReadOptions,
 ): DetailedValidation | null {
   const slice = text.slice(frame.dataStart, text.length - frame.dataTail);
-  if (nestsTooDeep(slice, MAX_NESTING - 1) || overflows(slice)) return null;
+  const room = MAX_NESTING - 1;
+  // The offsets count characters, so in bytes they include at least all of `data`.
+  const plain = body instanceof Uint8Array &&
+    isPlain(body, frame.dataStart, body.length - frame.dataTail, room) && !hasManyDigits(slice);
+  if (!plain && (nestsTooDeep(slice, room) || overflows(slice))) return null;
   // Outside of its data a canonical envelope has neither escapes nor numbers of any length.
   if (wide && splitsPair(slice)) return null;
   try {

@@ -15,7 +15,7 @@ const ESCAPE_LENGTH = 6;
 
 /** Returns true when a string of a JSON text escapes half a surrogate pair. */
 export function splitsPair(text: string): boolean {
-  if (!PERHAPS.test(text)) return false;
+  if (!text.includes("\\") || !PERHAPS.test(text)) return false;
   for (const [string] of text.matchAll(STRING)) {
     if (isSplit(string)) return true;
   }

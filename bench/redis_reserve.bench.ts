@@ -98,8 +98,9 @@ await line(
   "zset, 1 handler / the bare client's loop",
   "0.3 KB",
   0.9,
-  () => zset(one),
-  () => bareLoop(port, one.count),
+  // Whole rounds: Bun still compiles the worker during its first 15,000 messages.
+  () => zset(load(1)),
+  () => bareLoop(port, JOBS),
 );
 await race("zset, 1 handler / BullMQ", "0.3 KB", 2.0, zset, one);
 await race("legacy, 1 handler / BullMQ", "0.3 KB", 2.0, legacy, one);

@@ -253,6 +253,8 @@ export class DeliveryManager implements SettleListener {
     }
     this.#working--;
     this.#env.deadlines.remove(active.deadline);
+    // Its closure would keep the parsed data in memory until the settle is answered.
+    active.deadline = undefined;
     this.#conclude(active, outcome);
     this.#owner.wake();
   }
@@ -356,10 +358,11 @@ export class DeliveryManager implements SettleListener {
 
   /** As {@linkcode SettleListener.settleAnswered}. */
   settleAnswered({ active, settlement, cause }: Settling, result: SettleResult): void {
+    const { free } = this;
     this.#settling--;
     this.#report.answered(active, settlement, cause, result);
     this.#leave(active);
-    this.#owner.wake();
+    if (this.#ended || this.free > free) this.#owner.wake();
   }
 
   /** As {@linkcode SettleListener.settleFailed}. */

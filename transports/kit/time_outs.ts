@@ -217,6 +217,19 @@ export interface Deadline {
   readonly run: () => void;
 }
 
+/** A deadline in a ring. Outside of a ring it is its own neighbour. */
+class Entry implements Deadline {
+  readonly atMs: number;
+  readonly run: () => void;
+  previous: Entry = this;
+  next: Entry = this;
+
+  constructor(atMs: number, run: () => void) {
+    this.atMs = atMs;
+    this.run = run;
+  }
+}
+
 /**
  * Many deadlines on one sleep of the clock, measured in elapsed time, so that a wall clock that is set
  * back or forward changes none of them. A message adds two or three (time-out, lease, settle) and
@@ -225,7 +238,8 @@ export interface Deadline {
  */
 export class Deadlines {
   readonly #clock: Clock;
-  readonly #entries: Set<Deadline> = new Set();
+  /** A `Set` would hash each entry twice. Bench line: `zset, 1 handler / the bare client's loop`. */
+  readonly #ring: Entry = new Entry(Infinity, () => {});
   #wakeAtMs = Infinity;
   #closed = false;
   #sleep: AbortController | null = null;
@@ -236,7 +250,7 @@ export class Deadlines {
 
   /** Number of waiting entries. */
   get size(): number {
-    return this.#entries.size;
+    return this.#entries().length;
   }
 
   /** Adds a deadline `delayMs` milliseconds from now; otherwise as `at`. */
@@ -251,23 +265,35 @@ export class Deadlines {
    */
   at(atMs: number, run: () => void): Deadline {
     // A single NaN would make the least of all deadlines NaN, and nothing would come due any more.
-    const entry: Deadline = { atMs: Number.isNaN(atMs) ? this.#clock.elapsed() : atMs, run };
+    const entry = new Entry(Number.isNaN(atMs) ? this.#clock.elapsed() : atMs, run);
     if (this.#closed) return entry;
-    this.#entries.add(entry);
+    entry.next = this.#ring;
+    entry.previous = this.#ring.previous;
+    entry.previous.next = entry.next.previous = entry;
     if (entry.atMs < this.#wakeAtMs) this.#arm(entry.atMs);
     return entry;
   }
 
   /** Removes a deadline; one that is gone already is no error. */
   remove(entry: Deadline | undefined): void {
-    if (entry) this.#entries.delete(entry);
+    if (!(entry instanceof Entry)) return;
+    entry.previous.next = entry.next;
+    entry.next.previous = entry.previous;
+    entry.previous = entry.next = entry;
   }
 
   /** Forgets every deadline and the timer; what is added afterwards never comes due. */
   close(): void {
     this.#closed = true;
-    this.#entries.clear();
+    for (const entry of this.#entries()) this.remove(entry);
     this.#disarm();
+  }
+
+  /** The waiting entries, in the order in which they were added. */
+  #entries(): Entry[] {
+    const entries: Entry[] = [];
+    for (let entry = this.#ring.next; entry !== this.#ring; entry = entry.next) entries.push(entry);
+    return entries;
   }
 
   #disarm(): void {
@@ -292,12 +318,14 @@ export class Deadlines {
     this.#sleep = null;
     this.#wakeAtMs = Infinity;
     const now = this.#clock.elapsed();
-    for (const entry of [...this.#entries]) {
+    for (const entry of this.#entries()) {
       // An earlier one of this round may have removed it.
-      if (entry.atMs <= now && this.#entries.delete(entry)) entry.run();
+      if (entry.atMs > now || entry.next === entry) continue;
+      this.remove(entry);
+      entry.run();
     }
     let next = Infinity;
-    for (const entry of this.#entries) next = Math.min(next, entry.atMs);
+    for (const entry of this.#entries()) next = Math.min(next, entry.atMs);
     if (next < this.#wakeAtMs) this.#arm(next);
   }
 }

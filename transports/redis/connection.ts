@@ -15,16 +15,16 @@ import {
   unlessAborted,
 } from "@bq/core/transport";
 import {
-  callClient,
   type Command,
+  type CommandArgument,
   commandOf,
-  type RedisArgument,
   type RedisClient,
   type RedisReply,
   replyText,
   type Script,
   type ScriptCall,
 } from "./client.ts";
+import { callClient } from "./clients/adapt.ts";
 import {
   connectionError,
   errorKindOf,
@@ -160,7 +160,7 @@ export class BrokerConnection {
    * @param script The source for an `EVALSHA`, in case the server does not know it. Contract: R9.
    * @throws {UnsentError} when the server did not get the command.
    */
-  call(args: readonly RedisArgument[], key?: string, script?: Script): Promise<RedisReply> {
+  call(args: readonly CommandArgument[], key?: string, script?: Script): Promise<RedisReply> {
     if (!this.up) return Promise.reject(this.unsent());
     const client = this.#supervised.current!;
     const reply = callClient(client, args, key);

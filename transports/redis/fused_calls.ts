@@ -247,7 +247,7 @@ export class FusedCalls {
 /**
  * Delivers one batch in each turn of the event loop. Two replies may arrive together. If the worker
  * handled both before it sent the next call, worker and server would never work at the same time.
- * Bench line: `50 handlers / BullMQ, 64 KB`, on Bun 1.05 with it and 0.94 without.
+ * Bench line: `50 handlers / BullMQ, 64 KB`, on Bun 1.06 with it and 1.02 without.
  */
 class BatchYield {
   readonly #waiting: (() => void)[] = [];

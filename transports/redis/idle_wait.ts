@@ -13,7 +13,8 @@ import {
   type TransportContext,
   unlessAborted,
 } from "@bq/core/transport";
-import { callClient, commandOf, type RedisClient, type RedisReply } from "./client.ts";
+import { commandOf, type RedisClient, type RedisReply } from "./client.ts";
+import { callClient } from "./clients/adapt.ts";
 import { type BrokerConnection, DIAL_TIMEOUT_MS, ReplyWatchdog } from "./connection.ts";
 import { readWork, type Reserved, type WorkCall } from "./layouts/layout.ts";
 

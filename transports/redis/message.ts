@@ -5,8 +5,8 @@
  * @module
  */
 
-import { type Delivery, NO_HEADERS, sanitizeHeaders } from "@bq/core/transport";
-import type { Allocate, Reserved } from "./layouts/layout.ts";
+import { NO_HEADERS, sanitizeHeaders } from "@bq/core/transport";
+import type { LazyBytes } from "./client.ts";
 
 /** The parts of a list element. */
 export interface Unframed {
@@ -86,39 +86,29 @@ function containsMark(bytes: Uint8Array): boolean {
 const ZERO = 0x30;
 const NINE = 0x39;
 
-/** A reservation whose member is the body with its attempts raised by one. */
-export class SplicedReservation implements Reserved {
-  readonly delivery: Delivery;
-  readonly endsAtMs: number;
-  readonly memberLength: number;
+/** A member that is a body with its attempts raised by one. */
+export class RaisedMember implements LazyBytes {
+  readonly length: number;
+  readonly #body: Uint8Array;
 
-  /**
-   * @param delivery Its body ends in `"attempts":N}`, as {@linkcode lowered} gave it.
-   * @param endsAtMs End of the lease, in Unix milliseconds.
-   */
-  constructor(delivery: Delivery, endsAtMs: number) {
-    this.delivery = delivery;
-    this.endsAtMs = endsAtMs;
-    const { body } = delivery;
-    this.memberLength = body.length + (allNines(body) ? 1 : 0);
+  /** @param body It ends in `"attempts":N}`, as {@linkcode lowered} gave it. */
+  constructor(body: Uint8Array) {
+    this.#body = body;
+    this.length = body.length + (allNines(body) ? 1 : 0);
   }
 
-  member(allocate?: Allocate): Uint8Array {
-    const { body } = this.delivery;
-    const member = allocate?.(this.memberLength) ?? new Uint8Array(this.memberLength);
-    member.set(body);
-    let digit = body.length - 2;
-    if (this.memberLength === body.length) {
-      for (; member[digit] === NINE; digit--) member[digit] = ZERO;
-      member[digit]!++;
-      return member;
+  writeTo(target: Uint8Array, offset: number): void {
+    target.set(this.#body, offset);
+    const brace = offset + this.#body.length - 1;
+    let digit = brace - 1;
+    for (; target[digit] === NINE; digit--) target[digit] = ZERO;
+    if (this.length === this.#body.length) target[digit]!++;
+    else {
+      // 99 becomes 100.
+      target[digit + 1] = ZERO + 1;
+      target[brace + 1] = target[brace]!;
+      target[brace] = ZERO;
     }
-    // 99 becomes 100.
-    member[digit + 2] = member[digit + 1]!;
-    member[digit + 1] = ZERO;
-    for (; member[digit] === NINE; digit--) member[digit] = ZERO;
-    member[digit + 1] = ZERO + 1;
-    return member;
   }
 }
 

@@ -149,7 +149,7 @@ export class RedisSubscription implements Subscription {
     }
     this.#reserved.delete(delivery);
     if (settlement.kind === "leave") return Promise.resolve("settled");
-    if (settlement.kind === "ack" && reserved.reserved.memberLength >= LARGE_BYTES) {
+    if (settlement.kind === "ack" && reserved.reserved.member.length >= LARGE_BYTES) {
       const command = layout.acknowledge?.(reserved.reserved);
       if (command !== undefined) return this.#acknowledge(command, reserved);
     }
@@ -254,7 +254,7 @@ export class RedisSubscription implements Subscription {
     if (jobs.length > 1 && this.#reserved.size === 0) this.#reserved = new Map();
     let bytes = 0;
     for (const reserved of jobs) {
-      bytes += reserved.memberLength;
+      bytes += reserved.member.length;
       const untilMs = reserved.endsAtMs + offsetMs;
       this.#reserved.set(reserved.delivery, { reserved, untilMs });
     }

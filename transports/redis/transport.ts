@@ -24,7 +24,6 @@ import {
   type TransportContext,
   unlessAborted,
 } from "@bq/core/transport";
-import { Buffer } from "node:buffer";
 import { assertOneSlot, peekAt, requeueUnexpiring, ServerChecks, sizeOf } from "./admin.ts";
 import type { RedisClient } from "./client.ts";
 import { adapted } from "./clients/adapt.ts";
@@ -101,9 +100,8 @@ class OnRedis implements RedisTransport {
   constructor(options: ResolvedOptions) {
     this.#options = options;
     this.#given = options.client === undefined ? undefined : adapted(options.client);
-    const pooled = { ...options, allocate: Buffer.allocUnsafe };
-    this.#layout = options.layout === "zset" ? zsetLayout(pooled) : legacyLayout({
-      ...pooled,
+    this.#layout = options.layout === "zset" ? zsetLayout(options) : legacyLayout({
+      ...options,
       bytes: (length) => this.#context!.bytes(length),
     });
     this.capabilities = this.#layout.capabilities;

@@ -132,7 +132,16 @@ for (const cluster of [false, true]) {
 
   live("commands that begin alike keep their own arguments", async (client) => {
     const one = Uint8Array.of(1);
-    const calls = [["a", one], ["a", one, one], ["b", one], ["b"], ["b", "\u00e9"], ["b", one], []];
+    const calls = [
+      ["a", one],
+      ["a", "\u00e9"],
+      ["a", one, one],
+      ["b", one],
+      ["b"],
+      ["b", "\u00e9"],
+      ["b", one],
+      [],
+    ];
     const replies = calls.map((args) =>
       client.call(["EVAL", "return ARGV", "1", "k", ...args], "k")
     );

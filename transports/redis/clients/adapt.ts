@@ -5,9 +5,9 @@
  */
 
 import { BabelQueueError } from "@bq/core/transport";
-import type { RedisClient } from "../client.ts";
+import type { CommandArgument, RedisClient, RedisReply } from "../client.ts";
 import { denoRedisClient, type DenoRedisLike } from "./deno_redis.ts";
-import { ioredisClient, type IoredisLike } from "./ioredis.ts";
+import { eager, ioredisClient, type IoredisLike, OwnIoredis } from "./ioredis.ts";
 import { nodeRedisClient, type NodeRedisLike } from "./node_redis.ts";
 
 /** A client that `redis({ client })` takes. */
@@ -41,4 +41,17 @@ export function adapted(client: unknown): RedisClient {
 
 function refuse(why: string): never {
   throw new BabelQueueError("invalid_option", `Cannot use option 'client': ${why}`);
+}
+
+/** Sends a command. A user's client may throw; this function always rejects instead. */
+export function callClient(
+  client: RedisClient,
+  args: readonly CommandArgument[],
+  key: string | undefined,
+): Promise<RedisReply> {
+  try {
+    return client instanceof OwnIoredis ? client.call(args) : client.call(args.map(eager), key);
+  } catch (error) {
+    return Promise.reject(error);
+  }
 }

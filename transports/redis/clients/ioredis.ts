@@ -8,9 +8,17 @@ import { askCredentials, importClient } from "@bq/core/transport";
 import type { RedisOptions } from "ioredis";
 import { Buffer } from "node:buffer";
 import { tracingChannel } from "node:diagnostics_channel";
-import type { ConnectionListener, RedisArgument, RedisClient, RedisReply } from "../client.ts";
+import {
+  type CommandArgument,
+  type ConnectionListener,
+  isLazy,
+  type RedisArgument,
+  type RedisClient,
+  type RedisReply,
+} from "../client.ts";
 import type { ClientFactory } from "../connection.ts";
 import type { ResolvedOptions, ServerOptions } from "../options.ts";
+import { CommandEncoder } from "./resp.ts";
 
 /**
  * The part of `ioredis`, `iovalkey` and their `Cluster` that the transport uses. It is structural,
@@ -189,6 +197,14 @@ export function writable(argument: RedisArgument): RedisArgument {
     : Buffer.from(argument.buffer, argument.byteOffset, argument.byteLength);
 }
 
+/** Makes the bytes of a lazy argument, for a client that encodes commands itself. */
+export function eager(argument: CommandArgument): RedisArgument {
+  if (!isLazy(argument)) return argument;
+  const bytes = Buffer.allocUnsafe(argument.length);
+  argument.writeTo(bytes, 0);
+  return bytes;
+}
+
 /** Time-out of a connect, and of a reply from a cluster node, in milliseconds. */
 const SOCKET_TIMEOUT_MS = 10_000;
 
@@ -250,7 +266,7 @@ function defined(options: object): object {
 
 /** The part of a command of ioredis that the transport uses. */
 interface NativeCommand {
-  args: readonly RedisArgument[];
+  args: CommandArgument[];
   /** True when ioredis must not trace the command again. */
   isTraced: boolean;
   /** Encodes the command. ioredis writes the result to the socket. */
@@ -268,10 +284,12 @@ interface NativeClient extends IoredisLike {
  * A client that the transport made. It builds and encodes its commands itself.
  * Bench: "zset, 1 handler / the bare client's loop" gains 16 % on Deno and 11 % on Bun.
  */
-class OwnIoredis extends Ioredis {
+export class OwnIoredis extends Ioredis {
   readonly #Command: NativeCommandClass;
   readonly #channels: readonly { readonly hasSubscribers: boolean }[];
   readonly #encoder: CommandEncoder = new CommandEncoder();
+  /** The next script call. It is made while the server works. */
+  #next: NativeCommand | undefined;
 
   constructor(client: NativeClient, Command: NativeCommandClass) {
     super(client);
@@ -280,61 +298,36 @@ class OwnIoredis extends Ioredis {
     this.#channels = [start, end, asyncStart, asyncEnd, error];
   }
 
-  override call(args: readonly RedisArgument[]): Promise<RedisReply> {
+  override call(args: readonly CommandArgument[]): Promise<RedisReply> {
     const client = this.client as NativeClient;
-    // Only ioredis knows which arguments are keys.
-    if (client.options.keyPrefix) return super.call(args);
-    const command = new this.#Command((args[0] as string).toLowerCase());
-    command.args = args.slice(1).map(writable);
+    // Only ioredis knows which arguments are keys, and how to show them to a tracer.
+    if (client.options.keyPrefix || this.#channels.some((channel) => channel.hasSubscribers)) {
+      return super.call(args.map(eager));
+    }
+    const isScript = args[0] === "EVALSHA";
+    const command = (isScript && this.#next) ||
+      new this.#Command((args[0] as string).toLowerCase());
+    this.#next = undefined;
+    command.args = args.slice(1);
+    for (let at = 1; at < args.length; at++) {
+      const argument = args[at];
+      if (argument instanceof Uint8Array) command.args[at - 1] = writable(argument);
+    }
     command.toWritable = () => this.#encoder.encode(args);
     // On Bun ioredis cannot see that no tracer listens, and converts every argument to a string.
-    command.isTraced = !this.#channels.some((channel) => channel.hasSubscribers);
+    command.isTraced = true;
     const reply = client.sendCommand(command);
     // A queued command is written later, and a tracer may listen by then.
     command.isTraced = false;
+    if (isScript) this.#next = new this.#Command("evalsha");
     return reply.then((value) => {
       // V8 keeps a command of ioredis until a full collection, so it must not keep the bodies.
       // Bench: `redrive.bench.ts`, on Deno 20 MB less.
       args = command.args = [];
-      return Array.isArray(value) ? value.splice(0) : value;
+      if (!Array.isArray(value)) return value;
+      const copy = value.slice();
+      value.fill(null);
+      return copy;
     });
   }
-}
-
-/**
- * Encodes commands as RESP. The calls of a worker begin with the same strings (script, keys, time in
- * seconds), so it keeps the bytes of that head.
- */
-class CommandEncoder {
-  #head: readonly string[] = [];
-  #headBytes: Uint8Array = new Uint8Array();
-
-  encode(args: readonly RedisArgument[]): Uint8Array {
-    let strings = 0;
-    while (typeof args[strings] === "string") strings++;
-    if (strings !== this.#head.length || this.#head.some((text, at) => text !== args[at])) {
-      this.#head = args.slice(0, strings) as string[];
-      const framed = this.#head.map((text) => `$${Buffer.byteLength(text)}\r\n${text}\r\n`);
-      this.#headBytes = Buffer.from(framed.join(""));
-    }
-    const parts: RedisArgument[] = [`*${args.length}\r\n`, this.#headBytes];
-    for (let at = strings; at < args.length; at++) {
-      const given = args[at]!;
-      const bytes = typeof given === "string" ? Buffer.from(given) : given;
-      parts.push(`$${bytes.length}\r\n`, bytes, "\r\n");
-    }
-    return joined(parts);
-  }
-}
-
-/** Joins bytes and short ASCII strings. A native call for each string would cost more than the loop. */
-function joined(parts: readonly RedisArgument[]): Uint8Array {
-  const bytes = Buffer.allocUnsafe(parts.reduce((sum, part) => sum + part.length, 0));
-  let end = 0;
-  for (const part of parts) {
-    if (typeof part !== "string") bytes.set(part, end);
-    else for (let at = 0; at < part.length; at++) bytes[end + at] = part.charCodeAt(at);
-    end += part.length;
-  }
-  return bytes;
 }

@@ -62,7 +62,8 @@ export class HttpConnection implements PublishConnection {
     const args = "script" in command
       ? ["EVAL", command.script.source, `${command.keys.length}`, ...command.keys, ...command.args]
       : command.command;
-    const body = JSON.stringify(args.map(argumentText));
+    // Only settles have lazy arguments, and this connection only publishes.
+    const body = JSON.stringify((args as readonly RedisArgument[]).map(argumentText));
     return await within(REQUEST_TIMEOUT_MS, this.#context.clock, this.#closing, async (signal) => {
       const headers = {
         "authorization": `Bearer ${await this.#token(signal)}`,

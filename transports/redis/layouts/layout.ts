@@ -15,6 +15,8 @@ import type {
 import {
   bytesOf,
   type Command,
+  type CommandArgument,
+  type LazyBytes,
   type PlainCommand,
   type RedisArgument,
   type RedisReply,
@@ -31,14 +33,9 @@ export interface Reserved {
   readonly delivery: Delivery;
   /** End of the lease, in Unix milliseconds; Infinity without a lease. */
   readonly endsAtMs: number;
-  /** Length of the member. */
-  readonly memberLength: number;
-  /** Returns the member. */
-  member(allocate?: Allocate): Uint8Array;
+  /** The member. */
+  readonly member: Uint8Array | LazyBytes;
 }
-
-/** Returns memory for a member. The caller overwrites every byte. */
-export type Allocate = (length: number) => Uint8Array;
 
 /** One settle as the script takes it. */
 export interface SettlePart {
@@ -139,8 +136,6 @@ export interface LayoutOptions {
   readonly retryAfter: number | null;
   /** Maximum number of members in one migration or sweep; -1 for all. */
   readonly migrationBatchSize: number;
-  /** A faster source of memory than `new Uint8Array`, where the platform has one. */
-  readonly allocate?: Allocate;
 }
 
 /** Approximate limit of the bytes that one call reserves. It always takes the first job. */
@@ -220,13 +215,12 @@ export function readWork(reply: RedisReply): WorkReply {
 
 /** Appends settles to the arguments of a script: their kinds in one string, then the arguments of each. */
 export function appendSettles(
-  args: RedisArgument[],
+  args: CommandArgument[],
   parts: readonly SettlePart[],
-  allocate: Allocate | undefined,
-): RedisArgument[] {
+): CommandArgument[] {
   args.push(parts.reduce((kinds, { kind }) => kinds + kind, ""));
   for (const { reserved, rest } of parts) {
-    args.push(reserved.member(allocate));
+    args.push(reserved.member);
     for (const argument of rest) args.push(argument);
   }
   return args;

@@ -7,7 +7,6 @@
 import {
   type Capabilities,
   type Counting,
-  type Delivery,
   outgoingHeaders,
   recordHeaders,
 } from "@bq/core/transport";
@@ -21,7 +20,6 @@ import {
 import { frame, unframe } from "../message.ts";
 import { redisPolicy } from "../policy.ts";
 import {
-  type Allocate,
   appendSettles,
   type Layout,
   type LayoutOptions,
@@ -92,7 +90,7 @@ export function legacyLayout(options: LegacyOptions): Layout {
 }
 
 function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): QueueLayout {
-  const { retryAfter, allocate } = options;
+  const { retryAfter } = options;
   const { ready, processing, deadlines } = legacyKeys(name, options.processingSuffix);
   const keys = [ready, processing, deadlines];
   const batch = String(options.migrationBatchSize);
@@ -117,11 +115,11 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
       return {
         script: LEGACY_WORK,
         keys,
-        args: appendSettles(head, settles, allocate),
+        args: appendSettles(head, settles),
         reserved(stored) {
           pool.giveBack(tokens.slice(stored.length));
           return stored.map((raw, index) =>
-            new TokenReservation(name, raw, tokens[index]!, deadline * 1_000)
+            reservedOf(name, raw, tokens[index]!, deadline * 1_000)
           );
         },
       };
@@ -139,13 +137,13 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
       return {
         script: LEGACY_DEAD_LETTER,
         keys: [processing, deadlines, queue],
-        args: [reserved.member(allocate), element],
+        args: [reserved.member, element],
       };
     },
 
     extend(reserved, nowMs) {
       const deadline = secondsOf(nowMs) + (retryAfter ?? Infinity);
-      const args = [reserved.member(allocate), scoreText(deadline)];
+      const args = [reserved.member, scoreText(deadline)];
       return { script: EXTEND, keys: [deadlines], args };
     },
 
@@ -165,33 +163,21 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
 }
 
 /** A reservation whose member is a token and the stored element, frame included. Contract: R67, R82. */
-class TokenReservation implements Reserved {
-  readonly delivery: Delivery;
-  readonly endsAtMs: number;
-  readonly #token: string;
-  readonly #stored: Uint8Array;
-
-  constructor(queue: string, stored: Uint8Array, token: string, endsAtMs: number) {
-    const { body, headers } = unframe(stored);
-    const lease = endsAtMs < Infinity ? { leaseUntilMs: endsAtMs } : {};
-    this.delivery = { queue, body, headers, counting: NOT_COUNTED, ...lease };
-    this.endsAtMs = endsAtMs;
-    this.#token = token;
-    this.#stored = stored;
-  }
-
-  get memberLength(): number {
-    return this.#token.length + 1 + this.#stored.length;
-  }
-
-  member(allocate?: Allocate): Uint8Array {
-    const token = this.#token;
-    const member = allocate?.(this.memberLength) ?? new Uint8Array(this.memberLength);
-    for (let i = 0; i < token.length; i++) member[i] = token.charCodeAt(i);
-    member[token.length] = 0x3a;
-    member.set(this.#stored, token.length + 1);
-    return member;
-  }
+function reservedOf(queue: string, stored: Uint8Array, token: string, endsAtMs: number): Reserved {
+  const { body, headers } = unframe(stored);
+  const lease = endsAtMs < Infinity ? { leaseUntilMs: endsAtMs } : {};
+  return {
+    delivery: { queue, body, headers, counting: NOT_COUNTED, ...lease },
+    endsAtMs,
+    member: {
+      length: token.length + 1 + stored.length,
+      writeTo(target, offset): void {
+        for (let i = 0; i < token.length; i++) target[offset + i] = token.charCodeAt(i);
+        target[offset + token.length] = 0x3a;
+        target.set(stored, offset + token.length + 1);
+      },
+    },
+  };
 }
 
 /** Number of random bytes in a token. Contract: R66. */

@@ -7,7 +7,7 @@
 import { type Capabilities, type Counting, type Delivery, NO_HEADERS } from "@bq/core/transport";
 import type { Command } from "../client.ts";
 import { EXTEND, ZSET_DEAD_LETTER, ZSET_PUSH, ZSET_REQUEUE, ZSET_WORK } from "../lua/scripts.ts";
-import { lowered, SplicedReservation } from "../message.ts";
+import { lowered, RaisedMember } from "../message.ts";
 import { redisPolicy } from "../policy.ts";
 import {
   appendSettles,
@@ -90,7 +90,7 @@ function zsetQueue(
   options: ZsetOptions,
   mode: "splice" | "cjson" | "keep",
 ): QueueLayout {
-  const { prefix, retryAfter, allocate } = options;
+  const { prefix, retryAfter } = options;
   const { ready, delayed, reserved, notify } = zsetKeys(name, prefix);
   // The scratch key exists only while the script runs.
   const keys = [ready, reserved, notify, delayed, `${reserved}:scratch`];
@@ -127,7 +127,7 @@ function zsetQueue(
       return {
         script: ZSET_WORK,
         keys,
-        args: appendSettles(head, settles, allocate),
+        args: appendSettles(head, settles),
         reserved: (bodies, kinds) => reservedOf(name, bodies, kinds, deadline * 1_000),
       };
     },
@@ -143,7 +143,7 @@ function zsetQueue(
     },
 
     acknowledge: (reservation) => ({
-      command: ["ZREM", reserved, reservation.member(allocate)],
+      command: ["ZREM", reserved, reservation.member],
       key: reserved,
     }),
 
@@ -152,13 +152,13 @@ function zsetQueue(
       return {
         script: ZSET_DEAD_LETTER,
         keys: [reserved, dead.ready, dead.notify],
-        args: [reservation.member(allocate), record],
+        args: [reservation.member, record],
       };
     },
 
     extend(reservation, nowMs) {
       const deadline = secondsOf(nowMs) + (retryAfter ?? Infinity);
-      const args = [reservation.member(allocate), scoreText(deadline)];
+      const args = [reservation.member, scoreText(deadline)];
       return { script: EXTEND, keys: [reserved], args };
     },
 
@@ -168,27 +168,6 @@ function zsetQueue(
       args: [String(max)],
     }),
   };
-}
-
-/** A reservation whose member is kept as the script gave it. */
-class PlainReservation implements Reserved {
-  readonly delivery: Delivery;
-  readonly endsAtMs: number;
-  readonly #member: Uint8Array;
-
-  constructor(delivery: Delivery, endsAtMs: number, member: Uint8Array) {
-    this.delivery = delivery;
-    this.endsAtMs = endsAtMs;
-    this.#member = member;
-  }
-
-  get memberLength(): number {
-    return this.#member.length;
-  }
-
-  member(): Uint8Array {
-    return this.#member;
-  }
 }
 
 function reservedOf(
@@ -206,13 +185,14 @@ function reservedOf(
   for (const kind of kinds) {
     const first = bodies[next++]!;
     if (kind === "s") {
-      jobs.push(new SplicedReservation(deliveryOf(lowered(first)), endsAtMs));
+      const body = lowered(first);
+      jobs.push({ delivery: deliveryOf(body), endsAtMs, member: new RaisedMember(body) });
       continue;
     }
     const member = kind === "c" ? bodies[next++]! : first;
     const body = new Uint8Array(first);
     const delivery = kind === "p" ? { ...deliveryOf(body), undecodable: true } : deliveryOf(body);
-    jobs.push(new PlainReservation(delivery, endsAtMs, member));
+    jobs.push({ delivery, endsAtMs, member });
   }
   return jobs;
 }

@@ -12,7 +12,8 @@ const MIN_BYTES = 4_096;
 const EXPONENT = 0xffff;
 
 /** The score of each pair of bytes: its number of opening brackets, or `EXPONENT`. */
-const SCORES = /* @__PURE__ */ scoresOfPairs();
+// deno-lint-ignore house/purity -- made at first use; at import it adds 4 MB on Bun (`import.bench.ts`)
+let scores: Uint16Array | undefined;
 
 /**
  * Returns true when a part of a body has no positive exponent and at most `room` containers; true is certain.
@@ -20,6 +21,7 @@ const SCORES = /* @__PURE__ */ scoresOfPairs();
  */
 export function isPlain(body: Uint8Array, start: number, end: number, room: number): boolean {
   if (end - start < MIN_BYTES) return false;
+  const score = scores ??= scoresOfPairs();
   const from = start - (body.byteOffset + start) % 2;
   const pairs = new Uint16Array(
     body.buffer,
@@ -28,8 +30,8 @@ export function isPlain(body: Uint8Array, start: number, end: number, room: numb
   );
   let sum = 0;
   for (let at = 0; at < pairs.length && sum <= room; at += 4) {
-    sum += SCORES[pairs[at]!]! + SCORES[pairs[at + 1]!]! + SCORES[pairs[at + 2]!]! +
-      SCORES[pairs[at + 3]!]!;
+    sum += score[pairs[at]!]! + score[pairs[at + 1]!]! + score[pairs[at + 2]!]! +
+      score[pairs[at + 3]!]!;
   }
   return sum <= room;
 }

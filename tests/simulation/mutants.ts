@@ -122,7 +122,7 @@ export const MUTANTS: readonly Mutant[] = [
     symbol: "DeliveryManager.settleAnswered",
     text: `    this.#report.answered(active, settlement, cause, result);
     this.#leave(active);
-    this.#owner.wake();`,
+    if (this.#ended || this.free > free) this.#owner.wake();`,
     instead: `    this.#report.answered(active, settlement, cause, result);
     this.#leave(active);`,
   },
@@ -274,9 +274,9 @@ export const MUTANTS: readonly Mutant[] = [
     name: "measures durations on the wall clock",
     file: "transports/kit/time_outs.ts",
     symbol: "Deadlines.at",
-    text: `    const entry: Deadline = { atMs:`,
+    text: `    const entry = new Entry(`,
     instead: `    atMs += this.#clock.now() - (this.wall ??= this.#clock.now());
-    const entry: Deadline = { atMs:`,
+    const entry = new Entry(`,
   },
   {
     name: "waits for ever for a receive that hangs",

@@ -5,6 +5,9 @@
  */
 
 import { testTransport } from "@bq/core/testing";
+import { ioredisClient } from "@bq/redis";
+import { Cluster } from "ioredis";
+import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { quickFeatures, redisHarness } from "./harness.ts";
@@ -23,3 +26,19 @@ for (const [client, layout] of [["own", "zset"], ["node-redis", "legacy"]] as co
     quickFeatures(layout),
   );
 }
+
+test("the close of a cluster client waits for its slowest node", async () => {
+  const cluster = new Cluster([{ host: "127.0.0.1", port: broker().port }], {
+    lazyConnect: true,
+    redisOptions: { disconnectTimeout: 200 },
+  });
+  const client = ioredisClient(cluster);
+  await client.connect?.();
+  const nodes = cluster.nodes();
+  await Promise.all(nodes.map((node) => node.ping()));
+  // This node never hears of the close, so its socket stays open until the time-out.
+  const { stream } = nodes[0]!;
+  stream.end = () => stream;
+  await client.close?.();
+  assert.deepEqual(nodes.map(({ status }) => status), ["end", "end", "end"]);
+}, { ignore });

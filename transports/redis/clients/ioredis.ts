@@ -29,6 +29,8 @@ export interface IoredisLike {
   readonly status: string;
   /** True on a `Cluster`. */
   readonly isCluster?: boolean;
+  /** Returns the clients of the nodes of a `Cluster`. */
+  nodes?(): readonly Pick<IoredisLike, "status" | "on">[];
   /** Sends any command and gives its reply as bytes. */
   callBuffer(command: string, ...args: never[]): Promise<unknown>;
   /** Connects, when it was made lazy. */
@@ -42,6 +44,9 @@ export interface IoredisLike {
   /** Stops listening. */
   off(event: string, listener: (...args: unknown[]) => void): unknown;
 }
+
+/** The states in which a client has a socket. Only such a client emits `end` after a disconnect. */
+const WITH_SOCKET: ReadonlySet<string> = new Set(["connecting", "connect", "ready"]);
 
 /** Options of a blocking connection. It does not reconnect: the transport replaces it. */
 const BLOCKING = {
@@ -149,17 +154,15 @@ class Ioredis implements RedisClient {
     };
   }
 
-  close(): Promise<void> {
-    const client = this.client;
-    const { status } = client;
-    if (status === "end") return Promise.resolve();
-    const { promise, resolve } = Promise.withResolvers<void>();
-    client.on("end", () => resolve());
+  async close(): Promise<void> {
+    const { client } = this;
+    if (this.ended) return;
+    // A cluster emits `end` as soon as its first node has ended.
+    const ends = [client, ...client.nodes?.() ?? []]
+      .filter(({ status }) => WITH_SOCKET.has(status))
+      .map((open) => new Promise((resolve) => open.on("end", resolve)));
     client.disconnect();
-    // Only a client with a socket emits `end`.
-    return status === "ready" || status === "connect" || status === "connecting"
-      ? promise
-      : Promise.resolve();
+    await Promise.all(ends);
   }
 
   async #becomesReady(): Promise<void> {

@@ -177,9 +177,10 @@ for (const [message, earlier, options, result] of ROWS) {
       ...(earlier > 0 && { "bq-attempts": `${earlier}` }),
     };
     await fixture.send(body, { properties, key: "k" });
-    const { bq } = fixture.client({ maxAttempts: 3, ...options });
+    const { bq, seen } = fixture.client({ maxAttempts: 3, ...options });
     if (message !== "unknown") bq.handle(U, message === "failing" ? fail : () => {});
     const counts = await bq.consume(ONE);
+    assert.deepEqual([...seen.of("writeFailed"), ...seen.of("disconnected")], []);
     await fixture.holds(fixture.queue, result === "copy" ? 1 : 0);
     await fixture.holds(fixture.dead, result.endsWith("record") ? 1 : 0);
     if (result === "handled" || result === "dropped") return assert.equal(counts[result], 1);

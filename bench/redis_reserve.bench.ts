@@ -23,6 +23,8 @@ import { memoryAfter } from "./redis_memory.ts";
 const ROUNDS = Number(process.env["BQ_BENCH_ROUNDS"] ?? 3);
 const JOBS = Number(process.env["BQ_BENCH_JOBS"] ?? 20_000);
 const ONLY = new RegExp(process.env["BQ_BENCH_ONLY"] ?? "");
+/** Lines that are nearer to their goal than the noise of a few rounds. They run five times as many. */
+const NEAR_GOAL = /1 handler \/ the bare|BullMQ, 64 KB/;
 const KB2 = 1_750;
 const KB64 = 65_000;
 
@@ -42,8 +44,9 @@ async function line(
   own: () => Promise<number>,
   base: () => Promise<number | null>,
 ): Promise<void> {
-  if (!ONLY.test(`${name}, ${size}`)) return;
-  const value = await ratioInTurn(ROUNDS, own, base);
+  const title = `${name}, ${size}`;
+  if (!ONLY.test(title)) return;
+  const value = await ratioInTurn(NEAR_GOAL.test(title) ? 5 * ROUNDS : ROUNDS, own, base);
   if (value === null) {
     console.log(`${name.padEnd(52)}${size.padEnd(20)}  left out: no redis-benchmark`);
   } else report(name, size, value, goal);

@@ -26,6 +26,9 @@ export interface Place {
 /** Time when each queue was bound to the exchange, by its name. Every connection has to know that a queue was deleted. */
 export type Bound = Map<string, number>;
 
+/** Longest time from the declaration of a quorum queue until it has a leader, in milliseconds. */
+const START_TIMEOUT_MS = 10_000;
+
 /** Why a delay queue cannot be used, by the broker's code. */
 const NO_DELAY: ReadonlyMap<number | undefined, string> = /* @__PURE__ */ new Map([
   [403, "this user may not declare it"],
@@ -45,6 +48,8 @@ export class Queues {
   readonly #clock: Clock;
   /** Time when each was prepared, by `Clock.elapsed`. */
   readonly #seen: Map<string, number> = new Map();
+  /** Time until which each quorum queue may still be starting, by `Clock.elapsed`. */
+  readonly #starting: Map<string, number> = new Map();
   readonly #bound: Bound;
   readonly #underWay: Map<string, Promise<void>> = new Map();
   /** Why the exchange cannot be used; the broker closes a connection that declares a type that it lacks. */
@@ -75,6 +80,20 @@ export class Queues {
       : this.#seen.get(this.#nameOf(place));
     if (seenMs === undefined) return this.#options.declare === false && !this.#isDelayed(place);
     return !this.#isDelayed(place) || this.#clock.elapsed() - seenMs < RENEW_MS;
+  }
+
+  /**
+   * Returns true for a quorum queue that may have no leader yet. When two clients declare one at the same
+   * time, the broker answers the second at once, and refuses its messages until the queue has started.
+   */
+  mayBeStarting(queue: string): boolean {
+    const untilMs = this.#starting.get(queue);
+    return untilMs !== undefined && this.#clock.elapsed() < untilMs;
+  }
+
+  /** Notes that a queue took a message. */
+  started(queue: string): void {
+    this.#starting.delete(queue);
   }
 
   /** Forgets a queue that does not exist any more. */
@@ -179,7 +198,11 @@ export class Queues {
       );
     }
     const options = { durable: true, exclusive: false, autoDelete: false, arguments: args };
-    await this.#on((channel) => channel.assertQueue(queue, options));
+    const { messageCount } = await this.#on((channel) => channel.assertQueue(queue, options));
+    // A queue with messages has started, so its refusal means that it is full.
+    if (args["x-queue-type"] === "quorum" && messageCount === 0) {
+      this.#starting.set(queue, this.#clock.elapsed() + START_TIMEOUT_MS);
+    }
   }
 
   /** Arguments of a declaration. A dead-letter queue takes over the type of the work queue, and no limit or expiry. */

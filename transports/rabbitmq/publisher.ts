@@ -28,7 +28,11 @@ const MAX_ENDED = 4_096;
 /** Connections that may be lost while the queue of one publish is prepared, before that publish fails. */
 const MAX_TRIES = 5;
 
+/** Wait before a queue that is starting gets its first message again, in milliseconds. */
+const START_INTERVAL_MS = 50;
+
 const CLOSED = "the transport is closed";
+const REFUSED = "the broker refused it: the queue may be full, or have no leader";
 
 /** Options of {@linkcode Publisher}. */
 export interface PublisherSetup {
@@ -135,6 +139,7 @@ export class Publisher {
       } else {
         this.#next++;
         this.#send(this.#channel, entry);
+        if (queues.mayBeStarting(entry.pending.routingKey)) await this.#waitForStart(entry);
       }
     }
     this.#pumping = false;
@@ -169,12 +174,24 @@ export class Publisher {
   async #waitForChange(entry: Entry): Promise<void> {
     const { sentUntilMs } = entry.batch;
     if (sentUntilMs === Infinity) return await new Promise((resolve) => this.#wake = resolve);
-    const { clock } = this.#setup;
-    const leftMs = sentUntilMs - clock.elapsed();
+    const leftMs = sentUntilMs - this.#setup.clock.elapsed();
     if (leftMs <= 0) return entry.end(failed(entry.pending.place.queue, new Error(this.#late())));
+    await this.#sleep(leftMs);
+  }
+
+  /** Sends nothing behind the first message for a queue that may be starting, so that a second try keeps the order. */
+  async #waitForStart(entry: Entry): Promise<void> {
+    while (entry.state === "sent" && this.#setup.queues.mayBeStarting(entry.pending.routingKey)) {
+      await this.#sleep(START_INTERVAL_MS);
+    }
+    if (entry.state === "waiting") await this.#sleep(START_INTERVAL_MS);
+  }
+
+  /** Sleeps until the time is over or something changes. */
+  #sleep(ms: number): Promise<void> {
     const woken = new AbortController();
     this.#wake = (): void => woken.abort();
-    await clock.sleep(leftMs, woken.signal);
+    return this.#setup.clock.sleep(ms, woken.signal);
   }
 
   /** Opens the channel and prepares the queue, or waits for a connection. */
@@ -243,7 +260,14 @@ export class Publisher {
     if (this.#channel === channel) this.#channel = undefined;
     if (entry.again) return entry.end(failed(entry.pending.place.queue, new Error("no channel")));
     entry.again = true;
-    this.#line[--this.#next] = entry;
+    this.#putBack(entry, this.#next);
+  }
+
+  /** Puts a publish that no queue has back into the line. */
+  #putBack(entry: Entry, index: number): void {
+    entry.state = "waiting";
+    this.#line.splice(index, 0, entry);
+    void this.#pump();
   }
 
   /** Publishes with fewer headers: a message with headers that this client cannot write must not stay for ever. */
@@ -279,17 +303,20 @@ export class Publisher {
   #answered(entry: Entry, error: Error | null): void {
     const { pending, returned } = entry;
     const { queue } = pending.place;
+    const { queues, broker } = this.#setup;
     this.#sent.delete(entry);
     this.#bytes -= pending.body.length;
     if (returned !== undefined) this.#noRoute(entry, returned);
-    else if (error === null) entry.end({ status: "confirmed" });
-    else if (/nacked/.test(error.message)) {
-      entry.end(failed(queue, new Error("the broker refused it, for instance for a full queue")));
-    } else {
-      const why = this.#channelError ?? this.#setup.broker.trouble;
+    else if (error === null) {
+      queues.started(pending.routingKey);
+      entry.end({ status: "confirmed" });
+    } else if (!/nacked/.test(error.message)) {
+      const why = this.#channelError ?? broker.trouble;
       // Of several in flight, the broker does not say which one it refused.
       entry.end(this.#blamed === entry ? failed(queue, why) : uncertain(queue, why));
-    }
+    } else if (entry.state === "sent" && queues.mayBeStarting(pending.routingKey)) {
+      this.#putBack(entry, this.#next);
+    } else entry.end(failed(queue, new Error(REFUSED)));
     this.#changed();
   }
 
@@ -303,10 +330,10 @@ export class Publisher {
       return entry.end(failed(place.queue, new Error(why)));
     }
     entry.again = true;
-    entry.state = "waiting";
-    if (this.#next > 0) this.#line[--this.#next] = entry;
-    else this.#line.unshift(entry);
-    void this.#pump();
+    // The broker returns messages in the order in which they were sent.
+    let index = this.#next;
+    while (this.#line[index]?.again) index++;
+    this.#putBack(entry, index);
   }
 }
 

@@ -16,6 +16,7 @@ import {
   startRabbitmq,
 } from "../../fixtures/brokers/mod.ts";
 import { B0, b0, TP, U } from "../../contract/vectors.ts";
+import { context } from "../../fixtures/context.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { bodyOf, type Fixture, headersOf, withFixture } from "./fixture.ts";
 
@@ -25,6 +26,17 @@ const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore });
 
 const body: Uint8Array = bytes(B0);
+const QUORUM = { "x-queue-type": "quorum" };
+const NUMBERS = Array.from({ length: 20 }, (_, n) => `${n}`);
+const NUMBERED = NUMBERS.map((n) => ({ body: bytes(n) }));
+
+/** Takes the numbered messages off the queue, and expects no other. */
+async function takeAll({ admin, queue }: Fixture): Promise<string[]> {
+  const bodies: string[] = [];
+  while (bodies.length < NUMBERS.length) bodies.push(bodyOf(await admin.next(queue)));
+  await assert.rejects(admin.take(queue), /it is empty/);
+  return bodies;
+}
 
 /** The URL of the broker behind a proxy. */
 function through({ url }: Fixture, proxy: Proxy): string {
@@ -76,6 +88,59 @@ it("a queue that was deleted is declared again by the next publish", async (fixt
   await fixture.admin.delete(fixture.queue);
   await bq.publish(U, {});
   assert.equal(await fixture.admin.count(fixture.queue), 1);
+});
+
+it("a batch for a queue that was deleted keeps its order", async (fixture) => {
+  const { transport } = await fixture.open();
+  await transport.publish(fixture.queue, [{ body }]);
+  await fixture.admin.delete(fixture.queue);
+  await transport.publish(fixture.queue, NUMBERED);
+  assert.deepEqual(await takeAll(fixture), NUMBERS);
+});
+
+it("clients that declare one quorum queue at the same time all publish to it", async (fixture) => {
+  const clients = await Promise.all([1, 2, 3].map(() => fixture.open({ arguments: QUORUM })));
+  for (let round = 0; round < 15; round++) {
+    const queue = fixture.admin.queue();
+    const outcomes = await Promise.all(
+      clients.map(({ transport }) => transport.publish(queue, [{ body }])),
+    );
+    assert.deepEqual(outcomes.flat(), clients.map(() => ({ status: "confirmed" })));
+    await eventually(async () => await fixture.admin.count(queue) === clients.length);
+  }
+});
+
+/** Stops or starts the process of a quorum queue. Without it, the queue exists and refuses each message. */
+async function setQuorumProcess(queue: string, call: "stop" | "restart"): Promise<void> {
+  await broker().ctl("eval", `ra:${call}_server(quorum_queues, {'%2F_${queue}', node()}).`);
+}
+
+/** Opens a transport on a quorum queue that has not started. Only the test moves its clock. */
+async function beforeStart(fixture: Fixture) {
+  await fixture.admin.declare(fixture.queue, QUORUM);
+  await setQuorumProcess(fixture.queue, "stop");
+  const time = { elapsedMs: 0 };
+  const transport = fixture.transport({ arguments: QUORUM });
+  await transport.open(context({ clock: { ...systemClock, elapsed: () => time.elapsedMs } }));
+  return { transport, time };
+}
+
+it("a batch for a quorum queue that is starting waits, and keeps its order", async (fixture) => {
+  const { transport } = await beforeStart(fixture);
+  const sending = transport.publish(fixture.queue, NUMBERED);
+  await setQuorumProcess(fixture.queue, "restart");
+  assert.deepEqual(await sending, NUMBERS.map(() => ({ status: "confirmed" })));
+  assert.deepEqual(await takeAll(fixture), NUMBERS);
+});
+
+it("a publish fails when its quorum queue does not start in ten seconds", async (fixture) => {
+  const { transport, time } = await beforeStart(fixture);
+  const ticks = setInterval(() => time.elapsedMs += 1_000, 20);
+  const [outcome] = await transport.publish(fixture.queue, [{ body }]);
+  clearInterval(ticks);
+  await setQuorumProcess(fixture.queue, "restart");
+  assert.ok(outcome?.status === "failed" && time.elapsedMs >= 10_000);
+  assert.match(outcome.error.message, /the broker refused it: .* no leader/);
 });
 
 it("a publish that the broker refuses fails, and the next one is independent", async (fixture) => {

@@ -10,6 +10,7 @@ import {
   ConnectionError,
   type ConnectionStateEvent,
   messageOf,
+  Refusals,
   SupervisedConnection,
   type TransportContext,
   unlessAborted,
@@ -24,7 +25,7 @@ import type {
   RheaConnection,
 } from "./client.ts";
 import { closeGracefully, type OpenConnection } from "./dial.ts";
-import { connectionError, Refusals, retryable } from "./errors.ts";
+import { connectionError, isRefusal, REFUSAL_TIMEOUT_MS, retryable } from "./errors.ts";
 
 /** Longest back-off between two dials, in milliseconds. */
 const MAX_RECONNECT_DELAY_MS = 5_000;
@@ -55,16 +56,12 @@ export interface Watcher {
 /** Deliveries that a session can hold from its oldest unsettled one on, in either direction. */
 export const SESSION_BUFFER = 8_192;
 
-/** One connection, with its sessions, its watchers and the reason of its loss. */
+/** One connection, with its sessions and the reason of its loss. */
 export class BrokerConnection {
   readonly #context: TransportContext;
   readonly #dialler: Dialler | undefined;
   readonly #refusals: Refusals;
-  /** The connection that the transport dials; undefined where the user gives one. */
-  readonly #supervised: SupervisedConnection<OpenConnection> | undefined;
-  readonly #watchers: Set<Watcher> = new Set();
-  /** The user's connection while it is up. */
-  #given: RheaConnection | undefined;
+  readonly #supervised: SupervisedConnection<OpenConnection>;
   /** The connection that close() is closing. */
   #closing: OpenConnection | undefined;
   #sessions: Set<AmqpSession> = new Set();
@@ -81,18 +78,18 @@ export class BrokerConnection {
   constructor(
     context: TransportContext,
     dialler?: Dialler,
-    refusals: Refusals = new Refusals(context.clock),
+    refusals: Refusals = new Refusals(context.clock, REFUSAL_TIMEOUT_MS),
   ) {
     this.#context = context;
     this.#dialler = dialler;
     this.#refusals = refusals;
-    if (dialler === undefined) return;
     this.#supervised = new SupervisedConnection<OpenConnection>({
       clock: context.clock,
       random: () => context.random(),
       dialTimeoutMs: DIAL_TIMEOUT_MS,
-      backOffMs: (failures, random) => backOffMs(failures + 1, random, MAX_RECONNECT_DELAY_MS),
-      dial: (signal, lost) => dialler.dial(signal, lost),
+      reconnectDelayMs: (failures, random) =>
+        backOffMs(failures + 1, random, MAX_RECONNECT_DELAY_MS),
+      dial: (signal, lost) => dialler!.dial(signal, lost),
       destroy: (connection) => {
         if (connection !== this.#closing) connection.destroy();
       },
@@ -102,12 +99,11 @@ export class BrokerConnection {
 
   /** Makes the first connection; the caller repeats a call that failed. */
   async open(signal: AbortSignal): Promise<void> {
-    const supervised = this.#supervised!;
-    const abort = (): void => supervised.close();
+    const abort = (): void => this.#supervised.close();
     signal.addEventListener("abort", abort, { once: true });
     if (signal.aborted) abort();
     try {
-      await supervised.open();
+      await this.#supervised.open();
     } catch (error) {
       throw this.#refused(error);
     } finally {
@@ -122,12 +118,12 @@ export class BrokerConnection {
    * @param error The broker's error.
    */
   failure(doing: string, error: unknown): ConnectionError {
-    return this.#refusals.assess(doing, connectionError(doing, error));
+    return this.#assess(doing, connectionError(doing, error));
   }
 
   /** Forgets the refusals of a link that can be used now. */
   worked(doing: string): void {
-    this.#refusals.passed(doing);
+    this.#refusals.forget(doing);
   }
 
   /** Takes a connection that is open, or will be within the signal's time. */
@@ -135,9 +131,8 @@ export class BrokerConnection {
     const connection = given as RheaConnection;
     const opened = Promise.withResolvers<void>();
     const up = (): void => {
-      this.#given = connection;
       opened.resolve();
-      this.#isUp();
+      this.#supervised.adopt({ connection, destroy() {} });
     };
     const down = ({ error, reconnecting }: AmqpContext): void => {
       const gone = error ?? new Error("the connection is closed");
@@ -176,7 +171,7 @@ export class BrokerConnection {
   }
 
   get #current(): RheaConnection | undefined {
-    return this.#supervised === undefined ? this.#given : this.#supervised.current?.connection;
+    return this.#supervised.current?.connection;
   }
 
   /** The capabilities that the broker offers. */
@@ -215,8 +210,11 @@ export class BrokerConnection {
 
   /** Calls the watcher at every change, until the returned function is called. */
   watch(watcher: Watcher): () => void {
-    this.#watchers.add(watcher);
-    return () => void this.#watchers.delete(watcher);
+    return this.#supervised.watch((event) => {
+      if (event?.code === "up") watcher.up?.();
+      // An operator may correct the reason of a fatal refusal, so the dials continue.
+      else if (event?.code !== "dialFailed" || this.lost.fatal) watcher.down(this.lost);
+    });
   }
 
   /**
@@ -247,38 +245,29 @@ export class BrokerConnection {
 
   /** Ends everything; a connection that the user gave stays. */
   async close(signal: AbortSignal): Promise<void> {
-    const current = this.#closing = this.#supervised?.current;
+    const current = this.#closing = this.#supervised.current;
     this.#unwatch?.();
-    this.#given = undefined;
-    this.#supervised?.close();
+    this.#supervised.close();
     const closed = new BabelQueueError("closed", "the transport is closed");
-    this.#warnWatchers(connectionError("use the connection", closed));
+    this.#lost = connectionError("use the connection", closed);
+    this.#supervised.notify();
     // The sessions of a connection that stays end with their links; others end with their connection.
-    if (this.#supervised !== undefined) this.#sessions.clear();
+    if (this.#dialler === undefined) return;
+    this.#sessions.clear();
     if (current !== undefined) await closeGracefully(current, signal);
   }
 
   #onState(event: ConnectionStateEvent): void {
     if (event.code === "up") {
-      this.#refusals.passed(LOGIN);
-      this.#isUp();
-    } else if (event.code === "lost") {
-      this.#isDown(event.error);
-    } else {
-      this.#lost = this.#refused(event.error);
-      // An operator may correct the reason of a fatal refusal, so the dials continue.
-      if (this.#lost.fatal) this.#warnWatchers(this.#lost);
-    }
+      this.#refusals.forget(LOGIN);
+      this.#lost = undefined;
+      this.#wasUp = true;
+      this.#context.emit({ type: "connected" });
+    } else if (event.code === "lost") this.#onLost(event.error);
+    else this.#lost = this.#refused(event.error);
   }
 
-  #isUp(): void {
-    this.#lost = undefined;
-    this.#wasUp = true;
-    this.#context.emit({ type: "connected" });
-    for (const watcher of [...this.#watchers]) watcher.up?.();
-  }
-
-  #isDown(error: Error): void {
+  #onLost(error: Error): void {
     this.#lost = error instanceof ConnectionError
       ? error
       : connectionError("reach the broker", error);
@@ -287,22 +276,14 @@ export class BrokerConnection {
     // A connection that reconnects by itself would open them again, and no link would use them.
     for (const session of sessions) session.remove();
     this.#context.emit({ type: "disconnected", error });
-    this.#warnWatchers(this.#lost);
   }
 
   #givenLost(error: Error): void {
-    if (this.#given !== undefined) {
-      this.#given = undefined;
-      return this.#isDown(error);
-    }
+    if (this.up) return this.#supervised.drop(error);
     // It may try for a while before it gives up for good.
     if (!(error instanceof ConnectionError) || !error.fatal || this.#lost?.fatal) return;
     this.#lost = error;
-    this.#warnWatchers(error);
-  }
-
-  #warnWatchers(error: ConnectionError): void {
-    for (const watcher of [...this.#watchers]) watcher.down(error);
+    this.#supervised.notify();
   }
 
   /**
@@ -312,6 +293,10 @@ export class BrokerConnection {
   #refused(error: unknown): ConnectionError {
     if (!(error instanceof ConnectionError)) return this.#dialler!.unanswered();
     if (this.#wasUp && this.#dialler?.asksCredentials) return retryable(error);
-    return this.#refusals.assess(LOGIN, error);
+    return this.#assess(LOGIN, error);
+  }
+
+  #assess(action: string, error: ConnectionError): ConnectionError {
+    return isRefusal(error) && !this.#refusals.record(action) ? retryable(error) : error;
   }
 }

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { type Clock, ConnectionError, messageOf, tlsFailure } from "@bq/core/transport";
+import { ConnectionError, messageOf, tlsFailure } from "@bq/core/transport";
 
 /** An error as a peer sends it. */
 export interface AmqpError {
@@ -174,56 +174,15 @@ function meaningOf(error: ConnectionError): Meaning {
  * @returns A refusal as one that may pass; another error as it is.
  */
 export function retryable(error: ConnectionError): ConnectionError {
-  if (meaningOf(error) !== "refused") return error;
+  if (!isRefusal(error)) return error;
   const { message, cause } = error;
   return meant(new ConnectionError(message, { cause, fatal: false }), "refused");
 }
 
-/** Longest time for which a broker that starts may refuse what it allows later, in milliseconds. */
-const REFUSED_MS = 10_000;
-/** Refusals that are further apart than this have nothing to do with each other, in milliseconds. */
-const APART_MS = 60_000;
-/** Refusals that are remembered; the oldest are forgotten. */
-const MAX_REMEMBERED = 1_000;
+/** Longest time for which a starting broker refuses what it allows later, in milliseconds. */
+export const REFUSAL_TIMEOUT_MS = 10_000;
 
-/**
- * Tells a refusal for good from one of a broker that is still starting: only after a while is it
- * fatal.
- */
-export class Refusals {
-  readonly #clock: Clock;
-  readonly #refused: Map<string, { readonly sinceMs: number; readonly lastMs: number }> = new Map();
-
-  /** @param clock The clock. */
-  constructor(clock: Clock) {
-    this.#clock = clock;
-  }
-
-  /**
-   * Remembers a failure, and decides whether it is fatal.
-   *
-   * @param what The action that failed; its refusals count together.
-   * @param error The failure.
-   * @returns The error, not fatal while it may pass.
-   */
-  assess(what: string, error: ConnectionError): ConnectionError {
-    if (meaningOf(error) !== "refused") return error;
-    const nowMs = this.#clock.elapsed();
-    const before = this.#refused.get(what);
-    const goesOn = before !== undefined && nowMs - before.lastMs <= APART_MS;
-    const sinceMs = goesOn ? before.sinceMs : nowMs;
-    this.#refused.delete(what);
-    for (const oldest of this.#refused.keys()) {
-      if (this.#refused.size < MAX_REMEMBERED) break;
-      this.#refused.delete(oldest);
-    }
-    this.#refused.set(what, { sinceMs, lastMs: nowMs });
-    if (nowMs - sinceMs >= REFUSED_MS) return error;
-    return retryable(error);
-  }
-
-  /** It worked: what is refused after this begins a new while. */
-  passed(what: string): void {
-    this.#refused.delete(what);
-  }
+/** Returns true when the broker refused a login or a link. */
+export function isRefusal(error: ConnectionError): boolean {
+  return meaningOf(error) === "refused";
 }

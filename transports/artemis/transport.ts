@@ -15,6 +15,7 @@ import {
   type PeekOptions,
   type PublishOutcome,
   type QueueSize,
+  Refusals,
   refuseDelays,
   type SettlementPolicy,
   type SignalOptions,
@@ -27,7 +28,7 @@ import {
 import { assertAddress, browse, sizeOf } from "./admin.ts";
 import { BrokerConnection, type Dialler } from "./connection.ts";
 import { dial, unanswered } from "./dial.ts";
-import { Refusals } from "./errors.ts";
+import { REFUSAL_TIMEOUT_MS } from "./errors.ts";
 import { toMessage } from "./message.ts";
 import { type ArtemisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { artemisPolicy } from "./policy.ts";
@@ -132,7 +133,7 @@ class OnArtemis implements ArtemisTransport {
     this.#context = context;
     const { signal, end } = firstOf([options.signal, closing]);
     const { client: given, target } = this.#options;
-    const refusals = this.#refusals ??= new Refusals(context.clock);
+    const refusals = this.#refusals ??= new Refusals(context.clock, REFUSAL_TIMEOUT_MS);
     const dialler: Dialler = {
       dial: (end, lost) => dial(target, end, lost),
       unanswered: () => unanswered(target),

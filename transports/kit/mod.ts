@@ -58,6 +58,7 @@ export { tlsFailure, type TlsOptions } from "./tls.ts";
 export { type PublishFunction, publishOnlyTransport } from "./publish_only.ts";
 export { failedAtOf } from "./deduplication.ts";
 export { permissionError } from "./permission.ts";
+export { Refusals } from "./refusals.ts";
 export {
   assertQueueName,
   cannotOpen,
@@ -105,6 +106,7 @@ export type {
 } from "./transport.ts";
 export {
   type ConnectionStateEvent,
+  type ConnectionWatcher,
   reconnectDelayMs,
   SupervisedConnection,
   type SupervisedConnectionOptions,

@@ -7,9 +7,9 @@
 
 import type { Clock } from "../../core/clock.ts";
 import { asError } from "../../core/thrown.ts";
+import { backOffMs, unlessAborted } from "./time_outs.ts";
 
-/** Minimum and longest back-off between two dials, in milliseconds. */
-const MIN_RECONNECT_DELAY_MS = 50;
+/** Longest back-off between two dials, in milliseconds. */
 const MAX_RECONNECT_DELAY_MS = 2_000;
 
 /** A change of state of a supervised connection. */
@@ -17,6 +17,9 @@ export type ConnectionStateEvent =
   | { readonly code: "up" }
   | { readonly code: "lost"; readonly error: Error }
   | { readonly code: "dialFailed"; readonly error: Error; readonly failures: number };
+
+/** Listens to a supervised connection. A change that only the transport knows comes without an event. */
+export type ConnectionWatcher = (event?: ConnectionStateEvent) => void;
 
 /** Options of a {@linkcode SupervisedConnection}. */
 export interface SupervisedConnectionOptions<Connection> {
@@ -39,7 +42,7 @@ export interface SupervisedConnectionOptions<Connection> {
    * @param random A number of at least 0 and below 1.
    * @default {"reconnectDelayMs"}
    */
-  backOffMs?(failures: number, random: number): number;
+  reconnectDelayMs?(failures: number, random: number): number;
   /**
    * Connects and waits for the first answer. When it fails, or when the signal is aborted, it destroys
    * what it made.
@@ -49,30 +52,28 @@ export interface SupervisedConnectionOptions<Connection> {
   dial(signal: AbortSignal, lost: (cause: Error) => void): Promise<Connection>;
   /** Destroys a connection at once, whatever its peer does. */
   destroy(connection: Connection): void;
-  /** Gets every change of state. */
+  /** Gets every change of state, before the watchers. */
   emit(event: ConnectionStateEvent): void;
 }
 
 /**
- * The back-off before the next dial: doubled after each failure, with up to 50 % random jitter, so that
- * workers do not reconnect in lockstep.
+ * The back-off before the next dial: 50 ms, doubled after each failure, with up to 50 % random jitter, so
+ * that workers do not reconnect in lockstep.
  *
  * @param failures Dials that failed since the connection was lost.
  * @param random A number of at least 0 and below 1.
  */
 export function reconnectDelayMs(failures: number, random: number): number {
-  const most = Math.min(
-    MIN_RECONNECT_DELAY_MS * 2 ** Math.min(failures, 16),
-    MAX_RECONNECT_DELAY_MS,
-  );
-  return most / 2 + random * most / 2;
+  return backOffMs(failures, 1 - random, MAX_RECONNECT_DELAY_MS);
 }
 
 /** Keeps one connection up until it is closed, and reconnects with back-off. */
 export class SupervisedConnection<Connection> {
   readonly #options: SupervisedConnectionOptions<Connection>;
-  readonly #closing: AbortController = new AbortController();
+  readonly #watchers: Set<ConnectionWatcher> = new Set();
+  #closing: AbortController = new AbortController();
   #current: Connection | undefined;
+  #isAdopted = false;
   #dialling: Promise<Connection> | undefined;
   #losses = 0;
 
@@ -103,11 +104,23 @@ export class SupervisedConnection<Connection> {
 
   /** Dials in the background until the connection is up. Failures are events, also the first one. */
   start(): void {
+    const { signal } = this.#closing;
     this.open().catch((error) => {
-      if (this.#closing.signal.aborted) return;
-      this.#options.emit({ code: "dialFailed", error: asError(error), failures: 1 });
+      if (signal.aborted) return;
+      this.#emit({ code: "dialFailed", error: asError(error), failures: 1 });
       void this.#keep();
     });
+  }
+
+  /**
+   * Takes a connection of the user that is up. The user owns it: `drop` and `close` do not destroy it, and
+   * no dial follows its loss. Call this again when it has reconnected.
+   */
+  adopt(connection: Connection): void {
+    if (this.#current === connection || this.#closing.signal.aborted) return;
+    this.#isAdopted = true;
+    this.#current = connection;
+    this.#emit({ code: "up" });
   }
 
   /** Destroys the connection and dials again. */
@@ -115,9 +128,16 @@ export class SupervisedConnection<Connection> {
     const connection = this.#current;
     if (connection === undefined) return;
     this.#current = undefined;
-    this.#options.destroy(connection);
-    this.#options.emit({ code: "lost", error: cause });
-    void this.#keep();
+    if (!this.#isAdopted) this.#options.destroy(connection);
+    this.#emit({ code: "lost", error: cause });
+    if (!this.#isAdopted) void this.#keep();
+  }
+
+  /** As `close`, but `open` and `start` may dial again. */
+  suspend(): void {
+    if (this.#closing.signal.aborted) return;
+    this.close();
+    this.#closing = new AbortController();
   }
 
   /** Destroys the connection, and a dial in progress. */
@@ -125,30 +145,55 @@ export class SupervisedConnection<Connection> {
     const connection = this.#current;
     this.#current = undefined;
     this.#closing.abort(new Error("it was closed"));
-    if (connection !== undefined) this.#options.destroy(connection);
+    if (connection !== undefined && !this.#isAdopted) this.#options.destroy(connection);
+  }
+
+  /** Calls the watcher after every change, until the returned function is called. */
+  watch(watcher: ConnectionWatcher): () => void {
+    this.#watchers.add(watcher);
+    return () => void this.#watchers.delete(watcher);
+  }
+
+  /** Calls the watchers after a change that only the transport knows, such as a blocked broker. */
+  notify(): void {
+    for (const watcher of [...this.#watchers]) watcher();
+  }
+
+  /** Resolves when the condition is true after a change, or when the signal is aborted. */
+  async until(condition: () => boolean, signal: AbortSignal): Promise<void> {
+    if (condition()) return;
+    const { promise, resolve } = Promise.withResolvers<void>();
+    const unwatch = this.watch(() => condition() && resolve());
+    await unlessAborted(promise, signal, () => {});
+    unwatch();
+  }
+
+  #emit(event: ConnectionStateEvent): void {
+    this.#options.emit(event);
+    for (const watcher of [...this.#watchers]) watcher(event);
   }
 
   async #keep(): Promise<void> {
-    const { clock, random, emit, backOffMs = reconnectDelayMs } = this.#options;
+    const { clock, random, reconnectDelayMs: delayMs = reconnectDelayMs } = this.#options;
     const { signal } = this.#closing;
     const loss = ++this.#losses;
     // A call of open() may have dialled meanwhile; after the next loss, that one keeps the connection.
     const isOver = (): boolean =>
       this.#current !== undefined || loss !== this.#losses || signal.aborted;
     for (let failures = 0; !isOver();) {
-      await clock.sleep(backOffMs(failures, random()), signal);
+      await clock.sleep(delayMs(failures, random()), signal);
       if (isOver()) return;
       try {
         await this.open();
       } catch (error) {
         failures++;
-        if (!signal.aborted) emit({ code: "dialFailed", error: asError(error), failures });
+        if (!signal.aborted) this.#emit({ code: "dialFailed", error: asError(error), failures });
       }
     }
   }
 
   async #dial(): Promise<Connection> {
-    const { clock, dialTimeoutMs, peer, dial, destroy, emit } = this.#options;
+    const { clock, dialTimeoutMs, peer, dial, destroy } = this.#options;
     const { signal: closing } = this.#closing;
     closing.throwIfAborted();
     const over = new AbortController();
@@ -182,7 +227,7 @@ export class SupervisedConnection<Connection> {
         throw ends;
       }
       this.#current = connection;
-      emit({ code: "up" });
+      this.#emit({ code: "up" });
       return connection;
     } finally {
       timer.abort();

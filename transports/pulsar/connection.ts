@@ -7,6 +7,7 @@
 
 import {
   type ConnectionError,
+  Refusals,
   SupervisedConnection,
   type TransportContext,
   unlessAborted,
@@ -31,8 +32,6 @@ const DIAL_TIMEOUT_MS = 15_000;
 const CLOSE_TIMEOUT_MS = 1_000;
 /** A starting broker refuses valid requests, so a refusal is fatal only after this many milliseconds. */
 const REFUSAL_TIMEOUT_MS = 10_000;
-/** A refusal that does not repeat within this many milliseconds is forgotten. */
-const MAX_REFUSAL_AGE_MS = 60_000;
 /** The probe looks this topic up. */
 const PROBE_TOPIC = "babelqueue-probe";
 
@@ -54,14 +53,14 @@ export class Connections {
   readonly options: ResolvedOptions;
   readonly context: TransportContext;
   /** Refusals by action. They outlive a connection, because a failed subscribe closes its own. */
-  readonly #refusals: Map<string, { readonly firstMs: number; readonly lastMs: number }> =
-    new Map();
+  readonly #refusals: Refusals;
   #connected = true;
 
   constructor(adapter: Adapter, options: ResolvedOptions, context: TransportContext) {
     this.adapter = adapter;
     this.options = options;
     this.context = context;
+    this.#refusals = new Refusals(context.clock, REFUSAL_TIMEOUT_MS);
   }
 
   /** Proves that the broker answers and accepts the token. A refused token is fatal. */
@@ -101,7 +100,7 @@ export class Connections {
       destroy: (endpoint) => endpoint.destroy(),
       emit: (event) => {
         if (event.code === "up") {
-          this.#refusals.delete(doing);
+          this.#refusals.forget(doing);
           this.#report();
         } else if (event.code === "lost") {
           this.#report(connectionError(doing, event.error));
@@ -145,13 +144,6 @@ export class Connections {
       // During a rotation the function may return the old token for a while.
       return connectionError(doing, error, typeof this.options.credentials !== "function");
     }
-    if (!isRefusal(error)) return connectionError(doing, error);
-    const nowMs = this.context.clock.elapsed();
-    for (const [action, { lastMs }] of this.#refusals) {
-      if (nowMs - lastMs > MAX_REFUSAL_AGE_MS) this.#refusals.delete(action);
-    }
-    const firstMs = this.#refusals.get(doing)?.firstMs ?? nowMs;
-    this.#refusals.set(doing, { firstMs, lastMs: nowMs });
-    return connectionError(doing, error, nowMs - firstMs >= REFUSAL_TIMEOUT_MS);
+    return connectionError(doing, error, isRefusal(error) && this.#refusals.record(doing));
   }
 }

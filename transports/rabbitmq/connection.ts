@@ -55,16 +55,12 @@ export interface BrokerConnectionOptions {
   blocked(reason: string): void;
 }
 
-/** One connection, with its watchers and the reason of its loss. */
+/** One connection, with the reason of its loss. */
 export class BrokerConnection {
   readonly #options: BrokerConnectionOptions;
-  readonly #watchers: Set<() => void> = new Set();
-  /** The connection that the transport dials; undefined where the user gave one. */
-  readonly #supervised: SupervisedConnection<RabbitConnection> | undefined;
+  readonly #supervised: SupervisedConnection<RabbitConnection>;
   /** Lost connections whose sockets are still to be destroyed. */
   readonly #lostConnections: Set<RabbitConnection> = new Set();
-  /** The user's connection while it is up. */
-  #ready: RabbitConnection | undefined;
   #opening: Promise<void> | undefined;
   #lastError: Error | undefined;
   #blockedBecause: string | undefined;
@@ -84,14 +80,13 @@ export class BrokerConnection {
   /** @param options The dial and the listeners. */
   constructor(options: BrokerConnectionOptions) {
     this.#options = options;
-    if (options.given !== undefined) return;
     this.#supervised = new SupervisedConnection<RabbitConnection>({
       clock: options.clock,
       random: () => options.random(),
       dialTimeoutMs: options.dialTimeoutMs,
       peer: options.peer,
       // An operator has to correct the reason of a fatal refusal; calls fail at once meanwhile.
-      backOffMs: (failures, random) =>
+      reconnectDelayMs: (failures, random) =>
         backOffMs(this.#wasFatal ? Infinity : failures + 1, random, MAX_RECONNECT_DELAY_MS),
       dial: (signal, lost) => this.#dial(signal, lost),
       destroy: (connection) => this.#destroy(connection),
@@ -101,7 +96,7 @@ export class BrokerConnection {
 
   /** The connection that is up. */
   get connection(): RabbitConnection | undefined {
-    return this.#supervised === undefined ? this.#ready : this.#supervised.current;
+    return this.#supervised.current;
   }
 
   /** Why the broker takes no publishes at the moment: it is short of memory or disk. */
@@ -121,16 +116,16 @@ export class BrokerConnection {
 
   /** The reason of an error: where it only says that its channel is gone, the reason of the lost connection. */
   explain(error: unknown): unknown {
-    if (this.#ready !== undefined && this.#isOver(error)) {
+    if (this.connection !== undefined && this.#isOver(error)) {
       this.#ended = true;
-      this.#lost(this.#ready, undefined);
+      this.#givenLost(undefined);
     }
     return isGone(error) && this.#lastError !== undefined ? this.#lastError : error;
   }
 
   /** Calls the watcher at every change. */
   watch(watcher: () => void): void {
-    this.#watchers.add(watcher);
+    this.#supervised.watch(watcher);
   }
 
   /**
@@ -140,11 +135,10 @@ export class BrokerConnection {
    */
   async open(): Promise<void> {
     if (this.connection !== undefined) return;
-    if (this.#supervised === undefined) {
+    const { given } = this.#options;
+    if (given !== undefined) {
       if (this.#isFatal) throw this.trouble;
-      this.#opening ??= this.#openGiven(this.#options.given!).finally(() =>
-        this.#opening = undefined
-      );
+      this.#opening ??= this.#openGiven(given).finally(() => this.#opening = undefined);
       return await this.#opening;
     }
     try {
@@ -156,13 +150,12 @@ export class BrokerConnection {
 
   /** Disconnects; at the latest when `signal` is aborted, without the broker's answer. */
   async close(signal: AbortSignal | undefined): Promise<void> {
-    const connection = this.#closing = this.#supervised?.current;
+    const connection = this.#closing = this.#supervised.current;
     this.#isClosed = true;
-    this.#ready = undefined;
     this.#unlisten();
-    this.#supervised?.close();
+    this.#supervised.close();
     this.#destroyLost();
-    if (connection === undefined) return;
+    if (connection === undefined || connection === this.#options.given) return;
     const closed = closeQuietly(connection);
     const end = (over: AbortSignal) => unlessAborted(closed, over, () => {});
     await within(CLOSE_TIMEOUT_MS, this.#options.clock, signal, end);
@@ -197,11 +190,14 @@ export class BrokerConnection {
     if (event.code === "up") {
       this.#lastError = undefined;
       this.#isFatal = false;
-      return this.#up();
-    }
-    if (event.code === "lost") return this.#down(event.error);
-    if (this.#failed(event.error).fatal) this.#wasFatal = true;
-    this.#notify();
+      this.#wasUp = true;
+      this.#options.changed(true);
+    } else if (event.code === "lost") {
+      this.#blockedBecause = undefined;
+      this.#lastError = event.error;
+      this.#wasFatal = false;
+      this.#options.changed(false, event.error);
+    } else if (this.#failed(event.error).fatal) this.#wasFatal = true;
   }
 
   /** Keeps the reason of a failed dial. */
@@ -235,13 +231,11 @@ export class BrokerConnection {
       if (given.waitForConnect === undefined || this.#isOver(error)) this.#endGiven();
       throw this.#failed(this.#lastError);
     }
-    this.#isFatal = false;
-    this.#lastError = undefined;
     if (this.#isClosed) {
       throw new ConnectionError("Cannot connect to RabbitMQ: the transport is closed");
     }
-    this.#listen(given, (error) => this.#lost(given, error));
-    this.#connected(given);
+    this.#listen(given, (error) => this.#givenLost(error));
+    this.#supervised.adopt(given);
   }
 
   /** A client recovers by itself after its first connect; where that fails, it does not. */
@@ -276,17 +270,17 @@ export class BrokerConnection {
     const blocked = (reason: string): void => {
       this.#blockedBecause = reason;
       this.#options.blocked(reason);
-      this.#notify();
+      this.#supervised.notify();
     };
     const unblocked = (): void => {
       this.#blockedBecause = undefined;
-      this.#notify();
+      this.#supervised.notify();
     };
     const failed = (error: Error): void => {
       this.#lastError = asError(error);
       this.#ended = true;
       this.#endGiven();
-      this.#notify();
+      this.#supervised.notify();
     };
     const listeners = {
       error,
@@ -294,8 +288,8 @@ export class BrokerConnection {
       blocked,
       unblocked,
       // Events of a client that recovers by itself.
-      ...(connection.waitForConnect === undefined ? {} : {
-        connect: () => this.#connected(connection),
+      ...(this.#options.given?.waitForConnect === undefined ? {} : {
+        connect: () => this.#supervised.adopt(connection),
         disconnect: close,
         "reconnect-failed": failed,
       }),
@@ -312,38 +306,13 @@ export class BrokerConnection {
     };
   }
 
-  /** The user's connection is up. */
-  #connected(given: RabbitConnection): void {
-    if (this.#ready === given || this.#isClosed || this.#supervised !== undefined) return;
-    this.#ready = given;
-    this.#up();
-  }
-
   /** The user's connection is lost. */
-  #lost(given: RabbitConnection, error: Error | undefined): void {
-    if (this.#ready !== given) return;
-    this.#ready = undefined;
+  #givenLost(error: Error | undefined): void {
+    const { connection } = this;
+    if (connection === undefined) return;
     if (error !== undefined) this.#lastError = asError(error);
-    if (given.waitForConnect === undefined || this.#ended) this.#endGiven();
-    this.#down(this.#lastError);
-  }
-
-  #up(): void {
-    this.#wasUp = true;
-    this.#options.changed(true);
-    this.#notify();
-  }
-
-  #down(error: Error | undefined): void {
-    this.#blockedBecause = undefined;
-    this.#lastError = error;
-    this.#wasFatal = false;
-    this.#options.changed(false, error);
-    this.#notify();
-  }
-
-  #notify(): void {
-    for (const watcher of this.#watchers) watcher();
+    if (connection.waitForConnect === undefined || this.#ended) this.#endGiven();
+    this.#supervised.drop(this.#lastError ?? new Error("the connection was closed"));
   }
 }
 

@@ -12,7 +12,6 @@ import {
   settledWithin,
   SupervisedConnection,
   type TransportContext,
-  unlessAborted,
 } from "@bq/core/transport";
 import {
   type Command,
@@ -61,10 +60,9 @@ export class BrokerConnection {
   readonly #context: TransportContext;
   readonly #watchdog: ReplyWatchdog | undefined;
   readonly #role: RoleCheck = new RoleCheck();
-  readonly #listeners: Set<() => void> = new Set();
   readonly #closed: AbortController = new AbortController();
   readonly #closingClients: Map<RedisClient, Promise<unknown>> = new Map();
-  #supervised: SupervisedConnection<RedisClient>;
+  readonly #supervised: SupervisedConnection<RedisClient>;
   /** True from the end of the user's client until its user connects it again. No dial runs meanwhile. */
   #suspended = false;
   #checkingRole = false;
@@ -138,10 +136,9 @@ export class BrokerConnection {
     this.#closingClients.set(client, closing.then(() => this.#closingClients.delete(client)));
   }
 
-  /** Calls the listener after every change of state. The result removes the listener. */
-  onChange(listener: () => void): () => void {
-    this.#listeners.add(listener);
-    return () => this.#listeners.delete(listener);
+  /** Calls the watcher after every change, until the returned function is called. */
+  watch(watcher: () => void): () => void {
+    return this.#supervised.watch(watcher);
   }
 
   /** Reconnects when an error text in a script's reply shows that the server is not the master. */
@@ -151,7 +148,7 @@ export class BrokerConnection {
 
   /** Resolves when the connection is up, the user's client has ended, or the signal aborts. */
   ready(signal: AbortSignal): Promise<void> {
-    return this.#until(() => this.up || this.#ended, signal);
+    return this.#supervised.until(() => this.up || this.#ended, signal);
   }
 
   /**
@@ -246,7 +243,7 @@ export class BrokerConnection {
   }
 
   async #awaitUserClient(client: RedisClient, signal: AbortSignal): Promise<RedisClient> {
-    if (this.#opened) await this.#until(() => this.#userClientUp, signal);
+    if (this.#opened) await this.#supervised.until(() => this.#userClientUp, signal);
     else await client.connect?.();
     signal.throwIfAborted();
     await assertBytes(client);
@@ -258,7 +255,6 @@ export class BrokerConnection {
     this.#lastError = up ? undefined : error ?? this.#lastError;
     if (up && this.#suspended) {
       this.#suspended = false;
-      this.#supervised = this.#supervise();
       this.#supervised.start();
     }
     if (up) {
@@ -268,9 +264,9 @@ export class BrokerConnection {
     } else this.#supervised.drop(error ?? new Error(CLOSED));
     if (this.#ended) {
       this.#suspended = true;
-      this.#supervised.close();
+      this.#supervised.suspend();
     }
-    for (const listener of this.#listeners) listener();
+    this.#supervised.notify();
   }
 
   #changed(event: ConnectionStateEvent): void {
@@ -287,15 +283,6 @@ export class BrokerConnection {
       // The user's client may wait for ever for the first reply of a silent server.
       if (!this.#userClientUp) this.#reconnect(event.error);
     }
-    for (const listener of this.#listeners) listener();
-  }
-
-  async #until(condition: () => boolean, signal: AbortSignal): Promise<void> {
-    if (condition()) return;
-    const { promise, resolve } = Promise.withResolvers<void>();
-    const stopListening = this.onChange(() => condition() && resolve());
-    await unlessAborted(promise, signal, () => {});
-    stopListening();
   }
 
   /** A master can become a replica and keep its connections. An idle worker would not notice that. */

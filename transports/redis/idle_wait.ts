@@ -71,7 +71,8 @@ export class BlockingWait {
       random: () => context.random(),
       dialTimeoutMs: DIAL_TIMEOUT_MS,
       // Failed waits count too: a server may accept every dial and refuse BLPOP.
-      backOffMs: (dials, random) => reconnectDelayMs(Math.max(dials, this.#failures), random),
+      reconnectDelayMs: (dials, random) =>
+        reconnectDelayMs(Math.max(dials, this.#failures), random),
       dial: async (signal) => {
         await connection.ready(signal);
         if (!connection.up) throw connection.unsent();
@@ -85,7 +86,7 @@ export class BlockingWait {
     });
     this.#watchdog = new ReplyWatchdog(context.clock, (cause) => this.#blocking.drop(cause));
     // Both connections go to the same server, so they are lost together.
-    this.#stopListening = connection.onChange(() => {
+    this.#stopListening = connection.watch(() => {
       if (!connection.up) this.#blocking.drop(connection.unsent());
     });
   }

@@ -49,7 +49,9 @@ interface PendingDial {
   fail(error: Error): void;
 }
 
-function scenario(options: Pick<SupervisedConnectionOptions<string>, "peer" | "backOffMs"> = {}) {
+function scenario(
+  options: Pick<SupervisedConnectionOptions<string>, "peer" | "reconnectDelayMs"> = {},
+) {
   const clock = new Hand();
   const dials: PendingDial[] = [];
   const events: string[] = [];
@@ -177,8 +179,8 @@ test("a connection that answers in the moment of close() is destroyed", async ()
 
 test("a broker may set its own back-off, and a time-out names the peer", async () => {
   const asked: number[][] = [];
-  const backOffMs = (...numbers: number[]): number => 70 + asked.push(numbers);
-  const { clock, dials, kept } = scenario({ peer: "broker:1", backOffMs });
+  const delayMs = (...numbers: number[]): number => 70 + asked.push(numbers);
+  const { clock, dials, kept } = scenario({ peer: "broker:1", reconnectDelayMs: delayMs });
   const silent = assert.rejects(kept.open(), /^Error: no answer from broker:1 within 5000 ms$/);
   clock.sleeping[0]!.end();
   await silent;
@@ -213,4 +215,65 @@ test("start() reports a failed first dial and dials again", async () => {
   dials[1]!.answer("second");
   await turns();
   assert.deepEqual([kept.current, events], ["second", ["dialFailed", "up"]]);
+});
+
+test("a watcher hears of each change after the transport, until it is removed", async () => {
+  const { dials, events, kept } = scenario();
+  const unwatch = kept.watch((event) => events.push(`watched ${event?.code}`));
+  const opening = kept.open();
+  dials[0]!.answer("first");
+  await opening;
+  kept.notify();
+  unwatch();
+  kept.drop(new Error("gone"));
+  assert.deepEqual(events, ["up", "watched up", "watched undefined", "lost"]);
+  kept.close();
+});
+
+test("until() resolves when its condition is true, or when its signal is aborted", async () => {
+  const { dials, kept } = scenario();
+  const stop = new AbortController();
+  const ended: string[] = [];
+  void kept.until(() => kept.current !== undefined, stop.signal).then(() => ended.push("up"));
+  void kept.until(() => false, stop.signal).then(() => ended.push("aborted"));
+  kept.start();
+  kept.notify();
+  await turns();
+  assert.deepEqual(ended, []);
+  dials[0]!.answer("first");
+  await turns();
+  assert.deepEqual(ended, ["up"]);
+  stop.abort();
+  await turns();
+  assert.deepEqual(ended, ["up", "aborted"]);
+  kept.close();
+});
+
+test("the user's connection is never destroyed, and no dial follows its loss", async () => {
+  const { clock, dials, events, gaveUp, kept } = scenario();
+  kept.adopt("given");
+  kept.adopt("given");
+  kept.drop(new Error("gone"));
+  await turns();
+  assert.deepEqual([dials, clock.sleeping], [[], []]);
+  kept.adopt("given");
+  assert.equal(kept.current, "given");
+  kept.close();
+  kept.adopt("given");
+  assert.deepEqual([kept.current, events, gaveUp], [undefined, ["up", "lost", "up"], []]);
+});
+
+test("suspend() ends the dials until start(), and does not reopen a closed connection", async () => {
+  const { clock, dials, events, kept } = scenario();
+  kept.start();
+  kept.suspend();
+  await turns();
+  assert.deepEqual([dials[0]!.signal.aborted, clock.sleeping, events], [true, [], []]);
+  kept.start();
+  dials[1]!.answer("second");
+  await turns();
+  assert.equal(kept.current, "second");
+  kept.close();
+  kept.suspend();
+  await assert.rejects(kept.open(), /closed/);
 });

@@ -9,7 +9,7 @@ import { encodeNew } from "../core/encode.ts";
 import { sanitizeHeaders } from "../core/headers.ts";
 import { PUBLISH_CHECKS, type PublishOptions } from "../runtime/publish_options.ts";
 import { checkOptions } from "../transports/kit/option_checks.ts";
-import { within } from "../transports/kit/time_outs.ts";
+import { withTimeout } from "../transports/kit/time_outs.ts";
 import type { Transport } from "../transports/kit/transport.ts";
 
 /**
@@ -52,7 +52,7 @@ export async function publishOnce(
     canonical: true,
     ...(key !== undefined && { key }),
   } as const;
-  return await within(timeoutMs, clock, given.signal, async (signal) => {
+  return await withTimeout(timeoutMs, clock, given.signal, async (signal) => {
     await transport.open({
       clock,
       random: systemRandom,

@@ -13,7 +13,7 @@ import {
   type QueueSize,
   settledWithin,
   unlessAborted,
-  within,
+  withTimeout,
 } from "@bq/core/transport";
 import type { AmqpMessage, AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
@@ -96,7 +96,7 @@ export async function sizeOf(
     throw connectionError(`count '${queue}'`, new Error("no answer came in time"));
   };
   try {
-    const [all = 0, delayed = 0, inFlight = 0] = await within(
+    const [all = 0, delayed = 0, inFlight = 0] = await withTimeout(
       ANSWER_TIMEOUT_MS,
       clock,
       undefined,

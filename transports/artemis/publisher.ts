@@ -12,7 +12,7 @@ import {
   failedOutcome,
   type PublishOutcome,
   uncertainOutcome,
-  within,
+  withTimeout,
 } from "@bq/core/transport";
 import type { AmqpContext, AmqpDelivery, AmqpOutgoing, AmqpSender, AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
@@ -285,7 +285,7 @@ export async function confirmed(
   try {
     const link = sender();
     const send = (over: AbortSignal) => link.send([message], over);
-    const [outcome] = await within(WRITE_TIMEOUT_MS, clock, ended, send);
+    const [outcome] = await withTimeout(WRITE_TIMEOUT_MS, clock, ended, send);
     return outcome === undefined || outcome.status === "confirmed" ? undefined : outcome.error;
   } catch (error) {
     return asError(error);

@@ -23,7 +23,7 @@ import {
   type Subscription,
   type Transport,
   type TransportContext,
-  within,
+  withTimeout,
 } from "@bq/core/transport";
 import { assertAddress, browse, sizeOf } from "./admin.ts";
 import { BrokerConnection, type Dialler } from "./connection.ts";
@@ -221,7 +221,7 @@ class OnArtemis implements ArtemisTransport {
     this.#broker = undefined;
     this.#context = undefined;
     if (broker === undefined || clock === undefined) return;
-    await within(CLOSE_TIMEOUT_MS, clock, options.signal, (over) => broker.close(over));
+    await withTimeout(CLOSE_TIMEOUT_MS, clock, options.signal, (over) => broker.close(over));
   }
 
   [Symbol.asyncDispose](): Promise<void> {

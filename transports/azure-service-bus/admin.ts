@@ -4,7 +4,7 @@
  * @module
  */
 
-import { type TransportContext, unlessAborted, within } from "@bq/core/transport";
+import { type TransportContext, unlessAborted, withTimeout } from "@bq/core/transport";
 import { type ReceivedMessage, receiverOptions } from "./client.ts";
 import type { BrokerConnection, Connection } from "./connection.ts";
 import { assertEntity } from "./entities.ts";
@@ -64,7 +64,7 @@ export async function checkMaxDeliveryCount(
   entity: string,
   maxAttempts: number,
 ): Promise<void> {
-  const description = await within(
+  const description = await withTimeout(
     DESCRIPTION_TIMEOUT_MS,
     context.clock,
     connection.ended,

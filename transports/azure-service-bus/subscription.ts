@@ -21,7 +21,7 @@ import {
   type SubscribeOptions,
   type Subscription,
   unlessAborted,
-  within,
+  withTimeout,
 } from "@bq/core/transport";
 import type { ReceivedMessage } from "./client.ts";
 import { ANSWER_TIMEOUT_MS, type BrokerConnection, linkController } from "./connection.ts";
@@ -214,7 +214,7 @@ export class ServiceBusSubscription implements Subscription {
     };
     unsettled.state = "writing";
     try {
-      const [outcome] = await within(
+      const [outcome] = await withTimeout(
         ANSWER_TIMEOUT_MS,
         clock,
         this.#closed.signal,

@@ -22,7 +22,7 @@ import {
   systemRandom,
   type TransportContext,
   unlessAborted,
-  within,
+  withTimeout,
 } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { connect as connectPlain, isIP, type Socket } from "node:net";
@@ -117,7 +117,7 @@ export class BrokerConnection {
     if (this.#probing !== undefined || this.#supervised.current === undefined) return;
     const { signal } = this.#probing = new AbortController();
     const answer = (over: AbortSignal) => unlessAborted(this.client.connect(), over);
-    await within(DIAL_TIMEOUT_MS, this.#clock, signal, answer).catch(() => {
+    await withTimeout(DIAL_TIMEOUT_MS, this.#clock, signal, answer).catch(() => {
       if (!signal.aborted) this.lost(cause);
     });
     this.#probing = undefined;
@@ -148,7 +148,7 @@ export async function withConnection<T>(
   try {
     return await work(connection, context);
   } finally {
-    await within(
+    await withTimeout(
       CLOSE_TIMEOUT_MS,
       context.clock,
       undefined,
@@ -284,7 +284,7 @@ class Login {
     };
     const ask = (over: AbortSignal) =>
       unlessAborted(askCredentials(this.#credentials, over), over, late);
-    return within(CREDENTIALS_TIMEOUT_MS, systemClock, undefined, ask);
+    return withTimeout(CREDENTIALS_TIMEOUT_MS, systemClock, undefined, ask);
   }
 }
 

@@ -17,7 +17,7 @@ import {
   type Subscription,
   type TransportContext,
   unlessAborted,
-  within,
+  withTimeout,
 } from "@bq/core/transport";
 import type {
   ConsumerEvents,
@@ -329,7 +329,7 @@ export class KafkaSubscription implements Subscription {
     const { publisher, context: { clock } } = this.#setup;
     const write = (over: AbortSignal) => this.#track(Promise.all(publisher.write([record], over)));
     try {
-      await within(WRITE_TIMEOUT_MS, clock, undefined, write);
+      await withTimeout(WRITE_TIMEOUT_MS, clock, undefined, write);
     } catch (error) {
       throw new SettleWriteError(`Cannot write a record to '${record.topic}': ${textOf(error)}`, {
         cause: error,

@@ -39,7 +39,7 @@ export {
   firstOf,
   settledWithin,
   unlessAborted,
-  within,
+  withTimeout,
 } from "./time_outs.ts";
 export {
   type BrokerHost,

@@ -166,7 +166,7 @@ function raise(reason: unknown): never {
  * @param work The work.
  * @returns What the work gives.
  */
-export async function within<T>(
+export async function withTimeout<T>(
   ms: number,
   clock: Clock,
   ended: AbortSignal | undefined,

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { type Clock, type Peeked, type QueueSize, within } from "@bq/core/transport";
+import { type Clock, type Peeked, type QueueSize, withTimeout } from "@bq/core/transport";
 import { getJson } from "./clients/http.ts";
 import {
   connectionError,
@@ -157,7 +157,7 @@ export class Admin {
     }
     const path = `/admin/v2/${topic.path}/${resource}`;
     try {
-      return await within(
+      return await withTimeout(
         REQUEST_TIMEOUT_MS,
         this.#clock,
         signal,

@@ -11,7 +11,7 @@ import {
   SupervisedConnection,
   type TransportContext,
   unlessAborted,
-  within,
+  withTimeout,
 } from "@bq/core/transport";
 import type { Adapter, Dial, Endpoint } from "./client.ts";
 import {
@@ -66,7 +66,7 @@ export class Connections {
   /** Proves that the broker answers and accepts the token. A refused token is fatal. */
   async probe(signal: AbortSignal): Promise<void> {
     const topic = Topic.of(PROBE_TOPIC, this.options);
-    await within(DIAL_TIMEOUT_MS, this.context.clock, signal, async (over) => {
+    await withTimeout(DIAL_TIMEOUT_MS, this.context.clock, signal, async (over) => {
       try {
         await unlessAborted(this.adapter.probe(topic, over), over);
       } catch (error) {
@@ -117,7 +117,7 @@ export class Connections {
       close: async (signal) => {
         const closed = supervised.current?.close();
         if (closed !== undefined) {
-          await within(
+          await withTimeout(
             CLOSE_TIMEOUT_MS,
             clock,
             signal,

@@ -5,7 +5,13 @@
  * @module
  */
 
-import { type Clock, type Peeked, settledWithin, toBase64Text, within } from "@bq/core/transport";
+import {
+  type Clock,
+  type Peeked,
+  settledWithin,
+  toBase64Text,
+  withTimeout,
+} from "@bq/core/transport";
 import { bytesOf, type Frame, receivedOf } from "./clients/frames.ts";
 import { Socket } from "./clients/socket.ts";
 import { toPeeked } from "./message.ts";
@@ -82,7 +88,7 @@ async function* framesAfter(
     messageId: start === undefined ? "earliest" : writeId(start),
     receiverQueueSize: String(READ_AHEAD),
   };
-  const socket = await within(
+  const socket = await withTimeout(
     OPEN_TIMEOUT_MS,
     clock,
     signal,

@@ -18,7 +18,7 @@ import {
   type SubscribeOptions,
   type Subscription,
   unlessAborted,
-  within,
+  withTimeout,
 } from "@bq/core/transport";
 import { type Consumer, REDELIVERY_DELAY_MS } from "./client.ts";
 import type { Connection, Connections } from "./connection.ts";
@@ -234,7 +234,7 @@ export class PulsarSubscription implements Subscription {
   ): Promise<SettleResult> {
     const { connections: { context: { clock } }, publisher } = this.#setup;
     const isRecord = queue !== delivery.queue;
-    const write = within(WRITE_TIMEOUT_MS, clock, this.#ended.signal, async (over) => {
+    const write = withTimeout(WRITE_TIMEOUT_MS, clock, this.#ended.signal, async (over) => {
       if (isRecord) await unlessAborted(this.#retain(queue), over);
       const [outcome] = await publisher.publish(queue, [message], over);
       if (outcome!.status !== "confirmed") throw outcome!.error;

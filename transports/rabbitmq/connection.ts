@@ -13,7 +13,7 @@ import {
   importClient,
   SupervisedConnection,
   unlessAborted,
-  within,
+  withTimeout,
 } from "@bq/core/transport";
 import type { RabbitConnection } from "./client.ts";
 import { connectionError, isGone, isRefusedLogin } from "./errors.ts";
@@ -158,7 +158,7 @@ export class BrokerConnection {
     if (connection === undefined || connection === this.#options.given) return;
     const closed = closeQuietly(connection);
     const end = (over: AbortSignal) => unlessAborted(closed, over, () => {});
-    await within(CLOSE_TIMEOUT_MS, this.#options.clock, signal, end);
+    await withTimeout(CLOSE_TIMEOUT_MS, this.#options.clock, signal, end);
     cut(connection);
   }
 

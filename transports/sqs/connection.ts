@@ -10,7 +10,7 @@ import {
   SupervisedConnection,
   type TransportContext,
   unlessAborted,
-  within,
+  withTimeout,
 } from "@bq/core/transport";
 import type { Calls, ClientInUse } from "./client.ts";
 import { connectionError, errorKindOf, isDenied, UnsentError } from "./errors.ts";
@@ -55,7 +55,7 @@ export class Requests {
   ): Promise<Calls[Name][1]> {
     const timeoutMs = pollMs + ANSWER_TIMEOUT_MS;
     // A function for credentials may ignore the signal, so the wait ends here.
-    return within(
+    return withTimeout(
       timeoutMs,
       this.context.clock,
       signal,

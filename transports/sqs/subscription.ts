@@ -22,7 +22,7 @@ import {
   type Subscription,
   type TransportContext,
   unlessAborted,
-  within,
+  withTimeout,
 } from "@bq/core/transport";
 import { MAX_ENTRIES } from "./batches.ts";
 import type { ReceivedMessage } from "./client.ts";
@@ -313,10 +313,15 @@ export class SqsSubscription implements Subscription {
     };
     const message = { outgoing, native: receipt.native, recordOf: delivery.queue };
     try {
-      await within(WRITE_TIMEOUT_MS, this.#context.clock, this.#ended.signal, async (signal) => {
-        const outcome = (await this.#setup.publisher.publish(queue, [message], signal))[0]!;
-        if (outcome.status !== "confirmed") throw outcome.error;
-      });
+      await withTimeout(
+        WRITE_TIMEOUT_MS,
+        this.#context.clock,
+        this.#ended.signal,
+        async (signal) => {
+          const outcome = (await this.#setup.publisher.publish(queue, [message], signal))[0]!;
+          if (outcome.status !== "confirmed") throw outcome.error;
+        },
+      );
     } catch (cause) {
       this.#active.set(delivery, receipt);
       const text = `Cannot write a record to '${queue}': ${messageOf(cause)}`;

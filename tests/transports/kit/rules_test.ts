@@ -15,7 +15,7 @@ import {
   refuseDelays,
   uncertainOutcome,
   unlessAborted,
-  within,
+  withTimeout,
 } from "@bq/core/transport";
 import { fakeClock } from "@bq/core/testing";
 import { systemClock } from "@bq/core/codec";
@@ -113,15 +113,15 @@ test("work is aborted by its time-out and by the caller's signal", async () => {
   const abortedAt = (over: AbortSignal): Promise<string> =>
     unlessAborted(never, over, () => `at ${clock.elapsed() - startMs}`);
   const startMs = clock.elapsed();
-  const late = within(100, clock, undefined, abortedAt);
+  const late = withTimeout(100, clock, undefined, abortedAt);
   await clock.advance(99);
   await clock.advance(1);
   assert.equal(await late, "at 100");
   const ending = new AbortController();
-  const ended = within(100, clock, ending.signal, abortedAt);
+  const ended = withTimeout(100, clock, ending.signal, abortedAt);
   ending.abort();
   assert.equal(await ended, "at 100");
-  assert.equal(await within(100, clock, ending.signal, abortedAt), "at 100");
+  assert.equal(await withTimeout(100, clock, ending.signal, abortedAt), "at 100");
 });
 
 test("finished work is not aborted, and its timer is cancelled", async () => {
@@ -132,9 +132,12 @@ test("finished work is not aborted, and its timer is cancelled", async () => {
     signal = over;
     return Promise.resolve("done");
   };
-  assert.equal(await within(100, clock, ending.signal, work), "done");
+  assert.equal(await withTimeout(100, clock, ending.signal, work), "done");
   ending.abort();
   await clock.advance(200);
   assert.equal(signal?.aborted, false);
-  await assert.rejects(within(100, clock, undefined, () => Promise.reject(new Error("no"))), /no/);
+  await assert.rejects(
+    withTimeout(100, clock, undefined, () => Promise.reject(new Error("no"))),
+    /no/,
+  );
 });

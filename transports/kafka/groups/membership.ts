@@ -11,7 +11,7 @@ import {
   firstOf,
   settledWithin,
   unlessAborted,
-  within,
+  withTimeout,
 } from "@bq/core/transport";
 import type { ConsumerEvents, IncomingRecord, KafkaConsumer, PartitionOffset } from "../client.ts";
 import { connectionError, isMovedOn, whenReady } from "../errors.ts";
@@ -239,7 +239,7 @@ export class Membership {
       throw new Error(`no answer to a commit ${why}`);
     };
     const answer = (over: AbortSignal): Promise<void> => unlessAborted(commit, over, late);
-    await within(ANSWER_TIMEOUT_MS, this.#setup.clock, ended, answer);
+    await withTimeout(ANSWER_TIMEOUT_MS, this.#setup.clock, ended, answer);
   }
 
   /** The group may have moved on: then the next join decides who has the partition. */
@@ -252,7 +252,7 @@ export class Membership {
     const signal = this.#ended.signal;
     if (isMovedOn(error) && !signal.aborted) {
       const join = (over: AbortSignal) => unlessAborted(joined, over, () => {});
-      await within(JOIN_TIMEOUT_MS, clock, signal, join);
+      await withTimeout(JOIN_TIMEOUT_MS, clock, signal, join);
     } else {
       await clock.sleep(RETRY_INTERVAL_MS, signal);
     }

@@ -9,7 +9,7 @@ import {
   ConnectionError,
   messageOf,
   type TransportContext,
-  within,
+  withTimeout,
 } from "@bq/core/transport";
 import type { Command, RedisArgument, RedisReply } from "../client.ts";
 import { UnsentError } from "../errors.ts";
@@ -64,18 +64,23 @@ export class HttpConnection implements PublishConnection {
       : command.command;
     // Only settles have lazy arguments, and this connection only publishes.
     const body = JSON.stringify((args as readonly RedisArgument[]).map(argumentText));
-    return await within(REQUEST_TIMEOUT_MS, this.#context.clock, this.#closing, async (signal) => {
-      const headers = {
-        "authorization": `Bearer ${await this.#token(signal)}`,
-        "content-type": "application/json",
-        "upstash-encoding": "base64",
-      };
-      const request = { method: "POST", headers, body, redirect: "manual", signal } as const;
-      const response = await fetch(this.#options.url, request).catch((cause) => {
-        throw new ConnectionError(`no answer: ${messageOf(cause)}`, { cause });
-      });
-      return this.#reply(response.status, Object(await response.json().catch(() => {})));
-    });
+    return await withTimeout(
+      REQUEST_TIMEOUT_MS,
+      this.#context.clock,
+      this.#closing,
+      async (signal) => {
+        const headers = {
+          "authorization": `Bearer ${await this.#token(signal)}`,
+          "content-type": "application/json",
+          "upstash-encoding": "base64",
+        };
+        const request = { method: "POST", headers, body, redirect: "manual", signal } as const;
+        const response = await fetch(this.#options.url, request).catch((cause) => {
+          throw new ConnectionError(`no answer: ${messageOf(cause)}`, { cause });
+        });
+        return this.#reply(response.status, Object(await response.json().catch(() => {})));
+      },
+    );
   }
 
   async #token(signal: AbortSignal): Promise<string> {

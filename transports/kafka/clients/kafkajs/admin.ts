@@ -4,7 +4,13 @@
  * @module
  */
 
-import { type Clock, closedError, systemClock, unlessAborted, within } from "@bq/core/transport";
+import {
+  type Clock,
+  closedError,
+  systemClock,
+  unlessAborted,
+  withTimeout,
+} from "@bq/core/transport";
 import type { KafkajsAdmin, KafkajsLike } from "../../client.ts";
 import { isUnknownTopic, NotYetError } from "../../errors.ts";
 
@@ -88,7 +94,7 @@ export class AdminPool {
     const underWay = new Map(this.#busy);
     const ended = Promise.all(underWay.values());
     const wait = (over: AbortSignal) => unlessAborted(ended, over, () => {});
-    await within(TIMEOUT_MS, this.#clock, signal, wait);
+    await withTimeout(TIMEOUT_MS, this.#clock, signal, wait);
     for (const admin of underWay.keys()) if (this.#busy.delete(admin)) this.#end(admin);
     await Promise.all(this.#ending);
   }

@@ -320,6 +320,15 @@ test("wrong credentials are fatal, a server that is not there is not", async () 
     fatal: true,
     message: /DB index/,
   });
+  // A user without SELECT must not work on database 0 instead.
+  const server = await RespClient.connect(broker().port);
+  await server.call("ACL", "SETUSER", "no-db", "on", ">secret", "~*", "+@all", "-select");
+  await server.close();
+  await assert.rejects(open(`redis://no-db:secret@127.0.0.1:${broker().port}/3`), {
+    code: "connection",
+    fatal: true,
+    message: /NOPERM.*select/,
+  });
   await assert.rejects(open("redis://127.0.0.1:1"), {
     code: "connection",
     fatal: false,

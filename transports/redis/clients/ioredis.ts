@@ -113,7 +113,7 @@ class Ioredis implements RedisClient {
       if (status === "wait") await this.client.connect();
       else await this.#becomesReady();
       // ioredis continues on database 0 when the server refuses the database.
-      if (/DB index|SELECT/.test(this.#lastError?.message ?? "")) throw this.#lastError;
+      if (/DB index|\bselect\b/i.test(this.#lastError?.message ?? "")) throw this.#lastError;
     } catch (error) {
       // The rejection only says "closed". The last error event has the reason.
       throw this.#lastError ?? error;

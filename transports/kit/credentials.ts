@@ -73,5 +73,8 @@ function faultOf(credentials: unknown): string | undefined {
   if (username !== undefined && typeof username !== "string") {
     return "'username' has to be a string";
   }
+  // Other members may stay: a secret store often adds host and port.
+  const misspelt = Object.keys(credentials).find((name) => /^user(_?name)?$/i.test(name));
+  if (!("username" in credentials) && misspelt) return `'${misspelt}' has to be named 'username'`;
   return undefined;
 }

@@ -31,6 +31,7 @@ const UNUSABLE: readonly (readonly [unknown, string])[] = [
   [{}, "'password' has to be a string"],
   [{ password: 5 }, "'password' has to be a string"],
   [{ username: 5, password: "secret" }, "'username' has to be a string"],
+  [{ user: "orders", password: "secret" }, "'user' has to be named 'username'"],
 ];
 
 for (const [value, why] of UNUSABLE) {

@@ -81,7 +81,7 @@ test("docs/runtime.md lists every option of a client with its default", () => {
   const page = read("docs/runtime.md");
   const table = page.slice(
     page.indexOf("\n## Options\n"),
-    page.indexOf("\n## Events and health\n"),
+    page.indexOf("\n## Health\n"),
   );
   const listed = new Map<string, string>();
   for (const [names, value = ""] of rowsOf(table)) {
@@ -100,4 +100,10 @@ test("docs/errors.md lists every code, and no other", () => {
   assert.ok(codes.length > 10);
   const listed = rowsOf(read("docs/errors.md")).map(([name]) => name);
   assert.deepEqual(listed.sort(), codes.sort());
+});
+
+test("docs/events.md lists every type of event, and no other", () => {
+  const members = read("runtime/events.ts").match(/(?<=readonly type: )"\w+"( \| "\w+")*/g) ?? [];
+  const types = members.join().match(/\w+/g)?.map((type) => `\`${type}\``);
+  assert.deepEqual(rowsOf(read("docs/events.md")).map(([type]) => type).sort(), types?.sort());
 });

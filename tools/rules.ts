@@ -103,7 +103,7 @@ function index(): string {
   );
   return `# Rules, code and tests
 
-Written by \`deno task rules\`. A rule without a test is checked by the conformance suite, or by nothing.
+Written by \`deno task rules\`. A rule needs no test if it describes another SDK, a broker or a tool, or gives advice.
 
 | Rule | Code | Tests |
 | --- | --- | --- |

@@ -147,6 +147,7 @@ test("poison on pulsar is counted beside the body, which stays as it is (V609, V
   assert.equal(say(POISON, deliver(undefined, 2)), "drop");
 });
 
+// Contract: C153, C156.
 test("poison on rabbitmq, memory and kafka is delivered up to the cap, byte for byte (V306, V903)", () => {
   const body = bytes("not json");
   for (const broker of ["rabbitmq", "memory", "kafka"]) {

@@ -44,6 +44,7 @@ function delayOf({ settlement }: Decision): number {
   return settlement.delayMs;
 }
 
+// Contract: C325.
 test("backoffMs() grows by the multiplier and stops at the maximum (V016)", () => {
   const waits = (maxMs: number) =>
     [1, 2, 3, 4].map((n) => backoffMs(backoff({ baseMs: 2_000, multiplier: 3, maxMs }), n, 0));
@@ -64,6 +65,7 @@ test("backoffMs() draws from the capped wait, not from the one before the cap", 
   assert.equal(backoffMs(retry, 9, 0.5), 4_000);
 });
 
+// Contract: C163.
 test("backoffMs() does not round", () => {
   assert.equal(backoffMs(backoff({ baseMs: 1.5 }), 1, 0), 1.5);
   assert.equal(backoffMs(backoff({ baseMs: 500, multiplier: 3 }), 3, 0), 4_500);
@@ -82,6 +84,7 @@ test("backoffMs() stays a finite number when the factor overflows", () => {
 });
 
 for (const broker of DELAYS) {
+  // Contract: C160, G47.
   test(`decide() lets ${broker} delay a retry and a release`, () => {
     const retry = backoff({ baseMs: 2_000, multiplier: 3 });
     const second = on(broker, BOOM, { retry }, 1);
@@ -96,6 +99,7 @@ for (const broker of DELAYS) {
 }
 
 for (const broker of HOLDS) {
+  // Contract: C160, G47.
   test(`decide() delays a retry locally on ${broker}`, () => {
     const delayed = on(broker, BOOM, { retry: backoff({ baseMs: 2_000 }) });
     assert.equal(delayOf(delayed), 0);
@@ -144,6 +148,7 @@ test("decide() leaves the delay to the tiers on kafka", () => {
   assert.equal(on("kafka", UNKNOWN, release).localDelayMs, 0);
 });
 
+// Contract: C161.
 test("decide() cuts a delay at 12 hours on sqs and says so (S21)", () => {
   const cut = on("sqs", BOOM, { retry: backoff({ baseMs: 43_200_001 }) });
   assert.equal(delayOf(cut), 43_200_000);

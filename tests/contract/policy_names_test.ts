@@ -33,6 +33,7 @@ function destination(
 
 for (const broker of Object.keys(POLICIES)) {
   const own = broker === "sqs" ? "-dlq" : ".dlq";
+  // Contract: C110.
   test(`the dead-letter queue on ${broker} is the queue with ${own}, unless named (G34)`, () => {
     assert.equal(destination(broker, "shop"), `shop${own}`);
     assert.equal(destination(broker, "shop", { deadLetterSuffix: "-bad" }), "shop-bad");
@@ -57,6 +58,7 @@ for (const broker of Object.keys(POLICIES)) {
   });
 }
 
+// Contract: C110.
 test("the suffix stands before .fifo on sqs (V410)", () => {
   assert.equal(destination("sqs", "shop.fifo"), "shop-dlq.fifo");
   assert.equal(destination("sqs", "shop.fifo", { deadLetterSuffix: "-bad" }), "shop-bad.fifo");

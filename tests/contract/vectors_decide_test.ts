@@ -58,6 +58,7 @@ test("V017 full jitter draws evenly", () => {
   assert.equal(backoffMs({ ...backoff(), baseMs: 4_000, jitter: "full" }, 1, 0.25), 1_000);
 });
 
+// Contract: G41.
 test("V018 the third of three deliveries is the last, on every broker that can retry", () => {
   for (const broker of Object.keys(POLICIES)) {
     if (POLICIES[broker]!.retry === "impossible") continue;
@@ -73,6 +74,7 @@ test("V018 the third of three deliveries is the last, on every broker that can r
   }
 });
 
+// Contract: C104, C147.
 test("V020 strategy dead_letter: at once, not counted, without an error", () => {
   for (const broker of Object.keys(POLICIES)) {
     const record = recordOf(decideOn(broker, UNKNOWN, { onUnknownUrn: "dead_letter" }));
@@ -118,6 +120,7 @@ test("V112 zset: three failures make three deliveries and one record with 3", ()
   assert.deepEqual(third, { queue: "shop.dlq", reason: "failed", text: EXHAUSTED });
 });
 
+// Contract: C148.
 test("V136 zset: the strategy with an opted-out queue acknowledges", () => {
   const set = { onUnknownUrn: "dead_letter", deadLetterQueue: null } as const;
   assert.equal(decideOn("redis zset", UNKNOWN, set).kind, "ack");
@@ -134,6 +137,7 @@ test("V305 RabbitMQ: the record goes to shop.dlq", () => {
   assert.deepEqual(recordOf(last), { queue: "shop.dlq", reason: "failed", text: EXHAUSTED });
 });
 
+// Contract: C139.
 test("V406 SQS: a failure changes the visibility only", () => {
   const retry = { ...backoff(), baseMs: 45_000 };
   const decision = decisionOn("sqs", BOOM, { retry }, { reconciled: 1 });

@@ -70,6 +70,7 @@ test("V005 behind a passed gate another body version is poison, not gated", () =
 const GATED = { kind: "gated", version: "2" } as const;
 const GATING = ["sqs", "service bus", "pulsar shared", "pulsar exclusive", "kafka", "artemis"];
 
+// Contract: G27.
 test("V006 the gate comes first: an undecodable gated body reaches the queue unwrapped", () => {
   for (const broker of GATING) {
     const settlement = decideOn(broker, GATED, { deadLetter: true }, { body: "not json" });
@@ -78,6 +79,7 @@ test("V006 the gate comes first: an undecodable gated body reaches the queue unw
   }
 });
 
+// Contract: C81.
 test("V038 strategy dead_letter writes a gated body although dead-lettering is off", () => {
   const after: [string, string][] = [
     ["sqs", "leave"],
@@ -93,6 +95,7 @@ test("V038 strategy dead_letter writes a gated body although dead-lettering is o
   }
 });
 
+// Contract: C81.
 test("V412 SQS, gated: raw record, left alone, or deleted, and the body is never read", () => {
   const body = new Proxy(bytes("\u0000"), {
     get: () => assert.fail("the body was read"),
@@ -134,6 +137,7 @@ test("V715 Kafka, gated: raw record, dropped, or uncommitted after a failed writ
   assert.equal(versionGate(null), "pass");
 });
 
+// Contract: G20.
 test("V307 RabbitMQ has no gate: a body of another version is poison", () => {
   const body = b0({ meta: META.replace('"schema_version":1', '"schema_version":2') });
   assert.equal(readEnvelope(body).validate().versionSupported, false);

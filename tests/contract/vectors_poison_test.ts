@@ -58,6 +58,7 @@ test("V034 spacing inside and repeated members are kept, white space around goes
   assert.equal(poisonText("{ }"), `{${DL}}`);
 });
 
+// Contract: C121.
 test("V116 both Redis layouts write a record in every configuration", () => {
   for (const broker of ["redis legacy", "redis zset"]) {
     for (
@@ -75,11 +76,13 @@ test("V116 both Redis layouts write a record in every configuration", () => {
   }
 });
 
+// Contract: C74.
 test("V117 an empty element is a message, and poison", () => {
   assert.equal(identityVerdict("").verdict, "poison");
   assert.equal(poisonText(""), wrapped(""));
 });
 
+// Contract: C50.
 test("V118 a body without identity is poison, its record made from the raw body", () => {
   assert.equal(identityVerdict('{"x":1,"attempts":0}').verdict, "no_identity");
   assert.equal(poisonText('{"x":1,"attempts":0}'), `{"x":1,"attempts":0,${DL}}`);
@@ -126,12 +129,14 @@ test("V126 a frame is not an envelope", () => {
   assert.equal(identityVerdict(frame).verdict, "no_identity");
 });
 
+// Contract: C69.
 test("V128 a retry copy keeps all digits of a long number", () => {
   const body = b0({ data: '"data":{"n":123456789012345}' });
   const copy = text(reemit(bytes(body), { attempts: 1 }));
   assert.equal(copy, body.replace('"attempts":0', '"attempts":1'));
 });
 
+// Contract: C50.
 test("V218 the legacy layout writes the identity-less body's record too", () => {
   const set = { onUnknownUrn: "delete" } as const;
   const record = recordOf(decideOn("redis legacy", POISON, set, { body: '{"x":1}' }));

@@ -81,6 +81,7 @@ const GATING = {
 } as const;
 
 for (const [broker, [policy, deadLetterQueue, off]] of Object.entries(GATING)) {
+  // Contract: G20.
   test(`V006 V412 V508 V610 V715 the worker of ${broker} settles a gated body unread`, async () => {
     const gated = (): MemoryTransport => dressed({ schemaVersion: "2" }, policy);
     await withFixture({ deadLetter: true }, done, async ({ bq, transport, seen, calls }) => {
@@ -116,6 +117,7 @@ for (const [broker, [policy, deadLetterQueue, off]] of Object.entries(GATING)) {
   });
 }
 
+// Contract: G50.
 test("V607 a native route decides, the body stays, and one event reports the mismatch", async () => {
   const alias = "urn:babel:alias:x";
   const routed = dressed({ route: ` ${alias}\t` });

@@ -21,6 +21,7 @@ test("V002 a publish with blank riders is a publish without riders", async () =>
   });
 });
 
+// Contract: C36.
 test("V005 a body of another version never meets a handler", async () => {
   const body = b0({ meta: META.replace('"schema_version":1', '"schema_version":2') });
   await withFixture({ deadLetter: true }, done, async ({ bq, transport, calls }) => {
@@ -32,6 +33,7 @@ test("V005 a body of another version never meets a handler", async () => {
   });
 });
 
+// Contract: C333, G42.
 test("V021 a failed acknowledgement after success is reported and nothing else", async () => {
   const transport = faulty(({ kind }) => kind === "ack" ? new Error("channel gone") : undefined);
   await withFixture({ deadLetter: true }, done, async ({ bq, seen, calls }) => {
@@ -58,6 +60,7 @@ test("V022 the retry copy keeps unknown members", async () => {
   });
 });
 
+// Contract: C111, C141, C332, G36.
 test("V024 V904 a failed dead-letter write keeps the message, and the worker continues", async () => {
   let broken = true;
   const transport = faulty(({ kind }) =>

@@ -16,6 +16,7 @@ const GOOD = {
   attempts: 0,
 };
 
+// Contract: C99.
 test("EnvelopeCodec.urn() gives a valid job, else a valid urn, else nothing", () => {
   assert.equal(EnvelopeCodec.urn({ job: "j", urn: "u" }), "j");
   assert.equal(EnvelopeCodec.urn({ job: " j " }), " j ");
@@ -43,6 +44,7 @@ test("EnvelopeCodec.accepts() takes a complete envelope, whatever else is in it"
   }
 });
 
+// Contract: C41.
 test("EnvelopeCodec.reject() names the first thing that is missing or wrong", () => {
   const rows: [object, string][] = [
     [{ ...GOOD, job: " " }, "missing_urn"],
@@ -71,6 +73,7 @@ test("EnvelopeCodec.reject() names the first thing that is missing or wrong", ()
   for (const odd of [null, undefined, 7, "x", []]) assert(!EnvelopeCodec.accepts(odd));
 });
 
+// Contract: C98.
 test("EnvelopeCodec has the members that the other SDKs have, and cannot be changed", () => {
   for (const name of ["make", "fromMessage", "encode", "decode", "urn", "accepts"]) {
     assert.equal(typeof (EnvelopeCodec as unknown as Record<string, unknown>)[name], "function");

@@ -25,6 +25,7 @@ test("reconcile() gives 0 for a first delivery and the body's count without a br
   table([[0, {}, 0], [3, {}, 3], [null, {}, 0]]);
 });
 
+// Contract: C137, C330, S13.
 test("SQS: the receive count less one is a floor, and no number is ignored", () => {
   table([
     [0, sqsCounting("1"), 0],
@@ -46,6 +47,7 @@ test("SQS: the receive count less one is a floor, and no number is ignored", () 
   ]);
 });
 
+// Contract: C137, C330.
 test("Service Bus: the delivery count less one is a floor", () => {
   table([
     [0, serviceBusCounting(1), 0],
@@ -60,6 +62,7 @@ test("Service Bus: the delivery count less one is a floor", () => {
   ]);
 });
 
+// Contract: C137, C330.
 test("Pulsar: a valid property replaces the body's count, the redelivery count is a floor", () => {
   table([
     [0, pulsarCounting(undefined, 0), 0],
@@ -82,6 +85,7 @@ test("Pulsar: a valid property replaces the body's count, the redelivery count i
   ]);
 });
 
+// Contract: C137.
 test("Kafka: a valid header replaces the body's count, also when it is lower", () => {
   table([
     [0, kafkaCounting("0"), 0],
@@ -103,6 +107,7 @@ test("Kafka: a valid header replaces the body's count, also when it is lower", (
   ]);
 });
 
+// Contract: C137, C330.
 test("Artemis: the delivery count is a floor without a subtraction", () => {
   table([
     [0, artemisCounting(0), 0],
@@ -116,6 +121,7 @@ test("Artemis: the delivery count is a floor without a subtraction", () => {
   ]);
 });
 
+// Contract: G41b.
 test("counts stay between 0 and 2^53-1", () => {
   assert.equal(MAX_ATTEMPTS, 2 ** 53 - 1);
   assert.equal(saturate(-1), 0);
@@ -133,6 +139,7 @@ test("counts stay between 0 and 2^53-1", () => {
   ]);
 });
 
+// Contract: S12.
 test("a count kept beside the body replaces one that cannot be read", () => {
   table([[null, { beside: 2 }, 2], [1, { beside: 2 }, 1], [null, { beside: 2, floor: 5 }, 5]]);
 });

@@ -22,6 +22,7 @@ const OTHERS = [
   "\0",
 ];
 
+// Contract: C326.
 test("isBlank() knows six characters and no other space", () => {
   assert(isBlank(""));
   assert(isBlank(SIX));

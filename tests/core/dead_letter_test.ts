@@ -22,6 +22,7 @@ function blockOf(error: unknown, attempts = 3) {
   });
 }
 
+// Contract: C101, C102, C105–C107.
 test("annotate() appends the block to a copy and leaves the envelope alone", () => {
   const envelope = EnvelopeCodec.make("urn:babel:a:b", { id: 7 }, { now: 1 });
   const frozen = JSON.stringify(envelope);
@@ -54,6 +55,7 @@ test("annotate() appends the block to a copy and leaves the envelope alone", () 
   assert.equal(JSON.stringify(envelope), frozen);
 });
 
+// Contract: C105.
 test("annotate() replaces a block and moves it to the end", () => {
   const envelope = { dead_letter: { reason: "old" }, job: "u", attempts: 4, x: 1 };
   const record = annotate(envelope, "unknown_urn", "q", { failedAtMs: 5 });
@@ -92,6 +94,7 @@ test("annotate() takes the time from the clock when none is given", () => {
   assert(Number.isInteger(at) && at >= before && at <= Date.now());
 });
 
+// Contract: C108.
 test("deadLetterBlock() describes an error by its message and the name of its type", () => {
   class OrderError extends Error {
     override name = "OrderError";

@@ -74,6 +74,7 @@ test("EnvelopeCodec.decode() throws without an identity, decodeLenient() gives t
   assert.deepEqual(lenient('{"job":5}'), { envelope: { job: 5 }, warned: ["jobIgnored /job"] });
 });
 
+// Contract: C328.
 test("EnvelopeCodec.decode() folds urn into job, which stands first", () => {
   const rows: [string, object, string[]][] = [
     ['{"urn":"u"}', { job: "u" }, []],
@@ -96,6 +97,7 @@ test("EnvelopeCodec.decode() folds urn into job, which stands first", () => {
   }
 });
 
+// Contract: C33.
 test("EnvelopeCodec.decode() removes forbidden members, each with a warning", () => {
   const body = '{"job":"u","timestamp":null,"meta":{"ts":1,"id":"x","source":{},"attempts":2,' +
     '"max_retries":3,"TS":4},"data":{"timestamp":1,"meta":{"ts":1}}}';
@@ -133,6 +135,7 @@ test("EnvelopeCodec.decode() does not mind a wrongly typed member", () => {
   assert.deepEqual(decode(body), { envelope: JSON.parse(body), warned: [] });
 });
 
+// Contract: C4, C37.
 test("EnvelopeCodec.decode() takes bytes, white space, any order and the last of repeated members", () => {
   const body = ' { "attempts" : 2 , "job":"a","data":{"a":1},\n"job":"u","data":{"b":1} } ';
   const envelope = { attempts: 2, job: "u", data: { b: 1 } };

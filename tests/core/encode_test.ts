@@ -18,6 +18,7 @@ function counter(): () => string {
   return () => `id-${++next}`;
 }
 
+// Contract: C1, C2, C12–C14, C323.
 test("EnvelopeCodec.encode() is compact and escapes only what JSON demands", () => {
   const text = 'a/b<>&\u2028\u00e9\u{1f600}\u007f\u0001"\\\n';
   const envelope = EnvelopeCodec.make("u", { text }, { now: 1, newId: counter() });
@@ -29,6 +30,7 @@ test("EnvelopeCodec.encode() is compact and escapes only what JSON demands", () 
   );
 });
 
+// Contract: C324.
 test("EnvelopeCodec.encode() writes numbers as JavaScript does, and bigints as literals", () => {
   const data = { a: 1.0, b: 1e21, c: 1e-7, d: -0, e: 12345678901234567890n, f: -5n, g: null };
   const text = EnvelopeCodec.encode(EnvelopeCodec.make("u", data));
@@ -47,12 +49,14 @@ test("EnvelopeCodec.encode() writes numbers as JavaScript does, and bigints as l
   });
 });
 
+// Contract: C17.
 test("EnvelopeCodec.encode() drops members that JSON has no value for", () => {
   const data = { a: undefined, b: () => {}, c: Symbol("s"), d: 1, e: [null] };
   const text = EnvelopeCodec.encode(EnvelopeCodec.make("u", data));
   assert(text.includes('"data":{"d":1,"e":[null]}'));
 });
 
+// Contract: C19.
 test("EnvelopeCodec.encode() writes empty data as {}", () => {
   assert(EnvelopeCodec.encode(EnvelopeCodec.make("u", {})).includes('"data":{},'));
 });
@@ -87,6 +91,7 @@ test("EnvelopeCodec.encode() refuses forbidden members in a fixed order", () => 
   assert.equal(typeof EnvelopeCodec.encode(left), "string");
 });
 
+// Contract: C17.
 test("EnvelopeCodec.encode() refuses what JSON would lose, at any position", () => {
   const base = EnvelopeCodec.make("u", {});
   const envelopes: [object, string][] = [

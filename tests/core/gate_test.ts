@@ -38,6 +38,7 @@ test("versionGate() trims nothing and knows no other space", () => {
   for (const slot of slots) assert.equal(versionGate(slot), "gated", JSON.stringify(slot));
 });
 
+// Contract: G23.
 test("versionGate() passes no typed value but the integer 1", () => {
   const slots = [
     2,
@@ -56,6 +57,7 @@ test("versionGate() passes no typed value but the integer 1", () => {
   for (const slot of slots) assert.equal(versionGate(slot), "gated", String(slot));
 });
 
+// Contract: C79, C80.
 test("gatedRoute() escapes the version and never throws", () => {
   assert.equal(gatedRoute("2"), "babelqueue:unsupported-schema-version:2");
   assert.equal(gatedRoute(" a/b"), "babelqueue:unsupported-schema-version:%20a%2Fb");
@@ -63,6 +65,7 @@ test("gatedRoute() escapes the version and never throws", () => {
   assert.match(gatedRoute(Object.create(null)), /^babelqueue:unsupported-schema-version:/);
 });
 
+// Contract: C79.
 test("describeVersion() cuts a long version at 64 characters", () => {
   assert.equal(describeVersion("2"), "2");
   assert.equal(describeVersion(2), "2");

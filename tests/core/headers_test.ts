@@ -23,6 +23,7 @@ function bare(entries: Record<string, string>): Record<string, string> {
   return Object.assign(Object.create(null), entries);
 }
 
+// Contract: C303, G7.
 test("the names of the riders are those of the other SDKs", () => {
   assert.deepEqual(
     [HEADER_REPLAY_BYPASS, HEADER_TRACEPARENT, HEADER_TRACESTATE],
@@ -30,6 +31,7 @@ test("the names of the riders are those of the other SDKs", () => {
   );
 });
 
+// Contract: C304, G6.
 test("sanitizeHeaders() drops empty names and values and writes the rest as text", () => {
   const headers = {
     "": "x",
@@ -48,6 +50,7 @@ test("sanitizeHeaders() drops empty names and values and writes the rest as text
   assert.equal(headers.d, 7);
 });
 
+// Contract: C315.
 test("sanitizeHeaders() gives an empty map for none, and never one with a prototype", () => {
   for (const none of [null, undefined, {}, { a: "" }]) {
     const clean = sanitizeHeaders(none);
@@ -62,6 +65,7 @@ test("sanitizeHeaders() takes __proto__ for a name like any other", () => {
   assert.equal(clean["toString"], undefined);
 });
 
+// Contract: C304, G6.
 test("mergeHeaders() lets a contract slot win over a rider", () => {
   const riders = { "": "x", a: "", traceparent: TP, "bq-job": "evil" };
   const merged = mergeHeaders(riders, bare({ "bq-job": "urn:babel:shop:paid" }));
@@ -70,6 +74,7 @@ test("mergeHeaders() lets a contract slot win over a rider", () => {
   assert.deepEqual(mergeHeaders({ a: "" }, bare({ k: "v" })), mergeHeaders(null, bare({ k: "v" })));
 });
 
+// Contract: C199, G7.
 test("isReplay() takes any value but an empty one", () => {
   for (const value of ["1", "0", "false", " "]) assert(isReplay({ "bq-replay-bypass": value }));
   assert(!isReplay({ "bq-replay-bypass": "" }));

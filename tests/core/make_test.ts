@@ -12,6 +12,7 @@ import { test } from "../fixtures/harness.ts";
 
 const UUID_V4 = /^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$/;
 
+// Contract: C5, C7, C11, C89, C93.
 test("EnvelopeCodec.make() gives the members of the contract in their order", () => {
   const envelope = EnvelopeCodec.make("urn:babel:shop:paid", { id: 7 }, { now: 1760000000123.9 });
   assert.deepEqual(Object.keys(envelope), ["job", "trace_id", "data", "meta", "attempts"]);
@@ -52,6 +53,7 @@ test("EnvelopeCodec.make() takes the time from the clock and the ids from newId"
   assert.deepEqual([made.trace_id, made.meta.id], ["id-1", "id-2"]);
 });
 
+// Contract: C9.
 test("EnvelopeCodec.make() trims URN and trace id by six characters only", () => {
   const job = (urn: string): string => EnvelopeCodec.make(urn, {}).job;
   assert.equal(job("\f urn:babel:a:b\v"), "urn:babel:a:b");
@@ -75,6 +77,7 @@ test("EnvelopeCodec.make() refuses an empty URN", () => {
   }
 });
 
+// Contract: C94.
 test("EnvelopeCodec.make() names the default queue for an empty one", () => {
   assert.equal(EnvelopeCodec.make("u", {}, { queue: "" }).meta.queue, "default");
   assert.equal(EnvelopeCodec.make("u", {}, { queue: "orders" }).meta.queue, "orders");
@@ -117,6 +120,7 @@ test("EnvelopeCodec.make() refuses a queue and a trace id that are no string, by
   }
 });
 
+// Contract: C92.
 test("EnvelopeCodec.make() copies the top level of data", () => {
   const data = { a: 1, inner: { b: 2 } };
   const envelope = EnvelopeCodec.make("u", data);
@@ -128,6 +132,7 @@ test("EnvelopeCodec.make() copies the top level of data", () => {
   assert.equal(Object.getPrototypeOf(copy), Object.prototype);
 });
 
+// Contract: C92.
 test("EnvelopeCodec.make() takes no data for an empty object, and nothing but an object", () => {
   assert.deepEqual(EnvelopeCodec.make("u", null).data, {});
   assert.deepEqual(EnvelopeCodec.make("u", undefined).data, {});
@@ -162,6 +167,7 @@ test("EnvelopeCodec.make() refuses data that JSON would lose, and names the plac
   }
 });
 
+// Contract: C54.
 test("EnvelopeCodec.make() puts extensions behind the core members of meta", () => {
   const ext = { acme: { tier: "gold" } };
   const { meta } = EnvelopeCodec.make("u", {}, { meta: { ext, flag: true } });
@@ -169,6 +175,7 @@ test("EnvelopeCodec.make() puts extensions behind the core members of meta", () 
   assert.equal(meta["ext"], ext);
 });
 
+// Contract: C52.
 test("EnvelopeCodec.make() refuses an extension named like a member of the contract", () => {
   const names = [
     "id",
@@ -191,6 +198,7 @@ test("EnvelopeCodec.make() refuses an extension named like a member of the contr
   assert.equal(EnvelopeCodec.make("u", {}, { meta: { TS: 1 } }).meta["TS"], 1);
 });
 
+// Contract: C54.
 test("EnvelopeCodec.make() refuses extensions that JSON would lose, and names the place", () => {
   const cycle: Record<string, unknown> = {};
   cycle["self"] = cycle;
@@ -229,6 +237,7 @@ test("EnvelopeCodec.make() validates extensions as they are written, toJSON incl
   assert.notEqual(meta.id, "hidden");
 });
 
+// Contract: C95, C96.
 test("EnvelopeCodec.fromMessage() asks the message", () => {
   class Paid implements PolyglotMessage {
     getBabelUrn(): string {

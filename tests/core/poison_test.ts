@@ -38,6 +38,7 @@ test("poisonBlock() has the members of the contract in their order", () => {
   assert.equal(odd.attempts, 0);
 });
 
+// Contract: G13, G14.
 test("poisonRecord() splices the block into a strict object and keeps every byte of it", () => {
   const rows: [string, string][] = [
     ['{"a":1}', `{"a":1,${D}}`],
@@ -57,6 +58,7 @@ test("poisonRecord() splices the block into a strict object and keeps every byte
   for (const [body, record] of rows) assert.equal(recordOf(body), record);
 });
 
+// Contract: C64, C72, G13.
 test("poisonRecord() wraps every other text", () => {
   const bodies = [
     "not json",

@@ -36,6 +36,7 @@ test("a record has the projection of its message", () => {
   assert.deepEqual(ofText(CANONICAL.replace(/}$/, ',"dead_letter":{"reason":"failed"}}')), SLOTS);
 });
 
+// Contract: G4.
 test("the projection leaves missing members empty, and reads the alias urn", () => {
   assert.deepEqual(ofText('{"urn":"u"}'), {
     urn: "u",
@@ -49,6 +50,7 @@ test("the projection leaves missing members empty, and reads the alias urn", () 
   });
 });
 
+// Contract: G4.
 test("attempts are projected from 0 to the largest count that is ever written", () => {
   for (const [written, projected] of [[-4, 0], ["9223372036854775807", Number.MAX_SAFE_INTEGER]]) {
     const projection = projectionOf(bytes(CANONICAL.replace(/2}$/, `${written}}`)));

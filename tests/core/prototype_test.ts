@@ -55,6 +55,7 @@ const BODY = `{"job":"u","trace_id":"t","data":{"${TRAP}":{"a":1},"n":1234567890
 
 for (const [what, accessor] of [["with", true], ["without", false]] as const) {
   const at = (name: string, run: () => void): void =>
+    // Contract: C73.
     test(`a member named __proto__ ${name}, ${what} the accessor of that name`, () =>
       accessor ? withAccessor(run) : run());
 

@@ -153,6 +153,7 @@ test("the validation gives data, meta and the folded envelope", () => {
   assert.deepEqual(odd.warnings.map(({ pointer }) => pointer), ["/timestamp", "/meta/ts"]);
 });
 
+// Contract: C8.
 test("a lang that no SDK writes is read and kept", () => {
   const body = canonical().replace('"lang":"go"', '"lang":"cobol"');
   const validation = readEnvelope(body).validate();
@@ -186,6 +187,7 @@ test("a number in data that is not a finite double is poison with bigint too", (
   }
 });
 
+// Contract: C69.
 test("integers beyond 2^53 are reported, and are bigint on demand", () => {
   const rows: [string, boolean][] = [
     ["9007199254740991", false],

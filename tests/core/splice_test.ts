@@ -43,6 +43,7 @@ test("reemit() changes the digits of attempts and nothing else", () => {
   assert.equal(both(wide, { attempts: 12, canonical: true }), wide.replace(/0\}$/, "12}"));
 });
 
+// Contract: G3.
 test("reemit() keeps unknown members, order, repeats and white space inside", () => {
   rows([
     ['{"x":1e400,"attempts":0,"job":"u"}', { attempts: 1 }, '{"x":1e400,"attempts":1,"job":"u"}'],
@@ -115,6 +116,7 @@ test("reemit() folds urn into job", () => {
   ]);
 });
 
+// Contract: G3.
 test("reemit() drops forbidden members, every occurrence, at any position", () => {
   rows([
     ['{"timestamp":1}', {}, "{}"],
@@ -140,6 +142,7 @@ test("reemit() drops forbidden members, every occurrence, at any position", () =
   ]);
 });
 
+// Contract: C63.
 test("reemit() refuses a body that is not one JSON object", () => {
   const deep = `{"a":${"[".repeat(1000)}${"]".repeat(1000)}}`;
   for (
@@ -192,6 +195,7 @@ test("reemit() leaves the bytes it was given alone, also a view of a larger buff
   }
 });
 
+// Contract: C189, C190, C329.
 test("resetForRedrive() takes the dead letter away and starts the count again", () => {
   const record = canonical('{"n":1.0}', `3,${D}`).replace("}}", '},"x":1e400}');
   const reset = canonical('{"n":1.0}', "0");

@@ -58,6 +58,7 @@ test("a string member takes a string or null", () => {
   }
 });
 
+// Contract: C35.
 test("an object member takes an object or null", () => {
   for (const [outer, name] of OBJECTS) {
     all("ok", ["{}", "null", '{"a":1}'].map((value) => withMember(outer, name, value)));
@@ -86,6 +87,7 @@ test("an integer member is validated by its literal, and within 64 bits", () => 
   }
 });
 
+// Contract: C23.
 test("identity, unknown members, forbidden members and other spellings have no type", () => {
   all("ok", [
     '{"job":5,"urn":"u"}',
@@ -176,6 +178,7 @@ test("bytes that are not UTF-8 are poison, also inside a string", () => {
   assert.equal(statusOf('{"job":"\\ud800"}'), "ok");
 });
 
+// Contract: C65.
 test("every occurrence of a typed member is validated, the last one counts", () => {
   all("poison", [
     '{"job":"u","attempts":"1","attempts":0}',

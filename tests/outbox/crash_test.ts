@@ -81,6 +81,7 @@ async function withLedger(
 for (const kind of ["postgres", "mysql2", "sqlite"] as const) {
   const { ignore, url } = databases[kind];
   for (const step of STEPS) {
+    // Contract: C229.
     test(`outbox over ${kind}: a relay is killed ${step}, and the next one finishes`, async () => {
       await withLedger(kind, url(), redis().url, async ({ ledger, table, queue, url }) => {
         await ledger.writeMany(60);

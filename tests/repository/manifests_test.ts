@@ -86,6 +86,7 @@ test("deno.json and package.json list the same members of the workspace", () => 
   assert.deepEqual(workspaces, members);
 });
 
+// Contract: C319.
 test("the core depends on nothing at run time", () => {
   assert.deepEqual(foreign(packageJson.dependencies ?? {}), []);
 });

@@ -55,6 +55,7 @@ for (const { name, ignore, open } of await clientsOfFile()) {
   });
 
   if (name !== "postgres" && name !== "pg") continue;
+  // Contract: C218.
   on("goes on with a table of the Go SDK, whose rows are marks", async (db, table) => {
     await db.execute(
       `CREATE TABLE ${table} (message_id TEXT PRIMARY KEY, ` +

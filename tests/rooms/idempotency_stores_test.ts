@@ -92,6 +92,7 @@ for (const { name, ignore, open } of await storesOfFile()) {
     assert.equal((await store.claim("n", "u", LONG_MS)).kind, "held");
   });
 
+  // Contract: C207.
   on("a mark ends with its ttl; forget() ends it before, and claims too", async (store) => {
     await store.remember("m", 300);
     await store.remember("n");

@@ -116,6 +116,7 @@ test("the mark is kept for ttlMs", async () => {
   });
 });
 
+// Contract: C216.
 test("a failure releases the message for its next attempt", async () => {
   let fails = true;
   const handler = (): void => {
@@ -135,6 +136,7 @@ test("a failure releases the message for its next attempt", async () => {
   });
 });
 
+// Contract: C216.
 test("while another worker has the message it is deferred, uncounted, and then acknowledged", async () => {
   await withPlugin({ maxAttempts: 1 }, async ({ deliver, receive, runs, store, clock, seen }) => {
     store.claim(ID, "another", 60_000);

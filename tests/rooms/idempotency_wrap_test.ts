@@ -11,6 +11,7 @@ import { test } from "../fixtures/harness.ts";
 
 const down = (): Promise<never> => Promise.reject(new Error("store down"));
 
+// Contract: C208.
 test("wrap() runs a handler once an id, and again after a failure", async () => {
   let fails = true;
   let runs = 0;

@@ -19,6 +19,7 @@ import {
 import { test } from "../fixtures/harness.ts";
 import { traced, URN } from "./traced.ts";
 
+// Contract: C322.
 test("ids of a trace and of a message belong together", async () => {
   const vectors = [
     [

@@ -70,6 +70,7 @@ for (const { name, ignore, open } of clients) {
       }
     }, { ignore });
 
+  // Contract: C223.
   on(
     "publishes what the transaction committed, and nothing of one that was rolled back",
     async ({ db, outbox, bq, store }) => {
@@ -95,6 +96,7 @@ for (const { name, ignore, open } of clients) {
     },
   );
 
+  // Contract: C235.
   on("keeps body, key, headers and delay byte for byte", async ({ db, outbox, store }) => {
     const headers = { traceparent: "00-x", "ключ": "значение" };
     const data = { text: 'é \u{1f600} \u0000 \u2028 "quoted" \\ /', big: 2n ** 60n };
@@ -271,6 +273,7 @@ for (const { name, ignore, open } of clients) {
     });
   }, { keepPublishedMs: 300 });
 
+  // Contract: C234.
   on(
     "relays the rows of another SDK's table, once that has the other columns",
     async ({ db, store, bq }) => {

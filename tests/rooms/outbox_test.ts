@@ -99,6 +99,7 @@ test("Outbox.publish() writes nothing that publish() would refuse, and passes on
   await bq.close();
 });
 
+// Contract: C223, C233.
 test("Outbox.write() takes an envelope of its own; the queue is the envelope's, else 'default'", async () => {
   const bq = new BabelQueue(memory());
   const store = new InMemoryOutboxStore();
@@ -116,6 +117,7 @@ test("Outbox.write() takes an envelope of its own; the queue is the envelope's, 
   await bq.close();
 });
 
+// Contract: C221, C222, C226, C228.
 test("OutboxRelay takes the contract's own store, whose rows may fail and have keys", async () => {
   const bq = new BabelQueue(
     scripted(({ body }) => {
@@ -226,6 +228,7 @@ test("OutboxRelay refuses options and stores that cannot work", async () => {
   await bq.close();
 });
 
+// Contract: C234.
 test("outboxSchema() prints the statements of every database, and rejects invalid names", () => {
   for (const dialect of ["postgres", "mysql", "sqlite"] as const) {
     const statements = outboxSchema(dialect, { table: "box", schema: "app" }).join(";\n");

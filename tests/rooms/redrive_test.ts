@@ -75,6 +75,7 @@ const TARGETS = [
   record("d", { original_queue: DLQ }),
 ];
 
+// Contract: C103, C182.
 testWith("takes original_queue, else meta.queue, else skips (C186, C197)", TARGETS, async (bq) => {
   const { items, ...counts } = await redrive(bq, DLQ);
   assert.deepEqual(counts, { redriven: 2, skipped: 2, unacknowledged: 0 });
@@ -108,6 +109,7 @@ const ODD = [
   " [] ",
 ];
 
+// Contract: C122, C124, G15.
 testWith("moves poison only if it is selected and complete (C192, C193)", ODD, async (bq) => {
   const { items } = await redrive(bq, DLQ);
   const reasons = items.map(({ skipped }) => skipped);

@@ -59,6 +59,7 @@ test("consume() counts drops where nothing may be dead-lettered", async () => {
   });
 });
 
+// Contract: C170.
 test("consume() of an empty queue ends after its wait, at once with a wait of 0", async () => {
   await withClient({}, async ({ bq, clock }) => {
     assert.deepEqual(await bq.consume({ waitMs: 0 }), NO_COUNTS);
@@ -83,6 +84,7 @@ test("consume() waits for each next message again, and ends after an empty recei
   });
 });
 
+// Contract: C170.
 test("consume() takes exactly maxMessages, whatever the concurrency and the receives at a time", async () => {
   for (
     const [concurrency, maxConcurrentReceives] of [[1, 1], [2, 1], [3, 2], [8, 3], [50, 1]] as const

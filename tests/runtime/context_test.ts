@@ -60,6 +60,7 @@ test("the context has the fields of the message", async () => {
   });
 });
 
+// Contract: C130, C136, G41a.
 test("ctx.attempt counts from 1, the envelope keeps the number in the bytes", async () => {
   const rows: readonly [literal: string | null, counting: object, attempt: number, own: number][] =
     [
@@ -111,6 +112,7 @@ test("ctx.envelope fills in what an incomplete message lacks", async () => {
   });
 });
 
+// Contract: C48a.
 test("ctx.traceId is a fresh one when the message has none, the same throughout one delivery", async () => {
   const ids = new Set<string>();
   for (const trace_id of [null, '""', '" \\t"', "null"]) {
@@ -123,6 +125,7 @@ test("ctx.traceId is a fresh one when the message has none, the same throughout 
   assert.equal(ids.size, 4);
 });
 
+// Contract: C133, G9.
 test("ctx.headers are the foreign headers, without a prototype", async () => {
   const headers = { tenant: "7", traceparent: "00-abc", constructor: "mine" };
   await inHandler(B0, (ctx) => {
@@ -137,6 +140,7 @@ test("ctx.headers are the foreign headers, without a prototype", async () => {
   });
 });
 
+// Contract: C133, C200.
 test("ctx.effect() runs the effect and gives what it gives, unless the message is a replay", async () => {
   const rows: readonly [headers: Record<string, string>, replay: boolean][] = [
     [{}, false],
@@ -163,6 +167,7 @@ test("ctx.effect() runs the effect and gives what it gives, unless the message i
   }
 });
 
+// Contract: C97.
 test("ctx.publish() continues the trace, with an id of its own, and carries no header on", async () => {
   const headers = { "bq-replay-bypass": "1", traceparent: "00-abc", tenant: "7" };
   await inHandler(B0, async (ctx, _, { transport }) => {

@@ -37,6 +37,7 @@ test("every option says its default, except where another call's option says it"
   );
 });
 
+// Contract: C126, G48.
 test("a client's documented defaults are the ones it has", () => {
   const { retry, ...settings } = DEFAULTS;
   const actual: Record<string, unknown> = { ...settings, retry };
@@ -278,6 +279,7 @@ test("without a prefetch a broker may keep as many messages as there are handler
   });
 });
 
+// Contract: C128, G41, G45.
 test("by default a message gets three deliveries and is then dropped", async () => {
   await withClient({}, async ({ bq, transport, seen, clock }) => {
     bq.handle(URN, () => {

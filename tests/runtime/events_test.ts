@@ -153,6 +153,7 @@ async function life(
   });
 }
 
+// Contract: G56.
 test("without a listener only warnings and errors go to the console", async () => {
   const subject = `queue=shop urn=${URN} messageId=6f1c2a3e-0000-4000-8000-000000000001`;
   const lines = await life({});

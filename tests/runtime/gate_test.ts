@@ -48,6 +48,7 @@ test("the event of a gated message has the broker's count", async () => {
   });
 });
 
+// Contract: C58, C123, G21.
 test("the worker does not parse a gated body, and forwards an unreadable one unchanged", async () => {
   const unreadable = new Proxy(bytes(B0), {
     get(target, name) {
@@ -65,6 +66,7 @@ test("the worker does not parse a gated body, and forwards an unreadable one unc
   });
 });
 
+// Contract: G26.
 test("a gated event cuts a long version at 64 characters, in its route too", async () => {
   const rows: readonly [schemaVersion: unknown, version: string, route: string][] = [
     ["9".repeat(64), "9".repeat(64), "9".repeat(64)],

@@ -22,6 +22,7 @@ test("handle() gives the client back, so that calls can be chained", async () =>
   await bq.close();
 });
 
+// Contract: C131.
 test("handle() refuses a second handler that a message could reach", async () => {
   const rows: readonly [first: string | undefined, second: string | undefined, refused: boolean][] =
     [
@@ -91,6 +92,7 @@ test("a handler bound to a queue handles messages from there only", async () => 
   });
 });
 
+// Contract: C131.
 test("a URN is matched exactly: no case, no prefix, no blank", async () => {
   await withClient({ onUnknownUrn: "delete" }, async ({ bq, seen, clock }) => {
     let handled = 0;

@@ -71,6 +71,7 @@ const THROWN: readonly (readonly [name: string, thrown: unknown, error?: string,
 
 for (const [name, thrown, error, type] of THROWN) {
   for (const way of ["throws", "rejects with"]) {
+    // Contract: C132.
     test(`a handler that ${way} ${name} has failed, and the worker continues`, async () => {
       await withClient(
         { maxAttempts: 2, deadLetter: true },
@@ -137,6 +138,7 @@ test("a handler that fails twice has failed once", async () => {
   });
 });
 
+// Contract: C132.
 test("a handler's result is of no interest, whatever it is", async () => {
   const results = [undefined, null, false, 0, "error", new Error("returned"), hostile];
   await withClient({}, async ({ bq, clock }) => {
@@ -252,6 +254,7 @@ test("NonRetriableError ends a message at once, with a record or without", async
   }
 });
 
+// Contract: C313.
 test("a handler cannot change its headers: a retry carries the original ones", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock, seen }) => {

@@ -88,6 +88,7 @@ function optionsWith(name: string, value: unknown): BabelQueueOptions {
 }
 
 for (const [name, bound, values] of APP) {
+  // Contract: C128, G45.
   test(`new BabelQueue() refuses '${name}' when it is not ${bound}`, () => {
     for (const value of values) {
       refused(() => new BabelQueue(memory(), optionsWith(name, value)), name, value, bound);

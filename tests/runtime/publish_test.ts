@@ -22,6 +22,7 @@ function sent({ published }: ScriptedTransport): Outgoing {
   return published[0]!.messages[0]!;
 }
 
+// Contract: C100.
 test("publish() gives meta.id of a canonical envelope that names its queue", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq }) => {
@@ -195,6 +196,7 @@ test("publish() hands the key on as it is, and headers without blanks and protot
   }
 });
 
+// Contract: G1.
 test("publishRaw() sends the bytes, the key and the headers, and nothing of its own", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq }) => {

@@ -24,6 +24,7 @@ class Meter {
   }
 }
 
+// Contract: C171, G53.
 test("run() has as many handlers at work as each queue was given, and never more", async () => {
   const rows: readonly [options: RunOptions, most: Record<string, number>][] = [
     [{ queues: { shop: 3, video: 1 } }, { shop: 3, video: 1 }],
@@ -130,6 +131,7 @@ test("receiving pauses once as many settles are open as there are slots and pref
   });
 });
 
+// Contract: C171, G53.
 test("a queue is worked on once at a time; another run for another queue is legal", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock }) => {

@@ -291,6 +291,7 @@ test("a plug-in whose settle() is async fails the settle, and does not crash the
   });
 });
 
+// Contract: C134, G44.
 test("one bad message never stops the loop: every kind of trouble in a row", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, maxAttempts: 1, handlerTimeoutMs: 50 }, async ({ bq, clock }) => {

@@ -43,6 +43,7 @@ async function onScript(
 
 const fails = envelope({ data: '{"fails":true}' });
 
+// Contract: G42.
 test("a failed settle is reported and not repeated, and the next message is handled", async () => {
   const failures: readonly (() => Promise<never>)[] = [
     () => Promise.reject(new Error("channel gone")),
@@ -76,6 +77,7 @@ test("a failed settle is reported and not repeated, and the next message is hand
   }
 });
 
+// Contract: C142, C143, G43.
 test("a retry that fails on the way is reported, and counted as no retry", async () => {
   const settle = (): Promise<never> => Promise.reject(new Error("channel gone"));
   await onScript({ script: { settle } }, async ({ bq, transport, clock, seen }) => {

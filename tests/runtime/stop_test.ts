@@ -40,6 +40,7 @@ test("stop() is not remembered: a run() that begins after it works until it is s
   });
 });
 
+// Contract: C164, G49.
 test("stop() lets handlers finish, settles what they did, and takes nothing more", async () => {
   await withClient({ concurrency: 3 }, async ({ bq, transport, clock, seen }) => {
     const signals: AbortSignal[] = [];
@@ -63,6 +64,7 @@ test("stop() lets handlers finish, settles what they did, and takes nothing more
   });
 });
 
+// Contract: C167.
 test("a message that waits for a slot, or comes after the request to stop, is returned unhandled", async () => {
   const answering = gate();
   const transport = new ScriptedTransport({}, { maxConcurrentReceives: 2 });
@@ -97,6 +99,7 @@ test("a message that waits for a slot, or comes after the request to stop, is re
   });
 });
 
+// Contract: C58, C165, C168, C169, G49.
 test("at the deadline the handler's signal is aborted and its message is returned as it came", async () => {
   const body = ` ${envelope({ data: '{"n":12345678901234567890, "x":1.0}', extra: "[1e400]" })}\n`;
   const rows: readonly [timeoutMs: number, handlersMs: number][] = [
@@ -179,6 +182,7 @@ test("a handler that fails because its signal was aborted is late: its message w
   );
 });
 
+// Contract: C166.
 test("forceSignal ends handlers at once, with and without a stop before it", async () => {
   for (const stopsFirst of [false, true]) {
     const transport = new ScriptedTransport();

@@ -62,6 +62,7 @@ const INCOMPLETE: readonly (readonly [missing: string, body: string])[] = [
   ["meta.schema_version", envelope({ meta: meta('"schema_version":1', '"schema_version":null') })],
 ];
 
+// Contract: G11.
 test("an incomplete message is handled, with one warning that names what is missing", async () => {
   for (const [missing, body] of INCOMPLETE) {
     await withClient({}, async ({ bq, clock, seen }) => {
@@ -113,6 +114,7 @@ test("an incomplete message without a handler is redelivered without a warning",
   }
 });
 
+// Contract: C48a.
 test("the handler of a message without data gets null, and its meta is empty", async () => {
   await withClient({ deadLetter: true }, async ({ bq, clock }) => {
     const got: unknown[] = [];
@@ -154,6 +156,7 @@ test("a body without attempts is poison where the broker's rules say so, another
   }
 });
 
+// Contract: C48b.
 test("with strict an incomplete message is poison", async () => {
   for (const [, body] of INCOMPLETE) {
     await assertConsumed({ strict: true }, [body], { handled: 0, warnings: [] });
@@ -199,6 +202,7 @@ test("forbidden members are named in a warning each, and are removed from the re
   });
 });
 
+// Contract: C151, G12.
 test("a poison body reaches no handler and no strategy for unknown URNs", async () => {
   const poison = [
     "",
@@ -231,6 +235,7 @@ test("a poison body reaches no handler and no strategy for unknown URNs", async 
   }
 });
 
+// Contract: C135, G40.
 test("version and strictness are checked before the route, so a message without a handler can be poison", async () => {
   const other = { job: '"urn:babel:unknown"' };
   const version = { meta: meta('"schema_version":1', '"schema_version":2') };
@@ -311,6 +316,7 @@ test("a message that a broker counted is reported with its number, an unknown UR
   });
 });
 
+// Contract: C144–C147, C150, G51.
 test("each strategy for an unknown URN settles as its name says", async () => {
   const body = envelope({ job: '"urn:babel:unknown"' });
   const rows = [

@@ -1,6 +1,7 @@
 /**
  * Runs the project's own vectors always, and the public suite where it is at hand: in the folder that
  * `BQ_CONFORMANCE_DIR` names, else in `../shared/conformance` beside the repository.
+ * Contract: C86, K63, P21, S33, X20.
  *
  * @module
  */

@@ -98,6 +98,7 @@ test("the runner names cases as the results file wants them (T3)", () => {
   assert.deepEqual(ids("s", { key: { name: "named" } }), ["named"]);
 });
 
+// Contract: C87.
 test("a section in scope that the runner does not know fails the run", async () => {
   const sections = await run(suiteOf({ novel: "core", good: "core" }, { novel: ONE, good: ONE }));
   assert.equal(failuresOf(sections).length, 2);

@@ -44,6 +44,7 @@ async function failOnce(fixture: Fixture, body: string, delayMs: number): Promis
   await bq.close();
 }
 
+// Contract: X5.
 live(
   "a delayed retry is a scheduled copy, one attempt further, with all that came",
   async (fixture) => {

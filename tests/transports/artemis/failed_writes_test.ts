@@ -37,6 +37,7 @@ const COPIES: readonly { title: string; body: string; options: BabelQueueOptions
 ];
 
 for (const { title, body, options } of COPIES) {
+  // Contract: X16.
   live(
     `${title} whose copy is refused stays with the worker, and returns uncounted`,
     async (fixture) => {

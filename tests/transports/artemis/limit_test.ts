@@ -62,6 +62,7 @@ for (const size of [1_000, 150_000]) {
   });
 }
 
+// Contract: X12.
 live("a message that no worker knows is released as often as it comes", async (fixture) => {
   const transport = await fixture.transport();
   await transport.publish(fixture.queue, [{ body: body() }]);

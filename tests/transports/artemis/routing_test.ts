@@ -57,6 +57,7 @@ function counting(fixture: Fixture): RecordedClient & { readonly came: unknown[]
   return { ...client, came };
 }
 
+// Contract: X17.
 live("what is published before any worker is there waits for one", async (fixture) => {
   const { bq, came } = counting(fixture);
   await bq.publish(U, { n: 1 });

@@ -78,6 +78,7 @@ live(
   },
 );
 
+// Contract: X18.
 live("an unsettled message comes again when its link closes, uncounted", async (fixture) => {
   const transport = await fixture.transport();
   const bodies = [1, 2].map(numbered);

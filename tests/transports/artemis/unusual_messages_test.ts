@@ -85,6 +85,7 @@ function dataOf({ body }: NativeMessage): unknown {
   return { typecode, content: content && [...content] };
 }
 
+// Contract: X3.
 live("a body that is no UTF-8 goes out as a data section", async (fixture) => {
   const { bq } = fixture.client();
   await bq.publishRaw(fixture.queue, NO_TEXT);

@@ -42,6 +42,7 @@ async function receiveOne(fixture: Fixture): Promise<Delivery> {
   return delivery;
 }
 
+// Contract: X2.
 vector(
   "V801 a publish is a durable text message with every slot and text properties",
   async (fixture) => {
@@ -91,6 +92,7 @@ vector("V803 the larger of both counts is the number of earlier deliveries", asy
   }
 });
 
+// Contract: C139, X12.
 vector("V804 a failure below the cap is one counted return of the same bytes", async (fixture) => {
   const { bq } = fixture.client({ deadLetter: true, maxAttempts: 3 });
   bq.handle(U, () => {
@@ -105,6 +107,7 @@ vector("V804 a failure below the cap is one counted return of the same bytes", a
 
 for (const deadLetter of [true, false]) {
   const title = deadLetter ? "is a record" : "is dropped without dead-lettering";
+  // Contract: X13.
   vector(`V805 a message at its cap ${title}`, async (fixture) => {
     const { bq, seen } = fixture.client({ deadLetter, maxAttempts: 3, clock: clockOf(NOW_MS) });
     bq.handle(U, () => {
@@ -141,6 +144,7 @@ vector("V805 the record of B2 is the body with the block, byte for byte", async 
   assert.deepEqual({ ...message.message_annotations }, { "x-opt-jms-type": U });
 });
 
+// Contract: X3.
 vector(
   "V807 a text, bytes as a value, and data sections are the same envelope",
   async (fixture) => {
@@ -163,6 +167,7 @@ vector(
   },
 );
 
+// Contract: X4.
 vector("V808 a message without the type annotation is routed by its body", async (fixture) => {
   const { bq } = fixture.client();
   const came: unknown[] = [];
@@ -178,6 +183,7 @@ vector("V808 a message without the type annotation is routed by its body", async
   assert.deepEqual(came, [7, 7]);
 });
 
+// Contract: X17.
 test("V809 the scheme is that of Artemis, and stands for AMQP with and without TLS", () => {
   const of = (url: string): unknown => {
     const { host, port, tls } = resolveOptions({ url }).target;
@@ -193,6 +199,7 @@ test("V809 the scheme is that of Artemis, and stands for AMQP with and without T
   }
 });
 
+// Contract: C75.
 vector(
   "V004 the slot of another type passes as the integer 1 and as null, else it is gated",
   async (fixture) => {
@@ -273,6 +280,7 @@ vector("V038 when that write fails the message is released, uncounted", async (f
   assert.deepEqual([message.body, message.delivery_count ?? 0], ["not json", 0]);
 });
 
+// Contract: G9.
 vector(
   "V001 riders go along as properties, the replay marker under a name that JMS allows",
   async (fixture) => {

@@ -112,6 +112,7 @@ test(
   { ignore },
 );
 
+// Contract: K11.
 test(
   "a rebalance throws away nothing that waits behind an unsettled record, and keeps its order",
   () =>
@@ -181,6 +182,7 @@ test(
   { ignore, timeoutMs: 120_000 },
 );
 
+// Contract: K61.
 test(
   "a member that was frozen beyond its session loses what it received, and commits nothing of it",
   () =>

@@ -27,6 +27,7 @@ test("a record is written with the time of its envelope", () => {
   assert.equal(timestampMs, JSON.parse(B0).meta.created_at);
 });
 
+// Contract: K2, K3.
 test(
   "a record has the key as it was given: none, an empty one, text or bytes",
   () =>
@@ -47,6 +48,7 @@ test(
   { ignore },
 );
 
+// Contract: K6.
 test("kafkajs is asked for an idempotent producer, for all replicas, and once for a batch", async () => {
   const asked: unknown[] = [];
   const none = (): Promise<void> => Promise.resolve();

@@ -30,6 +30,7 @@ const record = (headers: readonly (readonly [string, Uint8Array | null])[]) => (
   timestampMs: 0,
 });
 
+// Contract: K62.
 test("a delivery has foreign headers alone, the first of each, without those that say nothing", () => {
   const { headers, counting } = deliveryOf(
     "shop",
@@ -51,6 +52,7 @@ test("a delivery has foreign headers alone, the first of each, without those tha
   assert.deepEqual(counting, {});
 });
 
+// Contract: C75.
 test("a version header without a value is not a version", () => {
   assert.equal(deliveryOf("shop", record([["bq-schema-version", null]])).schemaVersion, undefined);
   const first = record([["bq-schema-version", bytes("2")], ["bq-schema-version", bytes("1")]]);
@@ -65,12 +67,14 @@ test("a message's own headers never take the place of a slot", () => {
   assert.equal(written.get("traceparent"), "t");
 });
 
+// Contract: G5.
 test("a body that cannot be read has no slots at all", () => {
   const place = { topic: "shop", tiersMs: [], nowMs: 7 };
   const { headers, timestampMs } = publishRecord({ body: bytes("no") }, undefined, place);
   assert.deepEqual([headers, timestampMs], [[], 7]);
 });
 
+// Contract: K10.
 test("V718 an offset beyond 2^53 is committed exactly", async () => {
   const commits: string[] = [];
   const kafkajs = fakeKafkajs(commits);
@@ -173,6 +177,7 @@ test(
   { ignore },
 );
 
+// Contract: K43.
 test(
   "a record that waits and does not say for what goes to the topic that its tier is named for",
   () =>

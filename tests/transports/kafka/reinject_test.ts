@@ -53,6 +53,7 @@ function waitingHeaders(queue: string): Record<string, string> {
   return { "bq-delay": "400", "bq-original-topic": queue };
 }
 
+// Contract: K40–K42.
 test(
   "a record waits on its tier, then is on the work topic byte for byte",
   () =>
@@ -109,6 +110,7 @@ test(
   { ignore },
 );
 
+// Contract: K44.
 test(
   "nothing overtakes on a tier, and a long run goes at once when its time is over",
   () =>
@@ -131,6 +133,7 @@ test(
   { ignore },
 );
 
+// Contract: K44.
 test(
   "V710 a record that cannot be written stays, holds up what is behind it, and goes when it can",
   () =>

@@ -176,6 +176,7 @@ test("createTopics() waits until the broker knows of what it made", async () => 
   await assert.rejects(meet(0, denied), /denied/);
 });
 
+// Contract: K45.
 test(
   "topics that would end a wait early or lose a record are found, and reported at the start",
   () =>
@@ -234,6 +235,7 @@ test(
   { ignore },
 );
 
+// Contract: K60.
 test("a URL names brokers, a user and TLS", () => {
   const { clientOptions, credentials } = resolveOptions({
     url: "kafka://me:p%40ss@one:1,two?ssl=true",

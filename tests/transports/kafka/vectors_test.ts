@@ -50,6 +50,7 @@ async function workOn(group: GroupFixture, queue: string, options: object): Prom
   return seen.events.map(({ type }) => type);
 }
 
+// Contract: K5.
 test("V702 the header counts where it is a number, else the body", () => {
   const cases: [number, string | undefined, number][] = [
     [0, "0", 0],
@@ -82,6 +83,7 @@ test("V704 a delay takes the smallest tier that is long enough", () => {
   );
 });
 
+// Contract: C162.
 test("without tiers neither a delay nor a retry has one, and the error says so", () => {
   const unsupported = { code: "unsupported", message: /no retry tiers are set/ };
   assert.throws(() => chooseDelayTier([], 1, "shop"), unsupported);
@@ -112,6 +114,7 @@ vector("V706 a second failure takes the second tier", TIERS, async (group) => {
   assert.equal(fieldText(written!.value), B2);
 });
 
+// Contract: K40.
 test("V707 a wait ends a tier after the record's time, and never later than a tier from now", () => {
   const tier = 5_000;
   assert.equal(dueMs(1_760_000_000_000, tier, NOW), 1_760_000_005_000);
@@ -120,6 +123,7 @@ test("V707 a wait ends a tier after the record's time, and never later than a ti
   for (const unusable of [-1, NaN]) assert.equal(dueMs(unusable, tier, NOW), 1_760_000_006_000);
 });
 
+// Contract: K40, K42.
 test("V708 what is forwarded keeps its bytes, its key and every header but two", () => {
   const source = {
     topic: "shop.retry.1",
@@ -141,6 +145,7 @@ test("V708 what is forwarded keeps its bytes, its key and every header but two",
   });
 });
 
+// Contract: K50–K52.
 vector(
   "V712 a record at its cap is dead-lettered with its key, then committed",
   TIERS,
@@ -176,6 +181,7 @@ vector(
   },
 );
 
+// Contract: C120.
 vector(
   "V714 poison is recorded with its key, dropped, or retried as it is",
   TIERS,
@@ -216,6 +222,7 @@ vector(
   },
 );
 
+// Contract: K54.
 vector("V715 a gated record goes as it is, or is committed and reported", TIERS, async (group) => {
   const gated = { value: "not json", key: "k", headers: { "bq-schema-version": "2" } };
   const on = await group.newQueue();
@@ -248,6 +255,7 @@ vector(
   },
 );
 
+// Contract: K4.
 vector("V716 the first of two headers of a name counts", TIERS, async (group) => {
   const queue = await group.newQueue();
   await group.fixture.write(queue, [{ value: B0, headers: { "bq-attempts": ["1", "2"] } }]);
@@ -255,6 +263,7 @@ vector("V716 the first of two headers of a name counts", TIERS, async (group) =>
   assert.deepEqual(delivery.counting, { replaces: 1 });
 });
 
+// Contract: K6, K56.
 vector(
   "V719 a restored record is the one that was taken, with a time of its own",
   TIERS,
@@ -274,6 +283,7 @@ vector(
   },
 );
 
+// Contract: K51.
 vector("C194 a redrive keeps each key: bytes, empty and null", [], async (group) => {
   const queue = await group.newQueue(1);
   const dlq = `${queue}.dlq`;
@@ -286,6 +296,7 @@ vector("C194 a redrive keeps each key: bytes, empty and null", [], async (group)
   }
 });
 
+// Contract: K56.
 vector("C195 a redrive commits nothing behind a failed restore", [], async (group) => {
   const { fixture, groupId } = group;
   const toQueue = await group.newQueue(1);

@@ -11,6 +11,7 @@ import { bodyText } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { memoryFixture, QUEUE, receive } from "./fixture.ts";
 
+// Contract: C179, M1.
 test("memory: messages come in the order of publishing, as many as asked for", async () => {
   const { put, subscribe } = await memoryFixture();
   await put(["a", "b", "c"]);
@@ -132,6 +133,7 @@ test("memory: a receive that waits is not disturbed by what falls due after its 
   assert.equal(sleeps, 1);
 });
 
+// Contract: G54, M1.
 test("memory: a receive ends with nothing when its time is over, and leaves no timer", async () => {
   const { clock, subscribe } = await memoryFixture();
   const subscription = await subscribe();

@@ -10,6 +10,7 @@ import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { memoryFixture, QUEUE, receive } from "./fixture.ts";
 
+// Contract: C205, C311, G9a, M2.
 test("memory: a retry goes to the tail with its new body, its headers and its count", async () => {
   const { put, subscribe, clock } = await memoryFixture();
   const headers = { traceparent: "00-1", "bq-replay-bypass": "1" };
@@ -78,6 +79,7 @@ test("memory: a returned message is not counted, whatever its body", async () =>
   }
 });
 
+// Contract: C312, G9a.
 test("memory: a record is written and its original gone in one step, without the replay marker", async () => {
   const { put, subscribe, transport } = await memoryFixture();
   await put(["message"], { headers: { tenant: "7", "bq-replay-bypass": "1" } });

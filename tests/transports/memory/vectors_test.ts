@@ -52,6 +52,7 @@ test("V902: a failed message is at the tail with attempts + 1, and at the cap on
   await bq.close();
 });
 
+// Contract: M3, M4.
 test("V903: poison without dead-lettering is delivered to the cap, counted beside its body, then dropped", async () => {
   const transport = memory();
   const seen = recorder();
@@ -73,6 +74,7 @@ test("V903: poison without dead-lettering is delivered to the cap, counted besid
   await bq.close();
 });
 
+// Contract: C180, M4.
 test("V904: when the record cannot be written the message is back on shop, and that is reported", async () => {
   const store = new MemoryStore();
   const faults: Faults = { writesFail: true, aheadMs: 0 };

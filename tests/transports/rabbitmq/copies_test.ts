@@ -105,6 +105,7 @@ it("a released message keeps its bytes, properties and headers", async (fixture)
   assert.deepEqual(headersOf(again), { ...HEADERS, ...CONTRACT, "x-attempts": 0 });
 });
 
+// Contract: Q5.
 it("a delayed retry waits in a delay queue, and returns with everything but its expiration", async (fixture) => {
   const { admin, queue } = fixture;
   await failOnce(fixture, B0, { ...PROPERTIES, headers: HEADERS }, new RetryAfterError(700));
@@ -172,6 +173,7 @@ it("a message with a user's name on it is retried, with the name where it is our
   assert.equal((await fixture.admin.take(fixture.queue)).properties.userId, "guest");
 });
 
+// Contract: Q14.
 it("a dead-letter record has the whole projection and what the original had beside it, and never expires", async (fixture) => {
   const { client, admin, queue } = fixture;
   const { bq } = client({ deadLetter: true, maxAttempts: 1 });

@@ -126,6 +126,7 @@ const ROWS: readonly Row[] = [
 for (const row of ROWS) {
   const { message, options, earlier = 0, event } = row;
   const switches = Object.entries(options).map(([name, value]) => `${name} ${value}`).join(", ");
+  // Contract: Q8, Q10, Q17.
   test(
     `${message}, delivery ${earlier + 1} of 3, ${switches}: ${event}`,
     () =>
@@ -196,6 +197,7 @@ async function unwritten(
   assert.deepEqual(headersOf(back), headers);
 }
 
+// Contract: Q8, Q9.
 test(
   "a retry copy that its queue refuses leaves the message where it is, and that is reported",
   () =>
@@ -239,6 +241,7 @@ for (
   );
 }
 
+// Contract: Q12.
 test(
   "a dead-letter write that fails is reported, and written when it can be; the handler runs once",
   () =>

@@ -290,6 +290,7 @@ it("a call may have more messages than a function takes arguments", async (fixtu
   assert.equal((await sending).length, messages.length);
 });
 
+// Contract: G5.
 it("a raw body that is not an envelope has the slots that need none", async (fixture) => {
   const { bq } = fixture.client();
   await bq.publishRaw(fixture.queue, bytes("not json"), {

@@ -52,6 +52,7 @@ async function waiting({ admin, queue }: Fixture, count: number): Promise<void> 
   await eventually(async () => assert.equal(await admin.count(queue), count));
 }
 
+// Contract: Q6.
 it("the broker pushes no more than the window, and as much again as is settled", async (fixture) => {
   const transport = await fill(fixture, 30);
   const { subscription } = await subscribe(transport, fixture.queue, 10);
@@ -108,6 +109,7 @@ it("a receive without a wait finds the messages of the queue", async (fixture) =
   await waiting(fixture, 1);
 });
 
+// Contract: Q16.
 it("a message that its consumer returned is not counted, on a classic queue", async (fixture) => {
   const transport = await fill(fixture, 1);
   const { subscription } = await subscribe(transport, fixture.queue, 1);
@@ -120,6 +122,7 @@ it("a message that its consumer returned is not counted, on a classic queue", as
   await subscription.close();
 });
 
+// Contract: Q6.
 it("'get' fetches one message at a time, and asks an empty queue once an interval", async (fixture) => {
   // The proxy sees every byte to the broker, so that it can count the polls.
   const proxy = await startProxy(broker().port);

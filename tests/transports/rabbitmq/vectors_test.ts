@@ -43,6 +43,7 @@ vector(
   },
 );
 
+// Contract: Q4.
 vector(
   "V302 a rider travels as text, and one named like a header of the contract does not",
   async (fixture) => {
@@ -106,6 +107,7 @@ for (
     ["the same without the count beside it", '{"attempts":1}', undefined, [1, 2]],
   ] as const satisfies readonly (readonly [string, string, number | undefined, number[]])[]
 ) {
+  // Contract: C155, Q11.
   vector(
     `V306 poison without a dead-letter queue comes again byte for byte, counted, then is dropped: ${what}`,
     async (fixture) => {
@@ -137,6 +139,7 @@ for (
   );
 }
 
+// Contract: Q13.
 vector("V307 a body of another schema version is poison: there is no gate", async (fixture) => {
   const { bq, seen } = fixture.client({ deadLetter: true });
   let handled = 0;
@@ -149,6 +152,7 @@ vector("V307 a body of another schema version is poison: there is no gate", asyn
   assert.equal(record.dead_letter.reason, "poison");
 });
 
+// Contract: Q7.
 vector("V309 the count in the body decides, not the one in the header", async (fixture) => {
   const { bq } = fixture.client();
   const attempts: number[] = [];

@@ -18,6 +18,7 @@ for (const layout of LAYOUTS) {
   const fixture = redisFixture(ignore, layout, redis);
 
   // A kill between a write and its answer cannot write twice: record and settle are one step.
+  // Contract: C172, G52, R92, R93.
   workerCrashTests(fixture, `${layout}: nothing is lost when a Redis worker is killed`, {
     recordedTwice: 0,
   });

@@ -286,6 +286,7 @@ for (const layout of LAYOUTS) {
   );
 }
 
+// Contract: R9.
 test("a server that forgets its scripts gets them again", async () => {
   for (const layout of LAYOUTS) {
     await withFixture(layout, async (fixture) => {

@@ -10,6 +10,7 @@ import { bytes, text } from "../../fixtures/bytes.ts";
 import { frame, unframe } from "../../../transports/redis/message.ts";
 import { test } from "../../fixtures/harness.ts";
 
+// Contract: C307, C309, R81.
 test("V219 a value that is not a frame is a bare body", () => {
   const bare = [
     '{"__bq_frame":0,"body":"x"}',

@@ -18,6 +18,7 @@ const URN = "urn:babel:orders:created";
 
 for (const layout of ["zset", "legacy"] as const) {
   const what = layout === "zset" ? "are dropped with one warning" : "travel without a warning";
+  // Contract: C305, G8, G8a, R5.
   test(`headers ${what}, ${layout}`, async () => {
     const seen = recorder();
     const bq = new BabelQueue(redis({ url: broker().url, layout }), {

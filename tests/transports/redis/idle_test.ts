@@ -27,6 +27,7 @@ async function blocked(fixture: Fixture): Promise<number> {
 }
 
 for (const client of ["own", "ioredis", "iovalkey", "node-redis"] as ClientKind[]) {
+  // Contract: R91.
   test(`an idle worker blocks on a connection of its own, ${client}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout: "zset" });
     const { given, close } = clientOf({ broker: broker(), layout: "zset", client });

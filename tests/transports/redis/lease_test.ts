@@ -119,6 +119,7 @@ test("a worker without leases recovers no reservation on the zset layout", async
   }
 }, { ignore });
 
+// Contract: R93.
 test("a recovered message has its lost delivery counted", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   try {
@@ -133,6 +134,7 @@ test("a recovered message has its lost delivery counted", async () => {
   }
 }, { ignore });
 
+// Contract: R49.
 test(
   "a handler longer than the reservation is not run twice beside a worker of Laravel",
   async () => {

@@ -67,6 +67,7 @@ async function deadLetter(fixture: Fixture, delivery: Delivery, record: string):
   });
 }
 
+// Contract: C306, C310, R80.
 vector("V201 a publish appends the body, framed when there are headers", async (fixture) => {
   const headers = { traceparent: TP };
   await fixture.transport.publish(fixture.queue, [{ body: bytes(B0) }, {
@@ -77,12 +78,14 @@ vector("V201 a publish appends the body, framed when there are headers", async (
   assert.equal(FB0.length, 388);
 });
 
+// Contract: C162, R62.
 vector("V202 a delayed publish is refused and writes nothing", async (fixture) => {
   const messages = [{ body: bytes(B0) }, { body: bytes(B0), delayMs: 1 }];
   await assert.rejects(fixture.transport.publish(fixture.queue, messages), { code: "unsupported" });
   assert.deepEqual((await fixture.look()).ready, []);
 });
 
+// Contract: C321, R60.
 vector("V203 a reserve moves the job and writes its deadline", async (fixture) => {
   await fixture.put({ ready: [B0] });
   fixture.now = NOW + 0.9;
@@ -103,6 +106,7 @@ vector("V205 a reserve on an empty queue writes nothing", async (fixture) => {
   assert.deepEqual([processing, deadlines], [[], []]);
 });
 
+// Contract: R63.
 vector("V206 first in, first out", async (fixture) => {
   await fixture.put({ ready: [B0, "X", "Y"] });
   assert.equal(latinText((await fixture.reserveOne()).body), B0);
@@ -119,6 +123,7 @@ vector("V207 the second ack touches nothing", async (fixture) => {
   assert.equal(await ack(fixture, delivery), "expired");
 });
 
+// Contract: R85.
 vector("V209 a late ack leaves another worker's identical copy", async (fixture, tokens) => {
   const late = await tokens.reserve(fixture, T1, B0);
   await fixture.put({
@@ -183,6 +188,7 @@ vector("V215 a retry goes to the tail, whatever delay it has", async (fixture) =
   assert.deepEqual(await fixture.look(), { ...EMPTY, ready: ["X", B1] });
 });
 
+// Contract: C308, R82, R83.
 vector("V215 a retry keeps its headers, a return keeps every byte", async (fixture) => {
   const spaced = FB0.replace('"headers":', '"headers": ');
   await fixture.put({ ready: [spaced] });
@@ -221,6 +227,7 @@ for (
     ["switched off", { deadLetter: false }],
   ] as const
 ) {
+  // Contract: R78, R83.
   test(`V218 poison becomes a record ${label}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout: "legacy" });
     const bq = new BabelQueue(redis(broker().url), {
@@ -245,6 +252,7 @@ for (
   }, { ignore });
 }
 
+// Contract: R79.
 vector("V221 requeueUnexpiring() requeues messages without a deadline", async (fixture) => {
   await fixture.put({
     processing: [B0, "kept"],

@@ -38,6 +38,7 @@ test("every script says what it is for, its keys, its arguments, its result and 
   }
 });
 
+// Contract: R9.
 test("no script names a key by itself", () => {
   for (const name of FILES) {
     const source = readFileSync(FOLDER + name, "utf8");

@@ -2,7 +2,7 @@
  * Random histories of one queue, each step checked against a model: two workers with clocks of
  * their own, batches, settles that travel with a reserve, extensions, crashes, duplicates, and in
  * some a third worker: one that does what Laravel's own scripts do, or Laravel itself, or the
- * Python SDK.
+ * Python SDK. Contract: R68.
  *
  * @module
  */

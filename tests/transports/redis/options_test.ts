@@ -25,6 +25,7 @@ function refused(options: unknown, message: RegExp): void {
   });
 }
 
+// Contract: R49, R94.
 test("redis() refuses invalid options, naming option, value and bound", () => {
   refused({ retryAfterMs: -1 }, /'retryAfterMs' to -1: .* above 1000/);
   refused({ retryAfterMs: 0 }, /'retryAfterMs' to 0/);
@@ -94,6 +95,7 @@ test("an option overrides the URL", () => {
   assert.equal(resolveOptions({ url, retryAfterMs: 1_500 }).retryAfter, 2);
 });
 
+// Contract: C320, R2.
 test("the defaults are the contract's", () => {
   assert.deepEqual(resolveOptions({}), {
     server: { host: "localhost", port: 6379, db: 0 },

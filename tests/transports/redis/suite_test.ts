@@ -1,5 +1,6 @@
 /**
- * The transport suite on both layouts.
+ * The transport suite on both layouts. Its redrive shows where the replay marker travels.
+ * Contract: C202, R84.
  *
  * @module
  */

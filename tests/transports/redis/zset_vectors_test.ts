@@ -58,6 +58,7 @@ async function deadLetter(fixture: Fixture, delivery: Delivery, record: string):
   });
 }
 
+// Contract: G1.
 vector("V101 a publish appends the body and one wake-up token", async (fixture) => {
   await fixture.transport.publish(fixture.queue, [{ body: bytes(B0) }]);
   const { ready, notify } = await fixture.look();
@@ -65,6 +66,7 @@ vector("V101 a publish appends the body and one wake-up token", async (fixture) 
   assert.equal(notify, 1);
 });
 
+// Contract: R5.
 vector("V102 headers are dropped without an error", async (fixture) => {
   const headers = { traceparent: TP };
   const [outcome] = await fixture.transport.publish(fixture.queue, [{ body: bytes(B0), headers }]);
@@ -72,12 +74,14 @@ vector("V102 headers are dropped without an error", async (fixture) => {
   assert.deepEqual((await fixture.look()).ready, [B0]);
 });
 
+// Contract: C163.
 test("V104 a delay is rounded up, now is rounded down", () => {
   assert.equal(delayedScore(NOW * 1_000, 200), NOW + 1);
   assert.equal(delayedScore(NOW * 1_000, 1_000), NOW + 1);
   assert.equal(delayedScore(NOW * 1_000, 1_010), NOW + 2);
 });
 
+// Contract: G55.
 vector("V105 a delayed member is due at its second and not before", async (fixture) => {
   await fixture.put({ delayed: [{ member: B0, score: NOW + 2 }] });
   fixture.now = NOW + 1.999;
@@ -107,6 +111,7 @@ vector("V106 the spliced member differs from the job in its count alone", async 
   assert.deepEqual((await fixture.look()).reserved, [{ member: B1, score: NOW + 90 }]);
 }, { reserve: "splice" });
 
+// Contract: R40.
 vector("V108 the second ack of a delivery is expired", async (fixture) => {
   await fixture.put({ ready: [B0] });
   const delivery = await fixture.reserveOne();
@@ -116,6 +121,7 @@ vector("V108 the second ack of a delivery is expired", async (fixture) => {
   assert.deepEqual((await fixture.look()).reserved, []);
 });
 
+// Contract: R18.
 vector(
   "V109 a settle names the member exactly as the script returned it",
   async (fixture) => {
@@ -170,6 +176,7 @@ test("V112 three failures, then the record with both counts at 3", async () => {
   }
 }, { ignore });
 
+// Contract: R41.
 vector("V113 a release whose reservation is gone writes nothing", async (fixture) => {
   await fixture.put({ ready: [B0] });
   const delivery = await fixture.reserveOne();
@@ -178,6 +185,7 @@ vector("V113 a release whose reservation is gone writes nothing", async (fixture
   assert.deepEqual((await fixture.look()).delayed, []);
 });
 
+// Contract: R45.
 vector("V114 a record whose reservation is gone is not written", async (fixture) => {
   await fixture.put({ ready: [B0] });
   const delivery = await fixture.reserveOne();
@@ -194,6 +202,7 @@ for (
     ["switched off", { deadLetter: false }],
   ] as const
 ) {
+  // Contract: R44, R50.
   test(`V116, V136 poison becomes a record ${label}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout: "zset", reserve: "cjson" });
     const bq = new BabelQueue(
@@ -234,6 +243,7 @@ const EQUAL_PAIRS: Readonly<Record<string, string>> = {
   "R33 half a surrogate pair": b0({ data: '"data":{"n":"\\ud800"}' }),
 };
 for (const [label, body] of Object.entries(EQUAL_PAIRS)) {
+  // Contract: C49.
   vector(`${label} is poison, and its member is the raw job`, async (fixture) => {
     await fixture.put({ ready: [utf8(body)] });
     const delivery = await fixture.reserveOne();
@@ -264,6 +274,7 @@ vector("V124 999 levels are popped and counted", async (fixture) => {
   assert.equal((await fixture.reserveOne()).undecodable, undefined);
 });
 
+// Contract: C59, R32.
 vector("V128 a recovered copy is cjson's, a retry copy is not", async (fixture) => {
   const body = b0({ data: '"data":{"n":123456789012345}' });
   await fixture.put({ ready: [body] });
@@ -311,6 +322,7 @@ vector("V130 the batch size bounds one migration", async (fixture) => {
   assert.deepEqual(moved, [10, 20, 25]);
 }, { migrationBatchSize: 10 });
 
+// Contract: R46.
 vector("V133 a record that cannot be written leaves the member where it is", async (fixture) => {
   await fixture.put({ ready: [B0] });
   const delivery = await fixture.reserveOne();
@@ -322,6 +334,7 @@ vector("V133 a record that cannot be written leaves the member where it is", asy
   assert.equal(await deadLetter(fixture, delivery, "{}"), "settled");
 });
 
+// Contract: R20.
 test("V134 a member that falls due while a worker blocks is received", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   const transport = redis({ url: broker().url, layout: "zset" });
@@ -368,6 +381,7 @@ test("V136 an unknown URN under dead_letter is dropped where the queue is opted 
   }
 }, { ignore });
 
+// Contract: R3.
 test("V137 a hash tag keeps every key of a queue together, the dead-letter queue's too", () => {
   assert.deepEqual(zsetKeys("{shop}"), {
     ready: "queues:{shop}",
@@ -379,6 +393,7 @@ test("V137 a hash tag keeps every key of a queue together, the dead-letter queue
   assert.equal(zsetKeys(deadLetterQueue("{shop}")).ready, "queues:{shop}.dlq");
 });
 
+// Contract: C175, R7, R43.
 vector("bytes that are no UTF-8 pass through every step", async (fixture) => {
   const body = '{"a":"\xff\x00\xfe","attempts":0}';
   await fixture.put({ ready: [body] });

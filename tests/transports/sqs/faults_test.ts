@@ -219,6 +219,7 @@ faultTest("a retry does not overtake a throttled extension", async (fixture, pro
   assert.deepEqual(await fixture.peer.count(fixture.queue), [1, 0, 0]);
 });
 
+// Contract: S22.
 faultTest(
   "the transport warns of dropped headers, a missing count, a cut delay and a failed return",
   async (fixture, proxy) => {

@@ -62,6 +62,7 @@ test("SQS: sends and deletes go ten at a time, and one bad entry fails alone", a
   });
 }, { ignore });
 
+// Contract: S26.
 test("SQS: a worker warns of a RedrivePolicy that is missing or too strict", async () => {
   await withFixture(broker().url, async (fixture) => {
     const { bq, seen } = fixture.client({ maxAttempts: 3, deadLetter: true });

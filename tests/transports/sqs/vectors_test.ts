@@ -20,6 +20,7 @@ import { test } from "../../fixtures/harness.ts";
 const body = bytes(B0);
 const message = JSON.parse(B0);
 
+// Contract: S2.
 test("V401 SQS: the six attributes, and none for attempts", () => {
   const { attributes, left } = attributesOf({ body }, projectionOf(body), undefined);
   assert.deepEqual(attributes, {
@@ -33,6 +34,7 @@ test("V401 SQS: the six attributes, and none for attempts", () => {
   assert.deepEqual(left, []);
 });
 
+// Contract: C314.
 test("V402 SQS: headers in sorted order, up to ten attributes, never the contract's", () => {
   const names = [..."hgfedcba"];
   const headers = Object.fromEntries([...names, "bq-job"].map((name) => [name, "x"]));
@@ -53,6 +55,7 @@ test("SQS: the replay marker gets an attribute before the other headers (S9, C19
   assert.deepEqual(attributesOf({ body, headers }, projectionOf(body), undefined).left, ["D"]);
 });
 
+// Contract: C161.
 test("V404 SQS: publish() refuses a delay that SQS cannot apply and names the alternatives", async () => {
   const [standard, fifo] = [new BabelQueue(sqs()), new BabelQueue(sqs({ fifo: true }))];
   await assert.rejects(standard.publish(message.job, {}, { delayMs: 901_000 }), {
@@ -128,6 +131,7 @@ test("SQS: the size counts names, types and values of attributes, in bytes", () 
   assert.equal(sizeOfMessage(new Uint8Array(10), attributes), 10 + 2 + 6 + 2);
 });
 
+// Contract: S30.
 test("SQS: the URL says region, endpoint and options; options beside it come first", () => {
   const options = resolveOptions({
     url: "sqs://eu-central-1?endpoint=http%3A%2F%2Flocalhost%3A9324&prefix=http://h/1/&fifo=yes" +

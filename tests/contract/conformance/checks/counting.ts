@@ -60,7 +60,7 @@ export const checkArtemisAttempts: CaseCheck = checkReconciliation((value) =>
   artemisCounting(count(value, "delivery_count"))
 );
 
-/** A block `schema_version_gate`. Contract: G22, C76–C78. */
+/** A block `schema_version_gate`. Contract: A12, G22, C76–C78. */
 export const checkGate: CaseCheck = ({ value, parent }, suite) => {
   const body = readEnvelope(suite.read(string(parent, "fixture"))).validate();
   assert.equal(body.status, "ok", "the body of every case has to be valid");

@@ -87,3 +87,11 @@ test("sqlStore() refuses a value that is not an executor, and tables that are no
   }
   assert.throws(() => sqlStore(executor, { tabel: "t" } as never), /options here are table/);
 });
+
+// Contract: C218.
+test("sqlStore() uses the table of the Go SDK by default", async () => {
+  const statements: string[] = [];
+  const execute = (statement: string) => Promise.resolve(statements.push(statement));
+  await sqlStore({ dialect: "postgres", transaction() {}, execute } as never).forget("m");
+  assert.match(statements.join(), /^DELETE FROM "?babelqueue_idempotency"? /);
+});

@@ -380,3 +380,17 @@ test("redisStore() rejects a value that is not a client, and fails on an invalid
     assert.deepEqual(await store.claim("m", "t", 1_000), { kind: "claimed" });
   }
 });
+
+// Contract: C217, C220.
+test("redisStore() writes the key and the value of the Go SDK", async () => {
+  const commands: (readonly string[])[] = [];
+  const store = redisStore((command) => Promise.resolve(commands.push(command)));
+  await store.remember("m");
+  await store.remember("m", 500);
+  await store.forget("m");
+  assert.deepEqual(commands, [
+    ["SET", "bq:idemp:m", "1"],
+    ["SET", "bq:idemp:m", "1", "PX", "500"],
+    ["DEL", "bq:idemp:m"],
+  ]);
+});

@@ -23,6 +23,7 @@ import {
   outboxSchema,
   postgresStore,
 } from "../../outbox/mod.ts";
+import { resolveRelayOptions } from "../../outbox/relay_options.ts";
 import { fakeClock } from "../../testing/mod.ts";
 import { text } from "../fixtures/bytes.ts";
 import { bodyText } from "../fixtures/bytes.ts";
@@ -204,6 +205,12 @@ test("OutboxRelay.drain() publishes the stored bytes, and stops at maxPasses (C2
   await new OutboxRelay(bq, store, { batchSize: 1 }).drain(2);
   assert.deepEqual(await Array.fromAsync(bq.peek("orders"), bodyText), [body, body]);
   await bq.close();
+});
+
+// Contract: C227.
+test("OutboxRelay takes 100 rows a batch by default, and backs off from 1 s to 5 min", () => {
+  const { batchSize, backoffStepMs, backoffCapMs } = resolveRelayOptions({});
+  assert.deepEqual([batchSize, backoffStepMs, backoffCapMs], [100, 1_000, 300_000]);
 });
 
 test("OutboxRelay refuses options and stores that cannot work", async () => {

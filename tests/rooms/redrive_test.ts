@@ -101,6 +101,14 @@ testWith("sends all to toQueue, with the marker '1' (C183, C191)", TARGETS, asyn
   assert.deepEqual(moved.map(({ headers }) => headers["bq-replay-bypass"]), ["1", "1", "1", "1"]);
 });
 
+// Contract: C104.
+testWith("moves a record with a reason that it does not know", [
+  record("a", { reason: "expired" }),
+], async (bq) => {
+  const { items } = await redrive(bq, DLQ);
+  assert.deepEqual(items.map(({ reason, redriven }) => [reason, redriven]), [["expired", true]]);
+});
+
 const ODD = [
   record("complete", { reason: "poison" }),
   '{"job":"u","meta":{"queue":"orders"},"dead_letter":{"reason":"poison"}}',

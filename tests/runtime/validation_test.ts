@@ -318,7 +318,8 @@ test("a message that a broker counted is reported with its number, an unknown UR
 
 // Contract: C144–C147, C150, G51.
 test("each strategy for an unknown URN settles as its name says", async () => {
-  const body = envelope({ job: '"urn:babel:unknown"' });
+  // A release keeps even a forbidden member. Contract: C62.
+  const body = envelope({ job: '"urn:babel:unknown"' }).replace(/\}$/, ',"timestamp":1}');
   const rows = [
     ["fail", { retried: 2, dropped: 1 }, "dropped", []],
     ["delete", { dropped: 1 }, "dropped", []],

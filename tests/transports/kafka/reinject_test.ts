@@ -49,8 +49,9 @@ async function reinjecting(
   }
 }
 
+/** The `bq-delay` is an hour: a re-injector that obeys it instead of its tier forwards nothing. */
 function waitingHeaders(queue: string): Record<string, string> {
-  return { "bq-delay": "400", "bq-original-topic": queue };
+  return { "bq-delay": "3600000", "bq-original-topic": queue };
 }
 
 // Contract: K40–K42.

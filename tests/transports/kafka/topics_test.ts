@@ -293,6 +293,12 @@ test("'reinject' is true with retry tiers, unless it is set to false", () => {
   assert.equal(resolveOptions({ retryTiersMs, reinject: false }).reinject, false);
 });
 
+// Contract: K10, K46.
+test("the default groups are those of the Python SDK", () => {
+  const { groupId, reinjectGroupId } = resolveOptions({});
+  assert.deepEqual([groupId, reinjectGroupId], ["babelqueue", "babelqueue-retry-reinject"]);
+});
+
 test("'clientOptions' takes the option type of kafkajs, and a wrong name does not compile", () => {
   const clientOptions: KafkaConfig = { brokers: ["other:1"], clientId: "shop" };
   assert.deepEqual(resolveOptions({ clientOptions }).clientOptions, clientOptions);

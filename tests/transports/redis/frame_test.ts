@@ -19,6 +19,7 @@ test("V219 a value that is not a frame is a bare body", () => {
     '{"__bq_frame":1}',
     ' {"__bq_frame":1,"body":"x"}',
     '{"a":"\\"__bq_frame\\""}',
+    '{"data":{"__bq_frame":1},"body":"x"}',
     '{"__bq_frame":1,"body":"x"',
     '["__bq_frame"]',
     '{"__bq_frame":1,"body":"\\ud800"}',

@@ -161,6 +161,19 @@ vector("V211 the sweep removes an orphan and requeues nothing", async (fixture) 
   assert.deepEqual(await fixture.look(), EMPTY);
 });
 
+// Contract: R68, R77.
+vector("the sweep moves a message to the tail, unchanged and uncounted", async (fixture) => {
+  await fixture.put({
+    ready: ["X"],
+    processing: [B1],
+    deadlines: [{ member: `${T1}:${B1}`, score: 1 }],
+  });
+  await fixture.migrate();
+  assert.deepEqual(await fixture.look(), { ...EMPTY, ready: ["X", B1] });
+  await fixture.reserveOne();
+  assert.deepEqual({ ...(await fixture.reserveOne()).counting }, {});
+});
+
 vector("V213 the batch size bounds one sweep", async (fixture) => {
   const members = ["a", "b", "c"];
   await fixture.put({
@@ -218,6 +231,19 @@ vector(
     assert.deepEqual(await fixture.records(), ['{"record":1}']);
   },
 );
+
+// Contract: R76.
+vector("the sweep recovers a message whose record cannot be written", async (fixture) => {
+  await fixture.put({ ready: [B0] });
+  const delivery = await fixture.reserveOne();
+  const before = await fixture.look();
+  await fixture.server.call("SET", fixture.deadLetterKey, "no list");
+  await assert.rejects(deadLetter(fixture, delivery, "{}"), { code: "settle_write_failed" });
+  assert.deepEqual(await fixture.look(), before);
+  fixture.now = NOW + 90;
+  await fixture.migrate();
+  assert.deepEqual(await fixture.look(), { ...EMPTY, ready: [B0] });
+});
 
 for (
   const [label, set] of [

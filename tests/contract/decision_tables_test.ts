@@ -1,6 +1,6 @@
 /**
  * The decision tables of the contract, row by row and column by column. `decision_table.ts` says
- * how to read them.
+ * how to read them. Contract: C140.
  *
  * @module
  */

@@ -15,7 +15,7 @@ import { attempt, codeOf } from "../core/thrown.ts";
 import type { OffRoute, SettlementPolicy } from "../transports/kit/policy.ts";
 import type { DeadLetterReason, Settlement } from "../transports/kit/transport.ts";
 import type { RetryOptions, UnknownUrnStrategy } from "./options.ts";
-import { backoffMs, type Pace, releasePace, retryPace } from "./retry.ts";
+import { type Pace, releasePace, retryDelayMs, retryPace } from "./retry.ts";
 
 /**
  * The delivery that an outcome is about, with the time and the random source that the decision may
@@ -198,7 +198,7 @@ function failed(of: Case, reason: "failed" | "unknown_urn", error: unknown): Dec
     return exhausted(of, reason, error, counted);
   }
   const requestedMs = delayOf(error, "retry_after") ??
-    backoffMs(options.retry, counted, subject.random);
+    retryDelayMs(options.retry, counted, subject.random);
   return retry(
     of,
     counted,
@@ -308,7 +308,7 @@ function poison(of: Case, cause: string): Decision {
     case "retry": {
       const counted = countedOf(of);
       if (counted >= options.maxAttempts) return ACK;
-      const requestedMs = backoffMs(options.retry, counted, subject.random);
+      const requestedMs = retryDelayMs(options.retry, counted, subject.random);
       const pace = retryPace(requestedMs, policy.retryDelay, options.retry.maxLocalDelayMs);
       return retry(of, counted, pace, () => subject.body);
     }

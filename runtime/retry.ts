@@ -35,7 +35,7 @@ export interface Pace {
  * @param random A number of at least 0 and below 1; with `full` jitter the wait is this part of it.
  * @returns The wait in milliseconds, always finite.
  */
-export function backoffMs(
+export function retryDelayMs(
   retry: Readonly<Pick<Required<RetryOptions>, "baseMs" | "multiplier" | "maxMs" | "jitter">>,
   counted: number,
   random: number,

@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { NonRetriableError, RetryAfterError, UnknownUrnError } from "../../core/errors.ts";
 import { decide, type DecideOptions, type Decision, type Outcome } from "../../runtime/decide.ts";
-import { backoffMs } from "../../runtime/retry.ts";
+import { retryDelayMs } from "../../runtime/retry.ts";
 import { test } from "../fixtures/harness.ts";
 import { backoff, options, POLICIES, RECEIVED_FROM, say, subject } from "./decisions.ts";
 
@@ -45,42 +45,45 @@ function delayOf({ settlement }: Decision): number {
 }
 
 // Contract: C325.
-test("backoffMs() grows by the multiplier and stops at the maximum (V016)", () => {
+test("retryDelayMs() grows by the multiplier and stops at the maximum (V016)", () => {
   const waits = (maxMs: number) =>
-    [1, 2, 3, 4].map((n) => backoffMs(backoff({ baseMs: 2_000, multiplier: 3, maxMs }), n, 0));
+    [1, 2, 3, 4].map((n) => retryDelayMs(backoff({ baseMs: 2_000, multiplier: 3, maxMs }), n, 0));
   assert.deepEqual(waits(10_000), [2_000, 6_000, 10_000, 10_000]);
   assert.deepEqual(waits(0), [2_000, 6_000, 18_000, 54_000]);
-  assert.deepEqual([1, 2, 3].map((n) => backoffMs(backoff(), n, 0.9)), [0, 0, 0]);
+  assert.deepEqual([1, 2, 3].map((n) => retryDelayMs(backoff(), n, 0.9)), [0, 0, 0]);
 });
 
-test("backoffMs() draws evenly below the wait with full jitter (V017)", () => {
+test("retryDelayMs() draws evenly below the wait with full jitter (V017)", () => {
   const full = backoff({ baseMs: 4_000, jitter: "full" });
-  assert.equal(backoffMs(full, 1, 0.25), 1_000);
-  assert.equal(backoffMs(full, 1, 0), 0);
-  assert.equal(backoffMs(backoff({ baseMs: 4_000 }), 1, 0.25), 4_000);
+  assert.equal(retryDelayMs(full, 1, 0.25), 1_000);
+  assert.equal(retryDelayMs(full, 1, 0), 0);
+  assert.equal(retryDelayMs(backoff({ baseMs: 4_000 }), 1, 0.25), 4_000);
 });
 
-test("backoffMs() draws from the capped wait, not from the one before the cap", () => {
+test("retryDelayMs() draws from the capped wait, not from the one before the cap", () => {
   const retry = backoff({ baseMs: 1_000, multiplier: 10, maxMs: 8_000, jitter: "full" });
-  assert.equal(backoffMs(retry, 9, 0.5), 4_000);
+  assert.equal(retryDelayMs(retry, 9, 0.5), 4_000);
 });
 
 // Contract: C163.
-test("backoffMs() does not round", () => {
-  assert.equal(backoffMs(backoff({ baseMs: 1.5 }), 1, 0), 1.5);
-  assert.equal(backoffMs(backoff({ baseMs: 500, multiplier: 3 }), 3, 0), 4_500);
+test("retryDelayMs() does not round", () => {
+  assert.equal(retryDelayMs(backoff({ baseMs: 1.5 }), 1, 0), 1.5);
+  assert.equal(retryDelayMs(backoff({ baseMs: 500, multiplier: 3 }), 3, 0), 4_500);
 });
 
-test("backoffMs() stays a finite number when the factor overflows", () => {
+test("retryDelayMs() stays a finite number when the factor overflows", () => {
   const counted = Number.MAX_SAFE_INTEGER;
   for (const jitter of ["none", "full"] as const) {
     for (const random of [0, 0.5]) {
       const growing = backoff({ baseMs: 1, multiplier: 2, jitter });
-      assert(Number.isFinite(backoffMs(growing, counted, random)));
-      assert.equal(backoffMs(backoff({ multiplier: 2, jitter }), counted, random), 0);
+      assert(Number.isFinite(retryDelayMs(growing, counted, random)));
+      assert.equal(retryDelayMs(backoff({ multiplier: 2, jitter }), counted, random), 0);
     }
   }
-  assert.equal(backoffMs(backoff({ baseMs: 1, multiplier: 2, maxMs: 60_000 }), counted, 0), 60_000);
+  assert.equal(
+    retryDelayMs(backoff({ baseMs: 1, multiplier: 2, maxMs: 60_000 }), counted, 0),
+    60_000,
+  );
 });
 
 for (const broker of DELAYS) {

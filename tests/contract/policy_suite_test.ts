@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
 import { bytes } from "../fixtures/bytes.ts";
-import { backoffMs } from "../../runtime/retry.ts";
+import { retryDelayMs } from "../../runtime/retry.ts";
 import type { UnknownUrnStrategy } from "../../runtime/options.ts";
 import { environment, requireOrSkip, test } from "../fixtures/harness.ts";
 import { backoff } from "./decisions.ts";
@@ -118,11 +118,11 @@ for (const item of section<BackoffCase>("retry_backoff").cases) {
     });
     const range = item.expect_delay_range_seconds;
     if (range === undefined) {
-      assert.equal(backoffMs(retry, item.n, 0.5), (item.expect_delay_seconds ?? NaN) * 1_000);
+      assert.equal(retryDelayMs(retry, item.n, 0.5), (item.expect_delay_seconds ?? NaN) * 1_000);
       return;
     }
     for (const random of [0, 0.25, 0.999]) {
-      const seconds = backoffMs(retry, item.n, random) / 1_000;
+      const seconds = retryDelayMs(retry, item.n, random) / 1_000;
       assert(seconds >= range.min && seconds <= range.max, `${seconds}`);
     }
   });

@@ -11,7 +11,7 @@ import { kafkaCounting } from "../../transports/kafka/message.ts";
 import { pulsarCounting } from "../../transports/pulsar/message.ts";
 import { bytes } from "../fixtures/bytes.ts";
 import { UnknownUrnError } from "../../core/errors.ts";
-import { backoffMs } from "../../runtime/retry.ts";
+import { retryDelayMs } from "../../runtime/retry.ts";
 import { pulsarQueueName } from "../../transports/pulsar/policy.ts";
 import { test } from "../fixtures/harness.ts";
 import { backoff, NOW_MS, POLICIES } from "./decisions.ts";
@@ -47,15 +47,15 @@ test("V016 the back-off grows by its factor up to its limit", () => {
     Array.from(
       { length: count },
       (_, index) =>
-        backoffMs({ ...backoff(), baseMs: 2_000, multiplier: 3, maxMs }, index + 1, 0.5),
+        retryDelayMs({ ...backoff(), baseMs: 2_000, multiplier: 3, maxMs }, index + 1, 0.5),
     );
   assert.deepEqual(waits(10_000, 4), [2_000, 6_000, 10_000, 10_000]);
   assert.deepEqual(waits(0, 4), [2_000, 6_000, 18_000, 54_000]);
-  assert.deepEqual([1, 2, 3].map((counted) => backoffMs(backoff(), counted, 0.5)), [0, 0, 0]);
+  assert.deepEqual([1, 2, 3].map((counted) => retryDelayMs(backoff(), counted, 0.5)), [0, 0, 0]);
 });
 
 test("V017 full jitter draws evenly", () => {
-  assert.equal(backoffMs({ ...backoff(), baseMs: 4_000, jitter: "full" }, 1, 0.25), 1_000);
+  assert.equal(retryDelayMs({ ...backoff(), baseMs: 4_000, jitter: "full" }, 1, 0.25), 1_000);
 });
 
 // Contract: G41.

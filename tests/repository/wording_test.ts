@@ -48,6 +48,8 @@ const RETIRED_WORDS: Readonly<Record<string, string>> = {
 const RETIRED_NAMES: readonly RegExp[] = [
   /\b(class|interface|type) (App|Held|Route|Link|Connector|Dialled|Watch|Turns|Ring|Letter|Epoch|Far|Bench|World|Stage|Runtime)\b/,
   /\bconst ((LARGEST|LONGEST|DEEPEST|MOST|SHORTEST|SMALLEST|LEAST)(_\w+)?|FIRST_\w*MS|\w*AGAIN_MS)\b/,
+  // It differs from the kit's `backOffMs` by one capital. The wait of a message is `retryDelayMs`.
+  /\bbackoffMs\b/,
 ];
 
 /** Lines with a name that the contract, its conformance suite or the system fixes. */
@@ -99,9 +101,9 @@ test("no file names a machine's path, a registry or who wrote it", () => {
 
 test("a retired word is found in prose, in names and in paths", () => {
   const bad = ["Nobody reads", "askAnew()", "MAX_LANES", "a/patience_test.ts", "class Link {"];
-  for (const line of bad) assert.ok(retiredIn(line), line);
+  for (const line of [...bad, "backoffMs(retry)"]) assert.ok(retiredIn(line), line);
   const good = ["forgetOldest()", "a label", "an AMQP link", "identityVerdict(body).verdict"];
-  for (const line of good) assert.equal(retiredIn(line), undefined, line);
+  for (const line of [...good, "backOffMs(1)"]) assert.equal(retiredIn(line), undefined, line);
 });
 
 test("no line and no file name has a retired word", () => {

@@ -14,7 +14,7 @@ import { pulsarCounting } from "../../../../transports/pulsar/message.ts";
 import { sqsCounting } from "../../../../transports/sqs/message.ts";
 import { versionGate } from "../../../../core/gate.ts";
 import { readEnvelope } from "../../../../core/reading.ts";
-import { backoffMs } from "../../../../runtime/retry.ts";
+import { retryDelayMs } from "../../../../runtime/retry.ts";
 import { isRecord, type JsonRecord, member, number, record, string } from "../json.ts";
 import { type CaseCheck, SkippedCase } from "../run.ts";
 
@@ -101,7 +101,7 @@ export const checkBackoff: CaseCheck = ({ value }) => {
   const min = number(expected, "min");
   const max = number(expected, "max");
   for (const random of [0, 0.25, 0.5, 0.999_999]) {
-    const seconds = backoffMs(retry, number(value, "n"), random) / 1000;
+    const seconds = retryDelayMs(retry, number(value, "n"), random) / 1000;
     const slack = 1e-12 * max; // a factor in seconds and one in milliseconds round differently
     assert.ok(
       seconds >= min - slack && seconds <= max + slack,
@@ -109,6 +109,6 @@ export const checkBackoff: CaseCheck = ({ value }) => {
     );
   }
   if (jitter === "full" && max > 0) {
-    assert.ok(backoffMs(retry, number(value, "n"), 0.999_999) > max * 999, "no jitter is drawn");
+    assert.ok(retryDelayMs(retry, number(value, "n"), 0.999_999) > max * 999, "no jitter is drawn");
   }
 };

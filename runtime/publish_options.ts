@@ -5,7 +5,6 @@
  */
 
 import type { MessageDefinition } from "./message.ts";
-import type { PublishChange } from "./plugin.ts";
 import {
   abortSignal,
   duration,
@@ -145,7 +144,7 @@ export const ITEM_CHECKS: Checks<PublishItem & PublishOptions> = {
 };
 
 /** One check a member that a plug-in may change. */
-export const CHANGE_CHECKS: Checks<PublishChange> = {
+export const CHANGE_CHECKS: Checks<MessageOptions & Pick<PublishItem, "data">> = {
   queue: text,
   data: anything,
   traceId: anyText,

@@ -1,5 +1,5 @@
 /**
- * Checks that published files import no undeclared package, and that no two of them import each other.
+ * Checks that published files import no undeclared package, and that their imports form no circle.
  *
  * @module
  */
@@ -63,7 +63,28 @@ for (const room of ROOMS) {
   });
 }
 
-test("no two source files import each other", () => {
+/** Returns circles of a graph: at least one where there is any. */
+function circlesOf(imports: ReadonlyMap<string, readonly string[]>): string[][] {
+  const circles: string[][] = [];
+  const visited = new Set<string>();
+  const visit = (path: string, trail: readonly string[]): void => {
+    if (trail.includes(path)) circles.push(trail.slice(trail.indexOf(path)));
+    if (visited.has(path)) return;
+    visited.add(path);
+    for (const next of imports.get(path) ?? []) visit(next, [...trail, path]);
+  };
+  for (const path of imports.keys()) visit(path, []);
+  return circles;
+}
+
+test("circlesOf() finds circles of any length, and none in a diamond", () => {
+  const of = (graph: Record<string, string[]>) => circlesOf(new Map(Object.entries(graph)));
+  assert.deepEqual(of({ a: ["b"], b: ["a"] }), [["a", "b"]]);
+  assert.deepEqual(of({ a: ["b"], b: ["c"], c: ["d"], d: ["b"] }), [["b", "c", "d"]]);
+  assert.deepEqual(of({ a: ["b", "c"], b: ["d"], c: ["d"] }), []);
+});
+
+test("the imports of source files form no circle, those of types included", () => {
   const files = SHIPPED.flatMap((room) =>
     room.endsWith(".ts")
       ? [room]
@@ -74,8 +95,5 @@ test("no two source files import each other", () => {
     importsOf(readFileSync(path, "utf8")).map((name) => join(dirname(path), name)),
   ]));
   assert.ok(imports.get("transports/sqs/options.ts")?.includes("transports/sqs/client.ts"));
-  const circles = [...imports].flatMap(([path, others]) =>
-    others.filter((other) => imports.get(other)?.includes(path)).map((other) => [path, other])
-  );
-  assert.deepEqual(circles, []);
+  assert.deepEqual(circlesOf(imports), []);
 });

@@ -6,7 +6,7 @@
  */
 
 import type { PulsarOutgoing, PulsarReceived } from "./message.ts";
-import type { ResolvedOptions } from "./options.ts";
+import type { PulsarSubscriptionType } from "./policy.ts";
 import type { Topic } from "./topics.ts";
 
 /** Delay before a returned message is redelivered, in milliseconds. */
@@ -55,12 +55,12 @@ export interface Consumer extends Endpoint {
 }
 
 /** The settings of one consumer. */
-export interface ConsumerSetup extends
-  Pick<
-    ResolvedOptions,
-    "subscription" | "subscriptionType" | "initialPosition" | "receiverQueueSize"
-  > {
+export interface ConsumerSetup {
   readonly topic: Topic;
+  readonly subscription: string;
+  readonly subscriptionType: PulsarSubscriptionType;
+  readonly initialPosition: "earliest" | "latest";
+  readonly receiverQueueSize: number;
   /** Gets each message. */
   arrived(received: PulsarReceived): void;
 }

@@ -138,3 +138,6 @@ export function replyText(reply: RedisReply | undefined): string {
     ? String.fromCharCode(reply[0]!)
     : decoder.decode(reply);
 }
+
+/** Makes the client of one dial, not yet connected. A blocking client has no command time-out. */
+export type ClientFactory = (signal: AbortSignal, blocking: boolean) => Promise<RedisClient>;

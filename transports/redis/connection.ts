@@ -14,6 +14,7 @@ import {
   type TransportContext,
 } from "@bq/core/transport";
 import {
+  type ClientFactory,
   type Command,
   type CommandArgument,
   commandOf,
@@ -43,9 +44,6 @@ const CLOSE_TIMEOUT_MS = 500;
 const ROLE_INTERVAL_MS = 2_500;
 
 const CLOSED = "the connection is closed";
-
-/** Makes the client of one dial, not yet connected. A blocking client has no command time-out. */
-export type ClientFactory = (signal: AbortSignal, blocking: boolean) => Promise<RedisClient>;
 
 /** The source of clients. */
 export type ClientSource =

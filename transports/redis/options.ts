@@ -19,6 +19,7 @@ import {
   type TlsOptions,
 } from "@bq/core/transport";
 import type { RedisClientLike } from "./clients/adapt.ts";
+import type { ServerOptions } from "./clients/ioredis.ts";
 
 /**
  * Common options of ioredis, with its defaults. They are declared here because the types of ioredis need
@@ -155,9 +156,6 @@ export interface RedisOptions {
    */
   readonly batchSize?: number;
 }
-
-/** Address and login from a URL, as options of ioredis. */
-export type ServerOptions = Readonly<Record<string, string | number | boolean | undefined>>;
 
 /** Options with every default filled in. */
 export interface ResolvedOptions {

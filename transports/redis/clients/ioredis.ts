@@ -4,11 +4,12 @@
  * @module
  */
 
-import { askCredentials, importClient } from "@bq/core/transport";
+import { askCredentials, type CredentialsOption, importClient } from "@bq/core/transport";
 import type { RedisOptions } from "ioredis";
 import { Buffer } from "node:buffer";
 import { tracingChannel } from "node:diagnostics_channel";
 import {
+  type ClientFactory,
   type CommandArgument,
   type ConnectionListener,
   isLazy,
@@ -16,8 +17,6 @@ import {
   type RedisClient,
   type RedisReply,
 } from "../client.ts";
-import type { ClientFactory } from "../connection.ts";
-import type { ResolvedOptions, ServerOptions } from "../options.ts";
 import { CommandEncoder } from "./resp.ts";
 
 /**
@@ -43,6 +42,17 @@ export interface IoredisLike {
   on(event: string, listener: (...args: unknown[]) => void): unknown;
   /** Stops listening. */
   off(event: string, listener: (...args: unknown[]) => void): unknown;
+}
+
+/** Address and login from a URL, as options of ioredis. */
+export type ServerOptions = Readonly<Record<string, string | number | boolean | undefined>>;
+
+/** The options of the clients that the transport makes. */
+export interface IoredisSetup {
+  readonly server: ServerOptions;
+  readonly cluster: readonly ServerOptions[] | undefined;
+  readonly clientOptions: object;
+  readonly credentials: CredentialsOption | undefined;
 }
 
 /** The states in which a client has a socket. Only such a client emits `end` after a disconnect. */
@@ -216,7 +226,7 @@ const SOCKET_TIMEOUT_MS = 10_000;
  * resend a command, and reject commands while they are disconnected.
  */
 export async function ioredisFactory(
-  { server, cluster, clientOptions, credentials }: ResolvedOptions,
+  { server, cluster, clientOptions, credentials }: IoredisSetup,
 ): Promise<ClientFactory> {
   const { Cluster, Command, Redis } = await importClient("ioredis", () => import("ioredis"));
   const never = (): null => null;

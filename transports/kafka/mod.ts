@@ -27,14 +27,7 @@ export type {
 } from "./options.ts";
 export { type ReinjectorOptions, RetryReinjector } from "./tiers/reinjector.ts";
 export { checkTopics, createTopics, type TopicFinding, topicsFor } from "./admin.ts";
-export {
-  chooseDelayTier,
-  chooseRetryTier,
-  DEFAULT_RETRY_TIERS_MS,
-  retryTopic,
-  type Tier,
-  workTopicOf,
-} from "./tiers/choose_tier.ts";
+export { DEFAULT_RETRY_TIERS_MS, retryTopic } from "./tiers/choose_tier.ts";
 export type {
   ConsumerEvents,
   ConsumerSetup,

@@ -14,8 +14,8 @@ import {
   platformaticClient,
   retryTopic,
   topicsFor,
-  workTopicOf,
 } from "@bq/kafka";
+import { workTopicOf } from "../../../transports/kafka/tiers/choose_tier.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { resolveOptions } from "../../../transports/kafka/options.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";

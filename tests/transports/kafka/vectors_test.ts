@@ -10,15 +10,13 @@ import { redrive } from "@bq/core/redrive";
 import { settleOne } from "@bq/core/testing";
 import { BabelQueueError } from "@bq/core";
 import { reconcile, systemClock } from "@bq/core/transport";
+import { DEFAULT_RETRY_TIERS_MS, kafka, retryTopic } from "@bq/kafka";
+import { bytes, fieldText } from "../../fixtures/bytes.ts";
 import {
   chooseDelayTier,
   chooseRetryTier,
-  DEFAULT_RETRY_TIERS_MS,
-  kafka,
-  retryTopic,
-} from "@bq/kafka";
-import { bytes, fieldText } from "../../fixtures/bytes.ts";
-import { dueMs } from "../../../transports/kafka/tiers/choose_tier.ts";
+  dueMs,
+} from "../../../transports/kafka/tiers/choose_tier.ts";
 import { forwardRecord, kafkaCounting } from "../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";

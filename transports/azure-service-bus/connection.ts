@@ -100,8 +100,8 @@ async function clientFactory(
     // A retry by the SDK would send an unconfirmed message twice, without a report.
     const defaults = { maxRetries: 0, timeoutInMs: ANSWER_TIMEOUT_MS };
     const client = new sdk.ServiceBusClient(address, {
-      ...clientOptions,
-      retryOptions: { ...defaults, ...clientOptions["retryOptions"] as object },
+      ...clientOptions as object,
+      retryOptions: { ...defaults, ...clientOptions.retryOptions },
     }) as unknown as SdkClient;
     contextOf(client).tokenCredential = tokenProvider(login, clock, ended);
     return client;

@@ -17,7 +17,7 @@
  */
 
 export { serviceBus, type ServiceBusTransport } from "./transport.ts";
-export type { NamespaceOptions, ServiceBusOptions } from "./options.ts";
+export type { NamespaceOptions, ServiceBusClientOptions, ServiceBusOptions } from "./options.ts";
 export type { ServiceBusClient } from "./client.ts";
 export type { AccessToken, TokenCredential } from "./tokens.ts";
 export { serviceBusPolicy } from "./policy.ts";

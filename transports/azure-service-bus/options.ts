@@ -42,6 +42,35 @@ export interface NamespaceOptions {
   readonly sessions?: boolean | readonly string[];
 }
 
+/**
+ * Options of a `ServiceBusClient`. The SDK's type of the same name fits; that type itself would
+ * make `@types/node` a dependency.
+ */
+export interface ServiceBusClientOptions {
+  /** Name of the client in the logs of the service. */
+  readonly identifier?: string;
+  /** Address to connect to instead of the namespace, for instance that of a gateway. */
+  readonly customEndpointAddress?: string;
+  /**
+   * Retries and time-outs of the SDK, in milliseconds. The transport sets `maxRetries: 0`, because
+   * a retry can send a message twice. `mode` is a `RetryMode` of the SDK.
+   */
+  readonly retryOptions?: {
+    readonly maxRetries?: number;
+    readonly retryDelayInMs?: number;
+    readonly maxRetryDelayInMs?: number;
+    readonly timeoutInMs?: number;
+    readonly mode?: 0 | 1;
+  };
+  /** Sends AMQP over a WebSocket: the class of the socket, and options for its constructor. */
+  readonly webSocketOptions?: {
+    readonly webSocket?: new (url: string, ...rest: never[]) => unknown;
+    readonly webSocketConstructorOptions?: unknown;
+  };
+  /** Text that the client puts before its user agent. */
+  readonly userAgentOptions?: { readonly userAgentPrefix?: string };
+}
+
 /** Options of {@linkcode serviceBus}. Give a `url`, or a `client` of your own. */
 export interface ServiceBusOptions extends NamespaceOptions {
   /**
@@ -55,7 +84,7 @@ export interface ServiceBusOptions extends NamespaceOptions {
    *
    * @default {{}}
    */
-  readonly clientOptions?: Readonly<Record<string, unknown>>;
+  readonly clientOptions?: ServiceBusClientOptions;
 }
 
 /** A namespace and its login. */

@@ -18,10 +18,23 @@ import type { ClientSetup, SqsClient } from "./client.ts";
 import { type AwsCredentialsOption, checkAwsCredentials } from "./credentials.ts";
 import { MAX_VISIBILITY_MS } from "./policy.ts";
 
-/** Options of `SQSClient`, passed on unchanged; for instance `profile` or `requestHandler`. */
+/**
+ * Options of `SQSClient`, passed on unchanged. The common ones are declared here, because the types
+ * of the SDK need `@types/node`. For other options pass a value of the SDK's `SQSClientConfig` type.
+ */
 export interface SqsClientOptions {
-  /** An option of the SDK. */
-  readonly [option: string]: unknown;
+  /** Profile in the AWS configuration files. */
+  readonly profile?: string;
+  /** Sends the HTTP requests, instead of the transport's handler that uses `fetch`. */
+  readonly requestHandler?: object;
+  /** Tries of one request by the SDK. The transport sets 1, because it retries by itself. */
+  readonly maxAttempts?: number | (() => Promise<number>);
+  /** True uses the FIPS endpoint of the region. */
+  readonly useFipsEndpoint?: boolean | (() => Promise<boolean>);
+  /** True uses the endpoint that has IPv4 and IPv6. */
+  readonly useDualstackEndpoint?: boolean | (() => Promise<boolean>);
+  /** Gets the log of the SDK, for instance `console`. */
+  readonly logger?: object;
 }
 
 /** Options of {@linkcode sqs}. Give a `url`, or a `client` of your own. */

@@ -5,7 +5,7 @@
  */
 
 import assert from "node:assert/strict";
-import { ServiceBusClient } from "@azure/service-bus";
+import { RetryMode, ServiceBusClient, type ServiceBusClientOptions } from "@azure/service-bus";
 import { serviceBus, type ServiceBusOptions } from "@bq/azure-service-bus";
 import { systemClock } from "@bq/core/transport";
 import { destroyClient } from "../../../transports/azure-service-bus/sdk_internals.ts";
@@ -24,6 +24,15 @@ async function roundTrip({ bq }: RecordedClient): Promise<void> {
   assert.equal((await bq.consume({ maxMessages: 1, waitMs: 30_000 })).handled, 1);
   await bq.close();
 }
+
+plainTest("service bus: `clientOptions` takes the SDK's own type, and no unknown name", () => {
+  const url = "sb://name:key@shop";
+  const clientOptions: ServiceBusClientOptions = { retryOptions: { mode: RetryMode.Fixed } };
+  serviceBus({ url, clientOptions });
+  serviceBus({ url, clientOptions: { webSocketOptions: { webSocket: WebSocket } } });
+  // @ts-expect-error: the option is `retryOptions`.
+  serviceBus({ url, clientOptions: { retry: {} } });
+});
 
 plainTest("service bus: wrong options are refused without the key in the message", () => {
   const url = "sb://name:secret@shop";

@@ -32,10 +32,38 @@ test("docs/warnings.md lists every warning code, and no other", () => {
   assert.deepEqual(read("docs/warnings.md").match(/(?<=^\| `)\w+/gm)?.sort(), codes);
 });
 
+/** Reads the files of a folder without comments, and without the warnings that a test emits itself. */
+const testsIn = (folder: string): string =>
+  filesIn(folder, ".ts").map(codeOf).join("\n").replace(/\bemit\(\{[^}]*\}/g, "");
+
+/** Finds a code in a string or a pattern. An ordinary word counts only after `code` or `warn`. */
+function names(text: string, code: string): boolean {
+  return new RegExp(/[A-Z]/.test(code) ? `["/]${code}\\b` : `(code|warn).*"${code}"`).test(text);
+}
+
+/** Returns true when a source text emits a warning. Kafka's findings have a `code` too. */
+function emits(text: string, code: string): boolean {
+  const before = /[A-Z]/.test(code) ? "" : `("warning",\\s*code: |warn\\(\\s*)`;
+  return new RegExp(`${before}"${code}"`).test(text);
+}
+
 test("a test names every warning code", () => {
-  const tests = filesIn("tests", ".ts").map(codeOf).join("\n");
-  // A code such as `topic` is also an ordinary word, so it counts only after `code` or `warn`.
-  const named = (code: string): boolean =>
-    new RegExp(/[A-Z]/.test(code) ? `\\b${code}\\b` : `(code|warn).*"${code}"`).test(tests);
-  assert.deepEqual(codes.filter((code) => !named(code)), []);
+  const tests = testsIn("tests");
+  assert.deepEqual(codes.filter((code) => !names(tests, code)), []);
+});
+
+test("the tests of each transport name every warning code that it emits", () => {
+  const kit = codeOf("transports/kit/transport.ts").match(UNION)?.join() ?? "";
+  const ofTransports = codes.filter((code) => kit.includes(`"${code}"`));
+  assert.ok(ofTransports.length > 15, `only ${ofTransports.length} codes were found`);
+  const transports = new Set(filesIn("transports", ".ts").map((path) => path.split("/")[1]));
+  transports.delete("kit");
+  const emitted = [...transports].flatMap((name) => {
+    const source = filesIn(`transports/${name}`, ".ts").map(codeOf).join("\n");
+    const tests = testsIn(`tests/transports/${name}`);
+    return ofTransports.filter((code) => emits(source, code))
+      .map((code) => ({ name, code, tested: names(tests, code) }));
+  });
+  assert.deepEqual([...new Set(emitted.map(({ code }) => code))].sort(), ofTransports);
+  assert.deepEqual(emitted.filter(({ tested }) => !tested), []);
 });

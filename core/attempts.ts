@@ -19,7 +19,7 @@ export interface Counting {
 }
 
 /**
- * Brings a count into the range that may be written: 0 to {@linkcode MAX_ATTEMPTS}.
+ * Limits a count to the range that may be written: 0 to {@linkcode MAX_ATTEMPTS}.
  *
  * @param count The count; a negative one or no number at all is 0.
  * @returns A whole number within the range.

@@ -27,6 +27,6 @@ const ids = await bq.publishMany([1, 2, 3].map((n) => ({
 })));
 console.log(`published ${ids.length} more`);
 
-// Waits on the first tier; the worker brings it back.
+// Waits on the first tier; the worker re-injects it.
 await bq.publish("urn:babel:orders:remind", { order_id: 1042 }, { delayMs: 1_000 });
 await bq.close();

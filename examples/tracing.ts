@@ -1,6 +1,7 @@
 /**
  * Spans and metrics of a message that is retried and handled, and of the one that its handler publishes.
- * Run it with: deno run -A examples/tracing.ts. Under OTEL_DENO=true leave out the providers: Deno brings its own.
+ * Run it with: deno run -A examples/tracing.ts. Under OTEL_DENO=true leave out the providers: Deno
+ * has its own.
  *
  * @module
  */

@@ -25,7 +25,7 @@ export interface Claim {
 const claims: WeakMap<object, Claim> = new WeakMap();
 
 /**
- * The claim that a plug-in holds for the delivery of a context.
+ * The claim that a plug-in has for the delivery of a context.
  *
  * @param ctx The context.
  * @param store Only a claim of this store counts.
@@ -58,7 +58,7 @@ export async function claimed(
   const claim: Claim = { store, id, token: uuid(), ttlMs, marked: false };
   const result = await store.claim(id, claim.token, leaseMs);
   if (result.kind === "done") return void attempt(() => onDuplicate(ctx));
-  if (result.kind === "held") {
+  if (result.kind === "inProgress") {
     const delayMs = Math.max(1, Math.min(Math.ceil(result.forMs), deferMs));
     throw new DeferError(delayMs, `Cannot handle message '${id}' now: another delivery has it`);
   }

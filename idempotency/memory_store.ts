@@ -109,7 +109,7 @@ export class InMemoryStore implements ClaimingStore {
       return { kind: "claimed" };
     }
     if (entry.token === undefined) return { kind: "done" };
-    return { kind: "held", forMs: entry.untilMs - this.#clock.elapsed() };
+    return { kind: "inProgress", forMs: entry.untilMs - this.#clock.elapsed() };
   }
 
   /** {@inheritDoc ClaimingStore.extend} */

@@ -105,7 +105,7 @@ export function redisStore(
     async claim(id, token, leaseMs): Promise<ClaimResult> {
       const left = await run(CLAIM_SCRIPT, id, CLAIM + token, wholeMs(leaseMs));
       if (left === -2) return { kind: "claimed" };
-      return left === -1 ? { kind: "done" } : { kind: "held", forMs: left };
+      return left === -1 ? { kind: "done" } : { kind: "inProgress", forMs: left };
     },
     extend: async (id, token, leaseMs) =>
       await run(EXTEND_SCRIPT, id, CLAIM + token, wholeMs(leaseMs)) === 1,

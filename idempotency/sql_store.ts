@@ -146,10 +146,10 @@ class TableStore<Client> implements SqlStore<Client> {
       if (row !== undefined) {
         return row["claimed_by"] === null
           ? { kind: "done" }
-          : { kind: "held", forMs: Math.max(0, Number(row["left_ms"])) };
+          : { kind: "inProgress", forMs: Math.max(0, Number(row["left_ms"])) };
       }
       // The other claim went away between the two statements.
-      if (tries === TRIES) return { kind: "held", forMs: 0 };
+      if (tries === TRIES) return { kind: "inProgress", forMs: 0 };
     }
   }
 

@@ -39,7 +39,7 @@ export type ClaimResult =
   /** It has been handled. */
   | { readonly kind: "done" }
   /** Another delivery of it is being handled; its claim ends in `forMs` unless it is extended. */
-  | { readonly kind: "held"; readonly forMs: number };
+  | { readonly kind: "inProgress"; readonly forMs: number };
 
 /** A store that also lets one delivery of a message be handled at a time. Each method is atomic. Contract: C216. */
 export interface ClaimingStore extends Store {

@@ -29,7 +29,7 @@ export type TransactionHandler<Data = JsonObject, Client = unknown> = (
  *
  * @param store The store.
  * @param handler The handler; `tx.client` is what the database's client gives for the transaction.
- * @param options As of {@linkcode idempotent}; not read where the plug-in holds the claim.
+ * @param options As of {@linkcode idempotent}; not read where the plug-in has the claim.
  * @returns The handler for `bq.handle`.
  * @throws {BabelQueueError} `invalid_option` for something that is no SQL store, or a wrong option.
  *

@@ -1,5 +1,6 @@
 /**
- * Spans of `detail: "all"`: one around each receive that brings messages or fails, and one around each settle.
+ * Spans of `detail: "all"`: one around each receive that returns messages or fails, and one around
+ * each settle.
  *
  * @module
  */
@@ -104,7 +105,10 @@ export function spanned(
   };
 }
 
-/** A span after the fact: a receive that brings nothing has none. It is linked to the spans that sent the messages. */
+/**
+ * A span after the fact: a receive that returns nothing has none. It is linked to the spans that
+ * sent the messages.
+ */
 function received(
   tracer: Tracer,
   queue: string,

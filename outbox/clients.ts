@@ -93,7 +93,7 @@ export function listenerOf(given: unknown): Listen | undefined {
     return (channel, wake, signal) =>
       listenPostgres(given as PostgresListener, channel, wake, signal);
   }
-  // Listening holds a connection of the pool, and the statements need another one.
+  // Listening occupies a connection of the pool, and the statements need another one.
   if (
     typeof connect === "function" && typeof totalCount === "number" && Number(options?.max) !== 1
   ) {

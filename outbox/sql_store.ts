@@ -319,7 +319,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   /**
-   * Records the failures of rows, if the claim still holds them.
+   * Records the failures of rows, if the claim still has them.
    *
    * @param token The claim.
    * @param failures One a row.
@@ -345,7 +345,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   /**
-   * Releases rows unchanged, if the claim still holds them.
+   * Releases rows unchanged, if the claim still has them.
    *
    * @param token The claim.
    * @param ids Their ids.

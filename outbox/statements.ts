@@ -117,7 +117,7 @@ export function columnsOf({ id, age, now }: Dialect): string {
     `${age} AS age_ms, deliver_at - ${now} AS delay_left_ms`;
 }
 
-/** The condition that a row may be claimed, apart from the rows that hold its key. */
+/** The condition that a row may be claimed, apart from the rows that block its key. */
 export function dueOf({ now }: Dialect): string {
   return `status = 'pending' AND (claimed_until IS NULL OR claimed_until <= ${now}) ` +
     `AND (available_at IS NULL OR available_at <= ${now})`;
@@ -134,8 +134,8 @@ export function windowOf(table: string, width: number, gone: string = ""): strin
 
 /**
  * Ids of the rows of a window that may be claimed, the oldest first. A row with a key must be the oldest of its key,
- * claimed ones included: so one relay holds a key at a time, whatever the others see. All three parameters are
- * the id before the window.
+ * claimed ones included: so one relay has a key at a time, whatever the others see. All three
+ * parameters are the id before the window.
  */
 export function candidates(
   dialect: Dialect,

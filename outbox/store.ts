@@ -103,11 +103,11 @@ export interface LeasingOutboxStore extends OutboxWriterStore {
   claim(limit: number, leaseMs: number): Promise<OutboxClaim>;
   /** As `published` and then `claim`, in one statement; absent where it would be no faster. */
   markAndClaim?(ids: readonly string[], limit: number, leaseMs: number): Promise<OutboxClaim>;
-  /** Marks rows as published, also those that another relay holds. */
+  /** Marks rows as published, also those that another relay has claimed. */
   published(ids: readonly string[]): Promise<void>;
-  /** Records the failures of rows, if the claim still holds them. */
+  /** Records the failures of rows, if the claim still has them. */
   failed(token: string, failures: readonly OutboxFailure[]): Promise<void>;
-  /** Releases rows unchanged, if the claim still holds them. */
+  /** Releases rows unchanged, if the claim still has them. */
   release(token: string, ids: readonly string[]): Promise<void>;
   /** Counts the rows; without it the relay emits no `outboxBacklog`. */
   backlog?(): Promise<OutboxBacklog>;

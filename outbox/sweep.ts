@@ -1,6 +1,7 @@
 /**
- * Searches for claimable rows in windows, from the oldest row on. Rows behind a key that fails, or that others hold,
- * may be many; looking at all of them for each batch would cost more than publishing.
+ * Searches for claimable rows in windows, from the oldest row on. Rows behind a key that fails, or
+ * that others have claimed, may be many; looking at all of them for each batch would cost more than
+ * publishing.
  *
  * @module
  */

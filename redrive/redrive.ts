@@ -105,7 +105,7 @@ async function* run(
     const startMs = clock.elapsed();
     const batch = await moveBatch(source, deliveries, options, stop);
     yield batch;
-    // The run waits between two batches, when it holds no lease.
+    // The run waits between two batches, when it has no lease.
     const moved = batch.items.filter(({ redriven }) => redriven).length;
     const waitMs = startMs + 1_000 * moved / rate - clock.elapsed();
     if (waitMs > 0) await pause(clock, waitMs, stop);

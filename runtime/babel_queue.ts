@@ -256,8 +256,8 @@ export class BabelQueue implements AsyncDisposable {
   }
 
   /**
-   * Adds a plug-in around every publish, every handler, or both; the first one is outermost. It holds for
-   * messages that are published, or whose handling begins, from now on.
+   * Adds a plug-in around every publish, every handler, or both; the first one is outermost. It
+   * applies to publishes and handlers that start after this call.
    *
    * @param plugin A plug-in; a function stands around handlers alone.
    * @returns This client.

@@ -84,7 +84,7 @@ export interface DecideOptions {
   readonly deadLetterQueue?: string | null | undefined;
   /** Replaces the broker's own suffix of a derived name. */
   readonly deadLetterSuffix?: string | undefined;
-  /** Back-off, and the longest time that the worker holds a message. */
+  /** The back-off, and the maximum local delay. */
   readonly retry: Required<RetryOptions>;
   /** Delay of an unknown URN's release, in milliseconds. */
   readonly unknownUrnReleaseDelayMs: number;

@@ -8,7 +8,7 @@ import type { FailedWrite } from "./decide.ts";
 import type { ActiveDelivery } from "./active_delivery.ts";
 import type { Settlement } from "../transports/kit/transport.ts";
 
-/** Maximum number of deliveries that one worker holds back at a time. */
+/** Maximum number of deliveries that one worker delays locally at a time. */
 export const MAX_LOCALLY_DELAYED = 1_000;
 
 /** Counts failed writes, and the active deliveries that wait for another try. */

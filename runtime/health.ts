@@ -16,7 +16,7 @@ export interface QueueHealth {
   readonly lastError: Error | null;
   /** Messages received and not yet decided: running handlers and what waits for one. */
   readonly inFlight: number;
-  /** Messages kept back before a retry. */
+  /** Messages that the worker delays locally before a retry. */
   readonly delayedLocally: number;
   /** Settles without an answer yet. */
   readonly settling: number;

@@ -52,8 +52,7 @@ export interface RetryOptions {
    */
   readonly jitter?: "none" | "full";
   /**
-   * Maximum time that the worker itself holds a message, where the broker cannot delay, in
-   * milliseconds.
+   * Maximum local delay, in milliseconds. The worker itself waits where the broker cannot delay.
    *
    * @default {30000}
    */

@@ -52,7 +52,7 @@ export function retryDelayMs(
  *
  * @param requestedMs The delay asked for.
  * @param by How the broker delays.
- * @param maxLocalDelayMs Longest time that the worker holds a message.
+ * @param maxLocalDelayMs Maximum local delay.
  * @returns The broker's delay and the local delay.
  */
 export function retryPace(requestedMs: number, by: RetryDelay, maxLocalDelayMs: number): Pace {
@@ -71,7 +71,7 @@ export function retryPace(requestedMs: number, by: RetryDelay, maxLocalDelayMs: 
  *
  * @param requestedMs The delay asked for.
  * @param by How the broker delays.
- * @param maxLocalDelayMs Longest time that the worker holds a message.
+ * @param maxLocalDelayMs Maximum local delay.
  * @returns The broker's delay and the local delay.
  */
 export function releasePace(requestedMs: number, by: RetryDelay, maxLocalDelayMs: number): Pace {

@@ -35,7 +35,7 @@ export interface RunOptions {
    */
   readonly signal?: AbortSignal;
   /**
-   * Ends handlers at once when aborted; their messages go back unchanged.
+   * Ends handlers at once when aborted; the worker returns their messages unchanged.
    *
    * @default {undefined}
    */

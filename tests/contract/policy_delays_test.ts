@@ -26,7 +26,7 @@ const DELAYS = [
   "pulsar key_shared",
   "artemis",
 ];
-const HOLDS = ["redis legacy", "service bus", "pulsar exclusive", "pulsar failover"];
+const LOCALLY_DELAYING = ["redis legacy", "service bus", "pulsar exclusive", "pulsar failover"];
 
 function on(
   broker: string,
@@ -101,7 +101,7 @@ for (const broker of DELAYS) {
   });
 }
 
-for (const broker of HOLDS) {
+for (const broker of LOCALLY_DELAYING) {
   // Contract: C160, G47.
   test(`decide() delays a retry locally on ${broker}`, () => {
     const delayed = on(broker, BOOM, { retry: backoff({ baseMs: 2_000 }) });

@@ -136,7 +136,7 @@ test("EnvelopeCodec.encode() passes on what a getter or toJSON throws, as the ca
   });
 });
 
-test("EnvelopeCodec.encode() refuses a forbidden member that only toJSON brings", () => {
+test("EnvelopeCodec.encode() refuses a forbidden member that only toJSON adds", () => {
   const { meta, ...base } = EnvelopeCodec.make("u", {});
   const rows: [object, string][] = [
     [{ toJSON: () => ({ ...base, meta, timestamp: 1 }) }, "/timestamp"],

@@ -160,7 +160,7 @@ for (
         await relayThrough(kind, database.url, redis().url, 3, async () => {
           await database.kill();
           await systemClock.sleep(300);
-          // What the killed server held may be held for a moment yet.
+          // The resources of the killed server may stay in use for a moment.
           await eventually(() => database.restart());
         });
       } finally {

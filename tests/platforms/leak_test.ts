@@ -21,9 +21,9 @@ for (const platform of testedPlatforms(PLATFORMS)) {
     assert.deepEqual(after.handles, before.handles);
     for (const type of Object.keys(after.objects)) {
       const more = after.objects[type] - before.objects[type];
-      assert.ok(more < ALLOWED_OBJECTS, `${more} objects of type ${type} more are held`);
+      assert.ok(more < ALLOWED_OBJECTS, `${more} objects of type ${type} more are retained`);
     }
     const growth = after.bytes - before.bytes;
-    assert.ok(growth < ALLOWED_BYTES, `${growth} bytes more are held`);
+    assert.ok(growth < ALLOWED_BYTES, `${growth} bytes more are retained`);
   }, { ignore: absent(platform), timeoutMs: 90_000 });
 }

@@ -18,17 +18,22 @@ const FOREIGN: readonly RegExp[] = [
   /\b(colleague|this session|another session)\b/i,
 ];
 
+const HOLD = "hold(s|ing)?";
+
 /** Retired words by their replacement. They match in prose and inside names, in any case. */
 const RETIRED_WORDS: Readonly<Record<string, string>> = {
   "client": "(the|an|with) app(?! (id|name|router))",
-  "receive": "intake",
+  "receive, return": "intake|bring(s|ing)?|brought",
   "active delivery": "in hand",
   "delivery manager": "desks?",
   "worker pool": "crews?|hir(e[sd]?|ing)",
   "validation, settlement": "judg(e[sd]?|ing)|verdicts?",
-  "local delay": "held back|hold ms",
+  // "Holds" stays legal for "contains" and "is true".
+  "local delay, lease": `held|hold ms|${HOLD} back|(worker|relay|handler|peer)s? (itself )?${HOLD}`,
+  "has a lease": `${HOLD} (an?|the|its|no) (lease|claim|lock|delivery|reservation)`,
+  "block": `${HOLD} (\\w+ ){0,4}up(?! to)`,
   "deliver": "hand(s|ed|ing)? out",
-  "redeliver, reconnect, return": "(goes|comes?) back",
+  "redeliver, reconnect, return": "(go(es|ing|ne)?|went|com(es?|ing)|came) back",
   "emit, report, warn": "told",
   "close gracefully": "farewell|good-?bye|(hangs?|hung) up",
   "time-out": "patience",
@@ -104,6 +109,22 @@ test("a retired word is found in prose, in names and in paths", () => {
   for (const line of [...bad, "backoffMs(retry)"]) assert.ok(retiredIn(line), line);
   const good = ["forgetOldest()", "a label", "an AMQP link", "identityVerdict(body).verdict"];
   for (const line of [...good, "backOffMs(1)"]) assert.equal(retiredIn(line), undefined, line);
+});
+
+test("hold, bring and go back are found, but not hold in the sense of contain", () => {
+  const bad = [
+    "the worker itself holds a message",
+    "it holds back a batch",
+    `kind: "held"`,
+    "it holds no lease",
+    "it holds its partition up",
+    "a fetch brings records",
+    "messages go back",
+    "the message went back",
+  ];
+  for (const line of bad) assert.ok(retiredIn(line), line);
+  const good = ["the record holds the body", "the rule holds", "it holds up to ten", "a threshold"];
+  for (const line of good) assert.equal(retiredIn(line), undefined, line);
 });
 
 test("no line and no file name has a retired word", () => {

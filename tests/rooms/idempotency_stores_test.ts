@@ -53,7 +53,7 @@ for (const { name, ignore, open } of await storesOfFile()) {
     assert.equal(results.filter(({ kind }) => kind === "claimed").length, 1);
     for (const result of results) {
       if (result.kind === "claimed") continue;
-      assert.ok(result.kind === "held", result.kind);
+      assert.ok(result.kind === "inProgress", result.kind);
       assert.ok(result.forMs > LONG_MS - 30_000 && result.forMs <= LONG_MS, `${result.forMs}`);
     }
   });
@@ -75,7 +75,7 @@ for (const { name, ignore, open } of await storesOfFile()) {
   on("a claim that is released is free, and only its own token releases it", async (store) => {
     await store.claim("m", "t", LONG_MS);
     await store.release("m", "u");
-    assert.equal((await store.claim("m", "u", LONG_MS)).kind, "held");
+    assert.equal((await store.claim("m", "u", LONG_MS)).kind, "inProgress");
     await store.release("m", "t");
     assert.equal((await store.claim("m", "u", LONG_MS)).kind, "claimed");
   });
@@ -83,13 +83,13 @@ for (const { name, ignore, open } of await storesOfFile()) {
   on("a claim ends with its lease, and can be extended before that", async (store) => {
     await store.claim("m", "t", 1_500);
     assert.equal(await store.extend("m", "u", LONG_MS), false, "another token");
-    assert.equal((await store.claim("m", "u", 1_500)).kind, "held");
+    assert.equal((await store.claim("m", "u", 1_500)).kind, "inProgress");
     await eventually(async () => (await store.claim("m", "u", LONG_MS)).kind === "claimed");
     assert.equal(await store.extend("m", "t", LONG_MS), false, "it is another one's");
     await store.claim("n", "t", 400);
     assert.equal(await store.extend("n", "t", LONG_MS), true);
     await systemClock.sleep(600);
-    assert.equal((await store.claim("n", "u", LONG_MS)).kind, "held");
+    assert.equal((await store.claim("n", "u", LONG_MS)).kind, "inProgress");
   });
 
   // Contract: C207.

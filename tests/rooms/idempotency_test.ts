@@ -182,7 +182,7 @@ test("a claim lasts as long as its handler runs, however long that is", async ()
         await clock.advance(500);
         if (runs.length === 0) continue;
         const result = store.claim(ID, "another", 1);
-        assert.ok(result.kind === "held" && result.forMs >= 1_500, JSON.stringify(result));
+        assert.ok(result.kind === "inProgress" && result.forMs >= 1_500, JSON.stringify(result));
       }
       door.open();
       await ended(working, clock);
@@ -300,7 +300,7 @@ test("a claim is extended again after a store that was down for a moment", async
       const working = bq.consume({ waitMs: 0 });
       for (let n = 0; n < 30; n++) {
         await clock.advance(500);
-        if (runs.length > 0) assert.equal(store.claim(ID, "another", 1).kind, "held");
+        if (runs.length > 0) assert.equal(store.claim(ID, "another", 1).kind, "inProgress");
       }
       door.open();
       await ended(working, clock);
@@ -318,7 +318,7 @@ test("a handler past its time-out loses its claim when the lease is over, and no
     await bq.publishRaw("shop", bytes(B));
     await ended(bq.consume({ waitMs: 0 }), clock);
     assert.equal(seen.of("failed").length, 1);
-    assert.equal(store.claim(ID, "another", 1).kind, "held");
+    assert.equal(store.claim(ID, "another", 1).kind, "inProgress");
     await clock.advance(6_000);
     assert.equal(store.claim(ID, "another", 60_000).kind, "claimed");
     door.open();

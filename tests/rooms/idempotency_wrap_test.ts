@@ -62,7 +62,7 @@ test("InMemoryStore forgets the oldest marks beyond its bound, and claims last o
   for (const id of ["a", "b", "c", "d"]) store.remember(id);
   assert.equal(store.size, 3);
   assert.deepEqual(["a", "b", "c", "d"].map((id) => store.seen(id)), [false, false, true, true]);
-  assert.equal(store.claim("claimed", "u", 1).kind, "held");
+  assert.equal(store.claim("claimed", "u", 1).kind, "inProgress");
   const claims = new InMemoryStore({ maxIds: 2 });
   for (const id of ["a", "b", "c"]) claims.claim(id, "t", 60_000);
   assert.equal(claims.size, 2);
@@ -77,7 +77,7 @@ test("InMemoryStore keeps time by its clock, and nothing that is over", async ()
   store.remember("m", 1_000);
   store.claim("n", "t", 1_000);
   await clock.advance(999);
-  assert.deepEqual(store.claim("n", "u", 1), { kind: "held", forMs: 1 });
+  assert.deepEqual(store.claim("n", "u", 1), { kind: "inProgress", forMs: 1 });
   await clock.advance(1);
   assert.equal(store.seen("m"), false);
   assert.equal(store.claim("n", "u", 1_000).kind, "claimed");

@@ -189,7 +189,7 @@ for (const { name, ignore, open } of clients) {
   );
 
   on(
-    "finds rows behind many of a key that is held, and the next of that key when it is free",
+    "finds rows behind many of a key that is claimed, and the next of that key when it is free",
     async ({ db, outbox, store }) => {
       await db.transaction(async (tx) => {
         for (let n = 0; n < 300; n++) await outbox.publish(tx, URN, { n }, { key: "a" });
@@ -199,12 +199,12 @@ for (const { name, ignore, open } of clients) {
         const { records } = await store.claim(3, LEASE_MS);
         return records.map(({ body }) => JSON.parse(body).data.n);
       };
-      const held = await store.claim(3, LEASE_MS);
-      assert.deepEqual(held.records.map(({ body }) => JSON.parse(body).data.n), [0]);
+      const claimed = await store.claim(3, LEASE_MS);
+      assert.deepEqual(claimed.records.map(({ body }) => JSON.parse(body).data.n), [0]);
       assert.deepEqual(await numbers(), [300, 301, 302]);
       assert.deepEqual(await numbers(), [303]);
       assert.deepEqual(await numbers(), []);
-      await store.published(held.records.map(({ id }) => id));
+      await store.published(claimed.records.map(({ id }) => id));
       assert.deepEqual(await numbers(), [1]);
     },
   );

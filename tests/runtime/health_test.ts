@@ -142,7 +142,7 @@ test("health() counts what is in flight, delayed locally and settling, and resul
     const late = gate();
     const deeds: Record<string, () => unknown> = {
       hangs: () => never(),
-      holds: () => {
+      delays: () => {
         throw new RetryAfterError(20_000);
       },
       settles: () => {},
@@ -158,7 +158,7 @@ test("health() counts what is in flight, delayed locally and settling, and resul
     };
     assert.deepEqual(numbers(), IDLE);
     transport.script.settle = () => settling.opened.then(() => "settled");
-    for (const deed of ["hangs", "hangs", "holds", "settles", "settles", "settles"]) {
+    for (const deed of ["hangs", "hangs", "delays", "settles", "settles", "settles"]) {
       transport.put("shop", envelope({ data: `{"deed":"${deed}"}` }));
     }
     transport.put("shop", envelope({ job: '"urn:babel:late"' }));

@@ -139,7 +139,7 @@ test("a report of a loss after the settle was issued changes nothing", async () 
   });
 });
 
-test("on memory a message whose lease ran out is handled again, and only its new holder settles it", async () => {
+test("on memory a message whose lease ran out is handled again, and only its new owner settles it", async () => {
   await withClient({}, async ({ bq, transport, clock, seen }) => {
     const first = gate();
     const attempts: number[] = [];

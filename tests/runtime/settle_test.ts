@@ -170,7 +170,7 @@ test("a broker that would give the message back at once is asked after a pause",
   });
 });
 
-/** Hold the delivery and write again, as RabbitMQ's rule says. */
+/** Delay the delivery locally and write again, as RabbitMQ's rule says. */
 const AGAIN = {
   writeFailed: { kind: "again", localDelayMs: 1_000, maxLocalDelayMs: 4_000, forMs: 20_000 },
 } as const;

@@ -47,7 +47,7 @@ export function ended(process: Process, run: Run): void {
 export function atRest(process: Process): void {
   for (const health of process.client.health().queues) {
     if (health.state === "working") asksForMessages(process, health);
-    if (health.state === "stopping") holdsNothing(process, health);
+    if (health.state === "stopping") delaysNothing(process, health);
     knowsWhatItHas(process, health);
   }
 }
@@ -68,7 +68,7 @@ function asksForMessages(process: Process, health: QueueHealth): void {
 }
 
 /** A worker that stops receiving ends every local delay. */
-function holdsNothing({ name, simulated }: Process, { queue, delayedLocally }: QueueHealth): void {
+function delaysNothing({ name, simulated }: Process, { queue, delayedLocally }: QueueHealth): void {
   if (delayedLocally > 0) {
     simulated.log.broken(
       "no local delay after the end of receiving",

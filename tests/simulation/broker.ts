@@ -32,9 +32,9 @@ export interface Stored {
   /** The count that it was last delivered with: it never goes down. */
   counted: number;
   state: "ready" | "delayed" | "taken" | "gone";
-  /** Its consumer while it is in flight; `holder` changes with every delivery. */
+  /** Its consumer while it is in flight; `leasedTo` changes with every delivery. */
   owner: Owner | null;
-  holder: Delivery | null;
+  leasedTo: Delivery | null;
   /** The end of its lease or of its delay. */
   timer: Entry | null;
 }
@@ -61,7 +61,7 @@ export function stored(
     counted: more.counted ?? 0,
     state: "gone",
     owner: null,
-    holder: null,
+    leasedTo: null,
     timer: null,
   };
 }
@@ -105,8 +105,8 @@ export class Broker {
   }
 
   /** Checks whether this delivery still has the message. */
-  holds(item: Stored, delivery: Delivery): boolean {
-    return item.state === "taken" && item.holder === delivery;
+  isLeasedTo(item: Stored, delivery: Delivery): boolean {
+    return item.state === "taken" && item.leasedTo === delivery;
   }
 
   /** Moves the lease forward. */
@@ -155,7 +155,7 @@ export class Broker {
     // Its clock may run a little faster or slower than the worker's.
     item.timer = this.#time.at(this.plan.leaseMs * this.plan.leaseDrift, () => {
       this.#log.step("broker", `lease of #${item.message.serial} ends`);
-      if (item.holder) item.owner?.leaseEnds(item.holder);
+      if (item.leasedTo) item.owner?.leaseEnds(item.leasedTo);
       this.#recover(item);
     });
   }
@@ -181,6 +181,6 @@ export class Broker {
     if (item.timer) this.#time.cancel(item.timer);
     item.timer = null;
     item.owner = null;
-    item.holder = null;
+    item.leasedTo = null;
   }
 }

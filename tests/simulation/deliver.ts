@@ -28,6 +28,6 @@ export function deliver(host: Host, item: Stored): Delivered {
     ...(item.gated ? { schemaVersion: "2" } : broker.gate ? { schemaVersion: "1" } : {}),
     ...(broker.leaseMs === null ? {} : { leaseUntilMs: host.wallMs + broker.leaseMs }),
   };
-  item.holder = delivery;
+  item.leasedTo = delivery;
   return new Delivered(delivery, item, host);
 }

@@ -29,7 +29,7 @@ export class LeaseMonitor {
     this.#simulated = simulated;
   }
 
-  /** The worker holds the delivery, knows that the lease lasts until then, and waits for no answer. */
+  /** The worker has the delivery, knows that the lease lasts until then, and waits for no answer. */
   known(untilMs: number): void {
     const { time: { nowMs, blockedMs }, plan: { broker } } = this.#simulated;
     const leftMs = untilMs - nowMs;

@@ -18,7 +18,7 @@ export interface Fault {
   readonly hangs?: "before" | "after";
   /** The extra delay of the answer. */
   readonly lateMs?: number;
-  /** Not even the end of the connection brings an answer. */
+  /** Not even the end of the connection gives an answer. */
   readonly deaf?: boolean;
 }
 

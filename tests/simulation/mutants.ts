@@ -167,7 +167,7 @@ export const MUTANTS: readonly Mutant[] = [
     instead: `this.#backOffs === 0 &&`,
   },
   {
-    name: "ends before a receive under way has brought what it took",
+    name: "ends before a receive under way has returned what it took",
     file: worker,
     symbol: "Worker.#settleUp",
     text: `    if (this.#receives > 0 && !this.#over) return;`,

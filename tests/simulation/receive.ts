@@ -72,7 +72,7 @@ export class Receive {
     if (this.#deaf) return;
     const { broker, chance } = this.#subscription.host.simulated;
     for (const { item, delivery } of this.#taken) {
-      if (broker.holds(item, delivery)) broker.giveBack(item);
+      if (broker.isLeasedTo(item, delivery)) broker.giveBack(item);
     }
     this.#taken = [];
     if (chance.hits(0.5)) this.#finish(() => this.#answer.reject(error));

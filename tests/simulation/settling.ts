@@ -53,7 +53,7 @@ function settleOne(
       applySettlement(broker, delivered, settlement, "write only");
       throw new SettleWriteError("the broker did not confirm the write");
     }
-    if (!broker.holds(delivered.item, delivery)) return "expired";
+    if (!broker.isLeasedTo(delivered.item, delivery)) return "expired";
     delivered.done = true;
     if (settlement.kind === "ack" && !call.handled) {
       log.step("broker", `drops ${delivered}`);
@@ -89,8 +89,8 @@ export function extend(
   }
   const gone = faults.strikes("extend null");
   const answer = line.ask(() => {
-    if (gone && broker.holds(item, delivery)) broker.giveBack(item);
-    if (!broker.holds(item, delivery)) return null;
+    if (gone && broker.isLeasedTo(item, delivery)) broker.giveBack(item);
+    if (!broker.isLeasedTo(item, delivery)) return null;
     broker.extend(item);
     return host.wallMs + broker.plan.leaseMs!;
   }, faultOfExtend(host.simulated));

@@ -129,7 +129,7 @@ export class SimSubscription implements Subscription, Owner {
     const { chance } = this.host.simulated;
     const delivered = chance.hits(0.5) ? open.at(-1)! : chance.pick(open);
     const { broker } = this.host.simulated;
-    if (broker.holds(delivered.item, delivered.delivery)) broker.giveBack(delivered.item);
+    if (broker.isLeasedTo(delivered.item, delivered.delivery)) broker.giveBack(delivered.item);
     this.#lose(delivered, new Error("the lock is gone"));
   }
 

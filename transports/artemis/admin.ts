@@ -62,8 +62,8 @@ export async function* browse(
       // A broker that reads from its disk may send less than it has, so only an empty page is the end.
       if (page.length === 0) return;
       left -= page.length;
-      // A link holds no more than a session of what is unsettled. A copy that is released would come
-      // again from ActiveMQ Classic.
+      // A session has room for a limited number of unsettled deliveries, so each page is settled.
+      // It is accepted, because ActiveMQ Classic would send a released copy again.
       for (const arrival of page) receiver.settle(arrival, accepted);
       // rhea frees the places of settled messages at the end of the tick.
       await clock.sleep(0);

@@ -79,8 +79,8 @@ export interface ArtemisOptions {
   readonly idleTimeoutMs?: number;
   /**
    * True when the broker can schedule messages, as Artemis can, ActiveMQ Classic with its scheduler, and
-   * Qpid in queues that hold. Without it a delayed publish is refused, and the worker itself holds what
-   * is to be retried later.
+   * Qpid in queues with `holdOnPublishEnabled`. With false a delayed publish is refused, and the
+   * worker delays retries locally.
    *
    * @default {true}
    */

@@ -9,7 +9,7 @@ import type { SettlementPolicy } from "@bq/core/transport";
 /** Options of {@linkcode artemisPolicy}. */
 export interface ArtemisPolicyOptions {
   /**
-   * True when the broker can schedule messages. Without it the worker holds what is to be retried later.
+   * True when the broker can schedule messages. Without it the worker delays retries locally.
    *
    * @default {true}
    */

@@ -34,7 +34,7 @@ export const failed: Outcome = (native) =>
 /** Listens to a receiver. */
 export interface ReceiverListener {
   arrived(arrival: Arrival): void;
-  /** The link is gone, and with it what it brought and was not settled. */
+  /** The link is gone, and its unsettled deliveries are lost. */
   gone(receiver: Receiver, error: ConnectionError): void;
 }
 

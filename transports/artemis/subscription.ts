@@ -82,7 +82,7 @@ export class ArtemisSubscription implements Subscription {
   #window: Arrival[] = [];
   #receiver: Receiver | undefined;
   #opening: Promise<Receiver> | undefined;
-  /** Links that get no more credit, until all that they brought is settled. */
+  /** Links that get no more credit, until all their deliveries are settled. */
   readonly #retired: Set<Receiver> = new Set();
   #left: number;
   #closing: Promise<void> | undefined;
@@ -251,7 +251,7 @@ export class ArtemisSubscription implements Subscription {
     else if (receiver.credit === 0) this.#retire(receiver);
   }
 
-  /** Goes on with another link: in the client, one unsettled delivery holds up all behind it. */
+  /** Continues on a new link: in the client, one unsettled delivery blocks all later ones. */
   #retire(receiver: Receiver): void {
     this.#receiver = undefined;
     this.#retired.add(receiver);

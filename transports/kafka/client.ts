@@ -97,9 +97,9 @@ export interface ConsumerSetup {
   readonly rebalanceTimeoutMs: number;
   /** Interval of the heartbeats. */
   readonly heartbeatIntervalMs: number;
-  /** Longest time that the broker holds an empty fetch. */
+  /** Maximum time that the broker waits for records before it answers a fetch. */
   readonly maxWaitMs: number;
-  /** Most bytes that one fetch brings of one partition. */
+  /** Maximum bytes that one fetch returns for one partition. */
   readonly maxBytesPerPartition: number;
   /** The clock. */
   readonly clock: Clock;
@@ -151,7 +151,7 @@ export interface ReadRecords {
 /** Reads partitions, and belongs to no group. */
 export interface KafkaReader {
   /**
-   * Reads from a place on, as much as one fetch brings.
+   * Reads from a place on, as much as one fetch returns.
    *
    * @param from The place.
    * @param maxBytes About how much.

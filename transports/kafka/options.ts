@@ -103,15 +103,15 @@ export interface GroupOptions {
    */
   readonly heartbeatIntervalMs?: number;
   /**
-   * Longest time that the broker holds an empty answer: also how long a stop, and a
-   * partition that was paused, may have to wait. Together with `heartbeatIntervalMs` it has to be
-   * below `sessionTimeoutMs`.
+   * Maximum time that the broker waits for records before it answers a fetch. A stop, or a paused
+   * partition, may wait as long. This time plus `heartbeatIntervalMs` must be below
+   * `sessionTimeoutMs`.
    *
    * @default {500}
    */
   readonly maxWaitMs?: number;
   /**
-   * Most bytes that one fetch brings of one partition.
+   * Maximum bytes that one fetch returns for one partition.
    *
    * @default {1048576}
    */

@@ -180,14 +180,14 @@ export class KafkaSubscription implements Subscription {
   }
 
   /**
-   * Returns true when something is still to come of what was there when a receive without a wait came first: the
-   * first fetches take a moment, and a partition brings one record after the other.
+   * Returns true while records are outstanding that existed at the first receive without a wait.
+   * The first fetches take a moment, and a partition delivers one record at a time.
    */
   async #isBehind(): Promise<boolean> {
     this.#ends ??= this.#setup.look().catch(() => new Map());
     const ends = await this.#ends;
     const { receiving } = this.#membership;
-    return receiving.holds || receiving.positions.some(({ partition, position }) => {
+    return receiving.hasWaiting || receiving.positions.some(({ partition, position }) => {
       const end = ends.get(partition);
       return end !== undefined && (position === undefined || position < end);
     });

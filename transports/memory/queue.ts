@@ -16,7 +16,7 @@ export interface StoredMessage extends HeapItem {
   /** Deliveries counted so far, for a body that cannot be read. Contract: M4. */
   beside: number | undefined;
   /** The delivery that has the lease. */
-  holder: Delivery | undefined;
+  leasedTo: Delivery | undefined;
   /** The subscription of that delivery. */
   owner: object | undefined;
 }
@@ -69,14 +69,14 @@ export class MemoryQueue {
   ): void {
     this.#advance(nowMs);
     this.#append(
-      { ...content, holder: undefined, owner: undefined, rank: 0, order: 0, heapIndex: -1 },
+      { ...content, leasedTo: undefined, owner: undefined, rank: 0, order: 0, heapIndex: -1 },
       nowMs,
       delayMs,
     );
   }
 
   /**
-   * Takes the first waiting message under a lease; its holder has yet to be set.
+   * Takes the first waiting message under a lease; its `leasedTo` has yet to be set.
    *
    * @param before Only a message with a smaller order.
    */
@@ -92,9 +92,9 @@ export class MemoryQueue {
   }
 
   /** Returns true while the delivery has the lease of the message. */
-  holds(message: StoredMessage, delivery: Delivery, nowMs: number): boolean {
+  isLeasedTo(message: StoredMessage, delivery: Delivery, nowMs: number): boolean {
     this.#advance(nowMs);
-    return message.holder === delivery;
+    return message.leasedTo === delivery;
   }
 
   /** Moves the lease of an active message. */
@@ -107,7 +107,7 @@ export class MemoryQueue {
   /** Ends an active message. */
   remove(message: StoredMessage): void {
     this.#leased.remove(message);
-    message.holder = message.owner = undefined;
+    message.leasedTo = message.owner = undefined;
   }
 
   /** Gives an active message back to the head, unchanged. */

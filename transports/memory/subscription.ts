@@ -157,7 +157,7 @@ export class MemorySubscription implements Subscription {
       const { body, headers, beside } = message;
       const counting = beside === undefined ? {} : { beside };
       const delivery = { queue: this.#setup.name, body, headers, counting, leaseUntilMs };
-      message.holder = delivery;
+      message.leasedTo = delivery;
       message.owner = this;
       this.#active.set(delivery, message);
       this.#left -= 1;
@@ -168,7 +168,7 @@ export class MemorySubscription implements Subscription {
 
   #messageOf(delivery: Delivery, nowMs: number): StoredMessage | undefined {
     const message = this.#active.get(delivery);
-    return message && this.#queue.holds(message, delivery, nowMs) ? message : undefined;
+    return message && this.#queue.isLeasedTo(message, delivery, nowMs) ? message : undefined;
   }
 
   /** Waits until then, or until there may be a message, or until work ends. */

@@ -119,7 +119,7 @@ export interface RabbitConfirmChannel extends RabbitChannel {
 /**
  * A connection of amqplib, made by `connect`; with its option `recovery` it reconnects by itself.
  *
- * @example Bring a connection of your own
+ * @example Use a connection of your own
  * ```ts ignore
  * import amqp from "amqplib";
  *

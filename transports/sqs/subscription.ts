@@ -165,9 +165,9 @@ export class SqsSubscription implements Subscription {
     this.#setup.options.receiving.removeEventListener("abort", this.#stop);
     // SQS can give a message to an aborted poll, so open polls finish first.
     await this.#drain();
-    for (const held of [this.#active, this.#skipped]) {
-      for (const receipt of held.values()) this.#return(receipt);
-      held.clear();
+    for (const receipts of [this.#active, this.#skipped]) {
+      for (const receipt of receipts.values()) this.#return(receipt);
+      receipts.clear();
     }
     await this.#drain();
     this.#ended.abort();

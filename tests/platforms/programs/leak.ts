@@ -1,6 +1,7 @@
 /**
  * Lives through many clients and messages and prints, as JSON, what is left after a warm-up and at the
- * end: bytes held, open handles, and on Bun, which does not list its handles, objects that go with them.
+ * end: bytes retained, open handles, and on Bun, which does not list its handles, objects that go
+ * with them.
  *
  * @module
  */

@@ -9,7 +9,15 @@ import process from "node:process";
 import { BabelQueue, memory } from "@bq/core";
 import type { Transport } from "@bq/core/transport";
 import { systemClock } from "@bq/core/codec";
-import { handleVerbs, heldBytes, type Left, measure, URN, type Verb, verbsOf } from "./verbs.ts";
+import {
+  handleVerbs,
+  type Left,
+  measure,
+  retainedBytes,
+  URN,
+  type Verb,
+  verbsOf,
+} from "./verbs.ts";
 
 const CALLS = 100_000;
 
@@ -84,13 +92,13 @@ async function unconnected(): Promise<Left> {
   bq.handle(URN, () => {});
   const long = new AbortController().signal;
   const running = bq.run({ signal: long });
-  const before = await heldBytes();
+  const before = await retainedBytes();
   const publishes = Array.from({ length: CALLS }, () => bq.publish(URN, {}));
   open();
   await Promise.all(publishes);
   publishes.length = 0;
   while ((await bq.size()).ready > 0) await systemClock.sleep(5);
-  const bytes = await heldBytes() - before;
+  const bytes = await retainedBytes() - before;
   await bq.stop();
   await running;
   await bq.close();

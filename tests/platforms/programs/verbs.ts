@@ -1,6 +1,6 @@
 /**
- * Calls each verb of one long-lived client very often and says what each leaves behind: bytes held, and
- * listeners on a signal that lives as long as the client.
+ * Calls each verb of one long-lived client very often and says what each leaves behind: bytes
+ * retained, and listeners on a signal that lives as long as the client.
  *
  * @module
  */
@@ -62,17 +62,17 @@ export async function measure(
     const long = new CountedAbort();
     await repeat(verb, warmUp, long.signal);
     await settled();
-    const before = await heldBytes();
+    const before = await retainedBytes();
     await repeat(verb, calls, long.signal);
     await settled();
-    const bytes = await heldBytes() - before;
+    const bytes = await retainedBytes() - before;
     left.push({ verb: verb.name, calls, bytes, listeners: long.listeners });
   }
   return left;
 }
 
 /** The heap, and what it holds outside, after a collection. */
-export async function heldBytes(): Promise<number> {
+export async function retainedBytes(): Promise<number> {
   const { Bun, gc } = globalThis as { Bun?: { gc(sync: boolean): void }; gc?: () => void };
   let least = Infinity;
   for (let i = 0; i < 6; i++) {

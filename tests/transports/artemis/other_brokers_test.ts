@@ -35,7 +35,7 @@ const OTHERS = [
     scheduler: true,
     /** True when it says that it can delay. */
     offersDelays: true,
-    /** True when every queue can hold a message until its time. */
+    /** True when every queue can delay a message until its time. */
     delaysAnywhere: true,
     /** A queue that can. */
     delaying: freshQueue,
@@ -54,7 +54,7 @@ const OTHERS = [
     scheduler: false,
     offersDelays: false,
     delaysAnywhere: false,
-    delaying: () => `held.${freshQueue()}`,
+    delaying: () => `delayed.${freshQueue()}`,
     keepsCount: true,
     countOfLeft: 1,
     countOfRejected: 1,
@@ -218,7 +218,7 @@ for (const other of OTHERS) {
     },
   );
 
-  live("a queue that cannot hold a message refuses it alone", async (fixture) => {
+  live("a queue that cannot delay a message refuses it alone", async (fixture) => {
     const transport = await fixture.transport();
     const messages = [{ body: bytes(B0) }, { body: bytes(B0), delayMs: 600 }, { body: bytes(B0) }];
     const outcomes = await transport.publish(fixture.queue, messages);

@@ -54,7 +54,7 @@ live("neighbours that are settled in one turn each get their own outcome", async
 });
 
 live(
-  "one message that stays with its handler holds up none of the thousands behind it",
+  "one message that stays with its handler blocks none of the thousands behind it",
   async (fixture) => {
     const transport = await fixture.transport();
     const count = 9_000;

@@ -113,7 +113,7 @@ test("a question that is closed while its client connects or answers leaves no c
   }
 });
 
-test("a question without an answer holds up no other, and close() ends it", async () => {
+test("a question without an answer blocks no other, and close() ends it", async () => {
   const never: Partial<KafkajsAdmin> = { fetchTopicMetadata: () => new Promise(() => {}) };
   const kafka = remembering([never, found]);
   const client = kafkajsClient(kafka);

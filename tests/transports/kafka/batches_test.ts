@@ -1,5 +1,5 @@
 /**
- * Batches as a fetch brings them: the wanted records, the next offset, the faults.
+ * Batches as a fetch returns them: the wanted records, the next offset, the faults.
  *
  * @module
  */

@@ -49,7 +49,7 @@ test(
 );
 
 test(
-  "a dead-letter queue that no topic can be named after holds its partition up and is reported",
+  "a dead-letter queue that no topic can be named after blocks its partition and is reported",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);

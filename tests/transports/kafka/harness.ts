@@ -15,7 +15,7 @@ export interface KafkaFixture {
   /** Retry tiers; none when it is empty. */
   readonly tiersMs: readonly number[];
   readonly options?: KafkaOptions;
-  /** Makes the options that bring another client than the transport's own. */
+  /** Makes the options that select another client than the transport's own. */
   given?(broker: RunningBroker): KafkaOptions;
 }
 

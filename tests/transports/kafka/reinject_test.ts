@@ -136,7 +136,7 @@ test(
 
 // Contract: K44.
 test(
-  "V710 a record that cannot be written stays, holds up what is behind it, and goes when it can",
+  "V710 a record that cannot be written stays, blocks what is behind it, and goes when it can",
   () =>
     withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
       const queue = await group.newQueue(1);

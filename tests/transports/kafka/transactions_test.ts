@@ -136,7 +136,7 @@ withBoth(
 
 withBoth(
   broker,
-  "an open transaction holds what is behind it up, and no record is missing at its end",
+  "an open transaction blocks what is behind it, and no record is missing at its end",
   { ignore },
   async (group, java) => {
     const queue = await group.newQueue(2);

@@ -111,7 +111,7 @@ test(
 );
 
 test(
-  "without tiers a failure holds its partition up, is reported, and continues with the next handler",
+  "without tiers a failure blocks its partition, is reported, and continues with the next handler",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);

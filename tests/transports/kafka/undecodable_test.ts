@@ -1,5 +1,5 @@
 /**
- * Batches that cannot be read hold their own partition up, and nothing else.
+ * Batches that cannot be read block their own partition, and nothing else.
  *
  * @module
  */
@@ -64,7 +64,7 @@ const FAULTS: readonly Fault[] = [
 
 withBoth(
   broker,
-  "a batch that cannot be read holds its partition up until it is deleted or passed over",
+  "a batch that cannot be read blocks its partition until it is deleted or passed over",
   { ignore, timeoutMs: 180_000 },
   async (group, java) => {
     const queue = await group.newQueue(FAULTS.length + 1);

@@ -151,9 +151,9 @@ async function settle(
   delivery: Delivery,
   message: Model,
 ): Promise<void> {
-  const held = message.delivery === delivery;
+  const leased = message.delivery === delivery;
   if (kind === "extend") {
-    const untilMs = held ? model.nowMs + LEASE_MS : null;
+    const untilMs = leased ? model.nowMs + LEASE_MS : null;
     if (untilMs !== null) message.atMs = untilMs;
     return assert.equal(await subscription.extend!(delivery), untilMs);
   }
@@ -163,8 +163,8 @@ async function settle(
     : kind === "release"
     ? { kind, delayMs }
     : { kind };
-  assert.equal(await settleOne(subscription, delivery, settlement), held ? "settled" : "expired");
-  if (!held) return;
+  assert.equal(await settleOne(subscription, delivery, settlement), leased ? "settled" : "expired");
+  if (!leased) return;
   if (kind === "ack") {
     model.remove(message);
     delete message.delivery;

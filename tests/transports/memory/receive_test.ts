@@ -101,8 +101,8 @@ test("memory: a receive that waits sees a lease that another one takes and lets 
   const crashes = await subscribe();
   const waits = await subscribe();
   await put(["message"]);
-  const [held] = await receive(crashes, ["message"]);
-  await settleOne(crashes, held!, { kind: "release", delayMs: 500 });
+  const [leased] = await receive(crashes, ["message"]);
+  await settleOne(crashes, leased!, { kind: "release", delayMs: 500 });
   const waiting = waits.receive(1, 600_000);
   await clock.advance(499);
   // Due now: it is taken before the one that waits gets to look.

@@ -151,7 +151,7 @@ test("memory: an ended lease gives the message back uncounted, and its delivery 
   assert.equal(await settleOne(other, again!, { kind: "ack" }), "settled");
 });
 
-test("memory: extend() holds a message past its first lease, again and again", async () => {
+test("memory: extend() keeps a message past its first lease, again and again", async () => {
   const { put, subscribe, clock, transport } = await memoryFixture({ leaseMs: 1_000 });
   await put(["message"]);
   const subscription = await subscribe();

@@ -9,7 +9,7 @@ import type { SuiteFeatures, TransportHarness } from "@bq/core/testing";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
 import { Admin } from "./admin.ts";
 
-/** Features for the suite. The shortest delay queue holds a message for a second. */
+/** Features for the suite. The shortest delay queue delays a message for a second. */
 export const FEATURES: SuiteFeatures = { failWrites: true, quietMs: 300, clockMs: 400 };
 
 /** Tests that spend seconds waiting for a clock, and that no mode makes a difference to. */

@@ -111,7 +111,7 @@ export function redisHarness(harness: RedisFixture): TransportHarness {
         await ask(broker, key, "ZADD", key, "1", member);
       }
       // Only a reserve call recovers an expired lease.
-      await bringBack(harness, queue);
+      await requeueExpired(harness, queue);
     },
     async close() {
       for (const close of closing) await close();
@@ -119,7 +119,7 @@ export function redisHarness(harness: RedisFixture): TransportHarness {
   };
 }
 
-async function bringBack(harness: RedisFixture, queue: string): Promise<void> {
+async function requeueExpired(harness: RedisFixture, queue: string): Promise<void> {
   const { broker, layout, cluster, options } = harness;
   const transport = redis({
     ...(cluster ? { cluster: [broker.url] } : { url: broker.url }),

@@ -162,7 +162,7 @@ export class Play {
     assert.deepEqual(await Promise.all(answers), wantedAnswers);
     if (taking === undefined) return;
     const taken = await taking;
-    this.#bringBack(hand.fixture.now);
+    this.#requeueDue(hand.fixture.now);
     const { reserved, deadlines } = await hand.fixture.look();
     const actual = [...reserved, ...deadlines];
     const wanted = this.model.reserve(max, hand.fixture.now, actual);
@@ -176,7 +176,7 @@ export class Play {
     });
   }
 
-  #bringBack(now: number): void {
+  #requeueDue(now: number): void {
     if (this.model instanceof ZsetModel) this.model.migrate(now);
     else this.model.sweep(now);
   }
@@ -230,7 +230,7 @@ export class Play {
       if (third instanceof PeerWorker && model.idleAt(third.now())) return;
       const taken = await third.pop();
       const now = taken?.now ?? third.now();
-      this.#bringBack(now);
+      this.#requeueDue(now);
       return model.reserveForeign(now, taken?.member ?? null);
     }
     if (verb === "ack") {

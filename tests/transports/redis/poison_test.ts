@@ -87,7 +87,7 @@ const PLACES: Readonly<Record<string, Place>> = {
 };
 
 /** The body that a record holds, as Latin-1 text. Contract: C112–C119. */
-function heldBy(record: string): string {
+function bodyInRecord(record: string): string {
   const { raw, raw_encoding } = JSON.parse(text(latin(record)));
   if (raw_encoding === "base64") return atob(raw);
   if (raw !== undefined) return utf8(raw);
@@ -117,7 +117,7 @@ async function recordsEach(
 
     assert.equal(handled, 1, "the good message behind them is handled once");
     const records = await fixture.records();
-    assert.deepEqual(records.map(heldBy).sort(), members.map(kept).sort());
+    assert.deepEqual(records.map(bodyInRecord).sort(), members.map(kept).sort());
     for (const record of records) {
       const { dead_letter } = JSON.parse(text(latin(record)));
       // The layout has no count outside the body, and the count in a poison body is ignored.

@@ -31,7 +31,7 @@ export interface ThirdWorker {
   now(): number;
   /** Takes the first job; null when there is none. */
   pop(): Promise<Taken | null>;
-  /** Acknowledges one of those that it holds; null when it holds none. */
+  /** Acknowledges one of its reserved messages; null when it has none. */
   ack(which: number): Promise<string | null>;
   /** Releases one job. */
   release(which: number): Promise<Released | null>;

@@ -281,7 +281,7 @@ faultTest(
   },
 );
 
-faultTest("a request without an answer does not hold back the next one", async (fixture, proxy) => {
+faultTest("a request without an answer does not block the next one", async (fixture, proxy) => {
   const transport = await fixture.opened(fixture.own(proxy.options));
   const publish = async () =>
     (await transport.publish(fixture.queue, [{ body: bytes(B0) }]))[0]!.status;

@@ -108,7 +108,7 @@ export class ReceivedRecords {
       this.#partitions.set(key, state ?? newState(topic, partition));
       if (state === undefined) continue;
       before.delete(key);
-      // A fetch that was under way may still bring what was taken before.
+      // A fetch that was under way may still return records that were taken before.
       state.caughtUp = false;
       if (state.position !== undefined) goOn.push({ topic, partition, offset: state.position });
     }
@@ -191,8 +191,8 @@ export class ReceivedRecords {
     this.#release(received, received.records);
   }
 
-  /** True when records wait, be it behind one in flight. */
-  get holds(): boolean {
+  /** True when any record waits, even behind a record in flight. */
+  get hasWaiting(): boolean {
     for (const { waiting } of this.#partitions.values()) if (waiting.length > 0) return true;
     return false;
   }

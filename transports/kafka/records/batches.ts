@@ -34,7 +34,7 @@ export interface BatchFault {
   readonly sound: boolean;
 }
 
-/** The records that a fetch brings of a partition. */
+/** The records that a fetch returns for a partition. */
 export interface FetchedRecords {
   /** The records, in order. */
   readonly records: IncomingRecord[];
@@ -44,7 +44,7 @@ export interface FetchedRecords {
   readonly fault?: BatchFault;
 }
 
-/** Bytes of a partition, as a fetch brings them. */
+/** Bytes of a partition, as a fetch returns them. */
 export interface RawRecords {
   /** The batches; the last one may be cut off. */
   readonly bytes: Buffer;

@@ -154,7 +154,7 @@ function carry(
   }
 }
 
-/** Longest time that a broker holds an empty answer, in milliseconds. */
+/** Maximum time that a broker waits for records before it answers, in milliseconds. */
 const MAX_WAIT_MS = 100;
 /** Number of the level at which records of aborted transactions do not count. */
 const READ_COMMITTED = 1;

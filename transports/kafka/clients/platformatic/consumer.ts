@@ -61,7 +61,7 @@ export class PlatformaticMember implements KafkaConsumer {
   readonly #clients: Clients;
   readonly #stopping: AbortController = new AbortController();
   #member: Consumer | undefined;
-  /** A second one, since an answer that the broker holds back would hold up commits on its connection. */
+  /** A second one, because a fetch that waits for records would block commits on its connection. */
   #fetcher: Consumer | undefined;
   #reader: BatchReader | undefined;
   #places: Map<string, Place> = new Map();
@@ -273,8 +273,7 @@ export class PlatformaticMember implements KafkaConsumer {
   }
 
   /**
-   * Asks every node that is not being asked, and takes what comes first: one that does not answer holds
-   * up no other.
+   * Asks every node that is not being asked, and takes what comes first: a silent node blocks no other.
    */
   async #fetchOnce(metadata: Metadata): Promise<void> {
     const { clock, maxWaitMs } = this.#setup;

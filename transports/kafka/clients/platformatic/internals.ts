@@ -87,7 +87,7 @@ function parseRaw(parse: Parse, { Reader }: PlatformaticModule): Parse {
   };
 }
 
-/** Longest time that a broker holds an empty answer, in milliseconds. */
+/** Maximum time that a broker waits for records before it answers, in milliseconds. */
 const MAX_WAIT_MS = 100;
 
 /**

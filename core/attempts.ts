@@ -12,9 +12,9 @@ export const MAX_ATTEMPTS: number = Number.MAX_SAFE_INTEGER;
 export interface Counting {
   /** A native count that replaces the body's own. */
   readonly replaces?: number;
-  /** The broker's own count of earlier deliveries; the larger of both counts. */
+  /** The broker's own count of earlier deliveries. The larger of this and the body's count applies. */
   readonly floor?: number;
-  /** The count kept beside a body that has none that can be read. */
+  /** The count that the transport keeps outside a body that has no readable count. */
   readonly beside?: number;
 }
 
@@ -44,7 +44,7 @@ export function reconcile(bodyAttempts: number | null, counting: Counting): numb
 /**
  * Reads a broker's own count of deliveries as a floor.
  *
- * @param count The count as it came.
+ * @param count The count as it was received.
  * @param first The broker's count on the first delivery.
  * @returns The number of earlier deliveries as a floor; nothing when the count is no integer.
  */
@@ -56,7 +56,7 @@ export function nativeCounting(count: unknown, first: 0 | 1): Counting {
 /**
  * Reads a count from a header or a property.
  *
- * @param count The count as it came.
+ * @param count The count as it was received.
  * @returns The count, from 0 to {@linkcode MAX_ATTEMPTS}; null when it is no decimal integer.
  */
 export function readCount(count: unknown): number | null {

@@ -8,11 +8,11 @@
 export interface Clock {
   /** The wall clock, in Unix milliseconds. */
   now(): number;
-  /** Milliseconds since some moment, for measuring time: nothing sets it back or forward. */
+  /** Monotonic time in milliseconds, for measuring durations. Its start is arbitrary. */
   elapsed(): number;
   /**
-   * Resolves after `ms` milliseconds, at once for 0 or less, and never sooner than the next turn of
-   * the event loop. An abort resolves it early; it never rejects.
+   * Resolves after `ms` milliseconds, but never before the next turn of the event loop. An abort
+   * resolves it early; it never rejects.
    */
   sleep(ms: number, signal?: AbortSignal): Promise<void>;
 }
@@ -48,15 +48,14 @@ function timer(ms: number, signal?: AbortSignal): Promise<void> {
   });
 }
 
-/** Chance for jitter: at least 0 and below 1. Never for a token. */
+/** Returns a random number for jitter, at least 0 and below 1. Do not use it for secrets. */
 export function systemRandom(): number {
   return Math.random();
 }
 
 /**
- * Resolves in the next turn of the event loop: by then every promise job there is has run, however long
- * the chain. Where there is a `setImmediate` that takes some microseconds, a timer of 0 takes more than
- * a millisecond.
+ * Resolves in the next turn of the event loop: all pending promise jobs have run by then. It
+ * prefers `setImmediate`, which takes microseconds; a timer of 0 takes over a millisecond.
  */
 export function turn(): Promise<void> {
   const { setImmediate } = globalThis as { setImmediate?: (run: () => void) => unknown };

@@ -20,7 +20,7 @@ import { uuid } from "./uuid.ts";
 
 export { SCHEMA_VERSION, SOURCE_LANG };
 
-/** Why an envelope is not accepted, in the order in which it is looked at. Contract: C41. */
+/** The reasons to reject an envelope, in the order of the checks. Contract: C41. */
 export type RejectReason =
   | "missing_urn"
   | "missing_meta"
@@ -38,7 +38,7 @@ export interface MakeOptions {
    */
   readonly queue?: string | undefined;
   /**
-   * Id of the causal chain to continue; blanks around it go, a blank one is none.
+   * Trace id to continue. It is trimmed, and a blank one starts a new trace.
    *
    * @default {a new UUID}
    */
@@ -50,7 +50,7 @@ export interface MakeOptions {
    */
   readonly meta?: Readonly<Record<string, unknown>> | undefined;
   /**
-   * Now, in Unix milliseconds.
+   * The current time, in Unix milliseconds.
    *
    * @default {the system's clock}
    */
@@ -66,7 +66,8 @@ export interface MakeOptions {
 /** Options of {@linkcode Codec.decode} and {@linkcode Codec.decodeLenient}. */
 export interface DecodeOptions {
   /**
-   * Called once for each member that was removed or ignored; what it throws is passed on. Contract: C33.
+   * Called once for each member that was removed or ignored; its errors reach the caller.
+   * Contract: C33.
    *
    * @default {undefined}
    */
@@ -88,7 +89,7 @@ export interface Codec {
   /**
    * Makes a new envelope. The top level of `data` is copied. Contract: C89–C94.
    *
-   * @param urn The URN; blanks around it go.
+   * @param urn The URN; it is trimmed.
    * @param data The payload; null and undefined are an empty object.
    * @param options Queue, trace id, extensions.
    * @returns The envelope, members in canonical order.
@@ -103,7 +104,7 @@ export interface Codec {
    * @param message The message.
    * @param queue Queue that the message is for.
    * @returns The envelope.
-   * @throws {BabelQueueError} as `make`, and `invalid_envelope` for what is no such message.
+   * @throws {BabelQueueError} as `make`, and `invalid_envelope` for any other object.
    */
   fromMessage(message: PolyglotMessage, queue?: string): Envelope;
   /**
@@ -112,7 +113,7 @@ export interface Codec {
    * @param envelope The envelope.
    * @returns The text.
    * @throws {EnvelopeKeyError} for a forbidden member or `urn`.
-   * @throws {BabelQueueError} `invalid_data` for what JSON cannot carry.
+   * @throws {BabelQueueError} `invalid_data` for a value that JSON cannot represent.
    */
   encode(envelope: IncomingEnvelope): string;
   /** Encodes as `encode` does, to UTF-8 bytes. */
@@ -122,28 +123,28 @@ export interface Codec {
    *
    * @param body The body, bytes or text.
    * @param options Where warnings go.
-   * @returns The envelope; empty when the body is no JSON object.
+   * @returns The envelope; empty when the body is not a JSON object.
    * @throws {BabelQueueError} `invalid_envelope` when the object has no identity.
    */
   decode(body: Uint8Array | string, options?: DecodeOptions): IncomingEnvelope;
-  /** Decodes as `decode` does, but no body makes it throw: it returns an object without an identity unchanged. */
+  /** Decodes as `decode` does, but never throws: it returns an object without an identity unchanged. */
   decodeLenient(body: Uint8Array | string, options?: DecodeOptions): IncomingEnvelope;
   /**
    * The identity of an envelope: a valid `job`, else a valid `urn`, else empty. Contract: C99.
    *
-   * @param envelope The envelope; anything, and nothing makes this throw.
+   * @param envelope Any value; the function never throws.
    */
   urn(envelope: unknown): string;
   /**
    * Returns true when an envelope is complete and of this version. Contract: C38.
    *
-   * @param envelope The envelope; anything, and nothing makes this throw.
+   * @param envelope Any value; the function never throws.
    */
   accepts(envelope: unknown): boolean;
   /**
-   * Why an envelope is not accepted; null when it is. Contract: C41.
+   * Returns the reason to reject an envelope; null when it is accepted. Contract: C41.
    *
-   * @param envelope The envelope; anything, and nothing makes this throw.
+   * @param envelope Any value; the function never throws.
    */
   reject(envelope: unknown): RejectReason | null;
 }

@@ -16,13 +16,13 @@ import type { DeadLetter, IncomingEnvelope } from "./envelope.ts";
 export interface DeadLetterOptions {
   /** `failed`, `unknown_urn` or `poison`. */
   readonly reason: string;
-  /** Whatever was thrown; null when nothing was. */
+  /** The thrown value; null when there is none. */
   readonly error: unknown;
   /** Queue that the message belonged to. */
   readonly originalQueue: string;
   /** Deliveries so far. */
   readonly attempts: number;
-  /** Now, in Unix milliseconds. */
+  /** The current time, in Unix milliseconds. */
   readonly failedAtMs: number;
 }
 
@@ -101,8 +101,8 @@ export function annotate<E extends IncomingEnvelope>(
 }
 
 /**
- * Makes the block of a message that failed. Whatever was thrown is described and nothing makes this
- * throw; unpaired surrogates become U+FFFD, so that the block is UTF-8. Contract: C101, C102, C108.
+ * Makes the block of a message that failed. It describes any thrown value and never throws.
+ * Unpaired surrogates become U+FFFD, so that the block is UTF-8. Contract: C101, C102, C108.
  *
  * @param options What happened to the message.
  * @returns The block; `error` and `exception` are null only for an `error` of null.

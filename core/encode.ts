@@ -17,7 +17,7 @@ export interface EncodeNewOptions {
   /** Now, in Unix milliseconds. */
   readonly nowMs: number;
   /**
-   * Id of the causal chain to continue.
+   * Trace id to continue.
    *
    * @default {a new UUID}
    */
@@ -59,7 +59,7 @@ export interface EncodedMessage {
  * same ids and time, but for extensions with names like `"1"`: an object of JavaScript has them before
  * its other members, and here they stand behind the core ones. Contract: C2, C3, C12–C14, C89–C94.
  *
- * @param urn The URN; blanks around it go.
+ * @param urn The URN; it is trimmed.
  * @param data The payload; null and undefined are an empty object.
  * @param options Queue, time, trace id, extensions.
  * @returns The body and the ids.

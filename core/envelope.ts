@@ -17,9 +17,9 @@ export type JsonValue =
 /** The payload of a message: a JSON object. */
 export type JsonObject = { readonly [key: string]: JsonValue };
 
-/** The `meta` member: written once by the producer, never changed on the way. Contract: C3, C5. */
+/** The `meta` member: written once by the producer, never changed afterwards. Contract: C3, C5. */
 export interface EnvelopeMeta {
-  /** Identity of this message, a UUID v4; what consumers deduplicate on. */
+  /** Identity of this message, a UUID v4; consumers deduplicate on it. */
   readonly id: string;
   /** Logical queue the message was published to. */
   readonly queue: string;
@@ -51,11 +51,11 @@ export interface DeadLetter {
   readonly lang: string;
 }
 
-/** One message as it stands on the wire. Contract: C2, C5. */
+/** One message as it is on the wire. Contract: C2, C5. */
 export interface Envelope {
   /** The URN that consumers route on. */
   readonly job: string;
-  /** Id of the causal chain, kept on every hop. */
+  /** The trace id. Messages that this one causes have the same id. */
   readonly trace_id: string;
   /** The payload. */
   readonly data: JsonObject;
@@ -69,10 +69,10 @@ export interface Envelope {
   readonly [unknown: string]: unknown;
 }
 
-/** An envelope as it was read: any member may be missing or odd. */
+/** An envelope as it was read: any member may be missing or have another type. */
 export type IncomingEnvelope = { readonly [member: string]: unknown };
 
-/** Something read or written that deserves attention but is no error. Contract: C25–C27, C32, C33. */
+/** A problem in an envelope that is not an error. Contract: C25–C27, C32, C33. */
 export interface EnvelopeWarning {
   /** `forbiddenKey`: removed; `urnAlias`: `urn` beside a valid `job`, removed; `jobIgnored`: `job` is no string. */
   readonly code: "forbiddenKey" | "urnAlias" | "jobIgnored";

@@ -134,7 +134,7 @@ export class MalformedCiphertextError extends BabelQueueError {
   }
 }
 
-/** A key has another length than its cipher takes. Contract: C273. */
+/** A key has a length that its cipher does not accept. Contract: C273. */
 export class InvalidKeySizeError extends BabelQueueError {
   /**
    * Makes the error.
@@ -252,13 +252,13 @@ export type PublishResult =
 
 /** Some messages of a `publishMany` were not confirmed; `results` names them, in the order given. */
 export class PublishManyError extends BabelQueueError {
-  /** One result a message, in the order given. */
+  /** One result for each message, in the order given. */
   readonly results: readonly PublishResult[];
 
   /**
    * Makes the error.
    *
-   * @param results One result a message, in the order given.
+   * @param results One result for each message, in the order given.
    */
   constructor(results: readonly PublishResult[]) {
     const open = results.filter((result) => result.status !== "confirmed");
@@ -307,7 +307,7 @@ export class ConnectionError extends BabelQueueError {
   }
 }
 
-/** A handler ran past its time-out; its message took the failure route and its late result is ignored. */
+/** A handler ran past its time-out; the delivery counts as failed, and the late result is ignored. */
 export class HandlerTimeoutError extends BabelQueueError {
   /**
    * Makes the error.

@@ -15,8 +15,8 @@ const MAX_VERSION = 64;
  * passes, and so does exactly `1` (text, number or bigint); anything else is gated.
  * Contract: C76–C78.
  *
- * @param slot The slot as it came.
- * @returns Whether the body may be decoded.
+ * @param slot The slot as it was received.
+ * @returns The result: it says if the body may be decoded.
  */
 export function versionGate(slot: unknown): "pass" | "gated" {
   switch (typeof slot) {
@@ -36,7 +36,7 @@ export function versionGate(slot: unknown): "pass" | "gated" {
 /**
  * Names the reserved route of a gated message. It is never written to the wire. Contract: C79, C80.
  *
- * @param slot The slot as it came.
+ * @param slot The slot as it was received.
  * @returns `babelqueue:unsupported-schema-version:` and the percent-escaped version.
  */
 export function gatedRoute(slot: unknown): string {
@@ -47,7 +47,7 @@ export function gatedRoute(slot: unknown): string {
 /**
  * Describes a version for a message: its first 64 characters, and `...` when there are more.
  *
- * @param slot The slot as it came; anything, and nothing makes this throw.
+ * @param slot The slot as it was received. Any value; the function never throws.
  * @returns The text.
  */
 export function describeVersion(slot: unknown): string {

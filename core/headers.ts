@@ -37,7 +37,7 @@ export function sanitizeHeaders(
 }
 
 /**
- * Lays a broker's contract slots over foreign headers: a slot beats a header of the same name.
+ * Merges a broker's contract slots into foreign headers. A slot replaces a header of the same name.
  * Contract: C304, G6.
  *
  * @param riders Foreign headers; they are sanitised.
@@ -65,7 +65,8 @@ export function recordHeaders(headers: HeaderCarrier): HeaderCarrier {
 }
 
 /**
- * Returns true when a message is a replay. `0` and `false` are values too. Contract: C199.
+ * Returns true when a message is a replay. A marker of `0` or `false` also means a replay.
+ * Contract: C199.
  *
  * @param headers The headers of the delivery.
  * @returns True when the replay marker is there and not empty.
@@ -78,7 +79,7 @@ export function isReplay(
   return headerText(headers[HEADER_REPLAY_BYPASS]) !== "";
 }
 
-/** Report of {@linkcode bypassExternalEffects}. */
+/** Options of {@linkcode bypassExternalEffects}. */
 export interface BypassOptions {
   /**
    * Called when the effect is skipped, to count or to log it.
@@ -95,8 +96,8 @@ export interface BypassOptions {
  *
  * @param headers The headers of the delivery.
  * @param effect The effect.
- * @param options The report of a skipped effect.
- * @returns What the effect gave, or undefined when it was skipped.
+ * @param options The callback for a skipped effect.
+ * @returns The result of the effect, or undefined when it was skipped.
  *
  * @example Skip an e-mail on a replay
  * ```ts

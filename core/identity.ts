@@ -14,10 +14,10 @@ export interface IdentityVerdict {
 }
 
 /**
- * Classifies a body by its types and its identity. The version is not looked at: that is a second
- * step, on `ok`. Contract: C48.
+ * Classifies a body by its types and its identity. It does not check the version; do that after an
+ * `ok`. Contract: C48.
  *
- * @param body The body, bytes or text; nothing makes this throw.
+ * @param body The body, bytes or text; the function never throws.
  * @returns The status and its cause.
  *
  * @example Distinguish the three results

@@ -14,13 +14,13 @@ import { decodeUtf8, encodeUtf8 } from "./text.ts";
 
 /** Input of {@linkcode poisonBlock}. */
 export interface PoisonOptions {
-  /** Why the body cannot be handled, without any part of it. */
+  /** The reason why the body cannot be handled. It must not quote the body. */
   readonly cause: string;
   /** Queue that the message was received from. */
   readonly originalQueue: string;
   /** Earlier deliveries as far as they are known; 0 otherwise. */
   readonly attempts: number;
-  /** Now, in Unix milliseconds. */
+  /** The current time, in Unix milliseconds. */
   readonly failedAtMs: number;
 }
 
@@ -41,7 +41,7 @@ export function poisonBlock(options: PoisonOptions): DeadLetter {
 
 /**
  * Makes the poison record of a body. One strict JSON object without a `dead_letter` keeps every byte
- * and gains the block; any other text goes into `raw`, and bytes that are no text go there as base64.
+ * and gains the block; any other text goes into `raw`, and bytes that are not UTF-8 go there as base64.
  *
  * @param body The body, byte for byte.
  * @param block The block, from {@linkcode poisonBlock}.

@@ -5,7 +5,7 @@
 
 /** A message that may name the causal chain it belongs to. Contract: C95. */
 export interface HasTraceId {
-  /** Id of the causal chain to continue; null, undefined or blank begins a new one. */
+  /** Returns the trace id to continue; null, undefined or blank starts a new trace. */
   getBabelTraceId?(): string | null | undefined;
 }
 

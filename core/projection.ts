@@ -9,11 +9,14 @@ import { own } from "./fold.ts";
 import { frameOfBytes } from "./routing_fields.ts";
 import { readEnvelope } from "./reading.ts";
 
-/** The members of an envelope that transports project. An absent one has no slot. */
+/**
+ * The members of an envelope that transports copy into native metadata. An absent one is not
+ * copied.
+ */
 export interface Projection {
   /** The identity. */
   readonly urn: string;
-  /** Id of the causal chain; null when it is absent or blank. */
+  /** The trace id; null when it is absent or blank. */
   readonly traceId: string | null;
   /** `meta.id`; empty when it is absent. */
   readonly messageId: string;
@@ -30,11 +33,11 @@ export interface Projection {
 }
 
 /**
- * Reads what a transport projects.
+ * Reads the members that a transport copies into native metadata.
  *
  * @param body The body, byte for byte.
- * @param canonical True if this library encoded the body (`Outgoing.canonical`): then its `data` is
- * not looked at, so that the cost does not grow with it.
+ * @param canonical True if this library encoded the body (`Outgoing.canonical`): then `data` is
+ *   skipped, so its size costs nothing.
  * @returns The members; null for a body that does not decode, which travels without them.
  */
 export function projectionOf(body: Uint8Array, canonical: boolean = false): Projection | null {

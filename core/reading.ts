@@ -39,8 +39,8 @@ export interface ReadOptions {
    */
   readonly bigint?: boolean;
   /**
-   * Refuses a number that is no finite double, and an escape of half a surrogate pair, anywhere in the
-   * body, as a broker does that decodes bodies itself. Contract: R33, R35.
+   * True refuses two things anywhere in the body: a number that is not a finite double, and an
+   * escaped lone surrogate. A broker that decodes bodies refuses them too. Contract: R33, R35.
    *
    * @default {false}
    */
@@ -54,7 +54,7 @@ export interface Validation {
    * breaks a rule. The last two are settled in the same way.
    */
   readonly status: "ok" | "no_identity" | "poison";
-  /** Why it is not `ok`, without any part of the body; empty otherwise. */
+  /** The reason why it is not `ok`; empty otherwise. It never quotes the body. */
   readonly cause: string;
   /** The payload; null when it is missing or null. */
   readonly data: JsonObject | null;
@@ -62,7 +62,10 @@ export interface Validation {
   readonly meta: JsonObject;
   /** `attempts` as in the bytes, 0 when it is missing or null. */
   readonly envelopeAttempts: number;
-  /** Members that a complete envelope has beside its identity and that are missing, null or blank: `trace_id`, `data`, `meta`, `attempts`, `meta.schema_version`. */
+  /**
+   * The required members that are missing, null or blank, of these: `trace_id`, `data`, `meta`,
+   * `attempts`, `meta.schema_version`.
+   */
   readonly missing: readonly string[];
   /** False when `meta.schema_version` is there and not 1. Contract: C47. */
   readonly versionSupported: boolean;
@@ -85,7 +88,7 @@ export interface Validation {
  * there.
  */
 export class EnvelopeReading {
-  /** The body as it came. */
+  /** The body as it was received. */
   readonly body: Uint8Array | string;
   readonly #options: ReadOptions;
   #route: RoutingFields | undefined;
@@ -108,7 +111,7 @@ export class EnvelopeReading {
     return this.#routed().urn;
   }
 
-  /** Id of the causal chain; null when it is absent or blank. */
+  /** The trace id; null when it is absent or blank. */
   get traceId(): string | null {
     return this.#routed().traceId;
   }

@@ -23,7 +23,7 @@ export interface Edit {
    */
   readonly attempts?: number;
   /**
-   * The new `dead_letter` block; null removes one, and without it one that is there stays.
+   * The new `dead_letter` block; null removes the block. Without this option an existing block stays.
    *
    * @default {undefined}
    */
@@ -39,8 +39,8 @@ export interface Edit {
 
 /**
  * Re-emits a body with some members changed. The alias `urn` is folded into `job` and forbidden
- * members are dropped; where a member is repeated, its last occurrence is edited. White space around
- * the object goes. Contract: C56, C60, C61, C65.
+ * members are dropped; where a member is repeated, its last occurrence is edited. White space
+ * around the object is removed. Contract: C56, C60, C61, C65.
  *
  * @param body The body.
  * @param edit What changes.

@@ -146,11 +146,11 @@ export class BabelQueue implements AsyncDisposable {
   }
 
   /**
-   * Opens and proves the connection. Publishing and working do it by themselves; call it to find out
-   * early. It tries for 30 s, or until the signal is aborted.
+   * Opens and probes the connection. Publishes and workers connect by themselves; call this to see
+   * a failure early. It tries for 30 s, or until the signal is aborted.
    *
    * @param options `signal` ends the wait.
-   * @throws {ConnectionError} what the last try met; at once when trying again cannot help.
+   * @throws {ConnectionError} the error of the last try; at once when trying again cannot help.
    */
   async connect(options: SignalOptions = {}): Promise<void> {
     const { signal } = checkOptions(options, { signal: abortSignal });
@@ -165,9 +165,10 @@ export class BabelQueue implements AsyncDisposable {
    * @param options Queue, key, delay, headers, trace, deadline.
    * @returns `meta.id` of the message.
    * @throws {InvalidPayloadError} when the data does not satisfy the schema.
-   * @throws {PublishUncertainError} when it was sent and not confirmed: it may be there.
+   * @throws {PublishUncertainError} when it was sent and not confirmed: the broker may have it.
    * @throws {BabelQueueError} `invalid_data`, `invalid_envelope`, `invalid_option`, `unsupported` (a
-   * delay beyond what the transport can do), `publish_failed`, `connection`, `closed`: it is not there.
+   * delay beyond what the transport can do), `publish_failed`, `connection`, `closed`: the broker
+   * does not have it.
    *
    * @example Later, on another queue
    * ```ts
@@ -201,7 +202,7 @@ export class BabelQueue implements AsyncDisposable {
    * valid.
    *
    * @param items The messages.
-   * @param options Deadline and signal of the whole.
+   * @param options Time-out and signal for the whole call.
    * @returns `meta.id` of each.
    * @throws {PublishManyError} when some were not confirmed; `results` says which.
    * @throws {BabelQueueError} as `publish`, for the first message that is not valid.
@@ -229,7 +230,7 @@ export class BabelQueue implements AsyncDisposable {
    * Registers the handler of a URN. Returning acknowledges the message; throwing retries it, and
    * dead-letters or drops it at the last attempt.
    *
-   * Where a foreign producer left out `data` the handler of a plain URN gets null, unless the client's
+   * If another producer left out `data`, the handler of a plain URN gets null, unless the client's
    * option `strict` is on. Contract: C48a.
    *
    * @param message The URN, or a definition whose schema gives the data's type.
@@ -259,7 +260,7 @@ export class BabelQueue implements AsyncDisposable {
    * Adds a plug-in around every publish, every handler, or both; the first one is outermost. It
    * applies to publishes and handlers that start after this call.
    *
-   * @param plugin A plug-in; a function stands around handlers alone.
+   * @param plugin A plug-in; a function wraps only handlers.
    * @returns This client.
    * @throws {BabelQueueError} `invalid_option` when it is neither.
    */
@@ -277,7 +278,7 @@ export class BabelQueue implements AsyncDisposable {
    *
    * @param options Queues, concurrency, signals.
    * @throws {BabelQueueError} `invalid_option`, `closed`, or when a queue is worked on already.
-   * @throws {ConnectionError} when the transport meets an error that trying again cannot cure.
+   * @throws {ConnectionError} when the transport has a fatal error.
    */
   async run(options: RunOptions = {}): Promise<void> {
     const given = checkOptions(options, RUN_CHECKS);
@@ -295,7 +296,7 @@ export class BabelQueue implements AsyncDisposable {
    * Handles messages until the first empty receive, or until it has received `maxMessages`.
    *
    * @param options Queue, limits.
-   * @returns What became of the messages.
+   * @returns The counts of the outcomes.
    * @throws as `run`.
    */
   async consume(options: ConsumeOptions = {}): Promise<ConsumeResult> {
@@ -316,12 +317,12 @@ export class BabelQueue implements AsyncDisposable {
   }
 
   /**
-   * Looks at the messages of a queue without removing any; connects on first use.
+   * Reads the messages of a queue without removing any; connects on first use.
    *
-   * @param queue The queue; a dead-letter queue is one like any other.
-   * @param options How many at most.
-   * @returns The messages; the connection is made, and errors come, when the first one is asked for.
-   * @throws {BabelQueueError} `unsupported` where the transport cannot.
+   * @param queue The queue; it can be a dead-letter queue.
+   * @param options The maximum number of messages.
+   * @returns The messages. The iterator connects, and throws errors, on its first `next()`.
+   * @throws {BabelQueueError} `unsupported` if the transport does not support it.
    * @throws {ConnectionError} when the broker does not answer within 30 s.
    */
   peek(queue: string = this.#options.queue, options: PeekOptions = {}): AsyncIterable<Peeked> {
@@ -331,9 +332,9 @@ export class BabelQueue implements AsyncDisposable {
   /**
    * Counts a queue; connects on first use.
    *
-   * @param queue The queue; a dead-letter queue is one like any other.
+   * @param queue The queue; it can be a dead-letter queue.
    * @returns How many messages wait, are delayed and are in flight.
-   * @throws {BabelQueueError} `unsupported` where the transport cannot.
+   * @throws {BabelQueueError} `unsupported` if the transport does not support it.
    * @throws {ConnectionError} when the broker does not answer within 30 s.
    */
   size(queue: string = this.#options.queue): Promise<QueueSize> {
@@ -357,7 +358,7 @@ export class BabelQueue implements AsyncDisposable {
     return this.#closing;
   }
 
-  /** As `close`. */
+  /** Calls `close`. */
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }
@@ -365,7 +366,7 @@ export class BabelQueue implements AsyncDisposable {
   /**
    * The state of the client now.
    *
-   * @returns State, connection, and what each queue is at.
+   * @returns The state of the client, of its connection and of each queue.
    */
   health(): Health {
     const { state, queues } = this.#pool.health();

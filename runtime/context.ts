@@ -16,17 +16,17 @@ export interface HandlerContext {
   readonly urn: string;
   /** Queue it was received from. */
   readonly queue: string;
-  /** `meta.id`, what an idempotent handler deduplicates on; empty when the message has none. */
+  /** `meta.id`. An idempotent handler deduplicates on it. It is empty when the message has none. */
   readonly messageId: string;
-  /** Id of the causal chain; a fresh one when the message has none. */
+  /** The trace id; a new one when the message has none. */
   readonly traceId: string;
-  /** True when the message has no trace id of its own, so that `traceId` is a fresh one. */
+  /** True when the message has no trace id of its own, so that `traceId` is a new one. */
   readonly traceIdIsNew: boolean;
-  /** Which delivery this is, from 1; the same on every broker. Contract: G41a. */
+  /** Number of this delivery, from 1; the same on every broker. Contract: G41a. */
   readonly attempt: number;
   /** The envelope as it was read; its `attempts` is the number in the bytes. */
   readonly envelope: Envelope;
-  /** The payload as the plug-ins outside left it, before the schema. The envelope's own stays as it came. */
+  /** The payload after the outer plug-ins and before the schema. `envelope.data` stays unchanged. */
   readonly data: unknown;
   /** Foreign headers, frozen and without a prototype. */
   readonly headers: Readonly<Record<string, string>>;
@@ -35,7 +35,7 @@ export interface HandlerContext {
   /** Aborted when the lease is lost, on the handler's time-out and at the shutdown deadline; not on the first request to stop. */
   readonly signal: AbortSignal;
   /**
-   * Publishes a message that continues this one's trace. Headers do not travel on by themselves.
+   * Publishes a message that continues this one's trace. It does not copy this message's headers.
    *
    * @returns `meta.id` of the new message.
    */
@@ -47,12 +47,15 @@ export interface HandlerContext {
   /**
    * Runs an effect on the outside world, unless the message is a replay.
    *
-   * @returns What `run` gives, or undefined when it was skipped. Contract: C200.
+   * @returns The result of `run`, or undefined when it was skipped. Contract: C200.
    */
   effect<T>(run: () => T | Promise<T>): Promise<T | undefined>;
 }
 
-/** Handles one message. Returning acknowledges it, throwing takes the failure route. */
+/**
+ * Handles one message. A return acknowledges it; after a throw it is retried, dead-lettered or
+ * dropped.
+ */
 export type Handler<Data = JsonObject> = (data: Data, ctx: HandlerContext) => unknown;
 
 /** The parts that a {@linkcode MessageContext} is made from. */

@@ -28,11 +28,14 @@ export interface Subject {
   readonly body: Uint8Array;
   /** `meta.queue` of a readable body. */
   readonly metaQueue?: string | null | undefined;
-  /** `canonical` of the body's validation; true makes a retry copy or a record without a second look at `data`. */
+  /**
+   * `canonical` of the body's validation; true skips a second scan of `data` for a retry copy or a
+   * record.
+   */
   readonly canonical?: boolean | undefined;
   /** Earlier deliveries, 0-based, body and broker counters combined. */
   readonly reconciled: number;
-  /** Now, in Unix milliseconds. */
+  /** The current time, in Unix milliseconds. */
   readonly nowMs: number;
   /** A number of at least 0 and below 1, for jitter. */
   readonly random: number;
@@ -44,7 +47,10 @@ export type Outcome =
   | { readonly kind: "handled" }
   /** The handler threw, or ran past its time-out. `NonRetriableError` and `RetryAfterError` are obeyed. */
   | { readonly kind: "failed"; readonly error: unknown }
-  /** The handler threw a `DeferError`: the message is released, as little counted as the broker allows. */
+  /**
+   * The handler threw a `DeferError`: the message is released, uncounted where the broker allows
+   * it.
+   */
   | { readonly kind: "deferred"; readonly error: unknown }
   /** No handler ran, since the broker's own count says that the attempts are used up. */
   | { readonly kind: "neverSettled"; readonly error: Error }
@@ -52,7 +58,7 @@ export type Outcome =
   | { readonly kind: "unknown_urn"; readonly error: Error }
   /** The body cannot be read, has no identity or another version. */
   | { readonly kind: "poison"; readonly cause: string }
-  /** The native version slot holds another version; the body was not looked at. */
+  /** The native version slot holds another version; the body was not read. */
   | { readonly kind: "gated"; readonly version: unknown }
   /** The write of an earlier settlement failed; without `failed` it may not be tried again. */
   | { readonly kind: "writeFailed"; readonly failed?: FailedWrite }
@@ -63,9 +69,9 @@ export type Outcome =
 export interface FailedWrite {
   /** The settlement whose write failed. */
   readonly settlement: Settlement;
-  /** Count of its failures, this one included. */
+  /** Number of its failures, this one included. */
   readonly failures: number;
-  /** Since the first failure, in milliseconds. */
+  /** Time since the first failure, in milliseconds. */
   readonly forMs: number;
 }
 
@@ -76,11 +82,14 @@ export interface FailedWrite {
 export interface DecideOptions {
   /** Strategy for an unknown URN; undefined = not set = `fail`. */
   readonly onUnknownUrn?: UnknownUrnStrategy | undefined;
-  /** Deliveries in all, the first included; 1 or more. */
+  /** Maximum number of deliveries, the first included; 1 or more. */
   readonly maxAttempts: number;
   /** True when dead-lettering is on. */
   readonly deadLetter: boolean;
-  /** A name of its own switches dead-lettering on, null opts out, undefined derives the name. */
+  /**
+   * A name turns dead-lettering on and null turns it off. Undefined derives the name from the
+   * queue.
+   */
   readonly deadLetterQueue?: string | null | undefined;
   /** Replaces the broker's own suffix of a derived name. */
   readonly deadLetterSuffix?: string | undefined;

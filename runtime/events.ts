@@ -7,7 +7,7 @@
 import { attempt } from "../core/thrown.ts";
 import type { DeadLetterReason, TransportWarningCode } from "../transports/kit/transport.ts";
 
-/** The message that an event is about. Empty strings where the body does not say. */
+/** The message that an event is about. A field is empty when the body does not have it. */
 export interface EventSubject {
   /** Queue it was received from. */
   readonly queue: string;
@@ -15,7 +15,7 @@ export interface EventSubject {
   readonly urn: string;
   /** `meta.id`. */
   readonly messageId: string;
-  /** Which delivery this is, from 1. */
+  /** Number of this delivery, from 1. */
   readonly attempt: number;
 }
 
@@ -31,13 +31,16 @@ export interface OutboxSubject {
   readonly attempts: number;
 }
 
-/** Why a message was acknowledged without having been handled. */
+/** The reason why the worker acknowledged a message without handling it. */
 export type DropReason = DeadLetterReason;
 
 /** Reason why a replay marker does not verify. `badSignature`: forged, or moved from another message or queue. */
 export type ReplayProblem = "unsigned" | "unknownKey" | "badSignature" | "expired";
 
-/** Everything the library reports. `level` says how bad it is: `info`, `warn` (someone should look) or `error`. */
+/**
+ * Everything the library reports. `level` is the severity: `info`, `warn` (someone should look) or
+ * `error`.
+ */
 export type BabelQueueEvent =
   & { readonly level: "info" | "warn" | "error" }
   & (
@@ -57,9 +60,13 @@ export type BabelQueueEvent =
     | ({ readonly type: "deferred"; readonly error: unknown } & EventSubject)
     /** No handler for the URN; another event reports the settlement. */
     | ({ readonly type: "unknown_urn" } & EventSubject)
-    /** The body cannot be handled by anyone. */
+    /** The body is invalid, so no handler can handle it. */
     | ({ readonly type: "poison"; readonly cause: string } & EventSubject)
-    /** The native schema version is not supported; the body was not read. `version` is cut at 64 characters; `route`, made of it, is the reserved name of such messages and never on the wire. Contract: C79. */
+    /**
+     * The native schema version is not supported; the body was not read. `version` is cut at 64
+     * characters; `route` is the reserved name for messages of that version. It is never on the
+     * wire. Contract: C79.
+     */
     | (
       & { readonly type: "gated"; readonly version: string; readonly route: string }
       & EventSubject
@@ -85,11 +92,11 @@ export type BabelQueueEvent =
     | ({ readonly type: "dropped"; readonly reason: DropReason } & EventSubject)
     /** The lease ended before the message was settled: it will be delivered again. */
     | ({ readonly type: "leaseLost"; readonly error?: Error } & EventSubject)
-    /** The transport says that the delivery was lost or settled before: nothing was touched. */
+    /** The transport says that the delivery was lost or settled before: the settle changed nothing. */
     | ({ readonly type: "expired" } & EventSubject)
-    /** A write that had to come first failed; the message is unsettled and is redelivered. */
+    /** The write before the acknowledgement failed; the message is unsettled and is redelivered. */
     | ({ readonly type: "writeFailed"; readonly error: Error } & EventSubject)
-    /** The settle itself failed; the message may come again. */
+    /** The settle itself failed; the broker may redeliver the message. */
     | ({ readonly type: "settleFailed"; readonly error: Error } & EventSubject)
     /** A handler ended after its message had been settled without it. */
     | ({ readonly type: "lateResult" } & EventSubject)

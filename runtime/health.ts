@@ -14,7 +14,7 @@ export interface QueueHealth {
   readonly lastPollAtMs: number | null;
   /** The last failure. */
   readonly lastError: Error | null;
-  /** Messages received and not yet decided: running handlers and what waits for one. */
+  /** Messages whose handler runs, or that wait for a free handler. */
   readonly inFlight: number;
   /** Messages that the worker delays locally before a retry. */
   readonly delayedLocally: number;
@@ -30,6 +30,6 @@ export interface Health {
   readonly state: "idle" | "working" | "stopping" | "closed";
   /** True when the connection is up. */
   readonly connected: boolean;
-  /** One entry a queue that is worked on. */
+  /** One entry for each queue that has a worker. */
   readonly queues: readonly QueueHealth[];
 }

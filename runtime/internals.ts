@@ -27,11 +27,11 @@ export interface EncodedMessage {
   readonly delayMs?: number;
 }
 
-/** Publishing in two halves, and what a part of a client shares with it. Applications need none of it. */
+/** The functions of a client that tools such as the outbox use. Applications do not need them. */
 export interface ClientInternals {
   /** The client's clock. */
   readonly clock: Clock;
-  /** The client's chance: at least 0 and below 1. */
+  /** Returns a random number for jitter, at least 0 and below 1. */
   random(): number;
   /** Returns true when the transport is open and has not reported a loss. */
   connected(): boolean;
@@ -56,7 +56,7 @@ export interface ClientInternals {
    * Publishes to another target than the broker. Schema, plug-ins and codec apply, and `write`
    * replaces the transport.
    *
-   * @param write Is given the message as the plug-ins left it, once.
+   * @param write Called once, with the message after all plug-ins.
    * @param message The URN, or a definition.
    * @param data The payload.
    * @param options As for `publish`.
@@ -74,8 +74,8 @@ export interface ClientInternals {
    * queue; connects on first use.
    *
    * @param messages The messages.
-   * @param options Deadline and signal of the whole.
-   * @returns What became of each, also of one that cannot be sent.
+   * @param options Time-out and signal for the whole call.
+   * @returns One result for each message, also for one that cannot be sent.
    * @throws {BabelQueueError} `closed`, `invalid_option`: nothing was sent.
    */
   sendEncoded(

@@ -8,11 +8,11 @@ import { isBlank, trimAscii } from "../core/blank.ts";
 import { BabelQueueError, InvalidPayloadError } from "../core/errors.ts";
 import type { JsonObject } from "../core/envelope.ts";
 
-/** One complaint of a Standard Schema. */
+/** One violation that a Standard Schema reports. */
 export interface StandardIssue {
   /** The violation in words. */
   readonly message: string;
-  /** Where, from the root. */
+  /** Path of the invalid value, from the root. */
   readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
 }
 
@@ -34,7 +34,7 @@ export interface StandardSchema<Input = unknown, Output = Input> {
   };
 }
 
-/** A message: its URN, and the schema that types what is published and what a handler gets. */
+/** A message: its URN, and the schema that gives its data a type for publishers and handlers. */
 export interface MessageDefinition<Input = JsonObject, Output = Input> {
   /** The URN. */
   readonly urn: string;
@@ -43,13 +43,14 @@ export interface MessageDefinition<Input = JsonObject, Output = Input> {
 }
 
 /**
- * Defines a message. What is published is the schema's input, as given; a handler gets the schema's
- * output, so that transforms and defaults run where the message is handled.
+ * Defines a message. `publish` sends the schema's input unchanged. A handler gets the schema's
+ * output, so transforms and defaults run in the worker.
  *
  * @param urn The URN; not blank, and without white space at its ends, which publishing would trim.
  * @param schema Any Standard Schema.
  * @returns The definition, for `publish` and `handle`.
- * @throws {BabelQueueError} `invalid_option` when the URN is blank or padded, or the schema is none.
+ * @throws {BabelQueueError} `invalid_option` when the URN is blank or padded, or the schema is not
+ *   a Standard Schema.
  *
  * @example Types follow from the schema
  * ```ts

@@ -46,7 +46,7 @@ export interface RetryOptions {
    */
   readonly maxMs?: number;
   /**
-   * `full` draws the wait evenly between 0 and the computed one.
+   * `full` picks a random wait between 0 and the computed wait.
    *
    * @default {"none"}
    */
@@ -59,7 +59,7 @@ export interface RetryOptions {
   readonly maxLocalDelayMs?: number;
 }
 
-/** The name of the dead-letter queue of every queue, or how it is made of the queue's name. */
+/** The name of the dead-letter queue: one name for all queues, or a suffix for each queue's name. */
 export interface DeadLetterQueueOptions {
   /**
    * Name of the one dead-letter queue.
@@ -84,24 +84,25 @@ export interface BabelQueueOptions {
    */
   readonly queue?: string;
   /**
-   * The strategy for a message whose URN has no handler. Only an explicit value is read for poison
-   * and version-gated messages. `dead_letter` switches on dead-lettering for every failure.
+   * The strategy for a message whose URN has no handler. It also applies to poison and
+   * version-gated messages, but only if you set it. `dead_letter` switches on dead-lettering for
+   * every failure.
    *
    * @default {"fail"}
    */
   readonly onUnknownUrn?: UnknownUrnStrategy;
   /**
-   * Deliveries a message gets in all, the first included; 1 or more.
+   * Maximum number of deliveries of a message, the first included; 1 or more.
    *
    * @default {3}
    */
   readonly maxAttempts?: number;
   /**
-   * Where a message goes that failed for good. `true`: to the dead-letter queue of its queue, by the
-   * broker's own name (`orders.dlq`, on SQS `orders-dlq`); a name: to that queue; an object: to
-   * `queue`, or to the queue's name with `suffix`. `false`: nowhere, it is dropped with an event, also
-   * where `onUnknownUrn: "dead_letter"` would write it. Not set: nowhere, unless `onUnknownUrn` is
-   * `dead_letter`, and a worker warns when it starts. Contract: G30, G34.
+   * The destination of a message that is not retried any more. `true` uses the default name
+   * (`orders.dlq`, on SQS `orders-dlq`). A string names the queue. An object gives a `queue` or a
+   * `suffix`. `false` drops the message with an event, even with `onUnknownUrn: "dead_letter"`.
+   * Without this option the message is dropped too, unless `onUnknownUrn` is `dead_letter`, and a
+   * worker warns when it starts. Contract: G30, G34.
    *
    * @default {undefined}
    */
@@ -120,21 +121,21 @@ export interface BabelQueueOptions {
   readonly unknownUrnReleaseDelayMs?: number;
   /**
    * Time from the first request to stop (the signal of a `run`, `stop()`, `close()`) until
-   * everything has ended, in milliseconds; later requests get what is left of it. Handlers may run
-   * until a tenth of it, at most a second, is left; then the worker returns their messages
+   * everything has ended, in milliseconds; later requests get the remaining time. The last tenth,
+   * at most a second, is reserved: the worker then returns the messages of running handlers
    * unchanged. Returning may take a second, even if the time-out is shorter.
    *
    * @default {30000}
    */
   readonly shutdownTimeoutMs?: number;
   /**
-   * Handlers at a time, for each queue.
+   * Maximum number of concurrent handlers for each queue.
    *
    * @default {1}
    */
   readonly concurrency?: number;
   /**
-   * Messages that a broker which pushes may keep ready in the worker. By default as many as there are
+   * Number of messages that a broker may push to the worker in advance. By default the number of
    * handlers.
    *
    * @default {undefined}
@@ -148,7 +149,7 @@ export interface BabelQueueOptions {
    */
   readonly strict?: boolean;
   /**
-   * Time that a handler may take, in milliseconds; then its message takes the failure route.
+   * Time that a handler may take, in milliseconds; after it the delivery counts as failed.
    *
    * @default {1800000}
    */
@@ -167,13 +168,13 @@ export interface BabelQueueOptions {
    */
   readonly onEvent?: (event: BabelQueueEvent) => void;
   /**
-   * Time; replaced in tests.
+   * The source of time. Tests replace it.
    *
    * @default {systemClock}
    */
   readonly clock?: Clock;
   /**
-   * Chance for jitter, at least 0 and below 1; replaced in tests.
+   * Returns a random number for jitter, at least 0 and below 1. Tests replace it.
    *
    * @default {Math.random}
    */
@@ -256,7 +257,7 @@ const OPTION_CHECKS: { readonly [K in keyof Required<BabelQueueOptions>]: Option
   random: callable,
 };
 
-/** Chance as it was promised, whatever the given function returns or throws: no wait may become NaN. */
+/** Keeps random numbers in range, even if the user's function misbehaves: no wait may become NaN. */
 function steady(random: () => number): () => number {
   return () => {
     const drawn = attempt(random);

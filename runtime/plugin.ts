@@ -11,7 +11,7 @@ import type { BabelQueueEvent } from "./events.ts";
 import type { ClientInternals } from "./internals.ts";
 import type { Subscription } from "../transports/kit/transport.ts";
 
-/** A message on its way out, as a plug-in sees it: the schema has accepted it, and nothing is sent yet. */
+/** A message that is being published. The schema has accepted it, and nothing is sent yet. */
 export interface PublishContext {
   /** The URN. */
   readonly urn: string;
@@ -19,9 +19,9 @@ export interface PublishContext {
   readonly messageId: string;
   /** Queue to publish to. */
   readonly queue: string;
-  /** The payload: a copy of the caller's, taken in the call. Hand another one to `next`. */
+  /** The payload: a copy of the caller's data. To change it, pass new data to `next`. */
   readonly data: JsonObject;
-  /** Id of the causal chain. */
+  /** The trace id. */
   readonly traceId: string;
   /** Extension members of `meta`. */
   readonly meta: Readonly<Record<string, unknown>>;
@@ -31,11 +31,11 @@ export interface PublishContext {
   readonly key: string | Uint8Array | null | undefined;
   /** Wait before the first delivery, in milliseconds. */
   readonly delayMs: number;
-  /** Aborted when nothing more is to be sent. */
+  /** Aborted when the publish must not send any more. */
   readonly signal: AbortSignal;
 }
 
-/** The parts of a message that a plug-in may change on its way out. */
+/** The parts of a message that a plug-in may change in a publish. */
 export type PublishChange = Partial<
   Pick<PublishContext, "queue" | "data" | "traceId" | "meta" | "headers" | "key" | "delayMs">
 >;
@@ -43,11 +43,12 @@ export type PublishChange = Partial<
 /**
  * A plug-in wraps publishes, handlers or both. An omitted hook costs nothing.
  *
- * The order on the way out: the definition's schema, every `check`, every `publish`, the codec. On the way
- * in: the codec, every `handle`, every `check`, the definition's schema, the handler. Contract: C269.
+ * The order for a publish: the definition's schema, every `check`, every `publish`, the codec. The
+ * order for a delivery: the codec, every `handle`, every `check`, the definition's schema, the
+ * handler. Contract: C269.
  */
 export interface Plugin {
-  /** Name, for messages. */
+  /** Name of the plug-in in error messages. */
   readonly name: string;
   /**
    * Checks a payload in clear text: before all plug-ins on a publish, and after all of them on a
@@ -61,9 +62,10 @@ export interface Plugin {
    * Wraps every publish, including `publishMany` and `ctx.publish`, but not `publishRaw`. An error
    * fails the publish.
    *
-   * @param message The message, as the plug-ins outside left it.
-   * @param next Goes on, with what is changed; resolves with `meta.id` when the broker has confirmed.
-   * @returns `meta.id`, as `next` gave it.
+   * @param message The message, after the outer plug-ins.
+   * @param next Continues with the given changes; resolves with `meta.id` when the broker has
+   *   confirmed.
+   * @returns `meta.id`, as `next` returned it.
    */
   publish?(
     message: PublishContext,
@@ -72,14 +74,14 @@ export interface Plugin {
   /**
    * Wraps every handler and its schema. An error fails the delivery.
    *
-   * @param ctx The context; its `data` is what the plug-ins outside left.
-   * @param next Goes on, with other data where some is given; ends when the handler does and rejects
-   * with what that threw.
+   * @param ctx The context; its `data` comes from the outer plug-ins.
+   * @param next Continues, with other data if you pass some. It resolves when the handler returns,
+   *   and rejects with the handler's error.
    */
   handle?(ctx: HandlerContext, next: (data?: unknown) => Promise<void>): unknown;
   /**
    * Decides if the replay marker of a delivery counts. It runs before every `handle`, and only for a
-   * delivery with a marker. An error takes the failure route.
+   * delivery with a marker. An error fails the delivery.
    *
    * @param ctx The context, with the marker in its headers.
    * @param client Clock and events of the client.
@@ -90,10 +92,10 @@ export interface Plugin {
     client: Pick<ClientInternals, "clock" | "emit">,
   ): boolean | Promise<boolean>;
   /**
-   * Stands around the subscription of a queue, and with it around every receive and every settle. Called once
-   * a subscription, when work on the queue starts.
+   * Wraps the subscription of a queue, and so every receive and every settle. Called once for each
+   * subscription, when work on the queue starts.
    *
-   * @param subscription The transport's own, as the plug-ins inside left it.
+   * @param subscription The transport's subscription, wrapped by the inner plug-ins.
    * @param queue The queue.
    * @returns A subscription that calls that one, in the same tick and with the same deliveries. Its `receive`
    * must wait before it answers `[]`, because the worker calls it again at once.
@@ -106,8 +108,7 @@ export interface Plugin {
    */
   event?(event: BabelQueueEvent): void;
   /**
-   * Asked before each publish and each handler: while the answer is `false`, the plug-in's own `publish` and
-   * `handle` are left out, and cost nothing.
+   * Called before each publish and each handler. `false` skips the plug-in's `publish` and `handle`.
    */
   active?(): boolean;
 }

@@ -16,14 +16,14 @@ import {
 /** Options of a publish that are not about the message itself. */
 export interface SendOptions {
   /**
-   * Time until the publish fails, in milliseconds, schema and connecting included. Nothing is sent any
-   * more once a tenth of it, at most a second, is left.
+   * Time-out of the publish, in milliseconds, schema and connecting included. In its last tenth, at
+   * most a second, the client starts no new send.
    *
    * @default {30000}
    */
   readonly timeoutMs?: number;
   /**
-   * Ends the publish early; the broker's answer is waited for a second longer.
+   * Ends the publish early; the client still waits up to a second for the broker's answer.
    *
    * @default {undefined}
    */
@@ -52,14 +52,14 @@ export interface MessageOptions {
    */
   readonly delayMs?: number;
   /**
-   * Headers beside the body; entries with an empty name or value are dropped, and so are all where
-   * the broker has no place for them. Contract: C303–C305.
+   * Headers beside the body; entries with an empty name or value are dropped. All are dropped if
+   * the broker does not support headers. Contract: C303–C305.
    *
    * @default {undefined}
    */
   readonly headers?: Readonly<Record<string, string>>;
   /**
-   * Id of the causal chain to continue.
+   * Trace id to continue.
    *
    * @default {a new UUID}
    */
@@ -120,30 +120,30 @@ function isPlain(value: unknown): boolean {
   return prototype === null || Object.getPrototypeOf(prototype) === null;
 }
 
-/** One check an option of `publishMany`. */
+/** One check for each option of `publishMany`. */
 export const SEND_CHECKS: Checks<SendOptions> = { timeoutMs: duration(1), signal: abortSignal };
-/** One check an option of `publishRaw`. */
+/** One check for each option of `publishRaw`. */
 export const RAW_CHECKS: Checks<PublishRawOptions> = {
   key,
   delayMs: duration(0),
   headers: plainObject,
   ...SEND_CHECKS,
 };
-/** One check an option of `publish`. */
+/** One check for each option of `publish`. */
 export const PUBLISH_CHECKS: Checks<PublishOptions> = {
   ...RAW_CHECKS,
   queue: text,
   traceId: anyText,
   meta: anyObject,
 };
-/** One check a member of an item of `publishMany`. */
+/** One check for each member of an item of `publishMany`. */
 export const ITEM_CHECKS: Checks<PublishItem & PublishOptions> = {
   ...PUBLISH_CHECKS,
   message: anything,
   data: anything,
 };
 
-/** One check a member that a plug-in may change. */
+/** One check for each member that a plug-in may change. */
 export const CHANGE_CHECKS: Checks<MessageOptions & Pick<PublishItem, "data">> = {
   queue: text,
   data: anything,

@@ -14,22 +14,23 @@ import {
   text,
 } from "../transports/kit/option_checks.ts";
 
-/** Options of `run`: the queues, and the end. */
+/** Options of `run`: the queues, and when to stop. */
 export interface RunOptions {
   /**
-   * The queues; as an object, with the handlers at a time for each.
+   * The queues: their names, or an object that gives the concurrency of each.
    *
    * @default {the client's queue}
    */
   readonly queues?: readonly string[] | Readonly<Record<string, number>>;
   /**
-   * Handlers at a time for each queue that does not name its own number.
+   * Maximum number of concurrent handlers for each queue without its own number.
    *
    * @default {the client's concurrency}
    */
   readonly concurrency?: number;
   /**
-   * Stops the run when aborted: receiving stops, what is in flight is finished and settled.
+   * Stops the run when aborted: the worker stops receiving, then finishes and settles the messages
+   * in flight.
    *
    * @default {undefined}
    */
@@ -42,7 +43,7 @@ export interface RunOptions {
   readonly forceSignal?: AbortSignal;
 }
 
-/** Options of `consume`: the queues, and the end. */
+/** Options of `consume`: the queues, and when to stop. */
 export interface ConsumeOptions {
   /**
    * The queue.
@@ -57,13 +58,13 @@ export interface ConsumeOptions {
    */
   readonly maxMessages?: number;
   /**
-   * Wait for the first message of each receive, in milliseconds; 0 = take only what is there.
+   * Wait for the first message of each receive, in milliseconds; 0 = do not wait.
    *
    * @default {the client's pollTimeoutMs}
    */
   readonly waitMs?: number;
   /**
-   * Handlers at a time.
+   * Maximum number of concurrent handlers.
    *
    * @default {the client's concurrency}
    */
@@ -90,11 +91,11 @@ export interface ConsumeResult {
   readonly dropped: number;
   /** Messages of unknown URNs that were given to another consumer. */
   readonly released: number;
-  /** Messages that was returned to their queue unchanged. */
+  /** Messages that were returned to their queue unchanged. */
   readonly returned: number;
 }
 
-/** One check an option of `run`. */
+/** One check for each option of `run`. */
 export const RUN_CHECKS: Readonly<Record<keyof RunOptions, OptionCheck>> = {
   queues: (name, value): void => {
     if (typeof value !== "object" || value === null) {
@@ -105,7 +106,7 @@ export const RUN_CHECKS: Readonly<Record<keyof RunOptions, OptionCheck>> = {
   signal: abortSignal,
   forceSignal: abortSignal,
 };
-/** One check an option of `consume`. */
+/** One check for each option of `consume`. */
 export const CONSUME_CHECKS: Readonly<Record<keyof ConsumeOptions, OptionCheck>> = {
   queue: text,
   maxMessages: integer(1),

@@ -13,9 +13,8 @@ export interface AmqpError {
 }
 
 /**
- * The chance that trying again helps: it may; it may while the broker is starting, and not after that; it
- * cannot. What ends the connection is followed by a reconnect in any case, and what ends one link by a
- * new link.
+ * Says if a retry can help: always, only while the broker starts, or never. In any case the
+ * transport reconnects a lost connection and reopens a lost link.
  */
 type Meaning = "transient" | "refused" | "fatal";
 
@@ -179,7 +178,7 @@ export function retryable(error: ConnectionError): ConnectionError {
   return meant(new ConnectionError(message, { cause, fatal: false }), "refused");
 }
 
-/** Longest time for which a starting broker refuses what it allows later, in milliseconds. */
+/** Maximum time for which a starting broker may refuse valid requests, in milliseconds. */
 export const REFUSAL_TIMEOUT_MS = 10_000;
 
 /** Returns true when the broker refused a login or a link. */

@@ -43,23 +43,23 @@ export interface ArtemisClientOptions extends TlsOptions {
 /** Options of {@linkcode artemis}. Give a `url`, or a `client` of your own. */
 export interface ArtemisOptions {
   /**
-   * Where the broker's AMQP acceptor is: `artemis://`, or `artemis+ssl://` for TLS, with user and
-   * password where it wants them. Contract: X17.
+   * URL of the broker's AMQP acceptor: `artemis://`, or `artemis+ssl://` for TLS, with user and
+   * password if the broker needs them. Contract: X17.
    *
    * @default {"artemis://localhost:5672"}
    */
   readonly url?: string;
   /**
-   * A ready connection of rhea. It stays yours, so it is not closed with the transport; whether and
-   * when it reconnects is yours too.
+   * A ready connection of rhea. You own it: the transport does not close it and does not reconnect it.
    *
    * @default {undefined}
    */
   readonly client?: AmqpConnection;
   /**
-   * User and password, instead of those in the URL, or a function that every dial asks for them, on each
-   * reconnect as well: for passwords that are rotated and tokens that expire. `username` is `anonymous`
-   * by default. Not together with a user in the URL. Without both the login is anonymous.
+   * User and password, instead of those in the URL, or a function that returns them before every
+   * dial. Use a function for rotated passwords and for tokens that expire. `username` is
+   * `anonymous` by default. Do not combine it with a user in the URL. With neither, the login is
+   * anonymous.
    *
    * @default {undefined}
    */
@@ -71,8 +71,8 @@ export interface ArtemisOptions {
    */
   readonly clientOptions?: ArtemisClientOptions;
   /**
-   * A broker from which nothing was heard for twice this time counts as gone, in milliseconds; at most
-   * 1,073,741,823.
+   * Idle time-out, in milliseconds; at most 1,073,741,823. The connection counts as lost when the
+   * broker is silent for twice this time.
    *
    * @default {15000}
    */

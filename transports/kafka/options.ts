@@ -84,20 +84,20 @@ export interface KafkaClientOptions {
 /** Settings of a member of a consumer group; all times in milliseconds. */
 export interface GroupOptions {
   /**
-   * Time without a heartbeat after which others get the partitions. Handlers may run
+   * Time without a heartbeat after which other members get the partitions. Handlers may run
    * longer: heartbeats continue meanwhile.
    *
    * @default {30000}
    */
   readonly sessionTimeoutMs?: number;
   /**
-   * Time that the broker gives the members to join again when one comes or goes.
+   * Time that the broker gives the members to join again when a member joins or leaves.
    *
    * @default {60000}
    */
   readonly rebalanceTimeoutMs?: number;
   /**
-   * Interval of the heartbeats, and so how soon this member notices that another one came.
+   * Interval of the heartbeats. It also decides how soon this member notices a new member.
    *
    * @default {3000}
    */
@@ -118,28 +118,28 @@ export interface GroupOptions {
   readonly maxBytesPerPartition?: number;
 }
 
-/** Where the brokers are, and which tiers there are: the same for the transport and the re-injector. */
+/** The brokers and the retry tiers. The transport and the re-injector take the same options. */
 export interface BrokerOptions extends GroupOptions {
   /**
-   * Where the brokers are: `kafka://host:port,host:port`. A user and a password before them are sent by
-   * SASL, `?ssl=true` speaks TLS; anything else of that kind is said in `clientOptions`.
-   * Contract: K60.
+   * URL of the brokers: `kafka://host:port,host:port`. A user and a password in it are sent by
+   * SASL. `?ssl=true` turns TLS on. Set other connection options in `clientOptions`. Contract: K60.
    *
    * @default {"kafka://localhost:9092"}
    */
   readonly url?: string;
   /**
-   * A ready client: a `Kafka` of kafkajs, or what `platformaticClient()` makes. A `Kafka` stays yours;
-   * producers and consumers made of it are closed with the transport. What `kafkajsClient()` or
-   * `platformaticClient()` made is closed with the last transport or re-injector that uses it.
+   * A ready client: a `Kafka` of kafkajs, or the result of `platformaticClient()`. You own a
+   * `Kafka`; the transport closes only the producers and consumers that it made. A client from
+   * `kafkajsClient()` or `platformaticClient()` closes with the last transport or re-injector that
+   * uses it.
    *
    * @default {undefined}
    */
   readonly client?: KafkaClientLike;
   /**
-   * User and password instead of those in the URL, or a function that every login asks: for rotated passwords
-   * and for tokens that expire. The client logs in on each of its sockets, so cache a costly answer. While the
-   * function fails, its last answer is used.
+   * User and password instead of those in the URL, or a function that returns them before every
+   * login: for rotated passwords and for tokens that expire. The client logs in on each of its
+   * sockets, so cache a costly answer. While the function fails, its last answer is used.
    *
    * @default {undefined}
    */
@@ -157,29 +157,29 @@ export interface BrokerOptions extends GroupOptions {
    */
   readonly clientOptions?: KafkaClientOptions;
   /**
-   * Text before the name of every queue in the name of its topic. Contract: K3.
+   * Prefix of every topic name. Contract: K3.
    *
    * @default {""}
    */
   readonly prefix?: string;
   /**
-   * The retry tiers: on `<topic>.retry.<n>` a record waits so many milliseconds. Without any, nothing
-   * can be retried or delayed. They have to rise, and to be the same in every program on the topics.
-   * Contract: K20, K21, K25.
+   * The delay of each retry tier `<topic>.retry.<n>`, in milliseconds. Without tiers nothing can be
+   * retried or delayed. The delays must increase, and must be the same in every program that uses
+   * the topics. Contract: K20, K21, K25.
    *
    * @default {[]}
    */
   readonly retryTiersMs?: readonly number[];
   /**
-   * The group of the re-injectors; all have to be in the same one, or each would forward every
-   * record. Contract: K46.
+   * The group of the re-injectors; all must use the same group, or each one forwards every record.
+   * Contract: K46.
    *
    * @default {"babelqueue-retry-reinject"}
    */
   readonly reinjectGroupId?: string;
   /**
-   * Compression of what is written; everything that is read is decompressed by itself. Without it
-   * records are written as they are, and a topic's own `compression.type` decides how they are kept.
+   * Compression of written records. Received records are always decompressed. Without it the client
+   * writes uncompressed records, and the topic's `compression.type` decides how they are stored.
    *
    * @default {undefined}
    */
@@ -412,7 +412,7 @@ export interface TopicOptions extends TopicSize {
    */
   readonly retryTiersMs?: readonly number[];
   /**
-   * Text before the name of the queue.
+   * Prefix of every topic name.
    *
    * @default {""}
    */
@@ -422,7 +422,7 @@ export interface TopicOptions extends TopicSize {
 /** The size of new topics; without it, the defaults of the broker. */
 export interface TopicSize {
   /**
-   * Partitions of each topic: the most handlers of all workers together that can be at work on a queue.
+   * Partitions of each topic. This limits the concurrent handlers of a queue, over all workers.
    *
    * @default {undefined}
    */

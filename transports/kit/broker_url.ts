@@ -38,7 +38,7 @@ export interface BrokerHost {
 export interface BrokerUrl {
   /** The scheme, without the colon, in lower case. */
   readonly scheme: string;
-  /** The user; undefined where nothing stands before an `@`. */
+  /** The user; undefined if the URL has none. */
   readonly username: string | undefined;
   /** The password; undefined where no colon follows the user. */
   readonly password: string | undefined;
@@ -46,7 +46,7 @@ export interface BrokerUrl {
   readonly hosts: readonly [BrokerHost, ...BrokerHost[]];
   /** Text after the slash that follows the host; undefined where there is no slash. */
   readonly path: string | undefined;
-  /** The query; of a name that comes twice the first value. */
+  /** The query. For a repeated name it has the first value. */
   readonly query: ReadonlyMap<string, string>;
 }
 
@@ -57,13 +57,12 @@ const HOST = /^(\[[^\]]*\]|[^:[\]]*)(?::([0-9]*))?$/;
 const LAST_PORT = 65_535;
 
 /**
- * Reads the URL of a broker. Its value is in no message, since it may contain a password.
+ * Reads the URL of a broker. No error quotes the URL, because it may contain a password.
  *
  * @param url The URL.
- * @param form What it has to look like.
+ * @param form The required form.
  * @returns Its parts.
- * @throws {BabelQueueError} `invalid_option` for another form, and for a percent sign that stands for
- * nothing.
+ * @throws {BabelQueueError} `invalid_option` for another form, and for an invalid percent escape.
  */
 export function readBrokerUrl(url: string, form: BrokerUrlForm): BrokerUrl {
   const refuse = (why: string): never => {

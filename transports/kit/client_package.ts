@@ -14,7 +14,7 @@ const NOT_FOUND = /(cannot|could not|can't) (find|resolve)|not found|not a depen
  * Loads a client's package. A platform remembers a module that failed, so trying again cannot help.
  *
  * @param name The package.
- * @param load Imports it; the import stands in the caller's code, so that bundlers see it.
+ * @param load Imports it; the import is in the caller's code, so that bundlers see it.
  * @returns The module.
  * @throws {ConnectionError} `fatal`, with the commands that install the package where it is missing.
  */

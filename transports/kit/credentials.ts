@@ -20,8 +20,8 @@ export interface Credentials {
 }
 
 /**
- * Credentials, or a function that every dial asks, the first one and each reconnect: for passwords that are
- * rotated and for tokens that expire. The signal is aborted when the time of the dial is over.
+ * Credentials, or a function that returns them before every connect and reconnect. Use a function
+ * for rotated passwords and for tokens that expire. Its signal aborts when the dial times out.
  */
 export type CredentialsOption =
   | Credentials
@@ -40,10 +40,10 @@ export function checkCredentials(option: CredentialsOption): CredentialsOption {
 }
 
 /**
- * Asks for the credentials of a dial. Neither an error nor a message holds any of their values.
+ * Asks for the credentials of a dial. No error contains their values.
  *
  * @param option The option, checked.
- * @param signal Aborted when the time of the dial is over.
+ * @param signal Aborted when the dial times out.
  * @returns The credentials.
  * @throws {ConnectionError} when the function fails, or answers with something else.
  */

@@ -10,8 +10,8 @@ import type { Clock } from "../../core/clock.ts";
 const YIELD_INTERVAL_MS = 15;
 
 /**
- * A loop of calls that end without I/O would never leave the promise jobs. A timer of 0 probes
- * the event loop, and a call waits only when that timer is overdue.
+ * Yields to the event loop, so that calls without I/O do not block timers and signals. A timer of 0
+ * probes the event loop, and a call waits only when that timer is overdue.
  */
 export class EventLoopYield {
   readonly #clock: Clock;
@@ -40,7 +40,7 @@ export class EventLoopYield {
     return undefined;
   }
 
-  /** Clears the timer; the calls that wait go on. */
+  /** Clears the timer; waiting calls continue. */
   close(): void {
     this.#closing.abort();
   }

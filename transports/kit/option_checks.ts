@@ -38,7 +38,7 @@ function describe(value: unknown): string {
 /**
  * An integer of at least `min`.
  *
- * @param min The least value.
+ * @param min The minimum.
  * @returns The check.
  */
 export function integer(min: number): OptionCheck {
@@ -52,7 +52,7 @@ export function integer(min: number): OptionCheck {
 /**
  * Milliseconds, fractions allowed, of at least `min`.
  *
- * @param min The least value.
+ * @param min The minimum.
  * @returns The check.
  */
 export function duration(min: number): OptionCheck {
@@ -102,11 +102,10 @@ export const abortSignal: OptionCheck = (name, value) => {
 /**
  * Checks an options object: every name known, every value in bounds. `undefined` means not set.
  *
- * Each option is read once, be it the object's own or one of its class, so that what is used is what
- * was checked.
+ * It reads each option once, own or inherited, so the caller uses the checked value.
  *
  * @param options What was given.
- * @param checks One check a known option.
+ * @param checks One check for each known option.
  * @param prefix Put before a name in messages.
  * @returns A plain object of the options that are set.
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.

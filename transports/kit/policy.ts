@@ -7,7 +7,7 @@
 
 /** Action on a message that must not be written to a dead-letter queue. */
 export type OffRoute =
-  /** Write the record all the same, to the default name (Redis). */
+  /** Write the record anyway, to the default name (Redis). */
   | "deadLetter"
   /** Leave it to the broker, without a call (SQS). */
   | "leave"
@@ -15,10 +15,10 @@ export type OffRoute =
   | "native"
   /** Acknowledge and report. */
   | "drop"
-  /** Deliver again until the cap, then acknowledge and report. */
+  /** Redeliver until `maxAttempts`, then acknowledge and report. */
   | "retry";
 
-/** Way of making a retry with a delay. */
+/** The method that delays a retry. */
 export type RetryDelay =
   /** The broker delays; a longer delay than `maxMs` is cut. */
   | {
@@ -45,14 +45,17 @@ export type RetryDelay =
     waitsMs?(attempts: number): number;
   };
 
-/** Action after a write that had to come first failed; `localDelayMs` keeps a lasting fault from spinning. */
+/**
+ * Action after a failed write before the acknowledgement; `localDelayMs` prevents a tight loop
+ * while the fault lasts.
+ */
 export type WriteFailedRule =
   /** Return the message to the queue, or leave it, in the broker's own way. */
   | { readonly kind: "return" | "leave"; readonly localDelayMs: number }
   /**
-   * The delivery stays in the worker's hands and the same write is tried again, `localDelayMs` later, twice
-   * that the next time, up to `maxLocalDelayMs`; the handler does not run again. After `forMs`, and when
-   * the worker stops and returns the message.
+   * The worker keeps the delivery and repeats the write after `localDelayMs`. The wait doubles each
+   * time, up to `maxLocalDelayMs`. The handler does not run again. After `forMs`, or when the
+   * worker stops, it returns the message.
    */
   | {
     readonly kind: "again";
@@ -80,9 +83,12 @@ export interface SettlementPolicy {
   readonly retry: "possible" | "impossible";
   /** Hint that makes retries possible where they are not, for messages only: `set 'retryTiersMs'`. */
   readonly retryHint?: string;
-  /** Way of delaying a retry or a release. Contract: G47. */
+  /** The method that delays a retry or a release. Contract: G47. */
   readonly retryDelay: RetryDelay;
-  /** Route of releasing an unknown URN: unbounded, or the counted failure route. Contract: C146, P18, K23. */
+  /**
+   * The release of an unknown URN: without a limit, or counted like a failure.
+   * Contract: C146, P18, K23.
+   */
   readonly release: "unbounded" | "counted";
   /** Rules for poison. Contract: C152–C154, G31, G33. */
   readonly poison: {
@@ -95,20 +101,23 @@ export interface SettlementPolicy {
   };
   /** A version-gated message with dead-lettering off; absent where there is no gate. Contract: C81. */
   readonly gatedOff?: "leave" | "native" | "drop";
-  /** A message at its cap with dead-lettering off. Contract: G41, A14. */
+  /** Action on a message at `maxAttempts` with dead-lettering off. Contract: G41, A14. */
   readonly exhaustedOff: "drop" | "native";
-  /** Action after a write that had to come first failed. Contract: G36, Q12, K14, X15. */
+  /** Action after a failed write before the acknowledgement. Contract: G36, Q12, K14, X15. */
   readonly writeFailed: WriteFailedRule;
   /** Action on a message that shutdown finds unfinished. Contract: G49. */
   readonly shutdown: "return" | "leave";
   /**
-   * Where the broker keeps a count of its own that rises with a delivery which is never settled:
-   * `beside` the body, as `Counting.floor`, in the `body` itself, or nowhere. A message that is at its
-   * cap by this count meets no handler, so a message that is returned unhandled must not raise it.
+   * The place where the broker counts deliveries that are never settled:
+   * `beside` the body, as `Counting.floor`, in the `body` itself, or nowhere. No handler runs when
+   * this count reaches `maxAttempts`, so the return of an unhandled message must not raise it.
    */
   readonly brokerCount: "none" | "beside" | "body";
   /** True when a body without `attempts` is poison. Contract: C48c. */
   readonly missingAttempts: "dispatch" | "poison";
-  /** True when a number that is no finite double, or an escape of half a surrogate pair, is poison anywhere in the body, and not the number in `data` alone. Contract: R33, R35. */
+  /**
+   * True when a number that is not a finite double, or an escaped lone surrogate, is poison
+   * anywhere in the body. Otherwise only such a number in `data` is poison. Contract: R33, R35.
+   */
   readonly poisonBeyondData?: boolean;
 }

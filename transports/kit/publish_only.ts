@@ -18,7 +18,7 @@ export type PublishFunction = (
 /**
  * Makes a transport that only publishes. Its `subscribe` rejects with `unsupported`.
  *
- * @param facts Those of the broker's full transport, and the import path for error messages.
+ * @param facts The properties of the broker's full transport, and the import path for error messages.
  * @param open Prepares the publish function and sends nothing. `close` aborts its signal.
  * @returns The transport.
  */

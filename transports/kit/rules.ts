@@ -14,7 +14,7 @@ import type { Outgoing, PublishDelay, PublishOutcome } from "./transport.ts";
 export const NO_HEADERS: HeaderCarrier = /* @__PURE__ */ Object.freeze(Object.create(null));
 
 /**
- * The error of a transport that is opened when it cannot be.
+ * Returns the error for `open` on a transport that is closed or already open.
  *
  * @param transport Its name, as it is written in a sentence.
  * @param closed True if it is closed; else it is open already.
@@ -64,7 +64,7 @@ export function assertQueueName(queue: string): void {
 }
 
 /**
- * Refuses messages whose delay is longer than the broker can make it.
+ * Refuses messages whose delay is above the broker's maximum.
  *
  * @param queue Where they are published to.
  * @param messages The messages.
@@ -122,7 +122,7 @@ export function failedOutcome(
 }
 
 /**
- * The outcome of a message that was sent, and of which nothing was heard.
+ * The outcome of a message that was sent but not confirmed.
  *
  * @param doing What cannot be confirmed, for instance `publish to 'orders'`.
  * @param cause What ended the wait.
@@ -138,8 +138,8 @@ export function uncertainOutcome(
 }
 
 /**
- * The foreign headers that go out with a message: its own over those of the delivery it continues, and
- * a verbatim one's exactly as they came. Contract: G9, G9a.
+ * Returns the foreign headers to send. The message's own headers override those of the delivery
+ * that it continues. A verbatim message keeps the received headers unchanged. Contract: G9, G9a.
  *
  * @param message The message.
  * @returns The headers; undefined when it has none and continues nothing.

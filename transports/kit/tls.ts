@@ -42,7 +42,7 @@ const CERTIFICATE_TEXT =
 const NO_TLS_TEXT = /wrong version number|packet length too long|received corrupt message/i;
 
 /**
- * Classifies the error of a TLS handshake that another dial cannot mend.
+ * Classifies the error of a TLS handshake that a retry cannot fix.
  *
  * @param error Text and code of a socket's error.
  * @returns `certificate` when one side refuses the other's certificate, `noTls` when the peer answers

@@ -17,17 +17,17 @@ export interface SignalOptions {
   readonly signal?: AbortSignal;
 }
 
-/** Way in which a transport can delay a publish. */
+/** The support of a transport for delayed publishes. */
 export type PublishDelay =
   | {
     readonly kind: "none";
-    /** Why there is none, and which option changes that; a clause for messages. */
+    /** A clause for error messages: why delays are not possible, and which option enables them. */
     readonly why?: string;
   }
   | {
     readonly kind: "native";
     readonly maxMs?: number;
-    /** The alternatives for a longer delay; a clause for messages. */
+    /** A clause for error messages: the alternatives for a longer delay. */
     readonly hint?: string;
   }
   | { readonly kind: "tiers"; readonly tiersMs: readonly number[] };
@@ -36,7 +36,7 @@ export type PublishDelay =
 export interface Capabilities {
   /** True when foreign headers travel with the message. */
   readonly headers: boolean;
-  /** Way in which a publish can be delayed. */
+  /** The support for delayed publishes. */
   readonly publishDelay: PublishDelay;
   /** The scope in which messages keep their publish order. */
   readonly order: "queue" | "key" | "none";
@@ -48,7 +48,7 @@ export interface Capabilities {
   readonly versionGate: boolean;
   /** True when a delivery has a lease that ends by itself. */
   readonly leases: boolean;
-  /** True when waiting messages can be looked at without removing them. */
+  /** True when waiting messages can be read without removing them. */
   readonly peek: boolean;
   /** True when a queue can be counted. */
   readonly size: boolean;
@@ -59,11 +59,11 @@ export interface Capabilities {
  * only place to report to.
  */
 export interface TransportContext {
-  /** Time. */
+  /** The source of time. */
   readonly clock: Clock;
-  /** A number of at least 0 and below 1; for jitter, never for a token. */
+  /** Returns a random number for jitter, at least 0 and below 1. Do not use it for secrets. */
   random(): number;
-  /** Random bytes fit for a token. */
+  /** Returns cryptographically secure random bytes. */
   bytes(length: number): Uint8Array;
   /** Reports what happened to the connection. */
   emit(event: TransportEvent): void;
@@ -75,20 +75,23 @@ export type TransportEvent =
   | { readonly type: "disconnected"; readonly error?: Error }
   | { readonly type: "warning"; readonly code: TransportWarningCode; readonly message: string };
 
-/** Subject of a warning that a transport reports; `transport` is for all that has no code of its own. */
+/**
+ * Subject of a warning that a transport reports; `transport` is for warnings without their own
+ * code.
+ */
 export type TransportWarningCode =
   | "transport"
   /** Pulsar: another publisher sends batches, so the consumer keeps a queue of one. */
   | "batches"
   /** RabbitMQ: the broker blocks publishes. */
   | "blocked"
-  /** RabbitMQ: the consumer's channel ended; its deliveries come again. */
+  /** RabbitMQ: the consumer's channel ended; the broker redelivers its messages. */
   | "channelLost"
   /** SQS: a message is redelivered sooner than was asked for. */
   | "delayCut"
   /** Redis: the server may evict queues. */
   | "eviction"
-  /** Redis: messages lie under a key with another prefix. */
+  /** Redis: messages are stored under a key with another prefix. */
   | "foreignPrefix"
   /** Redis: the zset layout has no place for headers. SQS: a message has no place for some of them. */
   | "headersDropped"
@@ -108,9 +111,9 @@ export type TransportWarningCode =
   | "notGivenBack"
   /** SQS: the queue's redrive policy is missing, or moves messages before the worker does. */
   | "redrivePolicy"
-  /** Kafka: the re-inject consumer is in trouble. */
+  /** Kafka: the re-injector has a problem. */
   | "reinject"
-  /** Pulsar: what the topic keeps, or how its subscription is set up, can lose or delay messages. */
+  /** Pulsar: the settings of the topic or its subscription can lose or delay messages. */
   | "retention"
   /** RabbitMQ: a message that is returned unhandled could not be written. */
   | "returnRefused"
@@ -131,11 +134,14 @@ export interface Outgoing {
   readonly key?: string | Uint8Array | null;
   /** Wait before the first delivery, in milliseconds. */
   readonly delayMs?: number;
-  /** The delivery that this message continues: its key and foreign headers travel on, the projection is made new. */
+  /**
+   * The delivery that this message continues: the transport copies its key and foreign headers, and
+   * computes the projection again.
+   */
   readonly from?: Delivery;
-  /** Native metadata exactly as it came in `from`. */
+  /** True copies the native metadata of `from` unchanged. */
   readonly verbatim?: true;
-  /** The publisher encoded the body itself, so the members at its two ends are canonical. */
+  /** The publisher encoded the body itself, so the members before and after `data` are canonical. */
   readonly canonical?: true;
 }
 
@@ -152,13 +158,13 @@ export interface Delivery {
   readonly body: Uint8Array;
   /** Foreign headers only, never a contract slot; without a prototype. */
   readonly headers: Readonly<Record<string, string>>;
-  /** The native schema version, as it came; absent where the broker has no such slot. */
+  /** The native schema version, as it was received; absent where the broker has no such slot. */
   readonly schemaVersion?: unknown;
   /** The native route; only set by a transport that routes on it. */
   readonly route?: string;
   /** The broker's count of deliveries. */
   readonly counting: Counting;
-  /** End of the lease, in Unix milliseconds; absent when nothing takes the message back by itself. */
+  /** End of the lease, in Unix milliseconds; absent when the lease never ends by itself. */
   readonly leaseUntilMs?: number;
   /** The transport found that the body cannot be read. */
   readonly undecodable?: boolean;
@@ -169,7 +175,7 @@ export type DeadLetterReason = "failed" | "unknown_urn" | "poison" | "gated";
 
 /** Action of a transport on a delivery. */
 export type Settlement =
-  /** Done with: handled, or dropped on purpose. */
+  /** Acknowledge: the message was handled, or dropped on purpose. */
   | { readonly kind: "ack" }
   /** Deliver again, counted, in the broker's own way. */
   | {
@@ -180,9 +186,9 @@ export type Settlement =
   }
   /** Give it to another consumer: bytes as they are, in the broker's own way. */
   | { readonly kind: "release"; readonly delayMs: number }
-  /** Give it back unchanged, uncounted where possible. */
+  /** Return it unchanged, uncounted where possible. */
   | { readonly kind: "return" }
-  /** No call at all. */
+  /** Leave it to the broker, without a call. */
   | { readonly kind: "leave" }
   /** Write the record, wait for its confirmation, then acknowledge. */
   | {
@@ -202,25 +208,31 @@ export interface SettleEntry {
   readonly settlement: Settlement;
 }
 
-/** `"expired"`: the delivery was lost or settled already, and nothing was touched. */
+/** `"expired"`: the delivery was lost or settled already, so the settle changed nothing. */
 export type SettleResult = "settled" | "expired";
 
 /** Options of `subscribe`. */
 export interface SubscribeOptions {
-  /** The window that a broker which pushes may keep. */
+  /** Maximum number of unsettled messages that the broker may push. */
   readonly prefetch: number;
   /**
-   * Number of handlers: deliveries in the window beyond them wait for one.
+   * Number of handlers: further prefetched deliveries wait for a free one.
    */
   readonly concurrency?: number;
   /**
-   * The most deliveries that the worker gives a message on this queue, for brokers that move messages by a
-   * count of their own.
+   * The worker's maximum number of deliveries on this queue. It matters for brokers that move
+   * messages by their own count.
    */
   readonly maxAttempts?: number;
-  /** Aborted once when work ends: receives resolve, and the transport returns the messages that it has not delivered; settle and extend live until close. */
+  /**
+   * Aborted once when work ends: receives resolve, and the transport returns the messages that it
+   * has not delivered. `settle` and `extend` work until `close`.
+   */
   readonly receiving: AbortSignal;
-  /** Reports to the worker that a delivery is lost: channel dead, partition revoked, lock gone. */
+  /**
+   * Reports to the worker that a delivery is lost: for instance its channel closed, its partition
+   * was revoked or its lock expired.
+   */
   lost(delivery: Delivery, cause: Error): void;
   /** Delivers only the messages that were on the queue when the subscription began. */
   readonly snapshot?: boolean;
@@ -236,17 +248,17 @@ export interface Subscription {
    */
   readonly receiveBatchSize?: number | undefined;
   /**
-   * Takes up to `max` messages, waiting up to `waitMs` milliseconds for the first; 0 = only what is
-   * there. Resolves with `[]` on time-out and, when receiving stops, with what it has already taken.
-   * Rejects while the connection is in trouble. The worker calls it again at once after `[]`, so it must
-   * really wait. Each delivery is a new object, also when a message is redelivered.
+   * Takes up to `max` messages, waiting up to `waitMs` milliseconds for the first; 0 = do not wait.
+   * Resolves with `[]` on time-out and, when receiving stops, with what it has already taken.
+   * Rejects while the connection is failing. The worker calls it again at once after `[]`, so it
+   * must really wait. Each delivery is a new object, also when a message is redelivered.
    */
   receive(max: number, waitMs: number): Promise<readonly Delivery[]>;
   /**
    * Settles the deliveries that ended in one tick. The worker calls `receive` in the same tick, so both can
-   * travel together. It answers with one promise for each entry, in the same order; one that fails does not
-   * concern the others. A promise rejects with a `SettleWriteError` when a write that must come
-   * first failed; its delivery is unsettled then.
+   * travel together. It answers with one promise for each entry, in the same order; a failure does
+   * not affect the others. A promise rejects with a `SettleWriteError` when the write before the
+   * acknowledgement failed; its delivery is unsettled then.
    */
   settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[];
   /** Moves the lease forward; the new end in Unix milliseconds, or null when it is lost. */
@@ -270,7 +282,7 @@ export interface Peeked {
 /** Selection of messages to inspect. */
 export interface PeekOptions {
   /**
-   * Maximum number of messages to look at.
+   * Maximum number of messages to read.
    *
    * @default {100}
    */
@@ -281,13 +293,13 @@ export interface PeekOptions {
 export interface QueueSize {
   /** Waiting to be received. */
   readonly ready: number;
-  /** Waiting for their time. */
+  /** Waiting for the end of their delay. */
   readonly delayed: number;
   /** Received and unsettled. */
   readonly inFlight: number;
 }
 
-/** A broker, or memory. */
+/** Connects a client to a broker, or to queues in memory. */
 export interface Transport extends AsyncDisposable {
   /** Name for messages and metrics, for instance `memory`. */
   readonly name: string;
@@ -296,13 +308,16 @@ export interface Transport extends AsyncDisposable {
   /** Its settlement policy. */
   readonly policy: SettlementPolicy;
   /**
-   * Connects and proves the connection. A second call after success throws; after a failure it may be
+   * Connects and probes the connection. A second call after success throws; after a failure it may be
    * called again.
    *
    * @throws {ConnectionError} with `fatal: true` when trying again cannot help.
    */
   open(context: TransportContext, options?: SignalOptions): Promise<void>;
-  /** Publishes in order; one outcome a message, in the same order. It rejects only when nothing was sent. */
+  /**
+   * Publishes in order; one outcome for each message, in the same order. It rejects only when
+   * nothing was sent.
+   */
   publish(
     queue: string,
     messages: readonly Outgoing[],
@@ -310,13 +325,13 @@ export interface Transport extends AsyncDisposable {
   ): Promise<readonly PublishOutcome[]>;
   /** Resolves when deliveries can flow. */
   subscribe(queue: string, options: SubscribeOptions): Promise<Subscription>;
-  /** Looks at waiting messages without removing any. */
+  /** Reads waiting messages without removing any. */
   peek?(queue: string, options?: PeekOptions): AsyncIterable<Peeked>;
   /** Counts a queue. */
   size?(queue: string): Promise<QueueSize>;
   /**
-   * Disconnects. `signal` is aborted when the time for it is over, at once where earlier calls took all of
-   * it: then every pending settle rejects, and nothing may keep the process alive.
+   * Disconnects. `signal` aborts at the shutdown deadline, which may have passed already. Then
+   * every pending settle rejects, and nothing may keep the process alive.
    */
   close(options?: SignalOptions): Promise<void>;
 }

@@ -59,8 +59,8 @@ export interface PulsarOptions {
    */
   readonly clientOptions?: PulsarClientOptions;
   /**
-   * A token (JWT) as `{ password }`, or a function that every dial and every HTTP request asks for it.
-   * Beside `client` it is the login for `adminUrl`.
+   * A token (JWT) as `{ password }`, or a function that returns it before every dial and every HTTP
+   * request. With `client` it is the login for `adminUrl`.
    *
    * @default {undefined}
    */

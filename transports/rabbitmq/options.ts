@@ -60,9 +60,9 @@ export interface RabbitmqOptions {
    */
   readonly client?: RabbitConnection;
   /**
-   * User and password, instead of those in the URL, or a function that every dial asks for them, on each
-   * reconnect as well: for passwords that are rotated and tokens that expire. `username` is `guest` by
-   * default. Not together with a user in the URL or with `clientOptions.credentials`.
+   * User and password, instead of those in the URL, or a function that returns them before every
+   * dial. Use a function for rotated passwords and for tokens that expire. `username` is `guest` by
+   * default. Do not combine it with a user in the URL or with `clientOptions.credentials`.
    *
    * @default {undefined}
    */
@@ -74,8 +74,8 @@ export interface RabbitmqOptions {
    */
   readonly clientOptions?: RabbitmqClientOptions;
   /**
-   * Interval of heartbeats, in milliseconds, of whole seconds. After two intervals without one, the
-   * connection counts as lost. 0 for none.
+   * Interval of heartbeats, in milliseconds; it must be whole seconds. After two intervals without
+   * one, the connection counts as lost. 0 for none.
    *
    * @default {20000}
    */
@@ -87,8 +87,8 @@ export interface RabbitmqOptions {
    */
   readonly connectTimeoutMs?: number;
   /**
-   * Most unconfirmed publishes at a time; further ones wait. 1 awaits each. Their bodies have at most 16 MiB
-   * together, unless one alone has more. Contract: Q9.
+   * Maximum number of unconfirmed publishes; further ones wait. With 1 each publish waits for the
+   * previous one. Their bodies total at most 16 MiB, unless a single body is larger. Contract: Q9.
    *
    * @default {1000}
    */
@@ -107,27 +107,28 @@ export interface RabbitmqOptions {
    */
   readonly pollIntervalMs?: number;
   /**
-   * Preparation of a queue before its first use. `declare`: a queue that exists is used as it is, and one
-   * that does not is declared, durable, not exclusive and not deleted by itself. With
-   * `arguments` work queues are always declared with these. `passive`: it only checks that the queue
-   * exists; where a delay queue does not, the worker delays a retry locally. `leave`: nothing, so that
-   * the worker delays every retry locally. Contract: Q3.
+   * Preparation of a queue before its first use. `declare` uses an existing queue as it is, and
+   * declares a missing one: durable, not exclusive, no auto-delete. With `arguments` it always
+   * declares work queues. `passive` only checks that the queue exists; if a delay queue is missing,
+   * the worker delays the retry locally. `leave` does nothing, so the worker delays every retry
+   * locally. Contract: Q3.
    *
    * @default {"declare"}
    */
   readonly queues?: "declare" | "passive" | "leave";
   /**
    * Arguments of the declaration of work queues, for instance `{ "x-queue-type": "quorum" }`. The broker
-   * refuses a queue that exists with others. Dead-letter and delay queues take over `x-queue-type` alone.
+   * refuses a queue that exists with other arguments. Dead-letter and delay queues get only
+   * `x-queue-type`.
    *
    * @default {undefined}
    */
   readonly arguments?: Readonly<Record<string, unknown>>;
   /**
-   * Delays of publishes. `queues`: through the delay queues of retries, rounded up to the next of their
-   * times. `{ exchange }`: publishes and retries go through this exchange of the plugin
-   * `rabbitmq_delayed_message_exchange`, which is declared, and bound to the queues, as `queues` says.
-   * Without it a delayed publish is refused. Contract: Q5.
+   * The method that delays a publish. `"queues"` uses the delay queues of retries, and rounds the
+   * delay up to the next one. `{ exchange }` sends publishes and retries through this exchange of
+   * the plugin `rabbitmq_delayed_message_exchange`. The option `queues` decides if the transport
+   * declares and binds it. Without `delay` a delayed publish is refused. Contract: Q5.
    *
    * @default {undefined}
    */

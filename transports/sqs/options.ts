@@ -48,8 +48,8 @@ export interface SqsOptions {
    */
   readonly url?: string;
   /**
-   * A ready `SQSClient` of `@aws-sdk/client-sqs`. It stays yours, so it is not destroyed with the
-   * transport; on Deno give it a request handler that is built on `fetch`.
+   * A ready `SQSClient` of `@aws-sdk/client-sqs`. You own it: the transport does not destroy it. On
+   * Deno give it a request handler that is built on `fetch`.
    *
    * @default {undefined}
    */
@@ -113,8 +113,8 @@ export interface SqsOptions {
    */
   readonly visibilityTimeoutMs?: number;
   /**
-   * Maximum bytes of a message with its attributes, and of one batch. 262,144 for brokers
-   * and queues with the limit of before August 2025.
+   * Maximum bytes of a message with its attributes, and of one batch. Set 262,144 for brokers and
+   * queues that still have the limit from before August 2025.
    *
    * @default {1048576}
    */

@@ -130,7 +130,7 @@ test("a lost connection is tried for after 100 ms, doubling to 5 s", async () =>
   await fixture.close();
 });
 
-test("chance takes up to a half of each wait, so that not all clients come at once", async () => {
+test("each wait has up to 50 % jitter, so that clients do not reconnect in lockstep", async () => {
   const draws = [0.5, 0.999_999, 0, 0.25];
   const fixture = await opened(() => draws.shift() ?? assert.fail("a wait draws once"));
   const waits = await fixture.lose(refused(3));

@@ -1,6 +1,6 @@
 /**
  * Measures the whole worker on memory beside the bare handler: what it adds to a message, whether that
- * grows with what waits, and what a held delivery weighs.
+ * grows with what waits, and what an active delivery weighs.
  *
  * Run `deno bench -A bench/pipeline.bench.ts`, `bun bench/pipeline.bench.ts` or
  * `node --expose-gc bench/pipeline.bench.ts`.
@@ -109,7 +109,7 @@ const bodies = Array.from(
 const bytes = bodies[0]!.length;
 const reading = weigh(bodies, (body) => readEnvelope(body));
 report(
-  "a held unread 64 KB delivery, its bytes beside its weight",
+  "an unread 64 KB delivery, its bytes beside its weight",
   "",
   bytes / (bytes + reading),
   0.95,

@@ -71,7 +71,7 @@ export class BrokerConnection {
   #unwatch: (() => void) | undefined;
 
   /**
-   * @param context Time, chance, and the listener of events.
+   * @param context The clock, random numbers and the listener of events.
    * @param dialler Dials; undefined when the user gives a connection.
    * @param refusals The refusals of earlier attempts to open.
    */

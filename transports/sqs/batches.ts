@@ -14,7 +14,7 @@ import { errorKindOf, serviceError, statusOf, UnsentError } from "./errors.ts";
 export const MAX_ENTRIES = 10;
 const MAX_REQUESTS = 16;
 const MAX_BACK_OFF_MS = 2_000;
-/** After this time a request no longer holds back a small batch, which may extend a lease. */
+/** After this time a request no longer delays a small batch, which may extend a lease. */
 const SLOW_REQUEST_MS = 1_000;
 
 /** One entry. {@linkcode Batches} keeps its state current, so the caller may stop waiting at any time. */

@@ -6,6 +6,7 @@
 
 import { systemClock } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
+import { settleOne } from "../settle_one.ts";
 import { check, equal, rejects } from "./assert.ts";
 import { bytes, envelope, text, URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
@@ -145,14 +146,29 @@ export const publishTests: readonly SuiteTest[] = [
         return await fixture.expectEmpty();
       }
       const delayMs = publishDelay.kind === "tiers" ? publishDelay.tiersMs[0]! : fixture.delayMs;
-      const sentMs = systemClock.elapsed();
-      await bq.publish(URN, { late: true }, { delayMs });
-      await bq.publish(URN, { late: false });
-      const [first, second] = await fixture.takeOff(fixture.queue, 2);
-      const waitedMs = systemClock.elapsed() - sentMs;
-      equal(JSON.parse(text(first!.body)).data, { late: false }, "the first message");
-      equal(JSON.parse(text(second!.body)).data, { late: true }, "the second message");
       const leastMs = delayMs - fixture.features.clockMs;
+      const key = "one";
+      const { subscription, take } = await fixture.read();
+      await bq.connect();
+      // Both messages below have to overtake this one, however slow the machine is.
+      if (publishDelay.kind === "native") {
+        await bq.publish(URN, { name: "last" }, { key, delayMs: 300_000 });
+      }
+      const sentMs = systemClock.elapsed();
+      await bq.publish(URN, { name: "delayed" }, { key, delayMs });
+      await bq.publish(URN, { name: "ready" }, { key });
+      // Tiers may all be short. There the order is known when the second publish beat the delay.
+      const overtakes = publishDelay.kind === "tiers" && systemClock.elapsed() - sentMs < leastMs;
+      const names: string[] = [];
+      let waitedMs = 0;
+      while (names.length < 2) {
+        const [delivery] = await take(1);
+        names.push(JSON.parse(text(delivery!.body)).data.name);
+        if (names.at(-1) === "delayed") waitedMs = systemClock.elapsed() - sentMs;
+        await settleOne(subscription, delivery!, { kind: "ack" });
+      }
+      equal(names.toSorted(), ["delayed", "ready"], "the messages");
+      if (overtakes) equal(names[0], "ready", "the first message");
       check(waitedMs >= leastMs, `${leastMs} ms pass; ${waitedMs} ms passed`);
     },
   },

@@ -85,6 +85,7 @@ export interface SuiteFeatures {
   readonly concurrency?: number;
   /**
    * The lease that the lease tests ask for, in milliseconds: short, but the shortest the broker has.
+   * The test of a handler that outlasts its lease asks for at least 8 s.
    *
    * @default {1000}
    */

@@ -9,8 +9,16 @@ import { inject } from "../inject.ts";
 import { check, equal } from "./assert.ts";
 import { bytes, envelope, text, URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
-import { eventually, TIMEOUT_MS } from "./fixture.ts";
+import { eventually, type Fixture, TIMEOUT_MS } from "./fixture.ts";
 import { settleOne } from "../settle_one.ts";
+
+/** A worker extends a lease at its half, so a lease of this length outlasts a stall of 3 s. */
+const MIN_KEPT_LEASE_MS = 8_000;
+
+/** Returns the length of a lease that a worker has to keep, in milliseconds. */
+function keptLeaseMs({ capabilities, features }: Fixture): number {
+  return Math.max(features.leaseMs, capabilities.leases ? MIN_KEPT_LEASE_MS : 0);
+}
 
 export const leaseTests: readonly SuiteTest[] = [
   {
@@ -30,12 +38,12 @@ export const leaseTests: readonly SuiteTest[] = [
   {
     title: "a handler that takes longer than the lease keeps its message",
     async run(fixture) {
-      const { leaseMs } = fixture.features;
+      const leaseMs = keptLeaseMs(fixture);
       const client = fixture.client({ deadLetter: true }, fixture.transport({ leaseMs }));
       const attempts: number[] = [];
       client.bq.handle(URN, async (_, ctx) => {
         attempts.push(ctx.attempt);
-        await systemClock.sleep(1.5 * leaseMs, ctx.signal);
+        await systemClock.sleep(leaseMs + fixture.features.leaseMs / 2, ctx.signal);
         check(!ctx.signal.aborted, "the lease is not lost");
       });
       await client.bq.publish(URN, {});

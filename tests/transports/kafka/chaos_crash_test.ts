@@ -31,7 +31,8 @@ scenarioTest(
     await scenario.publish(0, 300);
     for (const platform of ["deno", "bun", "node22"] as const) {
       const count = scenario.doneCount;
-      const worker = await scenario.worker({ concurrency: PARTITIONS, handlerMs: 5 }, platform);
+      const plan = { concurrency: PARTITIONS, handlerMs: 5, hangAfter: 80 };
+      const worker = await scenario.worker(plan, platform);
       await worker.killAfter(40);
       assert.ok(scenario.doneCount > count);
     }

@@ -8,7 +8,7 @@ import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { B0, b0, TP, TR, U } from "../../contract/vectors.ts";
-import { test } from "../../fixtures/harness.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, nativeText, withFixture } from "./fixture.ts";
 
 const ignore = await absentArtemis();
@@ -48,10 +48,10 @@ async function failOnce(fixture: Fixture, body: string, delayMs: number): Promis
 live(
   "a delayed retry is a scheduled copy, one attempt further, with all that came",
   async (fixture) => {
-    await failOnce(fixture, B0, 300);
+    await failOnce(fixture, B0, 600_000);
     const transport = await fixture.transport();
-    const { delayed } = await transport.size(fixture.queue);
-    assert.equal(delayed, 1);
+    await eventually(async () => assert.equal((await transport.size(fixture.queue)).delayed, 1));
+    await fixture.peer.manage(`queue.${fixture.queue}`, "deliverScheduledMessages", "");
     const [copy = {}] = await fixture.peer.receive(fixture.queue);
     assert.equal(copy.body, b0({ attempts: '"attempts":1' }));
     assert.equal(copy.delivery_count ?? 0, 0);
@@ -68,7 +68,7 @@ live(
       bq_source_lang: "go",
       bq_attempts: "1",
       bq_app_id: "babelqueue",
-      bq_delay: "300",
+      bq_delay: "600000",
     });
   },
 );
@@ -116,7 +116,7 @@ live("a message that is retried both ways counts on", async (fixture) => {
   });
   await fixture.peer.send(fixture.queue, { body: b0({ attempts: '"attempts":2' }) });
   for (let times = 0; times < 2; times++) await fixture.peer.receive(fixture.queue, 1, "fail");
-  await bq.consume({ maxMessages: 5, waitMs: 5_000 });
+  await bq.consume({ maxMessages: 5, waitMs: 30_000 });
   assert.deepEqual(attempts, [3, 4, 5, 6, 7]);
 });
 

@@ -8,7 +8,7 @@ import assert from "node:assert/strict";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentArtemis, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { b0, ID, U } from "../../contract/vectors.ts";
-import { test } from "../../fixtures/harness.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 import { nativeText, withFixture } from "./fixture.ts";
 
 const ignore = await absentArtemis({ own: true });
@@ -56,10 +56,11 @@ for (const setting of [undefined, 1_000, 150_000, 10_000_000, -1]) {
             assert.ok(attempts.delete(meta.id), `${size} bytes`);
             assert.equal(dead_letter.attempts, MAX_ATTEMPTS, `${size} bytes`);
           }
-          const { ready, delayed, inFlight } = await (await fixture.transport()).size(
-            fixture.queue,
-          );
-          assert.deepEqual([ready, delayed, inFlight], [0, 0, 0], `${size} bytes`);
+          const transport = await fixture.transport();
+          await eventually(async () => {
+            const { ready, delayed, inFlight } = await transport.size(fixture.queue);
+            assert.deepEqual([ready, delayed, inFlight], [0, 0, 0], `${size} bytes`);
+          });
         });
       }
     } finally {

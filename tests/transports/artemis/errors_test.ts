@@ -55,9 +55,9 @@ test("an error of the system goes by its code, whatever a host is named", () => 
   assert.equal(ofSystem("invalid peer certificate: UnknownIssuer"), true);
 });
 
-/** Runs a broker that closes its first connection, forced, so long after it opened. */
+/** Runs a broker that closes its first connection, forced: with its open, or when `when` resolves. */
 async function withForcing(
-  afterMs: number,
+  when: Promise<void> | "with its open",
   description: string,
   use: (port: number) => Promise<void>,
 ): Promise<void> {
@@ -71,8 +71,8 @@ async function withForcing(
     forced = true;
     const close = (): void =>
       connection.close({ condition: "amqp:connection:forced", description });
-    if (afterMs === 0) close();
-    else setTimeout(close, afterMs);
+    if (when === "with its open") close();
+    else void when.then(close);
   });
   const server = container.listen({ port: 0, host: "127.0.0.1" }) as unknown as Server;
   await new Promise((resolve) => server.on("listening", resolve));
@@ -84,14 +84,15 @@ async function withForcing(
 }
 
 test("a connection that is closed in one piece with its open has not come up", async () => {
-  await withForcing(0, "going down", async (port) => {
+  await withForcing("with its open", "going down", async (port) => {
     const opening = opened(`artemis://127.0.0.1:${port}`);
     await assert.rejects(opening, { code: "connection", fatal: false, message: /forced/ });
   });
 });
 
 test("a connection given that a broker forces closed may reconnect, whatever the reason", async () => {
-  await withForcing(50, "the broker is going down", async (port) => {
+  const up = Promise.withResolvers<void>();
+  await withForcing(up.promise, "the broker is going down", async (port) => {
     const connection = rhea.create_container().connect({
       host: "127.0.0.1",
       port,
@@ -101,6 +102,7 @@ test("a connection given that a broker forces closed may reconnect, whatever the
     const events: string[] = [];
     const transport = artemis({ client: connection });
     await transport.open(context({ emit: ({ type }) => void events.push(type) }));
+    up.resolve();
     await eventually(() =>
       assert.ok(events.filter((type) => type === "connected").length > 1, `${events}`)
     );

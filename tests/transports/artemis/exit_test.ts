@@ -35,6 +35,8 @@ const PROGRAM = fileURLToPath(new URL("programs/leave.ts", import.meta.url));
 const SHUTDOWN_MS = 3_000;
 /** Time that a platform needs beyond its budget on a busy machine. */
 const SLACK_MS = 3_000;
+/** A connection ends after twice this silence, so the publishes outlast a stall of 3 s. */
+const IDLE_MS = 2_000;
 
 /** Runs one, and gives how long it took from its end on. */
 async function leave(
@@ -65,7 +67,7 @@ for (const platform of ["deno", "bun", "node22", "node24"] as const) {
   test(`a process on ${platform} exits after its connection fell silent`, async () => {
     const pause = (): Promise<void> => broker().pause();
     try {
-      const plan = { url: broker().url, how: "lost", idleTimeoutMs: 500 } as const;
+      const plan = { url: broker().url, how: "lost", idleTimeoutMs: IDLE_MS } as const;
       const tookMs = await leave(platform, plan, pause);
       assert.ok(tookMs < SHUTDOWN_MS + SLACK_MS, `${tookMs} ms`);
     } finally {
@@ -88,7 +90,7 @@ for (const platform of ["deno", "bun", "node22", "node24"] as const) {
     const proxy = await startProxy(broker().port);
     try {
       const url = `artemis://127.0.0.1:${proxy.port}`;
-      const plan = { url, how: "replaced", idleTimeoutMs: 500 } as const;
+      const plan = { url, how: "replaced", idleTimeoutMs: IDLE_MS } as const;
       const tookMs = await leave(platform, plan, (what) => {
         if (what === "lost") proxy.resume();
         else proxy.stall();

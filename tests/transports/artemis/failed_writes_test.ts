@@ -59,7 +59,8 @@ for (const { title, body, options } of COPIES) {
       assert.equal(seen.of("returned").length, 1);
       const [message = {}] = await fixture.peer.receive(fixture.queue);
       assert.deepEqual([message.body, message.delivery_count ?? 0], [body, 0]);
-      assert.deepEqual(await (await fixture.transport()).size(fixture.queue), NOTHING);
+      const transport = await fixture.transport();
+      await eventually(async () => assert.deepEqual(await transport.size(fixture.queue), NOTHING));
     },
   );
 }
@@ -87,6 +88,9 @@ live(
     assert.deepEqual(back.map((message) => message.delivery_count ?? 0), [0, 0, 0]);
     // Its link has credit again. What was given up is not sent with what comes after it.
     await bq.publish(U, {});
-    assert.deepEqual(await (await fixture.transport()).size(queue), { ...NOTHING, ready: 1 });
+    const transport = await fixture.transport();
+    await eventually(async () => {
+      assert.deepEqual(await transport.size(queue), { ...NOTHING, ready: 1 });
+    });
   },
 );

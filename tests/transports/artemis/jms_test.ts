@@ -57,7 +57,7 @@ jms("a JMS consumer counts the deliveries that we failed", async (fixture, clien
     throw new Error("fails");
   });
   await bq.publishRaw(fixture.queue, bytes(B0));
-  await bq.consume({ maxMessages: 2, waitMs: 5_000 });
+  await bq.consume({ maxMessages: 2, waitMs: 30_000 });
   await bq.close();
   const { deliveries, text } = await client.receive(fixture.queue);
   assert.deepEqual([deliveries, text], ["3", B0]);
@@ -69,7 +69,7 @@ jms("a JMS consumer reads a record and its text", async (fixture, client) => {
     throw new Error("größe");
   });
   await bq.publishRaw(fixture.queue, bytes(B0));
-  await bq.consume({ maxMessages: 1, waitMs: 5_000 });
+  await bq.consume({ maxMessages: 1, waitMs: 30_000 });
   const { type, correlation, text } = await client.receive(fixture.dead);
   assert.deepEqual([type, correlation], [U, TR]);
   assert.equal(JSON.parse(text!).dead_letter.error, "größe");

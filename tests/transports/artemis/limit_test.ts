@@ -70,10 +70,8 @@ live("a message that no worker knows is released as often as it comes", async (f
   bq.handle("urn:babel:shop:another", () => {});
   for (let n = 0; n < 5; n++) await bq.consume({ maxMessages: 1, waitMs: 30_000 });
   await bq.close();
-  assert.deepEqual([await countOf(transport, fixture.queue), await countOf(transport, "DLA")], [
-    1,
-    0,
-  ]);
+  await eventually(async () => assert.equal(await countOf(transport, fixture.queue), 1));
+  assert.equal(await countOf(transport, "DLA"), 0);
 });
 
 /** Works on one message that fails for good until its record is written, which takes a while. */

@@ -50,7 +50,7 @@ live("neighbours that are settled in one turn each get their own outcome", async
   const counts = found.map((one) => [numberOf(nativeText(one)), one.delivery_count ?? 0]);
   const wanted = back.map((n) => [n, settlementOf(n).kind === "retry" ? 1 : 0]);
   assert.deepEqual(counts.sort(([a], [b]) => a! - b!), wanted);
-  assert.equal((await transport.size(fixture.queue)).ready, 0);
+  await eventually(async () => assert.equal((await transport.size(fixture.queue)).ready, 0));
 });
 
 live(

@@ -23,7 +23,7 @@ import {
 import { freePort } from "../../fixtures/brokers/port.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { recorder, settleOne } from "@bq/core/testing";
+import { fakeClock, recorder, settleOne } from "@bq/core/testing";
 import { withFront } from "../../fixtures/front.ts";
 import { opened } from "./harness.ts";
 import { type Fixture, nativeText, withFixture } from "./fixture.ts";
@@ -66,14 +66,14 @@ test("a login with user and password works, and a wrong one is fatal after 10 s"
   await (await opened({ url: anonymous, credentials: { username: "test", password: "test" } }))
     .close();
   const wrong = artemis(usersUrl.replace("test:test", "test:secret"));
-  const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + skewMs };
-  let skewMs = 0;
+  const clock = { ...systemClock, elapsed: () => elapsedMs };
+  let elapsedMs = 0;
   const text = /Cannot connect to '127.*unauthorized-access.*user and password belong into the URL/;
   // A broker that is starting refuses everybody: only what lasts is fatal.
   await refused(wrong.open(context({ clock })), text, false);
-  skewMs = 9_000;
+  elapsedMs = 9_000;
   await refused(wrong.open(context({ clock })), text, false);
-  skewMs = 11_000;
+  elapsedMs = 11_000;
   await refused(wrong.open(context({ clock })), text, true);
   await wrong.close();
   const wanted =
@@ -221,10 +221,15 @@ test("TLS: the broker's certificate is checked, and a message goes through", asy
 live(
   "a queue that is full takes nothing: a publish in its time fails, and was not sent",
   async (fixture) => {
-    const { bq } = fixture.client();
+    const clock = fakeClock();
+    const { bq } = fixture.client({ clock });
     const queue = `full.${fixture.queue}`;
     for (let n = 0; n < 3; n++) await bq.publish(U, {}, { queue });
-    const failure = await bq.publish(U, {}, { queue, timeoutMs: 1_000 }).then(() => null, (e) => e);
+    const failing = bq.publish(U, {}, { queue, timeoutMs: 1_000 }).then(() => null, (e) => e);
+    // The broker has real time to give credit. The last tenth, for the transport's answer, never ends.
+    await systemClock.sleep(900);
+    await clock.advance(900);
+    const failure = await failing;
     assert.equal(failure?.code, "publish_failed", `${failure}`);
     assert.match(failure.message, /no credit|full/i);
     assert.equal((await (await fixture.transport()).size(queue)).ready, 3);
@@ -232,8 +237,8 @@ live(
 );
 
 live("a queue that this user may not use is refused, naming it", async (fixture) => {
-  let skewMs = 0;
-  const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + skewMs };
+  let elapsedMs = 0;
+  const clock = { ...systemClock, elapsed: () => elapsedMs };
   const transport = await fixture.transport({}, { clock });
   const queue = `forbidden.${fixture.queue}`;
   const [outcome] = await transport.publish(queue, [{ body: bytes(B0) }]);
@@ -242,7 +247,7 @@ live("a queue that this user may not use is refused, naming it", async (fixture)
   const { signal } = new AbortController();
   const options = { prefetch: 1, receiving: signal, lost: () => {} };
   await refused(transport.subscribe(queue, options), /forbidden\..*permission/, false);
-  skewMs = 11_000;
+  elapsedMs = 11_000;
   await refused(transport.subscribe(queue, options), /forbidden\..*permission/, true);
 });
 
@@ -371,9 +376,11 @@ test(
           throw new Error("fails");
         });
         await bq.publish(U, {});
-        await bq.consume({ waitMs: 1_000 });
-        assert.equal(calls, 2);
+        const run = bq.run();
         const [record = {}] = await fixture.peer.receive("DLA");
+        await bq.stop();
+        await run;
+        assert.equal(calls, 2);
         assert.equal(JSON.parse(nativeText(record)).job, U);
       });
     } finally {

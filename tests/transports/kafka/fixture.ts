@@ -142,8 +142,10 @@ export function openFixture(broker: Pick<RunningBroker, "port">): Fixture {
           Object.entries(settings).every(([name, value]) => now.get(topic)?.get(name) === value)
         );
       });
-      // What the broker tells is a moment ahead of what it does.
-      await systemClock.sleep(200);
+      // The broker reports a setting before it applies it, but applies it before the next change.
+      const marker = fresh("marker");
+      await client.createTopics([{ topic: marker, partitions: 1, configs: {} }]);
+      await awaitTopics(client, [marker]);
     },
     async committed(groupId, topic) {
       const offsets = await client.committed(groupId, topic);

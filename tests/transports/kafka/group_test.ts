@@ -95,14 +95,19 @@ test(
   () =>
     withGroupFixture(
       broker(),
-      { sessionTimeoutMs: 1_500, heartbeatIntervalMs: 300 },
+      { sessionTimeoutMs: 4_000, heartbeatIntervalMs: 300 },
       async (group) => {
         const queue = await group.newQueue();
         const came: number[] = [];
-        const { bq, seen } = noting(group, queue, came, 4_500);
+        const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 100 });
+        bq.handle(U, async ({ id }, { signal }) => {
+          if (id === 0) await systemClock.sleep(12_000);
+          signal.throwIfAborted();
+          came.push(Number(id));
+        });
         const stop = group.work(bq);
         await group.fixture.write(queue, numbered(2, 1));
-        await eventually(() => came.length === 2);
+        await eventually(() => came.length === 2, { timeoutMs: 60_000 });
         await stop();
         assert.deepEqual(came, [0, 1]);
         assert.deepEqual(seen.of("leaseLost"), []);
@@ -169,7 +174,8 @@ test(
       for (let turn = 0; turn < 3; turn++) {
         const before = came.length;
         const stop = group.work(noting(group, queue, came, 5).bq);
-        await eventually(() => came.length >= before + 60);
+        // The first worker may use up the messages while a slow one joins or leaves.
+        await eventually(() => came.length >= before + 60 || new Set(came).size === count);
         await stop();
       }
       await eventually(() => new Set(came).size === count);

@@ -176,9 +176,11 @@ exchange(
     await seen.waitFor("started");
     const publisher = group.client(queue);
     const ids: string[] = [];
-    // It works until a while without a message; we publish until both have had some.
-    const working = peer.work({ queue, urns: [URN], idle: 8 });
-    for (let n = 0; n < 60; n++) {
+    // We publish until the peer has had its share, however late it joins.
+    const working = peer.work({ queue, urns: [URN], count: 20, idle: 60 });
+    let ended = false;
+    void working.catch(() => {}).then(() => ended = true);
+    for (let n = 0; n < 60 || !ended; n++) {
       ids.push(await publisher.bq.publish(URN, { n }, { key: `key-${n}` }));
       await systemClock.sleep(100);
     }

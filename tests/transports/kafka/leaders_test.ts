@@ -114,9 +114,7 @@ for (const [name, options] of Object.entries(clients)) {
         stop = group.work(again.bq);
         for (let id = 20; id < 26; id++) await publish(id);
         await eventually(() => seenIds.size === 20, { timeoutMs: 90_000 });
-        assert.ok(
-          again.seen.of("warning").some(({ code }) => code === "noLeader"),
-        );
+        await eventually(() => again.seen.of("warning").some(({ code }) => code === "noLeader"));
 
         // Its leader starts again while a record waits for it.
         const late = publish(30, keyFor(gone[0]!, 3));

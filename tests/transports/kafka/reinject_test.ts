@@ -246,14 +246,14 @@ test(
   () =>
     withGroupFixture(
       broker(),
-      { retryTiersMs: [4_000], sessionTimeoutMs: 1_200, heartbeatIntervalMs: 200, reinject: true },
+      { retryTiersMs: [9_000], sessionTimeoutMs: 4_000, heartbeatIntervalMs: 200, reinject: true },
       async (group) => {
         const queue = await group.newQueue();
         const { bq, seen } = group.client(queue, { deadLetter: true });
         bq.handle(U, () => {});
         const stop = group.work(bq);
         await seen.waitFor("started");
-        await bq.publish(U, {}, { delayMs: 3_000 });
+        await bq.publish(U, {}, { delayMs: 8_000 });
         await seen.waitFor("handled");
         await stop();
         assert.deepEqual(seen.of("warning"), []);

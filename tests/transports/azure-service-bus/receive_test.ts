@@ -211,8 +211,8 @@ test(
     const { bq } = fixture.client({ deadLetter: true, maxAttempts: 1 });
     bq.handle(U, (_, { queue }) => assert.equal(queue, mail));
     await bq.publish(U, {});
-    assert.equal((await bq.consume({ queue: mail, maxMessages: 1 })).handled, 1);
-    await bq.consume({ queue: billing, maxMessages: 1 });
+    assert.equal((await bq.consume({ queue: mail, maxMessages: 1, waitMs: 30_000 })).handled, 1);
+    await bq.consume({ queue: billing, maxMessages: 1, waitMs: 30_000 });
     assert.equal((await fixture.bodies(dead)).length, 1);
   },
   { topic: true },

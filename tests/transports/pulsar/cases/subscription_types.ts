@@ -103,6 +103,7 @@ for (const subscriptionType of ["Exclusive", "Failover"] as const) {
     for (let n = 0; n < 4; n++) await bq.publish(U, { n }, { key: `k${n}` });
     const run = bq.run({ concurrency: 4 });
     await eventually(() => assert.ok(seen.of("writeFailed").length >= 2));
+    await eventually(() => handled.length >= 3);
     await bq.close();
     await run;
     assert.deepEqual(handled.sort(), [1, 2, 3]);

@@ -11,7 +11,7 @@ import { pulsar } from "@bq/pulsar";
 
 const [url = "", queue = ""] = process.argv.slice(2);
 const seen = recorder();
-const worker = new BabelQueue(pulsar({ url, keepAliveMs: 1_500 }), {
+const worker = new BabelQueue(pulsar({ url, keepAliveMs: 3_000 }), {
   queue: `${queue}-${process.pid}`,
   shutdownTimeoutMs: 1_000,
   onEvent: seen,

@@ -10,6 +10,7 @@ import { block } from "./dead_letter.ts";
 import type { DeadLetter } from "./envelope.ts";
 import { lastMember, layoutOf } from "./layout.ts";
 import type { ObjectSpan } from "./scan.ts";
+import { splitsPair } from "./surrogates.ts";
 import { decodeUtf8, encodeUtf8 } from "./text.ts";
 
 /** Input of {@linkcode poisonBlock}. */
@@ -80,34 +81,13 @@ export function poisonRecord(body: Uint8Array, block: DeadLetter): Uint8Array<Ar
 function spliceable(text: string): ObjectSpan | null {
   const root = layoutOf(text);
   if (typeof root === "string" || lastMember(root, "dead_letter") !== undefined) return null;
-  if (hasUnpairedEscape(text)) return null;
+  if (splitsPair(text)) return null;
   try {
     JSON.parse(text);
     return root;
   } catch {
     return null;
   }
-}
-
-const SURROGATE_ESCAPE = /\\u[dD][89a-fA-F]/;
-const HIGH = /^\\u[dD][89abAB]/;
-const LOW = /^\\u[dD][c-fC-F]/;
-
-/** Returns true when an escape in a JSON text stands for half a surrogate pair. */
-function hasUnpairedEscape(text: string): boolean {
-  if (!SURROGATE_ESCAPE.test(text)) return false;
-  for (let at = text.indexOf("\\"); at >= 0; at = text.indexOf("\\", at)) {
-    const escape = text.slice(at, at + 12);
-    if (HIGH.test(escape)) {
-      if (!LOW.test(escape.slice(6))) return true;
-      at += 12;
-    } else if (LOW.test(escape)) {
-      return true;
-    } else {
-      at += 2;
-    }
-  }
-  return false;
 }
 
 function join(...parts: readonly Uint8Array[]): Uint8Array<ArrayBuffer> {

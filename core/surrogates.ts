@@ -3,33 +3,22 @@
  * @module
  */
 
-/** Text that every escape of a surrogate contains; an escaped backslash before it makes it a plain text. */
-const PERHAPS = /\\u[dD][89a-fA-F]/;
-const STRING = /"(?:[^"\\]|\\.)*"/gs;
-const ESCAPE = /\\(?:u([0-9a-fA-F]{4})|[^])/g;
+const SURROGATE_ESCAPE = /\\u[dD][89a-fA-F]/;
+const HIGH = /^\\u[dD][89abAB]/;
+const LOW = /^\\u[dD][c-fC-F]/;
 
-const SURROGATE = 0xfc00;
-const HIGH = 0xd800;
-const LOW = 0xdc00;
-const ESCAPE_LENGTH = 6;
-
-/** Returns true when a string of a JSON text escapes half a surrogate pair. */
+/**
+ * Returns true when a JSON text escapes half a surrogate pair. It steps from escape to escape: a pattern
+ * for whole strings overflows the stack on a long one, and takes quadratic time on an unterminated one.
+ */
 export function splitsPair(text: string): boolean {
-  if (!text.includes("\\") || !PERHAPS.test(text)) return false;
-  for (const [string] of text.matchAll(STRING)) {
-    if (isSplit(string)) return true;
+  if (!text.includes("\\") || !SURROGATE_ESCAPE.test(text)) return false;
+  for (let at = text.indexOf("\\"); at >= 0; at = text.indexOf("\\", at)) {
+    const escape = text.slice(at, at + 12);
+    if (LOW.test(escape)) return true;
+    const isHigh = HIGH.test(escape);
+    if (isHigh && !LOW.test(escape.slice(6))) return true;
+    at += isHigh ? 12 : 2;
   }
   return false;
-}
-
-function isSplit(string: string): boolean {
-  let high = -1;
-  for (const escape of string.matchAll(ESCAPE)) {
-    const kind = escape[1] === undefined ? 0 : parseInt(escape[1], 16) & SURROGATE;
-    const follows = high >= 0 && escape.index === high + ESCAPE_LENGTH;
-    if (high >= 0 && !(follows && kind === LOW)) return true;
-    if (kind === LOW && high < 0) return true;
-    high = kind === HIGH ? escape.index : -1;
-  }
-  return high >= 0;
 }

@@ -56,3 +56,13 @@ test("a number beyond every double inside data is poison on either reading", () 
   assert.equal(statusOf(canonical('{"x":1e400}'), true), "poison");
   assert.equal(statusOf(canonical('{"x":1e400}'), false), "poison");
 });
+
+test("a wide reading finds the escapes behind a string of 12 MB", () => {
+  const behind = (escapes: string): string => canonical(`{"x":"${"a".repeat(12e6)}${escapes}"}`);
+  assert.equal(statusOf(behind("\\ud83d\\ude00"), true), "ok");
+  assert.equal(statusOf(behind("\\ud83d"), true), "poison");
+});
+
+test("a wide reading refuses an unterminated string of a million escaped quotes", () => {
+  assert.equal(statusOf(canonical(`{"x":"\\ud800${'\\"'.repeat(1e6)}}`), true), "poison");
+});

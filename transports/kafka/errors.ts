@@ -108,13 +108,19 @@ export function isTooLarge(error: unknown): boolean {
   return has(error, TOO_LARGE);
 }
 
-/** Returns true when nothing was written because a partition has no leader. */
+/** Returns true when a write failed because a partition has no leader. */
 export function isNoLeader(error: unknown): boolean {
-  return chain(error).some((one) => one instanceof NoLeaderError) ||
-    // @platformatic/kafka, when the leader has gone after it was found.
-    chain(error).some(({ message }) =>
-      message.startsWith("Cannot get a connection: the broker is not")
-    );
+  return chain(error).some((one) => one instanceof NoLeaderError) || isLeaderLost(error);
+}
+
+/** Returns true when a partition lost its leader during a write, so that the record may be written. */
+export function isLeaderLost(error: unknown): boolean {
+  return chain(error).some((one) =>
+    one instanceof NoLeaderError
+      ? one.mayBeWritten
+      // @platformatic/kafka, when the leader has gone after it was found.
+      : one.message.startsWith("Cannot get a connection: the broker is not")
+  );
 }
 
 /** Returns true when one record may be why a whole batch was refused. */
@@ -298,20 +304,23 @@ export async function whenReady<T>(
   }
 }
 
-/** A partition has no leader, so nothing was sent to it. */
+/** A partition has no leader. */
 export class NoLeaderError extends BabelQueueError {
   /** Read by kafkajs, which would ask again for some ten seconds. */
   readonly retriable: boolean = false;
+  readonly mayBeWritten: boolean;
 
   /**
    * @param doing The action that failed, for instance `write to`.
    * @param place The partition.
+   * @param mayBeWritten True when the leader was lost during the write.
    */
-  constructor(doing: string, { topic, partition }: TopicPartition) {
+  constructor(doing: string, { topic, partition }: TopicPartition, mayBeWritten = false) {
     super(
       "publish_failed",
       `Cannot ${doing} partition ${partition} of '${topic}': it has no leader`,
     );
+    this.mayBeWritten = mayBeWritten;
   }
 }
 

@@ -17,6 +17,7 @@ import {
 import type { KafkaClient, OutgoingRecord, WriteOptions } from "./client.ts";
 import {
   isAboutARecord,
+  isLeaderLost,
   isNoLeader,
   isRefused,
   isTooLarge,
@@ -44,6 +45,8 @@ interface Waiting {
   /** When it began to wait for a leader. */
   leaderlessAtMs?: number;
   sent: boolean;
+  /** True when an earlier try lost its leader: no later error proves that it is not written. */
+  mayBeWritten?: true;
   /** True when its publisher waits no longer. */
   over: boolean;
 }
@@ -59,6 +62,9 @@ export class CancelledError extends Error {
     this.sent = sent;
   }
 }
+
+/** A write failed, but an earlier try of it may have succeeded. */
+class UncertainWriteError extends Error {}
 
 /** The writes of a transport. */
 export class Publisher {
@@ -134,8 +140,8 @@ export class Publisher {
   end(): void {
     this.#ended = closedError("write to Kafka", "the transport is closed");
     this.#over.abort();
-    for (const waiting of [...this.#topics.values(), ...this.#leaderless.values()]) {
-      for (const { written } of waiting.splice(0)) written.reject(this.#ended);
+    for (const queue of [...this.#topics.values(), ...this.#leaderless.values()]) {
+      for (const waiting of queue.splice(0)) fail(waiting, this.#ended);
     }
   }
 
@@ -164,7 +170,7 @@ export class Publisher {
     ) {
       if (queue?.includes(waiting)) queue.splice(queue.indexOf(waiting), 1);
     }
-    waiting.written.reject(new CancelledError(waiting.sent));
+    fail(waiting, new CancelledError(waiting.sent || waiting.mayBeWritten === true));
   }
 
   async #run(topic: string, queue: Waiting[]): Promise<void> {
@@ -178,7 +184,7 @@ export class Publisher {
   async #send(batch: readonly Waiting[]): Promise<void> {
     if (batch.length === 0) return;
     if (this.#ended !== undefined) {
-      for (const { written } of batch) written.reject(this.#ended);
+      for (const waiting of batch) fail(waiting, this.#ended);
       return;
     }
     for (const waiting of batch) waiting.sent = true;
@@ -197,10 +203,11 @@ export class Publisher {
       const leaderless: Waiting[] = [];
       for (const [waiting, cause] of failed) {
         if (waiting.over) continue;
+        if (!waiting.together && isLeaderLost(cause)) waiting.mayBeWritten = true;
         // One record may be the reason that all were refused.
         if (batch.length > 1 && isAboutARecord(cause)) await this.#send([waiting]);
         else if (isNoLeader(cause) && this.#mayWait(waiting)) leaderless.push(waiting);
-        else waiting.written.reject(cause);
+        else fail(waiting, cause);
       }
       this.#waitForLeaders(leaderless);
     }
@@ -235,7 +242,10 @@ export class Publisher {
 
   async #runLeaderless(name: string, waitingHere: Waiting[]): Promise<void> {
     while (waitingHere.length > 0) {
-      await this.#clock.sleep(LEADER_INTERVAL_MS, this.#over.signal);
+      // Records that only stood behind the failed ones follow at once.
+      if (waitingHere[0]!.leaderlessAtMs !== undefined) {
+        await this.#clock.sleep(LEADER_INTERVAL_MS, this.#over.signal);
+      }
       await this.#send(nextBatch(waitingHere));
     }
     this.#leaderless.delete(name);
@@ -244,6 +254,10 @@ export class Publisher {
 
 function newWaiting(records: readonly OutgoingRecord[], together: boolean): Waiting {
   return { records, written: Promise.withResolvers(), together, sent: false, over: false };
+}
+
+function fail({ written, mayBeWritten }: Waiting, cause: unknown): void {
+  written.reject(mayBeWritten ? new UncertainWriteError(textOf(cause), { cause }) : cause);
 }
 
 function topicOf({ records }: Waiting): string {
@@ -287,6 +301,7 @@ export function outcomeOf(queue: string, record: OutgoingRecord, error: unknown)
   const cancelled = error instanceof CancelledError ? error : undefined;
   const nothing = cancelled !== undefined ? !cancelled.sent : isRefused(error);
   const doing = `publish to '${queue}'${topic === queue ? "" : `, topic '${topic}'`}`;
+  if (error instanceof UncertainWriteError) return uncertainOutcome(doing, error, textOf(error));
   if (isTooLarge(error)) {
     const text =
       `Cannot ${doing}: its value has ${record.value?.length ?? 0} bytes, more than the broker ` +

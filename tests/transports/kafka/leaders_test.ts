@@ -6,9 +6,14 @@
 
 import assert from "node:assert/strict";
 import { PublishUncertainError } from "@bq/core";
-import { type KafkaOptions, platformaticClient } from "@bq/kafka";
-import { bytes } from "../../fixtures/bytes.ts";
-import { murmur2 } from "../../../transports/kafka/partitions.ts";
+import { type KafkaClient, kafkajsClient, type KafkaOptions, platformaticClient } from "@bq/kafka";
+import type { Admin } from "kafkajs";
+import { bytes, text } from "../../fixtures/bytes.ts";
+import {
+  type KafkajsCluster,
+  withClusters,
+} from "../../../transports/kafka/clients/kafkajs/cluster.ts";
+import { LEADERLESS, murmur2 } from "../../../transports/kafka/partitions.ts";
 import {
   absentKafka,
   brokerOfFile,
@@ -64,6 +69,115 @@ async function spread(group: GroupFixture): Promise<string> {
   await group.fixture.topics([queue], { partitions: 3, replicas: 1 });
   return queue;
 }
+
+/** A fault of the write to one partition, and the leader that the metadata names after it. */
+interface Fault {
+  readonly partition: number;
+  /** True when the node stores the batch before its answer is lost. */
+  readonly isWritten: boolean;
+  leader: number | undefined;
+  hasStruck?: true;
+}
+
+interface ProduceRequest {
+  readonly topicData: readonly { readonly partitions: readonly { readonly partition: number }[] }[];
+}
+
+/** A client whose first write to a partition meets the fault. */
+function clientWith(fault: Fault): KafkaClient {
+  const made = (cluster: KafkajsCluster): void => {
+    const { createBroker } = cluster.brokerPool;
+    const partitionsOf = cluster.findTopicPartitionMetadata.bind(cluster);
+    cluster.findTopicPartitionMetadata = (topic) =>
+      partitionsOf(topic).map((one) =>
+        fault.hasStruck && one.partitionId === fault.partition
+          ? { ...one, leader: fault.leader ?? one.leader }
+          : one
+      );
+    cluster.brokerPool.createBroker = (options) => {
+      const node = createBroker(options);
+      const { produce } = node as unknown as { produce(request: unknown): Promise<unknown> };
+      return Object.assign(node, {
+        async produce(request: ProduceRequest): Promise<unknown> {
+          const meets = request.topicData.some(({ partitions }) =>
+            partitions.some(({ partition }) => partition === fault.partition)
+          );
+          if (fault.hasStruck || !meets) return await produce.call(node, request);
+          if (fault.isWritten) await produce.call(node, request);
+          fault.hasStruck = true;
+          throw Object.assign(new Error("not the leader"), { type: "NOT_LEADER_FOR_PARTITION" });
+        },
+      });
+    };
+  };
+  return kafkajsClient(withClusters(kafkaOf(pair()), { made }));
+}
+
+/** Makes a topic with partition 0 on node 1 and partition 1 on node 2. */
+async function onBothNodes(): Promise<string> {
+  const topic = fresh();
+  const admin = kafkaOf(pair()).admin() as unknown as Admin;
+  await admin.connect();
+  try {
+    await eventually(async () => (await admin.describeCluster()).brokers.length === 2);
+    const replicaAssignment = [{ partition: 0, replicas: [1] }, { partition: 1, replicas: [2] }];
+    await admin.createTopics({ waitForLeaders: false, topics: [{ topic, replicaAssignment }] });
+    await eventually(async () => (await admin.fetchTopicOffsets(topic)).length === 2);
+  } finally {
+    await admin.disconnect();
+  }
+  return topic;
+}
+
+async function storedIn(group: GroupFixture, topic: string): Promise<Set<string>> {
+  return new Set((await group.fixture.read(topic)).map(({ value }) => text(value!)));
+}
+
+test(
+  "kafkajs: nothing is lost when a node stores a record without a key and dies before it answers",
+  () =>
+    withGroupFixture(pair(), {}, async (group) => {
+      const queue = await onBothNodes();
+      const fault: Fault = { partition: 1, isWritten: true, leader: LEADERLESS };
+      const { bq } = group.client(queue, {}, group.transport({ client: clientWith(fault) }));
+      for (const body of ["a", "b"]) await bq.publishRaw(queue, bytes(body));
+      assert.ok(fault.hasStruck);
+      fault.leader = undefined;
+      for (const body of ["c", "d"]) await bq.publishRaw(queue, bytes(body));
+      assert.deepEqual(await storedIn(group, queue), new Set("abcd"));
+    }),
+  { ignore },
+);
+
+test(
+  "kafkajs: a stored record whose leader never answers is uncertain, not failed",
+  () =>
+    withGroupFixture(pair(), {}, async (group) => {
+      const queue = await onBothNodes();
+      const client = clientWith({ partition: 1, isWritten: true, leader: LEADERLESS });
+      const { bq } = group.client(queue, {}, group.transport({ client }));
+      const publishing = bq.publishRaw(queue, bytes("a"), { key: keyFor(1, 2) });
+      await assert.rejects(publishing, PublishUncertainError);
+      assert.deepEqual(await storedIn(group, queue), new Set("a"));
+    }),
+  { ignore },
+);
+
+test(
+  "kafkajs: a record is not confirmed unsent when its partition moves to a node that has answered",
+  () =>
+    withGroupFixture(pair(), {}, async () => {
+      const topic = await onBothNodes();
+      const client = clientWith({ partition: 1, isWritten: false, leader: 1 });
+      const records = [0, 1].map((partition) => {
+        const key = bytes(keyFor(partition, 2));
+        return { topic, key, value: key, headers: [], timestampMs: Date.now() };
+      });
+      // Node 1 does not lead partition 1, so it refuses the record if a slow answer lets kafkajs send it.
+      await assert.rejects(client.send(records).finally(() => client.close()));
+    }),
+  { ignore },
+);
 
 for (const [name, options] of Object.entries(clients)) {
   test(

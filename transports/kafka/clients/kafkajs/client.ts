@@ -5,7 +5,6 @@
  */
 
 import { closedError, type SignalOptions, unlessAborted } from "@bq/core/transport";
-import { Buffer } from "node:buffer";
 import type {
   ConsumerSetup,
   KafkaClient,
@@ -18,7 +17,6 @@ import type {
   OutgoingRecord,
   PartitionRange,
   RangeOptions,
-  RecordHeaders,
   WriteOptions,
 } from "../../client.ts";
 import { NoLeaderError, NotYetError, PartialWriteError } from "../../errors.ts";
@@ -29,9 +27,9 @@ import { AdminPool, partitionsOf, RETRY } from "./admin.ts";
 import { clusterMaker, type KafkajsCluster, type PartitionMetadata } from "./cluster.ts";
 import { KafkajsMember } from "./consumer.ts";
 import { kafkajsReader, registerCodecs } from "./fetch.ts";
+import { byTopic, unanswered, type Written } from "./produce.ts";
 import { Session } from "./session.ts";
 
-const EMPTY = new Uint8Array(0);
 /** The client's number for records as they are. */
 const NO_COMPRESSION = 0;
 /** Number of the resource type "topic". */
@@ -75,7 +73,7 @@ class Kafkajs implements KafkaClient {
   readonly #kafka: KafkajsLike;
   /** Opens a reader without a group, where the client is built as expected. */
   readonly reader?: () => Promise<KafkaReader>;
-  /** The same for producers. */
+  /** The `Kafka` that makes the producers. */
   #publisher!: KafkajsLike;
   #session!: Session;
   /** Cluster of the last producer. */
@@ -274,12 +272,16 @@ class Kafkajs implements KafkaClient {
       return producer.send({ topic, acks: -1, compression, messages });
     }));
     sent.forEach((result, index) => {
-      if (result.status === "fulfilled") return;
+      const share = shares[index]!;
+      const failed = result.status === "rejected"
+        ? share.map(({ record }) => [record, result.reason] as const)
+        : unanswered(share, result.value);
+      if (failed.length === 0) return;
       // Its sequence numbers may not be the broker's any more.
       writer.retired = true;
       if (this.#writer === writer) this.#writer = undefined;
-      if (shares.length === 1 && left.size === 0) throw result.reason;
-      for (const { record } of shares[index]!) left.set(record, result.reason);
+      if (failed.length === all.length && left.size === 0) throw failed[0]![1];
+      for (const [record, error] of failed) left.set(record, error);
     });
   }
 
@@ -320,11 +322,18 @@ class Kafkajs implements KafkaClient {
   }
 
   /**
-   * The same record goes to the same partition when it is sent again, as long as it has a leader.
+   * A record keeps its partition. The broker may have it there, and would drop the next record that gets
+   * its sequence number as a duplicate.
    *
-   * @throws {NoLeaderError} when none of its partitions has one.
+   * @param mayBeWritten True when kafkajs tries the record again.
+   * @throws {NoLeaderError} when its partition has no leader.
    */
-  #place(topic: string, message: KafkajsMessage, partitions: readonly PartitionMetadata[]): number {
+  #place(
+    topic: string,
+    message: KafkajsMessage,
+    partitions: readonly PartitionMetadata[],
+    mayBeWritten = false,
+  ): number {
     if (this.#placed.partitions !== partitions) {
       this.#placed = {
         partitions,
@@ -335,11 +344,13 @@ class Kafkajs implements KafkaClient {
     }
     const { leaderless } = this.#placed;
     const led = (partition: number): boolean => !leaderless.has(partition);
-    if (message.partition === undefined || (message.key === null && !led(message.partition))) {
-      message.partition = this.#partitioner.pick(topic, message.key, partitions.length, led);
-    }
-    const { partition } = message;
-    if (!led(partition)) throw new NoLeaderError("write to", { topic, partition });
+    const partition = message.partition ??= this.#partitioner.pick(
+      topic,
+      message.key,
+      partitions.length,
+      led,
+    );
+    if (!led(partition)) throw new NoLeaderError("write to", { topic, partition }, mayBeWritten);
     return partition;
   }
 
@@ -348,17 +359,19 @@ class Kafkajs implements KafkaClient {
     if (this.#closed) throw closedError("write to Kafka", "the client is closed");
     if (this.#writer !== undefined) return this.#writer;
     this.#made = undefined;
+    const tried = new WeakSet<KafkajsMessage>();
     const producer = this.#publisher.producer({
       idempotent: this.#idempotent,
       allowAutoTopicCreation: false,
       metadataMaxAge: METADATA_MAX_AGE_MS,
       retry: this.#session.retry(),
       createPartitioner: () => ({ topic, message, partitionMetadata }: Place) => {
-        const mayBeWritten = message.partition !== undefined;
+        const mayBeWritten = tried.has(message);
         if (mayBeWritten && partitionMetadata.every(({ leader }) => leader === LEADERLESS)) {
           throw new LeaderLostError(`topic '${topic}' has no leader`);
         }
-        return this.#place(topic, message, partitionMetadata);
+        tried.add(message);
+        return this.#place(topic, message, partitionMetadata, mayBeWritten);
       },
     });
     const connected = producer.connect();
@@ -393,44 +406,4 @@ interface Place {
 interface Placed {
   readonly partitions: readonly PartitionMetadata[];
   readonly leaderless: ReadonlySet<number>;
-}
-
-/** A record, and what the client is given for it. */
-interface Written {
-  readonly record: OutgoingRecord;
-  readonly message: KafkajsMessage;
-}
-
-function byTopic(records: readonly OutgoingRecord[]): Map<string, Written[]> {
-  const topics = new Map<string, Written[]>();
-  for (const record of records) {
-    const written = topics.get(record.topic) ?? [];
-    topics.set(record.topic, written);
-    const message = {
-      key: record.key === null ? null : buffer(record.key),
-      value: record.value === null ? null : buffer(record.value),
-      timestamp: `${record.timestampMs}`,
-      headers: headersOf(record.headers),
-    };
-    written.push({ record, message });
-  }
-  return topics;
-}
-
-function headersOf(headers: RecordHeaders): KafkajsMessage["headers"] {
-  const map: KafkajsMessage["headers"] = Object.create(null);
-  for (const [name, value] of headers) {
-    const written = typeof value === "string" ? value : buffer(value ?? EMPTY);
-    const before = map[name];
-    if (before === undefined) map[name] = written;
-    else map[name] = Array.isArray(before) ? [...before, written] : [before, written];
-  }
-  return map;
-}
-
-/** The client writes only these as they are. */
-function buffer(bytes: Uint8Array): Buffer {
-  return Buffer.isBuffer(bytes)
-    ? bytes
-    : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }

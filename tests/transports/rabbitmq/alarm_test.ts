@@ -11,7 +11,7 @@ import { systemClock } from "@bq/core/codec";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { type Fixture, headersOf, withFixture } from "./fixture.ts";
+import { type Fixture, headersOf, ONE_MESSAGE, withFixture } from "./fixture.ts";
 
 const ignore = await absentRabbitmq();
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
@@ -65,7 +65,7 @@ it("while the broker is short of memory nothing is published, and deliveries are
       message: /no confirmation|takes none now/,
     });
     // Acknowledged as well, on a connection that does not publish: nothing was redelivered.
-    await bq.consume({ maxMessages: 1 });
+    await bq.consume(ONE_MESSAGE);
     assert.deepEqual(handled, [0]);
     assert.equal(await fixture.admin.count(fixture.queue), 0);
   });
@@ -87,7 +87,7 @@ for (
     await bq.publish(U, {});
     let working: Promise<unknown> | undefined;
     await duringAlarm(fixture, { bq, seen }, async () => {
-      working = bq.consume({ maxMessages: 1 });
+      working = bq.consume(ONE_MESSAGE);
       await seen.waitFor("failed");
       await systemClock.sleep(QUIET_MS);
       assert.equal(await fixture.admin.count(target), 0);

@@ -14,7 +14,14 @@ import { copyProperties } from "../../../transports/rabbitmq/message.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { B0, B1, ID, TR, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { bodyOf, type Fixture, headersOf, propertiesOf, withFixture } from "./fixture.ts";
+import {
+  bodyOf,
+  type Fixture,
+  headersOf,
+  ONE_MESSAGE,
+  propertiesOf,
+  withFixture,
+} from "./fixture.ts";
 
 const ignore = await absentRabbitmq();
 const broker = brokerOfFile(ignore, () => startRabbitmq());
@@ -65,7 +72,7 @@ async function failOnce(
   });
   await admin.declare(queue);
   await admin.put(queue, body, properties);
-  await bq.consume({ maxMessages: 1 });
+  await bq.consume(ONE_MESSAGE);
   await bq.close();
 }
 
@@ -97,7 +104,7 @@ it("a released message keeps its bytes, properties and headers", async (fixture)
   const body = B0.replace('"data":', '"data" : ');
   await fixture.admin.declare(fixture.queue);
   await fixture.admin.put(fixture.queue, body, { ...PROPERTIES, headers: HEADERS });
-  await bq.consume({ maxMessages: 1 });
+  await bq.consume(ONE_MESSAGE);
   await bq.close();
   const again = await fixture.admin.take(fixture.queue);
   assert.equal(bodyOf(again), body);
@@ -106,13 +113,19 @@ it("a released message keeps its bytes, properties and headers", async (fixture)
 });
 
 // Contract: Q5.
-it("a delayed retry waits in a delay queue, and returns with everything but its expiration", async (fixture) => {
+it("a delayed retry waits in a delay queue", async (fixture) => {
   const { admin, queue } = fixture;
-  await failOnce(fixture, B0, { ...PROPERTIES, headers: HEADERS }, new RetryAfterError(700));
+  await failOnce(fixture, B0, { ...PROPERTIES, headers: HEADERS }, new RetryAfterError(60_000));
   assert.equal(await admin.count(queue), 0);
+  assert.equal(await admin.count(delayQueueOf(queue, 60_000)), 1);
+});
+
+it("a delayed retry returns after its delay with everything but its expiration", async (fixture) => {
+  const { admin, queue } = fixture;
   const startedMs = performance.now();
+  await failOnce(fixture, B0, { ...PROPERTIES, headers: HEADERS }, new RetryAfterError(700));
   await eventually(async () => await admin.count(queue) === 1);
-  assert.ok(performance.now() - startedMs >= 200, "it waits");
+  assert.ok(performance.now() - startedMs >= 700, "it waits");
   const { expiration, ...rest } = PROPERTIES;
   const back = await admin.take(queue);
   assert.equal(bodyOf(back), B1);
@@ -135,7 +148,7 @@ it("after a delay the next copy has the expiration again, and none of the broker
     seen.push({ ...ctx.headers });
     throw new Error("boom");
   });
-  await bq.consume({ maxMessages: 1 });
+  await bq.consume(ONE_MESSAGE);
   await bq.close();
   assert.deepEqual(seen, [{ tenant: "7" }]);
   const copy = await admin.take(queue);
@@ -183,7 +196,7 @@ it("a dead-letter record has the whole projection and what the original had besi
   await admin.declare(queue);
   const headers = { ...HEADERS, "bq-replay-bypass": "1" };
   await admin.put(queue, B0, { ...PROPERTIES, headers });
-  await bq.consume({ maxMessages: 1 });
+  await bq.consume(ONE_MESSAGE);
   const record = await admin.take(`${queue}.dlq`);
   assert.deepEqual(propertiesOf(record), {
     type: U,
@@ -217,7 +230,7 @@ for (
     const { bq } = client({ deadLetter: true });
     await admin.declare(queue);
     await admin.put(queue, body, { ...PROPERTIES, headers: { ...beside, tenant: "7" } });
-    await bq.consume({ maxMessages: 1 });
+    await bq.consume(ONE_MESSAGE);
     const record = await admin.take(`${queue}.dlq`);
     const headers = headersOf(record);
     assert.equal(JSON.parse(bodyOf(record)).dead_letter.attempts, headers["x-attempts"]);
@@ -237,7 +250,7 @@ it("headers that this client cannot write again are left out, the texts stay, an
   // A table with this name in it is the client's own notation for a type; an inherited one is written.
   const hostile = { tenant: "7", trap: Object.create({ "!": "no such type" }) };
   await admin.put(queue, B0, { headers: hostile });
-  await bq.consume({ maxMessages: 1 });
+  await bq.consume(ONE_MESSAGE);
   await bq.close();
   const copy = await admin.take(queue);
   assert.deepEqual(headersOf(copy), { tenant: "7", ...CONTRACT });
@@ -269,7 +282,7 @@ it("handlers see foreign headers as texts; other types are hidden and preserved"
   await fixture.admin.put(fixture.queue, B0, {
     headers: { ...HEADERS, bytes: Buffer.from("grün") },
   });
-  await bq.consume({ maxMessages: 1 });
+  await bq.consume(ONE_MESSAGE);
   assert.deepEqual(seen, [{
     text: "größe 7",
     integer: "7",

@@ -11,7 +11,7 @@ import { bytes } from "../../fixtures/bytes.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
-import { bodyOf, type Fixture, headersOf, withFixture } from "./fixture.ts";
+import { bodyOf, type Fixture, headersOf, ONE_MESSAGE, withFixture } from "./fixture.ts";
 
 const ignore = await absentRabbitmq();
 const broker = brokerOfFile(ignore, () => startRabbitmq());
@@ -143,7 +143,7 @@ for (const row of ROWS) {
           : B0.replace('"attempts":0', `"attempts":${earlier}`);
         await admin.declare(queue);
         await admin.put(queue, body, { headers });
-        await bq.consume({ maxMessages: 1 });
+        await bq.consume(ONE_MESSAGE);
         await bq.close();
         assert.equal(seen.of(event).length, 1, seen.events.map(({ type }) => type).join(" "));
         await left(row.queue, queue);
@@ -184,7 +184,7 @@ async function unwritten(
   if (handler !== undefined) bq.handle(U, handler);
   const headers = { "x-attempts": 0, tenant: "7" };
   await admin.put(queue, body, { headers });
-  await bq.consume({ maxMessages: 1 });
+  await bq.consume(ONE_MESSAGE);
   await bq.close();
   const reported = seen.of("writeFailed").map(({ error }) => error.message);
   assert.equal(reported.length, 1, seen.events.map(({ type }) => type).join(" "));

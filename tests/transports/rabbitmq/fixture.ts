@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { BabelQueueOptions } from "@bq/core";
+import { BabelQueue, type BabelQueueOptions } from "@bq/core";
 import type { TransportEvent } from "@bq/core/transport";
 import { rabbitmq, type RabbitmqOptions } from "@bq/rabbitmq";
 import type { GetMessage } from "amqplib";
@@ -12,6 +12,9 @@ import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.
 import { context } from "../../fixtures/context.ts";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
 import { Admin } from "./admin.ts";
+
+/** Options of a `consume()` that takes one message, however late the broker pushes it. */
+export const ONE_MESSAGE = { maxMessages: 1, waitMs: 30_000 } as const;
 
 /** The transport of a fixture. */
 export type FixtureTransport = ReturnType<typeof rabbitmq>;
@@ -65,6 +68,16 @@ export async function withFixture(
       common.clientOn(made, { pollTimeoutMs: 200, ...options }),
   };
   await common.run(() => work(fixture));
+}
+
+/** Makes a client whose first dial has failed, so that a short publish time-out reports that error. */
+export async function afterFailedDial(transport: FixtureTransport): Promise<BabelQueue> {
+  const failed = new AbortController();
+  const bq = new BabelQueue(transport, {
+    onEvent: ({ type }) => void (type === "disconnected" && failed.abort()),
+  });
+  await bq.connect({ signal: failed.signal }).catch(() => {});
+  return bq;
 }
 
 /** The body of a message as text. */

@@ -44,7 +44,7 @@ test(
       const bq = new BabelQueue(rabbitmq(url), { deadLetter: true });
       bq.handle(URN, () => {});
       await bq.publish(URN, {});
-      assert.equal((await bq.consume()).handled, 1);
+      assert.equal((await bq.consume({ maxMessages: 1, waitMs: 30_000 })).handled, 1);
       await bq.close();
       const wrong = new BabelQueue(rabbitmq(url.replace("@127", "x@127")));
       await assert.rejects(wrong.connect(), /ACCESS_REFUSED/);

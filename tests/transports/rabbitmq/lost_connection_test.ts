@@ -13,7 +13,7 @@ import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brok
 import { child, eventually, type Platform, test, testedPlatforms } from "../../fixtures/harness.ts";
 import { absent, PLATFORMS } from "../../platforms/start.ts";
 import { U } from "../../contract/vectors.ts";
-import { withFixture } from "./fixture.ts";
+import { afterFailedDial, withFixture } from "./fixture.ts";
 
 const ignore = await absentRabbitmq({ own: true });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
@@ -38,8 +38,9 @@ for (const platform of testedPlatforms(PLATFORMS)) {
           const args = [...START[platform], program, url, queue, mode];
           const running = child(platform, args, { timeoutMs: 60_000 });
           try {
-            await eventually(async () => await admin.count(queue) === 1, { timeoutMs: 40_000 });
-            // The confirmation has to arrive, and the worker to receive.
+            // The second message shows that the first one is confirmed.
+            await eventually(async () => await admin.count(queue) === 2, { timeoutMs: 40_000 });
+            // Time for the worker to receive.
             await systemClock.sleep(1_000);
             await broker().pause();
             const ended = await running;
@@ -111,8 +112,8 @@ test("a dial to a peer that sends single bytes ends with its time-out, too", asy
   });
   try {
     const transport = rabbitmq({ url: `amqp://127.0.0.1:${server.port}`, connectTimeoutMs: 500 });
-    const bq = new BabelQueue(transport, { onEvent: () => {} });
-    const failed = bq.publish(U, {}, { timeoutMs: 3_000 });
+    const bq = await afterFailedDial(transport);
+    const failed = bq.publish(U, {}, { timeoutMs: 2_000 });
     await assert.rejects(failed, /no answer from 127\.0\.0\.1|does not speak AMQP/);
     await bq.close();
   } finally {
@@ -138,7 +139,7 @@ test("another server's port says so, and a port where nothing listens as well", 
       [nothing.port, /no server listens there: look at host and port/],
     ] as const;
     for (const [port, text] of rows) {
-      const bq = new BabelQueue(rabbitmq(`amqp://127.0.0.1:${port}`), { onEvent: () => {} });
+      const bq = await afterFailedDial(rabbitmq(`amqp://127.0.0.1:${port}`));
       await assert.rejects(bq.publish(U, {}, { timeoutMs: 1_500 }), (error) => {
         assert.match(`${(error as Error).message} ${(error as Error).cause}`, text);
         return true;

@@ -11,7 +11,7 @@ import { bytes } from "../../fixtures/bytes.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { type Fixture, headersOf, withFixture } from "./fixture.ts";
+import { type Fixture, headersOf, ONE_MESSAGE, withFixture } from "./fixture.ts";
 
 const ignore = await absentRabbitmq();
 const broker = brokerOfFile(ignore, () => startRabbitmq());
@@ -31,7 +31,7 @@ async function delayOnce(
     throw new RetryAfterError(100);
   });
   await bq.publish(U, {}, { queue });
-  await bq.consume({ maxMessages: 1 });
+  await bq.consume(ONE_MESSAGE);
   await seen.waitFor("retried");
   await bq.close();
 }
@@ -48,7 +48,7 @@ for (
     const { bq, seen } = client();
     bq.handle(U, () => {});
     await bq.publish(U, {});
-    await bq.consume({ maxMessages: 1 });
+    await bq.consume(ONE_MESSAGE);
     assert.equal(seen.of("handled").length, 1);
   });
 }
@@ -189,11 +189,11 @@ it("a delayed publish is refused without a way to delay, and beyond thirty days 
 
 it("a deleted delay queue is declared again", async (fixture) => {
   const { transport } = await fixture.open({ delay: "queues" });
-  await transport.publish(fixture.queue, [{ body, delayMs: 5_000 }]);
-  await fixture.admin.delete(delayQueueOf(fixture.queue, 5_000));
-  const [outcome] = await transport.publish(fixture.queue, [{ body, delayMs: 5_000 }]);
+  await transport.publish(fixture.queue, [{ body, delayMs: 60_000 }]);
+  await fixture.admin.delete(delayQueueOf(fixture.queue, 60_000));
+  const [outcome] = await transport.publish(fixture.queue, [{ body, delayMs: 60_000 }]);
   assert.equal(outcome!.status, "confirmed");
-  assert.equal(await fixture.admin.count(delayQueueOf(fixture.queue, 5_000)), 1);
+  assert.equal(await fixture.admin.count(delayQueueOf(fixture.queue, 60_000)), 1);
 });
 
 it("a delay exchange gets the message with its delay in milliseconds", async (fixture) => {
@@ -228,8 +228,8 @@ it("a retry through a delay exchange has the new delay, and a later one without 
     throw ++calls === 1 ? new RetryAfterError(2_000) : new Error("boom");
   });
   await bq.publish(U, {});
-  await bq.consume({ maxMessages: 1 });
-  await bq.consume({ maxMessages: 1 });
+  await bq.consume(ONE_MESSAGE);
+  await bq.consume(ONE_MESSAGE);
   await bq.close();
   const copy = await fixture.admin.take(fixture.queue);
   assert.equal(copy.fields.exchange, "");

@@ -57,7 +57,9 @@ it("the broker pushes no more than the window, and as much again as is settled",
   const transport = await fill(fixture, 30);
   const { subscription } = await subscribe(transport, fixture.queue, 10);
   await waiting(fixture, 20);
-  const taken = await subscription.receive(4, 5_000);
+  // The size includes the buffer, so the whole window has arrived.
+  await eventually(async () => (await transport.size!(fixture.queue)).ready === 30);
+  const taken = await subscription.receive(4, 30_000);
   assert.equal(taken.length, 4);
   for (const delivery of taken) await settleOne(subscription, delivery, { kind: "ack" });
   await waiting(fixture, 16);
@@ -68,7 +70,7 @@ it("the broker pushes no more than the window, and as much again as is settled",
 it("when receiving stops the window is returned, and deliveries in flight can still be settled", async (fixture) => {
   const transport = await fill(fixture, 30);
   const { subscription, receiving } = await subscribe(transport, fixture.queue, 10);
-  const [delivery] = await subscription.receive(1, 5_000);
+  const [delivery] = await subscription.receive(1, 30_000);
   await waiting(fixture, 20);
   receiving.abort();
   await waiting(fixture, 29);
@@ -83,12 +85,12 @@ it("a worker that delays a whole window locally and asks for more gets more", as
   const { subscription } = await subscribe(transport, fixture.queue, 3);
   const unsettled: Delivery[] = [];
   while (unsettled.length < 20) {
-    unsettled.push(...await subscription.receive(20 - unsettled.length, 5_000));
+    unsettled.push(...await subscription.receive(20 - unsettled.length, 30_000));
   }
   // And no more than a window is buffered.
   assert.ok((await fixture.admin.count(fixture.queue))! >= 20 - 2 * 3);
   for (const delivery of unsettled) await settleOne(subscription, delivery, { kind: "ack" });
-  const [next] = await subscription.receive(1, 5_000);
+  const [next] = await subscription.receive(1, 30_000);
   await settleOne(subscription, next!, { kind: "ack" });
   await eventually(async () => {
     const narrowed = (await fixture.admin.count(fixture.queue))!;
@@ -114,7 +116,7 @@ it("a message that its consumer returned is not counted, on a classic queue", as
   const transport = await fill(fixture, 1);
   const { subscription } = await subscribe(transport, fixture.queue, 1);
   for (let n = 0; n < 5; n++) {
-    const [delivery] = await subscription.receive(1, 5_000);
+    const [delivery] = await subscription.receive(1, 30_000);
     assert.deepEqual(delivery!.counting, { beside: 0 });
     assert.deepEqual(delivery!.body, body);
     await settleOne(subscription, delivery!, { kind: "return" });
@@ -141,6 +143,7 @@ it("'get' fetches one message at a time, and asks an empty queue once an interva
     count();
     const startedMs = performance.now();
     await systemClock.sleep(2_000);
+    await eventually(() => asked >= 1);
     const intervals = Math.ceil((performance.now() - startedMs) / 400);
     assert.ok(
       asked >= 1 && asked <= intervals + 1,
@@ -169,8 +172,8 @@ it("'get' returns its unsettled message when its subscription ends", async (fixt
   await fill(fixture, 3);
   const { transport } = await fixture.open({ receive: "get", pollIntervalMs: 50 });
   const { subscription } = await subscribe(transport, fixture.queue, 10);
-  assert.equal((await subscription.receive(10, 5_000)).length, 1);
-  assert.equal((await subscription.receive(10, 5_000)).length, 1);
+  assert.equal((await subscription.receive(10, 30_000)).length, 1);
+  assert.equal((await subscription.receive(10, 30_000)).length, 1);
   await waiting(fixture, 1);
   await subscription.close();
   await waiting(fixture, 3);
@@ -182,6 +185,6 @@ it("a queue is handled in the order of publishing", async (fixture) => {
   bq.handle(U, ({ n }) => void handled.push(Number(n)));
   const numbers = Array.from({ length: 300 }, (_, n) => n);
   await bq.publishMany(numbers.map((n) => ({ message: U, data: { n } })));
-  await bq.consume({ maxMessages: 300 });
+  await bq.consume({ maxMessages: 300, waitMs: 30_000 });
   assert.deepEqual(handled, numbers);
 });

@@ -16,6 +16,7 @@ import {
   startRabbitmq,
 } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
+import { afterFailedDial, ONE_MESSAGE } from "./fixture.ts";
 
 let certificates: Certificates = { ca: "", cert: "", key: "" };
 const ignore = await absentRabbitmq({ own: true }) || await absent("openssl", async () => {
@@ -36,7 +37,7 @@ test("a message of a megabyte is published and received over TLS", async () => {
     got = s;
   });
   await bq.publish(URN, { s: text });
-  await bq.consume({ maxMessages: 1 });
+  await bq.consume(ONE_MESSAGE);
   await bq.close();
   assert.equal(got, text);
 }, { ignore });
@@ -61,9 +62,7 @@ test("a port without TLS, and one with it alone, say which scheme belongs to the
     return true;
   });
   await plain.close();
-  const secure = new BabelQueue(rabbitmq(broker().tlsUrl.replace("amqps:", "amqp:")), {
-    onEvent: () => {},
-  });
+  const secure = await afterFailedDial(rabbitmq(broker().tlsUrl.replace("amqps:", "amqp:")));
   await assert.rejects(secure.publish(URN, {}, { timeoutMs: 2_000 }), /wants TLS \(amqps:\/\/\)/);
   await secure.close();
 }, { ignore });

@@ -175,7 +175,9 @@ for (const type of ["classic", "quorum"]) {
         throw new Error("boom");
       });
       await bq.publish(U, { text: "x".repeat(bytes) }, { timeoutMs: 60_000 });
-      const counts = await bq.consume({ waitMs: 3_000 });
+      const counts = await bq.consume({ maxMessages: 3, waitMs: 30_000 });
+      // A fourth delivery would arrive here.
+      await bq.consume({ waitMs: 3_000 });
       assert.deepEqual(attempts, [1, 2, 3], `${bytes} bytes`);
       assert.equal(counts.deadLettered, 1);
       const { dead_letter } = JSON.parse((await admin.take(`${queue}.dlq`)).content.toString());

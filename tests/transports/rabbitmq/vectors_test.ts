@@ -8,7 +8,14 @@ import assert from "node:assert/strict";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { bodyOf, type Fixture, headersOf, propertiesOf, withFixture } from "./fixture.ts";
+import {
+  bodyOf,
+  type Fixture,
+  headersOf,
+  ONE_MESSAGE,
+  propertiesOf,
+  withFixture,
+} from "./fixture.ts";
 import { B0, b0, B2, ID, META, TP, TR, U } from "../../contract/vectors.ts";
 
 const ignore = await absentRabbitmq();
@@ -83,6 +90,8 @@ vector(
       throw new Error("boom");
     });
     await bq.publishRaw(fixture.queue, bytes(B2));
+    await bq.consume(ONE_MESSAGE);
+    // A second delivery would arrive here.
     await bq.consume();
     assert.equal(seen.of("deadLettered").length, 1);
     const record = await fixture.admin.take(`${fixture.queue}.dlq`);
@@ -121,7 +130,7 @@ for (
       for (;;) {
         const { bq, seen } = fixture.client({ maxAttempts: 3 });
         bq.handle(U, () => assert.fail("poison never meets a handler"));
-        await bq.consume({ maxMessages: 1 });
+        await bq.consume(ONE_MESSAGE);
         await bq.close();
         assert.equal(seen.of("poison").length, 1);
         if (seen.of("dropped").length > 0) break;
@@ -145,6 +154,8 @@ vector("V307 a body of another schema version is poison: there is no gate", asyn
   let handled = 0;
   bq.handle(U, () => void handled++);
   await bq.publishRaw(fixture.queue, bytes(VERSION_2));
+  await bq.consume(ONE_MESSAGE);
+  // A second delivery would arrive here.
   await bq.consume();
   assert.equal(handled, 0);
   assert.equal(seen.of("gated").length, 0);
@@ -161,6 +172,8 @@ vector("V309 the count in the body decides, not the one in the header", async (f
   await fixture.admin.put(fixture.queue, b0({ attempts: '"attempts":1' }), {
     headers: { "x-attempts": 4 },
   });
+  await bq.consume(ONE_MESSAGE);
+  // A second delivery would arrive here.
   await bq.consume();
   assert.deepEqual(attempts, [2]);
 });

@@ -1,5 +1,5 @@
 /**
- * Publishes one message, loses its connections by heartbeat, closes, and has to exit by itself.
+ * Publishes two messages, loses its connections by heartbeat, closes, and has to exit by itself.
  * Arguments: the URL, the queue, and `work` to receive as well.
  *
  * @module
@@ -21,6 +21,8 @@ const bq = new BabelQueue(rabbitmq({ url, heartbeatMs: 1_000 }), {
 bq.handle("urn:babel:orders:taken", () => {}, { queue: "other" });
 if (mode === "work") bq.run({ queues: [`${queue}.work`] }).catch(() => {});
 await bq.publish("urn:babel:orders:created", { order_id: 1042 });
+// The broker may freeze before it confirms this one.
+await bq.publish("urn:babel:orders:created", { order_id: 1043 }).catch(() => {});
 await isLost;
 if (mode === "later") await systemClock.sleep(4_000);
 const startMs = performance.now();

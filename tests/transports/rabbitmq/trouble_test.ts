@@ -18,11 +18,11 @@ import {
 } from "../../fixtures/brokers/mod.ts";
 import { U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { type Fixture, withFixture } from "./fixture.ts";
+import { type Fixture, ONE_MESSAGE, withFixture } from "./fixture.ts";
 
 const ignore = await absentRabbitmq();
-/** The broker closes the channel of a delivery that is not acknowledged within a second, at its next check. */
-const VM = "-rabbit consumer_timeout 1000 -rabbit channel_tick_interval 300";
+/** The broker looks for timed-out deliveries every 300 ms. */
+const VM = "-rabbit channel_tick_interval 300";
 const broker = brokerOfFile(ignore, () => startRabbitmq({ vm: VM }));
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore, timeoutMs: 120_000 });
@@ -36,6 +36,17 @@ const both = (
     it(`'${receive}': ${name}`, (fixture) => work(fixture, { receive, pollIntervalMs: 50 }));
   }
 };
+
+/**
+ * The broker closes a channel that `open` makes when a delivery is not acknowledged within a second.
+ * Later channels have the default time-out.
+ */
+async function withShortTimeout<T>(open: () => Promise<T>): Promise<T> {
+  const set = (ms: number): Promise<string> =>
+    broker().ctl("eval", `application:set_env(rabbit, consumer_timeout, ${ms}).`);
+  await set(1_000);
+  return await open().finally(() => set(1_800_000));
+}
 
 /** A running worker, its stop, and the messages that it handled. */
 function working(fixture: Fixture, transport?: ReturnType<Fixture["transport"]>) {
@@ -89,8 +100,12 @@ both(
       aborted.push(ctx.signal.aborted);
       if (aborted.length === 2) end();
     });
+    const { run } = await withShortTimeout(async () => {
+      const run = worker.start();
+      await eventually(() => worker.bq.health().queues[0]?.state === "working");
+      return { run };
+    });
     await worker.bq.publish(U, {});
-    const run = worker.start();
     const lost = await worker.seen.waitFor("leaseLost");
     assert.match(lost.error!.message, /timed out/);
     await ended;
@@ -108,18 +123,21 @@ both(
 both("a settle on a dead channel touches nothing of the next one", async (fixture, way) => {
   const { transport } = await fixture.open(way);
   const body = bytes("any");
-  await transport.publish(fixture.queue, [{ body }]);
   const lost: unknown[] = [];
   const { signal } = new AbortController();
-  const subscription = await transport.subscribe(fixture.queue, {
-    prefetch: 5,
-    receiving: signal,
-    lost: (delivery) => void lost.push(delivery),
-  });
-  const [late] = await subscription.receive(1, 5_000);
+  const subscription = await withShortTimeout(() =>
+    transport.subscribe(fixture.queue, {
+      prefetch: 5,
+      receiving: signal,
+      lost: (delivery) => void lost.push(delivery),
+    })
+  );
+  const first = subscription.receive(1, 30_000);
+  await transport.publish(fixture.queue, [{ body }]);
+  const [late] = await first;
   await eventually(() => lost.length === 1);
   assert.equal(lost[0], late);
-  const [again] = await subscription.receive(1, 5_000);
+  const [again] = await subscription.receive(1, 30_000);
   for (
     const settlement of [
       { kind: "ack" },
@@ -285,7 +303,7 @@ it("a ready connection serves, stays open, and its loss is fatal", async (fixtur
   const worker = working(fixture, fixture.transport({ client: connection }));
   worker.bq.handle(U, ({ n }) => void worker.handled.push(Number(n)));
   await worker.bq.publish(U, { n: 0 });
-  await worker.bq.consume({ maxMessages: 1 });
+  await worker.bq.consume(ONE_MESSAGE);
   assert.deepEqual(worker.handled, [0]);
   await worker.bq.close();
   await (await connection.createChannel()).close();

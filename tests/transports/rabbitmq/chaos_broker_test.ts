@@ -77,7 +77,8 @@ async function settled(
 ): Promise<void> {
   await scenario.drained();
   assert.equal((await worker.stop()).code, 0);
-  assert.equal(await scenario.unsettled(), 0);
+  // A quorum queue reports its counts every few seconds.
+  await eventually(async () => assert.equal(await scenario.unsettled(), 0));
 }
 
 test(

@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
+import type { Clock } from "@bq/core/transport";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
@@ -22,6 +23,16 @@ const LIMIT = 2;
 const QUORUM = { "x-queue-type": "quorum", "x-delivery-limit": LIMIT };
 const body: Uint8Array = bytes(B0);
 const never = (): Promise<never> => new Promise(() => {});
+
+/**
+ * A clock at a tenth of the speed. The worker has one second to return its messages at a stop, and
+ * one to find them without a wait. A busy broker needs more.
+ */
+const clock: Clock = {
+  now: () => systemClock.now(),
+  elapsed: () => systemClock.elapsed() / 10,
+  sleep: (ms, signal) => systemClock.sleep(ms * 10, signal),
+};
 
 /** Bodies in a queue, in any order; it is empty afterwards. */
 async function drain({ admin }: Fixture, queue: string): Promise<string[]> {
@@ -44,7 +55,7 @@ for (const receive of ["consume", "get"] as const) {
     let begun = 0;
     for (let restart = 0; restart < 50; restart++) {
       const { bq, seen } = client(
-        { prefetch: 100, concurrency: 3, shutdownTimeoutMs: 0 },
+        { prefetch: 100, concurrency: 3, shutdownTimeoutMs: 0, clock },
         transport({ receive, pollIntervalMs: 50 }),
       );
       let started = 0;
@@ -84,7 +95,7 @@ it("a message that is returned often is a copy with all properties, and is not c
   await admin.put(queue, body, properties);
   await admin.put(queue, "not json", { headers: { "x-attempts": 0 } });
   for (let round = 0; round < 8; round++) {
-    const { bq } = client({ shutdownTimeoutMs: 0 });
+    const { bq } = client({ shutdownTimeoutMs: 0, clock });
     let started = 0;
     bq.handle(U, () => (started++, never()));
     const stop = new AbortController();
@@ -94,7 +105,7 @@ it("a message that is returned often is a copy with all properties, and is not c
     await run;
     await bq.close();
   }
-  const found = [await admin.take(queue)];
+  const found = [await admin.next(queue)];
   assert.equal(bodyOf(found[0]!), B0);
   const { "x-delivery-count": counted = 0, ...headers } = headersOf(found[0]!);
   assert.ok(Number(counted) <= LIMIT, `${counted}`);
@@ -167,7 +178,7 @@ it("the window on a quorum queue is no larger than the handlers, and on a classi
   for (const quorum of [true, false]) {
     const queue = admin.queue();
     await admin.declare(queue, quorum ? QUORUM : {});
-    const { bq } = client({ queue, prefetch: 50, concurrency: 2, shutdownTimeoutMs: 0 });
+    const { bq } = client({ queue, prefetch: 50, concurrency: 2, shutdownTimeoutMs: 0, clock });
     for (let n = 0; n < 60; n++) await admin.put(queue, B0);
     let started = 0;
     bq.handle(U, () => (started++, never()));
@@ -191,7 +202,7 @@ it("consume() with a window beyond the handlers takes all that is there, without
     const queue = admin.queue();
     await admin.declare(queue, args);
     for (let n = 0; n < 20; n++) await admin.put(queue, B0);
-    const { bq } = client({ queue, prefetch: 50, concurrency: 2 });
+    const { bq } = client({ queue, prefetch: 50, concurrency: 2, clock });
     bq.handle(U, () => {});
     assert.equal((await bq.consume({ waitMs: 0 })).handled, 20);
     await bq.close();

@@ -6,12 +6,12 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
-import { systemClock } from "@bq/core/codec";
-import { recorder, settleOne } from "@bq/core/testing";
+import { fakeClock, recorder, settleOne } from "@bq/core/testing";
 import { redis } from "@bq/redis";
 import { latin, latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { B0, B1 } from "../../contract/vectors.ts";
+import { ended } from "../../fixtures/client.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { Fixture } from "./fixture.ts";
 import { StockWorker } from "./stock_laravel.ts";
@@ -141,32 +141,38 @@ test(
     const fixture = await Fixture.open(broker().port, { layout: "zset" });
     const stock = new StockWorker(fixture, -1);
     const seen = recorder();
+    const clock = fakeClock(NOW * 1_000);
     const bq = new BabelQueue(
       redis({ url: broker().url, layout: "zset", retryAfterMs: 3_000 }),
-      { queue: fixture.queue, deadLetter: true, onEvent: seen },
+      { queue: fixture.queue, deadLetter: true, onEvent: seen, clock },
     );
     const stop = new AbortController();
     try {
       let calls = 0;
       bq.handle("urn:babel:shop:paid", async () => {
         calls++;
-        await systemClock.sleep(7_000);
+        await clock.sleep(7_000);
       });
       await bq.publishRaw(fixture.queue, latin(B0));
       const run = bq.run({ signal: stop.signal });
       await eventually(() => calls === 1);
-      while (seen.of("handled").length === 0) {
-        fixture.now = Date.now() / 1_000;
+      while (clock.elapsed() < 7_000) {
+        // The worker extends at half of the lease, so more than a second is left afterwards.
+        await eventually(async () => (await fixture.look()).reserved[0]!.score > fixture.now + 1);
+        // Replies arrive in order: the worker has the reply to its extension after this one.
+        await bq.size();
+        await clock.advance(200);
+        fixture.now = clock.now() / 1_000;
         assert.equal(await stock.pop(), null);
-        await systemClock.sleep(200);
       }
+      await seen.waitFor("handled");
       stop.abort();
       await run;
       assert.equal(calls, 1);
       assert.deepEqual((await fixture.look()).reserved, []);
     } finally {
       stop.abort();
-      await bq.close();
+      await ended(bq.close(), clock);
       await fixture.close();
     }
   },

@@ -45,16 +45,29 @@ for (const layout of ["zset", "legacy"] as const) {
     const { warn } = console;
     console.warn = (...what: unknown[]) => warned.push(...what);
     try {
-      const transport = redis({ url, layout, retryAfterMs: 2_000 });
-      const bq = new BabelQueue(transport, { queue: "orders", deadLetter: true, maxAttempts: 2 });
+      const transport = redis({ url, layout });
+      let aheadMs = 0;
+      const clock = { ...systemClock, now: () => Date.now() + aheadMs };
+      const bq = new BabelQueue(transport, {
+        queue: "orders",
+        deadLetter: true,
+        maxAttempts: 2,
+        clock,
+      });
       let calls = 0;
       bq.handle(URN, async ({ fails }) => {
         calls++;
-        // Longer than a reservation, so that it is extended.
+        // Long enough for the commands that an idle worker sends at intervals.
         if (calls === 1) await systemClock.sleep(3_000);
         if (fails) throw new Error("asked to");
       });
       await bq.publish(URN, { fails: true });
+      const options = { prefetch: 1, receiving: new AbortController().signal, lost: () => {} };
+      const subscription = await transport.subscribe("orders", options);
+      const [delivery] = await subscription.receive(1, 0);
+      aheadMs = 10_000;
+      assert.ok((await subscription.extend!(delivery!))! > delivery!.leaseUntilMs!);
+      await subscription.close();
       if (layout === "zset") await bq.publish(URN, { fails: false }, { delayMs: 1_000 });
       const stop = new AbortController();
       const work = bq.run({ signal: stop.signal });

@@ -33,6 +33,8 @@ class RecordingClient implements RedisClient {
   closed = false;
   /** A copy connects when this has resolved. */
   connecting: Promise<void> = Promise.resolve();
+  /** When false, a BLPOP has no time-out on the server, so it cannot end between two steps of a test. */
+  timesOut = false;
 
   constructor(port: number) {
     this.#port = port;
@@ -41,7 +43,10 @@ class RecordingClient implements RedisClient {
 
   async call(args: readonly RedisArgument[]): Promise<never> {
     this.sent.push(String(args[0]));
-    if (args[0] === "BLPOP") this.slices.push(Number(args.at(-1)));
+    if (args[0] === "BLPOP") {
+      this.slices.push(Number(args.at(-1)));
+      if (!this.timesOut) args = args.with(-1, "0");
+    }
     if (this.cut) throw new Error("the connection is cut");
     const answer = await (await this.#inner).call(...args);
     await this.hold;
@@ -55,6 +60,7 @@ class RecordingClient implements RedisClient {
   duplicate(): RedisClient {
     const copy = new RecordingClient(this.#port);
     copy.connecting = this.connecting;
+    copy.timesOut = this.timesOut;
     this.copies.push(copy);
     return copy;
   }
@@ -278,7 +284,8 @@ test(
 test(
   "a delayed message comes when it is due, though the wait began before",
   () =>
-    scenario(async ({ fixture, subscription }) => {
+    scenario(async ({ fixture, client, subscription }) => {
+      client.timesOut = true;
       await fixture.put({ delayed: [{ member: body(0), score: 1_760_000_001 }] });
       const waiting = subscription.receive(1, FOREVER_MS);
       await isBlocked(fixture);
@@ -373,6 +380,7 @@ test(
   "R19 a wait blocks for a second at a time, and no longer than the receive has",
   () =>
     scenario(async ({ fixture, client, subscription, receiving, blocking }) => {
+      client.timesOut = true;
       assert.deepEqual(await subscription.receive(1, 500), []);
       // A slow machine may not block at all.
       for (const slice of client.copies[0]?.slices ?? []) {
@@ -380,9 +388,11 @@ test(
       }
       const waiting = subscription.receive(1, FOREVER_MS);
       await isBlocked(fixture);
+      // The first wait is shorter when it includes the dial.
+      await eventually(() => assert.equal(blocking().slices.at(-1), 1));
       receiving.abort();
       assert.deepEqual(await waiting, []);
-      assert.equal(blocking().slices.at(-1), 1);
+      assert.ok(blocking().slices.every((slice) => slice <= 1));
     }),
   { ignore },
 );

@@ -30,7 +30,8 @@ for (const layout of LAYOUTS) {
     `${layout}: nothing is lost when a Redis worker is killed while it stops`,
     async (scenario) => {
       await scenario.publish(0, 40);
-      const first = await scenario.worker({ concurrency: 8, handlerMs: 500 });
+      // The last handlers hang, so that the worker is still busy however late the test looks.
+      const first = await scenario.worker({ concurrency: 8, handlerMs: 500, hangFrom: 32 });
       await eventually(() => first.done.size >= 8 && first.begun.size > first.done.size);
       first.askToStop();
       await eventually(() => first.lines.includes("stopping"));

@@ -93,6 +93,8 @@ test(
     await eventually(() => handled.has(1) && handled.has(2));
     await eventually(() => bq.publish(URN, { n: 3 }));
     await eventually(() => handled.has(3));
+    // A message whose ack was lost is redelivered only when its lease ends.
+    await eventually(async () => Object.values(await transport.size(queue)).every((n) => n === 0));
     stop.abort();
     await work;
     const { ready, delayed, inFlight } = await transport.size(queue);

@@ -13,7 +13,7 @@ import { delayedScore, redis, zsetKeys } from "@bq/redis";
 import { bytes, latin, latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { B0, b0, B1, B2, TP } from "../../contract/vectors.ts";
-import { test } from "../../fixtures/harness.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 import { Fixture, type FixtureOptions, utf8 } from "./fixture.ts";
 
 const ignore = await absentRedis();
@@ -340,7 +340,7 @@ test("V134 a member that falls due while a worker blocks is received", async () 
   const transport = redis({ url: broker().url, layout: "zset" });
   try {
     await transport.open({
-      clock: { ...fixture.clock, now: () => Date.now() },
+      clock: fixture.clock,
       random: () => 0,
       bytes: (length) => crypto.getRandomValues(new Uint8Array(length)),
       emit: () => {},
@@ -351,7 +351,10 @@ test("V134 a member that falls due while a worker blocks is received", async () 
       receiving: new AbortController().signal,
       lost: () => {},
     });
-    const [delivery] = await subscription.receive(1, 30_000);
+    const waiting = subscription.receive(1, 30_000);
+    await eventually(async () => / cmd=blpop /.test(await fixture.server.text("CLIENT", "LIST")));
+    fixture.now += 2;
+    const [delivery] = await waiting;
     assert.equal(latinText(delivery!.body), B0);
     const log = await fixture.server.text("INFO", "commandstats");
     assert.match(log, /cmdstat_blpop/);

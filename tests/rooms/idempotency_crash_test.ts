@@ -76,7 +76,6 @@ async function withPlace(
     }[client](),
     table,
     transaction: false,
-    leaseMs: 3_000,
     concurrency: 1,
     workMs: 0,
     idleMs: 1_000,
@@ -165,7 +164,7 @@ for (const client of ["redis", "postgres", "mysql2"] as const) {
     `${client}: fifty deliveries of one message over three workers run its handler once`,
     async () => {
       await withPlace(client, 50, async ({ plan, effects }) => {
-        const busy = { ...plan, concurrency: 17, workMs: 1_500, idleMs: 2_000, leaseMs: 60_000 };
+        const busy = { ...plan, concurrency: 17, workMs: 1_500, idleMs: 2_000 };
         const said = await Promise.all([worker(busy), worker(busy), worker(busy)]);
         const sum = (name: keyof Said): number =>
           said.reduce((all, one) => all + (one?.[name] ?? 0), 0);

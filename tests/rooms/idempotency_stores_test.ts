@@ -81,15 +81,18 @@ for (const { name, ignore, open } of await storesOfFile()) {
   });
 
   on("a claim ends with its lease, and can be extended before that", async (store) => {
+    const startMs = systemClock.elapsed();
     await store.claim("m", "t", 1_500);
     assert.equal(await store.extend("m", "u", LONG_MS), false, "another token");
-    assert.equal((await store.claim("m", "u", 1_500)).kind, "inProgress");
     await eventually(async () => (await store.claim("m", "u", LONG_MS)).kind === "claimed");
+    assert.ok(systemClock.elapsed() - startMs >= 1_400, "the claim lasts until then");
     assert.equal(await store.extend("m", "t", LONG_MS), false, "it is another one's");
-    await store.claim("n", "t", 400);
-    assert.equal(await store.extend("n", "t", LONG_MS), true);
-    await systemClock.sleep(600);
-    assert.equal((await store.claim("n", "u", LONG_MS)).kind, "inProgress");
+    await store.claim("n", "t", LONG_MS);
+    assert.equal(await store.extend("n", "u", LONG_MS), false, "another token, on a live claim");
+    assert.equal(await store.extend("n", "t", 10 * LONG_MS), true);
+    const extended = await store.claim("n", "u", LONG_MS);
+    assert.ok(extended.kind === "inProgress", extended.kind);
+    assert.ok(extended.forMs > 9 * LONG_MS, `${extended.forMs}`);
   });
 
   // Contract: C207.

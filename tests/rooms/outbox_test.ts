@@ -53,7 +53,13 @@ test("Outbox.publish() writes what publish() would have sent", async () => {
   });
   const store = new InMemoryOutboxStore();
   const outbox = new Outbox(bq, store);
-  const options = { queue: "mail", key: "k", headers: { "x-a": "é" }, delayMs: 50, traceId: "t" };
+  const options = {
+    queue: "mail",
+    key: "k",
+    headers: { "x-a": "é" },
+    delayMs: 60_000,
+    traceId: "t",
+  };
   const ids = [
     await bq.publish(URN, { n: 1n }, options),
     await outbox.publish(null, URN, { n: 1n }, options),

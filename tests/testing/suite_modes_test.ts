@@ -152,6 +152,6 @@ testTransport(
 testTransport(
   test,
   "memory as a broker without retries",
-  harness({ capabilities: {}, policy: kafkaPolicy({ tiers: false }), leaseMs: 500 }),
+  harness({ capabilities: {}, policy: kafkaPolicy({ tiers: false }) }),
   { ...FEATURES, skip: LEASES },
 );

@@ -53,8 +53,8 @@ transport.publish = (...args) => during("publish", () => publish(...args));
 const relay = new OutboxRelay(bq, crashing, {
   batchSize: 10,
   pollIntervalMs: 20,
-  timeoutMs: 1_500,
-  leaseMs: 3_000,
+  // Only the claims of a relay that dies have to end during a test. A time-out would add duplicates.
+  ...(step === "" ? {} : { timeoutMs: 1_500, leaseMs: 3_000 }),
   backlogIntervalMs: 0,
 });
 const stop = new AbortController();

@@ -32,7 +32,6 @@ export interface Plan {
   readonly transaction: boolean;
   /** Where it kills itself: after the claim, after the effect, or after the mark. */
   readonly dieAt?: "claimed" | "effect" | "marked";
-  readonly leaseMs: number;
   readonly concurrency: number;
   /** The duration of a handler. */
   readonly workMs: number;
@@ -41,6 +40,8 @@ export interface Plan {
 }
 
 const URN = "urn:babel:orders:created";
+/** The leases of a worker that lives. Only those of a worker that dies have to end during a test. */
+const LONG_MS = 60_000;
 const plan = JSON.parse(process.argv[2] ?? "{}") as Plan;
 const { table, dieAt } = plan;
 
@@ -55,12 +56,16 @@ let runs = 0;
 let duplicates = 0;
 let deferred = 0;
 const options: IdempotentOptions = {
-  leaseMs: plan.leaseMs,
+  leaseMs: dieAt === undefined ? LONG_MS : 3_000,
   deferMs: 200,
   onDuplicate: () => void duplicates++,
 };
 const bq = new BabelQueue(
-  redis({ url: plan.redisUrl, layout: "zset", retryAfterMs: 2_000 }),
+  redis({
+    url: plan.redisUrl,
+    layout: "zset",
+    retryAfterMs: dieAt === undefined ? LONG_MS : 2_000,
+  }),
   {
     queue: plan.queue,
     deadLetter: true,

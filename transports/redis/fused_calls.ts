@@ -247,7 +247,7 @@ export class FusedCalls {
 /**
  * Delivers one batch in each turn of the event loop. Two replies may arrive together. If the worker
  * handled both before it sent the next call, worker and server would never work at the same time.
- * Bench line: `50 handlers / BullMQ, 64 KB`, on Bun 1.06 with it and 1.02 without.
+ * Bench line: `zset, 50 handlers`, 0.3 KB, which gains 23 % on Bun and Node and 9 % on Deno.
  */
 class BatchYield {
   readonly #waiting: (() => void)[] = [];

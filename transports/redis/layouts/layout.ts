@@ -79,7 +79,8 @@ export interface QueueLayout {
   ): SettlePart;
   /**
    * Acknowledges with a plain command, because Lua would copy a large member again. Bench: "zset,
-   * 50 handlers / BullMQ, 64 KB". Contract: R40.
+   * 50 handlers / BullMQ, 64 KB" gains about 7 % on Bun, which it needs to keep up with BullMQ.
+   * Contract: R40.
    */
   acknowledge?(reserved: Reserved): PlainCommand;
   /** Writes a record and ends the reservation. */

@@ -23,7 +23,7 @@ import {
   type TransportContext,
   unlessAborted,
 } from "@bq/core/transport";
-import type { BrokerConnection } from "./connection.ts";
+import { type BrokerConnection, SESSION_BUFFER } from "./connection.ts";
 import { connectionError } from "./errors.ts";
 import { deliveryCount, type MessageOptions, toDelivery, toMessage } from "./message.ts";
 import { confirmed, type Publisher } from "./publisher.ts";
@@ -41,8 +41,8 @@ import {
 } from "./receiver.ts";
 import type { Received } from "./wire/decode.ts";
 
-/** Concurrent receives: while one waits, the other asks for slots that became free. */
-const MAX_CONCURRENT_RECEIVES = 2;
+/** Concurrent receives: while one waits, the others ask for slots that became free. */
+const MAX_CONCURRENT_RECEIVES = 4;
 /** The least part of the credit that is given again by itself. */
 const MIN_SHARE = 0.25;
 /** Longest wait for the broker to take credit back, in milliseconds. */
@@ -69,6 +69,11 @@ export interface SubscriptionSetup {
 /** Receives from and settles with one queue. It opens its link again after each loss. */
 export class ArtemisSubscription implements Subscription {
   readonly maxConcurrentReceives: number = MAX_CONCURRENT_RECEIVES;
+  /**
+   * One receive takes all free slots, so that another is left for those that become free later. Bench line:
+   * "worker, 100 handlers / bare rhea, 2 ms away", on Deno 0.93 with it and 0.70 without.
+   */
+  readonly receiveBatchSize: number = SESSION_BUFFER;
   readonly #setup: SubscriptionSetup;
   readonly #listener: ReceiverListener;
   readonly #unsettled: Map<Delivery, Arrival> = new Map();

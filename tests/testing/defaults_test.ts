@@ -19,7 +19,7 @@ const URN = "urn:babel:orders:created";
 
 const FILES = [
   "transports/kit/transport.ts",
-  "transports/memory/transport.ts",
+  "transports/memory/options.ts",
   "testing/drain.ts",
   "testing/inject.ts",
   "testing/recorder.ts",

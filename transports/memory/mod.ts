@@ -4,6 +4,7 @@
  * @module
  */
 
-export { memory, type MemoryOptions, type MemoryTransport } from "./transport.ts";
+export type { MemoryOptions } from "./options.ts";
+export { memory, type MemoryTransport } from "./transport.ts";
 export { MemoryStore } from "./store.ts";
 export { memoryPolicy } from "./policy.ts";

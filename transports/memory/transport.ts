@@ -1,13 +1,12 @@
 /**
- * The transport in memory: its options and its factory.
+ * The transport in memory: it opens, publishes, counts and closes.
+ *
  * @module
  */
 
 import {
   BabelQueueError,
   type Capabilities,
-  checkOptions,
-  duration,
   EventLoopYield,
   type HeaderCarrier,
   NO_HEADERS,
@@ -24,27 +23,10 @@ import {
   type Transport,
   type TransportContext,
 } from "../kit/mod.ts";
+import { type MemoryOptions, resolveOptions } from "./options.ts";
 import { memoryPolicy } from "./policy.ts";
-import { MemoryStore } from "./store.ts";
+import type { MemoryStore } from "./store.ts";
 import { MemorySubscription } from "./subscription.ts";
-
-/** Options of {@linkcode memory}. */
-export interface MemoryOptions {
-  /**
-   * Lease of a delivery, in milliseconds: after it another worker gets the message. A worker extends it
-   * while its handler runs.
-   *
-   * @default {30000}
-   */
-  readonly leaseMs?: number;
-  /**
-   * The queues; give the same one to several transports that work on the same queues. They must be on
-   * the same clock.
-   *
-   * @default {new MemoryStore()}
-   */
-  readonly store?: MemoryStore;
-}
 
 /** The transport made by {@linkcode memory}: it can always look at and count its queues. */
 export interface MemoryTransport extends Transport {
@@ -91,24 +73,12 @@ const CAPABILITIES: Capabilities = Object.freeze({
  * ```
  */
 export function memory(options: MemoryOptions = {}): MemoryTransport {
-  const { leaseMs = 30_000, store = new MemoryStore() } = checkOptions(options, {
-    leaseMs: duration(1),
-    store: checkStore,
-  });
-  return new InMemory(leaseMs, store);
+  return new InMemory(resolveOptions(options));
 }
 
 function frozenCopy(headers: HeaderCarrier | undefined): HeaderCarrier {
   if (headers === undefined) return NO_HEADERS;
   return Object.freeze(Object.assign(Object.create(null), headers));
-}
-
-function checkStore(name: string, value: unknown): void {
-  if (value instanceof MemoryStore) return;
-  throw new BabelQueueError(
-    "invalid_option",
-    `Cannot set option '${name}': it must be a MemoryStore`,
-  );
 }
 
 class InMemory implements MemoryTransport {
@@ -122,7 +92,7 @@ class InMemory implements MemoryTransport {
   #yield: EventLoopYield | undefined;
   #closed = false;
 
-  constructor(leaseMs: number, store: MemoryStore) {
+  constructor({ leaseMs, store }: Required<MemoryOptions>) {
     this.#leaseMs = leaseMs;
     this.#store = store;
   }

@@ -169,13 +169,15 @@ test(
       const keys = 12;
       const came: number[] = [];
       const first = group.work(noting(group, queue, came, 5).bq);
-      await group.fixture.write(queue, numbered(count, keys));
+      // Each turn writes its own records, so that the first worker cannot use them up before.
+      const records = numbered(count, keys);
+      await group.fixture.write(queue, records.splice(0, 150));
       await eventually(() => came.length >= 60);
       for (let turn = 0; turn < 3; turn++) {
         const before = came.length;
         const stop = group.work(noting(group, queue, came, 5).bq);
-        // The first worker may use up the messages while a slow one joins or leaves.
-        await eventually(() => came.length >= before + 60 || new Set(came).size === count);
+        await group.fixture.write(queue, records.splice(0, 150));
+        await eventually(() => came.length >= before + 60);
         await stop();
       }
       await eventually(() => new Set(came).size === count);

@@ -168,13 +168,15 @@ test(
   () =>
     withGroupFixture(pair(), {}, async () => {
       const topic = await onBothNodes();
-      const client = clientWith({ partition: 1, isWritten: false, leader: 1 });
+      const fault: Fault = { partition: 1, isWritten: false, leader: 1 };
+      const client = clientWith(fault);
       const records = [0, 1].map((partition) => {
         const key = bytes(keyFor(partition, 2));
         return { topic, key, value: key, headers: [], timestampMs: Date.now() };
       });
       // Node 1 does not lead partition 1, so it refuses the record if a slow answer lets kafkajs send it.
       await assert.rejects(client.send(records).finally(() => client.close()));
+      assert.ok(fault.hasStruck);
     }),
   { ignore },
 );

@@ -93,11 +93,15 @@ function loseLeaderOnce(cluster: KafkajsCluster): void {
 }
 
 test(
-  "a batch whose leader goes before it answers is written once, and so is the next batch",
+  "a batch whose leader goes before it answers is written once, and the next has a new producer",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const topic = await group.newQueue(1);
-      const client = kafkajsClient(withClusters(group.fixture.kafka, { made: loseLeaderOnce }));
+      let producers = 0;
+      const made = (cluster: KafkajsCluster): void => {
+        if (++producers === 1) loseLeaderOnce(cluster);
+      };
+      const client = kafkajsClient(withClusters(group.fixture.kafka, { made }));
       const send = (value: string): Promise<void> =>
         client.send([{
           topic,
@@ -109,6 +113,8 @@ test(
       await Promise.all([send("first"), send("second")]).finally(() => client.close());
       const records = await group.fixture.read(topic);
       assert.deepEqual(records.map(({ value }) => text(value!)), ["first", "second"]);
+      // A retry across two nodes can leave a wrong sequence number, and the broker would drop a batch.
+      assert.equal(producers, 2);
     }),
   { ignore },
 );

@@ -277,9 +277,7 @@ class Kafkajs implements KafkaClient {
         ? share.map(({ record }) => [record, result.reason] as const)
         : unanswered(share, result.value);
       if (failed.length === 0) return;
-      // Its sequence numbers may not be the broker's any more.
-      writer.retired = true;
-      if (this.#writer === writer) this.#writer = undefined;
+      this.#retire(writer);
       if (failed.length === all.length && left.size === 0) throw failed[0]![1];
       for (const [record, error] of failed) left.set(record, error);
     });
@@ -367,6 +365,7 @@ class Kafkajs implements KafkaClient {
       retry: this.#session.retry(),
       createPartitioner: () => ({ topic, message, partitionMetadata }: Place) => {
         const mayBeWritten = tried.has(message);
+        if (mayBeWritten) this.#retire(writer);
         if (mayBeWritten && partitionMetadata.every(({ leader }) => leader === LEADERLESS)) {
           throw new LeaderLostError(`topic '${topic}' has no leader`);
         }
@@ -375,12 +374,21 @@ class Kafkajs implements KafkaClient {
       },
     });
     const connected = producer.connect();
-    const writer = { producer, cluster: this.#made, connected, sending: 0, retired: false };
+    const writer: Writer = { producer, cluster: this.#made, connected, sending: 0, retired: false };
     connected.catch(() => {
       if (this.#writer === writer) this.#writer = undefined;
       this.#end(producer);
     });
     return this.#writer = writer;
+  }
+
+  /**
+   * Lets later writes use a new producer. After a failed try, even one whose retry succeeds, its sequence
+   * numbers may not be the broker's any more.
+   */
+  #retire(writer: Writer): void {
+    writer.retired = true;
+    if (this.#writer === writer) this.#writer = undefined;
   }
 
   #end(producer: KafkajsProducer): void {

@@ -4,20 +4,14 @@
  * @module
  */
 
-import {
-  asError,
-  type Clock,
-  ConnectionError,
-  failedOutcome,
-  type PublishOutcome,
-  uncertainOutcome,
-} from "@bq/core/transport";
+import { asError, type Clock, type PublishOutcome } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import type { RabbitConfirmChannel, RabbitMessage, RabbitProperties } from "./client.ts";
+import type { Queues } from "./admin.ts";
+import { Batch, type Entry, failed, type PendingPublish, uncertain } from "./batch.ts";
+import type { RabbitConfirmChannel, RabbitMessage } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError, isClosedUse } from "./errors.ts";
 import { headerTrouble, lighterProperties } from "./message.ts";
-import type { Place, Queues } from "./admin.ts";
 
 /** Most bytes of bodies that are unconfirmed at a time. */
 const MAX_WINDOW_BYTES = 16 * 1_048_576;
@@ -59,6 +53,9 @@ export class Publisher {
   #line: Entry[] = [];
   #next = 0;
   readonly #sent: Set<Entry> = new Set();
+  /** The first publish to each quorum queue that may be starting, and those behind it. */
+  readonly #parked: Map<string, Entry[]> = new Map();
+  readonly #closing: AbortController = new AbortController();
   #bytes = 0;
   #channel: RabbitConfirmChannel | undefined;
   /** Why the broker closed the channel, and the publish that caused it, where it was the only one in flight. */
@@ -66,7 +63,6 @@ export class Publisher {
   #blamed: Entry | undefined;
   #pumping = false;
   #wake: () => void = () => {};
-  #closed = false;
 
   /** @param setup Connection, queues and limits. */
   constructor(setup: PublisherSetup) {
@@ -89,11 +85,11 @@ export class Publisher {
   ): Promise<readonly PublishOutcome[]> {
     const batch = new Batch(queue, pendingPublishes);
     const abort = (): void => {
-      batch.cancel(this.#closed ? CLOSED : this.#late());
+      batch.cancel(this.#closing.signal.aborted ? CLOSED : this.#late());
       this.#changed();
     };
     signal?.addEventListener("abort", abort, { once: true });
-    if (signal?.aborted || this.#closed) abort();
+    if (signal?.aborted || this.#closing.signal.aborted) abort();
     const { unsentMs, clock } = this.#setup;
     if (unsentMs !== undefined) batch.sentUntilMs = clock.elapsed() + unsentMs;
     // A spread in push() is limited to the number of arguments of a call.
@@ -106,9 +102,9 @@ export class Publisher {
 
   /** Ends every publish; does not wait for the broker. */
   close(): void {
-    this.#closed = true;
-    const batches = new Set([...this.#sent, ...this.#line].map(({ batch }) => batch));
-    for (const batch of batches) batch.cancel(CLOSED);
+    this.#closing.abort();
+    const entries = [[...this.#sent], this.#line, ...this.#parked.values()].flat();
+    for (const batch of new Set(entries.map(({ batch }) => batch))) batch.cancel(CLOSED);
     this.#changed();
     const channel = this.#channel;
     this.#channel = undefined;
@@ -138,8 +134,7 @@ export class Publisher {
         await this.#prepare(entry);
       } else {
         this.#next++;
-        this.#send(this.#channel, entry);
-        if (queues.mayBeStarting(entry.pending.routingKey)) await this.#waitForStart(entry);
+        this.#sendOrPark(this.#channel, entry);
       }
     }
     this.#pumping = false;
@@ -174,24 +169,12 @@ export class Publisher {
   async #waitForChange(entry: Entry): Promise<void> {
     const { sentUntilMs } = entry.batch;
     if (sentUntilMs === Infinity) return await new Promise((resolve) => this.#wake = resolve);
-    const leftMs = sentUntilMs - this.#setup.clock.elapsed();
+    const { clock } = this.#setup;
+    const leftMs = sentUntilMs - clock.elapsed();
     if (leftMs <= 0) return entry.end(failed(entry.pending.place.queue, new Error(this.#late())));
-    await this.#sleep(leftMs);
-  }
-
-  /** Sends nothing behind the first message for a queue that may be starting, so that a second try keeps the order. */
-  async #waitForStart(entry: Entry): Promise<void> {
-    while (entry.state === "sent" && this.#setup.queues.mayBeStarting(entry.pending.routingKey)) {
-      await this.#sleep(START_INTERVAL_MS);
-    }
-    if (entry.state === "waiting") await this.#sleep(START_INTERVAL_MS);
-  }
-
-  /** Sleeps until the time is over or something changes. */
-  #sleep(ms: number): Promise<void> {
     const woken = new AbortController();
     this.#wake = (): void => woken.abort();
-    return this.#setup.clock.sleep(ms, woken.signal);
+    await clock.sleep(leftMs, woken.signal);
   }
 
   /** Opens the channel and prepares the queue, or waits for a connection. */
@@ -225,8 +208,28 @@ export class Publisher {
       if (this.#channel === channel) this.#channel = undefined;
       this.#changed();
     });
-    if (this.#closed) void channel.close().catch(() => {});
+    if (this.#closing.signal.aborted) void channel.close().catch(() => {});
     else this.#channel = channel;
+  }
+
+  /** A queue that may be starting gets one publish at a time, so that a second try keeps the order. */
+  #sendOrPark(channel: RabbitConfirmChannel, entry: Entry): void {
+    const { exchange, routingKey } = entry.pending;
+    const parked = this.#parked.get(routingKey);
+    if (parked !== undefined) return void parked.push(entry);
+    this.#send(channel, entry);
+    if (entry.state === "sent" && exchange === "" && this.#setup.queues.mayBeStarting(routingKey)) {
+      this.#parked.set(routingKey, [entry]);
+    }
+  }
+
+  /** Puts the parked publishes of a queue at the front of the line. */
+  #unpark(routingKey: string): void {
+    this.#line = this.#parked.get(routingKey)!.concat(this.#line.slice(this.#next));
+    this.#next = 0;
+    this.#parked.delete(routingKey);
+    this.#changed();
+    void this.#pump();
   }
 
   #send(channel: RabbitConfirmChannel, entry: Entry): void {
@@ -260,14 +263,7 @@ export class Publisher {
     if (this.#channel === channel) this.#channel = undefined;
     if (entry.again) return entry.end(failed(entry.pending.place.queue, new Error("no channel")));
     entry.again = true;
-    this.#putBack(entry, this.#next);
-  }
-
-  /** Puts a publish that no queue has back into the line. */
-  #putBack(entry: Entry, index: number): void {
-    entry.state = "waiting";
-    this.#line.splice(index, 0, entry);
-    void this.#pump();
+    this.#line[--this.#next] = entry;
   }
 
   /** Publishes with fewer headers: a message with headers that this client cannot write must not stay for ever. */
@@ -301,27 +297,35 @@ export class Publisher {
   }
 
   #answered(entry: Entry, error: Error | null): void {
-    const { pending, returned } = entry;
-    const { queue } = pending.place;
-    const { queues, broker } = this.#setup;
+    const { pending: { exchange, routingKey, place: { queue }, body }, returned } = entry;
+    const { queues, broker, clock } = this.#setup;
     this.#sent.delete(entry);
-    this.#bytes -= pending.body.length;
-    if (returned !== undefined) this.#noRoute(entry, returned);
+    this.#bytes -= body.length;
+    const isRefused = error !== null && /nacked/.test(error.message);
+    const isFirst = this.#parked.get(routingKey)?.[0] === entry;
+    if (isFirst && isRefused && entry.state === "sent" && queues.mayBeStarting(routingKey)) {
+      entry.state = "waiting";
+      const waited = clock.sleep(START_INTERVAL_MS, this.#closing.signal);
+      void waited.then(() => this.#unpark(routingKey));
+      return this.#changed();
+    }
+    if (returned !== undefined) this.#noRoute(entry, returned, isFirst);
     else if (error === null) {
-      queues.started(pending.routingKey);
+      if (exchange === "") queues.started(routingKey);
       entry.end({ status: "confirmed" });
-    } else if (!/nacked/.test(error.message)) {
+    } else if (isRefused) entry.end(failed(queue, new Error(REFUSED)));
+    else {
       const why = this.#channelError ?? broker.trouble;
       // Of several in flight, the broker does not say which one it refused.
       entry.end(this.#blamed === entry ? failed(queue, why) : uncertain(queue, why));
-    } else if (entry.state === "sent" && queues.mayBeStarting(pending.routingKey)) {
-      this.#putBack(entry, this.#next);
-    } else entry.end(failed(queue, new Error(REFUSED)));
+    }
+    // A returned publish goes first again; an ended one is skipped.
+    if (isFirst) this.#unpark(routingKey);
     this.#changed();
   }
 
   /** The queue was deleted since it was prepared: it is prepared again, once. */
-  #noRoute(entry: Entry, why: string): void {
+  #noRoute(entry: Entry, why: string, isParked: boolean): void {
     const { place, routingKey } = entry.pending;
     entry.returned = undefined;
     this.#setup.queues.forget(routingKey);
@@ -330,102 +334,12 @@ export class Publisher {
       return entry.end(failed(place.queue, new Error(why)));
     }
     entry.again = true;
+    entry.state = "waiting";
+    if (isParked) return;
     // The broker returns messages in the order in which they were sent.
     let index = this.#next;
     while (this.#line[index]?.again) index++;
-    this.#putBack(entry, index);
+    this.#line.splice(index, 0, entry);
+    void this.#pump();
   }
-}
-
-/** A message on its way to the broker. */
-export interface PendingPublish {
-  /** Its queue; it is sent there, unless it is delayed first. */
-  readonly place: Place;
-  readonly exchange: string;
-  readonly routingKey: string;
-  readonly body: Uint8Array;
-  readonly properties: RabbitProperties;
-  /** True when its headers came with a delivery, so that it is published without them rather than not at all. */
-  readonly continues?: boolean;
-}
-
-/** One publish: it waits in line, then it is sent, then it ends. */
-export class Entry {
-  readonly pending: PendingPublish;
-  readonly batch: Batch;
-  state: "waiting" | "sent" | "ended" = "waiting";
-  /** Why the broker returned it, when no queue took it. */
-  returned: string | undefined;
-  /** Failed preparations of its queue. */
-  tries = 0;
-  /** True when it was sent a second time. */
-  again = false;
-  readonly #index: number;
-
-  constructor(pending: PendingPublish, batch: Batch, index: number) {
-    this.pending = pending;
-    this.batch = batch;
-    this.#index = index;
-  }
-
-  /** The first outcome counts. */
-  end(outcome: PublishOutcome): void {
-    if (this.state === "ended") return;
-    this.state = "ended";
-    this.batch.set(this.#index, outcome);
-  }
-}
-
-/** The publishes of one call, in order; resolves with the outcome of each. */
-export class Batch {
-  readonly entries: readonly Entry[];
-  readonly outcomes: Promise<readonly PublishOutcome[]>;
-  readonly #queue: string;
-  readonly #outcomes: PublishOutcome[];
-  readonly #resolve: (outcomes: readonly PublishOutcome[]) => void;
-  #open: number;
-  /** The first error. */
-  failure: Error | undefined;
-  /** Time until which each has to be sent, by `Clock.elapsed`. */
-  sentUntilMs: number = Infinity;
-
-  /**
-   * @param queue Name of the queue, for error texts.
-   * @param pendingPublishes Messages to publish, in order.
-   */
-  constructor(queue: string, pendingPublishes: readonly PendingPublish[]) {
-    this.#queue = queue;
-    const { promise, resolve } = Promise.withResolvers<readonly PublishOutcome[]>();
-    this.outcomes = promise;
-    this.#resolve = resolve;
-    this.#open = pendingPublishes.length;
-    this.#outcomes = new Array(pendingPublishes.length);
-    this.entries = pendingPublishes.map((pending, index) => new Entry(pending, this, index));
-    if (pendingPublishes.length === 0) resolve([]);
-  }
-
-  set(index: number, outcome: PublishOutcome): void {
-    this.#outcomes[index] = outcome;
-    if (outcome.status !== "confirmed") this.failure ??= outcome.error;
-    if (--this.#open === 0) this.#resolve(this.#outcomes);
-  }
-
-  /** Ends unconfirmed publishes: those that were not sent have failed, the others are uncertain. */
-  cancel(why: string): void {
-    for (const entry of this.entries) {
-      if (entry.state === "sent") entry.end(uncertain(this.#queue, new Error(why)));
-      else entry.end(failed(this.#queue, new Error(why)));
-    }
-  }
-}
-
-/** The outcome of a publish that was sent and not confirmed. */
-export function uncertain(queue: string, cause: Error): PublishOutcome {
-  return uncertainOutcome(`publish to '${queue}'`, cause);
-}
-
-/** The outcome of a publish that was not sent, or was refused. */
-export function failed(queue: string, cause: Error): PublishOutcome {
-  if (cause instanceof ConnectionError && cause.fatal) return { status: "failed", error: cause };
-  return failedOutcome(`publish to '${queue}'`, cause);
 }

@@ -29,7 +29,8 @@ import {
   recordProperties,
   returnedProperties,
 } from "./message.ts";
-import type { PendingPublish, Publisher } from "./publisher.ts";
+import type { PendingPublish } from "./batch.ts";
+import type { Publisher } from "./publisher.ts";
 import { PullSource } from "./pull.ts";
 import { PushSource } from "./push.ts";
 

@@ -23,6 +23,7 @@ import {
   unlessAborted,
 } from "@bq/core/transport";
 import { assertName, type Bound, type Place, Queues } from "./admin.ts";
+import type { PendingPublish } from "./batch.ts";
 import type { RabbitMessage, RabbitProperties } from "./client.ts";
 import { BrokerConnection, dial } from "./connection.ts";
 import type { KnownQueues } from "./consumer_channel.ts";
@@ -42,7 +43,7 @@ import {
   userOf,
 } from "./options.ts";
 import { rabbitmqPolicy } from "./policy.ts";
-import { type PendingPublish, Publisher } from "./publisher.ts";
+import { Publisher } from "./publisher.ts";
 import { RabbitmqSubscription } from "./subscription.ts";
 
 /**

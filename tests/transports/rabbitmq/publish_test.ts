@@ -128,9 +128,21 @@ async function beforeStart(fixture: Fixture) {
 it("a batch for a quorum queue that is starting waits, and keeps its order", async (fixture) => {
   const { transport } = await beforeStart(fixture);
   const sending = transport.publish(fixture.queue, NUMBERED);
+  const other = await transport.publish(fixture.admin.queue(), [{ body }]);
+  assert.deepEqual(other, [{ status: "confirmed" }], "another queue does not wait");
   await setQuorumProcess(fixture.queue, "restart");
   assert.deepEqual(await sending, NUMBERS.map(() => ({ status: "confirmed" })));
   assert.deepEqual(await takeAll(fixture), NUMBERS);
+});
+
+it("close() ends the publishes that wait for a quorum queue to start", async (fixture) => {
+  const { transport } = await beforeStart(fixture);
+  const sending = transport.publish(fixture.queue, NUMBERED);
+  await transport.publish(fixture.admin.queue(), [{ body }]);
+  await transport.close();
+  await setQuorumProcess(fixture.queue, "restart");
+  const statuses = (await sending).slice(1).map(({ status }) => status);
+  assert.deepEqual(new Set(statuses), new Set(["failed"]));
 });
 
 it("a publish fails when its quorum queue does not start in ten seconds", async (fixture) => {

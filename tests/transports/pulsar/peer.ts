@@ -65,7 +65,8 @@ export function takeFrames(
       received.push(message);
       const { messageId } = message;
       if (settling === "acknowledge") socket.send(JSON.stringify({ messageId }));
-      if (received.length === count) socket.close();
+      // The service can lose an acknowledgement that comes just before the close.
+      if (received.length === count) setTimeout(() => socket.close(), 250);
     };
     socket.onclose = (): void => {
       clearTimeout(late);

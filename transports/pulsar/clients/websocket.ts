@@ -27,6 +27,11 @@ import { Socket } from "./socket.ts";
 const PING = '{"type":"isEndOfTopic"}';
 /** Checks of a consumer without a receiver queue within one `keepAliveMs`. */
 const CHECKS_PER_KEEP_ALIVE = 3;
+/**
+ * The service collects acknowledgements and sends them to the broker every 100 ms. It loses them when
+ * the consumer closes during that send. So a close waits this many milliseconds after the last one.
+ */
+const ACKNOWLEDGE_FLUSH_MS = 250;
 
 /** Opens producers and consumers on the WebSocket service. */
 export class WebSocketAdapter implements Adapter {
@@ -74,9 +79,9 @@ export class WebSocketAdapter implements Adapter {
   async #open(setup: ConsumerSetup, dial: Dial): Promise<WebSocketConsumer> {
     const { clock, bytes } = this.#context;
     const name = `bq-${bytes(8).reduce((hex, byte) => hex + byte.toString(16), "")}`;
-    const consumer = new WebSocketConsumer(name, setup);
+    const consumer = new WebSocketConsumer(name, setup, clock);
     await consumer.open(this.#options, dial);
-    void consumer.keepAlive(clock, this.#options.keepAliveMs, dial.lost);
+    void consumer.keepAlive(this.#options.keepAliveMs, dial.lost);
     return consumer;
   }
 
@@ -140,13 +145,16 @@ class WebSocketConsumer implements Consumer {
   /** Number of messages that have arrived. */
   messages = 0;
   readonly #setup: ConsumerSetup;
+  readonly #clock: Clock;
   readonly #closed: AbortController = new AbortController();
   #socket!: Socket;
   #heard = true;
+  #acknowledgedAtMs = -Infinity;
 
-  constructor(name: string, setup: ConsumerSetup) {
+  constructor(name: string, setup: ConsumerSetup, clock: Clock) {
     this.name = name;
     this.#setup = setup;
+    this.#clock = clock;
   }
 
   get closed(): AbortSignal {
@@ -172,11 +180,11 @@ class WebSocketConsumer implements Consumer {
   }
 
   /** Pings at every interval. A whole interval without a frame means that the socket is half-open. */
-  async keepAlive(clock: Clock, intervalMs: number, lost: Dial["lost"]): Promise<void> {
+  async keepAlive(intervalMs: number, lost: Dial["lost"]): Promise<void> {
     for (;;) {
-      await clock.sleep(intervalMs, this.closed);
+      await this.#clock.sleep(intervalMs, this.closed);
       // After a blocked event loop, timers run before the frames that have arrived meanwhile.
-      if (!this.#heard) await clock.sleep(intervalMs / 10, this.closed);
+      if (!this.#heard) await this.#clock.sleep(intervalMs / 10, this.closed);
       if (this.closed.aborted) return;
       if (!this.#heard) return lost(new Error(`the broker was silent for ${intervalMs} ms`));
       this.#heard = false;
@@ -191,15 +199,18 @@ class WebSocketConsumer implements Consumer {
 
   acknowledge({ id }: PulsarReceived): void {
     this.#socket.send(JSON.stringify({ messageId: id }));
+    this.#acknowledgedAtMs = this.#clock.elapsed();
   }
 
   negativeAcknowledge({ id }: PulsarReceived): void {
     this.#socket.send(JSON.stringify({ type: "negativeAcknowledge", messageId: id }));
   }
 
-  close(): Promise<void> {
+  async close(): Promise<void> {
+    const flushMs = this.#acknowledgedAtMs + ACKNOWLEDGE_FLUSH_MS - this.#clock.elapsed();
+    if (flushMs > 0) await this.#clock.sleep(flushMs, this.closed);
     this.#closed.abort();
-    return this.#socket.close();
+    await this.#socket.close();
   }
 
   destroy(): void {

@@ -5,11 +5,11 @@
  */
 
 import assert from "node:assert/strict";
-import { settleOne } from "@bq/core/testing";
+import { fakeClock, settleOne } from "@bq/core/testing";
 import { B0, U } from "../../../contract/vectors.ts";
 import { bodyText, bytes } from "../../../fixtures/bytes.ts";
 import { eventually } from "../../../fixtures/harness.ts";
-import { admin, failSending, nativeText, topicPath } from "../peer.ts";
+import { admin, backlog, failSending, nativeText, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
 for (
@@ -94,6 +94,20 @@ it("peek skips acknowledged messages, also on a subscription with an unusual nam
     const peeked = await Array.fromAsync(transport.peek(fixture.queue, { max: 1_000 }), bodyText);
     assert.deepEqual(peeked, bodies.filter((body) => !acknowledged.includes(body)));
   });
+});
+
+it("a consumer stays open until the service has had time to send its acknowledgements", async (fixture) => {
+  await fixture.send(B0);
+  const clock = fakeClock();
+  const subscription = await fixture.subscribe(await fixture.transport({}, { clock }));
+  const [delivery] = await subscription.receive(1, 30_000);
+  await settleOne(subscription, delivery!, { kind: "ack" });
+  const closing = subscription.close();
+  await eventually(async () => assert.equal(await backlog(fixture.place, fixture.queue), 0));
+  const stats = await admin(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
+  await clock.advance(250);
+  await closing;
+  assert.equal(JSON.parse(stats).subscriptions.babelqueue.consumers.length, 1);
 });
 
 it("an idle producer closes without a 'disconnected' event, and the next publish opens one", async (fixture) => {

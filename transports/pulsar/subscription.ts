@@ -33,8 +33,8 @@ import { ReceiveWindow } from "./window.ts";
 const MAX_CONCURRENT_RECEIVES = 2;
 /** The broker does not report an empty queue, so a receive without a wait takes this many milliseconds. */
 const MIN_WAIT_MS = 250;
-/** Longest wait for a message of a snapshot, which another worker may have taken, in milliseconds. */
-const SNAPSHOT_TIMEOUT_MS = 2_000;
+/** Interval at which an idle snapshot asks the broker whether messages are left, in milliseconds. */
+const SNAPSHOT_INTERVAL_MS = 2_000;
 /** Time-out for the confirmation of a retry copy or a dead-letter record, in milliseconds. */
 const WRITE_TIMEOUT_MS = 20_000;
 
@@ -46,6 +46,8 @@ export interface SubscriptionSetup {
   readonly options: SubscribeOptions;
   /** The size of a snapshot, or Infinity. */
   readonly maxDeliveries: number;
+  /** Counts the messages that wait on the broker. */
+  countReady(): Promise<number>;
   /** The native message of each delivery, for a publish that continues a delivery. */
   readonly natives: WeakMap<Delivery, PulsarReceived>;
   /** Called when the subscription is closed. */
@@ -93,8 +95,30 @@ export class PulsarSubscription implements Subscription {
     await this.#connection.open();
   }
 
-  async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    const { receiving, snapshot } = this.#setup.options;
+  receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
+    return this.#setup.options.snapshot
+      ? this.#receiveFromSnapshot(max, waitMs)
+      : this.#receive(max, waitMs);
+  }
+
+  /** Silence has two causes: the broker is slow, or another worker took the rest. A count shows which. */
+  async #receiveFromSnapshot(max: number, waitMs: number): Promise<readonly Delivery[]> {
+    const { options: { receiving }, connections: { context: { clock } }, countReady } = this.#setup;
+    const endMs = clock.elapsed() + waitMs;
+    for (;;) {
+      const restMs = Math.min(endMs - clock.elapsed(), SNAPSHOT_INTERVAL_MS);
+      const deliveries = await this.#receive(max, restMs);
+      if (deliveries.length > 0 || this.#left <= 0 || clock.elapsed() >= endMs) return deliveries;
+      if (receiving.aborted || this.#closed) return [];
+      const ready = await unlessAborted(countReady(), receiving, () => 0);
+      if (this.#closed) return [];
+      // A message that was in transit is not in the count.
+      if (ready === 0) return await this.#receive(max, 0);
+    }
+  }
+
+  async #receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
+    const { receiving } = this.#setup.options;
     if (this.#closed) throw closedError(this.#doing, "the subscription is closed");
     const wanted = Math.min(max, this.#left);
     if (receiving.aborted || wanted <= 0) return [];
@@ -103,10 +127,7 @@ export class PulsarSubscription implements Subscription {
     if (consumer === undefined || receiving.aborted || this.#closed) return [];
     const ready = this.#window.take(wanted);
     if (ready.length > 0) return this.#deliver(ready);
-    const ms = waitMs <= 0
-      ? MIN_WAIT_MS
-      : Math.min(waitMs, snapshot ? SNAPSHOT_TIMEOUT_MS : Infinity);
-    const arrival = this.#window.wait(wanted, ms);
+    const arrival = this.#window.wait(wanted, waitMs <= 0 ? MIN_WAIT_MS : waitMs);
     // Permits equal free handler slots, so that no message waits here while another worker is idle.
     const missing = Math.min(this.#window.wanted, this.#left) - consumer.permits -
       this.#window.length;

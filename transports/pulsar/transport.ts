@@ -158,12 +158,14 @@ class OnPulsar implements PulsarTransport {
     const doing = `subscribe to '${queue}'`;
     const { connections, publisher, admin } = this.#opened(doing);
     const topic = Topic.of(queue, this.#options);
+    const countReady = async (): Promise<number> => (await admin.size(topic)).ready;
     const subscription: PulsarSubscription = new PulsarSubscription({
       queue,
       connections,
       publisher,
       options,
-      maxDeliveries: options.snapshot ? (await admin.size(topic)).ready : Infinity,
+      maxDeliveries: options.snapshot ? await countReady() : Infinity,
+      countReady,
       natives: this.#natives,
       onClose: () => this.#subscriptions.delete(subscription),
     });

@@ -110,6 +110,19 @@ it("a consumer stays open until the service has had time to send its acknowledge
   assert.equal(JSON.parse(stats).subscriptions.babelqueue.consumers.length, 1);
 });
 
+it("a snapshot ends when another worker has taken its messages", async (fixture) => {
+  await fixture.send(B0);
+  const transport = await fixture.transport();
+  const subscription = await transport.subscribe(fixture.queue, {
+    prefetch: 1,
+    snapshot: true,
+    receiving: new AbortController().signal,
+    lost: () => {},
+  });
+  await fixture.take();
+  assert.deepEqual(await subscription.receive(1, 3_600_000), []);
+});
+
 it("an idle producer closes without a 'disconnected' event, and the next publish opens one", async (fixture) => {
   const { bq, seen } = fixture.client({}, { keepAliveMs: 2_000 });
   await bq.publishRaw(fixture.queue, bytes(B0));

@@ -100,3 +100,19 @@ proxyTest(
     ]);
   },
 );
+
+proxyTest(fixture, "a snapshot waits for a slow broker", async (scenario, proxy) => {
+  const transport = await opened({ url: scenario.url });
+  await transport.publish(scenario.queue, [{ body: new Uint8Array(1) }]);
+  const subscription = await transport.subscribe(scenario.queue, {
+    prefetch: 1,
+    snapshot: true,
+    receiving: new AbortController().signal,
+    lost: () => {},
+  });
+  proxy.delay(3_000, 0);
+  const deliveries = await subscription.receive(1, 60_000);
+  proxy.delay(0, 0);
+  await transport.close();
+  assert.equal(deliveries.length, 1);
+});

@@ -40,7 +40,10 @@ export function issue<T>(call: () => Promise<T>): Promise<T> {
   }
 }
 
-/** Waits for `promise`, at most until `signal` is aborted; then rejects with what `reason` gives. The promise's own late rejection is swallowed. */
+/**
+ * Waits for `promise`, at most until `signal` is aborted; then rejects with what `reason` gives. Here the
+ * abort wins when the result is ready too, so that no further step begins. In `unlessAborted` the result wins.
+ */
 export function abortable<T>(
   promise: Promise<T>,
   signal: AbortSignal,

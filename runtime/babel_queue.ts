@@ -205,7 +205,8 @@ export class BabelQueue implements AsyncDisposable {
    * @param options Time-out and signal for the whole call.
    * @returns `meta.id` of each.
    * @throws {PublishManyError} when some were not confirmed; `results` says which.
-   * @throws {BabelQueueError} as `publish`, for the first message that is not valid.
+   * @throws {BabelQueueError} as `publish`, for the first message that is not valid; the error names
+   * its index, as in `items[3]`.
    */
   publishMany<Input = object>(
     items: readonly PublishItem<Input>[],

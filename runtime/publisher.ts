@@ -6,16 +6,10 @@
 
 import type { Clock } from "../core/clock.ts";
 import { EncodeMemo, encodeNew } from "../core/encode.ts";
-import {
-  BabelQueueError,
-  PublishManyError,
-  type PublishResult,
-  PublishUncertainError,
-} from "../core/errors.ts";
+import { BabelQueueError, PublishManyError, type PublishResult } from "../core/errors.ts";
 import { sanitizeHeaders } from "../core/headers.ts";
-import { asError, codeOf, isA } from "../core/thrown.ts";
+import { asError, codeOf } from "../core/thrown.ts";
 import { checkOptions, refuseOption, text } from "../transports/kit/option_checks.ts";
-import { permissionError } from "../transports/kit/permission.ts";
 import { refuseDelays } from "../transports/kit/rules.ts";
 import { type Deadlines, issue } from "../transports/kit/time_outs.ts";
 import type { Outgoing, PublishOutcome, Transport } from "../transports/kit/transport.ts";
@@ -24,6 +18,12 @@ import type { EncodedMessage } from "./internals.ts";
 import { isDefinition, type MessageDefinition, validate } from "./message.ts";
 import { activeOf, type PayloadCheck, type Plugin } from "./plugin.ts";
 import { PublishWait } from "./publish_deadline.ts";
+import {
+  asPublishError,
+  namingItem,
+  throwUnlessConfirmed,
+  unconfirmedError,
+} from "./publish_errors.ts";
 import {
   ITEM_CHECKS,
   type MessageOptions,
@@ -143,7 +143,7 @@ export class Publisher {
       const plugins = activeOf(this.#plugins);
       const prepared: Encoded[] = [];
       for (const one of this.#prepareAll(items, wait)) {
-        prepared.push(one instanceof Promise ? await one : one);
+        prepared.push(one instanceof Promise ? await one.catch(namingItem(prepared.length)) : one);
       }
       const results = plugins.length > 0
         ? await this.#through(plugins, prepared, wait)
@@ -398,32 +398,7 @@ export class Publisher {
   }
 }
 
-function asPublishError(error: unknown, queue: string): Error {
-  if (isA(error, BabelQueueError)) return error;
-  const refused = permissionError(`publish to '${queue}'`, error);
-  if (refused !== undefined) return refused;
-  const { message } = asError(error);
-  return new BabelQueueError("publish_failed", `Cannot publish to '${queue}': ${message}`, {
-    cause: error,
-  });
-}
-
 /** A copy of its own, of a subclass too whose `slice` shares the memory. */
 function copied(bytes: Uint8Array): Uint8Array {
   return new Uint8Array(bytes);
-}
-
-function throwUnlessConfirmed(outcome: PublishOutcome, queue: string): void {
-  if (outcome.status !== "confirmed") throw unconfirmedError(outcome, queue);
-}
-
-function unconfirmedError(
-  { status, error }: Exclude<PublishOutcome, { status: "confirmed" }>,
-  queue: string,
-): Error {
-  if (status === "failed") return asPublishError(error, queue);
-  if (isA(error, PublishUncertainError)) return error;
-  return new PublishUncertainError(`Cannot confirm a publish to '${queue}': ${error.message}`, {
-    cause: error,
-  });
 }

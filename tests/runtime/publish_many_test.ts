@@ -73,7 +73,7 @@ test("publishMany() of nothing does nothing", async () => {
   });
 });
 
-test("publishMany() sends nothing when one message is not valid", async () => {
+test("publishMany() sends nothing when one message is not valid, and names its index", async () => {
   const Order = defineMessage(URN, z.object({ id: z.number() }));
   const invalid: readonly [bad: object, code: string][] = [
     [{ message: URN, data: { n: NaN } }, "invalid_data"],
@@ -89,7 +89,9 @@ test("publishMany() sends nothing when one message is not valid", async () => {
   await withClient({ transport }, async ({ bq }) => {
     for (const [bad, code] of invalid) {
       for (const items of [[item(0), bad], [bad, item(0)], [item(0), bad, item(1, "video")]]) {
-        await assert.rejects(bq.publishMany(items as never), { code });
+        const named = new RegExp(`items\\[${items.indexOf(bad)}\\]`);
+        const expected = { code, message: named, stack: named };
+        await assert.rejects(bq.publishMany(items as never), expected);
       }
     }
     assert.deepEqual([transport.opens, transport.published.length], [0, 0]);

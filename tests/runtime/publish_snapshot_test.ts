@@ -119,7 +119,7 @@ test("publishMany() rejects with the first message that is not valid", async () 
   const Second = defineMessage(OTHER, schema(Promise.resolve(), "second"));
   await withClient({}, async ({ bq, clock }) => {
     const publishing = bq.publishMany([First, Second].map((message) => ({ message, data: {} })));
-    const rejected = assert.rejects(publishing, /: <root>: first$/);
+    const rejected = assert.rejects(publishing, /: <root>: first \(items\[0\]\)$/);
     await clock.advance(0);
     late.open();
     await rejected;

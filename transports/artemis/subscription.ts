@@ -126,7 +126,9 @@ export class ArtemisSubscription implements Subscription {
       wanted,
       atOnce ? Infinity : clock.elapsed() + waitMs,
     );
-    if (atOnce) void this.#askForAll(receiver).then(() => this.#withdraw(waiter));
+    // An empty answer ends a snapshot, so it waits for a slow broker as long as the caller allows.
+    const drainMs = Math.max(DRAIN_TIMEOUT_MS, waitMs);
+    if (atOnce) void this.#askForAll(receiver, drainMs).then(() => this.#withdraw(waiter));
     else this.#ask();
     return await came;
   }
@@ -303,14 +305,14 @@ export class ArtemisSubscription implements Subscription {
   }
 
   /** The messages that are there arrive before the answer that there are no more. */
-  async #askForAll(receiver: Receiver): Promise<void> {
-    if (receiver.draining) await this.#drained(receiver);
+  async #askForAll(receiver: Receiver, timeoutMs: number): Promise<void> {
+    if (receiver.draining) await this.#drained(receiver, timeoutMs);
     this.#ask();
-    await this.#drained(receiver);
+    await this.#drained(receiver, timeoutMs);
   }
 
-  async #drained(receiver: Receiver): Promise<void> {
-    await settledWithin(receiver.drain(), DRAIN_TIMEOUT_MS, this.#setup.context.clock);
+  async #drained(receiver: Receiver, timeoutMs: number = DRAIN_TIMEOUT_MS): Promise<void> {
+    await settledWithin(receiver.drain(), timeoutMs, this.#setup.context.clock);
   }
 
   async #stopReceiving(): Promise<void> {

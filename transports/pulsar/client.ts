@@ -52,6 +52,8 @@ export interface Consumer extends Endpoint {
   acknowledge(received: PulsarReceived): void;
   /** Asks for a redelivery after {@linkcode REDELIVERY_DELAY_MS}. */
   negativeAcknowledge(received: PulsarReceived): void;
+  /** Resolves when what was in transit has arrived, or when the consumer closes. It never rejects. */
+  roundTrip(): Promise<void>;
 }
 
 /** The settings of one consumer. */

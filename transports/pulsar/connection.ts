@@ -92,6 +92,7 @@ export class Connections {
     lost: (cause: Error) => void,
   ): Connection<T> {
     const { clock, random } = this.context;
+    let closing = false;
     const supervised = new SupervisedConnection<T>({
       clock,
       random,
@@ -103,7 +104,7 @@ export class Connections {
           this.#refusals.forget(doing);
           this.#report();
         } else if (event.code === "lost") {
-          this.#report(connectionError(doing, event.error));
+          if (!closing) this.#report(connectionError(doing, event.error));
           lost(event.error);
         }
       },
@@ -115,6 +116,7 @@ export class Connections {
       open: () => supervised.open().catch((error) => Promise.reject(this.#dialError(doing, error))),
       drop: (cause) => supervised.drop(cause),
       close: async (signal) => {
+        closing = true;
         const closed = supervised.current?.close();
         if (closed !== undefined) {
           await withTimeout(

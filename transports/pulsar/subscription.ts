@@ -101,19 +101,27 @@ export class PulsarSubscription implements Subscription {
       : this.#receive(max, waitMs);
   }
 
-  /** Silence has two causes: the broker is slow, or another worker took the rest. A count shows which. */
   async #receiveFromSnapshot(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    const { options: { receiving }, connections: { context: { clock } }, countReady } = this.#setup;
-    const endMs = clock.elapsed() + waitMs;
+    const received = new AbortController();
+    void this.#answerWhenEmpty(received.signal);
+    try {
+      return await this.#receive(max, waitMs);
+    } finally {
+      received.abort();
+    }
+  }
+
+  /** Silence has two causes: the broker is slow, or another worker took the rest. A count shows which. */
+  async #answerWhenEmpty(received: AbortSignal): Promise<void> {
+    const { connections: { context: { clock } }, countReady } = this.#setup;
     for (;;) {
-      const restMs = Math.min(endMs - clock.elapsed(), SNAPSHOT_INTERVAL_MS);
-      const deliveries = await this.#receive(max, restMs);
-      if (deliveries.length > 0 || this.#left <= 0 || clock.elapsed() >= endMs) return deliveries;
-      if (receiving.aborted || this.#closed) return [];
-      const ready = await unlessAborted(countReady(), receiving, () => 0);
-      if (this.#closed) return [];
-      // A message that was in transit is not in the count.
-      if (ready === 0) return await this.#receive(max, 0);
+      await clock.sleep(SNAPSHOT_INTERVAL_MS, received);
+      if (received.aborted) return;
+      // A failed count proves nothing.
+      if (await countReady().catch(() => 1) > 0) continue;
+      // A message in transit is not in the count.
+      await this.#connection.current?.roundTrip();
+      if (!received.aborted) this.#window.answerAll();
     }
   }
 

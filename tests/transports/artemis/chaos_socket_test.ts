@@ -13,6 +13,7 @@ import { URN } from "../../fixtures/chaos/plan.ts";
 import {
   cutOverAndOver,
   socketTests,
+  stalledSnapshotTest,
   uncertainPublishTest,
 } from "../../fixtures/chaos/socket_suite.ts";
 import { proxyTest } from "../../fixtures/chaos/fixture.ts";
@@ -21,6 +22,7 @@ const ignore = await absentArtemis({ own: true });
 const fixture = artemisFixture(ignore, brokerOfFile(ignore, () => startArtemis({ own: true })));
 
 uncertainPublishTest(fixture, (text) => text.includes(`"job":"${URN}"`));
+stalledSnapshotTest(fixture, 6_000);
 
 proxyTest(
   fixture,

@@ -184,6 +184,11 @@ class NativeConsumer implements Consumer {
     this.#consumer.negativeAcknowledge(id as PulsarClientMessage);
   }
 
+  /** The client has no ping. */
+  roundTrip(): Promise<void> {
+    return Promise.resolve();
+  }
+
   close(): Promise<void> {
     return this.#closing ??= closeQuietly(this.#consumer);
   }

@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { Clock, TransportContext } from "@bq/core/transport";
+import { type Clock, type TransportContext, unlessAborted } from "@bq/core/transport";
 import type { Admin } from "../admin.ts";
 import {
   type Adapter,
@@ -29,9 +29,12 @@ const PING = '{"type":"isEndOfTopic"}';
 const CHECKS_PER_KEEP_ALIVE = 3;
 /**
  * The service collects acknowledgements and sends them to the broker every 100 ms. It loses them when
- * the consumer closes during that send. So a close waits this many milliseconds after the last one.
+ * the consumer closes during that send. So a close waits this many milliseconds after the service has
+ * read the last one.
  */
-const ACKNOWLEDGE_FLUSH_MS = 250;
+const ACKNOWLEDGE_FLUSH_MS = 150;
+/** After this many milliseconds, a close no longer waits for an acknowledgement. */
+const ACKNOWLEDGE_RECENT_MS = 500;
 
 /** Opens producers and consumers on the WebSocket service. */
 export class WebSocketAdapter implements Adapter {
@@ -147,6 +150,8 @@ class WebSocketConsumer implements Consumer {
   readonly #setup: ConsumerSetup;
   readonly #clock: Clock;
   readonly #closed: AbortController = new AbortController();
+  /** The service answers pings in order. */
+  readonly #pings: (() => void)[] = [];
   #socket!: Socket;
   #heard = true;
   #acknowledgedAtMs = -Infinity;
@@ -188,8 +193,14 @@ class WebSocketConsumer implements Consumer {
       if (this.closed.aborted) return;
       if (!this.#heard) return lost(new Error(`the broker was silent for ${intervalMs} ms`));
       this.#heard = false;
-      this.#socket.send(PING);
+      void this.roundTrip();
     }
+  }
+
+  roundTrip(): Promise<void> {
+    const answer = new Promise<void>((resolve) => this.#pings.push(resolve));
+    this.#socket.send(PING);
+    return unlessAborted(answer, this.closed, () => {});
   }
 
   permit(count: number): void {
@@ -207,8 +218,10 @@ class WebSocketConsumer implements Consumer {
   }
 
   async close(): Promise<void> {
-    const flushMs = this.#acknowledgedAtMs + ACKNOWLEDGE_FLUSH_MS - this.#clock.elapsed();
-    if (flushMs > 0) await this.#clock.sleep(flushMs, this.closed);
+    if (this.#clock.elapsed() - this.#acknowledgedAtMs < ACKNOWLEDGE_RECENT_MS) {
+      await this.roundTrip();
+      await this.#clock.sleep(ACKNOWLEDGE_FLUSH_MS, this.closed);
+    }
     this.#closed.abort();
     await this.#socket.close();
   }
@@ -220,7 +233,7 @@ class WebSocketConsumer implements Consumer {
 
   #read(frame: Frame): void {
     this.#heard = true;
-    if (typeof frame["messageId"] !== "string") return;
+    if (typeof frame["messageId"] !== "string") return this.#pings.shift()?.();
     this.permits = Math.max(0, this.permits - 1);
     this.messages++;
     this.#setup.arrived(receivedOf(frame));

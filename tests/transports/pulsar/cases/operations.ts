@@ -9,6 +9,7 @@ import { fakeClock, settleOne } from "@bq/core/testing";
 import { B0, U } from "../../../contract/vectors.ts";
 import { bodyText, bytes } from "../../../fixtures/bytes.ts";
 import { eventually } from "../../../fixtures/harness.ts";
+import { snapshotOf } from "../../../fixtures/queue_fixture.ts";
 import { admin, backlog, failSending, nativeText, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
@@ -103,22 +104,20 @@ it("a consumer stays open until the service has had time to send its acknowledge
   const [delivery] = await subscription.receive(1, 30_000);
   await settleOne(subscription, delivery!, { kind: "ack" });
   const closing = subscription.close();
-  await eventually(async () => assert.equal(await backlog(fixture.place, fixture.queue), 0));
-  const stats = await admin(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
-  await clock.advance(250);
-  await closing;
-  assert.equal(JSON.parse(stats).subscriptions.babelqueue.consumers.length, 1);
+  try {
+    await eventually(async () => assert.equal(await backlog(fixture.place, fixture.queue), 0));
+    const stats = await admin(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
+    assert.equal(JSON.parse(stats).subscriptions.babelqueue.consumers.length, 1);
+  } finally {
+    await clock.advance(1_000);
+    await closing;
+  }
 });
 
 it("a snapshot ends when another worker has taken its messages", async (fixture) => {
   await fixture.send(B0);
   const transport = await fixture.transport();
-  const subscription = await transport.subscribe(fixture.queue, {
-    prefetch: 1,
-    snapshot: true,
-    receiving: new AbortController().signal,
-    lost: () => {},
-  });
+  const subscription = await snapshotOf(transport, fixture.queue);
   await fixture.take();
   assert.deepEqual(await subscription.receive(1, 3_600_000), []);
 });

@@ -10,8 +10,13 @@ import assert from "node:assert/strict";
 import { proxyTest } from "../../../fixtures/chaos/fixture.ts";
 import { URN } from "../../../fixtures/chaos/plan.ts";
 import { pulsarFixture } from "../scenario.ts";
-import { cutOverAndOver, socketTests } from "../../../fixtures/chaos/socket_suite.ts";
+import {
+  cutOverAndOver,
+  socketTests,
+  stalledSnapshotTest,
+} from "../../../fixtures/chaos/socket_suite.ts";
 import { eventually } from "../../../fixtures/harness.ts";
+import { snapshotOf } from "../../../fixtures/queue_fixture.ts";
 import { opened } from "../harness.ts";
 import { broker, ignore } from "../shared_broker.ts";
 
@@ -101,16 +106,14 @@ proxyTest(
   },
 );
 
-proxyTest(fixture, "a snapshot waits for a slow broker", async (scenario, proxy) => {
-  const transport = await opened({ url: scenario.url });
+stalledSnapshotTest(fixture, 3_000);
+
+proxyTest(fixture, "a snapshot waits for a message on a slow socket", async (scenario, proxy) => {
+  // The HTTP interface answers at once, and counts the message as delivered.
+  const transport = await opened({ url: scenario.url, adminUrl: broker().adminUrl });
   await transport.publish(scenario.queue, [{ body: new Uint8Array(1) }]);
-  const subscription = await transport.subscribe(scenario.queue, {
-    prefetch: 1,
-    snapshot: true,
-    receiving: new AbortController().signal,
-    lost: () => {},
-  });
-  proxy.delay(3_000, 0);
+  const subscription = await snapshotOf(transport, scenario.queue);
+  proxy.delay(0, 3_000);
   const deliveries = await subscription.receive(1, 60_000);
   proxy.delay(0, 0);
   await transport.close();

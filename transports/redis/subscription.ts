@@ -250,7 +250,8 @@ export class RedisSubscription implements Subscription {
   #deliver(jobs: readonly Reserved[]): readonly Delivery[] {
     const { clock } = this.#setup.context;
     const offsetMs = clock.elapsed() - clock.now();
-    // In V8 an old map keeps its deleted entries until a full collection. Bench: `redrive.bench.ts`.
+    // In V8 an old map keeps its deleted entries until a full collection. Bench line: `peak MB, 10^6
+    // records` of the redrive, which is 146 on Deno, and 168 without this and the new set in `FusedCalls`.
     if (jobs.length > 1 && this.#reserved.size === 0) this.#reserved = new Map();
     let bytes = 0;
     for (const reserved of jobs) {

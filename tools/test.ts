@@ -12,11 +12,11 @@
  * @module
  */
 
-import { absentRabbitmq, startRabbitmq } from "../tests/fixtures/brokers/rabbitmq.ts";
 import { platformPath } from "../tests/fixtures/harness.ts";
 import { count, type Counts, withoutPassed } from "./count.ts";
 import { filesIn } from "./files.ts";
 import { type Runner, RUNNERS, SLOW } from "./runners.ts";
+import { SharedBrokers } from "./shared_brokers.ts";
 import { deno, root, run } from "./shell.ts";
 
 /** Time-out of one file, in milliseconds. */
@@ -61,23 +61,16 @@ await installPlatforms();
 await Deno.mkdir(`${root}.out/tests`, { recursive: true });
 const results: (Job & Counts)[] = [];
 const skips = new Set<string>();
-// Files that do not control their broker share one in the short run: a start costs seconds of CPU.
-const isShared = isShort && jobs.some(({ file }) => file.includes("/rabbitmq/"));
-const rabbitmq = isShared && !await absentRabbitmq() ? await startRabbitmq() : undefined;
-const env = {
-  BQ_TEST_SHORT: isShort ? "1" : "0",
-  ...(rabbitmq && { BQ_TEST_RABBITMQ_URL: rabbitmq.url }),
-};
+const brokers = new SharedBrokers(jobs.map(({ file }) => file));
 const waiting = isShort ? slowestFirst(jobs) : mixed(jobs);
 await Promise.all(Array.from({ length: JOBS }, async (_, slot) => {
   while (waiting.length > 0) {
     // One process of the short run takes the quick files, which compute while the slow ones wait.
     const job = isShort && slot === 0 ? waiting.pop()! : waiting.shift()!;
-    results.push({ ...job, ...await runJob(job) });
+    results.push({ ...job, ...await brokers.serve(job.file, (env) => runJob(job, env)) });
     if (results.length % 50 === 0) console.log(`${results.length} of ${jobs.length} files`);
   }
 }));
-await rabbitmq?.stop();
 
 for (const [name, own] of Map.groupBy(results, ({ runner }) => runner.name)) {
   console.log(`${name.padEnd(8)} ${summary(own)}, ${sum(own, "skipped")} skipped`);
@@ -112,14 +105,14 @@ function slowestFirst(jobs: readonly Job[]): Job[] {
   return mixed(jobs).sort((left, right) => rank(left) - rank(right));
 }
 
-async function runJob({ runner, file }: Job): Promise<Counts> {
+async function runJob({ runner, file }: Job, env: Record<string, string>): Promise<Counts> {
   const program = platformPath(runner.platform);
   if (program === null) {
     skips.add(`skipped, needs ${runner.platform}: 'npm ci' installs it on Linux`);
     return { passed: 0, failed: Deno.env.get("BQ_REQUIRE_BROKERS") === "1" ? 1 : 0, skipped: 1 };
   }
   const { code, output, seconds } = await run(program, runner.args(file), {
-    env,
+    env: { ...env, BQ_TEST_SHORT: isShort ? "1" : "0" },
     timeoutMs: FILE_TIMEOUT_MS,
   });
   const title = `${runner.name} ${file} (${seconds.toFixed(1)} s)`;

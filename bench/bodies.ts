@@ -6,21 +6,12 @@
 
 /** One kind of body, a new one on each call, so that no engine answers from its cache. */
 export interface Sample {
-  text(): string;
   bytes(): Uint8Array;
   data(): object;
 }
 
 /** The kinds of bodies, by what is special about them. */
-export const SIZES: readonly string[] = [
-  "0.3 KB",
-  "2 KB",
-  "2 KB unicode",
-  "2 KB with nulls",
-  "2 KB with meta.ext",
-  "64 KB",
-  "64 KB containers",
-];
+export type Size = "0.3 KB" | "2 KB" | "2 KB with meta.ext" | "64 KB" | "64 KB containers";
 
 const COPIES = 16;
 const encoder = new TextEncoder();
@@ -43,22 +34,19 @@ function envelopeOf(data: object, meta: object): object {
   };
 }
 
-function itemOf(index: number, size: string): object {
-  const title = size === "2 KB unicode"
-    ? "Caf\u00e9 \u2014 na\u00efve \u2615 \u0130stanbul \u6771\u4eac"
-    : "A plain title of some length";
+function itemOf(index: number): object {
   return {
     sku: `A-${1000 + index}`,
-    title: `${title} ${index}`,
+    title: `A plain title of some length ${index}`,
     quantity: index % 7,
     price_cents: 1299 + index * 13,
     ratio: 0.125 * index,
     active: index % 2 === 0,
-    note: size === "2 KB with nulls" ? null : "none",
+    note: "none",
   };
 }
 
-function dataOf(size: string): object {
+function dataOf(size: Size): object {
   if (size === "0.3 KB") {
     return { order_id: 1042, customer: "c-77", total_cents: 12990, paid: true };
   }
@@ -67,7 +55,7 @@ function dataOf(size: string): object {
   const data = { order_id: 1042, items };
   const isMany = size === "64 KB containers";
   for (let index = 0, length = 280; length < limit; index++) {
-    const item = isMany ? { a: [index], b: {} } : itemOf(index, size);
+    const item = isMany ? { a: [index], b: {} } : itemOf(index);
     length += encoder.encode(JSON.stringify(item)).length + 1;
     if (length < limit) items.push(item);
   }
@@ -75,19 +63,18 @@ function dataOf(size: string): object {
 }
 
 /** Makes the bodies of a kind. */
-export function bodiesOf(size: string): Sample {
+export function bodiesOf(size: Size): Sample {
   const meta = size === "2 KB with meta.ext" ? { ext: { acme: { tenant: 7 } } } : {};
   const all = Array.from({ length: COPIES }, () => {
     const bytes = encoder.encode(JSON.stringify(envelopeOf(dataOf(size), meta)));
-    const text = decoder.decode(bytes);
-    return { bytes, text, data: (JSON.parse(text) as { data: object }).data };
+    return { bytes, data: (JSON.parse(decoder.decode(bytes)) as { data: object }).data };
   });
   let next = 0;
   const one = (): (typeof all)[number] => {
     next = (next + 1) % COPIES;
     return all[next] as (typeof all)[number];
   };
-  return { text: () => one().text, bytes: () => one().bytes, data: () => one().data };
+  return { bytes: () => one().bytes, data: () => one().data };
 }
 
 /** Bodies that punish recursion, backtracking and copying. */

@@ -15,14 +15,13 @@ export interface KafkaLoad {
   readonly port: number;
   /** Messages in all. */
   readonly count: number;
-  /** Characters of text in each. */
-  readonly pad: number;
   /** Messages that are published at a time. */
   readonly batch: number;
   readonly partitions: number;
 }
 
 const URN = "urn:babel:bench:kafka";
+const DATA = { pad: "" };
 
 /** Settings that both sides share. */
 const GROUP = { sessionTimeout: 10_000, heartbeatInterval: 1_000, maxWaitTimeInMs: 100 };
@@ -56,37 +55,13 @@ async function rateOf(count: number, work: () => Promise<void>): Promise<number>
 }
 
 /** Our publisher, with as many calls at a time as a batch has messages. */
-export function produceOurs(on: KafkaLoad): Promise<number> {
-  return ours(
-    on,
-    (bq, batch) =>
-      Promise.all(batch.map(({ message, data, key }) => bq.publish(message, data, { key }))),
-  );
-}
-
-/** Our publisher, with one call for each batch. */
-export function produceManyOurs(on: KafkaLoad): Promise<number> {
-  return ours(on, (bq, batch) => bq.publishMany(batch));
-}
-
-interface Item {
-  readonly message: string;
-  readonly data: object;
-  readonly key: string;
-}
-
-async function ours(
-  on: KafkaLoad,
-  publish: (bq: BabelQueue, batch: readonly Item[]) => Promise<unknown>,
-): Promise<number> {
+export async function produceOurs(on: KafkaLoad): Promise<number> {
   const bq = babelQueueOf(on, await freshTopic(on));
-  const data = { pad: "x".repeat(on.pad) };
-  await bq.publish(URN, data, { key: "warm" });
+  await bq.publish(URN, DATA, { key: "warm" });
   const rate = await rateOf(on.count, async () => {
     for (let sent = 0; sent < on.count; sent += on.batch) {
-      await publish(
-        bq,
-        Array.from({ length: on.batch }, (_, n) => ({ message: URN, data, key: `${n}` })),
+      await Promise.all(
+        Array.from({ length: on.batch }, (_, n) => bq.publish(URN, DATA, { key: `${n}` })),
       );
     }
   });
@@ -95,8 +70,8 @@ async function ours(
 }
 
 /** A message as our publisher would make it, without one. */
-function messageOf(pad: string, key: string): kafkajs.Message {
-  const { id, traceId, createdAtMs, text } = bareMessage(URN, { pad });
+function messageOf(key: string): kafkajs.Message {
+  const { id, traceId, createdAtMs, text } = bareMessage(URN, DATA);
   const headers = {
     "bq-job": URN,
     "bq-trace-id": traceId,
@@ -108,39 +83,25 @@ function messageOf(pad: string, key: string): kafkajs.Message {
   return { key, value: Buffer.from(text), timestamp: `${createdAtMs}`, headers };
 }
 
-/** kafkajs alone, with as many calls of one message at a time as a batch has messages. */
-export function produceEachBare(on: KafkaLoad): Promise<number> {
-  const each = (send: Send): Promise<unknown> =>
-    Promise.all(Array.from({ length: on.batch }, (_, n) => send(n, n + 1)));
-  return filled(on, each).then(({ rate }) => rate);
-}
-
 /** kafkajs alone, with one call for each batch. */
 export function produceBare(on: KafkaLoad): Promise<number> {
   return filled(on).then(({ rate }) => rate);
 }
 
-/** Sends a part of a batch in one call. */
-type Send = (from: number, to: number) => Promise<unknown>;
-
 /** A topic that kafkajs has filled, and how fast it did after a first message. */
-async function filled(
-  on: KafkaLoad,
-  round: (send: Send) => Promise<unknown> = (send) => send(0, on.batch),
-): Promise<{ topic: string; rate: number }> {
+async function filled(on: KafkaLoad): Promise<{ topic: string; rate: number }> {
   const topic = await freshTopic(on);
   const producer = clientOf(on).producer({ idempotent: true });
   await producer.connect();
-  const pad = "x".repeat(on.pad);
-  const send: Send = (from, to) =>
+  const send = (length: number): Promise<unknown> =>
     producer.send({
       topic,
       acks: -1,
-      messages: Array.from({ length: to - from }, (_, n) => messageOf(pad, `${from + n}`)),
+      messages: Array.from({ length }, (_, n) => messageOf(`${n}`)),
     });
-  await send(0, 1);
+  await send(1);
   const rate = await rateOf(on.count, async () => {
-    for (let sent = 0; sent < on.count; sent += on.batch) await round(send);
+    for (let sent = 0; sent < on.count; sent += on.batch) await send(on.batch);
   });
   await producer.disconnect();
   return { topic, rate };

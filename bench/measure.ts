@@ -4,13 +4,7 @@
  * @module
  */
 
-import { readFileSync, writeFileSync } from "node:fs";
-import { basename } from "node:path";
-import process from "node:process";
 import { median } from "./load.ts";
-import { cellOf, type Goal, withCell } from "./table.ts";
-
-export type { Goal };
 
 const globals = globalThis as { Deno?: unknown; Bun?: unknown };
 
@@ -62,18 +56,15 @@ export function ratio(base: () => unknown, own: () => unknown): number {
 /**
  * Returns the throughput of `own` relative to `base`: the median of alternating rounds, after one
  * round of each to warm up.
- *
- * @returns The ratio; null when `base` has nothing to be measured with.
  */
-export async function ratioInTurn<B extends number | null>(
+export async function ratioInTurn(
   rounds: number,
   own: () => Promise<number>,
-  base: () => Promise<B>,
-): Promise<number | Exclude<B, number>> {
+  base: () => Promise<number>,
+): Promise<number> {
   const ratios: number[] = [];
   for (let round = 0; round <= rounds; round++) {
     const [first, second] = [await base(), await own()];
-    if (typeof first !== "number") return first as Exclude<B, number>;
     if (round > 0) ratios.push(second / first);
   }
   return median(ratios);
@@ -84,18 +75,9 @@ export function timeOnce(work: () => unknown): number {
   return Math.min(timeOf(work, 1), timeOf(work, 1), timeOf(work, 1));
 }
 
-/**
- * Prints a figure. With `BQ_BENCH_WRITE=1` it also writes it into `docs/benchmarks.md`, under the heading
- * that names the running bench.
- */
-export function report(name: string, size: string, value: number, goal: Goal): void {
-  const title = size === "" ? name : `${name}, ${size}`;
-  const cell = cellOf(value, goal);
-  console.log(`${title.padEnd(72)} ${cell}`);
-  if (process.env["BQ_BENCH_WRITE"] !== "1") return;
-  const page = new URL("../docs/benchmarks.md", import.meta.url);
-  const bench = `bench/${basename(process.argv[1] ?? "")}`;
-  writeFileSync(page, withCell(readFileSync(page, "utf8"), bench, title, platform, cell));
+/** Prints a figure under the title of its row in `docs/benchmarks.md`. */
+export function report(title: string, value: number): void {
+  console.log(`${title.padEnd(72)} ${value.toFixed(value >= 100 ? 0 : 2)}`);
 }
 
 /** Keeps the engines from dropping the work. */

@@ -1,8 +1,6 @@
 /**
- * Measures what the plug-in of `@bq/core/otel` adds to a message that is published and handled on memory: with
- * the API loaded and no provider, and with providers of the SDK that record everything.
- *
- * Run `deno run -A bench/otel.bench.ts`, `bun bench/otel.bench.ts` or `node bench/otel.bench.ts`.
+ * Measures the time that `otel()` adds to a message that is published and handled on memory, with
+ * providers of the SDK that record everything.
  *
  * @module
  */
@@ -54,8 +52,7 @@ async function added(): Promise<number> {
   return median(differences);
 }
 
-console.log(`# ${platform}`);
-report("API loaded, no provider", "", await added(), { atMost: 2 });
+console.log(`Tracing on ${platform}`);
 trace.setGlobalTracerProvider(new BasicTracerProvider());
 metrics.setGlobalMeterProvider(new MeterProvider());
-report("providers of the SDK: two spans, five metrics", "", await added(), undefined);
+report("µs that otel() adds, with providers of the SDK", await added());

@@ -5,10 +5,10 @@
  */
 
 import { BabelQueue, memory } from "@bq/core";
-import { Outbox, OutboxRelay, postgresStore, type SqlOutboxStore } from "@bq/core/outbox";
+import { Outbox, OutboxRelay, postgresStore } from "@bq/core/outbox";
 import { redis } from "@bq/redis";
 import type postgres from "postgres";
-import { countdown, dataOf, inFlight, perSecond, URN } from "./load.ts";
+import { dataOf, perSecond, URN } from "./load.ts";
 
 const DATA: object = dataOf(0);
 
@@ -25,7 +25,7 @@ export async function fill(
   sql: postgres.Sql,
   table: string,
   count: number,
-): Promise<SqlOutboxStore> {
+): Promise<void> {
   const store = postgresStore(sql, { table });
   await store.migrate();
   const bq = new BabelQueue(memory(), { queue: "orders" });
@@ -34,7 +34,6 @@ export async function fill(
   await sql`INSERT INTO ${sql(table)} (queue, body)
     SELECT queue, body FROM ${sql(table)}, generate_series(2, ${count})`;
   await sql`ANALYZE ${sql(table)}`;
-  return store;
 }
 
 /** Relays a full table; rows a second. */
@@ -67,33 +66,6 @@ export async function relays(
   stop.abort();
   await run;
   const rate = perSecond(pending, performance.now() - start);
-  await bq.close();
-  return rate;
-}
-
-/** From the first write of a row to the last handler, with a relay and a worker at it; messages a second. */
-export async function writesToHandled(
-  sql: postgres.Sql,
-  port: number,
-  count: number,
-): Promise<number> {
-  const queue = `q_${crypto.randomUUID().slice(0, 8)}`;
-  const bq = client(port, queue);
-  const store = postgresStore(sql, { table: queue });
-  await store.migrate();
-  const outbox = new Outbox(bq, store);
-  const { done, tick } = countdown(count);
-  bq.handle(URN, tick);
-  await bq.connect();
-  const stop = new AbortController();
-  const work = bq.run({ signal: stop.signal, concurrency: 50 });
-  const relay = new OutboxRelay(bq, store, { backlogIntervalMs: 0 }).run({ signal: stop.signal });
-  const start = performance.now();
-  await inFlight(count, 50, () => outbox.publish(sql, URN, DATA));
-  await done;
-  const rate = perSecond(count, performance.now() - start);
-  stop.abort();
-  await Promise.all([work, relay]);
   await bq.close();
   return rate;
 }

@@ -109,13 +109,12 @@ export function bareReceive(window: number): Way {
 
 const NATIVE = `
 import sys, time, pulsar
-url, topic, count, what = sys.argv[1], sys.argv[2], int(sys.argv[3]), sys.argv[4]
+url, topic, count = sys.argv[1], sys.argv[2], int(sys.argv[3])
 client = pulsar.Client(url, logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Error))
 consumer = client.subscribe(topic, "babelqueue", consumer_type=pulsar.ConsumerType.Shared,
     initial_position=pulsar.InitialPosition.Earliest)
 producer = client.create_producer(topic, block_if_queue_full=True, max_pending_messages=100)
 body = sys.stdin.buffer.read()
-start = time.monotonic()
 for _ in range(count):
     producer.send_async(body, lambda *_: None)
 producer.flush()
@@ -124,23 +123,21 @@ for _ in range(count):
     consumer.acknowledge(consumer.receive())
 ended = time.monotonic()
 client.close()
-print("RATE", count / (published - start if what == "publish" else ended - published))
+print("RATE", count / (ended - published))
 `;
 
-/** The same with the native client of Python. */
-export function native(what: "publish" | "receive"): Way {
-  return async (broker, count) => {
-    const { status, stdout, stderr } = spawnSync(
-      "python3",
-      ["-c", NATIVE, broker.binaryUrl, `bench-${crypto.randomUUID()}`, `${count}`, what],
-      {
-        input: bareMessage(URN, DATA).text,
-        encoding: "utf8",
-        env: { PYTHONPATH: await python("pulsar"), PATH: process.env["PATH"] ?? "" },
-      },
-    );
-    const rate = /RATE ([\d.]+)/.exec(stdout)?.[1];
-    if (status !== 0 || rate === undefined) throw new Error(stderr);
-    return Number(rate);
-  };
-}
+/** Receives and acknowledges with the native client of Python. */
+export const nativeReceive: Way = async (broker, count) => {
+  const { status, stdout, stderr } = spawnSync(
+    "python3",
+    ["-c", NATIVE, broker.binaryUrl, `bench-${crypto.randomUUID()}`, `${count}`],
+    {
+      input: bareMessage(URN, DATA).text,
+      encoding: "utf8",
+      env: { PYTHONPATH: await python("pulsar"), PATH: process.env["PATH"] ?? "" },
+    },
+  );
+  const rate = /RATE ([\d.]+)/.exec(stdout)?.[1];
+  if (status !== 0 || rate === undefined) throw new Error(stderr);
+  return Number(rate);
+};

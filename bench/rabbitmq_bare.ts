@@ -80,21 +80,6 @@ async function fill(channel: ConfirmChannel, queue: string, count: number): Prom
   }
 }
 
-/** `basic.get`, reading, then an acknowledgement, one message after the other. */
-export const bareGet: Way = (url, count) =>
-  withQueue(url, async (channel, queue) => {
-    await fill(channel, queue, count);
-    const startedMs = performance.now();
-    for (let left = count; left > 0;) {
-      const message = await channel.get(queue);
-      if (message === false) continue;
-      bareData(message.content.toString());
-      channel.ack(message);
-      left--;
-    }
-    return perSecond(count, performance.now() - startedMs);
-  });
-
 /** `basic.consume` with a window, each message read and acknowledged. */
 export function bareConsume(prefetch: number): Way {
   return (url, count) =>

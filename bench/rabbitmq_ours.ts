@@ -7,7 +7,7 @@
 import { BabelQueue, type BabelQueueOptions } from "@bq/core";
 import { rabbitmq, type RabbitmqOptions } from "@bq/rabbitmq";
 import amqp from "amqplib";
-import { publishes, publishesMany, works } from "./broker_ours.ts";
+import { publishesMany, works } from "./broker_ours.ts";
 import type { Way } from "./rabbitmq_bare.ts";
 
 /** Messages of one call. */
@@ -36,10 +36,6 @@ async function withClient<T>(
   }
 }
 
-/** Publishes one after the other, each awaited. */
-export const publishEach: Way = (url, count) =>
-  withClient(url, {}, (bq) => publishes(bq, count, 1));
-
 /** Publishes many at a time, so many of them unconfirmed. */
 export function publishMany(window: number): Way {
   return (url, count) =>
@@ -47,6 +43,6 @@ export function publishMany(window: number): Way {
 }
 
 /** A worker with so many handlers; its window is as large. */
-export function work(concurrency: number, receive: "consume" | "get" = "consume"): Way {
-  return (url, count) => withClient(url, { concurrency, receive }, (bq) => works(bq, count));
+export function work(concurrency: number): Way {
+  return (url, count) => withClient(url, { concurrency }, (bq) => works(bq, count));
 }

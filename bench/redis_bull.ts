@@ -10,7 +10,7 @@ import { countdown, dataOf, inFlight, type Load, pages, type Peer, pickUp } from
 const DATA: object = dataOf(0);
 
 /** Fills a queue. */
-export async function fillBull(name: string, load: Load): Promise<void> {
+async function fillBull(name: string, load: Load): Promise<void> {
   const { queue } = bull(load.port, name);
   const data = dataOf(load.pad);
   for (const length of pages(load)) {
@@ -20,7 +20,7 @@ export async function fillBull(name: string, load: Load): Promise<void> {
 }
 
 /** Drains a queue and returns the time, in milliseconds. */
-export async function drainBull(name: string, load: Load): Promise<number> {
+async function drainBull(name: string, load: Load): Promise<number> {
   const { port, count, concurrency } = load;
   const { queue, connection } = bull(port, name);
   const { done, tick } = countdown(count);
@@ -52,19 +52,6 @@ export async function publishBull(port: number, count: number): Promise<number> 
   const { queue } = bull(port);
   await queue.waitUntilReady();
   const took = await inFlight(count, 50, () => queue.add("order", DATA));
-  await queue.obliterate({ force: true });
-  await queue.close();
-  return count / took * 1_000;
-}
-
-/** `addBulk` of a hundred at a time; messages a second. */
-export async function publishManyBull(port: number, count: number): Promise<number> {
-  const { queue } = bull(port);
-  await queue.waitUntilReady();
-  const items = Array.from({ length: 100 }, () => ({ name: "order", data: DATA }));
-  const start = performance.now();
-  for (let at = 0; at < count; at += 100) await queue.addBulk(items);
-  const took = performance.now() - start;
   await queue.obliterate({ force: true });
   await queue.close();
   return count / took * 1_000;

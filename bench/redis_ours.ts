@@ -17,7 +17,7 @@ function url(port: number): string {
 }
 
 /** Fills a queue. */
-export async function fillOurs(queue: string, load: Load, options: RedisOptions): Promise<void> {
+async function fillOurs(queue: string, load: Load, options: RedisOptions): Promise<void> {
   const bq = new BabelQueue(redis({ url: url(load.port), ...options }), { queue });
   const data = dataOf(load.pad);
   for (const length of pages(load)) {
@@ -27,7 +27,7 @@ export async function fillOurs(queue: string, load: Load, options: RedisOptions)
 }
 
 /** Drains a queue with the whole worker and returns the time, in milliseconds. */
-export async function drainOurs(queue: string, load: Load, options: RedisOptions): Promise<number> {
+async function drainOurs(queue: string, load: Load, options: RedisOptions): Promise<number> {
   const { port, count, concurrency } = load;
   const transport = redis({ url: url(port), ...options });
   const bq = new BabelQueue(transport, { queue, deadLetter: true, onEvent: () => {} });
@@ -46,34 +46,12 @@ export function ours(options: RedisOptions): Peer {
 }
 
 /** Returns the messages per second with 50 publishes in flight. */
-export async function publishOurs(
-  port: number,
-  count: number,
-  layout: "legacy" | "zset",
-): Promise<number> {
-  const bq = new BabelQueue(redis({ url: url(port), layout }), {
+export async function publishOurs(port: number, count: number): Promise<number> {
+  const bq = new BabelQueue(redis(url(port)), {
     queue: `b-${crypto.randomUUID()}`,
   });
   await bq.connect();
   const took = await inFlight(count, 50, () => bq.publish(URN, DATA));
-  await bq.close();
-  return count / took * 1_000;
-}
-
-/** Publishes a hundred at a time; messages a second. */
-export async function publishManyOurs(
-  port: number,
-  count: number,
-  layout: "legacy" | "zset",
-): Promise<number> {
-  const bq = new BabelQueue(redis({ url: url(port), layout }), {
-    queue: `b-${crypto.randomUUID()}`,
-  });
-  await bq.connect();
-  const items = Array.from({ length: 100 }, () => ({ message: URN, data: DATA }));
-  const start = performance.now();
-  for (let at = 0; at < count; at += 100) await bq.publishMany(items);
-  const took = performance.now() - start;
   await bq.close();
   return count / took * 1_000;
 }

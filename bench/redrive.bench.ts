@@ -1,8 +1,6 @@
 /**
  * Measures the peak memory of a process that redrives 1,000,000 dead letters on Redis.
  *
- * Run `deno run -A bench/redrive.bench.ts`, or the same file with `bun` or `node`.
- *
  * @module
  */
 
@@ -18,7 +16,6 @@ import { platform, report } from "./measure.ts";
 
 const RECORDS = 1_000_000;
 const PROGRAM = fileURLToPath(new URL("redrive_program.ts", import.meta.url));
-const SMALL_YOUNG_GENERATION = "--max-semi-space-size=4";
 const FILL =
   "for i = 1, ARGV[1] do redis.call('RPUSH', KEYS[1], ARGV[2] .. ARGV[4] + i .. ARGV[3]) end";
 
@@ -27,24 +24,15 @@ const server = await RespClient.connect(broker.port);
 const message = EnvelopeCodec.make(URN, dataOf(0), { queue: "orders" });
 const record = EnvelopeCodec.encode(annotate(message, "failed", "orders"));
 
-async function line(title: string, flags: readonly string[]): Promise<void> {
-  for (let first = 0; first < RECORDS; first += 50_000) {
-    const parts = record.split(message.meta.id);
-    await server.text("EVAL", FILL, "1", "orders.dlq", "50000", ...parts, String(first));
-  }
-  const before = platform === "deno"
-    ? ["run", "-A", ...flags.map((flag) => `--v8-flags=${flag}`)]
-    : flags;
-  const peak = execFileSync(process.execPath, [...before, PROGRAM, broker.url], {
-    encoding: "utf8",
-  });
-  assert.equal(Number(await server.text("LLEN", "orders")), RECORDS);
-  await server.text("DEL", "orders");
-  report("peak MB, 10^6 records", title, Number(peak) / 1e6, { atMost: 150 });
+console.log(`Redrive on ${platform}`);
+for (let first = 0; first < RECORDS; first += 50_000) {
+  const parts = record.split(message.meta.id);
+  await server.text("EVAL", FILL, "1", "orders.dlq", "50000", ...parts, String(first));
 }
-
-await line("", []);
-if (platform !== "bun") await line("semi-space of 4 MB", [SMALL_YOUNG_GENERATION]);
+const before = platform === "deno" ? ["run", "-A"] : [];
+const peak = execFileSync(process.execPath, [...before, PROGRAM, broker.url], { encoding: "utf8" });
+assert.equal(Number(await server.text("LLEN", "orders")), RECORDS);
+report("peak MB, 10^6 records", Number(peak) / 1e6);
 
 await server.close();
 await broker.stop();

@@ -1,12 +1,10 @@
 /**
- * Measures `@bq/azure-service-bus` beside bare loops of the Azure SDK, in turn, on the test peer.
- * `BQ_BENCH_ROUNDS` (7) is the number of rounds, `BQ_BENCH_JOBS` (4,000) the number of messages.
+ * Measures publishing and the worker on the Service Bus test peer beside the Azure SDK alone.
  *
  * @module
  */
 
 import { Buffer } from "node:buffer";
-import process from "node:process";
 import { ServiceBusClient, type ServiceBusMessage } from "@azure/service-bus";
 import { BabelQueue } from "@bq/core";
 import { Fixture } from "../tests/transports/azure-service-bus/fixture.ts";
@@ -14,12 +12,12 @@ import { startPeer } from "../tests/transports/azure-service-bus/peer/mod.ts";
 import type { SdkClient } from "../transports/azure-service-bus/client.ts";
 import { connect, contextOf } from "../transports/azure-service-bus/sdk_internals.ts";
 import { bareData, bareMessage } from "./bare_message.ts";
-import { publishes, publishesMany, works } from "./broker_ours.ts";
+import { publishesMany, works } from "./broker_ours.ts";
 import { countdown, dataOf, inFlight, perSecond, URN } from "./load.ts";
-import { ratioInTurn, report } from "./measure.ts";
+import { platform, ratioInTurn, report } from "./measure.ts";
+import { roundsAndJobs } from "./rounds.ts";
 
-const ROUNDS = Number(process.env["BQ_BENCH_ROUNDS"] ?? 7);
-const JOBS = Number(process.env["BQ_BENCH_JOBS"] ?? 4_000);
+const [ROUNDS, JOBS] = roundsAndJobs(7, 4_000);
 const WINDOW = 100;
 
 type BareLoop = (client: ServiceBusClient, queue: string) => Promise<number>;
@@ -40,18 +38,15 @@ function message(): ServiceBusMessage {
   };
 }
 
-function bareSends(count: number, window: number, batch: number): BareLoop {
-  return async (client, queue) => {
-    const sender = client.createSender(queue);
-    await sender.createMessageBatch();
-    const send = (): Promise<void> =>
-      sender.sendMessages(batch > 1 ? Array.from({ length: batch }, message) : message());
-    return perSecond(count, await inFlight(count / batch, window, send));
-  };
-}
+const bareSends: BareLoop = async (client, queue) => {
+  const sender = client.createSender(queue);
+  await sender.createMessageBatch();
+  const send = (): Promise<void> => sender.sendMessages(Array.from({ length: WINDOW }, message));
+  return perSecond(JOBS, await inFlight(JOBS / WINDOW, 1, send));
+};
 
 const bareWorks: BareLoop = async (client, queue) => {
-  await bareSends(JOBS, 1, WINDOW)(client, queue);
+  await bareSends(client, queue);
   const { done, tick } = countdown(JOBS);
   const start = performance.now();
   client.createReceiver(queue, { skipParsingBodyAsJson: true, maxAutoLockRenewalDurationInMs: 0 })
@@ -92,21 +87,15 @@ async function line(
     );
     return await bare(client, queue).finally(() => client.close());
   });
-  report(`${name} / bare SDK`, "", value, 0.8);
+  report(`${name} / bare SDK`, value);
 }
 
-await line(
-  `publish, ${WINDOW} unconfirmed`,
-  (bq) => publishes(bq, JOBS, WINDOW),
-  bareSends(JOBS, WINDOW, 1),
-);
-await line("publish, each awaited", (bq) => publishes(bq, JOBS / 4, 1), bareSends(JOBS / 4, 1, 1));
+console.log(`Service Bus on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
 await line(
   `publishMany of ${WINDOW}`,
   (bq) => publishesMany(bq, JOBS, WINDOW),
-  bareSends(JOBS, 1, WINDOW),
+  bareSends,
 );
 await line(`worker, ${WINDOW} handlers`, (bq) => works(bq, JOBS), bareWorks);
 
 await peer.stop();
-process.exit(0);

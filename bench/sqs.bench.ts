@@ -1,14 +1,10 @@
 /**
- * Measures the worker on ElasticMQ beside a bare SDK loop and beside `sqs-consumer`. Both use the SDK's own
- * HTTP handler and one loop for every ten handlers. Only the ratios have a meaning.
- *
- * Run it with `deno run -A`, `bun` or `node`. `BQ_BENCH_ROUNDS` (3) sets the rounds and `BQ_BENCH_JOBS`
- * (1,500) the messages of a round.
+ * Measures the worker on ElasticMQ beside bare SDK loops, one for every ten handlers, with the SDK's
+ * own HTTP handler.
  *
  * @module
  */
 
-import process from "node:process";
 import {
   DeleteMessageBatchCommand,
   type Message,
@@ -17,17 +13,16 @@ import {
 } from "@aws-sdk/client-sqs";
 import { BabelQueue } from "@bq/core";
 import { sqs } from "@bq/sqs";
-import { Consumer } from "sqs-consumer";
 import { startSqs } from "../tests/fixtures/brokers/mod.ts";
 import { CREDENTIALS, freshQueue, optionsFor } from "../tests/transports/sqs/harness.ts";
 import { Peer } from "../tests/transports/sqs/peer.ts";
 import { bareData } from "./bare_message.ts";
 import { items } from "./broker_ours.ts";
-import { countdown, median, perSecond, URN } from "./load.ts";
-import { report } from "./measure.ts";
+import { countdown, perSecond, URN } from "./load.ts";
+import { platform, ratioInTurn, report } from "./measure.ts";
+import { roundsAndJobs } from "./rounds.ts";
 
-const ROUNDS = Number(process.env["BQ_BENCH_ROUNDS"] ?? 3);
-const JOBS = Number(process.env["BQ_BENCH_JOBS"] ?? 1_500);
+const [ROUNDS, JOBS] = roundsAndJobs(3, 1_500);
 
 const broker = await startSqs();
 const peer = new Peer(broker.url);
@@ -85,24 +80,8 @@ function handle(message: Message): Message {
   return message;
 }
 
-function sqsConsumer({ queueUrl, concurrency, tick, done }: Work): void {
-  for (let loop = 0; loop < concurrency / 10; loop++) {
-    const consumer = Consumer.create({
-      sqs: client,
-      queueUrl,
-      batchSize: 10,
-      waitTimeSeconds: 1,
-      messageAttributeNames: ["All"],
-      messageSystemAttributeNames: ["ApproximateReceiveCount"],
-      handleMessage: (message) => Promise.resolve(handle(message)),
-    });
-    consumer.on("message_processed", tick).start();
-    void done.then(() => consumer.stop());
-  }
-}
-
 /** Fills a queue and returns the messages a second that a consumer handles. */
-async function rate(start: (work: Work) => unknown, concurrency: number): Promise<number> {
+async function rate(start: (work: Work) => Promise<unknown>, concurrency: number): Promise<number> {
   const queue = freshQueue();
   await peer.create(queue);
   for (const page of items(JOBS, 500)) {
@@ -110,27 +89,22 @@ async function rate(start: (work: Work) => unknown, concurrency: number): Promis
   }
   const work = { queue, queueUrl: await peer.urlOf(queue), concurrency, ...countdown(JOBS) };
   const startMs = performance.now();
-  start(work);
-  await work.done;
-  return perSecond(JOBS, performance.now() - startMs);
+  const running = start(work);
+  await Promise.race([work.done, running]);
+  const tookMs = performance.now() - startMs;
+  await running;
+  return perSecond(JOBS, tookMs);
 }
 
-// The first round warms up the server and the compilers.
-for (const consumer of [sqsConsumer, bare, ours]) await rate(consumer, 100);
+console.log(`SQS on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
 for (const concurrency of [10, 100]) {
-  const rounds: (readonly [ours: number, bare: number, library: number])[] = [];
-  while (rounds.length < ROUNDS) {
-    rounds.push([
-      await rate(ours, concurrency),
-      await rate(bare, concurrency),
-      await rate(sqsConsumer, concurrency),
-    ]);
-    console.log(`messages a second (ours, bare, sqs-consumer): ${rounds.at(-1)!.map(Math.round)}`);
-  }
-  const name = `worker, ${concurrency} handlers`;
-  report(`${name} / bare SDK loop`, "", median(rounds.map(([own, base]) => own / base)), 0.8);
-  report(`${name} / sqs-consumer`, "", median(rounds.map(([own, , base]) => own / base)), 1.3);
+  const value = await ratioInTurn(
+    ROUNDS,
+    () => rate(ours, concurrency),
+    () => rate(bare, concurrency),
+  );
+  report(`worker, ${concurrency} handlers / bare SDK loop`, value);
 }
-
+await producer.close();
+client.destroy();
 await broker.stop();
-process.exit(0);

@@ -1,5 +1,5 @@
 /**
- * Every error this library raises, in one place. Callers branch on `code` or, where that helps, on
+ * The error classes and codes of this library. Callers branch on `code` or, where that helps, on
  * the class; `cause` is the error that a client or a handler threw.
  *
  * @module
@@ -31,7 +31,7 @@ export type ErrorCode =
   | "closed";
 
 /**
- * Base of every error raised by this library.
+ * Base of the errors of this library that have a code.
  *
  * The message names the action, its target, the limit and the value.
  *

@@ -12,7 +12,7 @@ const MIN_BYTES = 4_096;
 const EXPONENT = 0xffff;
 
 /** The score of each pair of bytes: its number of opening brackets, or `EXPONENT`. */
-// deno-lint-ignore house/purity -- made at first use; at import it adds 4 MB on Bun (`import.bench.ts`)
+// deno-lint-ignore house/purity -- made at first use; at import it adds 4 MB on Bun
 let scores: Uint16Array | undefined;
 
 /**

@@ -71,7 +71,7 @@ export class ArtemisSubscription implements Subscription {
   readonly maxConcurrentReceives: number = MAX_CONCURRENT_RECEIVES;
   /**
    * One receive takes all free slots, so that another is left for those that become free later. Bench line:
-   * "worker, 100 handlers / bare rhea, 2 ms away", on Deno 0.93 with it and 0.70 without.
+   * "worker, 100 handlers / bare rhea" over a link with 2 ms of latency, on Deno 0.93 with it and 0.70 without.
    */
   readonly receiveBatchSize: number = SESSION_BUFFER;
   readonly #setup: SubscriptionSetup;

@@ -32,7 +32,7 @@ export type PublishDelay =
   }
   | { readonly kind: "tiers"; readonly tiersMs: readonly number[] };
 
-/** Capabilities of a transport; read by the client, the command line, the documentation and the transport suite. */
+/** Capabilities of a transport; the client and the transport suite read them. */
 export interface Capabilities {
   /** True when foreign headers travel with the message. */
   readonly headers: boolean;

@@ -295,7 +295,7 @@ interface NativeClient extends IoredisLike {
 
 /**
  * A client that the transport made. It builds and encodes its commands itself.
- * Bench: "zset, 1 handler / the bare client's loop" gains 16 % on Deno and 11 % on Bun.
+ * Bench: "zset, 1 handler" gains 16 % on Deno and 11 % on Bun.
  */
 export class OwnIoredis extends Ioredis {
   readonly #Command: NativeCommandClass;

@@ -1,18 +1,14 @@
 /**
- * The speed of the server alone on the same scripts.
+ * Measures the time that the server spends in the reserve script.
  *
  * @module
  */
 
-import { execFile } from "node:child_process";
-import { promisify } from "node:util";
 import { type ZsetKeys, zsetKeys } from "@bq/redis";
 import { RespClient } from "../tests/fixtures/brokers/mod.ts";
 import type { Script } from "../transports/redis/client.ts";
 import { ZSET_WORK } from "../transports/redis/lua/scripts.ts";
 import { dataOf } from "./load.ts";
-
-const run = promisify(execFile);
 
 /** One way of reserving. */
 export interface Reserve {
@@ -26,21 +22,21 @@ export interface Reserve {
 /** As long as the name of the worker's queue, so that keys and bodies have the same sizes. */
 const QUEUE = `b-${crypto.randomUUID()}`;
 /** The keys of the measurements. */
-export const KEYS: ZsetKeys = zsetKeys(QUEUE);
+const KEYS: ZsetKeys = zsetKeys(QUEUE);
 /** The keys in the order of the script. */
-export const NAMES: readonly string[] = [
+const NAMES: readonly string[] = [
   ...[KEYS.ready, KEYS.reserved, KEYS.notify, KEYS.delayed],
   `${KEYS.reserved}:scratch`,
 ];
 const NOW = "1760000000";
 
 /** Keys and arguments of a call that settles nothing. */
-export function argumentsOf({ mode, batch }: Reserve): string[] {
+function argumentsOf({ mode, batch }: Reserve): string[] {
   return [...NAMES, String(batch), NOW, "1760000090", "-1", "1", "262144", mode, ""];
 }
 
 /** Returns a unique body. */
-export function bodyOf(data: string, at: number): string {
+function bodyOf(data: string, at: number): string {
   const id = String(at).padStart(12, "0");
   return `{"job":"urn:babel:orders:created","trace_id":"7b3f9c2a-e41d-4f88-9b2a-${id}",` +
     `"data":${data},"meta":{"id":"f1e2d3c4-b5a6-4789-90ab-${id}",` +
@@ -48,7 +44,7 @@ export function bodyOf(data: string, at: number): string {
 }
 
 /** Fills the ready list. */
-export async function fill(client: RespClient, count: number, pad: number): Promise<void> {
+async function fill(client: RespClient, count: number, pad: number): Promise<void> {
   await client.call("DEL", ...NAMES);
   const data = JSON.stringify(dataOf(pad));
   const page = Math.max(1, Math.min(1_000, Math.floor(1_000_000 / (pad + 300))));
@@ -84,34 +80,4 @@ export async function serverTime(port: number, reserve: Reserve, jobs: number): 
 
 async function call(client: RespClient, script: Script, reserve: Reserve): Promise<void> {
   await client.call("EVALSHA", script.sha, NAMES.length, ...argumentsOf(reserve));
-}
-
-/**
- * Returns the jobs per second of redis-benchmark with the same script, or null if it is not
- * installed.
- */
-export async function benchmarkRate(
-  port: number,
-  reserve: Reserve,
-  jobs: number,
-  pipeline: number,
-): Promise<number | null> {
-  const client = await RespClient.connect(port);
-  try {
-    await fill(client, jobs, reserve.pad);
-    await client.call("SCRIPT", "LOAD", ZSET_WORK.source);
-    const calls = Math.floor(jobs / reserve.batch);
-    const { stdout } = await run("redis-benchmark", [
-      ...["-p", String(port), "-c", "1", "-P", String(pipeline), "-n", String(calls), "--csv"],
-      ...["evalsha", ZSET_WORK.sha, String(NAMES.length), ...argumentsOf(reserve)],
-    ]);
-    const rate = Number(/","([0-9.]+)"/.exec(stdout.split("\n")[1] ?? "")?.[1]);
-    return Number.isFinite(rate) ? rate * reserve.batch : null;
-  } catch (error) {
-    if ((error as { code?: unknown }).code === "ENOENT") return null;
-    throw error;
-  } finally {
-    await client.call("DEL", ...NAMES);
-    await client.close();
-  }
 }

@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
+import { BabelQueueError } from "../../core/errors.ts";
 import { DEFAULTS } from "../../runtime/options.ts";
 import { filesIn } from "../../tools/files.ts";
 import { test } from "../fixtures/harness.ts";
@@ -16,10 +17,23 @@ const pages = filesIn("", ".md");
 const tasks: Readonly<Record<string, string>> = JSON.parse(read("deno.json")).tasks;
 const scripts: Readonly<Record<string, string>> = JSON.parse(read("package.json")).scripts;
 
-test("the README shows the demo and the tests as one line each", () => {
-  assert.match(read("README.md"), /^npx -y deno@\S+ (task demo|run examples\/demo\.ts)\b/m);
-  assert.match(read("README.md"), /^npm ci && npm test\b/m);
+test("the first screen of the README shows the demo and the tests as one line each", () => {
+  const screen = read("README.md").split("\n").slice(0, 20).join("\n");
+  assert.match(screen, /^npx -y deno@\S+ (task demo|run examples\/demo\.ts)\b/m);
+  assert.match(screen, /^npm ci && npm test\b/m);
   assert.ok(tasks["demo"] && tasks["test"] && scripts["test"]);
+});
+
+test("docs/README.md links every page", () => {
+  const index = read("docs/README.md");
+  const names = pages.flatMap((page) => /^docs\/(?!README)([^/]+)$/.exec(page)?.[1] ?? []);
+  assert.ok(names.length > 25);
+  assert.deepEqual(names.filter((name) => !index.includes(`](${name})`)), []);
+});
+
+test("docs/benchmarks.md names every bench", () => {
+  const page = read("docs/benchmarks.md");
+  assert.deepEqual(filesIn("bench", ".bench.ts").filter((path) => !page.includes(path)), []);
 });
 
 test("a guide has about 120 lines", () => {
@@ -27,16 +41,26 @@ test("a guide has about 120 lines", () => {
   assert.deepEqual(guides.filter((page) => read(page).split("\n").length > 140), []);
 });
 
+/** Returns the anchors of a page's headings. */
+function anchorsOf(page: URL): string[] {
+  const headings = readFileSync(page, "utf8").match(/(?<=^#+ ).*/gm) ?? [];
+  return headings.map((text) => text.toLowerCase().replace(/[^\w -]/g, "").replaceAll(" ", "-"));
+}
+
 for (const page of pages) {
-  test(`the links of ${page} lead to files that exist`, () => {
-    for (const [, target = ""] of read(page).matchAll(/\]\(([^)#\s]+)[^)]*\)/g)) {
-      if (/^[a-z]+:/.test(target)) continue;
-      assert.ok(existsSync(new URL(target, new URL(`../../${page}`, import.meta.url))), target);
+  test(`the links of ${page} lead to files and headings that exist`, () => {
+    for (const [link, path = "", anchor] of read(page).matchAll(/\]\(([^)#\s]*)#?([^)]*)\)/g)) {
+      if (/^[a-z]+:/.test(path)) continue;
+      const target = new URL(path, new URL(`../../${page}`, import.meta.url));
+      assert.ok(existsSync(target), link);
+      if (anchor && target.href.endsWith(".md")) {
+        assert.ok(anchorsOf(target).includes(anchor), link);
+      }
     }
   });
 
   test(`the files and folders that ${page} names exist`, () => {
-    const rooms = "core|runtime|process|testing|transports|tests|tools|bench|examples|docs";
+    const rooms = "core|compat|runtime|process|testing|transports|tests|tools|bench|examples|docs";
     const paths = new RegExp(`\`((?:${rooms})/[\\w./-]*)\``, "g");
     for (const [, path = ""] of read(page).matchAll(paths)) {
       assert.ok(existsSync(new URL(`../../${path}`, import.meta.url)), path);
@@ -100,6 +124,26 @@ test("docs/errors.md lists every code, and no other", () => {
   assert.ok(codes.length > 10);
   const listed = rowsOf(read("docs/errors.md")).map(([name]) => name);
   assert.deepEqual(listed.sort(), codes.sort());
+});
+
+test("docs/errors.md has every exported class of errors in the row of its code", async () => {
+  const entries: string[] = Object.values(JSON.parse(read("deno.json")).exports);
+  const modules = await Promise.all(entries.map((entry) => import(`../../${entry}`)));
+  const classes = new Set(
+    modules.flatMap((module) => Object.entries(module))
+      .filter(([, value]) => Object.prototype.isPrototypeOf.call(BabelQueueError, value as object))
+      .map(([name]) => name),
+  );
+  assert.ok(classes.size > 10);
+  const sources = read("core/errors.ts") + read("redrive/result.ts");
+  const codeOf = (name: string) =>
+    new RegExp(`class ${name} [^]*?super\\(\\s*"(\\w+)"`).exec(sources)?.[1];
+  const listed = rowsOf(read("docs/errors.md")).flatMap(([code, names = ""]) =>
+    names.match(/\w+/g)!.filter((name) => name !== "BabelQueueError").map((name) =>
+      `${name} ${code}`
+    )
+  );
+  assert.deepEqual(listed.sort(), [...classes].map((name) => `${name} \`${codeOf(name)}\``).sort());
 });
 
 test("docs/events.md lists every type of event, and no other", () => {

@@ -1,5 +1,5 @@
 /**
- * Apache ActiveMQ Artemis, and other brokers that speak AMQP 1.0, as the broker of BabelQueue.
+ * Apache ActiveMQ Artemis as the broker of BabelQueue; also ActiveMQ Classic and Qpid Broker-J.
  *
  * @example A worker
  * ```ts

@@ -67,7 +67,7 @@ export interface ArtemisTransport extends Transport {
 }
 
 /**
- * Makes a transport on Apache ActiveMQ Artemis, or on another broker that speaks AMQP 1.0.
+ * Makes a transport on Apache ActiveMQ Artemis, ActiveMQ Classic or Qpid Broker-J.
  *
  * @param options A URL, or {@linkcode ArtemisOptions}.
  * @returns The transport, to be handed to {@linkcode BabelQueue}.

@@ -107,7 +107,7 @@ export interface RedisOptions {
    */
   readonly credentials?: CredentialsOption;
   /**
-   * `legacy`: two lists, the default of the other SDKs. `zset`: the layout of Laravel, with delays
+   * `legacy`: two lists, the default of the Go, Python and Node SDKs. `zset`: the layout of Laravel, with delays
    * and a count of every delivery. All services on a queue need the same layout. Contract: R2.
    *
    * @default {"legacy"}

@@ -22,10 +22,10 @@ import {
 } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { randomBytes } from "./fixture.ts";
+import { runningMs, untilTimersEnd } from "../../fixtures/timers.ts";
+import { counter, untilBlocked } from "./counters.ts";
 
 const URN = "urn:babel:orders:created";
-/** The client gives its own connection to a Sentinel two seconds to end, and has a timer for that. */
-const SENTINEL_CLOSE_MS = 2_500;
 const LAYOUTS = ["legacy", "zset"] as const;
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
@@ -99,7 +99,6 @@ for (const layout of LAYOUTS) {
         for (let n = 0; n < 10; n++) await side.publish(URN, { n });
         await side.close();
         // Connections that open now stay silent for ever.
-        await systemClock.sleep(5_000);
         await eventually(() => proxy.connections > 0);
         proxy.resumeNew();
         await eventually(() => handled.size === 11, { timeoutMs: 40_000 });
@@ -157,18 +156,21 @@ for (const layout of LAYOUTS) {
     const server = await startRedis({ conf: [["min-replicas-to-write", "0"]] });
     const admin = await RespClient.connect(server.port);
     const { promise: go, resolve: letGo } = Promise.withResolvers<void>();
+    let begun = 0;
+    const refusedAcks = (): Promise<number> =>
+      counter(admin, "commandstats", /^cmdstat_[lz]rem:.*rejected_calls=(\d+)/);
     try {
       await working({ url: server.url, layout, retryAfterMs: 60_000 }, async (scenario) => {
         for (let n = 0; n < 5; n++) await scenario.bq.publish(URN, { n });
-        await systemClock.sleep(500);
+        await eventually(() => begun > 0);
         await refuseWrites(admin, true);
         letGo();
-        await systemClock.sleep(1_500);
+        await eventually(async () => await refusedAcks() >= 3 * begun);
         await refuseWrites(admin, false);
         await eventually(async () => (await flight(server.url, layout, scenario.queue)) === 0);
         assert.deepEqual([...scenario.handled.values()], [1, 1, 1, 1, 1, 1]);
         assert.ok(!scenario.events.some((event) => /^settleFailed|^expired/.test(event)));
-      }, (n) => n < 0 ? Promise.resolve() : go);
+      }, (n) => n < 0 ? Promise.resolve() : (begun++, go));
     } finally {
       await admin.close();
       await server.stop();
@@ -179,13 +181,12 @@ for (const layout of LAYOUTS) {
     await withProxy(async (proxy) => {
       await working(
         { url: `redis://127.0.0.1:${proxy.port}`, layout },
-        async ({ bq }) => {
-          await systemClock.sleep(300);
+        async ({ bq, events }) => {
+          await eventually(() => events.some((event) => /^handled/.test(event)));
+          if (layout === "zset") await untilBlocked(broker().port);
           proxy.stall();
           await bq.publish(URN, { n: 1 }, { timeoutMs: 200 }).catch(() => {});
-          const startMs = systemClock.elapsed();
-          await bq.close();
-          assert.ok(systemClock.elapsed() - startMs < 8_000);
+          assert.ok(await runningMs(() => bq.close()) < 8_000);
           proxy.resume();
         },
         undefined,
@@ -221,20 +222,16 @@ test(
       await admin.call("ACL", "SETUSER", user, "on", ">secret", "~*", "+@all", "-blpop");
       const url = `redis://${user}:secret@127.0.0.1:${server.port}`;
       await working({ url, layout: "zset" }, async ({ bq, handled, events }) => {
-        const dialled = async (): Promise<number> =>
-          Number(
-            /total_connections_received:(\d+)/.exec(
-              latinText(await admin.call("INFO", "stats") as Uint8Array),
-            )![1],
-          );
+        const dialled = (): Promise<number> =>
+          counter(admin, "stats", /^total_connections_received:(\d+)/);
         await eventually(() => events.some((event) => /wakeConnectionFailed .*NOPERM/.test(event)));
-        const before = await dialled();
-        await systemClock.sleep(5_000);
-        assert.ok(await dialled() - before < 10);
         const startMs = systemClock.elapsed();
+        const before = await dialled();
+        await eventually(async () => await dialled() >= before + 4);
+        // The three waits between these dials are at least 200, 400 and 800 ms.
+        assert.ok(systemClock.elapsed() - startMs >= 1_300, "it backs off");
         await bq.publish(URN, { n: 1 });
-        await eventually(() => handled.has(1));
-        assert.ok(systemClock.elapsed() - startMs < 5_000);
+        assert.ok(await runningMs(() => eventually(() => handled.has(1))) < 5_000);
       });
     } finally {
       await admin.close();
@@ -266,15 +263,14 @@ test(
             return await admin.call("CLIENT", "KILL", "ID", id) === 1;
           });
           for (let n = 0; n < 3; n++) {
-            const startMs = systemClock.elapsed();
-            await bq.publish(URN, { n });
-            await eventually(() => handled.has(n));
-            assert.ok(systemClock.elapsed() - startMs < 5_000, "it polls meanwhile");
+            const tookMs = await runningMs(async () => {
+              await bq.publish(URN, { n });
+              await eventually(() => handled.has(n));
+            });
+            assert.ok(tookMs < 5_000, "it polls meanwhile");
           }
           await eventually(() => events.some((event) => /wakeConnectionFailed/.test(event)));
-          const startMs = systemClock.elapsed();
-          await bq.close();
-          assert.ok(systemClock.elapsed() - startMs < 10_000, "it ends");
+          assert.ok(await runningMs(() => bq.close()) < 10_000, "it ends");
         });
       }, server.port);
     } finally {
@@ -302,8 +298,10 @@ test(
             await eventually(() =>
               events.some((event) => /^receiveFailed .*max number of clients/.test(event))
             );
-            await systemClock.sleep(3_000);
-            assert.ok(events.filter((event) => /^disconnected/.test(event)).length < 10);
+            await eventually(async () =>
+              await counter(admin, "stats", /^rejected_connections:(\d+)/) >= 4
+            );
+            assert.equal(events.filter((event) => /^disconnected/.test(event)).length, 1);
             await admin.call("CONFIG", "SET", "maxclients", "100");
             await bq.publish(URN, { n: 1 });
             await eventually(() => handled.has(1));
@@ -317,50 +315,55 @@ test(
   { ignore },
 );
 
-test("the client skips a silent Sentinel", async () => {
-  const sentinel = await startRedisSentinel();
-  const silent = await startProxy(sentinel.port);
-  silent.stall();
-  try {
-    const sentinels = [silent.port, sentinel.port].map((port) => ({ host: "127.0.0.1", port }));
-    const transport = redis({ clientOptions: { sentinels, name: sentinel.name } });
-    await transport.open({
-      clock: systemClock,
-      random: () => 0,
-      bytes: randomBytes,
-      emit: () => {},
-    });
-    const [outcome] = await transport.publish(freshQueue(), [{ body: latin("{}") }]);
-    assert.equal(outcome!.status, "confirmed");
-    await transport.close();
-    await systemClock.sleep(SENTINEL_CLOSE_MS);
-  } finally {
-    await silent.close();
-    await sentinel.stop();
-  }
-}, { ignore });
-
-test(
-  "an open that no Sentinel answers fails within its dial, and the next one is allowed",
-  async () => {
+test("the client skips a silent Sentinel", () =>
+  untilTimersEnd(async () => {
     const sentinel = await startRedisSentinel();
     const silent = await startProxy(sentinel.port);
     silent.stall();
     try {
-      const sentinels = [{ host: "127.0.0.1", port: silent.port }];
+      const sentinels = [silent.port, sentinel.port].map((port) => ({ host: "127.0.0.1", port }));
       const transport = redis({ clientOptions: { sentinels, name: sentinel.name } });
-      const open = (): Promise<void> =>
-        transport.open({ clock: systemClock, random: () => 0, bytes: randomBytes, emit: () => {} });
-      await assert.rejects(open(), { code: "connection", fatal: false });
-      silent.resume();
-      await open();
+      await transport.open({
+        clock: systemClock,
+        random: () => 0,
+        bytes: randomBytes,
+        emit: () => {},
+      });
+      const [outcome] = await transport.publish(freshQueue(), [{ body: latin("{}") }]);
+      assert.equal(outcome!.status, "confirmed");
       await transport.close();
-      await systemClock.sleep(SENTINEL_CLOSE_MS);
     } finally {
       await silent.close();
       await sentinel.stop();
     }
-  },
+  }), { ignore });
+
+test(
+  "an open that no Sentinel answers fails within its dial, and the next one is allowed",
+  () =>
+    untilTimersEnd(async () => {
+      const sentinel = await startRedisSentinel();
+      const silent = await startProxy(sentinel.port);
+      silent.stall();
+      try {
+        const sentinels = [{ host: "127.0.0.1", port: silent.port }];
+        const transport = redis({ clientOptions: { sentinels, name: sentinel.name } });
+        const open = (): Promise<void> =>
+          transport.open({
+            clock: systemClock,
+            random: () => 0,
+            bytes: randomBytes,
+            emit: () => {},
+          });
+        await assert.rejects(open(), { code: "connection", fatal: false });
+        silent.resume();
+        await open();
+        await transport.close();
+      } finally {
+        await silent.close();
+        await sentinel.stop();
+      }
+    }),
   { ignore },
 );
 

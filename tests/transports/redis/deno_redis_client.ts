@@ -57,6 +57,7 @@ export class DenoRedisShape {
         if (retries === this.#maxRetryCount || (retries === 0 && this.isClosed)) throw new Error();
         await this.close();
         this.#connection = undefined;
+        // The module's back-off between two dials.
         await systemClock.sleep(50);
       }
     }

@@ -16,6 +16,9 @@ const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 
 const URN = "urn:babel:orders:created";
 const MESSAGES = 12;
+/** Leases and delays end only when the test moves the clock. */
+const LEASE_MS = 3_600_000;
+const DELAY_MS = 600_000;
 /** Every command with which a script adds or removes a value. */
 const COMMANDS = ["rpush", "lrem", "ltrim", "lpos", "zadd", "zrem", "zremrangebyrank", "lmove"];
 
@@ -27,11 +30,13 @@ for (const layout of ["legacy", "zset"] as const) {
       const user = `${layout}-no-${command}`;
       const server = await RespClient.connect(port);
       const seen = new Set<number>();
+      let aheadMs = 0;
+      let unsettled = 0;
       const client = (who: string): BabelQueue => {
         const transport: RedisOptions = {
           url: `redis://${who}127.0.0.1:${port}`,
           layout,
-          retryAfterMs: 2_000,
+          retryAfterMs: LEASE_MS,
         };
         const options: BabelQueueOptions = {
           queue,
@@ -40,7 +45,8 @@ for (const layout of ["legacy", "zset"] as const) {
           concurrency: 3,
           pollTimeoutMs: 100,
           shutdownTimeoutMs: 2_000,
-          onEvent: () => {},
+          clock: { ...systemClock, now: () => Date.now() + aheadMs },
+          onEvent: ({ type }) => void (type === "settleFailed" && unsettled++),
         };
         return new BabelQueue(redis(transport), options).handle(URN, (data) => {
           // A third of them fail once, so that retries are tried too.
@@ -53,13 +59,17 @@ for (const layout of ["legacy", "zset"] as const) {
         });
       };
       const admin = client("");
+      const remaining = async (): Promise<number> => {
+        const { ready, delayed, inFlight } = await admin.transport.size!(queue);
+        return ready + delayed + inFlight;
+      };
       try {
         await admin.publishMany(Array.from({ length: MESSAGES }, (_, n) => ({
           message: URN,
           data: { n },
-          ...(layout === "zset" && n % 2 === 0 ? { delayMs: 1 } : {}),
+          ...(layout === "zset" && n % 2 === 0 ? { delayMs: DELAY_MS } : {}),
         })));
-        // This message stays reserved until its lease ends.
+        // These messages stay reserved until their lease ends.
         const { signal } = new AbortController();
         const lost = (): void => {};
         const left = await admin.transport.subscribe(queue, {
@@ -67,7 +77,7 @@ for (const layout of ["legacy", "zset"] as const) {
           receiving: signal,
           lost,
         });
-        await left.receive(5, 0);
+        const { length: abandoned } = await left.receive(5, 0);
         await server.call(
           "ACL",
           "SETUSER",
@@ -81,18 +91,24 @@ for (const layout of ["legacy", "zset"] as const) {
           `-${command}`,
         );
         const restricted = client(`${user}:pw@`);
-        const run = restricted.run().catch(() => {});
-        await systemClock.sleep(3_500);
+        let ended = false;
+        const run = restricted.run().catch(() => {}).finally(() => ended = true);
+        /** Waits until the worker has stopped at its error, or has tried all but that many messages. */
+        const workedDownTo = (count: number): Promise<boolean> =>
+          eventually(async () => ended || await remaining() - unsettled <= count);
+        await workedDownTo(abandoned + (layout === "zset" ? MESSAGES / 2 : 0));
+        aheadMs += 2 * DELAY_MS;
+        await workedDownTo(abandoned);
+        aheadMs += 2 * LEASE_MS;
+        await workedDownTo(0);
         await restricted.close();
         await run;
+        aheadMs += 2 * LEASE_MS;
         const working = admin.run();
         await eventually(() =>
           Array.from({ length: MESSAGES }, (_, n) => n).every((n) => seen.has(n))
         );
-        await eventually(async () => {
-          const { ready, delayed, inFlight } = await admin.transport.size!(queue);
-          return ready + delayed + inFlight === 0;
-        });
+        await eventually(async () => await remaining() === 0);
         await admin.stop();
         await working;
         assert.equal((await admin.transport.size!(`${queue}.dlq`)).ready, 0);

@@ -124,8 +124,10 @@ for (const goesOn of [true, false]) {
         const running = bq.run({ signal: stop.signal });
         running.catch(() => {});
         await eventually(() => handled.length === 1);
+        let dialled = false;
+        client.once("connect", () => dialled = true);
         proxy.stall();
-        await systemClock.sleep(5_000);
+        await eventually(() => dialled || !client.isOpen);
         proxy.resumeNew();
         if (goesOn) {
           await bq.publish(URN, { n: 1 });

@@ -14,6 +14,7 @@ import * as scripts from "../../../transports/redis/lua/scripts.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { randomBytes } from "./fixture.ts";
+import { counter } from "./counters.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
@@ -32,6 +33,20 @@ test("the documentation names every command that is sent", () => {
   const sent = [...called, "ZCARD", "LLEN", "ECHO", "EVAL", "EVALSHA", "BLPOP", "EXPIRE", "ZRANGE"];
   assert.deepEqual([...new Set(sent)].filter((command) => !named.has(command)), []);
 });
+
+/** Waits for the `INFO` that a client sends at intervals. */
+async function untilRoleCheck(): Promise<void> {
+  const server = await RespClient.connect(broker().port);
+  let own = 0;
+  const checks = async (): Promise<number> =>
+    await counter(server, "commandstats", /^cmdstat_info:calls=(\d+)/) - own++;
+  try {
+    const before = await checks();
+    await eventually(async () => await checks() > before);
+  } finally {
+    await server.close();
+  }
+}
 
 for (const layout of ["zset", "legacy"] as const) {
   test(`the documented user can do everything without a warning, ${layout}`, async () => {
@@ -57,8 +72,7 @@ for (const layout of ["zset", "legacy"] as const) {
       let calls = 0;
       bq.handle(URN, async ({ fails }) => {
         calls++;
-        // Long enough for the commands that an idle worker sends at intervals.
-        if (calls === 1) await systemClock.sleep(3_000);
+        if (calls === 1) await untilRoleCheck();
         if (fails) throw new Error("asked to");
       });
       await bq.publish(URN, { fails: true });

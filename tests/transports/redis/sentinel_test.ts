@@ -18,10 +18,9 @@ import {
 } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { randomBytes } from "./fixture.ts";
+import { untilTimersEnd } from "../../fixtures/timers.ts";
 
 const URN = "urn:babel:orders:created";
-/** The client gives its own connection to a Sentinel two seconds to end, and has a timer for that. */
-const SENTINEL_CLOSE_MS = 2_500;
 const ignore = await absentRedis();
 let sentinel: RunningSentinel | undefined;
 if (!ignore) {
@@ -31,8 +30,13 @@ if (!ignore) {
   );
 }
 
+/** ioredis has a timer for the end of its connection to a Sentinel, and `close()` cannot wait for it. */
+function sentinelTest(name: string, work: () => Promise<void>): void {
+  test(`Sentinel: ${name}`, () => untilTimersEnd(work), { ignore });
+}
+
 for (const layout of ["zset", "legacy"] as const) {
-  test(`Sentinel: finds the master and works there, ${layout}`, async () => {
+  sentinelTest(`finds the master and works there, ${layout}`, async () => {
     const { port, name } = sentinel!;
     const connection = { sentinels: [{ host: "127.0.0.1", port }], name };
     const bq = new BabelQueue(redis({ clientOptions: connection, layout }), {
@@ -45,11 +49,10 @@ for (const layout of ["zset", "legacy"] as const) {
     await bq.consume({ maxMessages: 1, waitMs: 20_000 });
     assert.equal(handled, 1);
     await bq.close();
-    await systemClock.sleep(SENTINEL_CLOSE_MS);
-  }, { ignore });
+  });
 }
 
-test("Sentinel: the error names an unknown master as the reason", async () => {
+sentinelTest("the error names an unknown master as the reason", async () => {
   const connection = {
     sentinels: [{ host: "127.0.0.1", port: sentinel!.port }],
     name: "unknown",
@@ -60,12 +63,11 @@ test("Sentinel: the error names an unknown master as the reason", async () => {
     { code: "connection", message: /Cannot connect to Redis: .*[Ss]entinel/ },
   );
   await transport.close();
-  await systemClock.sleep(SENTINEL_CLOSE_MS);
-}, { ignore });
+});
 
 // The last test of the file: the master that it began with stays down.
-test(
-  "Sentinel: when the master dies the worker continues with its replica, and nothing is lost",
+sentinelTest(
+  "when the master dies the worker continues with its replica, and nothing is lost",
   async () => {
     const { port, name, master, replica, masterPort } = sentinel!;
     const connection = { sentinels: [{ host: "127.0.0.1", port }], name };
@@ -101,5 +103,4 @@ test(
     assert.deepEqual([ready, delayed, inFlight], [0, 0, 0]);
     await bq.close();
   },
-  { ignore, timeoutMs: 120_000 },
 );

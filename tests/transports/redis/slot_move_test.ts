@@ -6,15 +6,18 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
-import { systemClock } from "@bq/core/codec";
 import { redis } from "@bq/redis";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
+import { counter } from "./counters.ts";
 
 const URN = "urn:babel:orders:created";
 const ignore = await absentRedis({ own: true });
+
+/** ioredis gives up after 17 tries of a command. At most five commands wait at a time. */
+const REFUSALS = 5 * 17;
 
 /** A node by its port. */
 interface Node {
@@ -64,7 +67,13 @@ test("publishes and settles wait while a slot moves, and every handler runs once
     // The keys are on two nodes now, so a script that needs both gets TRYAGAIN.
     letGo();
     const published = Promise.all([5, 6, 7].map((n) => bq.publish(URN, { n })));
-    await systemClock.sleep(3_000);
+    await eventually(async () => {
+      const pattern = /^errorstat_TRYAGAIN:count=(\d+)/;
+      const counts = await Promise.all(
+        nodes.map(({ client }) => counter(client, "errorstats", pattern)),
+      );
+      return counts.reduce((sum, count) => sum + count) >= REFUSALS;
+    });
     for (const key of await keys()) await move(key);
     for (const { client } of nodes) {
       await client.call("CLUSTER", "SETSLOT", slot, "NODE", target.id);

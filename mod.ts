@@ -19,19 +19,7 @@
  * @module
  */
 
-export type { Envelope } from "./core/envelope.ts";
-export {
-  BabelQueueError,
-  ConnectionError,
-  DeferError,
-  type ErrorCode,
-  HandlerTimeoutError,
-  InvalidPayloadError,
-  NonRetriableError,
-  PublishManyError,
-  PublishUncertainError,
-  RetryAfterError,
-} from "./core/errors.ts";
+export * from "./core/mod.ts";
 export {
   BabelQueue,
   type BabelQueueEvent,
@@ -54,3 +42,4 @@ export {
   type WarningCode,
 } from "./runtime/mod.ts";
 export { memory, MemoryStore } from "./transports/memory/mod.ts";
+export * from "./compat/root.ts";

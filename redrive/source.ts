@@ -4,6 +4,7 @@
  * @module
  */
 
+import { consumingSide } from "../compat/transport.ts";
 import { type Clock, systemClock, systemRandom } from "../core/clock.ts";
 import { BabelQueueError, ConnectionError } from "../core/errors.ts";
 import { asError } from "../core/thrown.ts";
@@ -165,7 +166,7 @@ export class Source {
     const options = { prefetch, snapshot, receiving: this.#stop, lost };
     this.#subscription = await this.#wait(
       "subscribe",
-      () => this.#subscribing = this.transport.subscribe(this.queue, options),
+      () => this.#subscribing = consumingSide(this.transport).subscribe(this.queue, options),
     );
   }
 

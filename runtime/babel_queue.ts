@@ -4,6 +4,10 @@
  * @module
  */
 
+import { withDeprecatedHealth } from "../compat/health.ts";
+import { warningOfData } from "../compat/middleware.ts";
+import { consumingSide } from "../compat/transport.ts";
+import type { Transport as DeprecatedTransport } from "../compat/transport_types.ts";
 import type { JsonObject } from "../core/envelope.ts";
 import { abortSignal, checkOptions } from "../transports/kit/option_checks.ts";
 import { closedError } from "../transports/kit/rules.ts";
@@ -100,13 +104,16 @@ export class BabelQueue implements AsyncDisposable {
    * @param options What differs from the defaults.
    * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
    */
-  constructor(transport: Transport, options: BabelQueueOptions = {}) {
+  constructor(transport: Transport, options?: BabelQueueOptions);
+  /** Makes a client on a transport that has the deprecated type `Transport` of the root. */
+  constructor(transport: DeprecatedTransport, options?: BabelQueueOptions);
+  constructor(transport: unknown, options: BabelQueueOptions = {}) {
     assertTransport(transport);
     this.#options = resolveOptions(options);
     const { clock, random, onEvent, queue } = this.#options;
     this.transport = transport;
     this.#deadLetterSet = options.deadLetter !== undefined ||
-      options.onUnknownUrn === "dead_letter";
+      this.#options.deadLetterQueue !== undefined || options.onUnknownUrn === "dead_letter";
     this.#hub = new EventHub(onEvent);
     this.#deadlines = new Deadlines(clock);
     this.#connection = new Connection(transport, clock, random, this.#hub, this.#deadlines);
@@ -134,7 +141,7 @@ export class BabelQueue implements AsyncDisposable {
         ),
     };
     this.#pool = new WorkerPool({
-      transport,
+      transport: consumingSide(transport),
       options: this.#options,
       clock,
       hub: this.#hub,
@@ -266,7 +273,9 @@ export class BabelQueue implements AsyncDisposable {
    * @throws {BabelQueueError} `invalid_option` when it is neither.
    */
   use(plugin: Plugin | Middleware): this {
-    const added = pluginOf(plugin);
+    const added = pluginOf(
+      typeof plugin === "function" ? warningOfData(plugin, this.internals.emit) : plugin,
+    );
     // A message that is inside them keeps the ones it began with.
     addPlugin(this.#runner, added, this.internals);
     if (added.event) this.#hub.observe((event) => added.event!(event));
@@ -374,7 +383,7 @@ export class BabelQueue implements AsyncDisposable {
     return {
       state: this.#closed ? "closed" : this.#closing ? "stopping" : state,
       connected: this.#connection.up,
-      queues,
+      queues: queues.map(withDeprecatedHealth),
     };
   }
 

@@ -174,6 +174,7 @@ export type WarningCode =
   | "routeMismatch"
   | "delayCut"
   | "localDelayLimit"
+  | "dataReplaced"
   | TransportWarningCode;
 
 /** Hands events to the callback and to every open iterator, or to `console.warn` when there is neither. */

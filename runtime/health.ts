@@ -4,6 +4,8 @@
  * @module
  */
 
+import type { DeprecatedHealth } from "../compat/health.ts";
+
 /** State of the work on one queue. */
 export interface QueueHealth {
   /** The queue. */
@@ -31,5 +33,5 @@ export interface Health {
   /** True when the connection is up. */
   readonly connected: boolean;
   /** One entry for each queue that has a worker. */
-  readonly queues: readonly QueueHealth[];
+  readonly queues: readonly (QueueHealth & DeprecatedHealth)[];
 }

@@ -4,6 +4,12 @@
  * @module
  */
 
+import {
+  currentRetry,
+  type DeprecatedOptions,
+  type DeprecatedRetryOptions,
+  splitOptions,
+} from "../compat/options.ts";
 import { type Clock, systemClock, systemRandom } from "../core/clock.ts";
 import { attempt } from "../core/thrown.ts";
 import type { BabelQueueEvent } from "./events.ts";
@@ -62,11 +68,11 @@ export interface RetryOptions {
 /** The name of the dead-letter queue: one name for all queues, or a suffix for each queue's name. */
 export interface DeadLetterQueueOptions {
   /**
-   * Name of the one dead-letter queue.
+   * Name of the one dead-letter queue. `null` means none, even with `onUnknownUrn: "dead_letter"`.
    *
    * @default {undefined}
    */
-  readonly queue?: string;
+  readonly queue?: string | null;
   /**
    * The text that is appended to a queue's name. By default the broker's own: `.dlq`, on SQS `-dlq`.
    *
@@ -76,7 +82,7 @@ export interface DeadLetterQueueOptions {
 }
 
 /** Options of a {@linkcode BabelQueue}. Contract: C126. */
-export interface BabelQueueOptions {
+export interface BabelQueueOptions extends DeprecatedOptions {
   /**
    * Queue that `publish` writes to and `run` works on when none is named.
    *
@@ -100,9 +106,9 @@ export interface BabelQueueOptions {
   /**
    * The destination of a message that is not retried any more. `true` uses the default name
    * (`orders.dlq`, on SQS `orders-dlq`). A string names the queue. An object gives a `queue` or a
-   * `suffix`. `false` drops the message with an event, even with `onUnknownUrn: "dead_letter"`.
-   * Without this option the message is dropped too, unless `onUnknownUrn` is `dead_letter`, and a
-   * worker warns when it starts. Contract: G30, G34.
+   * `suffix`. `false` drops the message with an event, unless `onUnknownUrn` is `dead_letter`.
+   * Leaving the option out does the same, and a worker that would drop warns when it starts.
+   * Contract: G30, G34.
    *
    * @default {undefined}
    */
@@ -112,7 +118,7 @@ export interface BabelQueueOptions {
    *
    * @default {{ baseMs: 0, multiplier: 1, maxMs: 0, jitter: "none", maxLocalDelayMs: 30000 }}
    */
-  readonly retry?: RetryOptions;
+  readonly retry?: RetryOptions & DeprecatedRetryOptions;
   /**
    * Wait before a message released by `onUnknownUrn: "release"` is delivered again, in milliseconds.
    *
@@ -204,7 +210,7 @@ export interface ResolvedOptions {
 
 const DEAD_LETTER_CHECKS: { readonly [K in keyof Required<DeadLetterQueueOptions>]: OptionCheck } =
   {
-    queue: text,
+    queue: (name, value) => void (value === null || text(name, value)),
     suffix: text,
   };
 const deadLetterOption: OptionCheck = (name, value) => {
@@ -239,12 +245,15 @@ const RETRY_CHECKS: { readonly [K in keyof Required<RetryOptions>]: OptionCheck 
   maxLocalDelayMs: duration(0),
 };
 
-const OPTION_CHECKS: { readonly [K in keyof Required<BabelQueueOptions>]: OptionCheck } = {
+const OPTION_CHECKS: Record<
+  Exclude<keyof BabelQueueOptions, keyof DeprecatedOptions>,
+  OptionCheck
+> = {
   queue: text,
   onUnknownUrn: oneOf("fail", "delete", "release", "dead_letter"),
   maxAttempts: integer(1),
   deadLetter: deadLetterOption,
-  retry: (name, value) => void checkOptions(value, RETRY_CHECKS, `${name}.`),
+  retry: (name, value) => void checkOptions(currentRetry(value), RETRY_CHECKS, `${name}.`),
   unknownUrnReleaseDelayMs: duration(0),
   shutdownTimeoutMs: duration(0),
   concurrency: integer(1),
@@ -293,12 +302,14 @@ export const DEFAULTS: Omit<ResolvedOptions, "random"> = {
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
  */
 export function resolveOptions(options: BabelQueueOptions = {}): ResolvedOptions {
-  const { deadLetter, ...given } = checkOptions(options, OPTION_CHECKS);
-  const retry = checkOptions(given.retry ?? {}, RETRY_CHECKS, "retry.");
+  const [current, deprecated] = splitOptions(options);
+  const { deadLetter, ...given } = checkOptions(current, OPTION_CHECKS);
+  const retry = checkOptions(currentRetry(given.retry ?? {}), RETRY_CHECKS, "retry.");
   return {
     ...DEFAULTS,
     ...(given as Partial<ResolvedOptions>),
     ...deadLetterOf(deadLetter),
+    ...deprecated,
     retry: { ...DEFAULTS.retry, ...retry },
     random: given.random ? steady(given.random) : systemRandom,
   };
@@ -313,7 +324,7 @@ export function deadLetterOf(
     : { queue: typeof option === "string" ? option : undefined, suffix: undefined };
   return {
     deadLetter: option !== undefined && option !== false,
-    deadLetterQueue: option === false ? null : queue,
+    deadLetterQueue: queue,
     deadLetterSuffix: suffix,
   };
 }

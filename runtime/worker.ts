@@ -187,6 +187,7 @@ export class Worker implements DeliveryManagerOwner {
             lost: (delivery, cause) => this.#manager.lost(delivery, cause),
           })
         );
+        assertReceives(this.#subscription, queue);
         this.#failures = 0;
         return;
       } catch (error) {
@@ -374,4 +375,14 @@ export class Worker implements DeliveryManagerOwner {
       this.#env.hub.emit({ level: "warn", type: "warning", code: "transport", message });
     }
   }
+}
+
+/** Without this check the worker would never receive, and would not say why. */
+function assertReceives({ maxConcurrentReceives }: Subscription, queue: string): void {
+  if (maxConcurrentReceives >= 1) return;
+  throw new ConnectionError(
+    `Cannot subscribe to '${queue}': the transport gives maxConcurrentReceives ` +
+      `${maxConcurrentReceives}, and it must be at least 1`,
+    { fatal: true },
+  );
 }

@@ -5,7 +5,7 @@
  */
 
 import { BabelQueueError } from "../core/errors.ts";
-import type { Health } from "./health.ts";
+import type { QueueHealth } from "./health.ts";
 import { ShutdownBudget, type ShutdownPlan } from "./shutdown.ts";
 import { Worker, type WorkerEnvironment, type WorkerOptions } from "./worker.ts";
 
@@ -131,7 +131,10 @@ export class WorkerPool {
   }
 
   /** State of each worker. */
-  health(): Pick<Health, "queues"> & { readonly state: "idle" | "working" | "stopping" } {
+  health(): {
+    readonly state: "idle" | "working" | "stopping";
+    readonly queues: readonly QueueHealth[];
+  } {
     const queues = [...this.#workers.values()].map((worker) => worker.health());
     if (queues.length === 0) return { state: "idle", queues };
     const stopping = queues.every(({ state }) => state === "stopping");

@@ -4,6 +4,7 @@
  * @module
  */
 
+import type { Transport as DeprecatedTransport } from "../compat/transport_types.ts";
 import { BabelQueueError } from "../core/errors.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
 import type { Outgoing, Transport } from "../transports/kit/transport.ts";
@@ -54,7 +55,7 @@ export interface InjectOptions {
  * ```
  */
 export async function inject(
-  target: BabelQueue | Transport,
+  target: BabelQueue | Transport | DeprecatedTransport,
   queue: string,
   body: Uint8Array | string,
   options: InjectOptions = {},

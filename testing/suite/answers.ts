@@ -4,6 +4,7 @@
  * @module
  */
 
+import { consumingSide } from "../../compat/transport.ts";
 import { systemClock } from "../../core/clock.ts";
 import type { Delivery, Subscription, Transport } from "../../transports/kit/transport.ts";
 
@@ -15,7 +16,9 @@ const MAX_EARLY_RECEIVES = 100;
 
 /** Returns the transport with checks around `publish` and around its subscriptions. */
 export function withCheckedAnswers(transport: Transport, expect: Expect): Transport {
+  const consuming = consumingSide(transport);
   return overriding(transport, {
+    policy: consuming.policy,
     async publish(queue, messages, options) {
       const outcomes = await transport.publish(queue, messages, options);
       expect(outcomes?.length === messages.length, "publish() gives one outcome for each message");
@@ -29,7 +32,7 @@ export function withCheckedAnswers(transport: Transport, expect: Expect): Transp
       return outcomes;
     },
     async subscribe(queue, options) {
-      const subscription = await transport.subscribe(queue, options);
+      const subscription = await consuming.subscribe(queue, options);
       expect(subscription?.maxConcurrentReceives >= 1, "maxConcurrentReceives is at least 1");
       return checkedSubscription(subscription, expect);
     },

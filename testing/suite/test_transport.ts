@@ -5,6 +5,7 @@
  * @module
  */
 
+import type { Transport as DeprecatedTransport } from "../../compat/transport_types.ts";
 import { concurrencyTests } from "./concurrency.ts";
 import { deadLetterTests } from "./dead_letter.ts";
 import { gateTests } from "./gate.ts";
@@ -32,6 +33,16 @@ import type { SuiteTest } from "./test_function.ts";
 import { Fixture } from "./fixture.ts";
 
 export type { HarnessTransportOptions, SuiteFeatures, TestFunction, TransportHarness };
+
+/**
+ * A harness whose transport may have the deprecated form.
+ *
+ * @internal
+ */
+export interface DeprecatedHarness extends Omit<TransportHarness, "transport"> {
+  /** Makes another transport on that broker, not yet open. */
+  transport(options?: HarnessTransportOptions): DeprecatedTransport;
+}
 
 const TESTS: readonly SuiteTest[] = [
   ...publishTests,
@@ -88,6 +99,19 @@ export function testTransport(
   test: TestFunction,
   name: string,
   make: () => TransportHarness | Promise<TransportHarness>,
+  features?: SuiteFeatures,
+): void;
+/** Registers the same tests for a transport that has the deprecated type `Transport` of the root. */
+export function testTransport(
+  test: TestFunction,
+  name: string,
+  make: () => DeprecatedHarness | Promise<DeprecatedHarness>,
+  features?: SuiteFeatures,
+): void;
+export function testTransport(
+  test: TestFunction,
+  name: string,
+  make: () => DeprecatedHarness | Promise<DeprecatedHarness>,
   features: SuiteFeatures = {},
 ): void {
   const resolved: ResolvedFeatures = { ...FEATURES, ...features };
@@ -104,11 +128,12 @@ export function testTransport(
 }
 
 async function inFixture(
-  make: () => TransportHarness | Promise<TransportHarness>,
+  make: () => DeprecatedHarness | Promise<DeprecatedHarness>,
   features: ResolvedFeatures,
   run: (fixture: Fixture) => Promise<void>,
 ): Promise<void> {
-  const harness = await make();
+  // The fixture adapts a transport of the deprecated form.
+  const harness = await make() as TransportHarness;
   const fixture = new Fixture(harness, features, await harness.queue());
   try {
     await run(fixture);

@@ -90,7 +90,7 @@ export const unknownUrnTests: readonly SuiteTest[] = [
   {
     title: "an unknown URN under 'dead_letter' is dropped where dead-lettering is opted out",
     async run(fixture) {
-      const client = fixture.client({ onUnknownUrn: "dead_letter", deadLetter: false });
+      const client = fixture.client({ onUnknownUrn: "dead_letter", deadLetter: { queue: null } });
       await client.bq.publish(URN, {});
       const work = fixture.work(client);
       equal((await client.seen.waitFor("dropped")).reason, "unknown_urn", "the reason");

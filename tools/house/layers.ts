@@ -12,6 +12,7 @@ const BELOW: Readonly<Record<string, readonly string[]>> = {
   core: [],
   "transports/kit": ["core"],
   runtime: ["core", "transports/kit"],
+  compat: ["core", "runtime", "transports/kit", "transports/memory"],
   process: [],
   outbox: ["core", "runtime", "transports/kit", "sql"],
   edge: ["core", "runtime", "transports/kit"],
@@ -26,6 +27,18 @@ const BELOW: Readonly<Record<string, readonly string[]>> = {
   "transports/memory": ["transports/kit"],
   transports: [],
 };
+
+/** The places where a user's call or transport enters, which alone may import `compat/`. */
+const ENTRANCES: readonly string[] = [
+  "runtime/babel_queue.ts",
+  "runtime/health.ts",
+  "runtime/options.ts",
+  "transports/kit/mod.ts",
+  "redrive/source.ts",
+  "testing/inject.ts",
+  "testing/suite/answers.ts",
+  "testing/suite/test_transport.ts",
+];
 
 /** Which room may import which. */
 export const layers: Deno.lint.Rule = {
@@ -58,6 +71,7 @@ export const layers: Deno.lint.Rule = {
       if (!within(to.room, SHIPPED)) return `published code may not import ${to.room}/`;
       if (to.room === from.room || from.room === "mod.ts") return null;
       if (!isOpen(to)) return `'${specifier}' is private to ${to.room}/`;
+      if (to.room === "compat" && ENTRANCES.includes(from.path)) return null;
       if (below !== undefined && !below.includes(to.room)) {
         return `${from.room}/ may not import ${to.room === "mod.ts" ? path : `${to.room}/`}`;
       }

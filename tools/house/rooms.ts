@@ -18,6 +18,7 @@ const root = new URL("../..", import.meta.url).pathname;
 
 /** Rooms whose files are published. */
 export const SHIPPED: readonly string[] = [
+  "compat",
   "core",
   "runtime",
   "outbox",
@@ -37,6 +38,7 @@ export const SHIPPED: readonly string[] = [
 
 /** Rooms that run everywhere: web-standard globals only. */
 export const WEB_ONLY: readonly string[] = [
+  "compat",
   "core",
   "runtime",
   "outbox",
@@ -59,6 +61,15 @@ export const WEB_ONLY: readonly string[] = [
  * listed is private to its room.
  */
 const OPEN: Readonly<Record<string, readonly string[]>> = {
+  compat: [
+    "health.ts",
+    "kit.ts",
+    "middleware.ts",
+    "options.ts",
+    "respell.ts",
+    "transport.ts",
+    "transport_types.ts",
+  ],
   core: [
     "attempts.ts",
     "base64.ts",
@@ -98,6 +109,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "permission.ts",
     "policy.ts",
     "rules.ts",
+    "settle_each.ts",
     "time_outs.ts",
     "transport.ts",
   ],

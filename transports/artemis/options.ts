@@ -21,6 +21,7 @@ import {
 } from "@bq/core/transport";
 import type { AmqpConnection } from "./client.ts";
 import type { Login, Target } from "./dial.ts";
+import { currentOptions, type DeprecatedOptions, loginOver } from "./compat.ts";
 
 /** Options of a connection, with the names of rhea. Those of TLS need an `artemis+ssl://` URL. */
 export interface ArtemisClientOptions extends TlsOptions {
@@ -41,7 +42,7 @@ export interface ArtemisClientOptions extends TlsOptions {
 }
 
 /** Options of {@linkcode artemis}. Give a `url`, or a `client` of your own. */
-export interface ArtemisOptions {
+export interface ArtemisOptions extends DeprecatedOptions {
   /**
    * URL of the broker's AMQP acceptor: `artemis://`, or `artemis+ssl://` for TLS, with user and
    * password if the broker needs them. Contract: X17.
@@ -112,7 +113,7 @@ const OPEN_CHECKS: Readonly<Record<string, OptionCheck>> = {
   properties: object,
 };
 
-const CHECKS: { readonly [K in keyof Required<ArtemisOptions>]: OptionCheck } = {
+const CHECKS: Record<Exclude<keyof ArtemisOptions, keyof DeprecatedOptions>, OptionCheck> = {
   url(name, value) {
     text(name, value);
     const { hosts: [{ host }], path = "", query } = readUrl(value as string, name);
@@ -155,7 +156,7 @@ function readUrl(url: string, option: string): BrokerUrl {
  * @throws {BabelQueueError} `invalid_option`, naming option and bound.
  */
 export function resolveOptions(given: ArtemisOptions): ResolvedOptions {
-  const options = checkOptions(given, CHECKS);
+  const options = checkOptions(currentOptions(given), CHECKS);
   const { url = "artemis://localhost", client, scheduler = true } = options;
   if (client !== undefined) refuseBeside(options);
   const { scheme, username, password, hosts: [{ host, port }] } = readUrl(url, "url");
@@ -181,7 +182,7 @@ export function resolveOptions(given: ArtemisOptions): ResolvedOptions {
       host,
       port: port ?? (secure ? TLS_PORT : PLAIN_PORT),
       tls: secure ? Object.fromEntries(tls) : undefined,
-      login: options.credentials ?? inUrl,
+      login: options.credentials ?? loginOver(inUrl, given),
       open: checkOptions(Object.fromEntries(open), OPEN_CHECKS, "clientOptions."),
       idleTimeoutMs: options.idleTimeoutMs ?? 15_000,
     },

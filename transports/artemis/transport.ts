@@ -23,6 +23,7 @@ import {
   type Subscription,
   type Transport,
   type TransportContext,
+  withDeprecatedCalls,
   withTimeout,
 } from "@bq/core/transport";
 import { assertAddress, browse, sizeOf } from "./admin.ts";
@@ -84,7 +85,9 @@ export interface ArtemisTransport extends Transport {
  * ```
  */
 export function artemis(options: string | ArtemisOptions = {}): ArtemisTransport {
-  return new OnArtemis(resolveOptions(typeof options === "string" ? { url: options } : options));
+  return withDeprecatedCalls(
+    new OnArtemis(resolveOptions(typeof options === "string" ? { url: options } : options)),
+  );
 }
 
 class OnArtemis implements ArtemisTransport {

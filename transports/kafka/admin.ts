@@ -225,23 +225,7 @@ export function topicsFor(queue: string, options: TopicOptions = {}): NewTopic[]
   ];
 }
 
-/**
- * Makes the topics of queues as far as they are missing, and waits until the broker knows of them. What
- * is there already is not changed; {@linkcode checkTopics} says whether it will do.
- *
- * @param options A URL, or the options of `kafka()`: brokers, login, `prefix` and `retryTiersMs` count.
- * @param queues Names of the queues.
- * @param size Partitions and replicas.
- * @throws {BabelQueueError} `invalid_option` when no topic can have such a name.
- * @throws {ConnectionError} when the broker refuses, or does not know of them after 30 s.
- *
- * @example Before the first start
- * ```ts ignore
- * const options = { url: "kafka://localhost:9092", retryTiersMs: DEFAULT_RETRY_TIERS_MS };
- * await createTopics(options, ["orders"], { partitions: 6 });
- * const transport = kafka(options);
- * ```
- */
+/** Connects, makes the missing topics of queues, and disconnects. */
 export async function createTopics(
   options: string | KafkaOptions,
   queues: readonly string[],
@@ -287,18 +271,7 @@ export async function createMissing(
   }
 }
 
-/**
- * Looks for topics of queues that are missing, or whose settings would end a wait early or lose a
- * record: compaction on any of them, timestamps and retention of the work topic and the tiers.
- * Contract: K45.
- *
- * @param options A URL, or the options of `kafka()`.
- * @param queues Names of the queues.
- * @param needs `deadLetter: false` when the queues need no dead-letter topic.
- * @returns The faults; empty when there is none.
- * @throws {BabelQueueError} `invalid_option` when no topic can have such a name.
- * @throws {ConnectionError} when the broker refuses or does not answer.
- */
+/** Connects, looks for faults in the topics of queues, and disconnects. */
 export async function checkTopics(
   options: string | KafkaOptions,
   queues: readonly string[],

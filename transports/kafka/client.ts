@@ -324,8 +324,8 @@ export interface KafkajsAdmin {
   fetchOffsets(options: { groupId: string; topics: string[] }): Promise<
     { topic: string; partitions: { partition: number; offset: string }[] }[]
   >;
-  /** Asks for the members of groups. */
-  describeGroups(
+  /** Asks for the members of groups. Without it the worker sees no other re-injector. */
+  describeGroups?(
     groupIds: string[],
   ): Promise<{ groups: { members: { memberMetadata: Uint8Array }[] }[] }>;
   /** Settings. */

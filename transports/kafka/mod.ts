@@ -26,7 +26,16 @@ export type {
   TopicSize,
 } from "./options.ts";
 export { type ReinjectorOptions, RetryReinjector } from "./tiers/reinjector.ts";
-export { checkTopics, createTopics, type TopicFinding, topicsFor } from "./admin.ts";
+export { type TopicFinding, topicsFor } from "./admin.ts";
+export {
+  checkTopics,
+  type ConnectionOptions,
+  createTopics,
+  delayTier,
+  retryTier,
+  type Tier,
+  workTopicOf,
+} from "./compat.ts";
 export { DEFAULT_RETRY_TIERS_MS, retryTopic } from "./tiers/choose_tier.ts";
 export type {
   ConsumerEvents,

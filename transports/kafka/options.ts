@@ -157,6 +157,13 @@ export interface BrokerOptions extends GroupOptions {
    */
   readonly clientOptions?: KafkaClientOptions;
   /**
+   * More options for the client that is made. Its `sasl` replaces a user of the URL. It has no
+   * effect beside `client`.
+   *
+   * @deprecated Use `clientOptions`.
+   */
+  readonly connection?: { readonly [option: string]: unknown };
+  /**
    * Prefix of every topic name. Contract: K3.
    *
    * @default {""}
@@ -239,7 +246,7 @@ const anyText: OptionCheck = (name, value) => {
 };
 
 /** One check for each option. */
-export const CHECKS: { readonly [K in keyof Required<KafkaOptions>]: OptionCheck } = {
+export const CHECKS: Record<Exclude<keyof KafkaOptions, "connection">, OptionCheck> = {
   url: text,
   client: object,
   clientOptions: object,

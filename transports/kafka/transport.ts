@@ -22,7 +22,9 @@ import {
   type Transport,
   type TransportContext,
   unlessAborted,
+  withDeprecatedCalls,
 } from "@bq/core/transport";
+import { currentOptions } from "./compat.ts";
 import { assertTopic, findFaults, peekAt, sizeOf, type TopicFinding, unread } from "./admin.ts";
 import type {
   ConsumerEvents,
@@ -93,7 +95,7 @@ export interface KafkaTransport extends Transport {
  * ```
  */
 export function kafka(options: string | KafkaOptions = {}): KafkaTransport {
-  return new OnKafka(resolveOptions(options));
+  return withDeprecatedCalls(new OnKafka(resolveOptions(currentOptions(options))));
 }
 
 /** The parts of an open transport. */

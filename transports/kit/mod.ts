@@ -111,3 +111,6 @@ export {
   SupervisedConnection,
   type SupervisedConnectionOptions,
 } from "./supervised_connection.ts";
+export * from "../../compat/kit.ts";
+export { respellOptions } from "../../compat/respell.ts";
+export { withDeprecatedCalls } from "../../compat/transport.ts";

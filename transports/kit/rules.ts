@@ -69,12 +69,14 @@ export function assertQueueName(queue: string): void {
  * @param queue Where they are published to.
  * @param messages The messages.
  * @param delay How a publish can be delayed.
+ * @param explain Says why no delay is possible. Deprecated: use `why` of `delay`.
  * @throws {BabelQueueError} `unsupported`, naming the first such delay.
  */
 export function refuseDelays(
   queue: string,
-  messages: readonly Pick<Outgoing, "delayMs">[],
+  messages: readonly (Outgoing | Pick<Outgoing, "delayMs">)[],
   delay: PublishDelay,
+  explain?: (delayMs: number) => string,
 ): void {
   const longestMs = longestDelayMs(delay);
   const delayMs = messages.find(({ delayMs = 0 }) => delayMs > longestMs)?.delayMs;
@@ -84,7 +86,7 @@ export function refuseDelays(
     : {};
   const hint = "hint" in delay ? `; ${delay.hint}` : "";
   const reason = longestMs === 0
-    ? `${why}; the delay is ${delayMs} ms`
+    ? explain?.(delayMs) ?? `${why}; the delay is ${delayMs} ms`
     : `delay ${delayMs} ms exceeds the maximum of ${longestMs} ms${hint}`;
   throw new BabelQueueError("unsupported", `Cannot publish to '${queue}': ${reason}`);
 }

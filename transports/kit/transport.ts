@@ -230,6 +230,12 @@ export interface SubscribeOptions {
    */
   readonly receiving: AbortSignal;
   /**
+   * The same signal as `receiving`.
+   *
+   * @deprecated Use `receiving`.
+   */
+  readonly intake?: AbortSignal;
+  /**
    * Reports to the worker that a delivery is lost: for instance its channel closed, its partition
    * was revoked or its lock expired.
    */
@@ -242,6 +248,12 @@ export interface SubscribeOptions {
 export interface Subscription {
   /** Maximum number of concurrent `receive` calls. */
   readonly maxConcurrentReceives: number;
+  /**
+   * The same number, in a subscription whose `settle` takes one delivery and its settlement.
+   *
+   * @deprecated Use `maxConcurrentReceives`, and let `settle` take a batch.
+   */
+  readonly lanes?: number;
   /**
    * The number of messages that fills one `receive`. The worker then fills one receive before it opens the
    * next. Without it, the worker shares its free handler slots evenly among the receives.

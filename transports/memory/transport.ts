@@ -22,6 +22,7 @@ import {
   type Subscription,
   type Transport,
   type TransportContext,
+  withDeprecatedCalls,
 } from "../kit/mod.ts";
 import { type MemoryOptions, resolveOptions } from "./options.ts";
 import { memoryPolicy } from "./policy.ts";
@@ -73,7 +74,7 @@ const CAPABILITIES: Capabilities = Object.freeze({
  * ```
  */
 export function memory(options: MemoryOptions = {}): MemoryTransport {
-  return new InMemory(resolveOptions(options));
+  return withDeprecatedCalls(new InMemory(resolveOptions(options)));
 }
 
 function frozenCopy(headers: HeaderCarrier | undefined): HeaderCarrier {

@@ -32,3 +32,4 @@ export type {
 } from "./client.ts";
 export { rabbitmqPolicy, type RabbitmqPolicyOptions } from "./policy.ts";
 export { delayQueueOf, DELAYS_MS } from "./delays.ts";
+export type { ConnectionOptions, QueueOptions } from "./compat.ts";

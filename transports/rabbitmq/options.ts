@@ -21,6 +21,7 @@ import {
   type TlsOptions,
 } from "@bq/core/transport";
 import type { RabbitConnection } from "./client.ts";
+import { currentOptions, type DeprecatedOptions } from "./compat.ts";
 
 /**
  * Further options of the sockets, handed to amqplib as they are; for instance `ca`, `cert`, `key`,
@@ -43,7 +44,7 @@ export interface RabbitmqClientOptions extends TlsOptions {
 }
 
 /** Options of {@linkcode rabbitmq}. Give a `url`, or a `client` of your own. */
-export interface RabbitmqOptions {
+export interface RabbitmqOptions extends DeprecatedOptions {
   /**
    * URL of the broker: `amqp://`, or `amqps://` for TLS; its path is the virtual host. Its query may hold
    * parameters of amqplib, for instance `heartbeat` in seconds. Contract: Q15.
@@ -185,7 +186,7 @@ function readUrl(url: string, option: string): BrokerUrl {
   return readBrokerUrl(url, { option, form, schemes: ["amqp", "amqps"] });
 }
 
-const CHECKS: { readonly [K in keyof Required<RabbitmqOptions>]: OptionCheck } = {
+const CHECKS: Record<Exclude<keyof RabbitmqOptions, keyof DeprecatedOptions>, OptionCheck> = {
   url: (name, value) => {
     text(name, value);
     for (const [option, given] of readUrl(value as string, name).query) {
@@ -237,7 +238,7 @@ const CHECKS: { readonly [K in keyof Required<RabbitmqOptions>]: OptionCheck } =
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
  */
 export function resolveOptions(given: RabbitmqOptions): ResolvedOptions {
-  const options = checkOptions(given, CHECKS);
+  const options = checkOptions(currentOptions(given), CHECKS);
   refuseBoth(options, "url", "client", "each of them says where the broker is");
   for (const own of ["credentials", "clientOptions", "heartbeatMs", "connectTimeoutMs"] as const) {
     refuseBoth(options, own, "client", "a ready connection has its own");

@@ -21,6 +21,7 @@ import {
   type Transport,
   type TransportContext,
   unlessAborted,
+  withDeprecatedCalls,
 } from "@bq/core/transport";
 import { assertName, type Bound, type Place, Queues } from "./admin.ts";
 import type { PendingPublish } from "./batch.ts";
@@ -64,7 +65,9 @@ import { RabbitmqSubscription } from "./subscription.ts";
  * ```
  */
 export function rabbitmq(options: string | RabbitmqOptions = {}): Transport {
-  return new OnRabbitmq(resolveOptions(typeof options === "string" ? { url: options } : options));
+  return withDeprecatedCalls(
+    new OnRabbitmq(resolveOptions(typeof options === "string" ? { url: options } : options)),
+  );
 }
 
 /** Longest time until a copy or a record is sent, in milliseconds; shorter than the worker's time-out of a settle. */

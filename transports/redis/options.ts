@@ -20,6 +20,7 @@ import {
 } from "@bq/core/transport";
 import type { RedisClientLike } from "./clients/adapt.ts";
 import type { ServerOptions } from "./clients/ioredis.ts";
+import { currentOptions, type DeprecatedOptions } from "./compat.ts";
 
 /**
  * Common options of ioredis, with its defaults. They are declared here because the types of ioredis need
@@ -70,7 +71,7 @@ export interface RedisClientOptions {
 }
 
 /** Options of {@linkcode redis}. Give a `url`, or nodes of a `cluster`, or a `client` of your own. */
-export interface RedisOptions {
+export interface RedisOptions extends DeprecatedOptions {
   /**
    * URL of the server: `redis://`, or `rediss://` for TLS. Its query may have `laravel`, `prefix`,
    * `retry_after` (seconds or `null`) and `migration_batch_size`. Options override the query.
@@ -184,7 +185,7 @@ const FORM: BrokerUrlForm = {
   schemes: ["redis", "rediss"],
 };
 
-const CHECKS: { readonly [K in keyof Required<RedisOptions>]: OptionCheck } = {
+const CHECKS: Record<Exclude<keyof RedisOptions, keyof DeprecatedOptions>, OptionCheck> = {
   url: (name, value) => {
     text(name, value);
     const { path = "" } = readBrokerUrl(value as string, { ...FORM, option: name });
@@ -235,7 +236,7 @@ const CHECKS: { readonly [K in keyof Required<RedisOptions>]: OptionCheck } = {
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
  */
 export function resolveOptions(given: RedisOptions): ResolvedOptions {
-  const options = checkOptions(given, CHECKS);
+  const options = checkOptions(currentOptions(given), CHECKS);
   refuseTwoPlaces(options);
   if (options.client !== undefined && options.credentials !== undefined) {
     throw new BabelQueueError(

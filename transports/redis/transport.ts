@@ -23,6 +23,7 @@ import {
   type Transport,
   type TransportContext,
   unlessAborted,
+  withDeprecatedCalls,
 } from "@bq/core/transport";
 import { assertOneSlot, peekAt, requeueUnexpiring, ServerChecks, sizeOf } from "./admin.ts";
 import type { RedisClient } from "./client.ts";
@@ -77,7 +78,9 @@ export interface RedisTransport extends Transport {
  * ```
  */
 export function redis(options: string | RedisOptions = {}): RedisTransport {
-  return new OnRedis(resolveOptions(typeof options === "string" ? { url: options } : options));
+  return withDeprecatedCalls(
+    new OnRedis(resolveOptions(typeof options === "string" ? { url: options } : options)),
+  );
 }
 
 class OnRedis implements RedisTransport {

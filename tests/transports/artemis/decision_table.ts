@@ -23,7 +23,7 @@ const SETUPS = {
   "release, on": { deadLetter: true, onUnknownUrn: "release" },
   "release, off": { onUnknownUrn: "release" },
   "dead_letter, off": { onUnknownUrn: "dead_letter" },
-  "dead_letter, opted out": { onUnknownUrn: "dead_letter", deadLetter: false },
+  "dead_letter, opted out": { onUnknownUrn: "dead_letter", deadLetter: { queue: null } },
 } as const satisfies { readonly [setup: string]: BabelQueueOptions };
 
 type Setup = keyof typeof SETUPS;

@@ -36,7 +36,7 @@ test("artemis() refuses what cannot be, naming option, value and bound", () => {
   refused("artemis://user:p%w@host", /'url': .* percent-encoded/);
   refused({ scheduler: "yes" }, /'scheduler' to 'yes': it must be true or false/);
   refused({ clientOptions: { container_id: "" } }, /'clientOptions.container_id' to ''/);
-  refused({ username: "u" }, /'username': the options here are url, client, credentials/);
+  refused({ user: "u" }, /'user': the options here are url, client, credentials/);
   refused({ credentials: { password: 7 } }, /'credentials': 'password' has to be a string/);
   refused({ credentials: "secret" }, /^Cannot use 'credentials': \{ username\?, password \} is/);
   refused(

@@ -38,7 +38,7 @@ const ROWS: readonly [keyof typeof BODIES, number, ...[BabelQueueOptions, string
     [{ ...ON, onUnknownUrn: "release" }, "abandoned: 3"],
     [{ ...OFF, onUnknownUrn: "release" }, "abandoned: 3"],
     [{ ...ON, onUnknownUrn: "dead_letter" }, "record: unknown_urn 2"],
-    [{ ...OFF, onUnknownUrn: "dead_letter" }, ""],
+    [{ deadLetter: { queue: null }, onUnknownUrn: "dead_letter" }, ""],
   ],
   ["poison", 0, [ON, "record: poison 0"], [OFF, "native: poison"], [DELETE, ""]],
   ["gated", 0, [ON, "raw: 2"], [OFF, "native: unsupported schema version"], [DELETE, ""]],

@@ -93,7 +93,7 @@ const ROWS: readonly Row[] = [
   },
   {
     message: "unknown",
-    options: unknown("dead_letter", { deadLetter: false }),
+    options: unknown("dead_letter", { deadLetter: { queue: null } }),
     queue: null,
     dead: null,
     event: "dropped",

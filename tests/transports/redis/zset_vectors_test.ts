@@ -370,7 +370,7 @@ test("V136 an unknown URN under dead_letter is dropped where the queue is opted 
   const bq = new BabelQueue(redis({ url: broker().url, layout: "zset" }), {
     queue: fixture.queue,
     onUnknownUrn: "dead_letter",
-    deadLetter: false,
+    deadLetter: { queue: null },
     onEvent: () => {},
   });
   try {

@@ -24,7 +24,7 @@ interface Row {
 
 const COLUMNS: readonly BabelQueueOptions[] = [
   { deadLetter: true },
-  { deadLetter: false },
+  { deadLetter: { queue: null } },
   { deadLetter: true, onUnknownUrn: "delete" },
 ];
 const UNKNOWN = b0({ job: '"job":"urn:babel:shop:other"' });

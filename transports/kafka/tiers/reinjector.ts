@@ -21,6 +21,7 @@ import {
   unlessAborted,
 } from "@bq/core/transport";
 import type { IncomingRecord } from "../client.ts";
+import { currentOptions } from "../compat.ts";
 import {
   adapted,
   type BrokerConnection,
@@ -63,7 +64,7 @@ export interface ReinjectorOptions extends KafkaOptions {
   readonly clock?: Clock;
 }
 
-const REINJECTOR_CHECKS: { readonly [K in keyof Required<ReinjectorOptions>]: OptionCheck } = {
+const REINJECTOR_CHECKS: Record<Exclude<keyof ReinjectorOptions, "connection">, OptionCheck> = {
   ...CHECKS,
   queues(name, value) {
     const names = Array.isArray(value) ? value : [];
@@ -106,7 +107,7 @@ export class RetryReinjector {
    * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
    */
   constructor(options: ReinjectorOptions) {
-    this.#options = checkOptions(options, REINJECTOR_CHECKS);
+    this.#options = checkOptions(currentOptions(options), REINJECTOR_CHECKS);
     REINJECTOR_CHECKS.queues("queues", this.#options.queues);
     this.#broker = resolveBroker(this.#options);
     const { client, prefix, tiersMs } = this.#broker;

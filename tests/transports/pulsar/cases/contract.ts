@@ -152,7 +152,7 @@ const ROWS: readonly Row[] = [
   ["unknown", 0, { ...ON, ...DELETE }, "dropped"],
   ["unknown", 0, { ...OFF, ...DELETE }, "dropped"],
   ["unknown", 0, DEAD_LETTER, "unknown_urn record"],
-  ["unknown", 0, { ...OFF, ...DEAD_LETTER }, "dropped"],
+  ["unknown", 0, { deadLetter: { queue: null }, ...DEAD_LETTER }, "dropped"],
   // V609, V612
   ["poison", 0, ON, "poison record"],
   ["poison", 0, OFF, "copy"],

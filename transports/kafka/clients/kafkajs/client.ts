@@ -191,7 +191,7 @@ class Kafkajs implements KafkaClient {
 
   members(groupId: string): Promise<readonly (readonly string[])[]> {
     return this.#admins.ask(async (admin) => {
-      const { groups } = await admin.describeGroups([groupId]);
+      const { groups = [] } = await admin.describeGroups?.([groupId]) ?? {};
       return (groups[0]?.members ?? []).map(({ memberMetadata }) =>
         memberMetadata.length === 0 ? [] : decodeSubscription(memberMetadata)
       );

@@ -1,0 +1,52 @@
+/**
+ * Checks that every name and member of the releases still exists. The two lists are frozen; each
+ * line becomes a line of a program that has to pass the type checker.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { deno, root } from "../../tools/shell.ts";
+import { test } from "../fixtures/harness.ts";
+
+/** The type arguments of the generic types that have no defaults. */
+const ARGUMENTS: Readonly<Record<string, string>> = {
+  Attached: "<object, unknown>",
+  SupervisedConnection: "<object>",
+  SupervisedConnectionOptions: "<object>",
+};
+
+/** The keys of every part of a union. */
+const KEYS = "type Keys<T> = T extends unknown ? keyof T : never;";
+
+/** Turns `package Name` or `package Name.member` into one line of code. */
+function codeOf(line: string, index: number): string {
+  const [, from, name = "", member] = /^(\S+) (\w+)(?:\.(.+))?$/.exec(line) ?? [];
+  const local = `_${index}`;
+  if (member === undefined) return `import type { ${name} as ${local} } from "${from}";`;
+  const key = member.startsWith("[") ? member.slice(1, -1) : `"${member}"`;
+  return `export const ${local}: Keys<import("${from}").${name}${ARGUMENTS[name] ?? ""}> = ${key};`;
+}
+
+test(
+  "every name and member of 8c402c9 and 93a73a3 exists, and the check finds one that does not",
+  async () => {
+    const released = ["8c402c9", "93a73a3"].flatMap((release) =>
+      readFileSync(new URL(`surface_${release}.txt`, import.meta.url), "utf8").trim().split("\n")
+    );
+    const invented = ["@bq/core NoSuchName", "@bq/core BabelQueue.noSuchMember"];
+    const lines = [...new Set(released), ...invented];
+    const program = `${root}.out/surface/program.ts`;
+    mkdirSync(`${root}.out/surface`, { recursive: true });
+    writeFileSync(program, [...lines.map(codeOf), KEYS].join("\n"));
+
+    // `deno check` skips the folder, which the configuration excludes.
+    const { output } = await deno(["run", "--check", program]);
+    const lacking = [...output.matchAll(/program\.ts:(\d+):/g)].map(([, at]) =>
+      lines[Number(at) - 1]
+    );
+    assert.deepEqual([...new Set(lacking)].sort(), invented.toSorted(), output);
+  },
+  { timeoutMs: 600_000 },
+);

@@ -7,7 +7,6 @@
 import assert from "node:assert/strict";
 import type { BabelQueue, BabelQueueOptions } from "@bq/core";
 import type { Recorder } from "@bq/core/testing";
-import { systemClock } from "@bq/core/codec";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
@@ -17,9 +16,6 @@ const ignore = await absentRabbitmq();
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore, timeoutMs: 120_000 });
-
-/** Time in which a copy that does not wait would arrive, in milliseconds. */
-const QUIET_MS = 500;
 
 const SHORT_OF = "{resource_limit, memory, node()}";
 
@@ -89,7 +85,10 @@ for (
     await duringAlarm(fixture, { bq, seen }, async () => {
       working = bq.consume(ONE_MESSAGE);
       await seen.waitFor("failed");
-      await systemClock.sleep(QUIET_MS);
+      // This publish is in line behind the copy, and gives up there.
+      await assert.rejects(bq.publish(U, {}, { queue: target, timeoutMs: 300 }), {
+        code: "publish_failed",
+      });
       assert.equal(await fixture.admin.count(target), 0);
       assert.deepEqual([seen.of(event).length, seen.of("writeFailed").length], [0, 0]);
     });

@@ -5,7 +5,6 @@
  */
 
 import assert from "node:assert/strict";
-import { systemClock } from "@bq/core/codec";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { URN } from "../../fixtures/chaos/plan.ts";
@@ -17,8 +16,10 @@ const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 const TIMEOUT_MS = 240_000;
 const CONCURRENCY = 4;
 
-/** A node writes a declared queue to disk within a few seconds. */
-const WRITTEN_DOWN_MS = 6_000;
+/** Makes the node write its declared queues to disk. By itself it does that within a few seconds. */
+async function writeDown(): Promise<void> {
+  await broker().ctl("eval", "catch mnesia:sync_log(), [dets:sync(T) || T <- dets:all()].");
+}
 
 for (const type of ["classic", "quorum"] as const) {
   test(
@@ -26,7 +27,7 @@ for (const type of ["classic", "quorum"] as const) {
     () =>
       playOnRabbitmq({ broker: broker(), type }, async (scenario) => {
         await scenario.publish(0, 300);
-        await systemClock.sleep(WRITTEN_DOWN_MS);
+        await writeDown();
         const worker = await scenario.worker({
           concurrency: CONCURRENCY,
           handlerMs: 10,
@@ -91,7 +92,7 @@ test(
       let going = true;
       await client.publish(URN, { n: 0 });
       scenario.expect(0);
-      await systemClock.sleep(WRITTEN_DOWN_MS);
+      await writeDown();
       const publishing = Promise.all(Array.from({ length: 8 }, async (_, offset) => {
         for (let n = offset + 1; going; n += 8) {
           try {

@@ -155,12 +155,13 @@ it("a delayed message for a full quorum queue waits until there is room", async 
   const full = { ...QUORUM, "x-max-length": 1, "x-overflow": "reject-publish" };
   const { transport } = await fixture.open({ arguments: full, delay: "queues" });
   const filler = { body: bytes("filler") };
-  await eventually(async () => {
-    const [outcome] = await transport.publish(fixture.queue, [filler]);
-    return outcome!.status === "failed";
-  });
+  const isFull = async (): Promise<boolean> =>
+    (await transport.publish(fixture.queue, [filler]))[0]!.status === "failed";
+  await eventually(isFull);
   await transport.publish(fixture.queue, [{ body, delayMs: 1_000 }]);
-  await systemClock.sleep(2_500);
+  await eventually(async () => await fixture.admin.count(delayQueueOf(fixture.queue, 1_000)) === 0);
+  // The delay is over, so the queue has refused the message before it refuses this one.
+  assert.ok(await isFull());
   const taken: string[] = [];
   await eventually(async () => {
     if (await fixture.admin.count(fixture.queue)) {

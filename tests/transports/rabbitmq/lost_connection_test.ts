@@ -8,12 +8,12 @@ import assert from "node:assert/strict";
 import { createServer, type Server, type Socket } from "node:net";
 import { BabelQueue, ConnectionError } from "@bq/core";
 import { rabbitmq } from "@bq/rabbitmq";
-import { systemClock } from "@bq/core/codec";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { child, eventually, type Platform, test, testedPlatforms } from "../../fixtures/harness.ts";
 import { absent, PLATFORMS } from "../../platforms/start.ts";
 import { U } from "../../contract/vectors.ts";
 import { afterFailedDial, withFixture } from "./fixture.ts";
+import { runningMs } from "../../fixtures/timers.ts";
 
 const ignore = await absentRabbitmq({ own: true });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
@@ -40,8 +40,13 @@ for (const platform of testedPlatforms(PLATFORMS)) {
           try {
             // The second message shows that the first one is confirmed.
             await eventually(async () => await admin.count(queue) === 2, { timeoutMs: 40_000 });
-            // Time for the worker to receive.
-            await systemClock.sleep(1_000);
+            if (mode === "work") {
+              const channel = await admin.channel();
+              await eventually(async () =>
+                (await channel.checkQueue(`${queue}.work`)).consumerCount > 0
+              );
+              await channel.close();
+            }
             await broker().pause();
             const ended = await running;
             const said = `${ended.stdout}${ended.stderr}`;
@@ -93,9 +98,7 @@ for (const scheme of ["amqp", "amqps"]) {
         for (const socket of server.sockets) seen.add(socket);
         return seen.size >= 3;
       }, { timeoutMs: 30_000 });
-      const startMs = performance.now();
-      await bq.close();
-      assert.ok(performance.now() - startMs < 5_000);
+      assert.ok(await runningMs(() => bq.close()) < 5_000);
       await assert.rejects(failed);
       await eventually(() => server.sockets.size === 0, { timeoutMs: 10_000 });
     } finally {

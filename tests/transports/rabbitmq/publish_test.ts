@@ -203,7 +203,7 @@ for (
         bodies.map((body) => ({ body })),
         { signal: called.signal },
       );
-      await systemClock.sleep(300);
+      await eventually(() => proxy.bufferedBytes >= most * bodies[0].length);
       called.abort();
       const statuses = (await sending).map(({ status }) => status);
       assert.deepEqual(statuses, bodies.map((_, n) => n < most ? "uncertain" : "failed"));

@@ -187,12 +187,13 @@ it("the window on a quorum queue is no larger than the handlers, and on a classi
     await eventually(async () => started === 2 && await admin.count(queue) === (quorum ? 58 : 8), {
       timeoutMs: 30_000,
     });
-    await systemClock.sleep(300);
-    assert.ok(await admin.count(queue) as number >= (quorum ? 58 : 8));
+    // The queue fills a window before it confirms a later publish.
+    await admin.put(queue, B0);
+    assert.equal(await admin.count(queue), quorum ? 59 : 9);
     stop.abort();
     await run;
     await bq.close();
-    await eventually(async () => await admin.count(queue) === 60, { timeoutMs: 30_000 });
+    await eventually(async () => await admin.count(queue) === 61, { timeoutMs: 30_000 });
   }
 });
 

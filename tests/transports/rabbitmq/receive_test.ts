@@ -7,7 +7,6 @@
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import type { Delivery, Subscription } from "@bq/core/transport";
-import { systemClock } from "@bq/core/codec";
 import { bytes, latinText } from "../../fixtures/bytes.ts";
 import {
   absentRabbitmq,
@@ -142,11 +141,10 @@ it("'get' fetches one message at a time, and asks an empty queue once an interva
     await eventually(() => handled.length === 3);
     count();
     const startedMs = performance.now();
-    await systemClock.sleep(2_000);
-    await eventually(() => asked >= 1);
+    await eventually(() => asked >= 4);
     const intervals = Math.ceil((performance.now() - startedMs) / 400);
     assert.ok(
-      asked >= 1 && asked <= intervals + 1,
+      asked <= intervals + 1,
       `asked ${asked} times in ${intervals} intervals`,
     );
     await bq.publish(U, { n: 4 });

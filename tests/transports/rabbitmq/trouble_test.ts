@@ -19,6 +19,7 @@ import {
 import { U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, ONE_MESSAGE, withFixture } from "./fixture.ts";
+import { runningMs } from "../../fixtures/timers.ts";
 
 const ignore = await absentRabbitmq();
 /** The broker looks for timed-out deliveries every 300 ms. */
@@ -215,11 +216,16 @@ both(
     const url = new URL(fixture.url);
     url.port = `${proxy.port}`;
     try {
-      await goesOn(fixture, { url: url.href, heartbeatMs: 1_000, ...way }, async ({ seen }) => {
+      await goesOn(fixture, { url: url.href, heartbeatMs: 1_000, ...way }, async ({ bq, seen }) => {
+        // A busy machine can miss so short a heartbeat, and lose a connection before the stall.
+        await eventually(() => bq.health().connected);
+        const earlier = seen.of("disconnected").length;
         proxy.stall();
-        const { error } = await seen.waitFor("disconnected");
-        assert.match(error!.message, /Heartbeat timeout/);
+        await eventually(() => seen.of("disconnected").length > earlier);
+        assert.match(`${seen.of("disconnected")[earlier]!.error}`, /Heartbeat timeout/);
         proxy.resume();
+        // The second connection has its own heartbeat, and may end only now.
+        await eventually(() => bq.publish(U, { n: -1 }));
       });
     } finally {
       await proxy.close();
@@ -241,10 +247,7 @@ it("close() ends in its time while the broker does not answer", async (fixture) 
     run.catch(() => {});
     await bq.publish(U, {});
     proxy.stall();
-    const startedMs = performance.now();
-    await bq.close();
-    await run;
-    assert.ok(performance.now() - startedMs < 30_000);
+    assert.ok(await runningMs(() => bq.close().then(() => run)) < 30_000);
   } finally {
     await proxy.close();
   }

@@ -122,6 +122,7 @@ async function relayThrough(
     const writer = (async () => {
       for (let n = 0; writing; n++) {
         await ledger.write(n % 3 === 0 ? undefined : `k${n % 5}`).then(() => written++, () => {});
+        // The pace of the load.
         await systemClock.sleep(2);
       }
     })();
@@ -159,6 +160,7 @@ for (
       try {
         await relayThrough(kind, database.url, redis().url, 3, async () => {
           await database.kill();
+          // The length of the outage.
           await systemClock.sleep(300);
           // The resources of the killed server may stay in use for a moment.
           await eventually(() => database.restart());
@@ -175,6 +177,7 @@ for (
     try {
       await relayThrough(kind, databases[kind].url(), broker.url, 3, async () => {
         await broker.kill();
+        // The length of the outage.
         await systemClock.sleep(500);
         await broker.restart();
       });

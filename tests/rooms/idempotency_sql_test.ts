@@ -5,9 +5,8 @@
  */
 
 import assert from "node:assert/strict";
-import { systemClock } from "@bq/core/codec";
 import { type SqlExecutor, sqlStore } from "../../idempotency/mod.ts";
-import { test } from "../fixtures/harness.ts";
+import { eventually, test } from "../fixtures/harness.ts";
 import { clientsOfFile, tableName } from "./databases.ts";
 
 for (const { name, ignore, open } of await clientsOfFile()) {
@@ -39,10 +38,10 @@ for (const { name, ignore, open } of await clientsOfFile()) {
     await store.migrate();
     await store.remember("kept");
     await store.remember("kept for long", 60_000);
-    await store.remember("over", 1);
     await store.claim("claimed", "t", 60_000);
     await store.claim("over too", "t", 1);
-    await systemClock.sleep(50);
+    await store.remember("over", 1);
+    await eventually(async () => !await store.seen("over"));
     assert.equal(await store.purge(), 2);
     const [row] = await db.query(`SELECT COUNT(*) AS n FROM ${table}`);
     assert.equal(Number(row?.["n"]), 3);

@@ -6,7 +6,6 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueEvent, memory } from "@bq/core";
-import { systemClock } from "@bq/core/codec";
 import { bytes } from "../fixtures/bytes.ts";
 import {
   idempotent,
@@ -15,7 +14,7 @@ import {
   type TransactionHandler,
   withTransaction,
 } from "../../idempotency/mod.ts";
-import { test } from "../fixtures/harness.ts";
+import { eventually, test } from "../fixtures/harness.ts";
 import { clientsOfFile, tableName } from "./databases.ts";
 import { envelope, META, URN } from "../fixtures/client.ts";
 
@@ -151,7 +150,7 @@ for (const { name, ignore, open } of await clientsOfFile()) {
   on("keeps the mark for its ttl", async ({ bq, store, effect, effects, deliver }) => {
     bq.handle(URN, withTransaction(store, effect, { ttlMs: 200 }));
     await deliver();
-    await systemClock.sleep(400);
+    await eventually(async () => !await store.seen(ID));
     await deliver();
     assert.equal(await effects(), 2);
   });

@@ -13,6 +13,7 @@ import { bytes } from "../fixtures/bytes.ts";
 import { otel } from "../../otel/mod.ts";
 import { test } from "../fixtures/harness.ts";
 import { traced, URN } from "./traced.ts";
+import { fakeClock } from "@bq/core/testing";
 
 /** A body of somebody who does not trace. */
 const UNTRACED =
@@ -218,7 +219,12 @@ test("each way that a delivery ends is counted, with its URN, its queue and its 
 
 test("a lease that ends before its handler is counted", async () => {
   await traced(async ({ measured }) => {
-    const bq = new BabelQueue(memory({ leaseMs: 50 }), { queue: "orders", onEvent: () => {} });
+    const clock = fakeClock();
+    const bq = new BabelQueue(memory({ leaseMs: 50 }), {
+      queue: "orders",
+      clock,
+      onEvent: () => {},
+    });
     bq.use(otel());
     bq.use({
       name: "no extension",
@@ -229,9 +235,7 @@ test("a lease that ends before its handler is counted", async () => {
         close: (options) => inner.close(options),
       }),
     });
-    bq.handle(URN, async (_, { signal }) => {
-      await new Promise((resolve) => signal.addEventListener("abort", resolve));
-    });
+    bq.handle(URN, () => clock.advance(50));
     await bq.publish(URN, {});
     await bq.consume({ waitMs: 0, maxMessages: 1 });
     await bq.close();

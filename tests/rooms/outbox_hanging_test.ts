@@ -10,6 +10,7 @@ import type { BabelQueue } from "../../mod.ts";
 import { InMemoryOutboxStore, OutboxRelay, sqliteStore } from "../../outbox/mod.ts";
 import { eventually } from "../fixtures/harness.ts";
 import { FAST, on, running } from "./outbox_fixture.ts";
+import { untilAfter } from "../fixtures/timers.ts";
 
 /** No publish times out and no lease ends during a test. */
 const LONG = { ...FAST, timeoutMs: 3_600_000, leaseMs: 7_200_000 };
@@ -182,6 +183,7 @@ on(
     await write(2, "k");
     const claim = store.markAndClaim.bind(store);
     const end = new AbortController();
+    // The fault: each answer takes six times the time-out.
     store.markAndClaim = (...args) =>
       claim(...args).finally(() => systemClock.sleep(30, end.signal));
     const relay = new OutboxRelay(bq, store, { ...LONG, databaseTimeoutMs: 5 });
@@ -207,7 +209,7 @@ on("purges chunk by chunk until the stop", () => "confirmed", async ({ bq, clien
   for (let n = 0; n < 3_001; n++) {
     await store.published([await store.save(BODY, "orders", {}, client)]);
   }
-  await systemClock.sleep(5);
+  await untilAfter(Date.now() + 2);
   const stop = new AbortController();
   const purge = store.purge.bind(store);
   let chunks = 0;

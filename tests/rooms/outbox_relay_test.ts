@@ -156,6 +156,7 @@ on(
       claim: {
         value: async (limit: number, leaseMs: number) => {
           const claim = await store.claim(limit, leaseMs);
+          // The fault: less of the lease is left than a publish may take.
           await systemClock.sleep(120);
           return claim;
         },

@@ -5,7 +5,6 @@
  */
 
 import assert from "node:assert/strict";
-import { systemClock } from "../../core/clock.ts";
 import {
   BabelQueue,
   type BabelQueueError,
@@ -126,12 +125,13 @@ test("Outbox.write() takes an envelope of its own; the queue is the envelope's, 
 
 // Contract: C221, C222, C226, C228.
 test("OutboxRelay takes the contract's own store, whose rows may fail and have keys", async () => {
+  const clock = fakeClock();
   const bq = new BabelQueue(
     scripted(({ body }) => {
       const { n } = JSON.parse(text(body)).data;
       return n === 1 ? "refused" : "confirmed";
     }),
-    { queue: "orders", onEvent: () => {} },
+    { queue: "orders", clock, onEvent: () => {} },
   );
   const rows = new InMemoryOutboxStore();
   const calls: string[] = [];
@@ -154,7 +154,7 @@ test("OutboxRelay takes the contract's own store, whose rows may fail and have k
   const relay = new OutboxRelay(bq, store, { maxAttempts: 2, backoffStepMs: 1, backoffCapMs: 1 });
   assert.deepEqual(await relay.flush(), { published: 1, failed: 1, attempted: 2 });
   assert.deepEqual(calls, ["published ob-4", "failed ob-1"]);
-  await systemClock.sleep(5);
+  await clock.advance(1);
   assert.deepEqual(await relay.flush(), { published: 0, failed: 1, attempted: 1 });
   assert.deepEqual([rows.attemptsOf("ob-1"), rows.lastErrorOf("ob-1"), rows.pendingCount()], [
     2,

@@ -100,7 +100,8 @@ test("a clock whose sleeps reject when they are aborted leaves no rejection behi
   await bq.publish(URN, {});
   assert.equal((await bq.consume({ waitMs: 5 })).handled, 1);
   await bq.close();
-  await systemClock.sleep(10);
+  // A platform reports an unhandled rejection before its next turn.
+  await systemClock.sleep(0);
   globalThis.removeEventListener?.("unhandledrejection", heard);
   process?.off("unhandledRejection", noted);
   assert.deepEqual(rejections, []);

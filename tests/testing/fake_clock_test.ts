@@ -14,6 +14,7 @@ test("fakeClock() stands still until it is moved", async () => {
   assert.equal(clock.now(), 1_000);
   let over = false;
   const sleeping = clock.sleep(10).then(() => over = true);
+  // A real timer of 10 ms would end before this one.
   await systemClock.sleep(20);
   assert.equal(over, false);
   assert.equal(clock.pending, 1);

@@ -54,6 +54,7 @@ async function live(): Promise<void> {
 async function footprint(): Promise<Footprint> {
   const { Bun, gc } = globalThis as { Bun?: { gc(sync: boolean): void }; gc?: () => void };
   for (let i = 0; i < 5; i++) {
+    // The interval between collections: finalizers run in it.
     await systemClock.sleep(20);
     if (Bun) Bun.gc(true);
     else gc?.();

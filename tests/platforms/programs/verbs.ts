@@ -76,6 +76,7 @@ export async function retainedBytes(): Promise<number> {
   const { Bun, gc } = globalThis as { Bun?: { gc(sync: boolean): void }; gc?: () => void };
   let least = Infinity;
   for (let i = 0; i < 6; i++) {
+    // The interval between collections: finalizers run in it.
     await systemClock.sleep(20);
     if (Bun) Bun.gc(true);
     else gc?.();

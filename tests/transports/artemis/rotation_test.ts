@@ -64,7 +64,8 @@ test("a rotated password: worker and publisher ask again, continue, and lose not
     url: `artemis://127.0.0.1:${proxy.port}`,
     credentials: async () => {
       store.asked++;
-      await systemClock.sleep(1);
+      // A secret store answers in a later turn.
+      await systemClock.sleep(0);
       return { username: "test", password: store.password };
     },
   };
@@ -86,6 +87,7 @@ test("a rotated password: worker and publisher ask again, continue, and lose not
       } catch (error) {
         say(error);
       }
+      // The pace of the load.
       await systemClock.sleep(2);
     }
   };

@@ -14,6 +14,7 @@ import { U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withFront } from "../../fixtures/front.ts";
 import { opened } from "./harness.ts";
+import { runningMs } from "../../fixtures/timers.ts";
 
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
@@ -73,9 +74,7 @@ test("closing while connecting to a silent peer takes no time of its own", async
     });
     const publish = bq.publish(U, {}, { queue: "q" }).then(() => null, (error) => error);
     await eventually(() => front.came === 1);
-    const fromMs = performance.now();
-    await bq.close();
-    assert.ok(performance.now() - fromMs < 8_000, "the attempt was waited for");
+    assert.ok(await runningMs(() => bq.close()) < 8_000, "the attempt was waited for");
     assert.equal((await publish)?.code, "closed");
   });
 });

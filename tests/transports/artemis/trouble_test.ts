@@ -178,11 +178,12 @@ test("a port without a server is an error that is not fatal, another protocol is
 });
 
 test("an open that gets no answer ends with its signal", async () => {
-  await withServer("", async (port) => {
-    const transport = artemis(`artemis://127.0.0.1:${port}`);
+  await withFront("silence", async (front) => {
+    const transport = artemis(`artemis://127.0.0.1:${front.port}`);
     const stop = new AbortController();
     const opening = transport.open(context(), { signal: stop.signal });
-    setTimeout(() => stop.abort(), 50);
+    await eventually(() => front.came === 1);
+    stop.abort();
     await refused(opening, /no answer in time/, false);
     await transport.close();
   });
@@ -226,8 +227,9 @@ live(
     const queue = `full.${fixture.queue}`;
     for (let n = 0; n < 3; n++) await bq.publish(U, {}, { queue });
     const failing = bq.publish(U, {}, { queue, timeoutMs: 1_000 }).then(() => null, (e) => e);
-    // The broker has real time to give credit. The last tenth, for the transport's answer, never ends.
-    await systemClock.sleep(900);
+    // Credit that the broker gave would arrive before it confirms a later publish.
+    await bq.publish(U, {});
+    // The last tenth, for the transport's answer, never ends.
     await clock.advance(900);
     const failure = await failing;
     assert.equal(failure?.code, "publish_failed", `${failure}`);

@@ -168,6 +168,7 @@ test("two workers keep the order of each session through retries", async (fixtur
       const n = Number(data["n"]);
       if (active.has(n % 3)) overlaps++;
       active.add(n % 3);
+      // The work of the handler, during which another one of its session would be seen.
       await systemClock.sleep(1);
       active.delete(n % 3);
       if (n % 7 === 0 && attempt === 1) throw new Error("fails once");
@@ -196,7 +197,8 @@ test("a worker outlasts the time-outs of an empty session queue", async (fixture
   });
   bq.handle(U, () => {});
   void bq.run();
-  await systemClock.sleep(700);
+  // More requests than the SDK makes before it gives up.
+  await eventually(async () => (await fixture.call("state", fixture.queue)).sessionRequests > 6);
   await fixture.store(B0, { group_id: "one" });
   await seen.waitFor("handled");
   assert.deepEqual(seen.events.filter(({ level }) => level === "warn" || level === "error"), []);

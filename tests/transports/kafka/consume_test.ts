@@ -11,6 +11,7 @@ import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mo
 import { B0, U } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";
+import { runningMs } from "../../fixtures/timers.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
@@ -31,13 +32,14 @@ for (const [name, options] of Object.entries(clients)) {
         const records = Array.from({ length: 60 }, (_, n) => ({ value: B0, partition: n % 3 }));
         await group.fixture.write(queue, records);
         const { bq } = group.client(queue);
+        // The handlers take a moment, so that records wait behind them.
         bq.handle(U, () => systemClock.sleep(5));
         const first = await bq.consume({ waitMs: 0, concurrency: 3 });
         assert.equal(first.handled, 60);
-        const beganMs = Date.now();
-        const second = await bq.consume({ waitMs: 0 });
-        assert.equal(second.handled, 0);
-        assert.ok(Date.now() - beganMs < 14_000, "it does not use up the longest look");
+        const tookMs = await runningMs(async () => {
+          assert.equal((await bq.consume({ waitMs: 0 })).handled, 0);
+        });
+        assert.ok(tookMs < 14_000, "it does not use up the longest look");
         await group.fixture.write(queue, records.slice(0, 1));
         assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
       }),

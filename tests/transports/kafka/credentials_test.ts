@@ -132,6 +132,7 @@ test(
         const load = (async () => {
           while (publishing) {
             await bq.publish(U, {}).then((id) => confirmed.push(id), () => {});
+            // The pace of the load.
             await systemClock.sleep(10);
           }
         })();

@@ -27,6 +27,8 @@ const RUN: Readonly<Record<Platform, readonly string[]>> = {
 };
 /** The time that the program has for its end, twice and more for a busy machine. */
 const LIMIT_MS = { working: 9_000, connecting: 6_000 } as const;
+/** The length of the freeze before the stop. The requests that are sent meanwhile hang. */
+const FROZEN_MS = 500;
 
 interface Ending {
   readonly platform: Platform;
@@ -49,9 +51,8 @@ async function lifeAfterStop({ platform, client, queue, when }: Ending): Promise
   const killed = setTimeout(() => child.kill("SIGKILL"), 100_000);
   try {
     await Promise.race([ready, ended]);
-    // A moment, so that something is under way.
     if (when === "working") await broker().pause();
-    await systemClock.sleep(500);
+    await systemClock.sleep(FROZEN_MS);
     const stoppedMs = Date.now();
     child.stdin.end("stop\n");
     await ended;

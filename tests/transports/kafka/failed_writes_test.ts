@@ -5,7 +5,6 @@
  */
 
 import assert from "node:assert/strict";
-import { systemClock } from "@bq/core/codec";
 import { outcomeOf } from "../../../transports/kafka/publisher.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { type ConsumerSetup, kafka, type KafkaClient, RetryReinjector } from "@bq/kafka";
@@ -13,7 +12,8 @@ import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mo
 import type { OutgoingRecord } from "../../../transports/kafka/client.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";
-import { contextOf, fresh } from "./fixture.ts";
+import { contextOf, fresh, openFixture } from "./fixture.ts";
+import { untilTimersEnd } from "../../fixtures/timers.ts";
 
 /** The part of kafkajs' administration that is used. */
 const ignore = await absentKafka();
@@ -104,39 +104,41 @@ test(
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = fresh();
-      const { bq } = group.client(queue, { shutdownTimeoutMs: 1_000 });
-      const publishes = Array.from(
-        { length: 3 },
-        (_, n) => bq.publish(U, { n }, { timeoutMs: 1_500 }),
-      );
-      const results = await Promise.allSettled(publishes);
-      assert.deepEqual(results.map(({ status }) => status), Array(3).fill("rejected"));
-      await bq.close();
-      await group.fixture.topics([queue], { partitions: 1 });
-      // Longer than the client tries: its five waits are 17 s together at most.
-      await systemClock.sleep(20_000);
+      // A client that still tries has a timer for its next try.
+      await untilTimersEnd(async () => {
+        const { bq } = group.client(queue, { shutdownTimeoutMs: 1_000 });
+        const publishes = Array.from(
+          { length: 3 },
+          (_, n) => bq.publish(U, { n }, { timeoutMs: 1_500 }),
+        );
+        const results = await Promise.allSettled(publishes);
+        assert.deepEqual(results.map(({ status }) => status), Array(3).fill("rejected"));
+        await bq.close();
+        const admin = openFixture(broker());
+        await admin.topics([queue], { partitions: 1 }).finally(() => admin.close());
+      });
       assert.deepEqual(await group.fixture.read(queue), []);
     }),
   { ignore },
 );
 
-test("a re-injector whose broker is away ends when its signal aborts", async () => {
-  const url = "kafka://127.0.0.1:1";
-  const stopping = new AbortController();
-  let warned = 0;
-  const running = new RetryReinjector({
-    url,
-    queues: ["shop"],
-    retryTiersMs: [1_000],
-    clientOptions: { retry: { retries: 1 } },
-    onEvent: () => void warned++,
-  }).run({ signal: stopping.signal });
-  await eventually(() => warned > 0);
-  stopping.abort();
-  await running;
-  // An attempt to connect that was under way has a second; the client's timer for it outlives its end.
-  await systemClock.sleep(2_500);
-});
+// The client's timer for an attempt to connect outlives the end of the attempt.
+test("a re-injector whose broker is away ends when its signal aborts", () =>
+  untilTimersEnd(async () => {
+    const url = "kafka://127.0.0.1:1";
+    const stopping = new AbortController();
+    let warned = 0;
+    const running = new RetryReinjector({
+      url,
+      queues: ["shop"],
+      retryTiersMs: [1_000],
+      clientOptions: { retry: { retries: 1 } },
+      onEvent: () => void warned++,
+    }).run({ signal: stopping.signal });
+    await eventually(() => warned > 0);
+    stopping.abort();
+    await running;
+  }));
 
 test("a worker that is to stop does not wait for a join that does not end", async () => {
   const members: ConsumerSetup[] = [];

@@ -12,10 +12,13 @@ import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mo
 import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "./group_fixture.ts";
-import { FAST } from "./fixture.ts";
+import { kafkaOf } from "./fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
+
+/** The session that a slow handler outlasts, in milliseconds. */
+const SESSION_MS = 4_000;
 
 /** Numbered messages of some keys. */
 function numbered(count: number, keys: number): { value: string; key: string }[] {
@@ -34,6 +37,23 @@ function noting(group: GroupFixture, queue: string, came: number[], handlerMs = 
     came.push(Number(id));
   });
   return client;
+}
+
+/** A `Kafka` of kafkajs, and the partitions that its consumers have paused. */
+function watchingPauses() {
+  const client = kafkaOf(broker());
+  const paused = new Set<number>();
+  const { consumer } = client;
+  client.consumer = function (options) {
+    const made = consumer.call(this, options);
+    const pause = made.pause.bind(made);
+    made.pause = (selections) => {
+      for (const { partitions } of selections) partitions?.forEach((one) => paused.add(one));
+      return pause(selections);
+    };
+    return made;
+  };
+  return { client, paused };
 }
 
 /** Fails where a key's messages came in another order; a redelivered message starts its key again from there. */
@@ -95,13 +115,13 @@ test(
   () =>
     withGroupFixture(
       broker(),
-      { sessionTimeoutMs: 4_000, heartbeatIntervalMs: 300 },
+      { sessionTimeoutMs: SESSION_MS, heartbeatIntervalMs: 300 },
       async (group) => {
         const queue = await group.newQueue();
         const came: number[] = [];
         const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 100 });
         bq.handle(U, async ({ id }, { signal }) => {
-          if (id === 0) await systemClock.sleep(12_000);
+          if (id === 0) await systemClock.sleep(3 * SESSION_MS);
           signal.throwIfAborted();
           came.push(Number(id));
         });
@@ -124,14 +144,16 @@ test(
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue();
       const lost: string[] = [];
+      const { client, paused } = watchingPauses();
       const first = await group.subscribeTo(queue, {
+        transport: await group.open({ client }),
         lost: (_, cause) => void lost.push(cause.message),
       });
       await group.fixture.write(queue, numbered(60, 6));
       const received = [];
       while (received.length < 3) received.push(...await first.receive(3, 5_000));
-      // All partitions are paused now, with records behind the ones that the worker has.
-      await systemClock.sleep(3 * FAST.maxWaitMs);
+      // Each partition has records behind the one that the worker has.
+      await eventually(() => assert.equal(paused.size, 3));
       const second = await group.subscribeTo(queue);
       await eventually(() => lost.length > 0);
       const kept = received.length - lost.length;

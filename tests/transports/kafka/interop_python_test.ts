@@ -182,6 +182,7 @@ exchange(
     void working.catch(() => {}).then(() => ended = true);
     for (let n = 0; n < 60 || !ended; n++) {
       ids.push(await publisher.bq.publish(URN, { n }, { key: `key-${n}` }));
+      // The pace of the load.
       await systemClock.sleep(100);
     }
     const { handled } = await working;
@@ -207,6 +208,7 @@ exchange(
       while (!ended) {
         const key = `${ids.length}`;
         ids.push(await bq.publish(URN, { n: ids.length }, { delayMs: 1, key }));
+        // The pace of the load.
         await systemClock.sleep(50);
       }
       assert.ok(await working >= 20, "the peer took its share");

@@ -72,6 +72,7 @@ for (const [name, options] of Object.entries(clients)) {
         let next = 100;
         const usesAll = async (): Promise<boolean> => {
           await publisher.publish(U, { id: next++ });
+          // The pace of the load.
           await systemClock.sleep(300);
           return (await group.fixture.client.ranges(queue)).every(({ high }) => high > 10n);
         };

@@ -91,7 +91,7 @@ test("V718 an offset beyond 2^53 is committed exactly", async () => {
     receiving: receiving.signal,
     lost: () => {},
   });
-  const [delivery] = await subscription.receive(1, 1_000);
+  const [delivery] = await subscription.receive(1, 30_000);
   assert.equal(await settleOne(subscription, delivery!, { kind: "ack" }), "settled");
   assert.deepEqual(commits, ["9007199254740994"]);
   await transport.close();

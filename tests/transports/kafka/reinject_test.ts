@@ -8,7 +8,6 @@ import assert from "node:assert/strict";
 import { BabelQueueError } from "@bq/core";
 import type { TransportEvent } from "@bq/core/transport";
 import { type KafkaClient, RetryReinjector, retryTopic } from "@bq/kafka";
-import { systemClock } from "@bq/core/codec";
 import { bytes, fieldText } from "../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { B0, TP, U } from "../../contract/vectors.ts";
@@ -276,11 +275,11 @@ test(
       const stop = group.work(bq);
       await bq.publishRaw(queue, bytes(B0));
       await seen.waitFor("handled");
+      const reinjectors = () => group.fixture.client.members!(group.reinjectGroupId);
+      await eventually(async () => (await reinjectors()).length > 0);
       await stop();
       await bq.close();
-      const headers = waitingHeaders(queue);
-      await group.fixture.write(retryTopic(queue, 1), [{ value: "stays", headers }]);
-      await systemClock.sleep(1_000);
+      await eventually(async () => assert.deepEqual(await reinjectors(), []));
       assert.equal((await group.fixture.read(queue)).length, 2);
     }),
   { ignore },

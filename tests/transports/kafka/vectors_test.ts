@@ -19,9 +19,9 @@ import {
 } from "../../../transports/kafka/tiers/choose_tier.ts";
 import { forwardRecord, kafkaCounting } from "../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
-import { test } from "../../fixtures/harness.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "./group_fixture.ts";
-import { headersOf } from "./fixture.ts";
+import { FAST, headersOf } from "./fixture.ts";
 import { B0, B2, TP, U } from "../../contract/vectors.ts";
 
 const ignore = await absentKafka();
@@ -317,11 +317,16 @@ vector("C187 a redrive that joins a running one repeats no record", [], async (g
   const [first, other] = [await group.open(), await group.open()];
   const publish = first.publish.bind(first);
   let second: Promise<unknown> | undefined;
+  let ended = false;
   // The rebalance starts between a publish and its commit.
   first.publish = async (...args) => {
     const outcomes = await publish(...args);
-    second ??= redrive(other, dlq, { toQueue });
-    await systemClock.sleep(1_000);
+    second ??= redrive(other, dlq, { toQueue }).finally(() => ended = true);
+    await eventually(async () =>
+      ended || (await group.fixture.client.members!(group.groupId)).length === 2
+    );
+    // The publish is slow: its member hears of the rebalance with one of these heartbeats.
+    await systemClock.sleep(5 * FAST.heartbeatIntervalMs);
     return outcomes;
   };
   await redrive(first, dlq, { toQueue });

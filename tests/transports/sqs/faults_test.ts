@@ -140,9 +140,8 @@ faultTest("a key is rotated under load, and no message is lost", async (fixture,
 faultTest(
   "an aborted long poll on a reused connection is not sent again",
   async (fixture, proxy) => {
-    const subscription = await fixture.subscribe(
-      await fixture.transport(fixture.own(proxy.options)),
-    );
+    const transport = await fixture.transport(fixture.own(proxy.options));
+    const subscription = await fixture.subscribe(transport);
     const { opened, open } = gate();
     fixture.onClose(open);
     proxy.next("ReceiveMessage", () => opened.then(() => Response.json({})));
@@ -150,7 +149,8 @@ faultTest(
     await eventually(() => proxy.of("ReceiveMessage").length === 1);
     await subscription.close({ signal: AbortSignal.abort() });
     assert.deepEqual(await receiving, []);
-    await systemClock.sleep(500);
+    // A repeated poll leaves at once, so it would arrive before these requests are answered.
+    for (let n = 0; n < 3; n++) await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
     assert.equal(proxy.of("ReceiveMessage").length, 1);
   },
 );
@@ -207,11 +207,15 @@ faultTest("an expired receipt affects only its own entry", async (fixture, proxy
 });
 
 faultTest("a retry does not overtake a throttled extension", async (fixture, proxy) => {
-  const subscription = await fixture.subscribe(await fixture.transport(fixture.own(proxy.options)));
+  let aheadMs = 0;
+  const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + aheadMs };
+  const transport = await fixture.transport(fixture.own(proxy.options), { clock });
+  const subscription = await fixture.subscribe(transport);
   await fixture.peer.send(fixture.queue, B0);
   const [delivery] = await subscription.receive(1, 5_000);
   proxy.next(CHANGE, refuseFirst("InternalError", false));
-  await systemClock.sleep(2);
+  // An extension is sent only when it moves the end of the lease.
+  aheadMs = 2;
   await Promise.all([
     subscription.extend!(delivery!),
     settleOne(subscription, delivery!, { kind: "release", delayMs: 0 }),

@@ -7,7 +7,6 @@
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
 import { fakeClock, settleOne } from "@bq/core/testing";
-import { systemClock } from "@bq/core/transport";
 import { gate } from "../../fixtures/client.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
@@ -15,6 +14,7 @@ import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withFixture } from "./fixture.ts";
 import { groupTest, tableTests } from "./table.ts";
+import { untilAfter } from "../../fixtures/timers.ts";
 
 const ignore = await absentSqs();
 const broker = brokerOfFile(ignore, () => startSqs());
@@ -187,7 +187,7 @@ test("SQS: a snapshot skips newer messages and returns them when it closes", asy
     };
     const snapshot = await (await fixture.transport()).subscribe(queue, options);
     await fixture.take();
-    await systemClock.sleep(5);
+    await untilAfter(Date.now());
     await peer.send(queue, "new");
     assert.equal((await snapshot.receive(10, 0)).length, 1);
     assert.deepEqual(await snapshot.receive(10, 60_000), []);

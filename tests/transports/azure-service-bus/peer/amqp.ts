@@ -246,6 +246,7 @@ class LinkConsumer implements Consumer {
 
   /** [sdk] The service delays its attach until a session is free, or until the time-out of the link. */
   #awaitSession(): void {
+    this.#entity.sessionRequests++;
     stateOf(this.#link)._process = () => {};
     this.#timer = setTimeout(
       () => this.detach(new ServiceError(408, "com.microsoft:timeout", "No session is free.")),

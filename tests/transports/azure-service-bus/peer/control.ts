@@ -30,6 +30,8 @@ export interface EntityState {
   readonly credit: number;
   /** Number of messages in each accepted send. */
   readonly sends: readonly number[];
+  /** Number of receivers that have asked for a session. */
+  readonly sessionRequests: number;
 }
 
 /** Each method is one call. */
@@ -76,9 +78,16 @@ export class Control {
   }
 
   state(name: string): EntityState {
-    const { messages, locks, consumers, sends } = this.#namespace.find(name);
+    const { messages, locks, consumers, sends, sessionRequests } = this.#namespace.find(name);
     const credit = [...consumers].reduce((sum, consumer) => sum + consumer.credit(), 0);
-    return { size: messages.size, locked: locks.size, receivers: consumers.size, credit, sends };
+    return {
+      size: messages.size,
+      locked: locks.size,
+      receivers: consumers.size,
+      credit,
+      sends,
+      sessionRequests,
+    };
   }
 
   messages(name: string): WireMessage[] {

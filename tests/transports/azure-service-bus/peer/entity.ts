@@ -84,6 +84,8 @@ export class Entity {
   readonly seen: Set<string> = new Set();
   /** Number of messages in each accepted send. */
   readonly sends: number[] = [];
+  /** Number of receivers that have asked for a session. */
+  sessionRequests = 0;
   readonly #journal: (change: Change) => void;
   readonly #subQueue: Entity | undefined;
   /** Scheduled messages, each with the change that added it. */

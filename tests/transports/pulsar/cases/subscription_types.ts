@@ -57,6 +57,7 @@ for (const subscriptionType of TYPES) {
         mostOfKey = Math.max(mostOfKey, working.get(name)!);
         most = Math.max(most, [...working.values()].reduce((sum, one) => sum + one, 0));
         await eventually(() => most > 1);
+        // The work of the handler, during which another one of its key would be seen.
         await systemClock.sleep(5);
         working.set(name, working.get(name)! - 1);
         order.set(name, [...order.get(name) ?? [], Number(n)]);

@@ -1,6 +1,6 @@
 /**
  * Puts known faults into copies of the runtime, one at a time, and sees the simulation find each:
- * `deno task mutants`. `--seeds` bounds the search, `--short` bounds it as CI does, `--only` takes the
+ * `deno task mutants`. `--seeds` bounds the search, `--only` takes the
  * faults whose name or symbol holds a text. It prints one row of the table in `docs/mutants.md` for
  * each, and fails when one is not found.
  *
@@ -27,13 +27,12 @@ const option = (name: string): string | undefined => {
   const at = Deno.args.indexOf(name);
   return at < 0 ? undefined : Deno.args[at + 1];
 };
-/** Seeds for one fault, as a rule and in the short form. */
+/** Seeds for one fault. */
 const SEEDS = 20_000;
-const SHORT_SEEDS = 2_000;
 /** The time-out of one search, in milliseconds. */
 const SEARCH_TIMEOUT_MS = 600_000;
 
-const seeds = Number(option("--seeds") ?? (Deno.args.includes("--short") ? SHORT_SEEDS : SEEDS));
+const seeds = Number(option("--seeds") ?? SEEDS);
 const only = option("--only") ?? "";
 const chosen = MUTANTS.filter(({ name, symbol }) => name.includes(only) || symbol.includes(only));
 if (!Number.isSafeInteger(seeds) || seeds < 1 || chosen.length === 0) {

@@ -16,7 +16,8 @@ export interface Runner {
   files(): readonly string[];
   /** Returns true for a file of the short run, `npm test`. */
   isShort(file: string): boolean;
-  args(file: string): string[];
+  /** The arguments for one file. With `smoke` it runs only the smoke set of a transport suite. */
+  args(file: string, smoke: boolean): string[];
 }
 
 /** Permissions of tests on Deno: they start the other platforms and write to `.out/`. */
@@ -63,35 +64,56 @@ const PORTABLE_BROKER_TESTS: readonly string[] = [
 const PORTABLE_PLATFORM_TESTS: readonly string[] = [
   "tests/platforms/package_test.ts",
   "tests/platforms/exit_test.ts",
+  "tests/platforms/shutdown_signal_test.ts",
 ];
 
 /** Files that the short run leaves out on Deno. */
 const LONG: readonly RegExp[] = [
-  // They need a rare broker. The files in brackets need none.
-  /transports\/kafka\/(?!assign|batches|codecs|connection|fetch_response|liveness|membership|slow_settle)/,
-  /transports\/artemis\/(?!codec|options|reconnect)/,
-  /transports\/pulsar\/(?!options)/,
-  /transports\/sqs\/(?!signature|vectors)/,
-  /transports\/azure-service-bus\//,
-  /brokers\/(amqp|artemis|kafka)_test|conformance_test/,
-  // They compute too long for two cores.
-  /long_life|outbox\/\w*crash/,
-  // Each starts its own RabbitMQ, which costs seconds of CPU.
-  /rabbitmq\/(alarm|chaos_broker|credentials|existing|launcher|login|lost_connection)/,
-  /rabbitmq\/(publish|reconnect|tls|transient|trouble)/,
+  // Long runs: many messages, or a kill at every step.
+  /long_life|outbox\/\w*crash|idempotency_crash/,
+  // Restarts of a broker in a Java VM, beyond those of the transport suite.
+  /(artemis|kafka|pulsar)\/chaos_crash|kafka\/leaders|rabbitmq\/chaos_broker/,
+  // The suite once more, on another server or in another mode.
+  /kafka\/versions|sqs\/moto|artemis\/other_brokers|rabbitmq\/modes|redis\/chaos_valkey/,
+  // Tests of the launchers, which every other file uses.
+  /brokers\/(amqp|artemis|kafka)_test|rabbitmq\/launcher/,
 ];
 
 /** The slow files of the short run, the slowest first. Most of their time is waiting. */
 export const SLOW: readonly RegExp[] = [
-  /crash_test|(redis|rabbitmq)\/suite_test|documentation$|simulation_test/,
+  /without-permissions|crash_test|(redis|rabbitmq)\/suite_test|documentation$|simulation_test/,
   /chaos_socket|redis\/(clients|interop_python|connection|forbidden|bounded|cluster_test)/,
   /rabbitmq\/(modes|quorum)|idempotency_stores/,
   /rabbitmq|chaos|interop|examples|redis\/(valkey|tls|given_client|model)/,
   /redis|rooms|fixtures|testing|memory_test/,
 ];
 
-/** Files that the short run takes on Bun and Node. */
-const SMOKE = /^tests\/(core|platforms|transports\/memory)\//;
+/** Files that the short run takes whole on Bun and Node: the codec, the worker and the SQL clients. */
+const WHOLE = /^tests\/(core\/|platforms\/|transports\/memory\/|rooms\/sql_executor)/;
+
+/** Files that run the transport suite on a broker's clients. */
+const SUITES =
+  /^tests\/transports\/(\w+\/suite|azure-service-bus\/suite|(redis|kafka)\/clients)_test/;
+
+/** The cases of the suite that the short run takes for each client on Bun and Node. */
+const SMOKE_SET: string = [
+  "a large body arrives",
+  "a body of any bytes arrives",
+  "publishes at the same time",
+  "headers travel beside the body",
+  "a failing message gets its deliveries",
+  "a dead-letter record says what happened",
+  "stops the worker, settles its active deliveries",
+  "counts what waits",
+].join("|");
+
+/** Returns true if the short run takes only the smoke set of this file on this runner. */
+export function isSmoke({ platform }: Runner, file: string): boolean {
+  return platform !== "deno" && SUITES.test(file);
+}
+
+/** Stands for the files of `test.include` in `deno.json`, which need no permission. */
+const WITHOUT_PERMISSIONS = "without-permissions";
 
 /** Stands for the examples of all documentation: one process checks their types together. */
 const EVERY_EXAMPLE = "documentation";
@@ -99,10 +121,17 @@ const EVERY_EXAMPLE = "documentation";
 /** The runners. `deno task check` checks the types of the tests once, so no run does it again. */
 export const RUNNERS: readonly Runner[] = [
   {
+    name: "plain",
+    platform: "deno",
+    files: () => [WITHOUT_PERMISSIONS],
+    isShort: () => true,
+    // The command as a user types it.
+    args: (file) => file === WITHOUT_PERMISSIONS ? ["test"] : ["test", file],
+  },
+  {
     name: "deno",
     platform: "deno",
-    // `deno task test:live` runs the tests that need a cloud service.
-    files: () => filesIn("tests", "_test.ts").filter((file) => !file.startsWith("tests/live/")),
+    files: needPermissions,
     isShort: (file) => !LONG.some((pattern) => pattern.test(file)),
     args: (file) => ["test", "--no-check", ...PERMISSIONS, file],
   },
@@ -124,22 +153,41 @@ export const RUNNERS: readonly Runner[] = [
     name: "bun",
     platform: "bun",
     files: portable,
-    isShort: (file) => SMOKE.test(file),
+    isShort: (file) => WHOLE.test(file) || SUITES.test(file),
     // Bun gives hooks five seconds whatever they say, and a broker takes longer to start.
-    args: (file) => ["test", "--timeout", "300000", `./${file}`],
+    args: (file, smoke) => ["test", "--timeout", "300000", ...only(smoke), `./${file}`],
   },
   {
     name: "node22",
     platform: "node22",
     files: portable,
-    isShort: (file) => SMOKE.test(file),
+    isShort: (file) => WHOLE.test(file) || SUITES.test(file),
     args: nodeArgs,
   },
   { name: "node24", platform: "node24", files: portable, isShort: () => false, args: nodeArgs },
 ];
 
-function nodeArgs(file: string): string[] {
-  return ["--disable-warning=ExperimentalWarning", "--test", "--test-reporter=spec", file];
+function nodeArgs(file: string, smoke: boolean): string[] {
+  return [
+    "--disable-warning=ExperimentalWarning",
+    "--test",
+    "--test-reporter=spec",
+    ...only(smoke),
+    file,
+  ];
+}
+
+function only(smoke: boolean): string[] {
+  return smoke ? [`--test-name-pattern=${SMOKE_SET}`] : [];
+}
+
+/** The files that a plain `deno test` leaves out. `deno task test:live` runs those of a cloud service. */
+function needPermissions(): string[] {
+  const plain = packages()[0]!.config.test?.include ?? [];
+  const prefixes = ["tests/live/", ...plain.map((path) => path.replace(/\*$/, ""))];
+  return filesIn("tests", "_test.ts").filter((file) =>
+    !prefixes.some((one) => file.startsWith(one))
+  );
 }
 
 function portable(): string[] {

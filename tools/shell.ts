@@ -105,6 +105,7 @@ export interface Config {
   readonly imports?: Readonly<Record<string, string>>;
   readonly tasks?: Readonly<Record<string, string>>;
   readonly workspace?: readonly string[];
+  readonly test?: { readonly include?: readonly string[] };
   readonly publish?: { readonly include?: readonly string[] };
 }
 

@@ -15,7 +15,7 @@
 import { platformPath } from "../tests/fixtures/harness.ts";
 import { count, type Counts, withoutPassed } from "./count.ts";
 import { filesIn } from "./files.ts";
-import { type Runner, RUNNERS, SLOW } from "./runners.ts";
+import { isSmoke, type Runner, RUNNERS, SLOW } from "./runners.ts";
 import { SharedBrokers } from "./shared_brokers.ts";
 import { deno, root, run } from "./shell.ts";
 
@@ -111,8 +111,9 @@ async function runJob({ runner, file }: Job, env: Record<string, string>): Promi
     skips.add(`skipped, needs ${runner.platform}: 'npm ci' installs it on Linux`);
     return { passed: 0, failed: Deno.env.get("BQ_REQUIRE_BROKERS") === "1" ? 1 : 0, skipped: 1 };
   }
-  const { code, output, seconds } = await run(program, runner.args(file), {
-    env: { ...env, BQ_TEST_SHORT: isShort ? "1" : "0" },
+  const smoke = isShort && isSmoke(runner, file);
+  const { code, output, seconds } = await run(program, runner.args(file, smoke), {
+    env: { ...env, BQ_TEST_SHORT: isShort ? "1" : "0", BQ_TEST_SMOKE: smoke ? "1" : "0" },
     timeoutMs: FILE_TIMEOUT_MS,
   });
   const title = `${runner.name} ${file} (${seconds.toFixed(1)} s)`;

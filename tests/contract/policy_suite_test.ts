@@ -5,21 +5,16 @@
  */
 
 import assert from "node:assert/strict";
-import { existsSync, readFileSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import { bytes } from "../fixtures/bytes.ts";
 import { retryDelayMs } from "../../runtime/retry.ts";
 import type { UnknownUrnStrategy } from "../../runtime/options.ts";
-import { environment, requireOrSkip, test } from "../fixtures/harness.ts";
+import { test } from "../fixtures/harness.ts";
 import { backoff } from "./decisions.ts";
+import { absentPublicSuite, PUBLIC_SUITE } from "./public_suite.ts";
 import { settleOutcome } from "./settle_outcome.ts";
 
-const folder = environment("BQ_CONFORMANCE_DIR");
-const manifestPath = folder === undefined ? undefined : `${folder}/manifest.json`;
-const ignore = requireOrSkip(
-  "the conformance suite",
-  manifestPath !== undefined && existsSync(manifestPath),
-  "BQ_CONFORMANCE_DIR names no folder with a manifest.json",
-);
+const ignore = absentPublicSuite();
 
 interface Case {
   readonly name: string;
@@ -56,8 +51,10 @@ interface Section<T> {
 }
 
 function section<T>(name: string): Section<T> {
-  if (ignore || manifestPath === undefined) return { cases: [] };
-  const found = JSON.parse(readFileSync(manifestPath, "utf8"))[name] as Section<T> | undefined;
+  if (ignore) return { cases: [] };
+  const found = JSON.parse(readFileSync(`${PUBLIC_SUITE}/manifest.json`, "utf8"))[name] as
+    | Section<T>
+    | undefined;
   assert(found !== undefined && found.cases.length > 0, `the suite has no section '${name}'`);
   return found;
 }

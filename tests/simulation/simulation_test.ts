@@ -117,7 +117,7 @@ export function fill(box: Box): void {
   );
 });
 
-test("docs/mutants.md lists every known fault and its symbol, found within the seeds of CI", () => {
+test("docs/mutants.md lists every known fault and its symbol, found within the seeds of the long run", () => {
   const page = readFileSync(new URL("../../docs/mutants.md", import.meta.url), "utf8");
   const rows = [...page.matchAll(/^\| (\S.*?) +\| `(\S+)` +\| +(\d+) \| \S/gm)];
   assert.deepEqual(

@@ -26,8 +26,9 @@ import {
   startSqs,
 } from "../../fixtures/brokers/mod.ts";
 import { absentPeer, startPeer } from "../../transports/azure-service-bus/peer/mod.ts";
-import { environment, requireOrSkip, test } from "../../fixtures/harness.ts";
-import { conformance, type ConformanceRun, OWN_SUITE, ROOT } from "./conformance.ts";
+import { test } from "../../fixtures/harness.ts";
+import { absentPublicSuite, PUBLIC_SUITE } from "../public_suite.ts";
+import { conformance, type ConformanceRun, OWN_SUITE } from "./conformance.ts";
 import { PLAN } from "./plan.ts";
 import { failuresOf, type Servers } from "./run.ts";
 import { violations } from "./schema.ts";
@@ -112,19 +113,11 @@ test("the project's own vectors cover every section of scope core", () => {
   for (const { name } of own) assert.ok(Object.hasOwn(PLAN, name), name);
 });
 
-const named = environment("BQ_CONFORMANCE_DIR");
-const publicSuite = resolve(named || resolve(ROOT, "../shared/conformance"));
-const absent = requireOrSkip(
-  "the public conformance suite",
-  Boolean(named) || existsSync(resolve(publicSuite, "manifest.json")), // a wrong name fails below
-  "set BQ_CONFORMANCE_DIR to its folder; the project's own vectors run in any case",
-);
-
-if (!absent) {
-  testSuite("public suite", publicSuite);
+if (!absentPublicSuite()) {
+  testSuite("public suite", PUBLIC_SUITE);
 
   test("the suite's own example of a results file follows its schema", () => {
-    const suite = loadSuite(publicSuite);
+    const suite = loadSuite(PUBLIC_SUITE);
     const example: unknown = JSON.parse(
       text(suite.read("schema/results.example.json")),
     );
@@ -133,7 +126,7 @@ if (!absent) {
   });
 
   test("conformance: the plan names no section that the public suite lacks", () => {
-    const names = loadSuite(publicSuite).sections.map(({ name }) => name);
+    const names = loadSuite(PUBLIC_SUITE).sections.map(({ name }) => name);
     assert.deepEqual(Object.keys(PLAN).filter((name) => !names.includes(name)), []);
   });
 
@@ -145,8 +138,8 @@ if (!absent) {
         .filter((path) => typeof path === "string"),
     );
     for (const path of paths) {
-      if (!existsSync(resolve(publicSuite, path))) continue;
-      assert.notEqual(digest(OWN_SUITE, path), digest(publicSuite, path), path);
+      if (!existsSync(resolve(PUBLIC_SUITE, path))) continue;
+      assert.notEqual(digest(OWN_SUITE, path), digest(PUBLIC_SUITE, path), path);
     }
   });
 }

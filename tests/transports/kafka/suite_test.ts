@@ -6,11 +6,11 @@
 
 import { testTransport } from "@bq/core/testing";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
-import { environment, test } from "../../fixtures/harness.ts";
+import { environment, IS_WHOLE_SUITE, test } from "../../fixtures/harness.ts";
 import { FEATURES, kafkaHarness } from "./harness.ts";
 
-const ignore = await absentKafka({ own: true });
-const broker = brokerOfFile(ignore, () => startKafka({ own: true }));
+const ignore = await absentKafka({ own: IS_WHOLE_SUITE });
+const broker = brokerOfFile(ignore, () => startKafka({ own: IS_WHOLE_SUITE }));
 const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 
 const everything = "Deno" in globalThis || environment("BQ_TEST_KAFKA") === "all";

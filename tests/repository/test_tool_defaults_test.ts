@@ -11,7 +11,7 @@ import type { PeekOptions } from "@bq/core/transport";
 import { drain, fakeClock, inject, recorder } from "@bq/core/testing";
 import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { documentedDefaults } from "../runtime/documented.ts";
+import { documentedDefaults } from "./documented.ts";
 import { ScriptedTransport } from "../runtime/scripted.ts";
 import { memoryFixture, QUEUE } from "../transports/memory/fixture.ts";
 

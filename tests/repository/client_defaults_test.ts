@@ -21,7 +21,7 @@ import {
   withClient,
 } from "../fixtures/client.ts";
 import { documentedDefaults } from "./documented.ts";
-import { never, ScriptedTransport } from "./scripted.ts";
+import { never, ScriptedTransport } from "../runtime/scripted.ts";
 
 const documented = new Map(
   ["options", "router", "publish_options", "run_options"].flatMap((file) => [

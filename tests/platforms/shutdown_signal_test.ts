@@ -22,7 +22,7 @@ const before = platform === "deno" ? ["run", "--no-prompt", "--allow-read", "--a
 
 /** Runs a scenario of the program on this platform. */
 function run(...scenario: readonly string[]): Promise<ChildResult> {
-  return child(platform, [...before, "tests/runtime/signals.ts", ...scenario]);
+  return child(platform, [...before, "tests/platforms/programs/signals.ts", ...scenario]);
 }
 
 for (const signals of [["SIGTERM", "SIGTERM"], ["SIGINT", "SIGINT"], ["SIGINT", "SIGTERM"]]) {
@@ -89,7 +89,7 @@ test("shutdownSignal() says so where a platform has no process signals", () => {
 
 if (platform !== "deno") {
   test("shutdownSignal() says so in a thread, where no signal ever comes", async () => {
-    const thread = new Worker(new URL("./signal_thread.ts", import.meta.url));
+    const thread = new Worker(new URL("./programs/signal_thread.ts", import.meta.url));
     const said = await new Promise((resolve, reject) => {
       thread.once("message", resolve);
       thread.once("error", reject);

@@ -89,7 +89,7 @@ function isDelivery(delivery: Delivery | undefined): boolean {
 }
 
 /** Returns a view of an object in which some methods are replaced. */
-function overriding<T extends object>(target: T, methods: Partial<T>): T {
+export function overriding<T extends object>(target: T, methods: Partial<T>): T {
   return new Proxy(methods as T, {
     get(_, name) {
       const member: unknown = Reflect.get(Object.hasOwn(methods, name) ? methods : target, name);

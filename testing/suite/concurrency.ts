@@ -8,7 +8,7 @@ import { systemClock } from "../../core/clock.ts";
 import { equal } from "./assert.ts";
 import { text, URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
-import { type Client, eventually, type Fixture, TIMEOUT_MS } from "./fixture.ts";
+import { type Client, eventually, type Fixture, simulateWork, TIMEOUT_MS } from "./fixture.ts";
 import { settleOne } from "../settle_one.ts";
 
 /** Publishes that many messages, each with a key of its own, and gives their ids. */
@@ -63,7 +63,7 @@ export const concurrencyTests: readonly SuiteTest[] = [
         if (working === concurrency) reached.abort();
         // No handler goes on before all have begun, so that no speed decides what is seen.
         await systemClock.sleep(TIMEOUT_MS, reached.signal);
-        await systemClock.sleep(20);
+        await simulateWork(20);
         working--;
       });
       const count = 8 * concurrency;
@@ -83,7 +83,7 @@ export const concurrencyTests: readonly SuiteTest[] = [
         const client = fixture.client({ deadLetter: true });
         client.bq.handle(URN, async (_, ctx) => {
           handled.push([name, ctx.messageId]);
-          await systemClock.sleep(5);
+          await simulateWork(5);
         });
         return client;
       });

@@ -24,6 +24,11 @@ import { settleOne } from "../settle_one.ts";
 /** Maximum wait for what has to happen; nothing here measures speed. */
 export const TIMEOUT_MS = 30_000;
 
+/** Simulates the work of a handler, so that handlers overlap. Nothing has to happen within it. */
+export function simulateWork(ms: number): Promise<void> {
+  return systemClock.sleep(ms);
+}
+
 /** A client, and the events that it emitted. */
 export interface Client {
   readonly bq: BabelQueue;

@@ -15,6 +15,9 @@ import { settleOne } from "../settle_one.ts";
 /** A worker extends a lease at its half, so a lease of this length outlasts a stall of 3 s. */
 const MIN_KEPT_LEASE_MS = 8_000;
 
+/** The part of a lease that is used before it is extended, in milliseconds: more than rounding takes. */
+const USED_LEASE_MS = 50;
+
 /** Returns the length of a lease that a worker has to keep, in milliseconds. */
 function keptLeaseMs({ capabilities, features }: Fixture): number {
   return Math.max(features.leaseMs, capabilities.leases ? MIN_KEPT_LEASE_MS : 0);
@@ -48,15 +51,18 @@ export const leaseTests: readonly SuiteTest[] = [
       });
       await client.bq.publish(URN, {});
       const other = fixture.client({ deadLetter: true }, fixture.transport({ leaseMs }));
-      other.bq.handle(URN, (_, ctx) => {
-        attempts.push(ctx.attempt);
+      let marked = false;
+      other.bq.handle(URN, ({ marker }, ctx) => {
+        if (marker === true) marked = true;
+        else attempts.push(ctx.attempt);
       });
       const work = fixture.work(client, { concurrency: fixture.features.concurrency });
       await eventually("the first worker has it", () => attempts.length === 1);
       const waiting = fixture.work(other);
       await client.seen.waitFor("handled");
       await work.stop();
-      await systemClock.sleep(fixture.features.quietMs);
+      await client.bq.publish(URN, { marker: true });
+      await eventually("the other worker gets a later message", () => marked);
       await waiting.stop();
       equal(attempts, [1], "the deliveries");
       await fixture.expectEmpty();
@@ -71,7 +77,7 @@ export const leaseTests: readonly SuiteTest[] = [
       const [delivery] = await take(1);
       if (subscription.extend === undefined) return;
       check(fixture.capabilities.leases, "only a transport with leases extends them");
-      await systemClock.sleep(50);
+      await systemClock.sleep(USED_LEASE_MS);
       const untilMs = await subscription.extend(delivery!);
       check(untilMs !== null && untilMs >= delivery!.leaseUntilMs!, "the lease ends later");
       await settleOne(subscription, delivery!, { kind: "ack" });

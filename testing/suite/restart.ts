@@ -8,10 +8,13 @@ import { systemClock } from "../../core/clock.ts";
 import { firstOf } from "../../transports/kit/mod.ts";
 import { URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
-import { type Client, eventually, type Fixture } from "./fixture.ts";
+import { type Client, eventually, type Fixture, simulateWork } from "./fixture.ts";
 
 /** Time-out for a broker that restarts, in milliseconds: it loads its queues before it serves them. */
 const RESTART_MS = 120_000;
+
+/** Longest time that a handler holds its message while the broker restarts, in milliseconds. */
+const HOLD_MS = 10_000;
 
 /** Publishes until the broker confirms; gives the id of the copy that was confirmed. */
 async function insist(fixture: Fixture, { bq }: Client): Promise<string> {
@@ -35,7 +38,7 @@ export const restartTests: readonly SuiteTest[] = [
       const client = fixture.client({ deadLetter: true, maxAttempts: 100 });
       const handled: Set<string> = new Set();
       client.bq.handle(URN, async (_, ctx) => {
-        await systemClock.sleep(20);
+        await simulateWork(20);
         handled.add(ctx.messageId);
       });
       const ids = await client.bq.publishMany(
@@ -61,7 +64,7 @@ export const restartTests: readonly SuiteTest[] = [
         begun++;
         if (begun > 1) return;
         const { signal, end } = firstOf([goOn.signal, ctx.signal]);
-        await systemClock.sleep(10_000, signal).finally(end);
+        await systemClock.sleep(HOLD_MS, signal).finally(end);
         throw new Error("the broker went away meanwhile");
       });
       await client.bq.publish(URN, {});

@@ -5,10 +5,21 @@
  */
 
 import { systemClock } from "../../core/clock.ts";
+import { overriding } from "./answers.ts";
 import { check, equal } from "./assert.ts";
 import { bytes, envelope, URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
-import { type Client, eventually, type Fixture, TIMEOUT_MS, within } from "./fixture.ts";
+import {
+  type Client,
+  eventually,
+  type Fixture,
+  simulateWork,
+  TIMEOUT_MS,
+  within,
+} from "./fixture.ts";
+
+/** The time that an idle worker spends in its receive before the stop, in milliseconds. */
+const IDLE_MS = 50;
 
 /** A worker whose handler stays until its signal is aborted, in the middle of one message. */
 async function stuck(
@@ -37,6 +48,7 @@ export const shutdownTests: readonly SuiteTest[] = [
       client.bq.handle(URN, async (_, ctx) => {
         begun++;
         await systemClock.sleep(TIMEOUT_MS, goOn.signal);
+        await simulateWork(50);
         check(!ctx.signal.aborted, "the first request to stop aborts no handler");
         ended++;
       });
@@ -44,8 +56,6 @@ export const shutdownTests: readonly SuiteTest[] = [
       const work = fixture.work(client);
       await eventually("the handler has begun", () => begun === 1);
       const stopping = work.stop();
-      await systemClock.sleep(50);
-      equal(ended, 0, "the number of handlers that ended");
       goOn.abort();
       await within(stopping, "run()");
       equal(ended, 1, "the number of handlers that ended");
@@ -84,15 +94,19 @@ export const shutdownTests: readonly SuiteTest[] = [
     title: "close() stops the worker, settles its active deliveries and disconnects",
     async run(fixture) {
       const client = fixture.client({ deadLetter: true });
+      const goOn = new AbortController();
       let begun = 0;
       client.bq.handle(URN, async () => {
         begun++;
-        await systemClock.sleep(100);
+        await systemClock.sleep(TIMEOUT_MS, goOn.signal);
+        await simulateWork(50);
       });
       await client.bq.publish(URN, {});
       const work = fixture.work(client);
       await eventually("the handler has begun", () => begun === 1);
-      await within(client.bq.close(), "close()");
+      const closing = client.bq.close();
+      goOn.abort();
+      await within(closing, "close()");
       await within(work.ended, "run()");
       equal(client.seen.of("handled").length, 1, "the number of messages handled");
       await fixture.expectEmpty();
@@ -102,10 +116,21 @@ export const shutdownTests: readonly SuiteTest[] = [
     title: "an idle worker stops at once",
     async run(fixture) {
       const client = fixture.client({ deadLetter: true, pollTimeoutMs: 600_000 });
+      let receiving = false;
+      client.bq.use({
+        name: "watch",
+        subscription: (inner) =>
+          overriding(inner, {
+            receive(max, waitMs) {
+              receiving = true;
+              return inner.receive(max, waitMs);
+            },
+          }),
+      });
       client.bq.handle(URN, () => {});
       const work = fixture.work(client);
-      await client.seen.waitFor("connected");
-      await systemClock.sleep(50);
+      await eventually("the worker receives", () => receiving);
+      await systemClock.sleep(IDLE_MS);
       await within(work.stop(), "run()");
     },
   },
@@ -117,7 +142,7 @@ export const shutdownTests: readonly SuiteTest[] = [
       const worker = (): Client => {
         const client = fixture.client({ deadLetter: true });
         client.bq.handle(URN, async (_, ctx) => {
-          await systemClock.sleep(2);
+          await simulateWork(2);
           handled.push(ctx.messageId);
         });
         return client;

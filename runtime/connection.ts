@@ -21,6 +21,7 @@ import { EventLoopYield } from "../transports/kit/event_loop_yield.ts";
 import type { Transport, TransportEvent } from "../transports/kit/transport.ts";
 import type { EventHub } from "./events.ts";
 import { finalError } from "./final_errors.ts";
+import { programError } from "./program_errors.ts";
 
 /** Maximum wait for one attempt to open, in milliseconds. */
 const OPEN_TIMEOUT_MS = 30_000;
@@ -133,7 +134,8 @@ export class Connection {
       this.refuseClosed();
       // An older attempt may have succeeded meanwhile, and this one was refused because of it.
       if (this.#opened) return;
-      const final = finalError(last, `connect to '${this.#transport.name}'`);
+      const doing = `connect to '${this.#transport.name}'`;
+      const final = finalError(last, doing) ?? programError(doing, last);
       if (final !== undefined) throw final;
       if (!signal.aborted) {
         this.#hub.emit({ level: "warn", type: "disconnected", error: last });

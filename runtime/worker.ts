@@ -21,6 +21,7 @@ import {
   type DeliveryManagerOwner,
 } from "./delivery_manager.ts";
 import { finalError } from "./final_errors.ts";
+import { ProgramErrors } from "./program_errors.ts";
 import { surrounded } from "./handler.ts";
 import type { QueueHealth } from "./health.ts";
 import { earlierOf, type ShutdownPlan } from "./shutdown.ts";
@@ -70,6 +71,7 @@ export class Worker implements DeliveryManagerOwner {
   readonly #hardEnd: AbortController = new AbortController();
   readonly #deadlines: Deadlines;
   readonly #manager: DeliveryManager;
+  readonly #programErrors: ProgramErrors = new ProgramErrors();
   readonly #ended: Promise<void>;
   readonly #end: { resolve: () => void; reject: (error: Error) => void };
   #subscription: Subscription | undefined;
@@ -316,7 +318,9 @@ export class Worker implements DeliveryManagerOwner {
   async #backOff(error: unknown): Promise<void> {
     const { hub, options, clock } = this.#env;
     const cause = this.#lastError = asError(error);
-    this.#fatal ??= finalError(cause, `receive from '${this.queue}'`);
+    const doing = `receive from '${this.queue}'`;
+    this.#fatal ??= finalError(cause, doing) ??
+      this.#programErrors.lasting(doing, cause, this.#failures);
     if (this.#fatal !== undefined) return this.#onFatal?.();
     if (this.#receiving.signal.aborted) return this.#settleUp();
     const waitMs = backOffMs(++this.#failures, options.random());

@@ -151,8 +151,7 @@ export async function partitionsOf(
     if (isUnknownTopic(error)) return undefined;
     // The client swallows what every broker said, and stumbles over the answer that it does not have.
     if (!(error instanceof TypeError)) throw error;
-    throw new NotYetError(`Cannot look for the topic '${topic}': no broker answers`, {
-      cause: error,
-    });
+    // As a cause, the TypeError would count as an error of the program.
+    throw new NotYetError(`Cannot look for the topic '${topic}': no broker answers`);
   }
 }

@@ -89,7 +89,7 @@ export async function dial(
   const login = typeof target.login === "function"
     ? await askCredentials(target.login, signal)
     : target.login;
-  const { default: rhea } = await importClient("rhea", () => import("rhea"));
+  const { default: rhea } = await importClient("rhea", () => import("rhea"), "3.0");
   const doing = dialling(target);
   const container = rhea.create_container();
   let socket: Socket | undefined;

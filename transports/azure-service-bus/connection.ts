@@ -91,7 +91,7 @@ async function clientFactory(
   { clock }: TransportContext,
 ): Promise<(ended: AbortSignal) => SdkClient> {
   if ("client" in options) return () => options.client as SdkClient;
-  const sdk = await importClient("@azure/service-bus", () => import("@azure/service-bus"));
+  const sdk = await importClient("@azure/service-bus", () => import("@azure/service-bus"), "7.9");
   const { namespace: { host, emulator, login }, clientOptions = {} } = options;
   // The SDK demands a key here. The token provider below replaces it.
   const address = `Endpoint=sb://${host};SharedAccessKeyName=none;SharedAccessKey=none;` +

@@ -13,7 +13,6 @@ import {
   ConnectionError,
   type Credentials,
   type CredentialsOption,
-  importClient,
   messageOf,
   settledWithin,
   type SignalOptions,
@@ -29,6 +28,7 @@ import { connect as connectPlain, isIP, type Socket } from "node:net";
 import { connect as connectTls } from "node:tls";
 import type { KafkaClient, KafkajsLike } from "./client.ts";
 import { kafkajsClient } from "./clients/kafkajs/client.ts";
+import { loadKafkajs } from "./clients/kafkajs/load.ts";
 import { connectionError } from "./errors.ts";
 import type { ResolvedBroker, SaslMechanism } from "./options.ts";
 
@@ -182,7 +182,7 @@ interface SocketOptions {
 async function ownClient(
   { clientOptions, credentials, saslMechanism }: ResolvedBroker,
 ): Promise<KafkaClient> {
-  const { default: kafkajs } = await importClient("kafkajs", () => import("kafkajs"));
+  const kafkajs = await loadKafkajs();
   const sockets = new Sockets(clientOptions.socketFactory as typeof open | undefined);
   const sasl = credentials === undefined
     ? clientOptions.sasl

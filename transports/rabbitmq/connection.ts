@@ -338,7 +338,7 @@ export async function dial(
   options: ResolvedOptions,
   signal: AbortSignal,
 ): Promise<RabbitConnection> {
-  const { default: amqp } = await importClient("amqplib", () => import("amqplib"));
+  const { default: amqp } = await importClient("amqplib", () => import("amqplib"), "2.3");
   const target = targetOf(options, await loginOf(options, signal));
   const { hostname, port } = target;
   // The client's types do not know the signal; it hands the socket whatever it gets.

@@ -126,7 +126,11 @@ type Commands = Readonly<Record<string, new (input: object) => object>>;
 
 /** Adapts the user's client, or creates one. */
 export async function useClient(options: ClientSetup): Promise<ClientInUse> {
-  const module = await importClient("@aws-sdk/client-sqs", () => import("@aws-sdk/client-sqs"));
+  const module = await importClient(
+    "@aws-sdk/client-sqs",
+    () => import("@aws-sdk/client-sqs"),
+    "3",
+  );
   const commands = module as unknown as Commands;
   const { client: given, region, endpoint, credentials, clientOptions } = options;
   const destroyed = new AbortController();

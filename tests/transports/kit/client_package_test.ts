@@ -39,3 +39,28 @@ test("a client that fails to load is fatal with its own message; one that loads 
   const module = { default: 1 };
   assert.equal(await importClient("mine", () => Promise.resolve(module)), module);
 });
+
+test("the install commands name the version, also when a subpath is imported", async () => {
+  const name = ["bq", "no", "such", "client"].join("-");
+  await assert.rejects(
+    importClient(name, () => import(`${name}/part`), "6.0"),
+    new RegExp(`'bun add ${name}@6.0' or 'npm install ${name}@6.0'$`),
+  );
+});
+
+test("a CommonJS package that a bundle gives as `default` alone has its members", async () => {
+  class Client {
+    static Client = Client;
+  }
+  for (const exported of [Client, { Client }]) {
+    const module = await importClient("mine", () => Promise.resolve({ default: exported }));
+    assert.equal(module.default, exported);
+    assert.equal(Reflect.get(module, "Client"), Client);
+  }
+});
+
+test("a bundle without `require` is told how to get one", async () => {
+  const thrown = new Error('Dynamic require of "events" is not supported');
+  const error = await refusal("mine", () => Promise.reject(thrown));
+  assert.match(error.message, /createRequire of node:module, or mark 'mine' as external$/);
+});

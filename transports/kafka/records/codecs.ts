@@ -7,6 +7,7 @@
 
 import { Buffer } from "node:buffer";
 import zlib from "node:zlib";
+import { importClient } from "@bq/core/transport";
 
 /** A way to compress what is written. */
 export type Compression = "gzip" | "snappy" | "lz4" | "zstd";
@@ -40,9 +41,12 @@ export interface Codecs {
 
 /** Loads the codecs when they are needed: a member of a group does, a program that only publishes may not. */
 export async function loadCodecs(): Promise<Codecs> {
-  const { crc32c, lz4Compress, lz4Decompress, snappyCompress, snappyDecompress } = await import(
-    "@platformatic/wasm-utils/bundled"
-  );
+  const { crc32c, lz4Compress, lz4Decompress, snappyCompress, snappyDecompress } =
+    await importClient(
+      "@platformatic/wasm-utils",
+      () => import("@platformatic/wasm-utils/bundled"),
+      "0.2",
+    );
   const lz4: Codec = { compress: lz4Compress, decompress: named("lz4", lz4Decompress) };
   const decompress = named("snappy", (data) => unframed(data, snappyDecompress));
   return {

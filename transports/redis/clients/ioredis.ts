@@ -228,7 +228,7 @@ const SOCKET_TIMEOUT_MS = 10_000;
 export async function ioredisFactory(
   { server, cluster, clientOptions, credentials }: IoredisSetup,
 ): Promise<ClientFactory> {
-  const { Cluster, Command, Redis } = await importClient("ioredis", () => import("ioredis"));
+  const { Cluster, Command, Redis } = await importClient("ioredis", () => import("ioredis"), "6.0");
   const never = (): null => null;
   const common: RedisOptions = {
     connectTimeout: SOCKET_TIMEOUT_MS,

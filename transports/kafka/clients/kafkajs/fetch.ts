@@ -21,6 +21,7 @@ import {
   splitFetch,
 } from "../../records/batches.ts";
 import { COMPRESSIONS, loadCodecs } from "../../records/codecs.ts";
+import { loadKafkajs } from "./load.ts";
 import type { KafkajsBroker, KafkajsCluster } from "./cluster.ts";
 
 /** Number of the request. */
@@ -207,7 +208,7 @@ interface KafkajsCodec {
 
 /** Adds snappy, lz4 and zstd to kafkajs. Its table serves the whole process, so a registered codec stays. */
 export async function registerCodecs(): Promise<void> {
-  const { default: kafkajs } = await import("kafkajs");
+  const kafkajs = await loadKafkajs();
   const { byNumber } = await loadCodecs();
   const table = kafkajs.CompressionCodecs as unknown as Record<number, () => KafkajsCodec>;
   for (const number of Object.values(COMPRESSIONS)) {

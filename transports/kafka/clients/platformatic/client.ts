@@ -345,7 +345,7 @@ function writtenPlaces(error: unknown): ReadonlySet<string> {
 }
 
 function load(): Promise<PlatformaticModule> {
-  return importClient("@platformatic/kafka", () => import("@platformatic/kafka"));
+  return importClient("@platformatic/kafka", () => import("@platformatic/kafka"), "2.12");
 }
 
 function buffer(bytes: Uint8Array | string | null): Buffer | null {

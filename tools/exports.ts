@@ -1,6 +1,6 @@
 /**
- * Checks each package's exports map against the tree: the same map in `deno.json` and
- * `package.json`, kebab-case names, files that exist, are published and carry a module doc, every
+ * Checks each package's exports map against the tree:
+ * kebab-case names, files that exist, are published and carry a module doc, every
  * entry in the `doc` task, and no published file that the map does not reach.
  *
  * @module
@@ -28,7 +28,7 @@ function checkPackage({ config, folder, entries }: Package): void {
     );
 
   const npm = JSON.parse(read(`${folder}package.json`) ?? "{}");
-  for (const field of ["name", "version", "license", "exports"] as const) {
+  for (const field of ["name", "version", "license"] as const) {
     const own = (config as unknown as Record<string, unknown>)[field];
     if (JSON.stringify(npm[field]) !== JSON.stringify(own)) {
       say(`package.json and deno.json have a different ${field}`);

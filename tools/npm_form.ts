@@ -6,11 +6,13 @@
 
 import { filesBelow } from "./files.ts";
 import { deno, type Finished, type Package, root, run } from "./shell.ts";
+import { widened } from "./widened_types.js";
 
 interface NpmFields {
   readonly description?: string;
   readonly engines?: Readonly<Record<string, string>>;
   readonly dependencies?: Readonly<Record<string, string>>;
+  readonly peerDependencies?: Readonly<Record<string, string>>;
 }
 
 /** A finished tarball. */
@@ -22,7 +24,7 @@ export interface Packed {
 
 /**
  * Packs into `.out/` what `deno pack` makes of a package, completed with what it leaves out: the
- * fields that npm readers expect, the dependency on the core, and the license.
+ * fields that npm readers expect, the core as a peer, and the license.
  */
 export async function npmForm({ config, folder }: Package, scratch: string): Promise<Packed> {
   const { name, version } = config;
@@ -39,7 +41,10 @@ export async function npmForm({ config, folder }: Package, scratch: string): Pro
   const packed = JSON.parse(await Deno.readTextFile(path));
   const npm: NpmFields = JSON.parse(await Deno.readTextFile(`${cwd}package.json`));
   const { description, engines, dependencies = {} } = npm;
-  const complete = { ...packed, description, engines, sideEffects: false, dependencies };
+  // The peers of the root are for an install from a git URL, where it holds the brokers too.
+  const peerDependencies = folder === "" ? undefined : npm.peerDependencies;
+  const fields = { description, engines, sideEffects: false, dependencies, peerDependencies };
+  const complete = { ...packed, ...fields };
   await Deno.writeTextFile(path, JSON.stringify(complete, null, 2) + "\n");
   await Deno.copyFile(`${root}LICENSE`, `${inside}/package/LICENSE`);
   for (const types of filesBelow(`${inside}/package`, ".d.ts")) {
@@ -47,27 +52,11 @@ export async function npmForm({ config, folder }: Package, scratch: string): Pro
   }
   must("pack again", await run("tar", ["czf", tarball, "-C", inside, "package"]));
 
-  const known = new Set([...Object.keys(dependencies), name]);
+  const known = new Set([...Object.keys({ ...dependencies, ...peerDependencies }), name]);
   const problems = [...await importsOf(`${inside}/package`)]
     .filter((imported) => !known.has(imported))
     .map((imported) => `${name} imports ${imported}, which is none of its dependencies`);
   return { tarball, problems };
-}
-
-/**
- * Types that hold from TypeScript 5.6 on, with the libraries ES2022 and DOM alone: before 5.7 `Uint8Array` is
- * not generic, `AsyncDisposable` is in a library of its own, and without the types of Node there is no
- * module `node:buffer`.
- */
-function widened(types: string): string {
-  const text = types
-    .replaceAll("Uint8Array<ArrayBuffer>", 'ReturnType<TextEncoder["encode"]>')
-    .replace(
-      /\bimport (?:type )?\{ *(?:type )?Buffer *\} from "node:buffer";/,
-      "type Buffer = typeof globalThis extends { Buffer: { alloc(size: number): infer B } } ? B : Uint8Array;",
-    );
-  const disposes = /\bAsyncDisposable\b|\basyncDispose\b/.test(text);
-  return disposes ? `/// <reference lib="esnext.disposable" />\n${text}` : text;
 }
 
 /** Names of the packages that the code and the types of a folder import. */

@@ -160,6 +160,6 @@ async function installPlatforms(): Promise<void> {
   if (Deno.build.os !== "linux" || !missing.some((name) => platformPath(name) === null)) return;
   console.log("installing the platforms that the tests need into node_modules …");
   const npm = ["run", "--no-lock", "-A", "npm:npm@11", "ci", "--ignore-scripts", "--no-fund"];
-  const { code, output } = await deno(npm);
+  const { code, output } = await deno([...npm, "--workspaces", "--include-workspace-root"]);
   if (code !== 0) console.error(output);
 }

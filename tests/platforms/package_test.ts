@@ -20,11 +20,11 @@ test("the package's own name resolves to its source, so that classes are the sam
   assert.deepEqual(Object.keys(testingByName), Object.keys(testingDirect));
 });
 
-const { workspaces }: { workspaces: string[] } = JSON.parse(
-  readFileSync(new URL("../../package.json", import.meta.url), "utf8"),
+const { workspace }: { workspace: string[] } = JSON.parse(
+  readFileSync(new URL("../../deno.json", import.meta.url), "utf8"),
 );
 
-for (const broker of workspaces.map((path) => path.replace("transports/", ""))) {
+for (const broker of workspace.map((path) => path.replace("./transports/", ""))) {
   test(`@bq/${broker} resolves by its name, and stands on the same core`, async () => {
     const factory = broker === "azure-service-bus" ? "serviceBus" : broker;
     const { [factory]: transport }: Record<string, (options: unknown) => unknown> = await import(

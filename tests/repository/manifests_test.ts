@@ -19,6 +19,9 @@ interface Manifest {
   readonly scripts?: Readonly<Record<string, string>>;
   readonly dependencies?: Readonly<Record<string, string>>;
   readonly devDependencies?: Readonly<Record<string, string>>;
+  readonly peerDependencies?: Readonly<Record<string, string>>;
+  readonly peerDependenciesMeta?: Readonly<Record<string, unknown>>;
+  readonly optionalDependencies?: Readonly<Record<string, string>>;
   readonly engines?: Readonly<Record<string, string>>;
   readonly publish?: { readonly include: readonly string[] };
 }
@@ -42,6 +45,28 @@ const read = (path: string): string =>
 const denoJson: Manifest = JSON.parse(read("deno.json"));
 const packageJson: Manifest = JSON.parse(read("package.json"));
 const members = (denoJson.workspace ?? []).map((path) => path.replace(/^\.\/|\/$/g, ""));
+const DEVELOPMENT = "tools/development";
+const development: Manifest = JSON.parse(read(`${DEVELOPMENT}/package.json`));
+const brokers = members.map((path): Manifest => JSON.parse(read(`${path}/package.json`)));
+
+/** The transports use undocumented members of these clients, so only patches may differ. */
+const NARROW = [
+  "@azure/service-bus",
+  "@platformatic/kafka",
+  "amqplib",
+  "ioredis",
+  "kafkajs",
+  "rhea",
+];
+
+/** The entry points of the brokers' packages, as subpaths of the root. */
+const subpaths = Object.fromEntries(
+  brokers.flatMap(({ name, exports }, index) =>
+    Object.entries(typeof exports === "string" ? { ".": exports } : exports).map((
+      [entry, file],
+    ) => [name.replace("@bq", ".") + entry.slice(1), `./${members[index]}${file.slice(1)}`])
+  ),
+);
 
 /** Packages of other people: everything but this repository's own names. */
 function foreign(ranges: Readonly<Record<string, string>>): [name: string, range: string][] {
@@ -54,36 +79,52 @@ for (const folder of ["", ...members.map((path) => `${path}/`)]) {
 
   test(`${folder}deno.json and package.json ask for the same packages in the same ranges`, () => {
     const imports = foreign(here.imports ?? {}).map(([name, target]) => {
-      // The transport uses private members of the Azure SDK, so only patches may differ.
-      const range = name === "@azure/service-bus" ? "~" : "^";
+      const range = NARROW.includes(name) ? "~" : "^";
       assert.ok(target.startsWith(`npm:${name}@${range}`), `${name}: ${target}`);
       return [name, target.slice(`npm:${name}@`.length)] as const;
     });
     assert.deepEqual(
       Object.fromEntries(imports),
-      Object.fromEntries(foreign({ ...npm.dependencies, ...npm.devDependencies })),
+      Object.fromEntries(
+        foreign((folder === "" ? development.devDependencies : npm.dependencies) ?? {}),
+      ),
     );
   });
 
   test(`${folder}deno.json and package.json agree on name, version and exports`, () => {
     assert.equal(npm.name, here.name);
     assert.equal(npm.version, here.version);
-    assert.deepEqual(npm.exports, here.exports);
+    assert.deepEqual(npm.exports, folder === "" ? { ...here.exports, ...subpaths } : here.exports);
   });
 
   test(`${folder}package.json asks for the same engines as the core`, () => {
     assert.deepEqual(npm.engines, packageJson.engines);
   });
 
-  test(`${folder}package.json asks for the core in this repository's version`, () => {
+  test(`${folder}package.json asks for the core as a peer, in this repository's version`, () => {
     const range = folder === "" ? undefined : `^${packageJson.version}`;
-    assert.equal(npm.dependencies?.["@bq/core"], range);
+    assert.equal(npm.peerDependencies?.["@bq/core"], range);
+    assert.equal(npm.dependencies?.["@bq/core"], undefined);
   });
 }
 
 test("deno.json and package.json list the same members of the workspace", () => {
   const workspaces = (packageJson.workspaces ?? []).map((path) => path.replace(/^\.\/|\/$/g, ""));
-  assert.deepEqual(workspaces, members);
+  assert.deepEqual(workspaces, [...members, DEVELOPMENT]);
+});
+
+test("the root has the client of every broker as an optional peer, in the broker's range", () => {
+  const clients = Object.assign({}, ...brokers.map(({ dependencies }) => dependencies));
+  assert.deepEqual(packageJson.peerDependencies, clients);
+  assert.deepEqual(
+    packageJson.peerDependenciesMeta,
+    Object.fromEntries(Object.keys(clients).map((name) => [name, { optional: true }])),
+  );
+});
+
+test("an install from a git URL downloads only the compiler", () => {
+  assert.deepEqual(Object.keys(packageJson.devDependencies ?? {}), ["typescript-5.6"]);
+  assert.equal(packageJson.optionalDependencies, undefined);
 });
 
 // Contract: C319.
@@ -98,6 +139,8 @@ test("the changelog begins with the package's version, or with what is not relea
 
 test("every npm script runs the deno task of its name", () => {
   for (const [name, command] of Object.entries(packageJson.scripts ?? {})) {
+    // npm runs it before Deno is installed.
+    if (name === "prepare") continue;
     assert.ok(denoJson.tasks?.[name], `no deno task '${name}'`);
     const same = command === `deno task ${name}` ||
       command.replace(/^npx -y deno@\S+/, "deno") === denoJson.tasks?.[name];

@@ -8,7 +8,7 @@ import { place, SHIPPED, WEB_ONLY, within } from "./rooms.ts";
 
 /** Past 400 lines look for a second subject; past this there is one. */
 const MAX_LINES = 450;
-const SNAKE_CASE = /^[a-z0-9]+(_[a-z0-9]+)*(\.bench|\.d)?\.ts$/;
+const SNAKE_CASE = /^[a-z0-9]+(_[a-z0-9]+)*(\.bench|\.d)?\.[jt]s$/;
 const UNFINISHED = /\b(TODO|FIXME|XXX|HACK)\b/;
 
 /** File names, lengths, unfinished work, default exports, and `mod.ts` that only re-exports. */

@@ -1,0 +1,59 @@
+# Runs the checks on every change. A tag `vX.Y.Z` that passes them is published to JSR.
+name: CI
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  checks:
+    runs-on: ubuntu-latest
+    # The checks install the brokers from Debian's packages, as root.
+    container:
+      image: node:22-bookworm
+      options: --init
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Install pip
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          apt-get update
+          apt-get install --yes --no-install-recommends python3-pip python3-venv
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: bash .ci/run
+
+  publish:
+    if: github.ref_type == 'tag'
+    needs: checks
+    runs-on: ubuntu-latest
+    timeout-minutes: 15
+    permissions:
+      contents: read
+      # JSR takes this token as the login, and records the provenance with it.
+      id-token: write
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: denoland/setup-deno@v2
+        with:
+          deno-version: v2.9.x
+      - name: The tag names the version
+        run: test "$GITHUB_REF_NAME" = "v$(jq --raw-output .version deno.json)"
+      # The core first, because the brokers depend on it. A version that JSR has already is skipped.
+      - name: Publish
+        run: |
+          for folder in . $(jq --raw-output '.workspace[]' deno.json); do
+            (cd "$folder" && deno publish)
+          done

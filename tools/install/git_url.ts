@@ -1,0 +1,47 @@
+/**
+ * Checks an install from a git URL, by npm and by Bun: its size, the errors of missing clients, and a message.
+ *
+ * @module
+ */
+
+import { must } from "../npm_form.ts";
+import { root, run } from "../shell.ts";
+import { CLIENTS, HANDLED } from "./programs.ts";
+import { Project, type Setup } from "./project.ts";
+
+const MAX_MEGABYTES = 30;
+
+/** Installs the working tree, committed or not, from a repository of its own. */
+export async function checkGitUrl(setup: Setup): Promise<void> {
+  const url = await repositoryOfTree(`${setup.scratch}/repository.git`);
+  for (const [installer, platform] of [["npm", "node22"], ["bun", "bun"]] as const) {
+    const project = new Project(setup, `git-${installer}`, "@bq/core/");
+    await project.add(installer, [url]);
+    const { stdout } = await project.run("du", ["-sm", "node_modules"]);
+    const megabytes = Number.parseInt(stdout);
+    if (!(megabytes < MAX_MEGABYTES)) project.say(`${megabytes} MB, limit ${MAX_MEGABYTES} MB`);
+    if (installer === "npm") await project.checkTypes("typescript", []);
+
+    const errors = CLIENTS.map(wanted).filter(Boolean).map((one) => `'npm install ${one}'`);
+    await project.expect(platform, ["clients.js"], errors);
+    await project.add(installer, [wanted("ioredis")!]);
+    await project.expect(platform, ["main.ts"], HANDLED);
+  }
+}
+
+/** The package and version that an error must name for a client: its range as a peer, in short. */
+function wanted(client: string): string | undefined {
+  const { peerDependencies } = JSON.parse(Deno.readTextFileSync(`${root}package.json`));
+  const range: string | undefined = peerDependencies[client];
+  return range && `${client}@${range.slice(1).split(".", range[0] === "~" ? 2 : 1).join(".")}`;
+}
+
+async function repositoryOfTree(folder: string): Promise<string> {
+  const git = ["--git-dir", folder, "--work-tree", root];
+  const author = ["-c", "user.name=pack", "-c", "user.email=pack@localhost"];
+  must("make a repository", await run("git", ["init", "--quiet", "--bare", folder]));
+  must("add the tree", await run("git", [...git, "add", "--all"]));
+  const commit = ["commit", "--quiet", "--no-gpg-sign", "--no-verify", "--message=The tree"];
+  must("commit the tree", await run("git", [...git, ...author, ...commit]));
+  return `git+file://${folder}`;
+}

@@ -1,0 +1,100 @@
+/**
+ * The programs that run in a project after an install. `prefix` is what stands before the name of a
+ * broker in an import: `@bq/` for the tarballs, `@bq/core/` for a git URL.
+ *
+ * @module
+ */
+
+import { packages } from "../shell.ts";
+
+/** What {@linkcode messageProgram} prints. */
+export const HANDLED: readonly string[] = ["memory", "redis"].map((name) =>
+  `${name}: handled 1 [{"order_id":1042}]`
+);
+
+/** Publishes and handles a message on memory and on Redis, through the plug-ins. */
+export function messageProgram(prefix: string, redisUrl: string): string {
+  return `
+import { BabelQueue, memory } from "@bq/core";
+import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
+import { idempotent, InMemoryStore } from "@bq/core/idempotency";
+import { otel } from "@bq/core/otel";
+import { mapProvider, schema } from "@bq/core/schema";
+import type { Transport } from "@bq/core/transport";
+import { redis } from "${prefix}redis";
+
+const transports: readonly Transport[] = [memory(), redis(${JSON.stringify(redisUrl)})];
+for (const transport of transports) {
+  const bq = new BabelQueue(transport, { queue: "orders-" + crypto.randomUUID() });
+  const seen: unknown[] = [];
+  const schemas = mapProvider({});
+  bq.use(otel()).use(idempotent(new InMemoryStore())).use(schema(schemas)).use(
+    gdpr({ schemas, cipher: new AesGcmCipher(new Uint8Array(32)) }),
+  );
+  bq.handle("urn:babel:orders:created", (order) => void seen.push(order));
+  await bq.publish("urn:babel:orders:created", { order_id: 1042 });
+  const { handled }: { readonly handled: number } = await bq.consume({ waitMs: 0 });
+  await bq.close();
+  console.log(transport.name + ": handled " + handled + " " + JSON.stringify(seen));
+}
+`;
+}
+
+/** Imports every entry point of every package. */
+export function entriesProgram(prefix: string): string {
+  return packages().flatMap(({ config: { name }, folder, entries }) =>
+    entries.map(([entry]) => (folder === "" ? name : name.replace("@bq/", prefix)) + entry.slice(1))
+  ).map((specifier, index) => `export * as entry${index} from "${specifier}";\n`).join("");
+}
+
+/** The transport that uses each client, at `address`. Pulsar uses the WebSocket of the platform. */
+const TRANSPORTS: Readonly<Record<string, string>> = {
+  "ioredis": `redis("redis://" + address)`,
+  "amqplib": `rabbitmq("amqp://" + address)`,
+  "kafkajs": `kafka("kafka://" + address)`,
+  "@platformatic/kafka": `kafka({ client: platformaticClient({ bootstrapBrokers: [address] }) })`,
+  "rhea": `artemis("artemis://" + address)`,
+  "@azure/service-bus": `serviceBus("Endpoint=sb://" + address +
+    ";SharedAccessKeyName=a;SharedAccessKey=b;UseDevelopmentEmulator=true")`,
+  "@aws-sdk/client-sqs": `sqs({
+    url: "sqs://us-east-1",
+    endpoint: "http://" + address,
+    credentials: { accessKeyId: "test", secretAccessKey: "test" },
+  })`,
+  "WebSocket": `pulsar("ws://" + address)`,
+};
+
+/** The clients that {@linkcode clientsProgram} tries. */
+export const CLIENTS: readonly string[] = Object.keys(TRANSPORTS);
+
+/**
+ * Publishes through each client to a silent server of its own. It prints `<client>: speaks` when the
+ * server gets bytes, else the error.
+ */
+export function clientsProgram(prefix: string): string {
+  return `
+import { once } from "node:events";
+import { createServer } from "node:net";
+import process from "node:process";
+import { BabelQueue } from "@bq/core";
+import { artemis } from "${prefix}artemis";
+import { serviceBus } from "${prefix}azure-service-bus";
+import { kafka, platformaticClient } from "${prefix}kafka";
+import { pulsar } from "${prefix}pulsar";
+import { rabbitmq } from "${prefix}rabbitmq";
+import { redis } from "${prefix}redis";
+import { sqs } from "${prefix}sqs";
+
+async function check(client, transportAt) {
+  const { promise: spoken, resolve } = Promise.withResolvers();
+  const server = createServer((socket) => socket.on("error", () => {}).once("data", resolve));
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const bq = new BabelQueue(transportAt("127.0.0.1:" + server.address().port), { queue: "orders" });
+  const failure = bq.publish("urn:babel:orders:created", {}).catch((error) => error.message);
+  console.log(client + ": " + await Promise.race([spoken.then(() => "speaks"), failure]));
+}
+
+${CLIENTS.map((name) => `await check("${name}", (address) => ${TRANSPORTS[name]});`).join("\n")}
+process.exit(0);
+`;
+}

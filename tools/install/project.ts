@@ -1,0 +1,103 @@
+/**
+ * An empty project outside the checkout, in which a way to install is tried.
+ *
+ * @module
+ */
+
+import { dirname } from "node:path";
+import { type Platform, platformPath } from "../../tests/fixtures/harness.ts";
+import { must } from "../npm_form.ts";
+import { type Finished, root, run } from "../shell.ts";
+import { clientsProgram, entriesProgram, messageProgram } from "./programs.ts";
+
+/** What all projects share. */
+export interface Setup {
+  /** The folder in which they are made. */
+  readonly scratch: string;
+  readonly redisUrl: string;
+  /** Collects what went wrong. */
+  readonly problems: string[];
+}
+
+/** A project with the programs `message.ts`, `main.ts` (the same with every entry point) and `clients.js`. */
+export class Project {
+  readonly setup: Setup;
+  readonly folder: string;
+  readonly #name: string;
+
+  /** @param prefix What stands before the name of a broker in an import. */
+  constructor(setup: Setup, name: string, prefix: string) {
+    this.setup = setup;
+    this.folder = `${setup.scratch}/${name}`;
+    this.#name = name;
+    Deno.mkdirSync(this.folder);
+    this.write("package.json", `{ "type": "module", "private": true }\n`);
+    this.write("message.ts", messageProgram(prefix, setup.redisUrl));
+    this.write("main.ts", entriesProgram(prefix) + messageProgram(prefix, setup.redisUrl));
+    this.write("clients.js", clientsProgram(prefix));
+  }
+
+  write(file: string, text: string): void {
+    Deno.writeTextFileSync(`${this.folder}/${file}`, text);
+  }
+
+  /** Records a problem. */
+  say(problem: string): void {
+    this.setup.problems.push(`${this.#name}: ${problem}`);
+  }
+
+  /** Runs a program in the project. `node` is Node 22 there, for npm too. */
+  run(program: string, args: readonly string[]): Promise<Finished> {
+    const PATH = `${dirname(programOf("node22"))}:${Deno.env.get("PATH")}`;
+    const env = { PATH, AWS_EC2_METADATA_DISABLED: "true" };
+    return run(program, args, { cwd: this.folder, env, timeoutMs: 300_000 });
+  }
+
+  /** Installs packages, or ends the check. */
+  async add(installer: "npm" | "bun", specifiers: readonly string[]): Promise<void> {
+    const installed = installer === "npm"
+      ? await this.run("npm", ["install", "--prefer-offline", "--no-audit", ...specifiers])
+      : await this.run(programOf("bun"), ["add", ...specifiers]);
+    must(`install into '${this.#name}'`, installed);
+  }
+
+  /** Runs a platform, which must end well and print every text. Returns what it printed. */
+  async expect(
+    platform: Platform,
+    args: readonly string[],
+    texts: readonly string[] = [],
+  ): Promise<string> {
+    const { code, output, seconds } = await this.run(programOf(platform), args);
+    const what = `${platform} ${args.join(" ").replace(root, "")}`;
+    const missing = texts.filter((text) => !output.includes(text));
+    if (code !== 0 || missing.length > 0) {
+      this.say(`${what}: exit code ${code}, missing ${JSON.stringify(missing)}\n${output}`);
+    } else console.log(`ok  ${this.#name}: ${what} (${seconds.toFixed(1)} s)`);
+    return output;
+  }
+
+  /** Checks the types of `main.ts` and of all that it imports. */
+  async checkTypes(compiler: string, types: readonly string[]): Promise<void> {
+    const compilerOptions = {
+      strict: true,
+      skipLibCheck: false,
+      noEmit: true,
+      module: "nodenext",
+      target: "es2022",
+      lib: ["ES2022", "DOM"],
+      types,
+      typeRoots: [`${root}node_modules/@types`],
+    };
+    const config = `${["tsconfig", ...types].join(".")}.json`;
+    this.write(config, JSON.stringify({ compilerOptions, files: ["main.ts"] }));
+    await this.expect("node22", [`${root}node_modules/${compiler}/bin/tsc`, "-p", config]);
+  }
+}
+
+function programOf(platform: Platform): string {
+  const program = platformPath(platform);
+  if (program === null) {
+    throw new Error(`Cannot run ${platform}: it is not installed; run 'npm ci'`);
+  }
+  return program;
+}

@@ -18,8 +18,8 @@ export function mayDrop(
   delivered: Delivered,
 ): boolean {
   const { onUnknownUrn = "fail", deadLetter, maxAttempts = 3 } = options;
-  const recordsOff = deadLetter === false ||
-    (deadLetter === undefined && onUnknownUrn !== "dead_letter");
+  const recordsOff = (typeof deadLetter === "object" && deadLetter.queue === null) ||
+    (!deadLetter && onUnknownUrn !== "dead_letter");
   const atCap = delivered.reconciled + 1 >= maxAttempts;
   const spent = recordsOff && policy.exhaustedOff === "drop" && atCap;
   switch (delivered.kind) {

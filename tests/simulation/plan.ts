@@ -134,7 +134,9 @@ function drawOptions(chance: Chance, long: boolean): BabelQueueOptions {
   const onUnknownUrn = chance.pick(
     [undefined, "fail", "delete", "release", "dead_letter"] as const,
   );
-  const deadLetter = chance.pick([undefined, true, true, false, "buried", { suffix: ".bad" }]);
+  const deadLetter = chance.pick([undefined, true, true, false, "buried", { suffix: ".bad" }, {
+    queue: null,
+  }]);
   return {
     queue: "q1",
     ...(onUnknownUrn === undefined ? {} : { onUnknownUrn }),

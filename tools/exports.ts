@@ -1,7 +1,6 @@
 /**
- * Checks each package's exports map against the tree:
- * kebab-case names, files that exist, are published and carry a module doc, every
- * entry in the `doc` task, and no published file that the map does not reach.
+ * Checks each package's exports map against the tree: kebab-case names, files that exist, are published
+ * and carry a module doc, every entry in the `doc` task, and no published file that the map does not reach.
  *
  * @module
  */

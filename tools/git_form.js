@@ -21,8 +21,9 @@ const compilerOptions = {
 
 /** Writes `dist/` in the working directory, and points its `package.json` there. */
 export function compileInPlace() {
-  const { scripts: _, workspaces: __, devDependencies: ___, allowScripts: ____, ...manifest } = JSON
-    .parse(readFileSync("package.json", "utf8"));
+  const manifest = JSON.parse(readFileSync("package.json", "utf8"));
+  // Without `scripts`, npm does not run `prepare` again when it packs the clone.
+  for (const field of ["scripts", "workspaces", "devDependencies"]) delete manifest[field];
   /** @type {Set<string>} */
   const sources = new Set();
   for (const [name, source] of Object.entries(manifest.exports)) {

@@ -16,7 +16,6 @@ const compilerOptions = {
   target: ts.ScriptTarget.ES2022,
   module: ts.ModuleKind.ESNext,
   verbatimModuleSyntax: true,
-  stripInternal: true,
 };
 
 /** Writes `dist/` in the working directory, and points its `package.json` there. */

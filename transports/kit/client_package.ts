@@ -59,6 +59,7 @@ function reasonOf(error: unknown, name: string, wanted: string): string {
 function isMissing(error: unknown, name: string): boolean {
   const text = messageOf(error);
   const code = attempt(() => (error as { code?: unknown }).code);
-  const named = [`'${name}'`, `"${name}"`, `'${name}/`, `"${name}/`, `npm:${name}`].some((form) => text.includes(form));
+  const forms = [`'${name}'`, `"${name}"`, `'${name}/`, `"${name}/`, `npm:${name}`];
+  const named = forms.some((form) => text.includes(form));
   return named && (code === "ERR_MODULE_NOT_FOUND" || NOT_FOUND.test(text));
 }

@@ -23,6 +23,7 @@ export type ErrorCode =
   | "non_retriable"
   | "retry_after"
   | "deferred"
+  | "dependency"
   | "handler_timeout"
   | "lease_lost"
   | "never_settled"
@@ -228,6 +229,24 @@ export class DeferError extends BabelQueueError {
       );
     }
     this.delayMs = delayMs;
+  }
+}
+
+/**
+ * Thrown by a plug-in or a handler whose own dependency fails, such as a store or a key service. The message is
+ * not at fault: the worker keeps it, backs off and runs it again, and no attempt is used. Do not throw it for a
+ * failure that only this message has, because the queue waits until the message succeeds.
+ */
+export class DependencyError extends BabelQueueError {
+  /**
+   * Makes the error.
+   *
+   * @param message Which dependency failed, and how.
+   * @param options `cause`: the error of the dependency.
+   */
+  constructor(message: string, options?: ErrorOptions) {
+    super("dependency", message, options);
+    this.name = "DependencyError";
   }
 }
 

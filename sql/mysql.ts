@@ -90,21 +90,24 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
  */
 export function mysqlRunner(client: MysqlConnection): SqlRunner {
   // Prepared wherever values come from outside: what the client escapes itself depends on the SQL mode.
-  const run = async (sql: string, values: readonly SqlValue[]): Promise<unknown> =>
-    (values.length === 0
-      ? await client.query(sql)
-      : await client.execute(sql, values.map(written) as never[]))[0];
+  const run = (sql: string, values: readonly SqlValue[]): Promise<readonly [unknown, unknown]> =>
+    values.length === 0 ? client.query(sql) : client.execute(sql, values.map(written) as never[]);
   return {
     dialect: "mysql",
-    query: async (sql, values = []) => {
-      const rows = await run(sql, values);
-      return Array.isArray(rows) ? rows as SqlRow[] : [];
-    },
+    query: async (sql, values = []) => mysqlRows(await run(sql, values)),
     execute: async (sql, values = []) => {
-      const result = await run(sql, values) as { readonly affectedRows?: number };
+      const result = (await run(sql, values))[0] as { readonly affectedRows?: number };
       return result.affectedRows ?? 0;
     },
   };
+}
+
+/** The rows of a result of `mysql2` by column name, also with its option `rowsAsArray`. */
+export function mysqlRows([rows, fields]: readonly [unknown, unknown]): SqlRow[] {
+  if (!Array.isArray(rows)) return [];
+  // A procedure gives several results, each with its own list of fields.
+  if (!Array.isArray(rows[0]) || !Array.isArray(fields) || Array.isArray(fields[0])) return rows;
+  return rows.map((row) => Object.fromEntries(fields.map(({ name }, index) => [name, row[index]])));
 }
 
 /**

@@ -11,6 +11,7 @@ import {
   type SqlRunner,
   type SqlValue,
 } from "./executor.ts";
+import { mysqlRows } from "./mysql.ts";
 import { splitAtPlaceholders } from "./placeholders.ts";
 
 /** The template tag `sql` of a query builder. */
@@ -71,17 +72,18 @@ export function drizzleRunner<Query>(
       "on SQLite pass its '$client' to the store",
     );
   }
-  const run = async (text: string, values?: readonly SqlValue[]): Promise<DriverResult> => {
-    const result = await db.execute(build(sql, text, values));
-    return (dialect === "mysql" ? (result as unknown[])[0] : result) as DriverResult;
-  };
   return {
     dialect,
-    query: (text, values) => run(text, values).then((result) => result.rows ?? Array.from(result)),
-    execute: (text, values) =>
-      run(text, values).then((result) =>
-        result.rowCount ?? result.count ?? result.affectedRows ?? 0
-      ),
+    query: async (text, values) => {
+      const result = await db.execute(build(sql, text, values));
+      if (dialect === "mysql") return mysqlRows(result as [unknown, unknown]);
+      return (result as DriverResult).rows ?? Array.from(result as DriverResult);
+    },
+    execute: async (text, values) => {
+      const result = await db.execute(build(sql, text, values));
+      const counts = (dialect === "mysql" ? (result as unknown[])[0] : result) as DriverResult;
+      return counts.rowCount ?? counts.count ?? counts.affectedRows ?? 0;
+    },
   };
 }
 

@@ -113,7 +113,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "time_outs.ts",
     "transport.ts",
   ],
-  sql: ["executor.ts"],
+  sql: ["executor.ts", "names.ts"],
 };
 
 /** Places a file by its absolute path, or by its path from the repository's root. */

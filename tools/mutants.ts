@@ -13,6 +13,7 @@ import { deno, root } from "./shell.ts";
 
 /** The files that the simulation needs. */
 const COPIED = [
+  "compat",
   "core",
   "runtime",
   "transports",
@@ -85,7 +86,9 @@ async function search(
   const rule = /BROKEN +(.*?): /.exec(output)?.[1];
   const seed = /^seed (\d+) breaks/m.exec(output)?.[1];
   // A fault that is found breaks a rule; a copy that does not even run shows nothing.
-  return rule === undefined || seed === undefined ? null : { seeds: Number(seed), rule };
+  if (rule !== undefined && seed !== undefined) return { seeds: Number(seed), rule };
+  console.error(`Cannot run the simulation with the fault '${mutant.name}':\n${output}`);
+  return null;
 }
 
 async function copyTree(from: string, to: string): Promise<void> {

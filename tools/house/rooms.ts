@@ -105,13 +105,16 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
   ],
   "transports/kit": [
     "event_loop_yield.ts",
+    "key_text.ts",
     "option_checks.ts",
     "permission.ts",
     "policy.ts",
     "rules.ts",
     "settle_each.ts",
+    "text_file.ts",
     "time_outs.ts",
     "transport.ts",
+    "typed_text.ts",
   ],
   sql: ["executor.ts", "names.ts"],
 };

@@ -5,6 +5,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
+import { slipOf, unwrap } from "./typed_text.ts";
 
 /** The URLs that a transport takes. */
 export interface BrokerUrlForm {
@@ -57,7 +58,23 @@ const HOST = /^(\[[^\]]*\]|[^:[\]]*)(?::([0-9]*))?$/;
 const LAST_PORT = 65_535;
 
 /**
- * Reads the URL of a broker. No error quotes the URL, because it may contain a password.
+ * Removes line breaks from a URL or a connection string, and the white space and quotes around it.
+ *
+ * @param option The option that holds it, for messages.
+ * @param url The URL.
+ * @returns The rest.
+ * @throws {BabelQueueError} `invalid_option` for a slip that is left, such as a single quote.
+ */
+export function cleanUrl(option: string, url: string): string {
+  const clean = unwrap(url);
+  const slip = slipOf(clean);
+  if (slip === undefined) return clean;
+  throw new BabelQueueError("invalid_option", `Cannot use option '${option}': it ${slip}`);
+}
+
+/**
+ * Reads the URL of a broker, after {@linkcode cleanUrl}. No error quotes the URL, because it may
+ * contain a password.
  *
  * @param url The URL.
  * @param form The required form.
@@ -71,7 +88,7 @@ export function readBrokerUrl(url: string, form: BrokerUrlForm): BrokerUrl {
       `Cannot use option '${form.option ?? "url"}': ${why}`,
     );
   };
-  const shaped = SHAPE.exec(url);
+  const shaped = SHAPE.exec(cleanUrl(form.option ?? "url", url));
   const scheme = shaped?.[1]?.toLowerCase() ?? "";
   if (shaped === null || !form.schemes.includes(scheme)) {
     return refuse(`it must be a URL of the form ${form.form}`);

@@ -45,6 +45,7 @@ export {
   type BrokerHost,
   type BrokerUrl,
   type BrokerUrlForm,
+  cleanUrl,
   readBrokerUrl,
 } from "./broker_url.ts";
 export { importClient } from "./client_package.ts";
@@ -77,11 +78,14 @@ export {
   duration,
   flag,
   integer,
+  namePart,
   oneOf,
   type OptionCheck,
+  plainName,
   refuseOption,
   text,
 } from "./option_checks.ts";
+export { readSwitch, slipOf, unwrap } from "./typed_text.ts";
 export type { OffRoute, RetryDelay, SettlementPolicy, WriteFailedRule } from "./policy.ts";
 export type {
   Capabilities,

@@ -5,6 +5,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
+import { slipOf, visible } from "./typed_text.ts";
 
 /** Checks one option's value; throws `invalid_option`. */
 export type OptionCheck = (name: string, value: unknown) => void;
@@ -27,7 +28,7 @@ export function refuseOption(name: string, value: unknown, bound: string): never
 }
 
 function describe(value: unknown): string {
-  if (typeof value === "string") return `'${value}'`;
+  if (typeof value === "string") return `'${visible(value)}'`;
   if (typeof value === "object" && value !== null) {
     return Array.isArray(value) ? "an array" : "an object";
   }
@@ -84,6 +85,20 @@ export const text: OptionCheck = (name, value) => {
   if (typeof value !== "string" || value === "") {
     refuseOption(name, value, "a string that is not empty");
   }
+};
+/** A part of a name, such as a prefix. It may be empty, and has no slip: see {@linkcode slipOf}. */
+export const namePart: OptionCheck = (name, value) => {
+  if (typeof value !== "string") refuseOption(name, value, "a string");
+  const slip = slipOf(value);
+  if (slip !== undefined) refuseOption(name, value, `the name alone, but it ${slip}`);
+};
+/**
+ * The name of a queue, a group or a table. A slip is refused and not removed, because a broker may
+ * already hold messages under that name.
+ */
+export const plainName: OptionCheck = (name, value) => {
+  text(name, value);
+  namePart(name, value);
 };
 /** A function. */
 export const callable: OptionCheck = (name, value) => {

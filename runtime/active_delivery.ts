@@ -10,7 +10,7 @@ import type { LeaseKeeper } from "./lease.ts";
 import type { Deadline } from "../transports/kit/time_outs.ts";
 import type { Delivery, Subscription } from "../transports/kit/transport.ts";
 
-/** State of a delivery in the worker. It only moves forward, except that a failed write is decided again. */
+/** State of a delivery in the worker. It only moves forward, except after a failed write or a failed dependency. */
 export type ActiveDeliveryState =
   | "ready"
   | "working"

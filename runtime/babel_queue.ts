@@ -304,6 +304,7 @@ export class BabelQueue implements AsyncDisposable {
 
   /**
    * Handles messages until the first empty receive, or until it has received `maxMessages`.
+   * It also ends when a dependency of a plug-in has failed for 30 s.
    *
    * @param options Queue, limits.
    * @returns The counts of the outcomes.

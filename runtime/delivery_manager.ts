@@ -5,8 +5,8 @@
  */
 
 import type { Clock } from "../core/clock.ts";
-import { BabelQueueError, HandlerTimeoutError } from "../core/errors.ts";
-import { codeOf } from "../core/thrown.ts";
+import { BabelQueueError, DeferError, HandlerTimeoutError } from "../core/errors.ts";
+import { asError, codeOf } from "../core/thrown.ts";
 import { type Deadlines, issue } from "../transports/kit/time_outs.ts";
 import type {
   Delivery,
@@ -17,6 +17,7 @@ import type {
 } from "../transports/kit/transport.ts";
 import { ActiveDelivery, type SettleCause } from "./active_delivery.ts";
 import { ACK, decide, type Decision, type Outcome, thrownOutcome } from "./decide.ts";
+import { DEPENDENCY_RELEASE_DELAY_MS, DependencyBackOff } from "./dependency_back_off.ts";
 import type { EventHub } from "./events.ts";
 import { type Dispatch, type ExaminationRules, examine } from "./examine.ts";
 import { FailedWrites, MAX_LOCALLY_DELAYED } from "./failed_writes.ts";
@@ -50,11 +51,14 @@ export interface DeliveryManagerOwner {
    * {@linkcode DeliveryManager.sendSettles} at the end of the tick, and receives for the free slots.
    */
   wake(): void;
+  /** A dependency has failed for a delivery, first `forMs` milliseconds ago. The owner may stop receiving. */
+  dependencyFailed(error: Error, forMs: number): void;
 }
 
 /**
  * Moves each delivery ready → working → (delayed locally →) settling → gone, unless it is lost on the way.
- * Its handler slot is free as soon as it is settling.
+ * Its handler slot is free as soon as it is settling. After a `DependencyError` it keeps the slot and is ready
+ * again after a back-off.
  */
 export class DeliveryManager implements SettleListener {
   readonly counts: Counts = {
@@ -82,7 +86,11 @@ export class DeliveryManager implements SettleListener {
   #settling = 0;
   #lateResults = 0;
   readonly #failedWrites: FailedWrites = new FailedWrites();
+  readonly #backOff: DependencyBackOff;
+  /** Nothing more is received. */
   #ended = false;
+  /** No more handlers start. */
+  #stopping = false;
 
   constructor(env: DeliveryManagerEnvironment, concurrency: number, owner: DeliveryManagerOwner) {
     this.#env = env;
@@ -92,15 +100,28 @@ export class DeliveryManager implements SettleListener {
     const { router, transport: { policy }, options: { strict, maxAttempts } } = env;
     this.#rules = { router, policy, strict, maxAttempts };
     this.#report = new Reporter(env.hub, env.clock, this.counts, env.said, policy.retryDelay);
+    this.#backOff = new DependencyBackOff(env, (deliveries) => {
+      this.#ready.unshift(...deliveries);
+      owner.wake();
+    });
   }
 
   /** Handler slots that nothing waits for. */
   get free(): number {
     if (this.#failedWrites.full) return 0;
     // Each active delivery ends in a settle, so both limits count what is not settled yet.
-    const unsettled = this.#working + this.#ready.length;
+    const unsettled = this.#inFlight;
     const left = Math.min(this.#concurrency, this.#maxSettling - this.#settling) - unsettled;
     return Math.max(0, left);
+  }
+
+  get #inFlight(): number {
+    return this.#working + this.#ready.length + this.#backOff.waiting;
+  }
+
+  /** True while a delivery waits for a failed dependency. */
+  get backingOff(): boolean {
+    return this.#backOff.active;
   }
 
   /** True when no delivery is active. */
@@ -111,7 +132,7 @@ export class DeliveryManager implements SettleListener {
   /** Number of active deliveries, by state. */
   get load(): { inFlight: number; delayedLocally: number; settling: number; lateResults: number } {
     return {
-      inFlight: this.#working + this.#ready.length,
+      inFlight: this.#inFlight,
       delayedLocally: this.#delayedLocally.size,
       settling: this.#settling,
       lateResults: this.#lateResults,
@@ -155,7 +176,8 @@ export class DeliveryManager implements SettleListener {
   /** Ends every local delay and, unless `finishReady`, returns the deliveries that wait for a handler. */
   stopReceiving(finishReady: boolean): void {
     this.#ended = true;
-    const unstarted = finishReady ? [] : this.#ready.splice(0);
+    this.#stopping ||= !finishReady;
+    const unstarted = finishReady ? [] : [...this.#backOff.takeAll(), ...this.#ready.splice(0)];
     for (const active of unstarted) this.#conclude(active, { kind: "shutdown" });
     for (const active of [...this.#delayedLocally]) active.afterLocalDelay?.(true);
   }
@@ -219,15 +241,42 @@ export class DeliveryManager implements SettleListener {
     });
     issue(() => runHandler(runner, active, next)).then(
       () => this.#finish(active, { kind: "handled" }),
-      (error) => this.#finish(active, thrownOutcome(error)),
+      (error) => {
+        const held = codeOf(error) === "dependency" && active.state === "working";
+        if (held) this.#dependencyFailed(active, asError(error));
+        else this.#finish(active, thrownOutcome(error));
+      },
     );
   }
 
-  /** Examines a delivery, and emits its warnings. */
+  /** Uses no attempt: the delivery waits in the worker, or is released where the broker limits that time. */
+  #dependencyFailed(active: ActiveDelivery, error: Error): void {
+    const heldMs = this.#backOff.heldMs(active);
+    let waitMs: number | undefined;
+    if (this.#stopping) {
+      waitMs = 0;
+      this.#finish(active, { kind: "shutdown" });
+    } else if (heldMs >= (this.#env.transport.policy.maxHoldMs ?? Infinity)) {
+      waitMs = DEPENDENCY_RELEASE_DELAY_MS;
+      const deferral = new DeferError(waitMs, error.message, { cause: error });
+      this.#finish(active, { kind: "deferred", error: deferral });
+    } else {
+      this.#working--;
+      this.#env.deadlines.remove(active.deadline);
+      active.deadline = undefined;
+      active.state = "ready";
+      waitMs = this.#backOff.hold(active);
+    }
+    if (waitMs !== undefined) this.#report.dependencyFailed(active, error, waitMs);
+    this.#owner.dependencyFailed(error, heldMs);
+  }
+
+  /** Examines a delivery, and emits its warnings at its first run. Each run gets fresh data. */
   #examine(active: ActiveDelivery): Dispatch | Outcome {
     try {
       const { message, next, warnings } = examine(active.delivery, this.#rules);
       active.message = message;
+      if (this.#backOff.has(active)) return next;
       for (const { code, message, once } of warnings) {
         if (once) this.#report.warnOnce(code, message, active);
         else this.#report.warn(code, message, active);
@@ -262,6 +311,7 @@ export class DeliveryManager implements SettleListener {
   #conclude(active: ActiveDelivery, outcome: Outcome): void {
     // Before a listener is called: it may stop the worker, and this delivery is not at work any more.
     active.state = "deciding";
+    this.#backOff.remove(active);
     this.#report.outcome(active, outcome);
     const cause = outcome.kind === "neverSettled" ? "failed" : outcome.kind;
     let decision: Decision;
@@ -401,6 +451,7 @@ export class DeliveryManager implements SettleListener {
     this.#env.deadlines.remove(active.deadline);
     if (active.state !== "gone") this.#failedWrites.left(active);
     this.#delayedLocally.delete(active);
+    this.#backOff.remove(active);
     this.#active.delete(active.delivery);
     active.state = "gone";
   }

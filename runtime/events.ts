@@ -58,6 +58,14 @@ export type BabelQueueEvent =
     )
     /** A plug-in or a handler threw a `DeferError`; another event reports the settlement. */
     | ({ readonly type: "deferred"; readonly error: unknown } & EventSubject)
+    /**
+     * A plug-in or a handler threw a `DependencyError`. The message runs again after `backOffMs`, as the same
+     * attempt. Other messages that fail during this back-off share it and have no event.
+     */
+    | (
+      & { readonly type: "dependencyFailed"; readonly error: Error; readonly backOffMs: number }
+      & EventSubject
+    )
     /** No handler for the URN; another event reports the settlement. */
     | ({ readonly type: "unknown_urn" } & EventSubject)
     /** The body is invalid, so no handler can handle it. */

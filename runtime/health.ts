@@ -10,13 +10,13 @@ import type { DeprecatedHealth } from "../compat/health.ts";
 export interface QueueHealth {
   /** The queue. */
   readonly queue: string;
-  /** The state. */
+  /** The state. `backingOff`: the broker or a dependency of a plug-in fails; see `lastError`. */
   readonly state: "subscribing" | "working" | "backingOff" | "stopping";
   /** When a receive last answered, in Unix milliseconds. */
   readonly lastPollAtMs: number | null;
   /** The last failure. */
   readonly lastError: Error | null;
-  /** Messages whose handler runs, or that wait for a free handler. */
+  /** Messages whose handler runs, or that wait for a free handler or a failed dependency. */
   readonly inFlight: number;
   /** Messages that the worker delays locally before a retry. */
   readonly delayedLocally: number;

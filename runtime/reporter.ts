@@ -173,6 +173,10 @@ export class Reporter {
     });
   }
 
+  dependencyFailed(active: ActiveDelivery, error: Error, backOffMs: number): void {
+    this.#emit({ level: "warn", type: "dependencyFailed", error, backOffMs, ...active.subject() });
+  }
+
   lateResult(active: ActiveDelivery): void {
     this.#info({ type: "lateResult" }, active);
   }

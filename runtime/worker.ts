@@ -41,6 +41,9 @@ const SUBSCRIBE_TIMEOUT_MS = 30_000;
 /** Time-out of the close of a subscription when nothing else bounds it, in milliseconds. */
 const CLOSE_TIMEOUT_MS = 1_000;
 
+/** Time for which a worker that must end with its queue waits for a failed dependency, in milliseconds. */
+const MAX_DEPENDENCY_WAIT_MS = 30_000;
+
 /** Options of one worker. */
 export interface WorkerOptions {
   readonly queue: string;
@@ -162,7 +165,7 @@ export class Worker implements DeliveryManagerOwner {
       queue: this.#options.queue,
       state: this.#receiving.signal.aborted
         ? "stopping"
-        : this.#backOffs > 0
+        : this.#backOffs > 0 || this.#manager.backingOff
         ? "backingOff"
         : this.#subscription
         ? "working"
@@ -227,6 +230,14 @@ export class Worker implements DeliveryManagerOwner {
     if (this.#woken) return;
     this.#woken = true;
     void this.#endTick();
+  }
+
+  /** As {@linkcode DeliveryManagerOwner.dependencyFailed}. */
+  dependencyFailed(error: Error, forMs: number): void {
+    this.#lastError = error;
+    if (this.#options.untilEmpty && forMs >= MAX_DEPENDENCY_WAIT_MS) this.#stopReceiving(false);
+    // A late receive can have brought a delivery that waits for the slot.
+    this.wake();
   }
 
   async #endTick(): Promise<void> {

@@ -148,6 +148,8 @@ function pushPolicy(broker: SettlementPolicy): SettlementPolicy {
     poison: { deletable: true, off: "native", optedOut: "native" },
     exhaustedOff: "native",
     writeFailed: { kind: "return", localDelayMs: 0 },
+    // The sender waits for the answer, so it does the backing off.
+    maxHoldMs: 0,
     shutdown: "return",
     brokerCount: "none",
     missingAttempts: "dispatch",

@@ -105,6 +105,11 @@ export interface SettlementPolicy {
   readonly exhaustedOff: "drop" | "native";
   /** Action after a failed write before the acknowledgement. Contract: G36, Q12, K14, X15. */
   readonly writeFailed: WriteFailedRule;
+  /**
+   * Time for which the worker may keep a delivery while a dependency fails, in milliseconds; then it releases the
+   * message. Absent where the broker sets no limit, or where a release counts as a delivery.
+   */
+  readonly maxHoldMs?: number;
   /** Action on a message that shutdown finds unfinished. Contract: G49. */
   readonly shutdown: "return" | "leave";
   /**

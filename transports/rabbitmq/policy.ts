@@ -8,7 +8,7 @@ import type { SettlementPolicy } from "@bq/core/transport";
 import { delayFor, MAX_DELAY_MS } from "./delays.ts";
 
 /** 15 minutes: the broker closes the channel of a delivery that is unsettled for 30 (`consumer_timeout`), the time of the handler included. */
-const MAX_UNWRITTEN_MS = 900_000;
+const MAX_UNSETTLED_MS = 900_000;
 
 /** Options of {@linkcode rabbitmqPolicy}. */
 export interface RabbitmqPolicyOptions {
@@ -58,8 +58,9 @@ export function rabbitmqPolicy(
       kind: "again",
       localDelayMs: 1_000,
       maxLocalDelayMs: 30_000,
-      forMs: MAX_UNWRITTEN_MS,
+      forMs: MAX_UNSETTLED_MS,
     }),
+    maxHoldMs: MAX_UNSETTLED_MS,
     shutdown: "return",
     brokerCount: "none",
     missingAttempts: "dispatch",

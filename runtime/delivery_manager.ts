@@ -16,7 +16,8 @@ import type {
   Transport,
 } from "../transports/kit/transport.ts";
 import { ActiveDelivery, type SettleCause } from "./active_delivery.ts";
-import { ACK, decide, type Decision, type Outcome, thrownOutcome } from "./decide.ts";
+import { type Decision, type Outcome, thrownOutcome } from "./decide.ts";
+import { decideDelivery } from "./decide_delivery.ts";
 import { DEPENDENCY_RELEASE_DELAY_MS, DependencyBackOff } from "./dependency_back_off.ts";
 import type { EventHub } from "./events.ts";
 import { type Dispatch, type ExaminationRules, examine } from "./examine.ts";
@@ -333,20 +334,7 @@ export class DeliveryManager implements SettleListener {
   }
 
   #decide(active: ActiveDelivery, outcome: Outcome): Decision {
-    // The most common outcome needs neither the clock nor a random number.
-    if (outcome.kind === "handled") return ACK;
-    const { options, transport, clock } = this.#env;
-    const { delivery, message: { metaQueue, reconciled, canonical, maxAttempts } } = active;
-    const subject = {
-      queue: delivery.queue,
-      body: delivery.body,
-      metaQueue,
-      reconciled,
-      canonical,
-      nowMs: clock.now(),
-      random: options.random(),
-    };
-    return decide(outcome, subject, transport.policy, withCap(options, maxAttempts));
+    return decideDelivery(active, outcome, this.#env);
   }
 
   #delayThenSettle(
@@ -455,11 +443,6 @@ export class DeliveryManager implements SettleListener {
     this.#active.delete(active.delivery);
     active.state = "gone";
   }
-}
-
-/** A handler's own cap overrides the worker's. */
-function withCap(options: ResolvedOptions, maxAttempts: number | undefined): ResolvedOptions {
-  return maxAttempts === undefined ? options : { ...options, maxAttempts };
 }
 
 function stopped(): Error {

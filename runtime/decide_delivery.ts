@@ -1,0 +1,41 @@
+/**
+ * Gives `decide` the facts of an active delivery.
+ *
+ * @module
+ */
+
+import type { Clock } from "../core/clock.ts";
+import type { Transport } from "../transports/kit/transport.ts";
+import type { ActiveDelivery } from "./active_delivery.ts";
+import { ACK, decide, type Decision, type Outcome } from "./decide.ts";
+import type { ResolvedOptions } from "./options.ts";
+
+/** The parts of its client that a decision reads. */
+interface DecisionEnvironment {
+  readonly transport: Pick<Transport, "policy">;
+  readonly options: ResolvedOptions;
+  readonly clock: Clock;
+}
+
+/** Decides how an active delivery is settled. A handler's own cap of attempts overrides the worker's. */
+export function decideDelivery(
+  active: ActiveDelivery,
+  outcome: Outcome,
+  env: DecisionEnvironment,
+): Decision {
+  // The most common outcome needs neither the clock nor a random number.
+  if (outcome.kind === "handled") return ACK;
+  const { options, transport, clock } = env;
+  const { delivery, message: { metaQueue, reconciled, canonical, maxAttempts } } = active;
+  const subject = {
+    queue: delivery.queue,
+    body: delivery.body,
+    metaQueue,
+    reconciled,
+    canonical,
+    nowMs: clock.now(),
+    random: options.random(),
+  };
+  const capped = maxAttempts === undefined ? options : { ...options, maxAttempts };
+  return decide(outcome, subject, transport.policy, capped);
+}

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { duration, text } from "../transports/kit/option_checks.ts";
+import { duration, plainName } from "../transports/kit/option_checks.ts";
 import { refuseTogether, respellOptions } from "./respell.ts";
 
 /**
@@ -65,7 +65,7 @@ export function splitOptions<Options extends { readonly deadLetter?: unknown }>(
 ): [current: Options, resolved: DeprecatedOptions] {
   const resolved: Record<string, unknown> = {};
   const take = (name: string, value: unknown): object => {
-    if (value !== null || name !== "deadLetterQueue") text(name, value);
+    if (value !== null || name !== "deadLetterQueue") plainName(name, value);
     if (typeof (options.deadLetter ?? false) !== "boolean") refuseTogether(name, "deadLetter");
     resolved[name] = value;
     return {};

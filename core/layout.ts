@@ -56,6 +56,8 @@ const ROOT_NAMES = /* @__PURE__ */ namesOf([
 const META_NAMES = /* @__PURE__ */ namesOf([...META_KINDS.keys(), ...FORBIDDEN_META]);
 const DEAD_LETTER_NAMES = /* @__PURE__ */ namesOf([...DEAD_LETTER_KINDS.keys()]);
 
+const EMPTY_LIST_HINT = " but []; PHP's json_encode writes {} for (object) []";
+
 const OPEN_OBJECT = 0x7b;
 const QUOTE = 0x22;
 
@@ -105,7 +107,11 @@ export function integerOf(text: string, member: Member | undefined): number | nu
 export function illTyped(text: string, root: ObjectSpan): string | null {
   for (const member of root.members) {
     const kind = ROOT_KINDS.get(member.name);
-    if (kind !== undefined && !isKind(text, member, kind)) return `${member.name} is not ${kind}`;
+    if (kind !== undefined && !isKind(text, member, kind)) {
+      const isEmptyList = kind === "an object" && text[member.valueStart] === "[" &&
+        text[skipSpace(text, member.valueStart + 1)] === "]";
+      return `${member.name} is not ${kind}${isEmptyList ? EMPTY_LIST_HINT : ""}`;
+    }
     const inner = member.name === "meta"
       ? META_KINDS
       : member.name === "dead_letter"

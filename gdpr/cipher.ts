@@ -7,6 +7,8 @@
 
 import { fromBase64, toBase64Text } from "../core/base64.ts";
 import { DecryptError, InvalidKeySizeError, MalformedCiphertextError } from "../core/errors.ts";
+import { readKey } from "../transports/kit/key_text.ts";
+import { unwrapLines } from "../transports/kit/typed_text.ts";
 
 /** Encrypts and decrypts single values. Contract: C259. */
 export interface Cipher {
@@ -26,7 +28,7 @@ export interface Cipher {
   decrypt(ciphertext: string): Uint8Array | Promise<Uint8Array>;
 }
 
-/** A key of 16, 24 or 32 bytes: raw, as base64, or an AES-GCM key of WebCrypto. */
+/** A key of 16, 24 or 32 bytes: raw, as base64 or base64url, as hex after `hex:`, or an AES-GCM key of WebCrypto. */
 export type AesKey = Uint8Array | string | CryptoKey;
 
 const NONCE_BYTES = 12;
@@ -186,16 +188,32 @@ function named(name: string, key: AesKey): AesGcmCipher {
   }
 }
 
+function refuseKey(why: string): never {
+  throw new InvalidKeySizeError(
+    `Cannot use a key: ${why}; AES-GCM takes ${KEY_BYTES.join(", ")} bytes`,
+  );
+}
+
+/** As base64, 48 and 64 digits are no AES key, so they are hex. 32 digits are a key either way. */
+function bytesOf(key: string): Uint8Array<ArrayBuffer> {
+  const text = unwrapLines(key);
+  if (/^[0-9a-f]{32}$/i.test(text)) {
+    refuseKey(
+      "32 hex digits are one key as hex and another as base64; put 'hex:' before them, or " +
+        "'base64:' if this library has already encrypted values with them",
+    );
+  }
+  return readKey(/^[0-9a-f]{48,}$/i.test(text) ? `hex:${text}` : text, refuseKey);
+}
+
 /** Takes a copy, so that a later change of the caller's bytes changes nothing. */
 function materialOf(key: AesKey): Uint8Array<ArrayBuffer> | CryptoKey {
   if (typeof key === "string" || key instanceof Uint8Array) {
-    const bytes = typeof key === "string" ? fromBase64(key) : new Uint8Array(key);
-    if (bytes !== null && KEY_BYTES.includes(bytes.length)) return bytes;
-    throw new InvalidKeySizeError(
-      `Cannot use a key: it ${
-        bytes === null ? "is no base64" : `has ${bytes.length} bytes`
-      }, AES-GCM takes ${KEY_BYTES.join(", ")} bytes`,
-    );
+    const bytes = typeof key === "string" ? bytesOf(key) : new Uint8Array(key);
+    if (KEY_BYTES.includes(bytes.length)) return bytes;
+    // A file that is read without an encoding gives the bytes of its text.
+    const isText = typeof key !== "string" && /^[\s!-~]+$/.test(new TextDecoder().decode(bytes));
+    refuseKey(`it has ${bytes.length} bytes${isText ? " that are text, so pass a string" : ""}`);
   }
   const { name, usages } = {
     name: key?.algorithm?.name,

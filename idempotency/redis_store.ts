@@ -5,7 +5,7 @@
  */
 
 import { BabelQueueError } from "../core/errors.ts";
-import { checkOptions, refuseOption } from "../transports/kit/option_checks.ts";
+import { checkOptions, namePart } from "../transports/kit/option_checks.ts";
 import { type ClaimingStore, type ClaimResult, storedId } from "./store.ts";
 
 /** Sends one command, of a client that is not known here. */
@@ -81,11 +81,7 @@ export function redisStore(
   options: RedisStoreOptions = {},
 ): ClaimingStore {
   const send = commandOf(client);
-  const { prefix = PREFIX } = checkOptions(options, {
-    prefix: (name, value) => {
-      if (typeof value !== "string") refuseOption(name, value, "a string");
-    },
-  });
+  const { prefix = PREFIX } = checkOptions(options, { prefix: namePart });
   const keyOf = async (id: string): Promise<string> => prefix + await storedId(id, MAX_ID_BYTES);
   const run = async (script: string, id: string, ...args: string[]): Promise<number> => {
     const key = await keyOf(id);

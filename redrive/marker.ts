@@ -10,8 +10,9 @@ import { BabelQueueError } from "../core/errors.ts";
 import { signHmac, verifyHmac } from "../core/hmac.ts";
 import { encodeUtf8 } from "../core/text.ts";
 import type { ReplayProblem } from "../runtime/events.ts";
+import { readKey } from "../transports/kit/key_text.ts";
 
-/** A secret of at least 32 bytes: raw, or as base64. */
+/** A secret of at least 32 bytes: raw, as base64 or base64url, or as hex after `hex:`. */
 export type ReplayKey = Uint8Array | string;
 
 /** Keys by their ids. An id has 1 to 64 letters, digits, `-` or `_`, and is visible in the marker. */
@@ -87,7 +88,7 @@ function secretOf(id: string, key: ReplayKey): Uint8Array<ArrayBuffer> {
     throw new BabelQueueError("invalid_option", `Cannot use the replay key '${id}': ${why}`);
   };
   if (!KEY_ID.test(id)) refuse("an id has 1 to 64 letters, digits, '-' or '_'");
-  const bytes = typeof key === "string" ? fromBase64(key) : key;
+  const bytes = typeof key === "string" ? readKey(key, refuse) : key;
   if (!(bytes instanceof Uint8Array)) return refuse("it must be bytes or base64");
   if (bytes.length < MIN_KEY_BYTES) {
     refuse(`it has ${bytes.length} bytes, minimum ${MIN_KEY_BYTES}`);

@@ -14,6 +14,7 @@ import {
   integer,
   oneOf,
   type OptionCheck,
+  plainName,
   refuseOption,
   text,
 } from "../transports/kit/option_checks.ts";
@@ -113,7 +114,7 @@ const DEFAULT_TTL_MS = 86_400_000;
 const DEFAULT_MAX_ITEMS = 1_000;
 
 const CHECKS: Readonly<Record<keyof RedriveOptions, OptionCheck>> = {
-  toQueue: text,
+  toQueue: plainName,
   max: integer(0),
   dryRun: flag,
   select: callable,
@@ -136,7 +137,8 @@ export function resolveOptions(queue: string, given: RedriveOptions): ResolvedOp
   assertQueueName(queue);
   const options = checkOptions(given, CHECKS);
   const { toQueue, max, rate = Infinity, maxItems = DEFAULT_MAX_ITEMS, bypass = false } = options;
-  if (toQueue !== undefined) assertQueueName(toQueue);
+  // With a target, a run rescues the messages of a queue whose name has a slip.
+  if (toQueue === undefined) plainName("deadLetterQueue", queue);
   if (toQueue === queue) refuseOption("toQueue", toQueue, "another queue than the source");
   return { ...options, max: max || Infinity, rate, maxItems, marker: markerOf(bypass) };
 }

@@ -6,6 +6,7 @@
 
 import { attempt } from "../core/thrown.ts";
 import type { DeadLetterReason, TransportWarningCode } from "../transports/kit/transport.ts";
+import { showErrorInJson } from "./event_json.ts";
 
 /** The message that an event is about. A field is empty when the body does not have it. */
 export interface EventSubject {
@@ -215,6 +216,7 @@ export class EventHub {
 
   /** @param event What happened. */
   emit(event: BabelQueueEvent): void {
+    showErrorInJson(event);
     for (const observer of this.#observers) attempt(() => observer(event));
     if (!this.#heard) {
       if (event.level !== "info") print(event);

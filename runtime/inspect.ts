@@ -5,7 +5,7 @@
  */
 
 import { BabelQueueError, ConnectionError } from "../core/errors.ts";
-import { checkOptions, integer, text } from "../transports/kit/option_checks.ts";
+import { checkOptions, integer, plainName } from "../transports/kit/option_checks.ts";
 import { bounded, type Deadlines, issue } from "../transports/kit/time_outs.ts";
 import type { Peeked, PeekOptions, QueueSize, Transport } from "../transports/kit/transport.ts";
 import type { Connection } from "./connection.ts";
@@ -28,7 +28,7 @@ export async function* peekAt(
   queue: string,
   given: PeekOptions,
 ): AsyncGenerator<Peeked, void, void> {
-  text("queue", queue);
+  plainName("queue", queue);
   const options = checkOptions(given, PEEK_CHECKS);
   const what = `look at '${queue}'`;
   if (on.transport.peek === undefined) throw unsupported(on, what);
@@ -48,7 +48,7 @@ export async function* peekAt(
 
 /** Counts the messages of a queue. */
 export async function sizeOf(on: Inspection, queue: string): Promise<QueueSize> {
-  text("queue", queue);
+  plainName("queue", queue);
   const what = `count '${queue}'`;
   if (on.transport.size === undefined) throw unsupported(on, what);
   await on.connection.connect();

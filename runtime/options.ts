@@ -21,9 +21,10 @@ import {
   integer,
   oneOf,
   type OptionCheck,
+  plainName,
   refuseOption,
-  text,
 } from "../transports/kit/option_checks.ts";
+import { unwrap } from "../transports/kit/typed_text.ts";
 
 /** Minimum wait of a receive in `run()`, in milliseconds: with 0 an idle worker would never rest. */
 export const MIN_POLL_TIMEOUT_MS = 10;
@@ -105,7 +106,7 @@ export interface BabelQueueOptions extends DeprecatedOptions {
   readonly maxAttempts?: number;
   /**
    * The destination of a message that is not retried any more. `true` uses the default name
-   * (`orders.dlq`, on SQS `orders-dlq`). A string names the queue. An object gives a `queue` or a
+   * (`orders.dlq`, on SQS `orders-dlq`). A string names the queue; a word such as `"false"` is refused. An object gives a `queue` or a
    * `suffix`. `false` drops the message with an event, unless `onUnknownUrn` is `dead_letter`.
    * Leaving the option out does the same, and a worker that would drop warns when it starts.
    * Contract: G30, G34.
@@ -210,16 +211,21 @@ export interface ResolvedOptions {
 
 const DEAD_LETTER_CHECKS: { readonly [K in keyof Required<DeadLetterQueueOptions>]: OptionCheck } =
   {
-    queue: (name, value) => void (value === null || text(name, value)),
-    suffix: text,
+    queue: (name, value) => void (value === null || plainName(name, value)),
+    suffix: plainName,
   };
+/** An environment variable that says one of these words names no queue. */
+const NO_NAME = /^(true|false|yes|no|on|off|0|1|none|null|undefined)$/i;
 const deadLetterOption: OptionCheck = (name, value) => {
   if (typeof value === "boolean") return;
   const isObject = typeof value === "object" && value !== null && !Array.isArray(value);
   if (isObject) checkOptions(value, DEAD_LETTER_CHECKS, `${name}.`);
   else if (typeof value !== "string" || value === "") {
     refuseOption(name, value, "true, false, the name of a queue, or { queue, suffix }");
-  }
+  } else if (NO_NAME.test(unwrap(value))) {
+    const named = `{ queue: "${unwrap(value)}" }`;
+    refuseOption(name, value, `true or false, not a string; a queue of that name is ${named}`);
+  } else plainName(name, value);
 };
 const factor: OptionCheck = (name, value) => {
   if (typeof value !== "number" || !(value >= 1) || value === Infinity) {
@@ -249,7 +255,7 @@ const OPTION_CHECKS: Record<
   Exclude<keyof BabelQueueOptions, keyof DeprecatedOptions>,
   OptionCheck
 > = {
-  queue: text,
+  queue: plainName,
   onUnknownUrn: oneOf("fail", "delete", "release", "dead_letter"),
   maxAttempts: integer(1),
   deadLetter: deadLetterOption,

@@ -9,8 +9,8 @@ import {
   abortSignal,
   duration,
   type OptionCheck,
+  plainName,
   refuseOption,
-  text,
 } from "../transports/kit/option_checks.ts";
 
 /** Options of a publish that are not about the message itself. */
@@ -132,7 +132,7 @@ export const RAW_CHECKS: Checks<PublishRawOptions> = {
 /** One check for each option of `publish`. */
 export const PUBLISH_CHECKS: Checks<PublishOptions> = {
   ...RAW_CHECKS,
-  queue: text,
+  queue: plainName,
   traceId: anyText,
   meta: anyObject,
 };
@@ -145,7 +145,7 @@ export const ITEM_CHECKS: Checks<PublishItem & PublishOptions> = {
 
 /** One check for each member that a plug-in may change. */
 export const CHANGE_CHECKS: Checks<MessageOptions & Pick<PublishItem, "data">> = {
-  queue: text,
+  queue: plainName,
   data: anything,
   traceId: anyText,
   meta: anyObject,

@@ -9,7 +9,7 @@ import { EncodeMemo, encodeNew } from "../core/encode.ts";
 import { BabelQueueError, PublishManyError, type PublishResult } from "../core/errors.ts";
 import { sanitizeHeaders } from "../core/headers.ts";
 import { asError, codeOf } from "../core/thrown.ts";
-import { checkOptions, refuseOption, text } from "../transports/kit/option_checks.ts";
+import { checkOptions, plainName, refuseOption, text } from "../transports/kit/option_checks.ts";
 import { refuseDelays } from "../transports/kit/rules.ts";
 import { type Deadlines, issue } from "../transports/kit/time_outs.ts";
 import type { Outgoing, PublishOutcome, Transport } from "../transports/kit/transport.ts";
@@ -43,6 +43,7 @@ import {
   PublishMessage,
   type PublishPlugin,
 } from "./publish_plugins.ts";
+import { survivesJson, validateJsonForm } from "./json_form.ts";
 
 const DEFAULT_TIMEOUT_MS = 30_000;
 
@@ -115,7 +116,7 @@ export class Publisher {
     given: PublishRawOptions = {},
   ): Promise<void> {
     const options = checkOptions(given, RAW_CHECKS);
-    text("queue", queue);
+    plainName("queue", queue);
     if (!(body instanceof Uint8Array)) refuseOption("body", body, "a Uint8Array");
     const outgoing = this.#outgoing(queue, copied(body), options);
     const wait = this.#begin(options);
@@ -198,6 +199,7 @@ export class Publisher {
 
   #ready({ queue, id, body, ...options }: EncodedMessage): Prepared | PublishResult {
     try {
+      // A stored message goes to its queue, whatever the name is.
       text("queue", queue);
       const outgoing = this.#outgoing(queue, body, checkOptions(options, RAW_CHECKS));
       return { queue, id, outgoing };
@@ -319,7 +321,11 @@ export class Publisher {
     const urn = typeof message === "string" ? message : message.urn;
     const encoded = issue(() => Promise.resolve(this.#encode(urn, data, queue, options)));
     const agreed = wait.before(async () => {
-      if (typeof message !== "string") await validate(message, data);
+      if (typeof message !== "string") {
+        const survives = survivesJson(data);
+        await validate(message, data);
+        if (!survives) await validateJsonForm(message, (await encoded).outgoing.body);
+      }
       if (checks.length > 0) await checkPayload(checks, await encoded);
     }, queue);
     await Promise.allSettled([agreed, encoded]);

@@ -8,7 +8,13 @@ import { isBlank } from "../core/blank.ts";
 import { BabelQueueError } from "../core/errors.ts";
 import type { Handler } from "./context.ts";
 import { isDefinition, type MessageDefinition } from "./message.ts";
-import { checkOptions, duration, flag, integer, text } from "../transports/kit/option_checks.ts";
+import {
+  checkOptions,
+  duration,
+  flag,
+  integer,
+  plainName,
+} from "../transports/kit/option_checks.ts";
 
 /** Options of one handler. */
 export interface HandleOptions {
@@ -50,7 +56,7 @@ export interface HandlerRoute {
 }
 
 const CHECKS = {
-  queue: text,
+  queue: plainName,
   maxAttempts: integer(1),
   timeoutMs: duration(1),
   bigint: flag,

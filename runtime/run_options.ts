@@ -10,8 +10,8 @@ import {
   duration,
   integer,
   type OptionCheck,
+  plainName,
   refuseOption,
-  text,
 } from "../transports/kit/option_checks.ts";
 
 /** Options of `run`: the queues, and when to stop. */
@@ -108,7 +108,7 @@ export const RUN_CHECKS: Readonly<Record<keyof RunOptions, OptionCheck>> = {
 };
 /** One check for each option of `consume`. */
 export const CONSUME_CHECKS: Readonly<Record<keyof ConsumeOptions, OptionCheck>> = {
-  queue: text,
+  queue: plainName,
   maxMessages: integer(1),
   waitMs: duration(0),
   concurrency: integer(1),
@@ -132,7 +132,7 @@ export function queuesOf(
     throw new BabelQueueError("invalid_option", "Cannot run: option 'queues' names no queue");
   }
   for (const [queue, slots] of entries) {
-    text("queues", queue);
+    plainName("queues", queue);
     integer(1)(`queues.${queue}`, slots);
   }
   return entries;

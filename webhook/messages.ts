@@ -5,7 +5,7 @@
  * @module
  */
 
-import { SettleWriteError } from "../core/errors.ts";
+import { InvalidPayloadError, SettleWriteError, UnknownUrnError } from "../core/errors.ts";
 import { sanitizeHeaders } from "../core/headers.ts";
 import { encodeUtf8 } from "../core/text.ts";
 import { messageOf } from "../core/thrown.ts";
@@ -15,11 +15,12 @@ import {
   checkOptions,
   integer,
   type OptionCheck,
+  plainName,
   refuseOption,
-  text,
 } from "../transports/kit/option_checks.ts";
 import type { SettlementPolicy } from "../transports/kit/policy.ts";
 import type { Delivery, SettleEntry, Subscription } from "../transports/kit/transport.ts";
+import { readEnvelope } from "../core/reading.ts";
 
 /** A message that a platform has pushed. */
 export interface PushedMessage {
@@ -66,7 +67,7 @@ export interface PushOptions {
 
 /** The checks of {@linkcode PushOptions}. */
 export const PUSH_CHECKS: Readonly<Record<keyof PushOptions, OptionCheck>> = {
-  queue: text,
+  queue: plainName,
   concurrency: integer(1),
 };
 
@@ -113,6 +114,16 @@ export async function receiveMessages(
   messages: readonly PushedMessage[],
   options: PushOptions = {},
 ): Promise<PushResult[]> {
+  return await receivePushed(bq, messages, options, () => {});
+}
+
+/** As {@linkcode receiveMessages}; `rejected` gets the cause of each rejection, fit for the sender. */
+export async function receivePushed(
+  bq: BabelQueue,
+  messages: readonly PushedMessage[],
+  options: PushOptions,
+  rejected: (index: number, cause: string) => void,
+): Promise<PushResult[]> {
   const given = checkOptions(options, PUSH_CHECKS);
   if (!Array.isArray(messages)) refuseOption("messages", messages, "an array");
   const checked = Array.from(messages, checkMessage);
@@ -123,7 +134,7 @@ export async function receiveMessages(
     policy: pushPolicy(bq.transport.policy),
     subscribe: (queue) => {
       const deliveries = checked.map((message) => toDelivery(queue, message));
-      return Promise.resolve(listSubscription(bq, deliveries, results));
+      return Promise.resolve(listSubscription(bq, deliveries, results, rejected));
     },
   }, { ...given, maxMessages: checked.length });
   return results;
@@ -169,6 +180,7 @@ function listSubscription(
   bq: BabelQueue,
   deliveries: Delivery[],
   results: PushResult[],
+  rejected: (index: number, cause: string) => void,
 ): Subscription {
   const indexes = new Map(deliveries.map((delivery, index) => [delivery, index]));
   return {
@@ -176,11 +188,25 @@ function listSubscription(
     receive: (max) => Promise.resolve(deliveries.splice(0, max)),
     settle: (batch) =>
       batch.map(async (entry) => {
-        results[indexes.get(entry.delivery)!] = await settle(bq, entry);
+        const { delivery, settlement } = entry;
+        const index = indexes.get(delivery)!;
+        results[index] = await settle(bq, entry);
+        if (settlement.kind === "deadLetterNatively") {
+          rejected(index, causeOf(delivery, settlement.reason, settlement.description));
+        }
         return "settled" as const;
       }),
     close: () => Promise.resolve(),
   };
+}
+
+/** The sender may know what is wrong with its own message, but not the error of a handler. */
+function causeOf({ body, queue }: Delivery, reason: string, description: string = ""): string {
+  if (reason === "poison") return description;
+  const { urn } = readEnvelope(body);
+  const isOfMessage = description.startsWith(new InvalidPayloadError(urn, "").message) ||
+    description === new UnknownUrnError(urn, queue).message;
+  return isOfMessage ? description : `its handler failed (${reason})`;
 }
 
 async function settle(bq: BabelQueue, { delivery, settlement }: SettleEntry): Promise<PushResult> {
@@ -194,7 +220,6 @@ async function settle(bq: BabelQueue, { delivery, settlement }: SettleEntry): Pr
     case "leave":
       return RETRY_NOW;
     case "deadLetterNatively":
-      // The description contains the handler's error, which the sender must not see.
       return { status: "rejected", reason: settlement.reason };
     case "deadLetter": {
       const { queue, record } = settlement;

@@ -21,7 +21,7 @@ import {
   type PushedMessage,
   type PushOptions,
   type PushResult,
-  receiveMessages,
+  receivePushed,
 } from "./messages.ts";
 import { readSecrets, readSigned, verify } from "./signature.ts";
 
@@ -74,7 +74,8 @@ const CHECKS: Readonly<Record<keyof WebhookOptions, OptionCheck>> = {
 /**
  * Handles a signed POST that contains one envelope or a JSON array of messages.
  *
- * The response contains `{ results }`, one {@linkcode PushResult} for each message. Its status is 503
+ * The response contains `{ results }`, one {@linkcode PushResult} for each message; a rejected one also has
+ * a `cause` in words. The status is 503
  * when a message needs a retry, else 422 when one is rejected, else 200. A refused request runs no
  * handler and gets `{ error }` with 400, 401, 405, 409 or 413. Contract: C203.
  *
@@ -142,7 +143,9 @@ export async function receiveWebhook(
   } catch (error) {
     return refuse(400, `the batch is malformed: ${messageOf(error)}`);
   }
-  return respond(await receiveMessages(bq, messages, push));
+  const causes: string[] = [];
+  const results = await receivePushed(bq, messages, push, (index, cause) => causes[index] = cause);
+  return respond(results, causes);
 }
 
 function refuse(status: number, why: string, headers: Record<string, string> = {}): Response {
@@ -150,7 +153,10 @@ function refuse(status: number, why: string, headers: Record<string, string> = {
 }
 
 /** A sender that reads only the status must not lose a message, so 200 means that all are finished. */
-function respond(results: readonly PushResult[]): Response {
+function respond(given: readonly PushResult[], causes: readonly string[]): Response {
+  const results = given.map((result, index) =>
+    result.status === "rejected" ? { ...result, cause: causes[index] } : result
+  );
   const retries = results.filter((result) => result.status === "retry");
   if (retries.length === 0) {
     const rejected = results.some(({ status }) => status === "rejected");

@@ -12,6 +12,8 @@ import { signHmac, verifyHmac } from "../core/hmac.ts";
 import { encodeUtf8 } from "../core/text.ts";
 import { uuid } from "../core/uuid.ts";
 import { checkOptions, duration, refuseOption } from "../transports/kit/option_checks.ts";
+import { readKey } from "../transports/kit/key_text.ts";
+import { unwrap } from "../transports/kit/typed_text.ts";
 
 type Bytes = Uint8Array<ArrayBuffer>;
 
@@ -96,14 +98,17 @@ export async function signWebhook(
 /** Decodes the option `secret` into keys. The error never contains a secret. */
 export function readSecrets(option: unknown): Bytes[] {
   const secrets: unknown[] = Array.isArray(option) && option.length > 0 ? option : [option];
-  return secrets.map((secret) => {
-    const key = typeof secret === "string" ? fromBase64(secret.replace(/^whsec_/, "")) : null;
-    if (key !== null && key.length >= MIN_SECRET_BYTES) return key;
+  const refuse = (why: string): never => {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot use option 'secret': it must be at least ${MIN_SECRET_BYTES} bytes in base64; ` +
+      `Cannot use option 'secret': ${why}; it must be at least ${MIN_SECRET_BYTES} bytes in base64; ` +
         "'openssl rand -base64 32' makes one",
     );
+  };
+  return secrets.map((secret) => {
+    if (typeof secret !== "string") return refuse(`it is ${secret ? "no string" : "missing"}`);
+    const key = readKey(unwrap(secret).replace(/^whsec_/, ""), refuse);
+    return key.length >= MIN_SECRET_BYTES ? key : refuse(`it has ${key.length} bytes`);
   });
 }
 

@@ -129,13 +129,21 @@ test("webhook: a batch gets one result for each message, and the status of the w
       secret,
       replayCache: new InMemoryStore(),
     });
-    const poison = { status: "rejected", reason: "poison" };
-    const exhausted = { status: "rejected", reason: "max attempts exhausted" };
+    const poison = (why: string) => ({
+      status: "rejected",
+      reason: "poison",
+      cause: `Undecodable BabelQueue body: ${why}`,
+    });
+    const reason = "max attempts exhausted";
+    const exhausted = { status: "rejected", reason, cause: `its handler failed (${reason})` };
+    const nameless = poison("neither job nor urn is a string that is not blank");
     assert.deepEqual(await response.json(), {
-      results: [{ ...RETRY, delayMs: 2_500 }, DONE, poison, exhausted],
+      results: [{ ...RETRY, delayMs: 2_500 }, DONE, nameless, exhausted],
     });
     assert.deepEqual([response.status, response.headers.get("retry-after")], [503, "3"]);
-    assert.deepEqual(await send(bq, await signed("not JSON")), [422, [poison]]);
+    assert.deepEqual(await send(bq, await signed("not JSON")), [422, [
+      poison("the body is no JSON object"),
+    ]]);
     assert.deepEqual(await send(bq, await signed("[]")), [200, []]);
   });
 });

@@ -14,6 +14,7 @@ import {
   flag,
   integer,
   type OptionCheck,
+  plainName,
   readBrokerUrl,
   refuseOption,
   text,
@@ -106,8 +107,8 @@ const object: OptionCheck = (name, value) => {
 
 /** Checks of the client options that go into the open frame; all others go to TLS. */
 const OPEN_CHECKS: Readonly<Record<string, OptionCheck>> = {
-  container_id: text,
-  hostname: text,
+  container_id: plainName,
+  hostname: plainName,
   max_frame_size: integer(512),
   channel_max: integer(1),
   properties: object,

@@ -23,6 +23,7 @@ import {
   type Subscription,
   type Transport,
   type TransportContext,
+  watchCredentials,
   withDeprecatedCalls,
   withTimeout,
 } from "@bq/core/transport";
@@ -135,7 +136,8 @@ class OnArtemis implements ArtemisTransport {
     options.signal?.throwIfAborted();
     this.#context = context;
     const { signal, end } = firstOf([options.signal, closing]);
-    const { client: given, target } = this.#options;
+    const { client: given, target: peer } = this.#options;
+    const target = { ...peer, login: watchCredentials(peer.login, context) };
     const refusals = this.#refusals ??= new Refusals(context.clock, REFUSAL_TIMEOUT_MS);
     const dialler: Dialler = {
       dial: (end, lost) => dial(target, end, lost),

@@ -8,11 +8,14 @@ import {
   BabelQueueError,
   checkCredentials,
   checkOptions,
+  cleanUrl,
   type CredentialsOption,
   type OptionCheck,
+  plainName,
   readBrokerUrl,
   refuseOption,
   text,
+  unwrap,
 } from "@bq/core/transport";
 import type { ServiceBusClient } from "./client.ts";
 import { isSubQueue } from "./entities.ts";
@@ -114,6 +117,7 @@ export const NAMESPACE_CHECKS: Readonly<Record<keyof NamespaceOptions, OptionChe
     if (typeof value !== "boolean" && !names) {
       refuseOption(name, value, "true, false or queue names");
     }
+    if (names) { for (const entity of value) plainName(name, entity); }
   },
 };
 
@@ -147,10 +151,11 @@ export function resolveOptions(given: ServiceBusOptions): ResolvedOptions {
  *
  * @throws {BabelQueueError} `invalid_option`.
  */
-export function namespaceOf({ url = "", credentials }: NamespaceOptions): Namespace {
+export function namespaceOf({ url: typed = "", credentials }: NamespaceOptions): Namespace {
+  const url = cleanUrl("url", typed);
   const fields = new Map(
     [...url.matchAll(/(?:^|;)\s*(\w+)=([^;]*)/g)]
-      .map(([, name, value]) => [name!.toLowerCase(), value!.trim()]),
+      .map(([, name, value]) => [name!.toLowerCase(), unwrap(value!)]),
   );
   const parts = readBrokerUrl(fields.get("endpoint") ?? url, {
     form: "sb://<namespace>.servicebus.windows.net, or a connection string",

@@ -12,6 +12,7 @@ import {
   type CredentialsOption,
   signHmac,
   toBase64Text,
+  unwrap,
 } from "@bq/core/transport";
 
 /** An access token. */
@@ -57,9 +58,9 @@ export function tokenProvider(login: Login, clock: Clock, signal: AbortSignal): 
       const expiry = Math.floor(expiresOnTimestamp / 1_000);
       const utf8 = new TextEncoder();
       const signed = utf8.encode(`${resource}\n${expiry}`);
-      const signature = toBase64Text(await signHmac(utf8.encode(password), signed));
+      const signature = toBase64Text(await signHmac(utf8.encode(unwrap(password)), signed));
       const token = `SharedAccessSignature sr=${resource}&sig=${encodeURIComponent(signature)}` +
-        `&se=${expiry}&skn=${encodeURIComponent(username)}`;
+        `&se=${expiry}&skn=${encodeURIComponent(unwrap(username))}`;
       return { token, expiresOnTimestamp };
     },
   };

@@ -17,6 +17,7 @@ import {
   recordHeaders,
   type Settlement,
   SettleWriteError,
+  slipOf,
   type TransportContext,
 } from "@bq/core/transport";
 import type { IncomingRecord, OutgoingRecord, RecordHeaders } from "./client.ts";
@@ -411,11 +412,12 @@ const NAME_RULE =
 export function topicOf(prefix: string, queue: string): string {
   const topic = prefix + queue;
   if (queue !== "" && isTopicName(topic)) return topic;
+  const slip = slipOf(topic);
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot use queue '${queue}'${
-      prefix === "" ? "" : ` with the prefix '${prefix}'`
-    }: ${NAME_RULE}`,
+    `Cannot use queue '${queue}'${prefix === "" ? "" : ` with the prefix '${prefix}'`}: ${
+      slip === undefined ? "" : `it ${slip}; `
+    }${NAME_RULE}`,
   );
 }
 

@@ -14,9 +14,12 @@ import {
   duration,
   flag,
   integer,
+  namePart,
   oneOf,
   type OptionCheck,
+  plainName,
   readBrokerUrl,
+  readSwitch,
   refuseOption,
   text,
   type TlsOptions,
@@ -241,9 +244,6 @@ const compression: OptionCheck = (name, value) => {
 const object: OptionCheck = (name, value) => {
   if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
 };
-const anyText: OptionCheck = (name, value) => {
-  if (typeof value !== "string") refuseOption(name, value, "a string");
-};
 
 /** One check for each option. */
 export const CHECKS: Record<Exclude<keyof KafkaOptions, "connection">, OptionCheck> = {
@@ -252,16 +252,16 @@ export const CHECKS: Record<Exclude<keyof KafkaOptions, "connection">, OptionChe
   clientOptions: object,
   credentials: (_name, value) => void checkCredentials(value as CredentialsOption),
   saslMechanism: oneOf("plain", "scram-sha-256", "scram-sha-512", "oauthbearer"),
-  prefix: anyText,
+  prefix: namePart,
   retryTiersMs: checkTiers,
-  reinjectGroupId: text,
+  reinjectGroupId: plainName,
   compression,
   sessionTimeoutMs: duration(1),
   rebalanceTimeoutMs: duration(1),
   heartbeatIntervalMs: duration(1),
   maxWaitMs: integer(1),
   maxBytesPerPartition: integer(1),
-  groupId: text,
+  groupId: plainName,
   reinject: flag,
 };
 
@@ -367,9 +367,6 @@ export function writeOptions({ compression }: ResolvedBroker): WriteOptions {
   return compression === undefined ? {} : { compression };
 }
 
-const YES = /^(1|true|yes|on)$/i;
-const NO = /^(0|false|no|off)$/i;
-
 /** The brokers, TLS and the login of a URL. */
 function readUrl(text: string): KafkaClientOptions & { readonly login?: Credentials } {
   const { username, password = "", hosts, path = "", query } = readBrokerUrl(text, {
@@ -386,13 +383,13 @@ function readUrl(text: string): KafkaClientOptions & { readonly login?: Credenti
   }
   for (const [name, value] of query) {
     if (name !== "ssl") refuseOption(`url ${name}`, value, "left out; the URL may only say 'ssl'");
-    if (!YES.test(value) && !NO.test(value)) {
+    if (readSwitch(value) === undefined) {
       refuseOption("url ssl", value, "one of 1, true, yes, on, 0, false, no, off");
     }
   }
   return {
     brokers: hosts.map(brokerOf),
-    ...(YES.test(query.get("ssl") ?? "") ? { ssl: true } : {}),
+    ...(readSwitch(query.get("ssl") ?? "") ? { ssl: true } : {}),
     ...(username === undefined ? {} : { login: { username, password } }),
   };
 }

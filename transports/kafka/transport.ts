@@ -22,6 +22,7 @@ import {
   type Transport,
   type TransportContext,
   unlessAborted,
+  watchCredentials,
   withDeprecatedCalls,
 } from "@bq/core/transport";
 import { currentOptions } from "./compat.ts";
@@ -150,7 +151,8 @@ class OnKafka implements KafkaTransport {
     this.#opening = true;
     let connection: BrokerConnection | undefined;
     try {
-      connection = await BrokerConnection.create(this.#options, context);
+      const credentials = watchCredentials(this.#options.credentials, context);
+      connection = await BrokerConnection.create({ ...this.#options, credentials }, context);
       await connection.open(options.signal);
       if (this.#closed) throw cannotOpen("Kafka", true);
       const { client } = connection;

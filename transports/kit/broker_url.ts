@@ -5,7 +5,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { slipOf, unwrap } from "./typed_text.ts";
+import { slipOf, unwrapLines } from "./typed_text.ts";
 
 /** The URLs that a transport takes. */
 export interface BrokerUrlForm {
@@ -66,7 +66,7 @@ const LAST_PORT = 65_535;
  * @throws {BabelQueueError} `invalid_option` for a slip that is left, such as a single quote.
  */
 export function cleanUrl(option: string, url: string): string {
-  const clean = unwrap(url);
+  const clean = unwrapLines(url);
   const slip = slipOf(clean);
   if (slip === undefined) return clean;
   throw new BabelQueueError("invalid_option", `Cannot use option '${option}': it ${slip}`);

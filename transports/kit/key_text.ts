@@ -5,7 +5,7 @@
  */
 
 import { fromBase64 } from "../../core/base64.ts";
-import { slipOf, unwrap } from "./typed_text.ts";
+import { slipOf, unwrapLines } from "./typed_text.ts";
 
 /**
  * Decodes base64 or base64url, with or without padding, or hex after the prefix `hex:`. The prefix
@@ -17,7 +17,7 @@ import { slipOf, unwrap } from "./typed_text.ts";
  * @returns The bytes.
  */
 export function readKey(text: string, refuse: (why: string) => never): Uint8Array<ArrayBuffer> {
-  const [, encoding, digits = ""] = /^(?:(hex|base64):)?(.*)$/s.exec(unwrap(text))!;
+  const [, encoding, digits = ""] = /^(?:(hex|base64):)?(.*)$/s.exec(unwrapLines(text))!;
   if (digits === "") refuse("it is empty");
   const slip = slipOf(digits);
   if (slip !== undefined) refuse(`it ${slip}`);

@@ -85,6 +85,7 @@ export {
   refuseOption,
   text,
 } from "./option_checks.ts";
+export { warnOfUnusedKeys, watchCredentials } from "./setting_warnings.ts";
 export { readSwitch, slipOf, unwrap } from "./typed_text.ts";
 export type { OffRoute, RetryDelay, SettlementPolicy, WriteFailedRule } from "./policy.ts";
 export type {

@@ -36,6 +36,11 @@ function describe(value: unknown): string {
   return String(value);
 }
 
+/** An environment variable is a string, also when it looks like a number or a boolean. */
+function notText(value: unknown): string {
+  return typeof value === "string" ? ", not a string" : "";
+}
+
 /**
  * An integer of at least `min`.
  *
@@ -45,7 +50,7 @@ function describe(value: unknown): string {
 export function integer(min: number): OptionCheck {
   return (name, value) => {
     if (!Number.isSafeInteger(value) || (value as number) < min) {
-      refuseOption(name, value, `an integer from ${min} to ${MAX}`);
+      refuseOption(name, value, `an integer from ${min} to ${MAX}${notText(value)}`);
     }
   };
 }
@@ -59,7 +64,7 @@ export function integer(min: number): OptionCheck {
 export function duration(min: number): OptionCheck {
   return (name, value) => {
     if (typeof value !== "number" || !(value >= min) || value > MAX) {
-      refuseOption(name, value, `a number of milliseconds from ${min} to ${MAX}`);
+      refuseOption(name, value, `a number of milliseconds from ${min} to ${MAX}${notText(value)}`);
     }
   };
 }
@@ -78,7 +83,7 @@ export function oneOf(...values: readonly string[]): OptionCheck {
 
 /** True or false. */
 export const flag: OptionCheck = (name, value) => {
-  if (typeof value !== "boolean") refuseOption(name, value, "true or false");
+  if (typeof value !== "boolean") refuseOption(name, value, `true or false${notText(value)}`);
 };
 /** A string that is not empty. */
 export const text: OptionCheck = (name, value) => {

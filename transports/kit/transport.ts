@@ -81,6 +81,8 @@ export type TransportEvent =
  */
 export type TransportWarningCode =
   | "transport"
+  /** A key of the URL has no effect, or a user or a password seems to have a slip. */
+  | "setting"
   /** Pulsar: another publisher sends batches, so the consumer keeps a queue of one. */
   | "batches"
   /** RabbitMQ: the broker blocks publishes. */

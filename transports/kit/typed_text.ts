@@ -34,14 +34,19 @@ export function slipOf(text: string): string | undefined {
 
 /**
  * Removes the white space and one pair of quotes around a value that cannot contain them, such as a
- * URL or a key. It also removes every line break, as `new URL()` does.
+ * token.
  *
  * @param text The value.
  * @returns The rest.
  */
 export function unwrap(text: string): string {
-  const line = trim(text.replace(/[\r\n]/g, ""));
+  const line = trim(text);
   return /^(["'`]).*\1$|^[‘“].*[’”]$/s.test(line) ? trim(line.slice(1, -1)) : line;
+}
+
+/** As {@linkcode unwrap}, and removes the line breaks inside too, as `new URL()` does. */
+export function unwrapLines(text: string): string {
+  return unwrap(text.replace(/[\r\n]/g, ""));
 }
 
 function trim(text: string): string {

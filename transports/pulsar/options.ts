@@ -8,11 +8,14 @@ import {
   BabelQueueError,
   checkCredentials,
   checkOptions,
+  cleanUrl,
   type CredentialsOption,
   duration,
   integer,
+  namePart,
   oneOf,
   type OptionCheck,
+  plainName,
   readBrokerUrl,
   refuseOption,
   text,
@@ -180,8 +183,9 @@ const CHECKS: { readonly [K in keyof Required<PulsarOptions>]: OptionCheck } = {
     if (typeof value !== "string" || value.includes("/")) {
       refuseOption(name, value, "a string without a slash");
     }
+    namePart(name, value);
   },
-  subscription: text,
+  subscription: plainName,
   subscriptionType: oneOf("Exclusive", "Failover", "Shared", "KeyShared"),
   initialPosition: oneOf("earliest", "latest"),
   receiverQueueSize(name, value) {
@@ -193,14 +197,14 @@ const CHECKS: { readonly [K in keyof Required<PulsarOptions>]: OptionCheck } = {
 };
 
 function part(name: string, value: unknown): void {
-  text(name, value);
+  plainName(name, value);
   if ((value as string).includes("/")) refuseOption(name, value, "a name without a slash");
 }
 
 /** The URL up to its port. */
 function originOf(option: string, value: unknown, ...schemes: readonly string[]): string {
   text(option, value);
-  const url = value as string;
+  const url = cleanUrl(option, value as string);
   if (/^pulsar(\+ssl)?:/i.test(url)) {
     throw new BabelQueueError(
       "invalid_option",

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { checkOptions, flag, refuseOption, respellOptions, text } from "@bq/core/transport";
+import { checkOptions, flag, plainName, refuseOption, respellOptions } from "@bq/core/transport";
 import type { RabbitConnection } from "./client.ts";
 
 /**
@@ -80,7 +80,7 @@ export function currentOptions<Options extends DeprecatedOptions>(options: Optio
       return { arguments: {}, ...checkOptions(value, { arguments: () => {} }, `${name}.`) };
     },
     delayExchange(name, exchange) {
-      text(name, exchange);
+      plainName(name, exchange);
       return { delay: { exchange } };
     },
     delayQueues(name, value) {

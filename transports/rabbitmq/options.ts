@@ -15,6 +15,7 @@ import {
   integer,
   oneOf,
   type OptionCheck,
+  plainName,
   readBrokerUrl,
   refuseOption,
   text,
@@ -181,6 +182,15 @@ const NUMBERS: ReadonlySet<string> = /* @__PURE__ */ new Set([
   "maxFrameSize",
 ]);
 
+/** Keys of RabbitMQ's URI specification, of pika, aio-pika and PHP's clients, which a shared URL may hold. */
+const FOREIGN =
+  /^((cacert|cert|key|ca)file|ca(path|data|cert)|password|verify|no_verify_ssl|fail_if_no_peer_cert|server_name_indication|auth(_mechanism)?|sasl_method|(channel|frame)_max|(\w+_)?timeout|(ssl|tcp)_\w+|connection_(attempts|name)|retry_delay|client_properties|backpressure_detection|heartbeat_interval|reconnect_interval|fail_fast|name|keepalive|lazy|persist(ed|ent))$/;
+
+/** The keys of the URL that have no effect. */
+export function unusedKeysOf({ url }: ResolvedOptions): string[] {
+  return [...url.query.keys()].filter((key) => FOREIGN.test(key));
+}
+
 function readUrl(url: string, option: string): BrokerUrl {
   const form = "amqp://user:password@host:port/vhost";
   return readBrokerUrl(url, { option, form, schemes: ["amqp", "amqps"] });
@@ -195,6 +205,13 @@ const CHECKS: Record<Exclude<keyof RabbitmqOptions, keyof DeprecatedOptions>, Op
       }
       if (NUMBERS.has(option) && !/^[0-9]+$/.test(given)) {
         refuseOption(`${name} ${option}`, given, "a whole number");
+      }
+      if (!NUMBERS.has(option) && option !== "locale" && !FOREIGN.test(option)) {
+        throw new BabelQueueError(
+          "invalid_option",
+          `Cannot use option '${name}': its query has the unknown key '${option}'; the keys are ` +
+            `${[...NUMBERS].join(", ")} and locale`,
+        );
       }
     }
   },
@@ -226,7 +243,7 @@ const CHECKS: Record<Exclude<keyof RabbitmqOptions, keyof DeprecatedOptions>, Op
     if (typeof value !== "object" || value === null || !("exchange" in value)) {
       refuseOption(name, value, "'queues', or { exchange }");
     }
-    checkOptions(value, { exchange: text }, `${name}.`);
+    checkOptions(value, { exchange: plainName }, `${name}.`);
   },
 };
 

@@ -7,6 +7,7 @@
 import {
   cannotOpen,
   type Capabilities,
+  type CredentialsOption,
   type Delivery,
   notOpen,
   type Outgoing,
@@ -21,6 +22,8 @@ import {
   type Transport,
   type TransportContext,
   unlessAborted,
+  warnOfUnusedKeys,
+  watchCredentials,
   withDeprecatedCalls,
 } from "@bq/core/transport";
 import { assertName, type Bound, type Place, Queues } from "./admin.ts";
@@ -41,6 +44,7 @@ import {
   type RabbitmqOptions,
   type ResolvedOptions,
   resolveOptions,
+  unusedKeysOf,
   userOf,
 } from "./options.ts";
 import { rabbitmqPolicy } from "./policy.ts";
@@ -98,6 +102,7 @@ class OnRabbitmq implements Transport {
   /** Connections that are lost. */
   readonly #down: Set<BrokerConnection> = new Set();
   /** True when a login was accepted once. */
+  #credentials: CredentialsOption | undefined;
   #wasUp = false;
   #opened: Opened | undefined;
   #closed = false;
@@ -130,6 +135,8 @@ class OnRabbitmq implements Transport {
   async open(context: TransportContext, options: SignalOptions = {}): Promise<void> {
     if (this.#closed || this.#opened !== undefined) throw cannotOpen("RabbitMQ", this.#closed);
     options.signal?.throwIfAborted();
+    warnOfUnusedKeys(unusedKeysOf(this.#options), context);
+    this.#credentials = watchCredentials(this.#options.credentials, context);
     const opened = this.#parts(context);
     this.#opened = opened;
     try {
@@ -252,7 +259,7 @@ class OnRabbitmq implements Transport {
   #broker({ clock, random, emit }: TransportContext): BrokerConnection {
     const { client, connectTimeoutMs, credentials } = this.#options;
     const broker: BrokerConnection = new BrokerConnection({
-      dial: (signal) => dial(this.#options, signal),
+      dial: (signal) => dial({ ...this.#options, credentials: this.#credentials }, signal),
       dialTimeoutMs: connectTimeoutMs,
       peer: peerOf(this.#options),
       mayRelogin: () => typeof credentials === "function" && this.#wasUp,

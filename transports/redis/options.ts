@@ -6,14 +6,13 @@
 
 import {
   BabelQueueError,
-  type BrokerUrl,
-  type BrokerUrlForm,
   checkCredentials,
   checkOptions,
   type CredentialsOption,
+  namePart,
   oneOf,
   type OptionCheck,
-  readBrokerUrl,
+  plainName,
   refuseOption,
   text,
   type TlsOptions,
@@ -21,6 +20,7 @@ import {
 import type { RedisClientLike } from "./clients/adapt.ts";
 import type { ServerOptions } from "./clients/ioredis.ts";
 import { currentOptions, type DeprecatedOptions } from "./compat.ts";
+import { readUrl } from "./url.ts";
 
 /**
  * Common options of ioredis, with its defaults. They are declared here because the types of ioredis need
@@ -163,6 +163,8 @@ export interface ResolvedOptions {
   readonly server: ServerOptions;
   readonly client: RedisClientLike | undefined;
   readonly cluster: readonly ServerOptions[] | undefined;
+  /** Keys of the URLs that have no effect. */
+  readonly unusedKeys: readonly string[];
   readonly clientOptions: RedisClientOptions;
   readonly credentials: CredentialsOption | undefined;
   readonly layout: "legacy" | "zset";
@@ -179,35 +181,17 @@ const object: OptionCheck = (name, value) => {
   if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
 };
 
-/** The URLs of a server. */
-const FORM: BrokerUrlForm = {
-  form: "redis://user:password@host:port/db",
-  schemes: ["redis", "rediss"],
-};
-
 const CHECKS: Record<Exclude<keyof RedisOptions, keyof DeprecatedOptions>, OptionCheck> = {
-  url: (name, value) => {
-    text(name, value);
-    const { path = "" } = readBrokerUrl(value as string, { ...FORM, option: name });
-    if (!/^[0-9]*$/.test(path)) {
-      refuseOption(
-        `${name} path`,
-        `/${path}`,
-        "a database number; the queue is an option of BabelQueue, not of the URL",
-      );
-    }
-  },
+  url: text,
   client: () => {},
   cluster: (name, value) => {
     if (!Array.isArray(value) || value.length === 0) refuseOption(name, value, "a list of URLs");
-    for (const [at, node] of (value as unknown[]).entries()) CHECKS.url(`${name}[${at}]`, node);
+    for (const [at, node] of (value as unknown[]).entries()) text(`${name}[${at}]`, node);
   },
   clientOptions: object,
   credentials: (_, value) => void checkCredentials(value as CredentialsOption),
   layout: oneOf("legacy", "zset"),
-  prefix: (name, value) => {
-    if (typeof value !== "string") refuseOption(name, value, "a string");
-  },
+  prefix: namePart,
   retryAfterMs: (name, value) => {
     if (value === null) return;
     if (typeof value !== "number" || !(value > 1_000) || value > Number.MAX_SAFE_INTEGER) {
@@ -219,7 +203,7 @@ const CHECKS: Record<Exclude<keyof RedisOptions, keyof DeprecatedOptions>, Optio
       refuseOption(name, value, "-1, or an integer of at least 1");
     }
   },
-  processingSuffix: text,
+  processingSuffix: plainName,
   reserve: oneOf("splice", "cjson"),
   batchSize: (name, value) => {
     if (!Number.isSafeInteger(value) || (value as number) < 1 || (value as number) > 1_000) {
@@ -244,7 +228,10 @@ export function resolveOptions(given: RedisOptions): ResolvedOptions {
       "Cannot use the options 'client' and 'credentials' together: a ready client logs in by itself",
     );
   }
-  const { server, fromQuery } = readUrl(options.url ?? "redis://localhost:6379/0");
+  const isOption = (name: string): boolean => Object.hasOwn(CHECKS, name);
+  const url = readUrl(options.url ?? "redis://localhost:6379/0", "url", isOption);
+  const nodes = options.cluster?.map((node, at) => readUrl(node, `cluster[${at}]`, isOption));
+  const { server, fromQuery } = url;
   checkOptions(fromQuery, CHECKS, "url.");
   const all: RedisOptions = { ...fromQuery, ...options };
   const layout = all.layout ?? "legacy";
@@ -253,7 +240,8 @@ export function resolveOptions(given: RedisOptions): ResolvedOptions {
   return {
     server,
     client: all.client,
-    cluster: all.cluster?.map((node) => serverOf(readBrokerUrl(node, FORM))),
+    cluster: nodes?.map((node) => node.server),
+    unusedKeys: [...new Set((nodes ?? [url]).flatMap(({ unused }) => unused))],
     clientOptions: all.clientOptions ?? {},
     credentials: all.credentials,
     layout,
@@ -264,68 +252,6 @@ export function resolveOptions(given: RedisOptions): ResolvedOptions {
     reserve: all.reserve ?? "splice",
     batchSize: all.batchSize ?? 64,
   };
-}
-
-/**
- * Reads the transport's options from the query. Other parameters go to the client. Contract: R90.
- */
-function readUrl(text: string): { server: ServerOptions; fromQuery: RedisOptions } {
-  const url = readBrokerUrl(text, FORM);
-  const query = new Map(url.query);
-  const take = (name: string): string | null => {
-    const value = query.get(name) ?? null;
-    query.delete(name);
-    return value;
-  };
-  const laravel = [take("laravel"), take("laravel_compat")].filter((value) => value !== null);
-  const prefix = take("prefix");
-  const retryAfter = take("retry_after");
-  const batch = take("migration_batch_size");
-  for (const value of laravel) {
-    if (!/^(1|true|yes|on|0|false|no|off)$/i.test(value)) {
-      refuseOption("url laravel", value, "one of 1, true, yes, on, 0, false, no, off");
-    }
-  }
-  // The client would silently ignore an option of the transport.
-  for (const name of [...query.keys()]) {
-    if (Object.hasOwn(CHECKS, name)) {
-      refuseOption(`url ${name}`, query.get(name), "given as an option, not in the URL");
-    }
-  }
-  const zset = laravel.some((value) => /^(1|true|yes|on)$/i.test(value));
-  return {
-    server: serverOf({ ...url, query }),
-    fromQuery: {
-      ...(zset ? { layout: "zset" } : {}),
-      // Only the zset layout has a prefix.
-      ...(prefix === null || !zset ? {} : { prefix }),
-      ...(retryAfter === null ? {} : { retryAfterMs: secondsIn(retryAfter) }),
-      ...(batch === null ? {} : { migrationBatchSize: Number(batch || NaN) }),
-    },
-  };
-}
-
-/** Converts a URL to options of ioredis, whose own URL parser decodes some parts wrongly. */
-function serverOf({ scheme, username, password, hosts, path, query }: BrokerUrl): ServerOptions {
-  const [{ host, port }] = hosts;
-  const family = query.get("family");
-  return {
-    ...Object.fromEntries(query),
-    ...(family === undefined ? {} : { family: Number.parseInt(family, 10) }),
-    ...(username ? { username } : {}),
-    ...(password ? { password } : {}),
-    ...(host === "" ? {} : { host }),
-    ...(port === undefined ? {} : { port }),
-    ...(path ? { db: Number(path) } : {}),
-    ...(scheme === "rediss" ? { tls: true } : {}),
-  };
-}
-
-function secondsIn(text: string): number | null {
-  if (text === "null") return null;
-  const seconds = Number(text || NaN);
-  if (!(seconds > 1)) refuseOption("url retry_after", text, "null, or a number of seconds above 1");
-  return seconds * 1_000;
 }
 
 function refuseTwoPlaces(options: RedisOptions): void {

@@ -23,6 +23,8 @@ import {
   type Transport,
   type TransportContext,
   unlessAborted,
+  warnOfUnusedKeys,
+  watchCredentials,
   withDeprecatedCalls,
 } from "@bq/core/transport";
 import { assertOneSlot, peekAt, requeueUnexpiring, ServerChecks, sizeOf } from "./admin.ts";
@@ -117,9 +119,10 @@ class OnRedis implements RedisTransport {
     }
     options.signal?.throwIfAborted();
     this.#context = context;
+    warnOfUnusedKeys(this.#options.unusedKeys, context);
     let connection: BrokerConnection | undefined;
     try {
-      connection = new BrokerConnection(await this.#clientSource(), context);
+      connection = new BrokerConnection(await this.#clientSource(context), context);
       await unlessAborted(connection.open(), options.signal);
       options.signal?.throwIfAborted();
       if (this.#closing.signal.aborted) throw cannotOpen("Redis", true);
@@ -229,10 +232,11 @@ class OnRedis implements RedisTransport {
     return this.close();
   }
 
-  async #clientSource(): Promise<ClientSource> {
+  async #clientSource(context: TransportContext): Promise<ClientSource> {
     if (this.#given !== undefined) return { user: this.#given };
-    const rotates = typeof this.#options.credentials === "function";
-    return { make: await ioredisFactory(this.#options), rotates };
+    const credentials = watchCredentials(this.#options.credentials, context);
+    const rotates = typeof credentials === "function";
+    return { make: await ioredisFactory({ ...this.#options, credentials }), rotates };
   }
 
   #open(verb: string): { context: TransportContext; connection: BrokerConnection } {

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { checkOptions, type QueueSize, refuseOption } from "@bq/core/transport";
+import { checkOptions, plainName, type QueueSize, refuseOption } from "@bq/core/transport";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError, isDenied } from "./errors.ts";
 import { isFifo } from "./fifo.ts";
@@ -102,6 +102,7 @@ export async function createQueues(
   options: ResolvedOptions,
 ): Promise<void> {
   if (!Array.isArray(queues)) refuseOption("queues", queues, "an array of names");
+  for (const queue of queues) plainName("queues", queue);
   const { maxReceiveCount = 10, visibilityTimeoutMs = 30_000 } = checkOptions(given, {
     maxReceiveCount: (name, value) => {
       if (!Number.isInteger(value) || Number(value) < 1 || Number(value) > 1_000) {

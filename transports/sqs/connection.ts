@@ -73,9 +73,18 @@ export class Requests {
   /**
    * Returns the URL of a queue. Without a prefix it asks SQS once for each name. Contract: S5.
    *
-   * @throws {UnsentError} fatal when the queue does not exist.
+   * @throws {UnsentError} fatal when the queue does not exist, or is given by its URL or ARN.
    */
   async urlOf(queue: string): Promise<string> {
+    if (/^(https?:\/\/|arn:)/i.test(queue)) {
+      throw new UnsentError(
+        `Cannot find queue '${queue}': give its name, '${
+          queue.split(/[/:]/).at(-1)
+        }', not its URL ` +
+          "or ARN; the option 'prefix' takes the URL up to the account",
+        { fatal: true },
+      );
+    }
     if (this.#prefix !== undefined) return `${this.#prefix}/${queue}`;
     const url = this.#urls.get(queue) ?? this.call("GetQueueUrl", { QueueName: queue }).then(
       ({ QueueUrl }) => QueueUrl,

@@ -4,7 +4,13 @@
  * @module
  */
 
-import { BabelQueueError, ConnectionError, messageOf, type OptionCheck } from "@bq/core/transport";
+import {
+  BabelQueueError,
+  ConnectionError,
+  messageOf,
+  type OptionCheck,
+  slipOf,
+} from "@bq/core/transport";
 import { UnsentError } from "./errors.ts";
 
 /** An access key of AWS. */
@@ -58,7 +64,12 @@ export async function currentCredentials(
 
 function faultOf(credentials: unknown): string | undefined {
   const { accessKeyId, secretAccessKey, sessionToken = "-" } = Object(credentials);
-  const wrong = Object.entries({ accessKeyId, secretAccessKey, sessionToken })
-    .find(([, value]) => typeof value !== "string" || !/^.+$/.test(value));
-  return wrong && `'${wrong[0]}' has to be a string that is not empty and has no line break`;
+  for (const [name, value] of Object.entries({ accessKeyId, secretAccessKey, sessionToken })) {
+    const rule = `'${name}' has to be a string that is not empty and has no line break`;
+    if (typeof value !== "string" || !/^.+$/.test(value)) return rule;
+    // No key of AWS has a space or a quote.
+    const slip = slipOf(value);
+    if (slip !== undefined) return `'${name}' ${slip}`;
+  }
+  return undefined;
 }

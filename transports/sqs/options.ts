@@ -7,10 +7,13 @@
 import {
   BabelQueueError,
   checkOptions,
+  cleanUrl,
   flag,
   integer,
   type OptionCheck,
+  plainName,
   readBrokerUrl,
+  readSwitch,
   refuseOption,
   text,
 } from "@bq/core/transport";
@@ -151,7 +154,8 @@ const between = (min: number, max: number): OptionCheck => (name, value) => {
 
 const httpUrl: OptionCheck = (name, value) => {
   text(name, value);
-  if (!/^https?:\/\/[^/]/i.test(value as string) || !URL.canParse(value as string)) {
+  const url = cleanUrl(name, value as string);
+  if (!/^https?:\/\/[^/]/i.test(url) || !URL.canParse(url)) {
     refuseOption(name, value, "a URL that begins with http:// or https://");
   }
 };
@@ -172,7 +176,7 @@ export const OPTION_CHECKS: { readonly [K in keyof Required<SqsOptions>]: Option
   prefix: httpUrl,
   fifo: flag,
   groupId: (name, value) => {
-    text(name, value);
+    plainName(name, value);
     if (!isFifoId(value as string)) {
       refuseOption(name, value, "1 to 128 letters, digits and punctuation of ASCII");
     }
@@ -187,8 +191,7 @@ type QueryOption = readonly [option: keyof SqsOptions, read: (value: string) => 
 
 const seconds = (value: string): number => Number(value) * 1_000;
 /** Any other text stays text, which the check of the option refuses. */
-const truth = (value: string): boolean | string =>
-  /^(1|true|yes|on)$/i.test(value) || (/^(0|false|no|off)$/i.test(value) ? false : value);
+const truth = (value: string): boolean | string => readSwitch(value) ?? value;
 
 /** The option for each name in the query of a URL. */
 const QUERY: Readonly<Record<string, QueryOption>> = {
@@ -219,8 +222,8 @@ export function resolveOptions(given: SqsOptions): ResolvedOptions {
     clientOptions: all.clientOptions ?? {},
     credentials: all.credentials,
     region,
-    endpoint: all.endpoint,
-    prefix: all.prefix?.replace(/\/+$/, ""),
+    endpoint: all.endpoint && cleanUrl("endpoint", all.endpoint),
+    prefix: all.prefix && cleanUrl("prefix", all.prefix).replace(/\/+$/, ""),
     fifo: all.fifo ?? false,
     groupId: all.groupId,
     contentBasedDeduplication: all.contentBasedDeduplication ?? false,

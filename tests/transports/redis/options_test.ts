@@ -101,6 +101,7 @@ test("the defaults are the contract's", () => {
     server: { host: "localhost", port: 6379, db: 0 },
     client: undefined,
     cluster: undefined,
+    unusedKeys: [],
     credentials: undefined,
     clientOptions: {},
     layout: "legacy",

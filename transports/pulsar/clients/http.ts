@@ -4,7 +4,7 @@
  * @module
  */
 
-import { askCredentials, ConnectionError, unlessAborted } from "@bq/core/transport";
+import { askCredentials, ConnectionError, unlessAborted, unwrap } from "@bq/core/transport";
 import { FORBIDDEN, StatusError, TEMPORARY_REDIRECT, UNAUTHORIZED } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
 
@@ -20,7 +20,7 @@ export async function askToken(
   if (credentials === undefined) return undefined;
   const { username, password } = await unlessAborted(askCredentials(credentials, signal), signal);
   // A token from a file ends with a line break.
-  const token = password.trim();
+  const token = unwrap(password);
   if (username === undefined && /^[!-~]+$/.test(token)) return token;
   throw new ConnectionError(
     "Cannot use 'credentials': Pulsar takes a token of visible ASCII characters as 'password', and no 'username'",

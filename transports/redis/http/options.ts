@@ -4,7 +4,15 @@
  * @module
  */
 
-import { BabelQueueError, checkOptions, oneOf, refuseOption } from "@bq/core/transport";
+import {
+  BabelQueueError,
+  checkOptions,
+  cleanUrl,
+  namePart,
+  oneOf,
+  refuseOption,
+  unwrap,
+} from "@bq/core/transport";
 
 /** The login at the HTTP service. */
 export interface RedisHttpCredentials {
@@ -44,22 +52,25 @@ export function resolveHttpOptions(given: RedisHttpOptions): Required<RedisHttpO
       if (typeof value !== "string" || given.layout !== "zset") {
         refuseOption(name, value, "a string, and 'layout' must be zset");
       }
+      namePart(name, value);
     },
   });
-  if (!/^https?:\/\/[^/@]+(\/|$)/i.test(options.url) || !URL.canParse(options.url)) {
+  const url = cleanUrl("url", String(options.url));
+  if (!/^https?:\/\/[^/@]+(\/|$)/i.test(url) || !URL.canParse(url)) {
     throw new BabelQueueError(
       "invalid_option",
       "Cannot use option 'url': it must begin with https:// or http:// and contain no login",
     );
   }
   if (typeof options.credentials !== "function") tokenOf(options.credentials);
-  return { layout: "legacy", prefix: "queues:", ...options };
+  return { layout: "legacy", prefix: "queues:", ...options, url };
 }
 
 /** Returns the token of credentials. `fetch` would quote an invalid one in its error. */
 export function tokenOf(credentials: unknown): string {
   const { token } = Object(credentials);
-  if (typeof token === "string" && /^[!-~]+$/.test(token)) return token;
+  const clean = typeof token === "string" ? unwrap(token) : "";
+  if (/^[!-~]+$/.test(clean)) return clean;
   throw new BabelQueueError(
     "invalid_option",
     "Cannot use 'credentials': { token } is needed, of visible ASCII characters",

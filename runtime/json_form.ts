@@ -1,0 +1,50 @@
+/**
+ * Refuses at a publish the data that a definition accepts, but not after JSON has carried it.
+ *
+ * @module
+ */
+
+import { InvalidPayloadError } from "../core/errors.ts";
+import { readEnvelope } from "../core/reading.ts";
+import { attempt } from "../core/thrown.ts";
+import { type MessageDefinition, validate } from "./message.ts";
+
+/** Deeper data, and so a cycle, counts as changed. */
+const MAX_DEPTH = 64;
+
+/** Returns true when a worker reads the value as it was given; false is not certain. */
+export function survivesJson(value: unknown): boolean {
+  return attempt(() => isJson(value, 0)) ?? false;
+}
+
+function isJson(value: unknown, depth: number): boolean {
+  if (typeof value !== "object") {
+    return typeof value !== "bigint" && typeof value !== "function" && typeof value !== "symbol";
+  }
+  if (value === null) return true;
+  const prototype: unknown = Object.getPrototypeOf(value);
+  const isPlain = prototype === Object.prototype || prototype === Array.prototype;
+  return isPlain && depth < MAX_DEPTH &&
+    Object.values(value).every((member) => isJson(member, depth + 1));
+}
+
+/**
+ * Validates the data of an encoded message as a worker will.
+ *
+ * @throws {InvalidPayloadError} with the first violation.
+ */
+export async function validateJsonForm(
+  definition: MessageDefinition<unknown, unknown>,
+  body: Uint8Array,
+): Promise<void> {
+  try {
+    await validate(definition, readEnvelope(body, { bigint: true }).validate().data);
+  } catch (error) {
+    if (!(error instanceof InvalidPayloadError)) throw error;
+    throw new InvalidPayloadError(
+      error.urn,
+      error.violation,
+      `${error.message}; a worker gets the data as JSON, which has no Date, bigint or class`,
+    );
+  }
+}

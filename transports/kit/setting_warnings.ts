@@ -1,0 +1,49 @@
+/**
+ * Warns of settings that may be meant as they are, and so cannot be refused or cleaned.
+ *
+ * @module
+ */
+
+import type { CredentialsOption } from "./credentials.ts";
+import type { TransportContext } from "./transport.ts";
+import { slipOf } from "./typed_text.ts";
+
+/**
+ * Emits the warning `setting` for the keys of a URL that have no effect on this transport.
+ *
+ * @param keys The keys; no warning is emitted without one.
+ * @param context Gets the warning.
+ */
+export function warnOfUnusedKeys(keys: readonly string[], context: TransportContext): void {
+  if (keys.length === 0) return;
+  const message = `these keys of the URL have no effect here: ${keys.join(", ")}`;
+  context.emit({ type: "warning", code: "setting", message });
+}
+
+/**
+ * Emits the warning `setting`, once, when a user or a password has a slip such as a line break at its
+ * end. The broker may hold the same slip, so the value stays as it is.
+ *
+ * @param option The option `credentials`.
+ * @param context Gets the warning.
+ * @returns The option to use. For a function it is one that also looks at each answer.
+ */
+export function watchCredentials<Option extends CredentialsOption | object | undefined>(
+  option: Option,
+  context: Pick<TransportContext, "emit">,
+): Option {
+  let warned = false;
+  const watched = <Login>(login: Login): Login => {
+    for (const name of ["username", "password"]) {
+      const value: unknown = Object(login)[name];
+      const slip = typeof value === "string" && !warned ? slipOf(value) : undefined;
+      if (slip === undefined) continue;
+      warned = true;
+      const message = `'${name}' of the credentials ${slip}, and is sent as it is`;
+      context.emit({ type: "warning", code: "setting", message });
+    }
+    return login;
+  };
+  if (typeof option !== "function") return watched(option);
+  return (async (signal: AbortSignal) => watched(await option(signal))) as Option;
+}

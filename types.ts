@@ -30,4 +30,5 @@ export type {
   StandardSchema,
   UnknownUrnStrategy,
 } from "./runtime/mod.ts";
+export type { BodyLimits } from "./core/limits.ts";
 export type { MemoryOptions, MemoryTransport } from "./transports/memory/mod.ts";

@@ -9,9 +9,13 @@ import { toBase64 } from "./base64.ts";
 import { block } from "./dead_letter.ts";
 import type { DeadLetter } from "./envelope.ts";
 import { lastMember, layoutOf } from "./layout.ts";
-import type { ObjectSpan } from "./scan.ts";
+import { escapedParts, everyPiece, joinParts } from "./pieces.ts";
 import { splitsPair } from "./surrogates.ts";
-import { decodeUtf8, encodeUtf8 } from "./text.ts";
+import { attempt } from "./thrown.ts";
+
+const QUOTE = 0x22;
+const OPEN_OBJECT = 0x7b;
+const CLOSE_OBJECT = 0x7d;
 
 /** Input of {@linkcode poisonBlock}. */
 export interface PoisonOptions {
@@ -43,6 +47,7 @@ export function poisonBlock(options: PoisonOptions): DeadLetter {
 /**
  * Makes the poison record of a body. One strict JSON object without a `dead_letter` keeps every byte
  * and gains the block; any other text goes into `raw`, and bytes that are not UTF-8 go there as base64.
+ * A large body is never parsed as a whole.
  *
  * @param body The body, byte for byte.
  * @param block The block, from {@linkcode poisonBlock}.
@@ -61,41 +66,21 @@ export function poisonBlock(options: PoisonOptions): DeadLetter {
  */
 export function poisonRecord(body: Uint8Array, block: DeadLetter): Uint8Array<ArrayBuffer> {
   const member = `"dead_letter":${JSON.stringify(block)}}`;
-  const text = decodeUtf8(body);
-  if (text === null) {
-    return join(
-      encodeUtf8('{"raw":"'),
-      toBase64(body),
-      encodeUtf8(`","raw_encoding":"base64",${member}`),
-    );
+  if (everyPiece(body, isSpliceable)) {
+    const object = body.subarray(body.indexOf(OPEN_OBJECT), body.lastIndexOf(CLOSE_OBJECT));
+    return joinParts(object.includes(QUOTE) ? [object, `,${member}`] : [`{${member}`]);
   }
-  const root = spliceable(text);
-  if (root === null) return encodeUtf8(`{"raw":${JSON.stringify(text)},${member}`);
-  if (root.count === 0) return encodeUtf8(`{${member}`);
-  // Only ASCII stands outside the braces, so both ends are found in the bytes too.
-  const end = body.length - (text.length - root.end) - 1;
-  return join(body.subarray(root.start, end), encodeUtf8(`,${member}`));
+  const escaped = escapedParts(body);
+  return joinParts(
+    escaped === null
+      ? ['{"raw":"', toBase64(body), `","raw_encoding":"base64",${member}`]
+      : ['{"raw":"', ...escaped, `",${member}`],
+  );
 }
 
-/** The object that a record may be made of by a splice, or null. Contract: C112, C116. */
-function spliceable(text: string): ObjectSpan | null {
+/** Returns true for an object that a record may be made of by a splice. Contract: C112, C116. */
+function isSpliceable(text: string): boolean {
   const root = layoutOf(text);
-  if (typeof root === "string" || lastMember(root, "dead_letter") !== undefined) return null;
-  if (splitsPair(text)) return null;
-  try {
-    JSON.parse(text);
-    return root;
-  } catch {
-    return null;
-  }
-}
-
-function join(...parts: readonly Uint8Array[]): Uint8Array<ArrayBuffer> {
-  const whole = new Uint8Array(parts.reduce((length, part) => length + part.length, 0));
-  let at = 0;
-  for (const part of parts) {
-    whole.set(part, at);
-    at += part.length;
-  }
-  return whole;
+  return typeof root !== "string" && lastMember(root, "dead_letter") === undefined &&
+    !splitsPair(text) && attempt(() => JSON.parse(text)) !== undefined;
 }

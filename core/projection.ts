@@ -8,6 +8,7 @@ import { SCHEMA_VERSION } from "./contract.ts";
 import { own } from "./fold.ts";
 import { frameOfBytes } from "./routing_fields.ts";
 import { readEnvelope } from "./reading.ts";
+import { DEFAULT_LIMITS, excessOf } from "./limits.ts";
 
 /**
  * The members of an envelope that transports copy into native metadata. An absent one is not
@@ -38,10 +39,13 @@ export interface Projection {
  * @param body The body, byte for byte.
  * @param canonical True if this library encoded the body (`Outgoing.canonical`): then `data` is
  *   skipped, so its size costs nothing.
- * @returns The members; null for a body that does not decode, which travels without them.
+ * @returns The members; null for a body that does not decode, which travels without them. Of a body
+ *   past the default limits only the canonical shape is read.
  */
 export function projectionOf(body: Uint8Array, canonical: boolean = false): Projection | null {
-  const frame = canonical ? frameOfBytes(body) : null;
+  // The record of a body past a limit comes here too, and must not be parsed after all.
+  const isHuge = !canonical && excessOf(body, DEFAULT_LIMITS) !== null;
+  const frame = canonical || isHuge ? frameOfBytes(body) : null;
   if (frame !== null) {
     const { urn, traceId, messageId, metaQueue, lang, createdAt, attempts } = frame;
     return {
@@ -55,6 +59,7 @@ export function projectionOf(body: Uint8Array, canonical: boolean = false): Proj
       attempts,
     };
   }
+  if (isHuge) return null;
   const reading = readEnvelope(body);
   const { status, meta } = reading.validate();
   if (status !== "ok") return null;

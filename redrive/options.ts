@@ -21,6 +21,8 @@ import {
 import { assertQueueName } from "../transports/kit/rules.ts";
 import { MarkerKeys, type ReplayKeys, type SignedFields } from "./marker.ts";
 import type { RedriveCounts, RedriveItem } from "./result.ts";
+import { type BodyLimits, DEFAULT_LIMITS } from "../core/limits.ts";
+import { limitsOf } from "../runtime/options.ts";
 
 /** Options of a signed replay marker. */
 export interface SignedBypassOptions {
@@ -88,6 +90,12 @@ export interface RedriveOptions {
    */
   readonly maxItems?: number;
   /**
+   * Limits on a record. One that is past a limit is not parsed, and stays as `tooLarge`.
+   *
+   * @default {the limits of the client, else the default ones}
+   */
+  readonly limits?: BodyLimits;
+  /**
    * Stops the run. It finishes the writes in flight and resolves with the result so far.
    *
    * @default {undefined}
@@ -106,6 +114,7 @@ export interface ResolvedOptions extends RedriveOptions {
   readonly max: number;
   readonly rate: number;
   readonly maxItems: number;
+  readonly limits: Required<BodyLimits>;
   /** Makes the replay marker of a message; undefined without `bypass`. */
   readonly marker: ((fields: SignedFields, nowMs: number) => string | Promise<string>) | undefined;
 }
@@ -128,19 +137,25 @@ const CHECKS: Readonly<Record<keyof RedriveOptions, OptionCheck>> = {
     refuseOption(name, value, "a number of messages a second, above 0");
   },
   maxItems: integer(0),
+  limits: () => {}, // `limitsOf` checks them
   signal: abortSignal,
   onProgress: callable,
 };
 
 /** @throws {BabelQueueError} `invalid_option`, naming option, value and bound. */
-export function resolveOptions(queue: string, given: RedriveOptions): ResolvedOptions {
+export function resolveOptions(
+  queue: string,
+  given: RedriveOptions,
+  defaults: Required<BodyLimits> = DEFAULT_LIMITS,
+): ResolvedOptions {
   assertQueueName(queue);
   const options = checkOptions(given, CHECKS);
   const { toQueue, max, rate = Infinity, maxItems = DEFAULT_MAX_ITEMS, bypass = false } = options;
   // With a target, a run rescues the messages of a queue whose name has a slip.
   if (toQueue === undefined) plainName("deadLetterQueue", queue);
   if (toQueue === queue) refuseOption("toQueue", toQueue, "another queue than the source");
-  return { ...options, max: max || Infinity, rate, maxItems, marker: markerOf(bypass) };
+  const limits = limitsOf(options.limits, defaults);
+  return { ...options, max: max || Infinity, rate, maxItems, limits, marker: markerOf(bypass) };
 }
 
 function markerOf(bypass: boolean | SignedBypassOptions): ResolvedOptions["marker"] {

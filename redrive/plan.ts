@@ -10,8 +10,9 @@ import type { DeadLetter, Envelope } from "../core/envelope.ts";
 import { versionGate } from "../core/gate.ts";
 import { readEnvelope } from "../core/reading.ts";
 import type { Delivery } from "../transports/kit/transport.ts";
-import type { RedriveOptions } from "./options.ts";
+import type { ResolvedOptions } from "./options.ts";
 import type { RedriveItem, SkipReason } from "./result.ts";
+import { excessOf } from "../core/limits.ts";
 
 /**
  * Plans one message. An item without `skipped` is to be published to its `to`.
@@ -21,9 +22,10 @@ import type { RedriveItem, SkipReason } from "./result.ts";
 export async function plan(
   message: Pick<Delivery, "body" | "schemaVersion" | "undecodable">,
   from: string,
-  { select, toQueue, dryRun }: RedriveOptions,
+  { select, toQueue, dryRun, limits }: ResolvedOptions,
 ): Promise<RedriveItem> {
-  const reading = readEnvelope(message.body);
+  const tooLarge = excessOf(message.body, limits) !== null;
+  const reading = readEnvelope(tooLarge ? "" : message.body);
   const body = reading.validate();
   const readable = body.status === "ok" && body.versionSupported && !message.undecodable &&
     versionGate(message.schemaVersion) === "pass";
@@ -40,7 +42,7 @@ export async function plan(
     bypassed: false,
   };
   const skip = (skipped: SkipReason): RedriveItem => ({ ...item, skipped });
-  if (!readable) return skip("unreadable");
+  if (!readable) return skip(tooLarge ? "tooLarge" : "unreadable");
   if (item.reason === "poison" && !(select && EnvelopeCodec.accepts(stored))) return skip("poison");
   const to = toQueue ?? nonBlank(record.original_queue) ?? reading.metaQueue;
   if (select) {

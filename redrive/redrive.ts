@@ -52,7 +52,8 @@ export async function redrive(
   deadLetterQueue: string,
   options: RedriveOptions = {},
 ): Promise<RedriveResult> {
-  const resolved = resolveOptions(deadLetterQueue, options);
+  const limits = (on as Partial<BabelQueue> | null)?.internals?.limits;
+  const resolved = resolveOptions(deadLetterQueue, options, limits);
   const { signal: stop = new AbortController().signal, maxItems, onProgress } = resolved;
   const source = new Source(on, deadLetterQueue, stop);
   const counts = { redriven: 0, skipped: 0, unacknowledged: 0 };

@@ -11,6 +11,8 @@ import { messageOf } from "../core/thrown.ts";
 export type SkipReason =
   /** No worker would dispatch the body: no JSON, no URN, another schema version. */
   | "unreadable"
+  /** The record is past one of the `limits`. */
+  | "tooLarge"
   /** A worker recorded it as poison, and no `select` chose it or the envelope is incomplete. */
   | "poison"
   /** `select` returned false. */

@@ -129,6 +129,7 @@ export class BabelQueue implements AsyncDisposable {
     };
     this.internals = {
       clock,
+      limits: this.#options.limits,
       random,
       connected: () => connection.up,
       emit: this.#hub.emit.bind(this.#hub),

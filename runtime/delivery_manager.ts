@@ -98,8 +98,8 @@ export class DeliveryManager implements SettleListener {
     this.#concurrency = concurrency;
     this.#maxSettling = concurrency + (env.options.prefetch ?? concurrency);
     this.#owner = owner;
-    const { router, transport: { policy }, options: { strict, maxAttempts } } = env;
-    this.#rules = { router, policy, strict, maxAttempts };
+    const { router, transport: { policy }, options: { strict, limits, maxAttempts } } = env;
+    this.#rules = { router, policy, strict, limits, maxAttempts };
     this.#report = new Reporter(env.hub, env.clock, this.counts, env.said, policy.retryDelay);
     this.#backOff = new DependencyBackOff(env, (deliveries) => {
       this.#ready.unshift(...deliveries);

@@ -18,6 +18,8 @@ import { isNeverSettled, neverSettledError } from "./never_settled.ts";
 import type { SettlementPolicy } from "../transports/kit/policy.ts";
 import type { Delivery } from "../transports/kit/transport.ts";
 import type { HandlerRoute, Router } from "./router.ts";
+import { type BodyLimits, excessOf } from "../core/limits.ts";
+import { frameOfBytes } from "../core/routing_fields.ts";
 
 /** A message that a handler may process. */
 export interface Dispatch {
@@ -31,6 +33,7 @@ export interface ExaminationRules {
   readonly router: Router;
   readonly policy: SettlementPolicy;
   readonly strict: boolean;
+  readonly limits: Required<BodyLimits>;
   /** The cap where the handler has none of its own. */
   readonly maxAttempts: number;
 }
@@ -54,7 +57,7 @@ export interface Examination {
 const NO_WARNINGS: readonly ExaminationWarning[] = [];
 
 /**
- * Examines a delivery before any handler runs: gate, identity, version, strictness, route. A body that
+ * Examines a delivery before any handler runs: gate, limits, identity, version, strictness, route. A body that
  * may not reach a handler never does. Contract: C135, G40.
  *
  * @param delivery The delivery.
@@ -67,6 +70,13 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
     const next: Outcome = { kind: "gated", version: delivery.schemaVersion };
     const message = { ...UNREAD, reconciled: reconcile(null, counting) };
     return { message, next, warnings: NO_WARNINGS };
+  }
+  const excess = excessOf(bytes, rules.limits);
+  if (excess !== null) {
+    // Only its head and its tail are read.
+    const { urn, messageId } = frameOfBytes(bytes) ?? UNREAD;
+    const message = { ...UNREAD, urn, messageId, reconciled: reconcile(null, counting) };
+    return { message, next: { kind: "poison", cause: excess }, warnings: NO_WARNINGS };
   }
   const wide = rules.policy.poisonBeyondData === true;
   const reading = readEnvelope(bytes, { wide });

@@ -6,6 +6,7 @@
 
 import type { Clock } from "../core/clock.ts";
 import type { PublishResult } from "../core/errors.ts";
+import type { BodyLimits } from "../core/limits.ts";
 import type { Transport } from "../transports/kit/transport.ts";
 import type { BabelQueueEvent } from "./events.ts";
 import type { MessageDefinition } from "./message.ts";
@@ -31,6 +32,8 @@ export interface EncodedMessage {
 export interface ClientInternals {
   /** The client's clock. */
   readonly clock: Clock;
+  /** The client's limits on a received body. */
+  readonly limits: Required<BodyLimits>;
   /** Returns a random number for jitter, at least 0 and below 1. */
   random(): number;
   /** Returns true when the transport is open and has not reported a loss. */

@@ -25,6 +25,7 @@ import {
   refuseOption,
 } from "../transports/kit/option_checks.ts";
 import { unwrap } from "../transports/kit/typed_text.ts";
+import { type BodyLimits, DEFAULT_LIMITS } from "../core/limits.ts";
 
 /** Minimum wait of a receive in `run()`, in milliseconds: with 0 an idle worker would never rest. */
 export const MIN_POLL_TIMEOUT_MS = 10;
@@ -156,6 +157,12 @@ export interface BabelQueueOptions extends DeprecatedOptions {
    */
   readonly strict?: boolean;
   /**
+   * Limits on a received body. A body past one of them is poison, and is not parsed.
+   *
+   * @default {{ maxBytes: 67108864, maxValues: 2000000, maxNesting: 1000 }}
+   */
+  readonly limits?: BodyLimits;
+  /**
    * Time that a handler may take, in milliseconds; after it the delivery counts as failed.
    *
    * @default {1800000}
@@ -202,6 +209,7 @@ export interface ResolvedOptions {
   readonly concurrency: number;
   readonly prefetch: number | undefined;
   readonly strict: boolean;
+  readonly limits: Required<BodyLimits>;
   readonly handlerTimeoutMs: number;
   readonly pollTimeoutMs: number;
   readonly onEvent: ((event: BabelQueueEvent) => void) | undefined;
@@ -251,6 +259,16 @@ const RETRY_CHECKS: { readonly [K in keyof Required<RetryOptions>]: OptionCheck 
   maxLocalDelayMs: duration(0),
 };
 
+const LIMIT_CHECKS: Record<keyof BodyLimits, OptionCheck> = {
+  maxBytes: integer(1),
+  maxValues: integer(1),
+  maxNesting(name, value) {
+    integer(2)(name, value);
+    const { maxNesting } = DEFAULT_LIMITS;
+    if ((value as number) > maxNesting) refuseOption(name, value, `at most ${maxNesting}`);
+  },
+};
+
 const OPTION_CHECKS: Record<
   Exclude<keyof BabelQueueOptions, keyof DeprecatedOptions>,
   OptionCheck
@@ -265,6 +283,7 @@ const OPTION_CHECKS: Record<
   concurrency: integer(1),
   prefetch: integer(1),
   strict: flag,
+  limits: () => {}, // `limitsOf` checks them
   handlerTimeoutMs: duration(1),
   pollTimeoutMs: duration(0),
   onEvent: callable,
@@ -294,6 +313,7 @@ export const DEFAULTS: Omit<ResolvedOptions, "random"> = {
   concurrency: 1,
   prefetch: undefined,
   strict: false,
+  limits: DEFAULT_LIMITS,
   handlerTimeoutMs: 1_800_000,
   pollTimeoutMs: 1_000,
   onEvent: undefined,
@@ -317,8 +337,22 @@ export function resolveOptions(options: BabelQueueOptions = {}): ResolvedOptions
     ...deadLetterOf(deadLetter),
     ...deprecated,
     retry: { ...DEFAULTS.retry, ...retry },
+    limits: limitsOf(given.limits, DEFAULT_LIMITS),
     random: given.random ? steady(given.random) : systemRandom,
   };
+}
+
+/**
+ * Checks the option `limits`, and takes those that it leaves out from `defaults`.
+ *
+ * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
+ */
+export function limitsOf(
+  given: BodyLimits | undefined,
+  defaults: Required<BodyLimits>,
+): Required<BodyLimits> {
+  if (given === undefined) return defaults;
+  return { ...defaults, ...checkOptions(given, LIMIT_CHECKS, "limits.") };
 }
 
 /** The three settings that the one option `deadLetter` stands for. Contract: G30. */

@@ -25,6 +25,12 @@ export async function readBody(
   return new Uint8Array(await new Blob(chunks).arrayBuffer());
 }
 
+/** Returns true when a body begins as a JSON array does, also behind a byte order mark. */
+export function isBatch(body: Uint8Array): boolean {
+  const hasMark = body[0] === 0xef && body[1] === 0xbb && body[2] === 0xbf;
+  return body.subarray(hasMark ? 3 : 0).find((byte) => byte > 0x20) === 0x5b;
+}
+
 /**
  * Splits a body into messages. Each envelope keeps its bytes, so a large integer keeps its digits.
  *
@@ -37,8 +43,8 @@ export function splitBody(body: Uint8Array, http: Headers): PushedMessage[] {
     [HEADER_TRACEPARENT]: http.get(HEADER_TRACEPARENT),
     [HEADER_TRACESTATE]: http.get(HEADER_TRACESTATE),
   });
+  if (!isBatch(body)) return [{ body, headers }];
   const text = decodeUtf8(body);
-  if (!/^\s*\[/.test(text ?? new TextDecoder().decode(body))) return [{ body, headers }];
   // As one poison message, the batch would take its valid messages with it.
   if (text === null) throw new TypeError("it is not UTF-8");
   let end = 0;

@@ -15,7 +15,7 @@ import {
   type OptionCheck,
   refuseOption,
 } from "../transports/kit/option_checks.ts";
-import { readBody, splitBody } from "./body.ts";
+import { isBatch, readBody, splitBody } from "./body.ts";
 import {
   PUSH_CHECKS,
   type PushedMessage,
@@ -24,6 +24,7 @@ import {
   receivePushed,
 } from "./messages.ts";
 import { readSecrets, readSigned, verify } from "./signature.ts";
+import { DEFAULT_LIMITS, excessOf } from "../core/limits.ts";
 
 /** Remembers accepted requests. Every store of `@bq/core/idempotency` is a replay cache. */
 export interface ReplayCache {
@@ -136,6 +137,12 @@ export async function receiveWebhook(
   const ttlMs = Math.ceil(3 * toleranceMs);
   const claim = await replayCache.claim(`webhook:${signed.id}.${signed.timestamp}`, uuid(), ttlMs);
   if (claim.kind !== "claimed") return refuse(409, "it was received before; sign each try again");
+
+  // A batch is parsed as a whole. The worker applies the client's limits to each message.
+  const maxValues = Math.max(bq.internals.limits.maxValues, DEFAULT_LIMITS.maxValues);
+  const limits = { maxBytes: maxBodyBytes, maxValues, maxNesting: Infinity };
+  const excess = isBatch(body) ? excessOf(body, limits) : null;
+  if (excess !== null) return refuse(413, excess);
 
   let messages: PushedMessage[];
   try {

@@ -5,7 +5,13 @@
  * @module
  */
 
-import { NO_HEADERS, sanitizeHeaders } from "@bq/core/transport";
+import {
+  escapedParts,
+  hasTooManyValues,
+  joinParts,
+  NO_HEADERS,
+  sanitizeHeaders,
+} from "@bq/core/transport";
 import type { LazyBytes } from "./client.ts";
 
 /** The parts of a list element. */
@@ -19,6 +25,8 @@ export interface Unframed {
 const MARK = new TextEncoder().encode('"__bq_frame"');
 const OPEN_BRACE = 0x7b;
 const UNDERSCORE = 0x5f;
+/** A larger body is framed outside the heap: it may be the record of a body past a limit. */
+const MAX_TEXT_BYTES = 4_194_304;
 
 /**
  * Puts headers and body into one element. Without a usable header, or with a body that is no text,
@@ -34,6 +42,11 @@ export function frame(
 ): Uint8Array {
   const sanitized = sanitizeHeaders(headers);
   if (Object.keys(sanitized).length === 0) return body;
+  if (body.length > MAX_TEXT_BYTES) {
+    const parts = escapedParts(body);
+    const head = `{"__bq_frame":1,"headers":${JSON.stringify(sanitized)},"body":"`;
+    return parts === null ? body : joinParts([head, ...parts, '"}']);
+  }
   let text: string;
   try {
     text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(body);
@@ -58,6 +71,8 @@ export function unframe(stored: Uint8Array): Unframed {
 }
 
 function framed(stored: Uint8Array): Unframed | null {
+  // In a frame the body is one value.
+  if (hasTooManyValues(stored)) return null;
   let value: { __bq_frame?: unknown; headers?: unknown; body?: unknown };
   try {
     value = JSON.parse(new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(stored));

@@ -5,6 +5,8 @@
  * @module
  */
 
+import { type Context, type ContextRegistry, registry } from "../transports/kit/trace_context.ts";
+
 /** The vendors' entries of `tracestate`. */
 export interface TraceState {
   /** Reads a vendor's value. */
@@ -48,16 +50,6 @@ export interface Span {
   setStatus(status: { code: number; message?: string }): unknown;
   /** Ends it. */
   end(): void;
-}
-
-/** Immutable values that travel with a call. */
-export interface Context {
-  /** Reads one. */
-  getValue(key: symbol): unknown;
-  /** The same values and another one. */
-  setValue(key: symbol, value: unknown): Context;
-  /** The same values without one. */
-  deleteValue(key: symbol): Context;
 }
 
 /** Starts spans. */
@@ -110,70 +102,31 @@ export interface InstrumentOptions {
   advice?: { explicitBucketBoundaries?: number[] };
 }
 
-/** Where the API keeps what was registered. */
-interface Registry {
+/** The providers that are registered. */
+interface Providers extends ContextRegistry {
   readonly trace?: { getTracer(name: string, version?: string): Tracer };
   readonly metrics?: { getMeter(name: string, version?: string): Meter };
-  readonly context?: {
-    active(): Context;
-    with<T>(context: Context, run: () => T): T;
-  };
-  readonly propagation?: {
-    inject(context: Context, carrier: Record<string, string>, setter: Setter): void;
-    extract(context: Context, carrier: Readonly<Record<string, string>>, getter: Getter): Context;
-  };
 }
 
-interface Setter {
-  set(carrier: Record<string, string>, name: string, value: string): void;
-}
-
-interface Getter {
-  get(carrier: Readonly<Record<string, string>>, name: string): string | undefined;
-  keys(carrier: Readonly<Record<string, string>>): string[];
-}
-
-const REGISTRY = Symbol.for("opentelemetry.js.api.1");
-/** The keys of the API, which it makes by these names. */
+const providers: () => Providers = registry;
+/** The key of the API, which it makes by this name. */
 const SPAN = Symbol.for("OpenTelemetry Context Key SPAN");
 const NAME = "@bq/core";
 
-const setter: Setter = {
-  set: (carrier, name, value) => void (carrier[name] = value),
-};
-const getter: Getter = {
-  get: (carrier, name) => Object.hasOwn(carrier, name) ? carrier[name] : undefined,
-  keys: (carrier) => Object.keys(carrier),
-};
-
-function registry(): Registry {
-  return (globalThis as { [REGISTRY]?: Registry })[REGISTRY] ?? {};
-}
-
 /** Returns true when a provider of spans or of metrics is registered. */
 export function isRegistered(): boolean {
-  const { trace, metrics } = registry();
+  const { trace, metrics } = providers();
   return trace !== undefined || metrics !== undefined;
 }
 
 /** The registered provider's tracer; undefined when no provider is registered. */
 export function registeredTracer(): Tracer | undefined {
-  return registry().trace?.getTracer(NAME);
+  return providers().trace?.getTracer(NAME);
 }
 
 /** The registered provider's meter; undefined when no provider is registered. */
 export function registeredMeter(): Meter | undefined {
-  return registry().metrics?.getMeter(NAME);
-}
-
-/** The context of the call under way. */
-export function activeContext(): Context {
-  return registry().context?.active() ?? ROOT;
-}
-
-/** Runs a call in a context; without a registered context manager it just runs. */
-export function within<T>(context: Context, run: () => T): T {
-  return registry().context?.with(context, run) ?? run();
+  return providers().metrics?.getMeter(NAME);
 }
 
 /** A context with a span. */
@@ -190,41 +143,6 @@ export function withRemoteSpan(context: Context, spanContext: SpanContext): Cont
 export function withoutSpan(context: Context): Context {
   return context.deleteValue(SPAN);
 }
-
-/** The headers that the registered propagators write beside the trace, such as `baggage`. */
-export function inject(context: Context, carrier: Record<string, string>): void {
-  registry().propagation?.inject(context, carrier, setter);
-}
-
-/** The context that the registered propagators read. */
-export function extract(context: Context, carrier: Readonly<Record<string, string>>): Context {
-  return registry().propagation?.extract(context, carrier, getter) ?? context;
-}
-
-/** A context of our own, for when none is registered. */
-class Values implements Context {
-  readonly #values: ReadonlyMap<symbol, unknown>;
-
-  constructor(values: ReadonlyMap<symbol, unknown>) {
-    this.#values = values;
-  }
-
-  getValue(key: symbol): unknown {
-    return this.#values.get(key);
-  }
-
-  setValue(key: symbol, value: unknown): Context {
-    return new Values(new Map(this.#values).set(key, value));
-  }
-
-  deleteValue(key: symbol): Context {
-    const values = new Map(this.#values);
-    values.delete(key);
-    return new Values(values);
-  }
-}
-
-const ROOT: Context = new Values(new Map());
 
 /** A span that is known by its place alone. */
 class RemoteSpan implements Span {

@@ -7,18 +7,12 @@
 import { isBlank } from "../core/blank.ts";
 import { EnvelopeCodec } from "../core/codec.ts";
 import type { Envelope } from "../core/envelope.ts";
-import { asError, codeOf } from "../core/thrown.ts";
-import {
-  activeContext,
-  type Span,
-  type Tracer,
-  within,
-  withoutSpan,
-  withRemoteSpan,
-  withSpan,
-} from "./api.ts";
+import { asError, codeOf, typeNameOf } from "../core/thrown.ts";
+import { type Span, type Tracer, withoutSpan, withSpan } from "./api.ts";
 import { uuidOf } from "./ids.ts";
-import { injectTraceparent, isValid, senderOf } from "./traceparent.ts";
+import { injectTraceparent, isValid } from "./traceparent.ts";
+import { activeContext, within } from "../transports/kit/trace_context.ts";
+import { parentOf } from "./parent.ts";
 
 /** Where a message of {@linkcode publish} goes. */
 export interface PublishSpanOptions {
@@ -47,9 +41,6 @@ export function wrapHandler<R>(
     const delivered = typeof headers === "function" ? headers() : headers;
     const { trace_id } = envelope;
     const traceId = typeof trace_id === "string" && !isBlank(trace_id) ? trace_id : "";
-    const sender = await senderOf(delivered, traceId);
-    const base = withoutSpan(activeContext());
-    const parent = sender === null ? base : withRemoteSpan(base, sender);
     const attributes = {
       "messaging.system": "babelqueue",
       "messaging.operation": "process",
@@ -58,8 +49,11 @@ export function wrapHandler<R>(
       "messaging.message.conversation_id": envelope.trace_id ?? "",
       "messaging.babelqueue.attempts": envelope.attempts ?? 0,
     };
-    const urn = EnvelopeCodec.urn(envelope);
-    const span = tracer.startSpan(`process ${urn}`, { kind: 4, attributes }, parent);
+    const name = `process ${EnvelopeCodec.urn(envelope)}`;
+    const options = { kind: 4, attributes };
+    const base = withoutSpan(activeContext());
+    const parent = await parentOf(delivered, traceId, { tracer, name, options, base });
+    const span = tracer.startSpan(name, options, parent);
     return await spanning(
       span,
       () => within(withSpan(parent, span), async () => await handler(envelope)),
@@ -115,6 +109,20 @@ export function isDeferred(error: unknown): boolean {
   return codeOf(error) === "deferred";
 }
 
+/** The attribute `error.type`: the error's code, else its name. */
+export function errorTypeOf(error: unknown): string {
+  const code = codeOf(error);
+  return typeof code === "string" ? code : typeNameOf(asError(error));
+}
+
+/** Marks a span as failed. */
+export function recordFailure(span: Span, error: unknown): void {
+  const known = asError(error);
+  span.recordException(known);
+  span.setAttribute("error.type", errorTypeOf(error));
+  span.setStatus({ code: 2, message: known.message });
+}
+
 /**
  * Runs a call in a span, records its error and always ends the span. A deferral is not an error.
  * Contract: C240.
@@ -128,11 +136,7 @@ export async function spanning<T>(span: Span, run: () => Promise<T>): Promise<T>
     return await run();
   } catch (error) {
     if (isDeferred(error)) span.setAttribute("messaging.babelqueue.deferred", true);
-    else {
-      const known = asError(error);
-      span.recordException(known);
-      span.setStatus({ code: 2, message: known.message });
-    }
+    else recordFailure(span, error);
     throw error;
   } finally {
     span.end();

@@ -5,18 +5,22 @@
  */
 
 import type { Clock } from "../core/clock.ts";
-import { asError, codeOf } from "../core/thrown.ts";
 import type { HandlerContext } from "../runtime/context.ts";
 import type { BabelQueueEvent } from "../runtime/events.ts";
 import type { PublishContext } from "../runtime/plugin.ts";
 import type { Attributes, Counter, Meter } from "./api.ts";
-import { isDeferred } from "./functions.ts";
+import { errorTypeOf, isDeferred } from "./functions.ts";
 import { outboxInstruments } from "./outbox_metrics.ts";
+import { Labels } from "./labels.ts";
 
 /** Boundaries that the semantic conventions name for durations in seconds. */
 const SECONDS = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10];
 /** A message may wait for hours. */
 const LAG_SECONDS = [...SECONDS, 30, 60, 300, 900, 3_600, 14_400, 86_400];
+
+/** Maximum number of URNs, and of queues of publishes, with a series of their own. */
+const MAX_NAMES = 1_000;
+const MAX_ERROR_TYPES = 100;
 
 /** Measures one client. */
 export interface Instruments {
@@ -75,11 +79,19 @@ export function instrumentsOf(meter: Meter): Instruments {
       meter.createCounter(name, { description, unit: "{message}" }),
     ]),
   );
+  const [published, handled] = [new Labels(MAX_NAMES), new Labels(MAX_NAMES)];
+  const [targets, errors] = [new Labels(MAX_NAMES), new Labels(MAX_ERROR_TYPES)];
+  const typeOf = (error: unknown): string => errors.add(errorTypeOf(error));
   /** Most clients have no outbox, and need no instruments for one. */
   let outbox: ((event: BabelQueueEvent) => void) | undefined;
   return {
     async sending(message, send) {
-      const attributes = attributesOf("publish", "send", message.urn, message.queue);
+      const attributes = attributesOf(
+        "publish",
+        "send",
+        published.add(message.urn),
+        targets.add(message.queue),
+      );
       try {
         const id = await send();
         sent.add(1, attributes);
@@ -90,7 +102,7 @@ export function instrumentsOf(meter: Meter): Instruments {
       }
     },
     async working(ctx, clock, work) {
-      const attributes = attributesOf("process", "process", ctx.urn, ctx.queue);
+      const attributes = attributesOf("process", "process", handled.add(ctx.urn), ctx.queue);
       const startedMs = clock.elapsed();
       const createdAtMs: unknown = ctx.attempt === 1 ? ctx.envelope.meta["created_at"] : undefined;
       const ageMs = typeof createdAtMs === "number" ? clock.now() - createdAtMs : undefined;
@@ -113,9 +125,11 @@ export function instrumentsOf(meter: Meter): Instruments {
     },
     count(event) {
       if ("table" in event) (outbox ??= outboxInstruments(meter))(event);
+      // Only a URN with a handler fails. Any other URN is a producer's choice, and has no series.
+      if (event.type === "failed") handled.add(event.urn);
       const counter = counters.get(event.type);
       if (counter === undefined || !("urn" in event)) return;
-      const attributes = attributesOf("settle", "settle", event.urn, event.queue);
+      const attributes = attributesOf("settle", "settle", handled.of(event.urn), event.queue);
       const reason = "reason" in event ? { "messaging.babelqueue.reason": event.reason } : {};
       counter.add(1, { ...attributes, ...reason });
     },
@@ -130,10 +144,4 @@ function attributesOf(operation: string, type: string, urn: string, queue: strin
     "messaging.destination.name": urn,
     "messaging.babelqueue.queue": queue,
   };
-}
-
-/** A word with few values: a code of this library, else the error's name. */
-function typeOf(error: unknown): string {
-  const code = codeOf(error);
-  return typeof code === "string" ? code : asError(error).name;
 }

@@ -18,7 +18,6 @@ export { HEADER_TRACEPARENT, HEADER_TRACESTATE } from "../core/headers.ts";
 export type {
   Attributes,
   AttributeValue,
-  Context,
   Counter,
   Histogram,
   InstrumentOptions,
@@ -29,6 +28,7 @@ export type {
   Tracer,
   TraceState,
 } from "./api.ts";
+export type { Context } from "../transports/kit/trace_context.ts";
 export { publish, type PublishSpanOptions, wrapHandler } from "./functions.ts";
 export { spanIdOf, traceIdOf, uuidOf } from "./ids.ts";
 export { otel, type OtelOptions } from "./plugin.ts";

@@ -10,20 +10,14 @@ import { BabelQueueError } from "../core/errors.ts";
 import type { HandlerContext } from "../runtime/context.ts";
 import type { Plugin, PublishChange, PublishContext } from "../runtime/plugin.ts";
 import {
-  activeContext,
   type Attributes,
-  type Context,
-  extract,
-  inject,
   isRegistered,
   type Meter,
   registeredMeter,
   registeredTracer,
   type SpanOptions,
   type Tracer,
-  within,
   withoutSpan,
-  withRemoteSpan,
   withSpan,
 } from "./api.ts";
 import { spanning } from "./functions.ts";
@@ -31,6 +25,9 @@ import { traceIdOf, uuidOf } from "./ids.ts";
 import { type Instruments, instrumentsOf } from "./metrics.ts";
 import { ProcessSpans, spanned } from "./subscription.ts";
 import { injectTraceparent, isValid, senderOf } from "./traceparent.ts";
+import { activeContext, extract, inject, ROOT, within } from "../transports/kit/trace_context.ts";
+import { parentOf, unknownSenderOf } from "./parent.ts";
+import { abortable } from "../transports/kit/time_outs.ts";
 
 /** Options of {@linkcode otel}. */
 export interface OtelOptions {
@@ -109,9 +106,18 @@ export function otel(options: OtelOptions = {}): Plugin {
     },
     handle: async (ctx, next) => {
       const tracer = tracerNow();
-      const work = tracer === undefined ? next : () => handled(tracer, relation, ctx, next, spans);
       const measured = measure();
-      return measured === undefined ? await work() : await measured.working(ctx, systemClock, work);
+      // A time-out ends the span and the measurement, though the handler may never end.
+      let running: Promise<void> | undefined;
+      const run = () => abortable(running = next(), ctx.signal, () => ctx.signal.reason);
+      const work = tracer === undefined ? run : () => handled(tracer, relation, ctx, run, spans);
+      try {
+        await (measured === undefined ? work() : measured.working(ctx, systemClock, work));
+      } catch (error) {
+        if (!ctx.signal.aborted || running === undefined) throw error;
+        // The outer plug-ins still get the handler's own result.
+        await running;
+      }
     },
     ...(spans && {
       subscription: (inner, queue) => spanned(inner, queue, spans, tracerNow),
@@ -163,15 +169,19 @@ async function handled(
   next: () => Promise<void>,
   spans: ProcessSpans | undefined,
 ): Promise<void> {
-  const sender = await senderOf(ctx.headers, ctx.traceIdIsNew ? "" : ctx.traceId);
-  const base = withoutSpan(extract(activeContext(), ctx.headers));
-  const options = consumerOf(ctx);
-  let parent: Context = base;
-  if (sender !== null) {
-    if (relation === "parent") parent = withRemoteSpan(base, sender);
-    else options.links = [{ context: sender }];
+  const { headers } = ctx;
+  const traceId = ctx.traceIdIsNew ? "" : ctx.traceId;
+  // Not the active context: that is the one of the code that called run().
+  const base = withoutSpan(extract(ROOT, headers));
+  const [name, options] = [`process ${ctx.urn}`, consumerOf(ctx)];
+  let parent = base;
+  if (relation === "parent") {
+    parent = await parentOf(headers, traceId, { tracer, name, options, base });
+  } else {
+    const sender = senderOf(headers) ?? await unknownSenderOf(traceId);
+    if (sender !== null) options.links = [{ context: sender }];
   }
-  const span = tracer.startSpan(`process ${ctx.urn}`, options, parent);
+  const span = tracer.startSpan(name, options, parent);
   spans?.started(ctx, span);
   await spanning(span, () => within(withSpan(parent, span), next));
 }

@@ -11,18 +11,17 @@ import { asError } from "../core/thrown.ts";
 import { deliveryOf, type HandlerContext } from "../runtime/context.ts";
 import type { Delivery, SettleResult, Subscription } from "../transports/kit/transport.ts";
 import {
-  activeContext,
   type Attributes,
   type Span,
   type SpanContext,
   type Tracer,
-  withoutSpan,
   withRemoteSpan,
 } from "./api.ts";
 import { parseTraceparent } from "./traceparent.ts";
+import { ROOT } from "../transports/kit/trace_context.ts";
+import { recordFailure } from "./functions.ts";
 
 const CLIENT = 2;
-const ERROR = 2;
 
 /** The spans in which deliveries were handled, so that a settle is the child of its own. */
 export class ProcessSpans {
@@ -81,8 +80,7 @@ export function spanned(
         const attributes = attributesOf("settle", queue);
         attributes["messaging.babelqueue.settlement"] = settlement.kind;
         const parent = spans.of(delivery);
-        const base = withoutSpan(activeContext());
-        const context = parent === null ? base : withRemoteSpan(base, parent);
+        const context = parent === null ? ROOT : withRemoteSpan(ROOT, parent);
         return tracer.startSpan(`settle ${queue}`, { kind: CLIENT, attributes }, context);
       });
       let answers: readonly Promise<SettleResult>[];
@@ -123,7 +121,7 @@ function received(
     return context === null ? [] : [{ context }];
   });
   const options = { kind: CLIENT, attributes, links, startTime };
-  end(tracer.startSpan(`receive ${queue}`, options, withoutSpan(activeContext())), error);
+  end(tracer.startSpan(`receive ${queue}`, options, ROOT), error);
 }
 
 function attributesOf(operation: string, queue: string): Attributes {
@@ -138,10 +136,6 @@ function attributesOf(operation: string, queue: string): Attributes {
 
 /** Ends a span; with an error where there is one. */
 function end(span: Span, error?: unknown): void {
-  if (error !== undefined) {
-    const known = asError(error);
-    span.recordException(known);
-    span.setStatus({ code: ERROR, message: known.message });
-  }
+  if (error !== undefined) recordFailure(span, error);
   span.end();
 }

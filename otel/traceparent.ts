@@ -1,21 +1,14 @@
 /**
- * The header `traceparent` of W3C Trace Context, and the parent of a consumer's span.
+ * The header `traceparent` of W3C Trace Context.
  *
  * @module
  */
 
 import { HEADER_TRACEPARENT, HEADER_TRACESTATE } from "../core/headers.ts";
-import {
-  activeContext,
-  type Context,
-  extract,
-  type SpanContext,
-  type TraceState,
-  withRemoteSpan,
-} from "./api.ts";
-import { spanIdOf, traceIdOf } from "./ids.ts";
+import { type SpanContext, withRemoteSpan } from "./api.ts";
+import { parseTracestate } from "./tracestate.ts";
+import { activeContext, type Context, extract } from "../transports/kit/trace_context.ts";
 
-const SAMPLED = 1;
 const PARTS = /^\s?([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(-.*)?\s?$/;
 
 /**
@@ -56,7 +49,8 @@ export function isValid({ traceId, spanId }: SpanContext): boolean {
 }
 
 /**
- * Writes `traceparent`, and `tracestate` when there is one, of a span. Contract: C246.
+ * Writes `traceparent`, and `tracestate` when there is one, of a span. Of a `tracestate` that the headers
+ * have already, the valid members stay if the span has none. Contract: C246.
  *
  * @param headers Written in place; nothing when the span's place is not valid.
  * @param context The span's place.
@@ -65,33 +59,21 @@ export function injectTraceparent(headers: Record<string, string>, context: Span
   if (!isValid(context)) return;
   const flags = (context.traceFlags & 0xff).toString(16).padStart(2, "0");
   headers[HEADER_TRACEPARENT] = `00-${context.traceId}-${context.spanId}-${flags}`;
-  const state = context.traceState?.serialize() ?? "";
-  if (state !== "") headers[HEADER_TRACESTATE] = state;
+  const state = parseTracestate(context.traceState?.serialize() || headers[HEADER_TRACESTATE]);
+  if (state === undefined) delete headers[HEADER_TRACESTATE];
+  else headers[HEADER_TRACESTATE] = state.serialize();
 }
 
 /**
- * The span that sent a message. Contract: C249, C250.
+ * The span that sent a message, with the valid members of its `tracestate`. Contract: C248.
  *
  * @param headers The message's headers.
- * @param traceId The message's `trace_id`; empty when it has none.
- * @returns The span of a valid `traceparent`; else a made-up one in the message's trace; `null` without either.
+ * @returns The span; `null` without a valid `traceparent`.
  */
-export async function senderOf(
-  headers: Readonly<Record<string, string>>,
-  traceId: string,
-): Promise<SpanContext | null> {
+export function senderOf(headers: Readonly<Record<string, string>>): SpanContext | null {
   const sent = parseTraceparent(headers[HEADER_TRACEPARENT]);
-  if (sent !== null) {
-    const state = headers[HEADER_TRACESTATE];
-    return state === undefined ? sent : { ...sent, traceState: new ForeignState(state) };
-  }
-  if (traceId === "") return null;
-  return {
-    traceId: await traceIdOf(traceId),
-    spanId: await spanIdOf(traceId),
-    traceFlags: SAMPLED,
-    isRemote: true,
-  };
+  const traceState = sent && parseTracestate(headers[HEADER_TRACESTATE]);
+  return traceState ? { ...sent!, traceState } : sent;
 }
 
 /**
@@ -105,28 +87,6 @@ export function remoteParentFromHeaders(
   headers: Readonly<Record<string, string>>,
   base: Context = activeContext(),
 ): Context {
-  const sent = parseTraceparent(headers[HEADER_TRACEPARENT]);
+  const sent = senderOf(headers);
   return sent === null ? base : withRemoteSpan(extract(base, headers), sent);
-}
-
-/** A `tracestate` that travels as it came. */
-class ForeignState implements TraceState {
-  readonly #text: string;
-
-  constructor(text: string) {
-    this.#text = text;
-  }
-
-  serialize(): string {
-    return this.#text;
-  }
-  get(): undefined {
-    return undefined;
-  }
-  set(): this {
-    return this;
-  }
-  unset(): this {
-    return this;
-  }
 }

@@ -206,7 +206,7 @@ test("each way that a delivery ends is counted, with its URN, its queue and its 
       assert.equal(pointOf(all, "messaging.babelqueue.retried", babel), 1);
       const failed = { ...babel, "messaging.babelqueue.reason": "failed" };
       assert.equal(pointOf(all, "messaging.babelqueue.dead_lettered", failed), 1);
-      const unknown = { "messaging.destination.name": "urn:unknown" };
+      const unknown = { "messaging.destination.name": "_OTHER" };
       const dropped = { ...unknown, "messaging.babelqueue.reason": "unknown_urn" };
       assert.equal(pointOf(all, "messaging.babelqueue.dropped", dropped), 1);
       const wrong = { ...babel, "error.type": "RangeError" };

@@ -29,6 +29,8 @@ export {
   sanitizeHeaders,
 } from "../../core/headers.ts";
 export { signHmac } from "../../core/hmac.ts";
+export { hasTooManyValues } from "../../core/limits.ts";
+export { escapedParts, joinParts } from "../../core/pieces.ts";
 export { type Projection, projectionOf } from "../../core/projection.ts";
 export { asError, messageOf } from "../../core/thrown.ts";
 export { EventLoopYield } from "./event_loop_yield.ts";
@@ -85,6 +87,7 @@ export {
   refuseOption,
   text,
 } from "./option_checks.ts";
+export { type TraceScope, traceScope } from "./trace_context.ts";
 export { warnOfUnusedKeys, watchCredentials } from "./setting_warnings.ts";
 export { readSwitch, slipOf, unwrap } from "./typed_text.ts";
 export type { OffRoute, RetryDelay, SettlementPolicy, WriteFailedRule } from "./policy.ts";

@@ -8,6 +8,8 @@ import {
   ConnectionError,
   failedOutcome,
   type PublishOutcome,
+  type TraceScope,
+  traceScope,
   uncertainOutcome,
 } from "@bq/core/transport";
 import type { Place } from "./admin.ts";
@@ -64,6 +66,8 @@ export class Batch {
   failure: Error | undefined;
   /** Time until which each has to be sent, by `Clock.elapsed`. */
   sentUntilMs: number = Infinity;
+  /** Set when OpenTelemetry is in use. */
+  readonly traceScope: TraceScope | undefined = traceScope();
 
   /**
    * @param queue Name of the queue, for error texts.

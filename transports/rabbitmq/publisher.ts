@@ -8,7 +8,7 @@ import { asError, type Clock, type PublishOutcome } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import type { Queues } from "./admin.ts";
 import { Batch, type Entry, failed, type PendingPublish, uncertain } from "./batch.ts";
-import type { RabbitConfirmChannel, RabbitMessage } from "./client.ts";
+import type { RabbitConfirmChannel, RabbitMessage, RabbitProperties } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError, isClosedUse } from "./errors.ts";
 import { headerTrouble, lighterProperties } from "./message.ts";
@@ -242,17 +242,23 @@ export class Publisher {
   }
 
   #write(channel: RabbitConfirmChannel, entry: Entry, properties: object): void {
-    const { exchange, routingKey, body } = entry.pending;
+    const { exchange, routingKey, body, continues = false } = entry.pending;
     const content = Buffer.from(body.buffer, body.byteOffset, body.byteLength);
     // A delay exchange routes later, so `mandatory` would return every message.
     const mandatory = exchange === "";
-    channel.publish(
-      exchange,
-      routingKey,
-      content,
-      { ...properties, mandatory },
-      (error) => this.#answered(entry, error),
-    );
+    const options: RabbitProperties & { mandatory: boolean } = { ...properties, mandatory };
+    const answered = (error: Error | null): void => this.#answered(entry, error);
+    const { traceScope } = entry.batch;
+    if (traceScope === undefined) channel.publish(exchange, routingKey, content, options, answered);
+    else {
+      // The instrumentation of amqplib writes into the table, which other messages may share.
+      const headers = { ...options.headers };
+      traceScope(
+        headers,
+        continues,
+        () => channel.publish(exchange, routingKey, content, { ...options, headers }, answered),
+      );
+    }
     entry.state = "sent";
     this.#sent.add(entry);
     this.#bytes += body.length;

@@ -164,7 +164,7 @@ export interface Codec {
  * assert.deepEqual(decoded, made);
  * ```
  */
-export const EnvelopeCodec: Codec = Object.freeze({
+export const EnvelopeCodec: Codec = /* @__PURE__ */ Object.freeze({
   SCHEMA_VERSION,
   SOURCE_LANG,
   make,

@@ -78,10 +78,8 @@ export function excessOf(body: Uint8Array, limits: Required<BodyLimits>): string
 
 /** Returns true when a body has more values than a worker parses by default. */
 export function hasTooManyValues(body: Uint8Array): boolean {
-  return excessOf(body, ANY_SIZE) !== null;
+  return excessOf(body, { ...DEFAULT_LIMITS, maxBytes: Infinity }) !== null;
 }
-
-const ANY_SIZE: Required<BodyLimits> = { ...DEFAULT_LIMITS, maxBytes: Infinity };
 
 function closingQuote(body: Uint8Array, at: number): number {
   for (;;) {

@@ -4,11 +4,11 @@
  * @module
  */
 
-import { BabelQueueError, type PublishResult } from "../core/errors.ts";
+import { BabelQueueError } from "../core/errors.ts";
 import { asError } from "../core/thrown.ts";
 import type { ClientInternals } from "../runtime/internals.ts";
 import type { ResolvedRelayOptions } from "./relay_options.ts";
-import { describeFailure, failureKind, flawOf, messageOfRow } from "./rows.ts";
+import { describeFailure, type FailureKind, failureKind, flawOf, messageOfRow } from "./rows.ts";
 import type { OutboxClaim, OutboxFailure, OutboxRecord } from "./store.ts";
 import type { SharedTimer } from "./shared_timer.ts";
 
@@ -34,6 +34,18 @@ export interface Outcome {
   markError?: Error;
 }
 
+/** A row that the broker did not confirm. */
+interface Unconfirmed {
+  readonly record: OutboxRecord;
+  readonly error: Error;
+  /** True if the broker may have it. */
+  readonly uncertain: boolean;
+  /** An uncertain publish is an outage, unless the row is known to be its cause. */
+  readonly kind: FailureKind;
+}
+
+/** After so many rows in a row that fail alone, the queue is the cause. The last of them is the smallest row. */
+const QUEUE_FAILS_AFTER = 3;
 /** Wait after an uncertain publish, in milliseconds. */
 const UNCERTAIN_RETRY_MS = 1_000;
 /** Interval at which known results are marked while a batch is incomplete, in milliseconds. */
@@ -76,12 +88,12 @@ export class BatchPublisher {
     const valid = records.filter((record) => this.#parkFlawed(record, outcome));
     const { leaseMs, timeoutMs } = this.#options;
     // Send nothing when the lease could end before the broker answers.
-    const late = this.#client.clock.elapsed() >= sinceMs + leaseMs - timeoutMs;
-    if (valid.length === 0 || late || signal?.aborted) {
+    const maySend = (): boolean =>
+      !signal?.aborted && this.#client.clock.elapsed() < sinceMs + leaseMs - timeoutMs;
+    if (valid.length === 0 || !maySend()) {
       return { ...outcome, untried: valid.map(({ id }) => id) };
     }
-    const queues = [...Map.groupBy(valid, ({ queue }) => queue).values()];
-    const sent = Promise.all(queues.map((rows) => this.#send(rows, outcome)));
+    const sent = this.#sendAll(valid, outcome, maySend);
     try {
       while (!await this.#timer.settledWithin(sent, MARK_INTERVAL_MS)) {
         await markKnown(outcome);
@@ -93,23 +105,85 @@ export class BatchPublisher {
     return outcome;
   }
 
-  /** Publishes the rows of one queue and adds their results to the outcome. */
-  async #send(rows: readonly OutboxRecord[], outcome: Outcome): Promise<void> {
+  /**
+   * One bad row can fail the rows that travel with it: a broker refuses the whole request, or closes the channel or
+   * the connection. So where the cause is in doubt, rows are sent again alone, while nothing else is in flight.
+   */
+  async #sendAll(
+    rows: readonly OutboxRecord[],
+    outcome: Outcome,
+    maySend: () => boolean,
+  ): Promise<void> {
+    const { clock } = this.#client;
+    const { timeoutMs } = this.#options;
+    const startMs = clock.elapsed();
+    const queues = [...Map.groupBy(rows, ({ queue }) => queue).values()];
+    const doubts = await Promise.all(queues.map(async (ofQueue) => {
+      const failures = await this.#send(ofQueue, outcome);
+      const shared = failures.some(({ uncertain }) => uncertain) ||
+        failures.filter(({ kind }) => kind !== "outage").length > 1;
+      // A slow queue would be as slow for each row.
+      if (shared && rows.length > 1 && clock.elapsed() - startMs < timeoutMs / 2) return failures;
+      for (const failure of failures) this.#note(failure, outcome);
+      return [];
+    }));
+    const endMs = clock.elapsed() + timeoutMs;
+    for (const failures of doubts) {
+      await this.#sendEach(failures, outcome, () => maySend() && clock.elapsed() < endMs);
+    }
+  }
+
+  /** Sends the failed rows of one queue one by one. No row is parked for a failure that it shared. */
+  async #sendEach(left: Unconfirmed[], outcome: Outcome, maySend: () => boolean): Promise<void> {
+    const unanswered: Unconfirmed[] = [];
+    let failures = 0;
+    while (left.length > 0 && maySend()) {
+      const shared = left.splice(failures === QUEUE_FAILS_AFTER - 1 ? smallest(left) : 0, 1)[0]!;
+      if (failures >= QUEUE_FAILS_AFTER && !this.#parks(shared)) {
+        this.#note(shared, outcome);
+        continue;
+      }
+      const [alone] = await this.#send([shared.record], outcome);
+      failures = alone === undefined ? 0 : failures + 1;
+      if (alone === undefined) {
+        // The queue works, so a row that got no answer twice is the cause itself.
+        for (const one of unanswered.splice(0)) this.#note({ ...one, kind: "refused" }, outcome);
+      } else if (alone.uncertain) unanswered.push(alone);
+      else {
+        this.#note(alone, outcome);
+        if (alone.kind === "outage") break;
+      }
+    }
+    for (const failure of [...unanswered, ...left]) {
+      if (failure.kind === "outage") this.#note(failure, outcome);
+      else outcome.untried.push(failure.record.id);
+    }
+  }
+
+  /** Publishes rows of one queue, adds the confirmed ones to the outcome, and returns the others. */
+  async #send(rows: readonly OutboxRecord[], outcome: Outcome): Promise<Unconfirmed[]> {
     const { timeoutMs } = this.#options;
     const results = await this.#client.sendEncoded(rows.map(messageOfRow), { timeoutMs });
     const connected = this.#client.connected();
-    const before = outcome.published.length;
+    const failures: Unconfirmed[] = [];
     let oldestMs = 0;
     rows.forEach((record, index) => {
       const result = results[index]!;
-      if (result.status !== "confirmed") return this.#note(record, result, connected, outcome);
-      outcome.published.push(record.id);
-      oldestMs = Math.max(oldestMs, record.ageMs ?? 0);
+      if (result.status === "confirmed") {
+        outcome.published.push(record.id);
+        oldestMs = Math.max(oldestMs, record.ageMs ?? 0);
+        return;
+      }
+      const { error } = result;
+      const uncertain = result.status === "uncertain";
+      const kind = uncertain ? "outage" : failureKind(error, connected);
+      failures.push({ record, error, uncertain, kind });
     });
-    const [table, count] = [this.#table, outcome.published.length - before];
+    const [table, count] = [this.#table, rows.length - failures.length];
     if (count > 0) {
       this.#client.emit({ level: "info", type: "outboxPublished", table, count, oldestMs });
     }
+    return failures;
   }
 
   /** Checks that a row can be published at all; one that cannot is parked. */
@@ -138,35 +212,28 @@ export class BatchPublisher {
     });
   }
 
+  #parks({ record, kind }: Unconfirmed): boolean {
+    return kind === "final" ||
+      (kind === "refused" && record.attempts + 1 >= this.#options.maxAttempts);
+  }
+
   /** The next step of a row that was not confirmed. */
-  #note(
-    record: OutboxRecord,
-    { status, error }: Exclude<PublishResult, { status: "confirmed" }>,
-    connected: boolean,
-    outcome: Outcome,
-  ): void {
-    const uncertain = status === "uncertain";
-    const kind = failureKind(error, connected);
-    const { maxAttempts, backoffStepMs, backoffCapMs } = this.#options;
-    if (!uncertain && kind === "outage") {
+  #note(failure: Unconfirmed, outcome: Outcome): void {
+    const { record, error, uncertain, kind } = failure;
+    const { backoffStepMs, backoffCapMs } = this.#options;
+    const counted = kind !== "outage";
+    if (!counted && !uncertain) {
       outcome.outage = error;
       outcome.untried.push(record.id);
       return;
     }
-    if (uncertain) outcome.outage ??= error;
-    const attempts = record.attempts + (uncertain ? 0 : 1);
-    if (!uncertain && (kind === "final" || attempts >= maxAttempts)) {
-      return this.#park(record, error, outcome);
-    }
-    const retryInMs = uncertain
-      ? UNCERTAIN_RETRY_MS
-      : Math.min(backoffCapMs, backoffStepMs * 2 ** Math.min(record.attempts, 30));
-    outcome.failed.push({
-      id: record.id,
-      error: describeFailure(error),
-      counted: !uncertain,
-      retryInMs,
-    });
+    if (!counted) outcome.outage ??= error;
+    if (this.#parks(failure)) return this.#park(record, error, outcome);
+    const attempts = record.attempts + Number(counted);
+    const retryInMs = counted
+      ? Math.min(backoffCapMs, backoffStepMs * 2 ** Math.min(record.attempts, 30))
+      : UNCERTAIN_RETRY_MS;
+    outcome.failed.push({ id: record.id, error: describeFailure(error), counted, retryInMs });
     this.#client.emit({
       level: "warn",
       type: "outboxFailed",
@@ -179,4 +246,10 @@ export class BatchPublisher {
       retryInMs,
     });
   }
+}
+
+/** Index of the row with the shortest body. */
+function smallest(failures: readonly Unconfirmed[]): number {
+  const sizes = failures.map(({ record }) => record.body.length);
+  return sizes.indexOf(sizes.reduce((least, size) => Math.min(least, size)));
 }

@@ -115,7 +115,7 @@ function text(value: unknown): string {
   return value === null || value === undefined ? "" : String(value);
 }
 
-/** Orders rows by their ids, which are numbers of any length. */
-export function byId(a: OutboxRecord, b: OutboxRecord): number {
-  return a.id.length - b.id.length || (a.id < b.id ? -1 : 1);
+/** Orders ids, which are numbers of any length. */
+export function compareIds(a: string, b: string): number {
+  return a.length - b.length || (a < b ? -1 : Number(a > b));
 }

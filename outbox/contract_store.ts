@@ -5,6 +5,7 @@
  */
 
 import type { Clock } from "../core/clock.ts";
+import { orderingUnitOf } from "./rows.ts";
 import type {
   LeasingOutboxStore,
   OutboxClaim,
@@ -46,7 +47,7 @@ export class ContractStore implements LeasingOutboxStore {
       const open = { endMs: this.#clock.elapsed() + leaseMs, marked: new Set<string>() };
       this.#fetches.add(open);
       try {
-        const fetched = await this.#store.fetchUnpublished(wanted);
+        const fetched = await this.#store.fetchUnpublished(wanted, { firstOfKey: true });
         // The store may have read a row before its mark.
         const fresh = open.marked.size === 0
           ? fetched
@@ -101,15 +102,4 @@ export class ContractStore implements LeasingOutboxStore {
     for (const id of ids) this.#due.delete(id);
     return Promise.resolve();
   }
-}
-
-/**
- * Returns the ordering unit of a row: its queue and its key.
- *
- * @param record The row.
- * @returns The name; undefined for a row without a key.
- */
-function orderingUnitOf({ queue, key }: OutboxRecord): string | undefined {
-  if (key === undefined || key === null) return undefined;
-  return JSON.stringify([queue, typeof key === "string" ? key : [...key]]);
 }

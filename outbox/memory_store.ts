@@ -4,20 +4,28 @@
  * @module
  */
 
+import { orderingUnitOf } from "./rows.ts";
 import type { OutboxDetails, OutboxRecord, OutboxStore } from "./store.ts";
 
 interface Row {
+  readonly id: string;
   readonly body: string;
   readonly queue: string;
   readonly details: OutboxDetails;
   attempts: number;
-  published: boolean;
   error: string;
+  /** The next row of its queue and key. */
+  next?: Row;
 }
 
 /** A store in memory, with the ids and the helpers that the other SDKs' have. */
 export class InMemoryOutboxStore implements OutboxStore {
   readonly #rows: Map<string, Row> = new Map();
+  readonly #pending: Set<Row> = new Set();
+  /** Pending rows without an older pending row of their key, in the order in which they became so. */
+  readonly #firsts: Set<Row> = new Set();
+  /** The newest row of each queue and key that has pending rows. */
+  readonly #lasts: Map<string, Row> = new Map();
 
   /**
    * Keeps an encoded envelope.
@@ -29,14 +37,14 @@ export class InMemoryOutboxStore implements OutboxStore {
    */
   save(encoded: string, queue: string, details: OutboxDetails = {}): Promise<string> {
     const id = `ob-${this.#rows.size + 1}`;
-    this.#rows.set(id, {
-      body: encoded,
-      queue,
-      details,
-      attempts: 0,
-      published: false,
-      error: "",
-    });
+    const row: Row = { id, body: encoded, queue, details, attempts: 0, error: "" };
+    this.#rows.set(id, row);
+    this.#pending.add(row);
+    const unit = orderingUnitOf({ queue, ...details });
+    const last = unit === undefined ? undefined : this.#lasts.get(unit);
+    if (last === undefined) this.#firsts.add(row);
+    else last.next = row;
+    if (unit !== undefined) this.#lasts.set(unit, row);
     return Promise.resolve(id);
   }
 
@@ -44,13 +52,18 @@ export class InMemoryOutboxStore implements OutboxStore {
    * Returns the pending rows.
    *
    * @param limit Maximum number of rows.
-   * @returns The rows, the oldest first.
+   * @param options With `firstOfKey`, it leaves out rows behind a pending row of their queue and key.
+   * @returns The rows, the oldest first; with `firstOfKey`, the one that is free for the longest time first.
    */
-  fetchUnpublished(limit: number): Promise<readonly OutboxRecord[]> {
+  fetchUnpublished(
+    limit: number,
+    options: { readonly firstOfKey?: boolean } = {},
+  ): Promise<readonly OutboxRecord[]> {
     const records: OutboxRecord[] = [];
-    for (const [id, { body, queue, attempts, published, details }] of this.#rows) {
+    const rows = options.firstOfKey ? this.#firsts : this.#pending;
+    for (const { id, body, queue, attempts, details } of rows) {
       if (records.length >= limit) break;
-      if (!published) records.push({ id, body, queue, attempts, ...details });
+      records.push({ id, body, queue, attempts, ...details });
     }
     return Promise.resolve(records);
   }
@@ -63,7 +76,11 @@ export class InMemoryOutboxStore implements OutboxStore {
   markPublished(ids: readonly string[]): Promise<void> {
     for (const id of ids) {
       const row = this.#rows.get(id);
-      if (row) row.published = true;
+      if (!row || !this.#pending.delete(row) || !this.#firsts.delete(row)) continue;
+      let { next } = row;
+      while (next && !this.#pending.has(next)) next = next.next;
+      if (next) this.#firsts.add(next);
+      else this.#lasts.delete(orderingUnitOf({ queue: row.queue, ...row.details }) ?? "");
     }
     return Promise.resolve();
   }
@@ -85,7 +102,7 @@ export class InMemoryOutboxStore implements OutboxStore {
 
   /** Count of the rows that wait. */
   pendingCount(): number {
-    return [...this.#rows.values()].filter(({ published }) => !published).length;
+    return this.#pending.size;
   }
 
   /**

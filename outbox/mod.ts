@@ -39,6 +39,7 @@ export type {
   OutboxDetails,
   OutboxFailure,
   OutboxRecord,
+  OutboxReservation,
   OutboxStore,
   OutboxWriterStore,
 } from "./store.ts";

@@ -7,10 +7,11 @@
 import { EnvelopeCodec } from "../core/codec.ts";
 import type { Envelope } from "../core/envelope.ts";
 import { BabelQueueError } from "../core/errors.ts";
+import { attempt } from "../core/thrown.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
 import type { MessageDefinition } from "../runtime/message.ts";
 import type { PublishOptions } from "../runtime/publish_options.ts";
-import type { OutboxDetails, OutboxWriterStore } from "./store.ts";
+import type { OutboxDetails, OutboxReservation, OutboxWriterStore } from "./store.ts";
 
 /**
  * Writes messages into the outbox. Definitions, plug-ins and the codec of the client apply as in `publish`, so a
@@ -34,6 +35,7 @@ import type { OutboxDetails, OutboxWriterStore } from "./store.ts";
 export class Outbox {
   readonly #bq: BabelQueue;
   readonly #store: OutboxWriterStore;
+  #warned = false;
 
   /**
    * Makes an outbox; nothing is opened, and the client need not be connected.
@@ -59,20 +61,47 @@ export class Outbox {
    * @returns `meta.id` of the message.
    * @throws what `publish` throws before it sends, and what the database throws.
    */
-  publish<Input = object>(
+  async publish<Input = object>(
     transaction: unknown,
     message: string | MessageDefinition<Input, unknown>,
     data: NoInfer<Input>,
     options?: PublishOptions,
   ): Promise<string> {
-    return this.#bq.internals.publishInto(
+    let saving = false;
+    let reserved: OutboxReservation | undefined;
+    const published = this.#bq.internals.publishInto(
       async ({ body, queue, key, headers, delayMs }) => {
-        await this.#save(decoder.decode(body), queue, { key, headers, delayMs }, transaction);
+        saving = true;
+        const details = { key, headers, delayMs };
+        await this.#save(decoder.decode(body), queue, details, reserved ?? transaction);
       },
       message as MessageDefinition<unknown, unknown>,
       data,
       options,
     );
+    // An invalid transaction is refused by `save`.
+    if (!saving) reserved = attempt(() => this.#store.reserveRow?.(transaction));
+    if (reserved === undefined) return await published;
+    try {
+      return await published;
+    } finally {
+      // A place that cannot be given up stays as a parked row.
+      await reserved.end().catch(() => {});
+      if (reserved.late) this.#warnOfLateWrite();
+    }
+  }
+
+  #warnOfLateWrite(): void {
+    if (this.#warned) return;
+    this.#warned = true;
+    this.#bq.internals.emit({
+      level: "warn",
+      type: "warning",
+      code: "outboxLateWrite",
+      message: "a synchronous transaction was committed before its message had passed schema and " +
+        "plug-ins, so a crash can lose such a message; await the publish inside " +
+        "sqliteExecutor(database).transaction()",
+    });
   }
 
   /**

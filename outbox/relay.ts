@@ -34,8 +34,8 @@ export interface OutboxRelayResult {
   readonly attempted: number;
 }
 
-/** Passes of a `drain` that was given no number. Contract: C231. */
-const MAX_PASSES = 10_000;
+/** A `drain` that was given no number ends after the rows of so many full batches. Contract: C231. */
+const MAX_BATCHES = 10_000;
 /** Most tries to mark the last rows of a run. */
 const MAX_MARK_TRIES = 3;
 
@@ -116,7 +116,8 @@ export class OutboxRelay {
    * marked, as far as the database answers within `databaseTimeoutMs`.
    *
    * @param options `signal` ends it.
-   * @throws {BabelQueueError} `closed` when the client is closed; `invalid_option` when the relay runs already.
+   * @throws {BabelQueueError} `closed` when the client is closed; `invalid_option` when the relay runs already,
+   * or when the store has no client that it can use.
    * @throws {ConnectionError} when connecting fails with a fatal error, such as a wrong password.
    */
   async run(options: SignalOptions = {}): Promise<void> {
@@ -147,15 +148,21 @@ export class OutboxRelay {
    * @throws {BabelQueueError} when the broker cannot be reached; the rows wait.
    */
   async flush(): Promise<OutboxRelayResult> {
+    return await this.#publishBatch(await this.#claimDue());
+  }
+
+  /** Publishes a batch and marks its rows. It adds the ids of those that fail to `failedIds`. */
+  async #publishBatch(batch: Batch, failedIds?: Set<string>): Promise<OutboxRelayResult> {
     let [published, failed] = [0, 0];
     const mark = async (outcome: Outcome): Promise<void> => {
       const ids = outcome.published.splice(0);
       published += ids.length;
       if (ids.length > 0) await this.#store.published(ids);
       failed += outcome.failed.length;
+      for (const { id } of outcome.failed) failedIds?.add(id);
       await this.#markOthers(outcome);
     };
-    const outcome = await this.#batches.publish(await this.#claim(this.#store), mark);
+    const outcome = await this.#batches.publish(batch, mark);
     await mark(outcome);
     if (outcome.markError !== undefined) throw outcome.markError;
     if (outcome.outage !== undefined && published === 0) throw outcome.outage;
@@ -163,21 +170,38 @@ export class OutboxRelay {
   }
 
   /**
-   * Publishes batches until one publishes nothing: what is left waits for its next try. For serverless functions
-   * and tests.
+   * Publishes batches until every due row is published or has failed: what is left waits for its next try. For
+   * serverless functions and tests.
    *
-   * @param maxPasses Batches at most; 0 = 10,000.
+   * @param maxPasses Batches at most; 0 = as many rows as 10,000 full batches have.
    * @returns The counts of all batches; a row that failed in several batches counts in each.
    * @throws as `flush`.
    */
   async drain(maxPasses: number = 0): Promise<OutboxRelayResult> {
     integer(0)("maxPasses", maxPasses);
     let [published, failed] = [0, 0];
-    for (let pass = 0; pass < (maxPasses === 0 ? MAX_PASSES : maxPasses); pass++) {
-      const result = await this.flush();
-      published += result.published;
-      failed += result.failed;
-      if (result.published === 0) break;
+    const failedIds: Set<string> = new Set();
+    const held: Batch[] = [];
+    // After a batch that published nothing, failed rows that are due again stay claimed and unsent. Otherwise
+    // they would come before the rows behind them for ever.
+    let holding = false;
+    try {
+      for (let left = maxPasses || MAX_BATCHES * this.#options.batchSize; left > 0;) {
+        const batch = await this.#claimDue();
+        const { hold, send = [] } = Object.groupBy(
+          batch.records,
+          ({ id }) => holding && failedIds.has(id) ? "hold" : "send",
+        );
+        if (hold !== undefined) held.push({ ...batch, records: hold });
+        const result = await this.#publishBatch({ ...batch, records: send }, failedIds);
+        published += result.published;
+        failed += result.failed;
+        if (result.attempted === 0 && hold === undefined) break;
+        holding ||= result.published === 0;
+        left -= maxPasses === 0 ? batch.records.length : 1;
+      }
+    } finally {
+      await Promise.all(held.map((batch) => this.#release(batch)));
     }
     return { published, failed, attempted: published + failed };
   }
@@ -196,8 +220,9 @@ export class OutboxRelay {
       ahead = undefined;
       try {
         const woken = waker.arm();
-        const batch = await (claimed ?? this.#claim(store));
-        if (batch.records.length === 0) {
+        const batch = await (claimed ?? this.#claim(store, true));
+        if (batch.more) await turn();
+        else if (batch.records.length === 0) {
           // An early claim misses the keys that the last batch has freed.
           if (claimed === undefined) {
             await woken(Math.min(idleMs, pollIntervalMs), signal);
@@ -206,7 +231,7 @@ export class OutboxRelay {
         } else {
           idleMs = WAKE_INTERVAL_MS;
           if (batch.records.length === batchSize) {
-            ahead = quiet(this.#claim(store));
+            ahead = quiet(this.#claim(store, true));
             // The database client writes in the next turn. The database then claims while the relay
             // publishes (bench line: `relay / bare loop`, 0.6 without this).
             await turn().then(turn);
@@ -253,14 +278,22 @@ export class OutboxRelay {
     await this.#store.release(token, records.map(({ id }) => id)).catch(() => {});
   }
 
+  /** Claims the next rows; if there are none, no row is due. */
+  async #claimDue(): Promise<Batch> {
+    for (;; await turn()) {
+      const batch = await this.#claim(this.#store, false);
+      if (!batch.more) return batch;
+    }
+  }
+
   /** Claims the next rows and marks what is published; where that fails, it is marked with the next claim. */
-  async #claim(store: RelayStore): Promise<Batch> {
+  async #claim(store: RelayStore, quick: boolean): Promise<Batch> {
     const sinceMs = this.#client.clock.elapsed();
     const { batchSize, leaseMs } = this.#options;
     const published = this.#published.splice(0);
     try {
       if (published.length > 0 && store.markAndClaim !== undefined) {
-        const claim = await store.markAndClaim(published, batchSize, leaseMs);
+        const claim = await store.markAndClaim(published, batchSize, leaseMs, quick);
         return { ...claim, sinceMs };
       }
       if (published.length > 0) await store.published(published);
@@ -268,7 +301,7 @@ export class OutboxRelay {
       this.#published.unshift(...published);
       throw error;
     }
-    return { ...await store.claim(batchSize, leaseMs), sinceMs };
+    return { ...await store.claim(batchSize, leaseMs, quick), sinceMs };
   }
 
   /** Marks every row whose result is known, also those of the previous batch. */
@@ -341,11 +374,12 @@ export class OutboxRelay {
   }
 }
 
-/** The client is closed, or the broker reports a fatal error: no other try can help. */
+/** The client is closed, the store is set up wrongly, or the broker reports a fatal error: no other try can help. */
 function isFinal(error: Error): boolean {
   const { code, fatal } = error as { code?: unknown; fatal?: unknown };
   // A database's client may say `fatal`, too, of a connection that recovers.
-  return code === "closed" || (code === "connection" && fatal === true);
+  return code === "closed" || code === "invalid_option" ||
+    (code === "connection" && fatal === true);
 }
 
 /** Prevents an unhandled rejection; the caller awaits the promise later. */

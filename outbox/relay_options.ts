@@ -48,7 +48,8 @@ export interface OutboxRelayOptions {
    */
   readonly leaseMs?: number;
   /**
-   * Refusals after which a row is parked. Outages and uncertain publishes do not count.
+   * Refusals after which a row is parked. Outages do not count, nor do uncertain publishes, unless the broker
+   * drops one row again and again while it takes others.
    *
    * @default {20}
    */

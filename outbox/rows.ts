@@ -36,6 +36,19 @@ export function messageOfRow(record: OutboxRecord): EncodedMessage {
   };
 }
 
+/**
+ * Returns the ordering unit of a row: its queue and its key.
+ *
+ * @param record The row.
+ * @returns The name; undefined for a row without a key.
+ */
+export function orderingUnitOf(
+  { queue, key }: Pick<OutboxRecord, "queue" | "key">,
+): string | undefined {
+  if (key === undefined || key === null) return undefined;
+  return JSON.stringify([queue, typeof key === "string" ? key : [...key]]);
+}
+
 /** Codes of refusals that no other try can change. */
 const FINAL_CODES: readonly string[] = ["unsupported", "invalid_option"];
 /** Codes that say that the broker was not reached. */

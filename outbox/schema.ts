@@ -6,6 +6,8 @@
 
 import { BabelQueueError } from "../core/errors.ts";
 import { checkTableName, runMigration, type SqlDialect, type SqlRunner } from "../sql/executor.ts";
+import { quotedName } from "../sql/names.ts";
+import { checkRows, columnNames, indexNames, type Place } from "./catalogue.ts";
 
 /** The name of an outbox table. */
 export interface OutboxTableOptions {
@@ -23,11 +25,14 @@ export interface OutboxTableOptions {
   readonly schema?: string;
 }
 
-/** A table's name, in parts and as it stands in statements. */
-export interface TableName {
-  readonly schema: string | undefined;
-  readonly table: string;
+/** A table's name. */
+export interface TableName extends Place {
+  /** With its schema, for messages. */
   readonly full: string;
+  /** With its schema, for statements. */
+  readonly quoted: string;
+  /** Without its schema, for statements. */
+  readonly quotedTable: string;
 }
 
 const DEFAULT_TABLE = "babelqueue_outbox";
@@ -38,10 +43,14 @@ const MAX_TABLE = 50;
 /**
  * Checks the names of table and schema.
  *
+ * @param dialect The database.
  * @param options Table and schema.
  * @throws {BabelQueueError} `invalid_option` for an invalid name.
  */
-export function tableOf({ table = DEFAULT_TABLE, schema }: OutboxTableOptions): TableName {
+export function tableOf(
+  dialect: SqlDialect,
+  { table = DEFAULT_TABLE, schema }: OutboxTableOptions,
+): TableName {
   checkTableName(table);
   if (schema !== undefined) checkTableName(schema);
   if (table.length > MAX_TABLE) {
@@ -50,7 +59,11 @@ export function tableOf({ table = DEFAULT_TABLE, schema }: OutboxTableOptions): 
       `Cannot use table '${table}': the name has ${table.length} characters, the maximum is ${MAX_TABLE}`,
     );
   }
-  return { schema, table, full: schema === undefined ? table : `${schema}.${table}` };
+  // No reserved word contains "outbox", so the usual names stay plain in a printed schema.
+  const quotedTable = /outbox/i.test(table) ? table : quotedName(dialect, table);
+  if (schema === undefined) return { schema, table, full: table, quoted: quotedTable, quotedTable };
+  const quoted = `${quotedName(dialect, schema)}.${quotedTable}`;
+  return { schema, table, full: `${schema}.${table}`, quoted, quotedTable };
 }
 
 type Columns = readonly (readonly [name: string, type: string])[];
@@ -108,7 +121,7 @@ const INDEXES = [
   ["due", "(status, id)", "(id) WHERE status = 'pending'"],
   [
     "order",
-    "(queue, message_key, id)",
+    "(queue, message_key, status, id)",
     "(queue, message_key, id) WHERE status <> 'published' AND message_key IS NOT NULL",
   ],
 ] as const;
@@ -134,7 +147,7 @@ export function outboxSchema(
   dialect: SqlDialect,
   options: OutboxTableOptions = {},
 ): [create: string, ...more: string[]] {
-  const name = tableOf(options);
+  const name = tableOf(dialect, options);
   const lines = [...CONTRACT[dialect], ...OURS].map(([column, type]) => `  ${column} ${type}`);
   if (dialect === "mysql") {
     for (const [end, columns] of INDEXES) lines.push(`  INDEX ${name.table}_${end} ${columns}`);
@@ -145,7 +158,7 @@ export function outboxSchema(
     : dialect === "postgres"
     ? " WITH (fillfactor = 50)"
     : "";
-  const create = `CREATE TABLE IF NOT EXISTS ${name.full} (\n${lines.join(",\n")}\n)${tail}`;
+  const create = `CREATE TABLE IF NOT EXISTS ${name.quoted} (\n${lines.join(",\n")}\n)${tail}`;
   return [
     create,
     ...(dialect === "mysql" ? [] : INDEXES.map((index) => indexOn(dialect, name, index))),
@@ -154,19 +167,19 @@ export function outboxSchema(
 
 function indexOn(
   dialect: SqlDialect,
-  { schema, table, full }: TableName,
+  { schema, table, quoted, quotedTable }: TableName,
   [end, plain, partial]: typeof INDEXES[number],
 ): string {
   const name = `${table}_${end}`;
-  if (dialect === "mysql") return `CREATE INDEX ${name} ON ${full} ${plain}`;
+  if (dialect === "mysql") return `CREATE INDEX ${name} ON ${quoted} ${plain}`;
   // SQLite has the schema at the index and not at the table.
   const sqlite = dialect === "sqlite" && schema !== undefined;
-  const [index, on] = sqlite ? [`${schema}.${name}`, table] : [name, full];
+  const [index, on] = sqlite ? [quotedName(dialect, name, schema), quotedTable] : [name, quoted];
   return `CREATE INDEX IF NOT EXISTS ${index} ON ${on} ${partial}`;
 }
 
 /**
- * Creates the table, or adds the missing columns and indexes.
+ * Creates the table, or adds the missing columns and indexes. If nothing is missing, it only reads the catalogue.
  *
  * @param runner The database.
  * @param name The table.
@@ -177,19 +190,20 @@ export function migrate(runner: SqlRunner, name: TableName): Promise<void> {
 
 async function createMissing(runner: SqlRunner, name: TableName): Promise<void> {
   const { dialect } = runner;
-  const [create, ...indexes] = outboxSchema(dialect, optionsOf(name));
-  await runner.execute(create);
-  const known = await columnsOf(runner, name);
+  await checkRows(runner);
+  let columns = await columnNames(runner, name);
+  if (columns.size === 0) {
+    await runner.execute(outboxSchema(dialect, optionsOf(name))[0]);
+    columns = await columnNames(runner, name);
+  }
   for (const [column, type] of OURS) {
-    if (!known.has(column)) {
-      await runner.execute(`ALTER TABLE ${name.full} ADD COLUMN ${column} ${type}`);
+    if (!columns.has(column)) {
+      await runner.execute(`ALTER TABLE ${name.quoted} ADD COLUMN ${column} ${type}`);
     }
   }
-  for (const index of indexes) await runner.execute(index);
-  if (dialect !== "mysql") return;
-  const there = await indexesOf(runner, name);
+  const indexes = await indexNames(runner, name);
   for (const index of INDEXES) {
-    if (!there.has(`${name.table}_${index[0]}`)) {
+    if (!indexes.has(`${name.table}_${index[0]}`.toLowerCase())) {
       await runner.execute(indexOn(dialect, name, index));
     }
   }
@@ -197,32 +211,4 @@ async function createMissing(runner: SqlRunner, name: TableName): Promise<void> 
 
 function optionsOf({ schema, table }: TableName): OutboxTableOptions {
   return { table, ...(schema === undefined ? {} : { schema }) };
-}
-
-async function columnsOf(runner: SqlRunner, { schema, table }: TableName): Promise<Set<unknown>> {
-  if (runner.dialect === "sqlite") {
-    const rows = await runner.query("SELECT name FROM pragma_table_info(?, ?)", [
-      table,
-      schema ?? "main",
-    ]);
-    return new Set(rows.map((row) => row["name"]));
-  }
-  // PostgreSQL stores an unquoted name in lower case.
-  const name = runner.dialect === "postgres" ? "lower(?)" : "?";
-  const own = runner.dialect === "mysql" ? "DATABASE()" : "current_schema()";
-  const rows = await runner.query(
-    "SELECT column_name AS name FROM information_schema.columns " +
-      `WHERE table_name = ${name} AND table_schema = ${schema === undefined ? own : name}`,
-    schema === undefined ? [table] : [table, schema],
-  );
-  return new Set(rows.map((row) => row["name"]));
-}
-
-async function indexesOf(runner: SqlRunner, { schema, table }: TableName): Promise<Set<unknown>> {
-  const rows = await runner.query(
-    "SELECT index_name AS name FROM information_schema.statistics " +
-      `WHERE table_name = ? AND table_schema = ${schema === undefined ? "DATABASE()" : "?"}`,
-    schema === undefined ? [table] : [table, schema],
-  );
-  return new Set(rows.map((row) => row["name"]));
 }

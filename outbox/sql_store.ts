@@ -15,21 +15,14 @@ import {
   refuseOption,
   text,
 } from "../transports/kit/option_checks.ts";
-import type { SqlDialect, SqlRunner, SqlValue } from "../sql/mod.ts";
+import type { SqlDialect, SqlRow, SqlRunner } from "../sql/mod.ts";
+import { storeRows } from "../sql/names.ts";
+import { Claims } from "./claims.ts";
 import { type Listen, runnerOf } from "./clients.ts";
-import { byId, errorText, toColumns, toRecord } from "./columns.ts";
+import { errorText, toColumns, toRecord } from "./columns.ts";
+import { mayEndAtOnce, Reservation } from "./reservation.ts";
 import { migrate, type OutboxTableOptions, type TableName, tableOf } from "./schema.ts";
-import {
-  candidates,
-  changesOf,
-  columnsOf,
-  type Dialect,
-  DIALECTS,
-  dueOf,
-  ms,
-  type Statement,
-  windowOf,
-} from "./statements.ts";
+import { changesOf, columnsOf, type Dialect, DIALECTS, firstRows, ms } from "./statements.ts";
 import { WAKE_INTERVAL_MS } from "./waker.ts";
 import { Sweep } from "./sweep.ts";
 import type {
@@ -39,6 +32,7 @@ import type {
   OutboxDetails,
   OutboxFailure,
   OutboxRecord,
+  OutboxReservation,
 } from "./store.ts";
 
 /** Options of a store in a database. */
@@ -71,13 +65,8 @@ const CHECKS = {
   notify: flag,
 };
 
-/** Rows that are deleted at a time when they were kept long enough. */
-const PURGE_ROWS = 1_000;
-/** On MySQL two claims can choose the same rows; the loser tries again. */
-const MAX_CLAIM_TRIES = 3;
-
-/** A range of pending rows: the id before it, and its size. */
-type Window = readonly [after: string, width: number];
+/** Rows that one statement of the housekeeping reads or changes. */
+const STEP_ROWS = 1_000;
 
 /** A store in a table; made by {@linkcode postgresStore}, {@linkcode mysqlStore} and {@linkcode sqliteStore}. */
 export class SqlOutboxStore implements LeasingOutboxStore {
@@ -94,6 +83,9 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   readonly #notify: boolean;
   readonly #parkedStopsKey: boolean;
   readonly #sweep: Sweep = new Sweep();
+  #claims: Claims | undefined;
+  /** Id of the last row that the purge has read. */
+  #purgedTo = "0";
   #notifiedAtMs = -Infinity;
 
   /**
@@ -120,13 +112,13 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     }
     this.#kind = kind;
     this.#dialect = DIALECTS[kind];
-    this.#name = tableOf(options);
+    this.#name = tableOf(kind, options);
     this.#runner = runner;
     this.#keepMs = keepPublishedMs;
     this.#notify = notify && kind === "postgres";
     this.#parkedStopsKey = parkedStopsKey;
     this.table = this.#name.full;
-    this.#change = changesOf(kind, this.table);
+    this.#change = changesOf(kind, this.#name.quoted);
     if (listen !== undefined && this.#notify) {
       this.listen = (wake, signal) => listen(this.#channel, wake, signal);
     }
@@ -146,7 +138,8 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   /**
-   * Makes the table where it is missing, and adds what another SDK's table lacks.
+   * Makes the table where it is missing, and adds what another SDK's table lacks. If nothing is missing, it takes no
+   * lock and needs no ownership.
    *
    * @param client The client for the statements; by default the store's own client.
    */
@@ -171,26 +164,44 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     details: OutboxDetails = {},
     transaction?: unknown,
   ): Promise<string> {
-    const runner = runnerOf(this.#kind, transaction);
+    const runner = transaction instanceof Reservation
+      ? transaction
+      : runnerOf(this.#kind, transaction);
     const { key, keyType, headers, delayMs } = toColumns(queue, details);
-    const { now, stamp } = this.#dialect;
-    const insert = `INSERT INTO ${this.table} ` +
-      "(queue, body, status, attempts, created_at, message_key, key_type, headers, deliver_at) " +
-      `VALUES (?, ?, 'pending', 0, ${stamp}, ?, ?, ?, ${delayMs === null ? "NULL" : `${now} + ?`})`;
+    const { now, stamp, id } = this.#dialect;
+    const columns =
+      "queue, body, status, attempts, created_at, message_key, key_type, headers, deliver_at";
+    const row = `?, ?, 'pending', 0, ${stamp}, ?, ?, ?, ${
+      delayMs === null ? "NULL" : `${now} + ?`
+    }`;
     const values = [queue, encoded, key, keyType, headers, ...(delayMs === null ? [] : [delayMs])];
+    if (runner instanceof Reservation) return await runner.fill(columns, row, values);
+    const insert = `INSERT INTO ${this.#name.quoted} (${columns}) VALUES (${row})`;
     if (this.#kind === "mysql") {
       await runner.execute(insert, values);
-      return String((await runner.query("SELECT LAST_INSERT_ID() AS id"))[0]?.["id"]);
+      return String((await storeRows(runner, "SELECT LAST_INSERT_ID() AS id"))[0]?.["id"]);
     }
-    const { id } = this.#dialect;
     const nowMs = systemClock.elapsed();
     const notifies = this.#notify && nowMs - this.#notifiedAtMs >= WAKE_INTERVAL_MS;
     if (notifies) this.#notifiedAtMs = nowMs;
+    // Prisma cannot read a column of the type void.
     const sql = notifies
       ? `WITH written AS (${insert} RETURNING id) ` +
-        `SELECT ${id} AS id, pg_notify('${this.#channel}', '') FROM written`
+        `SELECT ${id} AS id, pg_notify('${this.#channel}', '')::text FROM written`
       : `${insert} RETURNING ${id} AS id`;
-    return String((await runner.query(sql, values))[0]?.["id"]);
+    return String((await storeRows(runner, sql, values))[0]?.["id"]);
+  }
+
+  /**
+   * Holds the place of a row in a transaction of SQLite that may be synchronous. `Outbox` calls it.
+   *
+   * @param transaction The client's open transaction, or a runner of it.
+   * @returns What `save` gets in place of the transaction; undefined if the transaction waits.
+   * @throws {BabelQueueError} `invalid_option` when the transaction is no client of this database.
+   */
+  reserveRow(transaction: unknown): OutboxReservation | undefined {
+    if (this.#kind !== "sqlite" || !mayEndAtOnce(transaction)) return undefined;
+    return new Reservation(runnerOf(this.#kind, transaction), transaction, this.#name.quoted);
   }
 
   /**
@@ -198,10 +209,11 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    *
    * @param limit Maximum number of rows.
    * @param leaseMs Time for which no other relay may claim them.
+   * @param quick True if rows that were found blocked before may be left to a later claim.
    * @returns The rows, the oldest first.
    */
-  claim(limit: number, leaseMs: number): Promise<OutboxClaim> {
-    return this.markAndClaim([], limit, leaseMs);
+  claim(limit: number, leaseMs: number, quick: boolean = false): Promise<OutboxClaim> {
+    return this.markAndClaim([], limit, leaseMs, quick);
   }
 
   /**
@@ -210,91 +222,25 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * @param ids The rows that are published.
    * @param limit Maximum number of rows to claim.
    * @param leaseMs Time for which no other relay may claim them.
+   * @param quick True if rows that were found blocked before may be left to a later claim.
    * @returns The rows, the oldest first.
    */
   async markAndClaim(
     ids: readonly string[],
     limit: number,
     leaseMs: number,
+    quick: boolean = false,
   ): Promise<OutboxClaim> {
     integer(1)("limit", limit);
     const token = uuid();
-    const together = this.#kind === "postgres";
-    if (!together) await this.published(ids);
-    let marking = together ? ids : [];
-    const records = await this.#sweep.next(limit, {
-      claim: (...window) => {
-        if (this.#kind === "mysql") return this.#claimByToken(token, limit, leaseMs, window);
-        const claimed = this.#claimAtOnce(token, limit, leaseMs, window, marking);
-        marking = [];
-        return claimed;
-      },
-      end: (...window) => this.#endOf(window),
-    });
-    return { token, records: records.sort(byId) };
-  }
-
-  /** Id of the last row of a window; undefined when nothing is behind it. */
-  async #endOf([after, width]: Window): Promise<string | undefined> {
-    const [row] = await this.#db.query(
-      `SELECT max(id) AS last_id, count(*) AS rows_there FROM ${windowOf(this.table, width)}`,
-      [after],
-    );
-    return Number(row?.["rows_there"]) < width ? undefined : String(row?.["last_id"]);
-  }
-
-  #candidates(limit: number, width: number, marks: boolean = false): string {
-    const { table } = this;
-    return candidates(this.#dialect, table, this.#parkedStopsKey, width, marks) + limit;
-  }
-
-  async #claimAtOnce(
-    token: string,
-    limit: number,
-    leaseMs: number,
-    [after, width]: Window,
-    published: readonly string[],
-  ): Promise<OutboxRecord[]> {
-    const { now } = this.#dialect;
-    const marking = published.length > 0 ? this.#marking(published) : undefined;
-    const found = this.#candidates(limit, width, marking !== undefined);
-    // As an array the candidates are looked for once; a join could look again, and find others.
-    const these = this.#kind === "postgres"
-      ? `= ANY(ARRAY(${found} FOR UPDATE OF o SKIP LOCKED))`
-      : `IN (${found})`;
-    const sql = (marking === undefined ? "" : `WITH done AS (${marking.sql} RETURNING id) `) +
-      `UPDATE ${this.table} SET claimed_by = ?, claimed_until = ${now} + ${ms(leaseMs)} ` +
-      `WHERE id ${these} RETURNING ${columnsOf(this.#dialect)}`;
-    const values = [...marking?.values ?? [], token, after, after, after];
-    return (await this.#db.query(sql, values)).map(toRecord);
-  }
-
-  /**
-   * Candidates are read without locks, so that a transaction that is open for long keeps no other relay waiting; then
-   * each is taken by one statement, and read back by the token.
-   */
-  async #claimByToken(
-    token: string,
-    limit: number,
-    leaseMs: number,
-    [after, width]: Window,
-  ): Promise<OutboxRecord[]> {
-    const { now, among } = this.#dialect;
-    const owner = `claimed_by = ${this.#dialect.text(token).sql}`;
-    for (let tries = 1;; tries++) {
-      const found = await this.#db.query(this.#candidates(limit, width), [after, after, after]);
-      if (found.length === 0) return [];
-      const these = among(found.map((row) => String(row["id"])));
-      const taken = await this.#db.execute(
-        `${this.#change.update} SET ${owner}, claimed_until = ${now} + ${ms(leaseMs)} ` +
-          `WHERE ${these.sql} AND ${dueOf(this.#dialect)}`,
-      );
-      if (taken === 0 && tries < MAX_CLAIM_TRIES) continue;
-      const rows = await this.#db.query(
-        `SELECT ${columnsOf(this.#dialect)} FROM ${this.table} WHERE ${these.sql} AND ${owner}`,
-      );
-      return rows.map(toRecord);
-    }
+    const marking = this.#kind === "postgres" && ids.length > 0 ? this.#marking(ids) : undefined;
+    if (marking === undefined) await this.published(ids);
+    else this.#sweep.ended(ids);
+    this.#claims ??= new Claims(this.#db, this.#name, this.#parkedStopsKey);
+    const steps = this.#claims.steps({ token, limit, leaseMs, marking });
+    const found = await this.#sweep.next(limit, quick, steps);
+    if (found === undefined) return { token, records: [], more: true };
+    return { token, records: found.map(({ record }) => record) };
   }
 
   /**
@@ -304,18 +250,16 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    */
   async published(ids: readonly string[]): Promise<void> {
     if (ids.length === 0) return;
-    const { sql, values } = this.#marking(ids);
-    await this.#db.execute(sql, values);
+    await this.#db.execute(this.#marking(ids));
+    this.#sweep.ended(ids);
   }
 
-  #marking(ids: readonly string[]): Statement {
+  #marking(ids: readonly string[]): string {
     const { stamp, among } = this.#dialect;
-    const these = among(ids);
-    const sql = this.#keepMs === 0
-      ? `${this.#change.delete} ${these.sql}`
+    return this.#keepMs === 0
+      ? `${this.#change.delete} ${among(ids)}`
       : `${this.#change.update} SET status = 'published', published_at = ${stamp}, ` +
-        `claimed_by = NULL, claimed_until = NULL WHERE ${these.sql}`;
-    return { sql, values: these.values };
+        `claimed_by = NULL, claimed_until = NULL WHERE ${among(ids)}`;
   }
 
   /**
@@ -337,10 +281,14 @@ export class SqlOutboxStore implements LeasingOutboxStore {
         : `available_at = ${now} + ${ms(retryInMs)}`;
       const count = counted ? ", attempts = attempts + 1" : "";
       const reason = this.#dialect.text(errorText(error));
-      await this.#update(token, rows.map(({ id }) => id), {
-        sql: `last_error = ${reason.sql}, failed_at = ${stamp}${count}, ${outcome}`,
-        values: reason.values,
-      });
+      const ids = rows.map(({ id }) => id);
+      await this.#update(
+        token,
+        ids,
+        `last_error = ${reason}, failed_at = ${stamp}${count}, ${outcome}`,
+      );
+      if (retryInMs === null) this.#sweep.ended(ids);
+      else this.#sweep.released(ids, retryInMs);
     }
   }
 
@@ -351,16 +299,16 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * @param ids Their ids.
    */
   async release(token: string, ids: readonly string[]): Promise<void> {
-    if (ids.length > 0) await this.#update(token, ids, { sql: "status = status", values: [] });
+    if (ids.length === 0) return;
+    await this.#update(token, ids, "status = status");
+    this.#sweep.released(ids, 0);
   }
 
-  async #update(token: string, ids: readonly string[], set: Statement): Promise<void> {
-    const these = this.#dialect.among(ids);
-    const owner = this.#dialect.text(token);
+  async #update(token: string, ids: readonly string[], set: string): Promise<void> {
+    const { among, text } = this.#dialect;
     await this.#db.execute(
-      `${this.#change.update} SET ${set.sql}, claimed_by = NULL, claimed_until = NULL ` +
-        `WHERE ${these.sql} AND claimed_by = ${owner.sql} AND status = 'pending'`,
-      [...set.values, ...these.values, ...owner.values],
+      `${this.#change.update} SET ${set}, claimed_by = NULL, claimed_until = NULL ` +
+        `WHERE ${among(ids)} AND claimed_by = ${text(token)} AND status = 'pending'`,
     );
   }
 
@@ -370,27 +318,47 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * @returns Pending and parked rows, and how long the oldest pending one has waited.
    */
   async backlog(): Promise<OutboxBacklog> {
-    const counts = await this.#db.query(
-      `SELECT status, count(*) AS rows_there FROM ${this.table} ` +
+    const counts = await storeRows(
+      this.#db,
+      `SELECT status, count(*) AS rows_there FROM ${this.#name.quoted} ` +
         "WHERE status IN ('pending', 'parked') GROUP BY status",
     );
     const of = (status: string): number =>
       Number(counts.find((row) => row["status"] === status)?.["rows_there"] ?? 0);
-    const [oldest] = await this.#db.query(
-      `SELECT ${this.#dialect.age} AS age_ms FROM ${this.table} WHERE status = 'pending' ORDER BY id LIMIT 1`,
+    const [oldest] = await storeRows(
+      this.#db,
+      `SELECT ${this.#dialect.age} AS age_ms FROM ${this.#name.quoted} WHERE status = 'pending' ORDER BY id LIMIT 1`,
     );
     const oldestMs = Math.max(0, Number(oldest?.["age_ms"] ?? 0));
     return { pending: of("pending"), parked: of("parked"), oldestMs };
   }
 
-  /** Deletes up to 1,000 published rows that were kept long enough; returns true if more may be left. */
+  /** Reads the next 1,000 rows and deletes those that were kept long enough; returns true if more may be left. */
   async purge(): Promise<boolean> {
     if (this.#keepMs === 0) return false;
-    const rows = `status = 'published' AND ${this.#dialect.publishedBefore(ms(this.#keepMs))}`;
-    const select = `SELECT ${this.#dialect.id} AS id FROM ${this.table} WHERE ${rows}`;
-    const found = await this.#db.query(`${select} LIMIT ${PURGE_ROWS}`);
-    const { sql, values } = this.#dialect.among(found.map((row) => String(row["id"])));
-    return await this.#db.execute(`${this.#change.delete} ${sql}`, values) === PURGE_ROWS;
+    const { id, older, among } = this.#dialect;
+    const expired = `status = 'published' AND ${older("published_at", ms(this.#keepMs))}`;
+    const young = `NOT (${older("created_at", ms(this.#keepMs))})`;
+    const rows = await this.#step(
+      `${id} AS row_id, CASE WHEN ${expired} THEN 'expired' WHEN ${young} THEN 'young' END AS state`,
+      `id > ${this.#purgedTo}`,
+    );
+    const ids = rows.filter((row) => row["state"] === "expired").map(idOf);
+    if (ids.length > 0) {
+      await this.#db.execute(`${this.#change.delete} ${among(ids)} AND ${expired}`);
+    }
+    // Rows behind young ones are younger, so the table need not be read to its end.
+    const more = rows.length === STEP_ROWS && rows.some((row) => row["state"] !== "young");
+    this.#purgedTo = more ? idOf(rows.at(-1)!) : "0";
+    return more;
+  }
+
+  /** Reads the first rows that meet a condition, the oldest first. */
+  #step(columns: string, condition: string): Promise<readonly SqlRow[]> {
+    const select = "SELECT id, status, created_at, published_at " +
+      `FROM ${this.#name.quoted} WHERE ${condition}`;
+    const rows = firstRows(this.#kind, select, STEP_ROWS);
+    return storeRows(this.#db, `SELECT ${columns} FROM ${rows} ORDER BY id`);
   }
 
   /**
@@ -400,9 +368,10 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * @returns The rows, the oldest first, each with its last error.
    */
   async parked(limit: number = 100): Promise<(OutboxRecord & { readonly lastError: string })[]> {
-    const rows = await this.#db.query(
-      `SELECT ${columnsOf(this.#dialect)}, last_error FROM ${this.table} ` +
-        "WHERE status = 'parked' ORDER BY id LIMIT ?",
+    const rows = await storeRows(
+      this.#db,
+      `SELECT ${columnsOf(this.#dialect)}, last_error FROM ${this.#name.quoted} o ` +
+        "WHERE status = 'parked' ORDER BY o.id LIMIT ?",
       [limit],
     );
     return rows.map((row) => ({ ...toRecord(row), lastError: String(row["last_error"] ?? "") }));
@@ -414,13 +383,19 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * @param ids Their ids; by default all.
    * @returns The number of rows.
    */
-  unpark(ids?: readonly string[]): Promise<number> {
-    const these = this.#parkedOnes(ids);
-    return this.#db.execute(
-      `UPDATE ${this.table} SET status = 'pending', attempts = 0, available_at = NULL ` +
-        `WHERE ${these.sql}`,
-      these.values,
-    );
+  async unpark(ids?: readonly string[]): Promise<number> {
+    const change =
+      `${this.#change.update} SET status = 'pending', attempts = 0, available_at = NULL WHERE`;
+    if (ids !== undefined) return await this.#changeParked(change, ids);
+    for (let count = 0, after = "0";;) {
+      const rows = await this.#step(
+        `${this.#dialect.id} AS row_id`,
+        `status = 'parked' AND id > ${after}`,
+      );
+      count += await this.#changeParked(change, rows.map(idOf));
+      if (rows.length < STEP_ROWS) return count;
+      after = idOf(rows.at(-1)!);
+    }
   }
 
   /**
@@ -431,13 +406,20 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    */
   async discard(ids: readonly string[]): Promise<number> {
     if (!Array.isArray(ids)) refuseOption("ids", ids, "an array");
-    const these = this.#parkedOnes(ids);
-    return await this.#db.execute(`DELETE FROM ${this.table} WHERE ${these.sql}`, these.values);
+    return await this.#changeParked(this.#change.delete, ids);
   }
 
-  #parkedOnes(ids: readonly string[] | undefined): Statement {
-    const these = ids === undefined ? undefined : this.#dialect.among(ids);
-    const sql = `status = 'parked'${these === undefined ? "" : ` AND ${these.sql}`}`;
-    return { sql, values: these?.values ?? [] as SqlValue[] };
+  async #changeParked(change: string, ids: readonly string[]): Promise<number> {
+    let count = 0;
+    for (let at = 0; at < ids.length; at += STEP_ROWS) {
+      const these = this.#dialect.among(ids.slice(at, at + STEP_ROWS));
+      count += await this.#db.execute(`${change} ${these} AND status = 'parked'`);
+      this.#sweep.rewind();
+    }
+    return count;
   }
+}
+
+function idOf(row: SqlRow): string {
+  return String(row["row_id"]);
 }

@@ -47,12 +47,35 @@ export interface OutboxWriterStore {
     details?: OutboxDetails,
     transaction?: unknown,
   ): Promise<string>;
+  /**
+   * Holds the place of a row whose message is not ready yet, for a transaction that may end before it is.
+   *
+   * @param transaction The caller's transaction.
+   * @returns What `save` gets in place of the transaction; undefined if the transaction waits.
+   */
+  reserveRow?(transaction: unknown): OutboxReservation | undefined;
+}
+
+/** The place of a row in a transaction. If the transaction is rolled back, `save` writes nothing. */
+export interface OutboxReservation {
+  /** True if the row was saved after its transaction was committed. */
+  readonly late: boolean;
+  /** Gives the place up, unless a row was saved in it. */
+  end(): Promise<void>;
 }
 
 /** The contract's own store: a store that was written for another SDK fits. Contract: C221–C226. */
 export interface OutboxStore extends OutboxWriterStore {
-  /** Returns pending rows, the oldest first; it should lock or claim them. Contract: C225. */
-  fetchUnpublished(limit: number): Promise<readonly OutboxRecord[]>;
+  /**
+   * Returns pending rows, the oldest first; it should lock or claim them. Contract: C225.
+   *
+   * @param limit Maximum number of rows.
+   * @param options With `firstOfKey`, the store may leave out rows behind a pending row of their queue and key.
+   */
+  fetchUnpublished(
+    limit: number,
+    options?: { readonly firstOfKey?: boolean },
+  ): Promise<readonly OutboxRecord[]>;
   /** Marks rows as published. */
   markPublished(ids: string[]): Promise<unknown>;
   /** Counts a failure of a row and leaves it pending. Contract: C226. */
@@ -65,6 +88,8 @@ export interface OutboxClaim {
   readonly token: string;
   /** The rows, the oldest first. */
   readonly records: readonly OutboxRecord[];
+  /** True if it has no rows because the search is not over; the next claim continues it. */
+  readonly more?: boolean;
 }
 
 /** A row that was not published. */
@@ -99,10 +124,16 @@ export interface LeasingOutboxStore extends OutboxWriterStore {
    *
    * @param limit Maximum number of rows.
    * @param leaseMs Time for which no other relay may claim them, in milliseconds by the database's clock.
+   * @param quick True if another claim follows soon, so the store may leave out rows that it found blocked before.
    */
-  claim(limit: number, leaseMs: number): Promise<OutboxClaim>;
+  claim(limit: number, leaseMs: number, quick?: boolean): Promise<OutboxClaim>;
   /** As `published` and then `claim`, in one statement; absent where it would be no faster. */
-  markAndClaim?(ids: readonly string[], limit: number, leaseMs: number): Promise<OutboxClaim>;
+  markAndClaim?(
+    ids: readonly string[],
+    limit: number,
+    leaseMs: number,
+    quick?: boolean,
+  ): Promise<OutboxClaim>;
   /** Marks rows as published, also those that another relay has claimed. */
   published(ids: readonly string[]): Promise<void>;
   /** Records the failures of rows, if the claim still has them. */

@@ -184,6 +184,7 @@ export type WarningCode =
   | "delayCut"
   | "localDelayLimit"
   | "dataReplaced"
+  | "outboxLateWrite"
   | TransportWarningCode;
 
 /** Hands events to the callback and to every open iterator, or to `console.warn` when there is neither. */

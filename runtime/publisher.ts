@@ -169,7 +169,9 @@ export class Publisher {
     const wait = this.#begin(options);
     try {
       const plugins = activeOf(this.#plugins);
-      const encoded = await this.#prepare(message, data, options, wait);
+      // Without a needless wait, `write` runs inside a caller's synchronous transaction.
+      const made = this.#prepare(message, data, options, wait);
+      const encoded = made instanceof Promise ? await made : made;
       const [result] = await this.#through(plugins, [encoded], wait, async ([prepared]) => {
         await write(prepared!);
         return [{ id: prepared!.id, status: "confirmed" }];

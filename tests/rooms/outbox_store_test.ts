@@ -390,6 +390,37 @@ for (const { name, ignore, open } of clients) {
     },
   );
 
+  on("works in a table whose name is a reserved word", async ({ db, client, bq, another }) => {
+    const store = another({ table: "order", keepPublishedMs: 1 });
+    await store.migrate();
+    await store.migrate();
+    for (const body of ["{}", "no JSON"]) await store.save(body, "orders", { key: "k" }, client);
+    assert.equal((await new OutboxRelay(bq, store).drain()).published, 1);
+    await store.purge();
+    assert.deepEqual([(await store.parked()).length, await store.unpark()], [1, 1]);
+    assert.equal((await store.backlog()).pending, 1);
+    await db.execute(`DROP TABLE ${db.dialect === "mysql" ? "`order`" : '"order"'}`);
+  });
+
+  on("changes nothing in a migration that has nothing to do", async ({ db, store }) => {
+    await store.migrate({ ...db, execute: (sql: string) => assert.fail(sql) });
+  });
+
+  on("unparks and purges in steps, and lists parked rows by number", async (fixture) => {
+    const { db, store, another } = fixture;
+    const rows = Array(1_100).fill("('orders', '{}', 'parked', '2016-01-01')").join(",");
+    await db.execute(`INSERT INTO ${store.table} (queue, body, status, created_at) VALUES ${rows}`);
+    assert.deepEqual((await store.parked(3)).map(({ id }) => id), ["1", "2", "3"]);
+    assert.equal(await store.unpark(), 1_100);
+    await db.execute(
+      `UPDATE ${store.table} SET status = 'published', published_at = created_at WHERE id > 1000`,
+    );
+    const keeping = another({ keepPublishedMs: 60_000 });
+    const left = async () => (await db.query(`SELECT id FROM ${store.table}`)).length;
+    assert.deepEqual([await keeping.purge(), await left()], [true, 1_100]);
+    assert.deepEqual([await keeping.purge(), await left()], [false, 1_000]);
+  });
+
   if (name.endsWith("sqlite")) continue;
 
   on(

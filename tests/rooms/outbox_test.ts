@@ -184,6 +184,9 @@ test("OutboxRelay publishes a row again when the contract's store failed to mark
 test("OutboxRelay finds the rows behind a blocked key in the contract's store (C236)", async () => {
   const bq = new BabelQueue(memory(), { onEvent() {} });
   const store = new InMemoryOutboxStore();
+  // As the store of another SDK, which knows no `firstOfKey`.
+  const fetch = store.fetchUnpublished.bind(store);
+  store.fetchUnpublished = (limit) => fetch(limit);
   await store.save("no JSON", "orders", { key: "a" });
   for (const key of "aaaaaaaaab") await store.save("{}", "orders", { key });
   const relay = new OutboxRelay(bq, store, { batchSize: 2 });

@@ -1,0 +1,63 @@
+/**
+ * A row that a real broker never takes is parked alone.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import { BabelQueue } from "../../mod.ts";
+import { Outbox, OutboxRelay, sqliteStore } from "../../outbox/mod.ts";
+import { rabbitmq } from "../../transports/rabbitmq/mod.ts";
+import { redis } from "../../transports/redis/mod.ts";
+import { absentRabbitmq, absentRedis, startRabbitmq, startRedis } from "../fixtures/brokers/mod.ts";
+import { text } from "../fixtures/bytes.ts";
+import { test } from "../fixtures/harness.ts";
+import { openSqlite } from "../rooms/databases.ts";
+import { FAST, running, URN } from "../rooms/outbox_fixture.ts";
+
+const BROKERS = [
+  {
+    name: "RabbitMQ, which closes the channel",
+    ignore: await absentRabbitmq({ own: true }),
+    start: () => startRabbitmq({ conf: ["max_message_size = 1048576"] }),
+    transport: rabbitmq,
+  },
+  {
+    name: "Redis, which closes the connection",
+    ignore: await absentRedis({ own: true }),
+    start: () => startRedis({ conf: [["proto-max-bulk-len", "1mb"]] }),
+    transport: redis,
+  },
+];
+
+for (const { name, ignore, start, transport } of BROKERS) {
+  test(`OutboxRelay parks only the oversized row on ${name}`, async () => {
+    const server = await start();
+    const { client, close } = await openSqlite(":memory:");
+    const bq = new BabelQueue(transport(server.url), { queue: "orders", onEvent: () => {} });
+    try {
+      const store = sqliteStore(client);
+      await store.migrate();
+      for (let n = 1; n <= 20; n++) {
+        await new Outbox(bq, store).publish(client, URN, {
+          n,
+          text: n === 5 ? "x".repeat(2e6) : "",
+        });
+      }
+      await running(
+        new OutboxRelay(bq, store, { ...FAST, maxAttempts: 1 }),
+        async () => assert.equal((await store.backlog()).pending, 0),
+      );
+      assert.deepEqual((await store.parked()).map(({ id }) => id), ["5"]);
+      const bodies = await Array.fromAsync(
+        bq.peek("orders", { max: 100 }),
+        ({ body }) => text(body),
+      );
+      assert.equal(new Set(bodies).size, 19);
+    } finally {
+      await bq.close();
+      await close();
+      await server.stop();
+    }
+  }, { ignore });
+}

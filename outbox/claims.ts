@@ -11,6 +11,7 @@ import { checkRows, indexNames, mysqlIndexes } from "./catalogue.ts";
 import { compareIds, toRecord } from "./columns.ts";
 import type { TableName } from "./schema.ts";
 import {
+  type Changes,
   changesOf,
   columnsOf,
   type Dialect,
@@ -87,6 +88,20 @@ export class Claims {
     };
   }
 
+  /** Runs a statement that changes pending rows by their ids, and returns their number. */
+  changePending(statement: (starts: Changes) => string): Promise<number> {
+    return this.#withHints(() =>
+      this.#db.execute(
+        `${statement(changesOf(this.#db.dialect, this.#byId()))} AND status = 'pending'`,
+      )
+    );
+  }
+
+  /** The table, to find pending rows by their ids. SQLite scans it for them if it was small when it was analysed. */
+  #byId(alias: string = ""): string {
+    return this.#name.quoted + alias + (this.#db.dialect === "sqlite" ? this.#hints.due : "");
+  }
+
   /** Checks the client and reads the indexes: before the first statement, and again after an error. */
   async #withHints<T>(statement: () => Promise<T>): Promise<T> {
     try {
@@ -130,7 +145,9 @@ export class Claims {
     return storeRows(
       this.#db,
       (marking === undefined ? "" : `WITH marked_rows AS (${marking} RETURNING id) `) +
-        `${this.#taking(request)} WHERE id ${these} RETURNING ${this.#columns()}`,
+        `${
+          this.#taking(request)
+        } WHERE status = 'pending' AND id ${these} RETURNING ${this.#columns()}`,
     );
   }
 
@@ -162,7 +179,7 @@ export class Claims {
 
   #taking({ token, leaseMs }: ClaimRequest): string {
     const { now, text } = this.#dialect;
-    return `${changesOf(this.#db.dialect, this.#name.quoted).update} ` +
+    return `${changesOf(this.#db.dialect, this.#byId()).update} ` +
       `SET claimed_by = ${text(token)}, claimed_until = ${now} + ${ms(leaseMs)}`;
   }
 
@@ -188,13 +205,14 @@ export class Claims {
     const columns = "id, queue, message_key, status, claimed_until, available_at";
     const firsts = `SELECT min(id) AS first_id FROM ${this.#window(columns, window, unmarked)} ` +
       `WHERE ${this.#due} GROUP BY queue, message_key, CASE WHEN message_key IS NULL THEN id END`;
-    const withIds = `${firsts} UNION SELECT id FROM ${table} WHERE id IN (${idList(ids)})`;
+    const withIds = `${firsts} UNION SELECT id FROM ${this.#byId()} ` +
+      `WHERE status = 'pending' AND id IN (${idList(ids)})`;
     const rows = {
       postgres: `${table} o WHERE id = ANY(ARRAY(${firsts})::bigint[] || '{${
         idList(ids)
       }}'::bigint[])`,
       mysql: `(${withIds}) c STRAIGHT_JOIN ${table} o FORCE INDEX (PRIMARY) WHERE id = first_id`,
-      sqlite: `(${withIds}) c CROSS JOIN ${table} o WHERE id = first_id`,
+      sqlite: `(${withIds}) c CROSS JOIN ${this.#byId(" o")} WHERE id = first_id`,
     }[this.#db.dialect];
     const oldest = this.#firstOfKey("o", "id", this.#parkedStopsKey, ` AND id <= o.id${unmarked}`);
     return `SELECT id FROM ${rows} AND ${this.#due}${unmarked} ` +

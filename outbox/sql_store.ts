@@ -22,7 +22,15 @@ import { type Listen, runnerOf } from "./clients.ts";
 import { errorText, toColumns, toRecord } from "./columns.ts";
 import { mayEndAtOnce, Reservation } from "./reservation.ts";
 import { migrate, type OutboxTableOptions, type TableName, tableOf } from "./schema.ts";
-import { changesOf, columnsOf, type Dialect, DIALECTS, firstRows, ms } from "./statements.ts";
+import {
+  type Changes,
+  changesOf,
+  columnsOf,
+  type Dialect,
+  DIALECTS,
+  firstRows,
+  ms,
+} from "./statements.ts";
 import { WAKE_INTERVAL_MS } from "./waker.ts";
 import { Sweep } from "./sweep.ts";
 import type {
@@ -77,13 +85,13 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   readonly #kind: SqlDialect;
   readonly #dialect: Dialect;
   readonly #name: TableName;
-  readonly #change: Record<"update" | "delete", string>;
+  readonly #change: Changes;
   readonly #runner: SqlRunner | undefined;
   readonly #keepMs: number;
   readonly #notify: boolean;
   readonly #parkedStopsKey: boolean;
   readonly #sweep: Sweep = new Sweep();
-  #claims: Claims | undefined;
+  #madeClaims: Claims | undefined;
   /** Id of the last row that the purge has read. */
   #purgedTo = "0";
   #notifiedAtMs = -Infinity;
@@ -127,6 +135,10 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   /** Channel on which a write notifies relays; PostgreSQL allows 63 characters. */
   get #channel(): string {
     return this.#name.full.replace(".", "_").toLowerCase().slice(0, 63);
+  }
+
+  get #claims(): Claims {
+    return this.#madeClaims ??= new Claims(this.#db, this.#name, this.#parkedStopsKey);
   }
 
   get #db(): SqlRunner {
@@ -236,7 +248,6 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     const marking = this.#kind === "postgres" && ids.length > 0 ? this.#marking(ids) : undefined;
     if (marking === undefined) await this.published(ids);
     else this.#sweep.ended(ids);
-    this.#claims ??= new Claims(this.#db, this.#name, this.#parkedStopsKey);
     const steps = this.#claims.steps({ token, limit, leaseMs, marking });
     const found = await this.#sweep.next(limit, quick, steps);
     if (found === undefined) return { token, records: [], more: true };
@@ -250,15 +261,19 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    */
   async published(ids: readonly string[]): Promise<void> {
     if (ids.length === 0) return;
-    await this.#db.execute(this.#marking(ids));
+    // On SQLite only pending rows are sure to be found without a scan; the others are rare.
+    const pending = this.#kind === "sqlite"
+      ? await this.#claims.changePending((starts) => this.#marking(ids, starts))
+      : 0;
+    if (pending < ids.length) await this.#db.execute(this.#marking(ids));
     this.#sweep.ended(ids);
   }
 
-  #marking(ids: readonly string[]): string {
+  #marking(ids: readonly string[], starts: Changes = this.#change): string {
     const { stamp, among } = this.#dialect;
     return this.#keepMs === 0
-      ? `${this.#change.delete} ${among(ids)}`
-      : `${this.#change.update} SET status = 'published', published_at = ${stamp}, ` +
+      ? `${starts.delete} ${among(ids)}`
+      : `${starts.update} SET status = 'published', published_at = ${stamp}, ` +
         `claimed_by = NULL, claimed_until = NULL WHERE ${among(ids)}`;
   }
 
@@ -306,9 +321,9 @@ export class SqlOutboxStore implements LeasingOutboxStore {
 
   async #update(token: string, ids: readonly string[], set: string): Promise<void> {
     const { among, text } = this.#dialect;
-    await this.#db.execute(
-      `${this.#change.update} SET ${set}, claimed_by = NULL, claimed_until = NULL ` +
-        `WHERE ${among(ids)} AND claimed_by = ${text(token)} AND status = 'pending'`,
+    await this.#claims.changePending(({ update }) =>
+      `${update} SET ${set}, claimed_by = NULL, claimed_until = NULL ` +
+      `WHERE ${among(ids)} AND claimed_by = ${text(token)}`
     );
   }
 
@@ -345,7 +360,9 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     );
     const ids = rows.filter((row) => row["state"] === "expired").map(idOf);
     if (ids.length > 0) {
-      await this.#db.execute(`${this.#change.delete} ${among(ids)} AND ${expired}`);
+      // With the range SQLite scans no more than this step, whatever its statistics say.
+      const range = `id BETWEEN ${ids[0]} AND ${ids.at(-1)}`;
+      await this.#db.execute(`${this.#change.delete} ${among(ids)} AND ${range} AND ${expired}`);
     }
     // Rows behind young ones are younger, so the table need not be read to its end.
     const more = rows.length === STEP_ROWS && rows.some((row) => row["state"] !== "young");

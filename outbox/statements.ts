@@ -77,17 +77,23 @@ export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
   },
 };
 
+/** The starts of an UPDATE, before its SET, and of a DELETE, before its condition. */
+export type Changes = Readonly<Record<"update" | "delete", string>>;
+
 /**
  * The starts of the statements that change rows by their ids. Without the hint MySQL scans a small table: it
  * waits for the row of each open transaction, and `sql_safe_updates` refuses the statement.
  */
-export function changesOf(kind: SqlDialect, table: string): Record<"update" | "delete", string> {
+export function changesOf(kind: SqlDialect, table: string): Changes {
   if (kind !== "mysql") return { update: `UPDATE ${table}`, delete: `DELETE FROM ${table} WHERE` };
   const hinted = `${table} FORCE INDEX (PRIMARY)`;
+  // Only a DELETE for several tables takes a hint. With `sql_safe_updates` MariaDB refuses that form also when it
+  // deletes by the primary key. MySQL accepts it, and reads this as a comment.
+  const byKey = "/*M! SET STATEMENT sql_safe_updates = 0 FOR */";
   // A DELETE that reads only the id scans the table despite the hint.
   return {
     update: `UPDATE ${hinted}`,
-    delete: `DELETE ${table} FROM ${hinted} WHERE status <> '' AND`,
+    delete: `${byKey} DELETE ${table} FROM ${hinted} WHERE status <> '' AND`,
   };
 }
 

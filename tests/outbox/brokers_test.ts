@@ -10,8 +10,7 @@ import { Outbox, OutboxRelay, sqliteStore } from "../../outbox/mod.ts";
 import { rabbitmq } from "../../transports/rabbitmq/mod.ts";
 import { redis } from "../../transports/redis/mod.ts";
 import { absentRabbitmq, absentRedis, startRabbitmq, startRedis } from "../fixtures/brokers/mod.ts";
-import { text } from "../fixtures/bytes.ts";
-import { test } from "../fixtures/harness.ts";
+import { eventually, test } from "../fixtures/harness.ts";
 import { openSqlite } from "../rooms/databases.ts";
 import { FAST, running, URN } from "../rooms/outbox_fixture.ts";
 
@@ -49,11 +48,12 @@ for (const { name, ignore, start, transport } of BROKERS) {
         async () => assert.equal((await store.backlog()).pending, 0),
       );
       assert.deepEqual((await store.parked()).map(({ id }) => id), ["5"]);
-      const bodies = await Array.fromAsync(
-        bq.peek("orders", { max: 100 }),
-        ({ body }) => text(body),
-      );
-      assert.equal(new Set(bodies).size, 19);
+      const seen = new Set();
+      bq.handle(URN, ({ n }) => void seen.add(n));
+      await eventually(async () => {
+        await bq.consume({ waitMs: 0 });
+        assert.equal(seen.size, 19);
+      });
     } finally {
       await bq.close();
       await close();

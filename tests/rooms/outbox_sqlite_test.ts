@@ -10,7 +10,7 @@ import { Outbox, OutboxRelay, sqliteRunner } from "../../outbox/mod.ts";
 import { type Fixture, on, URN } from "./outbox_fixture.ts";
 
 /** Its schema answers only after a synchronous transaction has ended. */
-const Order = defineMessage<{ n: number }>(URN, {
+const Order = defineMessage<{ n: number }, { n: number }>(URN, {
   "~standard": {
     version: 1,
     vendor: "test",

@@ -6,69 +6,22 @@
 
 import assert from "node:assert/strict";
 import pg from "pg";
-import { BabelQueue, type BabelQueueError, type BabelQueueEvent, memory } from "../../mod.ts";
-import {
-  mysqlStore,
-  Outbox,
-  OutboxRelay,
-  postgresStore,
-  type SqlExecutor,
-  sqliteStore,
-  type SqlOutboxOptions,
-  type SqlOutboxStore,
-} from "../../outbox/mod.ts";
+import type { BabelQueueError } from "../../mod.ts";
+import { OutboxRelay, postgresStore } from "../../outbox/mod.ts";
 import { sqlStore } from "../../idempotency/mod.ts";
 import { bodyText } from "../fixtures/bytes.ts";
 import { FAST, running } from "./outbox_fixture.ts";
-import { eventually, test } from "../fixtures/harness.ts";
+import { MAKE, testsOver } from "./outbox_sql_fixture.ts";
+import { eventually } from "../fixtures/harness.ts";
 import { clientsOfFile, tableName } from "./databases.ts";
 import { queryBuilders } from "./query_builders.ts";
 
 const URN = "urn:babel:orders:created";
-const MAKE = { postgres: postgresStore, mysql: mysqlStore, sqlite: sqliteStore };
 const LEASE_MS = 60_000;
 
-/** The fixture of one database client. */
-interface Fixture {
-  readonly db: SqlExecutor;
-  /** The client itself. */
-  readonly client: unknown;
-  readonly store: SqlOutboxStore;
-  readonly bq: BabelQueue;
-  readonly outbox: Outbox;
-  readonly events: BabelQueueEvent[];
-  /** Another store on the same table. */
-  another(options?: SqlOutboxOptions): SqlOutboxStore;
-}
-
-const clients = await clientsOfFile();
-
-for (const { name, ignore, open } of clients) {
-  const on = (
-    behaviour: string,
-    body: (fixture: Fixture) => Promise<void>,
-    options: SqlOutboxOptions = {},
-  ): void =>
-    test(`outbox over ${name} ${behaviour}`, async () => {
-      const { executor: db, client, close } = await open();
-      const table = tableName();
-      const another = (more: SqlOutboxOptions = {}): SqlOutboxStore =>
-        MAKE[db.dialect](client, { table, ...options, ...more });
-      const store = another();
-      const events: BabelQueueEvent[] = [];
-      const bq = new BabelQueue(memory(), {
-        queue: "orders",
-        onEvent: (event) => events.push(event),
-      });
-      try {
-        await store.migrate();
-        await body({ db, client, store, bq, outbox: new Outbox(bq, store), events, another });
-        await db.execute(`DROP TABLE ${table}`);
-      } finally {
-        await bq.close();
-        await close();
-      }
-    }, { ignore });
+for (const database of await clientsOfFile()) {
+  const { name } = database;
+  const on = testsOver(database);
 
   // Contract: C223.
   on(

@@ -86,7 +86,7 @@ function rowsOf(page: string): [name: string, ...cells: string[]][] {
 }
 
 test("docs/runtime.md lists every option of a client with its default", () => {
-  const { retry, deadLetter: _, deadLetterQueue, deadLetterSuffix, ...settings } = DEFAULTS;
+  const { retry, limits, deadLetter: _, deadLetterQueue, deadLetterSuffix, ...settings } = DEFAULTS;
   assert.deepEqual([deadLetterQueue, deadLetterSuffix], [undefined, undefined]);
   const expected: Record<string, unknown> = {
     ...settings,
@@ -94,6 +94,7 @@ test("docs/runtime.md lists every option of a client with its default", () => {
     random: undefined,
   };
   for (const [name, value] of Object.entries(retry)) expected[`retry.${name}`] = value;
+  for (const [name, value] of Object.entries(limits)) expected[`limits.${name}`] = value;
   // A default that is not a value is written in words.
   const words: Record<string, string> = {
     onUnknownUrn: '`"fail"`',

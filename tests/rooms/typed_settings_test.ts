@@ -15,6 +15,8 @@ import { outboxSchema } from "@bq/core/outbox";
 import { redrive } from "@bq/core/redrive";
 import { askCredentials, type TransportEvent, watchCredentials } from "@bq/core/transport";
 import { receiveMessages, receiveWebhook, signWebhook } from "@bq/core/webhook";
+import { rabbitmq as rabbitmqTransport } from "@bq/rabbitmq";
+import { redis as redisTransport } from "@bq/redis";
 import { encodeNew } from "../../core/encode.ts";
 import { MarkerKeys } from "../../redrive/marker.ts";
 import { resolveOptions as artemis } from "../../transports/artemis/options.ts";
@@ -27,6 +29,7 @@ import { resolveHttpOptions, tokenOf } from "../../transports/redis/http/options
 import { resolveOptions as redis } from "../../transports/redis/options.ts";
 import { sqsFetch } from "../../transports/sqs/fetch/mod.ts";
 import { resolveOptions as sqs } from "../../transports/sqs/options.ts";
+import { context } from "../fixtures/context.ts";
 import { test } from "../fixtures/harness.ts";
 
 const URN = "urn:babel:orders:created";
@@ -155,6 +158,25 @@ test("a key of a URL has its effect, is reported as unused, or is refused", () =
   const url = "amqp://h?heartbeat=5&locale=en_US&connection_attempts=3&channel_max=7";
   assert.deepEqual(unusedKeysOf(rabbitmq({ url })), ["connection_attempts", "channel_max"]);
   assert.throws(() => rabbitmq({ url: "amqp://h?hartbeat=5" }), /unknown key 'hartbeat'/);
+});
+
+test("Redis and RabbitMQ warn of the unused keys of their URL when they open", async () => {
+  // The credentials end the dial before it has a socket.
+  const credentials = () => Promise.reject(new Error("no login"));
+  const transports = [
+    redisTransport({ url: "redis://127.0.0.1?socket_timeout=5", credentials }),
+    rabbitmqTransport({ url: "amqp://127.0.0.1?socket_timeout=5", credentials }),
+  ];
+  for (const transport of transports) {
+    const events: TransportEvent[] = [];
+    await assert.rejects(
+      transport.open(context({ emit: (event) => events.push(event) })),
+      /no login/,
+    );
+    await transport.close();
+    const message = "these keys of the URL have no effect here: socket_timeout";
+    assert.deepEqual(events[0], { type: "warning", code: "setting", message });
+  }
 });
 
 test("a password with a slip is sent as it is, with one warning that does not show it", async () => {

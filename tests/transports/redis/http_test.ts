@@ -143,7 +143,7 @@ test("Redis over HTTP: a wrong option is refused, and the error contains no secr
     { url: "https://default:hunter2@host" },
     { credentials: undefined },
     { credentials: "hunter2" },
-    { credentials: { token: "hunter2\n" } },
+    { credentials: { token: "hunter2\nx" } },
     { prefix: "app:" },
   ];
   for (const mistake of mistakes) {

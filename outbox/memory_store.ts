@@ -22,7 +22,7 @@ interface Row {
 export class InMemoryOutboxStore implements OutboxStore {
   readonly #rows: Map<string, Row> = new Map();
   readonly #pending: Set<Row> = new Set();
-  /** Pending rows without an older pending row of their key, in the order in which they became so. */
+  /** Pending rows without an older pending row of their key, in the order in which they became so or failed. */
   readonly #firsts: Set<Row> = new Set();
   /** The newest row of each queue and key that has pending rows. */
   readonly #lasts: Map<string, Row> = new Map();
@@ -53,7 +53,7 @@ export class InMemoryOutboxStore implements OutboxStore {
    *
    * @param limit Maximum number of rows.
    * @param options With `firstOfKey`, it leaves out rows behind a pending row of their queue and key.
-   * @returns The rows, the oldest first; with `firstOfKey`, the one that is free for the longest time first.
+   * @returns The rows, the oldest first; with `firstOfKey`, a row is last after it became free or failed.
    */
   fetchUnpublished(
     limit: number,
@@ -96,6 +96,8 @@ export class InMemoryOutboxStore implements OutboxStore {
     if (row) {
       row.attempts++;
       row.error = error;
+      // Behind the others, so that a relay need not read it again before each of them.
+      if (this.#firsts.delete(row)) this.#firsts.add(row);
     }
     return Promise.resolve();
   }

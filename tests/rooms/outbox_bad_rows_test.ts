@@ -141,3 +141,16 @@ test("InMemoryOutboxStore gives the oldest row of a key, in whatever order rows 
   await store.save("{}", "orders", { key: "a" });
   assert.deepEqual([await firsts(), store.pendingCount()], [["ob-6"], 1]);
 });
+
+test("OutboxRelay does not read refused rows in memory again for each batch", async () => {
+  const bq = new BabelQueue(memory(), { onEvent: () => {} });
+  const store = new InMemoryOutboxStore();
+  for (const _ of upTo(1_000)) await store.save("no JSON", "orders");
+  await store.save("{}", "orders");
+  const fetch = store.fetchUnpublished.bind(store);
+  let read = 0;
+  store.fetchUnpublished = (...args) => fetch(...args).then((rows) => (read += rows.length, rows));
+  assert.equal((await new OutboxRelay(bq, store, { batchSize: 10 }).drain()).published, 1);
+  assert.ok(read < 5_000, `${read} rows`);
+  await bq.close();
+});

@@ -149,13 +149,19 @@ interface ReviverContext {
   readonly source?: string;
 }
 
-/** Parses a JSON text, integers beyond 2^53 as `bigint`. */
-export function parseExactly(text: string): unknown {
+/**
+ * Parses a JSON text, integers beyond 2^53 as `bigint`.
+ *
+ * @param text The text.
+ * @param sparing True keeps a number that is written with the same digits again.
+ */
+export function parseExactly(text: string, sparing: boolean = false): unknown {
   const revive = (_key: string, value: unknown, context?: ReviverContext): unknown => {
     if (typeof value !== "number" || Math.abs(value) <= Number.MAX_SAFE_INTEGER) return value;
     // Beyond a double it is poison anyway, and a bigint of millions of digits takes its time.
     if (!Number.isFinite(value)) return value;
     const source = context?.source;
+    if (sparing && source === String(value)) return value;
     return source !== undefined && /^-?[0-9]+$/.test(source) ? BigInt(source) : value;
   };
   return JSON.parse(text, revive as Parameters<typeof JSON.parse>[1]);

@@ -102,6 +102,10 @@ export class AesGcmCipher implements Cipher {
       const sealed = bytes.subarray(NONCE_BYTES);
       return new Uint8Array(await crypto.subtle.decrypt({ name: "AES-GCM", iv }, key, sealed));
     } catch (cause) {
+      // A clear token or hash. The chance that a ciphertext has only these digits is below 10^-18.
+      if (/^[0-9a-f]+$/i.test(ciphertext)) {
+        throw new MalformedCiphertextError("Cannot decrypt a value: it is hex, not base64");
+      }
       throw new DecryptError(
         "Cannot decrypt a value: it was written with another key, or it was changed",
         { cause },

@@ -1,46 +1,44 @@
 /**
- * Which members of a payload a schema marks as personal: the keyword `x-gdpr-sensitive`, and the walk
- * over schema and data together that finds them.
+ * Finds the members of a payload that a schema marks as personal.
  *
  * @module
  */
+
+import { MAX_NESTING } from "../core/contract.ts";
+import { BabelQueueError } from "../core/errors.ts";
+import type { MarkFault } from "../schema/mark_faults.ts";
+import { MarkGraph, markOf } from "../schema/marks.ts";
+import { memberPath } from "../schema/subschemas.ts";
+import type { Place } from "./places.ts";
 
 /** A JSON Schema, as far as marks are looked for. */
 export type MarkedSchema = { readonly [keyword: string]: unknown };
 
 /** A marked place in a schema. */
 export interface SensitivePath {
-  /** Members joined by `.`, `[]` for the items of a list; empty for the root. */
+  /**
+   * Members joined by `.`, with `[]` for the items of a list, `[1]` for one of a tuple and `*` for the members of
+   * a record; empty for the root.
+   */
   readonly path: string;
   /** The mark's text; empty for `true`. */
   readonly category: string;
 }
 
-/** A marked member of a payload, and where its value is kept. */
+/** A member of a payload, at or above a mark. */
 export interface MarkedValue {
   /** The object or the list that holds it. */
-  readonly holder: Record<string, unknown> | unknown[];
+  readonly holder: Record<string | number, unknown>;
   /** Its name or index there. */
   readonly key: string | number;
-  /** Path from the root, with indexes: `addresses[0].line`. */
-  readonly path: string;
+  /** The member that is its holder; undefined at the root. */
+  readonly parent: MarkedValue | undefined;
+  readonly place: Place;
 }
 
 /**
- * Reads a mark: `true`, or a text that is not empty. Contract: C255.
- *
- * @param schema A schema.
- * @returns The category, empty for `true`; `null` when the schema is not marked.
- */
-export function markOf(schema: MarkedSchema): string | null {
-  const mark = Object.hasOwn(schema, "x-gdpr-sensitive") ? schema["x-gdpr-sensitive"] : undefined;
-  if (mark === true) return "";
-  return typeof mark === "string" && mark !== "" ? mark : null;
-}
-
-/**
- * Lists the marked places of a schema, below marked ones too. `$ref`, combinators, pattern properties and
- * tuple items are not followed. Contract: C256, C257.
+ * Lists the marked places of a schema, below marked ones too. A recursive schema is listed down to its first
+ * repetition. Contract: C256, C257.
  *
  * @param schema The schema.
  * @returns The places, sorted by path.
@@ -63,154 +61,103 @@ export function markOf(schema: MarkedSchema): string | null {
  * ```
  */
 export function sensitivePaths(schema: MarkedSchema): SensitivePath[] {
-  const found: SensitivePath[] = [];
-  const walk = (at: MarkedSchema, path: string): void => {
+  const graph = new MarkGraph(schema);
+  const found = new Map<string, string>();
+  graph.walk((at, path) => {
     const category = markOf(at);
-    if (category !== null) found.push({ path, category });
-    for (const [name, inner] of propertiesOf(at)) walk(inner, memberPath(path, name));
-    const items = itemsOf(at);
-    if (items !== undefined) walk(items, `${path}[]`);
-  };
-  walk(schema, "");
-  return found.sort((a, b) => a.path < b.path ? -1 : a.path > b.path ? 1 : 0);
-}
-
-/** A mark that the other SDKs treat otherwise. */
-export interface ForeignMark {
-  /** As in {@linkcode SensitivePath}. */
-  readonly path: string;
-  /** No SDK encrypts it (`root`), they leave it in clear (`clear`), or they cannot decrypt it (`below`). */
-  readonly kind: "root" | "clear" | "below";
+    if (category !== null && !found.has(path)) found.set(path, category);
+    return graph.leadsToMark(at);
+  });
+  return [...found.keys()].sort().map((path) => ({ path, category: found.get(path)! }));
 }
 
 /**
- * Lists the marks that the other SDKs treat otherwise: they find members by a text path, so that lists in lists and
- * names with `.` or a final `[]` stay in clear, and they decrypt below a marked member. Contract: C266–C268.
+ * Refuses a schema that would leave personal data in clear.
  *
- * @param schema The schema.
- * @returns The marks, in the schema's order.
+ * @param faults The faults of the schema.
+ * @param doing What cannot be done then.
+ * @throws {BabelQueueError} `invalid_option`, with the first fault.
  */
-export function foreignMarks(schema: MarkedSchema): ForeignMark[] {
-  const found: ForeignMark[] = [];
-  const walk = (at: MarkedSchema, path: string, kind?: ForeignMark["kind"]): void => {
-    const marked = markOf(at) !== null;
-    if (marked && kind !== undefined) found.push({ path, kind });
-    const below = marked && kind !== "root" ? "below" : kind === "root" ? undefined : kind;
-    for (const [name, inner] of propertiesOf(at)) {
-      const lost = name.includes(".") || name.endsWith("[]") || (name === "" && path === "");
-      walk(inner, memberPath(path, name), below ?? (lost ? "clear" : undefined));
-    }
-    const items = itemsOf(at);
-    if (items === undefined) return;
-    walk(items, `${path}[]`, below ?? (path.endsWith("[]") ? "clear" : undefined));
-  };
-  walk(schema, "", "root");
-  return found;
+export function refuseFaults([fault]: readonly MarkFault[], doing: string): void {
+  if (fault === undefined) return;
+  throw new BabelQueueError("invalid_option", `Cannot ${doing}: in its schema, ${fault.text}`);
 }
 
 /**
  * Finds the marked values of a payload. Schema and data are walked together, so that names with dots and
- * lists in lists are reached; what lies below a marked value is part of it. A member that is absent, or
- * of another shape than the schema says, is passed over. A mark on the root has no holder and finds
- * nothing. Contract: C260, C266–C268.
+ * lists in lists are reached. A member that is absent, or of another shape than the schema says, is passed
+ * over. Contract: C260, C267, C268.
  *
- * @param schema The schema.
+ * @param root The place of the payload.
  * @param data The payload.
- * @returns The values, in the schema's order.
+ * @param inside True also finds the marked values inside a marked object or list.
+ * @returns The values, in the order of the data.
+ * @throws {BabelQueueError} `invalid_data` when the way to a mark nests too deep.
  */
-export function markedValues(schema: MarkedSchema, data: unknown): MarkedValue[] {
+export function markedValues(
+  root: Place | undefined,
+  data: unknown,
+  inside = false,
+): MarkedValue[] {
   const found: MarkedValue[] = [];
-  const visit = (at: MarkedSchema, value: MarkedValue): void => {
-    if (markOf(at) === null) descend(at, valueOf(value), value.path);
-    else found.push(value);
-  };
-  const descend = (at: MarkedSchema, value: unknown, path: string): void => {
-    if (isRecord(value)) {
-      for (const [name, inner] of propertiesOf(at)) {
-        if (!Object.hasOwn(value, name)) continue;
-        visit(inner, { holder: value, key: name, path: memberPath(path, name) });
-      }
-    } else if (Array.isArray(value)) {
-      const items = itemsOf(at);
-      if (items === undefined) return;
-      value.forEach((_, key) => visit(items, { holder: value, key, path: `${path}[${key}]` }));
+  const descend = (at: Place, value: unknown, depth: number, parent?: MarkedValue): void => {
+    if (typeof value !== "object" || value === null) return;
+    if (depth === MAX_NESTING) refuseNesting();
+    const holder = value as MarkedValue["holder"];
+    for (const key of Array.isArray(value) ? value.keys() : Object.keys(value)) {
+      const place = typeof key === "number" ? at.item(key) : at.member(key);
+      if (place === undefined || holder[key] === undefined) continue;
+      const member = { holder, key, parent, place };
+      if (place.marked) found.push(member);
+      if (!place.marked || inside) descend(place, holder[key], depth + 1, member);
     }
   };
-  descend(schema, data, "");
+  if (root !== undefined) descend(root, data, 0);
   return found;
 }
 
 /**
- * Reads a marked value.
+ * Refuses a value that nests deeper than an envelope may, before the engine's own code runs out of stack on it.
  *
- * @param value Where it is kept.
- * @returns The value.
+ * @throws {BabelQueueError} `invalid_data`.
  */
-export function valueOf({ holder, key }: MarkedValue): unknown {
-  return (holder as Record<string | number, unknown>)[key];
-}
-
-/**
- * Replaces a marked value. A member called `__proto__` stays an ordinary one.
- *
- * @param value Where it is kept.
- * @param next The new value.
- */
-export function replace({ holder, key }: MarkedValue, next: unknown): void {
-  if (key !== "__proto__") {
-    (holder as Record<string | number, unknown>)[key] = next;
+export function checkNesting(value: unknown, seen: Set<object> = new Set(), depth = 0): void {
+  if (typeof value !== "object" || value === null || ArrayBuffer.isView(value) || seen.has(value)) {
     return;
   }
-  Object.defineProperty(holder, key, {
-    value: next,
-    writable: true,
-    enumerable: true,
-    configurable: true,
-  });
+  if (depth === MAX_NESTING) refuseNesting();
+  seen.add(value);
+  for (const inner of Object.values(value)) checkNesting(inner, seen, depth + 1);
 }
 
-/**
- * The schemas of a schema's properties.
- *
- * @param schema The schema.
- * @returns Name and schema of each.
- */
-export function propertiesOf(schema: MarkedSchema): [string, MarkedSchema][] {
-  const properties = schema["properties"];
-  if (!isRecord(properties)) return [];
-  return Object.entries(properties).filter((entry): entry is [string, MarkedSchema] =>
-    isRecord(entry[1])
+function refuseNesting(): never {
+  throw new BabelQueueError(
+    "invalid_data",
+    `Cannot read the personal data of a payload: it nests deeper than ${MAX_NESTING} levels`,
   );
 }
 
-/**
- * The one schema of a list's items.
- *
- * @param schema The schema.
- * @returns The items' schema; `undefined` when there is none, or one for each place.
- */
-export function itemsOf(schema: MarkedSchema): MarkedSchema | undefined {
-  const items = schema["items"];
-  return isRecord(items) ? items : undefined;
+/** The names and indexes from the root to a value. */
+export function keysOf(value: MarkedValue): (string | number)[] {
+  const keys: (string | number)[] = [];
+  for (let at: MarkedValue | undefined = value; at; at = at.parent) keys.push(at.key);
+  return keys.reverse();
 }
 
-/**
- * Tells whether a value is an object that is no list.
- *
- * @param value Anything.
- * @returns Whether it is one.
- */
-export function isRecord(value: unknown): value is Record<string, unknown> {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
+/** The path of a value, with indexes: `addresses[0].line`. */
+export function pathOf(value: MarkedValue): string {
+  return keysOf(value).reduce<string>(
+    (path, key) => typeof key === "number" ? `${path}[${key}]` : memberPath(path, key),
+    "",
+  );
 }
 
-/**
- * Appends a member to a path.
- *
- * @param path The path so far.
- * @param name The member.
- * @returns The longer path.
- */
-export function memberPath(path: string, name: string): string {
-  return path === "" ? name : `${path}.${name}`;
+/** Reads a marked value. */
+export function valueOf({ holder, key }: MarkedValue): unknown {
+  return holder[key];
+}
+
+/** Replaces a marked value. It is an own member, so one called `__proto__` stays an ordinary one. */
+export function replace({ holder, key }: MarkedValue, next: unknown): void {
+  holder[key] = next;
 }

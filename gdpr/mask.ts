@@ -4,17 +4,18 @@
  * @module
  */
 
+import { isObject } from "../schema/json_schema.ts";
+import { MarkGraph, markOf } from "../schema/marks.ts";
+import { schemaOf } from "../schema/provider.ts";
 import {
-  isRecord,
-  itemsOf,
+  checkNesting,
   type MarkedSchema,
   markedValues,
-  markOf,
-  memberPath,
-  propertiesOf,
+  refuseFaults,
   replace,
   valueOf,
 } from "./marks.ts";
+import { Marks } from "./places.ts";
 
 /** Names that sound personal, as the contract's own audit takes them. Contract: C276. */
 export const PERSONAL_NAMES: RegExp =
@@ -27,6 +28,8 @@ export const PERSONAL_NAMES: RegExp =
  * @param data The payload, in clear.
  * @param schema The schema of its URN.
  * @returns The copy.
+ * @throws {BabelQueueError} `invalid_option` for a mark that cannot be honoured; `invalid_data` for a payload that
+ * nests deeper than an envelope may.
  *
  * @example
  * ```ts
@@ -38,9 +41,12 @@ export const PERSONAL_NAMES: RegExp =
  * ```
  */
 export function mask(data: unknown, schema: MarkedSchema): unknown {
-  if (markOf(schema) !== null) return masked(data);
+  const { root, faults } = new Marks(schemaOf(schema, "a payload"));
+  if (root?.marked) return masked(data);
+  refuseFaults(faults, "mask a payload");
+  checkNesting(data);
   const copy: unknown = structuredClone(data);
-  for (const value of markedValues(schema, copy)) replace(value, masked(valueOf(value)));
+  for (const value of markedValues(root, copy)) replace(value, masked(valueOf(value)));
   return copy;
 }
 
@@ -67,23 +73,21 @@ function masked(value: unknown): string {
  * ```
  */
 export function audit(schema: MarkedSchema, names: RegExp = PERSONAL_NAMES): string[] {
-  const found: string[] = [];
+  const graph = new MarkGraph(schema);
   const sounds = new RegExp(names.source, names.flags.replace(/[gy]/g, ""));
-  const walk = (at: MarkedSchema, path: string): void => {
-    if (markOf(at) !== null) return;
-    for (const [name, inner] of propertiesOf(at)) {
-      const inside = memberPath(path, name);
-      if (sounds.test(name) && !isContainer(inner) && markOf(inner) === null) found.push(inside);
-      walk(inner, inside);
-    }
-    const items = itemsOf(at);
-    if (items !== undefined) walk(items, `${path}[]`);
-  };
-  walk(schema, "");
-  return found.sort();
+  const [found, covered] = [new Set<string>(), new Set<string>()];
+  graph.walk((at, path, steps) => {
+    const all = graph.together([at]);
+    if (all.some((one) => markOf(one) !== null)) covered.add(path);
+    const last = steps.at(-1);
+    const personal = last?.target === "member" && sounds.test(last.key as string);
+    if (personal && !all.some(isContainer)) found.add(path);
+    return !covered.has(path);
+  });
+  return [...found].filter((path) => !covered.has(path)).sort();
 }
 
 function isContainer(schema: MarkedSchema): boolean {
   return schema["type"] === "object" || schema["type"] === "array" ||
-    isRecord(schema["properties"]) || schema["items"] !== undefined;
+    isObject(schema["properties"]) || schema["items"] !== undefined;
 }

@@ -22,4 +22,4 @@ export { DecryptError, InvalidKeySizeError, MalformedCiphertextError } from "../
 export { type MarkedSchema, type SensitivePath, sensitivePaths } from "./marks.ts";
 export { audit, mask, PERSONAL_NAMES } from "./mask.ts";
 export { gdpr, type GdprOptions } from "./plugin.ts";
-export { protect, unprotect } from "./protect.ts";
+export { protect, unprotect, type UnprotectOptions } from "./protect.ts";

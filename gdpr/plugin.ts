@@ -4,23 +4,37 @@
  * @module
  */
 
-import { BabelQueueError } from "../core/errors.ts";
+import { BabelQueueError, DependencyError } from "../core/errors.ts";
 import type { JsonObject } from "../core/envelope.ts";
+import { type HandlerContext, MessageContext } from "../runtime/context.ts";
 import type { Plugin } from "../runtime/plugin.ts";
-import type { SchemaProvider } from "../schema/mod.ts";
+import { isObject } from "../schema/json_schema.ts";
+import { type ForeignMark, foreignMarks } from "../schema/mark_faults.ts";
+import { forWorker } from "../schema/outage.ts";
+import { lookUp, type SchemaProvider } from "../schema/provider.ts";
+import { callable, checkOptions, flag } from "../transports/kit/option_checks.ts";
 import type { Cipher } from "./cipher.ts";
-import { type ForeignMark, foreignMarks, isRecord, type MarkedSchema } from "./marks.ts";
-import { protect, unprotect } from "./protect.ts";
+import { cleanerOf } from "./delivery_errors.ts";
+import { WatchedCipher } from "./key_service.ts";
+import { type MarkedSchema, pathOf, refuseFaults } from "./marks.ts";
+import { Marks } from "./places.ts";
+import { acceptClearCheck, open, type Opened, seal, type UnprotectOptions } from "./protect.ts";
 
 /** Options of {@linkcode gdpr}. */
-export interface GdprOptions {
+export interface GdprOptions extends Pick<UnprotectOptions, "acceptClear"> {
   /** Knows the schema of each URN; its marks say what is encrypted. */
   readonly schemas: SchemaProvider;
   /** Encrypts and decrypts. */
   readonly cipher: Cipher;
   /**
-   * Hears of marks that encrypt nothing (on the root of a schema), and of those that the other SDKs leave in clear or
-   * cannot decrypt. Called once a mark.
+   * False only decrypts, and publishes in clear. It is the first step of a roll-out, until every worker can decrypt.
+   *
+   * @default {true}
+   */
+  readonly encrypt?: boolean;
+  /**
+   * Hears of marks that encrypt nothing, and of those that the other SDKs leave in clear or cannot decrypt. Called
+   * once a mark.
    *
    * @default {console.warn}
    */
@@ -31,7 +45,10 @@ export interface GdprOptions {
  * Encrypts the members that the URN's schema marks with `x-gdpr-sensitive` after every schema has seen them
  * in clear, and decrypts them before a schema and the handler see them. A retry or a dead letter
  * carries the bytes that came: ciphertext stays ciphertext. A message that cannot be decrypted takes the
- * failure route. Use it last: the other plug-ins then see ciphertext in `handle`, and clear text in
+ * failure route, and the error of a handler or a schema loses the decrypted values that it quotes. A mark that cannot be
+ * honoured refuses the publish.
+ *
+ * Use it last: the other plug-ins then see ciphertext in `handle`, and clear text in
  * `publish`. Contract: C264, C269.
  *
  * @param options Schemas and cipher.
@@ -63,47 +80,103 @@ export interface GdprOptions {
  * ```
  */
 export function gdpr(options: GdprOptions): Plugin {
-  const { schemas, cipher, onWarning = console.warn } = options ?? {};
+  const { schemas, cipher } = options ?? {};
   if (typeof schemas?.schemaFor !== "function" || typeof cipher?.encrypt !== "function") {
     throw new BabelQueueError(
       "invalid_option",
       "Cannot make the gdpr plug-in: it needs 'schemas' with schemaFor() and 'cipher' with encrypt() and decrypt()",
     );
   }
-  const warned = new Set<string>();
-  const schemaFor = async (urn: string): Promise<MarkedSchema | undefined> => {
-    const schema = await schemas.schemaFor(urn);
-    if (schema !== undefined && !warned.has(urn)) {
-      warned.add(urn);
-      for (const mark of foreignMarks(schema)) onWarning(warningOf(urn, mark));
+  const { acceptClear, encrypt = true, onWarning = console.warn } = checkOptions(options, {
+    schemas: () => {},
+    cipher: () => {},
+    acceptClear: acceptClearCheck,
+    encrypt: flag,
+    onWarning: callable,
+  });
+  const watched = new WatchedCipher(cipher);
+  const known = new WeakMap<MarkedSchema, Marks>();
+  const said = new Set<string>();
+  const isFirst = (key: string): boolean => !said.has(key) && Boolean(said.add(key));
+
+  const marksOf = async (urn: string): Promise<Marks | undefined> => {
+    const schema = await lookUp(schemas, urn);
+    if (schema === undefined) return undefined;
+    if (!known.has(schema)) known.set(schema, new Marks(schema));
+    const marks = known.get(schema)!;
+    if ((marks.root || marks.faults.length > 0) && isFirst(`schema ${urn}`)) {
+      for (const { text } of marks.faults) onWarning(`In the schema of '${urn}', ${text}`);
+      for (const mark of foreignMarks(marks.graph)) onWarning(warningOf(urn, mark));
     }
-    return schema;
+    return marks;
   };
+
+  const report = (ctx: MessageContext, { clear, rounded }: Opened): void => {
+    const { queue, urn, messageId, attempt } = ctx;
+    const subject = { queue, urn, messageId, attempt };
+    if (clear.length > 0) {
+      const level = isFirst(`clear ${urn}`) ? "warn" : "info";
+      ctx.emit({
+        level,
+        type: "clearAccepted",
+        count: clear.length,
+        path: pathOf(clear[0]!),
+        ...subject,
+      });
+    }
+    if (rounded && isFirst(`rounded ${urn}`)) {
+      const message = "an encrypted member holds integers beyond 2^53, which are rounded; " +
+        "the handler option 'bigint' gives them exactly";
+      ctx.emit({ level: "warn", type: "warning", code: "inexactIntegers", message, subject });
+    }
+  };
+
+  const handle = async (
+    ctx: HandlerContext,
+    next: (data?: unknown) => Promise<void>,
+  ): Promise<void> => {
+    const marks = await marksOf(ctx.urn);
+    // The producer may spell the mark correctly, and the handler would take its ciphertext for the value.
+    const misspelt = marks?.faults.find(({ kind }) => kind === "misspelt");
+    if (misspelt) {
+      throw new DependencyError(`Cannot decrypt '${ctx.urn}': in its schema, ${misspelt.text}`);
+    }
+    if (marks?.root === undefined || !isObject(ctx.data)) return await next();
+    const own = ctx instanceof MessageContext ? ctx : undefined;
+    // The envelope's own data stays as it came.
+    const data = structuredClone(ctx.data);
+    const opened = await open(data, marks, watched, { acceptClear, bigint: own?.bigint });
+    if (own !== undefined && opened.values.length > 0) {
+      report(own, opened);
+      own.cleanErrors(cleanerOf(marks, opened));
+    }
+    await next(data);
+  };
+
   return {
     name: "gdpr",
     async publish(message, next) {
-      const schema = await schemaFor(message.urn);
-      if (schema === undefined) return await next();
+      const marks = encrypt ? await marksOf(message.urn) : undefined;
+      if (marks !== undefined) refuseFaults(marks.faults, `publish '${message.urn}'`);
+      if (marks?.root === undefined) return await next();
       const data = structuredClone(message.data) as JsonObject;
-      await protect(data, schema, cipher);
+      await seal(data, marks, watched);
       return await next({ data });
     },
-    async handle(ctx, next) {
-      const schema = await schemaFor(ctx.urn);
-      if (schema === undefined || !isRecord(ctx.data)) return await next();
-      // The envelope's own data stays as it came.
-      const data = structuredClone(ctx.data);
-      await unprotect(data, schema, cipher);
-      await next(data);
-    },
+    handle: (ctx, next) =>
+      handle(ctx, next).catch((error) => {
+        throw forWorker(error);
+      }),
   };
 }
 
-/** Contract: C266–C268. */
-function warningOf(urn: string, { path, kind }: ForeignMark): string {
-  switch (kind) {
-    case "root":
-      return `The schema of '${urn}' marks its root, which encrypts nothing: mark the members instead`;
+/** Contract: C257, C267, C268. */
+function warningOf(urn: string, mark: ForeignMark): string {
+  const { path } = mark;
+  switch (mark.kind) {
+    case "unfollowed":
+      return `The schema of '${urn}' marks '${path}' behind '${mark.keyword}', which other SDKs do not follow: ` +
+        "they neither encrypt nor decrypt it";
     case "clear":
       return `The schema of '${urn}' marks '${path}', which is encrypted here and stays in clear in other SDKs: ` +
         "they reach no lists in lists and no names with '.' or '[]'";

@@ -4,21 +4,69 @@
  * @module
  */
 
-import { DecryptError, MalformedCiphertextError } from "../core/errors.ts";
+import { MAX_NESTING } from "../core/contract.ts";
+import { BabelQueueError, DecryptError, MalformedCiphertextError } from "../core/errors.ts";
+import { toJson } from "../core/json.ts";
+import { holdsLongInteger, mayHoldLongInteger, parseExactly } from "../core/numbers.ts";
+import { nestsTooDeep } from "../core/scan.ts";
+import { attempt, codeOf } from "../core/thrown.ts";
+import { isInstruction } from "../schema/outage.ts";
+import { schemaOf } from "../schema/provider.ts";
+import { checkOptions, flag, type OptionCheck } from "../transports/kit/option_checks.ts";
 import type { Cipher } from "./cipher.ts";
-import { type MarkedSchema, type MarkedValue, markedValues, replace, valueOf } from "./marks.ts";
+import {
+  checkNesting,
+  type MarkedSchema,
+  type MarkedValue,
+  markedValues,
+  pathOf,
+  refuseFaults,
+  replace,
+  valueOf,
+} from "./marks.ts";
+import { Marks } from "./places.ts";
+
+/** Options of {@linkcode unprotect}. */
+export interface UnprotectOptions {
+  /**
+   * Accepts a text at a marked place that is no ciphertext, while clear messages are still queued. A text that looks
+   * like a ciphertext of another key is still refused; a function returns true for those that are clear all the same.
+   *
+   * @default {true only at the marks that other SDKs do not follow, such as those behind `$ref`}
+   */
+  readonly acceptClear?: boolean | ((text: string) => boolean);
+  /**
+   * True gives every integer beyond 2^53 as a `bigint`; false rounds it.
+   *
+   * @default {a `bigint` only where a number would change the digits}
+   */
+  readonly bigint?: boolean;
+}
+
+/** Checks {@linkcode UnprotectOptions.acceptClear}. */
+export const acceptClearCheck: OptionCheck = (name, value) => {
+  if (typeof value !== "function") flag(name, value);
+};
+
+/** Most values at the cipher at a time. Each call holds memory until it ends, and a key service has a quota. */
+const MAX_IN_FLIGHT = 64;
+
+/** The least that any authenticated ciphertext has: a tag of 16 bytes, as base64 or hex. */
+const TAG = /[\w+/-]{22}/;
 
 const encoder = /* @__PURE__ */ new TextEncoder();
 const decoder = /* @__PURE__ */ new TextDecoder("utf-8", { fatal: true });
 
 /**
  * Encrypts the marked members of `data`, in place. A value of any type is replaced by the ciphertext of its JSON
- * text. All members are encrypted at once; when one fails, none is changed. Call it once: a second
+ * text. When one member fails, none is changed. Call it once: a second
  * call encrypts the ciphertexts. Contract: C259–C261, C271.
  *
  * @param data The payload.
  * @param schema The schema of its URN; without one nothing is marked.
  * @param cipher The cipher.
+ * @throws {BabelQueueError} `invalid_option` for a mark that cannot be honoured; `invalid_data` for a value that
+ * JSON cannot carry, or that nests deeper than an envelope may.
  *
  * @example Both ways
  * ```ts
@@ -40,60 +88,148 @@ export async function protect(
   cipher: Cipher | null | undefined,
 ): Promise<void> {
   if (!schema || !cipher) return;
-  await replaceAll(markedValues(schema, data), (value) => {
-    return cipher.encrypt(encoder.encode(jsonOf(valueOf(value))));
-  });
+  const marks = new Marks(schemaOf(schema, "a payload"));
+  refuseFaults(marks.faults, "encrypt a payload");
+  checkNesting(data);
+  await seal(data, marks, cipher);
+}
+
+/** Encrypts the marked members of `data`, in place. */
+export async function seal(data: unknown, marks: Marks, cipher: Cipher): Promise<void> {
+  await replaceAll(
+    markedValues(marks.root, data),
+    (value) => cipher.encrypt(encoder.encode(jsonOf(value))),
+  );
 }
 
 /**
- * Decrypts the marked members of `data`, in place. A value that is no text is left alone. All members are
- * decrypted at once; when one fails, none is changed. Call it once. Contract: C262, C265.
+ * Decrypts the marked members of `data`, in place. A value that is no text is left alone. When one member
+ * fails, none is changed. Call it once. Contract: C262, C265.
  *
  * @param data The payload.
  * @param schema The schema of its URN; without one nothing is marked.
  * @param cipher The cipher.
+ * @param options Clear values and long integers.
  * @throws {DecryptError} with the path of the member, never with its value.
  */
 export async function unprotect(
   data: unknown,
   schema: MarkedSchema | null | undefined,
   cipher: Cipher | null | undefined,
+  options: UnprotectOptions = {},
 ): Promise<void> {
+  const checked = checkOptions(options, { acceptClear: acceptClearCheck, bigint: flag });
   if (!schema || !cipher) return;
-  const texts = markedValues(schema, data).filter((value) => typeof valueOf(value) === "string");
-  await replaceAll(texts, async (value) => {
-    let plaintext: Uint8Array;
-    try {
-      plaintext = await cipher.decrypt(valueOf(value) as string);
-    } catch (cause) {
-      throw new DecryptError(`Cannot decrypt '${value.path}': ${reasonOf(cause)}`, { cause });
-    }
-    try {
-      return JSON.parse(decoder.decode(plaintext));
-    } catch {
-      // The parser's own error quotes the text.
-      throw new DecryptError(`Cannot decrypt '${value.path}': what was encrypted is no JSON`);
-    }
-  });
+  await open(data, new Marks(schemaOf(schema, "a payload")), cipher, checked);
 }
 
+/** The marked members of a payload that was decrypted. */
+export interface Opened {
+  /** All of them, now in clear. */
+  readonly values: readonly MarkedValue[];
+  /** Those that arrived in clear. */
+  readonly clear: readonly MarkedValue[];
+  /** True when an integer was rounded. */
+  readonly rounded: boolean;
+}
+
+/** Decrypts the marked members of `data`, in place. */
+export async function open(
+  data: unknown,
+  marks: Marks,
+  cipher: Cipher,
+  { acceptClear, bigint }: {
+    readonly [Name in keyof UnprotectOptions]?: UnprotectOptions[Name] | undefined;
+  },
+): Promise<Opened> {
+  // A marked object that arrives in clear may have encrypted members, from a time when only they were marked.
+  const values = markedValues(marks.root, data, true);
+  const decrypted = new Set<MarkedValue>();
+  let rounded = false;
+  const read = (json: string): unknown => {
+    if (nestsTooDeep(json, MAX_NESTING)) throw new RangeError("too deep");
+    if (!mayHoldLongInteger(`[${json}]`) || !holdsLongInteger(json)) return JSON.parse(json);
+    rounded ||= bigint === false;
+    return bigint === false ? JSON.parse(json) : parseExactly(json, bigint === undefined);
+  };
+  await replaceAll(values.filter((value) => typeof valueOf(value) === "string"), async (value) => {
+    const text = valueOf(value) as string;
+    if (typeof acceptClear === "function" && acceptClear(text)) return text;
+    let plaintext: Uint8Array;
+    try {
+      plaintext = await cipher.decrypt(text);
+    } catch (cause) {
+      if (isInstruction(cause)) throw cause;
+      const clear = cause instanceof MalformedCiphertextError || !TAG.test(text);
+      if (clear && (acceptClear ?? !isEncryptedEverywhere(value))) return text;
+      const hint = clear ? "; if it was sent in clear, set the option 'acceptClear'" : "";
+      throw new DecryptError(`Cannot decrypt '${pathOf(value)}': ${reasonOf(cause)}${hint}`, {
+        cause,
+      });
+    }
+    try {
+      decrypted.add(value);
+      return read(decoder.decode(plaintext));
+    } catch {
+      // The parser's own error quotes the text.
+      throw new DecryptError(
+        `Cannot decrypt '${
+          pathOf(value)
+        }': what was encrypted is no JSON, or nests deeper than ${MAX_NESTING} levels`,
+      );
+    }
+  });
+  const outermost = values.filter((value) => !isInsideMarked(value));
+  return { values: outermost, clear: outermost.filter((value) => !decrypted.has(value)), rounded };
+}
+
+/** Returns true when every SDK and every release encrypts a value on its own. */
+function isEncryptedEverywhere(value: MarkedValue): boolean {
+  return value.place.portable && !isInsideMarked(value);
+}
+
+function isInsideMarked({ parent }: MarkedValue): boolean {
+  return parent !== undefined && (parent.place.marked || isInsideMarked(parent));
+}
+
+/** Replaces all values or none. After a failure no call starts, and those under way are awaited. */
 async function replaceAll(
   values: readonly MarkedValue[],
   next: (value: MarkedValue) => unknown,
 ): Promise<void> {
-  const all = await Promise.all(values.map(next));
-  values.forEach((value, index) => replace(value, all[index]));
+  const results: unknown[] = new Array(values.length);
+  const failures: unknown[] = [];
+  let started = 0;
+  const work = async (): Promise<void> => {
+    try {
+      while (started < values.length && failures.length === 0) {
+        const index = started++;
+        results[index] = await next(values[index]!);
+      }
+    } catch (error) {
+      failures.push(error);
+    }
+  };
+  await Promise.all(Array.from({ length: Math.min(values.length, MAX_IN_FLIGHT) }, work));
+  // During an outage, another member's failure proves nothing.
+  if (failures.length > 0) {
+    throw failures.find((error) => codeOf(error) === "dependency") ?? failures[0];
+  }
+  values.forEach((value, index) => replace(value, results[index]));
 }
 
-/** JSON text of a value; a `bigint` becomes an integer. Most values are texts, and need no replacer. */
-function jsonOf(value: unknown): string {
-  if (typeof value === "string") return JSON.stringify(value);
-  return JSON.stringify(value, (_name, item) => typeof item === "bigint" ? raw(item) : item);
-}
-
-/** `JSON.rawJSON`, which no library of types knows yet. */
-function raw(value: bigint): unknown {
-  return (JSON as unknown as { rawJSON(text: string): unknown }).rawJSON(String(value));
+/** JSON text of a value, as the codec writes it. */
+function jsonOf(value: MarkedValue): string {
+  const clear = valueOf(value);
+  // The codec's error would name members inside the value.
+  const json = typeof clear === "string" ? JSON.stringify(clear) : attempt(() => toJson(clear, ""));
+  if (json !== undefined) return json;
+  throw new BabelQueueError(
+    "invalid_data",
+    `Cannot encrypt '${
+      pathOf(value)
+    }': it holds what JSON cannot carry, such as NaN, a Map or a cycle`,
+  );
 }
 
 /** The part of a cipher's message that says why; a cipher of the user may say anything. */

@@ -126,6 +126,7 @@ export class BabelQueue implements AsyncDisposable {
       replayChecks: [],
       subscriptions: [],
       publish: this.#publisher.publish.bind(this.#publisher),
+      emit: (event) => this.#hub.emit(event),
     };
     this.internals = {
       clock,

@@ -6,6 +6,7 @@
 
 import type { Envelope, JsonObject } from "../core/envelope.ts";
 import { bypassExternalEffects, isReplay, recordHeaders } from "../core/headers.ts";
+import type { BabelQueueEvent } from "./events.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions } from "./publish_options.ts";
 import type { Delivery } from "../transports/kit/transport.ts";
@@ -73,6 +74,12 @@ export interface ContextParts {
   readonly readEnvelope: () => Envelope;
   /** The payload. */
   readonly data: unknown;
+  /** The handler's option `bigint`. */
+  readonly bigint: boolean;
+  /** Emits an event of the client. */
+  readonly emit: (event: BabelQueueEvent) => void;
+  /** Functions that each error of the delivery passes. All its contexts share the list. */
+  readonly cleaners: ((error: unknown) => unknown)[];
   /** Returns the signal; called on first use, since most handlers never look. */
   readonly signal: () => AbortSignal;
   /** The client's publish. */
@@ -130,6 +137,30 @@ export class MessageContext implements HandlerContext {
   /** The delivery as the transport gave it; a handler does not see it. */
   get delivery(): Delivery {
     return this.#parts.delivery;
+  }
+
+  /** The handler's option `bigint`, for a plug-in that parses JSON. */
+  get bigint(): boolean {
+    return this.#parts.bigint;
+  }
+
+  /** Emits an event of the client, for a plug-in. */
+  emit(event: BabelQueueEvent): void {
+    this.#parts.emit(event);
+  }
+
+  /** From now on, an error of a schema, the handler or a plug-in passes `clean` before anything else sees it. */
+  cleanErrors(clean: (error: unknown) => unknown): void {
+    this.#parts.cleaners.push(clean);
+  }
+
+  /** Runs a step of the delivery, and cleans its error. */
+  cleaning<T>(step: () => T): T | Promise<T> {
+    const { cleaners } = this.#parts;
+    if (cleaners.length === 0) return step();
+    return new Promise<T>((resolve) => resolve(step())).catch((thrown) => {
+      throw cleaners.reduce((error, clean) => clean(error), thrown);
+    });
   }
 
   /** The same context with other data. */

@@ -117,6 +117,11 @@ export type BabelQueueEvent =
       readonly problem: ReplayProblem;
       readonly effects: "run" | "skipped";
     } & EventSubject)
+    /** `count` marked members of a message arrived in clear, and `gdpr` accepted them; `path` is the first. */
+    | (
+      & { readonly type: "clearAccepted"; readonly count: number; readonly path: string }
+      & EventSubject
+    )
     /** A receive or a subscribe failed; the worker backs off for `backOffMs`. */
     | {
       readonly type: "receiveFailed";

@@ -23,6 +23,7 @@ export interface HandlerRunner {
   /** The plug-ins that decide if a replay marker counts. Replaced as a whole when one is added. */
   replayChecks: readonly ((ctx: MessageContext) => boolean | Promise<boolean>)[];
   readonly publish: ContextParts["publish"];
+  readonly emit: ContextParts["emit"];
 }
 
 /**
@@ -85,6 +86,9 @@ export function runHandler(
     headers: active.delivery.headers,
     readEnvelope: () => envelopeFor(body, message),
     data: body.data,
+    bigint: route.bigint,
+    emit: runner.emit,
+    cleaners: [],
     signal: () => active.signal(),
     publish: runner.publish,
   });
@@ -108,6 +112,9 @@ function runInside(
   run: (ctx: MessageContext) => Promise<void>,
 ): Promise<void> {
   if (layers.length === 0) return run(ctx);
-  const handles = layers.map(({ handle }) => handle);
-  return runLayers(handles, ctx, (at, data: unknown) => at.with(data), run) as Promise<void>;
+  const handles = layers.map(({ handle }) => (at: MessageContext, next: () => Promise<void>) =>
+    at.cleaning(() => handle(at, next))
+  );
+  const last = (at: MessageContext): Promise<void> => at.cleaning(() => run(at)) as Promise<void>;
+  return runLayers(handles, ctx, (at, data: unknown) => at.with(data), last) as Promise<void>;
 }

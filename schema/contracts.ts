@@ -6,6 +6,7 @@
 
 import { BabelQueueError } from "../core/errors.ts";
 import { isObject, type JsonSchema } from "./json_schema.ts";
+import { markOf } from "./marks.ts";
 import { schemaOf } from "./provider.ts";
 
 /**
@@ -137,12 +138,10 @@ function objectOf(schema: JsonSchema, indent: string): string {
 function docOf(schema: unknown, indent: string): string {
   if (!isObject(schema)) return "";
   const { description } = schema;
-  const mark = schema["x-gdpr-sensitive"];
+  const mark = markOf(schema);
   const texts = [
     typeof description === "string" ? description : "",
-    mark === true || (typeof mark === "string" && mark !== "")
-      ? `Personal${mark === true ? "" : ` (${mark})`}: encrypted by \`gdpr\`.`
-      : "",
+    mark === null ? "" : `Personal${mark && ` (${mark})`}: encrypted by \`gdpr\`.`,
   ].filter((text) => text !== "");
   return texts.length === 0 ? "" : `${indent}/** ${commentOf(texts.join(" "))} */\n`;
 }

@@ -6,12 +6,24 @@
  */
 
 import { BabelQueueError } from "../core/errors.ts";
+import { attempt, messageOf } from "../core/thrown.ts";
+import { readJsonFile, readTextFile } from "../transports/kit/text_file.ts";
+import { slipOf } from "../transports/kit/typed_text.ts";
+import { bundle } from "./bundle.ts";
 import { isObject, type JsonSchema } from "./json_schema.ts";
-import { schemaOf, type SchemaProvider } from "./provider.ts";
+import {
+  losesName,
+  refuse,
+  schemaOf,
+  type SchemaProvider,
+  slipOfUrn,
+  withUrns,
+} from "./provider.ts";
 
 /** The part of `node:fs` that is used. Deno, Bun and Node hand it over without an import. */
 interface Files {
-  readFileSync(path: string, encoding: "utf8"): string;
+  readFileSync(path: string): Uint8Array;
+  existsSync(path: string): boolean;
 }
 
 interface Paths {
@@ -29,65 +41,83 @@ export interface RegistryProvider extends SchemaProvider {
 
 /**
  * A provider over a registry file. Each schema is read when its URN is first asked for, and kept.
- * Entries without a URN or a path are ignored; of two entries for one URN the last counts. Contract: C289.
+ * Files are UTF-8 or UTF-16, and a file that a `$ref` names by a relative path is added to its schema. Contract: C289.
  *
  * @param path Path of `registry.json`; its member `schemas` is a list of `{ urn, schema }`, and `schema`
  * is a path relative to the file's folder.
  * @returns The provider. A URN that is not listed has no schema. A listed file that is missing, or
  * that holds no JSON object, is an error at its first use.
- * @throws {BabelQueueError} `invalid_option` when the file is not there, or is no registry;
+ * @throws {BabelQueueError} `invalid_option` when the file is not there or is no registry, and for an entry that
+ * would not count: without a URN or a path, with white space in its URN, or with another file for a listed URN;
  * `unsupported` on a platform without files.
  */
 export function directoryProvider(path: string): RegistryProvider {
   const files = builtin<Files>("node:fs", path);
   const { dirname, resolve } = builtin<Paths>("node:path", path);
   const listed = entriesOf(files, path);
+  const folder = resolve(dirname(path));
+  const find = (from: string, address: string): string | undefined => {
+    const found = resolve(dirname(from), address);
+    // Deno throws for a path that the program may not read.
+    return attempt(() => files.existsSync(found)) ? found : undefined;
+  };
   const known = new Map<string, JsonSchema>();
-  return {
-    urns: [...listed.keys()],
-    schemaFor(urn) {
+  const urns = [...listed.keys()];
+  return withUrns({
+    urns,
+    schemaFor(urn: string) {
       const kept = known.get(urn);
       const file = listed.get(urn);
       if (kept !== undefined || file === undefined) return kept;
-      const schema = read(files, resolve(dirname(path), file), `'${urn}'`);
+      const schema = bundle(resolve(folder, file), find, (at) => {
+        const name = `'${urn}' in '${at}'`;
+        return schemaOf(read(files, at, `the schema of ${name}`), name);
+      });
       known.set(urn, schema);
       return schema;
     },
-  };
+  }, urns);
 }
 
 function entriesOf(files: Files, path: string): ReadonlyMap<string, string> {
-  const registry = read(files, path, `the registry '${path}'`);
-  const schemas = registry["schemas"];
-  if (!Array.isArray(schemas)) {
-    throw new BabelQueueError(
-      "invalid_option",
-      `Cannot use the registry '${path}': its member 'schemas' is no list`,
-    );
-  }
+  const name = `the registry '${path}'`;
+  const no: (why: string) => never = (why) => refuse(name, why);
+  const text = read(files, path, name);
+  const registry = readJsonFile(text, no);
+  const schemas = isObject(registry) ? registry["schemas"] : undefined;
+  if (!Array.isArray(schemas)) no("its member 'schemas' is no list");
   const found = new Map<string, string>();
-  for (const entry of schemas) {
-    if (!isObject(entry)) continue;
-    const { urn, schema } = entry;
-    if (typeof urn === "string" && urn !== "" && typeof schema === "string" && schema !== "") {
-      found.set(urn, schema);
+  for (const [index, entry] of schemas.entries()) {
+    const at = `schemas[${index}]`;
+    const { urn, schema, ...others } = isObject(entry) ? entry : {} as JsonSchema;
+    if (typeof urn !== "string" || typeof schema !== "string" || schema === "") {
+      const keys = Object.keys(others).map((key) => `'${key}'`).join(", ");
+      no(`${at} needs a text for both 'urn' and 'schema'${keys && `; it has ${keys}`}`);
     }
+    const slip = slipOfUrn(urn) ?? (slipOf(schema) && `the path ${slipOf(schema)}`);
+    if (slip !== undefined) no(`in ${at}, ${slip}`);
+    // A registry that was written on Windows works everywhere.
+    const file = schema.replaceAll("\\", "/").replace(/^\.\//, "");
+    const other = found.get(urn) ?? file;
+    if (other !== file) no(`${at} lists '${urn}' again, with '${file}' in place of '${other}'`);
+    found.set(urn, file);
+  }
+  if (losesName("urn", text, registry)) {
+    no("an object in it has a name twice, and an entry is lost with the first");
   }
   return found;
 }
 
-function read(files: Files, path: string, name: string): JsonSchema {
-  let text: string;
+function read(files: Files, path: string, name: string): string {
+  let bytes: Uint8Array;
   try {
-    text = files.readFileSync(path, "utf8");
+    bytes = files.readFileSync(path);
   } catch (cause) {
-    throw new BabelQueueError(
-      "invalid_option",
-      `Cannot read the schema of ${name} from '${path}': ${(cause as Error).message}`,
-      { cause },
-    );
+    throw new BabelQueueError("invalid_option", `Cannot read ${name}: ${messageOf(cause)}`, {
+      cause,
+    });
   }
-  return schemaOf(text, name);
+  return readTextFile(bytes, (why) => refuse(name, why));
 }
 
 /** A module that the platform has built in, without an import that others would trip over. */

@@ -8,7 +8,8 @@
 /**
  * A JSON Schema as it stands in a registry. These keywords count: `type` (one name), `required`,
  * `properties`, `additionalProperties: false`, `items` (one schema), `enum`, `const`, `minLength`,
- * `minimum`. Others are ignored, `$ref`, `maxLength`, `pattern` and combinators included. Contract: C278.
+ * `minimum`. Others are not checked, `$ref`, `maxLength`, `pattern` and combinators included; the plug-in
+ * warns of them. Contract: C278.
  */
 export type JsonSchema = { readonly [keyword: string]: unknown };
 

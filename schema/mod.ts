@@ -24,11 +24,12 @@
  * @module
  */
 
+export { check, validate, wrap } from "./check.ts";
 export { contractsModule } from "./contracts.ts";
 export { directoryProvider, type RegistryProvider } from "./directory.ts";
 export { type JsonSchema, validateSchema, type ViolationReason } from "./json_schema.ts";
-export { schema } from "./plugin.ts";
-export { check, mapProvider, type SchemaProvider, validate, wrap } from "./provider.ts";
+export { schema, type SchemaOptions } from "./plugin.ts";
+export { mapProvider, type SchemaProvider } from "./provider.ts";
 export {
   definitionProvider,
   jsonSchemaOf,

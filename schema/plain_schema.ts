@@ -1,150 +1,71 @@
 /**
- * An exported JSON Schema in the form that every SDK reads: no references, and marks only where they are found.
+ * An exported JSON Schema in the form that every SDK reads: references are replaced, and a mark on an alternative
+ * moves to its member.
  *
  * @module
  */
 
-import { BabelQueueError } from "../core/errors.ts";
 import { isObject, type JsonSchema } from "./json_schema.ts";
-
-const MARK = "x-gdpr-sensitive";
-/** Keywords whose values are data, not schemas. */
-const DATA: readonly string[] = ["enum", "const", "default", "examples", "required"];
-/** Lists of alternatives. */
-const COMBINATORS: readonly string[] = ["anyOf", "oneOf", "allOf"];
-/** Where references point to; nothing does any more. */
-const DEFINITIONS: readonly string[] = ["definitions", "$defs"];
+import { MARK, MarkGraph, markOf } from "./marks.ts";
+import { mapSubschemas, subschemasOf } from "./subschemas.ts";
 
 /**
- * Replaces references by what they name, and moves marks to where they are found.
+ * Replaces references by what they name, and moves marks to where they are found. A recursion without marks ends
+ * in a schema that accepts any value; one with marks keeps a reference.
  *
  * @param exported What a library exported.
- * @param urn For errors.
  * @returns The schema.
- * @throws {BabelQueueError} `unsupported` when it is no object; `invalid_option` when a mark cannot be found.
  */
-export function plainSchema(exported: unknown, urn: string): JsonSchema {
-  if (!isObject(exported)) {
-    throw new BabelQueueError(
-      "unsupported",
-      `Cannot export the schema of '${urn}': what was exported is no JSON Schema`,
-    );
-  }
-  return new Plainer(exported, urn).schema(exported, "", []);
+export function plainSchema(exported: JsonSchema): JsonSchema {
+  const graph = new MarkGraph(exported);
+  const recursive = new Map<JsonSchema, string>();
+
+  /** @param within What the references that led here name. */
+  const plain = (given: JsonSchema, within: readonly JsonSchema[]): JsonSchema => {
+    const { definitions: _old, $defs: _new, ...used } = given;
+    const { $ref: reference, ...beside } = used;
+    const targets = typeof reference === "string"
+      ? graph.references.resolve(given, reference)
+      : undefined;
+    let own = mapSubschemas(targets ? beside : used, ({ schema }) => plain(schema, within));
+    const { allOf, ...besideAll } = own;
+    if (Array.isArray(allOf) && allOf.length === 1 && isObject(allOf[0])) {
+      own = merged(allOf[0], besideAll);
+    }
+    if (targets === undefined) return withMarkOfAlternative(own);
+    const inlined = targets.map((target) => {
+      if (!within.includes(target)) return plain(target, [...within, target]);
+      if (!graph.leadsToMark(target)) return {};
+      if (!recursive.has(target)) recursive.set(target, `recursive${recursive.size + 1}`);
+      return { $ref: `#/definitions/${recursive.get(target)}` };
+    });
+    return withMarkOfAlternative(inlined.reduce((outer, inner) => merged(inner, outer), own));
+  };
+
+  const root = plain(exported, []);
+  const definitions: Record<string, JsonSchema> = {};
+  for (const [target, name] of recursive) definitions[name] = plain(target, [target]);
+  return recursive.size === 0 ? root : { ...root, definitions };
 }
 
-class Plainer {
-  readonly #root: JsonSchema;
-  readonly #urn: string;
-
-  constructor(root: JsonSchema, urn: string) {
-    this.#root = root;
-    this.#urn = urn;
-  }
-
-  /** @param within References that led here. */
-  schema(given: JsonSchema, path: string, within: readonly string[]): JsonSchema {
-    const { $ref: ref, ...beside } = given;
-    if (typeof ref !== "string") return this.#members(given, path, within);
-    if (within.includes(ref)) {
-      // The schema is recursive: accept any value from here on.
-      if (this.#marked(given, [])) this.#refuse(path, "in a schema that holds itself");
-      return this.#members(beside, path, within);
-    }
-    const target = this.#find(ref);
-    if (target === undefined) return this.#members(given, path, within);
-    return this.schema({ ...target, ...beside }, path, [...within, ref]);
-  }
-
-  #members(given: JsonSchema, path: string, within: readonly string[]): JsonSchema {
-    const [only, ...more] = Array.isArray(given["allOf"]) ? given["allOf"] : [];
-    if (isObject(only) && more.length === 0) {
-      const { allOf: _, ...beside } = given;
-      return this.schema({ ...only, ...beside }, path, within);
-    }
-    const entries: [string, unknown][] = [];
-    let mark: unknown;
-    for (const [keyword, value] of Object.entries(given)) {
-      if (DEFINITIONS.includes(keyword)) continue;
-      if (keyword === "properties" && isObject(value)) {
-        entries.push([keyword, this.#properties(value, path, within)]);
-      } else if (keyword === "items" && isObject(value)) {
-        entries.push([keyword, this.schema(value, `${path}[]`, within)]);
-      } else if (COMBINATORS.includes(keyword) && Array.isArray(value)) {
-        const branches = value.map((branch) => this.#branch(branch, keyword, path, within));
-        for (const branch of branches) mark ??= isMarked(branch) ? branch[MARK] : undefined;
-        entries.push([keyword, branches]);
-      } else {
-        if (!DATA.includes(keyword) && this.#marked(value, [])) {
-          this.#refuse(path, `in '${keyword}'`);
-        }
-        entries.push([keyword, value]);
-      }
-    }
-    const plain: JsonSchema = Object.fromEntries(entries);
-    return mark === undefined || isMarked(plain) ? plain : { ...plain, [MARK]: mark };
-  }
-
-  #properties(value: JsonSchema, path: string, within: readonly string[]): JsonSchema {
-    return Object.fromEntries(
-      Object.entries(value).map(([name, inner]) => {
-        const at = path === "" ? name : `${path}.${name}`;
-        return [name, isObject(inner) ? this.schema(inner, at, within) : inner];
-      }),
-    );
-  }
-
-  /** An alternative may be marked itself; a mark below it is found by no SDK. */
-  #branch(
-    branch: unknown,
-    keyword: string,
-    path: string,
-    within: readonly string[],
-  ): JsonSchema {
-    if (!isObject(branch)) return branch as JsonSchema;
-    const plain = this.schema(branch, path, within);
-    const { [MARK]: _, ...unmarked } = plain;
-    if (!isMarked(plain) && this.#marked(unmarked, [])) this.#refuse(path, `in '${keyword}'`);
-    return plain;
-  }
-
-  /** Returns true when there is a mark in a schema or below it. */
-  #marked(value: unknown, seen: readonly string[]): boolean {
-    if (Array.isArray(value)) return value.some((item) => this.#marked(item, seen));
-    if (!isObject(value)) return false;
-    if (isMarked(value)) return true;
-    const ref = value["$ref"];
-    if (typeof ref === "string" && !seen.includes(ref)) {
-      if (this.#marked(this.#find(ref), [...seen, ref])) return true;
-    }
-    return Object.entries(value).some(([keyword, inner]) =>
-      !DATA.includes(keyword) && !DEFINITIONS.includes(keyword) && this.#marked(inner, seen)
-    );
-  }
-
-  /** The subschema that a reference into this schema names. */
-  #find(ref: string): JsonSchema | undefined {
-    if (!ref.startsWith("#")) return undefined;
-    let at: unknown = this.#root;
-    for (const part of ref.slice(1).split("/").slice(1)) {
-      const name = decodeURIComponent(part).replaceAll("~1", "/").replaceAll("~0", "~");
-      at = isObject(at) && Object.hasOwn(at, name) ? at[name] : undefined;
-    }
-    return isObject(at) ? at : undefined;
-  }
-
-  #refuse(path: string, where: string): never {
-    throw new BabelQueueError(
-      "invalid_option",
-      `Cannot export the schema of '${this.#urn}': a mark '${MARK}' at '${
-        path || "<root>"
-      }' stands ${where}, where it encrypts nothing; mark the member itself`,
-    );
-  }
+/** Two schemas of one value as one. The outer keywords win, and no mark of the inner schema is lost. */
+function merged(inner: JsonSchema, outer: JsonSchema): Record<string, unknown> {
+  const both = { ...inner, ...outer };
+  if (markOf(inner) !== null && markOf(outer) === null) return { ...both, [MARK]: inner[MARK] };
+  const parts = [inner, outer];
+  const overlap = parts.every((part) => "$ref" in part || subschemasOf(part).length > 0);
+  return overlap && parts.some(mayMark) ? { ...both, allOf: parts } : both;
 }
 
-function isMarked(schema: unknown): boolean {
-  if (!isObject(schema) || !Object.hasOwn(schema, MARK)) return false;
-  const mark = schema[MARK];
-  return mark === true || (typeof mark === "string" && mark !== "");
+/** A reference that is left leads to a mark, or to an unknown schema. */
+function mayMark(schema: JsonSchema): boolean {
+  return markOf(schema) !== null || "$ref" in schema ||
+    subschemasOf(schema).some((inner) => mayMark(inner.schema));
+}
+
+function withMarkOfAlternative(schema: JsonSchema): JsonSchema {
+  if (markOf(schema) !== null) return schema;
+  const marked = ["anyOf", "oneOf", "allOf"].flatMap((keyword) => schema[keyword])
+    .filter(isObject).find((alternative) => markOf(alternative) !== null);
+  return marked === undefined ? schema : { ...schema, [MARK]: marked[MARK] };
 }

@@ -1,16 +1,21 @@
 /**
- * Schemas by URN, and the checks that use them.
+ * Schemas by URN.
  *
  * @module
  */
 
-import { BabelQueueError, InvalidPayloadError } from "../core/errors.ts";
-import { isObject, type JsonSchema, validateSchema } from "./json_schema.ts";
+import { BabelQueueError } from "../core/errors.ts";
+import { readJsonFile } from "../transports/kit/text_file.ts";
+import { slipOf, visible } from "../transports/kit/typed_text.ts";
+import { isObject, type JsonSchema } from "./json_schema.ts";
+import { MARK } from "./marks.ts";
+import { outage } from "./outage.ts";
 
 /** Knows the schema of each URN. Contract: C288. */
 export interface SchemaProvider {
   /**
-   * Looks up a schema.
+   * Looks up a schema. An error counts as an outage of the provider: the worker backs off and uses no attempt.
+   * To refuse one message, throw a `NonRetriableError`.
    *
    * @param urn The URN of a message.
    * @returns Its schema; `undefined` when it has none, and any data is accepted.
@@ -23,7 +28,8 @@ export interface SchemaProvider {
  *
  * @param schemas The schemas by URN, each an object or its JSON text.
  * @returns The provider.
- * @throws {BabelQueueError} `invalid_option` for a schema that is no JSON object.
+ * @throws {BabelQueueError} `invalid_option` for a schema that is no JSON object, and for a URN with white space or
+ * quotes, which no message would match.
  *
  * @example Schemas in the program
  * ```ts
@@ -40,10 +46,45 @@ export interface SchemaProvider {
 export function mapProvider(
   schemas: Readonly<Record<string, JsonSchema | string>>,
 ): SchemaProvider {
+  if (!isObject(schemas) || Symbol.iterator in schemas) {
+    refuse("the schemas", "they must be a plain object with a schema for each URN");
+  }
   const known = new Map(
-    Object.entries(schemas).map(([urn, schema]) => [urn, schemaOf(schema, `'${urn}'`)]),
+    Object.entries(schemas).map(([urn, schema]) => {
+      const slip = slipOfUrn(urn);
+      if (slip !== undefined) refuse("the schemas", slip);
+      return [urn, schemaOf(schema, `'${urn}'`)];
+    }),
   );
-  return { schemaFor: (urn) => known.get(urn) };
+  return withUrns({ schemaFor: (urn) => known.get(urn) }, [...known.keys()]);
+}
+
+const listed: WeakMap<SchemaProvider, readonly string[]> = new WeakMap();
+
+/** Notes the URNs of a provider of ours, whose `schemaFor` answers at once. */
+export function withUrns<Provider extends SchemaProvider>(
+  provider: Provider,
+  urns: readonly string[],
+): Provider {
+  listed.set(provider, urns);
+  return provider;
+}
+
+/** The URNs of a provider of ours; none for another. */
+export function urnsOf(provider: SchemaProvider): readonly string[] {
+  return listed.get(provider) ?? [];
+}
+
+/** Says why no message would match a URN; undefined for a good one. */
+export function slipOfUrn(urn: string): string | undefined {
+  const inside = /^urn:.*[\s\u200b-\u200f\u2060]/is.test(urn) ? "has a space" : undefined;
+  const slip = urn === "" ? "is empty" : slipOf(urn) ?? inside;
+  return slip && `the URN '${visible(urn)}' ${slip}`;
+}
+
+/** Throws `invalid_option`. */
+export function refuse(what: string, why: string): never {
+  throw new BabelQueueError("invalid_option", `Cannot use ${what}: ${why}`);
 }
 
 /**
@@ -55,70 +96,45 @@ export function mapProvider(
  * @throws {BabelQueueError} `invalid_option` when it is no JSON object.
  */
 export function schemaOf(schema: unknown, name: string): JsonSchema {
-  let read = schema;
-  try {
-    if (typeof schema === "string") read = JSON.parse(schema);
-  } catch (cause) {
-    throw new BabelQueueError(
-      "invalid_option",
-      `Cannot use the schema of ${name}: it is no JSON`,
-      { cause },
-    );
+  const no: (why: string) => never = (why) => refuse(`the schema of ${name}`, why);
+  const read = typeof schema === "string" ? readJsonFile(schema, no) : schema;
+  if (!isObject(read)) no("it is no JSON object");
+  if (isValidator(read) || isValidator(read["schema"])) {
+    no("it is a validator or a definition, not a JSON Schema; use definitionProvider");
   }
-  if (isObject(read)) return read;
-  throw new BabelQueueError(
-    "invalid_option",
-    `Cannot use the schema of ${name}: it is no JSON object`,
-  );
+  if (typeof schema === "string" && losesName(MARK, schema, read)) {
+    no(`an object in it has a name twice, and a mark '${MARK}' is lost with the first`);
+  }
+  return read;
+}
+
+/** What `z.toJSONSchema` returns has a hidden `~standard` too. */
+function isValidator(value: unknown): boolean {
+  if (!isObject(value) || !("~standard" in value)) return false;
+  const { propertyIsEnumerable } = Object.prototype;
+  return typeof value["parse"] === "function" || propertyIsEnumerable.call(value, "~standard");
+}
+
+/** Returns true when a name of a JSON text is missing in its value: of two members with one name, the last counts. */
+export function losesName(name: string, text: string, value: unknown): boolean {
+  const count = (json: string): number => json.split(`"${name}"`).length;
+  return count(text) > count(JSON.stringify(value));
 }
 
 /**
- * Checks data against the schema of its URN.
+ * Asks a provider for a schema.
  *
- * @param provider Knows the schemas.
- * @param urn The URN.
- * @param data The data.
- * @returns The first violation as `<path>: <reason>`, or `null`. Contract: C287.
+ * @returns The schema; undefined when the URN has none.
+ * @throws what the provider throws, noted as an outage.
  */
-export async function check(
+export async function lookUp(
   provider: SchemaProvider,
   urn: string,
-  data: unknown,
-): Promise<string | null> {
-  const schema = await provider.schemaFor(urn);
-  return schema === undefined ? null : validateSchema(schema, data);
-}
-
-/**
- * Checks data and throws the violation.
- *
- * @param provider Knows the schemas.
- * @param urn The URN.
- * @param data The data.
- * @throws {InvalidPayloadError} naming the first violation.
- */
-export async function validate(
-  provider: SchemaProvider,
-  urn: string,
-  data: unknown,
-): Promise<void> {
-  const violation = await check(provider, urn, data);
-  if (violation !== null) throw new InvalidPayloadError(urn, violation);
-}
-
-/**
- * Puts the check in front of a handler that takes an envelope, as the other SDKs do.
- *
- * @param provider Knows the schemas.
- * @param handler The handler.
- * @returns A handler that throws {@linkcode InvalidPayloadError} for data that its schema refuses.
- */
-export function wrap<E extends { readonly job: string; readonly data: unknown }, R>(
-  provider: SchemaProvider,
-  handler: (envelope: E) => R | Promise<R>,
-): (envelope: E) => Promise<R> {
-  return async (envelope) => {
-    await validate(provider, envelope.job, envelope.data);
-    return await handler(envelope);
-  };
+): Promise<JsonSchema | undefined> {
+  try {
+    const schema = await provider.schemaFor(urn) ?? undefined;
+    return schema === undefined ? undefined : schemaOf(schema, `'${urn}'`);
+  } catch (error) {
+    throw outage(error, `get the schema of '${urn}'`);
+  }
 }

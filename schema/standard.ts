@@ -7,9 +7,15 @@
 
 import { BabelQueueError } from "../core/errors.ts";
 import { isDefinition, type MessageDefinition, type StandardSchema } from "../runtime/message.ts";
-import { type JsonSchema, validateSchema } from "./json_schema.ts";
+import { callable, checkOptions } from "../transports/kit/option_checks.ts";
+import { isObject, type JsonSchema, validateSchema } from "./json_schema.ts";
+import { foreignMarks, markFaults } from "./mark_faults.ts";
+import { MARK, MarkGraph } from "./marks.ts";
+import { exportWithMarks } from "./piped_marks.ts";
 import { plainSchema } from "./plain_schema.ts";
+import type { SchemaOptions } from "./plugin.ts";
 import { mapProvider, schemaOf, type SchemaProvider } from "./provider.ts";
+import { uncheckedWarning } from "./unchecked.ts";
 
 /** A Standard Schema that also offers its JSON Schema, by the specification Standard JSON Schema, version 1. */
 export interface StandardJsonSchema<Input = unknown, Output = Input>
@@ -25,13 +31,12 @@ export interface StandardJsonSchema<Input = unknown, Output = Input>
   };
 }
 
-const TARGET = "draft-07";
-
 /**
  * Makes a Standard Schema of a JSON Schema, checked by the contract's validator. The type is the caller's:
  * write it by hand, or let {@linkcode contractsModule} write both.
  *
  * @param schema The schema.
+ * @param options Where the warning of rules that are not checked goes.
  * @returns The Standard Schema; it also offers the JSON Schema it was made from.
  * @throws {BabelQueueError} `invalid_option` when the schema is no object.
  *
@@ -53,8 +58,18 @@ const TARGET = "draft-07";
  * assert.deepEqual(jsonSchemaOf(OrderCreated), schema);
  * ```
  */
-export function standardSchema<Data>(schema: JsonSchema): StandardJsonSchema<Data, Data> {
+export function standardSchema<Data>(
+  schema: JsonSchema,
+  options: SchemaOptions = {},
+): StandardJsonSchema<Data, Data> {
   const known = schemaOf(schema, "a definition");
+  const { onWarning = console.warn } = checkOptions(options, { onWarning: callable });
+  const { title } = known;
+  const warning = uncheckedWarning(
+    known,
+    typeof title === "string" ? `'${title}'` : "a definition",
+  );
+  if (warning !== undefined) onWarning(warning);
   const copy = (): Record<string, unknown> => structuredClone(known) as Record<string, unknown>;
   return {
     "~standard": {
@@ -80,12 +95,13 @@ function splitLast(violation: string): readonly string[] {
 /**
  * The JSON Schema (draft-07) of a definition: of what is published, as it stands on the wire. References are
  * replaced by what they name, since no SDK follows them. A mark `x-gdpr-sensitive` on an alternative, such as
- * the text of a nullable text, marks the member itself.
+ * the text of a nullable text, marks the member itself. So does a mark at the end of a pipe or a codec.
  *
  * @param definition A definition whose schema offers its JSON Schema, as zod, valibot and arktype do.
  * @returns The schema, for a registry or a provider.
  * @throws {BabelQueueError} `unsupported` when the schema offers none, or cannot be converted;
- * `invalid_option` when a mark stands where no SDK finds it, so that its member would stay in clear.
+ * `invalid_option` when a mark is misspelt or stands where other SDKs do not find it, so that its member would stay
+ * in clear.
  *
  * @example
  * ```ts
@@ -104,6 +120,23 @@ function splitLast(violation: string): readonly string[] {
  * ```
  */
 export function jsonSchemaOf(definition: MessageDefinition<unknown, unknown>): JsonSchema {
+  const schema = exportOf(definition);
+  for (const mark of foreignMarks(new MarkGraph(schema))) {
+    if (mark.kind !== "unfollowed") continue;
+    refuseExport(
+      definition.urn,
+      `a mark '${MARK}' at '${mark.path}' stands behind '${mark.keyword}', where other SDKs do not find it; ` +
+        "mark the outer member, or use definitionProvider, which follows it",
+    );
+  }
+  return schema;
+}
+
+function refuseExport(urn: string, why: string): never {
+  throw new BabelQueueError("invalid_option", `Cannot export the schema of '${urn}': ${why}`);
+}
+
+function exportOf(definition: MessageDefinition<unknown, unknown>): JsonSchema {
   if (!isDefinition(definition)) {
     throw new BabelQueueError(
       "invalid_option",
@@ -124,7 +157,7 @@ export function jsonSchemaOf(definition: MessageDefinition<unknown, unknown>): J
   }
   let exported: unknown;
   try {
-    exported = jsonSchema.input({ target: TARGET });
+    exported = exportWithMarks(jsonSchema, vendor ?? "");
   } catch (cause) {
     throw new BabelQueueError(
       "unsupported",
@@ -132,7 +165,17 @@ export function jsonSchemaOf(definition: MessageDefinition<unknown, unknown>): J
       { cause },
     );
   }
-  return plainSchema(exported, urn);
+  if (!isObject(exported)) {
+    throw new BabelQueueError(
+      "unsupported",
+      `Cannot export the schema of '${urn}': what was exported is no JSON Schema`,
+    );
+  }
+  // The other faults matter only to a program that encrypts.
+  for (const { kind, text } of markFaults(new MarkGraph(exported))) {
+    if (kind === "misspelt" || kind === "misplaced") refuseExport(urn, text);
+  }
+  return plainSchema(exported);
 }
 
 /**
@@ -140,7 +183,8 @@ export function jsonSchemaOf(definition: MessageDefinition<unknown, unknown>): J
  *
  * @param definitions Definitions whose schemas offer their JSON Schema.
  * @returns The provider.
- * @throws {BabelQueueError} as {@linkcode jsonSchemaOf}.
+ * @throws {BabelQueueError} `unsupported` as {@linkcode jsonSchemaOf}; `invalid_option` for a mark that is misspelt
+ * or encrypts nothing, and for two different schemas of one URN.
  *
  * @example Encrypt what a definition marks
  * ```ts
@@ -164,10 +208,15 @@ export function jsonSchemaOf(definition: MessageDefinition<unknown, unknown>): J
 export function definitionProvider(
   definitions: readonly MessageDefinition<unknown, unknown>[],
 ): SchemaProvider {
-  const schemas = definitions.map((definition) => {
-    const schema = jsonSchemaOf(definition);
-    return [definition.urn, schema] as const;
-  });
+  const schemas = new Map<string, JsonSchema>();
+  for (const definition of definitions) {
+    const schema = exportOf(definition);
+    const { urn } = definition;
+    if (JSON.stringify(schemas.get(urn) ?? schema) !== JSON.stringify(schema)) {
+      refuseExport(urn, "another definition has this URN and another schema");
+    }
+    schemas.set(urn, schema);
+  }
   return mapProvider(Object.fromEntries(schemas));
 }
 
@@ -187,12 +236,7 @@ export function registryFiles(
     const exported = jsonSchemaOf(definition);
     const { urn } = definition;
     const schema = `${urn.replaceAll(/[^A-Za-z0-9_-]+/g, ".")}.json`;
-    if (files.has(schema)) {
-      throw new BabelQueueError(
-        "invalid_option",
-        `Cannot export the schema of '${urn}': another one is in '${schema}' already`,
-      );
-    }
+    if (files.has(schema)) refuseExport(urn, `another one is in '${schema}' already`);
     files.set(schema, textOf(exported));
     schemas.push({ urn, schema });
   }

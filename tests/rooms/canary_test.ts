@@ -11,6 +11,7 @@ import { BabelQueue, defineMessage, memory, type Plugin } from "@bq/core";
 import { z } from "zod";
 import { text } from "../fixtures/bytes.ts";
 import { AesGcmCipher, type Cipher, gdpr } from "../../gdpr/mod.ts";
+import { otel } from "../../otel/mod.ts";
 import { definitionProvider, schema } from "../../schema/mod.ts";
 import { test } from "../fixtures/harness.ts";
 import { traced } from "./traced.ts";
@@ -111,6 +112,33 @@ const WAYS: Readonly<Record<string, (bq: BabelQueue, failed: (e: unknown) => voi
     await bq.publish(definition, person);
     await drained(bq);
   },
+  "a handler whose error and its cause quote a value": async (bq) => {
+    bq.handle(definition, (user) => {
+      throw new Error(`cannot mail ${user.email}`, { cause: { sent: JSON.stringify(user) } });
+    });
+    await bq.publish(definition, person);
+    await drained(bq);
+  },
+  "a validator that quotes a value": async (bq) => {
+    const validate = (user: unknown) => ({
+      issues: [{ message: `Invalid email: Received "${(user as typeof person).email}"` }],
+    });
+    bq.handle(
+      defineMessage(URN, { "~standard": { version: 1, vendor: "test", validate } }),
+      () => {},
+    );
+    await bq.publish(definition, person);
+    await drained(bq);
+  },
+  "a plug-in inside that quotes a value": async (bq) => {
+    bq.use(otel({ detail: "all" }));
+    bq.use((ctx) => {
+      throw `refused ${JSON.stringify(ctx.data)}`;
+    });
+    bq.handle(definition, () => assert.fail("handled"));
+    await bq.publish(definition, person);
+    await drained(bq);
+  },
   "a message that another key encrypted": async (bq) => {
     bq.handle(definition, () => assert.fail("handled"));
     await bq.publishRaw("users", await foreignBody());
@@ -170,12 +198,12 @@ for (const [title, work] of Object.entries(WAYS)) {
   }
 }
 
-test("the check finds a canary that a handler leaks in its own error", async () => {
+test("the check finds a canary that is not marked", async () => {
   const heard = await overheard(cipher, async (bq) => {
-    bq.handle(definition, (user) => {
-      throw new Error(`cannot mail ${user.email}`);
+    bq.handle("urn:plain", (user) => {
+      throw new Error(`cannot mail ${user["email"]}`);
     });
-    await bq.publish(definition, person);
+    await bq.publish("urn:plain", person);
     await drained(bq);
   }, true);
   for (const place of ["events", "queues", "traces"]) {

@@ -5,7 +5,14 @@
  */
 
 import assert from "node:assert/strict";
-import { BabelQueue, type BabelQueueEvent, defineMessage, memory, type Plugin } from "@bq/core";
+import {
+  BabelQueue,
+  type BabelQueueEvent,
+  defineMessage,
+  EnvelopeCodec,
+  memory,
+  type Plugin,
+} from "@bq/core";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { AesGcmCipher, gdpr, keyRing } from "../../gdpr/mod.ts";
 import { mapProvider, schema } from "../../schema/mod.ts";
@@ -29,6 +36,11 @@ async function bodiesOn(bq: BabelQueue, queue: string): Promise<string[]> {
   const found: string[] = [];
   for await (const { body } of bq.peek(queue)) found.push(text(body));
   return found;
+}
+
+/** A message of a program that does not encrypt. */
+function bodyOf(data: object, urn = URN): Uint8Array {
+  return bytes(EnvelopeCodec.encode(EnvelopeCodec.make(urn, data)));
 }
 
 /** A client whose events are kept. */
@@ -155,6 +167,7 @@ test("each mark that other SDKs treat otherwise is warned of once", async () => 
         matrix: { items: { items: mark } },
         "a.b": { properties: { c: mark } },
         "d[]": mark,
+        maybe: { anyOf: [mark, { type: "null" }] },
         outer: { ...mark, properties: { inner: mark } },
       },
     },
@@ -194,6 +207,10 @@ test("each mark that other SDKs treat otherwise is warned of once", async () => 
       "outer.inner",
       " below a marked member, which other SDKs cannot decrypt: remove one of the two marks",
     ],
+    [
+      "maybe",
+      " behind 'anyOf', which other SDKs do not follow: they neither encrypt nor decrypt it",
+    ],
   ]);
 });
 
@@ -223,20 +240,124 @@ test("ids, meta and unmarked members stay as they are, and a program without the
   });
 });
 
-test("a URN without a schema passes as it is, and a marked root is warned of once", async () => {
+test("a URN without a schema passes as it is, and a marked root refuses the publish", async () => {
   const warnings: string[] = [];
   const marked = mapProvider({ "urn:root": { "x-gdpr-sensitive": true } });
   const plugin = gdpr({ schemas: marked, cipher, onWarning: (text) => void warnings.push(text) });
   await withClient([plugin], async (bq) => {
     const seen: unknown[] = [];
     for (const urn of ["urn:none", "urn:root"]) bq.handle(urn, (data) => void seen.push(data));
-    for (const urn of ["urn:none", "urn:root", "urn:root"]) await bq.publish(urn, { a: 1 });
+    await bq.publish("urn:none", { a: 1 });
+    await assert.rejects(bq.publish("urn:root", { a: 1 }), {
+      code: "invalid_option",
+      message: /root/,
+    });
+    // No SDK encrypts a root, so what is queued is clear.
+    for (const _ of [1, 2]) await bq.publishRaw("users", bodyOf({ a: 1 }, "urn:root"));
     await bq.consume({ waitMs: 0 });
     assert.deepEqual(seen, [{ a: 1 }, { a: 1 }, { a: 1 }]);
     assert.equal(warnings.length, 1);
     assert.match(warnings[0]!, /'urn:root'/);
   });
 });
+
+test("encrypted integers beyond 2^53 arrive as clear ones do: exact with 'bigint', else with a warning", async () => {
+  for (const bigint of [true, false]) {
+    await withClient([gdpr({ schemas, cipher })], async (bq, events) => {
+      const seen: unknown[] = [];
+      bq.handle(URN, (data) => void seen.push(data["age"]), { bigint });
+      for (const _ of [1, 2]) await bq.publish(URN, { email: "a", age: 9007199254740993n });
+      await bq.consume({ waitMs: 0 });
+      const age = bigint ? 9007199254740993n : 9007199254740992;
+      assert.deepEqual(seen, [age, age]);
+      const codes = events.flatMap((event) => event.type === "warning" ? [event.code] : []);
+      assert.deepEqual(codes, bigint ? [] : ["inexactIntegers"]);
+    });
+  }
+});
+
+/** What the handler gets of queued payloads, the events of clear values, and the errors. */
+async function received(plugin: Plugin, payloads: readonly object[]) {
+  const found = { seen: [] as unknown[], clear: [] as unknown[], errors: new Set<string>() };
+  await withClient([plugin], async (bq, events) => {
+    bq.handle(URN, (data) => void found.seen.push(data));
+    for (const data of payloads) await bq.publishRaw("users", bodyOf(data));
+    await bq.consume({ waitMs: 0 });
+    for (const event of events) {
+      if (event.type === "clearAccepted") found.clear.push([event.level, event.count, event.path]);
+      if (event.type === "failed") found.errors.add((event.error as Error).message);
+    }
+  });
+  return found;
+}
+
+const sealed = (value: unknown, key = cipher) =>
+  key.encrypt(new TextEncoder().encode(JSON.stringify(value)));
+
+test("'acceptClear' lets queued clear values through and counts them, and no ciphertext of another key", async () => {
+  const clear = [{ email: CANARY, age: 36 }, { email: "0123456789abcdef".repeat(4) }];
+  const foreign = await sealed("x", new AesGcmCipher(new Uint8Array(16)));
+  const payloads = [...clear, { email: await sealed("new") }, { email: foreign }];
+  const found = await received(gdpr({ schemas, cipher, acceptClear: true }), payloads);
+  assert.deepEqual(found.seen, [...clear, { email: "new" }]);
+  assert.deepEqual(found.clear, [["warn", 2, "email"], ["info", 1, "email"]]);
+  assert.match(
+    [...found.errors].join(),
+    /^Cannot decrypt 'email': it was written with another key/,
+  );
+
+  const token = { email: "Token".repeat(8) };
+  const acceptClear = (text: string) => text.startsWith("Token");
+  const asked = await received(gdpr({ schemas, cipher, acceptClear }), [token, clear[0]!]);
+  assert.deepEqual(asked.seen.length, 2);
+
+  const strict = await received(gdpr({ schemas, cipher }), [clear[0]!]);
+  assert.deepEqual(strict.seen, []);
+  assert.match(
+    [...strict.errors].join(),
+    /no base64; if it was sent in clear, set the option 'acceptClear'/,
+  );
+});
+
+test("what was queued under a mark that other SDKs and 93a73a3 do not follow opens by default", async () => {
+  const mark = { "x-gdpr-sensitive": true };
+  const options = {
+    cipher,
+    onWarning: () => {},
+    schemas: mapProvider({
+      [URN]: {
+        properties: {
+          email: { $ref: "#/$defs/a" },
+          user: { allOf: [mark], properties: { phone: mark } },
+        },
+        $defs: { a: mark },
+      },
+    }),
+  };
+  const queued = [{ email: CANARY, user: { phone: await sealed("+49") } }];
+  const found = await received(gdpr(options), queued);
+  assert.deepEqual(found.seen, [{ email: CANARY, user: { phone: "+49" } }]);
+  assert.deepEqual(found.clear, [["warn", 2, "email"]]);
+  assert.deepEqual((await received(gdpr({ ...options, acceptClear: false }), queued)).seen, []);
+});
+
+test("'encrypt: false' publishes in clear and still decrypts", async () => {
+  await withClient([gdpr({ schemas, cipher, encrypt: false, acceptClear: true })], async (bq) => {
+    const seen: unknown[] = [];
+    bq.handle(URN, (data) => void seen.push(data["email"]));
+    await bq.publish(URN, { email: CANARY });
+    assert.ok((await bodiesOn(bq, "users"))[0]!.includes(CANARY));
+    await bq.publishRaw("users", bodyOf({ email: await sealed("new") }));
+    await bq.consume({ waitMs: 0 });
+    assert.deepEqual(seen, [CANARY, "new"]);
+  });
+});
+
+for (const more of [{ acceptclear: true }, { acceptClear: "sometimes" }, { encrypt: 7 }]) {
+  test(`gdpr() refuses the option ${JSON.stringify(more)}`, () => {
+    assert.throws(() => gdpr({ schemas, cipher, ...more } as never), { code: "invalid_option" });
+  });
+}
 
 for (const options of [undefined, {}, { schemas }, { cipher }, { schemas: {}, cipher }]) {
   test(`gdpr() refuses ${JSON.stringify(options)}`, () => {

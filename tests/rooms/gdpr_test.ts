@@ -1,5 +1,5 @@
 /**
- * Encryption of marked members: `@bq/core/gdpr`. Contract: C255–C263, C265–C268, C271–C276.
+ * Encryption of marked members: `@bq/core/gdpr`. Contract: C259, C262, C263, C265, C271–C276.
  *
  * @module
  */
@@ -14,150 +14,14 @@ import {
   keyRing,
   mask,
   protect,
-  sensitivePaths,
   unprotect,
 } from "../../gdpr/mod.ts";
 import { test } from "../fixtures/harness.ts";
+import { visible } from "./visible_cipher.ts";
 
 const MARK = { "x-gdpr-sensitive": true };
 const KEY = new Uint8Array(32).map((_, index) => index);
 const cipher = new AesGcmCipher(KEY);
-
-/** Puts the plaintext beside the path, so that a test sees what was encrypted. */
-const visible: Cipher = {
-  encrypt: (bytes) => `<${text(bytes)}>`,
-  decrypt: (text) => bytes(text.slice(1, -1)),
-};
-
-/** A schema, its sensitive paths, data, and the data with its marked members encrypted by `visible`. */
-const ROWS: readonly {
-  readonly name: string;
-  readonly schema: Record<string, unknown>;
-  readonly paths: readonly (readonly [string, string])[];
-  readonly data: unknown;
-  readonly encrypted: unknown;
-}[] = [
-  {
-    name: "every type of value",
-    schema: { properties: { s: MARK, n: MARK, z: MARK, b: MARK, o: MARK, a: MARK, e: MARK } },
-    paths: ["a", "b", "e", "n", "o", "s", "z"].map((path) => [path, ""]),
-    data: { s: 'é"', n: 1.5, z: null, b: false, o: { x: 1 }, a: [1], e: "", clear: 1 },
-    encrypted: {
-      s: '<"é\\"">',
-      n: "<1.5>",
-      z: "<null>",
-      b: "<false>",
-      o: '<{"x":1}>',
-      a: "<[1]>",
-      e: '<"">',
-      clear: 1,
-    },
-  },
-  {
-    name: "categories, and what is no mark",
-    schema: {
-      properties: {
-        a: { "x-gdpr-sensitive": "contact" },
-        b: { "x-gdpr-sensitive": "" },
-        c: { "x-gdpr-sensitive": false },
-        d: { "x-gdpr-sensitive": 1 },
-      },
-    },
-    paths: [["a", "contact"]],
-    data: { a: "x", b: "x", c: "x", d: "x" },
-    encrypted: { a: '<"x">', b: "x", c: "x", d: "x" },
-  },
-  {
-    name: "members of objects and items of lists",
-    schema: {
-      properties: {
-        profile: { properties: { full_name: MARK } },
-        addresses: { items: { properties: { line: MARK } } },
-        phones: { items: MARK },
-      },
-    },
-    paths: [["addresses[].line", ""], ["phones[]", ""], ["profile.full_name", ""]],
-    data: { profile: { full_name: "A" }, addresses: [{ line: "1" }, {}, 5], phones: ["1", null] },
-    encrypted: {
-      profile: { full_name: '<"A">' },
-      addresses: [{ line: '<"1">' }, {}, 5],
-      phones: ['<"1">', "<null>"],
-    },
-  },
-  {
-    name: "absent members and other shapes",
-    schema: { properties: { a: MARK, b: { properties: { c: MARK } }, d: { items: MARK } } },
-    paths: [["a", ""], ["b.c", ""], ["d[]", ""]],
-    data: { b: [1], d: { x: 1 } },
-    encrypted: { b: [1], d: { x: 1 } },
-  },
-  {
-    name: "names that every object inherits",
-    schema: { properties: { toString: MARK, constructor: { properties: { name: MARK } } } },
-    paths: [["constructor.name", ""], ["toString", ""]],
-    data: { other: 1 },
-    encrypted: { other: 1 },
-  },
-  {
-    name: "a mark below a marked member",
-    schema: { properties: { a: { ...MARK, properties: { b: MARK } } } },
-    paths: [["a", ""], ["a.b", ""]],
-    data: { a: { b: "x" } },
-    encrypted: { a: '<{"b":"x"}>' },
-  },
-  {
-    name: "lists in lists, and names with dots and brackets",
-    schema: { properties: { m: { items: { items: MARK } }, "a.b": MARK, "c[]": MARK } },
-    paths: [["a.b", ""], ["c[]", ""], ["m[][]", ""]],
-    data: { m: [["x"], []], "a.b": "y", "c[]": "z", a: { b: "clear" } },
-    encrypted: { m: [['<"x">'], []], "a.b": '<"y">', "c[]": '<"z">', a: { b: "clear" } },
-  },
-  {
-    name: "a marked root has no holder",
-    schema: { ...MARK, properties: { a: {} } },
-    paths: [["", ""]],
-    data: { a: 1 },
-    encrypted: { a: 1 },
-  },
-  {
-    name: "combinators, references and tuples are not followed",
-    schema: {
-      allOf: [{ properties: { a: MARK } }],
-      patternProperties: { a: MARK },
-      properties: { t: { items: [MARK] }, r: { $ref: "#/definitions/x" } },
-      definitions: { x: MARK },
-    },
-    paths: [],
-    data: { a: "x", t: ["x"], r: "x" },
-    encrypted: { a: "x", t: ["x"], r: "x" },
-  },
-];
-
-for (const { name, schema, paths, data, encrypted } of ROWS) {
-  test(`sensitivePaths(), protect() and unprotect(): ${name}`, async () => {
-    const found = sensitivePaths(schema).map(({ path, category }) => [path, category]);
-    assert.deepEqual(found, paths);
-    const copy = structuredClone(data);
-    await protect(copy, schema, visible);
-    assert.deepEqual(copy, encrypted);
-    await unprotect(copy, schema, visible);
-    assert.deepEqual(copy, data);
-  });
-}
-
-test("protect() writes a bigint as an integer", async () => {
-  const data = { n: 9007199254740993n };
-  await protect(data, { properties: { n: MARK } }, visible);
-  assert.deepEqual(data, { n: "<9007199254740993>" });
-});
-
-test("protect() and unprotect() reach an own member '__proto__'", async () => {
-  const schema = JSON.parse('{"properties":{"__proto__":{"x-gdpr-sensitive":true}}}');
-  const data = JSON.parse('{"__proto__":"x"}');
-  await protect(data, schema, visible);
-  assert.equal(JSON.stringify(data), '{"__proto__":"<\\"x\\">"}');
-  assert.equal(Object.getPrototypeOf(data), Object.prototype);
-});
 
 test("protect() without a schema or a cipher changes nothing", async () => {
   const data = { a: "x" };
@@ -429,4 +293,9 @@ test("audit() lists what sounds personal and is not covered", () => {
   };
   assert.deepEqual(audit(schema), ["address.birth_date", "customerEmail", "people[].IBAN"]);
   assert.deepEqual(audit(schema, /total/g), ["total"]);
+  const referring = {
+    properties: { user: { anyOf: [{ $ref: "#/$defs/user" }] }, address: { $ref: "#/$defs/user" } },
+    $defs: { user: { properties: { phone: {}, email: { anyOf: [MARK, { type: "null" }] } } } },
+  };
+  assert.deepEqual(audit(referring), ["address.phone", "user.phone"]);
 });

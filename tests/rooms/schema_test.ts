@@ -7,11 +7,15 @@
 import assert from "node:assert/strict";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
+import { z } from "zod";
+import { sensitivePaths } from "../../gdpr/mod.ts";
 import {
   check,
   directoryProvider,
   type JsonSchema,
   mapProvider,
+  schema,
+  standardSchema,
   validate,
   validateSchema,
   wrap,
@@ -206,12 +210,9 @@ test("directoryProvider() reads a registry and its files when they are asked for
       path,
       JSON.stringify({
         schemas: [
-          { urn: URN, schema: "first.json" },
+          { urn: URN, schema: "order.json" },
           { urn: "urn:late", schema: "late.json", owner: "team", status: "active" },
           { urn: "urn:bad", schema: "bad.json" },
-          { urn: "", schema: "x.json" },
-          { urn: "urn:none" },
-          null,
           { urn: URN, schema: "./order.json" },
         ],
       }),
@@ -246,3 +247,160 @@ test("directoryProvider() refuses a missing or invalid registry", () => {
     }
   });
 });
+
+/** Writes files, and returns the provider of their `registry.json`. */
+function providerOf(folder: string, files: Record<string, string | Uint8Array | object>) {
+  for (const [name, content] of Object.entries(files)) {
+    mkdirSync(join(folder, name, ".."), { recursive: true });
+    const raw = typeof content === "string" || content instanceof Uint8Array;
+    writeFileSync(join(folder, name), raw ? content : JSON.stringify(content));
+  }
+  return directoryProvider(join(folder, "registry.json"));
+}
+
+const ENTRY = { urn: URN, schema: "order.json" };
+const MARK = { "x-gdpr-sensitive": true };
+
+test("directoryProvider() refuses each entry that would not count", () => {
+  const rows: [unknown, RegExp][] = [
+    [null, /schemas\[1\] needs a text for both 'urn' and 'schema'$/],
+    [{ urn: "urn:a", path: "a.json" }, /schemas\[1\] needs .*; it has 'path'/],
+    [{ URN: "urn:a", schema: "a.json" }, /it has 'URN'/],
+    [{ urn: "", schema: "a.json" }, /the URN '' is empty/],
+    [{ urn: "urn:a ", schema: "a.json" }, /ends with a space/],
+    [{ urn: "urn: a", schema: "a.json" }, /has a space/],
+    [{ urn: "urn:a\u200b", schema: "a.json" }, /invisible character/],
+    [{ urn: "urn:a", schema: "a.json " }, /the path ends with a space/],
+    [{ urn: URN, schema: "other.json" }, /again, with 'other.json' in place of 'order.json'/],
+  ];
+  inFolder((folder) => {
+    for (const [entry, message] of rows) {
+      const files = { "registry.json": { schemas: [ENTRY, entry] } };
+      assert.throws(() => providerOf(folder, files), { code: "invalid_option", message });
+    }
+    const twice = `{"schemas":[${JSON.stringify(ENTRY)}],"schemas":[]}`;
+    assert.throws(() => providerOf(folder, { "registry.json": twice }), /a name twice/);
+  });
+});
+
+test("directoryProvider() reads files as editors and Windows save them", () => {
+  const utf16 = (text: string, little: boolean): Uint8Array =>
+    Uint8Array.from(
+      [...text].flatMap((letter) => {
+        const code = letter.charCodeAt(0);
+        return little ? [code & 255, code >> 8] : [code >> 8, code & 255];
+      }),
+    );
+  const order = { type: "object", required: ["größe"] };
+  const registry = { schemas: [{ urn: URN, schema: ".\\shop\\order.json" }] };
+  const forms = [
+    (text: string) => `\ufeff${text}`,
+    (text: string) => `${text}\n`.replaceAll("\n", "\r\n"),
+    (text: string) => utf16(`\ufeff${text}`, true),
+    (text: string) => utf16(`\ufeff${text}`, false),
+  ];
+  inFolder((folder) => {
+    for (const form of forms) {
+      const saved = (value: object) => form(JSON.stringify(value, null, "\t"));
+      const files = { "registry.json": saved(registry), "shop/order.json": saved(order) };
+      assert.deepEqual(providerOf(folder, files).schemaFor(URN), order);
+    }
+  });
+});
+
+test("directoryProvider() names the file and the line of a mistake", () => {
+  const rows: [string | Uint8Array, RegExp][] = [
+    ['{\r\n  "type": "object",\r\n}', /order\.json.*a trailing comma at line 2/],
+    ["{\n// orders\n}", /order\.json.*a comment at line 2/],
+    [Uint8Array.from([0x7b, 0x0a, 0x22, 0xf6, 0x22]), /order\.json.*not UTF-8 at line 2/],
+    [`{"properties":{"a":${JSON.stringify(MARK)}},"properties":{}}`, /order\.json.*a name twice/],
+  ];
+  inFolder((folder) => {
+    for (const [order, message] of rows) {
+      const schemas = providerOf(folder, {
+        "registry.json": { schemas: [ENTRY] },
+        "order.json": order,
+      });
+      assert.throws(() => schemas.schemaFor(URN), { code: "invalid_option", message });
+      const warnings: string[] = [];
+      schema(schemas, { onWarning: (text) => void warnings.push(text) });
+      assert.match(warnings.join(), message);
+    }
+    assert.throws(
+      () => providerOf(folder, { "registry.json": '{"schemas":[\n{},\n]}' }),
+      /registry\.json.*a trailing comma at line 2/,
+    );
+  });
+});
+
+test("directoryProvider() adds the files that a schema refers to", () => {
+  inFolder((folder) => {
+    const schemas = providerOf(folder, {
+      "registry.json": { schemas: [ENTRY] },
+      "order.json": { properties: { user: { $ref: "common/user.json" } }, $defs: { phone: MARK } },
+      "common/user.json": {
+        $id: "https://shop.example/user",
+        properties: {
+          email: { $ref: "types.json#/$defs/email" },
+          phone: { $ref: "../order.json#/$defs/phone" },
+        },
+      },
+      "common/types.json": { $defs: { email: { $ref: "#/$defs/text" }, text: MARK } },
+    });
+    const paths = sensitivePaths(schemas.schemaFor(URN)!).map(({ path }) => path);
+    assert.deepEqual(paths, ["user.email", "user.phone"]);
+  });
+});
+
+test("mapProvider() refuses what would leave a URN without its schema", () => {
+  const rows: [unknown, RegExp][] = [
+    [{ [`${URN} `]: {} }, /ends with a space/],
+    [new Map([[URN, {}]]), /plain object/],
+    [{ [URN]: z.object({}) }, /use definitionProvider/],
+    [{ [URN]: { urn: URN, schema: standardSchema({}) } }, /use definitionProvider/],
+  ];
+  for (const [schemas, message] of rows) {
+    assert.throws(() => mapProvider(schemas as never), { code: "invalid_option", message });
+  }
+});
+
+test("a provider may answer with JSON text, or with null", async () => {
+  const answering = (answer: unknown) => ({ schemaFor: () => answer as JsonSchema });
+  assert.equal(await check(answering('{"type":"null"}'), URN, 5), "<root>: not_null");
+  assert.equal(await check(answering(null), URN, 5), null);
+});
+
+/** The schema of a member, and what the warning says of it. */
+const UNCHECKED: readonly (readonly [JsonSchema, RegExp | null])[] = [
+  [{ type: "integer", minimum: 1, title: "N", default: 1, "x-own": 1 }, null],
+  [{ type: "object", additionalProperties: true, properties: { a: true } }, null],
+  [{ type: "Integer" }, /^type is "Integer" and must be one of object, /],
+  [{ type: ["string", "null"] }, /^type must be one of/],
+  [{ type: "integer", minimum: "1" }, /^minimum is "1" and must be a number$/],
+  [{ minimum: 1 }, /^minimum needs the type integer or number beside it$/],
+  [{ type: "array", minLength: 1 }, /^minLength needs the type string/],
+  [{ type: "object", required: true }, /^required must be a list of names$/],
+  [{ type: "object", requird: ["a"] }, /^requird is not supported$/],
+  [{ type: "object", properties: { a: "string" } }, /^properties must be an object with a schema/],
+  [{ type: "object", additionalProperties: "false" }, /^additionalProperties is "false"/],
+  [{ type: "array", items: [{}] }, /^items must be one schema/],
+  [{ type: "array", items: { maximum: 5 } }, /^items\/maximum is not supported$/],
+  [{ enum: "a" }, /^enum is "a" and must be a list$/],
+  [{ $ref: "#" }, /^\$ref is not supported$/],
+];
+
+for (const [member, expected] of UNCHECKED) {
+  test(`the warning of rules that are not checked: ${JSON.stringify(member)}`, async () => {
+    const given = { type: "object", properties: { "a/b": member } };
+    const warnings: string[] = [];
+    const onWarning = (text: string) => void warnings.push(text);
+    standardSchema(given, { onWarning });
+    const plugins = [mapProvider({ [URN]: given }), { schemaFor: () => ({ ...given }) }]
+      .map((provider) => schema(provider, { onWarning }));
+    // A provider of the user is asked at the first message.
+    assert.equal(warnings.length, expected ? 2 : 0);
+    for (const plugin of [...plugins, ...plugins]) await plugin.check!(URN, {});
+    assert.equal(warnings.length, expected ? 3 : 0);
+    for (const text of warnings) assert.match(text.split(": #/properties/a~1b/")[1]!, expected!);
+  });
+}

@@ -1,0 +1,48 @@
+/**
+ * Keeps the decrypted values of a delivery out of its errors, and so out of its record, spans and events.
+ *
+ * @module
+ */
+
+import { InvalidPayloadError } from "../core/errors.ts";
+import { isA } from "../core/thrown.ts";
+import { forWorker } from "../schema/outage.ts";
+import { keysOf, type MarkedValue, valueOf } from "./marks.ts";
+import type { Marks } from "./places.ts";
+import type { Opened } from "./protect.ts";
+import { REDACTED } from "./quotes.ts";
+import { redact } from "./redact.ts";
+
+/** How valibot and arktype end a message with the value. zod names only its type there. */
+const RECEIVED =
+  /( received |\(was )(?!(?:string|number|boolean|bigint|null|undefined|array|object)$).*/is;
+
+/** Makes the function that removes the marked values of a delivery from an error. */
+export function cleanerOf(marks: Marks, { values }: Opened): (error: unknown) => unknown {
+  // A copy, because a handler may change its data.
+  const personal = values.map(valueOf).map((value) =>
+    typeof value === "object" ? structuredClone(value) : value
+  );
+  let last: { readonly error: unknown } | undefined;
+  return (thrown) => {
+    // An error passes each plug-in on its way out.
+    if (last !== undefined && last.error === thrown) return thrown;
+    const error = withoutReceived(forWorker(thrown), values);
+    last = { error: redact(error, personal, (name) => marks.graph.declares(name)) };
+    return last.error;
+  };
+}
+
+/** A validator may quote the value after a transform, which no search finds. */
+function withoutReceived(error: unknown, values: readonly MarkedValue[]): unknown {
+  if (!isA(error, InvalidPayloadError) || !RECEIVED.test(error.violation)) return error;
+  const { urn, violation } = error;
+  const marked = values.some((value) => {
+    const path = keysOf(value).join(".");
+    return violation.startsWith(`${path}:`) || violation.startsWith(`${path}.`);
+  });
+  if (!marked) return error;
+  const replaced = (_: string, start: string): string =>
+    start + REDACTED + (start[0] === "(" ? ")" : "");
+  return new InvalidPayloadError(urn, violation.replace(RECEIVED, replaced));
+}

@@ -1,0 +1,14 @@
+/**
+ * A cipher that hides nothing.
+ *
+ * @module
+ */
+
+import type { Cipher } from "../../gdpr/mod.ts";
+import { bytes, text } from "../fixtures/bytes.ts";
+
+/** Puts the plaintext in angle brackets, so that a test sees what was encrypted. */
+export const visible: Cipher = {
+  encrypt: (bytes) => `<${text(bytes)}>`,
+  decrypt: (text) => bytes(text.slice(1, -1)),
+};

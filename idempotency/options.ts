@@ -39,6 +39,13 @@ export interface IdempotentOptions {
    */
   readonly deferMs?: number;
   /**
+   * Time-out of each call of the store, in milliseconds. A claim without an answer then counts as a failure of the
+   * store and uses no attempt, so keep it below the time-out of the handler.
+   *
+   * @default {10000}
+   */
+  readonly storeTimeoutMs?: number;
+  /**
    * Hears of each delivery that is acknowledged without its handler, because the message was handled before.
    *
    * @default {not set}
@@ -52,7 +59,7 @@ export interface IdempotentOptions {
    */
   readonly onStoreError?: (messageId: string, error: unknown) => void;
   /**
-   * Times the extension of claims.
+   * Times the extension of claims, and the calls of the store.
    *
    * @default {the system's clock}
    */
@@ -86,6 +93,7 @@ export function resolveOptions(options: IdempotentOptions): ResolvedIdempotentOp
     ttlMs: between(0),
     leaseMs: between(MIN_LEASE_MS),
     deferMs: between(1),
+    storeTimeoutMs: between(1),
     onDuplicate: callable,
     onStoreError: callable,
     clock: (name, value) => {
@@ -98,6 +106,7 @@ export function resolveOptions(options: IdempotentOptions): ResolvedIdempotentOp
     ttlMs: 0,
     leaseMs: 60_000,
     deferMs: 5_000,
+    storeTimeoutMs: 10_000,
     onDuplicate: () => {},
     onStoreError: warn,
     clock: systemClock,

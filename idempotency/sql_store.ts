@@ -4,17 +4,27 @@
  * @module
  */
 
+import { systemClock } from "../core/clock.ts";
 import { BabelQueueError } from "../core/errors.ts";
 import { codeOf } from "../core/thrown.ts";
 import {
   checkTableName,
-  runMigration,
   type SqlExecutor,
   type SqlTransaction,
+  type SqlValue,
 } from "../sql/executor.ts";
+import { storeRows } from "../sql/names.ts";
 import { checkOptions } from "../transports/kit/option_checks.ts";
-import { MAX_ID_BYTES, type Statements, statementsOf } from "./sql_text.ts";
-import { type ClaimingStore, type ClaimResult, storedId } from "./store.ts";
+import { migrate } from "./sql_migration.ts";
+import {
+  LEASE_PREFIX,
+  MAX_ID_BYTES,
+  PURGE_ROWS,
+  type Statements,
+  statementsOf,
+  type TableName,
+} from "./sql_text.ts";
+import { type ClaimingStore, type ClaimResult, type MaybePromise, storedId } from "./store.ts";
 
 /** Options of {@linkcode sqlStore}. */
 export interface SqlStoreOptions {
@@ -24,20 +34,39 @@ export interface SqlStoreOptions {
    * @default {"babelqueue_idempotency"}
    */
   readonly table?: string;
+  /**
+   * The schema of the table: a database on MySQL, an attached database on SQLite. It must exist.
+   *
+   * @default {the connection's}
+   */
+  readonly schema?: string;
 }
 
 /** A store in a database. Its marks can be written in the transaction of a handler. */
 export interface SqlStore<Client = unknown> extends ClaimingStore {
   /** Where it keeps them. */
   readonly executor: SqlExecutor<Client>;
-  /** Makes the table and its index where they are missing. Run it when you deploy, or at every start. */
+  /**
+   * Makes the table and its index where they are missing. Run it when you deploy, or at every start: with nothing
+   * to do it only reads.
+   */
   migrate(): Promise<void>;
   /**
-   * Deletes expired rows. This only frees disk space.
+   * Deletes expired rows, 500 in each statement. This only frees disk space.
    *
    * @returns How many rows.
    */
   purge(): Promise<number>;
+  /**
+   * As {@linkcode ClaimingStore.extend}.
+   *
+   * @param id `meta.id`.
+   * @param token The claim.
+   * @param leaseMs How long it lasts from now on, in milliseconds.
+   * @param beside True while a transaction may complete the claim. The row of the claim is then neither read nor
+   * changed: a second row extends it until `release`, and the answer is always true.
+   */
+  extend(id: string, token: string, leaseMs: number, beside?: boolean): MaybePromise<boolean>;
   /**
    * Turns a claim into a mark, inside a transaction.
    *
@@ -73,7 +102,7 @@ const TRIES = 5;
  * Keeps handled ids in a table, the Go SDK's with one column more for claims. Contract: C218.
  *
  * @param executor The database.
- * @param options The table.
+ * @param options The table and its schema.
  * @returns The store.
  * @throws {BabelQueueError} `invalid_option` for something that is no executor, or a wrong option.
  *
@@ -91,8 +120,9 @@ export function sqlStore<Client>(
   executor: SqlExecutor<Client>,
   options: SqlStoreOptions = {},
 ): SqlStore<Client> {
-  const { table = TABLE } = checkOptions(options, {
+  const { table = TABLE, schema } = checkOptions(options, {
     table: (_name, value) => checkTableName(value),
+    schema: (_name, value) => checkTableName(value),
   });
   const dialects: readonly unknown[] = ["postgres", "mysql", "sqlite"];
   if (typeof executor?.transaction !== "function" || !dialects.includes(executor.dialect)) {
@@ -101,22 +131,22 @@ export function sqlStore<Client>(
       "Cannot make a store: it needs an executor, made by postgresExecutor(), pgExecutor(), mysqlExecutor() or sqliteExecutor()",
     );
   }
-  return new TableStore(executor, statementsOf(table, executor.dialect));
+  return new TableStore(executor, { table, schema });
 }
 
 class TableStore<Client> implements SqlStore<Client> {
   readonly executor: SqlExecutor<Client>;
   readonly #sql: Statements;
+  readonly #name: TableName;
 
-  constructor(executor: SqlExecutor<Client>, statements: Statements) {
+  constructor(executor: SqlExecutor<Client>, name: TableName) {
     this.executor = executor;
-    this.#sql = statements;
+    this.#name = name;
+    this.#sql = statementsOf(name, executor.dialect);
   }
 
   async migrate(): Promise<void> {
-    await runMigration(async () => {
-      for (const statement of this.#sql.migrate) await this.executor.execute(statement);
-    });
+    await migrate(this.executor, this.#name);
   }
 
   async seen(id: string): Promise<boolean> {
@@ -141,30 +171,51 @@ class TableStore<Client> implements SqlStore<Client> {
       );
       // MySQL's row count does not show which claim owns the row.
       if (changed > 0 && this.executor.dialect !== "mysql") return { kind: "claimed" };
-      const [row] = await this.executor.query(this.#sql.look, [key]);
+      const [row] = await unmet(() => storeRows(this.executor, this.#sql.look, [key]));
       if (row?.["claimed_by"] === token) return { kind: "claimed" };
       if (row !== undefined) {
-        return row["claimed_by"] === null
-          ? { kind: "done" }
-          : { kind: "inProgress", forMs: Math.max(0, Number(row["left_ms"])) };
+        const { claimed_by: owner, left_ms: left, lease_ms: beside } = row;
+        if (left === undefined) throw unreadable(row);
+        const forMs = Math.max(Number(left ?? Infinity), Number(beside ?? 0));
+        if (forMs > 0) return owner === null ? { kind: "done" } : { kind: "inProgress", forMs };
+        await this.#deleteExpired([key]);
       }
-      // The other claim went away between the two statements.
+      // The row was over, or went away between the two statements.
       if (tries === TRIES) return { kind: "inProgress", forMs: 0 };
     }
   }
 
-  async extend(id: string, token: string, leaseMs: number): Promise<boolean> {
+  async extend(id: string, token: string, leaseMs: number, beside = false): Promise<boolean> {
+    if (beside) {
+      const values = [LEASE_PREFIX + token, leaseMs, token];
+      await unmet(() => this.executor.execute(this.#sql.extendBeside, values));
+      return true;
+    }
     const key = await keyOf(id);
     return await unmet(() => this.executor.execute(this.#sql.extend, [leaseMs, key, token])) > 0;
   }
 
   async release(id: string, token: string): Promise<void> {
-    const key = await keyOf(id);
-    await unmet(() => this.executor.execute(this.#sql.release, [key, token]));
+    const values = [await keyOf(id), LEASE_PREFIX + token, token];
+    await unmet(() => this.executor.execute(this.#sql.release, values));
   }
 
   async purge(): Promise<number> {
-    return await unmet(() => this.executor.execute(this.#sql.purge));
+    for (let total = 0;;) {
+      const rows = await unmet(() => storeRows(this.executor, this.#sql.expired));
+      if (rows.length === 0) return total;
+      // Always the same number of values, so that the database prepares one statement.
+      const keys = Array.from({ length: PURGE_ROWS }, (_, n) => rows[n]?.["message_id"] ?? null);
+      const deleted = await this.#deleteExpired(keys as SqlValue[]);
+      total += deleted;
+      if (rows.length < PURGE_ROWS || deleted === 0) return total;
+      // SQLite is synchronous: timers and other writers need a turn.
+      await systemClock.sleep(1);
+    }
+  }
+
+  #deleteExpired(keys: readonly SqlValue[]): Promise<number> {
+    return unmet(() => this.executor.execute(this.#sql.deleteExpired(keys.length), keys));
   }
 
   async complete(
@@ -181,6 +232,16 @@ class TableStore<Client> implements SqlStore<Client> {
 
 function keyOf(id: string): Promise<string> {
   return storedId(id, MAX_ID_BYTES);
+}
+
+/** Without this error, every message would seem to be claimed. */
+function unreadable(row: object): BabelQueueError {
+  return new BabelQueueError(
+    "invalid_option",
+    `Cannot read a row with the keys '${
+      Object.keys(row).join("', '")
+    }': the client must give columns by name`,
+  );
 }
 
 /** Runs a statement again when the database says that it met another one. */

@@ -42,10 +42,23 @@ export interface SqlRunner {
   execute(sql: string, values?: readonly SqlValue[]): Promise<number>;
 }
 
-/** A transaction that is open. Once it has ended it must not be used any more. */
+/** A transaction that is open. After its end it refuses statements. */
 export interface SqlTransaction<Client = unknown> extends SqlRunner {
   /** The client's own transaction, for statements of your own and for query builders. */
   readonly client: Client;
+  /** True once the executor has noticed that the connection was lost. */
+  readonly lost?: boolean;
+}
+
+/** Options of {@linkcode SqlExecutor.transaction}. */
+export interface SqlTransactionOptions {
+  /**
+   * Rolls the transaction back without waiting for its work, and rejects with the signal's reason. From then on
+   * `client` refuses statements too. A commit that has begun goes on.
+   *
+   * @default {not set}
+   */
+  readonly signal?: AbortSignal;
 }
 
 /** A database, as stores use it. Made of a client by {@linkcode postgresExecutor} and the others. */
@@ -54,9 +67,13 @@ export interface SqlExecutor<Client = unknown> extends SqlRunner {
    * Runs work inside one transaction: it is committed when `work` resolves, and rolled back when it rejects.
    *
    * @param work What to do; everything that belongs to the transaction goes through its argument.
+   * @param options A signal that ends it early.
    * @returns What `work` resolved with, after the commit.
    */
-  transaction<T>(work: (tx: SqlTransaction<Client>) => Promise<T>): Promise<T>;
+  transaction<T>(
+    work: (tx: SqlTransaction<Client>) => Promise<T>,
+    options?: SqlTransactionOptions,
+  ): Promise<T>;
 }
 
 /**
@@ -95,12 +112,14 @@ export function checkTableName(name: unknown): asserts name is string {
  * Rolls back after a failure; what the rollback itself throws must not take the failure's place.
  *
  * @param rollback Rolls back.
+ * @returns False when it failed: the connection is gone, and with it the transaction.
  */
-export async function rollBackQuietly(rollback: () => unknown): Promise<void> {
+export async function rollBackQuietly(rollback: () => unknown): Promise<boolean> {
   try {
     await rollback();
+    return true;
   } catch {
-    // The connection is gone, and with it the transaction.
+    return false;
   }
 }
 

@@ -10,6 +10,7 @@ export type {
   SqlRow,
   SqlRunner,
   SqlTransaction,
+  SqlTransactionOptions,
   SqlValue,
 } from "./executor.ts";
 export {

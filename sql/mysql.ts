@@ -4,14 +4,15 @@
  * @module
  */
 
+import { codeOf } from "../core/thrown.ts";
 import {
   refuseClient,
-  rollBackQuietly,
   type SqlExecutor,
   type SqlRow,
   type SqlRunner,
   type SqlValue,
 } from "./executor.ts";
+import { TransactionScope } from "./transaction_scope.ts";
 
 /** The used part of a connection of `mysql2/promise`; structural, so that no version of it is a dependency. */
 export interface MysqlConnection {
@@ -59,20 +60,18 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
   }
   return {
     ...mysqlRunner(pool),
-    async transaction(work) {
+    async transaction(work, { signal } = {}) {
       const client = await pool.getConnection();
-      let broken = true;
+      // After a deadlock the server commits each further statement by itself.
+      const scope = new TransactionScope(signal, (error) => codeOf(error) === "ER_LOCK_DEADLOCK");
+      let broken = false;
       try {
         await client.query("START TRANSACTION");
-        const result = await work({ ...mysqlRunner(client), client });
+        const result = await scope.run(mysqlRunner(client), scope.view(client), work);
         await client.query("COMMIT");
-        broken = false;
         return result;
       } catch (error) {
-        await rollBackQuietly(async () => {
-          await client.query("ROLLBACK");
-          broken = false;
-        });
+        broken = !await scope.rollBack(error, () => client.query("ROLLBACK"));
         throw error;
       } finally {
         if (broken) client.destroy();

@@ -4,14 +4,11 @@
  * @module
  */
 
-import {
-  refuseClient,
-  rollBackQuietly,
-  type SqlExecutor,
-  type SqlRow,
-  type SqlRunner,
-} from "./executor.ts";
+import { refuseClient, type SqlExecutor, type SqlRow, type SqlRunner } from "./executor.ts";
 import { numbered } from "./placeholders.ts";
+import { unpipelined } from "./postgres_pooler.ts";
+import { inPostgresTransaction } from "./postgres_transaction.ts";
+import { TransactionScope } from "./transaction_scope.ts";
 
 /** Rows of `postgres`, with the count of what the statement changed. */
 export interface PostgresRows extends ArrayLike<unknown> {
@@ -59,14 +56,13 @@ export function postgresExecutor<Client extends PostgresClient>(
   }
   return {
     ...postgresRunner(client),
-    async transaction(work) {
-      let result: { readonly value: Awaited<ReturnType<typeof work>> } | undefined;
-      await client.begin(async (tx) => {
-        result = {
-          value: await work({ ...postgresRunner(tx), client: tx as PostgresTransaction<Client> }),
-        };
-      });
-      return result!.value;
+    transaction(work, { signal } = {}) {
+      const scope = new TransactionScope(signal);
+      return inPostgresTransaction(
+        scope,
+        (callback: (tx: PostgresConnection) => Promise<void>) => client.begin(callback),
+        (tx) => scope.run(postgresRunner(tx), tx as PostgresTransaction<Client>, work),
+      );
     },
   };
 }
@@ -79,8 +75,12 @@ export function postgresExecutor<Client extends PostgresClient>(
  */
 export function postgresRunner(tx: PostgresConnection): SqlRunner {
   // Preparing saves a round trip and a plan (bench/outbox.bench.ts). `prepare: false` of the client wins.
-  const run = async (sql: string, values: readonly unknown[]): Promise<PostgresRows> =>
-    await tx.unsafe(numbered(sql), values as never[], { prepare: values.length > 0 });
+  const run = (sql: string, values: readonly unknown[]): Promise<PostgresRows> =>
+    unpipelined(
+      tx,
+      async (on) =>
+        await on.unsafe(numbered(sql), values as never[], { prepare: values.length > 0 }),
+    );
   return {
     dialect: "postgres",
     query: async (sql, values = []) => Array.from(await run(sql, values)) as SqlRow[],
@@ -141,26 +141,24 @@ export function pgExecutor<Connection extends PgPooled>(
   if (!pooled) refuseClient("pool of 'pg'", "give it what new pg.Pool() returns");
   return {
     ...pgRunner(pool),
-    async transaction(work) {
+    async transaction(work, { signal } = {}) {
       const client = await pool.connect();
+      const scope = new TransactionScope(signal);
       // The pool listens to the connections that it has not lent; an error without a listener ends the process.
-      const lost = (): void => {};
+      const lost = (error?: unknown): void => scope.lose(error);
       client.on("error", lost);
-      let broken = true;
+      let broken = false;
       try {
         await client.query("BEGIN", []);
-        const result = await work({ ...pgRunner(client), client });
+        const result = await scope.run(pgRunner(client), scope.view(client), work);
         const { command } = await client.query("COMMIT", []);
         if (command === "ROLLBACK") {
           throw new Error("Cannot commit a transaction: one of its statements had failed");
         }
-        broken = false;
         return result;
       } catch (error) {
-        await rollBackQuietly(async () => {
-          await client.query("ROLLBACK", []);
-          broken = false;
-        });
+        broken = !await scope.rollBack(error, () => client.query("ROLLBACK", []));
+        if (broken && !scope.lost) cancelStatement(pool, client);
         throw error;
       } finally {
         client.release(broken);
@@ -169,6 +167,13 @@ export function pgExecutor<Connection extends PgPooled>(
       }
     },
   };
+}
+
+/** The server notices a closed connection only at the end of its statement, and keeps the locks until then. */
+function cancelStatement(pool: PgConnection, client: PgPooled): void {
+  const cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity " +
+    "WHERE pid = $1 AND usename = session_user AND datname = current_database()";
+  pool.query(cancel, [(client as { processID?: unknown }).processID ?? null]).catch(() => {});
 }
 
 /**

@@ -12,6 +12,9 @@ import {
   type SqlRunner,
   type SqlValue,
 } from "./executor.ts";
+import { alone } from "./alone.ts";
+import { inTransaction, whenUnlocked } from "./sqlite_busy.ts";
+import { TransactionScope } from "./transaction_scope.ts";
 
 /** The values for SQLite; it has no booleans. */
 export type SqliteValue = string | number | bigint | null | Uint8Array;
@@ -35,7 +38,8 @@ export interface SqliteDatabase {
  * transaction is open, every other statement of the executors of this database waits for its end, so work
  * inside a transaction must use the transaction alone.
  *
- * @param database The database. Set `PRAGMA busy_timeout` when several processes write to one file.
+ * @param database The database. Set `PRAGMA busy_timeout` when several processes write to one file: the
+ * executor waits that long for the lock, without blocking the event loop.
  * @returns The executor. Its transactions hand on the database as `client`.
  * @throws {BabelQueueError} `invalid_option` for something else.
  *
@@ -61,13 +65,15 @@ export function sqliteExecutor<Database extends SqliteDatabase>(
     dialect: "sqlite",
     query: (sql, values) => alone(database, () => inside.query(sql, values)),
     execute: (sql, values) => alone(database, () => inside.execute(sql, values)),
-    transaction: (work) =>
+    transaction: (work, { signal } = {}) =>
       alone(database, async () => {
+        // After some errors, such as a full disk, SQLite rolls back and commits each further statement by itself.
+        const scope = new TransactionScope(signal, () => !inTransaction(database));
         // At once for writing: a transaction that first read could not become one that writes.
         await inside.execute("BEGIN IMMEDIATE");
         try {
-          const result = await work({ ...inside, client: database });
-          await inside.execute("COMMIT");
+          const result = await scope.run(inside, scope.view(database), work);
+          await whenUnlocked(database, () => database.prepare("COMMIT").run(), true);
           return result;
         } catch (error) {
           await rollBackQuietly(() => inside.execute("ROLLBACK"));
@@ -84,30 +90,19 @@ export function sqliteExecutor<Database extends SqliteDatabase>(
  * @returns The runner.
  */
 export function sqliteRunner(database: SqliteDatabase): SqlRunner {
+  const run = async <T>(sql: string, step: (statement: SqliteStatement) => T): Promise<T> => {
+    const now = (): T => step(database.prepare(sql));
+    // The wait changes this setting around each statement.
+    return /^\s*PRAGMA\s+busy_timeout/i.test(sql) ? now() : await whenUnlocked(database, now);
+  };
   return {
     dialect: "sqlite",
-    query: (sql, values = []) =>
-      attempted(() => database.prepare(sql).all(...values.map(written)) as SqlRow[]),
+    query: (sql, values = []) => run(sql, (one) => one.all(...values.map(written)) as SqlRow[]),
     execute: (sql, values = []) =>
-      attempted(() => Number(database.prepare(sql).run(...values.map(written)).changes)),
+      run(sql, (one) => Number(one.run(...values.map(written)).changes)),
   };
 }
 
 function written(value: SqlValue): SqliteValue {
   return typeof value === "boolean" ? Number(value) : value;
-}
-
-/** Turns an error that the database throws at once into a rejection, as of every other client. */
-function attempted<T>(work: () => T): Promise<T> {
-  return new Promise((resolve) => resolve(work()));
-}
-
-/** The last work on each database; what comes next waits for it. */
-const last: WeakMap<SqliteDatabase, Promise<unknown>> = new WeakMap();
-
-/** Runs one piece of work on a database after the other. */
-function alone<T>(database: SqliteDatabase, work: () => Promise<T>): Promise<T> {
-  const result = (last.get(database) ?? Promise.resolve()).then(work);
-  last.set(database, result.catch(() => {}));
-  return result;
 }

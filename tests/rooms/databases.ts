@@ -33,6 +33,8 @@ export interface Client {
   readonly name: string;
   /** True if its tests are skipped here. */
   readonly ignore: boolean;
+  /** The URL of its server, inside a test. */
+  url?(): string;
   /** Opens it, inside a test. */
   open(): Promise<OpenDatabase>;
 }
@@ -89,6 +91,7 @@ export async function clientsOfFile(): Promise<readonly Client[]> {
   const over = (name: keyof typeof OPEN, { ignore, url }: typeof postgresServer): Client => ({
     name,
     ignore,
+    url,
     open: () => Promise.resolve(OPEN[name](url())),
   });
   return [

@@ -5,11 +5,12 @@
  */
 
 import assert from "node:assert/strict";
-import { type SqlExecutor, sqlStore } from "../../idempotency/mod.ts";
+import mysql from "mysql2/promise";
+import { mysqlExecutor, type SqlExecutor, sqlStore } from "../../idempotency/mod.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { clientsOfFile, tableName } from "./databases.ts";
 
-for (const { name, ignore, open } of await clientsOfFile()) {
+for (const { name, ignore, open, url } of await clientsOfFile()) {
   const on = (behaviour: string, body: (db: SqlExecutor, table: string) => Promise<void>): void =>
     test(`sqlStore() over ${name} ${behaviour}`, async () => {
       const { executor, close } = await open();
@@ -46,6 +47,80 @@ for (const { name, ignore, open } of await clientsOfFile()) {
     const [row] = await db.query(`SELECT COUNT(*) AS n FROM ${table}`);
     assert.equal(Number(row?.["n"]), 3);
   });
+
+  on("purges in steps of 500 rows", async (db, table) => {
+    const counts: number[] = [];
+    const execute: SqlExecutor["execute"] = async (sql, values) =>
+      counts[counts.push(await db.execute(sql, values)) - 1]!;
+    await sqlStore(db, { table }).migrate();
+    const past = db.dialect === "sqlite" ? "1" : "'2020-01-01'";
+    const rows = Array.from(
+      { length: 1_100 },
+      (_, n) => `('m${n}', ${past}, ${past}, ${n % 2 ? "'t'" : "NULL"})`,
+    );
+    await db.execute(`INSERT INTO ${table} VALUES ${rows.join()}`);
+    assert.equal(await sqlStore({ ...db, execute }, { table }).purge(), 1_100);
+    assert.deepEqual(counts, [500, 500, 100]);
+  });
+
+  on("keeps a claim that is extended beside its row, until it is released", async (db, table) => {
+    const store = sqlStore(db, { table });
+    await store.migrate();
+    await store.extend("m", "t", 60_000, true);
+    await store.claim("m", "t", 1);
+    await store.remember("over", 1);
+    await eventually(async () => !await store.seen("over"));
+    assert.equal(await store.purge(), 1);
+    assert.equal((await store.claim("m", "other", 60_000)).kind, "inProgress");
+    await store.release("m", "t");
+    assert.deepEqual(await db.query(`SELECT 1 FROM ${table}`), []);
+  });
+
+  on(
+    "takes a reserved word and a schema, and opens a table that was made without quotes",
+    async (db, table) => {
+      const schema = `S${table}`;
+      await db.execute(
+        db.dialect === "sqlite" ? `ATTACH ':memory:' AS ${schema}` : `CREATE SCHEMA ${schema}`,
+      );
+      await sqlStore(db, { table }).migrate();
+      await sqlStore(db, { table }).remember("old");
+      await db.execute(`CREATE TABLE ${schema}.Marks AS SELECT * FROM ${table}`);
+      const [old, order] = ["Marks", "order"].map((table) => sqlStore(db, { table, schema }));
+      for (const store of [old!, order!, order!]) await store.migrate();
+      assert.deepEqual([await old!.seen("old"), await order!.seen("old")], [true, false]);
+      assert.deepEqual(await order!.claim("m", "t", 60_000), { kind: "claimed" });
+      await order!.remember("m", 1);
+      await eventually(async () => await order!.purge() === 1);
+      if (db.dialect === "sqlite") return;
+      await db.execute(`DROP SCHEMA ${schema}${db.dialect === "postgres" ? " CASCADE" : ""}`);
+    },
+  );
+
+  if (name.startsWith("mysql2")) {
+    on("works with rowsAsArray and sql_safe_updates", async (_, table) => {
+      const pool = mysql.createPool({ uri: url!(), rowsAsArray: true, connectionLimit: 1 });
+      try {
+        await pool.query("SET sql_safe_updates = 1");
+        const store = sqlStore(mysqlExecutor(pool), { table });
+        await store.migrate();
+        assert.deepEqual(await store.claim("m", "t", 60_000), { kind: "claimed" });
+        assert.equal(await store.extend("m", "t", 90_000), true);
+        await store.release("m", "t");
+        await store.claim("m", "t", 60_000);
+        assert.equal(
+          await store.executor.transaction((tx) => store.complete(tx, "m", "t", 0)),
+          true,
+        );
+        assert.deepEqual(await store.claim("m", "u", 60_000), { kind: "done" });
+        await store.forget("m");
+        await store.remember("over", 1);
+        await eventually(async () => await store.purge() === 1);
+      } finally {
+        await pool.end();
+      }
+    });
+  }
 
   on("fails a claim while there is no table", async (db, table) => {
     const store = sqlStore(db, { table });

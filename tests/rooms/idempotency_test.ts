@@ -244,14 +244,37 @@ test("a message without a usable id is handled, and the store is not asked", asy
   });
 });
 
-test("a store that is down at the claim fails the delivery: nothing is guessed (C210)", async () => {
-  const around = (store: InMemoryStore): ClaimingStore => withMethods(store, { claim: down });
-  await withPlugin({ around }, async ({ deliver, receive, runs, seen }) => {
-    assert.deepEqual(await deliver(), { ...NO_COUNTS, failed: 1, retried: 1 });
-    assert.deepEqual(await receive(), { ...NO_COUNTS, failed: 1, retried: 1 });
-    assert.deepEqual(await receive(), { ...NO_COUNTS, failed: 1, deadLettered: 1 });
-    assert.deepEqual(runs, []);
-    assert.match(String(seen.of("failed")[0]?.error), /store down/);
+test("a store that is down at the claim uses no attempt, and nothing is guessed (C210)", async () => {
+  let calls = 0;
+  const around = (store: InMemoryStore): ClaimingStore =>
+    withMethods(store, { claim: (...args) => ++calls <= 5 ? down() : store.claim(...args) });
+  await withPlugin({ around, maxAttempts: 1 }, async ({ deliver, runs, seen }) => {
+    assert.deepEqual(await deliver(), { ...NO_COUNTS, handled: 1 });
+    assert.deepEqual([runs, seen.of("dependencyFailed").length], [[1], 5]);
+    assert.match(String(seen.of("dependencyFailed")[0]?.error), /Cannot claim .*store down/);
+  });
+});
+
+test("a claim whose answer never comes is a failure of the store, and does not defer its own message", async () => {
+  let calls = 0;
+  const around = (store: InMemoryStore): ClaimingStore =>
+    withMethods(store, {
+      claim(...args) {
+        const result = store.claim(...args);
+        return ++calls === 1 ? new Promise(() => {}) : result;
+      },
+    });
+  await withPlugin({ around, maxAttempts: 1 }, async ({ deliver, seen }) => {
+    assert.deepEqual(await deliver(), { ...NO_COUNTS, handled: 1 });
+    assert.match(String(seen.of("dependencyFailed")[0]?.error), /storeTimeoutMs, which is 10000/);
+  });
+});
+
+test("an id that the database cannot hold fails its message, and does not hold the queue", async () => {
+  const claim = () => Promise.reject(Object.assign(new Error("no equivalent"), { code: "22P05" }));
+  const around = (store: InMemoryStore): ClaimingStore => withMethods(store, { claim });
+  await withPlugin({ around, maxAttempts: 1 }, async ({ deliver }) => {
+    assert.deepEqual(await deliver(), { ...NO_COUNTS, failed: 1, deadLettered: 1 });
   });
 });
 
@@ -346,6 +369,7 @@ test("idempotent() rejects a value that is not a store and options out of bounds
     ["leaseMs", 99],
     ["leaseMs", 4e15],
     ["deferMs", 0],
+    ["storeTimeoutMs", 0],
     ["onDuplicate", 1],
     ["onStoreError", "x"],
     ["clock", {}],

@@ -103,6 +103,20 @@ for (const { name, ignore, open } of await clientsOfFile()) {
       assert.deepEqual([await effects(), await store.seen(ID)], [1, true]);
     });
 
+    on(`${how}: a time-out ends the transaction and the claim`, async (setup) => {
+      const { bq, store, effect, effects, deliver, events } = setup;
+      plug(setup);
+      const hanging: TransactionHandler = async (data, ctx, tx) => {
+        await effect(data, ctx, tx);
+        await new Promise(() => {});
+      };
+      bq.handle(URN, withTransaction(store, hanging), { timeoutMs: 100 });
+      await deliver();
+      await eventually(() => events.some(({ type }) => type === "lateResult"));
+      assert.equal((await store.claim(ID, "next", 60_000)).kind, "claimed");
+      assert.equal(await effects(), 0);
+    });
+
     on(`${how}: work whose claim went to another delivery is rolled back`, async (setup) => {
       const { bq, store, effect, effects, deliver, events } = setup;
       let first = true;

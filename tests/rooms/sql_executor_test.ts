@@ -15,6 +15,7 @@ import {
   type SqlDialect,
   type SqlExecutor,
   sqliteExecutor,
+  type SqlTransaction,
 } from "../../sql/mod.ts";
 import { checkTableName } from "../../sql/executor.ts";
 import { numbered } from "../../sql/placeholders.ts";
@@ -124,6 +125,54 @@ for (const client of await clientsOfFile()) {
     await outside;
     assert.deepEqual(await notes(db, table), ["out"]);
   });
+
+  on("refuses the statements of a transaction that has ended", async (db, table) => {
+    const tx = await db.transaction((tx) => Promise.resolve(tx));
+    await assert.rejects(tx.execute(`INSERT INTO ${table} VALUES (1, 'late', NULL)`), {
+      code: "closed",
+    });
+    assert.deepEqual(await notes(db, table), []);
+  });
+
+  on("rolls back at a signal, and refuses what the work does later", async (db, table) => {
+    const stop = new AbortController();
+    const given = Promise.withResolvers<SqlTransaction>();
+    const running = db.transaction(async (tx) => {
+      await tx.execute(`INSERT INTO ${table} VALUES (1, 'in', NULL)`);
+      given.resolve(tx);
+      await new Promise(() => {});
+    }, { signal: stop.signal });
+    const tx = await given.promise;
+    stop.abort(new Error("too late"));
+    await assert.rejects(running, /too late/);
+    const late = `INSERT INTO ${table} VALUES (2, 'late', NULL)`;
+    await assert.rejects(tx.execute(late), /too late/);
+    const own = tx.client as Record<string, (sql: string) => unknown>;
+    const method = ["unsafe", "exec", "query"].find((name) => name in own)!;
+    await assert.rejects(async () => await own[method]!(late), /too late/);
+    await db.execute(`INSERT INTO ${table} VALUES (1, 'free', NULL)`);
+    assert.deepEqual(await notes(db, table), ["free"]);
+  });
+
+  if (client.name.startsWith("mysql2")) {
+    on("refuses statements after a deadlock that the work has caught", async (db, table) => {
+      await db.execute(`INSERT INTO ${table} VALUES (0, NULL, NULL), (1, NULL, NULL)`);
+      const locked = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+      const results = await Promise.allSettled([0, 1].map((n) =>
+        db.transaction(async (tx) => {
+          const lock = (id: number) =>
+            tx.execute(`UPDATE ${table} SET note = 'n' WHERE id = ${id}`);
+          await lock(n);
+          locked[n]!.resolve();
+          await locked[1 - n]!.promise;
+          await lock(1 - n).catch(() => {});
+          await tx.execute(`INSERT INTO ${table} VALUES (${n + 2}, 'after', NULL)`);
+        })
+      ));
+      assert.deepEqual(results.map(({ status }) => status).sort(), ["fulfilled", "rejected"]);
+      assert.deepEqual(await notes(db, table), ["n", "n", "after"]);
+    });
+  }
 
   on("runs ten transactions at a time", async (db, table) => {
     await Promise.all(Array.from({ length: 10 }, (_, id) =>

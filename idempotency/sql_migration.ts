@@ -1,0 +1,80 @@
+/**
+ * Makes the table of the SQL store. It looks first: on a server, a statement with `IF NOT EXISTS` takes locks and
+ * needs ownership also when nothing is missing.
+ *
+ * @module
+ */
+
+import { runMigration, type SqlRunner } from "../sql/executor.ts";
+import { quotedName, storedName, storeRows } from "../sql/names.ts";
+import { MAX_ID_BYTES, type TableName } from "./sql_text.ts";
+
+/** Maximum index name that every database takes. */
+const MAX_NAME = 63;
+const INDEX_SUFFIX = "_expires_at_idx";
+
+/** Makes table and index where they are missing, and adds what a table of the Go SDK lacks. */
+export async function migrate(db: SqlRunner, name: TableName): Promise<void> {
+  await runMigration(async () => {
+    for (const statement of await missingOf(db, name)) await db.execute(statement);
+  });
+}
+
+async function missingOf(db: SqlRunner, name: TableName): Promise<readonly string[]> {
+  const { dialect } = db;
+  const table = quotedName(dialect, name.table, name.schema);
+  const index = name.table.slice(0, MAX_NAME - INDEX_SUFFIX.length) + INDEX_SUFFIX;
+  const create = `CREATE TABLE IF NOT EXISTS ${table}`;
+  switch (dialect) {
+    case "postgres": {
+      const there = await postgresParts(db, name, index);
+      const statements = {
+        table:
+          `${create} (message_id TEXT PRIMARY KEY, created_at TIMESTAMPTZ NOT NULL DEFAULT now(), ` +
+          "expires_at TIMESTAMPTZ NULL, claimed_by TEXT NULL)",
+        // Only PostgreSQL can have a table of the Go SDK, which lacks the column of claims.
+        column: `ALTER TABLE ${table} ADD COLUMN IF NOT EXISTS claimed_by TEXT NULL`,
+        index: `CREATE INDEX IF NOT EXISTS ${index} ON ${table} (expires_at)`,
+      };
+      return Object.entries(statements).filter(([part]) => !there.has(part)).map(([, sql]) => sql);
+    }
+    case "mysql": {
+      // The server decides if the case of a name counts, so a read tells best that the table is there.
+      const there = await db.query(`SELECT 1 FROM ${table} LIMIT 0`).then(() => true, () => false);
+      return there ? [] : [
+        // Bytes, so that ids which differ by case or by a space at the end stay apart.
+        `${create} (message_id VARBINARY(${MAX_ID_BYTES}) NOT NULL PRIMARY KEY, ` +
+        "created_at DATETIME(3) NOT NULL, expires_at DATETIME(3) NULL, " +
+        `claimed_by VARCHAR(64) NULL, INDEX ${index} (expires_at))`,
+      ];
+    }
+    case "sqlite":
+      // SQLite only reads where the object exists. It has the schema at the index and not at its table.
+      return [
+        `${create} (message_id TEXT NOT NULL PRIMARY KEY, created_at INTEGER NOT NULL, ` +
+        "expires_at INTEGER NULL, claimed_by TEXT NULL)",
+        `CREATE INDEX IF NOT EXISTS ${quotedName(dialect, index, name.schema)} ` +
+        `ON ${quotedName(dialect, name.table)} (expires_at)`,
+      ];
+  }
+}
+
+/** The parts that exist, of `table`, `column` and `index`, in the schema in which CREATE would make them. */
+async function postgresParts(
+  db: SqlRunner,
+  { table, schema }: TableName,
+  index: string,
+): Promise<ReadonlySet<unknown>> {
+  const stored = (name: string): string => `'${storedName("postgres", name)}'`;
+  const named = (name: string): string =>
+    `relname = ${stored(name)} AND relnamespace = (SELECT oid FROM pg_catalog.pg_namespace ` +
+    `WHERE nspname = ${schema === undefined ? "current_schema()" : stored(schema)})`;
+  const rows = await storeRows(
+    db,
+    `SELECT 'table' AS part FROM pg_catalog.pg_class WHERE ${named(table)} ` +
+      `UNION ALL SELECT 'index' FROM pg_catalog.pg_class WHERE ${named(index)} ` +
+      "UNION ALL SELECT 'column' FROM pg_catalog.pg_class c JOIN pg_catalog.pg_attribute ON attrelid = c.oid " +
+      `WHERE ${named(table)} AND attname = 'claimed_by'`,
+  );
+  return new Set(rows.map((row) => row["part"]));
+}

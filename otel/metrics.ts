@@ -5,6 +5,7 @@
  */
 
 import type { Clock } from "../core/clock.ts";
+import { codeOf } from "../core/thrown.ts";
 import type { HandlerContext } from "../runtime/context.ts";
 import type { BabelQueueEvent } from "../runtime/events.ts";
 import type { PublishContext } from "../runtime/plugin.ts";
@@ -109,17 +110,17 @@ export function instrumentsOf(meter: Meter): Instruments {
       consumed.add(1, attributes);
       inFlight.add(1, attributes);
       let failed: Attributes = {};
-      let deferred = false;
+      let runsAgain = false;
       try {
         await work();
       } catch (error) {
-        deferred = isDeferred(error);
-        if (!deferred) failed = { "error.type": typeOf(error) };
+        runsAgain = isDeferred(error) || codeOf(error) === "dependency";
+        if (!isDeferred(error)) failed = { "error.type": typeOf(error) };
         throw error;
       } finally {
         inFlight.add(-1, attributes);
-        // A deferred message is redelivered as a first attempt.
-        if (ageMs !== undefined && !deferred) lag.record(Math.max(0, ageMs) / 1_000, attributes);
+        // After a deferral or a failed dependency, the message runs again as a first attempt.
+        if (ageMs !== undefined && !runsAgain) lag.record(Math.max(0, ageMs) / 1_000, attributes);
         duration.record((clock.elapsed() - startedMs) / 1_000, { ...attributes, ...failed });
       }
     },

@@ -207,7 +207,7 @@ const DOWN: readonly {
 ];
 for (const { name, ignore, server, open } of DOWN) {
   test(
-    `${name}: a store that is down fails the claim and not the mark, and is used again when it is back`,
+    `${name}: a store that is down uses no attempt and fails no mark, and is used again when it is back`,
     async () => {
       const { store, close } = open(server().url);
       if ("migrate" in store) await (store.migrate as () => Promise<void>)();
@@ -216,8 +216,7 @@ for (const { name, ignore, server, open } of DOWN) {
       const bq = new BabelQueue(memory(), {
         queue: "shop",
         deadLetter: true,
-        maxAttempts: 1_000,
-        retry: { baseMs: 100 },
+        maxAttempts: 1,
         onEvent: (event) => void events.push(event),
       });
       bq.use(idempotent(store, { leaseMs: 2_000, onStoreError: (id) => void reported.push(id) }));
@@ -234,7 +233,7 @@ for (const { name, ignore, server, open } of DOWN) {
         await eventually(() => count("handled") === 1, { timeoutMs: 60_000 });
         assert.deepEqual(reported, ["m-1"], "the mark was not written, and the message is settled");
         await bq.publish("urn:babel:orders:created", {});
-        await eventually(() => count("failed") > 0, { timeoutMs: 60_000 });
+        await eventually(() => count("dependencyFailed") > 0, { timeoutMs: 60_000 });
         assert.equal(runs, 1, "no handler while nothing can be claimed");
         await server().restart();
         await eventually(() => count("handled") === 2, { timeoutMs: 60_000 });

@@ -57,23 +57,34 @@ export function excessOf(body: Uint8Array, limits: Required<BodyLimits>): string
   const { length } = body;
   if (length > maxBytes) return `the body has ${length} bytes, limits.maxBytes is ${maxBytes}`;
   if (length < 2 * maxValues && maxNesting >= MAX_NESTING) return null;
+  const { values, nesting } = measure(body, maxValues, maxNesting);
+  if (values > maxValues) {
+    return `the body has more than ${maxValues} values, which is limits.maxValues`;
+  }
+  return nesting > maxNesting ? `the body nests deeper than ${maxNesting} levels` : null;
+}
+
+/** Counts the values and the levels of a JSON text. It stops as soon as one of them is past its maximum. */
+export function measure(
+  json: Uint8Array,
+  maxValues: number,
+  maxNesting: number,
+): { readonly values: number; readonly nesting: number } {
   let values = 1;
   let depth = 0;
+  let nesting = 0;
   let opened = false;
-  for (let at = 0; at < length; at++) {
-    const byte = body[at]!;
+  for (let at = 0; at < json.length; at++) {
+    const byte = json[at]!;
     if (byte <= SPACE) continue;
     const closes = (byte | 0x20) === CLOSE;
-    if ((byte === COMMA || (opened && !closes)) && ++values > maxValues) {
-      return `the body has more than ${maxValues} values, which is limits.maxValues`;
-    }
+    if ((byte === COMMA || (opened && !closes)) && ++values > maxValues) break;
     opened = (byte | 0x20) === OPEN;
     if (closes) depth--;
-    else if (opened && ++depth > maxNesting) {
-      return `the body nests deeper than ${maxNesting} levels`;
-    } else if (byte === QUOTE) at = closingQuote(body, at);
+    else if (opened && ++depth > nesting && ++nesting > maxNesting) break;
+    else if (byte === QUOTE) at = closingQuote(json, at);
   }
-  return null;
+  return { values, nesting };
 }
 
 /** Returns true when a body has more values than a worker parses by default. */

@@ -6,6 +6,7 @@
 
 import { BabelQueueError, DependencyError } from "../core/errors.ts";
 import type { JsonObject } from "../core/envelope.ts";
+import { DEFAULT_LIMITS } from "../core/limits.ts";
 import { type HandlerContext, MessageContext } from "../runtime/context.ts";
 import type { Plugin } from "../runtime/plugin.ts";
 import { isObject } from "../schema/json_schema.ts";
@@ -145,7 +146,8 @@ export function gdpr(options: GdprOptions): Plugin {
     const own = ctx instanceof MessageContext ? ctx : undefined;
     // The envelope's own data stays as it came.
     const data = structuredClone(ctx.data);
-    const opened = await open(data, marks, watched, { acceptClear, bigint: own?.bigint });
+    const limits = own?.limits ?? DEFAULT_LIMITS;
+    const opened = await open(data, marks, watched, limits, { acceptClear, bigint: own?.bigint });
     if (own !== undefined && opened.values.length > 0) {
       report(own, opened);
       own.cleanErrors(cleanerOf(marks, opened));

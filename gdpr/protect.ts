@@ -7,8 +7,8 @@
 import { MAX_NESTING } from "../core/contract.ts";
 import { BabelQueueError, DecryptError, MalformedCiphertextError } from "../core/errors.ts";
 import { toJson } from "../core/json.ts";
+import { type BodyLimits, DEFAULT_LIMITS, measure } from "../core/limits.ts";
 import { holdsLongInteger, mayHoldLongInteger, parseExactly } from "../core/numbers.ts";
-import { nestsTooDeep } from "../core/scan.ts";
 import { attempt, codeOf } from "../core/thrown.ts";
 import { isInstruction } from "../schema/outage.ts";
 import { schemaOf } from "../schema/provider.ts";
@@ -16,6 +16,7 @@ import { checkOptions, flag, type OptionCheck } from "../transports/kit/option_c
 import type { Cipher } from "./cipher.ts";
 import {
   checkNesting,
+  keysOf,
   type MarkedSchema,
   type MarkedValue,
   markedValues,
@@ -120,7 +121,9 @@ export async function unprotect(
 ): Promise<void> {
   const checked = checkOptions(options, { acceptClear: acceptClearCheck, bigint: flag });
   if (!schema || !cipher) return;
-  await open(data, new Marks(schemaOf(schema, "a payload")), cipher, checked);
+  // As `protect` does, it takes any number of values, and does not count an envelope as a level.
+  const limits = { ...DEFAULT_LIMITS, maxValues: Infinity, maxNesting: MAX_NESTING + 1 };
+  await open(data, new Marks(schemaOf(schema, "a payload")), cipher, limits, checked);
 }
 
 /** The marked members of a payload that was decrypted. */
@@ -133,11 +136,12 @@ export interface Opened {
   readonly rounded: boolean;
 }
 
-/** Decrypts the marked members of `data`, in place. */
+/** Decrypts the marked members of `data`, in place. The limits hold for all plaintexts together. */
 export async function open(
   data: unknown,
   marks: Marks,
   cipher: Cipher,
+  limits: Required<BodyLimits>,
   { acceptClear, bigint }: {
     readonly [Name in keyof UnprotectOptions]?: UnprotectOptions[Name] | undefined;
   },
@@ -145,9 +149,9 @@ export async function open(
   // A marked object that arrives in clear may have encrypted members, from a time when only they were marked.
   const values = markedValues(marks.root, data, true);
   const decrypted = new Set<MarkedValue>();
+  const admit = admission(limits);
   let rounded = false;
   const read = (json: string): unknown => {
-    if (nestsTooDeep(json, MAX_NESTING)) throw new RangeError("too deep");
     if (!mayHoldLongInteger(`[${json}]`) || !holdsLongInteger(json)) return JSON.parse(json);
     rounded ||= bigint === false;
     return bigint === false ? JSON.parse(json) : parseExactly(json, bigint === undefined);
@@ -163,24 +167,43 @@ export async function open(
       const clear = cause instanceof MalformedCiphertextError || !TAG.test(text);
       if (clear && (acceptClear ?? !isEncryptedEverywhere(value))) return text;
       const hint = clear ? "; if it was sent in clear, set the option 'acceptClear'" : "";
-      throw new DecryptError(`Cannot decrypt '${pathOf(value)}': ${reasonOf(cause)}${hint}`, {
-        cause,
-      });
+      refuse(value, reasonOf(cause) + hint, { cause });
     }
+    admit(value, plaintext);
     try {
       decrypted.add(value);
       return read(decoder.decode(plaintext));
     } catch {
       // The parser's own error quotes the text.
-      throw new DecryptError(
-        `Cannot decrypt '${
-          pathOf(value)
-        }': what was encrypted is no JSON, or nests deeper than ${MAX_NESTING} levels`,
-      );
+      refuse(value, "what was encrypted is no JSON");
     }
   });
   const outermost = values.filter((value) => !isInsideMarked(value));
   return { values: outermost, clear: outermost.filter((value) => !decrypted.has(value)), rounded };
+}
+
+/** Makes the check that each plaintext of a payload passes before it is parsed: the body showed it as one text. */
+function admission(
+  { maxValues, maxNesting }: Required<BodyLimits>,
+): (value: MarkedValue, plaintext: Uint8Array) => void {
+  let left = maxValues;
+  return (value, plaintext) => {
+    const { values, nesting } = measure(plaintext, left, maxNesting);
+    if ((left -= values) < 0) {
+      refuse(
+        value,
+        `the encrypted members have more than ${maxValues} values, which is limits.maxValues`,
+      );
+    }
+    // The envelope is the first level.
+    if (nesting > 0 && 1 + keysOf(value).length + nesting > maxNesting) {
+      refuse(value, `in its envelope it nests deeper than ${maxNesting} levels`);
+    }
+  };
+}
+
+function refuse(value: MarkedValue, why: string, options?: ErrorOptions): never {
+  throw new DecryptError(`Cannot decrypt '${pathOf(value)}': ${why}`, options);
 }
 
 /** Returns true when every SDK and every release encrypts a value on its own. */

@@ -127,6 +127,7 @@ export class BabelQueue implements AsyncDisposable {
       subscriptions: [],
       publish: this.#publisher.publish.bind(this.#publisher),
       emit: (event) => this.#hub.emit(event),
+      limits: this.#options.limits,
     };
     this.internals = {
       clock,

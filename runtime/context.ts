@@ -6,6 +6,7 @@
 
 import type { Envelope, JsonObject } from "../core/envelope.ts";
 import { bypassExternalEffects, isReplay, recordHeaders } from "../core/headers.ts";
+import type { BodyLimits } from "../core/limits.ts";
 import type { BabelQueueEvent } from "./events.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions } from "./publish_options.ts";
@@ -76,6 +77,8 @@ export interface ContextParts {
   readonly data: unknown;
   /** The handler's option `bigint`. */
   readonly bigint: boolean;
+  /** The client's option `limits`. */
+  readonly limits: Required<BodyLimits>;
   /** Emits an event of the client. */
   readonly emit: (event: BabelQueueEvent) => void;
   /** Functions that each error of the delivery passes. All its contexts share the list. */
@@ -142,6 +145,11 @@ export class MessageContext implements HandlerContext {
   /** The handler's option `bigint`, for a plug-in that parses JSON. */
   get bigint(): boolean {
     return this.#parts.bigint;
+  }
+
+  /** The client's option `limits`, for a plug-in that parses JSON. */
+  get limits(): Required<BodyLimits> {
+    return this.#parts.limits;
   }
 
   /** Emits an event of the client, for a plug-in. */

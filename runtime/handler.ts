@@ -24,6 +24,7 @@ export interface HandlerRunner {
   replayChecks: readonly ((ctx: MessageContext) => boolean | Promise<boolean>)[];
   readonly publish: ContextParts["publish"];
   readonly emit: ContextParts["emit"];
+  readonly limits: ContextParts["limits"];
 }
 
 /**
@@ -87,6 +88,7 @@ export function runHandler(
     readEnvelope: () => envelopeFor(body, message),
     data: body.data,
     bigint: route.bigint,
+    limits: runner.limits,
     emit: runner.emit,
     cleaners: [],
     signal: () => active.signal(),

@@ -6,12 +6,15 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueEvent, memory } from "@bq/core";
+import { gdpr } from "@bq/core/gdpr";
 import { InMemoryStore } from "@bq/core/idempotency";
 import { redrive } from "@bq/core/redrive";
+import { mapProvider } from "@bq/core/schema";
 import { receiveWebhook, signWebhook } from "@bq/core/webhook";
 import { decodeUtf8, encodeUtf8 } from "../../core/text.ts";
 import { frame, unframe } from "../../transports/redis/message.ts";
 import { test } from "../fixtures/harness.ts";
+import { visible } from "./visible_cipher.ts";
 
 const URN = "urn:babel:orders:created";
 const TOO_MANY = `[${"0,".repeat(2_000_000)}0]`;
@@ -45,6 +48,29 @@ for (const [limits, data, cause] of PAST) {
     await bq.close();
   });
 }
+
+test("the limits hold inside encrypted members, for all of them together", async () => {
+  const errors: string[] = [];
+  const bq = new BabelQueue(memory(), {
+    deadLetter: "dead",
+    maxAttempts: 1,
+    limits: { maxValues: 50, maxNesting: 5 },
+    onEvent: (event) => event.type === "failed" && errors.push(String(event.error)),
+  });
+  const schema = { properties: { list: { items: { "x-gdpr-sensitive": true } } } };
+  bq.use(gdpr({ schemas: mapProvider({ [URN]: schema }), cipher: visible }));
+  const seen: unknown[] = [];
+  bq.handle(URN, ({ list }) => seen.push(list));
+  const zeros = (count: number) => Array(count).fill(0);
+  const [within, past] = [[[zeros(24), zeros(24)], [[[]]]], [[zeros(24), zeros(25)], [[[[]]]]]];
+  for (const list of [...past, ...within]) await bq.publish(URN, { list });
+  await bq.consume({ waitMs: 0 });
+  assert.deepEqual(seen, within);
+  assert.match(errors[0]!, /'list\[1\]': .* more than 50 values, which is limits.maxValues$/);
+  assert.match(errors[1]!, /'list\[0\]': .* nests deeper than 5 levels$/);
+  assert.equal((await bq.size("dead")).ready, 2);
+  await bq.close();
+});
 
 test("limits that cannot hold are refused", () => {
   for (

@@ -6,6 +6,7 @@
 
 import { MAX_NESTING } from "../core/contract.ts";
 import { BabelQueueError } from "../core/errors.ts";
+import { resolved } from "../core/json.ts";
 import type { MarkFault } from "../schema/mark_faults.ts";
 import { MarkGraph, markOf } from "../schema/marks.ts";
 import { memberPath } from "../schema/subschemas.ts";
@@ -92,7 +93,7 @@ export function refuseFaults([fault]: readonly MarkFault[], doing: string): void
  * @param data The payload.
  * @param inside True also finds the marked values inside a marked object or list.
  * @returns The values, in the order of the data.
- * @throws {BabelQueueError} `invalid_data` when the way to a mark nests too deep.
+ * @throws {BabelQueueError} `invalid_data` when the way to a mark nests too deep, or leads through a `toJSON`.
  */
 export function markedValues(
   root: Place | undefined,
@@ -104,6 +105,7 @@ export function markedValues(
     if (typeof value !== "object" || value === null) return;
     if (depth === MAX_NESTING) refuseNesting();
     const holder = value as MarkedValue["holder"];
+    if (typeof holder["toJSON"] === "function") refuseHidden(at, holder, parent);
     for (const key of Array.isArray(value) ? value.keys() : Object.keys(value)) {
       const place = typeof key === "number" ? at.item(key) : at.member(key);
       if (place === undefined || holder[key] === undefined) continue;
@@ -114,6 +116,23 @@ export function markedValues(
   };
   if (root !== undefined) descend(root, data, 0);
   return found;
+}
+
+/** The model of an ORM keeps its members elsewhere, and its `toJSON` would write them in clear. */
+function refuseHidden(at: Place, holder: object, parent: MarkedValue | undefined): void {
+  const written = resolved(holder, String(parent?.key ?? ""), "");
+  if (typeof written !== "object" || written === null) return;
+  for (const [key, value] of Object.entries(written)) {
+    const place = Array.isArray(written) ? at.item(Number(key)) : at.member(key);
+    if (place === undefined || value === undefined) continue;
+    if (Object.prototype.propertyIsEnumerable.call(holder, key)) continue;
+    throw new BabelQueueError(
+      "invalid_data",
+      `Cannot read the personal data of a payload: only a toJSON() gives '${
+        pathOf({ holder: {}, key, parent, place })
+      }'; pass plain data`,
+    );
+  }
 }
 
 /**

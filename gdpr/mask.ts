@@ -45,6 +45,8 @@ export function mask(data: unknown, schema: MarkedSchema): unknown {
   if (root?.marked) return masked(data);
   refuseFaults(faults, "mask a payload");
   checkNesting(data);
+  // The copy has no `toJSON`, so a member that hides behind one is found here.
+  markedValues(root, data);
   const copy: unknown = structuredClone(data);
   for (const value of markedValues(root, copy)) replace(value, masked(valueOf(value)));
   return copy;

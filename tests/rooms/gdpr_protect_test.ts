@@ -210,6 +210,31 @@ test("protect() refuses what JSON would change, and passes over an undefined mem
   assert.deepEqual(data, { a: undefined });
 });
 
+test("protect() and mask() refuse a marked member that only toJSON() gives", async () => {
+  class Model {
+    values = { email: "ada@example.com" };
+    toJSON() {
+      return this.values;
+    }
+  }
+  class Plain {
+    email = "ada@example.com";
+    toJSON() {
+      return { ...this };
+    }
+  }
+  const schema = { properties: { users: { items: { properties: { email: MARK } } } } };
+  const expected = { code: "invalid_data", message: /toJSON\(\) gives 'users\[0\]\.email'/ };
+  await assert.rejects(protect({ users: [new Model()] }, schema, visible), expected);
+  assert.throws(() => mask({ users: [new Model()] }, schema), expected);
+  const data = { users: [new Plain(), new Date(0)] };
+  await protect(data, schema, visible);
+  assert.deepEqual(JSON.parse(JSON.stringify(data.users)), [
+    { email: '<"ada@example.com">' },
+    "1970-01-01T00:00:00.000Z",
+  ]);
+});
+
 test("protect() and mask() refuse deep nesting with their own error", async () => {
   const nested = (levels: number): object => {
     let value: object = { email: "x" };

@@ -7,6 +7,7 @@
 import { BabelQueue } from "@bq/core";
 import { redis } from "@bq/redis";
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import {
   absentRedis,
   brokerOfFile,
@@ -43,6 +44,14 @@ test("every user and password that a URL can carry logs in, percent-encoded", as
     await assert.rejects(wrong.connect(), /WRONGPASS/);
     await wrong.close();
   }
+}, { ignore });
+
+test("the error of a refused login does not hold the password", async () => {
+  const bq = new BabelQueue(redis(withLogin(broker().url, ["nobody", "hunter2"])));
+  const shown = inspect(await bq.connect().catch((error) => error), { depth: 9 });
+  assert.doesNotMatch(shown, /hunter2/);
+  assert.match(shown, /WRONGPASS/);
+  await bq.close();
 }, { ignore });
 
 test("the user of a cluster's first URL logs in to every node", async () => {

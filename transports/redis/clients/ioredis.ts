@@ -91,6 +91,9 @@ class Ioredis implements RedisClient {
   protected readonly failed = (error: unknown): void => {
     // A cluster wraps the reason, such as a wrong password, in an error about its slots.
     this.#lastError = (error as { lastNodeError?: Error }).lastNodeError ?? error as Error;
+    // ioredis puts the refused login into its error, and a log of the cause would show the password.
+    const { command } = this.#lastError as { command?: { args?: unknown } };
+    if (command?.args !== undefined) command.args = [];
   };
   #lastError: Error | undefined;
 

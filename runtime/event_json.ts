@@ -12,22 +12,27 @@ const MAX_CAUSES = 4;
 /** Gives an event with an error a `toJSON` that is not enumerable. The error itself is not changed. */
 export function showErrorInJson(event: object): void {
   if (!("error" in event)) return;
-  const value = (): object => ({ ...event, error: jsonOf(event.error, MAX_CAUSES) });
+  const value = (): object => ({ ...event, error: jsonOf(event.error) });
   Reflect.defineProperty(event, "toJSON", { value });
 }
 
-function jsonOf(error: unknown, causes: number): unknown {
+function jsonOf(error: unknown): unknown {
   const written: unknown = attempt(() => JSON.parse(JSON.stringify(error)));
-  if (!isA(error, Error)) return written ?? (error === undefined ? error : messageOf(error));
+  if (!isA(error, Error)) return written ?? outlineOf(error, 0);
+  return { ...Object(outlineOf(error, MAX_CAUSES)), ...Object(written) };
+}
+
+/** Leaves out the other members: a client keeps the failed command there, with its password or its payload. */
+function outlineOf(error: unknown, causes: number): unknown {
+  if (!isA(error, Error)) return error === undefined ? error : messageOf(error);
   return attempt(() => {
     const { name, message, code, stack, cause } = error as Error & { code?: unknown };
     return {
       name,
       message,
-      code: jsonOf(code, 0),
-      ...Object(written),
+      code: typeof code === "number" ? code : outlineOf(code, 0),
       stack,
-      cause: causes > 0 ? jsonOf(cause, causes - 1) : undefined,
+      cause: causes > 0 ? outlineOf(cause, causes - 1) : undefined,
     };
   });
 }

@@ -5,6 +5,7 @@
  */
 
 import { InvalidPayloadError } from "../core/errors.ts";
+import { mayHoldLongInteger } from "../core/numbers.ts";
 import { readEnvelope } from "../core/reading.ts";
 import { attempt } from "../core/thrown.ts";
 import { type MessageDefinition, validate } from "./message.ts";
@@ -19,7 +20,7 @@ export function survivesJson(value: unknown): boolean {
 
 function isJson(value: unknown, depth: number): boolean {
   if (typeof value !== "object") {
-    return typeof value !== "bigint" && typeof value !== "function" && typeof value !== "symbol";
+    return typeof value === "string" || typeof value === "number" || typeof value === "boolean";
   }
   if (value === null) return true;
   const prototype: unknown = Object.getPrototypeOf(value);
@@ -29,7 +30,7 @@ function isJson(value: unknown, depth: number): boolean {
 }
 
 /**
- * Validates the data of an encoded message as a worker will.
+ * Validates the data of an encoded message as a worker will, with or without the handler option `bigint`.
  *
  * @throws {InvalidPayloadError} with the first violation.
  */
@@ -37,14 +38,18 @@ export async function validateJsonForm(
   definition: MessageDefinition<unknown, unknown>,
   body: Uint8Array,
 ): Promise<void> {
+  const asRead = async (bigint: boolean): Promise<unknown> =>
+    await validate(definition, readEnvelope(body, { bigint }).validate().data);
   try {
-    await validate(definition, readEnvelope(body, { bigint: true }).validate().data);
+    await asRead(true).catch((error) =>
+      mayHoldLongInteger(body) ? asRead(false) : Promise.reject(error)
+    );
   } catch (error) {
     if (!(error instanceof InvalidPayloadError)) throw error;
     throw new InvalidPayloadError(
       error.urn,
       error.violation,
-      `${error.message}; a worker gets the data as JSON, which has no Date, bigint or class`,
+      `${error.message}; a worker gets the data as JSON, which has no Date, bigint, undefined or class`,
     );
   }
 }

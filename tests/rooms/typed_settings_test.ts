@@ -152,6 +152,14 @@ test("a key of a URL has its effect, is reported as unused, or is refused", () =
     connectionName: "a",
   });
   assert.deepEqual(unusedKeys, ["socket_timeout", "prefix"]);
+  const foreign = [
+    "legacy_responses",
+    "ssl_min_version",
+    "read_buffer_size",
+    "route_randomly",
+    "ssl[cafile]",
+  ];
+  assert.deepEqual(redis({ url: `redis://h?${foreign.join("=1&")}=1` }).unusedKeys, foreign);
   assert.deepEqual(redis({ cluster: ["redis://h?laravel=1"] }).unusedKeys, ["laravel"]);
   assert.throws(() => redis({ url: "redis://h?laravell=1" }), /unknown key 'laravell'/);
   assert.throws(() => redis({ cluster: ["redis://h?famly=4"] }), /cluster\[0\].*key 'famly'/);
@@ -246,6 +254,7 @@ test("a publish refuses data that its definition would refuse in the worker", as
   const lost: [z.ZodType, unknown][] = [
     [z.date(), new Date(0)],
     [z.bigint(), 7n],
+    [z.object({}).loose().refine((value) => "note" in value), { note: undefined }],
     [z.instanceof(URL), new URL("https://shop.example")],
     [z.instanceof(Uint8Array), new Uint8Array(1)],
   ];
@@ -255,7 +264,9 @@ test("a publish refuses data that its definition would refuse in the worker", as
   }
   await publish(z.coerce.date(), new Date(0));
   await publish(z.bigint(), 2n ** 60n);
-  assert.equal((await bq.size()).ready, 2);
+  await publish(z.tuple([z.coerce.date(), z.number()]), [new Date(0), 1e18]);
+  await publish(z.string().optional(), undefined);
+  assert.equal((await bq.size()).ready, 4);
   await bq.close();
 });
 
@@ -276,6 +287,18 @@ test("JSON.stringify(event) shows the error, whatever was thrown", async () => {
     [URN, "RangeError", "no stock", "E_STOCK", "no stock", cyclic.stack],
   );
   assert.deepEqual(others.map(({ error }: { error: unknown }) => error), ["text", "7"]);
+});
+
+test("JSON.stringify(event) leaves out the members of a cause, where a client keeps its command", async () => {
+  const { bq, events } = client({ maxAttempts: 1, deadLetter: true });
+  const cause = Object.assign(new Error("refused"), { code: 7, command: ["AUTH", "hunter2"] });
+  bq.handle(URN, () => Promise.reject(Object.assign(new Error("no stock", { cause }), { id: 1 })));
+  await bq.publish(URN, {});
+  await bq.consume({ waitMs: 0 });
+  await bq.close();
+  const { error } = JSON.parse(JSON.stringify(events.find((event) => event.type === "failed")));
+  assert.equal(error.id, 1);
+  assert.deepEqual(error.cause, { name: "Error", message: "refused", code: 7, stack: cause.stack });
 });
 
 test("the record of PHP's empty array has a hint", async () => {

@@ -101,8 +101,8 @@ class OnRabbitmq implements Transport {
   readonly #known: KnownQueues = new Map();
   /** Connections that are lost. */
   readonly #down: Set<BrokerConnection> = new Set();
-  /** True when a login was accepted once. */
   #credentials: CredentialsOption | undefined;
+  /** True when a login was accepted once. */
   #wasUp = false;
   #opened: Opened | undefined;
   #closed = false;

@@ -41,9 +41,20 @@ const CLIENT_NUMBER =
 const CLIENT_SWITCH =
   /^(tls|noDelay|readOnly|stringNumbers|disableClientInfo|showFriendlyErrorStack|enable(ReadyCheck|OfflineQueue|AutoPipelining|TLSForSentinelMode)|auto(Resubscribe|ResendUnfulfilledCommands)|updateSentinels|failoverDetector)$/;
 
-/** Keys of redis-py, go-redis, Predis, Laravel, Lettuce and ioredis, which a shared URL may hold. */
-const FOREIGN =
-  /^(ssl([_[].+)?|socket_\w+|(\w+_)?timeout|retry_on_\w+|health_check_interval|max_connections|decode_responses|encoding(_errors)?|client_?[nN]ame|lib_(name|version)|max_retries|m(in|ax)_retry_backoff|pool_\w+|m(in|ax)_(idle|active)_conns|conn_max_\w+|max_conn_age|skip_verify|persistent|tcp_nodelay|alias|database|verifyPeer|library(Name|Version)|lazyConnect|maxRetriesPerRequest)$/;
+/** Keys of other clients, which a shared URL may hold. */
+const FOREIGN: readonly RegExp[] = [
+  /^(\w+_)?timeout$/,
+  // redis-py
+  /^(ssl(_.+)?|socket_\w+|retry_on_\w+|health_check_interval|max_connections|decode_responses|encoding(_errors)?|legacy_responses|client_name|lib_(name|version))$/,
+  // go-redis
+  /^(max_(retries|concurrent_dials|conn_age)|m(in|ax)_(retry_backoff|(idle|active)_conns)|(pool|pipeline|conn_max)_\w+|(read|write)_buffer_size|context_timeout_enabled|skip_verify|disable_identity|identity_suffix|unstable_resp3)$/,
+  // go-redis for a cluster
+  /^(addr|max_redirects|read_only|route_(by_latency|randomly)|failing_timeout_seconds)$/,
+  // Predis, Laravel and Lettuce
+  /^(ssl\[.+|persistent|tcp_nodelay|alias|database|clientName|verifyPeer|library(Name|Version))$/,
+  // Options of ioredis that the transport sets itself
+  /^(lazyConnect|maxRetriesPerRequest)$/,
+];
 
 /**
  * Reads a URL.
@@ -81,7 +92,7 @@ export function readUrl(
       if (!/^[0-9]*$/.test(value)) refuseOption(name, value, "a whole number");
       if (value !== "") forClient[key] = Number(value);
     } else if (CLIENT_SWITCH.test(key)) forClient[key] = value !== "" && switchOf(name, value);
-    else if (FOREIGN.test(key)) unused.push(key);
+    else if (FOREIGN.some((keys) => keys.test(key))) unused.push(key);
     else if (isOption(key)) refuseOption(name, value, "given as an option, not in the URL");
     else {
       throw new BabelQueueError(

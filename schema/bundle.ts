@@ -15,7 +15,7 @@ import { subschemasOf } from "./subschemas.ts";
  * @param rootPath The file of a URN.
  * @param find The path of the file that a relative address names; undefined when there is none.
  * @param read Reads a file.
- * @returns The schema. A reference to a file that does not exist stays as it is.
+ * @returns The schema. A reference to a file that does not exist, or is of another format, stays as it is.
  */
 export function bundle(
   rootPath: string,
@@ -34,7 +34,12 @@ export function bundle(
       const [, address, pointer = ""] = /^([^#:]+)(?:#(\/.*)?)?$/s.exec(reference) ?? [];
       const other = address && find(path, attempt(() => decodeURIComponent(address)) ?? address);
       if (!other) continue;
-      if (!files.has(other)) files.set(other, { schema: read(other), name: `file${files.size}` });
+      if (!files.has(other)) {
+        // Other tools follow a reference into YAML too.
+        const added = /\.json$/i.test(other) ? read(other) : attempt(() => read(other));
+        if (added === undefined) continue;
+        files.set(other, { schema: added, name: `file${files.size}` });
+      }
       const file = files.get(other)!;
       // With an `$id`, the pointers inside a file still start at that file.
       const { $id: id } = Object.assign(file.schema, {

@@ -352,6 +352,18 @@ test("directoryProvider() adds the files that a schema refers to", () => {
   });
 });
 
+test("directoryProvider() leaves a reference to a file of another format as it is", () => {
+  inFolder((folder) => {
+    const order = { properties: { user: { $ref: "user.yaml" } } };
+    const schemas = providerOf(folder, {
+      "registry.json": { schemas: [ENTRY] },
+      "order.json": order,
+      "user.yaml": "type: object",
+    });
+    assert.deepEqual(schemas.schemaFor(URN), order);
+  });
+});
+
 test("mapProvider() refuses what would leave a URN without its schema", () => {
   const rows: [unknown, RegExp][] = [
     [{ [`${URN} `]: {} }, /ends with a space/],

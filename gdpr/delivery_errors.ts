@@ -7,7 +7,7 @@
 import { InvalidPayloadError } from "../core/errors.ts";
 import { isA } from "../core/thrown.ts";
 import { forWorker } from "../schema/outage.ts";
-import { keysOf, type MarkedValue, valueOf } from "./marks.ts";
+import { keysOf, type MarkedValue } from "./marks.ts";
 import type { Marks } from "./places.ts";
 import type { Opened } from "./protect.ts";
 import { REDACTED } from "./quotes.ts";
@@ -18,17 +18,13 @@ const RECEIVED =
   /( received |\(was )(?!(?:string|number|boolean|bigint|null|undefined|array|object)$).*/is;
 
 /** Makes the function that removes the marked values of a delivery from an error. */
-export function cleanerOf(marks: Marks, { values }: Opened): (error: unknown) => unknown {
-  // A copy, because a handler may change its data.
-  const personal = values.map(valueOf).map((value) =>
-    typeof value === "object" ? structuredClone(value) : value
-  );
+export function cleanerOf(marks: Marks, { values, recall }: Opened): (error: unknown) => unknown {
   let last: { readonly error: unknown } | undefined;
   return (thrown) => {
     // An error passes each plug-in on its way out.
     if (last !== undefined && last.error === thrown) return thrown;
     const error = withoutReceived(forWorker(thrown), values);
-    last = { error: redact(error, personal, (name) => marks.graph.declares(name)) };
+    last = { error: redact(error, recall(), (name) => marks.graph.declares(name)) };
     return last.error;
   };
 }

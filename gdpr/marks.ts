@@ -64,7 +64,7 @@ export interface MarkedValue {
 export function sensitivePaths(schema: MarkedSchema): SensitivePath[] {
   const graph = new MarkGraph(schema);
   const found = new Map<string, string>();
-  graph.walk((at, path) => {
+  graph.list((at, path) => {
     const category = markOf(at);
     if (category !== null && !found.has(path)) found.set(path, category);
     return graph.leadsToMark(at);

@@ -78,7 +78,7 @@ export function audit(schema: MarkedSchema, names: RegExp = PERSONAL_NAMES): str
   const graph = new MarkGraph(schema);
   const sounds = new RegExp(names.source, names.flags.replace(/[gy]/g, ""));
   const [found, covered] = [new Set<string>(), new Set<string>()];
-  graph.walk((at, path, steps) => {
+  graph.list((at, path, steps) => {
     const all = graph.together([at]);
     if (all.some((one) => markOf(one) !== null)) covered.add(path);
     const last = steps.at(-1);

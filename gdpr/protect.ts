@@ -132,6 +132,8 @@ export interface Opened {
   readonly values: readonly MarkedValue[];
   /** Those that arrived in clear. */
   readonly clear: readonly MarkedValue[];
+  /** Gives their values as they are now, also after a handler has changed its data. */
+  readonly recall: () => unknown[];
   /** True when an integer was rounded. */
   readonly rounded: boolean;
 }
@@ -148,7 +150,7 @@ export async function open(
 ): Promise<Opened> {
   // A marked object that arrives in clear may have encrypted members, from a time when only they were marked.
   const values = markedValues(marks.root, data, true);
-  const decrypted = new Set<MarkedValue>();
+  const decrypted = new Map<MarkedValue, string>();
   const admit = admission(limits);
   let rounded = false;
   const read = (json: string): unknown => {
@@ -171,15 +173,20 @@ export async function open(
     }
     admit(value, plaintext);
     try {
-      decrypted.add(value);
-      return read(decoder.decode(plaintext));
+      const json = decoder.decode(plaintext);
+      decrypted.set(value, json);
+      return read(json);
     } catch {
       // The parser's own error quotes the text.
       refuse(value, "what was encrypted is no JSON");
     }
   });
   const outermost = values.filter((value) => !isInsideMarked(value));
-  return { values: outermost, clear: outermost.filter((value) => !decrypted.has(value)), rounded };
+  const clear = outermost.filter((value) => !decrypted.has(value));
+  // A text takes far less memory than a copy of its value, and only an error needs it.
+  const copies = clear.map((value) => structuredClone(valueOf(value)));
+  const recall = (): unknown[] => [...copies, ...Array.from(decrypted.values(), read)];
+  return { values: outermost, clear, recall, rounded };
 }
 
 /** Makes the check that each plaintext of a payload passes before it is parsed: the body showed it as one text. */

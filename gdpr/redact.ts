@@ -38,9 +38,10 @@ export function redact(
     const value = open.pop();
     if (value === null || value === undefined) continue;
     if (typeof value !== "object") quotes.add(String(value));
+    else if (Array.isArray(value)) value.forEach((inner) => open.push(inner));
     else {
       for (const [name, inner] of Object.entries(value)) {
-        if (!Array.isArray(value) && !isPublic(name)) quotes.add(name);
+        if (!isPublic(name)) quotes.add(name);
         open.push(inner);
       }
     }

@@ -27,6 +27,9 @@ export function isPortable({ keyword, target }: Subschema): boolean {
   return target === "member" || (keyword === "items" && target === "items");
 }
 
+/** Visits after which {@linkcode MarkGraph.list} enters no schema again. */
+const MAX_VISITS = 10_000;
+
 /** A schema as a graph, in which a reference is one more step. */
 export class MarkGraph {
   readonly root: JsonSchema;
@@ -111,5 +114,16 @@ export class MarkGraph {
       within.delete(schema);
     };
     enter(this.root, "", []);
+  }
+
+  /** As {@linkcode walk}, for a listing: a dozen models that refer to each other have more paths than it can hold. */
+  list(visit: Parameters<MarkGraph["walk"]>[0]): void {
+    const entered = new Set<JsonSchema>();
+    let visits = 0;
+    this.walk((schema, path, steps) => {
+      const enters = visit(schema, path, steps) && (++visits <= MAX_VISITS || !entered.has(schema));
+      if (enters) entered.add(schema);
+      return enters;
+    });
   }
 }

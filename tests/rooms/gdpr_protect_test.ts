@@ -5,7 +5,7 @@
  */
 
 import assert from "node:assert/strict";
-import { type Cipher, mask, protect, sensitivePaths, unprotect } from "../../gdpr/mod.ts";
+import { audit, type Cipher, mask, protect, sensitivePaths, unprotect } from "../../gdpr/mod.ts";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { visible } from "./visible_cipher.ts";
 import { test } from "../fixtures/harness.ts";
@@ -233,6 +233,18 @@ test("protect() and mask() refuse a marked member that only toJSON() gives", asy
     { email: '<"ada@example.com">' },
     "1970-01-01T00:00:00.000Z",
   ]);
+});
+
+test("audit() and sensitivePaths() end for models that all refer to each other, and list each", () => {
+  const ids = Array.from({ length: 14 }, (_, id) => id);
+  const links = Object.fromEntries(ids.map((id) => [`to${id}`, { $ref: `#/$defs/${id}` }]));
+  const $defs = Object.fromEntries(ids.map((id) => [id, {
+    properties: { ...structuredClone(links), [`email${id}`]: {}, [`name${id}`]: { ...MARK } },
+  }]));
+  const schema = { $defs, $ref: "#/$defs/0" };
+  for (const paths of [audit(schema), sensitivePaths(schema).map(({ path }) => path)]) {
+    assert.equal(new Set(paths.map((path) => path.split(".").at(-1))).size, ids.length);
+  }
 });
 
 test("protect() and mask() refuse deep nesting with their own error", async () => {

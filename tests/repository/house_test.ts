@@ -41,7 +41,7 @@ const CASES: readonly [rule: string, path: string, source: string][] = [
   ["time", "runtime/a.ts", `export const f = () => performance.now();`],
   ["time", "runtime/a.ts", `export const f = () => AbortSignal.timeout(1);`],
   ["time", "transports/redis/a.ts", `export const f = () => crypto.randomUUID();`],
-  ["layers", "gdpr/a.ts", `import { x } from "../schema/provider.ts";`],
+  ["layers", "gdpr/a.ts", `import { x } from "../schema/directory.ts";`],
   ["layers", "transports/memory/a.ts", `import { x } from "../../core/errors.ts";`],
   ["files", "core/_private.ts", `export {};`],
   ["files", "core/camelCase.ts", `export {};`],

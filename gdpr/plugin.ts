@@ -11,7 +11,7 @@ import { type HandlerContext, MessageContext } from "../runtime/context.ts";
 import type { Plugin } from "../runtime/plugin.ts";
 import { isObject } from "../schema/json_schema.ts";
 import { type ForeignMark, foreignMarks } from "../schema/mark_faults.ts";
-import { forWorker } from "../schema/outage.ts";
+import { forWorker } from "../runtime/outage.ts";
 import { lookUp, type SchemaProvider } from "../schema/provider.ts";
 import { callable, checkOptions, flag } from "../transports/kit/option_checks.ts";
 import type { Cipher } from "./cipher.ts";

@@ -9,6 +9,7 @@ import { attempt, codeOf, messageOf } from "../core/thrown.ts";
 import { uuid } from "../core/uuid.ts";
 import { deliveryOf, type HandlerContext } from "../runtime/context.ts";
 import { settledWithin } from "../transports/kit/time_outs.ts";
+import { isOfTheMessage } from "./message_faults.ts";
 import type { ResolvedIdempotentOptions } from "./options.ts";
 import { type ClaimingStore, type ClaimResult, isUsableId, type MaybePromise } from "./store.ts";
 
@@ -31,14 +32,6 @@ const claims: WeakMap<object, Claim> = new WeakMap();
 
 /** The claims of each delivery that a store may still have, because it did not answer. */
 const unreleased: WeakMap<object, Map<ClaimingStore, string>> = new WeakMap();
-
-/**
- * The errors of a store that are about one message: a route that the store asks for, or an id that the encoding
- * of a PostgreSQL database cannot hold.
- */
-const OF_THE_MESSAGE: ReadonlySet<unknown> = new Set(
-  ["non_retriable", "retry_after", "deferred", "22P05"],
-);
 
 /**
  * The claim that a plug-in has for the delivery of a context.
@@ -122,7 +115,7 @@ async function take(
     answer = store.claim(id, token, options.leaseMs);
     return await inTime(answer, options);
   } catch (cause) {
-    if (OF_THE_MESSAGE.has(codeOf(cause))) throw cause;
+    if (isOfTheMessage(cause)) throw cause;
     if (answer !== undefined) {
       releaseLater(claim, delivery);
       Promise.resolve(answer).then(() => store.release(id, token)).catch(() => {});

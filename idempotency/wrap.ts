@@ -5,6 +5,8 @@
  */
 
 import { attempt } from "../core/thrown.ts";
+import { outage } from "../runtime/outage.ts";
+import { isOfTheMessage } from "./message_faults.ts";
 import { checkStore } from "./options.ts";
 import { isUsableId, type Store } from "./store.ts";
 
@@ -26,7 +28,8 @@ export interface WrapOptions {
 
 /**
  * Puts a look at the store in front of a handler that takes an envelope, as the other SDKs do. It does not claim:
- * two deliveries at a time both run the handler. {@linkcode idempotent} does. Contract: C208–C212.
+ * two deliveries at a time both run the handler. {@linkcode idempotent} does. It rejects with the error of a store
+ * that fails; a worker then backs off and uses no attempt. Contract: C208–C212.
  *
  * @param store The store of handled ids.
  * @param handler The handler.
@@ -55,7 +58,12 @@ export function wrap<E extends { readonly meta?: unknown }, R>(
   return async (envelope) => {
     const id = (envelope?.meta as { readonly id?: unknown } | null | undefined)?.id;
     if (!isUsableId(id)) return await handler(envelope);
-    if (await store.seen(id)) return undefined;
+    try {
+      if (await store.seen(id)) return undefined;
+    } catch (error) {
+      if (!isOfTheMessage(error)) outage(error, `ask the idempotency store for message '${id}'`);
+      throw error;
+    }
     const result = await handler(envelope);
     try {
       await store.remember(id, ttlMs);

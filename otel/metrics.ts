@@ -8,6 +8,7 @@ import type { Clock } from "../core/clock.ts";
 import { codeOf } from "../core/thrown.ts";
 import type { HandlerContext } from "../runtime/context.ts";
 import type { BabelQueueEvent } from "../runtime/events.ts";
+import { forWorker } from "../runtime/outage.ts";
 import type { PublishContext } from "../runtime/plugin.ts";
 import type { Attributes, Counter, Meter } from "./api.ts";
 import { errorTypeOf, isDeferred } from "./functions.ts";
@@ -114,7 +115,7 @@ export function instrumentsOf(meter: Meter): Instruments {
       try {
         await work();
       } catch (error) {
-        runsAgain = isDeferred(error) || codeOf(error) === "dependency";
+        runsAgain = isDeferred(error) || codeOf(forWorker(error)) === "dependency";
         if (!isDeferred(error)) failed = { "error.type": typeOf(error) };
         throw error;
       } finally {

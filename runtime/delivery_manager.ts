@@ -22,6 +22,7 @@ import { DEPENDENCY_RELEASE_DELAY_MS, DependencyBackOff } from "./dependency_bac
 import type { EventHub } from "./events.ts";
 import { type Dispatch, type ExaminationRules, examine } from "./examine.ts";
 import { FailedWrites, MAX_LOCALLY_DELAYED } from "./failed_writes.ts";
+import { forWorker } from "./outage.ts";
 import { type HandlerRunner, runHandler } from "./handler.ts";
 import { LeaseKeeper } from "./lease.ts";
 import type { ResolvedOptions } from "./options.ts";
@@ -242,7 +243,8 @@ export class DeliveryManager implements SettleListener {
     });
     issue(() => runHandler(runner, active, next)).then(
       () => this.#finish(active, { kind: "handled" }),
-      (error) => {
+      (thrown) => {
+        const error = forWorker(thrown);
         const held = codeOf(error) === "dependency" && active.state === "working";
         if (held) this.#dependencyFailed(active, asError(error));
         else this.#finish(active, thrownOutcome(error));

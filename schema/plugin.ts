@@ -10,7 +10,7 @@ import type { Plugin } from "../runtime/plugin.ts";
 import { callable, checkOptions } from "../transports/kit/option_checks.ts";
 import { Checker } from "./check.ts";
 import type { JsonSchema } from "./json_schema.ts";
-import { forWorker } from "./outage.ts";
+import { forWorker } from "../runtime/outage.ts";
 import { refuse, type SchemaProvider, urnsOf } from "./provider.ts";
 
 /** Options of {@linkcode schema}. */

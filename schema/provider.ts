@@ -9,7 +9,7 @@ import { readJsonFile } from "../transports/kit/text_file.ts";
 import { slipOf, visible } from "../transports/kit/typed_text.ts";
 import { isObject, type JsonSchema } from "./json_schema.ts";
 import { MARK } from "./marks.ts";
-import { outage } from "./outage.ts";
+import { outage } from "../runtime/outage.ts";
 
 /** Knows the schema of each URN. Contract: C288. */
 export interface SchemaProvider {

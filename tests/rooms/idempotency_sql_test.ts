@@ -6,7 +6,10 @@
 
 import assert from "node:assert/strict";
 import mysql from "mysql2/promise";
-import { mysqlExecutor, type SqlExecutor, sqlStore } from "../../idempotency/mod.ts";
+import { BabelQueue, memory } from "../../mod.ts";
+import { idempotent, mysqlExecutor, type SqlExecutor, sqlStore } from "../../idempotency/mod.ts";
+import { bytes } from "../fixtures/bytes.ts";
+import { envelope, URN } from "../fixtures/client.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { clientsOfFile, tableName } from "./databases.ts";
 
@@ -31,6 +34,35 @@ for (const { name, ignore, open, url } of await clientsOfFile()) {
       await store.remember("m");
       await Promise.all([store.migrate(), sqlStore(db, { table }).migrate()]);
       assert.equal(await store.seen("m"), true);
+    },
+  );
+
+  on(
+    "fails a message whose id is too long for a table of the user, and goes on",
+    async (db, table) => {
+      const store = sqlStore(db, { table });
+      await store.migrate();
+      // SQLite has no lengths.
+      if (db.dialect === "sqlite") return;
+      const change = db.dialect === "mysql" ? "MODIFY message_id" : "ALTER message_id TYPE";
+      await db.execute(`ALTER TABLE ${table} ${change} VARCHAR(36)`);
+      const outages: unknown[] = [];
+      const bq = new BabelQueue(memory(), {
+        maxAttempts: 1,
+        deadLetter: true,
+        onEvent: (event) => void (event.type === "dependencyFailed" && outages.push(event.error)),
+      });
+      bq.use(idempotent(store));
+      bq.handle(URN, () => {});
+      for (const id of ["x".repeat(37), "short"]) {
+        await bq.publishRaw(
+          "default",
+          bytes(envelope({ meta: `{"id":"${id}","schema_version":1}` })),
+        );
+      }
+      const { deadLettered, handled } = await bq.consume({ waitMs: 0 });
+      await bq.close();
+      assert.deepEqual([deadLettered, handled, outages], [1, 1, []]);
     },
   );
 

@@ -271,11 +271,18 @@ test("a claim whose answer never comes is a failure of the store, and does not d
 });
 
 test("an id that the database cannot hold fails its message, and does not hold the queue", async () => {
-  const claim = () => Promise.reject(Object.assign(new Error("no equivalent"), { code: "22P05" }));
-  const around = (store: InMemoryStore): ClaimingStore => withMethods(store, { claim });
-  await withPlugin({ around, maxAttempts: 1 }, async ({ deliver }) => {
-    assert.deepEqual(await deliver(), { ...NO_COUNTS, failed: 1, deadLettered: 1 });
-  });
+  const refusals = [
+    { code: "22P05" },
+    { code: "ER_TRUNCATED_WRONG_VALUE_FOR_FIELD", sqlState: "HY000" },
+    { message: "WRONGTYPE Operation against a key holding the wrong kind of value" },
+  ];
+  for (const refusal of refusals) {
+    const claim = () => Promise.reject(Object.assign(new Error("refused"), refusal));
+    const around = (store: InMemoryStore): ClaimingStore => withMethods(store, { claim });
+    await withPlugin({ around, maxAttempts: 1 }, async ({ deliver }) => {
+      assert.deepEqual(await deliver(), { ...NO_COUNTS, failed: 1, deadLettered: 1 });
+    });
+  }
 });
 
 test("a store that is down at the mark changes nothing for the message, and is reported (C211)", async () => {

@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { fakeClock } from "@bq/core/testing";
 import { InMemoryStore, type Store, wrap } from "../../idempotency/mod.ts";
+import { ended, NO_COUNTS, URN, withClient } from "../fixtures/client.ts";
 import { test } from "../fixtures/harness.ts";
 
 const down = (): Promise<never> => Promise.reject(new Error("store down"));
@@ -54,6 +55,34 @@ test("wrap() rejects while the store is down, and swallows that the mark could n
   assert.equal(await wrap(store, () => ++runs)({ meta: { id: "a" } }), 2);
   assert.deepEqual(reported, ["a", "store down"]);
   assert.throws(() => wrap({} as never, () => {}), { code: "invalid_option" });
+});
+
+test("a store that is down in wrap() uses no attempt, and the caller gets the store's own error", async () => {
+  await withClient({ maxAttempts: 1, deadLetter: true }, async ({ bq, clock, seen }) => {
+    const errors = [
+      Object.assign(new Error("refused"), { code: "ECONNREFUSED" }),
+      new Error("store down"),
+      Object.assign(new Error("invalid input syntax for type uuid"), { code: "22P02" }),
+    ];
+    const caught: unknown[] = [];
+    const store: Store = {
+      seen: () => caught.length < errors.length && Promise.reject(errors[caught.length]),
+      remember() {},
+      forget() {},
+    };
+    const once = wrap(store, () => {});
+    bq.handle(URN, (_, ctx) =>
+      once(ctx.envelope).catch((error) => {
+        caught.push(error);
+        throw error;
+      }));
+    for (const n of [1, 2]) await bq.publish(URN, { n });
+    const counts = await ended(bq.consume({ waitMs: 0, concurrency: 1 }), clock);
+    assert.deepEqual({ ...counts }, { ...NO_COUNTS, failed: 1, deadLettered: 1, handled: 1 });
+    assert.ok(errors.every((error, index) => caught[index] === error));
+    const causes = seen.of("dependencyFailed").map(({ error }) => error.cause);
+    assert.deepEqual(causes, errors.slice(0, 2));
+  });
 });
 
 test("InMemoryStore forgets the oldest marks beyond its bound, and claims last of all", () => {

@@ -1,5 +1,5 @@
 /**
- * Remembers which errors came from a schema provider or a key service. A publish rejects with such an error as
+ * Remembers which errors came from a schema provider, a key service or a store. A caller gets such an error as
  * it is; a delivery that ends with one uses no attempt.
  *
  * @module

@@ -16,8 +16,8 @@ export interface Runner {
   files(): readonly string[];
   /** Returns true for a file of the short run, `npm test`. */
   isShort(file: string): boolean;
-  /** The arguments for one file. With `smoke` it runs only the smoke set of a transport suite. */
-  args(file: string, smoke: boolean): string[];
+  /** The arguments for one file, in the short run or the long one. */
+  args(file: string, short: boolean): string[];
 }
 
 /** Permissions of tests on Deno: they start the other platforms and write to `.out/`. */
@@ -67,25 +67,28 @@ const PORTABLE_PLATFORM_TESTS: readonly string[] = [
   "tests/platforms/shutdown_signal_test.ts",
 ];
 
-/** Files that the short run leaves out on Deno. */
+/** Files that the short run leaves out on Deno. Each costs 20 s of CPU or more. */
 const LONG: readonly RegExp[] = [
-  // Long runs: many messages, or a kill at every step.
-  /long_life|outbox\/\w*crash|idempotency_crash/,
-  // Restarts of a broker in a Java VM, beyond those of the transport suite.
-  /(artemis|kafka|pulsar)\/chaos_crash|kafka\/leaders|rabbitmq\/chaos_broker/,
+  // Many messages, or a kill at every step. The chaos tests of Redis stay, as its server is cheap.
+  /long_life|outbox\/\w*crash|idempotency_crash|rabbitmq\/lossless|redis\/(bounded|chaos_valkey)/,
+  /transports\/(?!redis)[\w-]+\/chaos|kafka\/leaders/,
   // The suite once more, on another server or in another mode.
-  /kafka\/versions|sqs\/moto|artemis\/other_brokers|rabbitmq\/modes|redis\/chaos_valkey/,
+  /kafka\/versions|sqs\/moto|artemis\/other_brokers|rabbitmq\/modes/,
+  // Each starts a slow broker with a configuration of its own.
+  /rabbitmq\/(alarm|credentials|login|transient_errors|trouble)|artemis\/counting|pulsar\/security/,
+  /(artemis|kafka)\/exit|kafka\/undecodable/,
+  // Slow programs on the other side.
+  /(artemis|sqs)\/interop_python|artemis\/jms|kafka\/(compression|transactions)|bus\/examples/,
   // Tests of the launchers, which every other file uses.
   /brokers\/(amqp|artemis|kafka)_test|rabbitmq\/launcher/,
 ];
 
-/** The slow files of the short run, the slowest first. Most of their time is waiting. */
+/** The slow files of the short run, the slowest first, so that none of them is left for the end. */
 export const SLOW: readonly RegExp[] = [
-  /without-permissions|crash_test|(redis|rabbitmq)\/suite_test|documentation$|simulation_test/,
-  /chaos_socket|redis\/(clients|interop_python|connection|forbidden|bounded|cluster_test)/,
-  /rabbitmq\/(modes|quorum)|idempotency_stores/,
-  /rabbitmq|chaos|interop|examples|redis\/(valkey|tls|given_client|model)/,
-  /redis|rooms|fixtures|testing|memory_test/,
+  /without-permissions|pulsar\/broker|rabbitmq\/publish|documentation$|crash_test/,
+  /suite_test|clients_test|conformance_test|simulation_test|interop|redis\/model|cost_test/,
+  /rabbitmq|kafka|artemis|sqs|service-bus|chaos|examples|stores?_test/,
+  /redis|rooms|fixtures|compat|outbox/,
 ];
 
 /** Files that the short run takes whole on Bun and Node: the codec, the worker and the SQL clients. */
@@ -106,11 +109,6 @@ const SMOKE_SET: string = [
   "stops the worker, settles its active deliveries",
   "counts what waits",
 ].join("|");
-
-/** Returns true if the short run takes only the smoke set of this file on this runner. */
-export function isSmoke({ platform }: Runner, file: string): boolean {
-  return platform !== "deno" && SUITES.test(file);
-}
 
 /** Stands for the files of `test.include` in `deno.json`, which need no permission. */
 const WITHOUT_PERMISSIONS = "without-permissions";
@@ -155,7 +153,7 @@ export const RUNNERS: readonly Runner[] = [
     files: portable,
     isShort: (file) => WHOLE.test(file) || SUITES.test(file),
     // Bun gives hooks five seconds whatever they say, and a broker takes longer to start.
-    args: (file, smoke) => ["test", "--timeout", "300000", ...only(smoke), `./${file}`],
+    args: (file, short) => ["test", "--timeout", "300000", ...only(file, short), `./${file}`],
   },
   {
     name: "node22",
@@ -167,18 +165,18 @@ export const RUNNERS: readonly Runner[] = [
   { name: "node24", platform: "node24", files: portable, isShort: () => false, args: nodeArgs },
 ];
 
-function nodeArgs(file: string, smoke: boolean): string[] {
+function nodeArgs(file: string, short: boolean): string[] {
   return [
     "--disable-warning=ExperimentalWarning",
     "--test",
     "--test-reporter=spec",
-    ...only(smoke),
+    ...only(file, short),
     file,
   ];
 }
 
-function only(smoke: boolean): string[] {
-  return smoke ? [`--test-name-pattern=${SMOKE_SET}`] : [];
+function only(file: string, short: boolean): string[] {
+  return short && SUITES.test(file) ? [`--test-name-pattern=${SMOKE_SET}`] : [];
 }
 
 /** The files that a plain `deno test` leaves out. `deno task test:live` runs those of a cloud service. */

@@ -15,17 +15,17 @@
 import { platformPath } from "../tests/fixtures/harness.ts";
 import { count, type Counts, withoutPassed } from "./count.ts";
 import { filesIn } from "./files.ts";
-import { isSmoke, type Runner, RUNNERS, SLOW } from "./runners.ts";
+import { type Runner, RUNNERS, SLOW } from "./runners.ts";
 import { SharedBrokers } from "./shared_brokers.ts";
 import { deno, root, run } from "./shell.ts";
-
-/** Time-out of one file, in milliseconds. */
-const FILE_TIMEOUT_MS = 1_200_000;
 
 /** The report names the folder when it leaves out more files of it than this. */
 const MAX_NAMED_FILES = 5;
 
 const isShort = Deno.args.length === 0 || Deno.args.includes("--short");
+
+/** Time-out of one file, in milliseconds. It ends a process that hangs; each test has its own limit. */
+const FILE_TIMEOUT_MS = isShort ? 1_200_000 : 3_600_000;
 
 /** Processes at a time. Most tests wait, so there are more than cores. */
 const JOBS = Number(Deno.env.get("BQ_TEST_JOBS")) || (isShort ? 8 : 4);
@@ -111,9 +111,8 @@ async function runJob({ runner, file }: Job, env: Record<string, string>): Promi
     skips.add(`skipped, needs ${runner.platform}: 'npm ci' installs it on Linux`);
     return { passed: 0, failed: Deno.env.get("BQ_REQUIRE_BROKERS") === "1" ? 1 : 0, skipped: 1 };
   }
-  const smoke = isShort && isSmoke(runner, file);
-  const { code, output, seconds } = await run(program, runner.args(file, smoke), {
-    env: { ...env, BQ_TEST_SHORT: isShort ? "1" : "0", BQ_TEST_SMOKE: smoke ? "1" : "0" },
+  const { code, output, seconds } = await run(program, runner.args(file, isShort), {
+    env: { ...env, BQ_TEST_SHORT: isShort ? "1" : "0" },
     timeoutMs: FILE_TIMEOUT_MS,
   });
   const title = `${runner.name} ${file} (${seconds.toFixed(1)} s)`;

@@ -6,11 +6,13 @@
 
 import { testTransport } from "@bq/core/testing";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
-import { environment, IS_WHOLE_SUITE, test } from "../../fixtures/harness.ts";
+import { environment, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 import { FEATURES, kafkaHarness } from "./harness.ts";
 
-const ignore = await absentKafka({ own: IS_WHOLE_SUITE });
-const broker = brokerOfFile(ignore, () => startKafka({ own: IS_WHOLE_SUITE }));
+/** Only the long run restarts the broker; the short run shares one. */
+const own = !IS_SHORT_RUN;
+const ignore = await absentKafka({ own });
+const broker = brokerOfFile(ignore, () => startKafka({ own }));
 const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 
 const everything = "Deno" in globalThis || environment("BQ_TEST_KAFKA") === "all";
@@ -19,7 +21,7 @@ testTransport(
   run,
   "kafka, tiers",
   () => kafkaHarness({ broker: broker(), tiersMs: [300, 1_000] }),
-  { ...FEATURES, restartBroker: everything },
+  { ...FEATURES, restartBroker: own && everything },
 );
 
 /** Without tiers nothing but failures and delays goes another way, on any platform. */

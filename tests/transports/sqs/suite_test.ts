@@ -6,11 +6,13 @@
 
 import { testTransport } from "@bq/core/testing";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
-import { IS_WHOLE_SUITE, test } from "../../fixtures/harness.ts";
+import { IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 import { FEATURES, sqsHarness } from "./harness.ts";
 
-const ignore = await absentSqs({ own: IS_WHOLE_SUITE });
-const broker = brokerOfFile(ignore, () => startSqs({ own: IS_WHOLE_SUITE }));
+/** Only the long run restarts the broker; the short run shares one. */
+const own = !IS_SHORT_RUN;
+const ignore = await absentSqs({ own });
+const broker = brokerOfFile(ignore, () => startSqs({ own }));
 const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 
-testTransport(run, "sqs", () => sqsHarness(broker()), { ...FEATURES, restartBroker: true });
+testTransport(run, "sqs", () => sqsHarness(broker()), { ...FEATURES, restartBroker: own });

@@ -66,7 +66,6 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "kit.ts",
     "middleware.ts",
     "options.ts",
-    "outage.ts",
     "respell.ts",
     "transport.ts",
     "transport_types.ts",

@@ -75,11 +75,11 @@ export class Claims {
   steps(request: ClaimRequest): SweepSteps<Claimed> {
     let { marking } = request;
     return {
-      claim: async (window, ids) => {
+      claim: async (window, ids, withNext) => {
         const rows = await this.#withHints(() =>
           this.#db.dialect === "mysql"
-            ? this.#claimByToken(request, window, ids)
-            : this.#claimAtOnce({ ...request, marking }, window, ids)
+            ? this.#claimByToken(request, window, ids, withNext)
+            : this.#claimAtOnce({ ...request, marking }, window, ids, withNext)
         );
         marking = undefined;
         return rows.map(toClaimed).sort((a, b) => compareIds(a.id, b.id));
@@ -133,6 +133,7 @@ export class Claims {
     request: ClaimRequest,
     window: Window,
     ids: readonly string[],
+    withNext: boolean,
   ): Promise<readonly SqlRow[]> {
     const { marking, limit } = request;
     // A statement does not see what it deletes itself, so the rows must be left out by their ids.
@@ -145,9 +146,8 @@ export class Claims {
     return storeRows(
       this.#db,
       (marking === undefined ? "" : `WITH marked_rows AS (${marking} RETURNING id) `) +
-        `${
-          this.#taking(request)
-        } WHERE status = 'pending' AND id ${these} RETURNING ${this.#columns()}`,
+        `${this.#taking(request)} WHERE status = 'pending' AND id ${these} ` +
+        `RETURNING ${this.#columns(withNext)}`,
     );
   }
 
@@ -159,6 +159,7 @@ export class Claims {
     request: ClaimRequest,
     window: Window,
     ids: readonly string[],
+    withNext: boolean,
   ): Promise<readonly SqlRow[]> {
     const { among, text } = this.#dialect;
     for (let tries = 1;; tries++) {
@@ -171,7 +172,7 @@ export class Claims {
       if (taken === 0 && tries < MAX_CLAIM_TRIES) continue;
       return await storeRows(
         this.#db,
-        `SELECT ${this.#columns()} FROM ${this.#name.quoted} FORCE INDEX (PRIMARY) ` +
+        `SELECT ${this.#columns(withNext)} FROM ${this.#name.quoted} FORCE INDEX (PRIMARY) ` +
           `WHERE ${these} AND claimed_by = ${text(request.token)}`,
       );
     }
@@ -183,7 +184,8 @@ export class Claims {
       `SET claimed_by = ${text(token)}, claimed_until = ${now} + ${ms(leaseMs)}`;
   }
 
-  #columns(): string {
+  #columns(withNext: boolean): string {
+    if (!withNext) return columnsOf(this.#dialect);
     const row = this.#name.quotedTable;
     const next = this.#firstOfKey(row, this.#dialect.id, false, ` AND id > ${row}.id`);
     return `${columnsOf(this.#dialect)}, ` +
@@ -215,7 +217,8 @@ export class Claims {
       sqlite: `(${withIds}) c CROSS JOIN ${this.#byId(" o")} WHERE id = first_id`,
     }[this.#db.dialect];
     const oldest = this.#firstOfKey("o", "id", this.#parkedStopsKey, ` AND id <= o.id${unmarked}`);
-    return `SELECT id FROM ${rows} AND ${this.#due}${unmarked} ` +
+    // The window has left the marked rows out already, and each subquery takes time to plan.
+    return `SELECT id FROM ${rows} AND ${this.#due}${ids.length > 0 ? unmarked : ""} ` +
       `AND (message_key IS NULL OR id = ${oldest}) ORDER BY id LIMIT ${limit}`;
   }
 

@@ -25,6 +25,9 @@ const REREAD_PER_MS = 20;
 /** Most rows in a back-off that are remembered, and most successors. */
 const MAX_REMEMBERED = 10_000;
 
+/** Stands for a successor that was not looked up. */
+const UNKNOWN = "";
+
 /** The first `width` pending rows after an id. */
 export interface Window {
   readonly after: string;
@@ -40,8 +43,11 @@ export interface Found {
 
 /** The statements of one claim. */
 export interface SweepSteps<T> {
-  /** Claims the oldest free rows among those of a window and those with the given ids; oldest first. */
-  claim(window: Window, ids: readonly string[]): Promise<T[]>;
+  /**
+   * Claims the oldest free rows among those of a window and those with the given ids; oldest first. It looks up
+   * `nextId` only `withNext`.
+   */
+  claim(window: Window, ids: readonly string[], withNext: boolean): Promise<T[]>;
   /** The size of a window, and the id before its last `margin` rows; undefined when it has no more than those. */
   measure(window: Window, margin: number): Promise<{ id: string; rows: number } | undefined>;
 }
@@ -60,6 +66,10 @@ export class Sweep {
   #unchecked = 0;
   /** Successors of claimed rows, by the id of the claimed row. */
   readonly #successors: Map<string, string> = new Map();
+  /** False until the position first moves: each window finds the successors then, and a look-up is wasted. */
+  #withNext = false;
+  /** True when a row has ended whose successor is unknown, so that the position may have passed it. */
+  #missed = false;
   /** Rows that this store has freed, and when they are due by `Clock.elapsed`. */
   readonly #freed: Map<string, number> = new Map();
 
@@ -76,6 +86,7 @@ export class Sweep {
     quick: boolean,
     steps: SweepSteps<T>,
   ): Promise<T[] | undefined> {
+    if (this.#missed) this.rewind();
     if (this.#width === 0) {
       this.#debt -= REREAD_PER_CLAIM + (systemClock.elapsed() - this.#lastClaimMs) * REREAD_PER_MS;
       if (this.#debt <= 0) this.rewind();
@@ -98,13 +109,15 @@ export class Sweep {
     if (this.#after !== "0") [this.#after, this.#width, this.#unchecked] = ["0", 0, 0];
     this.#debt = 0;
     this.#fresh = true;
+    this.#missed = false;
   }
 
   /** Notes that rows are published or parked, so that the next rows of their keys may be free. */
   ended(ids: readonly string[]): void {
     for (const id of ids) {
       const nextId = this.#successors.get(id);
-      if (nextId !== undefined) this.#freed.set(nextId, 0);
+      if (nextId === UNKNOWN) this.#missed = true;
+      else if (nextId !== undefined) this.#freed.set(nextId, 0);
       this.#successors.delete(id);
     }
   }
@@ -127,6 +140,7 @@ export class Sweep {
     // Measured first, so that the position passes no row that the claim has not seen. The margin stays ahead
     // of it, because transactions commit out of the order of their ids.
     const end = moving ? await steps.measure(window, narrow) : undefined;
+    this.#withNext ||= end !== undefined;
     const seen = again && moving && end === undefined;
     const found = seen ? [] : await this.#claim(limit, steps, window);
     // A claim beside this one has moved the position.
@@ -158,10 +172,13 @@ export class Sweep {
     const nowMs = systemClock.elapsed();
     const ids: string[] = [];
     for (const [id, dueMs] of this.#freed) if (dueMs <= nowMs && ids.push(id) === limit) break;
-    const found = await steps.claim(window, ids);
+    const withNext = this.#withNext;
+    const found = await steps.claim(window, ids, withNext);
     for (const id of ids) this.#freed.delete(id);
     if (this.#successors.size > MAX_REMEMBERED + 2 * limit) this.#successors.clear();
-    for (const { id, nextId } of found) if (nextId !== undefined) this.#successors.set(id, nextId);
+    for (const { id, nextId } of found) {
+      if (nextId !== undefined || !withNext) this.#successors.set(id, nextId ?? UNKNOWN);
+    }
     return found;
   }
 }

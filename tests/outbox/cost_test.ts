@@ -8,7 +8,7 @@ import assert from "node:assert/strict";
 import { systemClock } from "../../core/clock.ts";
 import type { SqlRunner } from "../../outbox/mod.ts";
 import { test } from "../fixtures/harness.ts";
-import { clientsOfFile, tableName } from "../rooms/databases.ts";
+import { clientsOfFile, openSqlite, tableName } from "../rooms/databases.ts";
 import { MAKE } from "../rooms/outbox_sql_fixture.ts";
 
 const BACKLOG = 10_000;
@@ -121,6 +121,38 @@ for (const { name, ignore, open } of await clientsOfFile()) {
     );
   }
 }
+
+test("a claim looks up the next row of a key only after the position has moved, and misses none", async () => {
+  const { executor, close } = await openSqlite(":memory:");
+  const { elapsed } = systemClock;
+  Object.assign(systemClock, { elapsed: () => 0 });
+  let lookUps = 0;
+  const store = MAKE.sqlite({
+    ...executor,
+    query(sql: string, values: []) {
+      lookUps += Number(sql.includes("next_id"));
+      return executor.query(sql, values);
+    },
+  });
+  const claim = async (published: string[]) =>
+    (await store.markAndClaim(published, BATCH, 60_000, true)).records.map(({ id }) => id);
+  try {
+    await store.migrate();
+    await fill(executor, store.table, BACKLOG, `n % ${BATCH}`);
+    let ids = await claim([]);
+    assert.equal(lookUps, 0);
+    // Every key is in flight, so the position passes their next rows.
+    assert.deepEqual(await claim([]), []);
+    for (const first of [11, 21]) {
+      ids = await claim(ids);
+      assert.deepEqual(ids, Array.from({ length: BATCH }, (_, n) => String(first + n)));
+      assert.deepEqual(await claim([]), []);
+    }
+  } finally {
+    Object.assign(systemClock, { elapsed });
+    await close();
+  }
+});
 
 /** SQLite reads the table by id, by the index of the pending rows, or by the index of the keys. */
 async function assertPlan(db: SqlRunner, table: string, sql: string): Promise<void> {

@@ -79,8 +79,8 @@ export class Outbox {
       data,
       options,
     );
-    // An invalid transaction is refused by `save`.
-    if (!saving) reserved = attempt(() => this.#store.reserveRow?.(transaction));
+    // An invalid transaction is refused by `save`, and an invalid option by `publishInto`.
+    if (!saving) reserved = attempt(() => this.#reserve(transaction, options));
     if (reserved === undefined) return await published;
     try {
       return await published;
@@ -89,6 +89,11 @@ export class Outbox {
       await reserved.end().catch(() => {});
       if (reserved.late) this.#warnOfLateWrite();
     }
+  }
+
+  #reserve(transaction: unknown, options: PublishOptions = {}): OutboxReservation | undefined {
+    const { queue = this.#bq.internals.queue, key } = options;
+    return this.#store.reserveRow?.(transaction, queue, key === undefined ? {} : { key });
   }
 
   #warnOfLateWrite(): void {

@@ -11,7 +11,7 @@ import { storeRows } from "../sql/names.ts";
 import { DIALECTS } from "./statements.ts";
 import type { OutboxReservation } from "./store.ts";
 
-/** The row is parked until it is filled, so that a crash in between shows. */
+/** The row is parked until it is filled, so that it stops its key, and a crash in between shows. */
 const UNFILLED = "the process ended after the transaction and before its message was written";
 
 /** The marks of a database with an open transaction, and those of our own executor and its transactions. */
@@ -45,16 +45,21 @@ export class Reservation implements OutboxReservation {
   readonly #id: Promise<string>;
   #filled = false;
 
-  constructor(db: SqlRunner, transaction: unknown, table: string) {
+  constructor(
+    db: SqlRunner,
+    transaction: unknown,
+    table: string,
+    place: readonly [queue: string, key: string | null],
+  ) {
     this.#db = db;
     this.#transaction = Object(transaction);
     this.#table = table;
     const { id, stamp } = DIALECTS.sqlite;
     this.#id = storeRows(
       db,
-      `INSERT INTO ${table} (queue, body, status, attempts, created_at, last_error, claimed_by) ` +
-        `VALUES ('', '', 'parked', 0, ${stamp}, ?, ?) RETURNING ${id} AS id`,
-      [UNFILLED, this.#token],
+      `INSERT INTO ${table} (queue, message_key, body, status, attempts, created_at, last_error, claimed_by) ` +
+        `VALUES (?, ?, '', 'parked', 0, ${stamp}, ?, ?) RETURNING ${id} AS id`,
+      [...place, UNFILLED, this.#token],
     ).then(([row]) => String(row?.["id"]));
     this.#id.catch(() => {});
   }

@@ -208,12 +208,20 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * Holds the place of a row in a transaction of SQLite that may be synchronous. `Outbox` calls it.
    *
    * @param transaction The client's open transaction, or a runner of it.
+   * @param queue Queue of the message.
+   * @param details Its key; the place stops later rows of the key as a parked row does.
    * @returns What `save` gets in place of the transaction; undefined if the transaction waits.
    * @throws {BabelQueueError} `invalid_option` when the transaction is no client of this database.
    */
-  reserveRow(transaction: unknown): OutboxReservation | undefined {
+  reserveRow(
+    transaction: unknown,
+    queue: string,
+    details: OutboxDetails,
+  ): OutboxReservation | undefined {
     if (this.#kind !== "sqlite" || !mayEndAtOnce(transaction)) return undefined;
-    return new Reservation(runnerOf(this.#kind, transaction), transaction, this.#name.quoted);
+    const { key } = toColumns(queue, details);
+    const runner = runnerOf(this.#kind, transaction);
+    return new Reservation(runner, transaction, this.#name.quoted, [queue, key]);
   }
 
   /**

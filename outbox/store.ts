@@ -51,9 +51,15 @@ export interface OutboxWriterStore {
    * Holds the place of a row whose message is not ready yet, for a transaction that may end before it is.
    *
    * @param transaction The caller's transaction.
+   * @param queue Queue of the message.
+   * @param details Its key; later rows of the key must not overtake the place.
    * @returns What `save` gets in place of the transaction; undefined if the transaction waits.
    */
-  reserveRow?(transaction: unknown): OutboxReservation | undefined;
+  reserveRow?(
+    transaction: unknown,
+    queue: string,
+    details: OutboxDetails,
+  ): OutboxReservation | undefined;
 }
 
 /** The place of a row in a transaction. If the transaction is rolled back, `save` writes nothing. */

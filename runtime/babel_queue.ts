@@ -132,6 +132,7 @@ export class BabelQueue implements AsyncDisposable {
     this.internals = {
       clock,
       limits: this.#options.limits,
+      queue: this.#options.queue,
       random,
       connected: () => connection.up,
       emit: this.#hub.emit.bind(this.#hub),

@@ -34,6 +34,8 @@ export interface ClientInternals {
   readonly clock: Clock;
   /** The client's limits on a received body. */
   readonly limits: Required<BodyLimits>;
+  /** The client's option `queue`. */
+  readonly queue: string;
   /** Returns a random number for jitter, at least 0 and below 1. */
   random(): number;
   /** Returns true when the transport is open and has not reported a loss. */

@@ -84,3 +84,32 @@ on(
     assert.equal((await new OutboxRelay(bq, store).drain()).published, 1);
   },
 );
+
+on(
+  "lets no row overtake an earlier one of its key that waits for a plug-in",
+  () => "confirmed",
+  async (fixture) => {
+    const { bq, store, client, published } = fixture;
+    const gate = Promise.withResolvers<void>();
+    let calls = 0;
+    bq.use({
+      name: "slow",
+      publish: (_, next) => calls++ === 0 ? gate.promise.then(() => next()) : next(),
+    });
+    const write = (n: number, key: string) =>
+      transaction(
+        fixture,
+        "COMMIT",
+        () => new Outbox(bq, store).publish(client, URN, { n }, { key }),
+      );
+    const relay = new OutboxRelay(bq, store);
+    const first = write(1, "k");
+    await write(2, "k");
+    await write(3, "other");
+    await relay.drain();
+    gate.resolve();
+    await first;
+    await relay.drain();
+    assert.deepEqual(await published(), [3, 1, 2]);
+  },
+);

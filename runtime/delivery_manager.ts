@@ -29,6 +29,7 @@ import type { ResolvedOptions } from "./options.ts";
 import { type Counts, Reporter } from "./reporter.ts";
 import type { Router } from "./router.ts";
 import { settleBatch, type SettleListener, type Settling } from "./settle_batch.ts";
+import { stopped } from "./shutdown.ts";
 
 /** Minimum local delay of a message about which no decision could be made, in milliseconds. */
 const MIN_UNDECIDED_DELAY_MS = 1_000;
@@ -445,8 +446,4 @@ export class DeliveryManager implements SettleListener {
     this.#active.delete(active.delivery);
     active.state = "gone";
   }
-}
-
-function stopped(): Error {
-  return new BabelQueueError("shutdown", "The worker stopped before the handler ended");
 }

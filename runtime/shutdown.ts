@@ -4,6 +4,8 @@
  * @module
  */
 
+import { BabelQueueError } from "../core/errors.ts";
+
 /** The most time kept back for giving messages back and disconnecting, in milliseconds. */
 const RESERVE_MS = 1_000;
 
@@ -118,4 +120,9 @@ export class ShutdownBudget<Worker> {
       endsAtMs: Math.max(...plans.map((one) => one!.endsAtMs)),
     };
   }
+}
+
+/** The reason with which a stop aborts a handler. */
+export function stopped(): Error {
+  return new BabelQueueError("shutdown", "The worker stopped before the handler ended");
 }

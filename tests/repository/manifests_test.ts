@@ -79,6 +79,8 @@ for (const folder of ["", ...members.map((path) => `${path}/`)]) {
 
   test(`${folder}deno.json and package.json ask for the same packages in the same ranges`, () => {
     const imports = foreign(here.imports ?? {}).map(([name, target]) => {
+      // An alias, such as `postgres-3`, is the whole specifier in both files.
+      if (!target.startsWith(`npm:${name}@`)) return [name, target] as const;
       const range = NARROW.includes(name) ? "~" : "^";
       assert.ok(target.startsWith(`npm:${name}@${range}`), `${name}: ${target}`);
       return [name, target.slice(`npm:${name}@`.length)] as const;

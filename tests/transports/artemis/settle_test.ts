@@ -13,8 +13,9 @@ import { B0, b0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, nativeText, withFixture } from "./fixture.ts";
 
-const ignore = await absentArtemis();
-const broker = brokerOfFile(ignore, () => startArtemis());
+// A test counts what is in the broker's one DLA, so no other file may use it.
+const ignore = await absentArtemis({ own: true });
+const broker = brokerOfFile(ignore, () => startArtemis({ own: true }));
 
 function live(name: string, work: (fixture: Fixture) => Promise<void>): void {
   test(name, () => withFixture(broker().url, work), { ignore });

@@ -15,8 +15,9 @@ import { eventually, test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";
 import { contextOf, kafkaOf } from "./fixture.ts";
 
-const ignore = await absentKafka();
-const broker = brokerOfFile(ignore, () => startKafka());
+// The tests list every group of the broker, so no other file may use it.
+const ignore = await absentKafka({ own: true });
+const broker = brokerOfFile(ignore, () => startKafka({ own: true }));
 const retryTiersMs = [600_000, 1_200_000];
 
 const clients: Readonly<Record<string, () => KafkaOptions>> = {

@@ -94,6 +94,8 @@ export interface PeekSetup {
   readonly reader: KafkaReader;
   /** Groups, tiers, sizes. */
   readonly options: ResolvedOptions;
+  /** Times the wait for a broker that is not ready. */
+  readonly clock: Clock;
   /** Says whether this process works on a record. */
   inFlight(record: IncomingRecord): boolean;
 }
@@ -113,7 +115,7 @@ export async function* peekAt(setup: PeekSetup, topic: string): AsyncGenerator<P
   const { client, options: { groupId, reinjectGroupId, tiersMs } } = setup;
   const isTier = tiersMs.length > 0 && workTopicOf(topic) !== null;
   const tiers = isTier ? [topic] : tiersMs.map((_, index) => retryTopic(topic, index + 1));
-  const there = await client.partitions([topic, ...tiers]);
+  const there = await whenReady(setup.clock, () => client.partitions([topic, ...tiers]));
   if (!isTier && there.has(topic)) {
     for await (const record of inTurn(setup, groupId, topic)) {
       yield peekedOf(record, setup.inFlight(record) ? "inFlight" : "ready");
@@ -144,7 +146,10 @@ async function unreadRanges(
 
 /** One unread record of each partition after the other. */
 async function* inTurn(setup: PeekSetup, groupId: string, topic: string) {
-  const all = await unreadRanges(setup.client, groupId, topic, { skipLeaderless: true });
+  const all = await whenReady(
+    setup.clock,
+    () => unreadRanges(setup.client, groupId, topic, { skipLeaderless: true }),
+  );
   let open = all.map((range) => recordsOf(setup, range));
   while (open.length > 0) {
     const still: typeof open = [];

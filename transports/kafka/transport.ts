@@ -265,7 +265,7 @@ class OnKafka implements KafkaTransport {
         [...this.#subscriptions].some((one) => one.works(record));
       let seen = 0;
       for await (
-        const peeked of peekAt({ client, reader, options: this.#options, inFlight }, topic)
+        const peeked of peekAt({ client, reader, options: this.#options, clock, inFlight }, topic)
       ) {
         yield peeked;
         if (++seen >= max) return;

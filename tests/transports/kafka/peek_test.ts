@@ -138,3 +138,31 @@ test("peek() on a broker that has gone says so, and a client without a reader ha
   });
   await transport.close();
 });
+
+test("peek() waits for a leader and for a coordinator that is loading its groups", async () => {
+  const refusedOnce = <T>(type: string, answer: T): () => Promise<T> => {
+    let asked = 0;
+    return () =>
+      asked++ > 0
+        ? Promise.resolve(answer)
+        : Promise.reject(Object.assign(new Error(type), { type }));
+  };
+  const done = (): Promise<void> => Promise.resolve();
+  const record = { topic: "shop", partition: 0, offset: 0n, value: bytes("a"), headers: [] };
+  const read = () => Promise.resolve({ records: [record], next: 1n });
+  const client = {
+    connect: done,
+    close: done,
+    send: done,
+    consumer: done,
+    partitions: refusedOnce("LEADER_NOT_AVAILABLE", new Map([["shop", 1]])),
+    ranges: () => Promise.resolve([{ partition: 0, low: 0n, high: 1n }]),
+    committed: refusedOnce("GROUP_LOAD_IN_PROGRESS", new Map()),
+    reader: () => Promise.resolve({ read, close: done }),
+  };
+  const { kafka } = await import("@bq/kafka");
+  const transport = kafka({ client: client as never });
+  await transport.open(contextOf());
+  assert.deepEqual(await seen(transport, "shop"), ["ready a"]);
+  await transport.close();
+});

@@ -111,10 +111,9 @@ for (const { name, ignore, open, url } of await clientsOfFile()) {
   on(
     "takes a reserved word and a schema, and opens a table that was made without quotes",
     async (db, table) => {
-      const schema = `S${table}`;
-      await db.execute(
-        db.dialect === "sqlite" ? `ATTACH ':memory:' AS ${schema}` : `CREATE SCHEMA ${schema}`,
-      );
+      // Deno allows ATTACH only with every permission, and SQLite has this second schema without it.
+      const schema = db.dialect === "sqlite" ? "temp" : `S${table}`;
+      if (db.dialect !== "sqlite") await db.execute(`CREATE SCHEMA ${schema}`);
       await sqlStore(db, { table }).migrate();
       await sqlStore(db, { table }).remember("old");
       await db.execute(`CREATE TABLE ${schema}.Marks AS SELECT * FROM ${table}`);

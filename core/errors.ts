@@ -296,15 +296,19 @@ export class PublishManyError extends BabelQueueError {
 
 /** Raised by a transport: a write that must precede the acknowledgement failed, and the delivery is still unsettled. */
 export class SettleWriteError extends BabelQueueError {
+  /** True when the message is larger than the broker or the queue allows, so that the same write can never succeed. */
+  readonly tooLarge: boolean;
+
   /**
    * Makes the error.
    *
    * @param message What could not be written where.
-   * @param options `cause`: the error behind this one.
+   * @param options `tooLarge` (default false) and `cause`.
    */
-  constructor(message: string, options?: ErrorOptions) {
+  constructor(message: string, options?: ErrorOptions & { readonly tooLarge?: boolean }) {
     super("settle_write_failed", message, options);
     this.name = "SettleWriteError";
+    this.tooLarge = options?.tooLarge ?? false;
   }
 }
 

@@ -402,12 +402,19 @@ export function edited({ subject }: Case, edit: Omit<Edit, "canonical">): Uint8A
   return reemit(subject.body, { ...edit, canonical: subject.canonical === true });
 }
 
-/** A record for the dead-letter queue: the configured name, else the one derived from the queue. Contract: G34. */
+/** A record for the dead-letter queue. */
 export function record(of: Case, reason: DeadLetterReason, bytes: Uint8Array): Decision {
-  const { subject, policy, options } = of;
-  const queue = options.deadLetterQueue ??
-    policy.deadLetterQueue(subject.queue, options.deadLetterSuffix);
+  const queue = deadLetterQueueOf(of.subject.queue, of.policy, of.options);
   return { settlement: { kind: "deadLetter", record: bytes, queue, reason }, localDelayMs: 0 };
+}
+
+/** The dead-letter queue of a queue: the configured name, else the derived one. Contract: G34. */
+export function deadLetterQueueOf(
+  queue: string,
+  policy: SettlementPolicy,
+  options: Pick<DecideOptions, "deadLetterQueue" | "deadLetterSuffix">,
+): string {
+  return options.deadLetterQueue ?? policy.deadLetterQueue(queue, options.deadLetterSuffix);
 }
 
 /** Dead-letters natively, with a reason for the operator. Contract: A14, A15. */

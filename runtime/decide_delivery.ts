@@ -11,7 +11,7 @@ import { ACK, decide, type Decision, type Outcome } from "./decide.ts";
 import type { ResolvedOptions } from "./options.ts";
 
 /** The parts of its client that a decision reads. */
-interface DecisionEnvironment {
+export interface DecisionEnvironment {
   readonly transport: Pick<Transport, "policy">;
   readonly options: ResolvedOptions;
   readonly clock: Clock;

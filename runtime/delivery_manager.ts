@@ -8,27 +8,20 @@ import type { Clock } from "../core/clock.ts";
 import { BabelQueueError, DeferError, HandlerTimeoutError } from "../core/errors.ts";
 import { asError, codeOf } from "../core/thrown.ts";
 import { type Deadlines, issue } from "../transports/kit/time_outs.ts";
-import type {
-  Delivery,
-  Settlement,
-  SettleResult,
-  Subscription,
-  Transport,
-} from "../transports/kit/transport.ts";
-import { ActiveDelivery, type SettleCause } from "./active_delivery.ts";
+import type { Delivery, Subscription, Transport } from "../transports/kit/transport.ts";
+import { ActiveDelivery } from "./active_delivery.ts";
 import { type Decision, type Outcome, thrownOutcome } from "./decide.ts";
 import { decideDelivery } from "./decide_delivery.ts";
 import { DEPENDENCY_RELEASE_DELAY_MS, DependencyBackOff } from "./dependency_back_off.ts";
 import type { EventHub } from "./events.ts";
 import { type Dispatch, type ExaminationRules, examine } from "./examine.ts";
-import { FailedWrites, MAX_LOCALLY_DELAYED } from "./failed_writes.ts";
 import { forWorker } from "./outage.ts";
 import { type HandlerRunner, runHandler } from "./handler.ts";
 import { LeaseKeeper } from "./lease.ts";
 import type { ResolvedOptions } from "./options.ts";
 import { type Counts, Reporter } from "./reporter.ts";
 import type { Router } from "./router.ts";
-import { settleBatch, type SettleListener, type Settling } from "./settle_batch.ts";
+import { Settler } from "./settler.ts";
 import { stopped } from "./shutdown.ts";
 
 /** Minimum local delay of a message about which no decision could be made, in milliseconds. */
@@ -61,9 +54,9 @@ export interface DeliveryManagerOwner {
 /**
  * Moves each delivery ready → working → (delayed locally →) settling → gone, unless it is lost on the way.
  * Its handler slot is free as soon as it is settling. After a `DependencyError` it keeps the slot and is ready
- * again after a back-off.
+ * again after a back-off. The {@linkcode Settler} has it from the decision on.
  */
-export class DeliveryManager implements SettleListener {
+export class DeliveryManager {
   readonly counts: Counts = {
     handled: 0,
     failed: 0,
@@ -81,14 +74,10 @@ export class DeliveryManager implements SettleListener {
   readonly #rules: ExaminationRules;
   readonly #active: Map<Delivery, ActiveDelivery> = new Map();
   readonly #ready: ActiveDelivery[] = [];
-  readonly #delayedLocally: Set<ActiveDelivery> = new Set();
   readonly #lostEarly: WeakMap<Delivery, Error> = new WeakMap();
-  /** Settlements of this tick, in the order in which they were decided. */
-  #unsent: Settling[] = [];
   #working = 0;
-  #settling = 0;
   #lateResults = 0;
-  readonly #failedWrites: FailedWrites = new FailedWrites();
+  readonly #settler: Settler;
   readonly #backOff: DependencyBackOff;
   /** Nothing more is received. */
   #ended = false;
@@ -107,14 +96,21 @@ export class DeliveryManager implements SettleListener {
       this.#ready.unshift(...deliveries);
       owner.wake();
     });
+    this.#settler = new Settler(env, this.#report, {
+      free: () => this.free,
+      ended: () => this.#ended,
+      leave: (active) => this.#leave(active),
+      wake: () => owner.wake(),
+    });
   }
 
   /** Handler slots that nothing waits for. */
   get free(): number {
-    if (this.#failedWrites.full) return 0;
+    if (this.#settler.full) return 0;
     // Each active delivery ends in a settle, so both limits count what is not settled yet.
     const unsettled = this.#inFlight;
-    const left = Math.min(this.#concurrency, this.#maxSettling - this.#settling) - unsettled;
+    const left = Math.min(this.#concurrency, this.#maxSettling - this.#settler.settling) -
+      unsettled;
     return Math.max(0, left);
   }
 
@@ -136,8 +132,8 @@ export class DeliveryManager implements SettleListener {
   get load(): { inFlight: number; delayedLocally: number; settling: number; lateResults: number } {
     return {
       inFlight: this.#inFlight,
-      delayedLocally: this.#delayedLocally.size,
-      settling: this.#settling,
+      delayedLocally: this.#settler.delayedLocally,
+      settling: this.#settler.settling,
       lateResults: this.#lateResults,
     };
   }
@@ -182,7 +178,7 @@ export class DeliveryManager implements SettleListener {
     this.#stopping ||= !finishReady;
     const unstarted = finishReady ? [] : [...this.#backOff.takeAll(), ...this.#ready.splice(0)];
     for (const active of unstarted) this.#conclude(active, { kind: "shutdown" });
-    for (const active of [...this.#delayedLocally]) active.afterLocalDelay?.(true);
+    this.#settler.endLocalDelays();
   }
 
   /** Returns what handlers have not finished; their late results are ignored. Contract: C165, C169. */
@@ -333,115 +329,22 @@ export class DeliveryManager implements SettleListener {
       this.#leave(active);
       return this.#report.leaseLost(active);
     }
-    this.#delayThenSettle(active, decision.settlement, decision.localDelayMs, cause);
+    this.#settler.schedule(active, decision, cause);
   }
 
   #decide(active: ActiveDelivery, outcome: Outcome): Decision {
     return decideDelivery(active, outcome, this.#env);
   }
 
-  #delayThenSettle(
-    active: ActiveDelivery,
-    settlement: Settlement,
-    localDelayMs: number,
-    cause: SettleCause,
-  ): void {
-    if (localDelayMs <= 0) return this.#settle(active, settlement, cause);
-    if (this.#ended) {
-      this.#report.delayEnded(localDelayMs, settlement, active);
-      return this.#settle(active, settlement, cause);
-    }
-    // A failed write and a return are always delayed: nothing counts them, so they would repeat in a busy loop.
-    const mustWait = active.failedWrites > 0 || settlement.kind === "return";
-    if (this.#delayedLocally.size >= MAX_LOCALLY_DELAYED && !mustWait) {
-      this.#report.localDelayLimit(MAX_LOCALLY_DELAYED, active);
-      return this.#settle(active, settlement, cause);
-    }
-    const { clock, deadlines } = this.#env;
-    const sinceMs = clock.elapsed();
-    active.state = "delayedLocally";
-    this.#delayedLocally.add(active);
-    active.afterLocalDelay = (cut = false): void => {
-      this.#delayedLocally.delete(active);
-      deadlines.remove(active.deadline);
-      active.afterLocalDelay = undefined;
-      active.waitedMs = cut ? clock.elapsed() - sinceMs : localDelayMs;
-      if (cut) this.#report.delayEnded(localDelayMs, settlement, active);
-      this.#settle(active, settlement, cause);
-    };
-    active.deadline = deadlines.add(localDelayMs, () => active.afterLocalDelay?.());
-  }
-
-  /** Settles a delivery together with what else is settled in this tick. */
-  #settle(active: ActiveDelivery, settlement: Settlement, cause: SettleCause): void {
-    active.state = "settling";
-    this.#settling++;
-    this.#unsent.push({ active, delivery: active.delivery, settlement, cause });
-    this.#owner.wake();
-  }
-
   /** Sends the settlements of this tick in one batch, before the owner receives. */
   sendSettles(): void {
-    if (this.#unsent.length === 0) return;
-    const unsent = this.#unsent;
-    this.#unsent = [];
-    const expired = unsent.filter(({ active }) => active.lost || active.lease?.over);
-    const batch = expired.length === 0 ? unsent : unsent.filter((one) => !expired.includes(one));
-    for (const { active } of batch) active.lease?.stop();
-    if (batch.length > 0) settleBatch(batch, this.#env.deadlines, this);
-    // After the end of its lease another worker may have the message: a settle could hit that delivery.
-    for (const { active } of expired) {
-      this.#settling--;
-      this.#leave(active);
-      this.#report.leaseLost(active);
-    }
-  }
-
-  /** As {@linkcode SettleListener.settleAnswered}. */
-  settleAnswered({ active, settlement, cause }: Settling, result: SettleResult): void {
-    const { free } = this;
-    this.#settling--;
-    this.#report.answered(active, settlement, cause, result);
-    this.#leave(active);
-    if (this.#ended || this.free > free) this.#owner.wake();
-  }
-
-  /** As {@linkcode SettleListener.settleFailed}. */
-  settleFailed(settling: Settling, error: unknown): void {
-    const { active, cause } = settling;
-    this.#settling--;
-    if (codeOf(error) === "settle_write_failed" && cause !== "writeFailed") {
-      return this.#writeFailed(settling, error);
-    }
-    this.#report.settleFailed(active, error);
-    this.#leave(active);
-    this.#owner.wake();
-  }
-
-  /** The original stays: the write is tried again, or the broker's own way of keeping it is asked for. Contract: G36. */
-  #writeFailed({ active, settlement, cause }: Settling, error: unknown): void {
-    this.#report.writeFailed(active, error);
-    if (active.lost || active.state === "gone") {
-      this.#leave(active);
-      this.#report.leaseLost(active);
-      return this.#owner.wake();
-    }
-    active.lease?.start();
-    const failed = this.#failedWrites.failed(active, settlement, this.#env.clock.elapsed());
-    // A worker that stops has no time to try again.
-    const again = this.#ended ? {} : { failed };
-    active.state = "deciding";
-    const decision = this.#decide(active, { kind: "writeFailed", ...again });
-    const why = decision.settlement === settlement ? cause : "writeFailed";
-    this.#delayThenSettle(active, decision.settlement, decision.localDelayMs, why);
-    this.#owner.wake();
+    this.#settler.send();
   }
 
   #leave(active: ActiveDelivery): void {
     active.lease?.stop();
     this.#env.deadlines.remove(active.deadline);
-    if (active.state !== "gone") this.#failedWrites.left(active);
-    this.#delayedLocally.delete(active);
+    this.#settler.forget(active);
     this.#backOff.remove(active);
     this.#active.delete(active.delivery);
     active.state = "gone";

@@ -188,6 +188,7 @@ export type WarningCode =
   | "routeMismatch"
   | "delayCut"
   | "localDelayLimit"
+  | "tooLarge"
   | "dataReplaced"
   | "outboxLateWrite"
   | TransportWarningCode;

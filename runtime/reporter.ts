@@ -13,6 +13,7 @@ import type { ConsumeResult } from "./run_options.ts";
 import type { BabelQueueEvent, DropReason, EventHub, WarningCode } from "./events.ts";
 import type { RetryDelay } from "../transports/kit/policy.ts";
 import { brokerWaitMs } from "./retry.ts";
+import { tooLargeText } from "./too_large.ts";
 import type { Settlement } from "../transports/kit/transport.ts";
 
 /** Most URNs whose once-only warnings are remembered. */
@@ -184,6 +185,10 @@ export class Reporter {
   writeFailed(active: ActiveDelivery, error: unknown): void {
     const cause = asError(error);
     this.#emit({ level: "error", type: "writeFailed", error: cause, ...active.subject() });
+  }
+
+  tooLarge(active: ActiveDelivery, error: unknown, smaller: Settlement | undefined): void {
+    this.warn("tooLarge", tooLargeText(error, smaller), active);
   }
 
   settleFailed(active: ActiveDelivery, error: unknown): void {

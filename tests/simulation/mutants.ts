@@ -16,23 +16,24 @@ export interface Mutant {
 }
 
 const manager = "runtime/delivery_manager.ts";
+const settler = "runtime/settler.ts";
 const worker = "runtime/worker.ts";
 
 /** Faults that the simulation has to find: each takes away one thing that the runtime is careful about. */
 export const MUTANTS: readonly Mutant[] = [
   {
     name: "acknowledges although the write it depends on failed",
-    file: manager,
-    symbol: "DeliveryManager.#writeFailed",
+    file: settler,
+    symbol: "Settler.#writeFailed",
     text: `    active.state = "deciding";
-    const decision = this.#decide(active, { kind: "writeFailed", ...again });`,
+    const decision = decideDelivery(active, { kind: "writeFailed", ...again }, this.#env);`,
     instead: `    active.state = "deciding";
     const decision: Decision = { settlement: { kind: "ack" }, localDelayMs: 0 };`,
   },
   {
     name: "settles after its lease is over",
-    file: manager,
-    symbol: "DeliveryManager.sendSettles",
+    file: settler,
+    symbol: "Settler.send",
     text: `active.lost || active.lease?.over);`,
     instead: `active.lost);`,
   },
@@ -118,36 +119,36 @@ export const MUTANTS: readonly Mutant[] = [
   },
   {
     name: "is not woken when a settle was answered",
-    file: manager,
-    symbol: "DeliveryManager.settleAnswered",
+    file: settler,
+    symbol: "Settler.settleAnswered",
     text: `    this.#report.answered(active, settlement, cause, result);
-    this.#leave(active);
-    if (this.#ended || this.free > free) this.#owner.wake();`,
+    this.#owner.leave(active);
+    if (this.#owner.ended() || this.#owner.free() > free) this.#owner.wake();`,
     instead: `    this.#report.answered(active, settlement, cause, result);
-    this.#leave(active);`,
+    this.#owner.leave(active);`,
   },
   {
     name: "is not woken when a settle failed",
-    file: manager,
-    symbol: "DeliveryManager.settleFailed",
+    file: settler,
+    symbol: "Settler.settleFailed",
     text: `    this.#report.settleFailed(active, error);
-    this.#leave(active);
+    this.#owner.leave(active);
     this.#owner.wake();`,
     instead: `    this.#report.settleFailed(active, error);
-    this.#leave(active);`,
+    this.#owner.leave(active);`,
   },
   {
     name: "extends a lease while it settles",
-    file: manager,
-    symbol: "DeliveryManager.sendSettles",
+    file: settler,
+    symbol: "Settler.send",
     text: `    for (const { active } of batch) active.lease?.stop();
 `,
     instead: ``,
   },
   {
     name: "does not keep the lease of a message whose write failed",
-    file: manager,
-    symbol: "DeliveryManager.#writeFailed",
+    file: settler,
+    symbol: "Settler.#writeFailed",
     text: `    active.lease?.start();
     const failed`,
     instead: `    const failed`,
@@ -182,22 +183,22 @@ export const MUTANTS: readonly Mutant[] = [
   },
   {
     name: "settles twice when a settle fails",
-    file: manager,
-    symbol: "DeliveryManager.settleFailed",
+    file: settler,
+    symbol: "Settler.settleFailed",
     text: `if (codeOf(error) === "settle_write_failed" && cause !== "writeFailed") {`,
     instead: `if (cause !== "writeFailed") {`,
   },
   {
     name: "drops its local delays at the end of receiving",
-    file: manager,
-    symbol: "DeliveryManager.stopReceiving",
+    file: settler,
+    symbol: "Settler.endLocalDelays",
     text: `for (const active of [...this.#delayedLocally]) active.afterLocalDelay?.(true);`,
-    instead: `for (const active of [...this.#delayedLocally]) this.#leave(active);`,
+    instead: `for (const active of [...this.#delayedLocally]) this.#owner.leave(active);`,
   },
   {
     name: "keeps its local delays beyond the end of receiving",
-    file: manager,
-    symbol: "DeliveryManager.stopReceiving",
+    file: settler,
+    symbol: "Settler.endLocalDelays",
     text: `for (const active of [...this.#delayedLocally]) active.afterLocalDelay?.(true);`,
     instead: ``,
   },
@@ -324,7 +325,7 @@ export const MUTANTS: readonly Mutant[] = [
     name: "does not bound the settles without an answer",
     file: manager,
     symbol: "DeliveryManager.free",
-    text: `Math.min(this.#concurrency, this.#maxSettling - this.#settling) - unsettled`,
+    text: `Math.min(this.#concurrency, this.#maxSettling - this.#settler.settling) - unsettled`,
     instead: `this.#concurrency - unsettled`,
   },
   {

@@ -109,6 +109,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "outage.ts",
     "plugin.ts",
     "publish_options.ts",
+    "too_large.ts",
   ],
   "transports/kit": [
     "event_loop_yield.ts",

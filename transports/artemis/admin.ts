@@ -36,6 +36,7 @@ const COUNTS = ["messageCount", "scheduledCount", "deliveringCount"] as const;
  * Reads the ready messages page by page. A browsing link gets copies, so the queue does not change.
  *
  * @throws {ConnectionError} when the link is lost meanwhile.
+ * @throws {BabelQueueError} `unsupported` when the broker does not browse.
  */
 export async function* browse(
   connection: BrokerConnection,
@@ -54,6 +55,11 @@ export async function* browse(
   const mode = { distribution_mode: "copy" } as const;
   const receiver = await Receiver.open(queue, connection, listener, mode);
   try {
+    if (!receiver.getsCopies) {
+      const why =
+        "the broker does not confirm that it sends copies, so looking would remove messages";
+      throw new BabelQueueError("unsupported", `Cannot peek at '${queue}': ${why}`);
+    }
     for (let left = max; left > 0;) {
       receiver.ask(Math.min(left, MAX_PAGE, receiver.room));
       await settledWithin(receiver.drain(), ANSWER_TIMEOUT_MS, clock);
@@ -88,8 +94,8 @@ export async function sizeOf(
   queue: string,
 ): Promise<QueueSize> {
   const { product } = connection;
-  if (product !== undefined && product !== ANSWERING) {
-    throw unsupported(queue, new Error(`it is '${product}'`));
+  if (connection.up && product !== ANSWERING) {
+    throw unsupported(queue, new Error(product ? `it is '${product}'` : "it names no product"));
   }
   const session = connection.session();
   const late = (): never => {

@@ -99,13 +99,15 @@ export interface AmqpSender extends AmqpLink {
   readonly target?: { readonly address?: string } | null;
   /** Messages sent, in the sequence in which the broker gives credit. */
   readonly delivery_count: number;
+  /** Largest message that the broker takes, in bytes; without a limit it is absent, 0, or 8 raw bytes. */
+  readonly max_message_size?: unknown;
   /** With a format, rhea sends bytes unchanged. 0 is the format of a message. */
   send(message: AmqpOutgoing, tag?: undefined, format?: 0): AmqpDelivery;
 }
 
 /** A link that receives. */
 export interface AmqpReceiver extends AmqpLink {
-  readonly source?: { readonly address?: string } | null;
+  readonly source?: { readonly address?: string; readonly distribution_mode?: unknown } | null;
   /** True when the next flow asks the broker to use up the credit at once. */
   drain: boolean;
   add_credit(credit: number): void;
@@ -145,6 +147,7 @@ export interface AmqpSession extends Listened {
 export interface RheaConnection extends AmqpConnection {
   readonly offered_capabilities?: string | readonly string[] | null;
   readonly properties?: AmqpMap | null;
+  readonly options?: { readonly host?: string };
   readonly container: Codec;
   /** Writes all frames that wait. */
   _process(): void;
@@ -156,6 +159,7 @@ export interface RheaConnection extends AmqpConnection {
 export interface Codec {
   readonly message: {
     decode(bytes: Uint8Array): AmqpMessage;
+    encode(message: AmqpMessage): Uint8Array;
     /** Bytes as a body; without it the client would take them for a value. */
     data_section(bytes: Uint8Array): unknown;
   };

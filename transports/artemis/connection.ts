@@ -16,6 +16,7 @@ import {
   unlessAborted,
 } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
+import { refusedBroker } from "./brokers.ts";
 import type {
   AmqpConnection,
   AmqpContext,
@@ -25,7 +26,13 @@ import type {
   RheaConnection,
 } from "./client.ts";
 import { closeGracefully, type OpenConnection } from "./dial.ts";
-import { connectionError, isRefusal, REFUSAL_TIMEOUT_MS, retryable } from "./errors.ts";
+import {
+  connectionError,
+  isRefusal,
+  ofReconnect,
+  REFUSAL_TIMEOUT_MS,
+  retryable,
+} from "./errors.ts";
 
 /** Longest back-off between two dials, in milliseconds. */
 const MAX_RECONNECT_DELAY_MS = 5_000;
@@ -131,6 +138,11 @@ export class BrokerConnection {
     const connection = given as RheaConnection;
     const opened = Promise.withResolvers<void>();
     const up = (): void => {
+      const refused = refusedBroker("use the connection given", connection);
+      if (refused !== undefined) {
+        opened.reject(refused);
+        return this.#givenLost(refused);
+      }
       opened.resolve();
       this.#supervised.adopt({ connection, destroy() {} });
     };
@@ -292,8 +304,9 @@ export class BrokerConnection {
    */
   #refused(error: unknown): ConnectionError {
     if (!(error instanceof ConnectionError)) return this.#dialler!.unanswered();
-    if (this.#wasUp && this.#dialler?.asksCredentials) return retryable(error);
-    return this.#assess(LOGIN, error);
+    if (!this.#wasUp) return this.#assess(LOGIN, error);
+    const later = ofReconnect(error);
+    return this.#dialler?.asksCredentials ? retryable(later) : this.#assess(LOGIN, later);
   }
 
   #assess(action: string, error: ConnectionError): ConnectionError {

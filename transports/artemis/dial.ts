@@ -16,6 +16,7 @@ import {
 import { Buffer } from "node:buffer";
 import { connect as connectTcp, isIP, type Socket } from "node:net";
 import { connect as connectTls } from "node:tls";
+import { refusedBroker } from "./brokers.ts";
 import type { AmqpContext, RheaConnection } from "./client.ts";
 import { connectionError } from "./errors.ts";
 
@@ -79,18 +80,20 @@ type Connect = (port: number, host: string, options: unknown, connected: () => v
  * @param target Address, login and options.
  * @param signal Cancels the dial.
  * @param lost Called once when the open connection is lost, with the reason.
- * @throws {ConnectionError} `fatal` for a refused login and a peer that speaks something else.
+ * @throws {ConnectionError} `fatal` for a refused login, and a peer that speaks something else or is a refused broker.
  */
 export async function dial(
   target: Target,
   signal: AbortSignal,
   lost: (cause: Error) => void,
 ): Promise<OpenConnection> {
+  const doing = dialling(target);
+  const byHost = refusedBroker(doing, { options: target });
+  if (byHost !== undefined) throw byHost;
   const login = typeof target.login === "function"
     ? await askCredentials(target.login, signal)
     : target.login;
   const { default: rhea } = await importClient("rhea", () => import("rhea"), "3.0");
-  const doing = dialling(target);
   const container = rhea.create_container();
   let socket: Socket | undefined;
   let cause: unknown;
@@ -169,6 +172,8 @@ export async function dial(
     await promise;
     // Its close may have come in one piece with its open.
     if (isOver()) throw connectionError(doing, cause ?? new Error(ENDED));
+    const byProduct = refusedBroker(doing, connection);
+    if (byProduct !== undefined) throw byProduct;
     state = "open";
     return { connection, destroy };
   } catch (error) {

@@ -13,10 +13,10 @@ export interface AmqpError {
 }
 
 /**
- * Says if a retry can help: always, only while the broker starts, or never. In any case the
- * transport reconnects a lost connection and reopens a lost link.
+ * Says if a retry can help: always, only while the broker starts, only where these settings have worked before,
+ * or never. In any case the transport reconnects a lost connection and reopens a lost link.
  */
-type Meaning = "transient" | "refused" | "fatal";
+type Meaning = "transient" | "refused" | "handshake" | "fatal";
 
 /** One row of the table: the first that fits an error tells what it means. */
 interface Rule {
@@ -68,7 +68,7 @@ const BROKER_RULES: readonly Rule[] = [
   },
 ];
 
-/** Advice for each failure of TLS; all are fatal. */
+/** Advice for each failure of TLS. */
 const TLS_HINTS = {
   certificate:
     "give the certificate's authority as 'clientOptions.ca', or its name as 'clientOptions.servername'",
@@ -78,7 +78,7 @@ const TLS_HINTS = {
 /** Errors of the client and the system. A host may have any name. */
 const CLIENT_RULES: readonly Rule[] = [
   {
-    means: "fatal",
+    means: "handshake",
     by: "text",
     matches: /^Invalid (?:AMQP )?protocol(?: header)?(?: for AMQP)?(?:: ([0-9a-f]+))?/,
     says: (_, [, hex = ""]) => `it does not speak AMQP 1.0${answered(hex)}`,
@@ -90,7 +90,6 @@ const CLIENT_RULES: readonly Rule[] = [
     says: (_, [, version]) =>
       `it speaks AMQP ${version} and not AMQP 1.0; RabbitMQ is the broker of @bq/rabbitmq`,
   },
-  { means: "fatal", by: "code", matches: /^E(PERM|ACCES)$/ },
   { means: "fatal", by: "text", matches: /^(NotCapable|Requires net access)\b/ },
 ];
 
@@ -139,7 +138,7 @@ function ruleOf(
   },
 ): { means: Meaning; says: string } {
   const tls = condition === undefined ? tlsFailure({ message: text, code }) : undefined;
-  if (tls !== undefined) return { means: "fatal", says: `${text}; ${TLS_HINTS[tls]}` };
+  if (tls !== undefined) return { means: "handshake", says: `${text}; ${TLS_HINTS[tls]}` };
   const values = { condition: condition ?? "", code: String(code ?? ""), text };
   for (
     const { means, by, matches, says } of condition === undefined ? CLIENT_RULES : BROKER_RULES
@@ -184,4 +183,18 @@ export const REFUSAL_TIMEOUT_MS = 10_000;
 /** Returns true when the broker refused a login or a link. */
 export function isRefusal(error: ConnectionError): boolean {
   return meaningOf(error) === "refused";
+}
+
+/**
+ * The error of a reconnect. A failed handshake is not fatal then: a certificate can be renewed, and a load balancer
+ * may answer in another protocol while the broker is away.
+ */
+export function ofReconnect(error: ConnectionError): ConnectionError {
+  if (meaningOf(error) !== "handshake") return error;
+  return new ConnectionError(error.message, { cause: error.cause });
+}
+
+/** Returns true when a write failed because of the size of its message. */
+export function isTooLarge(error: Error): boolean {
+  return /amqp:link:message-size-exceeded|\bAMQ149005\b/.test(error.message);
 }

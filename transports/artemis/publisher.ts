@@ -167,9 +167,17 @@ export class Publisher {
   }
 
   #transfer(link: AmqpSender, message: AmqpOutgoing): AmqpDelivery {
-    return message instanceof Uint8Array
-      ? link.send(message, undefined, 0)
-      : link.send(this.#connection.writable(message));
+    const connection = this.#connection;
+    const bytes = message instanceof Uint8Array
+      ? message
+      : connection.codec.message.encode(connection.writable(message));
+    const limit = link.max_message_size;
+    // The broker would end the link, and every unconfirmed neighbour would be uncertain.
+    if (typeof limit === "number" && limit > 0 && bytes.length > limit) {
+      const description = `the message has ${bytes.length} bytes, limit ${limit}`;
+      throw brokerError({ condition: "amqp:link:message-size-exceeded", description }, "");
+    }
+    return link.send(bytes, undefined, 0);
   }
 
   #attach(): OpenLink {

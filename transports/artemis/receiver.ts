@@ -118,6 +118,11 @@ export class Receiver {
     return receiver;
   }
 
+  /** True when the broker has confirmed that it sends copies, and keeps the messages. */
+  get getsCopies(): boolean {
+    return this.#link.source?.distribution_mode === "copy";
+  }
+
   /** Messages that may still come. */
   get credit(): number {
     return this.#credit;

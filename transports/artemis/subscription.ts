@@ -24,7 +24,7 @@ import {
   unlessAborted,
 } from "@bq/core/transport";
 import { type BrokerConnection, SESSION_BUFFER } from "./connection.ts";
-import { connectionError } from "./errors.ts";
+import { connectionError, isTooLarge } from "./errors.ts";
 import { deliveryCount, type MessageOptions, toDelivery, toMessage } from "./message.ts";
 import { confirmed, type Publisher } from "./publisher.ts";
 import {
@@ -379,6 +379,7 @@ export class ArtemisSubscription implements Subscription {
       const what = queue === delivery.queue ? "the copy of a message" : "a record";
       throw new SettleWriteError(`Cannot write ${what} to '${queue}': ${messageOf(error)}`, {
         cause: error,
+        tooLarge: isTooLarge(error),
       });
     }
     return ours ? this.#settled(delivery, arrival, accepted) : "expired";

@@ -50,6 +50,8 @@ test("an error of a broker goes by its condition, whatever a queue is named", ()
 test("an error of the system goes by its code, whatever a host is named", () => {
   assert.equal(ofSystem("getaddrinfo EAI_AGAIN mq.concert_x.example", "EAI_AGAIN"), false);
   assert.equal(ofSystem("getaddrinfo ENOTFOUND sasl-mq.certificate.internal", "ENOTFOUND"), false);
+  // A firewall, or a Kubernetes service without a ready pod.
+  assert.equal(ofSystem("connect EPERM 127.0.0.1:5672", "EPERM"), false);
   assert.equal(ofSystem("any", "CERT_HAS_EXPIRED"), true);
   assert.equal(ofSystem("any", "DEPTH_ZERO_SELF_SIGNED_CERT"), true);
   assert.equal(ofSystem("invalid peer certificate: UnknownIssuer"), true);

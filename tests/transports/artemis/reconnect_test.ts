@@ -158,6 +158,20 @@ test("a fatal refusal reaches the watchers, and the dials continue", async () =>
   await fixture.close();
 });
 
+test("a failed handshake is not fatal on a reconnect", async () => {
+  const fixture = await opened(() => 0);
+  const heard: (string | boolean)[] = [];
+  fixture.connection.watch({ up: () => heard.push("up"), down: ({ fatal }) => heard.push(fatal) });
+  const failures = [
+    Object.assign(new Error("certificate has expired"), { code: "CERT_HAS_EXPIRED" }),
+    new Error("Invalid protocol header for AMQP: 48545450"),
+  ].map((error) => connectionError("connect", error));
+  assert.ok(failures.every(({ fatal }) => fatal));
+  await fixture.lose(failures);
+  assert.deepEqual(heard, [false, "up"]);
+  await fixture.close();
+});
+
 for (const asksCredentials of [false, true]) {
   const what = asksCredentials ? "passes for a client that asks for credentials" : "becomes fatal";
   test(`a login that is refused on reconnects for more than 10 s ${what}`, async () => {

@@ -186,6 +186,11 @@ const TLS_HINTS = {
   noTls: "the port does not speak TLS",
 } as const;
 
+/** Returns true when a TLS handshake has failed. */
+export function isTlsFailure(error: unknown): boolean {
+  return chain(error).some((one) => tlsFailure(one) !== undefined);
+}
+
 /** The error of a failed TLS handshake; undefined for every other error. */
 function tlsError(doing: string, cause: unknown): ConnectionError | undefined {
   for (const error of chain(cause)) {

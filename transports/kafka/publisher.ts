@@ -42,6 +42,8 @@ interface Waiting {
   readonly written: PromiseWithResolvers<void>;
   /** True when its first refusal is the caller's to deal with. */
   readonly together: boolean;
+  /** True when it continues a received record, which its producer may have compressed to fit. */
+  readonly continues: boolean;
   /** When it began to wait for a leader. */
   leaderlessAtMs?: number;
   sent: boolean;
@@ -94,10 +96,15 @@ export class Publisher {
    *
    * @param records The records.
    * @param signal Cancels the unsent records, and waits no longer for the rest.
+   * @param continues True for copies of received records: one that is too large is compressed.
    * @returns One promise a record.
    */
-  write(records: readonly OutgoingRecord[], signal?: AbortSignal): Promise<void>[] {
-    const all = records.map((record) => newWaiting([record], false));
+  write(
+    records: readonly OutgoingRecord[],
+    signal?: AbortSignal,
+    continues: boolean = false,
+  ): Promise<void>[] {
+    const all = records.map((record) => newWaiting([record], false, continues));
     const promises = all.map(({ written }) => written.promise);
     if (this.#ended !== undefined || signal?.aborted) {
       const error = this.#ended ?? new CancelledError(false);
@@ -119,14 +126,14 @@ export class Publisher {
   }
 
   /**
-   * Writes records of one topic in one request, and never some of them alone: after a refusal, what
+   * Writes copies of received records to one topic in one request, and never some of them alone: after a refusal, what
    * comes next is the caller's to say.
    *
    * @param records The records.
    */
   async writeTogether(records: readonly OutgoingRecord[]): Promise<void> {
     if (this.#ended !== undefined) throw this.#ended;
-    const waiting = newWaiting(records, true);
+    const waiting = newWaiting(records, true, true);
     this.#add(waiting);
     await waiting.written.promise;
   }
@@ -181,7 +188,7 @@ export class Publisher {
     this.#topics.delete(topic);
   }
 
-  async #send(batch: readonly Waiting[]): Promise<void> {
+  async #send(batch: readonly Waiting[], options: WriteOptions = this.#options): Promise<void> {
     if (batch.length === 0) return;
     if (this.#ended !== undefined) {
       for (const waiting of batch) fail(waiting, this.#ended);
@@ -189,7 +196,7 @@ export class Publisher {
     }
     for (const waiting of batch) waiting.sent = true;
     try {
-      await this.#client.send(batch.flatMap(({ records }) => records), this.#options);
+      await this.#client.send(batch.flatMap(({ records }) => records), options);
       for (const { written } of batch) written.resolve();
     } catch (error) {
       const left = error instanceof PartialWriteError ? error.left : undefined;
@@ -206,7 +213,9 @@ export class Publisher {
         if (!waiting.together && isLeaderLost(cause)) waiting.mayBeWritten = true;
         // One record may be the reason that all were refused.
         if (batch.length > 1 && isAboutARecord(cause)) await this.#send([waiting]);
-        else if (isNoLeader(cause) && this.#mayWait(waiting)) leaderless.push(waiting);
+        else if (waiting.continues && !options.compression && isTooLarge(cause)) {
+          await this.#send([waiting], { compression: "gzip" });
+        } else if (isNoLeader(cause) && this.#mayWait(waiting)) leaderless.push(waiting);
         else fail(waiting, cause);
       }
       this.#waitForLeaders(leaderless);
@@ -252,8 +261,19 @@ export class Publisher {
   }
 }
 
-function newWaiting(records: readonly OutgoingRecord[], together: boolean): Waiting {
-  return { records, written: Promise.withResolvers(), together, sent: false, over: false };
+function newWaiting(
+  records: readonly OutgoingRecord[],
+  together: boolean,
+  continues: boolean,
+): Waiting {
+  return {
+    records,
+    written: Promise.withResolvers(),
+    together,
+    continues,
+    sent: false,
+    over: false,
+  };
 }
 
 function fail({ written, mayBeWritten }: Waiting, cause: unknown): void {

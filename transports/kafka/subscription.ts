@@ -27,7 +27,7 @@ import type {
   PartitionOffset,
 } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { connectionError, textOf } from "./errors.ts";
+import { connectionError, isTooLarge, textOf } from "./errors.ts";
 import { Membership } from "./groups/membership.ts";
 import type { ReceivedBatch } from "./groups/received.ts";
 import { deliveryOf, recordFor } from "./message.ts";
@@ -174,7 +174,7 @@ export class KafkaSubscription implements Subscription {
       else await this.#wait(LOOK_INTERVAL_MS);
       const { failure } = this.#membership;
       if (!this.#membership.joined && failure !== undefined && this.#closing === undefined) {
-        throw connectionError(`receive from '${this.#setup.queue}'`, failure);
+        throw this.#membership.errorOf(failure);
       }
     }
   }
@@ -327,12 +327,14 @@ export class KafkaSubscription implements Subscription {
 
   async #write(record: OutgoingRecord): Promise<void> {
     const { publisher, context: { clock } } = this.#setup;
-    const write = (over: AbortSignal) => this.#track(Promise.all(publisher.write([record], over)));
+    const write = (over: AbortSignal) =>
+      this.#track(Promise.all(publisher.write([record], over, true)));
     try {
       await withTimeout(WRITE_TIMEOUT_MS, clock, undefined, write);
     } catch (error) {
       throw new SettleWriteError(`Cannot write a record to '${record.topic}': ${textOf(error)}`, {
         cause: error,
+        tooLarge: isTooLarge(error),
       });
     }
   }

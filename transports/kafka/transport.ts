@@ -186,7 +186,8 @@ class OnKafka implements KafkaTransport {
     const records = messages.map((message) =>
       publishRecord(message, message.from && this.#sources.get(message.from), place)
     );
-    const results = await Promise.allSettled(publisher.write(records, options.signal));
+    const continues = messages.every(({ from }) => from !== undefined);
+    const results = await Promise.allSettled(publisher.write(records, options.signal, continues));
     return results.map((result, index) => {
       if (result.status === "fulfilled") return CONFIRMED;
       const outcome = outcomeOf(queue, records[index]!, result.reason);

@@ -194,6 +194,26 @@ test("a re-injector of its own rejects with a fatal error", async () => {
   await assert.rejects(running, { fatal: true });
 });
 
+test("a cluster that has accepted the worker may refuse it for 30 s, and fail TLS for any time", async () => {
+  const { transport, open, subscribe, clock, members } = scriptedTransport();
+  await open();
+  const subscription = await subscribe();
+  const isFatal = async (error: Error) => {
+    const received = subscription.receive(1, 60_000).then(() => undefined, ({ fatal }) => fatal);
+    await clock.advance(0);
+    members.at(-1)!.failed(error);
+    await clock.advance(20_000);
+    return await received;
+  };
+  const expired = Object.assign(new Error("certificate has expired"), { code: "CERT_HAS_EXPIRED" });
+  const fatal = [];
+  for (const error of [expired, expired, expired, FORBIDDEN, FORBIDDEN, FORBIDDEN]) {
+    fatal.push(await isFatal(error));
+  }
+  assert.deepEqual(fatal, [false, false, false, false, false, true]);
+  await transport.close();
+});
+
 test("the publishes of one tick are one request", async () => {
   const { client, transport, open } = scriptedTransport();
   const sizes: number[] = [];

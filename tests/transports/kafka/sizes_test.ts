@@ -5,10 +5,11 @@
  */
 
 import assert from "node:assert/strict";
+import { redrive } from "@bq/core/redrive";
 import { text } from "../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
-import { U } from "../../contract/vectors.ts";
-import { test } from "../../fixtures/harness.ts";
+import { B0, U } from "../../contract/vectors.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";
 
 const ignore = await absentKafka();
@@ -41,3 +42,55 @@ for (const size of [1_000, 200_000, 900_000]) {
     { ignore },
   );
 }
+
+test(
+  "a message that fits only when compressed is retried, dead-lettered and redriven",
+  () =>
+    withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (group) => {
+      const queue = await group.newQueue(1);
+      const producer = await group.open({ compression: "gzip" });
+      const body = new TextEncoder().encode(
+        B0.replace('"id":7', `"pad":"${"x".repeat(1_500_000)}"`),
+      );
+      assert.deepEqual(await producer.publish(queue, [{ body }]), [{ status: "confirmed" }]);
+      const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 2 });
+      const attempts: number[] = [];
+      bq.handle(U, (_, ctx) => {
+        if (attempts.push(ctx.attempt) <= 2) throw new Error("fails");
+      });
+      const stop = group.work(bq);
+      await seen.waitFor(() => seen.of("deadLettered").length === 1);
+      assert.equal((await redrive(bq, `${queue}.dlq`)).redriven, 1);
+      await eventually(() => attempts.length === 3);
+      await stop();
+      assert.deepEqual(attempts, [1, 2, 1]);
+      assert.deepEqual(seen.of("writeFailed"), []);
+    }),
+  { ignore },
+);
+
+test(
+  "a record beyond the limit of its topic leaves the unchanged bytes there",
+  () =>
+    withGroupFixture(broker(), {}, async (group) => {
+      const queue = await group.newQueue(1);
+      await group.fixture.configure([`${queue}.dlq`], { "max.message.bytes": "1000" });
+      const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 1 });
+      // The broker applies a new limit a moment later.
+      const probe = { body: new Uint8Array(2_000) };
+      const transport = await group.open();
+      await eventually(async () =>
+        (await transport.publish(`${queue}.dlq`, [probe]))[0]!.status === "failed"
+      );
+      bq.handle(U, () => {
+        throw new Error(Array.from({ length: 100 }, () => crypto.randomUUID()).join());
+      });
+      await group.fixture.write(queue, [{ value: B0 }]);
+      const stop = group.work(bq);
+      await seen.waitFor(() => seen.of("deadLettered").length === 1);
+      await stop();
+      assert.equal(text((await group.fixture.read(`${queue}.dlq`)).at(-1)!.value!), B0);
+      assert.equal(await group.fixture.committed(group.groupId, queue), 1n);
+    }),
+  { ignore },
+);

@@ -8,13 +8,15 @@
 import {
   type Clock,
   closedError,
+  ConnectionError,
   firstOf,
+  Refusals,
   settledWithin,
   unlessAborted,
   withTimeout,
 } from "@bq/core/transport";
 import type { ConsumerEvents, IncomingRecord, KafkaConsumer, PartitionOffset } from "../client.ts";
-import { connectionError, isMovedOn, whenReady } from "../errors.ts";
+import { connectionError, isMovedOn, isTlsFailure, whenReady } from "../errors.ts";
 import { LeaderChanges } from "../partitions.ts";
 import { type ReceivedBatch, ReceivedRecords, type ReceivedRecordsEvents } from "./received.ts";
 
@@ -28,6 +30,8 @@ const TIMEOUT_MS = 15_000;
 const ANSWER_TIMEOUT_MS = 30_000;
 /** Wait of leaving for a start that is under way, in milliseconds. */
 const START_TIMEOUT_MS = 1_000;
+/** Time for which a cluster that has accepted the member may refuse it, in milliseconds. */
+const REFUSAL_TIMEOUT_MS = 30_000;
 
 /** The parts of a membership. */
 export interface MembershipSetup extends Omit<ReceivedRecordsEvents, "passed"> {
@@ -67,6 +71,8 @@ export class Membership {
   readonly #leaders: LeaderChanges;
   /** The commits that `inOneCommit` collects. */
   #collected: Waiting[] | undefined;
+  readonly #refusals: Refusals;
+  #wasMember = false;
   #open = 0;
   #idle: (() => void) | undefined;
   #consumer: KafkaConsumer | undefined;
@@ -76,6 +82,7 @@ export class Membership {
   /** @param setup Its options and collaborators. */
   constructor(setup: MembershipSetup) {
     this.#setup = setup;
+    this.#refusals = new Refusals(setup.clock, REFUSAL_TIMEOUT_MS);
     const passed = (received: ReceivedBatch, offset: bigint): void => {
       // What is not committed now is with the next record.
       this.#commit(received, offset).catch(() => {});
@@ -92,6 +99,19 @@ export class Membership {
   /** The error that ended it last. */
   get failure(): Error | undefined {
     return this.#failure;
+  }
+
+  /**
+   * The error of a failed join or an ended consumer. Once it was a member, its settings are known to be right: a
+   * certificate can be renewed, and a broker that restarts loads its users and permissions late. So a failure of
+   * TLS is not fatal then, and a refusal is only when it lasts.
+   */
+  errorOf(failure: unknown): ConnectionError {
+    const { doing } = this.#setup;
+    const error = connectionError(doing, failure);
+    if (!error.fatal || !this.#wasMember) return error;
+    if (!isTlsFailure(error) && this.#refusals.record(doing)) return error;
+    return new ConnectionError(error.message, { cause: error.cause });
   }
 
   /**
@@ -173,9 +193,10 @@ export class Membership {
     const { signal: over, end } = firstOf([signal, this.#ended.signal]);
     try {
       await whenReady(clock, () => this.#joinOnce(), { signal: over });
+      this.#wasMember = true;
     } catch (error) {
       if (over.aborted) throw closedError(doing, "it was closed meanwhile");
-      throw connectionError(doing, error);
+      throw this.errorOf(error);
     } finally {
       end();
     }
@@ -186,6 +207,7 @@ export class Membership {
       ...(this.#setup.joining && { joining: this.#setup.joining }),
       assigned: (memberId, partitions) => this.receiving.assigned(memberId, partitions),
       records: (partition, records, next) => {
+        this.#refusals.forget(this.#setup.doing);
         this.#setup.received?.(records);
         return this.receiving.records(partition, records, next);
       },

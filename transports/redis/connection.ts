@@ -6,9 +6,9 @@
 
 import {
   BabelQueueError,
-  type Clock,
   ConnectionError,
   type ConnectionStateEvent,
+  Refusals,
   settledWithin,
   SupervisedConnection,
   type TransportContext,
@@ -33,6 +33,7 @@ import {
   isUnknownScript,
   UnsentError,
 } from "./errors.ts";
+import { ReplyWatchdog } from "./reply_watchdog.ts";
 
 /** Time-out of one dial with its probe, in milliseconds. */
 export const DIAL_TIMEOUT_MS = 5_000;
@@ -42,6 +43,9 @@ const USER_DIAL_TIMEOUT_MS = 10_000;
 const CLOSE_TIMEOUT_MS = 500;
 /** Interval of the check that the server is still the master, in milliseconds. */
 const ROLE_INTERVAL_MS = 2_500;
+
+/** Time for which a server that has accepted the login may refuse it, in milliseconds. */
+const REFUSAL_TIMEOUT_MS = 30_000;
 
 const CLOSED = "the connection is closed";
 
@@ -68,12 +72,16 @@ export class BrokerConnection {
   #opened = false;
   #userClientUp = true;
   #lastError: Error | undefined;
+  readonly #refusals: Refusals;
+  /** True when the reconnects have been refused for too long. */
+  #refusedForGood = false;
 
   constructor(source: ClientSource, context: TransportContext) {
     const { clock } = context;
     const { user } = source;
     this.#source = source;
     this.#context = context;
+    this.#refusals = new Refusals(clock, REFUSAL_TIMEOUT_MS);
     this.#supervised = this.#supervise();
     if (user === undefined || user.reconnect !== undefined) {
       this.#watchdog = new ReplyWatchdog(clock, (cause) => this.#reconnect(cause));
@@ -193,8 +201,9 @@ export class BrokerConnection {
       );
     }
     const { message, fatal } = connectionError("reach Redis", cause);
-    const staleLogin = this.#source.rotates && isLoginRefused(cause);
-    return new UnsentError(message, { fatal: fatal && !staleLogin, cause });
+    // A server that restarts may get its users later, and a function may give another password.
+    const passes = isLoginRefused(cause) && (this.#source.rotates || !this.#refusedForGood);
+    return new UnsentError(message, { fatal: fatal && !passes, cause });
   }
 
   /** Closes the clients that `dial` made, and stops listening to the user's client. */
@@ -269,7 +278,10 @@ export class BrokerConnection {
 
   #changed(event: ConnectionStateEvent): void {
     if (!this.#opened) return;
+    this.#refusedForGood = event.code === "dialFailed" &&
+      this.#isRefused(event.error) && this.#refusals.record("login");
     if (event.code === "up") {
+      this.#refusals.forget("login");
       this.#lastError = undefined;
       this.#context.emit({ type: "connected" });
     } else if (event.code === "lost") {
@@ -281,6 +293,11 @@ export class BrokerConnection {
       // The user's client may wait for ever for the first reply of a silent server.
       if (!this.#userClientUp) this.#reconnect(event.error);
     }
+  }
+
+  /** The user's client reports a refused login by an event, and the dial that waits for it times out. */
+  #isRefused(dialError: Error): boolean {
+    return isLoginRefused(this.#source.user ? this.#lastError ?? dialError : dialError);
   }
 
   /** A master can become a replica and keep its connections. An idle worker would not notice that. */
@@ -345,63 +362,5 @@ class RoleCheck {
     if (/^role:slave/m.test(info) && !/^slave_read_only:0/m.test(info)) {
       throw new ConnectionError("the server is a replica, which takes no writes");
     }
-  }
-}
-
-/** Time-out for any reply while commands are pending, in milliseconds. */
-const REPLY_TIMEOUT_MS = 10_000;
-/** Number of checks within that time. */
-const CHECKS_PER_TIMEOUT = 4;
-
-/**
- * Detects a frozen server or network: commands are pending and no reply arrives. It checks at
- * intervals, so a command needs no timer.
- */
-export class ReplyWatchdog {
-  readonly #clock: Clock;
-  readonly #silent: (cause: Error) => void;
-  readonly #end: AbortController = new AbortController();
-  #due = 0;
-  #answers = 0;
-  #watching = false;
-
-  /** @param silent Called when the connection counts as broken. */
-  constructor(clock: Clock, silent: (cause: Error) => void) {
-    this.#clock = clock;
-    this.#silent = silent;
-  }
-
-  /** Counts a sent command. */
-  sent(): void {
-    this.#due++;
-    if (!this.#watching) void this.#run();
-  }
-
-  /** Counts a command that resolved or rejected. */
-  answered(): void {
-    this.#due--;
-    this.#answers++;
-  }
-
-  /** Stops the checks. */
-  end(): void {
-    this.#end.abort();
-  }
-
-  async #run(): Promise<void> {
-    const { signal } = this.#end;
-    this.#watching = true;
-    let quiet = 0;
-    while (this.#due > 0 && !signal.aborted) {
-      const answers = this.#answers;
-      await this.#clock.sleep(REPLY_TIMEOUT_MS / CHECKS_PER_TIMEOUT, signal);
-      quiet = answers === this.#answers && this.#due > 0 ? quiet + 1 : 0;
-      if (quiet < CHECKS_PER_TIMEOUT || signal.aborted) continue;
-      quiet = 0;
-      this.#silent(
-        new ConnectionError(`Cannot reach Redis: no answer within ${REPLY_TIMEOUT_MS} ms`),
-      );
-    }
-    this.#watching = false;
   }
 }

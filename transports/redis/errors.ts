@@ -126,6 +126,12 @@ export function publishesLater(error: unknown): boolean {
   return kind === "redial" || kind === "moving" || kind === "unsent";
 }
 
+/** Returns true when a value is longer than `proto-max-bulk-len`, or than a hosted service allows. */
+export function isTooLarge(error: unknown): boolean {
+  return /invalid bulk length|exceeds maximum allowed size|max (request|record) size exceeded/i
+    .test(messageOf(error));
+}
+
 /** Returns true when the server does not know the script. */
 export function isUnknownScript(error: unknown): boolean {
   // After too many redirections a cluster client reports the last error.

@@ -15,7 +15,8 @@ import {
 } from "@bq/core/transport";
 import { commandOf, type RedisClient, type RedisReply } from "./client.ts";
 import { callClient } from "./clients/adapt.ts";
-import { type BrokerConnection, DIAL_TIMEOUT_MS, ReplyWatchdog } from "./connection.ts";
+import { type BrokerConnection, DIAL_TIMEOUT_MS } from "./connection.ts";
+import { ReplyWatchdog } from "./reply_watchdog.ts";
 import { readWork, type Reserved, type WorkCall } from "./layouts/layout.ts";
 
 /** Maximum time of one blocking command, in milliseconds. Contract: R19. */

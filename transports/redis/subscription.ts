@@ -22,7 +22,7 @@ import {
 } from "@bq/core/transport";
 import { type Command, type PlainCommand, replyText } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { connectionError, isAnswer, isTransient, UnsentError } from "./errors.ts";
+import { connectionError, isAnswer, isTooLarge, isTransient, UnsentError } from "./errors.ts";
 import { FusedCalls } from "./fused_calls.ts";
 import { BlockingWait, Idle, type PollBackOff } from "./idle_wait.ts";
 import { MAX_BATCH_BYTES, type QueueLayout, type Reserved, scoreOf } from "./layouts/layout.ts";
@@ -283,7 +283,7 @@ export class RedisSubscription implements Subscription {
     } catch (error) {
       throw new SettleWriteError(
         `Cannot write a record to '${settlement.queue}': ${messageOf(error)}${hintFor(error)}`,
-        { cause: error },
+        { cause: error, tooLarge: isTooLarge(error) },
       );
     }
   }

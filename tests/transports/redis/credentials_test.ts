@@ -5,7 +5,8 @@
  */
 
 import assert from "node:assert/strict";
-import { PublishUncertainError } from "@bq/core/transport";
+import { Buffer } from "node:buffer";
+import { PublishUncertainError, systemClock } from "@bq/core/transport";
 import { redis } from "@bq/redis";
 import {
   absentRedis,
@@ -121,6 +122,54 @@ test(
         ),
         { code: "connection", fatal: false, message: /'credentials' failed: vault is down/ },
       );
+    }),
+  { ignore },
+);
+
+test(
+  "a login that is refused on reconnects is fatal only after 30 s",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      const { url, ports } = single();
+      await setPassword(ports, "right");
+      let aheadMs = 0;
+      const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + aheadMs };
+      const transport = redis({ url, credentials: { username, password: "right" } });
+      const subscription = await fixture.subscribe(await fixture.opened(transport, { clock }));
+      const failure = () => subscription.receive(1, 0).then(() => undefined, (error) => error);
+      const refuse = async () => {
+        await setPassword(ports, "not yet loaded");
+        await onNodes(ports, "CLIENT", "KILL", "USER", username);
+        await eventually(async () => /WRONGPASS/.test((await failure())?.message));
+        assert.equal((await failure()).fatal, false);
+      };
+      await refuse();
+      await setPassword(ports, "right");
+      await eventually(async () => await failure() === undefined);
+      aheadMs += 30_000;
+      await refuse();
+      aheadMs += 30_000;
+      await eventually(async () => (await failure()).fatal);
+    }),
+  { ignore },
+);
+
+test(
+  "a record beyond proto-max-bulk-len leaves the unchanged bytes in the dead-letter queue",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      const { url, ports } = single();
+      await onNodes(ports, "CONFIG", "SET", "proto-max-bulk-len", "1mb");
+      fixture.onClose(() => onNodes(ports, "CONFIG", "SET", "proto-max-bulk-len", "512mb"));
+      const { bq, seen } = fixture.clientOn(redis(url), { deadLetter: true });
+      // The record of a poison message holds it in base64.
+      const body = new Uint8Array(800_000).fill(0xff);
+      await bq.publishRaw(fixture.queue, body);
+      void bq.run();
+      await seen.waitFor(() => seen.of("deadLettered").length === 1);
+      assert.deepEqual(seen.of("warning").map(({ code }) => code).at(-1), "tooLarge");
+      const [record] = await Array.fromAsync(bq.peek(fixture.dead));
+      assert.ok(Buffer.from(body).equals(record!.body));
     }),
   { ignore },
 );

@@ -73,7 +73,7 @@ const LONG: readonly RegExp[] = [
   /long_life|outbox\/\w*crash|idempotency_crash|rabbitmq\/lossless|redis\/(bounded|chaos_valkey)/,
   /transports\/(?!redis)[\w-]+\/chaos|kafka\/leaders/,
   // The suite once more, on another server or in another mode.
-  /kafka\/versions|sqs\/moto|artemis\/other_brokers|rabbitmq\/modes/,
+  /kafka\/versions|sqs\/moto|artemis\/other_brokers|rabbitmq\/(modes|default_quorum|versions)/,
   // Each starts a slow broker with a configuration of its own.
   /rabbitmq\/(alarm|credentials|login|transient_errors|trouble)|artemis\/counting|pulsar\/security/,
   /(artemis|kafka)\/exit|kafka\/undecodable/,

@@ -5,11 +5,11 @@
  * @module
  */
 
-import { BabelQueueError, type Clock, ConnectionError } from "@bq/core/transport";
+import { asError, BabelQueueError, type Clock, ConnectionError } from "@bq/core/transport";
 import type { RabbitChannel } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { delayArguments, delayQueueOf, DELAYS_MS, RENEW_MS } from "./delays.ts";
-import { codeOf, connectionError } from "./errors.ts";
+import { delayArguments, delayQueueOf, DELAYS_MS, RENEW_MS, spareQueueOf } from "./delays.ts";
+import { codeOf, connectionError, differingArgument } from "./errors.ts";
 import { bytesOf, MAX_NAME } from "./message.ts";
 import type { ResolvedOptions } from "./options.ts";
 
@@ -29,10 +29,13 @@ export type Bound = Map<string, number>;
 /** Longest time from the declaration of a quorum queue until it has a leader, in milliseconds. */
 const START_TIMEOUT_MS = 10_000;
 
+/** The same for an empty queue that another client may just have declared. It is short, because a full queue looks alike. */
+const FOUND_START_TIMEOUT_MS = 2_000;
+
 /** Why a delay queue cannot be used, by the broker's code. */
 const NO_DELAY: ReadonlyMap<number | undefined, string> = /* @__PURE__ */ new Map([
-  [403, "this user may not declare it"],
-  [404, "it does not exist, and is not declared: 'queues' is 'passive', or this user may not"],
+  [403, "it does not exist or cannot be checked, and this user may not declare it"],
+  [404, "it does not exist, and 'queues' is 'passive'"],
 ]);
 
 /** The broker cannot delay a message, so the worker has to delay it locally. */
@@ -50,10 +53,12 @@ export class Queues {
   readonly #seen: Map<string, number> = new Map();
   /** Time until which each quorum queue may still be starting, by `Clock.elapsed`. */
   readonly #starting: Map<string, number> = new Map();
+  /** The spare queue of each delay queue that expires. */
+  readonly #spares: Map<string, string> = new Map();
   readonly #bound: Bound;
   readonly #underWay: Map<string, Promise<void>> = new Map();
   /** Why the exchange cannot be used; the broker closes a connection that declares a type that it lacks. */
-  #noExchange: ConnectionError | undefined;
+  #noExchange: { readonly error: ConnectionError; readonly untilMs: number } | undefined;
 
   /**
    * @param broker The connection.
@@ -82,8 +87,13 @@ export class Queues {
     return !this.#isDelayed(place) || this.#clock.elapsed() - seenMs < RENEW_MS;
   }
 
+  /** The queue that takes the messages for a prepared queue: itself, or its spare queue. */
+  targetOf(queue: string): string {
+    return this.#spares.get(queue) ?? queue;
+  }
+
   /**
-   * Returns true for a quorum queue that may have no leader yet. When two clients declare one at the same
+   * Returns true for a queue that may be a quorum queue without a leader yet. When two clients declare one at the same
    * time, the broker answers the second at once, and refuses its messages until the queue has started.
    */
   mayBeStarting(queue: string): boolean {
@@ -127,7 +137,9 @@ export class Queues {
   /** Counts the messages of a queue and of its delay queues. A queue that does not exist has none. */
   async size(queue: string): Promise<{ readonly ready: number; readonly delayed: number }> {
     const delays = this.#options.delayExchange === undefined ? DELAYS_MS : [];
-    const names = delays.map((ms) => delayQueueOf(queue, ms)).filter((name) => !nameTrouble(name));
+    const names = delays.flatMap((ms) => [delayQueueOf(queue, ms), spareQueueOf(queue, ms)]).filter(
+      (name) => !nameTrouble(name),
+    );
     const [ready = 0, ...delayed] = await Promise.all(
       [queue, ...names].map((name) => this.#countOrNone(name)),
     );
@@ -172,7 +184,7 @@ export class Queues {
     // An existing dead-letter queue is used as it is: its records are older than the options of work queues.
     if (typeof declare === "object" && !deadLetters) return await this.#declare(queue, args);
     try {
-      await this.#look(queue);
+      await this.#find(queue);
     } catch (error) {
       if (codeOf(error) !== 404) throw error;
       if (declare === "passive") {
@@ -181,8 +193,37 @@ export class Queues {
           { cause: error },
         );
       }
-      await this.#declare(queue, args);
+      await this.#declareMissing(queue, args);
     }
+  }
+
+  /** Another client may declare it first, with other arguments. It is then used as it is. */
+  async #declareMissing(queue: string, args: Readonly<Record<string, unknown>>): Promise<void> {
+    try {
+      await this.#declare(queue, args);
+    } catch (error) {
+      if (codeOf(error) !== 406) throw error;
+      await this.#findOr(queue, error);
+    }
+  }
+
+  /** Checks that a queue exists. */
+  async #find(queue: string): Promise<void> {
+    if (await this.#look(queue) === 0) this.#mayStartWithin(queue, FOUND_START_TIMEOUT_MS);
+  }
+
+  /** Checks that a queue exists whose declaration was refused. If it does not, the refusal is the cause. */
+  async #findOr(queue: string, refusal: unknown): Promise<void> {
+    try {
+      await this.#find(queue);
+    } catch (error) {
+      throw codeOf(error) === 404 ? refusal : error;
+    }
+  }
+
+  #mayStartWithin(queue: string, ms: number): void {
+    const untilMs = this.#clock.elapsed() + ms;
+    this.#starting.set(queue, Math.max(untilMs, this.#starting.get(queue) ?? 0));
   }
 
   async #look(queue: string): Promise<number> {
@@ -199,9 +240,9 @@ export class Queues {
     }
     const options = { durable: true, exclusive: false, autoDelete: false, arguments: args };
     const { messageCount } = await this.#on((channel) => channel.assertQueue(queue, options));
-    // A queue with messages has started, so its refusal means that it is full.
-    if (args["x-queue-type"] === "quorum" && messageCount === 0) {
-      this.#starting.set(queue, this.#clock.elapsed() + START_TIMEOUT_MS);
+    // A queue with messages has started, so its refusal means that it is full. Without a type, the broker's default may be quorum.
+    if ((args["x-queue-type"] ?? "quorum") === "quorum" && messageCount === 0) {
+      this.#mayStartWithin(queue, START_TIMEOUT_MS);
     }
   }
 
@@ -214,34 +255,56 @@ export class Queues {
     return type === undefined ? {} : { "x-queue-type": type };
   }
 
-  async #delayQueue({ queue, delayMs = 0 }: Place): Promise<void> {
+  /** A RabbitMQ delay queue with an expiry, as earlier releases declare it, is left to them. Contract: Q5. */
+  async #delayQueue(place: Place): Promise<void> {
+    const { queue, delayMs = 0 } = place;
     const name = delayQueueOf(queue, delayMs);
+    if (await this.#delayQueueNamed(name, place) === "lasts") return void this.#spares.delete(name);
+    const spare = spareQueueOf(queue, delayMs);
+    if (await this.#delayQueueNamed(spare, place) === "expires") {
+      throw new NoDelayError(`Cannot delay by queue '${spare}': it has the argument 'x-expires'`);
+    }
+    this.#spares.set(name, spare);
+  }
+
+  async #delayQueueNamed(name: string, place: Place): Promise<"lasts" | "expires"> {
+    const trouble = nameTrouble(name);
+    if (trouble !== undefined) {
+      throw new NoDelayError(`Cannot delay by queue '${name}': ${trouble}`);
+    }
+    const quorum = this.#arguments(true)["x-queue-type"] === "quorum";
     try {
-      await this.#delayQueueNamed(name, queue, delayMs);
+      if (this.#options.declare !== "passive") return await this.#declareDelay(name, place, quorum);
+      await this.#find(name);
+      return "lasts";
     } catch (error) {
-      const why = NO_DELAY.get(codeOf(error)) ?? nameTrouble(name);
+      // The broker's own text says why it refuses a declaration, for instance its limit of queues.
+      const why = codeOf(error) === 406 ? asError(error).message : NO_DELAY.get(codeOf(error));
       if (why === undefined) throw error;
       throw new NoDelayError(`Cannot delay by queue '${name}': ${why}`, { cause: error });
     }
   }
 
-  async #delayQueueNamed(name: string, queue: string, delayMs: number): Promise<void> {
-    const quorum = this.#arguments(true)["x-queue-type"] === "quorum";
+  async #declareDelay(name: string, place: Place, quorum: boolean): Promise<"lasts" | "expires"> {
     try {
-      if (this.#options.declare !== "passive" && nameTrouble(name) === undefined) {
-        return await this.#declare(name, delayArguments(queue, delayMs, quorum));
-      }
+      await this.#declare(name, delayArguments(place.queue, place.delayMs ?? 0, quorum));
     } catch (error) {
-      // A delay queue with other arguments, or of an operator, has the same delay: its name says so.
+      const differs = differingArgument(error);
+      if (differs === "x-expires") return "expires";
+      // The broker names one difference. With the arguments of a classic queue, the expiry is the first.
+      if (quorum && differs !== undefined) return await this.#declareDelay(name, place, false);
       if (codeOf(error) !== 406 && codeOf(error) !== 403) throw error;
+      // A delay queue with other arguments, or of an operator, has the same delay: its name says so.
+      await this.#findOr(name, error);
     }
-    await this.#look(name);
+    return "lasts";
   }
 
   async #exchange(queue: string, exchange: string): Promise<void> {
     const { declare } = this.#options;
     if (declare === false) return;
-    if (this.#noExchange !== undefined) throw this.#noExchange;
+    const refused = this.#noExchange;
+    if (refused !== undefined && this.#clock.elapsed() < refused.untilMs) throw refused.error;
     try {
       await this.#on(async (channel) => {
         if (declare === "passive") return await channel.checkExchange(exchange);
@@ -255,7 +318,9 @@ export class Queues {
       });
     } catch (error) {
       const trouble = connectionError(`use exchange '${exchange}'`, this.#broker.explain(error));
-      if (trouble.fatal) this.#noExchange = trouble;
+      // An operator may enable the plugin or give the permission later.
+      const untilMs = this.#clock.elapsed() + RENEW_MS;
+      if (trouble.fatal) this.#noExchange = { error: trouble, untilMs };
       throw trouble;
     }
   }

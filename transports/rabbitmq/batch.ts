@@ -32,6 +32,8 @@ export class Entry {
   readonly pending: PendingPublish;
   readonly batch: Batch;
   state: "waiting" | "sent" | "ended" = "waiting";
+  /** The routing key that it is sent with: that of a spare queue, where one stands in. */
+  routingKey: string;
   /** Why the broker returned it, when no queue took it. */
   returned: string | undefined;
   /** Failed preparations of its queue. */
@@ -42,6 +44,7 @@ export class Entry {
 
   constructor(pending: PendingPublish, batch: Batch, index: number) {
     this.pending = pending;
+    this.routingKey = pending.routingKey;
     this.batch = batch;
     this.#index = index;
   }

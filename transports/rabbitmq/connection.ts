@@ -210,12 +210,13 @@ export class BrokerConnection {
 
   /**
    * A mistake in the name of the virtual host or in the rights on it shows at the first dial; later it is
-   * more likely that the virtual host is just coming up. A refused login is no mistake where the next dial
-   * asks for fresh credentials.
+   * more likely that the virtual host is just coming up. The same holds for another protocol: a load
+   * balancer may answer while the broker is down. A refused login is no mistake where the next dial asks for
+   * fresh credentials.
    */
   #failureOf(error: Error): ConnectionError {
     const failure = connectionError("connect to RabbitMQ", error);
-    const passes = (this.#wasUp && /\bvhost\b/.test(failure.message)) ||
+    const passes = (this.#wasUp && /\bvhost\b|does not speak/.test(failure.message)) ||
       (isRefusedLogin(failure.message) && this.#options.mayRelogin?.() === true);
     if (!failure.fatal || !passes) return failure;
     return new ConnectionError(failure.message, { cause: error, fatal: false });

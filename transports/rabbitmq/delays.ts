@@ -4,7 +4,7 @@
  * @module
  */
 
-/** 30 days: a delay queue expires after its last message, and RabbitMQ takes no expiry above 2^32 - 1 ms (49.7 days). */
+/** 30 days, the longest step. */
 export const MAX_DELAY_MS: number = 2_592_000_000;
 
 const SECOND = 1_000;
@@ -21,10 +21,7 @@ export const DELAYS_MS: readonly number[] = [
   MAX_DELAY_MS,
 ];
 
-/** Time from the last message of a delay queue to the expiry of the queue, in milliseconds. */
-const OUTLIVES_MS = 10 * MINUTE;
-
-/** Age from which a declaration is repeated, which restarts the expiry of the queue, in milliseconds. */
+/** Age from which a delay queue is prepared again, in milliseconds. That renews the expiry of a classic one that has one. */
 export const RENEW_MS: number = MINUTE;
 
 /** Rounds a delay up to the next step; 0 stays 0. */
@@ -39,9 +36,16 @@ export function delayQueueOf(queue: string, delayMs: number): string {
 }
 
 /**
- * Arguments of a delay queue. A classic one expires when it was not declared for longer than its delay: by
- * then every message has left, to its queue or lost. A quorum one keeps the messages that its queue does
- * not take, so it must not expire.
+ * Name of the queue that stands in for a delay queue that expires. The leading zero keeps the name within the
+ * patterns of permissions and policies.
+ */
+export function spareQueueOf(queue: string, delayMs: number): string {
+  return `${queue}.delay.0${delayMs}`;
+}
+
+/**
+ * Arguments of a RabbitMQ delay queue. It names its type, so that no default of the broker applies. It never
+ * expires, because the broker deletes an expired queue with its messages.
  */
 export function delayArguments(
   queue: string,
@@ -49,16 +53,13 @@ export function delayArguments(
   quorum: boolean,
 ): Record<string, unknown> {
   return {
+    "x-queue-type": quorum ? "quorum" : "classic",
     "x-message-ttl": delayMs,
     "x-dead-letter-exchange": "",
     "x-dead-letter-routing-key": queue,
     // Without these a quorum queue may lose a message on its way to the work queue.
     ...(quorum
-      ? {
-        "x-queue-type": "quorum",
-        "x-dead-letter-strategy": "at-least-once",
-        "x-overflow": "reject-publish",
-      }
-      : { "x-expires": delayMs + OUTLIVES_MS }),
+      ? { "x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish" }
+      : {}),
   };
 }

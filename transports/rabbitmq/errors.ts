@@ -32,10 +32,12 @@ const KNOWN: readonly Known[] = [
   },
   { error: /vhost '.*' is down/, fatal: false },
   {
-    error: /limit .*reached|limit \(|reached the maximum/,
+    error: /limit .*reached|limit \(|reached (the )?maximum/,
     fatal: false,
-    hint: "there are too many connections or channels at the moment",
+    hint: "there are too many connections, channels, consumers or queues at the moment",
   },
+  // A TLS connection broke, or its peer is in trouble; the next one may work.
+  { error: /ERR_SSL_\w*(UNEXPECTED_EOF|BAD_RECORD_MAC|INTERNAL_ERROR)/, fatal: false },
   // Fatal.
   {
     error: REFUSED_LOGIN,
@@ -78,12 +80,17 @@ const KNOWN: readonly Known[] = [
   },
   { error: /NOT[-_]ALLOWED/, fatal: true },
   {
-    error: /NotCapable|PermissionDenied|EPERM/,
+    error: /^NotCapable:|Requires net access/,
     fatal: true,
     hint: "under Deno the client needs --allow-net",
   },
   { error: /ERR_SSL/, fatal: true },
   // Passing, and often a mistake.
+  {
+    error: /^PermissionDenied:|\b(EPERM|EACCES)\b/,
+    fatal: false,
+    hint: "a firewall or a network policy refuses the connection",
+  },
   {
     error: /ECONNREFUSED|Connection refused/i,
     fatal: false,
@@ -120,6 +127,21 @@ export function codeOf(error: unknown): number | undefined {
 export function isRefusedLogin(text: string): boolean {
   return REFUSED_LOGIN.test(text);
 }
+
+/** The argument in which an existing queue differs from a declaration, where the error says that. */
+export function differingArgument(error: unknown): string | undefined {
+  return /inequivalent arg '([^']+)'/.exec(asError(error).message)?.[1];
+}
+
+/** The broker's `max_message_size` in bytes, where the error says that a body exceeds it. */
+export function sizeLimitOf(error: Error | undefined): number | undefined {
+  const said = /message size \d+ is larger than (?:configured )?max size (\d+)/;
+  const limit = said.exec(error?.message ?? "")?.[1];
+  return limit === undefined ? undefined : Number(limit);
+}
+
+/** A body exceeds the broker's `max_message_size`. */
+export class TooLargeError extends Error {}
 
 /** Returns true when the client refused a call on a closed channel or connection; nothing was sent. */
 export function isClosedUse(error: unknown): boolean {

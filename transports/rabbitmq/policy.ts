@@ -62,7 +62,7 @@ export function rabbitmqPolicy(
     }),
     maxHoldMs: MAX_UNSETTLED_MS,
     shutdown: "return",
-    brokerCount: "none",
+    brokerCount: "beside",
     missingAttempts: "dispatch",
   });
 }

@@ -10,11 +10,14 @@ import type { Queues } from "./admin.ts";
 import { Batch, type Entry, failed, type PendingPublish, uncertain } from "./batch.ts";
 import type { RabbitConfirmChannel, RabbitMessage, RabbitProperties } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { connectionError, isClosedUse } from "./errors.ts";
+import { connectionError, isClosedUse, sizeLimitOf, TooLargeError } from "./errors.ts";
 import { headerTrouble, lighterProperties } from "./message.ts";
 
 /** Most bytes of bodies that are unconfirmed at a time. */
 const MAX_WINDOW_BYTES = 16 * 1_048_576;
+
+/** Size of a body that every broker is expected to take, in bytes. */
+const SMALL_BYTES = 4_096;
 
 /** Ended entries of the line, after which it is shortened. */
 const MAX_ENDED = 4_096;
@@ -57,6 +60,12 @@ export class Publisher {
   readonly #parked: Map<string, Entry[]> = new Map();
   readonly #closing: AbortController = new AbortController();
   #bytes = 0;
+  /** Size of a body that needs no proof; less than {@linkcode SMALL_BYTES} once the broker has named a lower limit. */
+  #smallBytes = SMALL_BYTES;
+  /** The largest body that the broker has taken on this channel, which keeps the limit that it was opened with. */
+  #provenBytes = 0;
+  /** The publish in flight that is larger than that. */
+  #trial: Entry | undefined;
   #channel: RabbitConfirmChannel | undefined;
   /** Why the broker closed the channel, and the publish that caused it, where it was the only one in flight. */
   #channelError: Error | undefined;
@@ -159,10 +168,22 @@ export class Publisher {
     return entry;
   }
 
+  /**
+   * RabbitMQ closes the channel on a body that is too large, and does not tell its limit before. So a body that
+   * is larger than all before it is sent alone. Publishes that their callers gave up are not waited for.
+   */
   #isFull({ pending: { body } }: Entry): boolean {
     if (this.#sent.size === 0) return false;
+    if (this.#trial?.state === "sent") return true;
+    if (this.#isUnproven(body) && [...this.#sent].some(({ state }) => state === "sent")) {
+      return true;
+    }
     return this.#sent.size >= this.#setup.window ||
       this.#bytes + body.length > MAX_WINDOW_BYTES;
+  }
+
+  #isUnproven({ length }: Uint8Array): boolean {
+    return length > this.#smallBytes && length > this.#provenBytes;
   }
 
   /** Waits for a change, or until the time of the first in line is over, which is over first. */
@@ -199,7 +220,9 @@ export class Publisher {
 
   #adopt(channel: RabbitConfirmChannel): void {
     this.#channelError = undefined;
+    this.#provenBytes = 0;
     channel.on("error", (error: Error) => {
+      this.#smallBytes = Math.min(this.#smallBytes, sizeLimitOf(error) ?? Infinity);
       this.#channelError = error;
       this.#blamed = this.#sent.size === 1 ? [...this.#sent][0] : undefined;
     });
@@ -214,7 +237,8 @@ export class Publisher {
 
   /** A queue that may be starting gets one publish at a time, so that a second try keeps the order. */
   #sendOrPark(channel: RabbitConfirmChannel, entry: Entry): void {
-    const { exchange, routingKey } = entry.pending;
+    const { exchange } = entry.pending;
+    const routingKey = entry.routingKey = this.#setup.queues.targetOf(entry.pending.routingKey);
     const parked = this.#parked.get(routingKey);
     if (parked !== undefined) return void parked.push(entry);
     this.#send(channel, entry);
@@ -242,7 +266,7 @@ export class Publisher {
   }
 
   #write(channel: RabbitConfirmChannel, entry: Entry, properties: object): void {
-    const { exchange, routingKey, body, continues = false } = entry.pending;
+    const { pending: { exchange, body, continues = false }, routingKey } = entry;
     const content = Buffer.from(body.buffer, body.byteOffset, body.byteLength);
     // A delay exchange routes later, so `mandatory` would return every message.
     const mandatory = exchange === "";
@@ -260,6 +284,7 @@ export class Publisher {
       );
     }
     entry.state = "sent";
+    if (this.#isUnproven(body)) this.#trial = entry;
     this.#sent.add(entry);
     this.#bytes += body.length;
   }
@@ -295,7 +320,7 @@ export class Publisher {
   #returned({ fields, content }: RabbitMessage): void {
     for (const entry of this.#sent) {
       const { pending, returned } = entry;
-      if (returned !== undefined || pending.routingKey !== fields.routingKey) continue;
+      if (returned !== undefined || entry.routingKey !== fields.routingKey) continue;
       if (Buffer.compare(pending.body, content) !== 0) continue;
       entry.returned = `no queue took it (${fields.replyCode} ${fields.replyText})`;
       return;
@@ -303,11 +328,13 @@ export class Publisher {
   }
 
   #answered(entry: Entry, error: Error | null): void {
-    const { pending: { exchange, routingKey, place: { queue }, body }, returned } = entry;
-    const { queues, broker, clock } = this.#setup;
+    const { pending: { exchange, place: { queue }, body }, routingKey, returned } = entry;
+    const { queues, clock } = this.#setup;
     this.#sent.delete(entry);
     this.#bytes -= body.length;
     const isRefused = error !== null && /nacked/.test(error.message);
+    if (this.#trial === entry) this.#trial = undefined;
+    if (error === null || isRefused) this.#provenBytes = Math.max(this.#provenBytes, body.length);
     const isFirst = this.#parked.get(routingKey)?.[0] === entry;
     if (isFirst && isRefused && entry.state === "sent" && queues.mayBeStarting(routingKey)) {
       entry.state = "waiting";
@@ -320,14 +347,24 @@ export class Publisher {
       if (exchange === "") queues.started(routingKey);
       entry.end({ status: "confirmed" });
     } else if (isRefused) entry.end(failed(queue, new Error(REFUSED)));
-    else {
-      const why = this.#channelError ?? broker.trouble;
-      // Of several in flight, the broker does not say which one it refused.
-      entry.end(this.#blamed === entry ? failed(queue, why) : uncertain(queue, why));
-    }
+    else entry.end(this.#afterClose(entry));
     // A returned publish goes first again; an ended one is skipped.
     if (isFirst) this.#unpark(routingKey);
     this.#changed();
+  }
+
+  /** The outcome of a publish whose channel was closed before its answer. */
+  #afterClose(entry: Entry): PublishOutcome {
+    const { place: { queue }, body: { length } } = entry.pending;
+    const cause = this.#channelError ?? this.#setup.broker.trouble;
+    const limit = sizeLimitOf(this.#channelError) ?? Infinity;
+    if (length > limit) {
+      const why =
+        `its size of ${length} bytes is larger than the broker's max_message_size of ${limit} bytes`;
+      return failed(queue, new TooLargeError(why, { cause }));
+    }
+    // Of several in flight, the broker does not say which one it refused.
+    return this.#blamed === entry ? failed(queue, cause) : uncertain(queue, cause);
   }
 
   /** The queue was deleted since it was prepared: it is prepared again, once. */

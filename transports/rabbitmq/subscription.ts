@@ -22,6 +22,8 @@ import {
 import { NoDelayError, type Place } from "./admin.ts";
 import type { RabbitMessage, RabbitProperties } from "./client.ts";
 import type { Arrived, ConsumerChannel, Died, Source, SourceSetup } from "./consumer_channel.ts";
+import { countOf } from "./delivery_limit.ts";
+import { TooLargeError } from "./errors.ts";
 import {
   copyProperties,
   deliveriesOf,
@@ -50,6 +52,8 @@ export interface SubscriptionParts extends Omit<SourceSetup, "unsettled" | "give
   readonly receive: "consume" | "get";
   /** User of the connection. */
   readonly user: string | undefined;
+  /** The broker's count of deliveries from which the worker ends a message without its handler. */
+  readonly lastCount: number;
   /** Most deliveries; a snapshot's are counted. */
   readonly budget: number;
   /** Called when the subscription is closed. */
@@ -99,7 +103,7 @@ export class RabbitmqSubscription implements Subscription {
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     this.#assertOpen("receive");
-    const { queue, options: { snapshot = false } } = this.#setup;
+    const { options: { snapshot = false } } = this.#setup;
     if (this.#left <= 0) return [];
     const arrived = await this.#source.receive(
       Math.min(max, this.#left),
@@ -115,11 +119,20 @@ export class RabbitmqSubscription implements Subscription {
     for (const one of arrived) {
       // The channel died since the message arrived: the broker has requeued it.
       if (one.consumerChannel.dead) continue;
-      const delivery = deliveryOf(queue, one.message);
+      const delivery = this.#deliveryOf(one.message);
       this.#unsettled.set(delivery, one);
       taken.push(delivery);
     }
     return taken;
+  }
+
+  /** Near the delivery limit of a RabbitMQ quorum queue, a message has used up its attempts. Contract: Q16. */
+  #deliveryOf(message: RabbitMessage): Delivery {
+    const { queue, lastCount, options: { maxAttempts } } = this.#setup;
+    const delivery = deliveryOf(queue, message);
+    const count = countOf(message);
+    if (maxAttempts === undefined || count < lastCount) return delivery;
+    return { ...delivery, counting: { ...delivery.counting, floor: Math.max(count, maxAttempts) } };
   }
 
   settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
@@ -147,6 +160,10 @@ export class RabbitmqSubscription implements Subscription {
     this.#unsettled.delete(delivery);
     switch (settlement.kind) {
       case "ack":
+        // The worker drops it without a record. A dead-letter exchange gets it, as it would at the limit.
+        if (delivery.counting.floor !== undefined) {
+          return consumerChannel.reject(message) ? "settled" : "expired";
+        }
         return consumerChannel.collectAck(message) ? "settled" : "expired";
       case "return":
         return this.#giveBack(arrived).then((isBack) => isBack ? "settled" : "expired");
@@ -225,7 +242,7 @@ export class RabbitmqSubscription implements Subscription {
     else if (!consumerChannel.dead) this.#unsettled.set(delivery, arrived);
     throw new SettleWriteError(
       `Cannot write what replaces a message of '${delivery.queue}' to '${queue}': ${cause?.message}`,
-      { cause },
+      { cause, tooLarge: cause?.cause instanceof TooLargeError },
     );
   }
 
@@ -349,6 +366,8 @@ class Returns {
       const [outcome] = await publisher.publish(queue, [copy], consumerChannel.ended);
       if (outcome?.status === "confirmed") return consumerChannel.ack(message);
       if (consumerChannel.ended.aborted) break;
+      // The broker's limit was lowered since it took the message, so no copy can ever be written.
+      if (outcome?.error.cause instanceof TooLargeError) return consumerChannel.giveBack(message);
       this.#warnOnce(outcome?.error);
       const waitMs = backOffMs(failures, context.random(), MAX_COPY_DELAY_MS);
       await context.clock.sleep(waitMs, consumerChannel.ended);

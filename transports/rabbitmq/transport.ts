@@ -32,6 +32,7 @@ import type { RabbitMessage, RabbitProperties } from "./client.ts";
 import { BrokerConnection, dial } from "./connection.ts";
 import type { KnownQueues } from "./consumer_channel.ts";
 import { delayFor, delayQueueOf, MAX_DELAY_MS } from "./delays.ts";
+import { lastCountOf } from "./delivery_limit.ts";
 import { connectionError } from "./errors.ts";
 import {
   continuedProperties,
@@ -181,6 +182,7 @@ class OnRabbitmq implements Transport {
       pollIntervalMs,
       user: this.#user,
       known: this.#known,
+      lastCount: lastCountOf(this.#options, broker.connection),
       budget: options.snapshot ? await waiting(opened, queue) : Infinity,
       onClose: (closed) => this.#subscriptions.delete(closed),
     });

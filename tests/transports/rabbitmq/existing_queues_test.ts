@@ -59,7 +59,7 @@ async function failUntilOver(
 
 for (
   const [name, args] of [
-    ["replicated", { ...QUORUM, "x-expires": 601_000 }],
+    ["replicated", QUORUM],
     ["with a limit", { "x-max-length": 10 }],
   ] as const
 ) {

@@ -26,7 +26,7 @@ export function quickFeatures(): SuiteFeatures {
 }
 
 /** A queue that takes nothing: each publish is refused. */
-const FULL = { "x-max-length": 0, "x-overflow": "reject-publish" };
+const FULL = { "x-queue-type": "classic", "x-max-length": 0, "x-overflow": "reject-publish" };
 
 /** Prepares RabbitMQ for one test of the suite. */
 export async function rabbitmqHarness(

@@ -189,13 +189,14 @@ for (
   const [what, maxUnconfirmed, bodies, most] of [
     ["messages", 5, Array(50).fill(body), 5],
     ["bytes", 1_000, Array(9).fill(grown(3 * MIB)), 5],
-    ["bytes, but for one that is larger alone", 1_000, Array(2).fill(grown(20 * MIB)), 1],
+    ["bytes, where one fills it", 1_000, Array(2).fill(grown(16 * MIB - grown(0).length)), 1],
   ] as const satisfies readonly (readonly [string, number, readonly Uint8Array[], number])[]
 ) {
   it(`no more is unconfirmed at a time than the window holds: ${what}`, async (fixture) => {
     await behindProxy(async (proxy) => {
       const { transport } = await fixture.open({ url: through(fixture, proxy), maxUnconfirmed });
-      await transport.publish(fixture.queue, [{ body }]);
+      // The first body of its size is sent alone.
+      await transport.publish(fixture.queue, [{ body: bodies[0] }]);
       const called = new AbortController();
       proxy.stall();
       const sending = transport.publish(

@@ -140,7 +140,7 @@ it("'leave' declares nothing, and the worker delays a retry locally", async (fix
   for (const ms of DELAYS_MS) assert.equal(await admin.count(delayQueueOf(queue, ms)), null);
 });
 
-it("a delay queue is durable, sends back, expires, and other consumers of the queue never see it", async (fixture) => {
+it("a delay queue is durable, sends back, and other consumers of the queue never see it", async (fixture) => {
   const { admin, queue } = fixture;
   await delayOnce(fixture, fixture.transport());
   const delay = delayQueueOf(queue, 1_000);
@@ -149,7 +149,7 @@ it("a delay queue is durable, sends back, expires, and other consumers of the qu
       durable: true,
       arguments: {
         "x-message-ttl": 1_000,
-        "x-expires": 601_000,
+        "x-queue-type": "classic",
         "x-dead-letter-exchange": "",
         "x-dead-letter-routing-key": queue,
       },

@@ -117,6 +117,12 @@ test("errors are classified as transient or fatal", () => {
     ["Heartbeat timeout", false],
     ["406 PRECONDITION_FAILED - message size 200 is larger than configured max size 100", false],
     ["Invalid frame", false],
+    ["530 NOT_ALLOWED - reached maximum (1) of consumers per channel", false],
+    ["connect EPERM 127.0.0.1:5671", false],
+    ["ERR_SSL_DECRYPTION_FAILED_OR_BAD_RECORD_MAC", false],
+    ["ERR_SSL_TLSV1_ALERT_INTERNAL_ERROR", false],
+    ["ERR_SSL_TLSV1_ALERT_PROTOCOL_VERSION", true],
+    ['Requires net access to "127.0.0.1:5672"', true],
     ["the server at h:80 does not speak AMQP 0-9-1: Invalid frame", true],
     ["connect ECONNREFUSED 127.0.0.1:5672", false],
   ];

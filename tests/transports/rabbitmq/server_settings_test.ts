@@ -1,0 +1,106 @@
+/**
+ * RabbitMQ 4 with quorum as the default type of a queue, and with a low limit for the size of a message.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import type { BabelQueueOptions } from "@bq/core";
+import type { RabbitmqOptions } from "@bq/rabbitmq";
+import { B0, U } from "../../contract/vectors.ts";
+import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
+import { bytes } from "../../fixtures/bytes.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
+import { bodyOf, type Fixture, ONE_MESSAGE, withFixture } from "./fixture.ts";
+import {
+  crash,
+  type It,
+  MAX_BYTES,
+  QUORUM,
+  testDelayQueues,
+  testSizeLimit,
+} from "./server_settings.ts";
+
+const conf = ["default_queue_type = quorum", `max_message_size = ${MAX_BYTES}`];
+const ignore = await absentRabbitmq({ conf });
+const broker = brokerOfFile(ignore, () => startRabbitmq({ conf }));
+const it: It = (name, work) => test(name, () => withFixture(broker(), work), { ignore });
+
+testDelayQueues(it, broker);
+testSizeLimit(it);
+
+it("clients that meet a new quorum queue at the same time all publish", async (fixture) => {
+  const clients = await Promise.all(Array.from({ length: 6 }, () => fixture.open()));
+  for (let round = 0; round < 5; round++) {
+    const queue = fixture.admin.queue();
+    const outcomes = await Promise.all(clients.map(async ({ transport }, index) => {
+      // Half of them find the queue that the others declare.
+      if (index % 2 === 1) { while (await fixture.admin.count(queue) === null); }
+      return await transport.publish(queue, [{ body: bytes(B0) }]);
+    }));
+    assert.deepEqual(outcomes.flat(), clients.map(() => ({ status: "confirmed" })));
+  }
+});
+
+/** Lets a worker take one message; returns how often its handler ran. */
+async function runsOf(
+  fixture: Fixture,
+  options: BabelQueueOptions,
+  transport: RabbitmqOptions = {},
+): Promise<number> {
+  const { bq } = fixture.client(options, fixture.transport(transport));
+  let runs = 0;
+  bq.handle(U, () => void runs++);
+  await bq.consume(ONE_MESSAGE);
+  await bq.close();
+  return runs;
+}
+
+for (
+  const [name, times, options, transport] of [
+    ["the default limit", 15, {}, {}],
+    ["the default limit, with more attempts than it allows", 20, { maxAttempts: 25 }, {
+      receive: "get",
+    }],
+    ["a limit in 'arguments'", 5, {}, { arguments: { ...QUORUM, "x-delivery-limit": 10 } }],
+  ] as const
+) {
+  it(`a message that ends its workers gets a record before the broker deletes it: ${name}`, async (fixture) => {
+    const { admin, queue } = fixture;
+    await admin.declare(queue, (transport as RabbitmqOptions).arguments);
+    await admin.put(queue, B0);
+    await crash(fixture, times);
+    assert.equal(await runsOf(fixture, { deadLetter: true, ...options }, transport), 0);
+    const record = JSON.parse(bodyOf(await admin.next(`${queue}.dlq`)));
+    assert.match(record.dead_letter.error, /never settled/);
+    assert.equal(await admin.count(queue), 0);
+  });
+}
+
+it("crashes far from the delivery limit use no attempt", async (fixture) => {
+  await fixture.admin.declare(fixture.queue);
+  await fixture.admin.put(fixture.queue, B0);
+  await crash(fixture, 14);
+  assert.equal(await runsOf(fixture, { deadLetter: true, maxAttempts: 1 }), 1);
+});
+
+it("a count of deliveries that the publisher wrote is not the broker's", async (fixture) => {
+  await fixture.admin.declare(fixture.queue);
+  await fixture.admin.put(fixture.queue, B0, { headers: { "x-delivery-count": 19 } });
+  assert.equal(await runsOf(fixture, { deadLetter: true }), 1);
+});
+
+it("without 'deadLetter', such a message is dropped with an event, into the dead-letter exchange of its queue", async (fixture) => {
+  const { admin, queue } = fixture;
+  const other = admin.queue();
+  await admin.declare(other);
+  await admin.declare(queue, { "x-dead-letter-exchange": "", "x-dead-letter-routing-key": other });
+  await admin.put(queue, B0);
+  await crash(fixture, 15);
+  const { bq, seen } = fixture.client();
+  bq.handle(U, () => assert.fail("no handler runs"));
+  await bq.consume(ONE_MESSAGE);
+  assert.equal(seen.of("dropped").length, 1);
+  assert.equal(bodyOf(await admin.next(other)), B0);
+  await eventually(async () => await admin.count(queue) === 0);
+});

@@ -1,0 +1,32 @@
+/**
+ * RabbitMQ 3: the suite, and what differs between the versions.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import { testTransport } from "@bq/core/testing";
+import { B0, U } from "../../contract/vectors.ts";
+import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
+import { test } from "../../fixtures/harness.ts";
+import { ONE_MESSAGE, withFixture } from "./fixture.ts";
+import { FEATURES, rabbitmqHarness } from "./harness.ts";
+import { crash, type It, QUORUM, testDelayQueues } from "./server_settings.ts";
+
+const ignore = await absentRabbitmq({ version: 3 });
+const broker = brokerOfFile(ignore, () => startRabbitmq({ version: 3 }));
+const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
+const it: It = (name, work) => run(name, () => withFixture(broker(), work));
+
+testDelayQueues(it, broker);
+
+it("RabbitMQ 3 has no default delivery limit, so a message is handled after any number of crashes", async (fixture) => {
+  await fixture.admin.declare(fixture.queue, QUORUM);
+  await fixture.admin.put(fixture.queue, B0);
+  await crash(fixture, 25);
+  const { bq } = fixture.client();
+  bq.handle(U, () => {});
+  assert.equal((await bq.consume(ONE_MESSAGE)).handled, 1);
+});
+
+testTransport(run, "rabbitmq 3", () => rabbitmqHarness(broker()), FEATURES);

@@ -13,7 +13,7 @@ permissions:
 jobs:
   checks:
     runs-on: ubuntu-latest
-    # The checks install the brokers from Debian's packages, as root.
+    # The checks install servers from Debian's packages, as root, and from conda-forge.
     container:
       image: node:22-bookworm
       options: --init

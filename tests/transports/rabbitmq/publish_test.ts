@@ -245,8 +245,8 @@ it("a publish waits for a lost connection, and fails when its time is over first
 
 it("a body that the broker takes for too large fails, and says why", async (fixture) => {
   const { transport } = await fixture.open();
-  // The default limit of the broker is 128 MiB; the frame of the header announces the length.
-  const huge = new Uint8Array(134_217_729);
+  // The default limit of the broker is 16 MiB.
+  const huge = new Uint8Array(16 * MIB + 1);
   const [outcome] = await transport.publish(fixture.queue, [{ body: huge }]);
   assert.equal(outcome!.status, "failed");
   assert.match((outcome as { error: Error }).error.message, /larger|size/);

@@ -96,6 +96,8 @@ interface TopicOffsets {
 
 /** The cluster behind a producer, a consumer or an admin client. */
 export interface KafkajsCluster {
+  /** The committed offsets of each group. All clusters of a `Kafka` share this map. */
+  committedOffsetsByGroup: Map<string, unknown>;
   /** Connects to one of the brokers. */
   connect(): Promise<void>;
   /** Disconnects from all. */

@@ -75,6 +75,8 @@ export class KafkajsMember implements KafkaConsumer {
     this.#setup = setup;
     const hooked = session.kafka(kafka, {
       made: (cluster) => {
+        // At each join a member clears the offsets of its group, also those of a member on another topic.
+        cluster.committedOffsetsByGroup = new Map();
         readFetches(cluster, (from, raw) => this.#read(from, raw));
         if (setup.events.joining) beforeJoin(cluster, setup.events.joining);
       },

@@ -140,7 +140,7 @@ export function deadLetterRecord(
   const dropped = Object.keys(seen).filter((name) => !Object.hasOwn(kept, name));
   const workTopic = firstHeader(source.headers, HEADER.originalTopic) || place.topic;
   const contract = raw
-    ? source.headers.filter(([name]) => isContract(name) && name !== HEADER.delay)
+    ? without(source.headers, HEADER.delay, HEADER.copyFor).filter(([name]) => isContract(name))
     : [
       ...slots(settlement.record, source),
       [HEADER.originalTopic, workTopic] as const,
@@ -217,6 +217,7 @@ export const HEADER = {
   attempts: "bq-attempts",
   delay: "bq-delay",
   originalTopic: "bq-original-topic",
+  copyFor: "bq-copy-for",
 } as const;
 
 const CONTRACT: ReadonlySet<string> = new Set(Object.values(HEADER));

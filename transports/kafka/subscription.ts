@@ -33,6 +33,7 @@ import type { ReceivedBatch } from "./groups/received.ts";
 import { deliveryOf, recordFor } from "./message.ts";
 import { noLeaderText } from "./partitions.ts";
 import type { Publisher } from "./publisher.ts";
+import { addressed, isForAnother } from "./tiers/copy_for.ts";
 
 /**
  * Longest time for the record that a settlement wants written first, in milliseconds. The worker waits 30 s
@@ -58,6 +59,8 @@ export interface SubscriptionSetup {
   readonly queue: string;
   /** Its topic. */
   readonly topic: string;
+  /** Its group. */
+  readonly groupId: string;
   /** The retry tiers. */
   readonly tiersMs: readonly number[];
   /** Hears that the consumer has failed. */
@@ -215,7 +218,9 @@ export class KafkaSubscription implements Subscription {
     }
     this.#received.delete(delivery);
     try {
-      if (write !== undefined) await this.#write(write);
+      if (write !== undefined) {
+        await this.#write(settlement.kind === "retry" ? addressed(write, this.#setup) : write);
+      }
     } catch (error) {
       // Nothing was settled, so that the worker can settle it in another way, while it waits for that.
       const givenUp = clock.elapsed() - startMs >= SETTLE_TIMEOUT_MS;
@@ -298,6 +303,10 @@ export class KafkaSubscription implements Subscription {
       const record = received.records[0]!;
       // What came after the snapshot stays, and its partition is not asked again.
       if (this.#isLate(record)) continue;
+      if (isForAnother(record, this.#setup)) {
+        void this.#skip(received);
+        continue;
+      }
       const delivery = deliveryOf(queue, record);
       sources.set(delivery, record);
       this.#received.set(delivery, received);
@@ -305,6 +314,12 @@ export class KafkaSubscription implements Subscription {
       deliveries.push(delivery);
     }
     return deliveries;
+  }
+
+  /** Commits a record without a delivery. A later commit of the partition covers one that fails. */
+  async #skip(received: ReceivedBatch): Promise<void> {
+    await this.#track(this.#membership.commit(received)).catch(() => {});
+    this.#membership.receiving.done(received);
   }
 
   #isLate({ partition, offset }: IncomingRecord): boolean {

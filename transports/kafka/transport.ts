@@ -212,6 +212,7 @@ class OnKafka implements KafkaTransport {
       connection,
       queue,
       topic,
+      groupId,
       tiersMs,
       publisher,
       context,

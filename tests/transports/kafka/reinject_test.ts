@@ -167,7 +167,7 @@ test(
       const topic = retryTopic(queue, 1);
       await group.fixture.configure([queue], { "max.message.bytes": "2000" });
       const headers = waitingHeaders(queue);
-      const values = ["a", "B".repeat(5_000), "c"];
+      const values = ["a", `B${Array.from({ length: 200 }, () => crypto.randomUUID())}`, "c"];
       await group.fixture.write(topic, values.map((value) => ({ value, key: "k", headers })));
       const initials = async (): Promise<string> =>
         (await group.fixture.read(queue)).map(({ value }) => fieldText(value)[0]).join("");

@@ -391,7 +391,11 @@ export interface Case {
 }
 
 /** Returns true when records are written at all. Contract: G30. */
-export function recordsOn({ options }: Case): boolean {
+export function recordsOn(
+  { options }: {
+    readonly options: Pick<DecideOptions, "deadLetter" | "deadLetterQueue" | "onUnknownUrn">;
+  },
+): boolean {
   if (options.deadLetterQueue === null) return false;
   return options.deadLetterQueue !== undefined || options.deadLetter ||
     options.onUnknownUrn === "dead_letter";

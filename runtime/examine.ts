@@ -86,7 +86,8 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
     const { urn, messageId } = reading;
     // The count in a body that is refused is not read. Contract: P10, Q11, M4.
     const message = { ...UNREAD, urn, messageId, reconciled: reconcile(null, counting) };
-    return { message, next: { kind: "poison", cause }, warnings: NO_WARNINGS };
+    const hinted = cause + hintOf(bytes);
+    return { message, next: { kind: "poison", cause: hinted }, warnings: NO_WARNINGS };
   }
   // Only now: the validation alone sees a second `job` behind `data`, and the last one counts.
   const ownUrn = reading.urn;
@@ -126,6 +127,14 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
 /** The native route decides where there is one. Contract: P12a. */
 function urnOf(native: string | undefined, own: string): string {
   return native === undefined || isBlank(native) ? own : trimAscii(native);
+}
+
+/** SNS writes `Type` first. Without raw delivery, the envelope is a string inside its notification. */
+function hintOf(body: Uint8Array): string {
+  const head = String.fromCharCode(...body.subarray(0, 512));
+  return /^\s*\{\s*"Type"\s*:\s*"Notification".*"TopicArn"/s.test(head)
+    ? "; it is a notification of Amazon SNS: turn on raw message delivery for the subscription"
+    : "";
 }
 
 function poisonCause(body: Validation, rules: ExaminationRules): string | null {

@@ -7,7 +7,7 @@
 import type { Clock } from "../core/clock.ts";
 import type { PublishResult } from "../core/errors.ts";
 import type { BodyLimits } from "../core/limits.ts";
-import type { Transport } from "../transports/kit/transport.ts";
+import type { Outgoing, Transport } from "../transports/kit/transport.ts";
 import type { BabelQueueEvent } from "./events.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions, SendOptions } from "./publish_options.ts";
@@ -26,6 +26,8 @@ export interface EncodedMessage {
   readonly key?: string | Uint8Array | null;
   /** As for `publish`. */
   readonly delayMs?: number;
+  /** Marks a dead-letter record, as these members of `Outgoing` do. */
+  readonly record?: Pick<Outgoing, "recordOf" | "verbatim">;
 }
 
 /** The functions of a client that tools such as the outbox use. Applications do not need them. */

@@ -199,12 +199,12 @@ export class Publisher {
     }
   }
 
-  #ready({ queue, id, body, ...options }: EncodedMessage): Prepared | PublishResult {
+  #ready({ queue, id, body, record, ...options }: EncodedMessage): Prepared | PublishResult {
     try {
       // A stored message goes to its queue, whatever the name is.
       text("queue", queue);
       const outgoing = this.#outgoing(queue, body, checkOptions(options, RAW_CHECKS));
-      return { queue, id, outgoing };
+      return { queue, id, outgoing: record === undefined ? outgoing : { ...outgoing, ...record } };
     } catch (error) {
       return { id, status: "failed", error: asError(error) };
     }

@@ -20,6 +20,7 @@ import {
   type DeliveryManagerEnvironment,
   type DeliveryManagerOwner,
 } from "./delivery_manager.ts";
+import { deadLetterQueueOf, recordsOn } from "./decide.ts";
 import { finalError } from "./final_errors.ts";
 import { ProgramErrors } from "./program_errors.ts";
 import { surrounded } from "./handler.ts";
@@ -188,6 +189,8 @@ export class Worker implements DeliveryManagerOwner {
             prefetch: options.prefetch ?? concurrency,
             concurrency,
             maxAttempts: this.#env.router.maxAttempts(queue, options.maxAttempts),
+            ...(recordsOn({ options }) &&
+              { deadLetterQueue: deadLetterQueueOf(queue, transport.policy, options) }),
             receiving,
             lost: (delivery, cause) => this.#manager.lost(delivery, cause),
           })

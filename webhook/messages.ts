@@ -17,10 +17,13 @@ import {
   type OptionCheck,
   plainName,
   refuseOption,
+  text,
 } from "../transports/kit/option_checks.ts";
 import type { SettlementPolicy } from "../transports/kit/policy.ts";
+import { isTooLargeError } from "../transports/kit/rules.ts";
 import type { Delivery, SettleEntry, Subscription } from "../transports/kit/transport.ts";
 import { readEnvelope } from "../core/reading.ts";
+import { Backlog } from "./backlog.ts";
 
 /** A message that a platform has pushed. */
 export interface PushedMessage {
@@ -38,6 +41,13 @@ export interface PushedMessage {
    * @default {1}
    */
   readonly attempt?: number;
+  /**
+   * Its FIFO group, session or ordering key. The messages of a key run one at a time. When one of them
+   * stays with the sender, the later ones get `retry` without a run.
+   *
+   * @default {"none: the message has no order"}
+   */
+  readonly key?: string;
 }
 
 /** The result of one pushed message. */
@@ -81,6 +91,7 @@ const MESSAGE_CHECKS: Readonly<Record<keyof PushedMessage, OptionCheck>> = {
     if (typeof value !== "object" || Array.isArray(value)) refuseOption(name, value, "an object");
   },
   attempt: integer(1),
+  key: text,
 };
 
 /** Time-out of the write of a dead-letter record, in milliseconds. The sender waits meanwhile. */
@@ -132,9 +143,9 @@ export async function receivePushed(
   if (checked.length === 0) return results;
   await bq.internals.consumeFrom({
     policy: pushPolicy(bq.transport.policy),
-    subscribe: (queue) => {
+    subscribe: (queue, { receiving }) => {
       const deliveries = checked.map((message) => toDelivery(queue, message));
-      return Promise.resolve(listSubscription(bq, deliveries, results, rejected));
+      return Promise.resolve(listSubscription(bq, deliveries, receiving, results, rejected));
     },
   }, { ...given, maxMessages: checked.length });
   return results;
@@ -167,30 +178,40 @@ function pushPolicy(broker: SettlementPolicy): SettlementPolicy {
   };
 }
 
-function toDelivery(queue: string, { body, headers, attempt = 1 }: PushedMessage): Delivery {
+function toDelivery(queue: string, message: PushedMessage): Delivery {
+  const { body, headers, key, attempt = 1 } = message;
   return {
     queue,
     body: typeof body === "string" ? encodeUtf8(body) : body,
     headers: sanitizeHeaders(stripReplay(headers)),
+    ...(key !== undefined && { key }),
     counting: { floor: attempt - 1 },
   };
 }
 
 function listSubscription(
   bq: BabelQueue,
-  deliveries: Delivery[],
+  deliveries: readonly Delivery[],
+  receiving: AbortSignal,
   results: PushResult[],
   rejected: (index: number, cause: string) => void,
 ): Subscription {
   const indexes = new Map(deliveries.map((delivery, index) => [delivery, index]));
+  const backlog = new Backlog(deliveries);
   return {
     maxConcurrentReceives: 1,
-    receive: (max) => Promise.resolve(deliveries.splice(0, max)),
+    receive: (max) => backlog.take(max, receiving),
     settle: (batch) =>
       batch.map(async (entry) => {
         const { delivery, settlement } = entry;
         const index = indexes.get(delivery)!;
-        results[index] = await settle(bq, entry);
+        const result = results[index] = await settle(bq, entry);
+        if (result.status === "done" || result.status === "deadLettered") backlog.finish(delivery);
+        else {
+          // The later messages of the key must not come back before this one.
+          const later = result.status === "retry" ? result : RETRY_NOW;
+          for (const one of backlog.stopKey(delivery)) results[indexes.get(one)!] = later;
+        }
         if (settlement.kind === "deadLetterNatively") {
           rejected(index, causeOf(delivery, settlement.reason, settlement.description));
         }
@@ -221,14 +242,25 @@ async function settle(bq: BabelQueue, { delivery, settlement }: SettleEntry): Pr
       return RETRY_NOW;
     case "deadLetterNatively":
       return { status: "rejected", reason: settlement.reason };
-    case "deadLetter": {
-      const { queue, record } = settlement;
-      const options = { headers: delivery.headers, timeoutMs: WRITE_TIMEOUT_MS };
-      await bq.publishRaw(queue, record, options).catch((cause) => {
-        const message = `Cannot write a record to '${queue}': ${messageOf(cause)}`;
-        throw new SettleWriteError(message, { cause });
-      });
+    case "deadLetter":
+      await writeRecord(bq, delivery, settlement.queue, settlement.record);
       return { status: "deadLettered" };
-    }
+  }
+}
+
+async function writeRecord(
+  bq: BabelQueue,
+  { queue: recordOf, body: received, headers, key }: Delivery,
+  queue: string,
+  body: Uint8Array,
+): Promise<void> {
+  const record = { recordOf, ...(body === received && { verbatim: true as const }) };
+  const message = { queue, id: "", body, headers, record, ...(key !== undefined && { key }) };
+  try {
+    const result = (await bq.internals.sendEncoded([message], { timeoutMs: WRITE_TIMEOUT_MS }))[0]!;
+    if (result.status !== "confirmed") throw result.error;
+  } catch (cause) {
+    const why = `Cannot write a record to '${queue}': ${messageOf(cause)}`;
+    throw new SettleWriteError(why, { cause, tooLarge: isTooLargeError(cause) });
   }
 }

@@ -112,11 +112,15 @@ export function readSecrets(option: unknown): Bytes[] {
   });
 }
 
-/** Reads the signature headers. Returns undefined when one is missing or malformed. */
+/**
+ * Reads the signature headers, under the names of the standard or those of Svix. Returns undefined when one
+ * is missing or malformed.
+ */
 export function readSigned(headers: Headers): Signed | undefined {
-  const id = headers.get("webhook-id") ?? "";
-  const timestamp = headers.get("webhook-timestamp") ?? "";
-  const signatures = (headers.get("webhook-signature") ?? "").split(" ", MAX_SIGNATURES)
+  const prefix = headers.has("webhook-signature") ? "webhook" : "svix";
+  const id = headers.get(`${prefix}-id`) ?? "";
+  const timestamp = headers.get(`${prefix}-timestamp`) ?? "";
+  const signatures = (headers.get(`${prefix}-signature`) ?? "").split(" ", MAX_SIGNATURES)
     .filter((entry) => entry.startsWith(VERSION))
     .map((entry) => fromBase64(entry.slice(VERSION.length)))
     .filter((bytes) => bytes !== null);

@@ -220,3 +220,28 @@ test("signWebhook() refuses a body that is neither text nor bytes", async () => 
     });
   }
 });
+
+test("webhook: the headers may have the names of Svix", async () => {
+  await withClient({}, async ({ bq }) => {
+    const headers = Object.entries(await signWebhook(B0, { secret, nowMs: NOW_MS }))
+      .map(([name, value]) => [name.replace("webhook", "svix"), value]);
+    const request = post(B0, Object.fromEntries(headers));
+    assert.deepEqual(await send(bq.handle(U, () => {}), request), [200, [DONE]]);
+  });
+});
+
+test("webhook: the messages of a key run in order, and stop at its first failure", async () => {
+  await withClient({}, async ({ bq }) => {
+    const ran: unknown[] = [];
+    bq.handle(U, ({ name }) => {
+      ran.push(name);
+      if (name === "a2") throw new RetryAfterError(5_000);
+    });
+    const pushed = ["a1", "a2", "a3", "b1", "a4", "b2"]
+      .map((name) => ({ body: b0({ data: `"data":{"name":"${name}"}` }), key: name[0]! }));
+    const later = { status: "retry", delayMs: 5_000 };
+    const results = await receiveMessages(bq, pushed, { concurrency: 6 });
+    assert.deepEqual(results, [DONE, later, later, DONE, later, DONE]);
+    assert.deepEqual([ran.slice(0, 2), ran.slice(2).sort()], [["a1", "b1"], ["a2", "b2"]]);
+  });
+});

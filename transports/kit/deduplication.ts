@@ -5,6 +5,25 @@
  */
 
 import { DEFAULT_LIMITS, excessOf } from "../../core/limits.ts";
+import type { Outgoing } from "./transport.ts";
+
+/**
+ * Returns the id by which a broker detects a repeat of this write. Only the first publish of a message has
+ * `meta.id`; a record and its redrive have `<meta.id>:<failed_at>`. Contract: A4, S25.
+ *
+ * @param outgoing The write.
+ * @param messageId `meta.id` of its body; empty for none.
+ * @returns The id; undefined when the write needs a random one.
+ */
+export function writeIdOf(outgoing: Outgoing, messageId: string): string | undefined {
+  const { body, from, recordOf, verbatim, canonical } = outgoing;
+  if (messageId === "" || verbatim) return undefined;
+  const first = from === undefined && recordOf === undefined;
+  // A redrive takes the time from its record. A first write can be a record that a program moves.
+  const failedAt = canonical ? undefined : failedAtOf(first || recordOf ? body : from?.body);
+  if (failedAt !== undefined) return `${messageId}:${failedAt}`;
+  return first ? messageId : undefined;
+}
 
 /**
  * Reads `failed_at` of a dead-letter record. A record and its redrive have the id `<meta.id>:<failed_at>`.

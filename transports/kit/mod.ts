@@ -34,6 +34,7 @@ export { escapedParts, joinParts } from "../../core/pieces.ts";
 export { type Projection, projectionOf } from "../../core/projection.ts";
 export { asError, messageOf } from "../../core/thrown.ts";
 export { EventLoopYield } from "./event_loop_yield.ts";
+export { neverConnected } from "./unsent.ts";
 export { settleEach } from "./settle_each.ts";
 export {
   backOffMs,
@@ -59,7 +60,7 @@ export {
 } from "./credentials.ts";
 export { tlsFailure, type TlsOptions } from "./tls.ts";
 export { type PublishFunction, publishOnlyTransport } from "./publish_only.ts";
-export { failedAtOf } from "./deduplication.ts";
+export { failedAtOf, writeIdOf } from "./deduplication.ts";
 export { permissionError } from "./permission.ts";
 export { Refusals } from "./refusals.ts";
 export {
@@ -67,10 +68,12 @@ export {
   cannotOpen,
   closedError,
   failedOutcome,
+  isTooLargeError,
   NO_HEADERS,
   notOpen,
   outgoingHeaders,
   refuseDelays,
+  tooLargeOutcome,
   uncertainOutcome,
 } from "./rules.ts";
 export {

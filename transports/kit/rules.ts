@@ -124,6 +124,27 @@ export function failedOutcome(
 }
 
 /**
+ * The outcome of a message that the broker can never take because of its size.
+ *
+ * @param doing What could not be done, for instance `publish to 'orders'`.
+ * @param why The size and the limit in words.
+ * @param cause The refusal of the broker, if it was asked.
+ */
+export function tooLargeOutcome(doing: string, why: string, cause?: unknown): PublishOutcome {
+  const error = new BabelQueueError("publish_failed", `Cannot ${doing}: ${why}`, { cause });
+  return { status: "failed", error: Object.assign(error, { tooLarge: true }) };
+}
+
+/**
+ * Returns true for the error of a {@linkcode tooLargeOutcome}.
+ *
+ * @param error The error of a publish.
+ */
+export function isTooLargeError(error: unknown): boolean {
+  return Object(error).tooLarge === true;
+}
+
+/**
  * The outcome of a message that was sent but not confirmed.
  *
  * @param doing What cannot be confirmed, for instance `publish to 'orders'`.

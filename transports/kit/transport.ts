@@ -99,6 +99,8 @@ export type TransportWarningCode =
   | "headersDropped"
   /** RabbitMQ: headers that the client cannot write were left out. */
   | "headersLost"
+  /** SQS, Service Bus: the dead-letter queue of a worker does not exist. */
+  | "noDeadLetterQueue"
   /** Kafka: partitions have no leader. */
   | "noLeader"
   /** Service Bus: the entity can move a message before the worker has used its attempts. */
@@ -141,6 +143,11 @@ export interface Outgoing {
    * computes the projection again.
    */
   readonly from?: Delivery;
+  /**
+   * Marks a dead-letter record, and names the queue on which its message failed. A broker that detects
+   * duplicates must not take a record for an earlier write of the same message.
+   */
+  readonly recordOf?: string;
   /** True copies the native metadata of `from` unchanged. */
   readonly verbatim?: true;
   /** The publisher encoded the body itself, so the members before and after `data` are canonical. */
@@ -160,6 +167,8 @@ export interface Delivery {
   readonly body: Uint8Array;
   /** Foreign headers only, never a contract slot; without a prototype. */
   readonly headers: Readonly<Record<string, string>>;
+  /** The message's own key, group or session, as {@linkcode Outgoing.key} takes it. */
+  readonly key?: string | Uint8Array | null;
   /** The native schema version, as it was received; absent where the broker has no such slot. */
   readonly schemaVersion?: unknown;
   /** The native route; only set by a transport that routes on it. */
@@ -226,6 +235,8 @@ export interface SubscribeOptions {
    * messages by their own count.
    */
   readonly maxAttempts?: number;
+  /** The queue that gets the worker's dead-letter records; absent when dead-lettering is off. */
+  readonly deadLetterQueue?: string;
   /**
    * Aborted once when work ends: receives resolve, and the transport returns the messages that it
    * has not delivered. `settle` and `extend` work until `close`.

@@ -82,7 +82,6 @@ export interface Receiver {
 export interface SessionReceiver extends Receiver {
   readonly isClosed: boolean;
   readonly sessionLockedUntilUtc: Date;
-  receiveMessages(max: number, options: object): Promise<ReceivedMessage[]>;
   renewSessionLock(): Promise<Date>;
 }
 

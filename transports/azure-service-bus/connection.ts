@@ -12,7 +12,7 @@ import {
   type TransportContext,
 } from "@bq/core/transport";
 import type { SdkClient } from "./client.ts";
-import { connectionError, kindOf } from "./errors.ts";
+import { Admission, connectionError, kindOf } from "./errors.ts";
 import type { Namespace, ResolvedOptions } from "./options.ts";
 import { connect, contextOf, destroyClient } from "./sdk_internals.ts";
 import { authorization, tokenProvider } from "./tokens.ts";
@@ -25,19 +25,28 @@ export interface Connection {
   readonly client: SdkClient;
   /** Aborted when the connection is lost or closed. */
   readonly ended: AbortSignal;
-  /** Reports the connection as lost, so that the transport reconnects. */
-  drop(cause: Error): void;
+  /**
+   * Reports an answer that is overdue. The transport reconnects only when that ends no lock. Otherwise the
+   * idle time-out of AMQP finds a dead connection.
+   */
+  suspect(cause: Error): void;
   destroy(): void;
 }
 
 /** The connection that reconnects. */
 export type BrokerConnection = SupervisedConnection<Connection>;
 
-/** Makes the supervised connection. It does not dial yet. */
+/**
+ * Makes the supervised connection. It does not dial yet.
+ *
+ * @param hasLocks Returns true while a delivery is unsettled.
+ */
 export async function brokerConnection(
   options: ResolvedOptions,
   context: TransportContext,
+  hasLocks: () => boolean,
 ): Promise<BrokerConnection> {
+  const admission = new Admission(context.clock);
   const makeClient = await clientFactory(options, context);
   const namespace = "namespace" in options ? options.namespace : undefined;
   return new SupervisedConnection<Connection>({
@@ -59,9 +68,11 @@ export async function brokerConnection(
         if (namespace !== undefined) await probeLogin(client, namespace);
       } catch (error) {
         destroy();
-        throw error;
+        throw admission.error("connect to Service Bus", error);
       }
-      return { client, ended: ending.signal, drop: lost, destroy };
+      admission.granted();
+      const suspect = (cause: Error): void => void (hasLocks() || lost(cause));
+      return { client, ended: ending.signal, suspect, destroy };
     },
     destroy: (connection) => connection.destroy(),
     emit(event) {

@@ -6,9 +6,11 @@
 
 import {
   asError,
+  type Clock,
   ConnectionError,
   messageOf,
   permissionError,
+  Refusals,
   tlsFailure,
 } from "@bq/core/transport";
 
@@ -23,6 +25,9 @@ export type ErrorKind =
   | "timeout"
   | "unknown";
 
+/** Time in which a rotated key or a new role can arrive, or a deleted entity be created again. */
+const REFUSAL_TIMEOUT_MS = 120_000;
+
 /** Codes of the SDK and AMQP conditions. */
 const KINDS: readonly (readonly [RegExp, ErrorKind])[] = [
   [/^(Unauthorized|amqp:unauthorized-access)/, "unauthorized"],
@@ -36,12 +41,20 @@ const KINDS: readonly (readonly [RegExp, ErrorKind])[] = [
 ];
 
 /** Returns the kind of an error. */
-export function kindOf(thrown: unknown): ErrorKind {
+export function kindOf(error: unknown): ErrorKind {
+  return KINDS.find(([pattern]) => pattern.test(nameOf(error)))?.[1] ?? "unknown";
+}
+
+/** Returns true when the service refuses a transfer because of its size. */
+export function isSizeRefusal(error: unknown): boolean {
+  return /^MessageSizeExceeded|:message-size-exceeded$/.test(nameOf(error));
+}
+
+function nameOf(thrown: unknown): string {
   const error = lastOf(thrown);
   const { code } = (error ?? {}) as { readonly code?: unknown };
   // The message of a general error begins with the code of the AMQP layer.
-  const name = code === "GeneralError" ? messageOf(error) : String(code);
-  return KINDS.find(([pattern]) => pattern.test(name))?.[1] ?? "unknown";
+  return code === "GeneralError" ? messageOf(error) : String(code);
 }
 
 /** Returns the text of an error, with the option that helps. */
@@ -62,6 +75,32 @@ export function connectionError(doing: string, cause: unknown): ConnectionError 
     tlsFailure(asError(cause)) !== undefined;
   return permissionError(doing, cause) ??
     new ConnectionError(`Cannot ${doing}: ${explain(cause)}`, { fatal, cause });
+}
+
+/**
+ * Decides when the refusal of an operation is fatal: at once if the operation has never worked, else when
+ * the refusal lasts.
+ */
+export class Admission {
+  readonly #refusals: Refusals;
+  #worked = false;
+
+  constructor(clock: Clock) {
+    this.#refusals = new Refusals(clock, REFUSAL_TIMEOUT_MS);
+  }
+
+  /** Records that the service has accepted the operation. */
+  granted(): void {
+    this.#worked = true;
+    this.#refusals.forget("");
+  }
+
+  /** As {@linkcode connectionError}, but not fatal while the refusal may still pass. */
+  error(doing: string, cause: unknown): ConnectionError {
+    const error = connectionError(doing, cause);
+    if (!error.fatal || !this.#worked || this.#refusals.record("")) return error;
+    return new ConnectionError(error.message, { cause: error.cause });
+  }
 }
 
 /** A client with retries reports the errors of all tries together. */

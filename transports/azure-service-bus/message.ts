@@ -9,7 +9,6 @@ import {
   BabelQueueError,
   type Counting,
   type Delivery,
-  failedAtOf,
   type HeaderCarrier,
   nativeCounting,
   NO_HEADERS,
@@ -19,6 +18,7 @@ import {
   projectionOf,
   toBase64Text,
   type TransportContext,
+  writeIdOf,
 } from "@bq/core/transport";
 import type { Metadata, NativeMessage, ReceivedMessage } from "./client.ts";
 
@@ -44,8 +44,6 @@ export interface Write {
   readonly context: Pick<TransportContext, "clock" | "bytes">;
   /** The message of `Outgoing.from`, as it was received. */
   readonly original?: Metadata | undefined;
-  /** True for a dead-letter record. */
-  readonly record?: boolean;
 }
 
 /**
@@ -66,7 +64,9 @@ function project(outgoing: Outgoing, write: Write): NativeMessage {
   const kept = outgoing.verbatim ? original : undefined;
   const projection = kept ? null : projectionOf(outgoing.body, outgoing.canonical);
   const key = keyOf(outgoing, write);
-  const inSession = write.sessions || original?.sessionId !== undefined;
+  // A key is always the session too: the sender cannot know whether a topic has a subscription with
+  // sessions, and an entity without sessions ignores it.
+  const inSession = write.sessions || original?.sessionId !== undefined || outgoing.key != null;
   return {
     body: new Uint8Array(outgoing.body),
     messageId: messageIdOf(outgoing, projection, write),
@@ -87,22 +87,19 @@ function project(outgoing: Outgoing, write: Write): NativeMessage {
 
 /** Duplicate detection drops a known id, so only the first publish uses `meta.id`. Contract: A4. */
 function messageIdOf(outgoing: Outgoing, projection: Projection | null, write: Write): string {
-  const { body, from, verbatim } = outgoing;
-  let id = projection?.messageId ?? "";
-  if (from !== undefined && id !== "") {
-    const failedAt = verbatim ? undefined : failedAtOf(write.record ? body : from.body);
-    id = failedAt === undefined ? "" : `${id}:${failedAt}`;
-  }
+  const id = writeIdOf(outgoing, projection?.messageId ?? "") ?? "";
   return id !== "" && id.length <= MAX_ID_LENGTH ? id : toBase64Text(write.context.bytes(18));
 }
 
-function keyOf({ key }: Outgoing, { queue, sessions, original }: Write): string | undefined {
-  if (key === undefined || key === null) {
-    return original?.sessionId ?? original?.partitionKey ??
-      (sessions ? queue.slice(0, MAX_ID_LENGTH) : undefined);
-  }
+function keyOf({ key, recordOf }: Outgoing, write: Write): string | undefined {
+  const { queue, sessions, original } = write;
+  const inherited = original?.sessionId ?? original?.partitionKey ??
+    (sessions ? queue.slice(0, MAX_ID_LENGTH) : undefined);
+  if (key === undefined || key === null) return inherited;
   const text = typeof key === "string" ? key : new TextDecoder().decode(key);
   if (text !== "" && text.length <= MAX_ID_LENGTH) return text;
+  // The key of a pushed message must not make its record unsendable.
+  if (recordOf !== undefined) return inherited;
   throw new BabelQueueError(
     "invalid_option",
     `Cannot publish to '${queue}': the key has ${text.length} characters, limit 1 to ${MAX_ID_LENGTH}`,
@@ -154,10 +151,12 @@ export function toDelivery(
   message: ReceivedMessage,
   leaseUntilMs: number,
 ): Delivery {
+  const key = message.sessionId ?? message.partitionKey;
   return {
     queue,
     body: bodyOf(message),
     headers: headersOf(message),
+    ...(typeof key === "string" && { key }),
     schemaVersion: message.applicationProperties?.[SCHEMA_VERSION],
     // The JavaScript SDK returns the AMQP header field, which is `DeliveryCount` - 1.
     counting: serviceBusCounting((message.deliveryCount ?? 0) + 1),

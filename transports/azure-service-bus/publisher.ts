@@ -9,6 +9,7 @@ import {
   failedOutcome,
   type PublishOutcome,
   reconnectDelayMs,
+  tooLargeOutcome,
   type TransportContext,
   uncertainOutcome,
   unlessAborted,
@@ -20,8 +21,8 @@ import {
   type Connection,
   linkController,
 } from "./connection.ts";
-import { connectionError, explain, kindOf } from "./errors.ts";
-import { onSenderDetached } from "./sdk_internals.ts";
+import { connectionError, explain, isSizeRefusal, kindOf } from "./errors.ts";
+import { encodedSize, onSenderDetached } from "./sdk_internals.ts";
 
 /** The premium tier accepts a larger message, but no larger batch. */
 const MAX_BATCH_BYTES = 1_048_576;
@@ -47,6 +48,8 @@ interface SenderLink {
   readonly ending: AbortController;
   /** The size limit that the service announced on the link, in bytes. */
   readonly maxBytes: number;
+  /** An empty batch, for {@linkcode encodedSize}. */
+  readonly empty: Batch;
 }
 
 /** Publishes to one queue or topic. */
@@ -59,6 +62,7 @@ export class Publisher {
   /** In the order of the calls. */
   readonly #pending: Set<PendingPublish> = new Set();
   #link: SenderLink | undefined;
+  #attaching: Promise<SenderLink> | undefined;
   #running = false;
   /** The reason why messages wait for another try. */
   #obstacle: unknown;
@@ -101,6 +105,11 @@ export class Publisher {
     if (signal?.aborted) cancel();
     if (!this.#running) void this.#run();
     return await outcomes.finally(() => signal?.removeEventListener("abort", cancel));
+  }
+
+  /** Returns true when the service says that the entity does not exist. It sends no message. */
+  isMissing(): Promise<boolean> {
+    return this.#attach().then(() => false, (error) => kindOf(error) === "notFound");
   }
 
   /** Ends every pending publish. */
@@ -161,10 +170,6 @@ export class Publisher {
   async #send(link: SenderLink, group: readonly PendingPublish[]): Promise<void> {
     const { sender, maxBytes, ending: { signal: abortSignal } } = link;
     const first = group[0]!;
-    if (first.message.body.length > maxBytes) {
-      const why = `the body has ${first.message.body.length} bytes, limit ${maxBytes}`;
-      return first.finish(failedOutcome(this.#doing, undefined, why));
-    }
     const sent: PendingPublish[] = [];
     try {
       let batch: Batch | undefined;
@@ -177,7 +182,11 @@ export class Publisher {
         if (!batch?.tryAddMessage(pending.message)) break;
         sent.push(pending);
       }
-      if (sent.length === 0) sent.push(first);
+      if (sent.length === 0) {
+        const refusal = this.#refusalOf(link, first.message);
+        if (refusal !== undefined) return first.finish(refusal);
+        sent.push(first);
+      }
       for (const pending of sent) pending.state = "sent";
       await sender.sendMessages(sent.length > 1 ? batch! : first.message, { abortSignal });
       for (const { finish } of sent) finish(CONFIRMED);
@@ -185,6 +194,18 @@ export class Publisher {
       if (first.state !== "waiting") this.#failed(link, sent, abortSignal.reason ?? error);
       // The batch could not be made. Single transfers show which message is the reason.
       else for (const pending of group) pending.alone = true;
+    }
+  }
+
+  /** The service closes the link at an oversize transfer, which leaves all open transfers uncertain. */
+  #refusalOf({ empty, maxBytes }: SenderLink, message: NativeMessage): PublishOutcome | undefined {
+    try {
+      const bytes = encodedSize(empty, message);
+      if (bytes <= maxBytes) return undefined;
+      const why = `the message has ${bytes} bytes with its properties, limit ${maxBytes}`;
+      return tooLargeOutcome(this.#doing, why);
+    } catch (error) {
+      return failedOutcome(this.#doing, error);
     }
   }
 
@@ -198,14 +219,20 @@ export class Publisher {
       else if (kind === "throttled" || split) {
         pending.state = "waiting";
         pending.alone ||= split;
+      } else if (isSizeRefusal(cause)) {
+        pending.finish(tooLargeOutcome(this.#doing, explain(cause), cause));
       } else pending.finish(failedOutcome(this.#doing, cause, explain(cause)));
     }
     if (kind === "throttled") this.#obstacle = cause;
     if (kind === "unauthorized") link.ending.abort(cause);
-    if (kind === "timeout") link.connection.drop(connectionError(this.#doing, cause));
+    if (kind === "timeout") link.connection.suspect(connectionError(this.#doing, cause));
   }
 
-  async #attach(): Promise<SenderLink> {
+  #attach(): Promise<SenderLink> {
+    return this.#attaching ??= this.#attachOnce().finally(() => this.#attaching = undefined);
+  }
+
+  async #attachOnce(): Promise<SenderLink> {
     if (this.#link?.ending.signal.aborted === false) return this.#link;
     const connection = await this.#connection.open();
     connection.ended.throwIfAborted();
@@ -215,11 +242,9 @@ export class Publisher {
     abortSignal.addEventListener("abort", () => void sender.close().catch(() => {}));
     onSenderDetached(sender, (cause) => ending.abort(cause));
     try {
-      const { maxSizeInBytes: maxBytes } = await unlessAborted(
-        sender.createMessageBatch({ abortSignal }),
-        abortSignal,
-      );
-      if (maxBytes) return this.#link = { connection, sender, ending, maxBytes };
+      const empty = await unlessAborted(sender.createMessageBatch({ abortSignal }), abortSignal);
+      const { maxSizeInBytes: maxBytes } = empty;
+      if (maxBytes) return this.#link = { connection, sender, ending, maxBytes, empty };
       // A refused link has no size limit. A detach with the error follows.
       await this.#context.clock.sleep(ANSWER_TIMEOUT_MS, abortSignal);
       throw new Error("the link has no size limit");

@@ -8,7 +8,14 @@
  */
 
 import { asError, ConnectionError } from "@bq/core/transport";
-import type { ReceivedMessage, Receiver, SdkClient, Sender } from "./client.ts";
+import type {
+  Batch,
+  NativeMessage,
+  ReceivedMessage,
+  Receiver,
+  SdkClient,
+  Sender,
+} from "./client.ts";
 import type { TokenProvider } from "./tokens.ts";
 
 /** An AMQP error. */
@@ -57,7 +64,11 @@ interface SettlingLink {
 }
 
 interface ReceiverInternals {
-  readonly _messageSession?: SettlingLink & { _onError(): void };
+  readonly _messageSession?: SettlingLink & {
+    readonly link: CreditLink & { on(event: "message", listener: (event: object) => void): void };
+    readonly _batchingReceiverLite: { _createServiceBusMessage(event: object): ReceivedMessage };
+    _onError(): void;
+  };
   readonly _streamingReceiver?: SettlingLink & {
     readonly link?: CreditLink;
     readonly _receiverHelper: { addCredit(): void; drain(): void };
@@ -148,6 +159,42 @@ export function onSenderDetached(sender: Sender, detached: (cause: Error) => voi
 /** Reports that the service detached a session. The SDK lets an open settlement wait for a minute. */
 export function onSessionDetached(receiver: Receiver, detached: () => void): void {
   (receiver as ReceiverInternals)._messageSession!._onError = detached;
+}
+
+/** Returns the link of a session and reports its messages. The caller gives the credit. */
+export function sessionLink(
+  receiver: Receiver,
+  arrived: (message: ReceivedMessage) => void,
+): CreditLink {
+  const { link, _batchingReceiverLite: reader } = (receiver as ReceiverInternals)._messageSession!;
+  link.on("message", (event) => arrived(reader._createServiceBusMessage(event)));
+  return link;
+}
+
+/** Returns the bytes of a message on the wire. The size of a batch would also count its own envelope. */
+export function encodedSize(empty: Batch, message: NativeMessage): number {
+  const { constructor: Scale, _context } = empty as unknown as {
+    constructor: new (
+      context: unknown,
+      maxBytes: number,
+    ) => Batch & { _encodedMessages: Uint8Array[] };
+    _context: unknown;
+  };
+  const scale = new Scale(_context, Infinity);
+  scale.tryAddMessage(message);
+  return scale._encodedMessages[0]!.length;
+}
+
+/**
+ * Returns a message that the SDK settles by its lock token, on the management link. A link takes only one
+ * disposition of a delivery, even when the service has refused it.
+ */
+export function byLockToken(receiver: Receiver, message: ReceivedMessage): ReceivedMessage {
+  const inSession = (receiver as ReceiverInternals)._messageSession !== undefined;
+  return Object.create(message, {
+    delivery: { value: {} },
+    sessionId: { value: inSession ? message.sessionId : undefined },
+  });
 }
 
 /** The events of a link whose credit the caller gives. */

@@ -9,6 +9,7 @@ import {
   closedError,
   type Delivery,
   firstOf,
+  isTooLargeError,
   type Outgoing,
   type PublishOutcome,
   recordHeaders,
@@ -25,7 +26,7 @@ import {
 } from "@bq/core/transport";
 import type { ReceivedMessage } from "./client.ts";
 import { ANSWER_TIMEOUT_MS, type BrokerConnection, linkController } from "./connection.ts";
-import { connectionError, kindOf } from "./errors.ts";
+import { Admission, connectionError, kindOf } from "./errors.ts";
 import { deadLetterOptions, toDelivery } from "./message.ts";
 import { LinkSource } from "./receivers/links.ts";
 import { SessionSource } from "./receivers/sessions.ts";
@@ -46,6 +47,7 @@ export interface SubscriptionSetup {
   readonly options: SubscribeOptions;
   readonly connection: BrokerConnection;
   readonly clock: Clock;
+  random(): number;
   readonly snapshot: Snapshot | undefined;
   /** Gets the native message of each delivery. */
   readonly originals: WeakMap<Delivery, ReceivedMessage>;
@@ -77,6 +79,7 @@ export class ServiceBusSubscription implements Subscription {
   /** Aborted when receiving ends. */
   readonly #stopping: AbortController;
   readonly #closed: AbortController = linkController();
+  readonly #admission: Admission;
   #source: Source | undefined;
   #failure: unknown;
   #wake: (() => void) | undefined;
@@ -85,11 +88,17 @@ export class ServiceBusSubscription implements Subscription {
 
   constructor(setup: SubscriptionSetup) {
     this.#setup = setup;
+    this.#admission = new Admission(setup.clock);
     this.#stopping = linkController(setup.options.receiving);
     this.#stopping.signal.addEventListener("abort", () => {
       this.#wake?.();
       void this.#track(this.#abandonUndelivered());
     });
+  }
+
+  /** True while a delivery is unsettled or being settled. */
+  get hasLocks(): boolean {
+    return this.#unsettled.size + this.#settling.size > 0;
   }
 
   /** The messages of one entity that this subscription has locked. */
@@ -100,7 +109,7 @@ export class ServiceBusSubscription implements Subscription {
 
   /** Attaches to the entity, on a new connection if necessary. */
   async attach(): Promise<void> {
-    const { queue, clock, sessions, snapshot } = this.#setup;
+    const { queue, clock, random, sessions, snapshot } = this.#setup;
     const connection = await this.#setup.connection.open();
     const parent = firstOf([connection.ended, this.#closed.signal]);
     const ending = linkController(parent.signal);
@@ -114,7 +123,9 @@ export class ServiceBusSubscription implements Subscription {
       queue,
       connection,
       clock,
+      random,
       ending,
+      admitted: () => this.#admission.granted(),
       arrived: (locked) => {
         if (snapshot?.admit(locked) ?? true) this.#inbox.push(locked);
         this.#wake?.();
@@ -139,7 +150,7 @@ export class ServiceBusSubscription implements Subscription {
       await this.#fill(max, snapshot ? SNAPSHOT_TIMEOUT_MS : waitMs);
     } catch (error) {
       this.#failure = undefined;
-      if (!stopped.aborted) throw connectionError(`receive from '${queue}'`, error);
+      if (!stopped.aborted) throw this.#admission.error(`receive from '${queue}'`, error);
     }
     if (this.#closing !== undefined) return [];
     this.#sweep();
@@ -210,7 +221,9 @@ export class ServiceBusSubscription implements Subscription {
     const outgoing: Outgoing = {
       body: record,
       from: { ...delivery, headers: recordHeaders(delivery.headers) },
-      ...(reason === "gated" ? { verbatim: true } : {}),
+      recordOf: delivery.queue,
+      // Unchanged bytes keep their properties: a gated message its version, a large one its size.
+      ...(reason === "gated" || record === delivery.body ? { verbatim: true } : {}),
     };
     unsettled.state = "writing";
     try {
@@ -223,7 +236,8 @@ export class ServiceBusSubscription implements Subscription {
       if (outcome!.status !== "confirmed") throw outcome!.error;
     } catch (cause) {
       unsettled.state = "open";
-      throw new SettleWriteError((cause as Error).message, { cause });
+      const tooLarge = isTooLargeError(cause);
+      throw new SettleWriteError((cause as Error).message, { cause, tooLarge });
     }
   }
 

@@ -69,12 +69,10 @@ export function tokenProvider(login: Login, clock: Clock, signal: AbortSignal): 
 /**
  * Returns the value of the `Authorization` header for the URL of an entity.
  *
- * @throws {ConnectionError} `fatal` when the credential has no token.
+ * @throws {ConnectionError} when the credential has no token; it may have one later.
  */
 export async function authorization(tokens: TokenProvider, url: string): Promise<string> {
   const { token } = await tokens.getToken(tokens.isSasTokenProvider ? url : ENTRA_SCOPE) ?? {};
   if (typeof token === "string") return tokens.isSasTokenProvider ? token : `Bearer ${token}`;
-  throw new ConnectionError("Cannot log in to Service Bus: 'credentials' returned no token", {
-    fatal: true,
-  });
+  throw new ConnectionError("Cannot log in to Service Bus: 'credentials' returned no token");
 }

@@ -90,7 +90,7 @@ class OnServiceBus implements ServiceBusTransport {
   readonly #publishers: Map<string, Publisher> = new Map();
   readonly #subscriptions: Set<ServiceBusSubscription> = new Set();
   readonly #originals: WeakMap<Delivery, ReceivedMessage> = new WeakMap();
-  /** The check of `MaxDeliveryCount`, once for each entity. */
+  /** The checks at the start of a worker, once for each queue and for each dead-letter queue. */
   readonly #checks: Map<string, Promise<void>> = new Map();
   #connection: BrokerConnection | undefined;
   #context: TransportContext | undefined;
@@ -106,8 +106,9 @@ class OnServiceBus implements ServiceBusTransport {
     if (this.#closed || this.#opening) throw cannotOpen(NAME, this.#closed);
     signal?.throwIfAborted();
     this.#opening = true;
+    const hasLocks = (): boolean => [...this.#subscriptions].some((one) => one.hasLocks);
     try {
-      this.#connection = await brokerConnection(this.#options, context);
+      this.#connection = await brokerConnection(this.#options, context, hasLocks);
       if (this.#closed) this.#connection.close();
       await unlessAborted(this.#connection.open(), signal);
       this.#context = context;
@@ -139,20 +140,26 @@ class OnServiceBus implements ServiceBusTransport {
     queue: string,
     messages: readonly Outgoing[],
     signal: AbortSignal | undefined,
-    origin?: Pick<Write, "original" | "record">,
+    origin?: Pick<Write, "original">,
   ): Promise<readonly PublishOutcome[]> {
-    const { connection, context } = this.#opened(`publish to '${queue}'`);
-    let publisher = this.#publishers.get(queue);
-    if (publisher === undefined) {
-      assertPublishTarget(queue);
-      this.#publishers.set(queue, publisher = new Publisher(queue, connection, context));
-    }
+    const { context } = this.#opened(`publish to '${queue}'`);
+    const publisher = this.#publisherOf(queue);
     const sessions = hasSessions(this.#options, queue);
     const natives = messages.map((outgoing) => {
       const original = outgoing.from && this.#originals.get(outgoing.from);
       return toNative(outgoing, { queue, sessions, context, original, ...origin });
     });
     return publisher.publish(natives, signal);
+  }
+
+  #publisherOf(queue: string): Publisher {
+    const { connection, context } = this.#opened(`publish to '${queue}'`);
+    let publisher = this.#publishers.get(queue);
+    if (publisher === undefined) {
+      assertPublishTarget(queue);
+      this.#publishers.set(queue, publisher = new Publisher(queue, connection, context));
+    }
+    return publisher;
   }
 
   async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
@@ -165,13 +172,14 @@ class OnServiceBus implements ServiceBusTransport {
       options,
       connection,
       clock: context.clock,
+      random: () => context.random(),
       sessions: hasSessions(this.#options, queue),
       snapshot: options.snapshot
         ? await Snapshot.of(queue, browse(open, queue), context)
         : undefined,
       originals: this.#originals,
       writeRecord: (to, record, original, signal) =>
-        this.#write(to, [record], signal, { original, record: true }),
+        this.#write(to, [record], signal, { original }),
       onClose: () => this.#subscriptions.delete(subscription),
     });
     this.#subscriptions.add(subscription);
@@ -181,7 +189,10 @@ class OnServiceBus implements ServiceBusTransport {
       await subscription.close();
       throw connectionError(doing, error);
     }
-    const { maxAttempts } = options;
+    const { maxAttempts, deadLetterQueue: dead } = options;
+    if (dead !== undefined && !this.#checks.has(`records to ${dead}`)) {
+      this.#checks.set(`records to ${dead}`, this.#checkDeadLetterQueue(dead).catch(() => {}));
+    }
     if (maxAttempts && connection.current && !isSubQueue(queue) && !this.#checks.has(queue)) {
       // The worker does not wait for it: a firewall may let only AMQP through.
       this.#checks.set(
@@ -190,6 +201,15 @@ class OnServiceBus implements ServiceBusTransport {
       );
     }
     return subscription;
+  }
+
+  /** Attaches the sender of the records early, which needs no more than the Send right. */
+  async #checkDeadLetterQueue(queue: string): Promise<void> {
+    if (!await this.#publisherOf(queue).isMissing()) return;
+    const message =
+      `the dead-letter queue '${queue}' does not exist: no record can be written, and ` +
+      "Service Bus redelivers the message up to MaxDeliveryCount; create the queue";
+    this.#context?.emit({ type: "warning", code: "noDeadLetterQueue", message });
   }
 
   async *peek(queue: string, { max = 100 }: PeekOptions = {}): AsyncIterable<Peeked> {

@@ -6,7 +6,7 @@
 
 import { checkOptions, plainName, type QueueSize, refuseOption } from "@bq/core/transport";
 import type { BrokerConnection } from "./connection.ts";
-import { connectionError, isDenied } from "./errors.ts";
+import { connectionError, isDenied, isMissingQueue } from "./errors.ts";
 import { isFifo } from "./fifo.ts";
 import { OPTION_CHECKS, type ResolvedOptions } from "./options.ts";
 import { sqsPolicy } from "./policy.ts";
@@ -83,6 +83,20 @@ export async function inspectQueue(
     connection.context.emit({ type: "warning", code: "redrivePolicy", message });
   }
   return Number(values[0]) || undefined;
+}
+
+/** Warns when the dead-letter queue of a worker does not exist. Any other failure of the check is ignored. */
+export async function checkDeadLetterQueue(
+  connection: BrokerConnection,
+  queue: string,
+): Promise<void> {
+  await readAttributes(connection, "inspect", queue, ["QueueArn"]).catch((error) => {
+    if (!isMissingQueue(error.cause)) return;
+    const message =
+      `the dead-letter queue '${queue}' does not exist, or these credentials may not ` +
+      "see it: no record can be written, and SQS redelivers the message; create the queue";
+    connection.context.emit({ type: "warning", code: "noDeadLetterQueue", message });
+  });
 }
 
 /** Reads `maxReceiveCount`, which is a number or a text, from the JSON of a RedrivePolicy. */

@@ -6,9 +6,17 @@
  */
 
 import { backOffMs, settledWithin } from "@bq/core/transport";
-import type { BatchAction, BatchFields } from "./client.ts";
+import type { BatchAction, BatchFields, Progress } from "./client.ts";
 import type { Requests } from "./connection.ts";
-import { errorKindOf, serviceError, statusOf, UnsentError } from "./errors.ts";
+import {
+  errorKindOf,
+  isSizeRefusal,
+  serviceError,
+  StaleTokenError,
+  statusOf,
+  UnsentError,
+  WithdrawnError,
+} from "./errors.ts";
 
 /** Maximum number of entries in a batch request, and of messages in a receive. */
 export const MAX_ENTRIES = 10;
@@ -105,7 +113,9 @@ export class Batches<Action extends BatchAction> {
     const wanted = (entry: Entry<Action>): boolean => !signal.aborted && entry.wanted();
     const transient = ({ status, error }: Entry<Action>): boolean => {
       const kind = status === "confirmed" ? undefined : errorKindOf(error);
-      return kind === "busy" || (kind === "lost" && (idempotent || error instanceof UnsentError));
+      if (kind === "refused") return idempotent && error instanceof StaleTokenError;
+      const unsent = status === "failed" || error instanceof UnsentError;
+      return kind === "busy" || (kind === "lost" && (idempotent || unsent));
     };
     for (let failures = 1;; failures++) {
       try {
@@ -113,6 +123,11 @@ export class Batches<Action extends BatchAction> {
         entries = entries.filter(wanted);
         if (entries.length > 0) await this.#request(url, entries);
       } catch (error) {
+        if (entries.length > 1 && isSizeRefusal(error)) {
+          // Single requests show which entry is too large.
+          for (const entry of entries) await this.#send([entry]);
+          return;
+        }
         for (const entry of entries) entry.error = error;
       }
       entries = entries.filter(transient).filter(wanted);
@@ -126,18 +141,28 @@ export class Batches<Action extends BatchAction> {
     const { connection, action, signal } = this.#options;
     // A refusal restores the status: it says nothing about an earlier try without an answer.
     const before = entries.map(({ status }) => status);
-    const Entries = entries.map((entry, index) => {
-      entry.status = "uncertain";
-      return { Id: String(index), ...entry.fields };
-    });
-    const answer = await connection.call<BatchAction>(action, { QueueUrl, Entries }, signal)
+    const restore = (): void => entries.forEach((entry, index) => entry.status = before[index]!);
+    const leave = (): void => entries.forEach((entry) => entry.status = "uncertain");
+    let over = false;
+    const progress: Progress = {
+      preparing: () => over || restore(),
+      leaving: () => {
+        // A caller that stopped waiting for the credentials has reported its entry as failed.
+        if (over || !entries.every((entry) => entry.wanted())) {
+          throw new WithdrawnError("the request was not sent in time");
+        }
+        leave();
+      },
+    };
+    const Entries = entries.map(({ fields }, index) => ({ Id: String(index), ...fields }));
+    leave();
+    const answer = await connection
+      .call<BatchAction>(action, { QueueUrl, Entries }, signal, { progress })
       .catch((error) => {
         const refused = errorKindOf(error) !== "lost" && statusOf(error) < 500;
-        if (refused || error instanceof UnsentError) {
-          entries.forEach((entry, index) => entry.status = before[index]!);
-        }
+        if (refused || error instanceof UnsentError) restore();
         throw error;
-      });
+      }).finally(() => over = true);
     entries.forEach((entry, index) => {
       const own = ({ Id }: { readonly Id?: string }): boolean => Id === String(index);
       const refusal = answer.Failed?.find(own);

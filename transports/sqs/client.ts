@@ -4,8 +4,9 @@
  * @module
  */
 
-import { importClient } from "@bq/core/transport";
+import { ConnectionError, importClient, messageOf, neverConnected } from "@bq/core/transport";
 import { type AwsCredentialsOption, currentCredentials } from "./credentials.ts";
+import { statusOf, unreachable, UnsentError } from "./errors.ts";
 import { FetchHandler } from "./fetch_handler.ts";
 
 /**
@@ -94,21 +95,35 @@ export interface Calls extends Record<BatchAction, BatchCall> {
       readonly VisibilityTimeout: number;
       readonly MessageAttributeNames: readonly string[];
       readonly MessageSystemAttributeNames: readonly string[];
+      readonly ReceiveRequestAttemptId?: string;
     }>,
     { readonly Messages?: readonly ReceivedMessage[] },
   ];
 }
 
-/** Sends a request. */
+/** Follows a request until it leaves. A client that cannot tell calls neither function. */
+export interface Progress {
+  /** The request waits for credentials and its signature. */
+  preparing(): void;
+  /** The request leaves now, unless this throws. */
+  leaving(): void;
+}
+
+/** Sends a request. It signs again, once, when a refusal shows that the local clock is off. */
 export type Call = <Name extends keyof Calls>(
   name: Name,
   input: Calls[Name][0],
   signal: AbortSignal,
+  progress?: Progress,
 ) => Promise<Calls[Name][1]>;
 
 /** The adapter for a client. */
 export interface ClientInUse {
   readonly call: Call;
+  /** False for fixed credentials: an expired token stays expired. */
+  readonly renews: boolean;
+  /** Returns how far the clock of SQS is ahead, in milliseconds, as far as the client knows. */
+  skewMs(): number;
   /** Destroys the client, unless it is the user's. */
   destroy(): void;
 }
@@ -122,7 +137,16 @@ export interface ClientSetup {
   readonly endpoint: string | undefined;
 }
 
-type Commands = Readonly<Record<string, new (input: object) => object>>;
+type Handler = (request: unknown) => Promise<unknown>;
+
+/** A command of the SDK. */
+interface Command {
+  readonly middlewareStack: {
+    add(middleware: (next: Handler) => Handler, options: { readonly step: string }): void;
+  };
+}
+
+type Commands = Readonly<Record<string, new (input: object) => Command>>;
 
 /** Adapts the user's client, or creates one. */
 export async function useClient(options: ClientSetup): Promise<ClientInUse> {
@@ -152,14 +176,52 @@ export async function useClient(options: ClientSetup): Promise<ClientInUse> {
     defaultUserAgentProvider: () => Promise.resolve([["bq-sqs"]]),
     ...clientOptions,
   });
+  let hadCredentials = false;
+  const send = async (
+    mayRepeat: boolean,
+    ...[name, input, signal, progress]: Parameters<Call>
+  ): Promise<unknown> => {
+    const command = new commands[`${name}Command`]!(input);
+    // The user's client may send several times, or ignore the middleware; then `tries` stays unknown.
+    let tries: number | undefined;
+    before("initialize", command, () => {
+      tries ??= 0;
+      if (tries === 0) progress?.preparing();
+    });
+    before("deserialize", command, () => {
+      hadCredentials = true;
+      if (tries === 0) progress?.leaving();
+      tries!++;
+    });
+    try {
+      return await client.send(command, { abortSignal: signal });
+    } catch (cause) {
+      if (cause instanceof ConnectionError || signal.aborted) throw cause;
+      if (tries === 0 && hadCredentials) {
+        throw new UnsentError(`Cannot refresh the credentials: ${messageOf(cause)}`, { cause });
+      }
+      if (tries !== 1) throw cause;
+      if (neverConnected(cause)) throw unreachable(cause);
+      const corrected = Object(cause).$metadata?.clockSkewCorrected && statusOf(cause) < 500;
+      if (corrected && mayRepeat) return await send(false, name, input, signal, progress);
+      throw cause;
+    }
+  };
   return {
-    call: async (name, input, signal) => {
-      const command = new commands[`${name}Command`]!(input);
-      return await client.send(command, { abortSignal: signal }) as never;
-    },
+    call: (...request) => send(true, ...request) as never,
+    renews: typeof credentials !== "object",
+    skewMs: () => Number(Object(client).config?.systemClockOffset) || 0,
     destroy: () => {
       destroyed.abort();
       if (given === undefined) client.destroy?.();
     },
   };
+}
+
+/** Runs a function when a command reaches a step of the SDK. `deserialize` begins after the signature. */
+function before(step: "initialize" | "deserialize", command: Command, run: () => void): void {
+  command.middlewareStack.add((next) => async (request) => {
+    run();
+    return await next(request);
+  }, { step });
 }

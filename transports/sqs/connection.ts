@@ -7,17 +7,40 @@
 import {
   asError,
   ConnectionError,
+  Refusals,
   SupervisedConnection,
   type TransportContext,
   unlessAborted,
   withTimeout,
 } from "@bq/core/transport";
-import type { Calls, ClientInUse } from "./client.ts";
-import { connectionError, errorKindOf, isDenied, UnsentError } from "./errors.ts";
+import type { Calls, ClientInUse, Progress } from "./client.ts";
+import {
+  connectionError,
+  errorKindOf,
+  isDenied,
+  isExpiredToken,
+  reasonOf,
+  StaleTokenError,
+  UnsentError,
+} from "./errors.ts";
 
 /** Time-out of a request, in addition to the wait of a long poll. */
 const ANSWER_TIMEOUT_MS = 15_000;
 const DIAL_TIMEOUT_MS = 10_000;
+/**
+ * Time after which the refusal of a request that worked before is fatal. An operator can create a deleted
+ * queue again after 60 s, and a new key or policy needs time to reach every server.
+ */
+export const REFUSAL_TIMEOUT_MS = 120_000;
+/** The date of an answer has whole seconds, so a smaller difference of the clocks proves nothing. */
+const MIN_SKEW_MS = 5_000;
+
+/** Options of one request. */
+interface CallOptions {
+  /** The wait of a long poll, in milliseconds. */
+  readonly pollMs?: number;
+  readonly progress?: Progress;
+}
 
 /** The requests of one transport. The edge producer needs no more than this. */
 export class Requests {
@@ -45,13 +68,12 @@ export class Requests {
    * Sends one request.
    *
    * @param signal Aborts the request.
-   * @param pollMs The wait of a long poll, in milliseconds.
    */
   call<Name extends keyof Calls>(
     name: Name,
     input: Calls[Name][0],
     signal: AbortSignal = this.closing,
-    pollMs: number = 0,
+    { pollMs = 0, progress }: CallOptions = {},
   ): Promise<Calls[Name][1]> {
     const timeoutMs = pollMs + ANSWER_TIMEOUT_MS;
     // A function for credentials may ignore the signal, so the wait ends here.
@@ -60,7 +82,10 @@ export class Requests {
       this.context.clock,
       signal,
       (over) =>
-        unlessAborted(this.#client.call(name, input, over), over).catch((cause) => {
+        unlessAborted(this.#client.call(name, input, over, progress), over).catch((cause) => {
+          if (isExpiredToken(cause) && this.#client.renews) {
+            throw new StaleTokenError(reasonOf(name, cause), { cause });
+          }
           if (!over.aborted) throw cause;
           const message = signal.aborted
             ? "closed before the answer"
@@ -68,6 +93,12 @@ export class Requests {
           throw new ConnectionError(message, { cause });
         }),
     );
+  }
+
+  /** Returns the time on the clock of SQS, in Unix milliseconds. */
+  serverNowMs(): number {
+    const skewMs = this.#client.skewMs();
+    return this.context.clock.now() + (Math.abs(skewMs) < MIN_SKEW_MS ? 0 : skewMs + 1_000);
   }
 
   /**
@@ -91,7 +122,8 @@ export class Requests {
       (cause) => {
         this.#urls.delete(queue);
         const { message, fatal } = connectionError(`find queue '${queue}'`, cause);
-        throw new UnsentError(message, { cause, fatal: fatal || errorKindOf(cause) === "refused" });
+        const refused = errorKindOf(cause) === "refused" && !(cause instanceof StaleTokenError);
+        throw new UnsentError(message, { cause, fatal: fatal || refused });
       },
     );
     this.#urls.set(queue, url);
@@ -112,6 +144,7 @@ export class BrokerConnection extends Requests {
     super(...parts);
     const [client, context] = parts;
     this.#client = client;
+    const refusals = new Refusals(context.clock, REFUSAL_TIMEOUT_MS);
     this.#supervised = new SupervisedConnection<ClientInUse>({
       clock: context.clock,
       random: () => context.random(),
@@ -126,8 +159,13 @@ export class BrokerConnection extends Requests {
       // The next dial uses the same client.
       destroy: () => {},
       emit: (event) => {
-        if (event.code === "up") return context.emit({ type: "connected" });
-        this.#lastError = event.error;
+        if (event.code === "up") {
+          refusals.forget("connect");
+          return context.emit({ type: "connected" });
+        }
+        const { message, fatal, cause } = connectionError("connect to SQS", event.error);
+        const passing = fatal && !refusals.record("connect");
+        this.#lastError = passing ? new ConnectionError(message, { cause }) : event.error;
         if (event.code === "lost") context.emit({ type: "disconnected", error: event.error });
       },
     });
@@ -143,14 +181,14 @@ export class BrokerConnection extends Requests {
     name: Name,
     input: Calls[Name][0],
     signal: AbortSignal = this.closing,
-    pollMs?: number,
+    options?: CallOptions,
   ): Promise<Calls[Name][1]> {
     if (this.#supervised.current === undefined) {
       const { message, fatal, cause } = connectionError("reach SQS", this.#lastError);
       throw new UnsentError(message, { fatal, cause });
     }
     try {
-      return await super.call(name, input, signal, pollMs);
+      return await super.call(name, input, signal, options);
     } catch (error) {
       if (!signal.aborted && errorKindOf(error) === "lost") this.#supervised.drop(asError(error));
       throw error;

@@ -15,6 +15,12 @@ export type ErrorKind = "lost" | "busy" | "expired" | "fatal" | "refused";
 /** A request that was not sent. */
 export class UnsentError extends ConnectionError {}
 
+/** A request that was withdrawn before it left. It says nothing about SQS. */
+export class WithdrawnError extends UnsentError {}
+
+/** SQS refused a token that has expired, and the source of the credentials can give a new one. */
+export class StaleTokenError extends ConnectionError {}
+
 /** The IAM action that an operation needs, by the first word of its description. */
 const ACTIONS: Readonly<Record<string, string>> = {
   find: "GetQueueUrl",
@@ -27,6 +33,8 @@ const ACTIONS: Readonly<Record<string, string>> = {
   change: "ChangeMessageVisibility",
 };
 
+const EXPIRED_TOKEN = /ExpiredToken|TokenRefresh/;
+const MISSING_QUEUE = /QueueDoesNotExist|NonExistentQueue/;
 const DENIED = /AccessDenied|UnauthorizedOperation|InvalidSecurity/;
 
 type Rule = readonly [pattern: RegExp, kind: ErrorKind, hint?: string];
@@ -38,11 +46,11 @@ const NAMES: readonly Rule[] = [
     "busy",
   ],
   [
-    /QueueDoesNotExist|NonExistentQueue/,
+    MISSING_QUEUE,
     "fatal",
     "the queue does not exist in this region and account, or these credentials may not see it",
   ],
-  [/ExpiredToken|TokenRefresh/, "fatal", "the session token of the credentials has expired"],
+  [EXPIRED_TOKEN, "fatal", "the session token of the credentials has expired"],
   [
     /InvalidClientTokenId|UnrecognizedClient|Signature|MissingAuthentication|AuthFailure|NotAuthorized|OptInRequired|InvalidAccessKeyId|RequestExpired/,
     "fatal",
@@ -90,8 +98,26 @@ export function isDenied(error: unknown): boolean {
   return DENIED.test(nameOf(error));
 }
 
+/** Returns true when SQS does not know the queue. */
+export function isMissingQueue(error: unknown): boolean {
+  return MISSING_QUEUE.test(nameOf(error));
+}
+
+/** Returns true when SQS refuses the session token because of its age. */
+export function isExpiredToken(error: unknown): boolean {
+  return EXPIRED_TOKEN.test(nameOf(error));
+}
+
+/** Returns true when SQS refuses a message or a request because of its size. */
+export function isSizeRefusal(error: unknown): boolean {
+  return statusOf(error) === 413 || /TooLong|TooLarge/.test(nameOf(error)) ||
+    /must be shorter than|cannot be longer than/i.test(messageOf(error));
+}
+
 /** Classifies an error. */
 export function errorKindOf(error: unknown): ErrorKind {
+  if (error instanceof WithdrawnError) return "busy";
+  if (error instanceof StaleTokenError) return "refused";
   if (error instanceof ConnectionError) return error.fatal ? "fatal" : "lost";
   const status = statusOf(error);
   // An error with a status of success means that the answer was unreadable.
@@ -111,6 +137,11 @@ export function connectionError(doing: string, cause: unknown): ConnectionError 
   const fatal = errorKindOf(cause) === "fatal";
   return permissionError(doing, cause) ??
     new ConnectionError(start + reasonOf(doing, cause), { cause, fatal });
+}
+
+/** Makes the error of a request that got no connection. */
+export function unreachable(cause: unknown): UnsentError {
+  return new UnsentError(messageOf(cause), { cause });
 }
 
 /** Describes an error, with a hint where there is one. */

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { BabelQueueError, failedAtOf, type Projection } from "@bq/core/transport";
+import { BabelQueueError, type Projection, writeIdOf } from "@bq/core/transport";
 import type { SqsOutgoing } from "./message.ts";
 import { isFifoId, type ResolvedOptions } from "./options.ts";
 
@@ -33,8 +33,9 @@ export interface FifoSubject extends SqsOutgoing {
 }
 
 /**
- * Returns the group and the deduplication id. The key is the group. A record has `meta.queue`, else the queue that
- * its message came from. Contract: S3, S25.
+ * Returns the group and the deduplication id. The key is the group. A record and a redrive keep the group
+ * of their message. A record without one has `meta.queue`, else the queue that its message came from.
+ * Contract: S3, S25.
  *
  * @param subject The message.
  * @param options Group and deduplication of the transport.
@@ -44,20 +45,25 @@ export function fifoIds(
   subject: FifoSubject,
   options: Pick<ResolvedOptions, "groupId" | "contentBasedDeduplication">,
 ): FifoIds {
+  const { outgoing, projection, unique } = subject;
   const MessageGroupId = groupOf(subject, options.groupId);
   // Content-based deduplication would drop a later write with the same body.
-  const first = subject.outgoing.from === undefined && subject.recordOf === undefined;
+  const first = outgoing.from === undefined && outgoing.recordOf === undefined;
   if (options.contentBasedDeduplication && first) return { MessageGroupId };
-  return { MessageGroupId, MessageDeduplicationId: deduplicationId(subject, first) };
+  const id = writeIdOf(outgoing, projection?.messageId ?? "") ?? "";
+  return { MessageGroupId, MessageDeduplicationId: isFifoId(id) ? id : unique() };
 }
 
 function groupOf(subject: FifoSubject, configured: string | undefined): string {
-  const { queue, outgoing: { key }, projection, native, recordOf } = subject;
+  const { queue, outgoing: { key, recordOf }, projection, native } = subject;
+  const own = native?.Attributes?.["MessageGroupId"];
   if (recordOf !== undefined) {
-    return [projection?.queue, recordOf, queue].find((id) => id != null && isFifoId(id)) ?? "bq";
+    // A key that can be no group must not make the record unsendable.
+    return [key, own, projection?.queue, recordOf, queue]
+      .find((id): id is string => typeof id === "string" && isFifoId(id)) ?? "bq";
   }
   if (key !== undefined && key !== null) return groupOfKey(queue, key);
-  return native?.Attributes?.["MessageGroupId"] ?? configured ?? (isFifoId(queue) ? queue : "bq");
+  return own ?? configured ?? (isFifoId(queue) ? queue : "bq");
 }
 
 function groupOfKey(queue: string, key: string | Uint8Array): string {
@@ -70,15 +76,4 @@ function groupOfKey(queue: string, key: string | Uint8Array): string {
     }' of ${id.length} characters cannot be a ` +
       "message group, which is 1 to 128 letters, digits and punctuation of ASCII",
   );
-}
-
-function deduplicationId(subject: FifoSubject, first: boolean): string {
-  const { outgoing: { body, from, verbatim, canonical }, projection, recordOf, unique } = subject;
-  const id = projection?.messageId ?? "";
-  // A redrive takes the time from its record. A first write can be the record of a pushed message.
-  const record = first || recordOf !== undefined ? body : from?.body;
-  const failedAt = verbatim || canonical ? undefined : failedAtOf(record);
-  if (first && failedAt === undefined) return isFifoId(id) ? id : unique();
-  const made = `${id}:${failedAt}`;
-  return id === "" || failedAt === undefined || !isFifoId(made) ? unique() : made;
 }

@@ -23,8 +23,6 @@ export interface SqsOutgoing {
   readonly outgoing: Outgoing;
   /** The native message of `outgoing.from`. */
   readonly native?: ReceivedMessage | undefined;
-  /** For a dead-letter record, the queue on which the message failed. */
-  readonly recordOf?: string;
 }
 
 /** Maximum number of attributes. Contract: S9. */
@@ -79,6 +77,16 @@ export function textOf(queue: string, body: Uint8Array): string {
     );
   }
   return text;
+}
+
+/**
+ * Escapes U+FFFE and U+FFFF in a record. JSON allows them in a string, such as the text of an error, and
+ * SQS does not. JSON itself escapes the other characters that SQS forbids.
+ */
+export function escapedRecord(record: Uint8Array): Uint8Array {
+  const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(record);
+  const escaped = text.replace(/[\ufffe\uffff]/g, (one) => `\\u${one.charCodeAt(0).toString(16)}`);
+  return escaped === text ? record : utf8.encode(escaped);
 }
 
 /** The attributes of a message, and the dropped headers. */
@@ -203,10 +211,12 @@ export function toDelivery(
   const version = Object.hasOwn(MessageAttributes, SCHEMA_VERSION)
     ? MessageAttributes[SCHEMA_VERSION]!.StringValue
     : undefined;
+  const key = Attributes["MessageGroupId"];
   return {
     queue,
     body: utf8.encode(Body),
     headers: foreignHeaders(MessageAttributes),
+    ...(key === undefined ? {} : { key }),
     ...(version === undefined ? {} : { schemaVersion: version }),
     counting: sqsCounting(Attributes["ApproximateReceiveCount"]),
     leaseUntilMs,

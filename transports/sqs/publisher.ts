@@ -7,20 +7,20 @@
 import {
   asError,
   assertQueueName,
-  BabelQueueError,
   ConnectionError,
   failedOutcome,
   projectionOf,
   type PublishOutcome,
   refuseDelays,
+  tooLargeOutcome,
   uncertainOutcome,
   unlessAborted,
 } from "@bq/core/transport";
 import { Batches, type Entry } from "./batches.ts";
 import type { Requests } from "./connection.ts";
-import { connectionError, errorKindOf, reasonOf } from "./errors.ts";
+import { connectionError, errorKindOf, isSizeRefusal, reasonOf } from "./errors.ts";
 import { fifoIds, isFifo } from "./fifo.ts";
-import { attributesOf, sizeOfMessage, type SqsOutgoing, textOf } from "./message.ts";
+import { attributesOf, escapedRecord, sizeOfMessage, type SqsOutgoing, textOf } from "./message.ts";
 import type { ResolvedOptions } from "./options.ts";
 import { publishDelayOf } from "./policy.ts";
 
@@ -54,17 +54,25 @@ export class Publisher {
     refuseDelays(queue, messages.map(({ outgoing }) => outgoing), publishDelayOf(fifo));
     signal?.throwIfAborted();
     const batches = this.#batchesOf(queue, fifo);
+    const doing = `publish to '${queue}'`;
+    const { maxMessageBytes } = this.#options;
     const wanted = (): boolean => !signal?.aborted;
-    const entries = messages.map((message): Send | Error => {
+    const entries = messages.map((message): Send | PublishOutcome => {
       try {
-        return { ...this.#project(queue, fifo, message), wanted, status: "failed" };
+        const { fields, bytes } = this.#project(queue, fifo, message);
+        if (bytes <= maxMessageBytes) return { fields, bytes, wanted, status: "failed" };
+        return tooLargeOutcome(
+          doing,
+          `message and attributes take ${bytes} bytes, limit ${maxMessageBytes}; ` +
+            "store large data in S3 and publish its address",
+        );
       } catch (error) {
-        return asError(error);
+        return { status: "failed", error: asError(error) };
       }
     });
-    const sending = entries.map((entry) => entry instanceof Error || batches.add(entry));
+    const sending = entries.map((entry) => "fields" in entry && batches.add(entry));
     await unlessAborted(Promise.all(sending), signal, () => {});
-    return entries.map((entry) => outcomeOf(`publish to '${queue}'`, entry));
+    return entries.map((entry) => "fields" in entry ? outcomeOf(doing, entry) : entry);
   }
 
   #batchesOf(queue: string, fifo: boolean): Batches<"SendMessageBatch"> {
@@ -82,21 +90,18 @@ export class Publisher {
     return batches;
   }
 
-  #project(queue: string, fifo: boolean, message: SqsOutgoing): Pick<Send, "fields" | "bytes"> {
+  #project(
+    queue: string,
+    fifo: boolean,
+    message: SqsOutgoing,
+  ): Required<Pick<Send, "fields" | "bytes">> {
     const { outgoing, native } = message;
-    const { body, canonical, delayMs = 0 } = outgoing;
-    const { maxMessageBytes } = this.#options;
+    const { canonical, recordOf, verbatim, delayMs = 0 } = outgoing;
+    const body = recordOf === undefined || verbatim ? outgoing.body : escapedRecord(outgoing.body);
     const MessageBody = textOf(queue, body);
     const projection = projectionOf(body, canonical);
     const { attributes, left } = attributesOf(outgoing, projection, native);
     const bytes = sizeOfMessage(body, attributes);
-    if (bytes > maxMessageBytes) {
-      throw new BabelQueueError(
-        "publish_failed",
-        `Cannot publish to '${queue}': message and attributes take ${bytes} bytes, limit ` +
-          `${maxMessageBytes}; store large data in S3 and publish its address`,
-      );
-    }
     if (left.length > 0) this.#warnOfHeaders(queue, left);
     const unique = (): string => this.#connection.context.bytes(16).join("-");
     const fields = {
@@ -122,11 +127,11 @@ export class Publisher {
   }
 }
 
-function outcomeOf(doing: string, entry: Send | Error): PublishOutcome {
-  if (entry instanceof Error) return { status: "failed", error: entry };
+function outcomeOf(doing: string, entry: Send): PublishOutcome {
   if (entry.status === "confirmed") return { status: "confirmed" };
   const { error = new Error("no answer came in time") } = entry;
   if (entry.status === "uncertain") return uncertainOutcome(doing, error, reasonOf(doing, error));
+  if (isSizeRefusal(error)) return tooLargeOutcome(doing, reasonOf(doing, error), error);
   return error instanceof ConnectionError || errorKindOf(error) === "fatal"
     ? { status: "failed", error: connectionError(doing, error) }
     : failedOutcome(doing, error, reasonOf(doing, error));

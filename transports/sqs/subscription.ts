@@ -9,6 +9,7 @@ import {
   closedError,
   ConnectionError,
   type Delivery,
+  isTooLargeError,
   messageOf,
   type Outgoing,
   recordHeaders,
@@ -20,13 +21,14 @@ import {
   type SignalOptions,
   type SubscribeOptions,
   type Subscription,
+  toBase64Text,
   type TransportContext,
   unlessAborted,
   withTimeout,
 } from "@bq/core/transport";
 import { MAX_ENTRIES } from "./batches.ts";
 import type { ReceivedMessage } from "./client.ts";
-import type { BrokerConnection } from "./connection.ts";
+import { type BrokerConnection, REFUSAL_TIMEOUT_MS } from "./connection.ts";
 import { connectionError } from "./errors.ts";
 import { toDelivery } from "./message.ts";
 import { MAX_VISIBILITY_MS } from "./policy.ts";
@@ -36,11 +38,6 @@ import { type Receipt, Receipts } from "./receipts.ts";
 const MAX_RECEIVES = 32;
 /** Interval of short polls; they serve a wait of less than a second. */
 const POLL_INTERVAL_MS = 250;
-/**
- * Time after which the refusal of a receive that worked before is fatal. An operator can create a deleted
- * queue again after 60 s, and a changed policy needs time to reach every server.
- */
-const REFUSAL_TIMEOUT_MS = 120_000;
 const WRITE_TIMEOUT_MS = 20_000;
 /** A snapshot ends when it has skipped this many messages more than it contains. */
 const MAX_EXTRA_SKIPS = 100;
@@ -66,6 +63,13 @@ export interface SubscriptionSetup {
   onClose(subscription: SqsSubscription): void;
 }
 
+/** The id of a FIFO receive. SQS answers a repeat with the same messages, and does not count it. */
+interface Attempt {
+  readonly id: string;
+  /** The end of its use, in milliseconds of `Clock.elapsed`. Later, other workers may have the messages. */
+  readonly untilMs: number;
+}
+
 /** The subscription to one queue. */
 export class SqsSubscription implements Subscription {
   /** One while the queue is idle, because SQS charges for each poll. It doubles after a full poll. */
@@ -81,6 +85,8 @@ export class SqsSubscription implements Subscription {
   readonly #active: Map<Delivery, Receipt> = new Map();
   /** Messages that are newer than the snapshot, by id. `close` returns them. */
   readonly #skipped: Map<string, Receipt> = new Map();
+  /** FIFO receives that failed, oldest first. SQS may have answered them. */
+  #unanswered: Attempt[] = [];
   /** Polls and settlements that `close` waits for. */
   readonly #pending: Set<Promise<unknown>> = new Set();
   /** Aborted when receiving stops. Open polls continue. */
@@ -100,7 +106,7 @@ export class SqsSubscription implements Subscription {
     this.#setup = setup;
     this.receiveBatchSize = setup.fifo ? 1 : MAX_ENTRIES;
     this.#context = connection.context;
-    this.#subscribedAtMs = this.#context.clock.now();
+    this.#subscribedAtMs = connection.serverNowMs();
     this.#remaining = setup.maxDeliveries;
     this.#receipts = new Receipts(connection, queue, this.#ended.signal);
     receiving.addEventListener("abort", this.#stop, { once: true });
@@ -212,7 +218,8 @@ export class SqsSubscription implements Subscription {
   }
 
   async #request(max: number, seconds: number): Promise<readonly ReceivedMessage[]> {
-    const { queue, connection, visibilityTimeout } = this.#setup;
+    const { queue, connection, visibilityTimeout, fifo } = this.#setup;
+    const attempt = fifo ? this.#nextAttempt(seconds) : undefined;
     try {
       const input = {
         QueueUrl: await connection.urlOf(queue),
@@ -221,13 +228,17 @@ export class SqsSubscription implements Subscription {
         VisibilityTimeout: visibilityTimeout,
         MessageAttributeNames: ["All"],
         MessageSystemAttributeNames: [RECEIVE_COUNT, "MessageGroupId", "SentTimestamp"],
+        ...(attempt && { ReceiveRequestAttemptId: attempt.id }),
       };
       const { signal } = this.#ended;
-      const answer = await connection.call("ReceiveMessage", input, signal, seconds * 1_000);
+      const answer = await connection.call("ReceiveMessage", input, signal, {
+        pollMs: seconds * 1_000,
+      });
       this.#hasReceived = true;
       this.#refusedSinceMs = undefined;
       return answer.Messages ?? [];
     } catch (cause) {
+      if (attempt) this.#unanswered.push(attempt);
       this.maxConcurrentReceives = 1;
       const error = connectionError(`receive from '${queue}'`, cause);
       if (!error.fatal || !this.#hasReceived) throw error;
@@ -235,6 +246,16 @@ export class SqsSubscription implements Subscription {
       const fatal = nowMs - (this.#refusedSinceMs ??= nowMs) >= REFUSAL_TIMEOUT_MS;
       throw new ConnectionError(error.message, { cause, fatal });
     }
+  }
+
+  /** Repeats a failed receive first, because the group of its message stands still. Contract: S10. */
+  #nextAttempt(waitSeconds: number): Attempt {
+    const nowMs = this.#context.clock.elapsed();
+    this.#unanswered = this.#unanswered.filter(({ untilMs }) => untilMs > nowMs);
+    return this.#unanswered.shift() ?? {
+      id: toBase64Text(this.#context.bytes(18)),
+      untilMs: nowMs + (waitSeconds + this.#setup.visibilityTimeout) * 1_000,
+    };
   }
 
   #adapt(received: number, wanted: number): void {
@@ -305,13 +326,14 @@ export class SqsSubscription implements Subscription {
     { record, queue, reason }: Extract<Settlement, { kind: "deadLetter" }>,
   ): Promise<void> {
     const from: Delivery = { ...delivery, headers: recordHeaders(delivery.headers) };
-    // A gated record keeps the version that it was rejected for. Contract: G25.
+    // Unchanged bytes keep their attributes: a gated message its version, a large one its size. Contract: G25.
     const outgoing: Outgoing = {
       body: record,
       from,
-      ...(reason === "gated" && { verbatim: true }),
+      recordOf: delivery.queue,
+      ...((reason === "gated" || record === delivery.body) && { verbatim: true }),
     };
-    const message = { outgoing, native: receipt.native, recordOf: delivery.queue };
+    const message = { outgoing, native: receipt.native };
     try {
       await withTimeout(
         WRITE_TIMEOUT_MS,
@@ -325,7 +347,7 @@ export class SqsSubscription implements Subscription {
     } catch (cause) {
       this.#active.set(delivery, receipt);
       const text = `Cannot write a record to '${queue}': ${messageOf(cause)}`;
-      throw new SettleWriteError(text, { cause });
+      throw new SettleWriteError(text, { cause, tooLarge: isTooLargeError(cause) });
     }
   }
 

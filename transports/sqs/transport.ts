@@ -21,7 +21,13 @@ import {
   type TransportContext,
   unlessAborted,
 } from "@bq/core/transport";
-import { createQueues, type CreateQueuesOptions, inspectQueue, sizeOf } from "./admin.ts";
+import {
+  checkDeadLetterQueue,
+  createQueues,
+  type CreateQueuesOptions,
+  inspectQueue,
+  sizeOf,
+} from "./admin.ts";
 import { type ReceivedMessage, useClient } from "./client.ts";
 import { BrokerConnection } from "./connection.ts";
 import { connectionError } from "./errors.ts";
@@ -127,8 +133,9 @@ class OnSqs implements SqsTransport {
   async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
     const open = this.#opened(`subscribe to '${queue}'`);
     assertQueueName(queue);
-    const { snapshot, maxAttempts } = options;
+    const { snapshot, maxAttempts, deadLetterQueue } = options;
     const ofQueue = await inspectQueue(open.connection, queue, snapshot ? undefined : maxAttempts);
+    if (deadLetterQueue) await checkDeadLetterQueue(open.connection, deadLetterQueue);
     const maxDeliveries = snapshot ? (await sizeOf(open.connection, queue)).ready : Infinity;
     const { visibilityTimeout = ofQueue ?? DEFAULT_VISIBILITY } = this.#options;
     const subscription = new SqsSubscription({

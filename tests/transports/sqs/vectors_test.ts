@@ -88,7 +88,7 @@ test("V413 SQS FIFO: group and deduplication id of first writes, records, redriv
     bytes(
       B0.slice(0, -1) + `,"dead_letter":{"reason":"${reason}","failed_at":1760000000999}}`,
     );
-  const written = { outgoing: { body: record("failed") }, recordOf: "q.fifo" };
+  const written = { outgoing: { body: record("failed"), recordOf: "q.fifo" } };
   assert.deepEqual(of(written), {
     MessageGroupId: message.meta.queue,
     MessageDeduplicationId: `${id}:1760000000999`,
@@ -105,7 +105,7 @@ test("V413 SQS FIFO: group and deduplication id of first writes, records, redriv
   });
   for (
     const more of [
-      { outgoing: { body: record("poison") }, recordOf: "q.fifo" },
+      { outgoing: { body: record("poison"), recordOf: "q.fifo" } },
       { outgoing: { body, from, verbatim: true } },
     ]
   ) {

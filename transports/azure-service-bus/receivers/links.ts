@@ -95,6 +95,7 @@ class ReceiverLink {
       attached: (link) => {
         this.#link = link;
         link.on("receiver_drained", () => this.#drainAnswered(link));
+        setup.admitted();
         attach.resolve();
       },
       message: (message) => this.#arrived(message),
@@ -120,12 +121,14 @@ class ReceiverLink {
   /** Raises the credit to `count`. */
   credit(count: number): void {
     const link = this.#link;
-    if (link === undefined || count <= link.credit) return;
+    if (link === undefined) return;
+    // After an overdue drain the link still shows its credit, which the late answer removes.
+    if (count <= link.credit) return void (this.#given ||= count);
     this.#given = count;
     link.addCredit(count - link.credit);
   }
 
-  /** Takes the credit back. A service that does not answer counts as lost. */
+  /** Takes the credit back. When the answer is overdue, the link stays in use. */
   async drain(): Promise<void> {
     if (!this.#link?.credit || this.#ending.signal.aborted) return;
     this.#given = 0;
@@ -133,7 +136,8 @@ class ReceiverLink {
     this.#draining ??= Promise.withResolvers();
     const { clock, connection } = this.#setup;
     if (await settledWithin(this.#draining.promise, ANSWER_TIMEOUT_MS, clock)) return;
-    connection.drop(new Error(`no answer within ${ANSWER_TIMEOUT_MS} ms`));
+    this.#drained();
+    connection.suspect(new Error(`no answer within ${ANSWER_TIMEOUT_MS} ms`));
   }
 
   /** Closes the link as soon as it has no unsettled message. */
@@ -175,7 +179,7 @@ class ReceiverLink {
         try {
           await this.#turn(disposition);
           this.#ending.signal.throwIfAborted();
-          await sendDisposition(this.#receiver, message, disposition);
+          await sendDisposition(this.#setup, this.#receiver, message, disposition);
           settled = true;
         } finally {
           release(settled);

@@ -8,6 +8,7 @@
 import { type ReceivedMessage, receiverOptions, type SessionReceiver } from "../client.ts";
 import { kindOf } from "../errors.ts";
 import { closeReceiver, onSessionDetached } from "../sdk_internals.ts";
+import { SessionReader } from "./session_reader.ts";
 import { sendDisposition, type Source, type SourceSetup } from "./source.ts";
 
 /** Most open requests for the next free session. */
@@ -17,10 +18,13 @@ const MAX_MESSAGES = 100;
 /** Waits for the first message of a session, which exists, and for a further one, which may not. */
 const INITIAL_TIMEOUT_MS = 5_000;
 const IDLE_TIMEOUT_MS = 25;
+/** The shortest lock period of the service. It applies when a clock that is ahead hides the real one. */
+const MIN_LOCK_MS = 5_000;
 
 /** A locked session. */
 interface Session {
   readonly receiver: SessionReceiver;
+  readonly reader: SessionReader;
   /** Half of its first lock period, in milliseconds of `Clock.elapsed`. It gets no message after that. */
   readonly releaseAtMs: number;
   messages: number;
@@ -67,14 +71,19 @@ export class SessionSource implements Source {
     try {
       const receiver = await connection.client.acceptNextSession(queue, receiverOptions());
       const leftMs = receiver.sessionLockedUntilUtc.getTime() - clock.now();
-      const session = { receiver, releaseAtMs: clock.elapsed() + leftMs / 2, messages: 0 };
+      const releaseAtMs = clock.elapsed() + (leftMs > 0 ? leftMs : MIN_LOCK_MS) / 2;
+      const reader = new SessionReader(receiver, clock);
+      const session = { receiver, reader, releaseAtMs, messages: 0 };
+      this.#setup.admitted();
       this.#sessions.add(session);
       onSessionDetached(receiver, () => this.#release(session));
       this.#continue(session);
     } catch (error) {
       // The service answers with a time-out when no session has a message.
-      if (kindOf(error) === "timeout") await clock.sleep(IDLE_TIMEOUT_MS, connection.ended);
-      else this.#fail(error);
+      if (kindOf(error) === "timeout") {
+        this.#setup.admitted();
+        await clock.sleep(IDLE_TIMEOUT_MS, connection.ended);
+      } else this.#fail(error);
     }
     this.#accepts--;
     this.#acceptMore();
@@ -86,24 +95,14 @@ export class SessionSource implements Source {
     const over = messages >= MAX_MESSAGES ||
       (messages > 0 && this.#setup.clock.elapsed() > releaseAtMs);
     if (over || this.#receives.size >= this.#wanted) return this.#release(session);
-    const receive = this.#receive(session).then((message) => {
+    const waitMs = messages === 0 ? INITIAL_TIMEOUT_MS : IDLE_TIMEOUT_MS;
+    const receive = session.reader.next(waitMs).then((message) => {
       this.#receives.delete(receive);
-      if (message === undefined || session.receiver.isClosed) this.#release(session);
+      if (message === undefined || session.reader.ended) this.#release(session);
       else this.#arrived(session, message);
       this.#acceptMore();
     });
     this.#receives.add(receive);
-  }
-
-  async #receive({ receiver, messages }: Session): Promise<ReceivedMessage | undefined> {
-    const maxWaitTimeInMs = messages === 0 ? INITIAL_TIMEOUT_MS : IDLE_TIMEOUT_MS;
-    const abortSignal = this.#setup.ending.signal;
-    try {
-      return (await receiver.receiveMessages(1, { maxWaitTimeInMs, abortSignal }))[0];
-    } catch (error) {
-      if (!receiver.isClosed) this.#fail(error);
-      return undefined;
-    }
   }
 
   #arrived(session: Session, message: ReceivedMessage): void {
@@ -117,7 +116,7 @@ export class SessionSource implements Source {
       settle: async (disposition) => {
         this.#settling++;
         try {
-          await sendDisposition(locked(receiver), message, disposition);
+          await sendDisposition(this.#setup, locked(receiver), message, disposition);
           this.#continue(session);
         } catch (error) {
           this.#release(session);
@@ -132,7 +131,9 @@ export class SessionSource implements Source {
   }
 
   #release(session: Session): void {
-    if (this.#sessions.delete(session)) void closeReceiver(session.receiver, lockLost());
+    if (!this.#sessions.delete(session)) return;
+    session.reader.end();
+    void closeReceiver(session.receiver, lockLost());
   }
 
   #fail(cause: unknown): void {

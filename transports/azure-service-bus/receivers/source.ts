@@ -4,9 +4,14 @@
  * @module
  */
 
-import type { Clock } from "@bq/core/transport";
+import { backOffMs, type Clock, unlessAborted } from "@bq/core/transport";
 import type { ReceivedMessage, Receiver } from "../client.ts";
-import type { Connection } from "../connection.ts";
+import { ANSWER_TIMEOUT_MS, type Connection } from "../connection.ts";
+import { kindOf } from "../errors.ts";
+import { byLockToken } from "../sdk_internals.ts";
+
+/** The service asks for a wait of two seconds when it throttles. */
+const MAX_BACK_OFF_MS = 2_000;
 
 /** A settlement in the terms of the service. An object has the options of a native dead-letter call. */
 export type Disposition = "complete" | "abandon" | object;
@@ -28,8 +33,11 @@ export interface SourceSetup {
   readonly queue: string;
   readonly connection: Connection;
   readonly clock: Clock;
+  random(): number;
   /** Ends the source and all its locks. The source aborts it when its link fails. */
   readonly ending: AbortController;
+  /** Reports that the service has accepted the entity and the login. */
+  admitted(): void;
   arrived(locked: LockedMessage): void;
   /** Reports a failure that leaves the existing locks valid. */
   failed(cause: unknown): void;
@@ -47,8 +55,30 @@ export interface Source {
   drain(): Promise<void>;
 }
 
-/** Sends a disposition and waits for the answer of the service. */
-export function sendDisposition(
+/** Sends a disposition and waits for the answer. It repeats the disposition while the service throttles. */
+export async function sendDisposition(
+  { clock, random, ending: { signal } }: SourceSetup,
+  receiver: Receiver,
+  message: ReceivedMessage,
+  disposition: Disposition,
+): Promise<void> {
+  const endMs = clock.elapsed() + ANSWER_TIMEOUT_MS;
+  for (let failures = 0;;) {
+    try {
+      if (failures === 0) return await send(receiver, message, disposition);
+      return await unlessAborted(
+        send(receiver, byLockToken(receiver, message), disposition),
+        signal,
+      );
+    } catch (error) {
+      if (kindOf(error) !== "throttled" || clock.elapsed() >= endMs) throw error;
+    }
+    await clock.sleep(backOffMs(++failures, random(), MAX_BACK_OFF_MS), signal);
+    signal.throwIfAborted();
+  }
+}
+
+function send(
   receiver: Receiver,
   message: ReceivedMessage,
   disposition: Disposition,

@@ -11,11 +11,14 @@ import {
   ConnectionError,
   failedOutcome,
   firstOf,
+  messageOf,
+  neverConnected,
   type Outgoing,
   permissionError,
   publishOnlyTransport,
   type PublishOutcome,
   reconnectDelayMs,
+  tooLargeOutcome,
   type Transport,
   type TransportContext,
   uncertainOutcome,
@@ -113,7 +116,10 @@ async function publish(call: Call, messages: readonly Outgoing[]): Promise<Publi
   return outcomes;
 }
 
-/** Sends one request, and again while the service throttles. It throws when nothing was stored. */
+/**
+ * Sends one request, and again while the service throttles, cannot be reached, or no token comes. It throws
+ * when nothing was stored.
+ */
 async function send(
   { queue, options, namespace, context: { clock, random }, signal }: Call,
   { count, headers, body }: SendRequest,
@@ -122,35 +128,46 @@ async function send(
   const doing = `publish to '${queue}'`;
   const url = httpUrl(namespace, queue);
   const tokens = tokenProvider(namespace.login, clock, signal);
-  const token = await unlessAborted(authorization(tokens, url), signal);
-  signal.throwIfAborted();
-  const init: RequestInit = {
-    method: "POST",
-    headers: { ...headers, authorization: token },
-    body,
-    redirect: "manual",
-    signal,
-  };
   for (let failures = 0;; failures++) {
+    const backOff = async (error: Error): Promise<void> => {
+      await clock.sleep(reconnectDelayMs(failures, random()), signal);
+      if (signal.aborted) throw error;
+    };
     let response: Response;
+    let sent = false;
     try {
-      response = await client(`${url}/messages`, init);
+      const token = await unlessAborted(authorization(tokens, url), signal);
+      signal.throwIfAborted();
+      sent = true;
+      response = await client(`${url}/messages`, {
+        method: "POST",
+        headers: { ...headers, authorization: token },
+        body,
+        redirect: "manual",
+        signal,
+      });
     } catch (cause) {
       const error = permissionError(doing, cause);
-      return error ? { status: "failed", error } : uncertainOutcome(doing, cause);
+      if (error) return { status: "failed", error };
+      if (sent && !neverConnected(cause)) return uncertainOutcome(doing, cause);
+      await backOff(new ConnectionError(`Cannot ${doing}: ${messageOf(cause)}`, { cause }));
+      continue;
     }
     const { status } = response;
-    const detail = /<Detail>([^<]*)/.exec(await response.text().catch(() => ""))?.[1];
+    const detail = /<Detail>([^<]*)/.exec(await response.text().catch(() => ""))?.[1] ?? "";
     if (status === 201) return { status: "confirmed" };
     const error = new Error(`HTTP status ${status}${detail ? `, ${detail}` : ""}`);
     if ([401, 404, 410].includes(status)) {
-      throw new ConnectionError(`Cannot ${doing}: ${error.message}`, { fatal: true });
+      // A credential can have a new token for the next publish.
+      const renewable = "entra" in namespace.login && /expired/i.test(detail);
+      throw new ConnectionError(`Cannot ${doing}: ${error.message}`, { fatal: !renewable });
     }
-    if (status === 429 || status === 503) {
-      await clock.sleep(reconnectDelayMs(failures, random()), signal);
-      if (signal.aborted) throw error;
-    } else if (status >= 500 || status === 408) return uncertainOutcome(doing, error);
+    if (status === 429 || status === 503) await backOff(error);
+    else if (status >= 500 || status === 408) return uncertainOutcome(doing, error);
     else if (count > 1) return "split";
-    else throw error;
+    // Status 403 also means that the entity is full.
+    else if (status === 413 || (status === 403 && /exceeds? the limit|too large/i.test(detail))) {
+      return tooLargeOutcome(doing, error.message, error);
+    } else throw error;
   }
 }

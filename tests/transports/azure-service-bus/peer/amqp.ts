@@ -106,6 +106,11 @@ export class AmqpConnection {
         if (!link.is_open()) return;
         const batch = delivery.format === BATCH_FORMAT;
         const bytes: Buffer = batch ? message : encodings.get(message);
+        // [amqp] An oversize transfer gets no answer: it closes the link.
+        if (bytes.length > maxBytesOf(entity)) {
+          const description = `The message of ${bytes.length} bytes exceeds the limit of the link.`;
+          return link.close({ condition: "amqp:link:message-size-exceeded", description });
+        }
         const parts = batch ? [decode(bytes)["body"].content].flat() : [bytes];
         answer(delivery, () => this.#namespace.send(address, parts, bytes.length));
       });
@@ -184,6 +189,7 @@ class LinkConsumer implements Consumer {
       entity.dispatch();
     });
     link.on("sender_draining", () => {
+      if (entity.settings.lateDrains) return;
       if (entity.settings.crossing) this.#crossDrain(entity.settings.crossing);
       else this.#draining = true;
     });

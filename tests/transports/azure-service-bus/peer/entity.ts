@@ -21,6 +21,10 @@ export interface EntitySettings {
   readonly sendDisabled?: boolean;
   /** Number of further sends and peeks that are throttled. */
   readonly throttle?: number;
+  /** Number of further settlements that are throttled. */
+  readonly throttleSettles?: number;
+  /** True leaves every drain without an answer. */
+  readonly lateDrains?: boolean;
   /** A message, as base64, that is on its way to the client when the next drain arrives. */
   readonly crossing?: string;
 }
@@ -133,6 +137,12 @@ export class Entity {
 
   /** [locks] Complete removes, abandon unlocks, dead-letter moves. Each fails after the lock has ended. */
   settle(token: string, outcome: "complete" | "abandon" | Record<string, unknown>): void {
+    const { throttleSettles = 0 } = this.settings;
+    // [assumed] A throttled settlement leaves the lock as it is.
+    if (throttleSettles > 0) {
+      this.change({ settings: { throttleSettles: throttleSettles - 1 } });
+      throw new ServiceError(503, "com.microsoft:server-busy", "The entity is throttled.");
+    }
     const lock = this.#validLock(token);
     if (outcome === "abandon") return this.#unlock(lock, true);
     if (outcome === "complete") this.change({ remove: lock.stored.sequence });

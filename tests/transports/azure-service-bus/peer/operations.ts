@@ -24,6 +24,16 @@ export function operate(namespace: Namespace, entity: Entity, request: Message):
     // [operations: Session Renew Lock]
     case "com.microsoft:renew-session-lock":
       return [200, { expiration: new Date(entity.renewSession(body["session-id"])) }];
+    // [operations: Update Disposition Status]
+    case "com.microsoft:update-disposition": {
+      const status = body["disposition-status"];
+      const outcome = status === "completed" ? "complete" : status === "abandoned" ? "abandon" : {
+        DeadLetterReason: body["deadletter-reason"],
+        DeadLetterErrorDescription: body["deadletter-description"],
+      };
+      for (const token of body["lock-tokens"]) entity.settle(token.toString("hex"), outcome);
+      return [200, null];
+    }
     // [operations: Peek Message] [browsing] Locked and scheduled messages too, without their locks.
     case "com.microsoft:peek-message": {
       namespace.throttle(entity);

@@ -74,7 +74,7 @@ test("batches follow the size limit of the link, and one large message fails alo
   const errors = outcomes.map((one) => one.status === "failed" ? one.error.message : one.status);
   assert.match(
     errors.join("|"),
-    /^(confirmed\|){3}.*300000 bytes, limit 262144\|.*limit of 262144.\|confirmed$/,
+    /^(confirmed\|){3}(.* bytes with its properties, limit 262144\|){2}confirmed$/,
   );
   assert.deepEqual((await fixture.call("state", fixture.queue)).sends, [2, 1, 1]);
 });

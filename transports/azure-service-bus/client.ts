@@ -46,6 +46,7 @@ export interface ReceivedMessage extends Metadata {
   /** The AMQP header field: 0 on the first delivery. */
   readonly deliveryCount?: number;
   readonly lockedUntilUtc?: Date;
+  readonly enqueuedTimeUtc?: Date;
   readonly sequenceNumber: { toString(): string };
   readonly state: "active" | "deferred" | "scheduled";
 }

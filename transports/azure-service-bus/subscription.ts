@@ -85,6 +85,8 @@ export class ServiceBusSubscription implements Subscription {
   #wake: (() => void) | undefined;
   #closing: Promise<void> | undefined;
   #sweepAtMs = 0;
+  /** The local clock is at least this far behind the service: no message arrives before it was enqueued. */
+  #behindMs = 0;
 
   constructor(setup: SubscriptionSetup) {
     this.#setup = setup;
@@ -125,8 +127,11 @@ export class ServiceBusSubscription implements Subscription {
       clock,
       random,
       ending,
+      serverNowMs: () => clock.now() + this.#behindMs,
       admitted: () => this.#admission.granted(),
       arrived: (locked) => {
+        const enqueuedMs = locked.message.enqueuedTimeUtc?.getTime() || 0;
+        this.#behindMs = Math.max(this.#behindMs, enqueuedMs - clock.now());
         if (snapshot?.admit(locked) ?? true) this.#inbox.push(locked);
         this.#wake?.();
       },
@@ -324,7 +329,8 @@ export class ServiceBusSubscription implements Subscription {
   }
 
   #leaseEnd(lockedUntil: Date | undefined): number {
-    return Math.max(lockedUntil?.getTime() ?? 0, this.#setup.clock.now() + MIN_LEASE_MS);
+    const endMs = (lockedUntil?.getTime() ?? 0) - this.#behindMs;
+    return Math.max(endMs, this.#setup.clock.now() + MIN_LEASE_MS);
   }
 
   #assertOpen(doing: string): void {

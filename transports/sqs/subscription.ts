@@ -63,7 +63,7 @@ export interface SubscriptionSetup {
   onClose(subscription: SqsSubscription): void;
 }
 
-/** The id of a FIFO receive. SQS answers a repeat with the same messages, and does not count it. */
+/** The id of a FIFO receive. SQS answers a repeat with the same messages. */
 interface Attempt {
   readonly id: string;
   /** The end of its use, in milliseconds of `Clock.elapsed`. Later, other workers may have the messages. */

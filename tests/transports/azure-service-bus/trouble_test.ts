@@ -184,3 +184,12 @@ test("REST repeats a request that got no token or no connection", async (fixture
   }]);
   assert.deepEqual([requests, await fixture.bodies()], [2, [B0]]);
 });
+
+test("a worker whose clock is behind does not overrate its lease", async (fixture) => {
+  const clock = { ...systemClock, now: () => Date.now() - 3_000_000 };
+  const subscription = await fixture.subscribe(await fixture.opened(fixture.make(), { clock }));
+  await fixture.store(B0, { message_annotations: { "x-opt-enqueued-time": new Date() } });
+  const [delivery] = await subscription.receive(1, 30_000);
+  // The lock lasts a minute; the rest is the age of the message.
+  assert.ok(delivery!.leaseUntilMs! - clock.now() < 120_000);
+});

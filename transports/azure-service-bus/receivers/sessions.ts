@@ -70,7 +70,7 @@ export class SessionSource implements Source {
     this.#accepts++;
     try {
       const receiver = await connection.client.acceptNextSession(queue, receiverOptions());
-      const leftMs = receiver.sessionLockedUntilUtc.getTime() - clock.now();
+      const leftMs = receiver.sessionLockedUntilUtc.getTime() - this.#setup.serverNowMs();
       const releaseAtMs = clock.elapsed() + (leftMs > 0 ? leftMs : MIN_LOCK_MS) / 2;
       const reader = new SessionReader(receiver, clock);
       const session = { receiver, reader, releaseAtMs, messages: 0 };

@@ -34,6 +34,8 @@ export interface SourceSetup {
   readonly connection: Connection;
   readonly clock: Clock;
   random(): number;
+  /** Returns the time of the service, as far as it is known, in Unix milliseconds. */
+  serverNowMs(): number;
   /** Ends the source and all its locks. The source aborts it when its link fails. */
   readonly ending: AbortController;
   /** Reports that the service has accepted the entity and the login. */

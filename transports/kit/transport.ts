@@ -111,6 +111,10 @@ export type TransportWarningCode =
   | "noReinjector"
   /** Artemis: the broker has no scheduler, so nothing can be delayed. */
   | "noScheduler"
+  /** Pulsar: a topic that is published to has no subscription, so the broker may discard its messages. */
+  | "noSubscription"
+  /** Pulsar: the WebSocket service cannot deliver a message with a null value. */
+  | "nullValue"
   /** SQS: a message that is returned unhandled is delivered only when its visibility time-out ends. */
   | "notGivenBack"
   /** SQS: the queue's redrive policy is missing, or moves messages before the worker does. */

@@ -5,15 +5,18 @@
  */
 
 import { type Clock, type Peeked, type QueueSize, withTimeout } from "@bq/core/transport";
-import { getJson } from "./clients/http.ts";
+import { get } from "./clients/http.ts";
 import {
   connectionError,
   isRefusal,
   isUnsupported,
   NOT_FOUND,
   statusOf,
+  TopicRefusal,
   unsupported,
 } from "./errors.ts";
+import { positionsIn, writeId } from "./ids.ts";
+import type { PulsarReceived } from "./message.ts";
 import type { ResolvedOptions } from "./options.ts";
 import { type InternalStats, readBacklog } from "./reader.ts";
 import type { Topic } from "./topics.ts";
@@ -22,13 +25,36 @@ import type { Topic } from "./topics.ts";
 const REQUEST_TIMEOUT_MS = 10_000;
 /** Messages of each partition that `size` reads to find the delayed ones. */
 const MAX_INSPECTED = 1_000;
+/** Unacknowledged messages among which one with a null value is looked for. Each costs a request. */
+const MAX_SEARCHED = 200;
+
+/** What the broker knows of one consumer, over all partitions. */
+export interface ConsumerStats {
+  /** Number of messages that the broker has sent to it. */
+  readonly sent: number;
+  readonly permits: number;
+  /** True at its limit of unacknowledged messages. */
+  readonly blocked: boolean;
+}
+
+interface TopicStats {
+  readonly subscriptions?: Readonly<Record<string, SubscriptionStats>>;
+  readonly publishers?: readonly { accessMode?: string }[];
+  readonly backlogSize?: number;
+  readonly oldestBacklogMessageAgeSeconds?: number;
+}
 
 interface SubscriptionStats {
   readonly msgBacklog: number;
   readonly msgDelayed: number;
   readonly unackedMessages: number;
   readonly type?: string;
-  readonly consumers: readonly { consumerName: string; availablePermits: number }[];
+  readonly consumers: readonly {
+    readonly consumerName: string;
+    readonly availablePermits: number;
+    readonly msgOutCounter: number;
+    readonly blockedConsumerOnUnackedMsgs?: boolean;
+  }[];
 }
 
 type BacklogQuotas = Record<string, { policy: string; limitSize: number; limitTime: number }>;
@@ -50,10 +76,96 @@ export class Admin {
     return (await this.#get<{ partitions: number }>(topic, "partitions", signal))?.partitions ?? 0;
   }
 
-  /** The permits that the broker has from a consumer; undefined when it does not know the consumer. */
-  async permitsOf(topic: Topic, name: string, signal: AbortSignal): Promise<number | undefined> {
-    const stats = await this.#subscription(topic, "stats", signal);
-    return stats?.consumers.find(({ consumerName }) => consumerName === name)?.availablePermits;
+  /** The statistics of a consumer; undefined when the broker does not know it. */
+  async consumer(
+    topic: Topic,
+    partitioned: boolean,
+    name: string,
+    signal: AbortSignal,
+  ): Promise<ConsumerStats | undefined> {
+    const found = (await this.#stats(topic, partitioned, signal))
+      .flatMap((stats) => this.#own(stats)?.consumers ?? [])
+      .filter(({ consumerName }) => consumerName === name);
+    if (found.length === 0) return undefined;
+    return {
+      sent: found.reduce((sum, one) => sum + one.msgOutCounter, 0),
+      permits: Math.max(...found.map((one) => one.availablePermits)),
+      blocked: found.some((one) => one.blockedConsumerOnUnackedMsgs),
+    };
+  }
+
+  /** The oldest unacknowledged message with a null value whose id is not in `known`. It sees none in a batch. */
+  async nullValue(
+    topic: Topic,
+    known: ReadonlySet<unknown>,
+    signal: AbortSignal,
+  ): Promise<PulsarReceived | undefined> {
+    const backlog = `subscription/${encodeURIComponent(this.#options.subscription)}/position`;
+    for (let nth = 1; nth <= MAX_SEARCHED; nth++) {
+      const { headers } = await this.#request(topic, `${backlog}/${nth}`, signal) ?? {};
+      if (headers === undefined) return undefined;
+      const header = (name: string): string | undefined =>
+        headers.get(`x-pulsar-${name}`) ?? undefined;
+      const [position] = positionsIn(header("message-id"));
+      if (header("null-value") !== "true" || position === undefined) continue;
+      const id = writeId(position);
+      if (known.has(id) || Number(header("num-batch-message")) > 1) continue;
+      const properties = JSON.parse(header("property") ?? "{}");
+      const key = header("partition-key");
+      return { id, payload: new Uint8Array(), properties, key, redeliveryCount: 0 };
+    }
+    return undefined;
+  }
+
+  /** The limit of the topic's own policy on a message, in bytes. */
+  async maxMessageBytes(topic: Topic, signal: AbortSignal): Promise<number> {
+    return await this.#get<number>(topic, "maxMessageSize", signal) || Infinity;
+  }
+
+  /** True when no subscription and no retention policy keeps the messages of the topic. */
+  async keepsNothing(topic: Topic, signal: AbortSignal): Promise<boolean> {
+    const parts = await this.#stats(topic, await this.partitions(topic, signal) > 0, signal);
+    if (parts.length === 0) return false;
+    if (parts.some(({ subscriptions = {} }) => Object.keys(subscriptions).length > 0)) return false;
+    type Retention = { retentionTimeInMinutes: number; retentionSizeInMB: number };
+    const retention = await this.#applied<Retention>(topic, "retention", signal);
+    return !retention?.retentionTimeInMinutes && !retention?.retentionSizeInMB;
+  }
+
+  /**
+   * Finds the state or policy for which a topic takes no producer. It skips what it cannot read.
+   *
+   * @param conflict True when the handshake was answered with 409.
+   */
+  async refusal(
+    topic: Topic,
+    conflict: boolean,
+    signal: AbortSignal,
+  ): Promise<TopicRefusal | undefined> {
+    const partitioned = await this.partitions(topic, signal) > 0;
+    const parts = await this.#stats(topic, partitioned, signal);
+    if (conflict) {
+      const max = await this.#applied<number>(topic, "maxProducers", signal) || Infinity;
+      const busy = parts.some(({ publishers = [] }) =>
+        publishers.length >= max || publishers.some(({ accessMode }) => accessMode !== "Shared")
+      );
+      if (busy) return new TopicRefusal("producers");
+      const enforced = await this.#applied<boolean>(topic, "schemaValidationEnforced", signal);
+      return enforced ? new TopicRefusal("schema") : undefined;
+    }
+    const quotas = await this.#applied<BacklogQuotas>(topic, "backlogQuotaMap", signal) ?? {};
+    for (const [type, { policy, limitSize, limitTime }] of Object.entries(quotas)) {
+      const exceeded = parts.some(({ backlogSize = 0, oldestBacklogMessageAgeSeconds = 0 }) =>
+        type === "message_age"
+          ? limitTime > 0 && oldestBacklogMessageAgeSeconds > limitTime
+          : limitSize >= 0 && backlogSize > limitSize
+      );
+      if (!exceeded || policy === "consumer_backlog_eviction") continue;
+      return new TopicRefusal(policy === "producer_exception" ? "quota" : "quotaHold");
+    }
+    const first = partitioned ? topic.partition(0) : topic;
+    const internal = await this.#get<{ state?: string }>(first, "internalStats", signal);
+    return internal?.state === "Terminated" ? new TopicRefusal("terminated") : undefined;
   }
 
   /** The type of the subscription, while it has consumers. */
@@ -91,13 +203,10 @@ export class Admin {
 
   /** Describes each policy that lets the broker drop messages. It skips policies that it cannot read. */
   async retentionWarnings(topic: Topic): Promise<readonly string[]> {
-    // The applied policy is that of the topic, else of the namespace, else of the broker.
-    const applied = <T>(policy: string): Promise<T | undefined> =>
-      this.#get<T>(topic, `${policy}?applied=true`).catch(() => undefined);
     const [ttl = 0, quotas = {}, compaction = 0] = await Promise.all([
-      applied<number>("messageTTL"),
-      applied<BacklogQuotas>("backlogQuotaMap"),
-      applied<number>("compactionThreshold"),
+      this.#applied<number>(topic, "messageTTL"),
+      this.#applied<BacklogQuotas>(topic, "backlogQuotaMap"),
+      this.#applied<number>(topic, "compactionThreshold"),
     ]);
     const evicts = Object.values(quotas).some(({ policy, limitSize, limitTime }) =>
       policy === "consumer_backlog_eviction" && Math.max(limitSize, limitTime) >= 0
@@ -117,13 +226,31 @@ export class Admin {
     return length === 0 ? [topic] : Array.from({ length }, (_, index) => topic.partition(index));
   }
 
-  async #subscription(
+  /** The policy of the topic, else of the namespace, else of the broker; undefined when it cannot be read. */
+  #applied<T>(topic: Topic, policy: string, signal?: AbortSignal): Promise<T | undefined> {
+    return this.#get<T>(topic, `${policy}?applied=true`, signal).catch(() => undefined);
+  }
+
+  /** The statistics of each partition, or of the topic itself, in one request. */
+  async #stats(
     topic: Topic,
-    resource: string,
-    signal?: AbortSignal,
-  ): Promise<SubscriptionStats | undefined> {
-    type Stats = { subscriptions?: Record<string, SubscriptionStats> };
-    const { subscriptions = {} } = await this.#get<Stats>(topic, resource, signal) ?? {};
+    partitioned: boolean,
+    signal: AbortSignal,
+  ): Promise<readonly TopicStats[]> {
+    type Stats = TopicStats & { partitions?: Record<string, TopicStats> };
+    const stats = await this.#get<Stats>(
+      topic,
+      partitioned ? "partitioned-stats" : "stats",
+      signal,
+    );
+    return stats === undefined ? [] : Object.values(stats.partitions ?? [stats]);
+  }
+
+  async #subscription(topic: Topic, resource: string): Promise<SubscriptionStats | undefined> {
+    return this.#own(await this.#get<TopicStats>(topic, resource) ?? {});
+  }
+
+  #own({ subscriptions = {} }: TopicStats): SubscriptionStats | undefined {
     const name = this.#options.subscription;
     return Object.hasOwn(subscriptions, name) ? subscriptions[name] : undefined;
   }
@@ -152,6 +279,19 @@ export class Admin {
     resource: string,
     signal: AbortSignal = this.#closing,
   ): Promise<T | undefined> {
+    const text = (await this.#request(topic, resource, signal))?.text;
+    try {
+      return text ? JSON.parse(text) : undefined;
+    } catch (error) {
+      throw inspectionError(topic, error);
+    }
+  }
+
+  async #request(
+    topic: Topic,
+    resource: string,
+    signal: AbortSignal,
+  ): Promise<Awaited<ReturnType<typeof get>> | undefined> {
     if (this.#options.adminUrl === undefined) {
       throw unsupported(`inspect '${topic.name}'`, "the option 'adminUrl' is not set");
     }
@@ -161,7 +301,7 @@ export class Admin {
         REQUEST_TIMEOUT_MS,
         this.#clock,
         signal,
-        (over) => getJson<T>(this.#options, path, over),
+        (over) => get(this.#options, path, over),
       );
     } catch (error) {
       if (statusOf(error) === NOT_FOUND) return undefined;

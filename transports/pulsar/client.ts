@@ -44,7 +44,7 @@ export interface Producer extends Endpoint {
 
 /** Receives from one topic. When it closes, the broker redelivers its unacknowledged messages. */
 export interface Consumer extends Endpoint {
-  /** Messages that were permitted and have not arrived. */
+  /** Messages that were permitted and have not arrived; negative when more have arrived. */
   readonly permits: number;
   /** Permits `count` more messages. */
   permit(count: number): void;
@@ -54,6 +54,11 @@ export interface Consumer extends Endpoint {
   negativeAcknowledge(received: PulsarReceived): void;
   /** Resolves when what was in transit has arrived, or when the consumer closes. It never rejects. */
   roundTrip(): Promise<void>;
+  /**
+   * Finds out whether a silence is a stall of the client, and ends it. Returns true when it was one. It
+   * never rejects. Absent in a client that does not stall.
+   */
+  unstall?(): Promise<boolean>;
 }
 
 /** The settings of one consumer. */

@@ -32,6 +32,8 @@ const DIAL_TIMEOUT_MS = 15_000;
 const CLOSE_TIMEOUT_MS = 1_000;
 /** A starting broker refuses valid requests, so a refusal is fatal only after this many milliseconds. */
 const REFUSAL_TIMEOUT_MS = 10_000;
+/** Most actions that are remembered as having worked; the oldest are forgotten. */
+const MAX_ACTIONS = 1_000;
 /** The probe looks this topic up. */
 const PROBE_TOPIC = "babelqueue-probe";
 
@@ -54,6 +56,8 @@ export class Connections {
   readonly context: TransportContext;
   /** Refusals by action. They outlive a connection, because a failed subscribe closes its own. */
   readonly #refusals: Refusals;
+  /** Actions that have worked. */
+  readonly #worked: Set<string> = new Set();
   #connected = true;
 
   constructor(adapter: Adapter, options: ResolvedOptions, context: TransportContext) {
@@ -102,6 +106,11 @@ export class Connections {
       emit: (event) => {
         if (event.code === "up") {
           this.#refusals.forget(doing);
+          this.#worked.delete(doing);
+          this.#worked.add(doing);
+          if (this.#worked.size > MAX_ACTIONS) {
+            this.#worked.delete(this.#worked.keys().next().value!);
+          }
           this.#report();
         } else if (event.code === "lost") {
           if (!closing) this.#report(connectionError(doing, event.error));
@@ -142,10 +151,12 @@ export class Connections {
   }
 
   #dialError(doing: string, error: unknown): ConnectionError {
-    if (statusOf(error) === UNAUTHORIZED) {
-      // During a rotation the function may return the old token for a while.
-      return connectionError(doing, error, typeof this.options.credentials !== "function");
-    }
-    return connectionError(doing, error, isRefusal(error) && this.#refusals.record(doing));
+    const status = statusOf(error);
+    // During a rotation the function may return the old token for a while.
+    const rotates = status === UNAUTHORIZED && typeof this.options.credentials === "function";
+    // A proxy without a broker behind it answers 404, and a deleted topic can be created again.
+    const returns = status === NOT_FOUND && this.#worked.has(doing);
+    const lasting = isRefusal(error) && !rotates && !returns && this.#refusals.record(doing);
+    return connectionError(doing, error, lasting);
   }
 }

@@ -25,8 +25,24 @@ const MEANINGS: ReadonlyMap<number, string> = new Map([
   [UNAUTHORIZED, "it does not accept the token"],
   [FORBIDDEN, "the token's role may not do that"],
   [NOT_FOUND, "the namespace or topic does not exist, or 'webSocketServiceEnabled' is off"],
-  [CONFLICT, "another client uses the topic or subscription exclusively"],
+  [
+    CONFLICT,
+    "another client uses the topic or subscription exclusively, or a schema or a limit of the topic excludes this one",
+  ],
+  [429, "it has too many requests"],
+  [503, "it is not available, or the topic is terminated or over its backlog quota"],
 ]);
+
+type Reason = "schema" | "quota" | "quotaHold" | "terminated" | "producers";
+
+const REASONS: Readonly<Record<Reason, string>> = {
+  schema: "the topic enforces a schema, and envelopes are published as plain bytes " +
+    "(policy 'schemaValidationEnforced')",
+  quota: "the backlog quota of the topic is exceeded",
+  quotaHold: "the backlog quota of the topic is exceeded, and its policy holds publishers back",
+  terminated: "the topic is terminated",
+  producers: "the topic has its maximum number of producers, or an exclusive one",
+};
 
 /** The broker answered a handshake or a request with an error status. */
 export class StatusError extends Error {
@@ -37,6 +53,25 @@ export class StatusError extends Error {
     super(`the broker answered ${status}: ${MEANINGS.get(status) ?? detail}`, options);
     this.status = status;
   }
+}
+
+/** The topic takes no producer, for a reason that is known. */
+export class TopicRefusal extends Error {
+  /** True when a publish should wait for the reason to pass. */
+  readonly holds: boolean;
+
+  constructor(reason: Reason, options?: ErrorOptions) {
+    super(REASONS[reason], options);
+    this.holds = reason === "quotaHold" || reason === "producers";
+  }
+}
+
+/** The message is larger than a frame, the topic or the broker allows. */
+export class TooLargeError extends RangeError {}
+
+/** True for the failure of a publish that can never succeed because of its size. */
+export function isTooLarge(error: unknown): boolean {
+  return error instanceof BabelQueueError && error.cause instanceof TooLargeError;
 }
 
 /** The status of an error, or of its cause. */
@@ -74,10 +109,14 @@ export function connectionError(
 
 /** Errors after which the message is certainly not stored. Codes 3 and 7 are bad JSON and bad Base64. */
 const NOT_STORED =
-  /^send-error:[37] |Exceed maximum message size|MessageTooBig|InvalidMessage|TopicTerminated|QueueIsFull|NotAllowed|Authorization|quota|NotFound/i;
+  /^send-error:[37] |InvalidMessage|TopicTerminated|QueueIsFull|BufferIsFull|NotAllowed|Authorization|quota|NotFound/i;
+/** The words of the topic's policy, of the native client, and of the client inside the WebSocket service. */
+const TOO_LARGE =
+  /Exceed maximum message size|MessageTooBig|InvalidMessage.*(exceeds|larger than)/i;
 
 /** The outcome of a message that the broker answered with the error `text`. */
 export function publishFailure(doing: string, text: string): PublishOutcome {
+  if (TOO_LARGE.test(text)) return failedOutcome(doing, new TooLargeError(text));
   return (NOT_STORED.test(text) ? failedOutcome : uncertainOutcome)(doing, new Error(text));
 }
 

@@ -17,6 +17,7 @@ import {
   type Projection,
   projectionOf,
 } from "@bq/core/transport";
+import type { BatchMember } from "./ids.ts";
 
 /** The properties of a message. Every value is a string. */
 export type Properties = Readonly<Record<string, string>>;
@@ -39,12 +40,15 @@ export interface PulsarReceived {
   readonly redeliveryCount: number;
   /** The value that the client acknowledges. */
   readonly id: unknown;
+  /** Its place in a batch of another publisher. */
+  readonly batch?: BatchMember | undefined;
 }
 
 const JOB = "bq-job";
 const SCHEMA_VERSION = "bq-schema-version";
 const ATTEMPTS = "bq-attempts";
 const DELAY = "bq-delay";
+const COPY_FOR = "bq-copy-for";
 
 /** Properties that are the contract's own: never foreign headers. */
 const CONTRACT: ReadonlySet<string> = new Set([
@@ -55,6 +59,7 @@ const CONTRACT: ReadonlySet<string> = new Set([
   "bq-source-lang",
   ATTEMPTS,
   DELAY,
+  COPY_FOR,
 ]);
 
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
@@ -88,6 +93,29 @@ export function toMessage(
   const deliverAfterMs = delayMs > 0 ? Math.ceil(delayMs) : undefined;
   if (deliverAfterMs !== undefined) properties[DELAY] = String(deliverAfterMs);
   return { payload: body, properties, key, deliverAfterMs };
+}
+
+/** The one subscription that a copy is meant for. */
+export interface Addressee {
+  /** The full name of the topic, without a partition number. */
+  readonly topic: string;
+  readonly subscription: string;
+}
+
+/** Marks a copy, because every subscription of its topic gets it. Contract: P11a. */
+export function addressed(copy: PulsarOutgoing, to: Addressee): PulsarOutgoing {
+  const properties = { ...copy.properties, [COPY_FOR]: `${to.topic}/${to.subscription}` };
+  return { ...copy, properties };
+}
+
+/**
+ * True for a copy that another subscription of this topic has made. A mark that names another topic means
+ * nothing: a client that does not know it has carried it along. Contract: P11a.
+ */
+export function isForAnother({ properties }: PulsarReceived, self: Addressee): boolean {
+  const mark = properties[COPY_FOR];
+  return mark !== undefined && mark.startsWith(`${self.topic}/`) &&
+    mark !== `${self.topic}/${self.subscription}`;
 }
 
 /**
@@ -152,7 +180,7 @@ function project(slots: Projection, properties: Record<string, string>): void {
 function keep(arrived: Properties, properties: Record<string, string>): void {
   for (const name of CONTRACT) {
     const value = own(arrived, name);
-    if (value !== undefined && name !== DELAY) properties[name] = value;
+    if (value !== undefined && name !== DELAY && name !== COPY_FOR) properties[name] = value;
   }
 }
 

@@ -36,7 +36,8 @@ export function isShared(type: PulsarSubscriptionType): boolean {
   return type === "Shared" || type === "KeyShared";
 }
 
-function withoutPartition(topic: string): string {
+/** The name of a topic without the number of a partition. */
+export function withoutPartition(topic: string): string {
   return topic.replace(/-partition-[0-9]+$/, "");
 }
 

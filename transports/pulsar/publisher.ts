@@ -11,11 +11,14 @@ import {
   failedOutcome,
   type PublishOutcome,
   reconnectDelayMs,
+  settledWithin,
   uncertainOutcome,
+  unlessAborted,
 } from "@bq/core/transport";
+import type { Admin } from "./admin.ts";
 import type { Encoded, Producer } from "./client.ts";
 import type { Connection, Connections } from "./connection.ts";
-import { publishFailure } from "./errors.ts";
+import { CONFLICT, connectionError, publishFailure, statusOf, TopicRefusal } from "./errors.ts";
 import type { PulsarOutgoing } from "./message.ts";
 import { Topic } from "./topics.ts";
 
@@ -26,6 +29,12 @@ const MAX_UNCONFIRMED_BYTES = 8 * 1_048_576;
 const MAX_IDLE_PRODUCERS = 32;
 /** Checks for silence within one `keepAliveMs`. */
 const CHECKS_PER_KEEP_ALIVE = 2;
+/** After this many milliseconds of a dial, the publisher asks whether the topic holds it back. */
+const SLOW_DIAL_MS = 1_000;
+/** Longest wait of a close for the checks of subscriptions, in milliseconds. */
+const CHECK_TIMEOUT_MS = 500;
+/** Most queues that are remembered as checked; the oldest are forgotten. */
+const MAX_CHECKED = 1_000;
 
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
 
@@ -34,9 +43,19 @@ export class Publisher {
   readonly #connections: Connections;
   readonly #topics: Map<string, TopicPublisher> = new Map();
   readonly #closing: Set<Promise<void>> = new Set();
+  readonly #admin: Admin;
+  /** The check of each queue for a subscription. */
+  readonly #checks: Map<string, Promise<void>> = new Map();
+  readonly #closed: AbortController = new AbortController();
 
-  constructor(connections: Connections) {
+  constructor(connections: Connections, admin: Admin) {
     this.#connections = connections;
+    this.#admin = admin;
+  }
+
+  /** Notes that this transport creates the subscription of a queue, so that no publish warns of its absence. */
+  subscribes(queue: string): void {
+    if (!this.#checks.has(queue)) this.#remember(queue, Promise.resolve());
   }
 
   /** Publishes in order. When `signal` is aborted, sent messages are uncertain and the others fail. */
@@ -52,14 +71,39 @@ export class Publisher {
   /** Closes every producer. Pending publishes get their outcomes at once. */
   async close(signal: AbortSignal | undefined): Promise<void> {
     for (const queue of this.#topics.keys()) this.#remove(queue, signal);
-    await Promise.all(this.#closing);
+    // A program that publishes once and exits gets its warning too.
+    const { clock } = this.#connections.context;
+    const checked = unlessAborted(Promise.all(this.#checks.values()), signal, () => []);
+    await Promise.all([...this.#closing, settledWithin(checked, CHECK_TIMEOUT_MS, clock)]);
+    this.#closed.abort();
+  }
+
+  /** Warns once when the broker may discard what is published. No publish waits for this. */
+  #check(queue: string): void {
+    if (this.#checks.has(queue)) return;
+    const { options, context } = this.#connections;
+    const topic = Topic.of(queue, options);
+    const message = `'${topic.name}' has no subscription and no retention policy, so the broker ` +
+      "may discard its messages; start a worker once, or create the subscription";
+    const check = this.#admin.keepsNothing(topic, this.#closed.signal).then((discards) => {
+      if (discards) context.emit({ type: "warning", code: "noSubscription", message });
+    }, () => {});
+    this.#remember(queue, check);
+  }
+
+  #remember(queue: string, check: Promise<void>): void {
+    this.#checks.set(queue, check);
+    if (this.#checks.size > MAX_CHECKED) this.#checks.delete(this.#checks.keys().next().value!);
   }
 
   #add(queue: string): TopicPublisher {
     for (const [name, { idle }] of this.#topics) {
       if (idle && this.#topics.size >= MAX_IDLE_PRODUCERS) this.#remove(name);
     }
-    const topic = new TopicPublisher(queue, this.#connections, () => this.#remove(queue));
+    const topic = new TopicPublisher(queue, this.#connections, this.#admin, {
+      opened: () => this.#check(queue),
+      expired: () => this.#remove(queue),
+    });
     this.#topics.set(queue, topic);
     return topic;
   }
@@ -88,11 +132,22 @@ interface PendingPublish {
   readonly encoded: Encoded;
 }
 
+/** What the publisher of one topic reports. */
+interface TopicListener {
+  /** A producer is open, so the topic exists. */
+  opened(): void;
+  /** The producer is stale and should be closed. */
+  expired(): void;
+}
+
 /** Publishes to one topic. A lost connection makes the sent messages uncertain; the others wait. */
 class TopicPublisher {
   readonly #doing: string;
   readonly #connections: Connections;
   readonly #connection: Connection<Producer>;
+  readonly #topic: Topic;
+  readonly #admin: Admin;
+  readonly #listener: TopicListener;
   readonly #unsent: Map<number, PendingPublish> = new Map();
   readonly #unconfirmed: Map<number, PendingPublish> = new Map();
   readonly #closing: AbortController = new AbortController();
@@ -105,9 +160,10 @@ class TopicPublisher {
   /** Until this time of `Clock.elapsed`, an idle producer is trusted. */
   #freshUntilMs = 0;
 
-  /** @param expired Called when the producer is stale and should be closed. */
-  constructor(queue: string, connections: Connections, expired: () => void) {
-    const topic = Topic.of(queue, connections.options);
+  constructor(queue: string, connections: Connections, admin: Admin, listener: TopicListener) {
+    const topic = this.#topic = Topic.of(queue, connections.options);
+    this.#admin = admin;
+    this.#listener = listener;
     this.#doing = `publish to '${queue}'`;
     this.#connections = connections;
     this.#connection = connections.create(
@@ -119,7 +175,7 @@ class TopicPublisher {
         this.#flush();
       },
     );
-    void this.#watch(expired);
+    void this.#watch();
   }
 
   get idle(): boolean {
@@ -192,13 +248,52 @@ class TopicPublisher {
     this.#dialling = true;
     const { clock, random } = this.#connections.context;
     for (let failures = 0; this.#unsent.size > 0; failures++) {
-      this.#dialError = await this.#connection.open().then(() => undefined, (error) => error);
-      if (this.#dialError === undefined) break;
-      if (this.#dialError.fatal) this.#failUnsent(this.#dialError);
-      else await clock.sleep(reconnectDelayMs(failures, random()), this.#closing.signal);
+      const over = new AbortController();
+      void this.#explainWhileSlow(over.signal);
+      const error = await this.#connection.open().then(
+        () => undefined,
+        (error: ConnectionError) => error,
+      );
+      over.abort();
+      if (error === undefined) break;
+      if (error.fatal) this.#failUnsent(error);
+      else {
+        this.#dialError ??= error;
+        if (!await this.#explain(this.#closing.signal, error)) this.#dialError = error;
+      }
+      if (this.#unsent.size > 0) {
+        await clock.sleep(reconnectDelayMs(failures, random()), this.#closing.signal);
+      }
     }
+    this.#dialError = undefined;
     this.#dialling = false;
+    if (this.#connection.current !== undefined) this.#listener.opened();
     this.#flush();
+  }
+
+  /** A client keeps a dial open while the backlog quota is exceeded, and does not say so. */
+  async #explainWhileSlow(over: AbortSignal): Promise<void> {
+    while (!over.aborted) {
+      await this.#connections.context.clock.sleep(SLOW_DIAL_MS, over);
+      if (!over.aborted && this.#unsent.size > 0) await this.#explain(over);
+    }
+  }
+
+  /**
+   * Looks for the reason why the topic takes no producer, because a handshake shows only a status. The waiting
+   * messages fail with it, at once or at their deadline. Returns true when there is one.
+   */
+  async #explain(signal: AbortSignal, error?: ConnectionError): Promise<boolean> {
+    const status = statusOf(error) ?? 0;
+    const refusal = error?.cause instanceof TopicRefusal
+      ? error.cause
+      : error === undefined || status >= CONFLICT
+      ? await this.#admin.refusal(this.#topic, status === CONFLICT, signal).catch(() => undefined)
+      : undefined;
+    if (refusal === undefined || signal.aborted) return false;
+    this.#dialError = connectionError(this.#doing, refusal);
+    if (!refusal.holds) this.#failUnsent(this.#dialError);
+    return true;
   }
 
   #answered(id: number, error: string | undefined): void {
@@ -218,13 +313,13 @@ class TopicPublisher {
   }
 
   /** Drops a connection that does not answer, and closes a stale one before the broker does. */
-  async #watch(expired: () => void): Promise<void> {
+  async #watch(): Promise<void> {
     const { context: { clock }, options: { keepAliveMs } } = this.#connections;
     const { signal } = this.#closing;
     for (;;) {
       await clock.sleep(keepAliveMs / CHECKS_PER_KEEP_ALIVE, signal);
       if (signal.aborted) return;
-      if (this.stale && this.#connection.current !== undefined) return expired();
+      if (this.stale && this.#connection.current !== undefined) return this.#listener.expired();
       if (this.#unconfirmed.size > 0 && ++this.#silentChecks > 2 * CHECKS_PER_KEEP_ALIVE) {
         this.#connection.drop(new Error(`the broker was silent for ${2 * keepAliveMs} ms`));
       }

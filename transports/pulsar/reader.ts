@@ -5,15 +5,10 @@
  * @module
  */
 
-import {
-  type Clock,
-  type Peeked,
-  settledWithin,
-  toBase64Text,
-  withTimeout,
-} from "@bq/core/transport";
+import { type Clock, type Peeked, settledWithin, withTimeout } from "@bq/core/transport";
 import { bytesOf, type Frame, receivedOf } from "./clients/frames.ts";
 import { Socket } from "./clients/socket.ts";
+import { isBefore, type Position, positionsIn, readId, writeId } from "./ids.ts";
 import { toPeeked } from "./message.ts";
 import type { ResolvedOptions } from "./options.ts";
 import type { Topic } from "./topics.ts";
@@ -50,8 +45,6 @@ export interface ReadSetup {
   readonly stats: InternalStats;
 }
 
-type Position = readonly [ledger: bigint, entry: bigint];
-
 /** Streams the messages that the subscription has not acknowledged. */
 export async function* readBacklog(setup: ReadSetup): AsyncIterable<Peeked> {
   const { options, clock, stats } = setup;
@@ -64,7 +57,8 @@ export async function* readBacklog(setup: ReadSetup): AsyncIterable<Peeked> {
   if (start !== undefined && !isBefore(start, last)) return;
   const bounds = positionsIn(cursor?.individuallyDeletedMessages);
   for await (const frame of framesAfter(start, setup)) {
-    const { position, endsEntry } = readId(frame["messageId"]);
+    const { position, batch } = readId(bytesOf(frame["messageId"]));
+    const endsEntry = batch === undefined || batch.index + 1 === batch.size;
     // The bounds alternate: the start of an acknowledged range, its end, the next start.
     const acknowledged = bounds.findIndex((bound) => !isBefore(bound, position)) % 2 === 1;
     const ageMs = clock.now() - Date.parse(String(frame["publishTime"]));
@@ -120,50 +114,4 @@ async function* framesAfter(
     signal.removeEventListener("abort", close);
     socket.destroy();
   }
-}
-
-function positionsIn(text: string = ""): readonly Position[] {
-  return Array.from(
-    text.matchAll(/(-?[0-9]+):(-?[0-9]+)/g),
-    ([, ledger, entry]) => [BigInt(ledger!), BigInt(entry!)],
-  );
-}
-
-function isBefore(a: Position, b: Position): boolean {
-  return a[0] < b[0] || (a[0] === b[0] && a[1] < b[1]);
-}
-
-/** A message id is a Protocol Buffers message in Base64. These are the tags of its integer fields. */
-const LEDGER = 0x08n;
-const ENTRY = 0x10n;
-const BATCH_INDEX = 0x20n;
-const BATCH_SIZE = 0x30n;
-
-/** Reads an id. All messages of a batch share one entry; `endsEntry` is true for the last one. */
-function readId(id: unknown): { readonly position: Position; readonly endsEntry: boolean } {
-  const numbers: bigint[] = [];
-  let [value, shift] = [0n, 0n];
-  for (const byte of bytesOf(id)) {
-    value |= BigInt(byte & 0x7f) << shift;
-    shift += 7n;
-    if (byte >= 0x80) continue;
-    numbers.push(BigInt.asIntN(64, value));
-    [value, shift] = [0n, 0n];
-  }
-  const field = (tag: bigint): bigint =>
-    numbers.find((_, at) => at % 2 === 1 && numbers[at - 1] === tag) ?? 0n;
-  return {
-    position: [field(LEDGER), field(ENTRY)],
-    endsEntry: field(BATCH_INDEX) + 1n >= field(BATCH_SIZE),
-  };
-}
-
-function writeId([ledger, entry]: Position): string {
-  const bytes: number[] = [];
-  for (const number of [LEDGER, ledger, ENTRY, entry]) {
-    let rest = BigInt.asUintN(64, number);
-    for (; rest >= 0x80n; rest >>= 7n) bytes.push(Number(rest & 0x7fn) | 0x80);
-    bytes.push(Number(rest));
-  }
-  return toBase64Text(Uint8Array.from(bytes));
 }

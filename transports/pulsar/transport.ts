@@ -24,6 +24,7 @@ import {
   type TransportContext,
 } from "@bq/core/transport";
 import { Admin } from "./admin.ts";
+import type { SettledMembers } from "./batches.ts";
 import { NativeAdapter } from "./clients/native.ts";
 import { WebSocketAdapter } from "./clients/websocket.ts";
 import { Connections } from "./connection.ts";
@@ -87,6 +88,8 @@ class OnPulsar implements PulsarTransport {
   readonly #options: ResolvedOptions;
   readonly #subscriptions: Set<PulsarSubscription> = new Set();
   readonly #natives: WeakMap<Delivery, PulsarReceived> = new WeakMap();
+  /** By queue. With it a later subscription skips what an earlier one has settled of a batch. */
+  readonly #settledMembers: Map<string, SettledMembers> = new Map();
   readonly #closing: AbortController = new AbortController();
   #opening = false;
   #open: Open | undefined;
@@ -128,7 +131,7 @@ class OnPulsar implements PulsarTransport {
     const { client } = this.#options;
     const adapter = client === undefined
       ? new WebSocketAdapter(this.#options, context, admin)
-      : new NativeAdapter(client);
+      : new NativeAdapter(client, admin, context.clock);
     const connections = new Connections(adapter, this.#options, context);
     try {
       await connections.probe(signal);
@@ -136,7 +139,7 @@ class OnPulsar implements PulsarTransport {
       this.#opening = false;
       end();
     }
-    this.#open = { connections, publisher: new Publisher(connections), admin };
+    this.#open = { connections, publisher: new Publisher(connections, admin), admin };
     context.emit({ type: "connected" });
   }
 
@@ -159,6 +162,9 @@ class OnPulsar implements PulsarTransport {
     const { connections, publisher, admin } = this.#opened(doing);
     const topic = Topic.of(queue, this.#options);
     const countReady = async (): Promise<number> => (await admin.size(topic)).ready;
+    const settledMembers = this.#settledMembers.get(queue) ?? new Map();
+    this.#settledMembers.set(queue, settledMembers);
+    publisher.subscribes(queue);
     const subscription: PulsarSubscription = new PulsarSubscription({
       queue,
       connections,
@@ -167,6 +173,7 @@ class OnPulsar implements PulsarTransport {
       maxDeliveries: options.snapshot ? await countReady() : Infinity,
       countReady,
       natives: this.#natives,
+      settledMembers,
       onClose: () => this.#subscriptions.delete(subscription),
     });
     this.#subscriptions.add(subscription);

@@ -8,8 +8,10 @@
 import "./cases/contract.ts";
 import "./cases/subscription_types.ts";
 import "./cases/topics.ts";
+import "./cases/topic_policies.ts";
 import "./cases/operations.ts";
 import "./cases/sockets.ts";
 import "./cases/foreign_publishers.ts";
+import "./cases/foreign_messages.ts";
 import "./cases/interop_python.ts";
 import "./cases/programs.ts";

@@ -11,12 +11,14 @@ import type { TransportContext } from "@bq/core/transport";
 import { eventually } from "../../fixtures/harness.ts";
 import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.ts";
 import {
+  admin,
   failSending,
   type NativeMessage,
   payload,
   type PulsarPlace,
   sendFrame,
   takeFrames,
+  topicPath,
 } from "./peer.ts";
 
 /** The queue, transports and clients of one test. */
@@ -29,6 +31,16 @@ export class Fixture extends QueueFixture {
   constructor(url: string) {
     super();
     this.place = { url, adminUrl: url.replace(/^ws/, "http") };
+  }
+
+  /** The options that select its client. */
+  get address(): PulsarOptions {
+    return Fixture.address(this.place);
+  }
+
+  /** Creates a subscription of its queue. */
+  async createSubscription(name: string = "babelqueue"): Promise<void> {
+    await admin(this.place, "PUT", `${topicPath(this.queue)}/subscription/${name}`);
   }
 
   /** An open transport. */

@@ -104,10 +104,14 @@ export function topicPath(queue: string): string {
 }
 
 /** The backlog of a queue; undefined without a subscription. It costs the broker far less than `size()`. */
-export async function backlog(broker: PulsarPlace, queue: string): Promise<number | undefined> {
+export async function backlog(
+  broker: PulsarPlace,
+  queue: string,
+  subscription: string = "babelqueue",
+): Promise<number | undefined> {
   const path = `${topicPath(queue)}/stats?getPreciseBacklog=true`;
   const stats = await admin(broker, "GET", path).catch(() => "{}");
-  return JSON.parse(stats).subscriptions?.babelqueue?.msgBacklog;
+  return JSON.parse(stats).subscriptions?.[subscription]?.msgBacklog;
 }
 
 /** Sends one frame to a topic as another client would, and waits for its confirmation. */
@@ -128,6 +132,31 @@ export function sendFrame(
     socket.onclose = (): void => {
       if (answer?.includes('"result":"ok"')) resolve();
       else reject(new Error(`Cannot send to '${queue}': ${answer}`));
+    };
+  });
+}
+
+/** Sends bodies as one batch, as the clients for Java, Go and Node do by default. */
+export function sendBatch(
+  broker: PulsarPlace,
+  queue: string,
+  bodies: readonly string[],
+): Promise<void> {
+  return new Promise((resolve, reject) => {
+    const query =
+      `batchingEnabled=true&batchingMaxMessages=${bodies.length}&batchingMaxPublishDelay=60000`;
+    const socket = new WebSocket(`${broker.url}/ws/v2/producer/${topicPath(queue)}?${query}`);
+    const answers: string[] = [];
+    socket.onopen = (): void => {
+      for (const body of bodies) socket.send(JSON.stringify({ payload: payload(body) }));
+    };
+    socket.onerror = (): void => reject(new Error(`Cannot send to '${queue}'`));
+    socket.onmessage = ({ data }): void => {
+      if (answers.push(JSON.parse(data).result) === bodies.length) socket.close();
+    };
+    socket.onclose = (): void => {
+      if (answers.filter((answer) => answer === "ok").length === bodies.length) resolve();
+      else reject(new Error(`Cannot send a batch to '${queue}': ${answers}`));
     };
   });
 }

@@ -1,5 +1,5 @@
 /**
- * Publishes batches, compressed messages and chunks with Pulsar's client for Python.
+ * Publishes batches, compressed messages, chunks and null values with Pulsar's client for Python.
  *
  * @module
  */
@@ -22,6 +22,21 @@ producer.flush()
 client.close()
 `;
 
+const PUBLISH_NULL = `
+import sys, pulsar
+url, topic, count = sys.argv[1:4]
+client = pulsar.Client(url, logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Error))
+producer = client.create_producer(topic)
+for _ in range(int(count)):
+    producer.send(None, partition_key="k", properties={"tenant": "7"})
+client.close()
+`;
+
+/** Publishes messages with a null value, the key `k` and the property `tenant`. */
+export function publishNullValues(url: string, queue: string, count: number): Promise<void> {
+  return runPython([PUBLISH_NULL, url, queue, `${count}`], "");
+}
+
 /**
  * The native client publishes.
  *
@@ -31,18 +46,22 @@ client.close()
  * @param more Options of its producer, in Python.
  * @param body The body of each.
  */
-export async function publishWithPython(
+export function publishWithPython(
   url: string,
   queue: string,
   count: number,
   more: string,
   body: string = B0,
 ): Promise<void> {
+  return runPython([PUBLISH, url, queue, `${count}`, more], body);
+}
+
+async function runPython(program: readonly string[], input: string): Promise<void> {
   const { status, stderr } = spawnSync(
     "python3",
-    ["-c", PUBLISH, url, queue, `${count}`, more],
+    ["-c", ...program],
     {
-      input: body,
+      input,
       encoding: "utf8",
       env: { PYTHONPATH: await python("pulsar"), PATH: process.env["PATH"] ?? "" },
     },

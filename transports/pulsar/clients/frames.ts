@@ -5,6 +5,8 @@
  */
 
 import { fromBase64, toBase64Text } from "@bq/core/transport";
+import { TooLargeError } from "../errors.ts";
+import type { BatchMember } from "../ids.ts";
 import type { Properties, PulsarOutgoing, PulsarReceived } from "../message.ts";
 
 /** A parsed frame of the broker. */
@@ -16,7 +18,7 @@ const MAX_BYTES_PER_UNIT = 3;
 /**
  * Writes the frame of a message. The broker repeats `id` in its answer.
  *
- * @throws {RangeError} when the frame has more than `maxBytes`: the broker would close the socket.
+ * @throws {TooLargeError} when the frame has more than `maxBytes`: the broker would close the socket.
  */
 export function frameOf(message: PulsarOutgoing, id: number, maxBytes: number): string {
   const { payload, properties, key, deliverAfterMs } = message;
@@ -25,17 +27,18 @@ export function frameOf(message: PulsarOutgoing, id: number, maxBytes: number): 
   if (frame.length * MAX_BYTES_PER_UNIT <= maxBytes) return frame;
   const bytes = frame.length - rest.length + new TextEncoder().encode(rest).length;
   if (bytes <= maxBytes) return frame;
-  throw new RangeError(
+  throw new TooLargeError(
     `a body of ${payload.length} bytes makes a frame of ${bytes} bytes, ` +
       `limit ${maxBytes} (option 'maxFrameBytes')`,
   );
 }
 
 /** Reads the message of a frame. */
-export function receivedOf(frame: Frame): PulsarReceived {
+export function receivedOf(frame: Frame, batch?: BatchMember): PulsarReceived {
   const { messageId, payload, properties, key, redeliveryCount } = frame;
   return {
     id: messageId,
+    batch,
     payload: bytesOf(payload ?? ""),
     properties: (properties ?? {}) as Properties,
     key: typeof key === "string" ? key : undefined,

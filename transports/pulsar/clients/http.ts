@@ -49,6 +49,21 @@ export async function getJson<T>(
   signal: AbortSignal,
   maxRedirects: number = MAX_REDIRECTS,
 ): Promise<T | undefined> {
+  const { text } = await get(options, path, signal, maxRedirects);
+  return text === "" ? undefined : JSON.parse(text);
+}
+
+/**
+ * Gets the body and the headers of a resource.
+ *
+ * @throws {StatusError} when the broker answers with an error.
+ */
+export async function get(
+  options: ResolvedOptions,
+  path: string,
+  signal: AbortSignal,
+  maxRedirects: number = MAX_REDIRECTS,
+): Promise<{ readonly text: string; readonly headers: Headers }> {
   // After a network fault, each half-open connection in the pool of `fetch` would cost a whole time-out.
   const init = requestOptions(options, await askToken(options, signal), { connection: "close" });
   let url = new URL(path, options.adminUrl);
@@ -57,7 +72,7 @@ export async function getJson<T>(
     const response = await fetch(url, { ...init, signal, redirect: "manual" });
     const { ok, status, headers } = response;
     const text = await response.text();
-    if (ok) return text === "" ? undefined : JSON.parse(text);
+    if (ok) return { text, headers };
     if (status !== TEMPORARY_REDIRECT || redirects === maxRedirects) {
       const forbidden = status === UNAUTHORIZED && NOT_PERMITTED.test(text);
       throw new StatusError(forbidden ? FORBIDDEN : status, "the HTTP request failed");

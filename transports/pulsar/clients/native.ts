@@ -4,7 +4,8 @@
  * @module
  */
 
-import { asError, messageOf } from "@bq/core/transport";
+import { asError, type Clock, messageOf, withTimeout } from "@bq/core/transport";
+import type { Admin } from "../admin.ts";
 import {
   type Adapter,
   type Answered,
@@ -15,7 +16,8 @@ import {
   type Producer,
   REDELIVERY_DELAY_MS,
 } from "../client.ts";
-import { FORBIDDEN, StatusError, UNAUTHORIZED } from "../errors.ts";
+import { FORBIDDEN, StatusError, TopicRefusal, UNAUTHORIZED } from "../errors.ts";
+import { readId } from "../ids.ts";
 import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
 import type { PulsarSubscriptionType } from "../policy.ts";
 import type { Topic } from "../topics.ts";
@@ -30,6 +32,7 @@ export interface PulsarClient {
     readonly topic: string;
     readonly batchingEnabled?: boolean;
     readonly hashingScheme?: "JavaStringHash";
+    readonly messageRoutingMode?: "RoundRobinDistribution";
   }): Promise<PulsarClientProducer>;
   /** Creates a consumer. */
   subscribe(config: {
@@ -79,6 +82,8 @@ export interface PulsarClientMessage {
   getPartitionKey(): string;
   /** The broker's count of redeliveries. */
   getRedeliveryCount(): number;
+  /** The id, which shows the place of the message in a batch. */
+  getMessageId?(): { serialize(): Uint8Array };
 }
 
 interface NativeEncoded extends Encoded {
@@ -95,12 +100,27 @@ const REFUSALS: readonly (readonly [RegExp, number])[] = [
   [/ConsumerBusy/, 409],
 ];
 
+/** The client's names of the reasons for which a topic takes no producer. */
+const TOPIC_REFUSALS = [
+  [/IncompatibleSchema/, "schema"],
+  [/QuotaExceededException/, "quota"],
+  [/QuotaExceededError/, "quotaHold"],
+  [/TopicTerminated/, "terminated"],
+  [/ProducerBusy|ProducerFenced/, "producers"],
+] as const;
+/** Longest wait of a new producer for the size limit of its topic, in milliseconds. */
+const LIMIT_TIMEOUT_MS = 2_000;
+
 /** Adapts a client that the user owns. That client reconnects by itself. */
 export class NativeAdapter implements Adapter {
   readonly #client: PulsarClient;
+  readonly #admin: Admin;
+  readonly #clock: Clock;
 
-  constructor(client: PulsarClient) {
+  constructor(client: PulsarClient, admin: Admin, clock: Clock) {
     this.#client = client;
+    this.#admin = admin;
+    this.#clock = clock;
   }
 
   async probe(topic: Topic): Promise<void> {
@@ -119,19 +139,37 @@ export class NativeAdapter implements Adapter {
     return { id, message, length: payload.length };
   }
 
-  async openProducer(topic: Topic, answered: Answered): Promise<Producer> {
+  async openProducer(topic: Topic, answered: Answered, { signal }: Dial): Promise<Producer> {
+    // The client repeats a message that the topic's policy refuses until its time-out, and the others wait.
+    const maxBytes = await withTimeout(
+      LIMIT_TIMEOUT_MS,
+      this.#clock,
+      signal,
+      (over) => this.#admin.maxMessageBytes(topic, over),
+    ).catch(() => Infinity);
     const producer = await this.#client.createProducer({
       topic: topic.name,
       // The broker redelivers a whole batch when one of its messages is not acknowledged.
       batchingEnabled: false,
       // The WebSocket service uses this hash, so a key has the same partition with both clients.
       hashingScheme: "JavaStringHash",
-    }).catch(withStatus);
+      messageRoutingMode: "RoundRobinDistribution",
+    }).catch((cause) => {
+      const reason = TOPIC_REFUSALS.find(([name]) => name.test(messageOf(cause)))?.[1];
+      if (reason !== undefined) throw new TopicRefusal(reason, { cause });
+      return withStatus(cause);
+    });
     let closing: Promise<void> | undefined;
     const close = (): Promise<void> => closing ??= closeQuietly(producer);
     return {
       send({ id, message }: NativeEncoded): void {
-        producer.send(message).then(() => answered(id), (error) => answered(id, messageOf(error)));
+        const bytes = maxBytes === Infinity ? 0 : storedBytes(message);
+        const sent = bytes <= maxBytes ? producer.send(message) : Promise.reject(
+          new Error(
+            `MessageTooBig: about ${bytes} bytes, limit ${maxBytes} (policy 'maxMessageSize')`,
+          ),
+        );
+        sent.then(() => answered(id), (error) => answered(id, messageOf(error)));
       },
       close,
       destroy: close,
@@ -158,6 +196,8 @@ class NativeConsumer implements Consumer {
   readonly #consumer: PulsarClientConsumer;
   readonly #arrived: ConsumerSetup["arrived"];
   readonly #lost: Dial["lost"];
+  /** Two calls of `receive` at a time can end in either order. */
+  #receiving = false;
   #closing: Promise<void> | undefined;
 
   constructor(
@@ -171,9 +211,8 @@ class NativeConsumer implements Consumer {
   }
 
   permit(count: number): void {
-    const receiving = this.permits > 0;
     this.permits += count;
-    if (!receiving) this.#receive().catch((error) => this.#failed(error));
+    if (!this.#receiving) this.#receive().catch((error) => this.#failed(error));
   }
 
   acknowledge({ id }: PulsarReceived): void {
@@ -198,6 +237,7 @@ class NativeConsumer implements Consumer {
   }
 
   async #receive(): Promise<void> {
+    this.#receiving = true;
     while (this.permits > 0) {
       // With a time-out, each call would block one of the four threads of Node's pool.
       const message = await this.#consumer.receive();
@@ -205,6 +245,7 @@ class NativeConsumer implements Consumer {
       this.permits--;
       this.#arrived(receivedOf(message));
     }
+    this.#receiving = false;
   }
 
   #failed(error: unknown): void {
@@ -212,9 +253,24 @@ class NativeConsumer implements Consumer {
   }
 }
 
+/** The framing of a property, and of a message with the metadata that the client adds, in bytes. */
+const PROPERTY_OVERHEAD = 6;
+const MESSAGE_OVERHEAD = 64;
+
+/** The size that a topic's policy counts: the payload and all metadata. */
+function storedBytes(
+  { data, properties = {}, partitionKey = "" }: NativeEncoded["message"],
+): number {
+  const entries = Object.entries(properties);
+  const text = new TextEncoder().encode(partitionKey + entries.flat().join(""));
+  return data.length + text.length + entries.length * PROPERTY_OVERHEAD + MESSAGE_OVERHEAD;
+}
+
 function receivedOf(message: PulsarClientMessage): PulsarReceived {
+  const id = message.getMessageId?.().serialize();
   return {
     id: message,
+    batch: id && readId(id).batch,
     payload: new Uint8Array(message.getData()),
     properties: message.getProperties(),
     key: message.getPartitionKey() || undefined,

@@ -16,16 +16,18 @@ import {
   REDELIVERY_DELAY_MS,
 } from "../client.ts";
 import { StatusError } from "../errors.ts";
+import { readId } from "../ids.ts";
 import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import type { Topic } from "../topics.ts";
-import { type Frame, frameOf, receivedOf } from "./frames.ts";
+import { bytesOf, type Frame, frameOf, receivedOf } from "./frames.ts";
 import { getJson } from "./http.ts";
 import { Socket } from "./socket.ts";
+import { StallWatch } from "./stalls.ts";
 
 /** The only command that the service answers. It also resets the service's idle time-out. */
 const PING = '{"type":"isEndOfTopic"}';
-/** Checks of a consumer without a receiver queue within one `keepAliveMs`. */
+/** Checks for a stall within one `keepAliveMs`. */
 const CHECKS_PER_KEEP_ALIVE = 3;
 /**
  * The service collects acknowledgements and sends them to the broker every 100 ms. It loses them when
@@ -62,6 +64,8 @@ export class WebSocketAdapter implements Adapter {
     return Socket.open(this.#options, {
       ...dial,
       path: `producer/${topic.path}`,
+      // By default the service sends all messages without a key to one partition.
+      query: { messageRoutingMode: "RoundRobinPartition" },
       frame({ result, errorMsg = "", context }): void {
         const error = result === "ok" ? undefined : `${result} ${errorMsg}`;
         // An error can overtake confirmations, so the order does not show which message it belongs to.
@@ -85,12 +89,22 @@ export class WebSocketAdapter implements Adapter {
     const consumer = new WebSocketConsumer(name, setup, clock);
     await consumer.open(this.#options, dial);
     void consumer.keepAlive(this.#options.keepAliveMs, dial.lost);
+    const { topic, arrived, receiverQueueSize } = setup;
+    consumer.stalls = new StallWatch({
+      consumer,
+      topic,
+      arrived,
+      admin: this.#admin,
+      context: this.#context,
+      missing: receiverQueueSize === 0 ? () => this.#closedByBatch(topic, dial) : undefined,
+    });
+    void consumer.stalls.run(this.#options.keepAliveMs / CHECKS_PER_KEEP_ALIVE);
     return consumer;
   }
 
   /**
    * Opens a consumer that prefetches nothing. Returns undefined for a partitioned topic, which refuses such
-   * a consumer, and when the HTTP interface does not show the consumer, so that `#watch` cannot work.
+   * a consumer, and when the HTTP interface does not show the consumer, so that its stalls stay unseen.
    */
   async #openWithoutQueue(setup: ConsumerSetup, dial: Dial): Promise<Consumer | undefined> {
     const { topic } = setup;
@@ -98,10 +112,7 @@ export class WebSocketAdapter implements Adapter {
     try {
       if (await this.#admin.partitions(topic, dial.signal) > 0) return undefined;
       consumer = await this.#open(setup, dial);
-      if (await this.#admin.permitsOf(topic, consumer.name, dial.signal) !== undefined) {
-        void this.#watch(consumer, topic, dial.lost);
-        return consumer;
-      }
+      if (await this.#admin.consumer(topic, false, consumer.name, dial.signal)) return consumer;
     } catch (error) {
       // A handshake gets 400 or 500 when the broker has just created the topic with partitions.
       if (error instanceof StatusError && ![400, 500].includes(error.status)) throw error;
@@ -111,32 +122,11 @@ export class WebSocketAdapter implements Adapter {
     return undefined;
   }
 
-  /**
-   * A consumer without a receiver queue can stop inside the service while its socket stays healthy: a batch
-   * closes it, and it loses its permit when the topic moves to another broker. Only the topic's statistics
-   * show that. One bad check can be a message in transit, so it takes two.
-   */
-  async #watch(consumer: WebSocketConsumer, topic: Topic, lost: Dial["lost"]): Promise<void> {
-    const { closed, name } = consumer;
-    let permits: number | undefined;
-    for (let bad = 0; bad < 2;) {
-      const before = consumer.messages;
-      const waiting = (): boolean => consumer.permits > 0 && consumer.messages === before;
-      await this.#context.clock.sleep(this.#options.keepAliveMs / CHECKS_PER_KEEP_ALIVE, closed);
-      const last = permits;
-      // A failed request proves nothing; the keep-alive detects a broker that is down.
-      permits = waiting() ? await this.#admin.permitsOf(topic, name, closed).catch(() => 1) : 1;
-      if (closed.aborted) return;
-      if (!waiting() || (permits ?? 0) > 0) bad = 0;
-      else bad = permits === last ? bad + 1 : 1;
-    }
-    if (permits === undefined) {
-      this.#batched.add(topic.name);
-      const message =
-        `the broker closed the consumer of '${topic.name}', probably because another ` +
-        "publisher sends batches; the worker continues with 'receiverQueueSize: 1'";
-      this.#context.emit({ type: "warning", code: "batches", message });
-    }
+  #closedByBatch(topic: Topic, { lost }: Dial): void {
+    this.#batched.add(topic.name);
+    const message = `the broker closed the consumer of '${topic.name}', probably because another ` +
+      "publisher sends batches; the worker continues with 'receiverQueueSize: 1'";
+    this.#context.emit({ type: "warning", code: "batches", message });
     lost(new Error("the consumer has stopped inside the WebSocket service"));
   }
 }
@@ -147,6 +137,9 @@ class WebSocketConsumer implements Consumer {
   permits = 0;
   /** Number of messages that have arrived. */
   messages = 0;
+  /** Number of those that were put together from chunks. */
+  chunked = 0;
+  stalls!: StallWatch;
   readonly #setup: ConsumerSetup;
   readonly #clock: Clock;
   readonly #closed: AbortController = new AbortController();
@@ -208,6 +201,18 @@ class WebSocketConsumer implements Consumer {
     this.#socket.send(`{"type":"permit","permitMessages":${count}}`);
   }
 
+  unstall(): Promise<boolean> {
+    return this.stalls.check();
+  }
+
+  /** The service starts to read when it gets permits and had none. So this takes them back and gives them again. */
+  resume(): void {
+    const { permits } = this;
+    if (permits <= 0) return;
+    this.permit(-permits);
+    this.permit(permits);
+  }
+
   acknowledge({ id }: PulsarReceived): void {
     this.#socket.send(JSON.stringify({ messageId: id }));
     this.#acknowledgedAtMs = this.#clock.elapsed();
@@ -234,8 +239,10 @@ class WebSocketConsumer implements Consumer {
   #read(frame: Frame): void {
     this.#heard = true;
     if (typeof frame["messageId"] !== "string") return this.#pings.shift()?.();
-    this.permits = Math.max(0, this.permits - 1);
+    const { batch, chunked } = readId(bytesOf(frame["messageId"]));
+    this.permits--;
     this.messages++;
-    this.#setup.arrived(receivedOf(frame));
+    if (chunked) this.chunked++;
+    this.#setup.arrived(receivedOf(frame, batch));
   }
 }

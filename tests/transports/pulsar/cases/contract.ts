@@ -193,6 +193,7 @@ for (const [message, earlier, options, result] of ROWS) {
         ...(body === B0 && PROPERTIES),
         ...properties,
         "bq-attempts": `${earlier + 1}`,
+        "bq-copy-for": `persistent://public/default/${fixture.queue}/babelqueue`,
       });
     } else if (result === "raw record") {
       assert.deepEqual([nativeText(written), kept], [body, properties]);

@@ -54,7 +54,10 @@ for (const receiverQueueSize of [0, 1]) {
       const [delivery] = await subscription.receive(1, 60_000);
       assert.ok(delivery !== undefined && bodyText(delivery) === LARGE);
       const retry = { kind: "retry", body: delivery.body, attempts: 1, delayMs: 0 } as const;
-      await assert.rejects(settleOne(subscription, delivery, retry), /option 'maxFrameBytes'/);
+      await assert.rejects(settleOne(subscription, delivery, retry), {
+        message: /option 'maxFrameBytes'/,
+        tooLarge: true,
+      });
       assert.equal(await settleOne(subscription, delivery, { kind: "ack" }), "settled");
       await fixture.holds(fixture.queue, 0);
     },

@@ -136,7 +136,9 @@ it("an idle producer closes without a 'disconnected' event, and the next publish
 for (const write of ["retry copy", "record"]) {
   it(`a refused ${write} is reported, and the broker redelivers the original`, async (fixture) => {
     await fixture.send(B0);
-    await failSending(fixture.place, write === "record" ? fixture.dead : fixture.queue, true);
+    // The refusal is one of size, after which the worker tries the dead-letter queue.
+    await fixture.forbidDead();
+    if (write === "retry copy") await failSending(fixture.place, fixture.queue, true);
     const { bq, seen } = fixture.client({
       deadLetter: true,
       maxAttempts: write === "record" ? 1 : 99,

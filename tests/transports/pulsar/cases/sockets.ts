@@ -64,7 +64,9 @@ proxyTest(
   fixture,
   "a publish without an answer is uncertain, and is stored once",
   async (scenario, proxy) => {
-    const client = new BabelQueue(pulsar({ url: scenario.url, keepAliveMs: 2_000 }), {
+    // The check for a subscription goes past the proxy, so that the cut meets the publish.
+    const { adminUrl } = broker();
+    const client = new BabelQueue(pulsar({ url: scenario.url, adminUrl, keepAliveMs: 2_000 }), {
       queue: scenario.queue,
       onEvent: () => {},
     });

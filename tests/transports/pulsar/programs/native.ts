@@ -14,6 +14,8 @@ import { U } from "../../../contract/vectors.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import "../cases/contract.ts";
+import "../cases/foreign_messages.ts";
+import "../cases/topic_policies.ts";
 import { Fixture } from "../fixture.ts";
 import { FEATURES, pulsarHarness } from "../harness.ts";
 import { admin, topicPath } from "../peer.ts";

@@ -76,7 +76,7 @@ export interface ConsumerSetup {
 export interface Adapter {
   /** Looks up a topic, to prove that the broker answers and accepts the login. */
   probe(topic: Topic, signal: AbortSignal): Promise<void>;
-  /** Encodes a message. Throws when the message is too large. */
+  /** Encodes a message. Throws a `RangeError` when the message is too large. */
   encode(message: PulsarOutgoing, id: number): Encoded;
   openProducer(topic: Topic, answered: Answered, dial: Dial): Promise<Producer>;
   openConsumer(setup: ConsumerSetup, dial: Dial): Promise<Consumer>;

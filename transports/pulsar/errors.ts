@@ -11,6 +11,7 @@ import {
   messageOf,
   permissionError,
   type PublishOutcome,
+  tooLargeOutcome,
   uncertainOutcome,
 } from "@bq/core/transport";
 
@@ -66,14 +67,6 @@ export class TopicRefusal extends Error {
   }
 }
 
-/** The message is larger than a frame, the topic or the broker allows. */
-export class TooLargeError extends RangeError {}
-
-/** True for the failure of a publish that can never succeed because of its size. */
-export function isTooLarge(error: unknown): boolean {
-  return error instanceof BabelQueueError && error.cause instanceof TooLargeError;
-}
-
 /** The status of an error, or of its cause. */
 export function statusOf(error: unknown): number | undefined {
   if (error instanceof StatusError) return error.status;
@@ -116,7 +109,7 @@ const TOO_LARGE =
 
 /** The outcome of a message that the broker answered with the error `text`. */
 export function publishFailure(doing: string, text: string): PublishOutcome {
-  if (TOO_LARGE.test(text)) return failedOutcome(doing, new TooLargeError(text));
+  if (TOO_LARGE.test(text)) return tooLargeOutcome(doing, text);
   return (NOT_STORED.test(text) ? failedOutcome : uncertainOutcome)(doing, new Error(text));
 }
 

@@ -12,6 +12,7 @@ import {
   type PublishOutcome,
   reconnectDelayMs,
   settledWithin,
+  tooLargeOutcome,
   uncertainOutcome,
   unlessAborted,
 } from "@bq/core/transport";
@@ -212,7 +213,10 @@ class TopicPublisher {
         try {
           this.#unsent.set(id, { call, encoded: this.#connections.adapter.encode(message, id) });
         } catch (error) {
-          conclude(call, id, failedOutcome(this.#doing, error));
+          const outcome = error instanceof RangeError
+            ? tooLargeOutcome(this.#doing, error.message, error)
+            : failedOutcome(this.#doing, error);
+          conclude(call, id, outcome);
         }
       }
       if (signal?.aborted) cancel();

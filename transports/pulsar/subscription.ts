@@ -7,6 +7,7 @@
 import {
   closedError,
   type Delivery,
+  isTooLargeError,
   messageOf,
   recordHeaders,
   settledWithin,
@@ -25,7 +26,7 @@ import { Batches, type SettledMembers } from "./batches.ts";
 import { type Consumer, REDELIVERY_DELAY_MS } from "./client.ts";
 import type { Connection, Connections } from "./connection.ts";
 import { DeadLetterQueues } from "./dead_letter_queues.ts";
-import { connectionError, isTooLarge } from "./errors.ts";
+import { connectionError } from "./errors.ts";
 import {
   addressed,
   type Addressee,
@@ -404,7 +405,7 @@ export class PulsarSubscription implements Subscription {
       const what = isRecord ? "a record" : "the copy of a message";
       throw new SettleWriteError(`Cannot write ${what} to '${queue}': ${messageOf(cause)}`, {
         cause,
-        tooLarge: isTooLarge(cause),
+        tooLarge: isTooLargeError(cause),
       });
     } finally {
       this.#writes.delete(write);

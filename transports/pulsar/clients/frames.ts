@@ -5,7 +5,6 @@
  */
 
 import { fromBase64, toBase64Text } from "@bq/core/transport";
-import { TooLargeError } from "../errors.ts";
 import type { BatchMember } from "../ids.ts";
 import type { Properties, PulsarOutgoing, PulsarReceived } from "../message.ts";
 
@@ -18,7 +17,7 @@ const MAX_BYTES_PER_UNIT = 3;
 /**
  * Writes the frame of a message. The broker repeats `id` in its answer.
  *
- * @throws {TooLargeError} when the frame has more than `maxBytes`: the broker would close the socket.
+ * @throws {RangeError} when the frame has more than `maxBytes`: the broker would close the socket.
  */
 export function frameOf(message: PulsarOutgoing, id: number, maxBytes: number): string {
   const { payload, properties, key, deliverAfterMs } = message;
@@ -27,7 +26,7 @@ export function frameOf(message: PulsarOutgoing, id: number, maxBytes: number): 
   if (frame.length * MAX_BYTES_PER_UNIT <= maxBytes) return frame;
   const bytes = frame.length - rest.length + new TextEncoder().encode(rest).length;
   if (bytes <= maxBytes) return frame;
-  throw new TooLargeError(
+  throw new RangeError(
     `a body of ${payload.length} bytes makes a frame of ${bytes} bytes, ` +
       `limit ${maxBytes} (option 'maxFrameBytes')`,
   );

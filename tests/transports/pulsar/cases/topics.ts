@@ -5,6 +5,7 @@
  */
 
 import assert from "node:assert/strict";
+import { isTooLargeError } from "@bq/core/transport";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { eventually } from "../../../fixtures/harness.ts";
 import { B0, U } from "../../../contract/vectors.ts";
@@ -78,6 +79,7 @@ it("a body above the frame's limit fails before it is sent, and says the limit",
   const [outcome] = await publish(786_432);
   assert.ok(outcome?.status === "failed");
   assert.match(outcome.error.message, /786432 bytes makes a frame of \d+ bytes.*1048576/);
+  assert.ok(isTooLargeError(outcome.error));
   const [after] = await publish(10);
   assert.equal(after!.status, "confirmed");
 });

@@ -53,6 +53,8 @@ export class StallWatch {
   /** Messages that the broker has sent to the service, and that are known never to arrive. */
   #writtenOff = 0;
   #chunked = 0;
+  /** The number of sent messages at the last resume. */
+  #resumedAt = -1;
   #partitioned: boolean | undefined;
   #warned = false;
   #checking: Promise<boolean> | undefined;
@@ -113,8 +115,11 @@ export class StallWatch {
     // The broker counts each chunk, and counts from 0 after the topic has moved.
     if (chunked > this.#chunked || kept < this.#writtenOff) this.#writtenOff = kept;
     this.#chunked = chunked;
+    if (kept > this.#writtenOff) return true;
+    // With a receiver queue, a second resume at the same count cannot help.
+    if (missing === undefined && stats.sent === this.#resumedAt) return false;
     // At its limit of unacknowledged messages a consumer has no permits, and goes on by itself.
-    return kept > this.#writtenOff || (stats.permits <= 0 && !stats.blocked);
+    return stats.permits <= 0 && !stats.blocked;
   }
 
   async #resume({ sent }: ConsumerStats): Promise<void> {
@@ -123,6 +128,7 @@ export class StallWatch {
       this.#writtenOff++;
       await this.#deliverNullValue();
     }
+    this.#resumedAt = sent;
     consumer.resume();
   }
 

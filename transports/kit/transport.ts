@@ -91,6 +91,8 @@ export type TransportWarningCode =
   | "channelLost"
   /** SQS: a message is redelivered sooner than was asked for. */
   | "delayCut"
+  /** RabbitMQ: a message is near the delivery limit of its queue, and dead-lettering is off. */
+  | "deliveryLimit"
   /** Redis: the server may evict queues. */
   | "eviction"
   /** Redis: messages are stored under a key with another prefix. */

@@ -81,12 +81,6 @@ export class ConsumerChannel {
     return this.#try(() => this.channel.nack(message, false, true));
   }
 
-  /** Ends a message: the broker drops it, or sends it to the dead-letter exchange of its queue. */
-  reject(message: RabbitMessage): boolean {
-    this.#acks.settled(message);
-    return this.#try(() => this.channel.nack(message, false, false));
-  }
-
   /** Closes it because the broker does not serve it any more. */
   abandon(cause: Error): void {
     if (this.#dead) return;

@@ -140,9 +140,6 @@ export function sizeLimitOf(error: Error | undefined): number | undefined {
   return limit === undefined ? undefined : Number(limit);
 }
 
-/** A body exceeds the broker's `max_message_size`. */
-export class TooLargeError extends Error {}
-
 /** Returns true when the client refused a call on a closed channel or connection; nothing was sent. */
 export function isClosedUse(error: unknown): boolean {
   return asError(error).name === "IllegalOperationError";

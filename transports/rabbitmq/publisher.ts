@@ -4,13 +4,13 @@
  * @module
  */
 
-import { asError, type Clock, type PublishOutcome } from "@bq/core/transport";
+import { asError, type Clock, type PublishOutcome, tooLargeOutcome } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import type { Queues } from "./admin.ts";
 import { Batch, type Entry, failed, type PendingPublish, uncertain } from "./batch.ts";
 import type { RabbitConfirmChannel, RabbitMessage, RabbitProperties } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { connectionError, isClosedUse, sizeLimitOf, TooLargeError } from "./errors.ts";
+import { connectionError, isClosedUse, sizeLimitOf } from "./errors.ts";
 import { headerTrouble, lighterProperties } from "./message.ts";
 
 /** Most bytes of bodies that are unconfirmed at a time. */
@@ -361,7 +361,7 @@ export class Publisher {
     if (length > limit) {
       const why =
         `its size of ${length} bytes is larger than the broker's max_message_size of ${limit} bytes`;
-      return failed(queue, new TooLargeError(why, { cause }));
+      return tooLargeOutcome(`publish to '${queue}'`, why, cause);
     }
     // Of several in flight, the broker does not say which one it refused.
     return this.#blamed === entry ? failed(queue, cause) : uncertain(queue, cause);

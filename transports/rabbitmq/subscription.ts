@@ -10,6 +10,7 @@ import {
   closedError,
   type Delivery,
   firstOf,
+  isTooLargeError,
   settleEach,
   type SettleEntry,
   type Settlement,
@@ -23,7 +24,6 @@ import { NoDelayError, type Place } from "./admin.ts";
 import type { RabbitMessage, RabbitProperties } from "./client.ts";
 import type { Arrived, ConsumerChannel, Died, Source, SourceSetup } from "./consumer_channel.ts";
 import { countOf } from "./delivery_limit.ts";
-import { TooLargeError } from "./errors.ts";
 import {
   copyProperties,
   deliveriesOf,
@@ -126,13 +126,28 @@ export class RabbitmqSubscription implements Subscription {
     return taken;
   }
 
-  /** Near the delivery limit of a RabbitMQ quorum queue, a message has used up its attempts. Contract: Q16. */
+  /**
+   * Near the delivery limit of a RabbitMQ quorum queue, a message has used up its attempts. Without records it
+   * is left to the broker, whose policy may have a higher limit or a dead-letter exchange. Contract: Q16.
+   */
   #deliveryOf(message: RabbitMessage): Delivery {
-    const { queue, lastCount, options: { maxAttempts } } = this.#setup;
+    const { queue, lastCount, context, options: { maxAttempts = 0, deadLetterQueue } } =
+      this.#setup;
     const delivery = deliveryOf(queue, message);
     const count = countOf(message);
-    if (maxAttempts === undefined || count < lastCount) return delivery;
-    return { ...delivery, counting: { ...delivery.counting, floor: Math.max(count, maxAttempts) } };
+    if (count < lastCount) return delivery;
+    if (deadLetterQueue !== undefined) {
+      const floor = Math.max(count, maxAttempts);
+      return { ...delivery, counting: { ...delivery.counting, floor } };
+    }
+    const text =
+      `message '${
+        message.properties.messageId ?? ""
+      }' of '${queue}' was delivered ${count} times and ` +
+      "never settled; at its delivery limit a quorum queue deletes it, unless it has a dead-letter " +
+      "exchange; set 'deadLetter' to keep a record";
+    context.emit({ type: "warning", code: "deliveryLimit", message: text });
+    return delivery;
   }
 
   settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
@@ -160,10 +175,6 @@ export class RabbitmqSubscription implements Subscription {
     this.#unsettled.delete(delivery);
     switch (settlement.kind) {
       case "ack":
-        // The worker drops it without a record. A dead-letter exchange gets it, as it would at the limit.
-        if (delivery.counting.floor !== undefined) {
-          return consumerChannel.reject(message) ? "settled" : "expired";
-        }
         return consumerChannel.collectAck(message) ? "settled" : "expired";
       case "return":
         return this.#giveBack(arrived).then((isBack) => isBack ? "settled" : "expired");
@@ -242,7 +253,7 @@ export class RabbitmqSubscription implements Subscription {
     else if (!consumerChannel.dead) this.#unsettled.set(delivery, arrived);
     throw new SettleWriteError(
       `Cannot write what replaces a message of '${delivery.queue}' to '${queue}': ${cause?.message}`,
-      { cause, tooLarge: cause?.cause instanceof TooLargeError },
+      { cause, tooLarge: isTooLargeError(cause) },
     );
   }
 
@@ -367,7 +378,7 @@ class Returns {
       if (outcome?.status === "confirmed") return consumerChannel.ack(message);
       if (consumerChannel.ended.aborted) break;
       // The broker's limit was lowered since it took the message, so no copy can ever be written.
-      if (outcome?.error.cause instanceof TooLargeError) return consumerChannel.giveBack(message);
+      if (isTooLargeError(outcome?.error)) return consumerChannel.giveBack(message);
       this.#warnOnce(outcome?.error);
       const waitMs = backOffMs(failures, context.random(), MAX_COPY_DELAY_MS);
       await context.clock.sleep(waitMs, consumerChannel.ended);

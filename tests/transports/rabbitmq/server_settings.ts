@@ -5,6 +5,7 @@
  */
 
 import assert from "node:assert/strict";
+import { isTooLargeError } from "@bq/core/transport";
 import { delayQueueOf, type RabbitmqOptions } from "@bq/rabbitmq";
 import { spareQueueOf } from "../../../transports/rabbitmq/delays.ts";
 import { B0, U } from "../../contract/vectors.ts";
@@ -109,6 +110,7 @@ export function testSizeLimit(it: It): void {
       bodies.map((one) => one === large ? "failed" : "confirmed"),
     );
     const { error } = outcomes[5] as { error: Error };
+    assert.ok(isTooLargeError(error));
     assert.match(
       error.message,
       /300001 bytes is larger than the broker's max_message_size of 300000/,

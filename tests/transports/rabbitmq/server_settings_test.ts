@@ -10,7 +10,7 @@ import type { RabbitmqOptions } from "@bq/rabbitmq";
 import { B0, U } from "../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { bytes } from "../../fixtures/bytes.ts";
-import { eventually, test } from "../../fixtures/harness.ts";
+import { test } from "../../fixtures/harness.ts";
 import { bodyOf, type Fixture, ONE_MESSAGE, withFixture } from "./fixture.ts";
 import {
   crash,
@@ -90,17 +90,13 @@ it("a count of deliveries that the publisher wrote is not the broker's", async (
   assert.equal(await runsOf(fixture, { deadLetter: true }), 1);
 });
 
-it("without 'deadLetter', such a message is dropped with an event, into the dead-letter exchange of its queue", async (fixture) => {
-  const { admin, queue } = fixture;
-  const other = admin.queue();
-  await admin.declare(other);
-  await admin.declare(queue, { "x-dead-letter-exchange": "", "x-dead-letter-routing-key": other });
-  await admin.put(queue, B0);
+it("without 'deadLetter', such a message is handled with the warning deliveryLimit", async (fixture) => {
+  await fixture.admin.declare(fixture.queue);
+  await fixture.admin.put(fixture.queue, B0, { messageId: "m" });
   await crash(fixture, 15);
   const { bq, seen } = fixture.client();
-  bq.handle(U, () => assert.fail("no handler runs"));
-  await bq.consume(ONE_MESSAGE);
-  assert.equal(seen.of("dropped").length, 1);
-  assert.equal(bodyOf(await admin.next(other)), B0);
-  await eventually(async () => await admin.count(queue) === 0);
+  bq.handle(U, () => {});
+  assert.equal((await bq.consume(ONE_MESSAGE)).handled, 1);
+  const warning = seen.of("warning").find(({ code }) => code === "deliveryLimit");
+  assert.match(`${warning?.message}`, /message 'm' .* delivered 15 times.*set 'deadLetter'/);
 });

@@ -24,7 +24,7 @@ it("RabbitMQ 3 has no default delivery limit, so a message is handled after any 
   await fixture.admin.declare(fixture.queue, QUORUM);
   await fixture.admin.put(fixture.queue, B0);
   await crash(fixture, 25);
-  const { bq } = fixture.client();
+  const { bq } = fixture.client({ deadLetter: true });
   bq.handle(U, () => {});
   assert.equal((await bq.consume(ONE_MESSAGE)).handled, 1);
 });

@@ -6,6 +6,7 @@
  */
 
 import { codeOf } from "../core/thrown.ts";
+import { isTooLargeError } from "../transports/kit/rules.ts";
 import type { Deadlines } from "../transports/kit/time_outs.ts";
 import type { Settlement, SettleResult } from "../transports/kit/transport.ts";
 import type { ActiveDelivery, SettleCause } from "./active_delivery.ts";
@@ -14,7 +15,7 @@ import { decideDelivery, type DecisionEnvironment } from "./decide_delivery.ts";
 import { FailedWrites, MAX_LOCALLY_DELAYED } from "./failed_writes.ts";
 import type { Reporter } from "./reporter.ts";
 import { settleBatch, type SettleListener, type Settling } from "./settle_batch.ts";
-import { isTooLarge, smallerSettlement } from "./too_large.ts";
+import { smallerSettlement } from "./too_large.ts";
 
 /** The parts of its client that a settler uses. */
 export interface SettlerEnvironment extends DecisionEnvironment {
@@ -154,7 +155,7 @@ export class Settler implements SettleListener {
 
   /** After a write that is too large, settles with one that can fit. Returns false when there is none. */
   #writeLess({ active, settlement, cause }: Settling, error: unknown): boolean {
-    if (!isTooLarge(error) || active.lost || active.state === "gone") return false;
+    if (!isTooLargeError(error) || active.lost || active.state === "gone") return false;
     const { transport, options } = this.#env;
     const smaller = smallerSettlement(settlement, active.delivery, transport.policy, options);
     this.#report.tooLarge(active, error, smaller);

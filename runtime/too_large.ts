@@ -4,15 +4,10 @@
  * @module
  */
 
-import { attempt, messageOf } from "../core/thrown.ts";
+import { messageOf } from "../core/thrown.ts";
 import type { SettlementPolicy } from "../transports/kit/policy.ts";
 import type { Delivery, Settlement } from "../transports/kit/transport.ts";
 import { deadLetterQueueOf, type DecideOptions } from "./decide.ts";
-
-/** Returns true for the error of a write that can never succeed because of its size. */
-export function isTooLarge(error: unknown): boolean {
-  return attempt(() => (error as { tooLarge?: unknown }).tooLarge) === true;
-}
 
 /**
  * The settlement that replaces one whose write is too large. The broker took the body once, so its unchanged bytes

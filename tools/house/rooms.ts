@@ -109,7 +109,6 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "outage.ts",
     "plugin.ts",
     "publish_options.ts",
-    "too_large.ts",
   ],
   "transports/kit": [
     "event_loop_yield.ts",

@@ -195,6 +195,6 @@ export function ofReconnect(error: ConnectionError): ConnectionError {
 }
 
 /** Returns true when a write failed because of the size of its message. */
-export function isTooLarge(error: Error): boolean {
-  return /amqp:link:message-size-exceeded|\bAMQ149005\b/.test(error.message);
+export function isTooLarge(error: unknown): boolean {
+  return /amqp:link:message-size-exceeded|\bAMQ149005\b/.test(messageOf(error));
 }

@@ -10,13 +10,15 @@ import {
   type Clock,
   ConnectionError,
   failedOutcome,
+  messageOf,
   type PublishOutcome,
+  tooLargeOutcome,
   uncertainOutcome,
   withTimeout,
 } from "@bq/core/transport";
 import type { AmqpContext, AmqpDelivery, AmqpOutgoing, AmqpSender, AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { brokerError, connectionError } from "./errors.ts";
+import { brokerError, connectionError, isTooLarge } from "./errors.ts";
 
 /** Most messages that are sent and not confirmed. */
 const MAX_WINDOW = 2_000;
@@ -268,6 +270,7 @@ export class Publisher {
 }
 
 function failed(doing: string, cause: unknown): PublishOutcome {
+  if (isTooLarge(cause)) return tooLargeOutcome(doing, messageOf(cause), cause);
   if (!(cause instanceof ConnectionError)) return failedOutcome(doing, cause);
   return { status: "failed", error: connectionError(doing, cause) };
 }

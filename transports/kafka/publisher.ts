@@ -12,6 +12,7 @@ import {
   failedOutcome,
   type PublishOutcome,
   systemClock,
+  tooLargeOutcome,
   uncertainOutcome,
 } from "@bq/core/transport";
 import type { KafkaClient, OutgoingRecord, WriteOptions } from "./client.ts";
@@ -323,13 +324,9 @@ export function outcomeOf(queue: string, record: OutgoingRecord, error: unknown)
   const doing = `publish to '${queue}'${topic === queue ? "" : `, topic '${topic}'`}`;
   if (error instanceof UncertainWriteError) return uncertainOutcome(doing, error, textOf(error));
   if (isTooLarge(error)) {
-    const text =
-      `Cannot ${doing}: its value has ${record.value?.length ?? 0} bytes, more than the broker ` +
+    const why = `its value has ${record.value?.length ?? 0} bytes, more than the broker ` +
       `takes: 'max.message.bytes' of topic '${topic}', by default 1048588 for a batch with its headers`;
-    return {
-      status: "failed",
-      error: new BabelQueueError("publish_failed", text, { cause: error }),
-    };
+    return tooLargeOutcome(doing, why, error);
   }
   if (error instanceof BabelQueueError) {
     const text = `Cannot ${doing}: ${textOf(error)}`;

@@ -10,14 +10,16 @@ import {
   type ConnectionError,
   failedOutcome,
   firstOf,
+  messageOf,
   type Outgoing,
   outgoingHeaders,
   type PublishOutcome,
+  tooLargeOutcome,
   type TransportContext,
   uncertainOutcome,
 } from "@bq/core/transport";
 import type { Command } from "./client.ts";
-import { connectionError, isAnswer, publishesLater } from "./errors.ts";
+import { connectionError, isAnswer, isTooLarge, publishesLater } from "./errors.ts";
 import { type PublishGroup, publishGroups, type QueueLayout } from "./layouts/layout.ts";
 
 /** Interval between the tries of a publish that wrote nothing, in milliseconds. */
@@ -163,6 +165,7 @@ export class Publisher {
 /** Returns the outcome of a command that rejected. Without a reply the server may have run it. */
 function outcomeOf(doing: string, error: unknown): PublishOutcome {
   if (!isAnswer(error)) return uncertainOutcome(doing, error);
+  if (isTooLarge(error)) return tooLargeOutcome(doing, messageOf(error), error);
   const problem = connectionError(doing, error);
   return problem.fatal ? failed(problem) : failedOutcome(doing, error);
 }

@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import type { AddressInfo, Server } from "node:net";
 import { artemis } from "@bq/artemis";
+import { isTooLargeError } from "@bq/core/transport";
 import rhea from "rhea";
 import { refusedBroker } from "../../../transports/artemis/brokers.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
@@ -93,6 +94,7 @@ test("a message beyond the limit of the link fails alone, and its record ends as
     const sizes = [10, 1_000, 10].map((size) => ({ body: new Uint8Array(size).fill(0x61) }));
     const outcomes = await transport.publish("other", sizes);
     assert.deepEqual(outcomes.map(({ status }) => status), ["confirmed", "failed", "confirmed"]);
+    assert.ok(isTooLargeError((outcomes[1] as { error: Error }).error));
     stored.splice(0, 2, [fixture.queue, B0]);
     const { bq } = fixture.clientOn(artemis(url), { deadLetter: true, maxAttempts: 1 });
     bq.handle(U, () => {

@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
+import { isTooLargeError } from "@bq/core/transport";
 import { text } from "../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
@@ -80,7 +81,7 @@ test(
       const probe = { body: new Uint8Array(2_000) };
       const transport = await group.open();
       await eventually(async () =>
-        (await transport.publish(`${queue}.dlq`, [probe]))[0]!.status === "failed"
+        isTooLargeError(Object((await transport.publish(`${queue}.dlq`, [probe]))[0]).error)
       );
       bq.handle(U, () => {
         throw new Error(Array.from({ length: 100 }, () => crypto.randomUUID()).join());

@@ -61,6 +61,7 @@ export function spanned(
       return subscription.maxConcurrentReceives;
     },
     receiveBatchSize: subscription.receiveBatchSize,
+    lookAhead: subscription.lookAhead,
     receive(max, waitMs) {
       const startedMs = systemClock.now();
       const answer = subscription.receive(max, waitMs);

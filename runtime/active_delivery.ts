@@ -12,6 +12,8 @@ import type { Delivery, Subscription } from "../transports/kit/transport.ts";
 
 /** State of a delivery in the worker. It only moves forward, except after a failed write or a failed dependency. */
 export type ActiveDeliveryState =
+  /** It waits behind another delivery of its ordering unit. */
+  | "queued"
   | "ready"
   | "working"
   | "deciding"

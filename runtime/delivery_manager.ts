@@ -15,6 +15,7 @@ import { decideDelivery } from "./decide_delivery.ts";
 import { DEPENDENCY_RELEASE_DELAY_MS, DependencyBackOff } from "./dependency_back_off.ts";
 import type { EventHub } from "./events.ts";
 import { type Dispatch, type ExaminationRules, examine } from "./examine.ts";
+import { OrderingUnits } from "./ordering_units.ts";
 import { forWorker } from "./outage.ts";
 import { type HandlerRunner, runHandler } from "./handler.ts";
 import { LeaseKeeper } from "./lease.ts";
@@ -52,7 +53,7 @@ export interface DeliveryManagerOwner {
 }
 
 /**
- * Moves each delivery ready → working → (delayed locally →) settling → gone, unless it is lost on the way.
+ * Moves each delivery (queued →) ready → working → (delayed locally →) settling → gone, unless it is lost on the way.
  * Its handler slot is free as soon as it is settling. After a `DependencyError` it keeps the slot and is ready
  * again after a back-off. The {@linkcode Settler} has it from the decision on.
  */
@@ -74,6 +75,9 @@ export class DeliveryManager {
   readonly #rules: ExaminationRules;
   readonly #active: Map<Delivery, ActiveDelivery> = new Map();
   readonly #ready: ActiveDelivery[] = [];
+  readonly #units: OrderingUnits = new OrderingUnits();
+  /** Queued deliveries that use no handler slot. */
+  #lookAhead = 0;
   readonly #lostEarly: WeakMap<Delivery, Error> = new WeakMap();
   #working = 0;
   #lateResults = 0;
@@ -108,14 +112,14 @@ export class DeliveryManager {
   get free(): number {
     if (this.#settler.full) return 0;
     // Each active delivery ends in a settle, so both limits count what is not settled yet.
-    const unsettled = this.#inFlight;
+    const unsettled = this.#inFlight - Math.min(this.#units.queued, this.#lookAhead);
     const left = Math.min(this.#concurrency, this.#maxSettling - this.#settler.settling) -
       unsettled;
     return Math.max(0, left);
   }
 
   get #inFlight(): number {
-    return this.#working + this.#ready.length + this.#backOff.waiting;
+    return this.#working + this.#ready.length + this.#backOff.waiting + this.#units.queued;
   }
 
   /** True while a delivery waits for a failed dependency. */
@@ -144,10 +148,11 @@ export class DeliveryManager {
     const onLost = (error?: Error): void => this.leaseLost(active, error);
     active.lease = new LeaseKeeper(active, this.#env.clock, this.#env.deadlines, onLost);
     this.#active.set(delivery, active);
+    this.#lookAhead = subscription.lookAhead ?? 0;
     const lost = this.#lostEarly.get(delivery);
     if (lost) this.leaseLost(active, lost);
     else if (this.#ended) this.#conclude(active, { kind: "shutdown" });
-    else this.#ready.push(active);
+    else if (this.#units.enter(active)) this.#ready.push(active);
   }
 
   /** Returns a delivery of a receive that ended after the worker, if it can still be settled. */
@@ -176,7 +181,9 @@ export class DeliveryManager {
   stopReceiving(finishReady: boolean): void {
     this.#ended = true;
     this.#stopping ||= !finishReady;
-    const unstarted = finishReady ? [] : [...this.#backOff.takeAll(), ...this.#ready.splice(0)];
+    const unstarted = finishReady
+      ? []
+      : [...this.#backOff.takeAll(), ...this.#ready.splice(0), ...this.#units.takeQueued()];
     for (const active of unstarted) this.#conclude(active, { kind: "shutdown" });
     this.#settler.endLocalDelays();
   }
@@ -206,6 +213,8 @@ export class DeliveryManager {
     if (state === "working") this.#working--;
     else if (this.#ready.includes(active)) this.#ready.splice(this.#ready.indexOf(active), 1);
     this.#leave(active);
+    // A queued delivery was never looked at, and a transport takes back a whole unit at a time.
+    if (state === "queued") return this.#owner.wake();
     this.#report.leaseLost(active, error);
     const reason =
       `Lost the lease of message '${active.message.messageId}' from '${active.delivery.queue}'`;
@@ -216,6 +225,7 @@ export class DeliveryManager {
   /** Forgets everything; the broker delivers what is still active again when its lease ends. */
   close(): void {
     this.#ended = true;
+    this.#units.takeQueued();
     for (const active of [...this.#active.values()]) {
       this.#leave(active);
       active.abort(stopped());
@@ -348,5 +358,9 @@ export class DeliveryManager {
     this.#backOff.remove(active);
     this.#active.delete(active.delivery);
     active.state = "gone";
+    const next = this.#units.leave(active);
+    if (next === undefined) return;
+    this.#ready.push(next);
+    this.#owner.wake();
   }
 }

@@ -16,7 +16,7 @@ export interface QueueHealth {
   readonly lastPollAtMs: number | null;
   /** The last failure. */
   readonly lastError: Error | null;
-  /** Messages whose handler runs, or that wait for a free handler or a failed dependency. */
+  /** Messages whose handler runs, or that wait for a free handler, for their key or for a failed dependency. */
   readonly inFlight: number;
   /** Messages that the worker delays locally before a retry. */
   readonly delayedLocally: number;

@@ -192,6 +192,7 @@ export class Worker implements DeliveryManagerOwner {
             ...(recordsOn({ options }) &&
               { deadLetterQueue: deadLetterQueueOf(queue, transport.policy, options) }),
             receiving,
+            keepsOrder: true,
             lost: (delivery, cause) => this.#manager.lost(delivery, cause),
           })
         );

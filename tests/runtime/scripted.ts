@@ -44,6 +44,7 @@ export interface ScriptedOptions {
   readonly capabilities?: Partial<Capabilities>;
   readonly policy?: Partial<SettlementPolicy>;
   readonly maxConcurrentReceives?: number;
+  readonly lookAhead?: number;
   /** Leases of what is put, in milliseconds; without it there are none. */
   readonly leaseMs?: number;
   /** True if leases can be extended. */
@@ -133,6 +134,7 @@ export class ScriptedTransport implements Transport {
     await this.script.subscribe?.(queue);
     return {
       maxConcurrentReceives: this.#options.maxConcurrentReceives ?? 1,
+      lookAhead: this.#options.lookAhead,
       receive: (max, waitMs) => {
         this.receives.push({ queue, max, waitMs });
         return this.script.receive?.(queue, max) ??

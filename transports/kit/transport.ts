@@ -179,6 +179,12 @@ export interface Delivery {
   readonly schemaVersion?: unknown;
   /** The native route; only set by a transport that routes on it. */
   readonly route?: string;
+  /**
+   * Names the ordering unit, where the subscriber {@linkcode SubscribeOptions.keepsOrder}. Several deliveries of
+   * one unit may be unsettled then. When one of them goes back to its place, the transport reports the later ones as
+   * `lost` at once, and delivers all of them again in order.
+   */
+  readonly orderingUnit?: string;
   /** The broker's count of deliveries. */
   readonly counting: Counting;
   /** End of the lease, in Unix milliseconds; absent when the lease never ends by itself. */
@@ -259,6 +265,11 @@ export interface SubscribeOptions {
    * was revoked or its lock expired.
    */
   lost(delivery: Delivery, cause: Error): void;
+  /**
+   * True when the subscriber runs the deliveries of an {@linkcode Delivery.orderingUnit} one after the other, as a
+   * worker does. Otherwise the transport has at most one unsettled delivery in each unit.
+   */
+  readonly keepsOrder?: boolean;
   /** Delivers only the messages that were on the queue when the subscription began. */
   readonly snapshot?: boolean;
 }
@@ -278,6 +289,11 @@ export interface Subscription {
    * next. Without it, the worker shares its free handler slots evenly among the receives.
    */
   readonly receiveBatchSize?: number | undefined;
+  /**
+   * The number of deliveries that may wait in the worker behind busy ordering units, while it receives for its free
+   * handlers. Without it, each of them uses a handler slot.
+   */
+  readonly lookAhead?: number | undefined;
   /**
    * Takes up to `max` messages, waiting up to `waitMs` milliseconds for the first; 0 = do not wait.
    * Resolves with `[]` on time-out and, when receiving stops, with what it has already taken.

@@ -1,5 +1,5 @@
 /**
- * Measures publishing and the worker on Artemis beside rhea alone.
+ * Measures publishing and the worker on Artemis beside rhea with its own defaults.
  *
  * @module
  */
@@ -12,6 +12,7 @@ import { roundsAndJobs } from "./rounds.ts";
 
 const [ROUNDS, JOBS] = roundsAndJobs(3, 5_000);
 const WINDOW = 100;
+const HANDLERS = 50;
 
 const broker = await startArtemis();
 
@@ -21,10 +22,12 @@ async function line(title: string, own: Way, bare: Way): Promise<void> {
     () => own(broker.port, JOBS),
     () => bare(broker.port, JOBS),
   );
-  report(`${title} / bare rhea`, value);
+  report(`${title} / rhea`, value);
 }
 
 console.log(`Artemis on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
 await line(`publish, ${WINDOW} unconfirmed`, publish(WINDOW), barePublish(WINDOW));
-await line(`worker, ${WINDOW} handlers`, work(WINDOW), bareReceive(WINDOW));
+await line(`worker, ${HANDLERS} handlers`, work({ concurrency: HANDLERS }), bareReceive);
+await line("worker, 1 handler", work({}), bareReceive);
+await line("worker, 1 handler, prefetch 1,000", work({ prefetch: 1_000 }), bareReceive);
 await broker.stop();

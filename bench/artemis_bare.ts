@@ -100,29 +100,24 @@ export function barePublish(window: number): Way {
       }));
 }
 
-/** Receives with a window of credit, each message read and accepted. */
-export function bareReceive(window: number): Way {
-  return (port, count) =>
-    onQueue(port, (queue) =>
-      connected(port, async (connection) => {
-        await send(await senderTo(connection, queue), count, 500);
-        const { done, tick } = countdown(count);
-        const startedMs = performance.now();
-        const receiver = connection.open_receiver({
-          source: { address: queue, capabilities: ["queue"] },
-          credit_window: window,
-          autoaccept: false,
-        });
-        receiver.on("message", ({ delivery, message }: rhea.EventContext) => {
-          bareData(message?.body);
-          delivery?.accept();
-          tick();
-        });
-        await done;
-        const rate = perSecond(count, performance.now() - startedMs);
-        const closed = new Promise((resolve) => receiver.on("receiver_close", resolve));
-        receiver.close();
-        await closed;
-        return rate;
-      }));
-}
+/** Receives with the client's defaults: a credit of 1,000, and each message accepted when it arrives. */
+export const bareReceive: Way = (port, count) =>
+  onQueue(port, (queue) =>
+    connected(port, async (connection) => {
+      await send(await senderTo(connection, queue), count, 500);
+      const { done, tick } = countdown(count);
+      const startedMs = performance.now();
+      const receiver = connection.open_receiver({
+        source: { address: queue, capabilities: ["queue"] },
+      });
+      receiver.on("message", ({ message }: rhea.EventContext) => {
+        bareData(message?.body);
+        tick();
+      });
+      await done;
+      const rate = perSecond(count, performance.now() - startedMs);
+      const closed = new Promise((resolve) => receiver.on("receiver_close", resolve));
+      receiver.close();
+      await closed;
+      return rate;
+    }));

@@ -80,21 +80,18 @@ async function fill(channel: ConfirmChannel, queue: string, count: number): Prom
   }
 }
 
-/** `basic.consume` with a window, each message read and acknowledged. */
-export function bareConsume(prefetch: number): Way {
-  return (url, count) =>
-    withQueue(url, async (channel, queue) => {
-      await fill(channel, queue, count);
-      const { done, tick } = countdown(count);
-      await channel.prefetch(prefetch);
-      const startedMs = performance.now();
-      await channel.consume(queue, (message) => {
-        if (message === null) return;
-        bareData(message.content.toString());
-        channel.ack(message);
-        tick();
-      });
-      await done;
-      return perSecond(count, performance.now() - startedMs);
+/** `basic.consume` with the client's default, which is no limit on the prefetch. It reads and acknowledges each message. */
+export const bareConsume: Way = (url, count) =>
+  withQueue(url, async (channel, queue) => {
+    await fill(channel, queue, count);
+    const { done, tick } = countdown(count);
+    const startedMs = performance.now();
+    await channel.consume(queue, (message) => {
+      if (message === null) return;
+      bareData(message.content.toString());
+      channel.ack(message);
+      tick();
     });
-}
+    await done;
+    return perSecond(count, performance.now() - startedMs);
+  });

@@ -5,26 +5,18 @@
  */
 
 import { BabelQueue, type BabelQueueOptions } from "@bq/core";
-import { rabbitmq, type RabbitmqOptions } from "@bq/rabbitmq";
+import { rabbitmq } from "@bq/rabbitmq";
 import amqp from "amqplib";
-import { publishesMany, works } from "./broker_ours.ts";
+import { publishes, works } from "./broker_ours.ts";
 import type { Way } from "./rabbitmq_bare.ts";
-
-/** Messages of one call. */
-const PAGE = 1_000;
 
 async function withClient<T>(
   url: string,
-  options: RabbitmqOptions & Pick<BabelQueueOptions, "concurrency">,
+  options: BabelQueueOptions,
   use: (bq: BabelQueue) => Promise<T>,
 ): Promise<T> {
-  const { concurrency = 1, ...transport } = options;
   const queue = `bench-${crypto.randomUUID()}`;
-  const bq = new BabelQueue(rabbitmq({ url, ...transport }), {
-    queue,
-    concurrency,
-    onEvent: () => {},
-  });
+  const bq = new BabelQueue(rabbitmq(url), { ...options, queue, onEvent: () => {} });
   try {
     await bq.connect();
     return await use(bq);
@@ -36,13 +28,12 @@ async function withClient<T>(
   }
 }
 
-/** Publishes many at a time, so many of them unconfirmed. */
-export function publishMany(window: number): Way {
-  return (url, count) =>
-    withClient(url, { maxUnconfirmed: window }, (bq) => publishesMany(bq, count, PAGE));
+/** Publishes with so many unconfirmed at a time. */
+export function publish(window: number): Way {
+  return (url, count) => withClient(url, {}, (bq) => publishes(bq, count, window));
 }
 
-/** A worker with so many handlers; its window is as large. */
-export function work(concurrency: number): Way {
-  return (url, count) => withClient(url, { concurrency }, (bq) => works(bq, count));
+/** A worker with these options, and the defaults for the rest. */
+export function work(options: Pick<BabelQueueOptions, "concurrency" | "prefetch">): Way {
+  return (url, count) => withClient(url, options, (bq) => works(bq, count));
 }

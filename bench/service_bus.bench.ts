@@ -1,5 +1,5 @@
 /**
- * Measures publishing and the worker on the Service Bus test peer beside the Azure SDK alone.
+ * Measures publishing and the worker on the Service Bus test peer beside the Azure SDK with its own defaults.
  *
  * @module
  */
@@ -17,8 +17,9 @@ import { countdown, dataOf, inFlight, perSecond, URN } from "./load.ts";
 import { platform, ratioInTurn, report } from "./measure.ts";
 import { roundsAndJobs } from "./rounds.ts";
 
-const [ROUNDS, JOBS] = roundsAndJobs(7, 4_000);
+const [ROUNDS, JOBS] = roundsAndJobs(3, 2_000);
 const WINDOW = 100;
+const HANDLERS = 50;
 
 type BareLoop = (client: ServiceBusClient, queue: string) => Promise<number>;
 
@@ -49,14 +50,14 @@ const bareWorks: BareLoop = async (client, queue) => {
   await bareSends(client, queue);
   const { done, tick } = countdown(JOBS);
   const start = performance.now();
-  client.createReceiver(queue, { skipParsingBodyAsJson: true, maxAutoLockRenewalDurationInMs: 0 })
+  client.createReceiver(queue, { skipParsingBodyAsJson: true })
     .subscribe({
       processMessage({ body }) {
         bareData(body.toString());
         return Promise.resolve(tick());
       },
       processError: ({ error }) => Promise.reject(error),
-    }, { maxConcurrentCalls: WINDOW });
+    }, { maxConcurrentCalls: HANDLERS });
   await done;
   return perSecond(JOBS, performance.now() - start);
 };
@@ -72,7 +73,7 @@ async function line(
     const fixture = await new Fixture(peer.url).create();
     const bq = new BabelQueue(fixture.make(), {
       queue: fixture.queue,
-      concurrency: WINDOW,
+      concurrency: HANDLERS,
       deadLetter: true,
     });
     return await ours(bq).finally(() => bq.close());
@@ -87,7 +88,7 @@ async function line(
     );
     return await bare(client, queue).finally(() => client.close());
   });
-  report(`${name} / bare SDK`, value);
+  report(`${name} / Azure SDK`, value);
 }
 
 console.log(`Service Bus on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
@@ -96,6 +97,6 @@ await line(
   (bq) => publishesMany(bq, JOBS, WINDOW),
   bareSends,
 );
-await line(`worker, ${WINDOW} handlers`, (bq) => works(bq, JOBS), bareWorks);
+await line(`worker, ${HANDLERS} handlers`, (bq) => works(bq, JOBS), bareWorks);
 
 await peer.stop();

@@ -97,13 +97,13 @@ async function rate(start: (work: Work) => Promise<unknown>, concurrency: number
 }
 
 console.log(`SQS on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
-for (const concurrency of [10, 100]) {
+for (const concurrency of [10, 50]) {
   const value = await ratioInTurn(
     ROUNDS,
     () => rate(ours, concurrency),
     () => rate(bare, concurrency),
   );
-  report(`worker, ${concurrency} handlers / bare SDK loop`, value);
+  report(`worker, ${concurrency} handlers / SDK loops of ten`, value);
 }
 await producer.close();
 client.destroy();

@@ -201,7 +201,7 @@ function plainLogin({ username, password = "" }: Login): object {
 
 /**
  * Joins the frames of one round of rhea into one write; rhea makes a system call for each frame. It pays in
- * "publish, 100 unconfirmed / bare rhea" of bench/artemis.bench.ts.
+ * "publish, 100 unconfirmed / rhea" of bench/artemis.bench.ts.
  */
 function joinWrites(connection: RheaConnection, socket: () => Socket | undefined): void {
   const writeFrames = connection._process.bind(connection);

@@ -71,7 +71,7 @@ export class ArtemisSubscription implements Subscription {
   readonly maxConcurrentReceives: number = MAX_CONCURRENT_RECEIVES;
   /**
    * One receive takes all free slots, so that another is left for those that become free later. Bench line:
-   * "worker, 100 handlers / bare rhea" over a link with 2 ms of latency, on Deno 0.93 with it and 0.70 without.
+   * "worker", with 100 handlers, over a link with 2 ms of latency, on Deno 0.93 with it and 0.70 without.
    */
   readonly receiveBatchSize: number = SESSION_BUFFER;
   readonly #setup: SubscriptionSetup;
@@ -117,7 +117,11 @@ export class ArtemisSubscription implements Subscription {
     if (this.#over) throw closedError(`receive from '${queue}'`, "the subscription is closed");
     const wanted = Math.min(max, this.#left);
     if (options.receiving.aborted || wanted <= 0) return [];
-    if (this.#window.length > 0) return this.#take(wanted);
+    if (this.#window.length > 0) {
+      const deliveries = this.#take(wanted);
+      if (this.#ahead > 0) this.#ask();
+      return deliveries;
+    }
     if (!connection.up) throw connectionError(`receive from '${queue}'`, connection.lost);
     const receiver = await this.#link();
     if (options.receiving.aborted || this.#over) return [];
@@ -246,14 +250,21 @@ export class ArtemisSubscription implements Subscription {
     return await this.#opening;
   }
 
-  /** Gives credit for what is waited for. */
+  /** The part of the prefetch beyond the handlers. Bench line: "worker, 1 handler, prefetch 1,000 / rhea". */
+  get #ahead(): number {
+    const { prefetch, concurrency = prefetch, receiving } = this.#setup.options;
+    return receiving.aborted ? 0 : Math.max(0, prefetch - concurrency);
+  }
+
+  /** Gives credit for what is waited for, and for what may wait ahead of the handlers. */
   #ask(): void {
     const receiver = this.#receiver;
     if (receiver === undefined || receiver.draining) return;
-    const wanted = this.#waiters.wanted - this.#window.length;
-    const missing = Math.min(wanted, this.#left) - receiver.credit;
+    const wanted = this.#waiters.wanted + this.#ahead;
+    const missing = Math.min(wanted - this.#window.length, this.#left) - receiver.credit;
     // While most of it is out there still, a frame for every handler that ended would only cost.
-    if (missing <= 0 || (receiver.credit > 0 && missing < wanted * MIN_SHARE)) return;
+    const supplied = receiver.credit + this.#window.length > 0;
+    if (missing <= 0 || (supplied && missing < wanted * MIN_SHARE)) return;
     if (receiver.room > 0) receiver.ask(Math.min(missing, receiver.room));
     else if (receiver.credit === 0) this.#retire(receiver);
   }

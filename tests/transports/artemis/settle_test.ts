@@ -208,3 +208,25 @@ live(
     await subscription.close();
   },
 );
+
+for (const prefetch of [undefined, 5]) {
+  live(
+    `a busy handler with the prefetch ${prefetch} holds that many, and a stop counts none`,
+    async (fixture) => {
+      const { bq } = fixture.client({ deadLetter: true, ...(prefetch && { prefetch }) });
+      for (let n = 0; n < 10; n++) await bq.publish(U, { n });
+      const busy = Promise.withResolvers<void>();
+      bq.handle(U, () => busy.promise);
+      const run = bq.run();
+      await eventually(async () => (await bq.size()).inFlight === (prefetch ?? 1));
+      const stopped = bq.stop();
+      busy.resolve();
+      await Promise.all([stopped, run]);
+      const other = fixture.client({ deadLetter: true }).bq;
+      const attempts: number[] = [];
+      other.handle(U, (_, ctx) => void attempts.push(ctx.attempt));
+      await other.consume({ maxMessages: 9 });
+      assert.deepEqual(attempts, Array(9).fill(1));
+    },
+  );
+}

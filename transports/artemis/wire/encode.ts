@@ -1,6 +1,6 @@
 /**
  * Encodes the usual Artemis message; rhea encodes all others. rhea first makes an object of each value, so a
- * publish with it is slower. Bench: "publish, 100 unconfirmed / bare rhea", 0.77 on Deno and 0.68 on Bun with it.
+ * publish with it is slower. Bench: "publish, 100 unconfirmed / rhea", 0.77 on Deno and 0.68 on Bun with it.
  *
  * @module
  */

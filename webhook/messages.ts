@@ -21,9 +21,13 @@ import {
 } from "../transports/kit/option_checks.ts";
 import type { SettlementPolicy } from "../transports/kit/policy.ts";
 import { isTooLargeError } from "../transports/kit/rules.ts";
-import type { Delivery, SettleEntry, Subscription } from "../transports/kit/transport.ts";
+import type {
+  Delivery,
+  SettleEntry,
+  SubscribeOptions,
+  Subscription,
+} from "../transports/kit/transport.ts";
 import { readEnvelope } from "../core/reading.ts";
-import { Backlog } from "./backlog.ts";
 
 /** A message that a platform has pushed. */
 export interface PushedMessage {
@@ -143,9 +147,9 @@ export async function receivePushed(
   if (checked.length === 0) return results;
   await bq.internals.consumeFrom({
     policy: pushPolicy(bq.transport.policy),
-    subscribe: (queue, { receiving }) => {
+    subscribe: (queue, { lost }) => {
       const deliveries = checked.map((message) => toDelivery(queue, message));
-      return Promise.resolve(listSubscription(bq, deliveries, receiving, results, rejected));
+      return Promise.resolve(listSubscription(bq, deliveries, lost, results, rejected));
     },
   }, { ...given, maxMessages: checked.length });
   return results;
@@ -184,7 +188,7 @@ function toDelivery(queue: string, message: PushedMessage): Delivery {
     queue,
     body: typeof body === "string" ? encodeUtf8(body) : body,
     headers: sanitizeHeaders(stripReplay(headers)),
-    ...(key !== undefined && { key }),
+    ...(key !== undefined && { key, orderingUnit: key }),
     counting: { floor: attempt - 1 },
   };
 }
@@ -192,26 +196,43 @@ function toDelivery(queue: string, message: PushedMessage): Delivery {
 function listSubscription(
   bq: BabelQueue,
   deliveries: readonly Delivery[],
-  receiving: AbortSignal,
+  lost: SubscribeOptions["lost"],
   results: PushResult[],
   rejected: (index: number, cause: string) => void,
 ): Subscription {
   const indexes = new Map(deliveries.map((delivery, index) => [delivery, index]));
-  const backlog = new Backlog(deliveries);
+  const unreceived = new Set(deliveries);
+  const unsettled = new Set(deliveries);
+  /** The later messages of a key must not come back before one that stays with the sender. */
+  const stopKey = (index: number, result: PushResult): void => {
+    const { key } = deliveries[index]!;
+    if (key === undefined) return;
+    for (const later of deliveries.slice(index + 1)) {
+      if (later.key !== key || !unsettled.delete(later)) continue;
+      results[indexes.get(later)!] = result;
+      if (!unreceived.delete(later)) lost(later, new Error("an earlier message of its key failed"));
+    }
+  };
   return {
     maxConcurrentReceives: 1,
-    receive: (max) => backlog.take(max, receiving),
+    lookAhead: deliveries.length,
+    receive(max) {
+      const taken: Delivery[] = [];
+      for (const delivery of unreceived) {
+        if (taken.length === max) break;
+        unreceived.delete(delivery);
+        taken.push(delivery);
+      }
+      return Promise.resolve(taken);
+    },
     settle: (batch) =>
       batch.map(async (entry) => {
         const { delivery, settlement } = entry;
         const index = indexes.get(delivery)!;
+        unsettled.delete(delivery);
         const result = results[index] = await settle(bq, entry);
-        if (result.status === "done" || result.status === "deadLettered") backlog.finish(delivery);
-        else {
-          // The later messages of the key must not come back before this one.
-          const later = result.status === "retry" ? result : RETRY_NOW;
-          for (const one of backlog.stopKey(delivery)) results[indexes.get(one)!] = later;
-        }
+        if (result.status === "retry") stopKey(index, result);
+        if (result.status === "rejected") stopKey(index, RETRY_NOW);
         if (settlement.kind === "deadLetterNatively") {
           rejected(index, causeOf(delivery, settlement.reason, settlement.description));
         }

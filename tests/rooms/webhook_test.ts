@@ -245,3 +245,29 @@ test("webhook: the messages of a key run in order, and stop at its first failure
     assert.deepEqual([ran.slice(0, 2), ran.slice(2).sort()], [["a1", "b1"], ["a2", "b2"]]);
   });
 });
+
+test("webhook: a key waits for a handler of any length, without an error", async () => {
+  await withClient({}, async ({ bq, clock, seen }) => {
+    bq.handle(U, () => clock.sleep(45_000));
+    const pushed = [{ body: B0, key: "a" }, { body: B0, key: "a" }];
+    const results = await ended(receiveMessages(bq, pushed, { concurrency: 2 }), clock);
+    assert.deepEqual([results, seen.of("receiveFailed")], [[DONE, DONE], []]);
+  });
+});
+
+for (const concurrency of [1, 2, 4]) {
+  test(`webhook: a record that cannot be written stops its key, at concurrency ${concurrency}`, async () => {
+    const transport = memory();
+    transport.publish = () => Promise.resolve([{ status: "failed", error: new Error("full") }]);
+    await withClient({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
+      let runs = 0;
+      bq.handle(U, () => void runs++);
+      const pushed = ["not json", B0, B0].map((body) => ({ body, key: "a" }));
+      const results = await ended(
+        receiveMessages(bq, [...pushed, { body: B0 }], { concurrency }),
+        clock,
+      );
+      assert.deepEqual([results, runs, seen.of("leaseLost")], [[RETRY, RETRY, RETRY, DONE], 1, []]);
+    });
+  });
+}

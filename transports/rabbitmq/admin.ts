@@ -29,7 +29,7 @@ export type Bound = Map<string, number>;
 /** Longest time from the declaration of a quorum queue until it has a leader, in milliseconds. */
 const START_TIMEOUT_MS = 10_000;
 
-/** The same for an empty queue that another client may just have declared. It is short, because a full queue looks alike. */
+/** The same for an empty queue that another client may just have declared. It is short, because a queue that takes nothing looks alike. */
 const FOUND_START_TIMEOUT_MS = 2_000;
 
 /** Why a delay queue cannot be used, by the broker's code. */
@@ -104,6 +104,11 @@ export class Queues {
   /** Notes that a queue took a message. */
   started(queue: string): void {
     this.#starting.delete(queue);
+  }
+
+  /** Counts a queue that has refused a message. With messages it has started, so it is full. It never rejects. */
+  async recheck(queue: string): Promise<void> {
+    if (await this.#look(queue).catch(() => 0) > 0) this.started(queue);
   }
 
   /** Forgets a queue that does not exist any more. */

@@ -40,6 +40,8 @@ export class Entry {
   tries = 0;
   /** True when it was sent a second time. */
   again = false;
+  /** True when a queue that may be starting has refused it. */
+  refused = false;
   readonly #index: number;
 
   constructor(pending: PendingPublish, batch: Batch, index: number) {

@@ -12,6 +12,7 @@ import {
   type ConnectionStateEvent,
   importClient,
   SupervisedConnection,
+  tlsFailure,
   unlessAborted,
   withTimeout,
 } from "@bq/core/transport";
@@ -210,13 +211,15 @@ export class BrokerConnection {
 
   /**
    * A mistake in the name of the virtual host or in the rights on it shows at the first dial; later it is
-   * more likely that the virtual host is just coming up. The same holds for another protocol: a load
-   * balancer may answer while the broker is down. A refused login is no mistake where the next dial asks for
-   * fresh credentials.
+   * more likely that the virtual host is just coming up. The same holds for the handshake: a load
+   * balancer may answer while the broker is down, and a certificate can be renewed. A refused login is no
+   * mistake where the next dial asks for fresh credentials.
    */
   #failureOf(error: Error): ConnectionError {
     const failure = connectionError("connect to RabbitMQ", error);
-    const passes = (this.#wasUp && /\bvhost\b|does not speak/.test(failure.message)) ||
+    const passesLater = /\bvhost\b|does not speak/.test(failure.message) ||
+      tlsFailure(asError(failure.cause)) !== undefined;
+    const passes = (this.#wasUp && passesLater) ||
       (isRefusedLogin(failure.message) && this.#options.mayRelogin?.() === true);
     if (!failure.fatal || !passes) return failure;
     return new ConnectionError(failure.message, { cause: error, fatal: false });

@@ -110,7 +110,7 @@ const KNOWN: readonly Known[] = [
   },
 ];
 
-/** Advice for each failure of TLS; all are fatal. */
+/** Advice for each failure of TLS; all are fatal before the first connection. */
 const TLS_HINTS = {
   certificate:
     "the certificate is not trusted: give its authority as 'clientOptions.ca', or the right name as 'clientOptions.servername'",

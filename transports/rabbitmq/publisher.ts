@@ -94,7 +94,7 @@ export class Publisher {
   ): Promise<readonly PublishOutcome[]> {
     const batch = new Batch(queue, pendingPublishes);
     const abort = (): void => {
-      batch.cancel(this.#closing.signal.aborted ? CLOSED : this.#late());
+      batch.cancel(this.#closing.signal.aborted ? CLOSED : this.#late(batch));
       this.#changed();
     };
     signal?.addEventListener("abort", abort, { once: true });
@@ -150,13 +150,15 @@ export class Publisher {
   }
 
   /** Why a publish was not sent in its time. */
-  #late(): string {
+  #late({ entries }: Batch): string {
     const { broker } = this.#setup;
     const late = "its time is over";
     if (broker.blocked !== undefined) {
       return `${late}: the broker takes none now, ${broker.blocked}`;
     }
-    return broker.connection === undefined ? `${late}: ${broker.trouble.message}` : late;
+    if (broker.connection === undefined) return `${late}: ${broker.trouble.message}`;
+    const isRefused = entries.some(({ routingKey }) => this.#parked.get(routingKey)?.[0]?.refused);
+    return isRefused ? `${late}: ${REFUSED}` : late;
   }
 
   #head(): Entry | undefined {
@@ -192,7 +194,9 @@ export class Publisher {
     if (sentUntilMs === Infinity) return await new Promise((resolve) => this.#wake = resolve);
     const { clock } = this.#setup;
     const leftMs = sentUntilMs - clock.elapsed();
-    if (leftMs <= 0) return entry.end(failed(entry.pending.place.queue, new Error(this.#late())));
+    if (leftMs <= 0) {
+      return entry.end(failed(entry.pending.place.queue, new Error(this.#late(entry.batch))));
+    }
     const woken = new AbortController();
     this.#wake = (): void => woken.abort();
     await clock.sleep(leftMs, woken.signal);
@@ -338,8 +342,9 @@ export class Publisher {
     const isFirst = this.#parked.get(routingKey)?.[0] === entry;
     if (isFirst && isRefused && entry.state === "sent" && queues.mayBeStarting(routingKey)) {
       entry.state = "waiting";
+      entry.refused = true;
       const waited = clock.sleep(START_INTERVAL_MS, this.#closing.signal);
-      void waited.then(() => this.#unpark(routingKey));
+      void Promise.all([waited, queues.recheck(routingKey)]).then(() => this.#unpark(routingKey));
       return this.#changed();
     }
     if (returned !== undefined) this.#noRoute(entry, returned, isFirst);

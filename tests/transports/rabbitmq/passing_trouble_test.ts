@@ -5,14 +5,15 @@
  */
 
 import assert from "node:assert/strict";
-import { connect, createServer, type Socket } from "node:net";
 import { systemClock } from "@bq/core/codec";
+import type { PublishOutcome } from "@bq/core/transport";
 import amqp from "amqplib";
-import { B0, U } from "../../contract/vectors.ts";
+import { B0 } from "../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { context } from "../../fixtures/context.ts";
-import { eventually, test } from "../../fixtures/harness.ts";
+import { test } from "../../fixtures/harness.ts";
+import { assertOutlastsBalancer } from "./balancer.ts";
 import { type Fixture, withFixture } from "./fixture.ts";
 
 const ignore = await absentRabbitmq();
@@ -22,18 +23,38 @@ const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
 
 const body: Uint8Array = bytes(B0);
 
-it("a queue that another client declares first, with other arguments, is used as it is", async (fixture) => {
-  const connection = await amqp.connect(fixture.url, { noDelay: true });
+/** It refuses as a quorum queue without a leader does. */
+const TAKES_NOTHING = { "x-max-length": 0, "x-overflow": "reject-publish" };
+
+/** Opens a connection whose channels are changed before their use. */
+async function connectWith(
+  { url }: Fixture,
+  change: (channel: amqp.Channel) => void,
+): Promise<amqp.ChannelModel> {
+  const connection = await amqp.connect(url, { noDelay: true });
   const createChannel = connection.createChannel.bind(connection);
   connection.createChannel = async () => {
     const channel = await createChannel();
+    change(channel);
+    return channel;
+  };
+  return connection;
+}
+
+/** The error text of a publish that must have failed. */
+function failureOf([outcome]: readonly PublishOutcome[]): string {
+  assert.equal(outcome?.status, "failed");
+  return outcome.error.message;
+}
+
+it("a queue that another client declares first, with other arguments, is used as it is", async (fixture) => {
+  const connection = await connectWith(fixture, (channel) => {
     const assertQueue = channel.assertQueue.bind(channel);
     channel.assertQueue = async (queue, options) => {
       await fixture.admin.declare(fixture.queue, { "x-max-length": 10 });
       return await assertQueue(queue, options);
     };
-    return channel;
-  };
+  });
   const { transport } = await fixture.open({ client: connection });
   const outcomes = await transport.publish(fixture.queue, [{ body }]);
   await transport.close();
@@ -43,8 +64,7 @@ it("a queue that another client declares first, with other arguments, is used as
 
 it("the first publish to a queue that was found empty is repeated while the broker refuses it", async (fixture) => {
   const { admin, queue } = fixture;
-  // It refuses as a quorum queue without a leader does.
-  await admin.declare(queue, { "x-max-length": 0, "x-overflow": "reject-publish" });
+  await admin.declare(queue, TAKES_NOTHING);
   let waits = 0;
   const sleep: typeof systemClock.sleep = async (ms, signal) => {
     if (ms === 50 && ++waits === 3) {
@@ -59,44 +79,83 @@ it("the first publish to a queue that was found empty is repeated while the brok
   assert.deepEqual([waits, await admin.count(queue)], [3, 1]);
 });
 
-it("a load balancer that answers in HTTP while the broker is away does not end the worker", async (fixture) => {
-  const sockets: Set<Socket> = new Set();
-  let isAway = false;
-  let answers = 0;
-  const balancer = createServer((socket) => {
-    sockets.add(socket.on("error", () => {}));
-    if (isAway) {
-      socket.once("data", () => {
-        answers++;
-        socket.end("HTTP/1.1 503 Service Unavailable\r\n\r\n");
-      });
-      return;
-    }
-    const onward = connect(broker().port, "127.0.0.1").on("error", () => {});
-    sockets.add(onward);
-    socket.pipe(onward).pipe(socket);
+it("a load balancer that answers in HTTP while the broker is away does not end the worker", (fixture) =>
+  assertOutlastsBalancer(fixture, fixture.url));
+
+it("a queue that was found empty and is full by now fails the publish without the wait for a leader", async (fixture) => {
+  const { admin, queue } = fixture;
+  await admin.declare(queue, { "x-max-length": 1, "x-overflow": "reject-publish" });
+  const connection = await amqp.connect(fixture.url, { noDelay: true });
+  const createConfirmChannel = connection.createConfirmChannel.bind(connection);
+  connection.createConfirmChannel = async () => {
+    await admin.put(queue, body);
+    return await createConfirmChannel();
+  };
+  const transport = fixture.transport({ client: connection });
+  // On this clock the wait for a leader never ends.
+  await transport.open(context({ clock: { ...systemClock, elapsed: () => 0 } }));
+  const outcomes = await transport.publish(queue, [{ body }]);
+  await transport.close();
+  await connection.close();
+  assert.match(failureOf(outcomes), /the queue may be full/);
+});
+
+it("a publish whose time ends in the wait for a leader names the refusal", async (fixture) => {
+  await fixture.admin.declare(fixture.queue, TAKES_NOTHING);
+  const deadline = new AbortController();
+  const sleep: typeof systemClock.sleep = (ms, signal) => {
+    if (ms === 50) deadline.abort();
+    return systemClock.sleep(ms, signal);
+  };
+  const transport = fixture.transport();
+  await transport.open(context({ clock: { ...systemClock, elapsed: () => 0, sleep } }));
+  const outcomes = await transport.publish(fixture.queue, [{ body }], deadline);
+  assert.match(failureOf(outcomes), /its time is over: the broker refused it/);
+});
+
+it("a delay exchange that was refused is declared again after a minute, and not before", async (fixture) => {
+  const exchange = `delayed-${fixture.queue}`;
+  let declarations = 0;
+  let hasPlugin = false;
+  const connection = await connectWith(fixture, (channel) => {
+    const assertExchange = channel.assertExchange.bind(channel);
+    channel.assertExchange = (name, type, options) => {
+      declarations++;
+      // The plugin is not part of RabbitMQ: an exchange that does not delay stands in.
+      if (hasPlugin) return assertExchange(name, "direct", { autoDelete: true });
+      return assertExchange(name, type, options);
+    };
   });
-  await new Promise<void>((resolve) => balancer.listen(0, "127.0.0.1", resolve));
-  const url = new URL(fixture.url);
-  url.port = `${(balancer.address() as { port: number }).port}`;
-  const { bq, seen } = fixture.client({}, fixture.transport({ url: url.href }));
-  try {
-    bq.handle(U, () => {});
-    const run = bq.run();
-    await bq.publish(U, {});
-    await seen.waitFor("handled");
-    isAway = true;
-    for (const socket of sockets) socket.destroy();
-    const isRefused = (): boolean =>
-      seen.of("receiveFailed").some(({ error }) => /does not speak/.test(error.message));
-    await Promise.race([run, eventually(isRefused)]);
-    assert.ok(answers > 0);
-    isAway = false;
-    await fixture.admin.put(fixture.queue, body);
-    await Promise.race([run, seen.waitFor(() => seen.of("handled").length >= 2)]);
-  } finally {
-    await bq.close();
-    for (const socket of sockets) socket.destroy();
-    balancer.close();
+  let nowMs = 0;
+  const transport = fixture.transport({ client: connection, delay: { exchange } });
+  await transport.open(context({ clock: { ...systemClock, elapsed: () => nowMs } }));
+  const tries: unknown[] = [];
+  for (nowMs of [0, 59_999, 60_000]) {
+    const [outcome] = await transport.publish(fixture.queue, [{ body, delayMs: 1_000 }]);
+    tries.push([outcome!.status, declarations]);
+    hasPlugin = true;
+  }
+  await transport.close();
+  await connection.close();
+  assert.deepEqual(tries, [["failed", 1], ["failed", 1], ["confirmed", 2]]);
+});
+
+it("a delay queue that the broker refuses to declare fails the publish with that cause", async (fixture) => {
+  // The broker refuses a negative time to live with 406, and a name of its own with 403.
+  const refusals = [
+    ["", { "x-message-ttl": -1 }, /Cannot delay by queue .*invalid arg 'x-message-ttl'/],
+    ["amq.", {}, /Cannot delay by queue .*this user may not declare it/],
+  ] as const;
+  await fixture.admin.declare(fixture.queue);
+  for (const [prefix, args, cause] of refusals) {
+    const connection = await connectWith(fixture, (channel) => {
+      const assertQueue = channel.assertQueue.bind(channel);
+      channel.assertQueue = (queue) => assertQueue(prefix + queue, { arguments: args });
+    });
+    const { transport } = await fixture.open({ client: connection, delay: "queues" });
+    const outcomes = await transport.publish(fixture.queue, [{ body, delayMs: 1_000 }]);
+    await transport.close();
+    await connection.close();
+    assert.match(failureOf(outcomes), cause);
   }
 });

@@ -16,7 +16,8 @@ import {
   startRabbitmq,
 } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { afterFailedDial, ONE_MESSAGE } from "./fixture.ts";
+import { assertOutlastsBalancer } from "./balancer.ts";
+import { afterFailedDial, ONE_MESSAGE, withFixture } from "./fixture.ts";
 
 let certificates: Certificates = { ca: "", cert: "", key: "" };
 const ignore = await absentRabbitmq({ own: true }) || await absent("openssl", async () => {
@@ -66,3 +67,13 @@ test("a port without TLS, and one with it alone, say which scheme belongs to the
   await assert.rejects(secure.publish(URN, {}, { timeoutMs: 2_000 }), /wants TLS \(amqps:\/\/\)/);
   await secure.close();
 }, { ignore });
+
+test(
+  "a handshake that fails after the first connection does not end the worker",
+  () =>
+    withFixture(broker(), (fixture) =>
+      assertOutlastsBalancer(fixture, broker().tlsUrl!, {
+        clientOptions: { ca: certificates.ca },
+      })),
+  { ignore },
+);

@@ -10,7 +10,7 @@ import {
   type Delivery,
   messageOf,
   type Outgoing,
-  recordHeaders,
+  outgoingRecord,
   settledWithin,
   settleEach,
   type SettleEntry,
@@ -181,12 +181,8 @@ export class ArtemisSubscription implements Subscription {
         return await this.#replace(delivery, arrival, delivery.queue, copy);
       }
       case "deadLetter": {
-        const { record, queue, reason } = settlement;
-        // A gated record keeps the version that it was rejected for. Contract: G25.
-        const from: Delivery = { ...delivery, headers: recordHeaders(delivery.headers) };
-        const outgoing: Outgoing = reason === "gated"
-          ? { body: record, from, verbatim: true }
-          : { body: record, from };
+        const { queue, reason } = settlement;
+        const outgoing = outgoingRecord(delivery, settlement);
         // What was kept for good does not vanish when its time is over. A body that is refused may say
         // a count that is not the one that counts.
         const overrides = reason === "poison"

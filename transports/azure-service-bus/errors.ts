@@ -77,6 +77,9 @@ export function connectionError(doing: string, cause: unknown): ConnectionError 
     new ConnectionError(`Cannot ${doing}: ${explain(cause)}`, { fatal, cause });
 }
 
+/** A refusal that has had its time. The operations on a refused connection do not wait once more. */
+class LastingRefusal extends ConnectionError {}
+
 /**
  * Decides when the refusal of an operation is fatal: at once if the operation has never worked, else when
  * the refusal lasts.
@@ -98,8 +101,10 @@ export class Admission {
   /** As {@linkcode connectionError}, but not fatal while the refusal may still pass. */
   error(doing: string, cause: unknown): ConnectionError {
     const error = connectionError(doing, cause);
-    if (!error.fatal || !this.#worked || this.#refusals.record("")) return error;
-    return new ConnectionError(error.message, { cause: error.cause });
+    if (!error.fatal || !this.#worked || error instanceof LastingRefusal) return error;
+    return this.#refusals.record("")
+      ? new LastingRefusal(error.message, { cause: error.cause, fatal: true })
+      : new ConnectionError(error.message, { cause: error.cause });
   }
 }
 

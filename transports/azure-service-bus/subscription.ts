@@ -11,8 +11,8 @@ import {
   firstOf,
   isTooLargeError,
   type Outgoing,
+  outgoingRecord,
   type PublishOutcome,
-  recordHeaders,
   settleEach,
   type SettleEntry,
   type Settlement,
@@ -220,16 +220,11 @@ export class ServiceBusSubscription implements Subscription {
   async #writeRecord(
     delivery: Delivery,
     unsettled: Unsettled,
-    { queue, record, reason }: Extract<Settlement, { kind: "deadLetter" }>,
+    settlement: Extract<Settlement, { kind: "deadLetter" }>,
   ): Promise<void> {
     const { clock, writeRecord } = this.#setup;
-    const outgoing: Outgoing = {
-      body: record,
-      from: { ...delivery, headers: recordHeaders(delivery.headers) },
-      recordOf: delivery.queue,
-      // Unchanged bytes keep their properties: a gated message its version, a large one its size.
-      ...(reason === "gated" || record === delivery.body ? { verbatim: true } : {}),
-    };
+    const { queue } = settlement;
+    const outgoing = outgoingRecord(delivery, settlement);
     unsettled.state = "writing";
     try {
       const [outcome] = await withTimeout(

@@ -72,6 +72,7 @@ export {
   NO_HEADERS,
   notOpen,
   outgoingHeaders,
+  outgoingRecord,
   refuseDelays,
   tooLargeOutcome,
   uncertainOutcome,

@@ -6,9 +6,9 @@
  */
 
 import { BabelQueueError, PublishUncertainError } from "../../core/errors.ts";
-import { type HeaderCarrier, sanitizeHeaders } from "../../core/headers.ts";
+import { type HeaderCarrier, recordHeaders, sanitizeHeaders } from "../../core/headers.ts";
 import { messageOf } from "../../core/thrown.ts";
-import type { Outgoing, PublishDelay, PublishOutcome } from "./transport.ts";
+import type { Delivery, Outgoing, PublishDelay, PublishOutcome, Settlement } from "./transport.ts";
 
 /** The headers of a message that has none, frozen and without a prototype. */
 export const NO_HEADERS: HeaderCarrier = /* @__PURE__ */ Object.freeze(Object.create(null));
@@ -172,4 +172,23 @@ export function outgoingHeaders(message: Outgoing): HeaderCarrier | undefined {
   if (from === undefined) return headers;
   if (verbatim || headers === undefined) return from.headers;
   return sanitizeHeaders({ ...from.headers, ...headers });
+}
+
+/**
+ * The write of a dead-letter record. Unchanged bytes keep their native metadata: a gated message its
+ * version, and a large one its size. Contract: G25.
+ *
+ * @param delivery The message that the record replaces.
+ * @param settlement Its settlement.
+ */
+export function outgoingRecord(
+  delivery: Delivery,
+  { record, reason }: Extract<Settlement, { kind: "deadLetter" }>,
+): Outgoing {
+  return {
+    body: record,
+    from: { ...delivery, headers: recordHeaders(delivery.headers) },
+    recordOf: delivery.queue,
+    ...((reason === "gated" || record === delivery.body) && { verbatim: true }),
+  };
 }

@@ -11,8 +11,7 @@ import {
   type Delivery,
   isTooLargeError,
   messageOf,
-  type Outgoing,
-  recordHeaders,
+  outgoingRecord,
   settleEach,
   type SettleEntry,
   type Settlement,
@@ -29,7 +28,7 @@ import {
 import { MAX_ENTRIES } from "./batches.ts";
 import type { ReceivedMessage } from "./client.ts";
 import { type BrokerConnection, REFUSAL_TIMEOUT_MS } from "./connection.ts";
-import { connectionError } from "./errors.ts";
+import { connectionError, UnsentError } from "./errors.ts";
 import { toDelivery } from "./message.ts";
 import { MAX_VISIBILITY_MS } from "./policy.ts";
 import type { Publisher } from "./publisher.ts";
@@ -241,7 +240,8 @@ export class SqsSubscription implements Subscription {
       if (attempt) this.#unanswered.push(attempt);
       this.maxConcurrentReceives = 1;
       const error = connectionError(`receive from '${queue}'`, cause);
-      if (!error.fatal || !this.#hasReceived) throw error;
+      // A refused connection has had its time already.
+      if (!error.fatal || !this.#hasReceived || cause instanceof UnsentError) throw error;
       const nowMs = this.#context.clock.elapsed();
       const fatal = nowMs - (this.#refusedSinceMs ??= nowMs) >= REFUSAL_TIMEOUT_MS;
       throw new ConnectionError(error.message, { cause, fatal });
@@ -323,17 +323,10 @@ export class SqsSubscription implements Subscription {
   async #writeRecord(
     delivery: Delivery,
     receipt: Receipt,
-    { record, queue, reason }: Extract<Settlement, { kind: "deadLetter" }>,
+    settlement: Extract<Settlement, { kind: "deadLetter" }>,
   ): Promise<void> {
-    const from: Delivery = { ...delivery, headers: recordHeaders(delivery.headers) };
-    // Unchanged bytes keep their attributes: a gated message its version, a large one its size. Contract: G25.
-    const outgoing: Outgoing = {
-      body: record,
-      from,
-      recordOf: delivery.queue,
-      ...((reason === "gated" || record === delivery.body) && { verbatim: true }),
-    };
-    const message = { outgoing, native: receipt.native };
+    const { queue } = settlement;
+    const message = { outgoing: outgoingRecord(delivery, settlement), native: receipt.native };
     try {
       await withTimeout(
         WRITE_TIMEOUT_MS,

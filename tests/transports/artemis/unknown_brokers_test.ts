@@ -103,3 +103,15 @@ test("a message beyond the limit of the link fails alone, and its record ends as
     assert.equal((await bq.consume({ maxMessages: 1 })).deadLettered, 1);
     assert.deepEqual(stored, [[fixture.dead, B0]]);
   }));
+
+test("a foreign message that fits only without the contract's properties is dead-lettered", () =>
+  withPlainBroker(async (fixture, url, stored) => {
+    const nearlyFull = B0.replace('"id":7', `"id":"${"x".repeat(930 - B0.length)}"`);
+    stored.push([fixture.queue, nearlyFull]);
+    const { bq } = fixture.clientOn(artemis(url), { deadLetter: true, maxAttempts: 1 });
+    bq.handle(U, () => {
+      throw new Error("boom");
+    });
+    assert.equal((await bq.consume({ maxMessages: 1 })).deadLettered, 1);
+    assert.deepEqual(stored, [[fixture.dead, nearlyFull]]);
+  }));

@@ -10,7 +10,7 @@ import { serviceBusRest } from "@bq/azure-service-bus/rest";
 import { NonRetriableError } from "@bq/core";
 import { redrive } from "@bq/core/redrive";
 import { settleOne } from "@bq/core/testing";
-import { type Clock, systemClock, type TransportEvent } from "@bq/core/transport";
+import { type Clock, isTooLargeError, systemClock, type TransportEvent } from "@bq/core/transport";
 import { receiveMessages } from "@bq/core/webhook";
 import { B0, b0, U } from "../../contract/vectors.ts";
 import { startProxy } from "../../fixtures/brokers/mod.ts";
@@ -81,6 +81,19 @@ test("a message that its properties make too large fails alone", async (fixture)
     sizes.map((_, n) => n < failed ? "failed" : "confirmed"),
   );
 }, { maxBytes: 1_024 });
+
+test("a transfer that a lowered limit rejects fails as too large, and alone", async (fixture) => {
+  const transport = await fixture.transport();
+  await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+  // The open link still announces the old limit.
+  await fixture.call("configure", fixture.queue, { maxBytes: 1_024 });
+  const messages = [10, 2_000, 10].map((size) => ({ body: new Uint8Array(size) }));
+  const outcomes = await transport.publish(fixture.queue, messages);
+  assert.deepEqual(
+    outcomes.map((one) => "error" in one ? [one.status, isTooLargeError(one.error)] : one.status),
+    ["confirmed", ["failed", true], "confirmed"],
+  );
+});
 
 test("a record that is too large becomes the unchanged bytes", async (fixture) => {
   await fixture.store(B0);
@@ -162,6 +175,24 @@ test("a refused login that worked before is fatal after two minutes", async (fix
   await detached;
   for (aheadMs of [0, 40_000, 80_000, 120_000]) {
     await assert.rejects(subscription.receive(1, 0), { fatal: aheadMs === 120_000 });
+  }
+});
+
+test("a key that is refused at each redial is fatal after two minutes", async (fixture) => {
+  let aheadMs = 0;
+  const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + aheadMs };
+  const setKey = (key: string) =>
+    fixture.call("policy", fixture.queue, { key, rights: ["Listen"] });
+  await setKey("k");
+  const transport = fixture.make({ credentials: { username: fixture.queue, password: "k" } });
+  const subscription = await fixture.subscribe(await fixture.opened(transport, { clock }));
+  await setKey("rotated");
+  const closed = assert.rejects(subscription.receive(1, 30_000), { fatal: false });
+  await fixture.call("closeConnections");
+  await closed;
+  for (aheadMs of [0, 40_000, 80_000, 120_000]) {
+    const fatal = aheadMs === 120_000;
+    await assert.rejects(subscription.receive(1, 0), { fatal, message: /Cannot log in/ });
   }
 });
 

@@ -5,7 +5,8 @@
  */
 
 import { withHttp } from "../../fixtures/http.ts";
-import { ACCOUNT } from "../../fixtures/brokers/mod.ts";
+import { absentSqs, ACCOUNT, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
+import { test } from "../../fixtures/harness.ts";
 import { type Fixture, type FixtureOptions, withFixture } from "./fixture.ts";
 
 /** A request to SQS. */
@@ -88,4 +89,18 @@ export async function withFaultProxy(
     });
     return withFixture(url, (fixture) => work(fixture, running), options);
   });
+}
+
+/** Starts one SQS for a test file. Returns the function that registers a test behind a fault proxy. */
+export async function faultTests(): Promise<
+  (
+    title: string,
+    work: (fixture: Fixture, proxy: FaultProxy) => Promise<void>,
+    options?: FixtureOptions,
+  ) => void
+> {
+  const ignore = await absentSqs();
+  const broker = brokerOfFile(ignore, () => startSqs());
+  return (title, work, options) =>
+    test(`SQS: ${title}`, () => withFaultProxy(broker().url, work, options), { ignore });
 }

@@ -9,22 +9,14 @@ import { fakeClock, settleOne } from "@bq/core/testing";
 import { systemClock, type TransportEvent } from "@bq/core/transport";
 import { sqsFetch } from "@bq/sqs/fetch";
 import { B0, U } from "../../contract/vectors.ts";
-import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { gate } from "../../fixtures/client.ts";
-import { eventually, test } from "../../fixtures/harness.ts";
-import {
-  awsError,
-  type Fault,
-  type FaultProxy,
-  refuseFirst,
-  withFaultProxy,
-} from "./fault_proxy.ts";
-import type { Fixture, FixtureOptions } from "./fixture.ts";
+import { eventually } from "../../fixtures/harness.ts";
+import { awsError, type Fault, type FaultProxy, faultTests, refuseFirst } from "./fault_proxy.ts";
+import type { Fixture } from "./fixture.ts";
 import { CREDENTIALS } from "./harness.ts";
 
-const ignore = await absentSqs();
-const broker = brokerOfFile(ignore, () => startSqs());
+const faultTest = await faultTests();
 
 const SEND = "SendMessageBatch";
 const CHANGE = "ChangeMessageVisibilityBatch";
@@ -32,14 +24,6 @@ const throttle = awsError(400, "RequestThrottled");
 const deny = awsError(403, "AccessDenied");
 const unavailable: Fault = () => new Response("<html>busy</html>", { status: 503 });
 const garble: Fault = ({ forward }) => forward().then(() => new Response("<html>"));
-
-function faultTest(
-  title: string,
-  work: (fixture: Fixture, proxy: FaultProxy) => Promise<void>,
-  options?: FixtureOptions,
-): void {
-  test(`SQS: ${title}`, () => withFaultProxy(broker().url, work, options), { ignore });
-}
 
 for (const by of ["sqs()", "sqsFetch()"]) {
   const make = (fixture: Fixture, proxy: FaultProxy, credentials = () => CREDENTIALS) => {

@@ -9,30 +9,22 @@ import assert from "node:assert/strict";
 import { SQSClient } from "@aws-sdk/client-sqs";
 import { NonRetriableError } from "@bq/core";
 import { redrive } from "@bq/core/redrive";
+import { systemClock } from "@bq/core/transport";
 import { receiveMessages } from "@bq/core/webhook";
 import type { SqsOptions } from "@bq/sqs";
 import { sqsFetch } from "@bq/sqs/fetch";
 import { B0, U } from "../../contract/vectors.ts";
-import { absentSqs, brokerOfFile, startProxy, startSqs } from "../../fixtures/brokers/mod.ts";
+import { startProxy } from "../../fixtures/brokers/mod.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { gate } from "../../fixtures/client.ts";
-import { test } from "../../fixtures/harness.ts";
-import { awsError, type FaultProxy, refuseFirst, withFaultProxy } from "./fault_proxy.ts";
-import type { Fixture, FixtureOptions } from "./fixture.ts";
+import { eventually } from "../../fixtures/harness.ts";
+import { awsError, type FaultProxy, faultTests, refuseFirst } from "./fault_proxy.ts";
+import type { Fixture } from "./fixture.ts";
 import { CREDENTIALS } from "./harness.ts";
 
-const ignore = await absentSqs();
-const broker = brokerOfFile(ignore, () => startSqs());
+const troubleTest = await faultTests();
 const SEND = "SendMessageBatch";
 const ONE = { maxMessages: 1, waitMs: 30_000 };
-
-function troubleTest(
-  title: string,
-  work: (fixture: Fixture, proxy: FaultProxy) => Promise<void>,
-  options?: FixtureOptions,
-): void {
-  test(`SQS: ${title}`, () => withFaultProxy(broker().url, work, options), { ignore });
-}
 
 function fail(text: string = "broken"): () => never {
   return () => {
@@ -135,6 +127,26 @@ troubleTest("a provider that fails to refresh is asked again", async (fixture, p
   await bq.publish(U, {});
   assert.deepEqual(await fixture.peer.count(fixture.queue), [1, 0, 0]);
 });
+
+troubleTest(
+  "a key that is refused at each redial is fatal after two minutes",
+  async (fixture, proxy) => {
+    let aheadMs = 0;
+    const clock = { ...systemClock, elapsed: () => aheadMs };
+    const transport = await fixture.opened(fixture.own(proxy.options), { clock, random: () => 0 });
+    const subscription = await fixture.subscribe(transport);
+    await subscription.receive(1, 0);
+    const dialsAtMs = [0, 40_000, 80_000, 120_000];
+    proxy.fault = (request) => {
+      if (request.action !== "ListQueues") return new Response("<html>");
+      aheadMs = dialsAtMs.shift() ?? aheadMs;
+      return awsError(403, "InvalidClientTokenId")(request);
+    };
+    await assert.rejects(subscription.receive(1, 0), { fatal: false });
+    await eventually(() => assert.rejects(subscription.receive(1, 0), { fatal: true }));
+    assert.equal(aheadMs, 120_000);
+  },
+);
 
 troubleTest("a FIFO receive whose answer is lost is repeated (S10)", async (fixture, proxy) => {
   await fixture.peer.send(fixture.queue, B0);

@@ -101,13 +101,13 @@ export class AmqpConnection {
       const entity = this.#entity(address, "Send");
       this.#senders.set(link, entity);
       // [sdk] The SDK reads the size limit from the link.
-      stateOf(link).local.attach["max_message_size"] = maxBytesOf(entity);
+      const announced = stateOf(link).local.attach["max_message_size"] = maxBytesOf(entity);
       link.on("message", ({ message, delivery }) => {
         if (!link.is_open()) return;
         const batch = delivery.format === BATCH_FORMAT;
         const bytes: Buffer = batch ? message : encodings.get(message);
         // [amqp] An oversize transfer gets no answer: it closes the link.
-        if (bytes.length > maxBytesOf(entity)) {
+        if (bytes.length > announced) {
           const description = `The message of ${bytes.length} bytes exceeds the limit of the link.`;
           return link.close({ condition: "amqp:link:message-size-exceeded", description });
         }

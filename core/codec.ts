@@ -13,7 +13,7 @@ import { identityOf, isObject, own } from "./fold.ts";
 import { resolved, toJson } from "./json.ts";
 import { dataOf, extensionsOf, jobOf, queueOf, traceIdOf } from "./make.ts";
 import type { PolyglotMessage } from "./polyglot_message.ts";
-import { validateBody, type Validation } from "./reading.ts";
+import { decodeBody } from "./reading.ts";
 import { encodeUtf8 } from "./text.ts";
 import { attempt } from "./thrown.ts";
 import { uuid } from "./uuid.ts";
@@ -251,27 +251,29 @@ function written(given: unknown): Record<string, unknown> {
 }
 
 function decode(body: Uint8Array | string, options: DecodeOptions = {}): IncomingEnvelope {
-  const validation = validateBody(body, { bigint: options.bigint === true });
-  const envelope = envelopeWithWarnings(validation, options);
-  if (validation.readable && identityOf(envelope) === "") {
+  const envelope = decoded(body, options);
+  if (envelope !== null && identityOf(envelope) === "") {
     throw new BabelQueueError(
       "invalid_envelope",
       "Cannot decode an envelope: neither job nor urn is a string that is not blank",
     );
   }
-  return envelope;
+  return envelope ?? {};
 }
 
 function decodeLenient(
   body: Uint8Array | string,
   options: DecodeOptions = {},
 ): IncomingEnvelope {
-  return envelopeWithWarnings(validateBody(body, { bigint: options.bigint === true }), options);
+  return decoded(body, options) ?? {};
 }
 
-function envelopeWithWarnings(status: Validation, { onWarning }: DecodeOptions): IncomingEnvelope {
-  for (const warning of status.warnings) onWarning?.(warning);
-  return status.envelope();
+/** Decodes a body and reports its warnings; null when it is no JSON object. */
+function decoded(body: Uint8Array | string, options: DecodeOptions): IncomingEnvelope | null {
+  const folded = decodeBody(body, options.bigint === true);
+  if (folded === null) return null;
+  for (const warning of folded.warnings) options.onWarning?.(warning);
+  return folded.envelope;
 }
 
 function reject(envelope: unknown): RejectReason | null {

@@ -21,7 +21,11 @@ import {
 /** Required type of a typed member; null always counts as absent. */
 type Kind = "a string" | "an object" | "a 64-bit integer";
 
-const ROOT_KINDS: ReadonlyMap<string, Kind> = new Map<string, Kind>([
+/** The typed members of an object. */
+export type Kinds = ReadonlyMap<string, Kind>;
+
+/** The typed members of an envelope. */
+export const ROOT_KINDS: Kinds = new Map<string, Kind>([
   ["trace_id", "a string"],
   ["data", "an object"],
   ["meta", "an object"],
@@ -29,7 +33,7 @@ const ROOT_KINDS: ReadonlyMap<string, Kind> = new Map<string, Kind>([
   ["dead_letter", "an object"],
 ]);
 
-const META_KINDS: ReadonlyMap<string, Kind> = new Map<string, Kind>([
+const META_KINDS: Kinds = new Map<string, Kind>([
   ["id", "a string"],
   ["queue", "a string"],
   ["lang", "a string"],
@@ -37,7 +41,7 @@ const META_KINDS: ReadonlyMap<string, Kind> = new Map<string, Kind>([
   ["created_at", "a 64-bit integer"],
 ]);
 
-const DEAD_LETTER_KINDS: ReadonlyMap<string, Kind> = new Map<string, Kind>([
+const DEAD_LETTER_KINDS: Kinds = new Map<string, Kind>([
   ["reason", "a string"],
   ["error", "a string"],
   ["exception", "a string"],
@@ -112,21 +116,22 @@ export function illTyped(text: string, root: ObjectSpan): string | null {
         text[skipSpace(text, member.valueStart + 1)] === "]";
       return `${member.name} is not ${kind}${isEmptyList ? EMPTY_LIST_HINT : ""}`;
     }
-    const inner = member.name === "meta"
-      ? META_KINDS
-      : member.name === "dead_letter"
-      ? DEAD_LETTER_KINDS
-      : undefined;
+    const inner = kindsInside(member.name);
     const finding = inner && illTypedInside(text, member, inner);
     if (finding) return finding;
   }
   return null;
 }
 
+/** The typed members inside a member of an envelope. */
+export function kindsInside(name: string): Kinds | undefined {
+  return name === "meta" ? META_KINDS : name === "dead_letter" ? DEAD_LETTER_KINDS : undefined;
+}
+
 function illTypedInside(
   text: string,
   outer: Member,
-  kinds: ReadonlyMap<string, Kind>,
+  kinds: Kinds,
 ): string | null {
   const names = kinds === META_KINDS ? META_NAMES : DEAD_LETTER_NAMES;
   for (const member of nested(text, outer, names)?.members ?? []) {

@@ -8,6 +8,8 @@
 
 /** A shorter part goes to the exact scans at once. */
 const MIN_BYTES = 4_096;
+/** Maximum number of bytes that the pass reads behind its part. */
+export const READ_BEHIND = 7;
 /** Score of two bytes that may belong to an exponent; above every limit of nesting. */
 const EXPONENT = 0xffff;
 

@@ -4,9 +4,10 @@
  * @module
  */
 
-import { MAX_NESTING, SCHEMA_VERSION } from "./contract.ts";
-import type { EnvelopeWarning, IncomingEnvelope, JsonObject } from "./envelope.ts";
-import { fold, isIdentity, isObject, own } from "./fold.ts";
+import { MAX_NESTING } from "./contract.ts";
+import { type Cut, cutOf, parseAround } from "./cut.ts";
+import type { JsonObject } from "./envelope.ts";
+import { fold, type Folded, isObject } from "./fold.ts";
 import { illTyped, lastMember, layoutOf } from "./layout.ts";
 import {
   hasManyDigits,
@@ -15,7 +16,7 @@ import {
   overflows,
   parseExactly,
 } from "./numbers.ts";
-import { isPlain } from "./prescan.ts";
+import { isPlain, READ_BEHIND } from "./prescan.ts";
 import {
   type Frame,
   frameOfText,
@@ -28,6 +29,15 @@ import {
 import { nestsTooDeep, type ObjectSpan, skipSpace } from "./scan.ts";
 import { splitsPair } from "./surrogates.ts";
 import { textOf } from "./text.ts";
+import { attempt } from "./thrown.ts";
+import {
+  CanonicalValidation,
+  type DetailedValidation,
+  FullValidation,
+  type Validation,
+} from "./validation.ts";
+
+export type { Validation };
 
 /** Options of reading a body. */
 export interface ReadOptions {
@@ -45,38 +55,6 @@ export interface ReadOptions {
    * @default {false}
    */
   readonly wide?: boolean;
-}
-
-/** Validation of a whole body, decided once, before a handler runs. Contract: C44–C48. */
-export interface Validation {
-  /**
-   * `ok`; `no_identity` when neither `job` nor `urn` is a non-blank string; `poison` when the body
-   * breaks a rule. The last two are settled in the same way.
-   */
-  readonly status: "ok" | "no_identity" | "poison";
-  /** The reason why it is not `ok`; empty otherwise. It never quotes the body. */
-  readonly cause: string;
-  /** The payload; null when it is missing or null. */
-  readonly data: JsonObject | null;
-  /** The `meta` member without forbidden members; empty when it is missing. */
-  readonly meta: JsonObject;
-  /** `attempts` as in the bytes, 0 when it is missing or null. */
-  readonly envelopeAttempts: number;
-  /**
-   * The required members that are missing, null or blank, of these: `trace_id`, `data`, `meta`,
-   * `attempts`, `meta.schema_version`.
-   */
-  readonly missing: readonly string[];
-  /** False when `meta.schema_version` is there and not 1. Contract: C47. */
-  readonly versionSupported: boolean;
-  /** True when `data` contains integers beyond 2^53. */
-  readonly inexactIntegers: boolean;
-  /** Members that reading removed or ignored. */
-  readonly warnings: readonly EnvelopeWarning[];
-  /** True when the body has the canonical shape throughout, so that a splice need not look at it again. */
-  readonly canonical: boolean;
-  /** The envelope: `urn` folded into `job`, forbidden members removed; empty when the body is no JSON object. */
-  envelope(): IncomingEnvelope;
 }
 
 /**
@@ -181,46 +159,86 @@ export function readEnvelope(
   return new EnvelopeReading(body, options);
 }
 
+/** Deepest nesting of `data`, itself counted as 1. */
+const DATA_NESTING = MAX_NESTING - 1;
+
 const NOT_FINITE = "data holds a number that is no finite double";
 const NOT_FINITE_ANYWHERE = "the body holds a number that is no finite double";
 const HALF_PAIR = "the body escapes half a surrogate pair";
 const NOT_JSON = "the body is no valid JSON";
 const NO_IDENTITY = "neither job nor urn is a string that is not blank";
 
-/** Validates a body. */
-export function validateBody(body: Uint8Array | string, options: ReadOptions): DetailedValidation {
+/** Below this length a canonical envelope is decoded faster through its frame than as a whole. */
+const MAX_FRAMED_DECODE = 1_024;
+
+/** Parses and folds a body; null when it is no JSON object. The envelope of poison is decoded too, so nothing is validated. */
+export function decodeBody(body: Uint8Array | string, bigint: boolean): Folded | null {
   const text = textOf(body);
-  if (text === null) return unreadable("poison", "the body is not valid UTF-8");
-  const frame = frameOfText(text);
-  return (frame && validateFrame(body, text, frame, options)) ?? validateText(body, text, options);
+  if (text === null) return null;
+  const frame = text.length < MAX_FRAMED_DECODE ? frameOfText(text) : null;
+  if (frame !== null || (bigint && mayHoldLongInteger(text))) {
+    const validation = validateQuickly(body, text, frame, { bigint }) ??
+      validateExactly(text, { bigint });
+    return validation.readable
+      ? { envelope: validation.envelope(), warnings: validation.warnings }
+      : null;
+  }
+  const parsed: unknown = nestsTooDeep(text, MAX_NESTING) ? null : attempt(() => JSON.parse(text));
+  return isObject(parsed) ? fold(parsed) : null;
 }
 
-/** Validates a canonical envelope; null when it needs the slow path. */
-function validateFrame(
+/** Validates a body. */
+function validateBody(body: Uint8Array | string, options: ReadOptions): DetailedValidation {
+  const text = textOf(body);
+  if (text === null) return unreadable("poison", "the body is not valid UTF-8");
+  return validateQuickly(body, text, frameOfText(text), options) ?? validateExactly(text, options);
+}
+
+/**
+ * The fast path: it parses `data` apart from the rest, without a scan of its members.
+ *
+ * @param frame The frame of the text. With one, the rest needs no parse.
+ * @returns Null to leave the body to the exact path.
+ */
+export function validateQuickly(
   body: Uint8Array | string,
   text: string,
-  frame: Frame,
+  frame: Frame | null,
   { bigint = false, wide = false }: ReadOptions,
 ): DetailedValidation | null {
-  const slice = text.slice(frame.dataStart, text.length - frame.dataTail);
-  const room = MAX_NESTING - 1;
-  // The offsets count characters, so in bytes they include at least all of `data`.
-  const plain = body instanceof Uint8Array &&
-    isPlain(body, frame.dataStart, body.length - frame.dataTail, room) && !hasManyDigits(slice);
-  if (!plain && (nestsTooDeep(slice, room) || overflows(slice))) return null;
+  const cut = frame ?? cutOf(text);
+  if (cut === null) return null;
+  const slice = text.slice(cut.dataStart, text.length - cut.dataTail);
+  const plain = isPlainData(body, cut, slice);
+  if (!plain && (nestsTooDeep(slice, DATA_NESTING) || overflows(slice))) return null;
   // Outside of its data a canonical envelope has neither escapes nor numbers of any length.
-  if (wide && splitsPair(slice)) return null;
+  if (wide && (frame ? splitsPair(slice) : beyondCjson(text) !== null)) return null;
+  const parse = bigint && mayHoldLongInteger(body) ? parseExactly : JSON.parse;
   try {
-    const data = bigint && mayHoldLongInteger(body) ? parseExactly(slice) : JSON.parse(slice);
-    return new CanonicalValidation(body, frame, data as JsonObject);
+    if (frame) return new CanonicalValidation(body, frame, parse(slice) as JsonObject);
+    const parsed = parseAround(text, cut);
+    if (parsed === null) return null;
+    parsed["data"] = parse(slice);
+    return readable(parsed, slice, routingFieldsOfEnvelope(parsed), null);
   } catch {
-    return null;
+    // A frame does not see members between `data` and `meta`.
+    return frame && validateQuickly(body, text, null, { bigint, wide });
   }
 }
 
-/** Validates a body of any shape. */
-function validateText(
+/** Returns true when one pass over the bytes shows that `data` is neither too deep nor overflows. */
+function isPlainData(
   body: Uint8Array | string,
+  { dataStart, dataTail }: Cut,
+  slice: string,
+): boolean {
+  // The offsets count characters, so in bytes they include at least all of `data`.
+  return body instanceof Uint8Array && dataTail >= READ_BEHIND &&
+    isPlain(body, dataStart, body.length - dataTail, DATA_NESTING) && !hasManyDigits(slice);
+}
+
+/** The exact path: it validates a body of any shape, and names the cause. */
+export function validateExactly(
   text: string,
   { bigint = false, wide = false }: ReadOptions,
 ): DetailedValidation {
@@ -240,19 +258,27 @@ function validateText(
     ? routingFieldsOfEnvelope(parsed)
     : routingFieldsOfLayout(text, root);
   const data = lastMember(root, "data");
-  let inexact = false;
-  if (data !== undefined && mayHoldLongInteger(body)) {
-    const slice = text.slice(data.valueStart, data.valueEnd);
-    inexact = holdsLongInteger(slice);
-    if (bigint && inexact) parsed["data"] = parseExactly(slice);
+  const slice = data ? text.slice(data.valueStart, data.valueEnd) : "";
+  if (bigint && mayHoldLongInteger(text) && holdsLongInteger(slice)) {
+    parsed["data"] = parseExactly(slice);
   }
+  return readable(parsed, slice, route, cause);
+}
+
+/** The validation of a JSON object; `cause` is the rule that it breaks. */
+function readable(
+  parsed: Record<string, unknown>,
+  dataText: string,
+  route: RoutingFields,
+  cause: string | null,
+): DetailedValidation {
   const status = cause !== null ? "poison" : route.urn === "" ? "no_identity" : "ok";
   return new FullValidation({
     status,
     cause: cause ?? (status === "ok" ? "" : NO_IDENTITY),
     parsed,
     route,
-    inexactIntegers: inexact,
+    dataText,
     readable: true,
   });
 }
@@ -280,161 +306,7 @@ function unreadable(status: "poison" | "no_identity", cause: string): DetailedVa
     cause,
     parsed: {},
     route: NO_ROUTING_FIELDS,
-    inexactIntegers: false,
+    dataText: "",
     readable: false,
   });
-}
-
-const NONE: readonly never[] = /* @__PURE__ */ Object.freeze([]);
-
-/** A status, and what only the codec asks. */
-export interface DetailedValidation extends Validation {
-  /** The routing fields. */
-  readonly route: RoutingFields;
-  /** True when the body is a JSON object at all. */
-  readonly readable: boolean;
-}
-
-/** The validation on a canonical envelope, which is `ok` and complete. */
-export class CanonicalValidation implements DetailedValidation {
-  readonly data: JsonObject;
-  readonly route: Frame;
-  readonly #body: Uint8Array | string;
-  #meta: JsonObject | undefined;
-  #inexactIntegers: boolean | undefined;
-
-  constructor(body: Uint8Array | string, frame: Frame, data: JsonObject) {
-    this.data = data;
-    this.route = frame;
-    this.#body = body;
-  }
-
-  get status(): "ok" {
-    return "ok";
-  }
-
-  get cause(): string {
-    return "";
-  }
-
-  get missing(): readonly string[] {
-    return NONE;
-  }
-
-  get versionSupported(): boolean {
-    return true;
-  }
-
-  get warnings(): readonly EnvelopeWarning[] {
-    return NONE;
-  }
-
-  get canonical(): boolean {
-    return true;
-  }
-
-  get readable(): boolean {
-    return true;
-  }
-
-  get envelopeAttempts(): number {
-    return this.route.envelopeAttempts;
-  }
-
-  get meta(): JsonObject {
-    const { messageId, queue, lang, createdAt } = this.route;
-    return this.#meta ??= {
-      id: messageId,
-      queue,
-      lang,
-      schema_version: SCHEMA_VERSION,
-      created_at: createdAt,
-    };
-  }
-
-  get inexactIntegers(): boolean {
-    return this.#inexactIntegers ??= mayHoldLongInteger(this.#body) &&
-      holdsLongInteger(this.#dataText());
-  }
-
-  envelope(): IncomingEnvelope {
-    const { urn, traceId, envelopeAttempts } = this.route;
-    return {
-      job: urn,
-      trace_id: traceId,
-      data: this.data,
-      meta: this.meta,
-      attempts: envelopeAttempts,
-    };
-  }
-
-  #dataText(): string {
-    const text = textOf(this.#body) ?? "";
-    return text.slice(this.route.dataStart, text.length - this.route.dataTail);
-  }
-}
-
-/** Input of a {@linkcode FullValidation}. */
-export interface Findings {
-  readonly status: "ok" | "no_identity" | "poison";
-  readonly cause: string;
-  readonly parsed: IncomingEnvelope;
-  readonly route: RoutingFields;
-  readonly inexactIntegers: boolean;
-  readonly readable: boolean;
-}
-
-/** The validation on a body of any other shape. */
-export class FullValidation implements DetailedValidation {
-  readonly status: "ok" | "no_identity" | "poison";
-  readonly cause: string;
-  readonly data: JsonObject | null;
-  readonly meta: JsonObject;
-  readonly envelopeAttempts: number;
-  readonly missing: readonly string[];
-  readonly versionSupported: boolean;
-  readonly inexactIntegers: boolean;
-  readonly warnings: readonly EnvelopeWarning[];
-  readonly canonical = false;
-  readonly route: RoutingFields;
-  readonly readable: boolean;
-  readonly #envelope: IncomingEnvelope;
-
-  constructor(findings: Findings) {
-    const { envelope, warnings } = fold(findings.parsed);
-    const data = own(envelope, "data");
-    const meta = own(envelope, "meta");
-    const attempts = own(envelope, "attempts");
-    const version = own(meta, "schema_version") ?? null;
-    this.status = findings.status;
-    this.cause = findings.cause;
-    this.data = isObject(data) ? data as JsonObject : null;
-    this.meta = isObject(meta) ? meta as JsonObject : {};
-    this.envelopeAttempts = typeof attempts === "number" ? attempts : 0;
-    this.missing = missingOf(envelope);
-    this.versionSupported = version === null || version === SCHEMA_VERSION;
-    this.inexactIntegers = findings.inexactIntegers;
-    this.warnings = warnings;
-    this.route = findings.route;
-    this.readable = findings.readable;
-    this.#envelope = envelope;
-  }
-
-  envelope(): IncomingEnvelope {
-    return this.#envelope;
-  }
-}
-
-/** Members of a complete envelope that this one lacks. Contract: C48. */
-function missingOf(envelope: IncomingEnvelope): readonly string[] {
-  const missing: string[] = [];
-  if (!isIdentity(own(envelope, "trace_id"))) missing.push("trace_id");
-  for (const name of ["data", "meta", "attempts"]) {
-    if ((own(envelope, name) ?? null) === null) missing.push(name);
-  }
-  const meta = own(envelope, "meta");
-  if (isObject(meta) && (own(meta, "schema_version") ?? null) === null) {
-    missing.push("meta.schema_version");
-  }
-  return missing.length === 0 ? NONE : missing;
 }

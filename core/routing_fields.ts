@@ -162,9 +162,12 @@ function endOfHead(text: string): number {
 
 /** Position where the members after `data` begin, with the comma, in a text with a canonical tail; or -1. */
 function startOfTail(text: string, from: number): number {
+  // A canonical body ends with a count, and a record with two braces.
+  if (text[text.length - 2] === "}") return -1;
   // Where the tail is of usual length, looking forwards is the faster way.
   const near = text.indexOf(TAIL_MARK, Math.max(from, text.length - USUAL_TAIL));
   if (near >= 0 && isTail(text, near)) return near;
+  if (near >= 0 && !text.includes(TAIL_MARK, near + 1)) return -1;
   const last = text.lastIndexOf(TAIL_MARK);
   return last >= 0 && isTail(text, last) ? last : -1;
 }

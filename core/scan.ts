@@ -216,11 +216,14 @@ export function stringAt(text: string, start: number, end: number): string | und
 export function nestsTooDeep(text: string, room: number): boolean {
   // Each takes two characters. Counting is much the cheaper test, and few bodies contain that many.
   if (text.length < 2 * room) return false;
-  let left = room;
-  for (const brace of ["{", "["]) {
-    for (let at = text.indexOf(brace); at >= 0; at = text.indexOf(brace, at + 1)) {
-      if (--left < 0) return endOfContainer(text, 0, room) === TOO_DEEP;
-    }
+  let brace = text.indexOf("{");
+  let bracket = text.indexOf("[");
+  for (let left = room; left >= 0; left--) {
+    const at = bracket < 0 || (brace >= 0 && brace < bracket) ? brace : bracket;
+    // The rest of the text must hold the brackets that are left to open, and all that close.
+    if (at < 0 || text.length - at < left + room) return false;
+    if (at === brace) brace = text.indexOf("{", at + 1);
+    else bracket = text.indexOf("[", at + 1);
   }
-  return false;
+  return endOfContainer(text, 0, room) === TOO_DEEP;
 }

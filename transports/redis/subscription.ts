@@ -24,9 +24,11 @@ import { type Command, type PlainCommand, replyText } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError, isAnswer, isTooLarge, isTransient, UnsentError } from "./errors.ts";
 import { FusedCalls } from "./fused_calls.ts";
-import { BlockingWait, Idle, type PollBackOff } from "./idle_wait.ts";
+import { HeadWait } from "./head_wait.ts";
+import { Idle, type PollBackOff } from "./idle_wait.ts";
 import { MAX_BATCH_BYTES, type QueueLayout, type Reserved, scoreOf } from "./layouts/layout.ts";
 import { TokenPool } from "./layouts/legacy.ts";
+import { TokenWait } from "./token_wait.ts";
 
 /** Maximum number of concurrent receives. */
 const MAX_CONCURRENT_RECEIVES = 64;
@@ -38,6 +40,8 @@ const LARGE_BYTES = 16_384;
 const AVERAGED_BATCHES = 4;
 /** Interval between the tries of a settle that has its own command, in milliseconds. */
 const RETRY_INTERVAL_MS = 50;
+/** Time for which the empty result of a receive holds for the next one, in milliseconds. */
+const STILL_EMPTY_MS = 100;
 
 /** The parts that a subscription needs. */
 export interface SubscriptionSetup {
@@ -78,7 +82,11 @@ export class RedisSubscription implements Subscription {
   readonly #setup: SubscriptionSetup;
   readonly #calls: FusedCalls;
   readonly #idle: Idle<Reserved>;
-  readonly #blockingWait: BlockingWait | undefined;
+  readonly #blockingWait: TokenWait | HeadWait | undefined;
+  /** The same object, on the legacy layout. */
+  readonly #headWait: HeadWait | undefined;
+  /** Time at which a receive last ended without a message, by `Clock.elapsed`. */
+  #emptyAtMs = -Infinity;
   #reserved: Map<Delivery, ReservedDelivery> = new Map();
   readonly #ending: () => void;
   #left: number;
@@ -97,7 +105,7 @@ export class RedisSubscription implements Subscription {
     const { wakeKey: key } = layout;
     if (key !== undefined && connection.canBlock) {
       const [token] = new TokenPool(context.bytes).take(1);
-      this.#blockingWait = new BlockingWait({
+      this.#blockingWait = new TokenWait({
         connection,
         key,
         wakeKey: `${key}:${token}`,
@@ -107,6 +115,15 @@ export class RedisSubscription implements Subscription {
         context,
         queue,
         giveBack: (jobs) => this.#awaited(this.#calls.giveBack(jobs)),
+      });
+    } else if (connection.canBlock) {
+      this.#blockingWait = this.#headWait = new HeadWait({
+        connection,
+        key: layout.places.ready,
+        poll: setup.poll,
+        reserve: (max) => this.#calls.reserve(max),
+        context,
+        queue,
       });
     }
     this.#idle = new Idle((ms, max, signal) => this.#pause(ms, max, signal), clock);
@@ -216,20 +233,31 @@ export class RedisSubscription implements Subscription {
     this.#assertOpen("receive");
     const { context: { clock }, options, batchSize, poll, connection, queue } = this.#setup;
     const endMs = clock.elapsed() + waitMs;
-    for (;;) {
+    // The blocking command sees what came since the last receive, so a reserve before it would be wasted.
+    let knownEmpty = waitMs > 0 && !options.snapshot && this.#headWait?.watching === true &&
+      clock.elapsed() - this.#emptyAtMs < STILL_EMPTY_MS;
+    for (;; knownEmpty = false) {
       if (this.#over || options.receiving.aborted) return [];
       const wanted = Math.min(max, batchSize, this.#left);
       if (wanted <= 0) return [];
       if (!connection.up) throw connectionError(`receive from '${queue}'`, connection.unsent());
-      let jobs: readonly Reserved[] =
-        await (options.snapshot ? this.#reserveWithinBudget(wanted) : this.#calls.reserve(wanted));
+      let jobs: readonly Reserved[] = knownEmpty
+        ? []
+        : await (options.snapshot
+          ? this.#reserveWithinBudget(wanted)
+          : this.#calls.reserve(wanted));
       if (jobs.length === 0) {
-        if (options.snapshot || clock.elapsed() >= endMs) return [];
+        if (!knownEmpty && (options.snapshot || clock.elapsed() >= endMs)) {
+          this.#emptyAtMs = clock.elapsed();
+          return [];
+        }
         jobs = await this.#idle.wait(endMs, wanted);
         if (jobs.length === 0 && !options.receiving.aborted) this.#setup.onEmpty?.();
       }
       if (jobs.length === 0) continue;
       poll.reset();
+      this.#headWait?.reset();
+      this.#emptyAtMs = -Infinity;
       if (jobs.length === wanted) this.#idle.wake();
       return this.#deliver(jobs);
     }
@@ -266,7 +294,9 @@ export class RedisSubscription implements Subscription {
 
   async #pause(ms: number, max: number, signal: AbortSignal): Promise<readonly Reserved[]> {
     const { poll, context: { clock } } = this.#setup;
-    if (this.#blockingWait !== undefined) return await this.#blockingWait.wait(ms, max, signal);
+    if (this.#blockingWait !== undefined && this.#headWait?.usable !== false) {
+      return await this.#blockingWait.wait(ms, max, signal);
+    }
     await clock.sleep(Math.min(ms, poll.next()), signal);
     return [];
   }

@@ -1,5 +1,5 @@
 /**
- * An idle worker blocks on the zset layout and polls on the legacy layout.
+ * An idle worker blocks on the zset layout, and polls where its client has no second connection.
  *
  * @module
  */

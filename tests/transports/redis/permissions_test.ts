@@ -30,7 +30,18 @@ test("the documentation names every command that is sent", () => {
     .map(({ source }) => source).join("\n");
   const called = [...sources.matchAll(/redis\.p?call\('([A-Z]+)'/g)].map((match) => match[1]!);
   assert.ok(called.length > 20);
-  const sent = [...called, "ZCARD", "LLEN", "ECHO", "EVAL", "EVALSHA", "BLPOP", "EXPIRE", "ZRANGE"];
+  const sent = [
+    ...called,
+    "ZCARD",
+    "LLEN",
+    "ECHO",
+    "EVAL",
+    "EVALSHA",
+    "BLPOP",
+    "EXPIRE",
+    "ZRANGE",
+    "BLMOVE",
+  ];
   assert.deepEqual([...new Set(sent)].filter((command) => !named.has(command)), []);
 });
 

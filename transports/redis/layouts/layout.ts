@@ -57,7 +57,7 @@ export interface WorkCall extends ScriptCall {
 export interface QueueLayout {
   /** Every key of the queue. */
   readonly keys: readonly string[];
-  /** The list that a consumer can block on; absent when it has to poll. */
+  /** The list of wake-up tokens. Without one a consumer blocks on the ready list. */
   readonly wakeKey?: string;
   /** Returns the command that publishes one group of {@linkcode publishGroups}. */
   publish(messages: readonly Outgoing[], nowMs: number): Command;

@@ -1,0 +1,132 @@
+/**
+ * The blocking wait of an idle Redis worker on the zset layout: it takes a wake-up token.
+ *
+ * @module
+ */
+
+import { BlockingConnection, type BlockingSetup, timeoutSeconds } from "./blocking_connection.ts";
+import { commandOf, type RedisClient, type RedisReply } from "./client.ts";
+import { callClient } from "./clients/adapt.ts";
+import { readWork, type Reserved, type WorkCall } from "./layouts/layout.ts";
+
+/** Maximum time of one blocking command, in milliseconds. Contract: R19. */
+const MAX_BLOCK_MS = 1_000;
+/** Time-out of a cancelled wait, in milliseconds. After it the connection is closed. */
+const CANCEL_TIMEOUT_MS = 2 * MAX_BLOCK_MS;
+/** Lifetime of the wake key, in seconds: the wait may reach the server after the wake. */
+const WAKE_KEY_SECONDS = "10";
+
+/** The parts that the wait for a token needs. */
+export interface TokenWaitSetup extends BlockingSetup {
+  /** The list of wake-up tokens. */
+  readonly key: string;
+  /** A private list. An entry in it ends the wait. */
+  readonly wakeKey: string;
+  /**
+   * Returns the call that reserves up to `max` jobs within `withinMs` milliseconds. Absent without
+   * leases, because a job whose reply is lost would stay reserved for ever.
+   */
+  readonly reserve: ((max: number, withinMs: number) => WorkCall) | undefined;
+  /** Returns jobs to the queue that arrived after the wait ended. */
+  giveBack(jobs: readonly Reserved[]): unknown;
+}
+
+/**
+ * Blocks on the list of wake-up tokens, on a second connection. The reserve call follows the blocking
+ * command at once, which saves a round trip (bench: "idle pick-up"). A token is only a hint: a lost
+ * one delays a message by a second at most. Contract: R19.
+ */
+export class TokenWait {
+  readonly #setup: TokenWaitSetup;
+  readonly #blocking: BlockingConnection;
+  #waiting = false;
+  /** Set by `cancel`, and aborted when the wait has ended. */
+  #cancelled: AbortController | undefined;
+
+  constructor(setup: TokenWaitSetup) {
+    this.#setup = setup;
+    this.#blocking = new BlockingConnection(setup);
+  }
+
+  /**
+   * Waits for a token, at most `ms` milliseconds and at most one second. Sleeps while the connection is
+   * down, so the worker polls. Never rejects.
+   *
+   * @param signal Ends the sleep, but not a blocking command.
+   * @returns Up to `max` jobs.
+   */
+  async wait(ms: number, max: number, signal: AbortSignal): Promise<readonly Reserved[]> {
+    const { clock } = this.#setup.context;
+    let leftMs = Math.min(ms, MAX_BLOCK_MS);
+    if (this.#blocking.current === undefined) {
+      const startMs = clock.elapsed();
+      await this.#blocking.connect(leftMs, signal);
+      leftMs -= clock.elapsed() - startMs;
+    }
+    const client = this.#blocking.current;
+    if (client === undefined || leftMs <= 0 || signal.aborted) return [];
+    this.#waiting = true;
+    const jobs = await this.#blocking.result(this.#block(client, leftMs, max));
+    this.#waiting = false;
+    this.#cancelled?.abort();
+    return jobs ?? [];
+  }
+
+  /** Ends the blocking command when receiving stops. The wait still returns the jobs that it reserved. */
+  cancel(): void {
+    if (!this.#waiting || this.#cancelled !== undefined) return;
+    this.#cancelled = new AbortController();
+    void this.#wake(this.#cancelled.signal);
+  }
+
+  /** Disconnects. Jobs whose reply is on its way may stay reserved until their lease ends. */
+  close(): void {
+    this.#blocking.close();
+  }
+
+  async #block(
+    client: RedisClient,
+    blockMs: number,
+    max: number,
+  ): Promise<readonly Reserved[]> {
+    const { key, wakeKey, reserve, giveBack } = this.#setup;
+    const woken = callClient(client, ["BLPOP", key, wakeKey, timeoutSeconds(blockMs)], key);
+    if (reserve === undefined) {
+      await woken;
+      return [];
+    }
+    const call = reserve(max, blockMs);
+    const replied = callClient(client, commandOf(call), key);
+    // The server runs the reserve even when BLPOP fails.
+    const [waited, reserved] = await Promise.allSettled([woken, replied]);
+    const jobs = reserved.status === "fulfilled" ? jobsOf(call, reserved.value) : [];
+    if (this.#blocking.current !== client) {
+      // The connection was dropped, so no receive waits for these jobs.
+      if (jobs.length > 0) giveBack(jobs);
+      return [];
+    }
+    if (jobs.length === 0 && waited.status === "rejected") throw waited.reason;
+    return jobs;
+  }
+
+  /** Ends BLPOP through the wake key. Closing the connection could lose a reply with jobs. */
+  async #wake(over: AbortSignal): Promise<void> {
+    const { connection, key, wakeKey, reserve, context: { clock } } = this.#setup;
+    if (reserve !== undefined) {
+      const woken = connection.call(["RPUSH", wakeKey, "1"], key);
+      void connection.call(["EXPIRE", wakeKey, WAKE_KEY_SECONDS], key).catch(() => {});
+      const sent = await Promise.race([
+        woken.then(() => true, () => false),
+        clock.sleep(CANCEL_TIMEOUT_MS, over).then(() => false),
+      ]);
+      if (sent) await clock.sleep(CANCEL_TIMEOUT_MS, over);
+    }
+    if (!over.aborted) this.close();
+  }
+}
+
+/** Returns the reserved jobs. It ignores an error, because the next reserve reports it. */
+function jobsOf(call: WorkCall, answer: RedisReply): readonly Reserved[] {
+  const { bodies, kinds } = readWork(answer);
+  return call.reserved(bodies, kinds);
+}

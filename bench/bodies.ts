@@ -11,7 +11,24 @@ export interface Sample {
 }
 
 /** The kinds of bodies, by what is special about them. */
-export type Size = "0.3 KB" | "2 KB" | "2 KB with meta.ext" | "64 KB" | "64 KB containers";
+export type Size = "0.3 KB" | "2 KB" | (typeof FOREIGN)[number] | "64 KB" | "64 KB containers";
+
+/** The kinds that are not of the canonical shape. */
+export const FOREIGN = [
+  "2 KB with meta.ext",
+  "2 KB in another order",
+  "2 KB with dead_letter",
+] as const;
+
+const DEAD_LETTER = {
+  reason: "failed",
+  error: "The card was declined",
+  exception: "Error",
+  failed_at: 1749132728000,
+  original_queue: "orders",
+  attempts: 3,
+  lang: "php",
+};
 
 const COPIES = 16;
 const encoder = new TextEncoder();
@@ -62,11 +79,17 @@ function dataOf(size: Size): object {
   return data;
 }
 
+function shaped(envelope: object, size: Size): object {
+  if (size === "2 KB with dead_letter") return { ...envelope, dead_letter: DEAD_LETTER };
+  if (size !== "2 KB in another order") return envelope;
+  return Object.fromEntries(Object.entries(envelope).reverse());
+}
+
 /** Makes the bodies of a kind. */
 export function bodiesOf(size: Size): Sample {
   const meta = size === "2 KB with meta.ext" ? { ext: { acme: { tenant: 7 } } } : {};
   const all = Array.from({ length: COPIES }, () => {
-    const bytes = encoder.encode(JSON.stringify(envelopeOf(dataOf(size), meta)));
+    const bytes = encoder.encode(JSON.stringify(shaped(envelopeOf(dataOf(size), meta), size)));
     return { bytes, data: (JSON.parse(decoder.decode(bytes)) as { data: object }).data };
   });
   let next = 0;

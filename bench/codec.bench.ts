@@ -5,10 +5,11 @@
  * @module
  */
 
+import { EnvelopeCodec } from "../core/codec.ts";
 import { EncodeMemo, encodeNewText } from "../core/encode.ts";
 import { readEnvelope } from "../core/reading.ts";
 import { reemit } from "../core/splice.ts";
-import { bodiesOf } from "./bodies.ts";
+import { bodiesOf, FOREIGN } from "./bodies.ts";
 import { platform, ratio, report } from "./measure.ts";
 
 const encoder = new TextEncoder();
@@ -57,10 +58,18 @@ function compare(title: string, base: () => unknown, own: () => unknown): void {
 }
 
 console.log(`Codec on ${platform}: times as fast as the way behind the slash`);
-for (const size of ["0.3 KB", "2 KB", "2 KB with meta.ext"] as const) {
+for (const size of ["2 KB", ...FOREIGN] as const) {
+  const text = decoder.decode(bodiesOf(size).bytes());
+  compare(
+    `decode + accepts, text / JSON.parse, ${size}`,
+    () => JSON.parse(text),
+    () => EnvelopeCodec.accepts(EnvelopeCodec.decode(text)),
+  );
+}
+for (const size of ["0.3 KB", "2 KB", ...FOREIGN] as const) {
   const { bytes } = bodiesOf(size);
   compare(
-    `decode + accept, bytes / TextDecoder, JSON.parse, ${size}`,
+    `validate, bytes / TextDecoder, JSON.parse, ${size}`,
     () => JSON.parse(decoder.decode(bytes())),
     () => accepted(bytes()),
   );

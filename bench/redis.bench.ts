@@ -1,18 +1,21 @@
 /**
- * Measures the reserve script beside Laravel's way with cjson, and the whole worker beside BullMQ.
+ * Measures the reserve script beside Laravel's way with cjson, and the whole worker beside BullMQ and
+ * bee-queue, each with its default options.
  *
  * @module
  */
 
 import { startRedis } from "../tests/fixtures/brokers/mod.ts";
-import type { Load } from "./load.ts";
+import { type Load, median } from "./load.ts";
 import { platform, ratioInTurn, report } from "./measure.ts";
+import { beeQueue, pickUpBee, publishBee } from "./redis_bee.ts";
 import { bullmq, pickUpBull, publishBull } from "./redis_bull.ts";
 import { ours, pickUpOurs, publishOurs } from "./redis_ours.ts";
 import { serverTime } from "./redis_script.ts";
 import { roundsAndJobs } from "./rounds.ts";
 
-const [ROUNDS, JOBS] = roundsAndJobs(3, 20_000);
+const [ROUNDS, JOBS] = roundsAndJobs(3, 4_000);
+const PICK_UPS = 21;
 const KB64 = 65_000;
 
 const broker = await startRedis();
@@ -24,15 +27,32 @@ const load = (concurrency: number, pad = 0, count = JOBS): Load => ({
   count: Math.max(100, Math.floor(count * 4_000 / (pad + 4_000))),
 });
 
-async function race(
-  layout: "legacy" | "zset",
-  on: Load,
-  size: string,
-  rounds: number = ROUNDS,
-): Promise<void> {
-  const handlers = on.concurrency === 1 ? "1 handler" : `${on.concurrency} handlers`;
-  const value = await ratioInTurn(rounds, () => ours({ layout })(on), () => bullmq(on));
-  report(`${layout}, ${handlers} / BullMQ, ${size}`, value);
+/** Ways of doing one work, by name. Each returns its speed. */
+type Ways = Readonly<Record<string, () => Promise<number>>>;
+
+/** Runs all ways in turn, after a round to warm up, and reports each of ours beside each other one. */
+async function race(work: string, size: string, own: Ways, others: Ways): Promise<void> {
+  const rounds: Record<string, number>[] = [];
+  for (let round = 0; round <= ROUNDS; round++) {
+    const speeds: Record<string, number> = {};
+    for (const [name, way] of Object.entries({ ...others, ...own })) speeds[name] = await way();
+    if (round > 0) rounds.push(speeds);
+  }
+  for (const layout of Object.keys(own)) {
+    for (const other of Object.keys(others)) {
+      const ratios = rounds.map((speeds) => speeds[layout]! / speeds[other]!);
+      report(`${layout}, ${work} / ${other}, ${size}`, median(ratios));
+    }
+  }
+}
+
+function raceWorkers(work: string, size: string, on: Load): Promise<void> {
+  return race(
+    work,
+    size,
+    { legacy: () => ours({})(on), zset: () => ours({ layout: "zset" })(on) },
+    { BullMQ: () => bullmq(on), "bee-queue": () => beeQueue(on) },
+  );
 }
 
 console.log(`Redis on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
@@ -43,18 +63,19 @@ for (const [size, pad] of [["0.3 KB", 0], ["64 KB", KB64]] as const) {
   const value = await ratioInTurn(ROUNDS, time("cjson"), time("splice"));
   report(`splice / cjson in the script, 50 a call, ${size}`, value);
 }
-await race("legacy", load(50), "0.3 KB");
-await race("zset", load(50), "0.3 KB");
-await race("zset", load(1, 0, JOBS / 4), "0.3 KB");
-// The difference is smaller than the noise of a few rounds.
-await race("zset", load(50, KB64), "64 KB", 5 * ROUNDS);
-report(
-  "legacy, publish, 50 in flight / BullMQ add, 0.3 KB",
-  await ratioInTurn(ROUNDS, () => publishOurs(port, JOBS), () => publishBull(port, JOBS)),
-);
+await raceWorkers("50 handlers", "0.3 KB", load(50));
+await raceWorkers("1 handler", "0.3 KB", load(1, 0, JOBS / 4));
+await raceWorkers("50 handlers", "64 KB", load(50, KB64));
+await race("publish, 50 in flight", "0.3 KB", { legacy: () => publishOurs(port, JOBS) }, {
+  BullMQ: () => publishBull(port, JOBS),
+  "bee-queue": () => publishBee(port, JOBS),
+});
 // These are times, too.
-report(
-  "zset, idle pick-up, median / BullMQ, 0.3 KB",
-  await ratioInTurn(ROUNDS, () => pickUpBull(port, 200), () => pickUpOurs(port, 200)),
-);
+await race("idle pick-up, median", "0.3 KB", {
+  legacy: async () => 1 / await pickUpOurs(port, PICK_UPS, {}),
+  zset: async () => 1 / await pickUpOurs(port, PICK_UPS, { layout: "zset" }),
+}, {
+  BullMQ: async () => 1 / await pickUpBull(port, PICK_UPS),
+  "bee-queue": async () => 1 / await pickUpBee(port, PICK_UPS),
+});
 await broker.stop();

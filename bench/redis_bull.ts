@@ -1,5 +1,5 @@
 /**
- * The same work with BullMQ.
+ * The same work with BullMQ, with its default options.
  *
  * @module
  */
@@ -80,6 +80,5 @@ function bull(
   name: string = `bull-${crypto.randomUUID()}`,
 ): { queue: Queue; connection: { host: string; port: number } } {
   const connection = { host: "127.0.0.1", port };
-  const defaultJobOptions = { removeOnComplete: true, removeOnFail: true };
-  return { queue: new Queue(name, { connection, defaultJobOptions }), connection };
+  return { queue: new Queue(name, { connection }), connection };
 }

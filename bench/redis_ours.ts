@@ -30,7 +30,7 @@ async function fillOurs(queue: string, load: Load, options: RedisOptions): Promi
 async function drainOurs(queue: string, load: Load, options: RedisOptions): Promise<number> {
   const { port, count, concurrency } = load;
   const transport = redis({ url: url(port), ...options });
-  const bq = new BabelQueue(transport, { queue, deadLetter: true, onEvent: () => {} });
+  const bq = new BabelQueue(transport, { queue, onEvent: () => {} });
   const took = await drain(bq, URN, count, { concurrency });
   await bq.close();
   return took;
@@ -57,8 +57,12 @@ export async function publishOurs(port: number, count: number): Promise<number> 
 }
 
 /** From the call of publish to the handler, on an idle worker; the median, in milliseconds. */
-export async function pickUpOurs(port: number, times: number): Promise<number> {
-  const transport = redis({ url: url(port), layout: "zset" });
+export async function pickUpOurs(
+  port: number,
+  times: number,
+  options: RedisOptions,
+): Promise<number> {
+  const transport = redis({ url: url(port), ...options });
   const bq = new BabelQueue(transport, { queue: `b-${crypto.randomUUID()}`, onEvent: () => {} });
   let entered: () => void = () => {};
   bq.handle(URN, () => entered());

@@ -1,45 +1,83 @@
 /**
- * Measures publishing and the worker on Pulsar beside a bare WebSocket loop and Python's native client.
+ * Measures publishing and the worker on Pulsar, with default options, beside a bare WebSocket loop and Python's
+ * native client. All consumers read the same backlog, each with a new subscription.
  *
  * @module
  */
 
-import { startPulsar } from "../tests/fixtures/brokers/mod.ts";
+import { createRequire } from "node:module";
+import type { PulsarClient } from "@bq/pulsar";
+import { absent, startPulsar } from "../tests/fixtures/brokers/mod.ts";
+import { pulsarAddon } from "../tests/fixtures/brokers/pulsar_addon.ts";
 import { absentPython } from "../tests/fixtures/interop/python.ts";
-import { barePublish, bareReceive, nativeReceive, type Way } from "./pulsar_bare.ts";
-import { publish, work } from "./pulsar_ours.ts";
+import { admin, topicPath } from "../tests/transports/pulsar/peer.ts";
+import { median } from "./load.ts";
 import { platform, ratioInTurn, report } from "./measure.ts";
+import { barePublish, bareReceive, pythonReceive } from "./pulsar_bare.ts";
+import { publish, work } from "./pulsar_ours.ts";
 import { roundsAndJobs } from "./rounds.ts";
 
-const [ROUNDS, JOBS] = roundsAndJobs(5, 10_000);
+const [ROUNDS, JOBS] = roundsAndJobs(3, 6_000);
 const WINDOW = 100;
+const HANDLERS = 50;
 
 const broker = await startPulsar();
+const { url, binaryUrl } = broker;
+const topic = (): string => `bench-${crypto.randomUUID()}`;
 
-async function line(
-  title: string,
-  rounds: number,
-  count: number,
-  own: Way,
-  base: Way,
-): Promise<void> {
-  report(title, await ratioInTurn(rounds, () => own(broker, count), () => base(broker, count)));
+/** Makes a client of npm's `pulsar-client`, where its addon is built and loads. */
+async function nativeClient(): Promise<PulsarClient & { close(): Promise<void> } | undefined> {
+  if (await absent("pulsar-client", pulsarAddon)) return undefined;
+  const addon = await pulsarAddon();
+  try {
+    return new (createRequire(import.meta.url)(addon).Client)({ serviceUrl: binaryUrl });
+  } catch (error) {
+    console.log(`pulsar-client is left out; try LD_LIBRARY_PATH=${addon}/../../lib: ${error}`);
+    return undefined;
+  }
 }
 
 console.log(`Pulsar on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
-const publishes = `publish, ${WINDOW} unconfirmed`;
-const worker = `worker, ${WINDOW} handlers`;
-const few = JOBS / 10;
-await line(`${publishes} / bare WebSocket`, ROUNDS, JOBS, publish(WINDOW), barePublish(WINDOW));
-await line(`${worker} / bare WebSocket`, ROUNDS, few, work(WINDOW), bareReceive(WINDOW));
-await line(
-  `worker, receiver queue of ${WINDOW} / of 0`,
-  1,
-  few,
-  work(WINDOW, WINDOW),
-  work(WINDOW),
+report(
+  `publish, ${WINDOW} unconfirmed / bare WebSocket`,
+  await ratioInTurn(
+    ROUNDS,
+    () => publish(url, topic(), JOBS, WINDOW),
+    () => barePublish(url, topic(), JOBS, WINDOW),
+  ),
 );
-if (!await absentPython("pulsar")) {
-  await line(`${worker} / Python's native client`, 1, few, work(WINDOW), nativeReceive);
+
+const backlog = topic();
+// This subscription keeps the backlog.
+await admin(broker, "PUT", `${topicPath(backlog)}/subscription/keep`);
+await barePublish(url, backlog, JOBS, 500);
+const client = await nativeClient();
+const ways: Record<string, (() => Promise<number>) | undefined> = {
+  bare: () => bareReceive(url, backlog, JOBS),
+  webSocket: () => work({ url }, backlog, JOBS, HANDLERS),
+  python: await absentPython("pulsar") ? undefined : () => pythonReceive(binaryUrl, backlog, JOBS),
+  native: client && (() => work({ client }, backlog, JOBS, HANDLERS)),
+};
+const rounds: Record<string, number>[] = [];
+for (let round = 0; round <= ROUNDS; round++) {
+  const rates: Record<string, number> = {};
+  for (const [name, way] of Object.entries(ways)) if (way) rates[name] = await way();
+  // The first round warms up.
+  if (round > 0) rounds.push(rates);
 }
+for (
+  const [title, own, base] of [
+    [`worker, ${HANDLERS} handlers / bare WebSocket`, "webSocket", "bare"],
+    [`worker, ${HANDLERS} handlers / Python's native client`, "webSocket", "python"],
+    ["the same over pulsar-client / Python's native client", "native", "python"],
+  ] as const
+) {
+  if (ways[own] && ways[base]) {
+    report(
+      title,
+      median(rounds.map((rates) => rates[own]! / rates[base]!)),
+    );
+  }
+}
+await client?.close();
 await broker.stop();

@@ -6,15 +6,11 @@
 
 import { spawnSync } from "node:child_process";
 import process from "node:process";
-import type { RunningPulsar } from "../tests/fixtures/brokers/mod.ts";
 import { python } from "../tests/fixtures/interop/python.ts";
 import { bareMessage } from "./bare_message.ts";
 import { countdown, dataOf, perSecond, URN } from "./load.ts";
 
 const DATA: object = dataOf(0);
-
-/** One way of working on a queue of its own; gives messages a second. */
-export type Way = (broker: RunningPulsar, count: number) => Promise<number>;
 
 function opened(url: string): Promise<WebSocket> {
   return new Promise((resolve, reject) => {
@@ -41,8 +37,9 @@ function frame(context: number): string {
   });
 }
 
-async function send(
-  { url }: RunningPulsar,
+/** Publishes with `window` unconfirmed messages; messages a second. */
+export async function barePublish(
+  url: string,
   topic: string,
   count: number,
   window: number,
@@ -67,72 +64,56 @@ async function send(
   await done;
   const took = performance.now() - start;
   socket.close();
-  return took;
+  return perSecond(count, took);
 }
 
-/** Publishes with `window` unconfirmed messages. */
-export function barePublish(window: number): Way {
-  return async (broker, count) =>
-    perSecond(count, await send(broker, `bench-${crypto.randomUUID()}`, count, window));
-}
-
-/** Receives with `window` permits, reads each body and acknowledges it. */
-export function bareReceive(window: number): Way {
-  return async (broker, count) => {
-    const topic = `bench-${crypto.randomUUID()}`;
-    await send(broker, topic, count, 500);
-    const query = new URLSearchParams({
-      pullMode: "true",
-      receiverQueueSize: "0",
-      subscriptionType: "Shared",
-      subscriptionInitialPosition: "Earliest",
-    });
-    const path = `consumer/persistent/public/default/${topic}/babelqueue`;
-    // The time of the worker includes its subscribe, too.
-    const start = performance.now();
-    const socket = await opened(`${broker.url}/ws/v2/${path}?${query}`);
-    const { done, tick } = countdown(count);
-    socket.onmessage = ({ data }): void => {
-      const { messageId, payload } = JSON.parse(data);
-      JSON.parse(Buffer.from(payload, "base64").toString());
-      socket.send(JSON.stringify({ messageId }));
-      socket.send('{"type":"permit","permitMessages":1}');
-      tick();
-    };
-    socket.send(JSON.stringify({ type: "permit", permitMessages: window }));
-    await done;
-    const took = performance.now() - start;
-    socket.close();
-    return perSecond(count, took);
+/** Reads a backlog with the service's defaults and a new subscription, the subscribe included; messages a second. */
+export async function bareReceive(url: string, topic: string, count: number): Promise<number> {
+  const path = `consumer/persistent/public/default/${topic}/${crypto.randomUUID()}`;
+  const { done, tick } = countdown(count);
+  const start = performance.now();
+  const socket = new WebSocket(
+    `${url}/ws/v2/${path}?subscriptionType=Shared&subscriptionInitialPosition=Earliest`,
+  );
+  socket.onmessage = ({ data }): void => {
+    const { messageId, payload } = JSON.parse(data);
+    JSON.parse(Buffer.from(payload, "base64").toString());
+    socket.send(JSON.stringify({ messageId }));
+    tick();
   };
+  await done;
+  const took = performance.now() - start;
+  socket.close();
+  return perSecond(count, took);
 }
 
-const NATIVE = `
-import sys, time, pulsar
-url, topic, count = sys.argv[1], sys.argv[2], int(sys.argv[3])
+/** The clock starts before the subscribe, because the client prefetches 1,000 messages from then on. */
+const PYTHON = `
+import json, sys, time, pulsar
+url, topic, subscription, count = sys.argv[1], sys.argv[2], sys.argv[3], int(sys.argv[4])
 client = pulsar.Client(url, logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Error))
-consumer = client.subscribe(topic, "babelqueue", consumer_type=pulsar.ConsumerType.Shared,
+client.get_topic_partitions(topic)
+start = time.monotonic()
+consumer = client.subscribe(topic, subscription, consumer_type=pulsar.ConsumerType.Shared,
     initial_position=pulsar.InitialPosition.Earliest)
-producer = client.create_producer(topic, block_if_queue_full=True, max_pending_messages=100)
-body = sys.stdin.buffer.read()
 for _ in range(count):
-    producer.send_async(body, lambda *_: None)
-producer.flush()
-published = time.monotonic()
-for _ in range(count):
-    consumer.acknowledge(consumer.receive())
-ended = time.monotonic()
+    message = consumer.receive()
+    json.loads(message.data()), message.properties()
+    consumer.acknowledge(message)
+print("RATE", count / (time.monotonic() - start))
 client.close()
-print("RATE", count / (ended - published))
 `;
 
-/** Receives and acknowledges with the native client of Python. */
-export const nativeReceive: Way = async (broker, count) => {
+/** Reads a backlog with the defaults of Python's native client and a new subscription; messages a second. */
+export async function pythonReceive(
+  binaryUrl: string,
+  topic: string,
+  count: number,
+): Promise<number> {
   const { status, stdout, stderr } = spawnSync(
     "python3",
-    ["-c", NATIVE, broker.binaryUrl, `bench-${crypto.randomUUID()}`, `${count}`],
+    ["-c", PYTHON, binaryUrl, topic, crypto.randomUUID(), `${count}`],
     {
-      input: bareMessage(URN, DATA).text,
       encoding: "utf8",
       env: { PYTHONPATH: await python("pulsar"), PATH: process.env["PATH"] ?? "" },
     },
@@ -140,4 +121,4 @@ export const nativeReceive: Way = async (broker, count) => {
   const rate = /RATE ([\d.]+)/.exec(stdout)?.[1];
   if (status !== 0 || rate === undefined) throw new Error(stderr);
   return Number(rate);
-};
+}

@@ -1,24 +1,20 @@
 /**
- * Publisher and worker of this library on Pulsar.
+ * Publisher and worker of this library on Pulsar, with default options.
  *
  * @module
  */
 
 import { BabelQueue } from "@bq/core";
-import { pulsar } from "@bq/pulsar";
-import type { RunningPulsar } from "../tests/fixtures/brokers/mod.ts";
-import { publishes, works } from "./broker_ours.ts";
-import type { Way } from "./pulsar_bare.ts";
+import { pulsar, type PulsarOptions } from "@bq/pulsar";
+import { drain, publishes } from "./broker_ours.ts";
+import { perSecond, URN } from "./load.ts";
 
 async function withClient<T>(
-  { url }: RunningPulsar,
-  concurrency: number,
+  options: PulsarOptions,
+  queue: string,
   use: (bq: BabelQueue) => Promise<T>,
-  receiverQueueSize: number = 0,
 ): Promise<T> {
-  const queue = `bench-${crypto.randomUUID()}`;
-  const transport = pulsar({ url, receiverQueueSize });
-  const bq = new BabelQueue(transport, { queue, concurrency, onEvent: () => {} });
+  const bq = new BabelQueue(pulsar(options), { queue, onEvent: () => {} });
   try {
     await bq.connect();
     return await use(bq);
@@ -27,13 +23,26 @@ async function withClient<T>(
   }
 }
 
-/** Publishes with `window` unconfirmed messages at a time. */
-export function publish(window: number): Way {
-  return (broker, count) => withClient(broker, 1, (bq) => publishes(bq, count, window));
+/** Publishes with `window` unconfirmed messages at a time; messages a second. */
+export function publish(
+  url: string,
+  topic: string,
+  count: number,
+  window: number,
+): Promise<number> {
+  return withClient({ url }, topic, (bq) => publishes(bq, count, window));
 }
 
-/** A worker with `concurrency` handlers. */
-export function work(concurrency: number, receiverQueueSize: number = 0): Way {
-  return (broker, count) =>
-    withClient(broker, concurrency, (bq) => works(bq, count), receiverQueueSize);
+/** Works a backlog off with a new subscription, the subscribe included; messages a second. */
+export function work(
+  address: PulsarOptions,
+  topic: string,
+  count: number,
+  concurrency: number,
+): Promise<number> {
+  return withClient(
+    { ...address, subscription: crypto.randomUUID() },
+    topic,
+    async (bq) => perSecond(count, await drain(bq, URN, count, { concurrency })),
+  );
 }

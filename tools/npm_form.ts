@@ -13,6 +13,7 @@ interface NpmFields {
   readonly engines?: Readonly<Record<string, string>>;
   readonly dependencies?: Readonly<Record<string, string>>;
   readonly peerDependencies?: Readonly<Record<string, string>>;
+  readonly peerDependenciesMeta?: Readonly<Record<string, unknown>>;
 }
 
 /** A finished tarball. */
@@ -42,9 +43,9 @@ export async function npmForm({ config, folder }: Package, scratch: string): Pro
   const npm: NpmFields = JSON.parse(await Deno.readTextFile(`${cwd}package.json`));
   const { description, engines, dependencies = {} } = npm;
   // The peers of the root are for an install from a git URL, where it holds the brokers too.
-  const peerDependencies = folder === "" ? undefined : npm.peerDependencies;
+  const { peerDependencies, peerDependenciesMeta }: Partial<NpmFields> = folder === "" ? {} : npm;
   const fields = { description, engines, sideEffects: false, dependencies, peerDependencies };
-  const complete = { ...packed, ...fields };
+  const complete = { ...packed, ...fields, peerDependenciesMeta };
   await Deno.writeTextFile(path, JSON.stringify(complete, null, 2) + "\n");
   await Deno.copyFile(`${root}LICENSE`, `${inside}/package/LICENSE`);
   for (const types of filesBelow(`${inside}/package`, ".d.ts")) {

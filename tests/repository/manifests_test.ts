@@ -116,7 +116,13 @@ test("deno.json and package.json list the same members of the workspace", () => 
 });
 
 test("the root has the client of every broker as an optional peer, in the broker's range", () => {
-  const clients = Object.assign({}, ...brokers.map(({ dependencies }) => dependencies));
+  const clients = Object.assign(
+    {},
+    ...brokers.map(({ dependencies, peerDependencies = {} }) => ({
+      ...dependencies,
+      ...Object.fromEntries(foreign(peerDependencies)),
+    })),
+  );
   assert.deepEqual(packageJson.peerDependencies, clients);
   assert.deepEqual(
     packageJson.peerDependenciesMeta,

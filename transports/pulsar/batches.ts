@@ -24,6 +24,7 @@ interface OpenBatch {
 export class Batches {
   readonly #settled: SettledMembers;
   readonly #open: Map<string, OpenBatch> = new Map();
+  readonly #delivered: WeakSet<PulsarReceived> = new WeakSet();
 
   constructor(settled: SettledMembers) {
     this.#settled = settled;
@@ -37,6 +38,16 @@ export class Batches {
   /** The messages that keep a partly settled batch on the broker. */
   get rest(): readonly PulsarReceived[] {
     return this.#begun.flatMap(({ unacknowledged }) => [...unacknowledged.values()]);
+  }
+
+  /** The part of the rest that the subscriber has not got. */
+  get undelivered(): readonly PulsarReceived[] {
+    return this.rest.filter((received) => !this.#delivered.has(received));
+  }
+
+  /** Notes that the subscriber has got a message. */
+  delivered(received: PulsarReceived): void {
+    this.#delivered.add(received);
   }
 
   /** Notes a message. Returns true when it was settled before, and came again with its batch. */

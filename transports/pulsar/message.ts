@@ -123,9 +123,14 @@ export function isForAnother({ properties }: PulsarReceived, self: Addressee): b
  *
  * @param queue The queue that it was received from.
  * @param received The native message.
+ * @param inUnit True when the subscriber keeps the order of each key. All messages without a key are one unit.
  */
-export function toDelivery(queue: string, received: PulsarReceived): Delivery {
-  const { payload, properties, redeliveryCount } = received;
+export function toDelivery(
+  queue: string,
+  received: PulsarReceived,
+  inUnit: boolean = false,
+): Delivery {
+  const { payload, properties, key, redeliveryCount } = received;
   const route = own(properties, JOB);
   return {
     queue,
@@ -134,6 +139,8 @@ export function toDelivery(queue: string, received: PulsarReceived): Delivery {
     schemaVersion: own(properties, SCHEMA_VERSION),
     counting: pulsarCounting(own(properties, ATTEMPTS), redeliveryCount),
     ...(route === undefined ? {} : { route }),
+    ...(key === undefined ? {} : { key }),
+    ...(inUnit ? { orderingUnit: key === undefined ? "" : `key ${key}` } : {}),
   };
 }
 

@@ -24,7 +24,7 @@ export type {
   PulsarClientConsumer,
   PulsarClientMessage,
   PulsarClientProducer,
-} from "./clients/native.ts";
+} from "./clients/native_types.ts";
 export {
   pulsarPolicy,
   type PulsarPolicyOptions,

@@ -20,14 +20,15 @@ import {
   refuseOption,
   text,
 } from "@bq/core/transport";
-import type { PulsarClient } from "./clients/native.ts";
+import type { PulsarClient } from "./clients/native_types.ts";
 import { serverPlatform } from "./clients/platform.ts";
+import { MAX_RECEIVER_QUEUE } from "./flow.ts";
 import type { PulsarSubscriptionType } from "./policy.ts";
 import type { TopicSpace } from "./topics.ts";
 
 /**
  * Options for the platform's `WebSocket` and `fetch`: for instance `client` on Deno, `tls` or `proxy` on Bun,
- * `dispatcher` on Node.
+ * `dispatcher` on Node. With a `pulsar://` URL they also go to the `Client` of `pulsar-client`.
  */
 export interface PulsarClientOptions {
   /**
@@ -43,7 +44,8 @@ export interface PulsarClientOptions {
 /** Options of {@linkcode pulsar}. */
 export interface PulsarOptions {
   /**
-   * The WebSocket service: `ws://host:8080`, or `wss://host:8443` for TLS. Contract: P19.
+   * The WebSocket service: `ws://host:8080`, or `wss://host:8443` for TLS. `pulsar://host:6650` and
+   * `pulsar+ssl://host:6651` load npm's `pulsar-client`, which you install. Contract: P19.
    *
    * @default {"ws://localhost:8080"}
    */
@@ -56,14 +58,15 @@ export interface PulsarOptions {
    */
   readonly client?: PulsarClient;
   /**
-   * Passed on to every `WebSocket` and `fetch`: for a private certificate authority, or a proxy.
+   * Passed on to every `WebSocket` and `fetch`: for a private certificate authority, or a proxy. With a
+   * `pulsar://` URL also to the native client, for instance `tlsTrustCertsFilePath` or `authentication`.
    *
    * @default {undefined}
    */
   readonly clientOptions?: PulsarClientOptions;
   /**
    * A token (JWT) as `{ password }`, or a function that returns it before every dial and every HTTP
-   * request. With `client` it is the login for `adminUrl`.
+   * request. With `client` it is the login for `adminUrl`. A `pulsar://` URL takes no function.
    *
    * @default {undefined}
    */
@@ -78,7 +81,7 @@ export interface PulsarOptions {
   /**
    * The HTTP interface of the broker, for `size`, `peek` and the checks of a topic.
    *
-   * @default {the host and port of `url`; none beside a `client`}
+   * @default {the host and port of `url`; none with the native client}
    */
   readonly adminUrl?: string;
   /**
@@ -118,10 +121,10 @@ export interface PulsarOptions {
    */
   readonly initialPosition?: "earliest" | "latest";
   /**
-   * Messages that the broker prefetches for this worker, 0 to 1000. With 0 the work is shared fairly;
+   * Messages that the broker prefetches for this worker, 0 to 1000. With 0 no message waits for a busy worker;
    * more is faster. Partitioned topics, batches of other publishers and the native client use at least 1.
    *
-   * @default {0}
+   * @default {the worker's `prefetch`, at most 1000; 0 for a prefetch of 1}
    */
   readonly receiverQueueSize?: number;
   /**
@@ -143,25 +146,29 @@ export interface PulsarOptions {
 export interface ResolvedOptions extends TopicSpace {
   /** The WebSocket URL, without a slash at its end. */
   readonly url: string;
+  /** The URL of the binary protocol, for which the transport makes a native client. */
+  readonly serviceUrl: string | undefined;
   readonly client: PulsarClient | undefined;
   readonly clientOptions: PulsarClientOptions;
   readonly credentials: CredentialsOption | undefined;
   readonly tokenIn: "header" | "query";
-  /** Undefined beside a `client`, unless the user sets it. */
+  /** Undefined with the native client, unless the user sets it. */
   readonly adminUrl: string | undefined;
   readonly subscription: string;
   readonly subscriptionType: PulsarSubscriptionType;
   readonly initialPosition: "earliest" | "latest";
-  readonly receiverQueueSize: number;
+  /** Undefined when it follows the prefetch of each subscription. */
+  readonly receiverQueueSize: number | undefined;
   readonly maxFrameBytes: number;
   readonly keepAliveMs: number;
 }
 
-/** The largest window of the WebSocket service. */
-const MAX_QUEUE = 1_000;
+const BINARY_SCHEMES = ["pulsar", "pulsar+ssl"];
+const WEBSOCKET_OPTIONS = ["tokenIn", "maxFrameBytes"] as const;
+const URL_SCHEMES = ["ws", "wss", ...BINARY_SCHEMES];
 
 const CHECKS: { readonly [K in keyof Required<PulsarOptions>]: OptionCheck } = {
-  url: (name, value) => void originOf(name, value, "ws", "wss"),
+  url: (name, value) => void originOf(name, value, ...URL_SCHEMES),
   client(name, value) {
     const { createProducer, subscribe, getPartitionsForTopic } = (value ?? {}) as Partial<
       PulsarClient
@@ -190,7 +197,9 @@ const CHECKS: { readonly [K in keyof Required<PulsarOptions>]: OptionCheck } = {
   initialPosition: oneOf("earliest", "latest"),
   receiverQueueSize(name, value) {
     integer(0)(name, value);
-    if ((value as number) > MAX_QUEUE) refuseOption(name, value, `at most ${MAX_QUEUE}`);
+    if ((value as number) > MAX_RECEIVER_QUEUE) {
+      refuseOption(name, value, `at most ${MAX_RECEIVER_QUEUE}`);
+    }
   },
   maxFrameBytes: integer(1_024),
   keepAliveMs: duration(100),
@@ -205,26 +214,29 @@ function part(name: string, value: unknown): void {
 function originOf(option: string, value: unknown, ...schemes: readonly string[]): string {
   text(option, value);
   const url = cleanUrl(option, value as string);
-  if (/^pulsar(\+ssl)?:/i.test(url)) {
-    throw new BabelQueueError(
-      "invalid_option",
-      `Cannot use option '${option}': pulsar:// is the binary protocol, for which the option 'client' takes a native client; the WebSocket service is at ws://host:8080`,
-    );
-  }
   const form = schemes.map((scheme) => `${scheme}://host:port`).join(" or ");
-  const { scheme, hosts: [{ host, port }], path = "", query, username } = readBrokerUrl(url, {
+  const { scheme, hosts, path = "", query, username } = readBrokerUrl(url, {
     option,
     form,
     schemes,
+    manyHosts: isBinary(url),
   });
-  if (host === "" || path !== "" || query.size > 0 || username !== undefined) {
+  if (
+    hosts.some(({ host }) => host === "") || path !== "" || query.size > 0 || username !== undefined
+  ) {
     throw new BabelQueueError(
       "invalid_option",
       `Cannot use option '${option}': it must be a URL of the form ${form}, which ends with the port`,
     );
   }
-  const named = host.includes(":") ? `[${host}]` : host;
-  return `${scheme}://${named}${port === undefined ? "" : `:${port}`}`;
+  const addresses = hosts.map(({ host, port }) =>
+    (host.includes(":") ? `[${host}]` : host) + (port === undefined ? "" : `:${port}`)
+  );
+  return `${scheme}://${addresses.join(",")}`;
+}
+
+function isBinary(url: string): boolean {
+  return BINARY_SCHEMES.some((scheme) => url.toLowerCase().startsWith(`${scheme}:`));
 }
 
 /**
@@ -237,8 +249,11 @@ function originOf(option: string, value: unknown, ...schemes: readonly string[])
 export function resolveOptions(given: PulsarOptions): ResolvedOptions {
   const options = checkOptions(given, CHECKS);
   const { client, clientOptions = {}, credentials } = options;
-  if (client !== undefined) refuseBeside(options);
-  const url = originOf("url", options.url ?? "ws://localhost:8080", "ws", "wss");
+  if (client !== undefined) refuseBeside("'client'", options, ["url", ...WEBSOCKET_OPTIONS]);
+  const url = originOf("url", options.url ?? "ws://localhost:8080", ...URL_SCHEMES);
+  const serviceUrl = isBinary(url) ? url : undefined;
+  if (serviceUrl !== undefined) checkBinary(options);
+  const native = client !== undefined || serviceUrl !== undefined;
   const adminUrl = options.adminUrl && originOf("adminUrl", options.adminUrl, "http", "https");
   const sendsHeaders = serverPlatform() !== undefined;
   if (options.tokenIn === "header" && !sendsHeaders) {
@@ -246,31 +261,56 @@ export function resolveOptions(given: PulsarOptions): ResolvedOptions {
   }
   return {
     // Beside a native client, `peek` uses the WebSocket service on the port of the HTTP interface.
-    url: client && adminUrl ? adminUrl.replace(/^http/, "ws") : url,
+    url: native && adminUrl ? adminUrl.replace(/^http/, "ws") : url,
+    serviceUrl,
     client,
     clientOptions,
     credentials,
     tokenIn: options.tokenIn ?? (sendsHeaders ? "header" : "query"),
-    adminUrl: adminUrl ?? (client ? undefined : url.replace(/^ws/, "http")),
+    adminUrl: adminUrl ?? (native ? undefined : url.replace(/^ws/, "http")),
     tenant: options.tenant ?? "public",
     namespace: options.namespace ?? "default",
     prefix: options.prefix ?? "",
     subscription: options.subscription ?? "babelqueue",
     subscriptionType: options.subscriptionType ?? "Shared",
     initialPosition: options.initialPosition ?? "earliest",
-    receiverQueueSize: options.receiverQueueSize ?? 0,
+    receiverQueueSize: options.receiverQueueSize,
     maxFrameBytes: options.maxFrameBytes ?? 1_048_576,
     keepAliveMs: options.keepAliveMs ?? 15_000,
   };
 }
 
+/** Refuses what the native client would ignore. */
+function checkBinary(options: PulsarOptions): void {
+  const { credentials, clientOptions = {} } = options;
+  refuseBeside("a pulsar:// URL", options, WEBSOCKET_OPTIONS);
+  const refuse = (option: string, why: string): never => {
+    throw new BabelQueueError(
+      "invalid_option",
+      `Cannot use option '${option}' beside a pulsar:// URL: ${why}`,
+    );
+  };
+  if (typeof credentials === "function") {
+    refuse(
+      "credentials",
+      "the native client reads its token once, so it takes no function; ws:// does",
+    );
+  }
+  if (clientOptions["serviceUrl"] !== undefined) {
+    refuse("clientOptions.serviceUrl", "'url' is the address");
+  }
+}
+
 /** Refuses the WebSocket options beside a native client. */
-function refuseBeside(options: PulsarOptions): void {
-  const names = ["url", "tokenIn", "maxFrameBytes"] as const;
+function refuseBeside(
+  what: string,
+  options: PulsarOptions,
+  names: readonly (keyof PulsarOptions)[],
+): void {
   const beside = names.find((name) => options[name] !== undefined);
   if (beside === undefined) return;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${beside}' beside 'client': it applies to WebSockets only`,
+    `Cannot set option '${beside}' beside ${what}: it applies to WebSockets only`,
   );
 }

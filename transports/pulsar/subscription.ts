@@ -10,7 +10,6 @@ import {
   isTooLargeError,
   messageOf,
   recordHeaders,
-  settledWithin,
   settleEach,
   type SettleEntry,
   type Settlement,
@@ -22,11 +21,13 @@ import {
   unlessAborted,
   withTimeout,
 } from "@bq/core/transport";
+import { BatchFinisher } from "./batch_finisher.ts";
 import { Batches, type SettledMembers } from "./batches.ts";
 import { type Consumer, REDELIVERY_DELAY_MS } from "./client.ts";
 import type { Connection, Connections } from "./connection.ts";
 import { DeadLetterQueues } from "./dead_letter_queues.ts";
 import { connectionError } from "./errors.ts";
+import { Flow, receiverQueueOf } from "./flow.ts";
 import {
   addressed,
   type Addressee,
@@ -36,7 +37,7 @@ import {
   toDelivery,
   toMessage,
 } from "./message.ts";
-import { isShared, withoutPartition } from "./policy.ts";
+import { withoutPartition } from "./policy.ts";
 import type { Publisher } from "./publisher.ts";
 import { Topic } from "./topics.ts";
 import { ReceiveWindow } from "./window.ts";
@@ -51,8 +52,6 @@ const SNAPSHOT_INTERVAL_MS = 2_000;
 const WRITE_TIMEOUT_MS = 20_000;
 /** A receive that meets only stalls and skipped messages goes on for at most this many milliseconds. */
 const MAX_OVERTIME_MS = 10_000;
-/** The rest of a batch counts as complete after this many milliseconds without a message. */
-const BATCH_QUIET_MS = 2_000;
 
 /** The arguments of a {@linkcode PulsarSubscription}. */
 export interface SubscriptionSetup {
@@ -78,15 +77,18 @@ export class PulsarSubscription implements Subscription {
   readonly #doing: string;
   readonly #connection: Connection<Consumer>;
   readonly #window: ReceiveWindow;
-  readonly #active: Set<Delivery> = new Set();
-  /** Messages of batches that were handed to the worker. */
-  readonly #delivered: WeakSet<PulsarReceived> = new WeakSet();
+  readonly #flow: Flow;
+  /** The unsettled deliveries, with the time of each. */
+  readonly #active: Map<Delivery, number> = new Map();
+  /** Deliveries that went back to their place with an earlier one of their key. */
+  readonly #takenBack: WeakSet<Delivery> = new WeakSet();
   /** Deliveries that are acknowledged as soon as their write is confirmed. */
   readonly #replacing: Set<Delivery> = new Set();
   readonly #writes: Set<Promise<unknown>> = new Set();
   readonly #deadLetterQueues: DeadLetterQueues;
   readonly #addressee: Addressee;
   readonly #batches: Batches;
+  readonly #finisher: BatchFinisher;
   readonly #stopReceiving = (): void => this.#window.answerAll();
   /** Aborted when every wait has to end. */
   readonly #ended: AbortController = new AbortController();
@@ -96,8 +98,6 @@ export class PulsarSubscription implements Subscription {
   #skipped = 0;
   /** The number of arrivals when a silence was last found to be no stall. */
   #silentAt = -1;
-  #onArrival: (() => void) | undefined;
-  #finishingBatches: Promise<void> = Promise.resolve();
   #closing: Promise<void> | undefined;
 
   constructor(setup: SubscriptionSetup) {
@@ -108,16 +108,34 @@ export class PulsarSubscription implements Subscription {
     this.#setup = setup;
     this.#addressee = { topic: withoutPartition(topic.name), subscription: options.subscription };
     this.#batches = new Batches(setup.settledMembers);
+    this.#finisher = new BatchFinisher(
+      this.#batches,
+      context.clock,
+      this.#ended.signal,
+      this.#ordered ? undefined : (rest, signal) => {
+        const copies = rest.map((one) => this.#own({ ...one, deliverAfterMs: undefined }));
+        return setup.publisher.publish(queue, copies, signal);
+      },
+    );
     this.#deadLetterQueues = new DeadLetterQueues(connections, this.#ended.signal);
     this.#doing = `receive from '${queue}'`;
     this.#left = setup.maxDeliveries;
-    this.#window = new ReceiveWindow(context.clock, options.subscriptionType !== "Shared");
+    const keeper = !this.#ordered ? "nobody" : setup.options.keepsOrder ? "subscriber" : "window";
+    const deliver = (received: PulsarReceived): Delivery =>
+      this.#deliver(received, keeper === "subscriber");
+    const receiverQueueSize = options.receiverQueueSize ?? receiverQueueOf(setup.options.prefetch);
+    this.#window = new ReceiveWindow(context.clock, keeper, deliver);
+    this.#flow = new Flow(receiverQueueSize);
     this.#connection = connections.create(
       this.#doing,
-      (dial) => adapter.openConsumer({ ...options, topic, arrived }, dial),
+      (dial) => adapter.openConsumer({ ...options, receiverQueueSize, topic, arrived }, dial),
       (cause) => this.#lost(cause),
     );
     setup.options.receiving.addEventListener("abort", this.#stopReceiving, { once: true });
+  }
+
+  get lookAhead(): number {
+    return this.#flow.lookAhead;
   }
 
   /** Opens the consumer. */
@@ -164,13 +182,15 @@ export class PulsarSubscription implements Subscription {
       await unlessAborted(this.#connection.open(), receiving, () => undefined);
     if (consumer === undefined || receiving.aborted || this.#closed) return [];
     const ready = this.#window.take(wanted);
-    if (ready.length > 0) return this.#deliver(ready);
-    const messages = await this.#wait(consumer, wanted, waitMs <= 0 ? MIN_WAIT_MS : waitMs);
-    return consumer === this.#connection.current ? this.#deliver(messages) : [];
+    if (ready.length === 0) {
+      return await this.#wait(consumer, wanted, waitMs <= 0 ? MIN_WAIT_MS : waitMs);
+    }
+    this.#permit();
+    return ready;
   }
 
   /** Waits for messages. An empty answer ends `consume()`, so a stall or a run of skipped messages gives none. */
-  async #wait(consumer: Consumer, max: number, waitMs: number): Promise<readonly PulsarReceived[]> {
+  async #wait(consumer: Consumer, max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { options: { receiving }, connections: { context: { clock } } } = this.#setup;
     const untilMs = clock.elapsed() + waitMs + MAX_OVERTIME_MS;
     const goesOn = (): boolean => !receiving.aborted && !this.#closed && clock.elapsed() < untilMs;
@@ -178,8 +198,8 @@ export class PulsarSubscription implements Subscription {
       const skipped = this.#skipped;
       const arrival = this.#window.wait(max, ms);
       this.#permit();
-      const messages = await arrival;
-      if (messages.length > 0 || !goesOn()) return messages;
+      const deliveries = await arrival;
+      if (deliveries.length > 0 || !goesOn()) return deliveries;
       // One check for each silence is enough; later ones are the consumer's own.
       const arrivals = this.#arrivals;
       const again = skipped < this.#skipped || this.#silentAt !== arrivals &&
@@ -200,24 +220,24 @@ export class PulsarSubscription implements Subscription {
     }
   }
 
-  /** Permits equal free handler slots, so that no message waits here while another worker is idle. */
   #permit(): void {
     const consumer = this.#connection.current;
-    if (consumer === undefined) return;
-    const wanted = Math.min(this.#window.wanted, this.#left) - this.#window.length;
-    if (wanted > Math.max(0, consumer.permits)) consumer.permit(wanted - consumer.permits);
+    if (consumer === undefined || this.#setup.options.receiving.aborted || this.#closed) return;
+    const missing = this.#flow.missing(this.#window, consumer.permits, this.#left);
+    if (missing > 0) consumer.permit(missing);
   }
 
   #arrived(received: PulsarReceived): void {
     this.#arrivals++;
+    this.#flow.arrived(received.payload.length);
     // The size of a snapshot counts a batch as one message.
     if (received.batch?.index === 0) this.#left += received.batch.size - 1;
     if (this.#batches.arrived(received) || isForAnother(received, this.#addressee)) {
       this.#skipped++;
       this.#acknowledge(received);
-      this.#permit();
     } else this.#window.push(received);
-    this.#onArrival?.();
+    this.#permit();
+    this.#finisher.arrived();
   }
 
   settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
@@ -235,12 +255,16 @@ export class PulsarSubscription implements Subscription {
     return this.#closing !== undefined;
   }
 
+  get #ordered(): boolean {
+    return this.#setup.connections.options.subscriptionType !== "Shared";
+  }
+
   async #close(): Promise<void> {
     const { options: { receiving }, onClose } = this.#setup;
     receiving.removeEventListener("abort", this.#stopReceiving);
     this.#stopReceiving();
     await Promise.allSettled(this.#writes);
-    await this.#finishBatches(() => true);
+    await this.#finisher.finish(this.#connection, "all");
     // The broker gives the unacknowledged messages to other consumers. Contract: P20.
     await this.#connection.close(this.#ended.signal);
     this.#ended.abort();
@@ -250,21 +274,19 @@ export class PulsarSubscription implements Subscription {
     onClose();
   }
 
-  #deliver(messages: readonly PulsarReceived[]): readonly Delivery[] {
-    const { queue, natives } = this.#setup;
-    this.#left -= messages.length;
-    return messages.map((received) => {
-      const delivery = toDelivery(queue, received);
-      this.#active.add(delivery);
-      natives.set(delivery, received);
-      if (received.batch !== undefined) this.#delivered.add(received);
-      return delivery;
-    });
+  #deliver(received: PulsarReceived, inUnit: boolean): Delivery {
+    const { queue, natives, connections } = this.#setup;
+    const delivery = toDelivery(queue, received, inUnit);
+    this.#left--;
+    this.#active.set(delivery, connections.context.clock.elapsed());
+    natives.set(delivery, received);
+    if (received.batch !== undefined) this.#batches.delivered(received);
+    return delivery;
   }
 
   /** The broker redelivers the messages of a lost consumer, so their settlements are dropped. */
   #lost(cause: Error): void {
-    const deliveries = [...this.#active, ...this.#replacing];
+    const deliveries = [...this.#active.keys(), ...this.#replacing];
     this.#active.clear();
     this.#replacing.clear();
     this.#batches.clear();
@@ -278,12 +300,22 @@ export class PulsarSubscription implements Subscription {
     if (this.#closed) {
       throw closedError(`settle a message of '${delivery.queue}'`, "the subscription is closed");
     }
-    if (!this.#active.delete(delivery)) return "expired";
-    const received = this.#setup.natives.get(delivery)!;
+    const { natives, options: { receiving }, connections: { context: { clock } } } = this.#setup;
+    const deliveredAtMs = this.#active.get(delivery);
+    if (deliveredAtMs === undefined) {
+      const goesBack = settlement.kind === "return" || settlement.kind === "leave";
+      return goesBack && receiving.aborted && this.#takenBack.delete(delivery)
+        ? "settled"
+        : "expired";
+    }
+    this.#active.delete(delivery);
+    const received = natives.get(delivery)!;
     switch (settlement.kind) {
       case "ack":
+        this.#flow.acknowledged(clock.elapsed() - deliveredAtMs);
         return this.#finish(received);
       case "leave":
+        if (this.#ordered) this.#takeBack(received);
         return "settled";
       case "return":
       case "deadLetterNatively":
@@ -325,60 +357,39 @@ export class PulsarSubscription implements Subscription {
     this.#acknowledge(received);
     this.#window.release(received);
     if (received.batch === undefined || !this.#setup.options.receiving.aborted) return "settled";
-    return this.#finishBatches((rest) => !this.#delivered.has(rest)).then(() => "settled");
-  }
-
-  /**
-   * Ends the batches that are partly settled, so that their handled messages do not run again. It copies
-   * the other messages to the end of the topic, except where that would change an order. After a failure the
-   * broker redelivers the batch. Contract: P20a.
-   */
-  #finishBatches(mayCopy: (rest: PulsarReceived) => boolean): Promise<void> {
-    const { queue, publisher, connections: { options, context: { clock } } } = this.#setup;
-    const finish = async (over: AbortSignal): Promise<void> => {
-      const consumer = this.#connection.current;
-      if (consumer === undefined) return;
-      await this.#receiveRestOfBatches(consumer, over);
-      const rest = options.subscriptionType === "Shared" ? this.#batches.rest.filter(mayCopy) : [];
-      if (rest.length === 0 || over.aborted) return;
-      const copies = rest.map((one) => this.#own({ ...one, deliverAfterMs: undefined }));
-      const outcomes = await publisher.publish(queue, copies, over);
-      if (consumer !== this.#connection.current) return;
-      rest.forEach((one, at) => outcomes[at]!.status === "confirmed" && this.#acknowledge(one));
-    };
-    return this.#finishingBatches = this.#finishingBatches.then(async () => {
-      if (this.#batches.awaited === 0 && this.#batches.rest.length === 0) return;
-      await withTimeout(WRITE_TIMEOUT_MS, clock, this.#ended.signal, finish);
-    });
-  }
-
-  async #receiveRestOfBatches(consumer: Consumer, over: AbortSignal): Promise<void> {
-    const { clock } = this.#setup.connections.context;
-    while (this.#batches.awaited > 0 && !over.aborted) {
-      const before = this.#arrivals;
-      const arrival = new Promise<void>((resolve) => this.#onArrival = resolve);
-      const missing = this.#batches.awaited - consumer.permits;
-      if (missing > 0) consumer.permit(missing);
-      await settledWithin(unlessAborted(arrival, over, () => {}), BATCH_QUIET_MS, clock);
-      if (this.#arrivals === before) return this.#batches.expectNoMore();
-    }
+    return this.#finisher.finish(this.#connection, "undelivered").then(() => "settled");
   }
 
   /** Contract: P17. */
   #return(received: PulsarReceived): "settled" {
     const { options, context: { clock } } = this.#setup.connections;
     const consumer = this.#connection.current;
-    if (isShared(options.subscriptionType)) {
+    if (!this.#ordered) {
       consumer?.negativeAcknowledge(received);
-      this.#window.release(received);
       return "settled";
     }
-    // On Exclusive and Failover a negative acknowledgement redelivers every unacknowledged message, also
-    // those of running handlers. So the subscription redelivers this one itself.
+    // After a negative acknowledgement later messages of the key would pass this one, and on Exclusive and Failover
+    // the broker would also redeliver those of running handlers. So the subscription redelivers it, and counts
+    // that where the broker would.
+    const counted = options.subscriptionType === "KeyShared" ? 1 : 0;
+    this.#takeBack(received, { ...received, redeliveryCount: received.redeliveryCount + counted });
     void clock.sleep(REDELIVERY_DELAY_MS, this.#ended.signal).then(() => {
-      if (this.#connection.current === consumer) this.#window.putBack(received);
+      if (this.#connection.current === consumer) this.#window.resume(received.key);
     });
     return "settled";
+  }
+
+  /** Puts a message back in its place. The later deliveries of its key must not run before it, so they are lost. */
+  #takeBack(received: PulsarReceived, again?: PulsarReceived): void {
+    const later = this.#window.takeBack(received, again);
+    if (later.length === 0) return;
+    const cause = new Error("an earlier message of its key was returned");
+    for (const delivery of later) {
+      this.#active.delete(delivery);
+      this.#replacing.delete(delivery);
+      this.#takenBack.add(delivery);
+      this.#setup.options.lost(delivery, cause);
+    }
   }
 
   /** Writes a retry copy or a record, then acknowledges the original. Contract: G36, P11, P13, P14. */
@@ -401,7 +412,7 @@ export class PulsarSubscription implements Subscription {
     try {
       await write;
     } catch (cause) {
-      if (this.#replacing.delete(delivery)) this.#active.add(delivery);
+      if (this.#replacing.delete(delivery)) this.#active.set(delivery, clock.elapsed());
       const what = isRecord ? "a record" : "the copy of a message";
       throw new SettleWriteError(`Cannot write ${what} to '${queue}': ${messageOf(cause)}`, {
         cause,

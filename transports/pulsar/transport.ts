@@ -16,15 +16,18 @@ import {
   type PublishOutcome,
   type QueueSize,
   refuseDelays,
+  settledWithin,
   type SettlementPolicy,
   type SignalOptions,
   type SubscribeOptions,
   type Subscription,
   type Transport,
   type TransportContext,
+  unlessAborted,
 } from "@bq/core/transport";
 import { Admin } from "./admin.ts";
 import type { SettledMembers } from "./batches.ts";
+import { loadClient, type OwnClient } from "./clients/load.ts";
 import { NativeAdapter } from "./clients/native.ts";
 import { WebSocketAdapter } from "./clients/websocket.ts";
 import { Connections } from "./connection.ts";
@@ -55,7 +58,7 @@ export interface PulsarTransport extends Transport {
 /**
  * Makes a transport on Apache Pulsar.
  *
- * @param options The URL of the WebSocket service, or {@linkcode PulsarOptions}.
+ * @param options The URL of the WebSocket service, a `pulsar://` URL for npm's `pulsar-client`, or {@linkcode PulsarOptions}.
  * @returns The transport, to be handed to {@linkcode BabelQueue}.
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
  *
@@ -74,6 +77,9 @@ export function pulsar(options: string | PulsarOptions = {}): PulsarTransport {
   return new OnPulsar(resolveOptions(typeof options === "string" ? { url: options } : options));
 }
 
+/** Longest wait for the close of a native client, in milliseconds. */
+const CLIENT_CLOSE_TIMEOUT_MS = 1_000;
+
 /** The parts of an open transport. */
 interface Open {
   readonly connections: Connections;
@@ -91,6 +97,8 @@ class OnPulsar implements PulsarTransport {
   /** By queue. With it a later subscription skips what an earlier one has settled of a batch. */
   readonly #settledMembers: Map<string, SettledMembers> = new Map();
   readonly #closing: AbortController = new AbortController();
+  /** The client of a `pulsar://` URL. It outlives a failed `open`. */
+  #own: { readonly client: OwnClient; readonly context: TransportContext } | undefined;
   #opening = false;
   #open: Open | undefined;
 
@@ -128,12 +136,16 @@ class OnPulsar implements PulsarTransport {
     this.#opening = true;
     const { signal, end } = firstOf([options.signal, closing]);
     const admin = new Admin(this.#options, context.clock, closing);
-    const { client } = this.#options;
-    const adapter = client === undefined
-      ? new WebSocketAdapter(this.#options, context, admin)
-      : new NativeAdapter(client, admin, context.clock);
-    const connections = new Connections(adapter, this.#options, context);
+    let connections: Connections;
     try {
+      if (this.#options.serviceUrl !== undefined) {
+        this.#own ??= { client: await loadClient(this.#options, signal), context };
+      }
+      const client = this.#own?.client ?? this.#options.client;
+      const adapter = client === undefined
+        ? new WebSocketAdapter(this.#options, context, admin)
+        : new NativeAdapter(client, admin, context.clock);
+      connections = new Connections(adapter, this.#options, context);
       await connections.probe(signal);
     } finally {
       this.#opening = false;
@@ -205,6 +217,11 @@ class OnPulsar implements PulsarTransport {
     // The subscriptions close first, because their last writes need the publisher.
     await Promise.all([...this.#subscriptions].map((one) => one.close(options)));
     await this.#open?.publisher.close(options.signal);
+    const own = this.#own;
+    this.#own = undefined;
+    if (own === undefined) return;
+    const closed = unlessAborted(own.client.close().catch(() => {}), options.signal, () => {});
+    await settledWithin(closed, CLIENT_CLOSE_TIMEOUT_MS, own.context.clock);
   }
 
   [Symbol.asyncDispose](): Promise<void> {

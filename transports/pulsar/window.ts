@@ -4,32 +4,48 @@
  * @module
  */
 
-import type { Clock } from "@bq/core/transport";
+import type { Clock, Delivery } from "@bq/core/transport";
 import type { PulsarReceived } from "./message.ts";
 
 /** A receive that waits. */
 interface Waiter {
   readonly max: number;
-  readonly done: AbortController;
-  answer(messages: readonly PulsarReceived[]): void;
+  readonly untilMs: number;
+  answer(deliveries: readonly Delivery[]): void;
   fail(error: Error): void;
 }
 
+/** A message that was delivered and is not settled. */
+interface Unsettled {
+  readonly received: PulsarReceived;
+  readonly delivery: Delivery;
+}
+
 /**
- * Messages that wait for a receive, in order. An ordering unit has at most one unsettled delivery.
+ * Who keeps the order of a key. With `window` a key has at most one unsettled delivery, and with `subscriber` any
+ * number.
  */
+export type OrderKeeper = "nobody" | "window" | "subscriber";
+
+/** Messages that wait for a receive, in order. All messages without a key are one ordering unit. */
 export class ReceiveWindow {
   readonly #clock: Clock;
-  readonly #ordered: boolean;
-  /** Keys with an unsettled delivery. All messages without a key are one ordering unit. */
-  readonly #busy: Set<string | undefined> = new Set();
+  readonly #keeper: OrderKeeper;
+  readonly #deliver: (received: PulsarReceived) => Delivery;
+  /** The unsettled messages of each key, the oldest first. */
+  readonly #unsettled: Map<string | undefined, Unsettled[]> = new Map();
+  /** Keys whose messages were taken back, and are not delivered yet. */
+  readonly #paused: Set<string | undefined> = new Set();
   #messages: PulsarReceived[] = [];
   #waiters: Waiter[] = [];
+  /** One timer serves all waiters, because most of them are answered within a millisecond. */
+  #timer: { readonly atMs: number; readonly stop: AbortController } | undefined;
 
-  /** @param ordered True when the subscription keeps the order of each key. */
-  constructor(clock: Clock, ordered: boolean) {
+  /** @param deliver Makes the delivery of a message, at the moment when it leaves the window. */
+  constructor(clock: Clock, keeper: OrderKeeper, deliver: (received: PulsarReceived) => Delivery) {
     this.#clock = clock;
-    this.#ordered = ordered;
+    this.#keeper = keeper;
+    this.#deliver = deliver;
   }
 
   /** Number of waiting messages. */
@@ -45,78 +61,111 @@ export class ReceiveWindow {
   /** Adds a message. */
   push(received: PulsarReceived): void {
     this.#messages.push(received);
-    this.#dispatch();
+    if (this.#isFree(received.key)) this.#dispatch();
   }
 
-  /** Puts a delivered message before all others. */
-  putBack(received: PulsarReceived): void {
-    this.#messages.unshift(received);
-    this.#busy.delete(received.key);
-    this.#dispatch();
+  /**
+   * Puts a delivered message and the later ones of its key back in their place, and pauses the key.
+   *
+   * @param again The message as it is delivered the next time.
+   * @returns The deliveries of the later messages.
+   */
+  takeBack(received: PulsarReceived, again: PulsarReceived = received): readonly Delivery[] {
+    const later = this.#remove(received, Infinity).slice(1);
+    this.#messages = [again, ...later.map((one) => one.received), ...this.#messages];
+    this.#paused.add(received.key);
+    return later.map((one) => one.delivery);
   }
 
-  /** Frees the ordering unit of a settled message. */
+  /** Delivers the messages of a paused key again. */
+  resume(key: string | undefined): void {
+    if (this.#paused.delete(key)) this.#dispatch();
+  }
+
+  /** Forgets a settled message. */
   release(received: PulsarReceived): void {
-    if (this.#busy.delete(received.key) && this.#messages.length > 0) this.#dispatch();
+    if (this.#keeper === "nobody") return;
+    this.#remove(received, 1);
+    if (this.#keeper === "window") this.#dispatch();
   }
 
-  /** Takes up to `max` messages whose ordering units are free. */
-  take(max: number): readonly PulsarReceived[] {
-    const taken: PulsarReceived[] = [];
-    const left: PulsarReceived[] = [];
-    for (const received of this.#messages) {
-      if (taken.length >= max || this.#busy.has(received.key)) {
-        left.push(received);
-        continue;
-      }
-      if (this.#ordered) this.#busy.add(received.key);
-      taken.push(received);
-    }
-    this.#messages = left;
+  /** Delivers up to `max` messages whose keys are free. */
+  take(max: number): readonly Delivery[] {
+    if (this.#keeper === "nobody") return this.#messages.splice(0, max).map(this.#deliver);
+    const taken: Delivery[] = [];
+    this.#messages = this.#messages.filter((received) => {
+      if (taken.length >= max || !this.#isFree(received.key)) return true;
+      const delivery = this.#deliver(received);
+      const line = this.#unsettled.get(received.key) ?? [];
+      line.push({ received, delivery });
+      this.#unsettled.set(received.key, line);
+      taken.push(delivery);
+      return false;
+    });
     return taken;
   }
 
   /** Waits for up to `max` messages, at most `ms` milliseconds for the first. */
-  wait(max: number, ms: number): Promise<readonly PulsarReceived[]> {
-    return new Promise((resolve, reject) => {
-      const waiter: Waiter = { max, done: new AbortController(), answer: resolve, fail: reject };
-      this.#waiters.push(waiter);
-      void this.#clock.sleep(ms, waiter.done.signal).then(() => this.#withdraw(waiter));
+  wait(max: number, ms: number): Promise<readonly Delivery[]> {
+    return new Promise((answer, fail) => {
+      const untilMs = this.#clock.elapsed() + ms;
+      this.#waiters.push({ max, untilMs, answer, fail });
+      this.#wakeAt(untilMs);
     });
   }
 
   /** Ends every waiting receive: with nothing, or with an error. */
   answerAll(error?: Error): void {
-    const waiters = this.#waiters;
-    this.#waiters = [];
-    for (const waiter of waiters) {
-      waiter.done.abort();
+    this.#timer?.stop.abort();
+    this.#timer = undefined;
+    for (const waiter of this.#waiters.splice(0)) {
       if (error === undefined) waiter.answer([]);
       else waiter.fail(error);
     }
   }
 
-  /** Forgets the messages, and which units are busy. */
+  /** Forgets the messages, and which keys are busy. */
   clear(): void {
     this.#messages = [];
-    this.#busy.clear();
+    this.#unsettled.clear();
+    this.#paused.clear();
   }
 
-  #withdraw(waiter: Waiter): void {
-    const at = this.#waiters.indexOf(waiter);
-    if (at < 0) return;
-    this.#waiters.splice(at, 1);
-    waiter.answer(this.take(waiter.max));
+  #isFree(key: string | undefined): boolean {
+    return !this.#paused.has(key) && (this.#keeper !== "window" || !this.#unsettled.has(key));
+  }
+
+  /** Removes `count` unsettled messages of a key, beginning with `first`. */
+  #remove(first: PulsarReceived, count: number): readonly Unsettled[] {
+    const line = this.#unsettled.get(first.key) ?? [];
+    const at = line.findIndex(({ received }) => received === first);
+    const removed = at < 0 ? [] : line.splice(at, count);
+    if (line.length === 0) this.#unsettled.delete(first.key);
+    return removed;
+  }
+
+  #wakeAt(atMs: number): void {
+    if (this.#timer !== undefined && this.#timer.atMs <= atMs) return;
+    this.#timer?.stop.abort();
+    const timer = this.#timer = { atMs, stop: new AbortController() };
+    const ms = Math.max(0, atMs - this.#clock.elapsed());
+    void this.#clock.sleep(ms, timer.stop.signal).then(() => {
+      if (this.#timer !== timer) return;
+      this.#timer = undefined;
+      for (const waiter of this.#waiters.splice(0)) {
+        if (waiter.untilMs <= atMs) waiter.answer([]);
+        else this.#waiters.push(waiter);
+      }
+      for (const { untilMs } of this.#waiters) this.#wakeAt(untilMs);
+    });
   }
 
   /** Answers the waiting receives, the oldest first. */
   #dispatch(): void {
     while (this.#waiters.length > 0) {
-      const messages = this.take(this.#waiters[0]!.max);
-      if (messages.length === 0) return;
-      const waiter = this.#waiters.shift()!;
-      waiter.done.abort();
-      waiter.answer(messages);
+      const deliveries = this.take(this.#waiters[0]!.max);
+      if (deliveries.length === 0) return;
+      this.#waiters.shift()!.answer(deliveries);
     }
   }
 }

@@ -7,6 +7,7 @@
 
 import "./cases/contract.ts";
 import "./cases/subscription_types.ts";
+import "./cases/prefetch.ts";
 import "./cases/topics.ts";
 import "./cases/topic_policies.ts";
 import "./cases/operations.ts";

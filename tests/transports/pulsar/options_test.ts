@@ -13,7 +13,12 @@ import { test } from "../../fixtures/harness.ts";
 test("pulsar() refuses a bad option and names it", () => {
   const client = { createProducer() {}, subscribe() {}, getPartitionsForTopic() {} };
   const rows: readonly (readonly [unknown, RegExp])[] = [
-    ["pulsar://h:6650", /option 'client' takes a native client/],
+    ["pulsar://h:6650/public", /ends with the port/],
+    ["ws://a:8080,b:8080", /option 'url'/],
+    [{ url: "pulsar://h:6650", tokenIn: "query" }, /'tokenIn' beside a pulsar:\/\/ URL/],
+    [{ url: "pulsar://h:6650", credentials: () => ({ password: "t" }) }, /takes no function/],
+    [{ url: "pulsar://h:6650", clientOptions: { serviceUrl: "x" } }, /'url' is the address/],
+    [{ adminUrl: "pulsar://h:6650" }, /option 'adminUrl'/],
     ["ws://h:8080/ws/v2", /ends with the port/],
     [{ client: { ...client, createProducer: undefined } }, /a client of pulsar-client/],
     [{ client, url: "ws://h:1" }, /'url' beside 'client'/],
@@ -25,6 +30,17 @@ test("pulsar() refuses a bad option and names it", () => {
   ];
   for (const [options, message] of rows) {
     assert.throws(() => pulsar(options as PulsarOptions), { code: "invalid_option", message });
+  }
+});
+
+test("a pulsar:// URL without its package is fatal, and names the command and the WebSocket service", async () => {
+  for (const url of ["pulsar://127.0.0.1:1", "pulsar+ssl://127.0.0.1:1,127.0.0.1:2"]) {
+    const transport = pulsar(url);
+    assert.equal(transport.capabilities.size, false);
+    await assert.rejects(transport.open(context()), {
+      fatal: true,
+      message: /npm install pulsar-client@1\.17.*ws:\/\/host:8080/,
+    });
   }
 });
 

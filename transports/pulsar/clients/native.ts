@@ -1,5 +1,5 @@
 /**
- * The native client, npm's `pulsar-client`: its structural interface and its adapter.
+ * The adapter for the native client, npm's `pulsar-client`.
  *
  * @module
  */
@@ -19,72 +19,13 @@ import {
 import { FORBIDDEN, StatusError, TopicRefusal, UNAUTHORIZED } from "../errors.ts";
 import { readId } from "../ids.ts";
 import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
-import type { PulsarSubscriptionType } from "../policy.ts";
 import type { Topic } from "../topics.ts";
-
-/**
- * The methods of a `Client` of npm's `pulsar-client` that the transport uses. The interface is structural,
- * because that package is a native addon and most users do not need it.
- */
-export interface PulsarClient {
-  /** Creates a producer. */
-  createProducer(config: {
-    readonly topic: string;
-    readonly batchingEnabled?: boolean;
-    readonly hashingScheme?: "JavaStringHash";
-    readonly messageRoutingMode?: "RoundRobinDistribution";
-  }): Promise<PulsarClientProducer>;
-  /** Creates a consumer. */
-  subscribe(config: {
-    readonly topic: string;
-    readonly subscription: string;
-    readonly subscriptionType?: PulsarSubscriptionType;
-    readonly subscriptionInitialPosition?: "Earliest" | "Latest";
-    readonly receiverQueueSize?: number;
-    readonly nAckRedeliverTimeoutMs?: number;
-  }): Promise<PulsarClientConsumer>;
-  /** Lists the partitions of a topic. The transport uses it as a probe. */
-  getPartitionsForTopic(topic: string): Promise<readonly string[]>;
-}
-
-/** A producer of a {@linkcode PulsarClient}. */
-export interface PulsarClientProducer {
-  /** Sends a message, and resolves when the broker confirms it. */
-  send(message: {
-    readonly data: Uint8Array;
-    readonly properties?: { [name: string]: string };
-    readonly partitionKey?: string;
-    readonly deliverAfter?: number;
-  }): Promise<unknown>;
-  /** Closes the producer. */
-  close(): Promise<unknown>;
-}
-
-/** A consumer of a {@linkcode PulsarClient}. */
-export interface PulsarClientConsumer {
-  /** Waits for the next message. Rejects when the consumer closes. */
-  receive(): Promise<PulsarClientMessage>;
-  /** Acknowledges a message. */
-  acknowledge(message: PulsarClientMessage): Promise<unknown>;
-  /** Asks for a redelivery. */
-  negativeAcknowledge(message: PulsarClientMessage): void;
-  /** Closes the consumer. */
-  close(): Promise<unknown>;
-}
-
-/** A message of a {@linkcode PulsarClient}. */
-export interface PulsarClientMessage {
-  /** The payload. */
-  getData(): Uint8Array;
-  /** The properties. */
-  getProperties(): { readonly [name: string]: string };
-  /** The key; empty when the message has none. */
-  getPartitionKey(): string;
-  /** The broker's count of redeliveries. */
-  getRedeliveryCount(): number;
-  /** The id, which shows the place of the message in a batch. */
-  getMessageId?(): { serialize(): Uint8Array };
-}
+import type {
+  PulsarClient,
+  PulsarClientConsumer,
+  PulsarClientMessage,
+  PulsarClientProducer,
+} from "./native_types.ts";
 
 interface NativeEncoded extends Encoded {
   readonly id: number;
@@ -110,8 +51,10 @@ const TOPIC_REFUSALS = [
 ] as const;
 /** Longest wait of a new producer for the size limit of its topic, in milliseconds. */
 const LIMIT_TIMEOUT_MS = 2_000;
+/** Each `receive` takes a turn of the event loop, so this many run at a time where no order is kept. */
+const MAX_SHARED_RECEIVES = 32;
 
-/** Adapts a client that the user owns. That client reconnects by itself. */
+/** Adapts a native client. It reconnects by itself. */
 export class NativeAdapter implements Adapter {
   readonly #client: PulsarClient;
   readonly #admin: Admin;
@@ -186,7 +129,7 @@ export class NativeAdapter implements Adapter {
       receiverQueueSize: Math.max(1, setup.receiverQueueSize),
       nAckRedeliverTimeoutMs: REDELIVERY_DELAY_MS,
     }).catch(withStatus);
-    return new NativeConsumer(consumer, setup.arrived, lost);
+    return new NativeConsumer(consumer, setup, lost);
   }
 }
 
@@ -196,23 +139,28 @@ class NativeConsumer implements Consumer {
   readonly #consumer: PulsarClientConsumer;
   readonly #arrived: ConsumerSetup["arrived"];
   readonly #lost: Dial["lost"];
-  /** Two calls of `receive` at a time can end in either order. */
-  #receiving = false;
+  /** Most calls of `receive` at a time. */
+  readonly #maxReceives: number;
+  /** The running calls. Their messages are passed on in the order of the calls. */
+  readonly #receives: Promise<PulsarClientMessage>[] = [];
   #closing: Promise<void> | undefined;
 
   constructor(
     consumer: PulsarClientConsumer,
-    arrived: ConsumerSetup["arrived"],
+    { arrived, subscriptionType }: ConsumerSetup,
     lost: Dial["lost"],
   ) {
     this.#consumer = consumer;
     this.#arrived = arrived;
     this.#lost = lost;
+    this.#maxReceives = subscriptionType === "Shared" ? MAX_SHARED_RECEIVES : 1;
   }
 
   permit(count: number): void {
     this.permits += count;
-    if (!this.#receiving) this.#receive().catch((error) => this.#failed(error));
+    const idle = this.#receives.length === 0;
+    this.#fill();
+    if (idle) this.#passOn().catch((error) => this.#failed(error));
   }
 
   acknowledge({ id }: PulsarReceived): void {
@@ -236,16 +184,26 @@ class NativeConsumer implements Consumer {
     void this.close();
   }
 
-  async #receive(): Promise<void> {
-    this.#receiving = true;
-    while (this.permits > 0) {
+  #fill(): void {
+    while (this.#receives.length < Math.min(this.permits, this.#maxReceives)) {
       // With a time-out, each call would block one of the four threads of Node's pool.
-      const message = await this.#consumer.receive();
+      const received = this.#consumer.receive();
+      // A close rejects all calls, and only the oldest is awaited.
+      received.catch(() => {});
+      this.#receives.push(received);
+    }
+  }
+
+  async #passOn(): Promise<void> {
+    while (this.#receives.length > 0) {
+      const message = await this.#receives[0]!;
       if (this.#closing !== undefined) return;
       this.permits--;
+      // Its call is still in the list, so that a permit from here starts no second loop.
       this.#arrived(receivedOf(message));
+      this.#receives.shift();
+      this.#fill();
     }
-    this.#receiving = false;
   }
 
   #failed(error: unknown): void {

@@ -70,9 +70,10 @@ it(
 function twoAtATime(
   fixture: Fixture,
   ids: unknown[],
+  prefetch: number,
   options?: PulsarOptions,
 ): () => Promise<void> {
-  const { bq } = fixture.client({}, { keepAliveMs: 2_000, ...options });
+  const { bq } = fixture.client({ prefetch }, { keepAliveMs: 2_000, ...options });
   bq.handle(U, ({ id }) => void ids.push(id));
   return async () =>
     assert.equal((await bq.consume({ maxMessages: 2, waitMs: 30_000 })).handled, 2);
@@ -91,32 +92,34 @@ it("consume() does not take a batch for an empty queue", async (fixture) => {
   });
 });
 
-it("small consume() calls of different clients handle each message of a batch once", async (fixture) => {
-  await fixture.createSubscription();
-  await fixture.createSubscription("other");
-  await sendBatch(fixture.place, fixture.queue, BODIES);
-  const ids: unknown[] = [];
-  for (let call = 0; call < 3; call++) await twoAtATime(fixture, ids)();
-  assert.deepEqual(ids, IDS);
-  await eventually(async () => await backlog(fixture.place, fixture.queue) === 0);
-  const { bq } = fixture.client({}, { subscription: "other", receiverQueueSize: 1 });
-  let runs = 0;
-  bq.handle(U, () => void runs++);
-  await eventually(async () => {
-    await bq.consume({ waitMs: 300 });
-    return await backlog(fixture.place, fixture.queue, "other") === 0;
+for (const prefetch of [1, 10]) {
+  it(`small consume() calls of different clients handle each message of a batch once, prefetch ${prefetch}`, async (fixture) => {
+    await fixture.createSubscription();
+    await fixture.createSubscription("other");
+    await sendBatch(fixture.place, fixture.queue, BODIES);
+    const ids: unknown[] = [];
+    for (let call = 0; call < 3; call++) await twoAtATime(fixture, ids, prefetch)();
+    assert.deepEqual(ids, IDS);
+    await eventually(async () => await backlog(fixture.place, fixture.queue) === 0);
+    const { bq } = fixture.client({}, { subscription: "other", receiverQueueSize: 1 });
+    let runs = 0;
+    bq.handle(U, () => void runs++);
+    await eventually(async () => {
+      await bq.consume({ waitMs: 300 });
+      return await backlog(fixture.place, fixture.queue, "other") === 0;
+    });
+    assert.equal(runs, IDS.length);
   });
-  assert.equal(runs, IDS.length);
-});
 
-it("on an ordered subscription one client goes on inside a batch, in order and without copies", async (fixture) => {
-  await fixture.createSubscription();
-  await sendBatch(fixture.place, fixture.queue, BODIES);
-  const ids: unknown[] = [];
-  const consume = twoAtATime(fixture, ids, { subscriptionType: "Failover" });
-  for (let call = 0; call < 3; call++) await consume();
-  assert.deepEqual(ids, IDS);
-  await eventually(async () => await backlog(fixture.place, fixture.queue) === 0);
-  const stats = await admin(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
-  assert.equal(JSON.parse(stats).msgInCounter, IDS.length);
-});
+  it(`on an ordered subscription one client goes on inside a batch, in order and without copies, prefetch ${prefetch}`, async (fixture) => {
+    await fixture.createSubscription();
+    await sendBatch(fixture.place, fixture.queue, BODIES);
+    const ids: unknown[] = [];
+    const consume = twoAtATime(fixture, ids, prefetch, { subscriptionType: "Failover" });
+    for (let call = 0; call < 3; call++) await consume();
+    assert.deepEqual(ids, IDS);
+    await eventually(async () => await backlog(fixture.place, fixture.queue) === 0);
+    const stats = await admin(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
+    assert.equal(JSON.parse(stats).msgInCounter, IDS.length);
+  });
+}

@@ -73,8 +73,8 @@ it("a dead-letter queue has its subscription before the first record", async (fi
   assert.deepEqual(JSON.parse(names), ["babelqueue"]);
 });
 
-it("a busy worker prefetches nothing, so another worker gets the next message", async (fixture) => {
-  const busy = await fixture.subscribe(await fixture.transport());
+it("with a receiver queue of 0 a busy worker prefetches nothing, so another worker gets the next message", async (fixture) => {
+  const busy = await fixture.subscribe(await fixture.transport({ receiverQueueSize: 0 }));
   for (const body of ["1", "2"]) await fixture.send(body);
   assert.deepEqual((await busy.receive(1, 30_000)).map(bodyText), ["1"]);
   const other = await fixture.subscribe(await fixture.transport());

@@ -5,8 +5,9 @@
  */
 
 import assert from "node:assert/strict";
-import { createRequire } from "node:module";
+import { createRequire, registerHooks } from "node:module";
 import process from "node:process";
+import { pathToFileURL } from "node:url";
 import { after } from "node:test";
 import { testTransport } from "@bq/core/testing";
 import { pulsar, type PulsarClient } from "@bq/pulsar";
@@ -15,6 +16,7 @@ import { bytes } from "../../../fixtures/bytes.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import "../cases/contract.ts";
 import "../cases/foreign_messages.ts";
+import "../cases/prefetch.ts";
 import "../cases/topic_policies.ts";
 import { Fixture } from "../fixture.ts";
 import { FEATURES, pulsarHarness } from "../harness.ts";
@@ -26,6 +28,11 @@ const { Client } = createRequire(import.meta.url)(addon);
 const client = new Client({ serviceUrl });
 Fixture.address = ({ adminUrl }) => ({ client, adminUrl });
 after(() => client.close());
+// The addon is not installed in this repository.
+registerHooks({
+  resolve: (name, context, next) =>
+    next(name === "pulsar-client" ? pathToFileURL(`${addon}/index.js`).href : name, context),
+});
 
 // The addon prefetches one message, which the broker counts as in flight. A test below covers `size`.
 const withoutSize: typeof test = (name, ...rest) => {
@@ -70,8 +77,25 @@ it("without 'adminUrl' a worker runs, and size is unsupported", async (fixture) 
   await assert.rejects(bq.size(fixture.queue), { code: "unsupported" });
 });
 
+it("a pulsar:// URL loads the addon, and the transport closes its client", async (fixture) => {
+  const { bq } = fixture.client({}, pulsar({ url: serviceUrl!, adminUrl: broker().adminUrl }));
+  bq.handle(U, () => {});
+  await bq.publish(U, {});
+  assert.equal((await bq.size(fixture.queue)).ready, 1);
+  assert.equal((await bq.consume({ maxMessages: 1, waitMs: 30_000 })).handled, 1);
+  const { close } = Client.prototype;
+  const closed: unknown[] = [];
+  Client.prototype.close = function (): unknown {
+    closed.push(this);
+    return close.call(this);
+  };
+  await bq.close().finally(() => Client.prototype.close = close);
+  assert.equal(closed.length, 1);
+  await fixture.holds(fixture.queue, 0);
+});
+
 it("size counts the prefetched message as in flight", async (fixture) => {
-  const transport = await fixture.transport();
+  const transport = await fixture.transport({ receiverQueueSize: 1 });
   await transport.publish(
     fixture.queue,
     [0, 0, 0, 600_000].map((delayMs) => ({ body: bytes("x"), delayMs })),

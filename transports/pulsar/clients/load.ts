@@ -1,0 +1,61 @@
+/**
+ * Loads npm's `pulsar-client` for a `pulsar://` URL, and makes its client.
+ *
+ * @module
+ */
+
+import { ConnectionError, importClient, messageOf } from "@bq/core/transport";
+import type { ResolvedOptions } from "../options.ts";
+import { askToken } from "./http.ts";
+import type { PulsarClient } from "./native_types.ts";
+
+const PACKAGE = "pulsar-client";
+
+/** A client that the transport has made, and closes. */
+export interface OwnClient extends PulsarClient {
+  close(): Promise<unknown>;
+}
+
+/** The exports of the package that are used here. */
+interface Addon {
+  readonly Client: new (config: Record<string, unknown>) => OwnClient;
+  readonly AuthenticationToken: new (config: { readonly token: string }) => unknown;
+}
+
+/** The name is a parameter, so that type checkers and bundlers do not look for the addon. */
+function importAddon(name: string): Promise<{ readonly default: Addon }> {
+  return import(/* webpackIgnore: true */ /* @vite-ignore */ name);
+}
+
+/**
+ * Makes the client for `serviceUrl`. It connects at its first use.
+ *
+ * @throws {ConnectionError} `fatal`, when the package is missing or refuses its options.
+ */
+export async function loadClient(
+  options: ResolvedOptions,
+  signal: AbortSignal,
+): Promise<OwnClient> {
+  const { default: addon } = await importClient(PACKAGE, () => importAddon(PACKAGE), "1.17")
+    .catch((error: Error) => {
+      const instead = "the WebSocket service at ws://host:8080 needs no package";
+      throw new ConnectionError(`${error.message}; ${instead}`, {
+        fatal: true,
+        cause: error.cause,
+      });
+    });
+  const token = await askToken(options, signal);
+  signal.throwIfAborted();
+  try {
+    return new addon.Client({
+      // By default the addon accepts the certificate of any host.
+      tlsValidateHostname: true,
+      ...(token !== undefined && { authentication: new addon.AuthenticationToken({ token }) }),
+      ...options.clientOptions,
+      serviceUrl: options.serviceUrl,
+    });
+  } catch (cause) {
+    const message = `Cannot make the client '${PACKAGE}': ${messageOf(cause)}`;
+    throw new ConnectionError(message, { fatal: true, cause });
+  }
+}

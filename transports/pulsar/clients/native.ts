@@ -51,8 +51,6 @@ const TOPIC_REFUSALS = [
 ] as const;
 /** Longest wait of a new producer for the size limit of its topic, in milliseconds. */
 const LIMIT_TIMEOUT_MS = 2_000;
-/** Each `receive` takes a turn of the event loop, so this many run at a time where no order is kept. */
-const MAX_SHARED_RECEIVES = 32;
 
 /** Adapts a native client. It reconnects by itself. */
 export class NativeAdapter implements Adapter {
@@ -129,7 +127,7 @@ export class NativeAdapter implements Adapter {
       receiverQueueSize: Math.max(1, setup.receiverQueueSize),
       nAckRedeliverTimeoutMs: REDELIVERY_DELAY_MS,
     }).catch(withStatus);
-    return new NativeConsumer(consumer, setup, lost);
+    return new NativeConsumer(consumer, setup.arrived, lost);
   }
 }
 
@@ -139,28 +137,23 @@ class NativeConsumer implements Consumer {
   readonly #consumer: PulsarClientConsumer;
   readonly #arrived: ConsumerSetup["arrived"];
   readonly #lost: Dial["lost"];
-  /** Most calls of `receive` at a time. */
-  readonly #maxReceives: number;
-  /** The running calls. Their messages are passed on in the order of the calls. */
-  readonly #receives: Promise<PulsarClientMessage>[] = [];
+  /** Two calls of `receive` at a time can end in either order. */
+  #receiving = false;
   #closing: Promise<void> | undefined;
 
   constructor(
     consumer: PulsarClientConsumer,
-    { arrived, subscriptionType }: ConsumerSetup,
+    arrived: ConsumerSetup["arrived"],
     lost: Dial["lost"],
   ) {
     this.#consumer = consumer;
     this.#arrived = arrived;
     this.#lost = lost;
-    this.#maxReceives = subscriptionType === "Shared" ? MAX_SHARED_RECEIVES : 1;
   }
 
   permit(count: number): void {
     this.permits += count;
-    const idle = this.#receives.length === 0;
-    this.#fill();
-    if (idle) this.#passOn().catch((error) => this.#failed(error));
+    if (!this.#receiving) this.#receive().catch((error) => this.#failed(error));
   }
 
   acknowledge({ id }: PulsarReceived): void {
@@ -184,26 +177,16 @@ class NativeConsumer implements Consumer {
     void this.close();
   }
 
-  #fill(): void {
-    while (this.#receives.length < Math.min(this.permits, this.#maxReceives)) {
+  async #receive(): Promise<void> {
+    this.#receiving = true;
+    while (this.permits > 0) {
       // With a time-out, each call would block one of the four threads of Node's pool.
-      const received = this.#consumer.receive();
-      // A close rejects all calls, and only the oldest is awaited.
-      received.catch(() => {});
-      this.#receives.push(received);
-    }
-  }
-
-  async #passOn(): Promise<void> {
-    while (this.#receives.length > 0) {
-      const message = await this.#receives[0]!;
+      const message = await this.#consumer.receive();
       if (this.#closing !== undefined) return;
       this.permits--;
-      // Its call is still in the list, so that a permit from here starts no second loop.
       this.#arrived(receivedOf(message));
-      this.#receives.shift();
-      this.#fill();
     }
+    this.#receiving = false;
   }
 
   #failed(error: unknown): void {

@@ -81,7 +81,9 @@ it("V603: a valid 'bq-attempts' replaces the count of the body", async (fixture)
 
 it("V605: two negative acknowledgements count as two attempts, a closed consumer as none", async (fixture) => {
   // The broker forgets its counts when the last consumer leaves.
-  await fixture.subscribe(await fixture.opened(pulsar(fixture.place.url)));
+  await fixture.subscribe(
+    await fixture.opened(pulsar({ url: fixture.place.url, receiverQueueSize: 0 })),
+  );
   await fixture.send(B0, { properties: PROPERTIES });
   await redeliver(fixture, 2);
   const { bq } = fixture.client({ deadLetter: true, maxAttempts: 3 });

@@ -10,7 +10,8 @@ import { Cluster } from "ioredis";
 import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { quickFeatures, redisHarness } from "./harness.ts";
+import { clientOf, quickFeatures, redisHarness } from "./harness.ts";
+import { assertWakes } from "./wakes.ts";
 
 const ignore = await absentRedis({ cluster: true });
 const broker = brokerOfFile(ignore, () => startRedis({ cluster: true }));
@@ -42,3 +43,19 @@ test("the close of a cluster client waits for its slowest node", async () => {
   await client.close?.();
   assert.deepEqual(nodes.map(({ status }) => status), ["end", "end", "end"]);
 }, { ignore });
+
+for (const client of ["own", "node-redis"] as const) {
+  test(`an idle legacy worker blocks on a cluster, ${client}`, async () => {
+    const { given, close } = clientOf({
+      broker: broker(),
+      layout: "legacy",
+      client,
+      cluster: true,
+    });
+    try {
+      await assertWakes(broker().ports, given);
+    } finally {
+      await close();
+    }
+  }, { ignore, sanitize: client !== "own" });
+}

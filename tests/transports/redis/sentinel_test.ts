@@ -19,6 +19,7 @@ import {
 import { eventually, test } from "../../fixtures/harness.ts";
 import { randomBytes } from "./fixture.ts";
 import { untilTimersEnd } from "../../fixtures/timers.ts";
+import { assertWakes } from "./wakes.ts";
 
 const URN = "urn:babel:orders:created";
 const ignore = await absentRedis();
@@ -51,6 +52,13 @@ for (const layout of ["zset", "legacy"] as const) {
     await bq.close();
   });
 }
+
+sentinelTest("an idle legacy worker blocks on the master", () => {
+  const { port, name, master } = sentinel!;
+  return assertWakes([master.port], {
+    clientOptions: { sentinels: [{ host: "127.0.0.1", port }], name },
+  });
+});
 
 sentinelTest("the error names an unknown master as the reason", async () => {
   const connection = {

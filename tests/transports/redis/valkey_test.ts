@@ -8,6 +8,7 @@ import { testTransport } from "@bq/core/testing";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { quickFeatures, redisHarness } from "./harness.ts";
+import { assertWakes } from "./wakes.ts";
 
 const ignore = await absentRedis({ kind: "valkey" });
 const broker = brokerOfFile(ignore, () => startRedis({ kind: "valkey" }));
@@ -21,3 +22,9 @@ for (const layout of ["legacy", "zset"] as const) {
     quickFeatures(layout),
   );
 }
+
+test(
+  "an idle legacy worker blocks on Valkey",
+  () => assertWakes([broker().port], { url: broker().url }),
+  { ignore },
+);

@@ -62,6 +62,7 @@ export function spanned(
     },
     receiveBatchSize: subscription.receiveBatchSize,
     lookAhead: subscription.lookAhead,
+    cumulative: subscription.cumulative,
     receive(max, waitMs) {
       const startedMs = systemClock.now();
       const answer = subscription.receive(max, waitMs);

@@ -65,6 +65,8 @@ export class ActiveDelivery {
   message: MessageFacts = UNREAD;
   /** True when the lease was lost, even if too late to stop a settle. */
   lost = false;
+  /** Its number among the deliveries of its worker, in the order of arrival. */
+  arrival = 0;
   /** Start of the handler, in milliseconds of `Clock.elapsed`. */
   startedAtMs = 0;
   /** The time-out of the handler, later the end of the local delay. */

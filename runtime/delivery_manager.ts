@@ -78,6 +78,9 @@ export class DeliveryManager {
   readonly #units: OrderingUnits = new OrderingUnits();
   /** Queued deliveries that use no handler slot. */
   #lookAhead = 0;
+  #arrivals = 0;
+  /** On a `cumulative` subscription: the latest arrival that has started. A stop runs those before it. */
+  #latestStarted = 0;
   readonly #lostEarly: WeakMap<Delivery, Error> = new WeakMap();
   #working = 0;
   #lateResults = 0;
@@ -147,6 +150,7 @@ export class DeliveryManager {
     const active = new ActiveDelivery(delivery, subscription);
     const onLost = (error?: Error): void => this.leaseLost(active, error);
     active.lease = new LeaseKeeper(active, this.#env.clock, this.#env.deadlines, onLost);
+    active.arrival = ++this.#arrivals;
     this.#active.set(delivery, active);
     this.#lookAhead = subscription.lookAhead ?? 0;
     const lost = this.#lostEarly.get(delivery);
@@ -181,11 +185,20 @@ export class DeliveryManager {
   stopReceiving(finishReady: boolean): void {
     this.#ended = true;
     this.#stopping ||= !finishReady;
-    const unstarted = finishReady
-      ? []
-      : [...this.#backOff.takeAll(), ...this.#ready.splice(0), ...this.#units.takeQueued()];
-    for (const active of unstarted) this.#conclude(active, { kind: "shutdown" });
+    if (!finishReady) this.#returnUnstarted(this.#latestStarted);
     this.#settler.endLocalDelays();
+  }
+
+  /** Returns the deliveries that wait for a dependency, and those that wait for a handler and arrived `after`. */
+  #returnUnstarted(after: number): void {
+    const ready = this.#ready.splice(0);
+    this.#ready.push(...ready.filter(({ arrival }) => arrival <= after));
+    const unstarted = [
+      ...this.#backOff.takeAll(),
+      ...ready.filter(({ arrival }) => arrival > after),
+      ...this.#units.takeQueued(after),
+    ];
+    for (const active of unstarted) this.#conclude(active, { kind: "shutdown" });
   }
 
   /** Returns what handlers have not finished; their late results are ignored. Contract: C165, C169. */
@@ -193,6 +206,7 @@ export class DeliveryManager {
     for (const active of [...this.#active.values()]) {
       if (active.state === "working") this.#cutOff(active, { kind: "shutdown" }, stopped());
     }
+    if (this.#latestStarted > 0) this.#returnUnstarted(0);
     // Not at the end of the tick: the process may end in this one.
     this.sendSettles();
   }
@@ -236,6 +250,9 @@ export class DeliveryManager {
     // It waited for its slot longer than its lease lasted.
     if (active.lease?.over) return this.leaseLost(active);
     active.state = "working";
+    if (active.subscription.cumulative) {
+      this.#latestStarted = Math.max(this.#latestStarted, active.arrival);
+    }
     active.startedAtMs = this.#env.clock.elapsed();
     this.#working++;
     const next = this.#examine(active);

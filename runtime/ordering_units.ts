@@ -47,9 +47,13 @@ export class OrderingUnits {
     return first;
   }
 
-  /** Removes the queued deliveries and returns them, each unit in its order. */
-  takeQueued(): ActiveDelivery[] {
-    this.#queued = 0;
-    return [...this.#units.values()].flatMap((line) => line.splice(1));
+  /** Removes the queued deliveries that arrived after the one with that number, and returns each unit in its order. */
+  takeQueued(after: number = 0): ActiveDelivery[] {
+    const taken = [...this.#units.values()].flatMap((line) => {
+      const first = line.findIndex(({ arrival }, at) => at > 0 && arrival > after);
+      return first < 0 ? [] : line.splice(first);
+    });
+    this.#queued -= taken.length;
+    return taken;
   }
 }

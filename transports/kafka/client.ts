@@ -5,7 +5,7 @@
  * @module
  */
 
-import type { Clock, SignalOptions } from "@bq/core/transport";
+import type { Clock, SignalOptions, TlsOptions } from "@bq/core/transport";
 import type { Buffer } from "node:buffer";
 import type { Compression } from "./records/codecs.ts";
 
@@ -216,6 +216,59 @@ export interface KafkaClient {
    * @param options `signal`: waits no longer.
    */
   close(options?: SignalOptions): Promise<void>;
+}
+
+/**
+ * Options of kafkajs, passed on as they are. A `KafkaConfig` of kafkajs fits; that type itself would make
+ * `@types/node` a dependency.
+ */
+export interface KafkaClientOptions {
+  /** The brokers as `host:port`, instead of those of the URL. */
+  readonly brokers?: readonly string[] | (() => string[] | Promise<string[]>);
+  /** TLS: true, or its options. */
+  readonly ssl?: boolean | TlsOptions;
+  /** A login that `credentials` cannot express, for instance one with an `authenticationProvider`. */
+  readonly sasl?: { readonly mechanism: string; readonly [option: string]: unknown };
+  /**
+   * Name of the client in the logs and quotas of the broker.
+   *
+   * @default {"babelqueue"}
+   */
+  readonly clientId?: string;
+  /**
+   * Time-out of one socket's connect, in milliseconds.
+   *
+   * @default {5000}
+   */
+  readonly connectionTimeout?: number;
+  /** Time-out of a login, in milliseconds. */
+  readonly authenticationTimeout?: number;
+  /** Time before the end of a login's session at which the client logs in again, in milliseconds. */
+  readonly reauthenticationThreshold?: number;
+  /**
+   * Time-out of a request, in milliseconds.
+   *
+   * @default {10000}
+   */
+  readonly requestTimeout?: number;
+  /** Retries of connects and of metadata requests; times in milliseconds. */
+  readonly retry?: {
+    readonly retries?: number;
+    readonly initialRetryTime?: number;
+    readonly maxRetryTime?: number;
+    readonly multiplier?: number;
+    readonly factor?: number;
+  };
+  /**
+   * A `logLevel` of kafkajs.
+   *
+   * @default {0}
+   */
+  readonly logLevel?: number;
+  /** Makes the function that writes the log of kafkajs. */
+  logCreator?(level: number): (entry: never) => void;
+  /** Opens a socket of `node:net` or `node:tls`, and calls `onConnect` when it is connected. */
+  socketFactory?(options: { host: string; port: number; ssl: object; onConnect(): void }): unknown;
 }
 
 /** A record as kafkajs takes it. */

@@ -22,67 +22,13 @@ import {
   readSwitch,
   refuseOption,
   text,
-  type TlsOptions,
 } from "@bq/core/transport";
-import type { KafkaClient, KafkajsLike, WriteOptions } from "./client.ts";
+import type { KafkaClient, KafkaClientOptions, KafkajsLike, WriteOptions } from "./client.ts";
 import { type Compression, COMPRESSIONS, HAS_ZSTD } from "./records/codecs.ts";
 import { checkTiers } from "./tiers/choose_tier.ts";
 
 /** A SASL mechanism that works with a user and a password, or with a token as the password. */
 export type SaslMechanism = "plain" | "scram-sha-256" | "scram-sha-512" | "oauthbearer";
-
-/**
- * Options of kafkajs, passed on as they are. A `KafkaConfig` of kafkajs fits; that type itself would make
- * `@types/node` a dependency.
- */
-export interface KafkaClientOptions {
-  /** The brokers as `host:port`, instead of those of the URL. */
-  readonly brokers?: readonly string[] | (() => string[] | Promise<string[]>);
-  /** TLS: true, or its options. */
-  readonly ssl?: boolean | TlsOptions;
-  /** A login that `credentials` cannot express, for instance one with an `authenticationProvider`. */
-  readonly sasl?: { readonly mechanism: string; readonly [option: string]: unknown };
-  /**
-   * Name of the client in the logs and quotas of the broker.
-   *
-   * @default {"babelqueue"}
-   */
-  readonly clientId?: string;
-  /**
-   * Time-out of one socket's connect, in milliseconds.
-   *
-   * @default {5000}
-   */
-  readonly connectionTimeout?: number;
-  /** Time-out of a login, in milliseconds. */
-  readonly authenticationTimeout?: number;
-  /** Time before the end of a login's session at which the client logs in again, in milliseconds. */
-  readonly reauthenticationThreshold?: number;
-  /**
-   * Time-out of a request, in milliseconds.
-   *
-   * @default {10000}
-   */
-  readonly requestTimeout?: number;
-  /** Retries of connects and of metadata requests; times in milliseconds. */
-  readonly retry?: {
-    readonly retries?: number;
-    readonly initialRetryTime?: number;
-    readonly maxRetryTime?: number;
-    readonly multiplier?: number;
-    readonly factor?: number;
-  };
-  /**
-   * A `logLevel` of kafkajs.
-   *
-   * @default {0}
-   */
-  readonly logLevel?: number;
-  /** Makes the function that writes the log of kafkajs. */
-  logCreator?(level: number): (entry: never) => void;
-  /** Opens a socket of `node:net` or `node:tls`, and calls `onConnect` when it is connected. */
-  socketFactory?(options: { host: string; port: number; ssl: object; onConnect(): void }): unknown;
-}
 
 /** Settings of a member of a consumer group; all times in milliseconds. */
 export interface GroupOptions {
@@ -205,6 +151,22 @@ export interface KafkaOptions extends BrokerOptions {
    */
   readonly groupId?: string;
   /**
+   * When a worker commits. With `background` the next record does not wait: one commit is in flight, and covers
+   * all that is settled. A crash then repeats what was settled during that commit, at most 1,000 records of a
+   * partition. With `each`, every record waits for the commit of the one before it. Contract: K10.
+   *
+   * @default {"background"}
+   */
+  readonly commit?: "background" | "each";
+  /**
+   * The records that a worker handles one at a time, in order: those of a `partition`, or those of a `key`. With
+   * `key`, up to `concurrency` handlers run on any number of partitions, and records without a key have no order.
+   * Contract: K11.
+   *
+   * @default {"partition"}
+   */
+  readonly order?: "partition" | "key";
+  /**
    * True when the re-injector of a queue's tiers runs in this process while the queue is worked on. With
    * false, one has to run elsewhere: the worker looks for it every `sessionTimeoutMs`, and warns
    * (`noReinjector`) when it sees none.
@@ -231,6 +193,8 @@ export interface ResolvedBroker extends Required<GroupOptions> {
 /** Options with every default filled in. */
 export interface ResolvedOptions extends ResolvedBroker {
   readonly groupId: string;
+  readonly commit: "background" | "each";
+  readonly order: "partition" | "key";
   readonly reinject: boolean;
 }
 
@@ -262,6 +226,8 @@ export const CHECKS: Record<Exclude<keyof KafkaOptions, "connection">, OptionChe
   maxWaitMs: integer(1),
   maxBytesPerPartition: integer(1),
   groupId: plainName,
+  commit: oneOf("background", "each"),
+  order: oneOf("partition", "key"),
   reinject: flag,
 };
 
@@ -287,7 +253,14 @@ export function resolveOptions(given: string | KafkaOptions): ResolvedOptions {
       "Cannot use option 'reinject': there are no retry tiers to serve; set 'retryTiersMs'",
     );
   }
-  return { ...resolveBroker(options), groupId, reinject };
+  const { commit = "background", order = "partition" } = options;
+  if (commit === "each" && order === "key") {
+    throw new BabelQueueError(
+      "invalid_option",
+      "Cannot use commit 'each' with order 'key': a record that has passed a slower one cannot be committed before it",
+    );
+  }
+  return { ...resolveBroker(options), groupId, commit, order, reinject };
 }
 
 /** Fills in the defaults of options that were checked. */
@@ -426,7 +399,7 @@ export interface TopicOptions extends TopicSize {
 /** The size of new topics; without it, the defaults of the broker. */
 export interface TopicSize {
   /**
-   * Partitions of each topic. This limits the concurrent handlers of a queue, over all workers.
+   * Partitions of each topic. Without `order: "key"`, this limits the concurrent handlers of a queue, over all workers.
    *
    * @default {undefined}
    */

@@ -28,9 +28,13 @@ import type {
 } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError, isTooLarge, textOf } from "./errors.ts";
+import { Committer } from "./groups/committer.ts";
+import { Deliveries, type Held, unitOf } from "./groups/deliveries.ts";
 import { Membership } from "./groups/membership.ts";
 import type { ReceivedBatch } from "./groups/received.ts";
+import { Waits } from "./groups/waits.ts";
 import { deliveryOf, recordFor } from "./message.ts";
+import type { ResolvedOptions } from "./options.ts";
 import { noLeaderText } from "./partitions.ts";
 import type { Publisher } from "./publisher.ts";
 import { addressed, isForAnother } from "./tiers/copy_for.ts";
@@ -52,6 +56,8 @@ const LOOK_INTERVAL_MS = 50;
 const SNAPSHOT_INTERVAL_MS = 500;
 /** Longest time that a snapshot delays a rebalance for its active deliveries, in milliseconds. */
 const JOIN_DELAY_TIMEOUT_MS = 8_000;
+/** Most records of a partition that are delivered and not committed, unless there are more handlers. */
+const COMMIT_WINDOW = 1_000;
 
 /** The parts of a subscription. */
 export interface SubscriptionSetup {
@@ -63,6 +69,11 @@ export interface SubscriptionSetup {
   readonly groupId: string;
   /** The retry tiers. */
   readonly tiersMs: readonly number[];
+  /** How a worker commits and keeps the order, and the times of its group. */
+  readonly settings: Pick<
+    ResolvedOptions,
+    "commit" | "order" | "sessionTimeoutMs" | "rebalanceTimeoutMs"
+  >;
   /** Hears that the consumer has failed. */
   readonly connection: Pick<BrokerConnection, "lost">;
   /** The writer. */
@@ -89,19 +100,25 @@ export interface SubscriptionSetup {
 export class KafkaSubscription implements Subscription {
   /** One receive gets whatever is there: a second one would only wait beside it. */
   readonly maxConcurrentReceives: number = 1;
+  /** With `order: "key"`, the commit window of each partition bounds what waits in the worker. */
+  readonly lookAhead: number | undefined;
+  /** With `order: "key"`, a record that a stop leaves out would keep the commit behind all later ones. */
+  readonly cumulative: boolean;
   readonly #setup: SubscriptionSetup;
   readonly #membership: Membership;
-  readonly #received: Map<Delivery, ReceivedBatch> = new Map();
-  readonly #deliveries: Map<ReceivedBatch, Delivery> = new Map();
-  readonly #waiters: Set<() => void> = new Set();
+  /** Absent when each settle waits for its own commit. */
+  readonly #committer: Committer | undefined;
+  readonly #byKey: boolean;
+  readonly #deliveries: Deliveries;
+  readonly #waits: Waits;
   readonly #writes: Set<Promise<unknown>> = new Set();
   /** Resolves when nothing is to be received any more. */
   readonly #over: PromiseWithResolvers<void> = Promise.withResolvers();
   readonly #receivingStops: () => void;
   /** The ends of the partitions at the first receive without a wait. */
   #ends: Promise<ReadonlyMap<number, bigint>> | undefined;
-  /** True while the member of a snapshot joins its group: it delivers nothing meanwhile. */
-  #joining = false;
+  /** Set while the member joins its group: it delivers nothing meanwhile. */
+  #joining: Promise<void> | undefined;
   /** Partitions of a snapshot that another member has read to their end. */
   readonly #finished: Set<number> = new Set();
   #closing: Promise<void> | undefined;
@@ -109,15 +126,30 @@ export class KafkaSubscription implements Subscription {
   /** @param setup Its options and collaborators. */
   constructor(setup: SubscriptionSetup) {
     this.#setup = setup;
-    const { queue, context, options } = setup;
+    const { queue, topic, context, options, settings } = setup;
+    const { clock } = context;
+    // Any other subscriber than a worker learns of its commit from the answer to its settle.
+    const background = !!options.keepsOrder && !options.snapshot && settings.commit !== "each";
+    this.cumulative = this.#byKey = background && settings.order === "key";
+    this.lookAhead = this.#byKey ? Infinity : undefined;
+    this.#waits = new Waits(clock);
     this.#membership = new Membership({
       doing: `receive from '${queue}'`,
       ahead: true,
-      clock: context.clock,
+      clock,
       consumer: (events) => setup.consumer(events),
-      ...(options.snapshot && { joining: () => this.#beforeJoin() }),
-      available: () => this.#wake(),
-      lost: (received, cause) => this.#lost(received, cause),
+      ...((options.snapshot || background) &&
+        { joining: () => this.#joining ??= this.#beforeJoin() }),
+      ...(background && {
+        background: {
+          size: Math.max(COMMIT_WINDOW, this.#byKey ? 2 * (options.concurrency ?? 0) : 0),
+          parallel: this.#byKey,
+          passed: () => this.#committer!.wake(),
+          repeated: (place, count) => this.#committer!.gaveUp(place, count),
+        },
+      }),
+      available: () => this.#waits.wake(),
+      lost: (received, cause) => this.#deliveries.lost(received, cause),
       restarted: (_, message) => context.emit({ type: "warning", code: "topic", message }),
       leaderless: (topic, partitions) => {
         const message = noLeaderText(topic, partitions);
@@ -127,13 +159,20 @@ export class KafkaSubscription implements Subscription {
         context.emit({ type: "warning", code: "undecodableBatch", message }),
       failed: (error) => {
         setup.connection.lost(error);
-        this.#wake();
+        this.#waits.wake();
       },
     });
+    const { receiving } = this.#membership;
+    this.#deliveries = new Deliveries(
+      receiving,
+      (delivery, cause) => options.lost(delivery, cause),
+    );
+    const send = (offsets: readonly PartitionOffset[]) => this.#membership.send(offsets);
+    this.#committer = background ? new Committer({ topic, context, receiving, send }) : undefined;
     this.#receivingStops = (): void => {
       this.#over.resolve();
-      this.#membership.receiving.close();
-      this.#wake();
+      receiving.close();
+      this.#waits.clear();
     };
     options.receiving.addEventListener("abort", this.#receivingStops, { once: true });
     if (options.receiving.aborted) this.#receivingStops();
@@ -154,6 +193,11 @@ export class KafkaSubscription implements Subscription {
     return this.#membership.receiving.works(record);
   }
 
+  /** Waits until what is settled is committed, unless commits stall. */
+  async flush(): Promise<void> {
+    await this.#committer?.flush();
+  }
+
   /** Joins the group. */
   async start(): Promise<void> {
     await this.#membership.join();
@@ -172,9 +216,12 @@ export class KafkaSubscription implements Subscription {
       const deliveries = this.#take(max);
       if (deliveries.length > 0 || this.#ended) return deliveries;
       const leftMs = endMs - clock.elapsed();
-      if (leftMs > 0) await (ends ? this.#waitInSnapshot(ends, leftMs) : this.#wait(leftMs));
-      else if (waitMs > 0 || leftMs < -LOOK_TIMEOUT_MS || !await this.#isBehind()) return [];
-      else await this.#wait(LOOK_INTERVAL_MS);
+      if (leftMs > 0) await (ends ? this.#waitInSnapshot(ends, leftMs) : this.#waits.wait(leftMs));
+      else if (waitMs > 0 || leftMs < -LOOK_TIMEOUT_MS || !await this.#isBehind()) {
+        // `consume()` ends at an empty receive, and has little time to close.
+        await this.#committer?.flush();
+        return this.#take(max);
+      } else await this.#waits.wait(LOOK_INTERVAL_MS);
       const { failure } = this.#membership;
       if (!this.#membership.joined && failure !== undefined && this.#closing === undefined) {
         throw this.#membership.errorOf(failure);
@@ -197,53 +244,81 @@ export class KafkaSubscription implements Subscription {
   }
 
   settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
-    return this.#membership.inOneCommit(() =>
-      settleEach(batch, (delivery, settlement) => this.#settle(delivery, settlement))
-    );
+    const each = () =>
+      settleEach(batch, (delivery, settlement) => this.#settle(delivery, settlement));
+    return this.#committer ? each() : this.#membership.inOneCommit(each);
   }
 
   async #settle(delivery: Delivery, settlement: Settlement): Promise<SettleResult> {
     this.#assertOpen("settle");
-    const received = this.#received.get(delivery);
-    if (received === undefined) return "expired";
-    const { receiving } = this.#membership;
-    const { clock } = this.#setup.context;
-    const startMs = clock.elapsed();
+    const held = this.#deliveries.unsettled(delivery);
+    if (held === undefined) {
+      const returned = settlement.kind === "return" && this.#deliveries.wasTakenBack(delivery);
+      return returned ? "settled" : "expired";
+    }
+    const { received } = held;
     const write = recordFor(received.records[0]!, settlement, this.#setup);
     // Contract: K14.
     if (write === null) {
-      this.#forget(delivery, received);
-      receiving.rewind(received);
+      this.#deliveries.rewind(held);
       return "settled";
     }
-    this.#received.delete(delivery);
-    try {
-      if (write !== undefined) {
-        await this.#write(settlement.kind === "retry" ? addressed(write, this.#setup) : write);
-      }
-    } catch (error) {
-      // Nothing was settled, so that the worker can settle it in another way, while it waits for that.
-      const givenUp = clock.elapsed() - startMs >= SETTLE_TIMEOUT_MS;
-      if (givenUp) this.#rewindLater(delivery, received);
-      else if (!received.lost) this.#received.set(delivery, received);
-      throw error;
+    held.settling = true;
+    if (write !== undefined) {
+      await this.#writeFor(
+        held,
+        settlement.kind === "retry" ? addressed(write, this.#setup) : write,
+      );
     }
+    if (this.#committer === undefined) return await this.#commit(held);
+    if (received.lost) return "expired";
+    this.#deliveries.remove(held);
+    this.#membership.receiving.done(received);
+    this.#committer.wake();
+    // A worker that stops waits for its last settle, and has little time to close.
+    if (this.#deliveries.size === 0 && this.#setup.options.receiving.aborted) await this.flush();
+    return "settled";
+  }
+
+  async #commit(held: Held): Promise<SettleResult> {
     try {
-      return await this.#track(this.#membership.commit(received));
+      return await this.#track(this.#membership.commit(held.received));
     } catch (error) {
       throw connectionError(`acknowledge a message of '${this.#setup.queue}'`, error);
     } finally {
       // A later commit of the partition covers one that failed.
-      this.#forget(delivery, received);
-      receiving.done(received);
+      this.#deliveries.remove(held);
+      this.#membership.receiving.done(held.received);
+    }
+  }
+
+  /** After a failure nothing is settled, so that the worker can settle the delivery in another way. */
+  async #writeFor(held: Held, record: OutgoingRecord): Promise<void> {
+    const { publisher, context: { clock } } = this.#setup;
+    const startMs = clock.elapsed();
+    const write = (over: AbortSignal) =>
+      this.#track(Promise.all(publisher.write([record], over, true)));
+    try {
+      await withTimeout(WRITE_TIMEOUT_MS, clock, undefined, write);
+    } catch (error) {
+      if (clock.elapsed() - startMs >= SETTLE_TIMEOUT_MS) this.#rewindGivenUp(held);
+      else held.settling = false;
+      throw new SettleWriteError(`Cannot write a record to '${record.topic}': ${textOf(error)}`, {
+        cause: error,
+        tooLarge: isTooLarge(error),
+      });
     }
   }
 
   /** Otherwise its partition would stand still. Contract: K14. */
-  #rewindLater(delivery: Delivery, received: ReceivedBatch): void {
-    this.#forget(delivery, received);
+  #rewindGivenUp(held: Held): void {
+    // The worker would start the next record of its key meanwhile.
+    if (this.#byKey) return this.#deliveries.rewind(held);
+    this.#deliveries.remove(held);
     const { clock } = this.#setup.context;
-    void clock.sleep(RETRY_INTERVAL_MS).then(() => this.#membership.receiving.rewind(received));
+    void clock.sleep(RETRY_INTERVAL_MS).then(() =>
+      this.#membership.receiving.rewind(held.received)
+    );
   }
 
   close(options: SignalOptions = {}): Promise<void> {
@@ -252,7 +327,10 @@ export class KafkaSubscription implements Subscription {
 
   async #close(signal: AbortSignal | undefined): Promise<void> {
     const { options, onClose } = this.#setup;
-    const abort = (): void => this.#membership.end();
+    const abort = (): void => {
+      this.#committer?.end();
+      this.#membership.end();
+    };
     options.receiving.removeEventListener("abort", this.#receivingStops);
     this.#receivingStops();
     signal?.addEventListener("abort", abort, { once: true });
@@ -260,7 +338,7 @@ export class KafkaSubscription implements Subscription {
     try {
       await unlessAborted(this.#end(), signal, () => {});
     } finally {
-      this.#received.clear();
+      this.#waits.clear();
       await unlessAborted(onClose(this), signal, () => {});
       signal?.removeEventListener("abort", abort);
     }
@@ -269,26 +347,35 @@ export class KafkaSubscription implements Subscription {
   async #end(): Promise<void> {
     await Promise.all([...this.#writes]);
     await this.#membership.drained();
+    await this.flush();
+    this.#committer?.end();
+    if (this.#committer) this.#membership.receiving.end("the subscription is closed");
     await this.#membership.leave().catch(() => {});
   }
 
-  /** Commits the active deliveries before their partitions can move, so that a second redrive repeats none. */
+  /** Finishes and commits the active deliveries before their partitions can move, so that none is repeated. */
   async #beforeJoin(): Promise<void> {
-    const { clock } = this.#setup.context;
-    this.#joining = true;
-    void this.#membership.receiving.joined.then(() => {
-      this.#joining = false;
-      this.#wake();
+    const { context: { clock }, options, settings } = this.#setup;
+    let joined = false;
+    const joining = this.#membership.receiving.joined.then(() => {
+      joined = true;
+      this.#joining = undefined;
+      this.#waits.wake();
     });
-    const endMs = clock.elapsed() + JOIN_DELAY_TIMEOUT_MS;
+    // The group waits for this member no longer than its time-outs.
+    const shareMs = Math.min(settings.sessionTimeoutMs, settings.rebalanceTimeoutMs) / 6;
+    const endMs = clock.elapsed() + (this.#committer ? shareMs : JOIN_DELAY_TIMEOUT_MS);
+    if (!options.receiving.aborted) this.#deliveries.takeBackTail();
     while (this.#deliveries.size > 0 && this.#closing === undefined && clock.elapsed() < endMs) {
-      await this.#wait(LOOK_INTERVAL_MS);
+      await this.#waits.wait(LOOK_INTERVAL_MS);
     }
+    await this.#committer?.flush(shareMs);
+    if (!joined) this.#committer?.pauseUntil(joining);
   }
 
   /** Waits for a record of a snapshot. A finished partition sends none, so it also reads the committed offsets. */
   async #waitInSnapshot(ends: ReadonlyMap<number, bigint>, ms: number): Promise<void> {
-    await this.#wait(Math.min(ms, SNAPSHOT_INTERVAL_MS));
+    await this.#waits.wait(Math.min(ms, SNAPSHOT_INTERVAL_MS));
     if (this.#membership.receiving.hasAvailable || this.#closing !== undefined) return;
     const unread = await this.#setup.look();
     for (const partition of ends.keys()) if (!unread.has(partition)) this.#finished.add(partition);
@@ -298,7 +385,7 @@ export class KafkaSubscription implements Subscription {
     const { queue, sources } = this.#setup;
     const deliveries: Delivery[] = [];
     while (deliveries.length < max && !this.#joining) {
-      const [received] = this.#membership.receiving.take(1);
+      const received = this.#membership.receiving.next();
       if (received === undefined) break;
       const record = received.records[0]!;
       // What came after the snapshot stays, and its partition is not asked again.
@@ -307,10 +394,9 @@ export class KafkaSubscription implements Subscription {
         void this.#skip(received);
         continue;
       }
-      const delivery = deliveryOf(queue, record);
+      const delivery = deliveryOf(queue, record, this.#byKey ? unitOf(record) : undefined);
       sources.set(delivery, record);
-      this.#received.set(delivery, received);
-      this.#deliveries.set(received, delivery);
+      this.#deliveries.add(delivery, received);
       deliveries.push(delivery);
     }
     return deliveries;
@@ -318,8 +404,9 @@ export class KafkaSubscription implements Subscription {
 
   /** Commits a record without a delivery. A later commit of the partition covers one that fails. */
   async #skip(received: ReceivedBatch): Promise<void> {
-    await this.#track(this.#membership.commit(received)).catch(() => {});
+    if (!this.#committer) await this.#track(this.#membership.commit(received)).catch(() => {});
     this.#membership.receiving.done(received);
+    this.#committer?.wake();
   }
 
   #isLate({ partition, offset }: IncomingRecord): boolean {
@@ -332,26 +419,12 @@ export class KafkaSubscription implements Subscription {
     const { ends } = this.#setup;
     if (ends === undefined || this.#joining) return false;
     const { receiving } = this.#membership;
-    return this.#received.size === 0 && !receiving.hasAvailable &&
+    return !this.#deliveries.hasUnsettled && !receiving.hasAvailable &&
       receiving.positions.every(({ partition, position }) => {
         const end = ends.get(partition);
         return end === undefined || this.#finished.has(partition) ||
           (position !== undefined && position >= end);
       });
-  }
-
-  async #write(record: OutgoingRecord): Promise<void> {
-    const { publisher, context: { clock } } = this.#setup;
-    const write = (over: AbortSignal) =>
-      this.#track(Promise.all(publisher.write([record], over, true)));
-    try {
-      await withTimeout(WRITE_TIMEOUT_MS, clock, undefined, write);
-    } catch (error) {
-      throw new SettleWriteError(`Cannot write a record to '${record.topic}': ${textOf(error)}`, {
-        cause: error,
-        tooLarge: isTooLarge(error),
-      });
-    }
   }
 
   /** Closing waits for it. */
@@ -363,32 +436,6 @@ export class KafkaSubscription implements Subscription {
     } finally {
       this.#writes.delete(quiet);
     }
-  }
-
-  #lost(received: ReceivedBatch, cause: Error): void {
-    const delivery = this.#deliveries.get(received);
-    if (delivery === undefined) return;
-    // One that is being settled finds out by its commit.
-    const unsettled = this.#received.has(delivery);
-    this.#forget(delivery, received);
-    if (unsettled) this.#setup.options.lost(delivery, cause);
-  }
-
-  #forget(delivery: Delivery, received: ReceivedBatch): void {
-    this.#received.delete(delivery);
-    this.#deliveries.delete(received);
-  }
-
-  #wake(): void {
-    for (const wake of [...this.#waiters]) wake();
-  }
-
-  async #wait(ms: number): Promise<void> {
-    const woken = new AbortController();
-    const wake = (): void => woken.abort();
-    this.#waiters.add(wake);
-    await this.#setup.context.clock.sleep(ms, woken.signal);
-    this.#waiters.delete(wake);
   }
 
   #assertOpen(verb: string): void {

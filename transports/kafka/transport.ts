@@ -214,6 +214,7 @@ class OnKafka implements KafkaTransport {
       topic,
       groupId,
       tiersMs,
+      settings: this.#options,
       publisher,
       context,
       options,
@@ -245,9 +246,7 @@ class OnKafka implements KafkaTransport {
 
   async size(queue: string): Promise<QueueSize> {
     const { client, context: { clock } } = this.#use(`count '${queue}'`);
-    const inFlight = [...this.#subscriptions]
-      .filter((one) => one.queue === queue)
-      .reduce((sum, one) => sum + one.inFlight, 0);
+    const inFlight = (await this.#flushed(queue)).reduce((sum, one) => sum + one.inFlight, 0);
     const topic = this.#topic(queue);
     try {
       return await whenReady(clock, () => sizeOf(client, this.#options, topic, inFlight));
@@ -260,6 +259,7 @@ class OnKafka implements KafkaTransport {
     const { client, context: { clock } } = this.#use(`peek at '${queue}'`);
     const topic = this.#topic(queue);
     if (max <= 0) return;
+    await this.#flushed(queue);
     let reader: KafkaReader | undefined;
     try {
       reader = await whenReady(clock, () => client.reader!());
@@ -277,6 +277,13 @@ class OnKafka implements KafkaTransport {
     } finally {
       await reader?.close().catch(() => {});
     }
+  }
+
+  /** The subscriptions of a queue, once they have committed what is settled. */
+  async #flushed(queue: string): Promise<KafkaSubscription[]> {
+    const subscriptions = [...this.#subscriptions].filter((one) => one.queue === queue);
+    await Promise.all(subscriptions.map((one) => one.flush()));
+    return subscriptions;
   }
 
   async check(...queues: readonly string[]): Promise<TopicFinding[]> {

@@ -89,6 +89,8 @@ export type TransportWarningCode =
   | "blocked"
   /** RabbitMQ: the consumer's channel ended; the broker redelivers its messages. */
   | "channelLost"
+  /** Kafka: a commit failed, or settled records were given up without one. */
+  | "commitFailed"
   /** SQS: a message is redelivered sooner than was asked for. */
   | "delayCut"
   /** RabbitMQ: a message is near the delivery limit of its queue, and dead-lettering is off. */
@@ -294,6 +296,11 @@ export interface Subscription {
    * handlers. Without it, each of them uses a handler slot.
    */
   readonly lookAhead?: number | undefined;
+  /**
+   * True when the broker keeps one position, so that a returned delivery brings all later ones back. A worker that
+   * stops then still runs the deliveries that a started one has passed, while its handlers have time.
+   */
+  readonly cumulative?: boolean | undefined;
   /**
    * Takes up to `max` messages, waiting up to `waitMs` milliseconds for the first; 0 = do not wait.
    * Resolves with `[]` on time-out and, when receiving stops, with what it has already taken.

@@ -10,7 +10,7 @@ import { fakeClock, settleOne } from "@bq/core/testing";
 import type { Publisher } from "../../../transports/kafka/publisher.ts";
 import { Reinjection } from "../../../transports/kafka/tiers/reinjector.ts";
 import type { KafkaClient } from "../../../transports/kafka/client.ts";
-import { resolveBroker } from "../../../transports/kafka/options.ts";
+import { resolveBroker, resolveOptions } from "../../../transports/kafka/options.ts";
 import { KafkaSubscription } from "../../../transports/kafka/subscription.ts";
 import { retryTopic } from "../../../transports/kafka/tiers/choose_tier.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -70,6 +70,7 @@ test("a record whose settle took longer than the worker waits is redelivered", a
     topic: "shop",
     connection: { lost: () => {} },
     tiersMs: [1_000],
+    settings: resolveOptions({}),
     publisher: { write: () => [writing.promise] } as unknown as Publisher,
     context: { clock, random: () => 0, bytes: (n) => new Uint8Array(n), emit: () => {} },
     options: { prefetch: 1, receiving: new AbortController().signal, lost: () => {} },

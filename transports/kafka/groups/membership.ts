@@ -18,7 +18,12 @@ import {
 import type { ConsumerEvents, IncomingRecord, KafkaConsumer, PartitionOffset } from "../client.ts";
 import { connectionError, isMovedOn, isTlsFailure, whenReady } from "../errors.ts";
 import { LeaderChanges } from "../partitions.ts";
-import { type ReceivedBatch, ReceivedRecords, type ReceivedRecordsEvents } from "./received.ts";
+import {
+  type CommitWindow,
+  type ReceivedBatch,
+  ReceivedRecords,
+  type ReceivedRecordsEvents,
+} from "./received.ts";
 
 /** Interval between two tries of a commit, in milliseconds. */
 const RETRY_INTERVAL_MS = 100;
@@ -39,6 +44,8 @@ export interface MembershipSetup extends Omit<ReceivedRecordsEvents, "passed"> {
   readonly doing: string;
   /** True when a partition may be read on while one of its records is in flight. */
   readonly ahead: boolean;
+  /** Set when the owner commits in the background; `passed` then tells it that a partition has gone on. */
+  readonly background?: CommitWindow & { passed(): void };
   /** The clock. */
   readonly clock: Clock;
   /** As `joining` of the consumer's events. */
@@ -84,10 +91,11 @@ export class Membership {
     this.#setup = setup;
     this.#refusals = new Refusals(setup.clock, REFUSAL_TIMEOUT_MS);
     const passed = (received: ReceivedBatch, offset: bigint): void => {
+      if (setup.background) return setup.background.passed();
       // What is not committed now is with the next record.
       this.#commit(received, offset).catch(() => {});
     };
-    this.receiving = new ReceivedRecords({ ...setup, passed }, setup.ahead);
+    this.receiving = new ReceivedRecords({ ...setup, passed }, setup.ahead, setup.background);
     this.#leaders = new LeaderChanges((topic, partitions) => setup.leaderless?.(topic, partitions));
   }
 
@@ -165,6 +173,12 @@ export class Membership {
     return committed.promise;
   }
 
+  /** Sends one commit, as the member of this moment. */
+  async send(offsets: readonly PartitionOffset[]): Promise<void> {
+    if (this.#consumer === undefined) throw this.#failure ?? new Error("there is no consumer");
+    await this.#answered(this.#consumer.commit(offsets));
+  }
+
   /** Waits until no commit is under way. */
   async drained(): Promise<void> {
     if (this.#open > 0) await new Promise<void>((resolve) => this.#idle = resolve);
@@ -203,8 +217,12 @@ export class Membership {
   }
 
   async #joinOnce(): Promise<void> {
+    const joining = async (): Promise<void> => {
+      // A consumer that was given up may still try to join.
+      if (this.#consumer === mine) await this.#setup.joining?.();
+    };
     const events: ConsumerEvents = {
-      ...(this.#setup.joining && { joining: this.#setup.joining }),
+      ...(this.#setup.joining && { joining }),
       assigned: (memberId, partitions) => this.receiving.assigned(memberId, partitions),
       records: (partition, records, next) => {
         this.#refusals.forget(this.#setup.doing);
@@ -221,7 +239,7 @@ export class Membership {
         this.#setup.failed(error);
       },
     };
-    const mine = this.#setup.consumer(events);
+    const mine: KafkaConsumer = this.#setup.consumer(events);
     this.#consumer = mine;
     try {
       await mine.start();
@@ -245,8 +263,7 @@ export class Membership {
     // The member may join again before the refusal arrives.
     const { joined } = this.receiving;
     try {
-      if (this.#consumer === undefined) throw this.#failure ?? new Error("there is no consumer");
-      await this.#answered(this.#consumer.commit(offsets));
+      await this.send(offsets);
       for (const { committed } of ours) committed.resolve("settled");
     } catch (error) {
       await this.#again(ours, error, joined);

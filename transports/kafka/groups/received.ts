@@ -1,6 +1,6 @@
 /**
- * The records that a member of a group has received and not yet settled. A partition delivers one record
- * at a time, in order, and nothing behind a record before that one is settled. Contract: K11, K14, K61.
+ * The records that a member of a group has received and not yet committed. A partition delivers its records in
+ * order, by default one at a time. No commit passes an unsettled record. Contract: K11, K14, K61.
  *
  * @module
  */
@@ -32,12 +32,42 @@ interface PartitionState extends TopicPartition {
   position: bigint | undefined;
   /** Where it goes on behind what was settled last. */
   settled: bigint | undefined;
-  received: ReceivedBatchState | undefined;
+  /** The records in flight. */
+  readonly open: Set<ReceivedBatchState>;
+  progress: Progress;
   /** True when what came last reached where the partition goes on; not yet when that is from before a join. */
   caughtUp: boolean;
   /** Number of waiting records at which the partition is paused. */
   limit: number;
   room: PromiseWithResolvers<void> | undefined;
+}
+
+/** The way of a partition's records to a commit in the background. A partition that is lost gets a new one. */
+interface Progress {
+  /** The offsets that were delivered and that no commit covers, rising. */
+  readonly uncommitted: bigint[];
+  /** The highest offset that is settled; -1 before the first. */
+  highest: bigint;
+  /** The last commit; -1 before the first, and undefined while nothing is settled or passed over. */
+  committed: bigint | undefined;
+}
+
+/** A commit that would cover more than the last one. */
+export interface DueCommit {
+  /** The lowest offset that is not settled. */
+  readonly place: PartitionOffset;
+  /** Notes that the broker has accepted it. */
+  succeeded(): void;
+}
+
+/** How far a partition may get ahead of its commit in the background. */
+export interface CommitWindow {
+  /** Most records of a partition that are delivered and not committed. */
+  readonly size: number;
+  /** True when a partition may have several records in flight. */
+  readonly parallel: boolean;
+  /** Settled records were given up without a commit, so the group handles them again. */
+  repeated(partition: TopicPartition, count: number): void;
 }
 
 /** The callbacks of received records. */
@@ -56,6 +86,7 @@ export interface ReceivedRecordsEvents {
 export class ReceivedRecords {
   readonly #events: ReceivedRecordsEvents;
   readonly #ahead: boolean;
+  readonly #window: CommitWindow | undefined;
   readonly #partitions: Map<string, PartitionState> = new Map();
   #memberId: string | undefined;
   #joined: PromiseWithResolvers<void> = Promise.withResolvers();
@@ -64,8 +95,10 @@ export class ReceivedRecords {
   /**
    * @param events Its callbacks.
    * @param ahead True when a partition may be read on while one of its records is in flight.
+   * @param window Set when commits are made in the background.
    */
-  constructor(events: ReceivedRecordsEvents, ahead: boolean) {
+  constructor(events: ReceivedRecordsEvents, ahead: boolean, window?: CommitWindow) {
+    this.#window = window;
     this.#events = events;
     this.#ahead = ahead;
   }
@@ -77,16 +110,17 @@ export class ReceivedRecords {
 
   /** Number of records that a handler has. */
   get inFlight(): number {
-    return [...this.#partitions.values()].reduce(
-      (sum, { received }) => sum + (received?.records.length ?? 0),
-      0,
-    );
+    let sum = 0;
+    for (const state of this.#partitions.values()) {
+      for (const { records } of state.open) sum += records.length;
+    }
+    return sum;
   }
 
   /** Returns true when a record is in flight. */
   works({ topic, partition, offset }: PartitionOffset): boolean {
-    const received = this.#partitions.get(keyOf({ topic, partition }))?.received;
-    return received !== undefined && received.records.some((record) => record.offset === offset);
+    const open = this.#partitions.get(keyOf({ topic, partition }))?.open ?? [];
+    return [...open].some(({ records }) => records.some((record) => record.offset === offset));
   }
 
   /** The partitions of this member, each with where it goes on behind what waits. */
@@ -132,35 +166,41 @@ export class ReceivedRecords {
     if (known === undefined || nextOffset > known) state.position = nextOffset;
     for (const record of fresh) state.waiting.push(record);
     if (fresh.length > 0) state.limit = fresh.length >> 1;
-    if (fresh.length > 0 && state.received === undefined) this.#events.available();
+    if (fresh.length > 0 && this.#canDeliver(state)) this.#events.available();
     this.#pass(state);
     if (this.#hasRoom(state)) return undefined;
     return (state.room ??= Promise.withResolvers()).promise;
   }
 
-  /** Takes one record of up to that many partitions. */
+  /** Takes up to that many records, of each partition in turn. */
   take(max: number): ReceivedBatch[] {
     const taken: ReceivedBatch[] = [];
-    for (const [key, state] of [...this.#partitions]) {
-      if (taken.length >= max) break;
-      const record = state.received === undefined ? state.waiting.shift() : undefined;
-      if (record === undefined) continue;
-      const { topic, partition } = state;
+    for (let next; taken.length < max && (next = this.next());) taken.push(next);
+    return taken;
+  }
+
+  /** Takes one record. */
+  next(): ReceivedBatch | undefined {
+    for (const [key, state] of this.#partitions) {
+      if (!this.#canDeliver(state)) continue;
+      const record = state.waiting.shift()!;
+      const { topic, partition, progress } = state;
       const received = { partition: { topic, partition }, records: [record], lost: false, state };
-      state.received = received;
-      taken.push(received);
+      state.open.add(received);
+      if (this.#window && isNew(progress, record)) progress.uncommitted.push(record.offset);
       // Behind the others, so that no partition waits for ever.
       this.#partitions.delete(key);
       this.#partitions.set(key, state);
       this.#makeRoom(state);
+      return received;
     }
-    return taken;
+    return undefined;
   }
 
   /** Adds the next records of the partition, as long as they are wanted. */
   extend(received: ReceivedBatch, max: number, wanted: (record: IncomingRecord) => boolean): void {
     const { state, records } = received as ReceivedBatchState;
-    if (state.received !== received) return;
+    if (!state.open.has(received as ReceivedBatchState)) return;
     while (records.length < max && state.waiting[0] !== undefined && wanted(state.waiting[0])) {
       records.push(state.waiting.shift()!);
     }
@@ -176,19 +216,54 @@ export class ReceivedRecords {
     const next = records[count - 1]!.offset + 1n;
     const last = records.length === count && state.waiting.length === 0 && !this.#closed;
     const { position } = state;
-    const passing = last && state.received === received && position !== undefined &&
+    const passing = last && state.open.has(received as ReceivedBatchState) &&
+      position !== undefined &&
       position > next;
     return state.settled = passing ? position : next;
   }
 
   /** Marks records as settled, so that their partition continues. */
   done(received: ReceivedBatch): void {
-    this.#release(received, []);
+    const { state, records } = received as ReceivedBatchState;
+    if (!state.open.delete(received as ReceivedBatchState)) return;
+    const { offset } = records.at(-1)!;
+    if (offset > state.progress.highest) state.progress.highest = offset;
+    state.progress.committed ??= -1n;
+    this.#goOn(state);
   }
 
   /** Puts a record back in its place: `take` returns it again. Contract: K14. */
   rewind(received: ReceivedBatch): void {
-    this.#release(received, received.records);
+    const { state, records } = received as ReceivedBatchState;
+    if (!state.open.delete(received as ReceivedBatchState)) return;
+    const later = state.waiting.findIndex(({ offset }) => offset > records[0]!.offset);
+    state.waiting.splice(later < 0 ? state.waiting.length : later, 0, ...records);
+    this.#goOn(state);
+  }
+
+  /** Returns true when a later record of the partition is settled. */
+  isOvertaken(received: ReceivedBatch): boolean {
+    const { state, records } = received as ReceivedBatchState;
+    return state.progress.highest > records[0]!.offset;
+  }
+
+  /** The commits that are due in the background. Contract: K10, K11. */
+  dueCommits(): DueCommit[] {
+    const due: DueCommit[] = [];
+    for (const state of this.#partitions.values()) {
+      const { topic, partition, progress } = state;
+      const offset = lowestUnsettled(state);
+      if (offset === undefined || offset <= (progress.committed ?? offset)) continue;
+      const succeeded = (): void => {
+        const { uncommitted } = progress;
+        const first = uncommitted.findIndex((other) => other >= offset);
+        uncommitted.splice(0, first < 0 ? uncommitted.length : first);
+        progress.committed = offset;
+        if (this.#canDeliver(state)) this.#events.available();
+      };
+      due.push({ place: { topic, partition, offset }, succeeded });
+    }
+    return due;
   }
 
   /** True when any record waits, even behind a record in flight. */
@@ -199,9 +274,7 @@ export class ReceivedRecords {
 
   /** True when `take` would return a record. */
   get hasAvailable(): boolean {
-    for (const state of this.#partitions.values()) {
-      if (state.received === undefined && state.waiting.length > 0) return true;
-    }
+    for (const state of this.#partitions.values()) if (this.#canDeliver(state)) return true;
     return false;
   }
 
@@ -214,10 +287,9 @@ export class ReceivedRecords {
     this.#hasJoined();
   }
 
-  /** Stops receiving and forgets the waiting records. Records in flight can still be settled. */
+  /** Stops receiving and delivering. Records in flight can still be settled. */
   close(): void {
     this.#closed = true;
-    for (const state of this.#partitions.values()) state.waiting.length = 0;
   }
 
   /**
@@ -242,9 +314,10 @@ export class ReceivedRecords {
   /** Nothing of it waits or is worked on, and it goes on further than was settled. */
   #pass(state: PartitionState): void {
     const { topic, partition, position, settled } = state;
-    if (this.#closed || state.received !== undefined || state.waiting.length > 0) return;
+    if (this.#closed || state.open.size > 0 || state.waiting.length > 0) return;
     if (position === undefined || (settled !== undefined && position <= settled)) return;
     state.settled = position;
+    state.progress.committed ??= -1n;
     const current = (): boolean =>
       this.#partitions.get(keyOf(state)) === state && state.settled === position && !this.#closed;
     const passed: ReceivedBatch = {
@@ -257,11 +330,14 @@ export class ReceivedRecords {
     this.#events.passed(passed, position);
   }
 
-  #release(received: ReceivedBatch, again: readonly IncomingRecord[]): void {
-    const { state } = received as ReceivedBatchState;
-    if (state.received !== received) return;
-    state.received = undefined;
-    if (!this.#closed) state.waiting.unshift(...again);
+  #canDeliver({ waiting: [record], open, progress }: PartitionState): boolean {
+    if (record === undefined || this.#closed) return false;
+    const window = this.#window;
+    if (open.size > 0 && !window?.parallel) return false;
+    return !window || progress.uncommitted.length < window.size || !isNew(progress, record);
+  }
+
+  #goOn(state: PartitionState): void {
     this.#makeRoom(state);
     if (state.waiting.length > 0) this.#events.available();
     else this.#pass(state);
@@ -270,13 +346,18 @@ export class ReceivedRecords {
   #lose(states: Iterable<PartitionState>, reason: string): void {
     for (const state of states) {
       state.room?.resolve();
-      const { received } = state;
-      state.received = undefined;
+      const repeated = settledUncommitted(state);
+      // The newest goes first, so that none of them becomes the first of its key in the worker.
+      const open = [...state.open].reverse();
+      state.open.clear();
       state.waiting.length = 0;
-      if (received === undefined) continue;
-      received.lost = true;
+      state.progress = newProgress();
       const place = `partition ${state.partition} of '${state.topic}'`;
-      this.#events.lost(received, new Error(`Lost ${place}: ${reason}`));
+      for (const received of open) {
+        received.lost = true;
+        this.#events.lost(received, new Error(`Lost ${place}: ${reason}`));
+      }
+      if (repeated > 0) this.#window?.repeated(state, repeated);
     }
   }
 
@@ -286,7 +367,7 @@ export class ReceivedRecords {
   }
 
   #hasRoom(state: PartitionState): boolean {
-    if (!this.#ahead && state.received !== undefined) return false;
+    if (!this.#ahead && state.open.size > 0) return false;
     return state.waiting.length <= (this.#ahead ? state.limit : 0);
   }
 
@@ -295,6 +376,28 @@ export class ReceivedRecords {
     state.room.resolve();
     state.room = undefined;
   }
+}
+
+/** Where a partition can be committed. Behind its last record, this is also behind what needs no handling. */
+function lowestUnsettled({ waiting, open, position }: PartitionState): bigint | undefined {
+  let lowest = waiting[0]?.offset ?? position;
+  for (const { records } of open) if (records[0]!.offset < lowest!) lowest = records[0]!.offset;
+  return lowest;
+}
+
+/** Number of settled records that no commit covers. */
+function settledUncommitted({ waiting, open, progress }: PartitionState): number {
+  const rewound = waiting.filter((record) => !isNew(progress, record));
+  return progress.uncommitted.length - open.size - rewound.length;
+}
+
+/** Returns false for a record that was delivered before, and went back to its place. */
+function isNew({ uncommitted }: Progress, { offset }: IncomingRecord): boolean {
+  return offset > (uncommitted.at(-1) ?? -1n);
+}
+
+function newProgress(): Progress {
+  return { uncommitted: [], highest: -1n, committed: undefined };
 }
 
 function newState(topic: string, partition: number): PartitionState {
@@ -306,7 +409,8 @@ function newState(topic: string, partition: number): PartitionState {
     position: undefined,
     settled: undefined,
     caughtUp: true,
-    received: undefined,
+    open: new Set(),
+    progress: newProgress(),
     limit: 0,
     room: undefined,
   };

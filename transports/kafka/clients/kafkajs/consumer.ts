@@ -41,7 +41,8 @@ import { readFetches, registerCodecs } from "./fetch.ts";
 
 /**
  * Time that a batch may keep the client from fetching before its partition is paused instead, in
- * milliseconds. The client fetches from a paused partition only after the fetch that is under way.
+ * milliseconds. The client fetches from a paused partition only after the fetch that is under way, which can take
+ * `maxWaitMs`. So a large batch gets a millisecond for each record, up to that time: a fast worker never runs dry.
  */
 const GRACE_MS = 20;
 /** Age at which it asks again for the partitions of a topic: the member joins again when there are more. */
@@ -217,17 +218,20 @@ export class KafkajsMember implements KafkaConsumer {
     const records = batch.messages.flatMap((message) =>
       message.carried ?? [recordOf(topic, partition, message)]
     );
-    const { events, clock } = this.#setup;
+    const { events, clock, maxWaitMs } = this.#setup;
     const full = events.records({ topic, partition }, records, BigInt(lastOffset) + 1n);
     resolveOffset(lastOffset);
     if (full === undefined) return;
     let room = false;
     const waited = new AbortController();
+    const end = (): void => waited.abort();
     void full.then(() => {
       room = true;
-      waited.abort();
+      end();
     });
-    await clock.sleep(GRACE_MS, waited.signal);
+    this.#ended.signal.addEventListener("abort", end, { once: true });
+    await clock.sleep(Math.max(GRACE_MS, Math.min(records.length, maxWaitMs)), waited.signal);
+    this.#ended.signal.removeEventListener("abort", end);
     if (!room && !this.#over) this.#pause({ topic, partition }, full);
   }
 

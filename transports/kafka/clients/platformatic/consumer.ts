@@ -28,6 +28,8 @@ import {
 
 /** Wait before what failed is tried again, in milliseconds. */
 const RETRY_INTERVAL_MS = 200;
+/** Longest wait of a fetch while a partition is paused, which may soon have room, in milliseconds. */
+const PAUSED_WAIT_MS = 50;
 /** Time-out for leaving the group, in milliseconds. */
 const LEAVE_TIMEOUT_MS = 10_000;
 /** Failures of a fetch or a join in a row after which the member gives up. */
@@ -286,7 +288,7 @@ export class PlatformaticMember implements KafkaConsumer {
       byNode.set(leader, [...byNode.get(leader) ?? [], place]);
     }
     for (const [node, places] of byNode) this.#ask(node, places, metadata);
-    if (this.#asked.size === 0) return await clock.sleep(maxWaitMs, this.#stopping.signal);
+    if (this.#stopping.signal.aborted) return;
     // A partition that is full may have room before a node answers.
     const woken = new AbortController();
     this.#woken = woken;
@@ -325,11 +327,12 @@ export class PlatformaticMember implements KafkaConsumer {
     metadata: { readonly topics: ReadonlyMap<string, { readonly id: string }> },
   ): Promise<(() => void)[]> {
     const { maxWaitMs, maxBytesPerPartition } = this.#setup;
+    const paused = [...this.#places.values()].some(({ full }) => full);
     const topics = [...new Set(places.map(({ topic }) => topic))];
     const ids = new Map(topics.map((topic) => [metadata.topics.get(topic)?.id ?? "", topic]));
     const response = await this.#fetcher!.fetch({
       node,
-      maxWaitTime: maxWaitMs,
+      maxWaitTime: paused ? Math.min(maxWaitMs, PAUSED_WAIT_MS) : maxWaitMs,
       minBytes: 1,
       topics: [...ids].map(([topicId, topic]) => ({
         topicId,
@@ -371,6 +374,7 @@ export class PlatformaticMember implements KafkaConsumer {
     place.full = true;
     void until.then(() => {
       place.full = false;
+      this.#woken?.abort();
     });
   }
 }

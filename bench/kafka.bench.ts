@@ -1,13 +1,15 @@
 /**
- * Measures publishing and the worker on Kafka beside kafkajs alone.
+ * Measures publishing and the worker on Kafka beside kafkajs, each side with its default options.
  *
  * @module
  */
 
 import { startKafka } from "../tests/fixtures/brokers/mod.ts";
 import {
+  type Backlog,
   consumeBare,
   consumeOurs,
+  filledTopic,
   type KafkaLoad,
   produceBare,
   produceOurs,
@@ -15,19 +17,29 @@ import {
 import { platform, ratioInTurn, report } from "./measure.ts";
 import { roundsAndJobs } from "./rounds.ts";
 
-const [ROUNDS, JOBS] = roundsAndJobs(3, 10_000);
+const [ROUNDS, JOBS] = roundsAndJobs(3, 20_000);
 
 const broker = await startKafka();
-const many: KafkaLoad = { port: broker.port, count: JOBS, batch: 100, partitions: 3 };
-const few: KafkaLoad = { ...many, count: JOBS / 5 };
+const load: KafkaLoad = { port: broker.port, count: JOBS, batch: 100, partitions: 3 };
+const half: KafkaLoad = { ...load, count: JOBS / 2 };
+const empty: Backlog = { ...load, topic: await filledTopic(load), handlerMs: 0 };
+const slow: Backlog = { ...empty, count: JOBS / 10, handlerMs: 5 };
 
 console.log(`Kafka on ${platform}, ${ROUNDS} rounds of ${JOBS} messages: times as fast`);
 report(
   "produce, 100 calls at a time / one kafkajs call of 100",
-  await ratioInTurn(ROUNDS, () => produceOurs(many), () => produceBare(many)),
+  await ratioInTurn(ROUNDS, () => produceOurs(half), () => produceBare(half)),
 );
 report(
-  "consume and commit each / bare kafkajs",
-  await ratioInTurn(ROUNDS, () => consumeOurs(few), () => consumeBare(few)),
+  "worker, empty handlers / kafkajs eachMessage",
+  await ratioInTurn(ROUNDS, () => consumeOurs(empty), () => consumeBare(empty)),
+);
+report(
+  "worker, order by key, 50 handlers of 5 ms / the same",
+  await ratioInTurn(
+    ROUNDS,
+    () => consumeOurs(slow, { order: "key" }),
+    () => consumeBare({ ...slow, count: slow.count / 5 }),
+  ),
 );
 await broker.stop();

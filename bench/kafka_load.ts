@@ -6,8 +6,9 @@
 
 import { Buffer } from "node:buffer";
 import { BabelQueue } from "@bq/core";
+import { systemClock } from "@bq/core/codec";
 import { bareData, bareMessage } from "./bare_message.ts";
-import { createTopics, kafka } from "@bq/kafka";
+import { createTopics, kafka, type KafkaOptions } from "@bq/kafka";
 import kafkajs from "kafkajs";
 
 /** The messages of one round. */
@@ -20,11 +21,17 @@ export interface KafkaLoad {
   readonly partitions: number;
 }
 
+/** A filled topic, of which a round handles `count` messages. */
+export interface Backlog extends KafkaLoad {
+  readonly topic: string;
+  /** Time that each handler waits, in milliseconds. */
+  readonly handlerMs: number;
+}
+
 const URN = "urn:babel:bench:kafka";
 const DATA = { pad: "" };
 
-/** Settings that both sides share. */
-const GROUP = { sessionTimeout: 10_000, heartbeatInterval: 1_000, maxWaitTimeInMs: 100 };
+const KEYS = 1_000;
 
 function clientOf({ port }: KafkaLoad): kafkajs.Kafka {
   return new kafkajs.Kafka({ brokers: [`127.0.0.1:${port}`], logLevel: 0 });
@@ -36,15 +43,10 @@ async function freshTopic(on: KafkaLoad): Promise<string> {
   return topic;
 }
 
-function babelQueueOf(on: KafkaLoad, queue: string): BabelQueue {
-  const transport = kafka({
-    url: `kafka://127.0.0.1:${on.port}`,
-    groupId: crypto.randomUUID(),
-    sessionTimeoutMs: GROUP.sessionTimeout,
-    heartbeatIntervalMs: GROUP.heartbeatInterval,
-    maxWaitMs: GROUP.maxWaitTimeInMs,
-  });
-  return new BabelQueue(transport, { queue, deadLetter: true, maxAttempts: 1, onEvent: () => {} });
+function babelQueueOf(on: KafkaLoad, queue: string, options: KafkaOptions = {}): BabelQueue {
+  const url = `kafka://127.0.0.1:${on.port}`;
+  const transport = kafka({ url, groupId: crypto.randomUUID(), ...options });
+  return new BabelQueue(transport, { queue, deadLetter: true, onEvent: () => {} });
 }
 
 /** Time of some work, as messages a second. */
@@ -61,7 +63,10 @@ export async function produceOurs(on: KafkaLoad): Promise<number> {
   const rate = await rateOf(on.count, async () => {
     for (let sent = 0; sent < on.count; sent += on.batch) {
       await Promise.all(
-        Array.from({ length: on.batch }, (_, n) => bq.publish(URN, DATA, { key: `${n}` })),
+        Array.from(
+          { length: on.batch },
+          (_, n) => bq.publish(URN, DATA, { key: `${(sent + n) % KEYS}` }),
+        ),
       );
     }
   });
@@ -84,69 +89,72 @@ function messageOf(key: string): kafkajs.Message {
 }
 
 /** kafkajs alone, with one call for each batch. */
-export function produceBare(on: KafkaLoad): Promise<number> {
-  return filled(on).then(({ rate }) => rate);
+export async function produceBare(on: KafkaLoad): Promise<number> {
+  return await fill(on, await freshTopic(on));
 }
 
-/** A topic that kafkajs has filled, and how fast it did after a first message. */
-async function filled(on: KafkaLoad): Promise<{ topic: string; rate: number }> {
+/** Makes a topic, and fills it. */
+export async function filledTopic(on: KafkaLoad): Promise<string> {
   const topic = await freshTopic(on);
-  const producer = clientOf(on).producer({ idempotent: true });
+  await fill(on, topic);
+  return topic;
+}
+
+/** Returns how fast kafkajs has filled a topic after a first message. */
+async function fill(on: KafkaLoad, topic: string): Promise<number> {
+  const producer = clientOf(on).producer();
   await producer.connect();
-  const send = (length: number): Promise<unknown> =>
+  const send = (first: number, length: number): Promise<unknown> =>
     producer.send({
       topic,
-      acks: -1,
-      messages: Array.from({ length }, (_, n) => messageOf(`${n}`)),
+      messages: Array.from({ length }, (_, n) => messageOf(`${(first + n) % KEYS}`)),
     });
-  await send(1);
+  await send(0, 1);
   const rate = await rateOf(on.count, async () => {
-    for (let sent = 0; sent < on.count; sent += on.batch) await send(on.batch);
+    for (let sent = 0; sent < on.count; sent += on.batch) await send(sent, on.batch);
   });
   await producer.disconnect();
-  return { topic, rate };
+  return rate;
 }
 
-/** Our worker, from its first message to its last. */
-export async function consumeOurs(on: KafkaLoad): Promise<number> {
-  const bq = babelQueueOf(on, (await filled(on)).topic);
-  const stopping = new AbortController();
+/** A handler, and its rate from its first message to its last. */
+function meter({ count, handlerMs }: Backlog): { handle(): Promise<void>; rate: Promise<number> } {
+  const { promise: rate, resolve } = Promise.withResolvers<number>();
   let handled = 0;
-  let startMs = 0;
-  let endMs = 0;
-  bq.handle(URN, () => {
-    if (handled === 0) startMs = performance.now();
-    if (++handled !== on.count) return;
-    endMs = performance.now();
-    stopping.abort();
-  });
-  await bq.run({ concurrency: on.partitions, signal: stopping.signal });
+  let startMs: number | undefined;
+  const handle = async (): Promise<void> => {
+    startMs ??= performance.now();
+    if (handlerMs > 0) await systemClock.sleep(handlerMs);
+    if (++handled === count) resolve(count / (performance.now() - startMs) * 1_000);
+  };
+  return { handle, rate };
+}
+
+/** Our worker, with 50 handler slots. */
+export async function consumeOurs(on: Backlog, options: KafkaOptions = {}): Promise<number> {
+  const bq = babelQueueOf(on, on.topic, options);
+  const { handle, rate } = meter(on);
+  bq.handle(URN, handle);
+  await Promise.race([rate, bq.run({ concurrency: 50 })]);
   await bq.close();
-  return on.count / (endMs - startMs) * 1_000;
+  return await rate;
 }
 
-/** kafkajs alone: parse, handle, commit each. */
-export async function consumeBare(on: KafkaLoad): Promise<number> {
-  const { topic } = await filled(on);
-  const consumer = clientOf(on).consumer({ groupId: crypto.randomUUID(), ...GROUP });
+/** kafkajs alone: `eachMessage` on all partitions at a time, with its own commits. */
+export async function consumeBare(on: Backlog): Promise<number> {
+  // A disconnect waits for the fetch under way, by default for 5 s. A backlog is fetched without a wait.
+  const consumer = clientOf(on).consumer({ groupId: crypto.randomUUID(), maxWaitTimeInMs: 500 });
+  const { handle, rate } = meter(on);
   await consumer.connect();
-  await consumer.subscribe({ topics: [topic], fromBeginning: true });
-  const done = Promise.withResolvers<void>();
-  let handled = 0;
-  let startMs = 0;
+  await consumer.subscribe({ topics: [on.topic], fromBeginning: true });
   await consumer.run({
-    autoCommit: false,
     partitionsConsumedConcurrently: on.partitions,
-    async eachMessage({ topic, partition, message }) {
-      if (handled === 0) startMs = performance.now();
+    async eachMessage({ message }) {
       bareData(message.value!.toString());
-      const offset = `${BigInt(message.offset) + 1n}`;
-      await consumer.commitOffsets([{ topic, partition, offset }]);
-      if (++handled === on.count) done.resolve();
+      await handle();
     },
   });
-  await done.promise;
-  const rate = on.count / (performance.now() - startMs) * 1_000;
+  await rate;
   await consumer.disconnect();
-  return rate;
+  return await rate;
 }

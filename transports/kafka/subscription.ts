@@ -404,9 +404,12 @@ export class KafkaSubscription implements Subscription {
 
   /** Commits a record without a delivery. A later commit of the partition covers one that fails. */
   async #skip(received: ReceivedBatch): Promise<void> {
-    if (!this.#committer) await this.#track(this.#membership.commit(received)).catch(() => {});
+    if (this.#committer) {
+      this.#membership.receiving.skip(received);
+      return this.#committer.wake();
+    }
+    await this.#track(this.#membership.commit(received)).catch(() => {});
     this.#membership.receiving.done(received);
-    this.#committer?.wake();
   }
 
   #isLate({ partition, offset }: IncomingRecord): boolean {

@@ -232,6 +232,15 @@ export class ReceivedRecords {
     this.#goOn(state);
   }
 
+  /** Passes over the record that was just taken. It needs no handling, so a crash repeats nothing of it. */
+  skip(received: ReceivedBatch): void {
+    const { state } = received as ReceivedBatchState;
+    state.open.delete(received as ReceivedBatchState);
+    state.progress.uncommitted.pop();
+    state.progress.committed ??= -1n;
+    this.#goOn(state);
+  }
+
   /** Puts a record back in its place: `take` returns it again. Contract: K14. */
   rewind(received: ReceivedBatch): void {
     const { state, records } = received as ReceivedBatchState;

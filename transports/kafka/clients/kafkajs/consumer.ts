@@ -261,8 +261,8 @@ export class KafkajsMember implements KafkaConsumer {
 function beforeJoin(cluster: object, joining: () => Promise<void>): void {
   type Coordinator = { joinGroup(request: unknown): Promise<unknown> };
   const finder = cluster as { findGroupCoordinator(group: unknown): Promise<Coordinator> };
-  const find = finder.findGroupCoordinator;
   finder.findGroupCoordinator = async (group) => {
+    const find = (Object.getPrototypeOf(cluster) as typeof finder).findGroupCoordinator;
     const broker = await find.call(cluster, group);
     const { joinGroup } = Object.getPrototypeOf(broker) as Coordinator;
     broker.joinGroup = (request) => joining().then(() => joinGroup.call(broker, request));

@@ -224,11 +224,16 @@ const CONTRACT: ReadonlySet<string> = new Set(Object.values(HEADER));
 /** Headers that say where a record waits, and end with its wait. */
 const WAIT: ReadonlySet<string> = new Set([HEADER.delay, HEADER.originalTopic]);
 
+const NO_HEADERS: HeaderCarrier = Object.freeze(Object.create(null));
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 
 /** The text of a header's value; bytes that are no UTF-8 become U+FFFD. */
 function headerText(value: Uint8Array | string): string {
-  return typeof value === "string" ? value : decoder.decode(value);
+  if (typeof value === "string") return value;
+  // The version and the count of nearly every record.
+  return value.length === 1 && value[0]! < 128
+    ? String.fromCharCode(value[0]!)
+    : decoder.decode(value);
 }
 
 /**
@@ -237,13 +242,14 @@ function headerText(value: Uint8Array | string): string {
  * @returns Null when it has no value, undefined when there is none.
  */
 export function firstHeader(headers: RecordHeaders, name: string): string | null | undefined {
-  const found = headers.find(([other]) => other === name);
+  const found = headers.find((header) => header[0] === name);
   if (found === undefined) return undefined;
   return found[1] === null ? null : headerText(found[1]);
 }
 
 /** The headers that a consumer sees: the first of each foreign header, as text. */
 export function foreignHeaders(headers: RecordHeaders): HeaderCarrier {
+  if (headers.every((header) => CONTRACT.has(header[0]))) return NO_HEADERS;
   const foreign = Object.create(null) as Record<string, string>;
   let silent: Set<string> | undefined;
   for (const [name, value] of headers) {

@@ -8,9 +8,10 @@
  */
 
 import { Buffer } from "node:buffer";
-import type { ConsumerSetup, IncomingRecord, PartitionOffset, RecordHeaders } from "../client.ts";
+import type { ConsumerSetup, IncomingRecord, PartitionOffset } from "../client.ts";
 import { keyOf } from "../partitions.ts";
 import type { Codecs } from "./codecs.ts";
+import { RecordCursor } from "./record_cursor.ts";
 
 /** A transaction that was aborted. */
 export interface Aborted {
@@ -199,59 +200,6 @@ function cursorOf(batch: Buffer, number: number, codecs: Codecs): RecordCursor {
     throw new Error(`it is compressed in a way that is not known, number ${number}`);
   }
   return new RecordCursor(codec.decompress(batch.subarray(RECORDS)), 0);
-}
-
-/** Reads the parts of records one after the other. */
-class RecordCursor {
-  readonly #data: Buffer;
-  /** Where it stands. */
-  at: number;
-
-  constructor(data: Buffer, at: number) {
-    this.#data = data;
-    this.at = at;
-  }
-
-  get ended(): boolean {
-    return this.at === this.#data.length;
-  }
-
-  skip(count: number): void {
-    this.at += count;
-  }
-
-  /** A number of any length; what is beyond 53 bits is not exact. */
-  varint(): number {
-    let value = 0;
-    for (let factor = 1;; factor *= 128) {
-      const byte = this.#data[this.at++];
-      if (byte === undefined || factor > 2 ** 63) throw new Error("a record of it is cut off");
-      value += (byte & 127) * factor;
-      if (byte < 128) break;
-    }
-    // Zigzag: the lowest bit is the sign.
-    return value % 2 === 0 ? value / 2 : -(value + 1) / 2;
-  }
-
-  /** Bytes behind their length; -1 is none at all. */
-  bytes(): Buffer | null {
-    const length = this.varint();
-    if (length < 0) return null;
-    const start = this.at;
-    this.at = start + length;
-    if (this.at > this.#data.length) throw new Error("a record of it is cut off");
-    return this.#data.subarray(start, this.at);
-  }
-
-  headers(): RecordHeaders {
-    const count = this.varint();
-    const headers: (readonly [string, Uint8Array | null])[] = [];
-    for (let index = 0; index < count; index++) {
-      const name = this.bytes();
-      headers.push([name === null ? "" : name.toString("utf8"), this.bytes()]);
-    }
-    return headers;
-  }
 }
 
 /** Wait before a batch that could not be read is fetched again, in milliseconds. */

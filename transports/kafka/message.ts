@@ -310,19 +310,16 @@ const EMPTY = new Uint8Array(0);
  *
  * @param queue Name of the queue.
  * @param record The record.
- * @param orderingUnit Its ordering unit, where the worker keeps the order.
  */
-export function deliveryOf(queue: string, record: IncomingRecord, orderingUnit?: string): Delivery {
-  const { value, headers, key } = record;
+export function deliveryOf(queue: string, record: IncomingRecord): Delivery {
+  const { value, headers } = record;
   const version = firstHeader(headers, HEADER.schemaVersion);
   return {
     queue,
     body: value ?? EMPTY,
     headers: foreignHeaders(headers),
-    key,
     counting: kafkaCounting(firstHeader(headers, HEADER.attempts)),
     ...(version == null ? {} : { schemaVersion: version }),
-    ...(orderingUnit === undefined ? {} : { orderingUnit }),
     ...(value === null ? { undecodable: true } : {}),
   };
 }

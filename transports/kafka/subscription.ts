@@ -31,12 +31,13 @@ import { connectionError, isTooLarge, textOf } from "./errors.ts";
 import { Committer } from "./groups/committer.ts";
 import { Deliveries, type Held, unitOf } from "./groups/deliveries.ts";
 import { Membership } from "./groups/membership.ts";
-import type { ReceivedBatch } from "./groups/received.ts";
+import type { ReceivedBatch } from "./groups/partition_state.ts";
 import { Waits } from "./groups/waits.ts";
-import { deliveryOf, recordFor } from "./message.ts";
+import { recordFor } from "./message.ts";
 import type { ResolvedOptions } from "./options.ts";
 import { noLeaderText } from "./partitions.ts";
 import type { Publisher } from "./publisher.ts";
+import { RecordDelivery } from "./record_delivery.ts";
 import { addressed, isForAnother } from "./tiers/copy_for.ts";
 
 /**
@@ -84,8 +85,8 @@ export interface SubscriptionSetup {
   readonly options: SubscribeOptions;
   /** Where each partition ends for a snapshot; undefined = it does not. */
   readonly ends: ReadonlyMap<number, bigint> | undefined;
-  /** The records of deliveries, for the messages that continue them. */
-  readonly sources: WeakMap<Delivery, IncomingRecord>;
+  /** The transport, which alone may read the records of its deliveries. */
+  readonly owner: object;
   /** Where each partition ends that holds something its group has not read. */
   look(): Promise<ReadonlyMap<number, bigint>>;
   /** The topic of a queue. */
@@ -382,7 +383,7 @@ export class KafkaSubscription implements Subscription {
   }
 
   #take(max: number): Delivery[] {
-    const { queue, sources } = this.#setup;
+    const { queue, owner } = this.#setup;
     const deliveries: Delivery[] = [];
     while (deliveries.length < max && !this.#joining) {
       const received = this.#membership.receiving.next();
@@ -394,8 +395,12 @@ export class KafkaSubscription implements Subscription {
         void this.#skip(received);
         continue;
       }
-      const delivery = deliveryOf(queue, record, this.#byKey ? unitOf(record) : undefined);
-      sources.set(delivery, record);
+      const delivery = new RecordDelivery(
+        owner,
+        queue,
+        record,
+        this.#byKey ? unitOf(record) : undefined,
+      );
       this.#deliveries.add(delivery, received);
       deliveries.push(delivery);
     }

@@ -7,7 +7,6 @@
 import {
   cannotOpen,
   type Capabilities,
-  type Delivery,
   notOpen,
   type Outgoing,
   type Peeked,
@@ -45,6 +44,7 @@ import {
 } from "./options.ts";
 import { kafkaPolicy } from "./policy.ts";
 import { CONFIRMED, outcomeOf, Publisher } from "./publisher.ts";
+import { RecordDelivery } from "./record_delivery.ts";
 import { KafkaSubscription } from "./subscription.ts";
 import { retryTopic } from "./tiers/choose_tier.ts";
 import { Reinjections } from "./tiers/reinjector.ts";
@@ -113,7 +113,6 @@ class OnKafka implements KafkaTransport {
   readonly policy: SettlementPolicy;
   readonly peek?: (queue: string, options?: PeekOptions) => AsyncIterable<Peeked>;
   readonly #options: ResolvedOptions;
-  readonly #sources: WeakMap<Delivery, IncomingRecord> = new WeakMap();
   readonly #subscriptions: Set<KafkaSubscription> = new Set();
   readonly #checked: Set<string> = new Set();
   #reinjections: Reinjections | undefined;
@@ -184,7 +183,7 @@ class OnKafka implements KafkaTransport {
       relatedTopic(queue, retryTopic(place.topic, tiersMs.length));
     }
     const records = messages.map((message) =>
-      publishRecord(message, message.from && this.#sources.get(message.from), place)
+      publishRecord(message, message.from && RecordDelivery.recordOf(message.from, this), place)
     );
     const continues = messages.every(({ from }) => from !== undefined);
     const results = await Promise.allSettled(publisher.write(records, options.signal, continues));
@@ -219,7 +218,7 @@ class OnKafka implements KafkaTransport {
       context,
       options,
       ends,
-      sources: this.#sources,
+      owner: this,
       look: () => unread(client, groupId, topic, queue, context.clock, { skipLeaderless: !ends }),
       topicOf: (name) => this.#topic(name),
       consumer: (events) => this.#consumer(topic, events, client, context),

@@ -75,7 +75,7 @@ test("a record whose settle took longer than the worker waits is redelivered", a
     context: { clock, random: () => 0, bytes: (n) => new Uint8Array(n), emit: () => {} },
     options: { prefetch: 1, receiving: new AbortController().signal, lost: () => {} },
     ends: undefined,
-    sources: new WeakMap(),
+    owner: {},
     look: () => Promise.resolve(new Map()),
     topicOf: (queue) => queue,
     consumer: script.consumer,

@@ -8,7 +8,8 @@
 import type { Delivery } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import type { IncomingRecord } from "../client.ts";
-import type { ReceivedBatch, ReceivedRecords } from "./received.ts";
+import type { ReceivedBatch } from "./partition_state.ts";
+import type { ReceivedRecords } from "./received.ts";
 
 /** The Kafka ordering unit of a record with `order: "key"`; a record without a key has none. */
 export function unitOf({ partition, key }: IncomingRecord): string | undefined {
@@ -30,7 +31,6 @@ export class Deliveries {
   readonly #receiving: ReceivedRecords;
   readonly #report: (delivery: Delivery, cause: Error) => void;
   readonly #byDelivery: Map<Delivery, Held> = new Map();
-  readonly #byRecord: Map<ReceivedBatch, Held> = new Map();
   /** The deliveries of each ordering unit, the oldest first. */
   readonly #lines: Map<string, Held[]> = new Map();
   readonly #takenBack: WeakSet<Delivery> = new WeakSet();
@@ -59,7 +59,7 @@ export class Deliveries {
   add(delivery: Delivery, received: ReceivedBatch): void {
     const held: Held = { delivery, received, settling: false };
     this.#byDelivery.set(delivery, held);
-    this.#byRecord.set(received, held);
+    received.delivery = delivery;
     const unit = delivery.orderingUnit;
     if (unit === undefined) return;
     const line = this.#lines.get(unit);
@@ -81,7 +81,6 @@ export class Deliveries {
   /** Forgets a delivery. */
   remove(held: Held): void {
     if (!this.#byDelivery.delete(held.delivery)) return;
-    this.#byRecord.delete(held.received);
     const unit = held.delivery.orderingUnit;
     if (unit === undefined) return;
     const line = this.#lines.get(unit)!;
@@ -120,7 +119,7 @@ export class Deliveries {
 
   /** A record belongs to another member now. */
   lost(received: ReceivedBatch, cause: Error): void {
-    const held = this.#byRecord.get(received);
+    const held = received.delivery && this.#byDelivery.get(received.delivery);
     if (held === undefined) return;
     this.remove(held);
     // One that is being settled finds out by the answer.

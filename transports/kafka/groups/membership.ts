@@ -18,12 +18,8 @@ import {
 import type { ConsumerEvents, IncomingRecord, KafkaConsumer, PartitionOffset } from "../client.ts";
 import { connectionError, isMovedOn, isTlsFailure, whenReady } from "../errors.ts";
 import { LeaderChanges } from "../partitions.ts";
-import {
-  type CommitWindow,
-  type ReceivedBatch,
-  ReceivedRecords,
-  type ReceivedRecordsEvents,
-} from "./received.ts";
+import type { ReceivedBatch } from "./partition_state.ts";
+import { type CommitWindow, ReceivedRecords, type ReceivedRecordsEvents } from "./received.ts";
 
 /** Interval between two tries of a commit, in milliseconds. */
 const RETRY_INTERVAL_MS = 100;

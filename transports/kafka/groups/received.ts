@@ -7,50 +7,17 @@
 
 import { keyOf } from "../partitions.ts";
 import type { IncomingRecord, PartitionOffset, TopicPartition } from "../client.ts";
-
-/** Records of one partition in flight; they are next to each other. */
-export interface ReceivedBatch {
-  /** Where they came from. */
-  readonly partition: TopicPartition;
-  /** The records, oldest first; none where there is nothing but what is passed over. */
-  readonly records: readonly IncomingRecord[];
-  /** True when the partition belongs to another member. */
-  readonly lost: boolean;
-}
-
-interface ReceivedBatchState extends ReceivedBatch {
-  lost: boolean;
-  readonly state: PartitionState;
-  readonly records: IncomingRecord[];
-}
-
-/** One partition. */
-interface PartitionState extends TopicPartition {
-  /** Records that wait for a handler. */
-  readonly waiting: IncomingRecord[];
-  /** Where the partition goes on behind them. */
-  position: bigint | undefined;
-  /** Where it goes on behind what was settled last. */
-  settled: bigint | undefined;
-  /** The records in flight. */
-  readonly open: Set<ReceivedBatchState>;
-  progress: Progress;
-  /** True when what came last reached where the partition goes on; not yet when that is from before a join. */
-  caughtUp: boolean;
-  /** Number of waiting records at which the partition is paused. */
-  limit: number;
-  room: PromiseWithResolvers<void> | undefined;
-}
-
-/** The way of a partition's records to a commit in the background. A partition that is lost gets a new one. */
-interface Progress {
-  /** The offsets that were delivered and that no commit covers, rising. */
-  readonly uncommitted: bigint[];
-  /** The highest offset that is settled; -1 before the first. */
-  highest: bigint;
-  /** The last commit; -1 before the first, and undefined while nothing is settled or passed over. */
-  committed: bigint | undefined;
-}
+import {
+  isNew,
+  lowestUnsettled,
+  newProgress,
+  newState,
+  type PartitionState,
+  type ReceivedBatch,
+  type ReceivedBatchState,
+  removeOpen,
+  settledUncommitted,
+} from "./partition_state.ts";
 
 /** A commit that would cover more than the last one. */
 export interface DueCommit {
@@ -88,6 +55,9 @@ export class ReceivedRecords {
   readonly #ahead: boolean;
   readonly #window: CommitWindow | undefined;
   readonly #partitions: Map<string, PartitionState> = new Map();
+  /** The partitions, and whose turn it is to deliver, so that none waits for ever. */
+  #turns: readonly PartitionState[] = [];
+  #turn = -1;
   #memberId: string | undefined;
   #joined: PromiseWithResolvers<void> = Promise.withResolvers();
   #closed = false;
@@ -120,7 +90,7 @@ export class ReceivedRecords {
   /** Returns true when a record is in flight. */
   works({ topic, partition, offset }: PartitionOffset): boolean {
     const open = this.#partitions.get(keyOf({ topic, partition }))?.open ?? [];
-    return [...open].some(({ records }) => records.some((record) => record.offset === offset));
+    return open.some(({ records }) => records.some((record) => record.offset === offset));
   }
 
   /** The partitions of this member, each with where it goes on behind what waits. */
@@ -146,6 +116,7 @@ export class ReceivedRecords {
       state.caughtUp = false;
       if (state.position !== undefined) goOn.push({ topic, partition, offset: state.position });
     }
+    this.#turns = [...this.#partitions.values()];
     this.#lose(before.values(), "it was assigned to another member of the group");
     this.#hasJoined();
     return goOn;
@@ -181,16 +152,14 @@ export class ReceivedRecords {
 
   /** Takes one record. */
   next(): ReceivedBatch | undefined {
-    for (const [key, state] of this.#partitions) {
+    for (let left = this.#turns.length; left > 0; left--) {
+      const state = this.#turns[this.#turn = (this.#turn + 1) % this.#turns.length]!;
       if (!this.#canDeliver(state)) continue;
       const record = state.waiting.shift()!;
-      const { topic, partition, progress } = state;
-      const received = { partition: { topic, partition }, records: [record], lost: false, state };
-      state.open.add(received);
+      const { place: partition, progress } = state;
+      const received = { partition, records: [record], lost: false, delivery: undefined, state };
+      state.open.push(received);
       if (this.#window && isNew(progress, record)) progress.uncommitted.push(record.offset);
-      // Behind the others, so that no partition waits for ever.
-      this.#partitions.delete(key);
-      this.#partitions.set(key, state);
       this.#makeRoom(state);
       return received;
     }
@@ -200,7 +169,7 @@ export class ReceivedRecords {
   /** Adds the next records of the partition, as long as they are wanted. */
   extend(received: ReceivedBatch, max: number, wanted: (record: IncomingRecord) => boolean): void {
     const { state, records } = received as ReceivedBatchState;
-    if (!state.open.has(received as ReceivedBatchState)) return;
+    if (!state.open.includes(received as ReceivedBatchState)) return;
     while (records.length < max && state.waiting[0] !== undefined && wanted(state.waiting[0])) {
       records.push(state.waiting.shift()!);
     }
@@ -216,7 +185,7 @@ export class ReceivedRecords {
     const next = records[count - 1]!.offset + 1n;
     const last = records.length === count && state.waiting.length === 0 && !this.#closed;
     const { position } = state;
-    const passing = last && state.open.has(received as ReceivedBatchState) &&
+    const passing = last && state.open.includes(received as ReceivedBatchState) &&
       position !== undefined &&
       position > next;
     return state.settled = passing ? position : next;
@@ -225,7 +194,7 @@ export class ReceivedRecords {
   /** Marks records as settled, so that their partition continues. */
   done(received: ReceivedBatch): void {
     const { state, records } = received as ReceivedBatchState;
-    if (!state.open.delete(received as ReceivedBatchState)) return;
+    if (!removeOpen(received)) return;
     const { offset } = records.at(-1)!;
     if (offset > state.progress.highest) state.progress.highest = offset;
     state.progress.committed ??= -1n;
@@ -235,7 +204,7 @@ export class ReceivedRecords {
   /** Passes over the record that was just taken. It needs no handling, so a crash repeats nothing of it. */
   skip(received: ReceivedBatch): void {
     const { state } = received as ReceivedBatchState;
-    state.open.delete(received as ReceivedBatchState);
+    removeOpen(received);
     state.progress.uncommitted.pop();
     state.progress.committed ??= -1n;
     this.#goOn(state);
@@ -244,7 +213,7 @@ export class ReceivedRecords {
   /** Puts a record back in its place: `take` returns it again. Contract: K14. */
   rewind(received: ReceivedBatch): void {
     const { state, records } = received as ReceivedBatchState;
-    if (!state.open.delete(received as ReceivedBatchState)) return;
+    if (!removeOpen(received)) return;
     const later = state.waiting.findIndex(({ offset }) => offset > records[0]!.offset);
     state.waiting.splice(later < 0 ? state.waiting.length : later, 0, ...records);
     this.#goOn(state);
@@ -291,6 +260,7 @@ export class ReceivedRecords {
   end(reason: string): void {
     const states = [...this.#partitions.values()];
     this.#partitions.clear();
+    this.#turns = [];
     this.#memberId = undefined;
     this.#lose(states, reason);
     this.#hasJoined();
@@ -323,7 +293,7 @@ export class ReceivedRecords {
   /** Nothing of it waits or is worked on, and it goes on further than was settled. */
   #pass(state: PartitionState): void {
     const { topic, partition, position, settled } = state;
-    if (this.#closed || state.open.size > 0 || state.waiting.length > 0) return;
+    if (this.#closed || state.open.length > 0 || state.waiting.length > 0) return;
     if (position === undefined || (settled !== undefined && position <= settled)) return;
     state.settled = position;
     state.progress.committed ??= -1n;
@@ -339,10 +309,11 @@ export class ReceivedRecords {
     this.#events.passed(passed, position);
   }
 
-  #canDeliver({ waiting: [record], open, progress }: PartitionState): boolean {
+  #canDeliver({ waiting, open, progress }: PartitionState): boolean {
+    const record = waiting[0];
     if (record === undefined || this.#closed) return false;
     const window = this.#window;
-    if (open.size > 0 && !window?.parallel) return false;
+    if (open.length > 0 && !window?.parallel) return false;
     return !window || progress.uncommitted.length < window.size || !isNew(progress, record);
   }
 
@@ -358,7 +329,7 @@ export class ReceivedRecords {
       const repeated = settledUncommitted(state);
       // The newest goes first, so that none of them becomes the first of its key in the worker.
       const open = [...state.open].reverse();
-      state.open.clear();
+      state.open.length = 0;
       state.waiting.length = 0;
       state.progress = newProgress();
       const place = `partition ${state.partition} of '${state.topic}'`;
@@ -376,7 +347,7 @@ export class ReceivedRecords {
   }
 
   #hasRoom(state: PartitionState): boolean {
-    if (!this.#ahead && state.open.size > 0) return false;
+    if (!this.#ahead && state.open.length > 0) return false;
     return state.waiting.length <= (this.#ahead ? state.limit : 0);
   }
 
@@ -385,42 +356,4 @@ export class ReceivedRecords {
     state.room.resolve();
     state.room = undefined;
   }
-}
-
-/** Where a partition can be committed. Behind its last record, this is also behind what needs no handling. */
-function lowestUnsettled({ waiting, open, position }: PartitionState): bigint | undefined {
-  let lowest = waiting[0]?.offset ?? position;
-  for (const { records } of open) if (records[0]!.offset < lowest!) lowest = records[0]!.offset;
-  return lowest;
-}
-
-/** Number of settled records that no commit covers. */
-function settledUncommitted({ waiting, open, progress }: PartitionState): number {
-  const rewound = waiting.filter((record) => !isNew(progress, record));
-  return progress.uncommitted.length - open.size - rewound.length;
-}
-
-/** Returns false for a record that was delivered before, and went back to its place. */
-function isNew({ uncommitted }: Progress, { offset }: IncomingRecord): boolean {
-  return offset > (uncommitted.at(-1) ?? -1n);
-}
-
-function newProgress(): Progress {
-  return { uncommitted: [], highest: -1n, committed: undefined };
-}
-
-function newState(topic: string, partition: number): PartitionState {
-  const waiting: IncomingRecord[] = [];
-  return {
-    topic,
-    partition,
-    waiting,
-    position: undefined,
-    settled: undefined,
-    caughtUp: true,
-    open: new Set(),
-    progress: newProgress(),
-    limit: 0,
-    room: undefined,
-  };
 }

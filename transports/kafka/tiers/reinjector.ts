@@ -30,7 +30,7 @@ import {
 } from "../connection.ts";
 import { connectionError, textOf } from "../errors.ts";
 import { Membership } from "../groups/membership.ts";
-import type { ReceivedBatch } from "../groups/received.ts";
+import type { ReceivedBatch } from "../groups/partition_state.ts";
 import { forwardRecord, relatedTopic, topicOf } from "../message.ts";
 import {
   CHECKS,

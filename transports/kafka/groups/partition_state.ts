@@ -1,0 +1,107 @@
+/**
+ * What a member knows of one partition: the records that wait, those in flight, and how far it is committed.
+ *
+ * @module
+ */
+
+import type { Delivery } from "@bq/core/transport";
+import type { IncomingRecord, TopicPartition } from "../client.ts";
+
+/** Records of one partition in flight; they are next to each other. */
+export interface ReceivedBatch {
+  /** Where they came from. */
+  readonly partition: TopicPartition;
+  /** The records, oldest first; none where there is nothing but what is passed over. */
+  readonly records: readonly IncomingRecord[];
+  /** True when the partition belongs to another member. */
+  readonly lost: boolean;
+  /** The delivery that a subscription has made of its one record. */
+  delivery?: Delivery | undefined;
+}
+
+/** The same, with its partition. */
+export interface ReceivedBatchState extends ReceivedBatch {
+  lost: boolean;
+  readonly state: PartitionState;
+  readonly records: IncomingRecord[];
+}
+
+/** One partition. */
+export interface PartitionState extends TopicPartition {
+  /** Its topic and number alone. */
+  readonly place: TopicPartition;
+  /** Records that wait for a handler. */
+  readonly waiting: IncomingRecord[];
+  /** Where the partition goes on behind them. */
+  position: bigint | undefined;
+  /** Where it goes on behind what was settled last. */
+  settled: bigint | undefined;
+  /** The records in flight. */
+  readonly open: ReceivedBatchState[];
+  progress: Progress;
+  /** True when what came last reached where the partition goes on; not yet when that is from before a join. */
+  caughtUp: boolean;
+  /** Number of waiting records at which the partition is paused. */
+  limit: number;
+  room: PromiseWithResolvers<void> | undefined;
+}
+
+/** The way of a partition's records to a commit in the background. A partition that is lost gets a new one. */
+export interface Progress {
+  /** The offsets that were delivered and that no commit covers, rising. */
+  readonly uncommitted: bigint[];
+  /** The highest offset that is settled; -1 before the first. */
+  highest: bigint;
+  /** The last commit; -1 before the first, and undefined while nothing is settled or passed over. */
+  committed: bigint | undefined;
+}
+
+/** Where a partition can be committed. Behind its last record, this is also behind what needs no handling. */
+export function lowestUnsettled({ waiting, open, position }: PartitionState): bigint | undefined {
+  let lowest = waiting[0]?.offset ?? position;
+  for (const { records } of open) if (records[0]!.offset < lowest!) lowest = records[0]!.offset;
+  return lowest;
+}
+
+/** Number of settled records that no commit covers. */
+export function settledUncommitted({ waiting, open, progress }: PartitionState): number {
+  const rewound = waiting.filter((record) => !isNew(progress, record));
+  return progress.uncommitted.length - open.length - rewound.length;
+}
+
+/** Returns false for a record that was delivered before, and went back to its place. */
+export function isNew({ uncommitted }: Progress, { offset }: IncomingRecord): boolean {
+  return uncommitted.length === 0 || offset > uncommitted[uncommitted.length - 1]!;
+}
+
+/** Takes records out of flight. Returns false when they were not. */
+export function removeOpen(received: ReceivedBatch): boolean {
+  const { open } = (received as ReceivedBatchState).state;
+  const at = open.indexOf(received as ReceivedBatchState);
+  if (at === 0) open.shift();
+  else if (at > 0) open.splice(at, 1);
+  return at >= 0;
+}
+
+/** The progress of a partition of which nothing was delivered. */
+export function newProgress(): Progress {
+  return { uncommitted: [], highest: -1n, committed: undefined };
+}
+
+/** A partition that is new to its member. */
+export function newState(topic: string, partition: number): PartitionState {
+  const waiting: IncomingRecord[] = [];
+  return {
+    topic,
+    partition,
+    place: { topic, partition },
+    waiting,
+    position: undefined,
+    settled: undefined,
+    caughtUp: true,
+    open: [],
+    progress: newProgress(),
+    limit: 0,
+    room: undefined,
+  };
+}

@@ -19,13 +19,7 @@ import {
   unlessAborted,
   withTimeout,
 } from "@bq/core/transport";
-import type {
-  ConsumerEvents,
-  IncomingRecord,
-  KafkaConsumer,
-  OutgoingRecord,
-  PartitionOffset,
-} from "./client.ts";
+import type { ConsumerEvents, KafkaConsumer, OutgoingRecord, PartitionOffset } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError, isTooLarge, textOf } from "./errors.ts";
 import { Committer } from "./groups/committer.ts";
@@ -38,6 +32,7 @@ import type { ResolvedOptions } from "./options.ts";
 import { noLeaderText } from "./partitions.ts";
 import type { Publisher } from "./publisher.ts";
 import { RecordDelivery } from "./record_delivery.ts";
+import type { SnapshotEnds } from "./snapshot_ends.ts";
 import { addressed, isForAnother } from "./tiers/copy_for.ts";
 
 /**
@@ -84,7 +79,7 @@ export interface SubscriptionSetup {
   /** The options of `subscribe`. */
   readonly options: SubscribeOptions;
   /** Where each partition ends for a snapshot; undefined = it does not. */
-  readonly ends: ReadonlyMap<number, bigint> | undefined;
+  readonly ends: SnapshotEnds | undefined;
   /** The transport, which alone may read the records of its deliveries. */
   readonly owner: object;
   /** Where each partition ends that holds something its group has not read. */
@@ -120,8 +115,6 @@ export class KafkaSubscription implements Subscription {
   #ends: Promise<ReadonlyMap<number, bigint>> | undefined;
   /** Set while the member joins its group: it delivers nothing meanwhile. */
   #joining: Promise<void> | undefined;
-  /** Partitions of a snapshot that another member has read to their end. */
-  readonly #finished: Set<number> = new Set();
   #closing: Promise<void> | undefined;
 
   /** @param setup Its options and collaborators. */
@@ -375,11 +368,10 @@ export class KafkaSubscription implements Subscription {
   }
 
   /** Waits for a record of a snapshot. A finished partition sends none, so it also reads the committed offsets. */
-  async #waitInSnapshot(ends: ReadonlyMap<number, bigint>, ms: number): Promise<void> {
+  async #waitInSnapshot(ends: SnapshotEnds, ms: number): Promise<void> {
     await this.#waits.wait(Math.min(ms, SNAPSHOT_INTERVAL_MS));
     if (this.#membership.receiving.hasAvailable || this.#closing !== undefined) return;
-    const unread = await this.#setup.look();
-    for (const partition of ends.keys()) if (!unread.has(partition)) this.#finished.add(partition);
+    ends.noteUnread(await this.#setup.look());
   }
 
   #take(max: number): Delivery[] {
@@ -390,7 +382,7 @@ export class KafkaSubscription implements Subscription {
       if (received === undefined) break;
       const record = received.records[0]!;
       // What came after the snapshot stays, and its partition is not asked again.
-      if (this.#isLate(record)) continue;
+      if (this.#setup.ends?.isLate(record)) continue;
       if (isForAnother(record, this.#setup)) {
         void this.#skip(received);
         continue;
@@ -417,22 +409,13 @@ export class KafkaSubscription implements Subscription {
     this.#membership.receiving.done(received);
   }
 
-  #isLate({ partition, offset }: IncomingRecord): boolean {
-    const { ends } = this.#setup;
-    return ends !== undefined && offset >= (ends.get(partition) ?? 0n);
-  }
-
   /** True when a snapshot has nothing left to come. */
   get #ended(): boolean {
     const { ends } = this.#setup;
     if (ends === undefined || this.#joining) return false;
     const { receiving } = this.#membership;
     return !this.#deliveries.hasUnsettled && !receiving.hasAvailable &&
-      receiving.positions.every(({ partition, position }) => {
-        const end = ends.get(partition);
-        return end === undefined || this.#finished.has(partition) ||
-          (position !== undefined && position >= end);
-      });
+      receiving.positions.every(({ partition, position }) => ends.isReached(partition, position));
   }
 
   /** Closing waits for it. */

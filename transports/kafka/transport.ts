@@ -45,6 +45,7 @@ import {
 import { kafkaPolicy } from "./policy.ts";
 import { CONFIRMED, outcomeOf, Publisher } from "./publisher.ts";
 import { RecordDelivery } from "./record_delivery.ts";
+import { SnapshotEnds } from "./snapshot_ends.ts";
 import { KafkaSubscription } from "./subscription.ts";
 import { retryTopic } from "./tiers/choose_tier.ts";
 import { Reinjections } from "./tiers/reinjector.ts";
@@ -203,7 +204,7 @@ class OnKafka implements KafkaTransport {
     if (tiersMs.length > 0) relatedTopic(queue, retryTopic(topic, tiersMs.length));
     await assertTopic(client, queue, topic, context.clock);
     const ends = options.snapshot
-      ? await unread(client, groupId, topic, queue, context.clock)
+      ? new SnapshotEnds(await unread(client, groupId, topic, queue, context.clock))
       : undefined;
     // A snapshot is read by a tool, which retries nothing.
     const reinjections = options.snapshot ? undefined : this.#reinjections;

@@ -370,11 +370,10 @@ export function recordFor(
   settlement: Settlement,
   from: SettlementPlace,
 ): OutgoingRecord | null | undefined {
+  if (settlement.kind === "ack") return undefined;
   const { queue, topic, tiersMs, context: { clock } } = from;
   const place = { topic, tiersMs, nowMs: clock.now() };
   switch (settlement.kind) {
-    case "ack":
-      return undefined;
     case "return":
     case "leave":
       return null;

@@ -9,7 +9,7 @@ import {
   type Delivery,
   isTooLargeError,
   messageOf,
-  recordHeaders,
+  outgoingRecord,
   settleEach,
   type SettleEntry,
   type Settlement,
@@ -331,14 +331,9 @@ export class PulsarSubscription implements Subscription {
         return await this.#replace(delivery, received, delivery.queue, this.#own(copy));
       }
       case "deadLetter": {
-        const { record: body, queue, reason } = settlement;
-        const from: Delivery = { ...delivery, headers: recordHeaders(delivery.headers) };
         // A gated record keeps the version that it was rejected for. Contract: G25, P16.
-        const record = toMessage(
-          { body, from, ...(reason === "gated" && { verbatim: true }) },
-          received,
-        );
-        return await this.#replace(delivery, received, queue, record);
+        const record = toMessage(outgoingRecord(delivery, settlement), received);
+        return await this.#replace(delivery, received, settlement.queue, record);
       }
     }
   }

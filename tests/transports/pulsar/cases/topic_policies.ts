@@ -126,6 +126,8 @@ it("a record above the topic's limit becomes the unchanged body", async (fixture
   assert.equal(seen.of("warning").filter(({ code }) => code === "tooLarge").length, 1);
   const [record] = await fixture.take(fixture.dead);
   assert.deepEqual([nativeText(record!), record!.key], [B0, "k"]);
+  // Further properties would make it larger than it arrived.
+  assert.equal(record!.properties["bq-trace-id"], undefined);
   await fixture.holds(fixture.queue, 0);
 });
 

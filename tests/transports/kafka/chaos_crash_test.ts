@@ -15,8 +15,10 @@ import { failAndKill, inOrderTest } from "../../fixtures/chaos/worker_crash_suit
 
 const ignore = await absentKafka({ own: true });
 const fixture = kafkaFixture(ignore, brokerOfFile(ignore, () => startKafka({ own: true })));
-/** As many as there are partitions are at work at a time; their commits may be on their way as well. */
+/** With `commit: "each"`, one record of each partition is at work; their commits may be on their way as well. */
 const IN_FLIGHT = 2 * PARTITIONS;
+/** By default a crash repeats what is not committed, however slow the commits are. */
+const UNCOMMITTED = 1_000 * PARTITIONS;
 
 /** For tests with workers on other platforms than Deno. */
 const wide: ChaosFixture<KafkaScenario> = {
@@ -31,7 +33,12 @@ scenarioTest(
     await scenario.publish(0, 300);
     for (const platform of ["deno", "bun", "node22"] as const) {
       const count = scenario.doneCount;
-      const plan = { concurrency: PARTITIONS, handlerMs: 5, hangAfter: 80 };
+      const plan = {
+        concurrency: PARTITIONS,
+        handlerMs: 5,
+        hangAfter: 80,
+        commit: "each",
+      } as const;
       const worker = await scenario.worker(plan, platform);
       await worker.killAfter(40);
       assert.ok(scenario.doneCount > count);
@@ -76,7 +83,7 @@ scenarioTest(
   fixture,
   "nothing is lost when a Kafka worker is killed while handlers fail, with tiers",
   // A re-injector is killed with each worker.
-  (scenario) => failAndKill(scenario, { concurrency: PARTITIONS, recordedTwice: 2 * IN_FLIGHT }),
+  (scenario) => failAndKill(scenario, { concurrency: PARTITIONS, recordedTwice: UNCOMMITTED }),
 );
 
 scenarioTest(
@@ -98,5 +105,5 @@ scenarioTest(
 brokerCrashTests(fixture, {
   blows: blowsTo(fixture, { frozen: "frozen beyond the session" }),
   concurrency: PARTITIONS,
-  inFlight: IN_FLIGHT,
+  inFlight: UNCOMMITTED,
 });

@@ -61,7 +61,7 @@ export const MUTANTS: readonly Mutant[] = [
   {
     name: "forgets to give back what waits for a handler",
     file: manager,
-    symbol: "DeliveryManager.stopReceiving",
+    symbol: "DeliveryManager.#returnUnstarted",
     text: `for (const active of unstarted) this.#conclude(active, { kind: "shutdown" });`,
     instead: `for (const active of unstarted) this.#leave(active);`,
   },

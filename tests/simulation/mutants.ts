@@ -325,8 +325,8 @@ export const MUTANTS: readonly Mutant[] = [
     name: "does not bound the settles without an answer",
     file: manager,
     symbol: "DeliveryManager.free",
-    text: `Math.min(this.#concurrency, this.#maxSettling - this.#settler.settling) - unsettled`,
-    instead: `this.#concurrency - unsettled`,
+    text: `Math.min(this.#concurrency, this.#maxSettling - this.#settler.settling)`,
+    instead: `this.#concurrency`,
   },
   {
     name: "forgets a loss that comes before the delivery",

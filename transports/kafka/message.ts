@@ -134,7 +134,9 @@ export function deadLetterRecord(
   topic: string,
   place: Pick<Place, "topic" | "nowMs">,
 ): OutgoingRecord {
-  const raw = settlement.reason === "gated" || settlement.reason === "poison";
+  const { reason, record } = settlement;
+  // Unchanged bytes stand in for a record that was too large, so they get no further header.
+  const raw = reason === "gated" || reason === "poison" || record === source.value;
   const seen = foreignHeaders(source.headers);
   const kept = recordHeaders(seen);
   const dropped = Object.keys(seen).filter((name) => !Object.hasOwn(kept, name));

@@ -22,7 +22,14 @@ import {
 } from "@bq/core/transport";
 import { type Command, type PlainCommand, replyText } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { connectionError, isAnswer, isTooLarge, isTransient, UnsentError } from "./errors.ts";
+import {
+  ClosedOnWriteError,
+  connectionError,
+  isAnswer,
+  isTooLarge,
+  isTransient,
+  UnsentError,
+} from "./errors.ts";
 import { FusedCalls } from "./fused_calls.ts";
 import { HeadWait } from "./head_wait.ts";
 import { Idle, type PollBackOff } from "./idle_wait.ts";
@@ -40,6 +47,10 @@ const LARGE_BYTES = 16_384;
 const AVERAGED_BATCHES = 4;
 /** Interval between the tries of a settle that has its own command, in milliseconds. */
 const RETRY_INTERVAL_MS = 50;
+/** The lowest value of the server's limits on the size of a command, in bytes. */
+const MIN_SERVER_LIMIT_BYTES = 1_048_576;
+/** Lost connections after which a record above that size counts as too large. */
+const MAX_LOSSES = 3;
 /** Time for which the empty result of a receive holds for the next one, in milliseconds. */
 const STILL_EMPTY_MS = 100;
 
@@ -305,11 +316,10 @@ export class RedisSubscription implements Subscription {
     reserved: ReservedDelivery,
     settlement: Extract<Settlement, { kind: "deadLetter" }>,
   ): Promise<SettleResult> {
-    const { layout } = this.#setup;
+    const command = this.#setup.layout.deadLetter(reserved.reserved, settlement);
+    const maxLosses = settlement.record.length > MIN_SERVER_LIMIT_BYTES ? MAX_LOSSES : Infinity;
     try {
-      return await this.#awaited(
-        this.#sendUntilLeaseEnds(layout.deadLetter(reserved.reserved, settlement), reserved),
-      );
+      return await this.#awaited(this.#sendUntilLeaseEnds(command, reserved, maxLosses));
     } catch (error) {
       throw new SettleWriteError(
         `Cannot write a record to '${settlement.queue}': ${messageOf(error)}${hintFor(error)}`,
@@ -339,22 +349,26 @@ export class RedisSubscription implements Subscription {
 
   /**
    * Retries a settle until its lease ends. The command checks the reservation, so a retry is safe.
+   *
+   * @param maxLosses Lost connections after which the command counts as too large.
    */
   async #sendUntilLeaseEnds(
     command: Command,
     reserved: ReservedDelivery,
+    maxLosses: number = Infinity,
   ): Promise<SettleResult> {
     const { connection, context: { clock } } = this.#setup;
-    let uncertain = false;
+    let losses = 0;
     for (;;) {
       try {
-        return await unlessAborted(connection.send(command), this.#calls.ended) === 1 || uncertain
+        return await unlessAborted(connection.send(command), this.#calls.ended) === 1 || losses > 0
           ? "settled"
           : "expired";
       } catch (error) {
         const { ended } = this.#calls;
         if (!isTransient(error) || ended.aborted) throw error;
-        if (!isAnswer(error) && !(error instanceof UnsentError)) uncertain = true;
+        if (!isAnswer(error) && !(error instanceof UnsentError)) losses++;
+        if (losses >= maxLosses) throw new ClosedOnWriteError(error);
         await clock.sleep(RETRY_INTERVAL_MS, this.#calls.ended);
         await connection.ready(this.#calls.ended);
         if (this.#calls.ended.aborted || clock.elapsed() >= reserved.untilMs) throw error;

@@ -90,7 +90,8 @@ test(
       const stop = group.work(bq);
       await seen.waitFor(() => seen.of("deadLettered").length === 1);
       await stop();
-      assert.equal(text((await group.fixture.read(`${queue}.dlq`)).at(-1)!.value!), B0);
+      const { value, headers } = (await group.fixture.read(`${queue}.dlq`)).at(-1)!;
+      assert.deepEqual([text(value!), headers], [B0, []]);
       assert.equal(await group.fixture.committed(group.groupId, queue), 1n);
     }),
   { ignore },

@@ -154,22 +154,30 @@ test(
   { ignore },
 );
 
-test(
-  "a record beyond proto-max-bulk-len leaves the unchanged bytes in the dead-letter queue",
-  () =>
-    new QueueFixture().run(async (fixture) => {
-      const { url, ports } = single();
-      await onNodes(ports, "CONFIG", "SET", "proto-max-bulk-len", "1mb");
-      fixture.onClose(() => onNodes(ports, "CONFIG", "SET", "proto-max-bulk-len", "512mb"));
-      const { bq, seen } = fixture.clientOn(redis(url), { deadLetter: true });
-      // The record of a poison message holds it in base64.
-      const body = new Uint8Array(800_000).fill(0xff);
-      await bq.publishRaw(fixture.queue, body);
-      void bq.run();
-      await seen.waitFor(() => seen.of("deadLettered").length === 1);
-      assert.deepEqual(seen.of("warning").map(({ code }) => code).at(-1), "tooLarge");
-      const [record] = await Array.fromAsync(bq.peek(fixture.dead));
-      assert.ok(Buffer.from(body).equals(record!.body));
-    }),
-  { ignore },
-);
+// The server gives a reason for the first limit, and none for the second. A command has the original and the record.
+const LIMITS = [["proto-max-bulk-len", "1mb", 800_000], [
+  "client-query-buffer-limit",
+  "2mb",
+  1_800_000,
+]] as const;
+for (const [limit, size, bytes] of LIMITS) {
+  test(
+    `a record beyond ${limit} leaves the unchanged bytes in the dead-letter queue`,
+    () =>
+      new QueueFixture().run(async (fixture) => {
+        const { url, ports } = single();
+        await onNodes(ports, "CONFIG", "SET", limit, size);
+        fixture.onClose(() => onNodes(ports, "CONFIG", "SET", limit, "512mb"));
+        const { bq, seen } = fixture.clientOn(redis(url), { deadLetter: true });
+        // The record of a poison message holds it in base64.
+        const body = new Uint8Array(bytes).fill(0xff);
+        await bq.publishRaw(fixture.queue, body);
+        void bq.run();
+        await seen.waitFor(() => seen.of("deadLettered").length === 1);
+        assert.deepEqual(seen.of("warning").map(({ code }) => code).at(-1), "tooLarge");
+        const [record] = await Array.fromAsync(bq.peek(fixture.dead));
+        assert.ok(Buffer.from(body).equals(record!.body));
+      }),
+    { ignore },
+  );
+}

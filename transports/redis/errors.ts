@@ -126,19 +126,10 @@ export function publishesLater(error: unknown): boolean {
   return kind === "redial" || kind === "moving" || kind === "unsent";
 }
 
-/** The server closes the connection of a command that is too large, and its reason often gets lost with it. */
-export class ClosedOnWriteError extends Error {
-  constructor(cause: unknown) {
-    const limits = "'proto-max-bulk-len' and 'client-query-buffer-limit'";
-    super(`the server closes the connection at each try; check ${limits}`, { cause });
-  }
-}
-
 /** Returns true when a value is longer than `proto-max-bulk-len`, or than a hosted service allows. */
 export function isTooLarge(error: unknown): boolean {
-  return error instanceof ClosedOnWriteError ||
-    /invalid bulk length|exceeds maximum allowed size|max (request|record) size exceeded/i
-      .test(messageOf(error));
+  return /invalid bulk length|exceeds maximum allowed size|max (request|record) size exceeded/i
+    .test(messageOf(error));
 }
 
 /** Returns true when the server does not know the script. */

@@ -22,20 +22,14 @@ import {
 } from "@bq/core/transport";
 import { type Command, type PlainCommand, replyText } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import {
-  ClosedOnWriteError,
-  connectionError,
-  isAnswer,
-  isTooLarge,
-  isTransient,
-  UnsentError,
-} from "./errors.ts";
+import { connectionError, isAnswer, isTooLarge, isTransient, UnsentError } from "./errors.ts";
 import { FusedCalls } from "./fused_calls.ts";
 import { HeadWait } from "./head_wait.ts";
 import { Idle, type PollBackOff } from "./idle_wait.ts";
 import { MAX_BATCH_BYTES, type QueueLayout, type Reserved, scoreOf } from "./layouts/layout.ts";
 import { TokenPool } from "./layouts/legacy.ts";
 import { TokenWait } from "./token_wait.ts";
+import { exceededLimit, MIN_SIZE_LIMIT } from "./size_limit.ts";
 
 /** Maximum number of concurrent receives. */
 const MAX_CONCURRENT_RECEIVES = 64;
@@ -47,10 +41,6 @@ const LARGE_BYTES = 16_384;
 const AVERAGED_BATCHES = 4;
 /** Interval between the tries of a settle that has its own command, in milliseconds. */
 const RETRY_INTERVAL_MS = 50;
-/** The lowest value of the server's limits on the size of a command, in bytes. */
-const MIN_SERVER_LIMIT_BYTES = 1_048_576;
-/** Lost connections after which a record above that size counts as too large. */
-const MAX_LOSSES = 3;
 /** Time for which the empty result of a receive holds for the next one, in milliseconds. */
 const STILL_EMPTY_MS = 100;
 
@@ -316,13 +306,22 @@ export class RedisSubscription implements Subscription {
     reserved: ReservedDelivery,
     settlement: Extract<Settlement, { kind: "deadLetter" }>,
   ): Promise<SettleResult> {
-    const command = this.#setup.layout.deadLetter(reserved.reserved, settlement);
-    const maxLosses = settlement.record.length > MIN_SERVER_LIMIT_BYTES ? MAX_LOSSES : Infinity;
+    const { layout, connection } = this.#setup;
+    const { queue, record: { length } } = settlement;
+    const excess = length > MIN_SIZE_LIMIT &&
+      await this.#awaited(exceededLimit(connection, length));
+    if (excess) {
+      throw new SettleWriteError(`Cannot write a record to '${queue}': ${excess}`, {
+        tooLarge: true,
+      });
+    }
     try {
-      return await this.#awaited(this.#sendUntilLeaseEnds(command, reserved, maxLosses));
+      return await this.#awaited(
+        this.#sendUntilLeaseEnds(layout.deadLetter(reserved.reserved, settlement), reserved),
+      );
     } catch (error) {
       throw new SettleWriteError(
-        `Cannot write a record to '${settlement.queue}': ${messageOf(error)}${hintFor(error)}`,
+        `Cannot write a record to '${queue}': ${messageOf(error)}${hintFor(error)}`,
         { cause: error, tooLarge: isTooLarge(error) },
       );
     }
@@ -349,26 +348,22 @@ export class RedisSubscription implements Subscription {
 
   /**
    * Retries a settle until its lease ends. The command checks the reservation, so a retry is safe.
-   *
-   * @param maxLosses Lost connections after which the command counts as too large.
    */
   async #sendUntilLeaseEnds(
     command: Command,
     reserved: ReservedDelivery,
-    maxLosses: number = Infinity,
   ): Promise<SettleResult> {
     const { connection, context: { clock } } = this.#setup;
-    let losses = 0;
+    let uncertain = false;
     for (;;) {
       try {
-        return await unlessAborted(connection.send(command), this.#calls.ended) === 1 || losses > 0
+        return await unlessAborted(connection.send(command), this.#calls.ended) === 1 || uncertain
           ? "settled"
           : "expired";
       } catch (error) {
         const { ended } = this.#calls;
         if (!isTransient(error) || ended.aborted) throw error;
-        if (!isAnswer(error) && !(error instanceof UnsentError)) losses++;
-        if (losses >= maxLosses) throw new ClosedOnWriteError(error);
+        if (!isAnswer(error) && !(error instanceof UnsentError)) uncertain = true;
         await clock.sleep(RETRY_INTERVAL_MS, this.#calls.ended);
         await connection.ready(this.#calls.ended);
         if (this.#calls.ended.aborted || clock.elapsed() >= reserved.untilMs) throw error;

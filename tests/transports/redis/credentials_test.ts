@@ -154,7 +154,6 @@ test(
   { ignore },
 );
 
-// The server gives a reason for the first limit, and none for the second. A command has the original and the record.
 const LIMITS = [["proto-max-bulk-len", "1mb", 800_000], [
   "client-query-buffer-limit",
   "2mb",
@@ -175,6 +174,7 @@ for (const [limit, size, bytes] of LIMITS) {
         void bq.run();
         await seen.waitFor(() => seen.of("deadLettered").length === 1);
         assert.deepEqual(seen.of("warning").map(({ code }) => code).at(-1), "tooLarge");
+        assert.deepEqual(seen.of("disconnected"), []);
         const [record] = await Array.fromAsync(bq.peek(fixture.dead));
         assert.ok(Buffer.from(body).equals(record!.body));
       }),

@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
+import { chartOf, headlinesOf, imageOf } from "../../bench/headlines.ts";
 import { child, test } from "../fixtures/harness.ts";
 
 test("deno bench needs no permission, prints the documented rows and names the other benches", async () => {
@@ -18,4 +19,11 @@ test("deno bench needs no permission, prints the documented rows and names the o
   const titles = /\w[^|\n]* \/ [^|\n]* KB( [a-z.]+)*/g;
   assert.ok(stdout.match(titles));
   assert.deepEqual(stdout.match(titles), codec.match(titles));
+});
+
+test("the README and its chart have the figures of docs/benchmarks.md", () => {
+  const read = (path: string) => readFileSync(new URL(`../../${path}`, import.meta.url), "utf8");
+  const headlines = headlinesOf(read("docs/benchmarks.md"));
+  assert.equal(read("docs/headlines.svg"), chartOf(headlines), "run 'deno task chart'");
+  assert.ok(read("README.md").includes(imageOf(headlines)), "run 'deno task chart'");
 });

@@ -5,12 +5,12 @@
  */
 
 import { BabelQueueError, ConnectionError } from "../core/errors.ts";
-import { checkOptions, integer, plainName } from "../transports/kit/option_checks.ts";
+import { checkOptions, integer, plainName, text } from "../transports/kit/option_checks.ts";
 import { bounded, type Deadlines, issue } from "../transports/kit/time_outs.ts";
 import type { Peeked, PeekOptions, QueueSize, Transport } from "../transports/kit/transport.ts";
 import type { Connection } from "./connection.ts";
 
-const PEEK_CHECKS = { max: integer(1) };
+const PEEK_CHECKS = { max: integer(1), after: text };
 
 /** Maximum wait for each answer, in milliseconds. */
 const TIMEOUT_MS = 30_000;

@@ -99,6 +99,8 @@ export type {
   Capabilities,
   DeadLetterReason,
   Delivery,
+  DiagnoseOptions,
+  Finding,
   Outgoing,
   Peeked,
   PeekOptions,

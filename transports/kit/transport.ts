@@ -50,6 +50,11 @@ export interface Capabilities {
   readonly leases: boolean;
   /** True when waiting messages can be read without removing them. */
   readonly peek: boolean;
+  /**
+   * True when `peek` receives the messages and returns them. Workers do not see them meanwhile, and the broker may
+   * count a delivery or change their order. A tool looks at such a queue only when its user asks for it.
+   */
+  readonly peekReceives?: boolean;
   /** True when a queue can be counted. */
   readonly size: boolean;
 }
@@ -331,6 +336,14 @@ export interface Peeked {
   readonly schemaVersion?: unknown;
   /** Its state. */
   readonly state: "ready" | "delayed" | "inFlight";
+  /** Its key, as in a {@linkcode Delivery}. */
+  readonly key?: string | Uint8Array | null;
+  /** The broker's own name of this one message, where it has one; it is not `meta.id`. */
+  readonly id?: string;
+  /** The value of `after` that continues behind this message. */
+  readonly cursor?: string;
+  /** The time at which the broker stored it, in Unix milliseconds, where the broker tells. */
+  readonly enqueuedAtMs?: number;
 }
 
 /** Selection of messages to inspect. */
@@ -341,6 +354,34 @@ export interface PeekOptions {
    * @default {100}
    */
   readonly max?: number;
+  /**
+   * The `cursor` of a message; reading continues behind it. A transport without cursors refuses it.
+   *
+   * @default {the start of the queue}
+   */
+  readonly after?: string;
+}
+
+/** Something in the set-up of a broker that an operator should know. */
+export interface Finding {
+  /** `error` loses or stalls messages, `warning` can, and `ok` is a check that has passed. */
+  readonly level: "ok" | "warning" | "error";
+  /** The name of the check, for instance `eviction`. */
+  readonly check: string;
+  /** The queue that it is about. */
+  readonly queue?: string;
+  /** The finding, as a sentence. */
+  readonly message: string;
+  /** The step that mends it. */
+  readonly cure?: string;
+}
+
+/** The queues that `diagnose` checks, and how their workers are set. */
+export interface DiagnoseOptions extends SignalOptions {
+  /** Each queue, with the name of its dead-letter queue. */
+  readonly queues: readonly { readonly queue: string; readonly deadLetterQueue: string }[];
+  /** The workers' `maxAttempts`. */
+  readonly maxAttempts: number;
 }
 
 /** Number of messages in a queue. */
@@ -383,6 +424,18 @@ export interface Transport extends AsyncDisposable {
   peek?(queue: string, options?: PeekOptions): AsyncIterable<Peeked>;
   /** Counts a queue. */
   size?(queue: string): Promise<QueueSize>;
+  /** Lists the queues, dead-letter queues included, without those that the transport keeps for itself. */
+  queues?(options?: SignalOptions): AsyncIterable<string>;
+  /**
+   * Removes ready messages, and leaves the others untouched and in order. A running `peek` of that queue on this
+   * transport misses no message because of it.
+   *
+   * @param messages The objects that `peek` gave.
+   * @returns For each message, false when it was not there any more.
+   */
+  remove?(queue: string, messages: readonly Peeked[]): Promise<readonly boolean[]>;
+  /** Checks the broker's set-up for what loses or stalls messages. It changes nothing. */
+  diagnose?(options: DiagnoseOptions): Promise<readonly Finding[]>;
   /**
    * Disconnects. `signal` aborts at the shutdown deadline, which may have passed already. Then
    * every pending settle rejects, and nothing may keep the process alive.

@@ -42,4 +42,5 @@ export {
   type WarningCode,
 } from "./runtime/mod.ts";
 export { memory, MemoryStore } from "./transports/memory/mod.ts";
+export { logEvents, monitor } from "./watch/mod.ts";
 export * from "./compat/root.ts";

@@ -21,6 +21,7 @@ import type {
 } from "../transports/kit/transport.ts";
 import { Connection } from "./connection.ts";
 import type { Handler } from "./context.ts";
+import { deadLetterQueueOf } from "./decide.ts";
 import { type BabelQueueEvent, EventHub } from "./events.ts";
 import { addPlugin, type HandlerRunner } from "./handler.ts";
 import type { Health } from "./health.ts";
@@ -132,9 +133,11 @@ export class BabelQueue implements AsyncDisposable {
     this.internals = {
       clock,
       limits: this.#options.limits,
+      maxAttempts: this.#options.maxAttempts,
       queue: this.#options.queue,
       random,
       connected: () => connection.up,
+      deadLetterQueueOf: (name) => deadLetterQueueOf(name, transport.policy, this.#options),
       emit: this.#hub.emit.bind(this.#hub),
       consumeFrom: (source, given) => this.#pool.consumeFrom(source, given),
       sendEncoded: this.#publisher.sendEncoded.bind(this.#publisher),
@@ -384,9 +387,15 @@ export class BabelQueue implements AsyncDisposable {
    * @returns The state of the client, of its connection and of each queue.
    */
   health(): Health {
-    const { state, queues } = this.#pool.health();
+    const { state: work, queues } = this.#pool.health();
+    const state = this.#closed ? "closed" : this.#closing ? "stopping" : work;
+    const ends = state === "closed" || state === "stopping" ? `the client is ${state}` : [];
+    const reasons = [ends, this.#connection.trouble ?? [], this.#pool.troubles].flat();
     return {
-      state: this.#closed ? "closed" : this.#closing ? "stopping" : state,
+      ok: reasons.length === 0,
+      reasons,
+      alive: !this.#closed && !this.#pool.failed,
+      state,
       connected: this.#connection.up,
       queues: queues.map(withDeprecatedHealth),
     };

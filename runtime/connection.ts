@@ -45,7 +45,7 @@ export class Connection {
   /** The end of each wait for the connection: adding the n-th listener to one signal takes Node n steps. */
   readonly #waits: Set<AbortController> = new Set();
   #opening: Promise<void> | null = null;
-  /** The error of the last attempt; a wait that ends during the next attempt reports it. */
+  /** The error of the last attempt or loss; a wait that ends during the next attempt reports it. */
   #lastRefusal: Error | undefined;
   /** Every call of `open` without an answer, those that were given up included. */
   readonly #unanswered: Set<Promise<void>> = new Set();
@@ -70,6 +70,13 @@ export class Connection {
   /** True when the transport is open and has not reported a loss. */
   get up(): boolean {
     return this.#up;
+  }
+
+  /** The reason why it is down; undefined when it is up, closed, or has not been needed yet. */
+  get trouble(): string | undefined {
+    if (this.#up || this.closed || !(this.#opened || this.#lastRefusal)) return undefined;
+    const why = this.#lastRefusal === undefined ? "" : `: ${this.#lastRefusal.message}`;
+    return `the connection to '${this.#transport.name}' is down${why}`;
   }
 
   /** True when the transport was opened. */
@@ -210,6 +217,7 @@ export class Connection {
     const up = event.type === "connected";
     if (up === this.#up) return;
     this.#up = up;
+    this.#lastRefusal = event.type === "connected" ? undefined : event.error;
     this.#hub.emit(
       event.type === "connected" ? { level: "info", type: "connected" } : {
         level: this.closed ? "info" : "warn",

@@ -16,6 +16,11 @@ export function showErrorInJson(event: object): void {
   Reflect.defineProperty(event, "toJSON", { value });
 }
 
+/** An error as a plain value: name, message, code, stack and causes. */
+export function outlineOfError(error: unknown): unknown {
+  return outlineOf(error, MAX_CAUSES);
+}
+
 function jsonOf(error: unknown): unknown {
   const written: unknown = attempt(() => JSON.parse(JSON.stringify(error)));
   if (!isA(error, Error)) return written ?? outlineOf(error, 0);

@@ -28,6 +28,12 @@ export interface QueueHealth {
 
 /** State of a {@linkcode BabelQueue}. */
 export interface Health {
+  /** True when the client can do its work: there is no entry in `reasons`. */
+  readonly ok: boolean;
+  /** One sentence for each thing that is wrong, for instance a broker that is down or a stop. */
+  readonly reasons: readonly string[];
+  /** False when waiting cannot help: the client is closed, or a fatal error has ended its last run. */
+  readonly alive: boolean;
   /** The state. */
   readonly state: "idle" | "working" | "stopping" | "closed";
   /** True when the connection is up. */

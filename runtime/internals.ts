@@ -36,12 +36,16 @@ export interface ClientInternals {
   readonly clock: Clock;
   /** The client's limits on a received body. */
   readonly limits: Required<BodyLimits>;
+  /** The client's option `maxAttempts`. */
+  readonly maxAttempts: number;
   /** The client's option `queue`. */
   readonly queue: string;
   /** Returns a random number for jitter, at least 0 and below 1. */
   random(): number;
   /** Returns true when the transport is open and has not reported a loss. */
   connected(): boolean;
+  /** Returns the name of a queue's dead-letter queue, also while dead-lettering is off. */
+  deadLetterQueueOf(queue: string): string;
   /** Emits an event of the client. */
   emit(event: BabelQueueEvent): void;
   /**

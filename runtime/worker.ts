@@ -160,6 +160,14 @@ export class Worker implements DeliveryManagerOwner {
     this.#settleUp();
   }
 
+  /** The reason why it does not receive; undefined when it does, or stops. */
+  get trouble(): string | undefined {
+    if (this.#receiving.signal.aborted) return undefined;
+    const failing = this.#failures > 0 || this.#manager.backingOff;
+    if (failing) return `the worker of '${this.queue}' backs off: ${this.#lastError?.message}`;
+    return this.#subscription ? undefined : `the worker of '${this.queue}' has not subscribed yet`;
+  }
+
   /** State of the worker. */
   health(): QueueHealth {
     return {

@@ -5,6 +5,7 @@
  */
 
 import { BabelQueueError } from "../core/errors.ts";
+import { messageOf } from "../core/thrown.ts";
 import type { QueueHealth } from "./health.ts";
 import { ShutdownBudget, type ShutdownPlan } from "./shutdown.ts";
 import { Worker, type WorkerEnvironment, type WorkerOptions } from "./worker.ts";
@@ -17,6 +18,8 @@ export class WorkerPool {
   readonly #pushWorkers: Set<Worker> = new Set();
   readonly #runs: Set<Promise<unknown>> = new Set();
   readonly #budget: ShutdownBudget<Worker> = new ShutdownBudget();
+  /** The fatal error that ended the last run of each queue. */
+  readonly #failures: Map<string, unknown> = new Map();
   #closed = false;
 
   constructor(env: WorkerEnvironment) {
@@ -46,6 +49,7 @@ export class WorkerPool {
     const workers = wanted.map((options) => new Worker(this.#env, options));
     for (const worker of workers) {
       this.#workers.set(worker.queue, worker);
+      this.#failures.delete(worker.queue);
       this.#budget.begin(worker);
     }
     return workers;
@@ -75,6 +79,7 @@ export class WorkerPool {
     this.#runs.delete(ended);
     for (const worker of workers) {
       this.#workers.delete(worker.queue);
+      if (failed) this.#failures.set(worker.queue, failed.reason);
       this.#budget.end(worker, clock.elapsed());
     }
     signal?.removeEventListener("abort", stop);
@@ -128,6 +133,19 @@ export class WorkerPool {
     const plan = this.#budget.request(workers, timeoutMs, this.#env.clock.elapsed());
     for (const worker of workers) worker.stop(plan);
     return plan;
+  }
+
+  /** True when a fatal error has ended the last run of a queue. */
+  get failed(): boolean {
+    return this.#failures.size > 0;
+  }
+
+  /** The reasons why workers do not receive. */
+  get troubles(): readonly string[] {
+    const ended = [...this.#failures].map(([queue, error]) =>
+      `the worker of '${queue}' has ended: ${messageOf(error)}`
+    );
+    return [...ended, ...[...this.#workers.values()].flatMap(({ trouble }) => trouble ?? [])];
   }
 
   /** State of each worker. */

@@ -18,6 +18,7 @@ const COPIED = [
   "runtime",
   "transports",
   "testing",
+  "watch",
   "tests/fixtures",
   "tests/simulation",
   "tools/sim.ts",

@@ -27,8 +27,8 @@ const PERMISSIONS: readonly string[] = [
   "--allow-write=.out",
   "--allow-net=127.0.0.1",
   "--allow-run",
-  // The Azure SDK names the system in its user agent.
-  "--allow-sys=osRelease",
+  // The Azure SDK names the system in its user agent, and pino the host in its lines.
+  "--allow-sys=osRelease,hostname",
   "--allow-env=PATH,HOME,TMPDIR,DENO_*,XDG_CACHE_HOME,SSL_CERT_*,NODE_V8_COVERAGE,BQ_*",
   // ioredis looks at every variable; to it the others do not exist.
   "--ignore-env",

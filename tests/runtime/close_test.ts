@@ -21,7 +21,14 @@ test("close() before any use closes the transport, once for all callers", async 
     await bq.close();
     assert.deepEqual(transport.log, ["close"]);
     assert.deepEqual([transport.opens, seen.events.length], [0, 0]);
-    assert.deepEqual(bq.health(), { state: "closed", connected: false, queues: [] });
+    assert.deepEqual(bq.health(), {
+      ok: false,
+      reasons: ["the client is closed"],
+      alive: false,
+      state: "closed",
+      connected: false,
+      queues: [],
+    });
   });
 });
 

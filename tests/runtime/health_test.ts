@@ -12,17 +12,20 @@ import { never, ScriptedTransport } from "./scripted.ts";
 
 const IDLE = { inFlight: 0, delayedLocally: 0, settling: 0, lateResults: 0 };
 
+const FINE = { ok: true, reasons: [], alive: true };
+
 test("health() goes with the client from idle to closed", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock }) => {
-    assert.deepEqual(bq.health(), { state: "idle", connected: false, queues: [] });
+    assert.deepEqual(bq.health(), { ...FINE, state: "idle", connected: false, queues: [] });
     await bq.connect();
-    assert.deepEqual(bq.health(), { state: "idle", connected: true, queues: [] });
+    assert.deepEqual(bq.health(), { ...FINE, state: "idle", connected: true, queues: [] });
     const working = gate();
     bq.handle(URN, () => working.opened);
     const running = bq.run();
     await clock.advance(0);
     assert.deepEqual(bq.health(), {
+      ...FINE,
       state: "working",
       connected: true,
       queues: [{ queue: "shop", state: "working", lastPollAtMs: null, lastError: null, ...IDLE }],
@@ -36,7 +39,14 @@ test("health() goes with the client from idle to closed", async () => {
     assert.deepEqual([queues[0]?.state, queues[0]?.inFlight], ["stopping", 1]);
     working.open();
     await ended(Promise.all([closing, running]), clock);
-    assert.deepEqual(bq.health(), { state: "closed", connected: false, queues: [] });
+    assert.deepEqual(bq.health(), {
+      ok: false,
+      reasons: ["the client is closed"],
+      alive: false,
+      state: "closed",
+      connected: false,
+      queues: [],
+    });
   });
 });
 

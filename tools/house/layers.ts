@@ -17,6 +17,7 @@ const BELOW: Readonly<Record<string, readonly string[]>> = {
   outbox: ["core", "runtime", "transports/kit", "sql"],
   edge: ["core", "runtime", "transports/kit"],
   webhook: ["core", "runtime", "transports/kit", "redrive"],
+  watch: ["core", "runtime", "transports/kit"],
   otel: ["core", "runtime", "transports/kit"],
   gdpr: ["core", "runtime", "transports/kit", "schema"],
   idempotency: ["core", "runtime", "transports/kit", "sql"],

@@ -47,7 +47,8 @@ const packageJson: Manifest = JSON.parse(read("package.json"));
 const members = (denoJson.workspace ?? []).map((path) => path.replace(/^\.\/|\/$/g, ""));
 const DEVELOPMENT = "tools/development";
 const development: Manifest = JSON.parse(read(`${DEVELOPMENT}/package.json`));
-const brokers = members.map((path): Manifest => JSON.parse(read(`${path}/package.json`)));
+const brokerFolders = members.filter((path) => path.startsWith("transports/"));
+const brokers = brokerFolders.map((path): Manifest => JSON.parse(read(`${path}/package.json`)));
 
 /** The transports use undocumented members of these clients, so only patches may differ. */
 const NARROW = [
@@ -64,7 +65,7 @@ const subpaths = Object.fromEntries(
   brokers.flatMap(({ name, exports }, index) =>
     Object.entries(typeof exports === "string" ? { ".": exports } : exports).map((
       [entry, file],
-    ) => [name.replace("@bq", ".") + entry.slice(1), `./${members[index]}${file.slice(1)}`])
+    ) => [name.replace("@bq", ".") + entry.slice(1), `./${brokerFolders[index]}${file.slice(1)}`])
   ),
 );
 

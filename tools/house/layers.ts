@@ -27,6 +27,7 @@ const BELOW: Readonly<Record<string, readonly string[]>> = {
   testing: ["core", "runtime", "redrive", "transports/kit", "transports/memory", "mod.ts"],
   "transports/memory": ["transports/kit"],
   transports: [],
+  cli: [],
 };
 
 /** The places where a user's call or transport enters, which alone may import `compat/`. */

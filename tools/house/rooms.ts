@@ -34,6 +34,7 @@ export const SHIPPED: readonly string[] = [
   "testing",
   "sql",
   "transports",
+  "cli",
   "mod.ts",
 ];
 

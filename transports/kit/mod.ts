@@ -91,6 +91,7 @@ export {
   refuseOption,
   text,
 } from "./option_checks.ts";
+export { readJsonFile, readTextFile } from "./text_file.ts";
 export { type TraceScope, traceScope } from "./trace_context.ts";
 export { warnOfUnusedKeys, watchCredentials } from "./setting_warnings.ts";
 export { readSwitch, slipOf, unwrap } from "./typed_text.ts";

@@ -1,0 +1,17 @@
+/**
+ * The command `bq`: look into queues and mend dead letters, on seven brokers. This entry point has the type
+ * of `bq.config.ts`, and the command as a function.
+ *
+ * @example bq.config.ts exports this as its default
+ * ```ts
+ * import { defineConfig } from "@bq/cli";
+ *
+ * defineConfig({ url: "redis://127.0.0.1:6379", options: { maxAttempts: 5 } });
+ * ```
+ *
+ * @module
+ */
+
+export { type Config, defineConfig } from "./config.ts";
+export type { Io, OutputStream } from "./io.ts";
+export { run } from "./run.ts";

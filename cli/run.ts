@@ -1,0 +1,90 @@
+/**
+ * Parses a command line, runs its command, and turns the outcome into an exit code.
+ *
+ * @module
+ */
+
+import { messageOf } from "@bq/core/transport";
+import { Command, CommanderError, type CommandUnknownOpts } from "@commander-js/extra-typings";
+import { examples, positive } from "./arguments.ts";
+import { EXIT, exitCodeOf } from "./exit.ts";
+import type { Io } from "./io.ts";
+import { secretsOf } from "./secrets.ts";
+import { Session } from "./session.ts";
+
+const VERSION = "0.1.0";
+
+const EXIT_CODES = `
+Exit codes:
+  0 done, 1 failed, 2 usage, 3 partly done, 4 broker unreachable, 130 interrupted`;
+
+/**
+ * Runs one command of `bq`.
+ *
+ * @param args The command line, without the program's name.
+ * @param io Streams, environment, folder and the signal of Ctrl-C.
+ * @returns The exit code. It does not reject.
+ */
+export async function run(args: readonly string[], io: Io): Promise<number> {
+  const session = new Session(io);
+  // A URL in the wrong place is quoted by the error that says so.
+  for (const secret of args.filter((arg) => arg.includes("://")).flatMap(secretsOf)) {
+    session.out.secrets.add(secret);
+  }
+  try {
+    await programOf(session).parseAsync(args, { from: "user" });
+    await session.out.flush();
+    return session.exitCode;
+  } catch (error) {
+    return await report(error, session);
+  } finally {
+    await session.close();
+  }
+}
+
+function programOf(session: Session): CommandUnknownOpts {
+  const { out, io } = session;
+  const program = new Command("bq")
+    .description("Look into BabelQueue queues and mend dead letters, on seven brokers.")
+    .version(VERSION)
+    .option("--url <url>", "the broker; or set BQ_URL, or write bq.config.ts")
+    .option("--config <file>", "another file than ./bq.config.ts")
+    .option("--json", "print JSON; a list has one value a line")
+    .option("--timeout <seconds>", "the wait for the connection", positive, session.options.timeout)
+    .exitOverride()
+    .showHelpAfterError("Add --help to see options and examples.")
+    .configureHelp({ showGlobalOptions: true })
+    .configureOutput({
+      writeOut: (text) => out.text(text.replace(/\n$/, "")),
+      writeErr: (text) => text.trimEnd().split("\n").forEach((line) => out.note(line)),
+      outputError: (text, write) => write(out.redact(text)),
+      getOutHelpWidth: () => io.stdout.columns || 100,
+      getOutHasColors: () => false,
+      getErrHasColors: () => false,
+    })
+    .addHelpText(
+      "after",
+      examples(
+        "export BQ_URL=redis://127.0.0.1:6379",
+        "bq stats",
+        "bq dlq groups orders.dlq",
+        "bq dlq redrive orders.dlq --where 'data.shop:7'",
+      ) + `\n${EXIT_CODES}`,
+    );
+  program.hook("preAction", () => {
+    session.options = program.opts();
+    out.json = program.opts().json ?? false;
+  });
+  return program;
+}
+
+async function report(error: unknown, { out, io }: Session): Promise<number> {
+  await out.flush().catch(() => {});
+  if (error instanceof CommanderError) return error.exitCode === 0 ? EXIT.done : EXIT.usage;
+  if (io.signal.aborted) {
+    out.note("Interrupted. Nothing was changed.");
+    return EXIT.interrupted;
+  }
+  out.problem("error", messageOf(error));
+  return exitCodeOf(error);
+}

@@ -1,0 +1,68 @@
+/**
+ * What must not be shown: encrypted fields of a message, and the secrets of a broker's URL.
+ *
+ * @module
+ */
+
+import type { JsonObject, JsonValue } from "@bq/core";
+
+/** Gives the data of a message as it may be shown. */
+export type Reveal = (
+  message: { readonly urn: string; readonly data: JsonObject | null },
+) => Promise<JsonObject | null>;
+
+/** Stands for an encrypted value. */
+export const MASK = "[encrypted]";
+
+/** Base64 of a nonce, a value and a tag, which are 29 bytes or more. */
+function isCiphertext(text: string): boolean {
+  if (text.length < 40 || text.length % 4 !== 0 || !/^[A-Za-z0-9+/]+={0,2}$/.test(text)) {
+    return false;
+  }
+  // Digests in hex and long names have one case.
+  return /[a-z]/.test(text) && /[A-Z]/.test(text);
+}
+
+/** A copy of the data with {@linkcode MASK} for each text that has the form of a ciphertext. */
+export function maskEncrypted(data: JsonObject): JsonObject;
+export function maskEncrypted(data: JsonObject | null): JsonObject | null;
+export function maskEncrypted(data: JsonObject | null): JsonObject | null {
+  return masked(data) as JsonObject | null;
+}
+
+function masked(value: JsonValue | undefined): unknown {
+  if (typeof value === "string") return isCiphertext(value) ? MASK : value;
+  if (typeof value !== "object" || value === null) return value;
+  if (Array.isArray(value)) return value.map(masked);
+  return Object.fromEntries(Object.entries(value).map(([name, one]) => [name, masked(one)]));
+}
+
+/** The login of a URL, up to its last `@`: a password may hold any character by mistake. */
+const LOGIN = /(:\/\/)\S*@|[^\s'"/@]*:(?!\/\/)\S*@/g;
+const NAMED = /((?:password|passwd|secret|token|signature|sig|AccessKey|api_?key)\w*=)[^\s&;'"]+/gi;
+
+/** A shorter password is also a part of ordinary words. */
+const MIN_SECRET_LENGTH = 6;
+
+/** The secrets in a URL or a connection string, as typed and decoded. */
+export function secretsOf(url: string): string[] {
+  const login = /^(?:.*?:\/\/)?(.*)@/s.exec(url)?.[1] ?? "";
+  const named = [...url.matchAll(NAMED)].map(([whole, name]) => whole.slice(name!.length));
+  return [login.slice(login.indexOf(":") + 1), ...named]
+    .flatMap((secret) => [secret, decoded(secret)])
+    .filter((secret) => secret.length >= MIN_SECRET_LENGTH);
+}
+
+function decoded(text: string): string {
+  try {
+    return decodeURIComponent(text);
+  } catch {
+    return text;
+  }
+}
+
+/** The text of an error or a warning without logins, keys and the secrets given. */
+export function redact(text: string, secrets: Iterable<string> = []): string {
+  for (const secret of secrets) text = text.replaceAll(secret, "***");
+  return text.replace(LOGIN, "$1***@").replace(NAMED, "$1***");
+}

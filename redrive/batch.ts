@@ -1,5 +1,5 @@
 /**
- * Moves one batch of dead letters: publishes or restores each, and only then acknowledges it.
+ * A pass over a queue in batches: it publishes or restores each message, and only then acknowledges it.
  * Contract: C186, C187, C194–C196.
  *
  * @module
@@ -8,36 +8,107 @@
 import { BabelQueueError } from "../core/errors.ts";
 import { HEADER_REPLAY_BYPASS, isReplay } from "../core/headers.ts";
 import { resetForRedrive } from "../core/splice.ts";
-import { abortable } from "../transports/kit/time_outs.ts";
+import { abortable, pause } from "../transports/kit/time_outs.ts";
 import type { Delivery, Outgoing } from "../transports/kit/transport.ts";
 import type { ResolvedOptions } from "./options.ts";
-import { plan } from "./plan.ts";
 import type { RedriveItem } from "./result.ts";
-import type { Source } from "./source.ts";
+import { InPlace, type Source } from "./source.ts";
+
+/** Maximum number of messages in flight, and so of duplicates after a crash. */
+export const MAX_BATCH_SIZE = 100;
+/** Under a `rate`, the messages of one second are spread over so many batches. */
+const BATCHES_A_SECOND = 10;
+
+/** Publishes a record again, reset. */
+export interface Move {
+  readonly to: string;
+  /** The record before its reset. */
+  readonly body: Uint8Array;
+  /** The replay marker; empty for none. */
+  readonly marker: string;
+}
+
+/** A delivery with what happens to it. Without an action it stays on its queue. */
+export interface Step {
+  readonly delivery: Delivery;
+  readonly action?: Move | "drop";
+}
+
+/** The settings of a pass. */
+export interface Pass<S extends Step> {
+  /** Gives a step for each delivery. When it rejects, the batch stays as it is. */
+  decide(deliveries: readonly Delivery[]): Promise<readonly S[]>;
+  /** Maximum number of messages to examine. */
+  readonly max: number;
+  /** Maximum number of actions a second. */
+  readonly rate: number;
+  /** True looks at the messages and removes single ones; false receives all, and restores those that stay. */
+  readonly inPlace: boolean;
+  readonly stop: AbortSignal;
+}
 
 /** The result of one batch. */
-export interface BatchResult {
-  readonly items: readonly RedriveItem[];
+export interface BatchResult<S extends Step> {
+  readonly steps: readonly S[];
+  /** The deliveries whose copy was confirmed, and those that were dropped. */
+  readonly done: ReadonlySet<Delivery>;
   readonly unacknowledged: number;
   /** The first error of each step that failed. */
   readonly errors: readonly unknown[];
 }
 
-/** A delivery with its plan. */
-interface Move {
-  readonly delivery: Delivery;
-  readonly item: RedriveItem;
-  /** The replay marker; empty for none. */
-  readonly marker: string;
+/** Yields the result of each batch, when all its deliveries are settled. */
+export async function* batchesOf<S extends Step>(
+  source: Source,
+  pass: Pass<S>,
+): AsyncGenerator<BatchResult<S>> {
+  const { max, rate, stop } = pass;
+  const size = batchSizeOf(rate);
+  const batches = pass.inPlace ? source.inPlace(size, max) : source.batches(size, max);
+  for await (const deliveries of batches) {
+    const startMs = source.clock.elapsed();
+    const batch = await moveBatch(source, deliveries, pass);
+    yield batch;
+    // The run waits between two batches, when it has no lease.
+    await keepRate(source, rate, batch.done.size, startMs, stop);
+  }
+}
+
+/** Returns the number of messages in a batch. */
+export function batchSizeOf(rate: number): number {
+  return Math.min(MAX_BATCH_SIZE, Math.ceil(rate / BATCHES_A_SECOND));
+}
+
+/** Waits for the rest of the time that `count` messages may take from `startMs` on. */
+export async function keepRate(
+  { clock }: Source,
+  rate: number,
+  count: number,
+  startMs: number,
+  stop: AbortSignal,
+): Promise<void> {
+  const waitMs = startMs + 1_000 * count / rate - clock.elapsed();
+  if (waitMs > 0) await pause(clock, waitMs, stop);
+}
+
+/** Makes the move of a planned item, with its marker where headers travel. Contract: C191, C202. */
+export async function moveOf(
+  item: RedriveItem,
+  body: Uint8Array,
+  { transport, clock }: Source,
+  options: ResolvedOptions,
+): Promise<Move> {
+  const mark = transport.capabilities.headers ? options.marker : undefined;
+  const marker = mark ? await mark({ ...item, queue: item.to }, clock.now()) : "";
+  return { to: item.to, body, marker };
 }
 
 /** Moves a batch and settles every delivery of it. It never rejects. */
-export async function moveBatch(
+async function moveBatch<S extends Step>(
   source: Source,
   deliveries: readonly Delivery[],
-  options: ResolvedOptions,
-  stop: AbortSignal,
-): Promise<BatchResult> {
+  pass: Pass<S>,
+): Promise<BatchResult<S>> {
   const errors: unknown[] = [];
   const written = new Set<Delivery>();
   const write = async (queue: string, messages: readonly Outgoing[]): Promise<void> => {
@@ -49,51 +120,55 @@ export async function moveBatch(
     const failure = outcomes.find((outcome) => outcome.status !== "confirmed");
     if (failure) errors.push(failure.error);
   };
-  const settle = async (some: readonly Delivery[], kind: "ack" | "return"): Promise<number> => {
+  /** Returns the deliveries that are not settled afterwards. */
+  const settle = async (some: readonly Delivery[], kind: "ack" | "return"): Promise<Delivery[]> => {
     const results = await source.settle(some, kind);
     const failure = results.find((result) => typeof result !== "string");
     if (failure) errors.push(failure);
-    return results.filter((result) => result !== "settled").length;
+    return some.filter((_, at) => results[at] !== "settled");
   };
 
-  let moves: readonly Move[] = [];
+  let steps: readonly S[] = [];
   try {
-    moves = await abortable(planBatch(source, deliveries, options), stop, () => stop.reason);
+    steps = await abortable(
+      decideBatch(source, deliveries, pass),
+      pass.stop,
+      () => pass.stop.reason,
+    );
   } catch (error) {
     errors.push(error);
   }
-  const targets = Map.groupBy(moves.filter(({ item }) => !item.skipped), ({ item }) => item.to);
+  const moves = steps.flatMap(({ delivery, action }) =>
+    typeof action === "object" ? [{ delivery, ...action }] : []
+  );
+  const targets = Map.groupBy(moves, ({ to }) => to);
   await Promise.all([...targets].map(([queue, group]) => write(queue, group.map(redriven))));
-  const items = moves.map(({ delivery, item, marker }): RedriveItem =>
-    written.has(delivery)
-      ? { ...item, redriven: true, bypassed: marker !== "" }
-      : { ...item, skipped: item.skipped ?? "publishFailed" }
-  );
-  const staying = moves.filter(({ delivery }) =>
-    !written.has(delivery) && !source.lost.has(delivery)
-  );
-  await write(source.queue, staying.map(restored));
-  const unacknowledged = await settle([...written], "ack");
+  const moved = new Set(written);
+  const dropped = steps.filter(({ action }) => action === "drop").map(({ delivery }) => delivery);
+  for (const delivery of dropped) written.add(delivery);
+  if (!pass.inPlace) {
+    const staying = steps.filter(({ delivery }) =>
+      !written.has(delivery) && !source.lost.has(delivery)
+    );
+    await write(source.queue, staying.map(restored));
+  }
+  const unacknowledged = await settle(deliveries.filter((one) => written.has(one)), "ack");
   // On Kafka a return rewinds the partition. Contract: C195, K56.
   await settle(deliveries.filter((delivery) => !written.has(delivery)), "return");
-  return { items, unacknowledged, errors };
+  const twice = unacknowledged.filter((delivery) => moved.has(delivery)).length;
+  // No lease keeps two runs apart here. The one that comes second stops, and so repeats one batch at most.
+  if (pass.inPlace && twice > 0 && errors.length === 0) errors.push(contested(source.queue, twice));
+  const done = new Set([...moved, ...dropped.filter((one) => !unacknowledged.includes(one))]);
+  return { steps, done, unacknowledged: unacknowledged.length, errors };
 }
 
-/** Plans the deliveries that still belong to this run afterwards: another run may move the others. */
-async function planBatch(
-  { queue, transport, clock, lost }: Source,
+/** Decides on the deliveries that still belong to this run afterwards: another run may move the others. */
+async function decideBatch<S extends Step>(
+  { clock, lost }: Source,
   deliveries: readonly Delivery[],
-  options: ResolvedOptions,
-): Promise<Move[]> {
-  // Contract: C191, C202.
-  const mark = transport.capabilities.headers ? options.marker : undefined;
-  const moves = await Promise.all(deliveries.map(async (delivery) => {
-    const item = await plan(delivery, queue, options);
-    const marker = mark && !item.skipped
-      ? await mark({ ...item, queue: item.to }, clock.now())
-      : "";
-    return { delivery, item, marker };
-  }));
+  pass: Pass<S>,
+): Promise<S[]> {
+  const steps = await pass.decide(deliveries);
   const nowMs = clock.now();
   if (deliveries.some(({ leaseUntilMs = Infinity }) => leaseUntilMs <= nowMs)) {
     throw new BabelQueueError(
@@ -101,16 +176,28 @@ async function planBatch(
       "Cannot move a message: its lease has ended; use a faster 'select' or a longer lease",
     );
   }
-  return moves.filter(({ delivery }) => !lost.has(delivery));
+  return steps.filter(({ delivery }) => !lost.has(delivery));
 }
 
-function redriven({ delivery: from, marker }: Move): Outgoing {
-  const body = resetForRedrive(from.body);
-  if (marker === "" && !isReplay(from.headers)) return { body, from };
-  // The empty value removes a marker that another SDK copied into the record.
-  return { body, from, headers: { [HEADER_REPLAY_BYPASS]: marker } };
+function contested(queue: string, count: number): BabelQueueError {
+  return new BabelQueueError(
+    "lease_lost",
+    `Cannot remove ${count} moved messages from '${queue}': another run or a worker has taken them, so they may exist twice`,
+  );
 }
 
-function restored({ delivery: from }: Move): Outgoing {
+function redriven({ delivery: from, marker, body }: Move & Step): Outgoing {
+  return {
+    body: resetForRedrive(body),
+    from,
+    // The transport knows the key only of a message that it has delivered.
+    ...(from instanceof InPlace && from.key !== null && { key: from.key }),
+    // The empty value removes a marker that another SDK copied into the record.
+    ...((marker !== "" || isReplay(from.headers)) &&
+      { headers: { [HEADER_REPLAY_BYPASS]: marker } }),
+  };
+}
+
+function restored({ delivery: from }: Step): Outgoing {
   return { body: from.body, from, verbatim: true };
 }

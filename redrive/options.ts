@@ -122,6 +122,12 @@ export interface ResolvedOptions extends RedriveOptions {
 const DEFAULT_TTL_MS = 86_400_000;
 const DEFAULT_MAX_ITEMS = 1_000;
 
+/** Checks a number of messages a second. */
+export const messageRate: OptionCheck = (name, value) => {
+  if (typeof value === "number" && value > 0) return;
+  refuseOption(name, value, "a number of messages a second, above 0");
+};
+
 const CHECKS: Readonly<Record<keyof RedriveOptions, OptionCheck>> = {
   toQueue: plainName,
   max: integer(0),
@@ -132,10 +138,7 @@ const CHECKS: Readonly<Record<keyof RedriveOptions, OptionCheck>> = {
     // A text in this place may be a key.
     refuseOption(name, typeof value === "string" ? "…" : value, "true, false or { keys }");
   },
-  rate(name, value) {
-    if (typeof value === "number" && value > 0) return;
-    refuseOption(name, value, "a number of messages a second, above 0");
-  },
+  rate: messageRate,
   maxItems: integer(0),
   limits: () => {}, // `limitsOf` checks them
   signal: abortSignal,

@@ -5,18 +5,25 @@
  */
 
 import type { BabelQueue } from "../runtime/babel_queue.ts";
-import { abortable, pause } from "../transports/kit/time_outs.ts";
-import type { Transport } from "../transports/kit/transport.ts";
-import { type BatchResult, moveBatch } from "./batch.ts";
+import { abortable } from "../transports/kit/time_outs.ts";
+import type { Delivery, Transport } from "../transports/kit/transport.ts";
+import {
+  batchesOf,
+  type BatchResult,
+  MAX_BATCH_SIZE,
+  type Move,
+  moveOf,
+  type Step,
+} from "./batch.ts";
 import { type RedriveOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { plan } from "./plan.ts";
 import { RedriveError, type RedriveItem, type RedriveResult } from "./result.ts";
-import { Source } from "./source.ts";
+import { isReady, Source } from "./source.ts";
 
-/** Maximum number of messages in flight, and so of duplicates after a crash. */
-const MAX_BATCH_SIZE = 100;
-/** Under a `rate`, the messages of one second are spread over so many batches. */
-const BATCHES_A_SECOND = 10;
+/** The finished messages of one batch. */
+interface Batch extends Omit<BatchResult<Step>, "steps" | "done"> {
+  readonly items: readonly RedriveItem[];
+}
 
 /**
  * Moves the messages that wait on a dead-letter queue back to their queues, with `attempts` 0 and without
@@ -87,12 +94,12 @@ async function* run(
   source: Source,
   options: ResolvedOptions,
   stop: AbortSignal,
-): AsyncGenerator<BatchResult> {
-  const { queue, transport, clock } = source;
+): AsyncGenerator<Batch> {
+  const { queue, transport } = source;
   const { dryRun, max, rate } = options;
   if (dryRun && transport.capabilities.peek) {
     for await (const messages of source.peek(MAX_BATCH_SIZE, max)) {
-      const plans = Promise.all(messages.map((message) => plan(message, queue, options)));
+      const plans = Promise.all(messages.filter(isReady).map((one) => plan(one, queue, options)));
       yield {
         items: await abortable(plans, stop, () => stop.reason),
         unacknowledged: 0,
@@ -101,14 +108,19 @@ async function* run(
     }
     return;
   }
-  const size = Math.min(MAX_BATCH_SIZE, Math.ceil(rate / BATCHES_A_SECOND));
-  for await (const deliveries of source.batches(size, max)) {
-    const startMs = clock.elapsed();
-    const batch = await moveBatch(source, deliveries, options, stop);
-    yield batch;
-    // The run waits between two batches, when it has no lease.
-    const moved = batch.items.filter(({ redriven }) => redriven).length;
-    const waitMs = startMs + 1_000 * moved / rate - clock.elapsed();
-    if (waitMs > 0) await pause(clock, waitMs, stop);
+  const decide = (deliveries: readonly Delivery[]): Promise<(Step & { item: RedriveItem })[]> =>
+    Promise.all(deliveries.map(async (delivery) => {
+      const item = await plan(delivery, queue, options);
+      if (item.skipped) return { delivery, item };
+      return { delivery, item, action: await moveOf(item, delivery.body, source, options) };
+    }));
+  const pass = { decide, max, rate, stop, inPlace: false };
+  for await (const { steps, done, ...batch } of batchesOf(source, pass)) {
+    const items = steps.map(({ delivery, item, action }): RedriveItem =>
+      done.has(delivery)
+        ? { ...item, redriven: true, bypassed: (action as Move).marker !== "" }
+        : { ...item, skipped: item.skipped ?? "publishFailed" }
+    );
+    yield { ...batch, items };
   }
 }

@@ -10,9 +10,11 @@ import { BabelQueueError, ConnectionError } from "../core/errors.ts";
 import { asError } from "../core/thrown.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
 import { EventHub } from "../runtime/events.ts";
+import { EventLoopYield } from "../transports/kit/event_loop_yield.ts";
 import { isOpenAlready } from "../transports/kit/rules.ts";
 import { bounded, Deadlines, issue } from "../transports/kit/time_outs.ts";
 import type {
+  Counting,
   Delivery,
   Outgoing,
   Peeked,
@@ -29,6 +31,39 @@ const RECEIVE_TIMEOUT_MS = 60_000;
 const CALL_TIMEOUT_MS = 90_000;
 /** Without a snapshot, a queue that delivers nothing for so many milliseconds counts as empty. */
 const QUIET_MS = 3_000;
+/** A batch of a peek ends at so many bytes, so that large messages do not fill the memory. */
+export const MAX_BATCH_BYTES = 4_194_304;
+
+/** A message that was not received: it stays in its place on the queue until it is removed. */
+export class InPlace implements Delivery {
+  readonly queue: string;
+  readonly body: Uint8Array;
+  readonly headers: Readonly<Record<string, string>>;
+  readonly key: string | Uint8Array | null;
+  readonly schemaVersion: unknown;
+  readonly counting: Counting = {};
+  readonly peeked: Peeked;
+
+  constructor(queue: string, peeked: Peeked) {
+    this.queue = queue;
+    this.body = peeked.body;
+    this.headers = peeked.headers;
+    this.key = peeked.key ?? null;
+    this.schemaVersion = peeked.schemaVersion;
+    this.peeked = peeked;
+  }
+}
+
+/** Returns true when the transport can look at its messages for free, and remove single ones. */
+export function removesInPlace({ capabilities, remove }: Transport): boolean {
+  const { peek, peekReceives, size } = capabilities;
+  return remove !== undefined && peek && size && !peekReceives;
+}
+
+/** Returns true when a message waits to be received. */
+export function isReady({ state }: Peeked): boolean {
+  return state === "ready";
+}
 
 /** One run's access to a dead-letter queue. */
 export class Source {
@@ -77,25 +112,54 @@ export class Source {
     }
   }
 
-  /** Yields batches of waiting messages, `max` in all, without a write. */
-  async *peek(size: number, max: number): AsyncGenerator<readonly Peeked[]> {
-    const options = { max: Math.min(max, Number.MAX_SAFE_INTEGER) };
+  /** Yields batches of `max` messages in all, whatever their state, without a write. */
+  async *peek(size: number, max: number, after?: string): AsyncGenerator<readonly Peeked[]> {
+    const options = {
+      max: Math.min(max, Number.MAX_SAFE_INTEGER),
+      ...(after !== undefined && { after }),
+    };
     const messages = this.transport.peek!(this.queue, options)[Symbol.asyncIterator]();
+    const eventLoop = new EventLoopYield(this.clock);
     let ended = false;
     const nextBatch = async (): Promise<Peeked[]> => {
       const batch: Peeked[] = [];
-      while (!ended && batch.length < size) {
+      for (let bytes = 0; !ended && batch.length < size && bytes < MAX_BATCH_BYTES;) {
         const { done, value } = await messages.next();
         if (done) ended = true;
-        else if (value.state === "ready") batch.push(value);
+        else {
+          batch.push(value);
+          bytes += value.body.length;
+        }
       }
       return batch;
     };
     try {
-      while (!ended) yield await this.#wait("peek", nextBatch);
+      while (!ended) {
+        yield await this.#wait("peek", nextBatch);
+        await eventLoop.ifOverdue();
+      }
     } finally {
+      eventLoop.close();
       // After a time-out this call hangs too, and the time-out is the error to report.
-      issue(async () => await messages.return?.()).catch(() => {});
+      const returned = issue(async () => await messages.return?.()).catch(() => {});
+      // The messages must be back on their queue before the next step looks for them.
+      if (this.transport.capabilities.peekReceives) {
+        await this.#call("return the messages", () => returned).catch(() => {});
+      }
+    }
+  }
+
+  /** Yields batches of the messages that wait now, `max` in all, and leaves them where they are. */
+  async *inPlace(size: number, max: number): AsyncGenerator<readonly Delivery[]> {
+    // The length ends the run before the messages that fail again meanwhile. Contract: C185.
+    let left = max < Infinity
+      ? max
+      : (await this.#wait("count", () => this.transport.size!(this.queue))).ready;
+    if (left === 0) return;
+    for await (const batch of this.peek(size, Infinity)) {
+      const waiting = batch.filter(isReady).slice(0, left);
+      if (waiting.length > 0) yield waiting.map((peeked) => new InPlace(this.queue, peeked));
+      if ((left -= waiting.length) === 0) return;
     }
   }
 
@@ -110,7 +174,7 @@ export class Source {
       if (!unsupported || !this.transport.capabilities.peek) throw error;
       // Without a snapshot the length of the queue ends the run before the restored messages.
       left = 0;
-      for await (const batch of this.peek(size, max)) left += batch.length;
+      for await (const batch of this.peek(size, max)) left += batch.filter(isReady).length;
       waitMs = QUIET_MS;
       await this.#subscribe(Math.min(size, max), false);
     }
@@ -141,6 +205,9 @@ export class Source {
     kind: "ack" | "return",
   ): Promise<(SettleResult | Error)[]> {
     if (deliveries.length === 0) return [];
+    if (deliveries[0] instanceof InPlace) {
+      return kind === "ack" ? await this.#remove(deliveries as readonly InPlace[]) : [];
+    }
     const entries = deliveries.map((delivery) => ({ delivery, settlement: { kind } }));
     return await this.#call(
       "settle",
@@ -159,6 +226,14 @@ export class Source {
         if (this.#ownsTransport) await this.transport.close({ signal });
       }
     }).finally(() => this.#deadlines.close());
+  }
+
+  #remove(messages: readonly InPlace[]): Promise<(SettleResult | Error)[]> {
+    const peeked = messages.map((message) => message.peeked);
+    return this.#call("remove", () => this.transport.remove!(this.queue, peeked)).then(
+      (removed) => removed.map((was) => was ? "settled" : "expired"),
+      (error) => messages.map(() => asError(error)),
+    );
   }
 
   async #subscribe(prefetch: number, snapshot: boolean): Promise<void> {

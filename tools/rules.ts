@@ -23,6 +23,7 @@ const SOURCES: readonly string[] = [
   "otel",
   "outbox",
   "redrive",
+  "operations",
   "edge",
   "webhook",
 ];

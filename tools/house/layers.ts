@@ -24,6 +24,7 @@ const BELOW: Readonly<Record<string, readonly string[]>> = {
   sql: ["core", "transports/kit"],
   schema: ["core", "runtime", "transports/kit"],
   redrive: ["core", "runtime", "transports/kit"],
+  operations: ["core", "runtime", "transports/kit", "redrive"],
   testing: ["core", "runtime", "redrive", "transports/kit", "transports/memory", "mod.ts"],
   "transports/memory": ["transports/kit"],
   transports: [],

@@ -30,6 +30,7 @@ export const SHIPPED: readonly string[] = [
   "idempotency",
   "schema",
   "redrive",
+  "operations",
   "process",
   "testing",
   "sql",
@@ -52,6 +53,7 @@ export const WEB_ONLY: readonly string[] = [
   "idempotency",
   "schema",
   "redrive",
+  "operations",
   "testing",
   "sql",
   "transports/kit",
@@ -84,6 +86,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "encode.ts",
     "envelope.ts",
     "errors.ts",
+    "fold.ts",
     "gate.ts",
     "headers.ts",
     "hmac.ts",
@@ -135,6 +138,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "provider.ts",
     "subschemas.ts",
   ],
+  redrive: ["batch.ts", "options.ts", "plan.ts", "source.ts"],
   sql: ["executor.ts", "names.ts"],
 };
 

@@ -1,0 +1,118 @@
+/**
+ * A filter as data: its fields, its operators, and the values that they take.
+ *
+ * @module
+ */
+
+/** The part of a message that a term looks at; `text` is the whole body, for a bare word. */
+export type FilterField =
+  | "urn"
+  | "id"
+  | "trace"
+  | "ref"
+  | "queue"
+  | "key"
+  | "state"
+  | "reason"
+  | "error"
+  | "exception"
+  | "cause"
+  | "attempts"
+  | "age"
+  | "data"
+  | "meta"
+  | "header"
+  | "text";
+
+/** `:` matches a pattern with `*`, `=` is equal, `~` contains in any letter case; the others compare numbers. */
+export type FilterOperator = ":" | "=" | "~" | ">" | ">=" | "<" | "<=";
+
+/** One condition. */
+export interface FilterTerm {
+  /** True turns the condition into its opposite. */
+  readonly negated: boolean;
+  /** The field. */
+  readonly field: FilterField;
+  /** The members below `data` or `meta`, or the name of a header. */
+  readonly path: readonly string[];
+  /** The operator. */
+  readonly operator: FilterOperator;
+  /** The values without their quotes; one of them must match. */
+  readonly values: readonly string[];
+}
+
+/** A parsed filter. A message matches when all terms do. */
+export interface Filter {
+  /** The text that it was parsed from. */
+  readonly text: string;
+  /** The conditions; without any, every message matches. */
+  readonly terms: readonly FilterTerm[];
+}
+
+/** A filter, as text or parsed. */
+export type Where = string | Filter;
+
+/** The fields that have a name in a filter. */
+export const FIELDS: readonly FilterField[] = [
+  "urn",
+  "id",
+  "trace",
+  "ref",
+  "queue",
+  "key",
+  "state",
+  "reason",
+  "error",
+  "exception",
+  "cause",
+  "attempts",
+  "age",
+  "data",
+  "meta",
+  "header",
+];
+
+/** The names that the same fields have on the wire. */
+export const ALIASES: ReadonlyMap<string, FilterField> = new Map<string, FilterField>([
+  ["job", "urn"],
+  ["trace_id", "trace"],
+  ["headers", "header"],
+]);
+
+const UNIT_MS: Readonly<Record<string, number>> = {
+  ms: 1,
+  s: 1_000,
+  m: 60_000,
+  h: 3_600_000,
+  d: 86_400_000,
+  w: 604_800_000,
+};
+
+/** Reads a duration such as `90s` or `1h30m`, in milliseconds; undefined for another text. */
+export function durationOf(text: string): number | undefined {
+  const part = /(\d{1,15}(?:\.\d{1,15})?)(ms|[smhdw])/y;
+  let total = 0;
+  do {
+    const match = part.exec(text);
+    if (match === null) return undefined;
+    total += Number(match[1]) * UNIT_MS[match[2]!]!;
+  } while (part.lastIndex < text.length);
+  return total;
+}
+
+/** Reads a number in the syntax of JSON, a long integer as a `bigint`; undefined for another text. */
+export function numberOf(text: string): number | bigint | undefined {
+  if (text.length > 400 || !/^-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?$/.test(text)) return undefined;
+  const number = Number(text);
+  return !Number.isSafeInteger(number) && /^-?\d+$/.test(text) ? BigInt(text) : number;
+}
+
+/** Writes a value so that the parser reads it back, and a terminal shows all of it. */
+export function quoted(value: string): string {
+  if (/^[\w.:/@-]+$/.test(value)) return value;
+  const escape = (unit: string): string => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`;
+  // A filter is pasted between the single quotes of a shell.
+  const hidden = /['\p{Cc}\p{Cf}\p{Cs}\p{Zl}\p{Zp}]/gu;
+  const text = value.replace(/["\\]/g, "\\$&");
+  return `"${text.replace(hidden, (character) => character.split("").map(escape).join(""))}"`;
+}

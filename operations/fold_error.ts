@@ -1,0 +1,31 @@
+/**
+ * Folds the text of an error, so that errors which differ only in ids and numbers are one cause.
+ *
+ * @module
+ */
+
+/** Only so many characters are read, which bounds the time of the patterns. */
+const MAX_READ = 600;
+/** Maximum length of a cause. */
+const MAX_LENGTH = 200;
+
+const EMAIL = /[\w.+-]{1,64}@[\w-]+(?:\.[\w-]+)+/g;
+const UUID = /[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}/gi;
+/** A word with a digit. Dots and colons between digits join a decimal, an address or a time. */
+const WORD_WITH_DIGIT = /\b[A-Za-z_]*\d\w*(?:[.:,-]\d\w*)*/g;
+
+/** Replaces numbers by `<n>`, ids by `<id>` and mail addresses by `<email>`, and joins the lines. */
+export function foldError(error: string): string {
+  let text = error.slice(0, MAX_READ);
+  if (text.includes("@")) text = text.replace(EMAIL, "<email>");
+  if (text.includes("-")) text = text.replace(UUID, "<id>");
+  text = text.replace(WORD_WITH_DIGIT, foldWord).replace(/\s{2,}|[^\S ]/g, " ").trim();
+  return text.length > MAX_LENGTH ? `${text.slice(0, MAX_LENGTH).toWellFormed()}…` : text;
+}
+
+function foldWord(word: string): string {
+  const number = /^\d[\d.:,-]*(ms|s|m|h|[kKMG]i?B)?$/.exec(word);
+  if (number) return `<n>${number[1] ?? ""}`;
+  // A short name such as S3, utf8 or sha256 tells causes apart.
+  return /^(?:[A-Za-z]{1,6}\d|[a-z]{3,4}(?:16|32|64|128|256|512))$/.test(word) ? word : "<id>";
+}

@@ -41,6 +41,13 @@ const BEHAVIOUR: Readonly<Record<string, readonly [string, () => Promise<void>]>
     assert.equal((await Array.fromAsync(bq.peek(QUEUE))).length, 100);
     await bq.close();
   }],
+  "PeekOptions.after": ["the start of the queue", async () => {
+    const { put, transport } = await memoryFixture();
+    await put(["first", "second"]);
+    const [first, ...rest] = await Array.fromAsync(transport.peek(QUEUE));
+    assert.deepEqual(first?.body, bytes("first"));
+    assert.deepEqual(await Array.fromAsync(transport.peek(QUEUE, { after: first!.cursor! })), rest);
+  }],
   "MemoryOptions.leaseMs": ["30000", async () => {
     const { put, subscribe, transport, clock } = await memoryFixture();
     await put(["local"]);

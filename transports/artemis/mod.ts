@@ -18,6 +18,7 @@
  */
 
 export { artemis, type ArtemisTransport } from "./transport.ts";
+export { transportFromUrl } from "./from_url.ts";
 export type { ArtemisClientOptions, ArtemisOptions } from "./options.ts";
 export type { AmqpConnection, AmqpConnectionEvent } from "./client.ts";
 export { artemisPolicy, type ArtemisPolicyOptions } from "./policy.ts";

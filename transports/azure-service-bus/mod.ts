@@ -17,6 +17,7 @@
  */
 
 export { serviceBus, type ServiceBusTransport } from "./transport.ts";
+export { transportFromUrl } from "./from_url.ts";
 export type { NamespaceOptions, ServiceBusClientOptions, ServiceBusOptions } from "./options.ts";
 export type { ServiceBusClient } from "./client.ts";
 export type { AccessToken, TokenCredential } from "./tokens.ts";

@@ -15,6 +15,7 @@
  */
 
 export { kafka, type KafkaTransport } from "./transport.ts";
+export { transportFromUrl } from "./from_url.ts";
 export type {
   BrokerOptions,
   GroupOptions,

@@ -34,6 +34,15 @@ export { escapedParts, joinParts } from "../../core/pieces.ts";
 export { type Projection, projectionOf } from "../../core/projection.ts";
 export { asError, messageOf } from "../../core/thrown.ts";
 export { EventLoopYield } from "./event_loop_yield.ts";
+export {
+  type Check,
+  type Fault,
+  readCursor,
+  refuseCursor,
+  runCheck,
+  skewFaults,
+} from "./inspection.ts";
+export { optionsOfUrl, type UrlKeys, urlSwitch } from "./url_options.ts";
 export { neverConnected } from "./unsent.ts";
 export { settleEach } from "./settle_each.ts";
 export {

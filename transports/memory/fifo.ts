@@ -41,12 +41,25 @@ export class Fifo<T> {
     return item;
   }
 
-  /**
-   * The first items, still in place.
-   *
-   * @param max Most items to give.
-   */
-  first(max: number): T[] {
-    return this.#items.slice(this.#head, this.#head + max) as T[];
+  /** The item at an index, counted from the first; undefined behind the last. */
+  at(index: number): T | undefined {
+    return this.#items[this.#head + index];
+  }
+
+  /** The index of the first item that passes a test, or the size. All later items must pass it too. */
+  firstIndex(passes: (item: T) => boolean): number {
+    let low = 0;
+    for (let high = this.size; low < high;) {
+      const middle = (low + high) >>> 1;
+      if (passes(this.at(middle)!)) high = middle;
+      else low = middle + 1;
+    }
+    return low;
+  }
+
+  /** Keeps only the items that pass a test. */
+  keep(passes: (item: T) => boolean): void {
+    this.#items = (this.#items.slice(this.#head) as T[]).filter(passes);
+    this.#head = 0;
   }
 }

@@ -3,7 +3,7 @@
  * @module
  */
 
-import type { Delivery, Peeked, QueueSize } from "../kit/mod.ts";
+import type { Delivery, QueueSize } from "../kit/mod.ts";
 import { Fifo } from "./fifo.ts";
 import { Heap, type HeapItem } from "./heap.ts";
 
@@ -13,6 +13,8 @@ export interface StoredMessage extends HeapItem {
   body: Uint8Array;
   /** Foreign headers. */
   readonly headers: Readonly<Record<string, string>>;
+  /** Time of its publish, in Unix milliseconds. */
+  readonly enqueuedAtMs: number;
   /** Deliveries counted so far, for a body that cannot be read. Contract: M4. */
   beside: number | undefined;
   /** The delivery that has the lease. */
@@ -20,6 +22,12 @@ export interface StoredMessage extends HeapItem {
   /** The subscription of that delivery. */
   owner: object | undefined;
 }
+
+/** A message as it was at one moment. */
+export type Seen = Readonly<Pick<StoredMessage, "body" | "headers" | "enqueuedAtMs" | "rank" | "order">>;
+
+/** The body of a dropped message. The message keeps its slot for a while, so that a drop moves no others. */
+const DROPPED: Uint8Array = /* @__PURE__ */ new Uint8Array(0);
 
 /** A receive that waits. */
 export interface Waiter {
@@ -42,7 +50,14 @@ export class MemoryQueue {
   readonly #waiters: Set<Waiter> = new Set();
   /** Number of subscriptions. */
   subscribers = 0;
-  #nextOrder = 0;
+  #nextOrder: number;
+  /** Number of dropped messages in `#ready`. Its first one is never dropped. */
+  #dropped = 0;
+
+  /** @param firstOrder The order of its first message. */
+  constructor(firstOrder: number = 0) {
+    this.#nextOrder = firstOrder;
+  }
 
   /** True when there is neither a message nor a subscription. */
   get unused(): boolean {
@@ -63,7 +78,7 @@ export class MemoryQueue {
    * @param delayMs Wait before it can be received.
    */
   put(
-    content: Pick<StoredMessage, "body" | "headers" | "beside">,
+    content: Pick<StoredMessage, "body" | "headers" | "beside" | "enqueuedAtMs">,
     nowMs: number,
     delayMs: number,
   ): void {
@@ -86,6 +101,7 @@ export class MemoryQueue {
     const first = from.peek();
     if (first === undefined || first.order >= before) return undefined;
     const message = from === this.#ready ? this.#ready.shift()! : this.#returned.pop()!;
+    if (this.#dropped > 0) this.#sweep();
     message.rank = untilMs;
     this.#leased.push(message);
     return message;
@@ -151,26 +167,50 @@ export class MemoryQueue {
   size(nowMs: number): QueueSize {
     this.#advance(nowMs);
     return {
-      ready: this.#returned.size + this.#ready.size,
+      ready: this.#returned.size + this.#ready.size - this.#dropped,
       delayed: this.#delayed.size,
       inFlight: this.#leased.size,
     };
   }
 
-  /** Copies of up to `max` messages: in the order of delivery, then the delayed and the leased ones. */
-  peek(nowMs: number, max: number): Peeked[] {
+  /** Up to `max` ready messages behind an order. Their order of delivery is that of `order`. */
+  ready(afterOrder: number, max: number): Seen[] {
+    const isLater = ({ order }: Seen): boolean => order > afterOrder;
+    const page = sorted(this.#returned.values().filter(isLater)).slice(0, max);
+    for (let at = this.#ready.firstIndex(isLater); page.length < max; at++) {
+      const message = this.#ready.at(at);
+      if (message === undefined) break;
+      if (message.body !== DROPPED) page.push({ ...message });
+    }
+    return page;
+  }
+
+  /** The delayed or the leased messages, the next to end first. */
+  notReady(state: "delayed" | "inFlight"): Seen[] {
+    return sorted((state === "delayed" ? this.#delayed : this.#leased).values());
+  }
+
+  /** Removes the ready message with an order; false when there is none. */
+  drop(order: number, nowMs: number): boolean {
     this.#advance(nowMs);
-    const seen: Peeked[] = [];
-    const look = (state: Peeked["state"], messages: readonly StoredMessage[]): void => {
-      for (const { body, headers } of messages.slice(0, max - seen.length)) {
-        seen.push({ body: new Uint8Array(body), headers, state });
-      }
-    };
-    look("ready", sorted(this.#returned));
-    look("ready", this.#ready.first(max));
-    look("delayed", sorted(this.#delayed));
-    look("inFlight", sorted(this.#leased));
-    return seen;
+    const waiting = this.#ready.at(this.#ready.firstIndex((message) => message.order >= order));
+    if (waiting?.order === order && waiting.body !== DROPPED) {
+      waiting.body = DROPPED;
+      this.#dropped++;
+      this.#sweep();
+      return true;
+    }
+    const returned = this.#returned.values().find((message) => message.order === order);
+    if (returned !== undefined) this.#returned.remove(returned);
+    return returned !== undefined;
+  }
+
+  /** Frees the slots of dropped messages: those at the head, and all when they are the majority. */
+  #sweep(): void {
+    for (; this.#ready.peek()?.body === DROPPED; this.#dropped--) this.#ready.shift();
+    if (2 * this.#dropped <= this.#ready.size) return;
+    this.#ready.keep(({ body }) => body !== DROPPED);
+    this.#dropped = 0;
   }
 
   #append(message: StoredMessage, nowMs: number, delayMs: number): void {
@@ -209,8 +249,8 @@ export class MemoryQueue {
   }
 }
 
-function sorted(heap: Heap<StoredMessage>): StoredMessage[] {
-  return [...heap.values()].sort((left, right) =>
+function sorted(messages: readonly StoredMessage[]): Seen[] {
+  return messages.map((message) => ({ ...message })).sort((left, right) =>
     left.rank - right.rank || left.order - right.order
   );
 }

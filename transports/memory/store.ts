@@ -31,6 +31,17 @@ import { MemoryQueue } from "./queue.ts";
  */
 export class MemoryStore {
   readonly #queues: Map<string, MemoryQueue> = new Map();
+  /** A queue that is made again must not reuse an order, because that is the id of a message. */
+  #firstOrder = 0;
+
+  /**
+   * The names of the queues that have a message or a subscription.
+   *
+   * @internal
+   */
+  names(): string[] {
+    return [...this.#queues].filter(([, queue]) => !queue.unused).map(([name]) => name);
+  }
 
   /**
    * Returns the queue of that name if it exists, without creating it.
@@ -48,7 +59,7 @@ export class MemoryStore {
    */
   queue(name: string): MemoryQueue {
     let queue = this.#queues.get(name);
-    if (queue === undefined) this.#queues.set(name, queue = new MemoryQueue());
+    if (queue === undefined) this.#queues.set(name, queue = new MemoryQueue(this.#firstOrder));
     return queue;
   }
 
@@ -58,6 +69,9 @@ export class MemoryStore {
    * @internal
    */
   tidy(name: string): void {
-    if (this.#queues.get(name)?.unused) this.#queues.delete(name);
+    const queue = this.#queues.get(name);
+    if (!queue?.unused) return;
+    this.#firstOrder = Math.max(this.#firstOrder, queue.nextOrder);
+    this.#queues.delete(name);
   }
 }

@@ -25,6 +25,7 @@ import {
   withDeprecatedCalls,
 } from "../kit/mod.ts";
 import { type MemoryOptions, resolveOptions } from "./options.ts";
+import { peekAt } from "./peek.ts";
 import { memoryPolicy } from "./policy.ts";
 import type { MemoryStore } from "./store.ts";
 import { MemorySubscription } from "./subscription.ts";
@@ -122,6 +123,7 @@ class InMemory implements MemoryTransport {
     options?.signal?.throwIfAborted();
     const target = this.#store.queue(queue);
     const nowMs = clock.elapsed();
+    const enqueuedAtMs = clock.now();
     for (const message of messages) {
       const { body, delayMs, from, verbatim } = message;
       target.put(
@@ -129,6 +131,7 @@ class InMemory implements MemoryTransport {
           // A copy: what the caller does with its bytes later must not reach a consumer.
           body: new Uint8Array(body),
           headers: frozenCopy(outgoingHeaders(message)),
+          enqueuedAtMs,
           beside: verbatim ? from?.counting.beside : undefined,
         },
         nowMs,
@@ -158,7 +161,27 @@ class InMemory implements MemoryTransport {
   async *peek(queue: string, options: PeekOptions = {}): AsyncIterable<Peeked> {
     const { clock } = this.#open(`peek at '${queue}'`);
     await this.#yield?.ifOverdue();
-    yield* this.#store.find(queue)?.peek(clock.elapsed(), options.max ?? 100) ?? [];
+    let count = 0;
+    for (const message of peekAt(queue, this.#store.find(queue), clock.elapsed(), options)) {
+      yield message;
+      if (++count % 1_000 === 0) await this.#yield?.ifOverdue();
+    }
+  }
+
+  async *queues({ signal }: SignalOptions = {}): AsyncIterable<string> {
+    this.#open("list the queues");
+    signal?.throwIfAborted();
+    yield* this.#store.names();
+  }
+
+  async remove(queue: string, messages: readonly Peeked[]): Promise<readonly boolean[]> {
+    const { clock } = this.#open(`remove from '${queue}'`);
+    const stored = this.#store.find(queue);
+    const nowMs = clock.elapsed();
+    const removed = messages.map(({ id }) => stored?.drop(Number(id), nowMs) ?? false);
+    this.#store.tidy(queue);
+    await this.#yield?.ifOverdue();
+    return removed;
   }
 
   async size(queue: string): Promise<QueueSize> {

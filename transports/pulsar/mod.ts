@@ -18,6 +18,7 @@
  */
 
 export { pulsar, type PulsarTransport } from "./transport.ts";
+export { transportFromUrl } from "./from_url.ts";
 export type { PulsarClientOptions, PulsarOptions } from "./options.ts";
 export type {
   PulsarClient,

@@ -18,6 +18,7 @@
  */
 
 export { rabbitmq } from "./transport.ts";
+export { transportFromUrl } from "./from_url.ts";
 export type { RabbitmqClientOptions, RabbitmqOptions } from "./options.ts";
 export type {
   RabbitChannel,

@@ -1,12 +1,12 @@
 /**
- * Size, peek and requeue, and the checks of eviction policy, key prefix and cluster slots.
+ * Size and requeue, and the checks of eviction policy, key prefix and cluster slots.
  *
  * @module
  */
 
 import {
   BabelQueueError,
-  type Peeked,
+  type Fault,
   type QueueSize,
   type TransportEvent,
   type TransportWarningCode,
@@ -14,13 +14,8 @@ import {
 import { Buffer } from "node:buffer";
 import { bytesOf, type RedisReply, replyText } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import type { InFlightValues, Layout, QueueLayout } from "./layouts/layout.ts";
+import type { InFlightValues, QueueLayout } from "./layouts/layout.ts";
 import { SIZE } from "./lua/scripts.ts";
-
-/** Number of messages in the first page of a peek. */
-const PEEK_PAGE = 16;
-/** Pages double while they have fewer bytes: Redis walks the list for each one (bench/redrive.bench.ts). */
-const PEEK_PAGE_BYTES = 65_536;
 
 /** Counts a queue at one moment. */
 export async function sizeOf(
@@ -37,35 +32,23 @@ export async function sizeOf(
   };
 }
 
-/** Lists up to `max` messages: ready, then delayed, then in flight. */
-export async function* peekAt(
-  connection: BrokerConnection,
-  { places, page }: QueueLayout,
-  unpack: Layout["unpack"],
-  max: number,
-): AsyncGenerator<Peeked> {
-  let left = max;
-  const { ready, delayed, inFlight } = places;
-  const states = [["ready", ready], ["delayed", delayed], ["inFlight", inFlight]] as const;
-  for (const [state, place] of states) {
-    if (place === null) continue;
-    for (let start = 0, size = PEEK_PAGE; left > 0;) {
-      const count = Math.min(size, left);
-      const reply = await connection.call(page(place, start, start + count - 1), place);
-      const members = (reply as readonly RedisReply[]).map(bytesOf);
-      for (const member of members) yield { ...unpack(member), state };
-      start += members.length;
-      left -= members.length;
-      if (members.length < count) break;
-      if (members.reduce((sum, { length }) => sum + length, size) < PEEK_PAGE_BYTES) size *= 2;
-    }
-  }
-}
-
 /**
  * Laravel's default key prefixes, without `REDIS_PREFIX` and `APP_NAME`. Newer versions use dashes.
  */
 const LARAVEL_PREFIXES: readonly string[] = ["laravel_database_", "laravel-database-"];
+
+/** Finds a policy that evicts queues, in the text of `INFO memory`. */
+export function evictionFaults(info: string): Fault[] {
+  const policy = /^maxmemory_policy:(\S+)/m.exec(info)?.[1];
+  // The volatile policies evict only keys that expire, and queues do not.
+  if (policy === undefined || !policy.startsWith("allkeys-")) return [];
+  return [{
+    level: "error",
+    message:
+      `the server's maxmemory-policy is '${policy}', so it may evict whole queues when its memory is full`,
+    cure: "set it to 'noeviction'",
+  }];
+}
 
 /** Warns of settings that lose or hide messages. Each check runs once. */
 export class ServerChecks {
@@ -86,14 +69,9 @@ export class ServerChecks {
   async checkEviction({ keys }: QueueLayout): Promise<void> {
     if (!this.#once("eviction")) return;
     const info = await this.#ask(["INFO", "memory"], keys[0]);
-    const policy = /^maxmemory_policy:(\S+)/m.exec(info ?? "")?.[1];
-    // The volatile policies evict only keys that expire, and queues do not.
-    if (policy === undefined || !policy.startsWith("allkeys-")) return;
-    this.#warn(
-      "eviction",
-      `the server's maxmemory-policy is '${policy}', so it may evict whole queues when its memory is ` +
-        "full: set it to 'noeviction'",
-    );
+    for (const { message, cure } of evictionFaults(info ?? "")) {
+      this.#warn("eviction", `${message}: ${cure}`);
+    }
   }
 
   /**

@@ -78,6 +78,10 @@ export interface RedisClient {
   redial?(cause: Error): void;
   /** True when it speaks to a Redis Cluster. */
   readonly cluster?: boolean;
+  /** Returns a client for each master of a cluster. Without it the queues of a cluster cannot be listed. */
+  masters?(): Promise<readonly Pick<RedisClient, "call">[]>;
+  /** Text that the client puts before every key. */
+  readonly keyPrefix?: string;
   /** True when it was closed for good, and will not connect again; absent when the client does not say. */
   readonly ended?: boolean;
   /** True when a command would be sent now; absent when the client does not say. */

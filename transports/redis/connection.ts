@@ -181,6 +181,22 @@ export class BrokerConnection {
     });
   }
 
+  /** The text that the client puts before every key. */
+  get keyPrefix(): string {
+    return this.#supervised.current?.keyPrefix ?? "";
+  }
+
+  /** Returns the servers that hold keys: the masters of a cluster, or else the one server. */
+  async servers(): Promise<readonly Pick<RedisClient, "call">[]> {
+    const client = this.#supervised.current;
+    if (client?.cluster !== true) return [{ call: (args) => this.call(args) }];
+    if (client.masters !== undefined) return await client.masters();
+    throw new BabelQueueError(
+      "unsupported",
+      "Cannot ask each node of the cluster: the given client has no masters()",
+    );
+  }
+
   /** Runs a script. */
   run(call: ScriptCall): Promise<RedisReply> {
     return this.call(commandOf(call), call.keys[0], call.script);

@@ -19,6 +19,7 @@
  */
 
 export { redis, type RedisTransport } from "./transport.ts";
+export { transportFromUrl } from "./from_url.ts";
 export type { RedisClientOptions, RedisOptions } from "./options.ts";
 export type { ConnectionListener, RedisArgument, RedisClient, RedisReply } from "./client.ts";
 export type { RedisClientLike } from "./clients/adapt.ts";

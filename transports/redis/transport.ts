@@ -9,6 +9,8 @@ import {
   BabelQueueError,
   cannotOpen,
   type Capabilities,
+  type DiagnoseOptions,
+  type Finding,
   notOpen,
   type Outgoing,
   type Peeked,
@@ -27,16 +29,19 @@ import {
   watchCredentials,
   withDeprecatedCalls,
 } from "@bq/core/transport";
-import { assertOneSlot, peekAt, requeueUnexpiring, ServerChecks, sizeOf } from "./admin.ts";
+import { assertOneSlot, requeueUnexpiring, ServerChecks, sizeOf } from "./admin.ts";
+import { Browser } from "./browser.ts";
 import type { RedisClient } from "./client.ts";
 import { adapted } from "./clients/adapt.ts";
 import { ioredisFactory } from "./clients/ioredis.ts";
 import { BrokerConnection, type ClientSource } from "./connection.ts";
+import { diagnose } from "./diagnose.ts";
 import { connectionError, openError } from "./errors.ts";
 import { PollBackOff } from "./idle_wait.ts";
 import type { Layout, QueueLayout } from "./layouts/layout.ts";
 import { legacyLayout } from "./layouts/legacy.ts";
 import { zsetKeys, zsetLayout } from "./layouts/zset.ts";
+import { storedQueues } from "./listing.ts";
 import { type RedisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { Publisher, warnOfHeaders } from "./publisher.ts";
 import { RedisSubscription } from "./subscription.ts";
@@ -94,6 +99,7 @@ class OnRedis implements RedisTransport {
   readonly #layout: Layout;
   readonly #queues: Map<string, QueueLayout> = new Map();
   readonly #publishers: Map<string, Publisher> = new Map();
+  readonly #browsers: Map<string, Browser> = new Map();
   readonly #polls: Map<string, PollBackOff> = new Map();
   readonly #subscriptions: Set<RedisSubscription> = new Set();
   readonly #closing: AbortController = new AbortController();
@@ -189,14 +195,31 @@ class OnRedis implements RedisTransport {
     return subscription;
   }
 
-  async *peek(queue: string, options: PeekOptions = {}): AsyncIterable<Peeked> {
-    const { connection } = this.#open(`peek at '${queue}'`);
-    const layout = this.#queue(queue);
+  peek(queue: string, options: PeekOptions = {}): AsyncIterable<Peeked> {
+    return Browser.peek(() => this.#browser(queue, `peek at '${queue}'`), options);
+  }
+
+  async remove(queue: string, messages: readonly Peeked[]): Promise<readonly boolean[]> {
+    const browser = this.#browser(queue, `remove from '${queue}'`);
+    return await browser.remove(messages, this.#context!.bytes(16));
+  }
+
+  async *queues({ signal }: SignalOptions = {}): AsyncIterable<string> {
+    const { connection } = this.#open("list the queues");
     try {
-      yield* peekAt(connection, layout, this.#layout.unpack, options.max ?? 100);
+      for await (const { queue } of storedQueues(connection, this.#options, "own", signal)) {
+        yield queue;
+      }
     } catch (error) {
-      throw connectionError(`peek at '${queue}'`, error);
+      if (error instanceof BabelQueueError || signal?.aborted) throw error;
+      throw connectionError("list the queues", error);
     }
+  }
+
+  async diagnose(given: DiagnoseOptions): Promise<readonly Finding[]> {
+    const { connection, context: { clock } } = this.#open("check the server");
+    const layoutOf = (queue: string): QueueLayout => this.#queue(queue);
+    return await diagnose({ connection, options: this.#options, clock, layoutOf }, given);
   }
 
   async size(queue: string): Promise<QueueSize> {
@@ -244,6 +267,14 @@ class OnRedis implements RedisTransport {
       return { context: this.#context, connection: this.#connection };
     }
     throw notOpen(verb, "Redis", this.#closing.signal.aborted);
+  }
+
+  #browser(queue: string, verb: string): Browser {
+    const { connection } = this.#open(verb);
+    const browser = this.#browsers.get(queue) ??
+      new Browser(queue, connection, this.#queue(queue), this.#layout.unpack);
+    this.#browsers.set(queue, browser);
+    return browser;
   }
 
   /** Returns the layout of a queue. In a cluster its keys must be in one slot. Contract: R3. */

@@ -31,7 +31,13 @@ export interface RedisUrl {
 }
 
 /** The keys of the transport. Contract: R90. */
-const OWN = /^(laravel|laravel_compat|prefix|retry_after|migration_batch_size)$/;
+export const OWN_KEYS: readonly string[] = [
+  "laravel",
+  "laravel_compat",
+  "prefix",
+  "retry_after",
+  "migration_batch_size",
+];
 
 /** The options of ioredis that a text can set, by their types. */
 const CLIENT_TEXT =
@@ -84,7 +90,7 @@ export function readUrl(
   const unused: string[] = [];
   for (const [key, value] of query) {
     const name = `${option} ${key}`;
-    if (OWN.test(key)) {
+    if (OWN_KEYS.includes(key)) {
       // Only the zset layout has a prefix, and the nodes of a cluster say only where they are.
       if (option !== "url" || (key === "prefix" && !fromQuery.layout)) unused.push(key);
     } else if (CLIENT_TEXT.test(key)) forClient[key] = value;

@@ -19,6 +19,7 @@
  */
 
 export { sqs, type SqsTransport } from "./transport.ts";
+export { transportFromUrl } from "./from_url.ts";
 export type { SqsClientOptions, SqsOptions } from "./options.ts";
 export type { SqsClient } from "./client.ts";
 export type { CreateQueuesOptions } from "./admin.ts";

@@ -186,7 +186,7 @@ test("Fifo gives what was pushed, in order, at any length", () => {
         assert.equal(fifo.size, pushed - shifted);
         assert.equal(fifo.peek(), shifted < pushed ? shifted : undefined);
         const first = Array.from({ length: Math.min(3, pushed - shifted) }, (_, n) => shifted + n);
-        assert.deepEqual(fifo.first(3), first);
+        assert.deepEqual(first.map((_, at) => fifo.at(at)), first);
       }
       while (shifted < pushed) assert.equal(fifo.shift(), shifted++);
       assert.equal(fifo.shift(), undefined);

@@ -110,6 +110,16 @@ class Ioredis implements RedisClient {
     return this.client.status === "end";
   }
 
+  get keyPrefix(): string {
+    const { options } = this.client as Partial<NativeClient>;
+    return options?.keyPrefix ?? "";
+  }
+
+  masters(): Promise<readonly RedisClient[]> {
+    const cluster = this.client as unknown as { nodes(role: "master"): IoredisLike[] };
+    return Promise.resolve(cluster.nodes("master").map((node) => new Ioredis(node)));
+  }
+
   call(args: readonly RedisArgument[]): Promise<RedisReply> {
     const [command, ...rest] = args;
     return this.client.callBuffer(command as string, ...rest.map(writable) as never[]) as Promise<

@@ -86,6 +86,15 @@ class NodeRedis implements RedisClient {
     return this.cluster ? send(key, false, words, BYTES) : send(words, BYTES);
   }
 
+  async masters(): Promise<readonly RedisClient[]> {
+    const cluster = this.#client as unknown as {
+      readonly masters: readonly unknown[];
+      nodeClient(node: unknown): NodeRedisLike | Promise<NodeRedisLike>;
+    };
+    const nodes = await Promise.all(cluster.masters.map((node) => cluster.nodeClient(node)));
+    return nodes.map((node) => new NodeRedis(node));
+  }
+
   async connect(): Promise<void> {
     if (!this.#client.isOpen) await this.#client.connect();
   }

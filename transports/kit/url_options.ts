@@ -1,0 +1,74 @@
+/**
+ * Takes options out of the query of a URL, for a tool that has nothing but a URL.
+ *
+ * @module
+ */
+
+import { BabelQueueError } from "../../core/errors.ts";
+import { cleanUrl } from "./broker_url.ts";
+import { readSwitch } from "./typed_text.ts";
+
+/** For each key of a query, a function that turns its value into options. */
+export type UrlKeys<Options> = Readonly<Record<string, (value: string) => Options>>;
+
+/**
+ * Splits a URL into the options that its query names, and the URL without them.
+ *
+ * @param text The URL.
+ * @param keys The keys to take out.
+ * @param others The keys that stay in the URL. Without this list all others stay, for the transport to check.
+ * @returns The options, with the rest of the URL as `url`.
+ * @throws {BabelQueueError} `invalid_option` for an unknown key. No error shows its value.
+ */
+export function optionsOfUrl<Options extends object>(
+  text: string,
+  keys: UrlKeys<Options>,
+  others?: readonly string[],
+): Options & { url: string } {
+  if (typeof text !== "string") refuse("it must be a string");
+  const [, base = "", query = ""] = /^([^?]*)(?:\?(.*))?$/s.exec(cleanUrl("url", text))!;
+  // Such a query is the end of a password, and errors name the keys of a query.
+  if (query.includes("@") && !base.includes("@")) {
+    refuse("'?' ends the host; in a password it is written %3F, and '@' in a query %40");
+  }
+  if (query.includes("#")) refuse("'#' ends the query; it is written %23");
+  const options = {} as Options;
+  const taken = new Set<string>();
+  const rest = query.split("&").filter((pair) => {
+    const [, key = "", value = ""] = /^([^=]*)=?(.*)$/s.exec(pair)!;
+    if (key === "credentials") refuse("its query cannot hold 'credentials'");
+    if (Object.hasOwn(keys, key)) {
+      if (taken.has(key)) refuse(`its query has the key '${key}' twice`);
+      taken.add(key);
+      Object.assign(options, keys[key]!(decoded(value)));
+      return false;
+    }
+    if (pair === "" || others === undefined || others.includes(key)) return pair !== "";
+    const known = [...others, ...Object.keys(keys)].join(", ");
+    return refuse(`its query has the unknown key '${key}'; the keys are ${known}`);
+  });
+  return { ...options, url: rest.length === 0 ? base : `${base}?${rest.join("&")}` };
+}
+
+/**
+ * Reads a switch in the query of a URL.
+ *
+ * @param key Its key, for the message.
+ * @param value Its value.
+ * @throws {BabelQueueError} `invalid_option` for a value that is neither on nor off.
+ */
+export function urlSwitch(key: string, value: string): boolean {
+  return readSwitch(value) ?? refuse(`'${key}' must be one of 1, true, yes, on, 0, false, no, off`);
+}
+
+function decoded(value: string): string {
+  try {
+    return decodeURIComponent(value.replaceAll("+", " "));
+  } catch {
+    return refuse("its query is not percent-encoded UTF-8; '%' itself is written %25");
+  }
+}
+
+function refuse(why: string): never {
+  throw new BabelQueueError("invalid_option", `Cannot use option 'url': ${why}`);
+}

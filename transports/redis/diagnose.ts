@@ -1,0 +1,146 @@
+/**
+ * Checks a Redis server for what loses or stalls messages. It only reads.
+ *
+ * @module
+ */
+
+import {
+  type Clock,
+  type DiagnoseOptions,
+  type Fault,
+  type Finding,
+  runCheck,
+  skewFaults,
+} from "@bq/core/transport";
+import { evictionFaults, sizeOf } from "./admin.ts";
+import { type RedisReply, replyText } from "./client.ts";
+import type { BrokerConnection } from "./connection.ts";
+import type { QueueLayout } from "./layouts/layout.ts";
+import { storedQueues } from "./listing.ts";
+import { FORBIDDEN } from "./lua/scripts.ts";
+import type { ResolvedOptions } from "./options.ts";
+
+/** The commands with which workers move messages. The server checks their number of arguments too. */
+const COMMANDS = [
+  "RPUSH key 0",
+  "LRANGE key 0 0",
+  "LTRIM key 0 0",
+  "LREM key 0 0",
+  "ZADD key 0 0",
+  "ZREM key 0",
+  "ZSCORE key 0",
+  "ZRANGEBYSCORE key 0 0",
+];
+const GRANT =
+  "give the user +@read +@write +@scripting on the keys of the queue and of its dead-letter queue";
+
+/** The parts that the checks work with. */
+export interface DiagnoseSetup {
+  readonly connection: BrokerConnection;
+  readonly options: ResolvedOptions;
+  readonly clock: Clock;
+  layoutOf(queue: string): QueueLayout;
+}
+
+/** Checks the server, or each master of a cluster, and then each queue. */
+export async function diagnose(setup: DiagnoseSetup, given: DiagnoseOptions): Promise<Finding[]> {
+  const { connection, clock, layoutOf } = setup;
+  const onEach =
+    (command: readonly string[], find: (reply: RedisReply, askedMs: number) => Fault[]) =>
+    async () => {
+      const faults = new Map<string, Fault>();
+      for (const server of await connection.servers()) {
+        const askedMs = clock.now();
+        for (const fault of find(await server.call(command), askedMs)) {
+          faults.set(fault.message, fault);
+        }
+      }
+      return [...faults.values()];
+    };
+  const needs = "give the user +info";
+  const findings = [
+    ...await runCheck(
+      { check: "eviction", ok: "the server evicts no queue", needs },
+      onEach(["INFO", "memory"], (info) => evictionFaults(replyText(info))),
+    ),
+    ...await runCheck(
+      { check: "persistence", ok: "the server writes an append-only file", needs },
+      onEach(["INFO", "persistence"], (info) => persistenceFaults(replyText(info))),
+    ),
+    ...await runCheck(
+      { check: "clock", ok: "the clocks of the server and of this machine agree", needs },
+      onEach(["INFO", "server"], (info, askedMs) => {
+        const micros = /^server_time_usec:(\d+)/m.exec(replyText(info))?.[1];
+        return skewFaults(Number(micros) / 1_000, askedMs, clock.now());
+      }),
+    ),
+    ...await runCheck(
+      {
+        check: "layout",
+        ok: "no messages wait in another layout or under another prefix",
+        needs: "give the user +scan",
+      },
+      () => layoutFaults(setup, given),
+    ),
+  ];
+  for (const { queue, deadLetterQueue } of given.queues) {
+    given.signal?.throwIfAborted();
+    const ok = `'${queue}' and '${deadLetterQueue}' can be used`;
+    findings.push(
+      ...await runCheck(
+        { check: "permissions", queue, ok, needs: GRANT, failure: "error" },
+        async () => [
+          ...await accessFaults(connection, layoutOf(queue)),
+          ...await accessFaults(connection, layoutOf(deadLetterQueue)),
+        ],
+      ),
+    );
+  }
+  given.signal?.throwIfAborted();
+  return findings;
+}
+
+function persistenceFaults(info: string): Fault[] {
+  if (/^(aof_last_write|rdb_last_bgsave)_status:err/m.test(info)) {
+    const message = "the server's last write to its disk has failed, so it may refuse all writes";
+    return [{
+      level: "error",
+      message,
+      cure: "free or mend the disk; the server's log has the cause",
+    }];
+  }
+  if (!/^aof_enabled:0/m.test(info)) return [];
+  const message =
+    "the server has no append-only file, so a crash loses all messages since its last snapshot";
+  return [{ level: "warning", message, cure: "set 'appendonly yes'" }];
+}
+
+async function accessFaults(connection: BrokerConnection, layout: QueueLayout): Promise<Fault[]> {
+  await sizeOf(connection, layout);
+  const reply = await connection.run({ script: FORBIDDEN, keys: layout.keys, args: COMMANDS });
+  const refused = (reply as readonly RedisReply[] | null ?? []).map(replyText);
+  if (refused.length === 0) return [];
+  return [{ level: "error", message: `the user may not run ${refused.join(", ")}`, cure: GRANT }];
+}
+
+/** Finds messages that workers with these options never see: of the given queues, or of any if none is in this layout. */
+async function layoutFaults(
+  { connection, options }: DiagnoseSetup,
+  { queues, signal }: DiagnoseOptions,
+): Promise<Fault[]> {
+  const stored = await Array.fromAsync(storedQueues(connection, options, "all", signal));
+  const names = new Set(queues.map(({ queue }) => queue));
+  const anyOwn = stored.some(({ own }) => own);
+  return stored.flatMap(({ queue, prefix, own }): Fault[] => {
+    if (own || (anyOwn && !names.has(queue))) return [];
+    const where = prefix === undefined
+      ? "the legacy layout"
+      : `the zset layout with the prefix '${prefix}'`;
+    const query = prefix === undefined ? "layout=legacy" : `layout=zset&prefix=${prefix}`;
+    return [{
+      level: names.has(queue) ? "error" : "warning",
+      message: `'${queue}' has messages in ${where}, which workers with these settings never see`,
+      cure: `use the same layout and prefix in all services; these messages need ${query}`,
+    }];
+  });
+}

@@ -1,0 +1,126 @@
+/**
+ * Finds the Redis queues with SCAN. A key counts only when it holds messages, so the lists of other programs do not.
+ *
+ * @module
+ */
+
+import { Buffer } from "node:buffer";
+import { bytesOf, type RedisReply, replyText } from "./client.ts";
+import type { BrokerConnection } from "./connection.ts";
+import { unframe } from "./message.ts";
+import type { ResolvedOptions } from "./options.ts";
+
+/** Number of keys that one SCAN looks at. */
+const SCAN_COUNT = "1000";
+/** The keys of a queue in Laravel's layout, under any prefix of Laravel. */
+const LARAVEL = /^(.*?queues:)(.+?)(?::delayed|:reserved)?$/s;
+
+/** A queue, and the layout that it is stored in. */
+export interface StoredQueue {
+  readonly queue: string;
+  /** The prefix of the zset layout; undefined in the legacy layout. */
+  readonly prefix: string | undefined;
+  /** True when a transport with these options works on it. */
+  readonly own: boolean;
+}
+
+/**
+ * Yields each queue that has a message, once.
+ *
+ * @param wanted `all` includes the queues of the other layout and of other prefixes.
+ */
+export async function* storedQueues(
+  connection: BrokerConnection,
+  options: ResolvedOptions,
+  wanted: "own" | "all",
+  signal: AbortSignal | undefined,
+): AsyncGenerator<StoredQueue> {
+  const seen = new Set<string>();
+  const prefix = wanted === "own" && options.layout === "zset" ? options.prefix : "";
+  for (const type of ["list", "zset"] as const) {
+    for await (const keys of scan(connection, prefix, type, signal)) {
+      const found = await Promise.all(keys.map(async (key) => {
+        const stored = await queueOf(connection, options, key, type);
+        if (stored === undefined || (wanted === "own" && !stored.own)) return [];
+        return await holdsMessages(connection, key, type) ? [stored] : [];
+      }));
+      for (const stored of found.flat()) {
+        const name = JSON.stringify(stored);
+        if (!seen.has(name)) yield stored;
+        seen.add(name);
+      }
+    }
+  }
+}
+
+async function* scan(
+  connection: BrokerConnection,
+  prefix: string,
+  type: string,
+  signal: AbortSignal | undefined,
+): AsyncGenerator<string[]> {
+  const { keyPrefix } = connection;
+  const pattern = `${(keyPrefix + prefix).replace(/[\\*?[\]]/g, "\\$&")}*`;
+  for (const server of await connection.servers()) {
+    let cursor = "0";
+    do {
+      signal?.throwIfAborted();
+      const command = ["SCAN", cursor, "MATCH", pattern, "COUNT", SCAN_COUNT, "TYPE", type];
+      const [next, keys] = await server.call(command) as [RedisReply, readonly RedisReply[]];
+      cursor = replyText(next);
+      yield keys.map((key) => replyText(key).slice(keyPrefix.length));
+    } while (cursor !== "0");
+  }
+}
+
+/** The queue that a key would belong to, by its name. */
+async function queueOf(
+  connection: BrokerConnection,
+  { layout, prefix, processingSuffix }: ResolvedOptions,
+  key: string,
+  type: "list" | "zset",
+): Promise<StoredQueue | undefined> {
+  const ready = type === "list" ? key : /^(.+):(?:delayed|reserved)$/s.exec(key)?.[1];
+  if (ready === undefined || key.endsWith(":notify")) return undefined;
+  if (layout === "zset" && ready.startsWith(prefix) && ready !== prefix) {
+    return { queue: ready.slice(prefix.length), prefix, own: true };
+  }
+  const [, laravel, queue = ""] = LARAVEL.exec(ready) ?? [];
+  // A legacy queue may have such a name too, and has no wake-up tokens.
+  const isZset = type === "zset" || (laravel !== undefined && await hasTokens(connection, key));
+  if (isZset) return laravel === undefined ? undefined : { queue, prefix: laravel, own: false };
+  const name = key.endsWith(processingSuffix) ? key.slice(0, -processingSuffix.length) : key;
+  return name === "" ? undefined : { queue: name, prefix: undefined, own: layout === "legacy" };
+}
+
+async function hasTokens(connection: BrokerConnection, ready: string): Promise<boolean> {
+  const notify = `${ready}:notify`;
+  return Number(await connection.call(["EXISTS", notify], notify).catch(unlessHidden)) === 1;
+}
+
+/** Looks at the first and the last element. A dead-letter queue counts by its name, because poison can be any bytes. */
+async function holdsMessages(
+  connection: BrokerConnection,
+  key: string,
+  type: string,
+): Promise<boolean> {
+  for (const index of ["0", "-1"]) {
+    const command = [type === "list" ? "LRANGE" : "ZRANGE", key, index, index];
+    const [element] = await connection.call(command, key).catch(unlessHidden) as RedisReply[];
+    if (element === undefined) return false;
+    if (key.endsWith(".dlq") || isEnvelope(unframe(bytesOf(element)).body)) return true;
+  }
+  return false;
+}
+
+function isEnvelope(body: Uint8Array): boolean {
+  const bytes = Buffer.from(body.buffer, body.byteOffset, body.length);
+  const has = (name: string): boolean => bytes.includes(`"${name}"`);
+  return has("dead_letter") || ((has("job") || has("urn")) && has("data") && has("meta"));
+}
+
+/** SCAN also names keys that the user may not read, and a key may have changed its type since. */
+function unlessHidden(error: Error): [] {
+  if (/^(NOPERM .*\bkeys?\b|WRONGTYPE)/.test(error.message)) return [];
+  throw error;
+}

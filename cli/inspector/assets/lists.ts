@@ -1,0 +1,98 @@
+/**
+ * The styles of what shows data: tiles, charts, tables, causes, traces and code.
+ *
+ * @module
+ */
+
+/** The text of these styles. */
+export const LISTS: string = `
+.tiles { display: flex; gap: 12px; margin-bottom: 20px; }
+.tile { flex: 1; min-width: 0; padding: 14px var(--pad); }
+.tile dt { display: flex; align-items: center; gap: 8px; color: var(--quiet); font-weight: 500; }
+.tile dt span { margin-left: auto; font-weight: 400; }
+.tile dd { font-size: 1.75rem; font-weight: 600; font-variant-numeric: tabular-nums; letter-spacing: -0.02em; }
+.tile.ready dt::before { background: #6366f1; }
+.tile.inFlight dt::before { background: #10b981; }
+.tile.delayed dt::before { background: #f59e0b; }
+.tile.deadLetters dt::before { background: #f43f5e; }
+.tile.deadLetters.some dd { color: var(--bad); }
+.tile.wide { flex: 1.7; }
+.tile.wide dt::before { content: none; }
+.tile .chart { height: 38px; margin-top: 4px; }
+.chart { display: block; width: 100%; height: 32px; }
+.chart polygon { fill: var(--accent); opacity: 0.13; }
+.chart polyline {
+  fill: none;
+  stroke: var(--accent);
+  stroke-width: 1.6;
+  stroke-linejoin: round;
+  vector-effect: non-scaling-stroke;
+}
+.stale .chart { filter: grayscale(1); }
+
+.title { color: inherit; font-weight: 600; text-decoration: none; }
+.title:hover { color: var(--accent); text-decoration: underline; }
+.failure { color: var(--bad); }
+.line { overflow: hidden; text-overflow: ellipsis; white-space: nowrap; }
+
+.rows { width: 100%; border-collapse: collapse; table-layout: fixed; }
+.rows :is(th, td) { padding: 12px var(--pad); font-weight: 400; text-align: left; }
+.rows thead th { padding-block: 9px; color: var(--quiet); font-size: 0.75rem; font-weight: 500; white-space: nowrap; }
+.rows thead { background: color-mix(in srgb, var(--raised) 55%, transparent); }
+.rows tbody tr { border-top: 1px solid var(--line); }
+.rows tbody tr:hover, .cause:hover { background: color-mix(in srgb, var(--raised) 55%, transparent); }
+.rows .number { font-variant-numeric: tabular-nums; text-align: right; white-space: nowrap; }
+.queues thead .number { width: 10.5%; }
+.queues thead th:last-child { width: 13%; }
+.queues .chip { min-width: 44px; font-size: 0.875rem; font-weight: 600; text-align: center; }
+.queues .chip:hover { text-decoration: underline; }
+.messages thead th + th { width: 120px; }
+.messages thead th:nth-child(2) { width: 160px; }
+
+.cause { display: flex; align-items: center; gap: 12px 20px; padding: 14px var(--pad); }
+.cause + .cause { border-top: 1px solid var(--line); }
+.share { flex: 0 0 84px; }
+.share strong { font-size: 1.25rem; font-weight: 600; font-variant-numeric: tabular-nums; }
+.share progress { --bar: #f43f5e; height: 4px; }
+.what { flex: 1; min-width: 0; }
+.what .meta { margin-top: 4px; font-size: 0.8125rem; }
+
+.facts { padding: 10px var(--pad); }
+.facts > div { display: grid; grid-template-columns: minmax(0, 110px) minmax(0, 1fr); gap: 12px; padding: 5px 0; }
+.facts dt { color: var(--quiet); }
+
+.trace { padding: 16px var(--pad) 4px; }
+.trace li { position: relative; padding: 0 0 14px 24px; }
+.trace li::before, .trace li:not(:last-child)::after { content: ""; position: absolute; }
+.trace li::before { top: 6px; left: 0; width: 10px; height: 10px; border-radius: 50%; background: #6366f1; }
+.trace li.dead::before { background: #f43f5e; }
+.trace li::after { inset: 20px auto -2px 4px; width: 2px; background: var(--line); }
+
+.code { padding: 14px var(--pad); }
+.code .name { color: var(--accent); }
+.code .string { color: var(--good); }
+.code .literal { color: var(--warn); }
+
+@media (max-width: 860px) {
+  .tiles { display: grid; grid-template-columns: 1fr 1fr; gap: 8px; }
+  .tile { padding-block: 10px; }
+  .tile dd { font-size: 1.375rem; }
+  .tile.wide { grid-column: 1 / -1; }
+  .rows thead { display: none; }
+  .rows, .rows tbody { display: block; }
+  .rows tbody tr { display: grid; grid-template-columns: repeat(4, minmax(0, 1fr)); gap: 8px; padding: 12px var(--pad); }
+  .rows tbody tr:first-child { border: 0; }
+  .rows :is(th, td), .rows .number { padding: 0; text-align: left; }
+  .rows [data-label]::before { content: attr(data-label); display: block; color: var(--quiet); font-size: 0.75rem; }
+  .queues tbody th { grid-area: 1 / 1 / 2 / 3; font-size: 1rem; }
+  .queues .dead { grid-area: 1 / 3 / 2 / 5; text-align: right; }
+  .queues .dead[data-label]::before { display: inline; margin-right: 4px; }
+  .queues .depth { order: 1; grid-column: 1 / -1; }
+  .messages tbody th { grid-column: 1 / -1; }
+  .messages td:nth-child(2) { grid-column: span 2; }
+  .cause { flex-wrap: wrap; align-items: start; column-gap: 14px; }
+  .share { flex-basis: 56px; }
+  .cause .actions { flex-basis: 100%; }
+  .cause .button, .toolbar .actions, .toolbar .actions .button { flex: auto; }
+}
+`;

@@ -1,0 +1,96 @@
+/**
+ * The script of the pages: live numbers, the theme, the loading bar and one key. Every page works
+ * without it, and its timer sends nothing but GET.
+ *
+ * @module
+ */
+
+/** The text of the script. */
+export const SCRIPT: string = `"use strict";
+const root = document.documentElement;
+const byId = (id) => document.getElementById(id);
+root.classList.add("scripted");
+
+// Storage may be forbidden; the theme then lasts for one page.
+try { root.dataset.theme = localStorage.getItem("bq-theme") ?? ""; } catch {}
+
+function switchTheme() {
+  const system = matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";
+  root.dataset.theme = (root.dataset.theme || system) === "dark" ? "light" : "dark";
+  const kept = root.dataset.theme === system ? "" : root.dataset.theme;
+  try { localStorage.setItem("bq-theme", kept); } catch {}
+}
+
+function setLoading(on) {
+  byId("loading").textContent = on ? "Loading…" : "";
+}
+
+function setOutage(text) {
+  if (byId("outage").textContent !== text) byId("outage").textContent = text;
+  root.classList.toggle("stale", text !== "");
+}
+
+/** Replaces the live parts, and leaves the focus on its link. */
+function update(page) {
+  for (const part of document.querySelectorAll("[data-live]")) {
+    const fresh = page.getElementById(part.id);
+    if (fresh === null || fresh.isEqualNode(part)) continue;
+    const focused = part.contains(document.activeElement) ? document.activeElement.href : null;
+    part.replaceChildren(...fresh.childNodes);
+    [...part.querySelectorAll("a")].find((a) => a.href === focused)?.focus({ preventScroll: true });
+  }
+}
+
+async function refresh() {
+  const { from, whole, every } = document.body.dataset;
+  const response = await fetch(from || location.href, { signal: AbortSignal.timeout(20000) });
+  const page = new DOMParser().parseFromString(await response.text(), "text/html");
+  // A run has ended, or the broker is back.
+  if (whole && page.body.dataset.every !== every) {
+    delete document.body.dataset.every;
+    return location.reload();
+  }
+  if (response.ok && page.getElementById("main")) update(page);
+  else if (!whole) {
+    const cause = page.getElementById("cause")?.textContent ?? "Reload the page.";
+    return setOutage("These numbers are out of date. " + cause);
+  }
+  setOutage("");
+}
+
+let pressed = false;
+addEventListener("pointerdown", () => pressed = true);
+addEventListener("pointerup", () => pressed = false);
+addEventListener("pointercancel", () => pressed = false);
+addEventListener("contextmenu", () => pressed = false);
+
+async function keepCurrent() {
+  while (document.body.dataset.every) {
+    await new Promise((resolve) => setTimeout(resolve, Number(document.body.dataset.every)));
+    const paused = byId("live")?.getAttribute("aria-pressed") === "false";
+    if (document.hidden || paused || pressed || byId("loading").textContent) continue;
+    await refresh().catch(() => setOutage("The inspector does not answer. Trying again…"));
+  }
+}
+
+addEventListener("click", (event) => {
+  if (event.target.closest("#theme")) switchTheme();
+  const live = event.target.closest("#live");
+  live?.setAttribute("aria-pressed", live.getAttribute("aria-pressed") !== "true");
+  const link = event.target.closest("a:not([download], .skip)");
+  const elsewhere = event.ctrlKey || event.metaKey || event.shiftKey || event.altKey;
+  if (link && !elsewhere) setLoading(true);
+});
+
+addEventListener("keydown", (event) => {
+  if (event.key === "Escape") setLoading(false);
+  if (event.key !== "/" || event.target.matches("input, textarea")) return;
+  event.preventDefault();
+  (byId("where") ?? document.querySelector(".top input")).focus();
+});
+
+addEventListener("submit", () => setLoading(true));
+addEventListener("pageshow", () => setLoading(false));
+globalThis.navigation?.addEventListener("navigateerror", () => setLoading(false));
+addEventListener("DOMContentLoaded", keepCurrent);
+`;

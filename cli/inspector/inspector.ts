@@ -1,0 +1,104 @@
+/**
+ * The fetch handler: guards first, then the pages.
+ *
+ * @module
+ */
+
+import type { BabelQueue } from "@bq/core";
+import { Hono } from "hono";
+import { bodyLimit } from "hono/body-limit";
+import { HTTPException } from "hono/http-exception";
+import { ASSETS } from "./assets/files.ts";
+import { isKnownHost, isSameOrigin, refusal, secured } from "./guards.ts";
+import { checkedOptions, type InspectorOptions } from "./options.ts";
+import { addReading } from "./reading.ts";
+import { Site } from "./site.ts";
+import { errorPage, statusOf } from "./views/error.ts";
+import { addWriting } from "./writing.ts";
+
+/** The largest form. It holds the largest data that the editor offers, percent-encoded. */
+const MAX_FORM_BYTES = 2 ** 20;
+
+/**
+ * Makes the inspector of a client, as a fetch handler that mounts in any server.
+ *
+ * @example Behind your own check
+ * ```ts
+ * import { BabelQueue, memory } from "@bq/core";
+ * import { inspector } from "@bq/cli/inspector";
+ * import assert from "node:assert/strict";
+ *
+ * const bq = new BabelQueue(memory(), { deadLetter: true });
+ * const handler = inspector(bq, { basePath: "/admin/queues", authorize: () => false });
+ * const response = await handler(new Request("http://localhost/admin/queues/"));
+ * assert.equal(response.status, 403);
+ * await bq.close();
+ * ```
+ *
+ * @param bq The client whose broker is shown. It stays yours to close.
+ * @param options Who gets in, and what they may do.
+ * @returns The handler. It rejects only when `authorize` throws.
+ * @throws {BabelQueueError} `invalid_option` without `authorize`, or for a wrong option.
+ */
+export function inspector(
+  bq: BabelQueue,
+  options: InspectorOptions,
+): (request: Request) => Promise<Response> {
+  return handlerOf(new Site(bq, checkedOptions(options)));
+}
+
+/** Makes the handler of a site. */
+export function handlerOf(site: Site): (request: Request) => Promise<Response> {
+  const app = pagesOf(site);
+  const hosts = (site.options.hosts ?? []).map((name) => name.toLowerCase());
+  return async (request) => {
+    if (!isKnownHost(request, hosts)) {
+      return refusal(403, "Cannot open the inspector: this host name is not in its option 'hosts'");
+    }
+    if (!["GET", "HEAD"].includes(request.method) && !isSameOrigin(request, hosts)) {
+      return refusal(
+        403,
+        "Cannot take this request: it does not come from a page of the inspector",
+      );
+    }
+    const verdict = await site.options.authorize(request);
+    if (isResponse(verdict)) return verdict;
+    if (verdict !== true) return refusal(403, "Cannot open the inspector: access is denied");
+    return secured(await app.fetch(request));
+  };
+}
+
+function pagesOf(site: Site): Hono {
+  const app = new Hono({
+    // Some servers take the base path away before they call a mounted handler, and some do not.
+    getPath(request: Request): string {
+      const { pathname } = new URL(request.url);
+      const inside = `${pathname}/`.startsWith(`${site.base}/`);
+      return (inside ? pathname.slice(site.base.length) : pathname) || "/";
+    },
+  });
+  app.use(bodyLimit({
+    maxSize: MAX_FORM_BYTES,
+    onError() {
+      throw new HTTPException(413, { message: "Cannot read the form: it is larger than 1 MiB." });
+    },
+  }));
+  for (const { name, type, text } of Object.values(ASSETS)) {
+    const headers = { "content-type": type, "cache-control": "private, max-age=86400" };
+    app.get(`/${name}`, (c) => c.body(text, 200, headers));
+  }
+  addReading(app, site);
+  addWriting(app, site);
+  app.notFound(() => {
+    const message =
+      "Cannot find this page. If the inspector is mounted under a path, give that as 'basePath'.";
+    throw new HTTPException(404, { message });
+  });
+  app.onError((error, c) => c.html(errorPage(site, error, c.req.method), statusOf(error)));
+  return app;
+}
+
+/** Some servers replace the global `Response`, so `instanceof` would miss one. */
+function isResponse(value: unknown): value is Response {
+  return typeof (value as Partial<Response> | null | undefined)?.arrayBuffer === "function";
+}

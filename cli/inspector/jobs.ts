@@ -1,0 +1,85 @@
+/**
+ * Plans between their page and their report. Each is applied at most once.
+ *
+ * @module
+ */
+
+import type { Clock } from "@bq/core";
+import type { Plan, Progress, Report } from "@bq/core/operations";
+import { asError } from "@bq/core/transport";
+import { HTTPException } from "hono/http-exception";
+import { Shelf } from "./shelf.ts";
+
+const MAX_KEPT = 20;
+const MAX_RUNNING = 4;
+
+/** A plan, and what has become of it. */
+export interface Job {
+  readonly id: string;
+  readonly plan: Plan;
+  /** The work queue whose dead letters it touches. */
+  readonly queue: string;
+  readonly where: string;
+  /** What an edit does, as text. */
+  readonly change: string;
+  readonly stop: AbortController;
+  /** Set from the start of the run on. */
+  progress?: Progress;
+  report?: Report;
+}
+
+/** The plans of one inspector. A running one is never forgotten. */
+export class Jobs {
+  readonly #kept: Shelf<Job>;
+  readonly #running: Map<Job, Promise<void>> = new Map();
+
+  constructor(clock: Clock) {
+    this.#kept = new Shelf(clock, MAX_KEPT);
+  }
+
+  add(planned: Omit<Job, "id" | "stop">): Job {
+    const job = { ...planned, id: crypto.randomUUID(), stop: new AbortController() };
+    this.#kept.set(job.id, job);
+    return job;
+  }
+
+  get(id: string): Job {
+    const job = this.running().find((one) => one.id === id) ?? this.#kept.get(id);
+    if (job !== undefined) return job;
+    throw new HTTPException(410, {
+      message: "Cannot find this plan: only the latest are kept, for 15 minutes. Make a new one.",
+    });
+  }
+
+  running(): readonly Job[] {
+    return [...this.#running.keys()];
+  }
+
+  /** Starts the job, unless that was done before. */
+  start(job: Job, rate: number | undefined): void {
+    if (job.progress !== undefined) return;
+    if (this.#running.size >= MAX_RUNNING) {
+      const message = `Cannot start this plan: ${MAX_RUNNING} others are running. Wait for one.`;
+      throw new HTTPException(429, { message });
+    }
+    let progress = job.progress = { done: 0, total: job.plan.count, failed: 0 };
+    const run = job.plan.apply({
+      ...(rate === undefined ? {} : { rate }),
+      signal: job.stop.signal,
+      onProgress: (next) => progress = job.progress = next,
+    })
+      .catch((error): Report => ({ ...progress, stopped: false, error: asError(error) }))
+      .then((report) => {
+        job.report = report;
+        this.#running.delete(job);
+        this.#kept.set(job.id, job);
+      });
+    this.#running.set(job, run);
+  }
+
+  /** Stops every run, and waits until each has settled what it holds. */
+  async stop(): Promise<void> {
+    for (const job of this.running()) job.stop.abort();
+    await Promise.all(this.#running.values());
+  }
+}

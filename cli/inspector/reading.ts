@@ -1,0 +1,232 @@
+/**
+ * The routes that change nothing. Where looking means receiving, only a POST looks.
+ *
+ * @module
+ */
+
+import {
+  exportMessages,
+  FilterError,
+  type FoundMessage,
+  groups,
+  type Look,
+  parseFilter,
+  search,
+  trace,
+} from "@bq/core/operations";
+import type { Context, Hono } from "hono";
+import { raw } from "hono/html";
+import { HTTPException } from "hono/http-exception";
+import type { Place, Site } from "./site.ts";
+import { filterProblem } from "./views/error.ts";
+import type { Html } from "./views/format.ts";
+import { askToLook, lookedAt } from "./views/layout.ts";
+import { messageDetails, messagePage, traceList, tracePage, traceStep } from "./views/message.ts";
+import { overviewPage } from "./views/overview.ts";
+import { causeList, messageList, messageRow, queuePage } from "./views/queue.ts";
+
+const PAGE_SIZE = 50;
+
+/** How long the page of a message looks for the rest of its trace. */
+const TRACE_MS = 2_000;
+
+/** The most messages of a trace that are shown. */
+const MAX_STEPS = 200;
+
+/** Adds the pages that read. */
+export function addReading(app: Hono, site: Site): void {
+  const both = ["GET", "POST"];
+
+  app.get("/", async (c) => c.html(overviewPage(site, await site.allStats())));
+
+  // The numbers above a list, which an open page asks for again and again.
+  app.get("/numbers", async (c) => {
+    const place = placeOf(c, site);
+    const [row] = await site.stats([place.queue]);
+    return c.html(queuePage(site, { place, tab: "list", where: "", row: row! }, raw("")));
+  });
+
+  app.on(both, "/:tab{causes|messages}", async (c) => {
+    const tab = c.req.param("tab") === "causes" ? "causes" : "list";
+    const place = { ...placeOf(c, site), ...(tab === "causes" ? { dead: true } : {}) };
+    const where = c.req.query("where")?.trim() ?? "";
+    const [row] = await site.stats([place.queue]);
+    const view = { place, tab, where, row: row! } as const;
+    try {
+      parseFilter(where);
+    } catch (error) {
+      if (!(error instanceof FilterError)) throw error;
+      return c.html(queuePage(site, view, filterProblem(error), true), 400);
+    }
+    return await looking(c, site, (content) => queuePage(site, view, content), async (look) => {
+      if (tab === "list") return await list(site, place, where, c.req.query("after"), look);
+      return causeList(site, view, await groups(site.bq, site.nameOf(place), { ...look, where }));
+    });
+  });
+
+  app.on(both, "/message", async (c) => {
+    const place = placeOf(c, site);
+    const ref = c.req.query("ref") ?? "";
+    const page = (content: Html): Html => messagePage(site, place, content);
+    const seen = c.req.method === "POST" ? undefined : site.recall(place, ref);
+    if (seen !== undefined) return c.html(page(messageDetails(site, place, seen, null)));
+    return await looking(c, site, page, async (look) => {
+      const message = await find(site, place, ref, look);
+      return messageDetails(site, place, message, await quickTrace(site, place, message));
+    });
+  });
+
+  app.on(both, "/trace", (c) => {
+    const id = c.req.query("id")?.trim() ?? "";
+    if (id === "") {
+      throw new HTTPException(400, { message: "Cannot find a trace: no id is given." });
+    }
+    const queue = c.req.query("queue") && site.allowed(c.req.query("queue"));
+    const page = (content: Html): Html => tracePage(site, id, content);
+    return looking(c, site, page, (look) => traceOf(site, id, queue, look));
+  });
+
+  app.get("/bytes", async (c) => {
+    const { body } = await atHand(site, placeOf(c, site), c.req.query("ref") ?? "");
+    return new Response(body as Uint8Array<ArrayBuffer>, { headers: download("message.bin") });
+  });
+
+  app.get("/export", async (c) => {
+    const where = parseFilter(c.req.query("where") ?? "");
+    const queue = site.nameOf(placeOf(c, site));
+    const lines = exportMessages(site.bq, queue, { where })[Symbol.asyncIterator]();
+    // The first line is read here, so that a refusal becomes a page and not a broken file.
+    let next = await lines.next();
+    if (c.req.method === "HEAD") await lines.return?.();
+    const body = new ReadableStream<Uint8Array>({
+      async pull(controller): Promise<void> {
+        if (next.done) return controller.close();
+        controller.enqueue(new TextEncoder().encode(`${next.value}\n`));
+        next = await lines.next();
+      },
+      cancel: async (): Promise<void> => void await lines.return?.(),
+    });
+    return new Response(body, { headers: download("messages.ndjson") });
+  });
+}
+
+/** The queue that a request names. */
+export function placeOf(c: Context, site: Site): Place {
+  return { queue: site.allowed(c.req.query("queue")), dead: c.req.query("dead") === "true" };
+}
+
+/** Gives a message without receiving: from the broker where that is free, else from an earlier look. */
+export async function atHand(site: Site, place: Place, ref: string): Promise<FoundMessage> {
+  const message = site.cost === undefined
+    ? await find(site, place, ref, {})
+    : site.recall(place, ref);
+  if (message !== undefined) return message;
+  const text = "Cannot show this message without receiving it. Open it from its list again.";
+  throw new HTTPException(410, { message: text });
+}
+
+/**
+ * Answers with what `read` finds. Where that receives, a GET gets the cost and a button. The POST of
+ * the button reads once and redirects to the kept result, so that a refresh does not read again.
+ */
+async function looking(
+  c: Context,
+  site: Site,
+  page: (content: Html) => Html,
+  read: (look: Look) => Promise<Html>,
+): Promise<Response> {
+  const { signal } = c.req.raw;
+  const { cost } = site;
+  if (cost === undefined) return c.html(page(await read({ signal })));
+  const { look: id = "", ...query } = c.req.query();
+  const name = c.req.path.slice(1);
+  const here = site.link(name, query);
+  if (c.req.method === "POST") {
+    const content = `${await read({ signal, receive: true })}`;
+    const look = crypto.randomUUID();
+    site.looks.set(look, { of: here, atMs: site.now(), content });
+    return c.redirect(site.link(name, { ...query, look }), 303);
+  }
+  const kept = site.looks.get(id);
+  if (kept?.of !== here) return c.html(page(askToLook(here, cost)));
+  return c.html(page(lookedAt(site, here, cost, kept.atMs, raw(kept.content))));
+}
+
+async function list(
+  site: Site,
+  place: Place,
+  where: string,
+  after: string | undefined,
+  look: Look,
+): Promise<Html> {
+  const options = { ...look, where, max: PAGE_SIZE + 1, ...(after ? { after } : {}) };
+  // Each message becomes its row at once, so that fifty large ones are never held together.
+  const rows: Html[] = [];
+  let cursor: string | undefined;
+  let more = false;
+  for await (const message of search(site.bq, site.nameOf(place), options)) {
+    more = rows.length === PAGE_SIZE;
+    if (more) break;
+    site.remember(message);
+    rows.push(messageRow(site, place, message));
+    cursor = message.cursor;
+  }
+  return messageList(site, { place, where, rows, more, cursor, first: !after });
+}
+
+async function find(site: Site, place: Place, ref: string, look: Look): Promise<FoundMessage> {
+  const queue = site.nameOf(place);
+  for await (const message of search(site.bq, queue, { ...look, where: only(ref), max: 1 })) {
+    site.remember(message);
+    return message;
+  }
+  const message = `Cannot find this message in '${queue}': it was handled, redriven or dropped.`;
+  throw new HTTPException(404, { message });
+}
+
+/** The filter that selects one message. */
+export function only(ref: string): string {
+  if (/^[\w.~:-]+$/.test(ref)) return `ref:${ref}`;
+  throw new HTTPException(400, { message: "Cannot find this message: its address is incomplete." });
+}
+
+/** The trace of a message; null where it takes a look of its own or too long. */
+async function quickTrace(site: Site, place: Place, message: FoundMessage): Promise<Html | null> {
+  if (site.cost !== undefined || message.traceId === "") return null;
+  const ended = new AbortController();
+  const { signal } = ended;
+  const late = site.bq.internals.clock.sleep(TRACE_MS, signal).then(() => null);
+  // The page then links to the trace, which shows the cause of a failure.
+  const found = traceOf(site, message.traceId, place.queue, { signal }, message).catch(() => null);
+  return await Promise.race([found, late]).finally(() => ended.abort());
+}
+
+async function traceOf(
+  site: Site,
+  id: string,
+  from: string | undefined,
+  look: Look,
+  current?: FoundMessage,
+): Promise<Html> {
+  const { rows, listed } = await site.allStats();
+  const queues = [...new Set([...(from ? [from] : []), ...rows.map(({ queue }) => queue)])];
+  const found = await trace(site.bq, id, {
+    ...look,
+    queues: listed ? site.options.queues : queues,
+  });
+  const steps = found.slice(0, MAX_STEPS).map((message) => {
+    site.remember(message);
+    const owner = queues.find((queue) => site.nameOf({ queue, dead: true }) === message.queue);
+    const place = { queue: owner ?? message.queue, dead: owner !== undefined };
+    const here = message.ref === current?.ref && message.queue === current.queue;
+    return traceStep(site, place, message, here);
+  });
+  return traceList(steps, found.length);
+}
+
+function download(name: string): Record<string, string> {
+  return {
+    "content-type": "application/octet-stream",
+    "content-disposition": `attachment; filename="${name}"`,
+  };
+}

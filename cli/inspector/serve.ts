@@ -1,0 +1,108 @@
+/**
+ * The inspector on a server of its own, behind a random token.
+ *
+ * @module
+ */
+
+import { type BabelQueue, BabelQueueError } from "@bq/core";
+import { messageOf, plainName, refuseOption } from "@bq/core/transport";
+import { getRequestListener } from "@hono/node-server";
+import { parse, serialize } from "hono/utils/cookie";
+import { createHash, randomBytes, timingSafeEqual } from "node:crypto";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { type AddressInfo, isIP } from "node:net";
+import { refusal, secured } from "./guards.ts";
+import { handlerOf } from "./inspector.ts";
+import { checkedOptions, type InspectorOptions } from "./options.ts";
+import { Site } from "./site.ts";
+
+/** Where the inspector listens, and what it allows. */
+export interface ServeOptions extends Pick<InspectorOptions, "write" | "queues" | "check"> {
+  /**
+   * The port; 0 takes a free one.
+   *
+   * @default {0}
+   */
+  readonly port?: number;
+  /**
+   * The address. On another one than loopback, the token crosses the network in clear.
+   *
+   * @default {"127.0.0.1"}
+   */
+  readonly host?: string;
+}
+
+/** An inspector that listens. */
+export interface InspectorServer {
+  /** The address to open, with the token. */
+  readonly url: string;
+  /** Stops running plans cleanly, and then the server. The client stays open. */
+  close(): Promise<void>;
+}
+
+/**
+ * Serves the inspector, on Deno, Bun and Node.
+ *
+ * @throws {BabelQueueError} `invalid_option` for a wrong option, or when the port cannot be taken.
+ */
+export async function serveInspector(
+  bq: BabelQueue,
+  options: ServeOptions = {},
+): Promise<InspectorServer> {
+  const { port = 0, host = "127.0.0.1", ...rest } = options;
+  // An empty host would mean every address of the machine.
+  plainName("host", host);
+  if (!Number.isInteger(port) || port < 0 || port > 65_535) {
+    refuseOption("port", port, "an integer from 0 to 65535");
+  }
+  const token = randomBytes(32).toString("base64url");
+  const hosts = isIP(host) === 0 ? [host] : [];
+  const site = new Site(bq, checkedOptions({ ...rest, hosts, authorize: tokenCheck(token) }));
+  const listener = getRequestListener(handlerOf(site), { overrideGlobalObjects: false });
+  const server = createServer(listener);
+  try {
+    await once(server.listen(port, host), "listening");
+  } catch (cause) {
+    const taken = (cause as { code?: string }).code === "EADDRINUSE";
+    const why = taken ? "the port is in use; choose another" : messageOf(cause);
+    throw new BabelQueueError("invalid_option", `Cannot listen on ${host}:${port}: ${why}`, {
+      cause,
+    });
+  }
+  const name = isIP(host) === 6 ? `[${host}]` : host;
+  return {
+    url: `http://${name}:${(server.address() as AddressInfo).port}/?token=${token}`,
+    async close(): Promise<void> {
+      const closed = new Promise((resolve) => server.close(resolve));
+      server.closeAllConnections();
+      await Promise.all([closed, site.jobs.stop()]);
+    },
+  };
+}
+
+/** Trades the token of the first address for a cookie, so that it leaves the address bar. */
+function tokenCheck(token: string): (request: Request) => boolean | Response {
+  const digest = (text: string): Uint8Array => createHash("sha256").update(text).digest();
+  const isToken = (text: string | null | undefined): boolean =>
+    timingSafeEqual(digest(text ?? ""), digest(token));
+  return (request) => {
+    const url = new URL(request.url);
+    // A browser shares cookies between the ports of a host.
+    const name = `bq_${url.port}`;
+    const offered = url.searchParams.get("token");
+    if (offered === null && isToken(parse(request.headers.get("cookie") ?? "", name)[name])) {
+      return true;
+    }
+    if (!isToken(offered) || !["GET", "HEAD"].includes(request.method)) {
+      return refusal(
+        401,
+        "Cannot open the inspector: use the address that bq printed, with its token",
+      );
+    }
+    url.searchParams.delete("token");
+    const cookie = serialize(name, token, { httpOnly: true, sameSite: "Lax", path: "/" });
+    const headers = { location: url.href, "set-cookie": cookie };
+    return secured(new Response(null, { status: 303, headers }));
+  };
+}

@@ -1,0 +1,146 @@
+/**
+ * What the pages of one inspector share: its client, its addresses and its short memory.
+ *
+ * @module
+ */
+
+import { type BabelQueue, BabelQueueError } from "@bq/core";
+import { type FoundMessage, lookCost, type QueueStats, stats } from "@bq/core/operations";
+import { HTTPException } from "hono/http-exception";
+import { Jobs } from "./jobs.ts";
+import type { InspectorOptions } from "./options.ts";
+import { Shelf } from "./shelf.ts";
+
+/** How long a page waits for the numbers of the broker. */
+const STATS_TIMEOUT_MS = 15_000;
+
+/** The time that a chart shows at most. */
+const CHART_MS = 120_000;
+
+/** A work queue, or its dead letters. */
+export interface Place {
+  readonly queue: string;
+  readonly dead: boolean;
+}
+
+/** One point of a chart. */
+export interface Depth {
+  readonly atMs: number;
+  readonly depth: number;
+}
+
+/** The parameters of an address. An empty one is left out. */
+export type Query = Readonly<Record<string, string | boolean | undefined>>;
+
+/** One inspector. */
+export class Site {
+  readonly bq: BabelQueue;
+  readonly options: InspectorOptions;
+  /** The base path, without a slash at its end. */
+  readonly base: string;
+  readonly jobs: Jobs;
+  /** Where looking means receiving: the pages that were asked for, so that a refresh is free. */
+  readonly looks: Shelf<{ readonly of: string; readonly atMs: number; readonly content: string }>;
+  /** The messages on those pages, so that opening one is free too. */
+  readonly #seen: Shelf<FoundMessage>;
+  readonly #depths: Shelf<readonly Depth[]>;
+
+  constructor(bq: BabelQueue, options: InspectorOptions) {
+    const { clock } = bq.internals;
+    this.bq = bq;
+    this.options = options;
+    this.base = new URL(options.basePath ?? "/", "http://localhost").pathname.replace(/\/$/, "");
+    this.jobs = new Jobs(clock);
+    this.looks = new Shelf(clock, 20);
+    this.#seen = new Shelf(clock, 1_000, 32 * 2 ** 20);
+    this.#depths = new Shelf(clock, 2_000);
+  }
+
+  /** What looking costs on this broker; undefined where it is free. */
+  get cost(): string | undefined {
+    return lookCost(this.bq);
+  }
+
+  now(): number {
+    return this.bq.internals.clock.now();
+  }
+
+  /** The address of a page. Names go into the query, where any text is safe. */
+  link(page: string, query: Query = {}): string {
+    const given = Object.entries(query).filter(([, value]) => value);
+    const text = new URLSearchParams(given.map(([name, value]) => [name, `${value}`])).toString();
+    return `${this.base}/${page}${text === "" ? "" : "?"}${text}`;
+  }
+
+  /** Returns the name if this inspector may open the queue. */
+  allowed(queue: string | undefined): string {
+    if (!queue) throw new HTTPException(400, { message: "Cannot open a queue: none is named." });
+    if (this.options.queues?.includes(queue) ?? true) return queue;
+    const message = `Cannot open '${queue}': it is not among the queues of this inspector.`;
+    throw new HTTPException(404, { message });
+  }
+
+  /** The name of a place on the broker. */
+  nameOf({ queue, dead }: Place): string {
+    return dead ? this.bq.internals.deadLetterQueueOf(queue) : queue;
+  }
+
+  remember(message: FoundMessage): void {
+    if (this.cost === undefined) return;
+    this.#seen.set(`${message.ref} ${message.queue}`, message, message.body.length);
+  }
+
+  recall(place: Place, ref: string): FoundMessage | undefined {
+    return this.#seen.get(`${ref} ${this.nameOf(place)}`);
+  }
+
+  forget(message: FoundMessage): void {
+    this.#seen.delete(`${message.ref} ${message.queue}`);
+  }
+
+  depthsOf(queue: string): readonly Depth[] {
+    return this.#depths.get(queue) ?? [];
+  }
+
+  /** The numbers of every queue. Where the broker cannot list them, those of the client's own. */
+  async allStats(): Promise<{ rows: readonly QueueStats[]; listed: boolean }> {
+    try {
+      return { rows: await this.stats(this.options.queues), listed: true };
+    } catch (error) {
+      if (!(error instanceof BabelQueueError && error.code === "unsupported")) throw error;
+      return {
+        rows: await this.stats(this.options.queues ?? [this.bq.internals.queue]),
+        listed: false,
+      };
+    }
+  }
+
+  /** Asks the broker for numbers, and adds them to the charts. It never receives. */
+  async stats(queues: readonly string[] | undefined): Promise<readonly QueueStats[]> {
+    const ended = new AbortController();
+    const { signal } = ended;
+    const late = this.bq.internals.clock.sleep(STATS_TIMEOUT_MS, signal).then(() => {
+      const why = `the broker did not answer within ${STATS_TIMEOUT_MS / 1000} s`;
+      throw new BabelQueueError("connection", `Cannot count the queues: ${why}`);
+    });
+    const asked = stats(this.bq, queues === undefined ? { signal } : { queues, signal });
+    const rows = await Promise.race([asked, late]).finally(() => ended.abort());
+    const down = rows.map(({ error }) => error).filter(isOutage);
+    if (down.length > 0 && down.length === rows.length) throw down[0];
+    for (const row of rows) this.#record(row);
+    return rows;
+  }
+
+  #record({ queue, ready, error }: QueueStats): void {
+    if (error !== undefined) return;
+    const atMs = this.now();
+    const depths = this.depthsOf(queue).filter((one) => atMs - one.atMs < CHART_MS);
+    if (atMs - (depths.at(-1)?.atMs ?? 0) < 1_000) return;
+    this.#depths.set(queue, [...depths, { atMs, depth: ready }]);
+  }
+}
+
+/** Checks whether an error says that the broker cannot be reached. */
+export function isOutage(error: unknown): boolean {
+  return error instanceof BabelQueueError && ["connection", "closed"].includes(error.code);
+}

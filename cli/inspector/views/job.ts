@@ -1,0 +1,142 @@
+/**
+ * The page of a change in its three steps: plan, progress and report.
+ *
+ * @module
+ */
+
+import type { Progress, Report } from "@bq/core/operations";
+import { html } from "hono/html";
+import type { Job } from "../jobs.ts";
+import type { Site } from "../site.ts";
+import { count, counted, errorText, type Html, shown } from "./format.ts";
+import { emptyState, facts, icon, layout } from "./layout.ts";
+import { messageRow, messageTable } from "./queue.ts";
+
+const WORDS = {
+  redrive: { verb: "Redrive", past: "redriven" },
+  drop: { verb: "Drop", past: "dropped" },
+  edit: { verb: "Edit and send", past: "edited and sent" },
+  import: { verb: "Import", past: "imported" },
+} as const;
+
+/** The page of a job as it stands. */
+export function jobPage(site: Site, job: Job): Html {
+  const { plan, progress, report, queue } = job;
+  const back = site.link("causes", { queue });
+  const title = `${WORDS[plan.action].verb} ${counted(plan.count, "dead letter")}`;
+  const step = report ? 2 : progress ? 1 : 0;
+  const steps = ["Plan", "Progress", "Report"].map((name, index) =>
+    html`<li aria-current="${index === step ? "step" : "false"}">${name}</li>`
+  );
+  const body = report
+    ? reported(job, report, back)
+    : progress
+    ? running(site, job, progress)
+    : planned(site, job, title, back);
+  const content = html`
+    <div class="heading">
+      <h1>${title}</h1>
+      <ol class="steps">${steps}</ol>
+    </div>${body}
+  `;
+  const live = step === 1 ? { live: { everyMs: 500, whole: true } } : {};
+  return layout(site, { title, parents: [[plan.queue, back]], ...live }, content);
+}
+
+function tally(counts: Readonly<Record<string, number>>): Html | undefined {
+  const lines = Object.entries(counts).slice(0, 50)
+    .map(([name, value]) =>
+      html`<p>${shown(name, 500)} <span class="chip">${count(value)}</span></p>`
+    );
+  return lines.length === 0 ? undefined : html`${lines}`;
+}
+
+function planned(
+  site: Site,
+  { id, plan, queue, where, change }: Job,
+  title: string,
+  back: string,
+): Html {
+  const place = { queue, dead: true };
+  const summary = facts([
+    ["From", shown(plan.queue)],
+    ["Filter", where === "" ? "none: all dead letters" : html`<code>${shown(where, 1_000)}</code>`],
+    ["Examined", count(plan.examined)],
+    ["To", tally(plan.targets)],
+    ["Left as they are", tally(plan.skipped)],
+    [
+      "Change",
+      change === "" ? undefined : html`<pre>${shown(change.replaceAll("\r\n", "\n"), 2_000)}</pre>`,
+    ],
+  ]);
+  if (plan.count === 0) {
+    const link = html`<a class="button" href="${back}">Back to the dead letters</a>`;
+    const none = emptyState("inbox", "Nothing to do", "This plan would touch no message.", link);
+    return html`${none}<section class="card">${summary}</section>`;
+  }
+  const drops = plan.action === "drop";
+  const save = html`<a href="${
+    site.link("export", { ...place, where })
+  }" download>Export them first</a>`;
+  const rate = html`
+    <label
+      class="rate">At most <input name="rate" type="number" min="1" placeholder="any"> a second</label>
+  `;
+  return html`
+    ${drops &&
+      html`<p class="notice bad"><span>Dropped messages are gone for good.</span>${
+        site.cost === undefined && save
+      }</p>`}
+    ${plan.notes.map((note) => html`<p class="notice">${shown(note, 1_000)}</p>`)}
+    <section class="card">
+      <div class="toolbar"><h2>Nothing has changed yet</h2></div>
+      ${summary}
+      <form class="foot actions" method="post" action="${site.link("apply", { id })}">
+        <button class="button ${drops ? "danger" : "primary"}">${title}</button>
+        <a class="button" href="${back}">Cancel</a>
+        ${plan.count > 1 && rate}
+      </form>
+    </section>
+    <section class="card">
+      <div class="toolbar"><h2>${plan.sample.length < plan.count
+        ? "Some of them"
+        : "What it touches"}</h2></div>
+      ${messageTable(true, plan.sample.map((message) => messageRow(site, place, message)))}
+    </section>
+  `;
+}
+
+function running(site: Site, { id, plan, stop }: Job, { done, total, failed }: Progress): Html {
+  const text = `${count(done)} of ${count(total)} ${WORDS[plan.action].past}`;
+  return html`
+    <section class="card empty">
+      <div class="meter" id="meter" data-live>
+        <h2>${text}${failed > 0 && `, ${count(failed)} failed`}</h2>
+        <progress max="${total}" value="${done + failed}" aria-label="Progress"></progress>
+      </div>
+      <p>${stop.signal.aborted ? "Stopping…" : "It goes on when you leave this page."}</p>
+      <form method="post" action="${site.link("stop", {
+        id,
+      })}"><button class="button risky">Stop</button></form>
+    </section>
+  `;
+}
+
+function reported(
+  { plan }: Job,
+  { done, total, failed, stopped, error }: Report,
+  back: string,
+): Html {
+  const whole = done === total && failed === 0 && error === undefined;
+  const title = whole ? "Done" : error ? "Ended early" : stopped ? "Stopped" : "Partly done";
+  const text = [
+    `${count(done)} of ${count(total)} ${WORDS[plan.action].past}.`,
+    failed > 0 ? `${count(failed)} failed.` : "",
+    error ? errorText(error, 1_000) : "",
+    whole ? "" : "A new plan takes up what is left.",
+  ].join(" ");
+  const link = html`<a class="button primary" href="${back}">${
+    icon("inbox")
+  }Back to the dead letters</a>`;
+  return emptyState(whole ? "check" : "alert", title, text, link);
+}

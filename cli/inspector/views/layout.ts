@@ -1,0 +1,199 @@
+/**
+ * The frame of every page, and the pieces that several pages use.
+ *
+ * @module
+ */
+
+import { html } from "hono/html";
+import { ASSETS } from "../assets/files.ts";
+import type { Site } from "../site.ts";
+import { ago, count, type Html, shown } from "./format.ts";
+
+/** The outlines of the icons, on a grid of 24. */
+const ICONS = {
+  logo: "M5 7h14M5 12h10M5 17h6",
+  search: "M11 4a7 7 0 1 0 0 14 7 7 0 0 0 0-14zM16 16l4 4",
+  theme: "M20 14a8 8 0 0 1-10-10 8 8 0 1 0 10 10z",
+  redrive: "M4 5v5h5M4.500 10a8 8 0 1 1 .5 5",
+  edit: "M4 20l1-4L16 5l3 3L8 19zM14 7l3 3",
+  drop: "M4 7h16M9 7V4h6v3M6 7l1 13h10l1-13",
+  download: "M12 4v11M7 11l5 5 5-5M5 20h14",
+  check: "M5 13l4 4L19 7",
+  alert: "M12 4l9 16H3zM12 10v4M12 17v.1",
+  inbox: "M3 13l3-8h12l3 8v6H3zM3 13h5l1 3h6l1-3h5",
+  eye: "M2 12c5-9 15-9 20 0-5 9-15 9-20 0zM12 9a3 3 0 1 0 0 6 3 3 0 0 0 0-6z",
+} as const;
+
+/** The name of an icon. */
+export type Icon = keyof typeof ICONS;
+
+/** What a page puts into the frame. */
+export interface Frame {
+  readonly title: string;
+  /** The pages above this one: name and address. */
+  readonly parents?: readonly (readonly [string, string])[];
+  /**
+   * Keeps the parts with `data-live` current, from this address or the page's own. With `whole`, the
+   * page is replaced when an answer has another `live`; a browser without scripts then reloads.
+   */
+  readonly live?: { readonly from?: string; readonly everyMs: number; readonly whole?: boolean };
+}
+
+/** An icon beside a text. */
+export function icon(name: Icon): Html {
+  return html`
+    <svg class="icon" viewBox="0 0 24 24" aria-hidden="true">
+      <path d="${ICONS[name]}" />
+    </svg>
+  `;
+}
+
+/** A whole page. */
+export function layout(site: Site, { title, parents, live }: Frame, content: Html): Html {
+  const asset = ({ name, version }: { name: string; version: string }): string =>
+    site.link(name, { v: version });
+  const reload = html`<noscript><meta http-equiv="refresh" content="2"></noscript>`;
+  const crumbs = [["Queues", site.link("")] as const, ...parents ?? []]
+    .map(([name, href]) => html`<a href="${href}">${shown(name)}</a>`);
+  return html`
+    <!DOCTYPE html>
+    <html lang="en">
+      <head>
+    <meta charset="utf-8">
+    <meta name="viewport" content="width=device-width, initial-scale=1">
+    <meta name="color-scheme" content="light dark">
+    <title>${shown(title)} · bq</title>
+    <link rel="icon" href="${asset(ASSETS.icon)}">
+    <link rel="stylesheet" href="${asset(ASSETS.styles)}">
+    <script src="${asset(ASSETS.script)}"></script>
+    ${live?.whole && reload}
+      </head>
+      <body data-every="${live?.everyMs}" data-from="${live?.from}" data-whole="${live?.whole &&
+        "true"}">
+    <a class="skip" href="#main">Skip to the content</a>
+    ${topBar(site)}
+    <main id="main" tabindex="-1">
+    <div id="outage" role="status"></div>
+    <div id="running" data-live>${live?.whole || running(site)}</div>
+    ${parents && html`<nav class="crumbs" aria-label="Breadcrumb">${crumbs}</nav>`}
+    ${content}
+    </main>
+    <div id="loading" role="status"></div>
+      </body>
+    </html>
+  `;
+}
+
+function topBar(site: Site): Html {
+  return html`
+    <header class="top">
+      <div class="bar">
+        <a class="brand" href="${site.link("")}"><span class="logo">${icon(
+          "logo",
+        )}</span>bq <span class="quiet">inspector</span></a>
+        <span class="chip">${shown(site.bq.transport.name)}</span>
+        ${site.options.write !== true && html`<span class="chip warn">read-only</span>`}
+        <form class="field" role="search" aria-label="Traces" action="${site.link("trace")}">
+          ${icon("search")}
+          <input name="id" aria-label="Trace id" placeholder="Find a trace by its id" required autocomplete="off" spellcheck="false">
+        </form>
+        <button id="theme" class="button plain" type="button" aria-label="Switch between light and dark">${icon(
+          "theme",
+        )}</button>
+      </div>
+    </header>
+  `;
+}
+
+/** A way back to each plan that is running. */
+function running(site: Site): Html[] {
+  return site.jobs.running().map(({ id, plan, progress }) =>
+    html`
+      <p class="notice">
+        <span>Running: ${plan.action} in ${shown(plan.queue)}, ${count(progress?.done)} of ${count(
+          plan.count,
+        )}.</span>
+        <a href="${site.link("job", { id })}">Show progress</a>
+      </p>
+    `
+  );
+}
+
+/** A card that stands in for a list. */
+export function emptyState(name: Icon, title: string, text: Html | string, more?: Html): Html {
+  return html`
+    <section class="card empty">
+      <span class="disc ${name}">${icon(name)}</span>
+      <h2>${title}</h2>
+      <p>${text}</p>
+      ${more}
+    </section>
+  `;
+}
+
+/** A list of names and values. A row without a value is left out. */
+export function facts(rows: readonly (readonly [string, Html | string | undefined])[]): Html {
+  const items = rows.filter(([, value]) => value !== undefined)
+    .map(([name, value]) =>
+      html`
+        <div>
+          <dt>${name}</dt>
+          <dd>${value}</dd>
+        </div>
+      `
+    );
+  return html`<dl class="facts">${items}</dl>`;
+}
+
+/** The cost of a look, and the button that accepts it. */
+export function askToLook(action: string, cost: string): Html {
+  const form = html`
+    <form method="post" action="${action}"><button class="button primary">Look now</button></form>
+  `;
+  return emptyState("eye", "Looking means receiving on this broker", cost, form);
+}
+
+/** What an earlier look found. */
+export function lookedAt(
+  site: Site,
+  action: string,
+  cost: string,
+  atMs: number,
+  found: Html,
+): Html {
+  return html`
+    <form class="notice" method="post" action="${action}">
+      <span>As seen ${ago(atMs, site.now())}. ${cost}</span>
+      <button class="button">Look again</button>
+    </form>
+    ${found}
+  `;
+}
+
+/** How the buttons of a change appear. */
+export interface ActionStyle {
+  readonly suffix?: string;
+  readonly primary?: boolean;
+  /** False for poison, which can only be dropped. */
+  readonly mendable?: boolean;
+}
+
+/** The buttons that plan a change of dead letters: one by `ref`, or all that match `where`. */
+export function actions(
+  site: Site,
+  selection: { readonly queue: string; readonly where?: string; readonly ref?: string },
+  { suffix = "", primary = true, mendable = true }: ActionStyle,
+): Html | undefined {
+  if (site.options.write !== true) return undefined;
+  const mend = html`
+    <button class="button ${primary && "primary"}" name="action"
+      value="redrive">${icon("redrive")}Redrive${suffix}</button>
+    <a class="button" href="${site.link("edit", selection)}">${icon("edit")}Edit${suffix}</a>
+  `;
+  return html`
+    <form class="actions" method="post" action="${site.link("plan", selection)}">
+      ${mendable && mend}
+      <button class="button risky" name="action" value="drop">${icon("drop")}Drop${suffix}</button>
+    </form>
+  `;
+}

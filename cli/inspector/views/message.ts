@@ -1,0 +1,159 @@
+/**
+ * The page of one message, and that of a trace.
+ *
+ * @module
+ */
+
+import type { FoundMessage } from "@bq/core/operations";
+import { html } from "hono/html";
+import type { Place, Site } from "../site.ts";
+import { bytesText, coloured, dataText, MAX_CODE } from "./code.ts";
+import { ago, count, date, type Html, shown, size } from "./format.ts";
+import { actions, emptyState, facts, icon, layout } from "./layout.ts";
+import { stateChip, titleOf } from "./queue.ts";
+
+const MAX_HEADERS = 100;
+
+/** The frame of a message. */
+export function messagePage(site: Site, place: Place, content: Html): Html {
+  const name = site.nameOf(place);
+  const parents = [[name, site.link("messages", { ...place })]] as const;
+  const page = html`<h1 class="unseen">A message in ${shown(name)}</h1>${content}`;
+  return layout(site, { title: `Message in ${name}`, parents }, page);
+}
+
+function card(title: string, content: Html, aside?: Html): Html {
+  return html`
+    <section
+      class="card"><div class="toolbar"><h3>${title}</h3>${aside}</div>${content}</section>
+  `;
+}
+
+function code(text: string | null | undefined): Html | undefined {
+  return text ? html`<code>${shown(text, 500)}</code>` : undefined;
+}
+
+/** Everything about one message. Without `trace`, a link leads to it. */
+export function messageDetails(
+  site: Site,
+  place: Place,
+  message: FoundMessage,
+  trace: Html | null,
+): Html {
+  const { ref, data, body, traceId } = message;
+  const cut = html`<p class="foot">Only the start of ${
+    size(body.length)
+  } is shown. The download has all of it.</p>`;
+  const json = data && dataText(data, MAX_CODE, 2);
+  const bytes = bytesText(body);
+  const href = site.link("bytes", { ...place, ref });
+  const save = html`<a class="button" href="${href}" download>${icon("download")}Download</a>`;
+  const toTrace = site.link("trace", { id: traceId.slice(0, 500), queue: place.queue });
+  const steps = trace ??
+    html`<p class="foot"><a href="${toTrace}">Find the rest of this trace</a></p>`;
+  return html`
+    <div class="heading">
+      <div class="meta"><h2>${titleOf(message)}</h2>${stateChip(place, message)}</div>
+      ${place.dead &&
+        actions(site, { queue: place.queue, ref }, { mendable: message.problem === null })}
+    </div>
+    ${failure(message)}
+    <div class="columns">
+      <div>
+        ${json && card("Data", html`${coloured(json.text)}${json.cut && cut}`)}
+        ${card(
+          "Exact bytes",
+          html`<pre class="code quiet">${bytes.text}</pre>${bytes.cut && cut}`,
+          save,
+        )}
+      </div>
+      <div>
+        ${card("Details", details(message, toTrace))}
+        ${traceId && card("Trace", steps)}
+        ${card("Headers", headers(message))}
+      </div>
+    </div>
+  `;
+}
+
+function failure({ deadLetter, problem }: FoundMessage): Html | undefined {
+  const error = deadLetter?.error || problem;
+  if (!error) return undefined;
+  return html`
+    <section class="card problem">
+      <h3>${shown(deadLetter?.exception || "Error")}</h3>
+      <pre>${shown(error, 4_000)}</pre>
+      ${problem && problem !== error && html`<p>${shown(problem, 500)}</p>`}
+    </section>
+  `;
+}
+
+function details(message: FoundMessage, toTrace: string): Html {
+  const { deadLetter, key, traceId } = message;
+  return facts([
+    ["Id", code(message.id)],
+    ["Trace id", traceId ? html`<a href="${toTrace}">${code(traceId)}</a>` : undefined],
+    ["Queue", shown(message.queue)],
+    ["Came from", deadLetter?.originalQueue ? shown(deadLetter.originalQueue) : undefined],
+    ["Attempts", count(deadLetter?.attempts ?? message.attempts)],
+    ["Created", date(message.createdAtMs)],
+    ["Failed", deadLetter ? date(deadLetter.failedAtMs) : undefined],
+    ["Key", code(key instanceof Uint8Array ? bytesText(key).text : key)],
+    ["Size", size(message.body.length)],
+  ]);
+}
+
+function headers(message: FoundMessage): Html {
+  const all = Object.entries(message.headers);
+  if (all.length === 0) return html`<p class="foot">This message has no headers.</p>`;
+  const rows = all.slice(0, MAX_HEADERS).map(([name, value]) =>
+    [shown(name), code(value) ?? ""] as const
+  );
+  const rest = all.length - rows.length;
+  return html`${facts(rows)}${rest > 0 && html`<p class="foot">And ${count(rest)} more.</p>`}`;
+}
+
+/** One message of a trace. */
+export function traceStep(site: Site, place: Place, message: FoundMessage, current: boolean): Html {
+  const href = site.link("message", { ...place, ref: message.ref });
+  return html`
+    <li class="${place.dead && "dead"}">
+      <a class="title" href="${href}" aria-current="${current ? "page" : "false"}">${titleOf(
+        message,
+      )}</a>
+      <p class="quiet meta">
+        ${stateChip(place, message)}<span>${shown(message.queue)}</span>${ago(
+          message.createdAtMs,
+          site.now(),
+        )}
+        ${current && html`<span>this message</span>`}
+      </p>
+    </li>
+  `;
+}
+
+/** The messages of a trace, the oldest first. */
+export function traceList(steps: readonly Html[], total: number): Html {
+  if (total === 0) {
+    const text = "No queue holds a message of this trace. Handled messages leave no record.";
+    return emptyState("search", "Nothing found", text);
+  }
+  const rest = total - steps.length;
+  return html`<ol class="trace">${steps}</ol>${
+    rest > 0 && html`<p class="foot">And ${count(rest)} more.</p>`
+  }`;
+}
+
+/** The frame of a trace. */
+export function tracePage(site: Site, id: string, content: Html): Html {
+  const page = html`
+    <div class="heading">
+      <div>
+        <h1>Trace</h1>
+        <p class="quiet">${code(id)}</p>
+      </div>
+    </div>
+    ${content}
+  `;
+  return layout(site, { title: "Trace", parents: [] }, page);
+}

@@ -1,0 +1,145 @@
+/**
+ * The first page: every queue with its depth, age and dead letters.
+ *
+ * @module
+ */
+
+import type { QueueStats } from "@bq/core/operations";
+import { html } from "hono/html";
+import type { Depth, Site } from "../site.ts";
+import { count, counted, duration, errorText, type Html, shown } from "./format.ts";
+import { emptyState, layout } from "./layout.ts";
+
+/** How often an open page asks for numbers, in milliseconds. */
+export const NUMBERS_MS: number = 2_000;
+
+type Counted = "ready" | "inFlight" | "delayed" | "deadLetters";
+
+/** A queue that could not be counted has no numbers, rather than zeros. */
+function numberOf(row: QueueStats, key: Counted): number | null {
+  return row.error !== undefined && key !== "deadLetters" ? null : row[key];
+}
+
+/** The depth of a queue over the time in which a page was open. */
+export function chart(depths: readonly Depth[]): Html {
+  const last = depths.at(-1);
+  if (last === undefined) return html`<span class="quiet">–</span>`;
+  const first = depths[0]!;
+  const peak = Math.max(...depths.map(({ depth }) => depth));
+  const y = (depth: number): string => (30 - 27 * depth / Math.max(peak, 4)).toFixed(1);
+  const x = (atMs: number): string =>
+    (120 * (atMs - first.atMs) / (last.atMs - first.atMs)).toFixed(1);
+  const line = depths.length === 1
+    ? `0,${y(last.depth)} 120,${y(last.depth)}`
+    : depths.map(({ atMs, depth }) => `${x(atMs)},${y(depth)}`).join(" ");
+  const label = `At most ${count(peak)} ready in the last ${duration(last.atMs - first.atMs)}`;
+  return html`
+    <svg class="chart" viewBox="0 0 120 32" preserveAspectRatio="none" role="img"
+      aria-label="${label}">
+      <title>${label}</title>
+      <polygon points="0,32 ${line} 120,32" />
+      <polyline points="${line}" />
+    </svg>
+  `;
+}
+
+/** The four sums of some queues. */
+export function tiles(rows: readonly QueueStats[], more?: Html): Html {
+  const tile = (name: string, key: Counted): Html => {
+    const known = rows.map((row) => numberOf(row, key)).filter((value) => value !== null);
+    const sum = known.length === 0 && rows.length > 0 ? null : known.reduce((a, b) => a + b, 0);
+    return html`
+      <div class="tile ${key} ${sum ? "some" : ""}">
+        <dt>${name}</dt>
+        <dd>${count(sum)}</dd>
+      </div>
+    `;
+  };
+  return html`
+    <dl class="tiles" id="tiles" data-live>
+      ${tile("Ready", "ready")}${tile("In flight", "inFlight")}${tile("Delayed", "delayed")}
+      ${tile("Dead letters", "deadLetters")}${more}
+    </dl>
+  `;
+}
+
+/** The page. `listed` is false where the broker cannot list its queues. */
+export function overviewPage(
+  site: Site,
+  { rows, listed }: { readonly rows: readonly QueueStats[]; readonly listed: boolean },
+): Html {
+  const mending = rows.filter(({ deadLetters }) => deadLetters).length;
+  const summary = `${counted(rows.length, "queue")}${
+    mending ? `, ${mending} with dead letters` : ""
+  }`;
+  const table = html`
+    <div class="card">
+      <table class="rows queues">
+        <thead>
+          <tr>
+            <th>Queue</th>
+            <th>Depth</th>
+            <th class="number">Ready</th>
+            <th class="number">In flight</th>
+            <th class="number">Delayed</th>
+            <th class="number">Oldest</th>
+            <th class="number">Dead letters</th>
+          </tr>
+        </thead>
+        <tbody>${rows.map((row) => queueRow(site, row))}</tbody>
+      </table>
+    </div>
+  `;
+  const none = emptyState("inbox", "No queues yet", "A queue appears here with its first message.");
+  const byName = html`
+    <form class="notice" action="${site.link("messages")}">
+      <span>This broker does not list its queues here. Name them when you start the inspector, or open one:</span>
+      <span
+        class="field"><input name="queue" aria-label="Name of a queue" placeholder="Name of a queue" required></span>
+      <button class="button">Open</button>
+    </form>
+  `;
+  const content = html`
+    <div class="heading">
+      <div><h1>Queues</h1><p class="quiet" id="summary" data-live>${summary}</p></div>
+      ${pause()}
+    </div>
+    ${tiles(rows)}
+    ${!listed && byName}
+    <div id="queues" data-live>${rows.length === 0 ? none : table}</div>
+  `;
+  return layout(site, { title: "Queues", live: { everyMs: NUMBERS_MS } }, content);
+}
+
+/** The switch of the live numbers. */
+export function pause(): Html {
+  return html`<button id="live" class="button live" type="button" aria-pressed="true">Live</button>`;
+}
+
+function queueRow(site: Site, row: QueueStats): Html {
+  const { queue, deadLetters, error } = row;
+  const cell = (label: string, text: string): Html =>
+    html`<td class="number ${/^[0–]$/.test(text) && "quiet"}" data-label="${label}">${text}</td>`;
+  const dead = html`
+    <a class="chip ${deadLetters ? "bad" : ""}" href="${site.link("causes", { queue })}"
+      aria-label="${count(deadLetters)} dead letters of ${shown(queue)}">${count(deadLetters)}</a>
+  `;
+  return html`
+    <tr>
+      <th scope="row">
+        <a class="title" href="${site.link("messages", { queue })}">${shown(queue)}</a>
+        ${error && html`<p class="failure">${errorText(error, 300)}</p>`}
+      </th>
+      <td class="depth">${chart(site.depthsOf(queue))}</td>
+      ${cell("Ready", count(numberOf(row, "ready")))}${cell(
+        "In flight",
+        count(numberOf(row, "inFlight")),
+      )}
+      ${cell("Delayed", count(numberOf(row, "delayed")))}${cell(
+        "Oldest",
+        duration(row.oldestAgeMs),
+      )}
+      <td class="number dead" data-label="Dead letters">${dead}</td>
+    </tr>
+  `;
+}

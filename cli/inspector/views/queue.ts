@@ -1,0 +1,261 @@
+/**
+ * The page of one queue: its numbers, the filter, and its messages or the causes of its dead letters.
+ *
+ * @module
+ */
+
+import type { FoundMessage, GroupsResult, QueueStats } from "@bq/core/operations";
+import { html } from "hono/html";
+import type { Place, Site } from "../site.ts";
+import { dataText } from "./code.ts";
+import { ago, count, counted, duration, errorText, type Html, shown, size } from "./format.ts";
+import { actions, emptyState, icon, layout } from "./layout.ts";
+import { chart, NUMBERS_MS, pause, tiles } from "./overview.ts";
+
+const MAX_CAUSES = 100;
+
+const STATES = { ready: "ready", delayed: "delayed", inFlight: "in flight" } as const;
+
+const EXAMPLES: readonly (readonly [string, string])[] = [
+  ["urn:orders:*", "by URN"],
+  ["reason:failed", "by the reason of a dead letter"],
+  ["data.shop:7", "by a member of the data"],
+  ['error~"timed out"', "the error contains a text"],
+  ["age>1h", "older than an hour"],
+  ["-reason:failed", "the opposite"],
+];
+
+/** What the page shows. */
+export interface QueueView {
+  readonly place: Place;
+  readonly tab: "causes" | "list";
+  readonly where: string;
+  readonly row: QueueStats;
+}
+
+/** The frame around a list. `wrong` says that the content is the fault of the filter. */
+export function queuePage(site: Site, view: QueueView, content: Html, wrong = false): Html {
+  const { place: { queue, dead }, tab, where, row } = view;
+  const link = (name: string, href: string, current: boolean): Html =>
+    html`<a href="${href}" aria-current="${current ? "page" : "false"}">${name}</a>`;
+  const depth = html`
+    <div class="tile wide">
+      <dt>Depth${row.oldestAgeMs !== null &&
+        html`<span>oldest ${duration(row.oldestAgeMs)}</span>`}</dt>
+      <dd>${chart(site.depthsOf(queue))}</dd>
+    </div>
+  `;
+  const page = html`
+    <div class="heading"><h1>${shown(queue)}</h1>${pause()}</div>
+    ${row.error && html`<p class="notice bad">${errorText(row.error, 500)}</p>`}
+    ${tiles([row], depth)}
+    <nav class="tabs" aria-label="Views of this queue">
+      ${link("Messages", site.link("messages", { queue, where }), !dead)}
+      ${link("Causes", site.link("causes", { queue, where }), tab === "causes")}
+      ${link(
+        "Dead letters",
+        site.link("messages", { queue, dead: true, where }),
+        dead && tab === "list",
+      )}
+    </nav>
+    ${filterForm(site, view, wrong)}
+    ${content}
+  `;
+  const live = { from: site.link("numbers", { queue }), everyMs: NUMBERS_MS };
+  return layout(site, { title: site.nameOf(view.place), parents: [], live }, page);
+}
+
+function filterForm(site: Site, { place, tab, where }: QueueView, wrong: boolean): Html {
+  const examples = EXAMPLES.map(([text, meaning]) =>
+    html`<li><code>${text}</code> ${meaning}</li>`
+  );
+  return html`
+    <form class="filter" role="search" aria-label="Messages" action="${site.link(
+      tab === "causes" ? "causes" : "messages",
+    )}">
+      <input type="hidden" name="queue" value="${place.queue}">
+      ${place.dead && html`<input type="hidden" name="dead" value="true">`}
+      <span class="field">
+        ${icon("search")}
+        <input id="where" name="where" value="${where}" aria-label="Filter" aria-invalid="${`${wrong}`}"
+          aria-keyshortcuts="/" placeholder="data.shop:7 error~timeout age>1h"
+          autocomplete="off" autocapitalize="off" spellcheck="false">
+      </span>
+      <button class="button">Filter</button>
+      <details><summary>How to filter</summary><ul>${examples}</ul></details>
+    </form>
+  `;
+}
+
+function nothing(site: Site, place: Place, where: string): Html {
+  if (where !== "") {
+    const all = html`<a class="button" href="${
+      site.link("messages", { ...place })
+    }">Clear the filter</a>`;
+    return emptyState(
+      "search",
+      "Nothing matches",
+      "No message fits every part of the filter.",
+      all,
+    );
+  }
+  const name = shown(site.nameOf(place));
+  return place.dead
+    ? emptyState("check", "No dead letters", `Nothing lies in ${name}.`)
+    : emptyState("inbox", "No messages", `Nothing waits in ${name} right now.`);
+}
+
+/** The line above a list, with what can be done to all that match. */
+function toolbar(site: Site, place: Place, where: string, summary: string): Html {
+  const href = site.link("export", { ...place, where });
+  const save = html`<a class="button" href="${href}" download>${icon("download")}Export</a>`;
+  return html`
+    <div class="toolbar">
+      <h2>${summary}</h2>
+      ${site.cost === undefined && save}
+      ${place.dead && actions(site, { queue: place.queue, where }, { suffix: " all" })}
+    </div>
+  `;
+}
+
+/** Dead letters by cause, the largest first. */
+export function causeList(
+  site: Site,
+  { place, where }: QueueView,
+  { groups, matched, ungrouped }: GroupsResult,
+): Html {
+  if (groups.length === 0) return nothing(site, place, where);
+  const items = groups.slice(0, MAX_CAUSES).map((group) => {
+    const { filter } = group;
+    const href = site.link("messages", { ...place, where: filter });
+    const options = { primary: false, mendable: group.sample.problem === null };
+    return html`
+      <li class="cause">
+        <div class="share">
+          <strong>${count(group.count)}</strong>
+          <progress max="${matched}" value="${group
+            .count}" aria-label="Share of the dead letters"></progress>
+        </div>
+        <div class="what">
+          <a class="title" href="${href}">${shown(
+            group.error || group.reason || "No cause is recorded",
+            300,
+          )}</a>
+          <p class="quiet meta">
+            ${group.reason && html`<span class="chip bad">${shown(group.reason, 40)}</span>`}
+            ${group.urn && html`<code>${shown(group.urn)}</code>`}
+            <span>first ${ago(group.firstAtMs, site.now())}, last ${ago(
+              group.lastAtMs,
+              site.now(),
+            )}</span>
+          </p>
+        </div>
+        ${actions(site, { queue: place.queue, where: filter }, options)}
+      </li>
+    `;
+  });
+  const rest = html`<p class="foot">These are the largest causes. Filter to see the others.</p>`;
+  const summary = `${counted(matched, "dead letter")}, ${ungrouped > 0 ? "over " : ""}${
+    counted(groups.length, "cause")
+  }`;
+  return html`
+    <section class="card">
+      ${toolbar(site, place, where, summary)}
+      <ul class="causes">${items}</ul>
+      ${(groups.length > MAX_CAUSES || ungrouped > 0) && rest}
+    </section>
+  `;
+}
+
+/** The state of a message, or the reason of a dead letter. */
+export function stateChip({ dead }: Place, { state, deadLetter }: FoundMessage): Html {
+  return dead
+    ? html`<span class="chip bad">${shown(deadLetter?.reason || "dead letter", 40)}</span>`
+    : html`<span class="chip ${state}">${STATES[state]}</span>`;
+}
+
+/** What a message is called. */
+export function titleOf({ urn }: FoundMessage): string {
+  return shown(urn || "Not an envelope");
+}
+
+/** One line of a list. */
+export function messageRow(site: Site, place: Place, message: FoundMessage): Html {
+  const { data, deadLetter, ref } = message;
+  const error = deadLetter?.error || message.problem;
+  const atMs = deadLetter?.failedAtMs ?? message.createdAtMs;
+  return html`
+    <tr>
+      <th scope="row">
+        <a class="title" href="${site.link("message", { ...place, ref })}">${titleOf(message)}</a>
+        ${error && html`<p class="failure line">${shown(error)}</p>`}
+        <p class="quiet line"><code>${data === null
+          ? size(message.body.length)
+          : dataText(data, 160, 0).text}</code></p>
+      </th>
+      <td data-label="State">${stateChip(place, message)}</td>
+      <td class="number" data-label="Attempts">${count(
+        deadLetter?.attempts ?? message.attempts,
+      )}</td>
+      <td class="number" data-label="${place.dead ? "Failed" : "Created"}">${ago(
+        atMs,
+        site.now(),
+      )}</td>
+    </tr>
+  `;
+}
+
+/** The table of some rows. */
+export function messageTable(dead: boolean, rows: readonly Html[]): Html {
+  return html`
+    <table class="rows messages">
+      <thead>
+        <tr>
+          <th>Message</th>
+          <th>${dead ? "Reason" : "State"}</th>
+          <th class="number">Attempts</th>
+          <th class="number">${dead ? "Failed" : "Created"}</th>
+        </tr>
+      </thead>
+      <tbody>${rows}</tbody>
+    </table>
+  `;
+}
+
+/** One page of a list. */
+export interface ListView {
+  readonly place: Place;
+  readonly where: string;
+  readonly rows: readonly Html[];
+  readonly first: boolean;
+  readonly more: boolean;
+  /** Where the next page starts, on a broker that can tell. */
+  readonly cursor: string | undefined;
+}
+
+/** A page of messages, with the way to the next. */
+export function messageList(
+  site: Site,
+  { place, where, rows, first, more, cursor }: ListView,
+): Html {
+  if (rows.length === 0 && first) return nothing(site, place, where);
+  const page = (name: string, after?: string): Html =>
+    html`<a class="button" href="${site.link("messages", { ...place, where, after })}">${name}</a>`;
+  const next = cursor === undefined
+    ? "More follow. Filter to see them."
+    : page("Next page", cursor);
+  const part = first ? more ? "First " : "" : "Next ";
+  return html`
+    <section class="card">
+      ${toolbar(
+        site,
+        place,
+        where,
+        part + counted(rows.length, place.dead ? "dead letter" : "message"),
+      )}
+      ${messageTable(place.dead, rows)}
+      ${(more || !first) &&
+        html`<p class="foot">${!first && page("First page")} ${more && next}</p>`}
+    </section>
+  `;
+}

@@ -1,0 +1,102 @@
+/**
+ * The routes that lead to a change: editor, plan, progress and stop.
+ *
+ * @module
+ */
+
+import { BabelQueueError, type JsonObject } from "@bq/core";
+import { type Plan, planDrop, planEdit, planRedrive } from "@bq/core/operations";
+import type { Context, Hono, MiddlewareHandler } from "hono";
+import { HTTPException } from "hono/http-exception";
+import { changeOf } from "./changes.ts";
+import { atHand, only, placeOf } from "./reading.ts";
+import type { Site } from "./site.ts";
+import { editableText, editPage } from "./views/edit.ts";
+import { jobPage } from "./views/job.ts";
+
+/** Adds the pages that write. Without `write`, each of them is refused. */
+export function addWriting(app: Hono, site: Site): void {
+  const writable: MiddlewareHandler = (_, next) => {
+    if (site.options.write === true) return next();
+    const message = "Cannot change anything: this inspector is read-only. " +
+      "Start it with --write, or mount it with 'write: true'.";
+    throw new HTTPException(403, { message });
+  };
+
+  app.get("/edit", writable, async (c) => {
+    const selection = selectionOf(c, site);
+    const { queue, ref } = selection;
+    const message = ref === "" ? null : await atHand(site, { queue, dead: true }, ref);
+    const text = editableText(message?.data ?? null);
+    return c.html(editPage(site, { ...selection, whole: text !== null, text: text ?? "{\n  \n}" }));
+  });
+
+  app.post("/plan", writable, async (c) => {
+    const selection = selectionOf(c, site);
+    const { queue, ref } = selection;
+    const where = ref === "" ? selection.where : only(ref);
+    const form = new URLSearchParams(await c.req.text());
+    const action = form.get("action");
+    const text = form.get("text") ?? "";
+    const whole = form.get("whole") === "true" && ref !== "";
+    const source = site.nameOf({ queue, dead: true });
+
+    // The plan outlives the request, so it gets a signal that ends only while it is being made.
+    const making = new AbortController();
+    const abort = (): void => making.abort();
+    c.req.raw.signal.addEventListener("abort", abort);
+    const look = { where, receive: true, signal: making.signal, ...(ref === "" ? {} : { max: 1 }) };
+    let plan: Plan;
+    try {
+      if (action === "redrive") plan = await planRedrive(site.bq, source, look);
+      else if (action === "drop") plan = await planDrop(site.bq, source, look);
+      else if (action === "edit") {
+        const check = (urn: string, data: JsonObject): unknown => site.options.check?.(urn, data);
+        plan = await planEdit(site.bq, source, { ...look, change: changeOf(text, whole), check });
+      } else {
+        const message = "Cannot plan: the action must be redrive, drop or edit.";
+        throw new HTTPException(400, { message });
+      }
+    } catch (error) {
+      if (action !== "edit" || !isRefusedData(error)) throw error;
+      return c.html(editPage(site, { ...selection, whole, text, problem: error.message }), 400);
+    } finally {
+      c.req.raw.signal.removeEventListener("abort", abort);
+    }
+    const { id } = site.jobs.add({ plan, queue, where, change: action === "edit" ? text : "" });
+    return c.redirect(site.link("job", { id }), 303);
+  });
+
+  app.get("/job", writable, (c) => c.html(jobPage(site, site.jobs.get(c.req.query("id") ?? ""))));
+
+  app.post("/apply", writable, async (c) => {
+    const job = site.jobs.get(c.req.query("id") ?? "");
+    const typed = new URLSearchParams(await c.req.text()).get("rate")?.trim();
+    const rate = typed ? Number(typed) : undefined;
+    if (rate !== undefined && !(rate > 0 && Number.isFinite(rate))) {
+      throw new HTTPException(400, { message: "Cannot start: the rate must be a number above 0." });
+    }
+    site.jobs.start(job, rate);
+    for (const message of job.plan.sample) site.forget(message);
+    return c.redirect(site.link("job", { id: job.id }), 303);
+  });
+
+  app.post("/stop", writable, (c) => {
+    const job = site.jobs.get(c.req.query("id") ?? "");
+    if (job.progress !== undefined) job.stop.abort();
+    return c.redirect(site.link("job", { id: job.id }), 303);
+  });
+}
+
+/** The dead letters that a request means: one by `ref`, or all that match `where`. */
+function selectionOf(c: Context, site: Site): { queue: string; where: string; ref: string } {
+  const { where = "", ref } = c.req.query();
+  // An empty `ref` must not widen one message to all.
+  if (ref !== undefined) only(ref);
+  return { queue: placeOf(c, site).queue, where, ref: ref ?? "" };
+}
+
+function isRefusedData(error: unknown): error is BabelQueueError {
+  return error instanceof BabelQueueError &&
+    ["invalid_data", "invalid_payload"].includes(error.code);
+}

@@ -155,16 +155,18 @@ export function gdpr(options: GdprOptions): Plugin {
     await next(data);
   };
 
+  const publish: NonNullable<Plugin["publish"]> = async (message, next) => {
+    const marks = await marksOf(message.urn);
+    if (marks !== undefined) refuseFaults(marks.faults, `publish '${message.urn}'`);
+    if (marks?.root === undefined) return await next();
+    const data = structuredClone(message.data) as JsonObject;
+    await seal(data, marks, watched);
+    return await next({ data });
+  };
+
   return {
     name: "gdpr",
-    async publish(message, next) {
-      const marks = encrypt ? await marksOf(message.urn) : undefined;
-      if (marks !== undefined) refuseFaults(marks.faults, `publish '${message.urn}'`);
-      if (marks?.root === undefined) return await next();
-      const data = structuredClone(message.data) as JsonObject;
-      await seal(data, marks, watched);
-      return await next({ data });
-    },
+    ...(encrypt && { publish }),
     handle: (ctx, next) =>
       handle(ctx, next).catch((error) => {
         throw forWorker(error);

@@ -13,6 +13,8 @@ import { outage } from "../runtime/outage.ts";
 
 /** Knows the schema of each URN. Contract: C288. */
 export interface SchemaProvider {
+  /** The URNs that it has schemas for, where it can list them. */
+  readonly urns?: readonly string[];
   /**
    * Looks up a schema. An error counts as an outage of the provider: the worker backs off and uses no attempt.
    * To refuse one message, throw a `NonRetriableError`.
@@ -56,7 +58,8 @@ export function mapProvider(
       return [urn, schemaOf(schema, `'${urn}'`)];
     }),
   );
-  return withUrns({ schemaFor: (urn) => known.get(urn) }, [...known.keys()]);
+  const urns = [...known.keys()];
+  return withUrns({ urns, schemaFor: (urn: string) => known.get(urn) }, urns);
 }
 
 const listed: WeakMap<SchemaProvider, readonly string[]> = new WeakMap();

@@ -7,7 +7,9 @@
 import { messageOf, readJsonFile, readTextFile } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { createReadStream } from "node:fs";
-import { resolve } from "node:path";
+import { mkdtemp, rm, stat, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
 import { codeOf } from "./exit.ts";
 import type { Io } from "./io.ts";
 
@@ -33,10 +35,46 @@ export function refusal(path: string): (why: string) => never {
 /** The bytes of a file, piece by piece. */
 export async function* chunksOf(io: Io, path: string): AsyncGenerator<Uint8Array> {
   try {
-    yield* path === "-" ? io.stdin : createReadStream(resolve(io.cwd, path));
+    if (path !== "-") return yield* createReadStream(resolve(io.cwd, path));
+    const input = io.stdin[Symbol.asyncIterator]();
+    for (let chunk; (chunk = await nextChunk(input, io.signal)) !== undefined;) yield chunk;
   } catch (error) {
     refusal(path)(reasonOf(error));
   }
+  io.signal.throwIfAborted();
+}
+
+/** The next bytes of an input that may stay silent for ever; undefined at its end and after Ctrl-C. */
+export function nextChunk(
+  input: AsyncIterator<Uint8Array>,
+  signal: AbortSignal,
+): Promise<Uint8Array | undefined> {
+  return new Promise((resolve, reject) => {
+    const stop = (): void => resolve(undefined);
+    if (signal.aborted) return stop();
+    signal.addEventListener("abort", stop, { once: true });
+    input.next().then(({ done, value }) => resolve(done ? undefined : value), reject)
+      .finally(() => signal.removeEventListener("abort", stop));
+  });
+}
+
+/** A path that can be read twice: that of a file, or of a temporary copy of a pipe. */
+export async function rereadable(
+  io: Io,
+  path: string,
+): Promise<{ readonly path: string; remove(): Promise<void> }> {
+  const isFile = path !== "-" &&
+    await stat(resolve(io.cwd, path)).then((found) => found.isFile(), () => true);
+  if (isFile) return { path, remove: () => Promise.resolve() };
+  const folder = await mkdtemp(join(io.env["TMPDIR"] || tmpdir(), "bq-"));
+  const remove = (): Promise<void> => rm(folder, { recursive: true, force: true });
+  try {
+    await writeFile(join(folder, "input"), chunksOf(io, path));
+  } catch (error) {
+    await remove();
+    throw error;
+  }
+  return { path: join(folder, "input"), remove };
 }
 
 /** The bytes of a file. */

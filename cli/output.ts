@@ -62,7 +62,7 @@ export class Output {
   }
 
   /** Prints a table that fits the terminal; with `--json`, each row as a line of JSON. */
-  table<Row>(columns: readonly Column<Row>[], rows: readonly Row[]): void {
+  table<Row>(columns: readonly Column<Row>[], rows: readonly Row[], titles = true): void {
     if (this.json) return rows.forEach((row) => this.value(row));
     if (rows.length === 0) return;
     const { isTTY, columns: room } = this.#io.stdout;
@@ -78,6 +78,7 @@ export class Output {
     );
     if (isTTY) narrow(widths, columns, room || 80);
     texts.forEach((row, line) => {
+      if (line === 0 && !titles) return;
       const parts = row.flatMap((whole, at): Part[] => {
         const [part, text] = [cells[line]![at]!, cut(whole, widths[at]!)];
         const styled = typeof part === "string" ? text : { ...part, text };

@@ -7,9 +7,19 @@
 import { messageOf } from "@bq/core/transport";
 import { Command, CommanderError, type CommandUnknownOpts } from "@commander-js/extra-typings";
 import { examples, positive } from "./arguments.ts";
-import { EXIT, exitCodeOf } from "./exit.ts";
+import { addChecks } from "./commands/checks.ts";
+import { addCompletion } from "./commands/completion.ts";
+import { addDlqLook } from "./commands/dlq_look.ts";
+import { addDlqWrite } from "./commands/dlq_write.ts";
+import { addLook } from "./commands/look.ts";
+import { addPublish } from "./commands/publish.ts";
+import { addServe } from "./commands/serve.ts";
+import { addTransfer } from "./commands/transfer.ts";
+import { Declined } from "./consent.ts";
+import { codeOf, EXIT, exitCodeOf } from "./exit.ts";
 import type { Io } from "./io.ts";
 import { secretsOf } from "./secrets.ts";
+import { FilterUsageError } from "./selection.ts";
 import { Session } from "./session.ts";
 
 const VERSION = "0.1.0";
@@ -75,16 +85,29 @@ function programOf(session: Session): CommandUnknownOpts {
     session.options = program.opts();
     out.json = program.opts().json ?? false;
   });
+  addLook(program, session);
+  addPublish(program, session);
+  const dlq = program.command("dlq")
+    .description("group, list, show, redrive, drop and edit dead letters")
+    .addHelpText("after", examples("bq dlq groups orders.dlq", "bq dlq redrive --help"));
+  addDlqLook(dlq, session);
+  addDlqWrite(dlq, session);
+  addTransfer(program, session);
+  addChecks(program, session);
+  addServe(program, session);
+  addCompletion(program);
   return program;
 }
 
 async function report(error: unknown, { out, io }: Session): Promise<number> {
   await out.flush().catch(() => {});
   if (error instanceof CommanderError) return error.exitCode === 0 ? EXIT.done : EXIT.usage;
-  if (io.signal.aborted) {
+  if (io.signal.aborted && codeOf(error) !== "publish_uncertain") {
     out.note("Interrupted. Nothing was changed.");
     return EXIT.interrupted;
   }
-  out.problem("error", messageOf(error));
+  if (error instanceof Declined) out.note(error.message);
+  else out.problem("error", messageOf(error));
+  if (error instanceof FilterUsageError) error.lines.forEach((line) => out.note("  ", line));
   return exitCodeOf(error);
 }

@@ -9,6 +9,7 @@ import { firstOf, type Transport } from "@bq/core/transport";
 import { transportOf } from "./brokers.ts";
 import { type Config, loadConfig } from "./config.ts";
 import { EXIT, UsageError } from "./exit.ts";
+import { nextChunk } from "./files.ts";
 import type { Io } from "./io.ts";
 import { Output } from "./output.ts";
 import { secretsOf } from "./secrets.ts";
@@ -34,6 +35,8 @@ export class Session {
   exitCode: number = EXIT.done;
   #config: Promise<Config> | undefined;
   #client: Promise<BabelQueue> | undefined;
+  #typed: AsyncIterator<Uint8Array> | undefined;
+  #unread = "";
   /** Ends the wait for the first connection. */
   #connecting: AbortController | undefined;
 
@@ -63,7 +66,7 @@ export class Session {
     return bq;
   }
 
-  /** The client, for a command that also has something to say of a broker that is down. */
+  /** The client, for a command that also reports on a broker that refuses it. */
   unconnectedClient(): Promise<BabelQueue> {
     return this.#client ??= this.#makeClient();
   }
@@ -72,6 +75,19 @@ export class Session {
   async queues(named: readonly string[] = []): Promise<{ readonly queues?: readonly string[] }> {
     const queues = named.length > 0 ? named : (await this.config()).queues;
     return queues === undefined ? {} : { queues };
+  }
+
+  /** The next line that is typed, with its line break; nothing after Ctrl-C or Ctrl-D. */
+  async answer(): Promise<string> {
+    const typed = this.#typed ??= this.io.stdin[Symbol.asyncIterator]();
+    while (!this.#unread.includes("\n")) {
+      const chunk = await nextChunk(typed, this.io.signal);
+      if (chunk === undefined) return "";
+      this.#unread += new TextDecoder().decode(chunk);
+    }
+    const line = this.#unread.slice(0, this.#unread.indexOf("\n") + 1);
+    this.#unread = this.#unread.slice(line.length);
+    return line;
   }
 
   /** Closes the client, if one was made. */

@@ -10,6 +10,7 @@ import { widened } from "./widened_types.js";
 
 interface NpmFields {
   readonly description?: string;
+  readonly bin?: Readonly<Record<string, string>>;
   readonly engines?: Readonly<Record<string, string>>;
   readonly dependencies?: Readonly<Record<string, string>>;
   readonly peerDependencies?: Readonly<Record<string, string>>;
@@ -45,7 +46,8 @@ export async function npmForm({ config, folder }: Package, scratch: string): Pro
   // The peers of the root are for an install from a git URL, where it holds the brokers too.
   const { peerDependencies, peerDependenciesMeta }: Partial<NpmFields> = folder === "" ? {} : npm;
   const fields = { description, engines, sideEffects: false, dependencies, peerDependencies };
-  const complete = { ...packed, ...fields, peerDependenciesMeta };
+  const programs = await programsOf(npm, `${inside}/package`);
+  const complete = { ...packed, ...fields, peerDependenciesMeta, ...programs };
   await Deno.writeTextFile(path, JSON.stringify(complete, null, 2) + "\n");
   await Deno.copyFile(`${root}LICENSE`, `${inside}/package/LICENSE`);
   for (const types of filesBelow(`${inside}/package`, ".d.ts")) {
@@ -58,6 +60,18 @@ export async function npmForm({ config, folder }: Package, scratch: string): Pro
     .filter((imported) => !known.has(imported))
     .map((imported) => `${name} imports ${imported}, which is none of its dependencies`);
   return { tarball, problems };
+}
+
+/** Makes the programs of a package executable, and returns the fields that name them. */
+async function programsOf({ bin }: NpmFields, folder: string): Promise<object> {
+  if (bin === undefined) return {};
+  const files = Object.entries(bin).map(([name, file]) => [name, file.replace(/\.ts$/, ".js")]);
+  for (const [, file] of files) {
+    const path = `${folder}/${file}`;
+    const text = `#!/usr/bin/env node\n${await Deno.readTextFile(path)}`;
+    await Deno.writeTextFile(path, text, { mode: 0o755 });
+  }
+  return { bin: Object.fromEntries(files), sideEffects: files.map(([, file]) => file) };
 }
 
 /** Names of the packages that the code and the types of a folder import. */

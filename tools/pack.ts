@@ -7,6 +7,7 @@
 
 import { startRedis } from "../tests/fixtures/brokers/mod.ts";
 import { checkBundles } from "./install/bundles.ts";
+import { checkCommand } from "./install/command.ts";
 import { checkGitUrl } from "./install/git_url.ts";
 import type { Setup } from "./install/project.ts";
 import { checkTarballs, installTarballs } from "./install/tarballs.ts";
@@ -39,9 +40,11 @@ async function pack(): Promise<string[]> {
 async function check(): Promise<void> {
   const redis = await startRedis();
   const setup: Setup = { scratch, redisUrl: redis.url, problems };
+  const packed = pack();
   await sideBySide(
-    checkGitUrl(setup),
-    pack().then(async (tarballs) => {
+    checkGitUrl(setup, packed),
+    packed.then((tarballs) => checkCommand(setup, tarballs)),
+    packed.then(async (tarballs) => {
       const project = await installTarballs(setup, tarballs);
       await sideBySide(checkBundles(project), checkTarballs(project, tarballs));
     }),

@@ -79,6 +79,8 @@ const LONG: readonly RegExp[] = [
   /(artemis|kafka)\/exit|kafka\/undecodable/,
   // Slow programs on the other side.
   /(artemis|sqs)\/interop_python|artemis\/jms|kafka\/(compression|transactions)|bus\/examples/,
+  // The command on each broker that takes long to start, and on every platform.
+  /cli\/(brokers|platforms)_test/,
   // Tests of the launchers, which every other file uses.
   /brokers\/(amqp|artemis|kafka)_test|rabbitmq\/launcher/,
 ];

@@ -24,7 +24,7 @@ const { workspace }: { workspace: string[] } = JSON.parse(
   readFileSync(new URL("../../deno.json", import.meta.url), "utf8"),
 );
 
-for (const broker of workspace.map((path) => path.replace("./transports/", ""))) {
+for (const broker of workspace.flatMap((path) => /transports\/(.+)/.exec(path)?.[1] ?? [])) {
   test(`@bq/${broker} resolves by its name, and stands on the same core`, async () => {
     const factory = broker === "azure-service-bus" ? "serviceBus" : broker;
     const { [factory]: transport }: Record<string, (options: unknown) => unknown> = await import(

@@ -6,13 +6,14 @@
 
 import { must } from "../npm_form.ts";
 import { root, run } from "../shell.ts";
+import { checkCommandBesideGitUrl } from "./command.ts";
 import { CLIENTS, HANDLED } from "./programs.ts";
 import { Project, type Setup } from "./project.ts";
 
 const MAX_MEGABYTES = 30;
 
 /** Installs the working tree, committed or not, from a repository of its own. */
-export async function checkGitUrl(setup: Setup): Promise<void> {
+export async function checkGitUrl(setup: Setup, tarballs: Promise<string[]>): Promise<void> {
   const url = await repositoryOfTree(`${setup.scratch}/repository.git`);
   for (const [installer, platform] of [["npm", "node22"], ["bun", "bun"]] as const) {
     const project = new Project(setup, `git-${installer}`, "@bq/core/");
@@ -26,6 +27,7 @@ export async function checkGitUrl(setup: Setup): Promise<void> {
     await project.expect(platform, ["clients.js"], errors);
     await project.add(installer, [wanted("ioredis")!]);
     await project.expect(platform, ["main.ts"], HANDLED);
+    if (installer === "npm") await checkCommandBesideGitUrl(project, await tarballs);
   }
 }
 

@@ -40,11 +40,13 @@ for (const transport of transports) {
 `;
 }
 
-/** Imports every entry point of every package. */
+/** Imports every entry point of every package, save the one that runs `bq`. A git URL brings no `@bq/cli`. */
 export function entriesProgram(prefix: string): string {
   return packages().flatMap(({ config: { name }, folder, entries }) =>
     entries.map(([entry]) => (folder === "" ? name : name.replace("@bq/", prefix)) + entry.slice(1))
-  ).map((specifier, index) => `export * as entry${index} from "${specifier}";\n`).join("");
+  ).filter((specifier) => !/^@bq\/(cli\/bin|core\/cli)/.test(specifier)).map((specifier, index) =>
+    `export * as entry${index} from "${specifier}";\n`
+  ).join("");
 }
 
 /** The transport that uses each client, at `address`. Pulsar uses the WebSocket of the platform. */

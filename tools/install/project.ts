@@ -4,7 +4,7 @@
  * @module
  */
 
-import { dirname } from "node:path";
+import { basename, dirname } from "node:path";
 import { type Platform, platformPath } from "../../tests/fixtures/harness.ts";
 import { must } from "../npm_form.ts";
 import { type Finished, root, run } from "../shell.ts";
@@ -62,13 +62,23 @@ export class Project {
   }
 
   /** Runs a platform, which must end well and print every text. Returns what it printed. */
-  async expect(
+  expect(
     platform: Platform,
     args: readonly string[],
     texts: readonly string[] = [],
   ): Promise<string> {
-    const { code, output, seconds } = await this.run(programOf(platform), args);
-    const what = `${platform} ${args.join(" ").replace(root, "")}`;
+    return this.expectOf(programOf(platform), args, texts, platform);
+  }
+
+  /** The same for any program. */
+  async expectOf(
+    program: string,
+    args: readonly string[],
+    texts: readonly string[],
+    name: string = basename(program),
+  ): Promise<string> {
+    const { code, output, seconds } = await this.run(program, args);
+    const what = `${name} ${args.join(" ").replace(root, "")}`;
     const missing = texts.filter((text) => !output.includes(text));
     if (code !== 0 || missing.length > 0) {
       this.say(`${what}: exit code ${code}, missing ${JSON.stringify(missing)}\n${output}`);

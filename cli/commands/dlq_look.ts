@@ -1,0 +1,136 @@
+/**
+ * The commands that look at dead letters: `dlq groups`, `dlq ls` and `dlq show`.
+ *
+ * @module
+ */
+
+import { type Group, groups, search } from "@bq/core/operations";
+import type { CommandUnknownOpts } from "@commander-js/extra-typings";
+import { revealOf } from "../application.ts";
+import { examples } from "../arguments.ts";
+import { mayLook } from "../consent.ts";
+import { COLUMNS, printList, printMessage, shownOf } from "../messages.ts";
+import type { Column } from "../output.ts";
+import { withProgress } from "../progress.ts";
+import {
+  idArgument,
+  maxOption,
+  receiveOption,
+  revealOption,
+  selectionOf,
+  whereOption,
+} from "../selection.ts";
+import type { Session } from "../session.ts";
+import { age, counted, number, shellWord } from "../words.ts";
+
+const GROUPS: readonly Column<Group>[] = [
+  { title: "COUNT", cell: ({ count }) => number(count), right: true },
+  { title: "URN", cell: ({ urn }) => urn || "-" },
+  { title: "REASON", cell: ({ reason }) => reason || "-" },
+  { title: "FIRST", cell: ({ firstAtMs }) => age(firstAtMs), right: true },
+  { title: "LAST", cell: ({ lastAtMs }) => age(lastAtMs), right: true },
+  { title: "ERROR", cell: ({ error }) => error || "-" },
+];
+
+/** The rows that a terminal gets unless `--max` says otherwise. A program gets all. */
+const TERMINAL_ROWS = 50;
+
+/** Adds the commands to `dlq`. */
+export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
+  const { out, io } = session;
+  const screenful = (): number | undefined =>
+    io.stdout.isTTY && !out.json ? TERMINAL_ROWS : undefined;
+  const none = (queue: string, filtered: unknown): string =>
+    `No message in '${queue}'${
+      filtered ? " matches" : ""
+    }. 'bq stats' names the dead-letter queues.`;
+
+  dlq.command("groups")
+    .description("count dead letters by URN, reason and error")
+    .argument("<queue>", "the dead-letter queue")
+    .addOption(whereOption())
+    .addOption(maxOption(`the largest groups (default: ${TERMINAL_ROWS} on a terminal, else all)`))
+    .addOption(revealOption())
+    .addOption(receiveOption())
+    .addHelpText(
+      "after",
+      examples("bq dlq groups orders.dlq", "bq dlq groups orders.dlq -w 'age<1h'"),
+    )
+    .action(async (queue, { where, max = screenful(), ...options }) => {
+      const reveal = await revealOf(session, options.reveal);
+      const bq = await session.client();
+      const look = { ...selectionOf({ where }), ...await mayLook(session, bq, options.receive) };
+      const found = await withProgress(
+        session,
+        (show) => groups(bq, queue, { ...look, onProgress: show }),
+      );
+      const largest = found.groups.slice(0, max);
+      if (largest[0] === undefined) return out.note(none(queue, where));
+      if (found.ungrouped > 0) {
+        out.note(`${counted(found.ungrouped)} of rarer causes are in no group.`);
+      }
+      if (out.json) {
+        for (const one of largest) out.value({ ...one, sample: await shownOf(one.sample, reveal) });
+        return;
+      }
+      out.table(GROUPS, largest);
+      const shown = largest.length < found.groups.length ? `; ${number(largest.length)} shown` : "";
+      out.note(
+        `${counted(found.matched)} in ${
+          counted(found.groups.length, "group")
+        }${shown}. The largest:`,
+      );
+      const filter = shellWord(largest[0].filter);
+      out.note({ text: `  bq dlq ls ${shellWord(queue)} --where ${filter}`, style: "cyan" });
+    });
+
+  dlq.command("ls")
+    .description("list dead letters")
+    .argument("<queue>", "the dead-letter queue")
+    .addOption(whereOption())
+    .addOption(maxOption(`at most so many (default: ${TERMINAL_ROWS} on a terminal, else all)`))
+    .addOption(revealOption())
+    .addOption(receiveOption())
+    .addHelpText(
+      "after",
+      examples("bq dlq ls orders.dlq -w 'error~timeout'", "bq dlq ls orders.dlq --json | jq .data"),
+    )
+    .action(async (queue, options) => {
+      const { where, max = screenful() } = options;
+      const reveal = await revealOf(session, options.reveal);
+      const bq = await session.client();
+      const look = await mayLook(session, bq, options.receive);
+      const found = search(bq, queue, { ...selectionOf({ where, max }), ...look });
+      const total = await printList(out, COLUMNS.dead, found, reveal);
+      if (total === 0) out.note(none(queue, where));
+      if (total === max && !options.max) out.note(`The first ${counted(total)}; --max shows more.`);
+    });
+
+  dlq.command("show")
+    .description("show one dead letter in full: the one named, or the first that matches")
+    .argument("<queue>", "the dead-letter queue")
+    .addArgument(idArgument())
+    .addOption(whereOption())
+    .addOption(revealOption())
+    .addOption(receiveOption())
+    .addHelpText(
+      "after",
+      examples(
+        "bq dlq show orders.dlq 7b3f9c2a-e41d-4f88-9b2a-1c0d5e6f7a8b --reveal",
+        "bq dlq show orders.dlq --where 'error~timeout'",
+      ),
+    )
+    .action(async (queue, id, options) => {
+      const selection = selectionOf({ ...options, max: 1 }, id);
+      const reveal = await revealOf(session, options.reveal);
+      const bq = await session.client();
+      const look = await mayLook(session, bq, options.receive);
+      const [found] = await Array.fromAsync(search(bq, queue, { ...selection, ...look }));
+      if (found === undefined) {
+        throw new Error(
+          `Cannot show a message: '${queue}' has none${selection.where && " that matches"}`,
+        );
+      }
+      await printMessage(out, found, reveal);
+    });
+}

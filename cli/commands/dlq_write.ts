@@ -1,0 +1,108 @@
+/**
+ * The commands that mend dead letters: `dlq redrive`, `dlq drop` and `dlq edit`.
+ *
+ * @module
+ */
+
+import type { JsonObject } from "@bq/core";
+import { type FoundMessage, planDrop, planEdit, planRedrive } from "@bq/core/operations";
+import type { CommandUnknownOpts } from "@commander-js/extra-typings";
+import { applicationOf } from "../application.ts";
+import { examples, repeated } from "../arguments.ts";
+import { mayLook } from "../consent.ts";
+import { changeOf, refuseClearValues } from "../data_changes.ts";
+import { ExportFile } from "../export_file.ts";
+import { idArgument, maxOption, receiveOption, selectionOf, whereOption } from "../selection.ts";
+import type { Session } from "../session.ts";
+import { dryRunOption, rateOption, write, yesOption } from "../writer.ts";
+
+/** Adds the commands to `dlq`. */
+export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
+  const writer = (name: string, description: string) =>
+    dlq.command(name)
+      .description(description)
+      .argument("<queue>", "the dead-letter queue")
+      .addArgument(idArgument())
+      .addOption(whereOption())
+      .addOption(maxOption("at most so many messages"))
+      .addOption(rateOption())
+      .addOption(dryRunOption())
+      .addOption(yesOption())
+      .addOption(receiveOption());
+
+  writer("redrive", "send dead letters back to their queue")
+    .option("--to <queue>", "another queue than the one that each came from")
+    .option("--bypass", "mark them as a replay, so that handlers skip their effects")
+    .addHelpText(
+      "after",
+      examples(
+        "bq dlq redrive orders.dlq --where 'data.shop:7' --dry-run",
+        "bq dlq redrive orders.dlq --where 'error~timeout' --rate 50 --yes",
+      ),
+    )
+    .action((queue, id, { to, bypass, ...options }) =>
+      write(session, options, {
+        details: bypass ? ["as a replay: handlers skip their effects"] : [],
+        plan: async (bq) =>
+          planRedrive(bq, queue, {
+            ...selectionOf(options, id),
+            ...await mayLook(session, bq, options.receive ?? options.yes),
+            toQueue: to,
+            bypass,
+          }),
+      })
+    );
+
+  writer("drop", "remove dead letters")
+    .option("--keep <file>", "first add them to this export, which 'bq import' reads")
+    .addHelpText(
+      "after",
+      examples("bq dlq drop orders.dlq --where 'age>30d' --keep dropped.ndjson"),
+    )
+    .action(async (queue, id, { keep, ...options }) => {
+      const file = keep === undefined ? undefined : new ExportFile(session.io, keep);
+      await write(session, options, {
+        details: [file ? `kept in '${keep}'` : "for good; --keep FILE would keep a copy"],
+        plan: async (bq) =>
+          planDrop(bq, queue, {
+            ...selectionOf(options, id),
+            ...await mayLook(session, bq, options.receive ?? options.yes),
+            keep: file && ((lines) => file.add(lines)),
+          }),
+        prepare: async () => await file?.open("append"),
+      }).finally(() => file?.close());
+    });
+
+  writer("edit", "change the data of dead letters, check it, and send them again")
+    .option("--set <path=value>", "set a member; a value that is no JSON is a text", repeated)
+    .option("--unset <path>", "remove a member", repeated)
+    .option("--patch <json>", "a JSON merge patch, @file, or - for standard input")
+    .option("--to <queue>", "another queue than the one that each came from")
+    .addHelpText(
+      "after",
+      examples(
+        "bq dlq edit orders.dlq --where 'data.currency:EURO' --set currency=EUR",
+        `bq dlq edit orders.dlq 7b3f9c2a-e41d-4f88-9b2a-1c0d5e6f7a8b --patch '{"items":[]}'`,
+      ),
+    )
+    .action(async (queue, id, { to, ...options }) => {
+      const { steps, apply } = await changeOf(session.io, options);
+      const application = await applicationOf(session);
+      const change = async (data: JsonObject, { urn }: FoundMessage): Promise<JsonObject> => {
+        const changed = apply(await application.decrypt(urn, data));
+        if (!application.encrypts) refuseClearValues(data, changed);
+        await application.check(urn, changed);
+        return await application.encrypt(urn, changed);
+      };
+      await write(session, options, {
+        details: steps,
+        plan: async (bq) =>
+          planEdit(bq, queue, {
+            ...selectionOf(options, id),
+            ...await mayLook(session, bq, options.receive ?? options.yes),
+            toQueue: to,
+            change,
+          }),
+      });
+    });
+}

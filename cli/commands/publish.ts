@@ -1,0 +1,62 @@
+/**
+ * The command `publish`.
+ *
+ * @module
+ */
+
+import type { CommandUnknownOpts } from "@commander-js/extra-typings";
+import { applicationOf } from "../application.ts";
+import { examples, positive, repeated } from "../arguments.ts";
+import { objectOf, pairOf } from "../data_changes.ts";
+import type { Session } from "../session.ts";
+
+/** Adds the command. */
+export function addPublish(program: CommandUnknownOpts, session: Session): void {
+  const { out, io } = session;
+  program.command("publish")
+    .description("publish one message, checked and encrypted as the config says")
+    .argument("<urn>")
+    .argument("<data>", "a JSON object, @file, or - for standard input")
+    .option("-q, --queue <queue>", "default: the config's options.queue, or 'default'")
+    .option("--key <key>", "the key, on a broker that has keys")
+    .option("-H, --header <name=value>", "a header; may be repeated", repeated)
+    .option("--delay <seconds>", "the wait before the first delivery", positive)
+    .option("--trace-id <id>", "the trace to continue")
+    .option("--dry-run", "check the data and send nothing")
+    .addHelpText(
+      "after",
+      examples(
+        `bq publish urn:babel:orders:created '{"order_id":1042}' --queue orders`,
+        "bq publish urn:babel:mail:send @mail.json --queue mail --delay 60",
+      ),
+    )
+    .action(async (urn, given, { key, header, delay, traceId, dryRun, ...options }) => {
+      const data = await objectOf(io, given, "the data");
+      const headers = Object.fromEntries((header ?? []).map((one) => pairOf(one, "--header")));
+      const application = await applicationOf(session);
+      await application.check(urn, data);
+      if (dryRun) {
+        await application.encrypt(urn, data);
+        return out.json
+          ? out.value({ urn, dryRun })
+          : out.line("The data is valid. Nothing was sent.");
+      }
+      const bq = await session.client();
+      for (const plugin of application.plugins) bq.use(plugin);
+      const { queue = bq.internals.queue } = options;
+      if (header && !bq.transport.capabilities.headers) {
+        out.problem("warning", "this broker carries no headers, so the message has none");
+      }
+      // Ctrl-C does not end the wait for the confirmation: the outcome would be unknown.
+      const id = await bq.publish(urn, data, {
+        queue,
+        headers,
+        ...(key === undefined ? {} : { key }),
+        ...(traceId === undefined ? {} : { traceId }),
+        ...(delay === undefined ? {} : { delayMs: Math.ceil(delay * 1_000) }),
+      });
+      if (out.json) return out.value({ id, urn, queue });
+      out.line(id);
+      out.note(`Published to '${queue}'.`);
+    });
+}

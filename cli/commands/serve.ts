@@ -1,0 +1,63 @@
+/**
+ * The commands that open the inspector: `serve` and `demo`.
+ *
+ * @module
+ */
+
+import type { BabelQueue, JsonObject } from "@bq/core";
+import { type CommandUnknownOpts, InvalidArgumentError } from "@commander-js/extra-typings";
+import { applicationOf } from "../application.ts";
+import { examples } from "../arguments.ts";
+import type { serveInspector } from "../inspector/serve.ts";
+import type { Session } from "../session.ts";
+
+function port(text: string): number {
+  if (/^\d{1,5}$/.test(text) && Number(text) <= 65_535) return Number(text);
+  throw new InvalidArgumentError("It must be from 0 to 65535; 0 takes a free port.");
+}
+
+/** Adds the commands. */
+export function addServe(program: CommandUnknownOpts, session: Session): void {
+  program.command("serve")
+    .description("open the inspector page on this machine")
+    .argument("[queues...]", "default: those of the config, or all that the broker lists")
+    .option("-p, --port <port>", "the port; 0 takes a free one", port)
+    .option("--host <host>", "the address to listen on (default: loopback)")
+    .option("--write", "allow redrive, drop and edit")
+    .addHelpText("after", examples("bq serve", "bq serve orders mail --write --port 8080"))
+    .action(async (named, options) => {
+      const application = await applicationOf(session);
+      const check = async (urn: string, data: unknown): Promise<void> =>
+        await application.check(urn, await application.decrypt(urn, data as JsonObject));
+      const queues = await session.queues(named);
+      await serve(session, await session.client(), { ...options, ...queues, check });
+    });
+
+  program.command("demo")
+    .description("open the inspector on a shop in memory; it needs no broker")
+    .option("-p, --port <port>", "the port; 0 takes a free one", port)
+    .addHelpText("after", examples("bq demo"))
+    .action(async (options) => {
+      const { startDemo } = await import("../inspector/demo.ts");
+      const demo = await startDemo();
+      await serve(session, demo.bq, { ...options, write: true }).finally(() => demo.stop());
+    });
+}
+
+/** Ctrl-C is the way to end a server, so its exit code is 0. */
+async function serve(
+  { out, io: { signal } }: Session,
+  bq: BabelQueue,
+  options: NonNullable<Parameters<typeof serveInspector>[1]>,
+): Promise<void> {
+  const server = await (await import("../inspector/serve.ts")).serveInspector(bq, options);
+  const { url } = server;
+  if (out.json) out.value({ url, write: options.write ?? false });
+  else out.line(url);
+  const rights = options.write
+    ? "It may redrive, drop and edit"
+    : "It only reads; --write allows more";
+  out.note(`Open this address. ${rights}. Ctrl-C ends it.`);
+  if (!signal.aborted) await new Promise((end) => signal.addEventListener("abort", end));
+  await server.close();
+}

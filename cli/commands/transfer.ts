@@ -1,0 +1,140 @@
+/**
+ * The commands that move messages to a file and back: `export` and `import`.
+ *
+ * @module
+ */
+
+import type { BabelQueue } from "@bq/core";
+import { exportMessages, type ImportOptions, type Plan, planImport } from "@bq/core/operations";
+import { messageOf } from "@bq/core/transport";
+import type { CommandUnknownOpts } from "@commander-js/extra-typings";
+import { count, examples } from "../arguments.ts";
+import { mayLook } from "../consent.ts";
+import { EXIT } from "../exit.ts";
+import { ExportFile } from "../export_file.ts";
+import { rereadable } from "../files.ts";
+import { valuesOf } from "../json_values.ts";
+import { type ShowProgress, withProgress } from "../progress.ts";
+import { maxOption, receiveOption, selectionOf, whereOption } from "../selection.ts";
+import type { Session } from "../session.ts";
+import { counted } from "../words.ts";
+import { dryRunOption, rateOption, write, yesOption } from "../writer.ts";
+
+/** The characters that are gathered for one write to the disk. */
+const BATCH_LENGTH = 4_000_000;
+
+/** Adds the commands. */
+export function addTransfer(program: CommandUnknownOpts, session: Session): void {
+  const { out, io } = session;
+
+  program.command("export")
+    .description("write messages as NDJSON, with exact bytes, headers and key; they stay queued")
+    .argument("<queue>")
+    .option("-o, --out <file>", "a new file, instead of standard output")
+    .addOption(whereOption())
+    .addOption(maxOption("at most so many messages"))
+    .addOption(receiveOption())
+    .addHelpText(
+      "after",
+      examples("bq export orders.dlq --out night.ndjson", "bq export orders.dlq | gzip > night.gz"),
+    )
+    .action(async (queue, options) => {
+      const bq = await session.client();
+      const look = await mayLook(session, bq, options.receive);
+      const lines = exportMessages(bq, queue, { ...selectionOf(options), ...look });
+      await exportTo(session, lines, options.out);
+    });
+
+  program.command("import")
+    .description("publish the messages of an export, byte for byte")
+    .argument("<file>", "an export, or - for standard input")
+    .option("-q, --queue <queue>", "another queue than the one that each came from")
+    .option("--skip <count>", "leave out the first messages, to finish an earlier run", count)
+    .addOption(maxOption("at most so many messages"))
+    .addOption(rateOption())
+    .addOption(dryRunOption())
+    .addOption(yesOption())
+    .addHelpText(
+      "after",
+      examples("bq import night.ndjson", "zcat night.gz | bq import - --queue orders.dlq --yes"),
+    )
+    .action(async (name, { queue, skip, max, ...options }) => {
+      let file: Awaited<ReturnType<typeof rereadable>> | undefined;
+      await write(session, options, {
+        async plan(bq) {
+          const { path } = file = await rereadable(io, name);
+          return await planOf(session, bq, { path, name }, { queue, skip, max });
+        },
+        resume: ({ skip }) =>
+          skip ? `For the rest, run the command with --skip ${skip}.` : "Run the command again.",
+      }).finally(() => file?.remove());
+    });
+}
+
+/** The operation counts values, so its error gets the place of the value in the file. */
+async function planOf(
+  { io }: Session,
+  bq: BabelQueue,
+  { path, name }: { readonly path: string; readonly name: string },
+  options: ImportOptions,
+): Promise<Plan> {
+  let [lastLine, inLine] = [0, 0];
+  async function* lines(): AsyncGenerator<string> {
+    for await (const { line, text } of valuesOf(io, path, name)) {
+      [lastLine, inLine] = [line, line === lastLine ? inLine + 1 : 1];
+      yield text.replace(/\r?\n/g, " ");
+    }
+  }
+  try {
+    return await planImport(bq, lines, { ...options, signal: io.signal });
+  } catch (cause) {
+    const [, why] = /^Cannot import line \d+: (.*)/s.exec(messageOf(cause)) ?? [];
+    if (why === undefined) throw cause;
+    const place = `${inLine > 1 ? `value ${inLine} of ` : ""}line ${lastLine}`;
+    throw new Error(`Cannot import ${place}: ${why}. Nothing was sent.`, { cause });
+  }
+}
+
+async function exportTo(
+  session: Session,
+  lines: AsyncIterable<string>,
+  name: string | undefined,
+): Promise<void> {
+  const { out, io } = session;
+  const file = name === undefined ? undefined : new ExportFile(io, name);
+  let [done, length, batch] = [0, 0, [] as string[]];
+  const copy = async (show: ShowProgress): Promise<void> => {
+    for await (const line of lines) {
+      show(++done);
+      if (file === undefined) {
+        out.line(line);
+        if (!await out.ready()) return;
+      } else if (batch.push(line) > 0 && (length += line.length) > BATCH_LENGTH) {
+        await file.add(batch);
+        [length, batch] = [0, []];
+      }
+    }
+  };
+  await file?.open("new");
+  try {
+    // Lines and progress would overwrite each other on one terminal.
+    await (!file && io.stdout.isTTY ? copy(() => {}) : withProgress(session, copy)).catch(
+      (error) => {
+        if (!io.signal.aborted) throw error;
+      },
+    );
+    await file?.add(batch);
+  } catch (error) {
+    if (done > 0) out.note("The export is not complete.");
+    throw error;
+  } finally {
+    await file?.close();
+  }
+  if (!await out.flush()) return;
+  const stopped = io.signal.aborted;
+  if (file && out.json) out.value({ file: name, done, stopped });
+  out.note(
+    `${stopped ? "Interrupted. " : ""}Exported ${counted(done)}${file ? ` to '${name}'` : ""}.`,
+  );
+  if (stopped) session.exitCode = EXIT.interrupted;
+}

@@ -1,0 +1,46 @@
+/**
+ * Asks before a command changes a queue, or looks at one where looking has a cost.
+ *
+ * @module
+ */
+
+import type { BabelQueue } from "@bq/core";
+import { lookCost } from "@bq/core/operations";
+import { UsageError } from "./exit.ts";
+import type { Session } from "./session.ts";
+
+/** The person said no. */
+export class Declined extends Error {
+  override readonly name = "Declined";
+}
+
+/** True when a person can see a question and answer it. */
+export function canAsk({ io }: Session): boolean {
+  return Boolean(io.stdin.isTTY && io.stderr.isTTY);
+}
+
+/** Returns on a yes. Anything else, also the end of the input, is a no. */
+export async function confirm(session: Session, question: string): Promise<void> {
+  session.out.ask({ text: `${question} [y/N] `, style: "bold" });
+  const answer = await session.answer();
+  if (!answer.endsWith("\n")) session.out.note();
+  session.io.signal.throwIfAborted();
+  if (!/^y(es)?$/i.test(answer.trim())) throw new Declined("Nothing was changed.");
+}
+
+/** The options with which an operation may look at a queue. Where that costs, it says so and asks. */
+export async function mayLook(
+  session: Session,
+  bq: BabelQueue,
+  agreed: boolean | undefined,
+): Promise<{ readonly receive: boolean; readonly signal: AbortSignal }> {
+  const cost = lookCost(bq);
+  if (cost !== undefined) {
+    session.out.note({ text: cost, style: "yellow" });
+    if (!agreed && !canAsk(session)) {
+      throw new UsageError("Cannot ask without a terminal: pass --receive to look all the same");
+    }
+    if (!agreed) await confirm(session, "Look at the messages?");
+  }
+  return { receive: cost !== undefined, signal: session.io.signal };
+}

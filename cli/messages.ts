@@ -1,0 +1,130 @@
+/**
+ * Prints messages: as rows of a table, as JSON, and one in full.
+ *
+ * @module
+ */
+
+import type { JsonObject } from "@bq/core";
+import type { FoundMessage } from "@bq/core/operations";
+import { toBase64Text } from "@bq/core/transport";
+import type { Column, Output } from "./output.ts";
+import { jsonText } from "./printable.ts";
+import type { Reveal } from "./secrets.ts";
+import { age, moment, number } from "./words.ts";
+
+/** A message as it is printed: without its bytes, which hold ciphertexts, and with data that may be shown. */
+export interface Shown extends Omit<FoundMessage, "body" | "key" | "cursor"> {
+  readonly key: string | { readonly base64: string } | null;
+  readonly bytes: number;
+}
+
+/** Makes what is printed of a message. */
+export async function shownOf(found: FoundMessage, reveal: Reveal): Promise<Shown> {
+  const { queue, state, ref, id, urn, traceId, attempts, createdAtMs } = found;
+  const { problem, deadLetter, headers, key = null, body } = found;
+  const data: JsonObject | null = await reveal(found);
+  return {
+    ...{ queue, state, ref, id, urn, traceId, attempts, createdAtMs, data, problem, deadLetter },
+    headers,
+    key: key instanceof Uint8Array ? { base64: toBase64Text(key) } : key,
+    bytes: body.length,
+  };
+}
+
+/** The name by which the next command finds a message. */
+export function nameOf({ id, ref }: Pick<FoundMessage, "id" | "ref">): string {
+  return /^[\w.-]{1,40}$/.test(id) ? id : `ref:${ref}`;
+}
+
+const ID: Column<Shown> = { title: "ID", cell: nameOf, whole: true };
+const URN: Column<Shown> = { title: "URN", cell: ({ urn }) => urn || "-" };
+const AGE: Column<Shown> = { title: "AGE", cell: (one) => age(one.createdAtMs), right: true };
+const DATA: Column<Shown> = {
+  title: "DATA",
+  cell: ({ data, problem }) => problem === null ? jsonText(data) : { text: problem, style: "red" },
+};
+const ERROR: Column<Shown> = {
+  title: "ERROR",
+  cell: ({ deadLetter, problem }) => deadLetter?.error || deadLetter?.reason || problem || "-",
+};
+
+/** The columns of each list. */
+export const COLUMNS: Readonly<Record<"peek" | "dead" | "trace", readonly Column<Shown>[]>> = {
+  peek: [ID, URN, { title: "STATE", cell: ({ state }) => state }, AGE, DATA],
+  dead: [ID, URN, {
+    title: "FAILED",
+    cell: ({ deadLetter }) => age(deadLetter?.failedAtMs),
+    right: true,
+  }, ERROR],
+  trace: [{ title: "QUEUE", cell: ({ queue }) => queue }, ID, URN, AGE, ERROR],
+};
+
+/** Rows that share the widths of their columns. More would have to wait in memory. */
+const PAGE_ROWS = 1_000;
+
+/** Prints a list as it is read, and returns its length. */
+export async function printList(
+  out: Output,
+  columns: readonly Column<Shown>[],
+  messages: AsyncIterable<FoundMessage> | Iterable<FoundMessage>,
+  reveal: Reveal,
+): Promise<number> {
+  let [rows, total] = [[] as Shown[], 0];
+  const print = (): void => {
+    out.table(columns, rows, total === rows.length);
+    rows = [];
+  };
+  try {
+    for await (const found of messages) {
+      rows.push(await shownOf(found, reveal));
+      total++;
+      if (out.json || rows.length === PAGE_ROWS) print();
+      if (!await out.ready()) break;
+    }
+  } finally {
+    print();
+  }
+  return total;
+}
+
+/** The start of a body that is no envelope. */
+const MAX_BODY_BYTES = 2_000;
+
+/** Prints everything of one message. */
+export async function printMessage(
+  out: Output,
+  found: FoundMessage,
+  reveal: Reveal,
+): Promise<void> {
+  const shown = await shownOf(found, reveal);
+  if (out.json) return out.value(shown);
+  const { deadLetter: dead, key } = shown;
+  const fields: readonly (readonly [string, string | null | undefined])[] = [
+    ["id", shown.id],
+    ["ref", `ref:${shown.ref}`],
+    ["urn", shown.urn],
+    ["trace", shown.traceId],
+    ["created", shown.createdAtMs === null ? null : moment(shown.createdAtMs)],
+    ["attempts", number(dead?.attempts ?? shown.attempts)],
+    ["failed", dead && moment(dead.failedAtMs)],
+    ["from", dead?.originalQueue],
+    ["reason", dead?.reason],
+    ["exception", dead?.exception],
+    ["error", dead?.error],
+    ["problem", shown.problem],
+    ["key", key === null ? null : jsonText(key)],
+    ...Object.entries(shown.headers ?? {}).map(([name, value]) =>
+      ["header", `${name}: ${value}`] as const
+    ),
+    ["size", `${number(shown.bytes)} bytes`],
+  ];
+  for (const [name, value] of fields) {
+    // A stack trace keeps its lines, indented so that none passes for a field.
+    (value ? value.split(/\r?\n/) : []).forEach((line, at) =>
+      out.line({ text: (at === 0 ? name : "").padEnd(11), style: "dim" }, line)
+    );
+  }
+  out.line({ text: shown.data === null ? "body" : "data", style: "dim" });
+  if (shown.data !== null) out.text(jsonText(shown.data, 2));
+  else out.line(new TextDecoder().decode(found.body.subarray(0, MAX_BODY_BYTES)));
+}

@@ -1,0 +1,145 @@
+/**
+ * The course of every command that changes a queue: plan, ask, apply, report.
+ *
+ * @module
+ */
+
+import type { BabelQueue } from "@bq/core";
+import type { Plan, Report } from "@bq/core/operations";
+import { Option } from "@commander-js/extra-typings";
+import { positive } from "./arguments.ts";
+import { canAsk, confirm } from "./consent.ts";
+import { EXIT, exitCodeOf, UsageError } from "./exit.ts";
+import { nameOf } from "./messages.ts";
+import type { Part } from "./output.ts";
+import { cut, printable } from "./printable.ts";
+import { withProgress } from "./progress.ts";
+import type { Session } from "./session.ts";
+import { counted, number } from "./words.ts";
+
+/** The options of every writer. */
+export interface WriterOptions {
+  readonly yes?: true | undefined;
+  readonly dryRun?: true | undefined;
+  readonly rate?: number | undefined;
+}
+
+/** `--yes`. */
+export function yesOption(): Option<"-y, --yes"> {
+  return new Option("-y, --yes", "do not ask");
+}
+
+/** `--dry-run`. */
+export function dryRunOption(): Option<"--dry-run"> {
+  return new Option("--dry-run", "show the plan and change nothing");
+}
+
+/** `--rate`. */
+export function rateOption(): Option<"--rate <count>", undefined, undefined, number> {
+  return new Option("--rate <count>", "at most so many messages a second").argParser(positive);
+}
+
+const VERBS = {
+  redrive: ["Redrive", "Redrove"],
+  drop: ["Drop", "Dropped"],
+  edit: ["Edit and send", "Edited and sent"],
+  import: ["Import", "Imported"],
+} as const;
+
+/** What differs between the writers. */
+export interface Writer {
+  plan(bq: BabelQueue): Promise<Plan>;
+  /** More lines of the plan. */
+  readonly details?: readonly string[];
+  /** Runs after the yes, before the first change. */
+  prepare?(): Promise<void>;
+  /** The sentence that says how to finish a run that ended early. */
+  resume?(report: Report): string;
+}
+
+/** Runs a writer, and sets the exit code. */
+export async function write(
+  session: Session,
+  options: WriterOptions,
+  writer: Writer,
+): Promise<void> {
+  const { out, io: { signal } } = session;
+  const { yes, dryRun, rate } = options;
+  if (!yes && !dryRun && !canAsk(session)) {
+    throw new UsageError("Cannot ask without a terminal: pass --yes, or --dry-run to see the plan");
+  }
+  const plan = await writer.plan(await session.client());
+  signal.throwIfAborted();
+  const { action, queue, count, examined, skipped, targets, notes } = plan;
+  const planned = {
+    action,
+    queue,
+    count,
+    examined,
+    skipped,
+    targets,
+    notes,
+    dryRun: dryRun ?? false,
+  };
+  // The plan is the result of a dry run. Otherwise it belongs to the question, which a pipe must not hide.
+  for (const line of linesOf(plan, writer.details ?? [])) {
+    if (dryRun && !out.json) out.line(line);
+    else out.note(line);
+  }
+  const left = Object.values(skipped).some((messages) => messages > 0);
+  if (dryRun || count === 0) {
+    if (out.json) out.value({ ...planned, done: 0, failed: 0, stopped: false, error: null });
+    else if (dryRun) out.note("Dry run: nothing was changed.");
+    else out.line("Nothing was changed.");
+    if (left && !dryRun) session.exitCode = EXIT.failed;
+    return;
+  }
+  if (!yes) await confirm(session, `${VERBS[action][0]} ${counted(count)}?`);
+  await writer.prepare?.();
+  const report = await withProgress(session, (show) => {
+    show(0, count);
+    const onProgress = ({ done, failed }: Pick<Report, "done" | "failed">): void =>
+      show(done + failed, count);
+    return plan.apply({ signal, onProgress, rate });
+  });
+  const { done, failed, stopped, error } = report;
+  const why = error === undefined ? null : out.redact(error.message);
+  const result = `${VERBS[action][1]} ${number(done)} of ${counted(count)}` +
+    (failed > 0 ? `; ${number(failed)} failed.` : ".");
+  if (out.json) out.value({ ...planned, done, failed, stopped, error: why });
+  else out.line(result);
+  if (why !== null) out.problem("error", why);
+  if (stopped || error !== undefined || failed > 0) {
+    const resume = writer.resume?.(report) ?? "Run the command again for the rest.";
+    out.note(`${stopped ? "Interrupted. " : ""}Nothing is lost. ${resume}`);
+  } else if (done < count) out.note(`${counted(count - done)} had left the queue meanwhile.`);
+  session.exitCode = exitCodeOfReport(report, left);
+}
+
+function exitCodeOfReport({ done, failed, stopped, error }: Report, skipped: boolean): number {
+  if (stopped) return EXIT.interrupted;
+  if (failed === 0 && error === undefined) return skipped ? EXIT.partly : EXIT.done;
+  if (done > 0) return EXIT.partly;
+  return exitCodeOf(error) === EXIT.unreachable ? EXIT.unreachable : EXIT.failed;
+}
+
+const MAX_SAMPLE = 3;
+
+function linesOf(plan: Plan, details: readonly string[]): Part[] {
+  const { action, queue, count, examined, skipped, targets, notes, sample } = plan;
+  const source = action === "import" ? "" : ` of ${number(examined)} examined in '${queue}'`;
+  const short = (text: string): string => cut(printable(text.slice(0, 500)), 100);
+  return [
+    { text: `Plan: ${VERBS[action][0].toLowerCase()} ${counted(count)}${source}`, style: "bold" },
+    ...Object.entries(targets).map(([target, sent]) => `  ${number(sent)} to '${target}'`),
+    ...details.map((detail) => `  ${detail}`),
+    ...Object.entries(skipped).map(([reason, left]): Part => (
+      { text: `  ${number(left)} left alone: ${reason}`, style: "yellow" }
+    )),
+    ...sample.slice(0, MAX_SAMPLE).map((one): Part => ({
+      text: short(`  such as ${nameOf(one)}  ${one.urn}  ${one.deadLetter?.error ?? ""}`.trimEnd()),
+      style: "dim",
+    })),
+    ...notes.map((note) => `  ${note}`),
+  ];
+}

@@ -1,0 +1,159 @@
+/**
+ * Runs `bq`: in this process, as a process with pipes, and on a pseudo-terminal.
+ *
+ * @module
+ */
+
+import { type Config, run } from "@bq/cli";
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { type ChildProcessWithoutNullStreams, spawn, spawnSync } from "node:child_process";
+import { mkdirSync, mkdtempSync, writeFileSync } from "node:fs";
+import { join, resolve } from "node:path";
+import { environment, eventually, type Platform, platformPath } from "../fixtures/harness.ts";
+
+/** How a command ended, and what it printed. */
+export interface Ran {
+  readonly code: number;
+  readonly stdout: string;
+  readonly stderr: string;
+}
+
+/** The surroundings of a command. */
+export interface Surroundings {
+  readonly cwd?: string;
+  readonly env?: Readonly<Record<string, string>>;
+  readonly stdin?: string | Uint8Array;
+  /** Makes all three streams a terminal of this width. */
+  readonly columns?: number;
+  readonly signal?: AbortSignal;
+}
+
+const ROOT = resolve(import.meta.dirname!, "../..");
+
+/** A new folder with these files. */
+export function folderWith(files: Readonly<Record<string, string | Uint8Array>> = {}): string {
+  mkdirSync(join(ROOT, ".out/cli"), { recursive: true });
+  const folder = mkdtempSync(join(ROOT, ".out/cli/run-"));
+  for (const [name, content] of Object.entries(files)) writeFileSync(join(folder, name), content);
+  return folder;
+}
+
+/** The configs of `folderWithConfig`, which their files import. */
+export const CONFIGS: Config[] = [];
+
+/** A new folder whose `bq.config.js` exports this very object; for commands in this process. */
+export function folderWithConfig(config: Config): string {
+  const text = `import { CONFIGS } from "${import.meta.url}";\n`;
+  return folderWith({
+    "bq.config.js": `${text}export default CONFIGS[${CONFIGS.push(config) - 1}];`,
+  });
+}
+
+/** Runs a command in this process. */
+export async function bq(args: readonly string[], given: Surroundings = {}): Promise<Ran> {
+  const { cwd = ROOT, env = {}, stdin = "", columns, signal = new AbortController().signal } =
+    given;
+  const isTTY = columns !== undefined;
+  const printed = { stdout: "", stderr: "" };
+  const stream = (name: keyof typeof printed) => ({
+    ...(isTTY ? { isTTY, columns } : {}),
+    on: () => {},
+    write(text: string, done?: () => void): boolean {
+      printed[name] += text;
+      done?.();
+      return true;
+    },
+  });
+  const code = await run(args, {
+    stdin: {
+      isTTY,
+      // In pieces that end inside of characters and lines.
+      async *[Symbol.asyncIterator]() {
+        const bytes = Buffer.from(stdin as Uint8Array);
+        for (let at = 0; at < bytes.length; at += 7) yield bytes.subarray(at, at + 7);
+      },
+    },
+    stdout: stream("stdout"),
+    stderr: stream("stderr"),
+    env: { NO_COLOR: "1", TMPDIR: join(ROOT, ".out"), ...env },
+    cwd,
+    signal,
+  });
+  return { code, ...printed };
+}
+
+/** Asserts the exit code, and shows the output when it differs. */
+export function ended(ran: Ran, code = 0): Ran {
+  assert.equal(ran.code, code, `exit code ${ran.code}\n${ran.stdout}\n${ran.stderr}`);
+  return ran;
+}
+
+/** The values that a command printed with `--json`. */
+// deno-lint-ignore no-explicit-any
+export function valuesIn({ stdout }: Pick<Ran, "stdout">): any[] {
+  return stdout.split("\n").filter(Boolean).map((line) => JSON.parse(line));
+}
+
+/** The command line that starts `bq` from the source. */
+export function programOn(platform: Platform): string[] {
+  const options = {
+    deno: [
+      "run",
+      "--allow-read",
+      "--allow-write",
+      "--allow-env",
+      "--allow-sys",
+      "--allow-net=127.0.0.1",
+    ],
+    bun: [],
+    node22: ["--disable-warning=ExperimentalWarning"],
+    node24: [],
+  }[platform];
+  return [platformPath(platform)!, ...options, join(ROOT, "cli/bin.ts")];
+}
+
+/** A command that runs as a process. */
+export class Running {
+  readonly child: ChildProcessWithoutNullStreams;
+  readonly ended: Promise<Ran>;
+  readonly #printed = { stdout: "", stderr: "" };
+
+  constructor(line: readonly string[], { cwd = ROOT, env = {} }: Surroundings = {}) {
+    const names = ["PATH", "HOME", "DENO_DIR", "XDG_CACHE_HOME"].filter(environment);
+    const inherited = Object.fromEntries(names.map((name) => [name, environment(name)]));
+    this.child = spawn(line[0]!, line.slice(1), { cwd, env: { ...inherited, ...env } });
+    for (const name of ["stdout", "stderr"] as const) {
+      this.child[name].setEncoding("utf8").on("data", (text) => this.#printed[name] += text);
+    }
+    this.ended = new Promise((done) =>
+      this.child.on("close", (code) => {
+        this.child.stdin.destroy();
+        done({ code: code ?? -1, ...this.#printed });
+      })
+    );
+  }
+
+  /** Waits until it has printed this. */
+  async prints(pattern: RegExp): Promise<string> {
+    await eventually(
+      () => assert.match(this.#printed.stdout + this.#printed.stderr, pattern) ?? true,
+      {
+        timeoutMs: 60_000,
+      },
+    );
+    return this.#printed.stdout;
+  }
+}
+
+/** True where the `script` of util-linux can make a pseudo-terminal. */
+export function hasTerminals(): boolean {
+  return /util-linux/.test(String(spawnSync("script", ["--version"]).stdout));
+}
+
+/** Starts a command on a pseudo-terminal of 80 columns. Both of its outputs arrive as `stdout`. */
+export function onTerminal(line: readonly string[], given: Surroundings = {}): Running {
+  const words = line.map((word) => `'${word.replaceAll("'", "'\\''")}'`).join(" ");
+  const script = ["script", "-qefc", `stty cols 80 rows 24; exec ${words}`, "/dev/null"];
+  return new Running(script, { ...given, env: { TERM: "xterm", SHELL: "/bin/sh", ...given.env } });
+}

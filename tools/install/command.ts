@@ -1,0 +1,55 @@
+/**
+ * Checks the command `bq` after an install: on every platform, compiled by Bun, and beside a core from a git URL.
+ *
+ * @module
+ */
+
+import { Project, type Setup } from "./project.ts";
+
+const BIN = "node_modules/.bin/bq";
+const HELD = '{"order_id":1042}';
+
+/** Installs the core, the command and Redis alone, as `docs/install.md` says. */
+export async function checkCommand(setup: Setup, tarballs: readonly string[]): Promise<void> {
+  const project = new Project(setup, "command", "@bq/");
+  await project.add("npm", tarballs.filter((path) => /bq-(core|cli|redis)-\d/.test(path)));
+  project.write("bq.config.ts", configOf(setup));
+  const publish = ["publish", "urn:babel:orders:created", '{"order_id":1042}', "-q", "installed"];
+  await project.expectOf(`${project.folder}/${BIN}`, publish, ["Published"]);
+  const peek = ["peek", "installed"];
+  await project.expect("node24", [BIN, ...peek], [HELD]);
+  await project.expect("bun", [BIN, ...peek], [HELD]);
+  const permissions = ["--allow-net=127.0.0.1", "--allow-env", "--allow-read", "--allow-sys"];
+  await project.expect("deno", ["run", ...permissions, "npm:@bq/cli/bq", ...peek], [HELD]);
+
+  const missing = await project.run(`${project.folder}/${BIN}`, [
+    "stats",
+    "--url=amqp://127.0.0.1:1",
+  ]);
+  if (missing.code !== 1 || !missing.output.includes("'npm install @bq/rabbitmq'")) {
+    project.say(`without @bq/rabbitmq: exit code ${missing.code}\n${missing.output}`);
+  }
+
+  // Away from `node_modules`, the one file has only what is compiled into it.
+  const away = new Project(setup, "command-compiled", "@bq/");
+  const compile = ["build", "--compile", "node_modules/@bq/cli/bin.js"];
+  await project.expect("bun", [...compile, "--outfile", `${away.folder}/bq`]);
+  await away.expectOf(`${away.folder}/bq`, [...peek, "--url", setup.redisUrl], [HELD]);
+}
+
+/** Adds the command's tarball to a project whose core came from a git URL, with the brokers in it. */
+export async function checkCommandBesideGitUrl(
+  project: Project,
+  tarballs: readonly string[],
+): Promise<void> {
+  await project.add("npm", tarballs.filter((path) => /bq-cli-\d/.test(path)));
+  const stats = ["stats", "beside-git", "--url", project.setup.redisUrl];
+  await project.expect("node22", [BIN, ...stats], ["beside-git.dlq"]);
+}
+
+function configOf({ redisUrl }: Setup): string {
+  return `import { defineConfig } from "@bq/cli";
+const url: string = ${JSON.stringify(redisUrl)};
+export default defineConfig({ url });
+`;
+}

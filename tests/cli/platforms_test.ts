@@ -1,0 +1,13 @@
+/**
+ * Tests `bq` as a process of Bun and of Node.
+ *
+ * @module
+ */
+
+import { absentRedis, brokerOfFile, startRedis } from "../fixtures/brokers/mod.ts";
+import { processTests } from "./processes.ts";
+
+const ignore = await absentRedis();
+const broker = brokerOfFile(ignore, () => startRedis());
+
+for (const platform of ["bun", "node22", "node24"] as const) processTests(platform, broker, ignore);

@@ -1,0 +1,76 @@
+/**
+ * Tests `bq` on a real Redis, and as a process.
+ *
+ * @module
+ */
+
+import { transportFromUrl } from "@bq/redis";
+import assert from "node:assert/strict";
+import { createServer, type Socket } from "node:net";
+import { absentRedis, brokerOfFile, startRedis } from "../fixtures/brokers/mod.ts";
+import { test } from "../fixtures/harness.ts";
+import { bq, ended, programOn, Running, valuesIn } from "./command.ts";
+import { night } from "./night.ts";
+import { pageAt, processTests } from "./processes.ts";
+
+const ignore = await absentRedis();
+const broker = brokerOfFile(ignore, () => startRedis());
+
+for (const layout of ["", "?layout=zset"]) {
+  test(`every command works on Redis${layout}`, () => {
+    const url = broker().url + layout;
+    const queue = `q-${crypto.randomUUID()}`;
+    return night({ url, queue, transport: transportFromUrl(url) }, bq, false);
+  }, { ignore });
+}
+
+processTests("deno", broker, ignore);
+
+test("a refused login gives 4 and no password, and --url goes before BQ_URL", async () => {
+  const env = { BQ_URL: broker().url.replace(/\/\/(.*@)?/, "//nobody:hunter22@") };
+  assert.doesNotMatch(ended(await bq(["stats"], { env }), 4).stderr, /hunter22/);
+  assert.equal(valuesIn(ended(await bq(["doctor", "--json"], { env }), 4))[0].check, "login");
+  ended(await bq(["stats", "--url", broker().url], { env }));
+}, { ignore });
+
+test("a broker that is silent or down gives 4", async () => {
+  const sockets: Socket[] = [];
+  const server = createServer((socket) => sockets.push(socket.on("error", () => {})));
+  await new Promise<void>((listening) => server.listen(0, "127.0.0.1", listening));
+  const env = { BQ_URL: `redis://127.0.0.1:${(server.address() as { port: number }).port}` };
+  assert.match(ended(await bq(["stats", "--timeout", "0.2"], { env }), 4).stderr, /no answer/);
+  for (const socket of sockets) socket.destroy();
+  await new Promise((closed) => server.close(closed));
+  // The first refusal ends it, however long it may wait.
+  const refused = ended(await bq(["peek", "q", "--timeout", "900"], { env }), 4);
+  assert.match(refused.stderr, /^error: .*(ECONNREFUSED|refused).*\n$/);
+  assert.match(ended(await bq(["doctor"], { env }), 4).stdout, /connection[^]*cure/);
+}, { sanitize: false });
+
+test("--help loads no broker's client, and no server", async () => {
+  const script = `
+    import { registerHooks } from "node:module";
+    registerHooks({ load: (url, context, next) => (console.error(url), next(url, context)) });`;
+  const [node, ...rest] = programOn("node24");
+  const hooked = [node!, "--import", `data:text/javascript,${encodeURIComponent(script)}`, ...rest];
+  const { stderr } = ended(await new Running([...hooked, "--help"]).ended);
+  assert.match(stderr, /commander/);
+  assert.doesNotMatch(stderr, /transports\/(?!kit|memory)|hono|ioredis|log-update/);
+});
+
+test("completion prints a script, which the hidden command serves", async () => {
+  const run = async (...args: string[]) =>
+    ended(await new Running([...programOn("bun"), ...args]).ended).stdout;
+  assert.match(await run("completion", "bash"), /complete .*bq/);
+  assert.match(await run("complete", "--", "dlq", "re"), /^redrive\t/);
+});
+
+test("demo serves a shop without a broker", async () => {
+  const running = new Running([...programOn("deno"), "demo", "--port", "0"]);
+  try {
+    assert.match(await pageAt(await running.prints(/^http.*\n/)), /orders/);
+  } finally {
+    running.child.kill("SIGINT");
+  }
+  ended(await running.ended);
+});

@@ -1,0 +1,218 @@
+/**
+ * Tests the commands that change a queue: plan, question, exit codes, and what the config adds.
+ *
+ * @module
+ */
+
+import { defineMessage, memory } from "@bq/core";
+import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
+import { mapProvider } from "@bq/core/schema";
+import type { Transport } from "@bq/core/transport";
+import assert from "node:assert/strict";
+import { existsSync, readFileSync } from "node:fs";
+import { z } from "zod";
+import { test } from "../fixtures/harness.ts";
+import { bq, ended, folderWithConfig, valuesIn } from "./command.ts";
+import { ORDER, orders, Shop } from "./shop.ts";
+
+test("a writer without a terminal and without --yes is a usage error", async () => {
+  const shop = await new Shop().fail(...orders(2));
+  for (
+    const line of [
+      "dlq redrive orders.dlq",
+      "dlq drop orders.dlq",
+      "dlq edit orders.dlq --set a=1",
+      "import -",
+    ]
+  ) {
+    assert.match(ended(await shop.bq(line, { stdin: "y\n" }), 2).stderr, /pass --yes/);
+  }
+  assert.equal((await shop.data("orders.dlq")).length, 2);
+});
+
+test("a writer shows its plan and asks, and only a yes changes something", async () => {
+  const shop = await new Shop().fail(...orders(3));
+  const line = "dlq redrive orders.dlq --where data.shop:2";
+  for (const stdin of ["n\n", "\n", "", "yy\n", "y"]) {
+    const { stderr } = ended(await shop.bq(line, { columns: 80, stdin }), 1);
+    assert.match(stderr, /Plan: redrive 1 message of 3 examined[^]*1 to 'orders'[^]*\[y\/N\]/);
+  }
+  assert.match(ended(await shop.bq(`${line} --dry-run --yes`)).stdout, /Plan: redrive 1 message/);
+  assert.deepEqual(await shop.data("orders"), []);
+  const { stdout } = ended(await shop.bq(line, { columns: 80, stdin: "Yes\r\n" }));
+  assert.equal(stdout, "Redrove 1 of 1 message.\n");
+  assert.deepEqual(await shop.data("orders"), [{ shop: 2 }]);
+  assert.deepEqual(await shop.data("orders.dlq"), [{ shop: 1 }, { shop: 3 }]);
+});
+
+test("no slip on the command line widens what a writer touches", async () => {
+  const shop = await new Shop().fail(...orders(3));
+  const drop = ["dlq", "drop", "orders.dlq", "--yes"];
+  for (
+    const slip of [["-w", ""], [""], ["--max", "0"], ["--max", "1,000"], ["-w", "a", "b", "c"]]
+  ) {
+    ended(await shop.bq([...drop, ...slip]), 2);
+  }
+  ended(await shop.bq([...drop, "-w", "data.shop:1", "-w", "urn:orders:*"]));
+  const [{ id }, { ref }] = valuesIn(await shop.bq("dlq ls orders.dlq --json"));
+  ended(await shop.bq([...drop, id]));
+  assert.deepEqual(await shop.data("orders.dlq"), [{ shop: 3 }]);
+  ended(await shop.bq([...drop, `ref:${ref}`]));
+  assert.deepEqual(await shop.data("orders.dlq"), []);
+});
+
+test("redrive takes --max and --to, and reports as JSON", async () => {
+  const shop = await new Shop().fail(...orders(3));
+  const [report] = valuesIn(
+    ended(await shop.bq("dlq redrive orders.dlq -y -n 2 --to test --json")),
+  );
+  assert.deepEqual([report.count, report.done, report.targets], [2, 2, { test: 2 }]);
+  assert.deepEqual(await shop.data("test"), orders(2));
+});
+
+test("drop --keep adds to an export that import puts back, and drops nothing that it cannot keep", async () => {
+  const shop = await new Shop().fail(...orders(3));
+  const before = await shop.bodies("orders.dlq");
+  ended(await shop.bq("dlq drop orders.dlq --keep kept --dry-run"));
+  assert.ok(!existsSync(`${shop.cwd}/kept`));
+  const { stderr } = ended(await shop.bq("dlq drop orders.dlq -y --keep no/kept"), 1);
+  assert.match(stderr, /Cannot write 'no\/kept': there is no such file or folder/);
+  ended(await shop.bq("dlq drop orders.dlq -y --keep kept --max 1"));
+  ended(await shop.bq("dlq drop orders.dlq -y --keep kept"));
+  assert.deepEqual(await shop.bodies("orders.dlq"), []);
+  assert.match(ended(await shop.bq("export orders.dlq --out kept"), 1).stderr, /exists already/);
+  assert.equal(readFileSync(`${shop.cwd}/kept`, "utf8").split("\n").length, 4);
+  ended(await shop.bq("import kept -y"));
+  assert.deepEqual(await shop.bodies("orders.dlq"), before);
+});
+
+test("edit sets, removes and patches, and keeps long integers", async () => {
+  const shop = await new Shop().fail({ id: 9007199254740993n, items: [{ n: 1 }, 2], old: 1, b: 1 });
+  const steps = "--set items.0.n=5 --set data.a.b=EUR --set c=null --set d=9007199254740995 " +
+    '--set zip=01234 --unset old --unset items.1 --patch {"b":null}';
+  ended(await shop.bq(`dlq edit orders.dlq -y --set items.7=1`), 1);
+  ended(await shop.bq(`dlq edit orders.dlq -y --set a={b:1}`), 2);
+  ended(await shop.bq(`dlq edit orders.dlq -y`), 2);
+  ended(await shop.bq(`dlq edit orders.dlq -y ${steps}`));
+  const data = '{"id":9007199254740993,"items":[{"n":5}],"a":{"b":"EUR"},"c":null,' +
+    '"d":9007199254740995,"zip":"01234"}';
+  assert.ok((await shop.bodies("orders"))[0]!.includes(`"data":${data}`));
+  assert.ok((await shop.bq("peek orders --json")).stdout.includes(data));
+});
+
+const schemas = mapProvider({
+  [ORDER]: { properties: { email: { type: "string", minLength: 3, "x-gdpr-sensitive": true } } },
+});
+const cipher = new AesGcmCipher(new Uint8Array(32).fill(7));
+const definitions = [defineMessage(ORDER, z.object({ shop: z.number(), email: z.email() }))];
+const ADA = '{"shop":7,"email":"ada@example.com"}';
+
+for (
+  const [name, config] of Object.entries({
+    "a cipher": { definitions, schemas, cipher },
+    "the gdpr plug-in": { definitions, plugins: [gdpr({ schemas, cipher })] },
+  })
+) {
+  test(`with ${name}, publish and edit check and encrypt, and only --reveal decrypts`, async () => {
+    const shop = new Shop(config);
+    const refused = ended(await shop.bq(`publish ${ORDER} {"shop":"7","email":"a@b.de"}`), 1);
+    assert.match(refused.stderr, /shop: /);
+    ended(await shop.bq(`publish ${ORDER} ${ADA} --dry-run`));
+    ended(await shop.bq(`publish ${ORDER} -`, { stdin: ADA }));
+    await shop.fail();
+    const [{ email: ciphertext }] = await shop.data("orders.dlq") as [{ email: string }];
+    assert.doesNotMatch(ciphertext, /ada@/);
+    const looks = ["peek", "dlq ls --json", "dlq show", "dlq show --json", "dlq groups --json"];
+    for (const look of looks) {
+      const masked = ended(await shop.bq(`${look} orders.dlq`)).stdout;
+      assert.ok(masked.includes("[encrypted]") && !masked.includes(ciphertext), masked);
+      assert.match(ended(await shop.bq(`${look} orders.dlq --reveal`)).stdout, /ada@example/);
+    }
+    assert.match(ended(await shop.bq("dlq edit orders.dlq -y --set email=bob"), 1).stderr, /email/);
+    ended(await shop.bq("dlq edit orders.dlq -y --set email=bob@example.com"));
+    assert.doesNotMatch((await shop.bodies("orders")).join(), /bob@/);
+    const sent = valuesIn(await shop.bq("peek orders --json --reveal")).map(({ data }) => data);
+    assert.deepEqual(sent, [{ shop: 7, email: "bob@example.com" }]);
+  });
+}
+
+test("without the right key, a ciphertext stays masked and is not replaced by a clear value", async () => {
+  const shop = new Shop({ schemas, cipher });
+  ended(await shop.bq(`publish ${ORDER} ${ADA}`));
+  await shop.fail();
+  const transport = () => memory({ store: shop.store });
+  const other = new AesGcmCipher(new Uint8Array(32));
+  let cwd = folderWithConfig({ transport, schemas, cipher: other });
+  const shown = ended(await shop.bq("dlq show orders.dlq --reveal", { cwd }), 3);
+  assert.match(shown.stdout + shown.stderr, /\[encrypted\][^]*Cannot decrypt 'email'/);
+  cwd = folderWithConfig({ transport });
+  const { stderr } = ended(await shop.bq("dlq edit orders.dlq -y --set email=b@c.de", { cwd }), 1);
+  assert.match(stderr, /data\.email: it is encrypted/);
+  ended(await shop.bq("dlq edit orders.dlq -y --set shop=8", { cwd }));
+  const [{ data }] = valuesIn(await shop.bq("peek orders --json --reveal"));
+  assert.deepEqual(data, { shop: 8, email: "ada@example.com" });
+});
+
+/** A config whose broker calls `before` ahead of each publish. */
+function watched(shop: Shop, before: (calls: number) => void): string {
+  const transport = (): Transport => {
+    const inner = memory({ store: shop.store });
+    const publish = inner.publish.bind(inner);
+    let calls = 0;
+    return Object.assign(inner, {
+      publish(...args: Parameters<typeof publish>) {
+        before(++calls);
+        return publish(...args);
+      },
+    });
+  };
+  return folderWithConfig({ transport });
+}
+
+test("Ctrl-C ends a writer with 130 and its count, and a second run does the rest", async () => {
+  const shop = await new Shop().fail(...orders(50));
+  const interrupt = new AbortController();
+  const given = { cwd: watched(shop, () => interrupt.abort()), signal: interrupt.signal };
+  const { stdout, stderr } = ended(
+    await shop.bq("dlq redrive orders.dlq -y --rate 10", given),
+    130,
+  );
+  const moved = (await shop.data("orders")).length;
+  assert.ok(moved > 0 && moved < 50);
+  assert.match(stdout + stderr, new RegExp(`Redrove ${moved} of 50 [^]*Interrupted`));
+  ended(await shop.bq("dlq redrive orders.dlq -y"));
+  assert.deepEqual(await shop.data("orders"), orders(50));
+});
+
+test("an import that fails half-way exits with 3, and names the --skip that finishes it", async () => {
+  const shop = await new Shop().fail(...orders(30));
+  const { stdout: stdin } = ended(await shop.bq("export orders.dlq"));
+  const cwd = watched(shop, (calls) => assert.ok(calls < 2, "the disk is full"));
+  const { stderr } = ended(await shop.bq("import - -y -q copy --rate 20", { stdin, cwd }), 3);
+  const [, skip] = /the disk is full[^]*(--skip \d+)/.exec(stderr) ?? assert.fail(stderr);
+  ended(await shop.bq(`import - -y -q copy ${skip}`, { stdin }));
+  assert.deepEqual(await shop.bodies("copy"), await shop.bodies("orders.dlq"));
+});
+
+test("where looking means receiving, a reader tells the cost and asks", async () => {
+  const shop = await new Shop().fail(...orders(1));
+  const cwd = folderWithConfig({
+    transport() {
+      const inner = memory({ store: shop.store });
+      const value = { ...inner.capabilities, peekReceives: true };
+      return Object.defineProperty(inner, "capabilities", { value });
+    },
+  });
+  for (const line of ["peek", "dlq ls", "dlq groups", "dlq show", "export", "dlq drop --dry-run"]) {
+    const args = [...line.split(" "), "orders.dlq"];
+    assert.match(ended(await bq(args, { cwd }), 2).stderr, /receiv[^]*pass --receive/);
+    assert.equal(ended(await bq(args, { cwd, columns: 80, stdin: "n\n" }), 1).stdout, "");
+    assert.match(
+      ended(await bq(args, { cwd, columns: 200, stdin: "y\n" })).stdout,
+      /orders:created/,
+    );
+    assert.match(ended(await bq([...args, "--receive"], { cwd })).stdout, /orders:created/);
+  }
+  ended(await shop.bq("dlq redrive orders.dlq", { cwd, columns: 80, stdin: "y\ny\n" }));
+  assert.deepEqual(await shop.data("orders"), orders(1));
+});

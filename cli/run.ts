@@ -16,6 +16,7 @@ import { addPublish } from "./commands/publish.ts";
 import { addServe } from "./commands/serve.ts";
 import { addTransfer } from "./commands/transfer.ts";
 import { Declined } from "./consent.ts";
+import { addContracts } from "./contracts/commands.ts";
 import { codeOf, EXIT, exitCodeOf } from "./exit.ts";
 import type { Io } from "./io.ts";
 import { secretsOf } from "./secrets.ts";
@@ -67,7 +68,8 @@ function programOf(session: Session): CommandUnknownOpts {
     .configureOutput({
       writeOut: (text) => out.text(text.replace(/\n$/, "")),
       writeErr: (text) => text.trimEnd().split("\n").forEach((line) => out.note(line)),
-      outputError: (text, write) => write(out.redact(text)),
+      // It quotes what it does not understand, which may be a URL of any form.
+      outputError: (text, write) => write(out.redact(text).replace(/:\/\/[^\s']+/g, "://…")),
       getOutHelpWidth: () => io.stdout.columns || 100,
       getOutHasColors: () => false,
       getErrHasColors: () => false,
@@ -93,6 +95,7 @@ function programOf(session: Session): CommandUnknownOpts {
   addDlqLook(dlq, session);
   addDlqWrite(dlq, session);
   addTransfer(program, session);
+  addContracts(program, session);
   addChecks(program, session);
   addServe(program, session);
   addCompletion(program);

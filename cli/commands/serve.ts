@@ -21,7 +21,7 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
   program.command("serve")
     .description("open the inspector page on this machine")
     .argument("[queues...]", "default: those of the config, or all that the broker lists")
-    .option("-p, --port <port>", "the port; 0 takes a free one", port)
+    .option("-p, --port <port>", "default: a free one", port)
     .option("--host <host>", "the address to listen on (default: loopback)")
     .option("--write", "allow redrive, drop and edit")
     .addHelpText("after", examples("bq serve", "bq serve orders mail --write --port 8080"))
@@ -35,7 +35,7 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
 
   program.command("demo")
     .description("open the inspector on a shop in memory; it needs no broker")
-    .option("-p, --port <port>", "the port; 0 takes a free one", port)
+    .option("-p, --port <port>", "default: a free one", port)
     .addHelpText("after", examples("bq demo"))
     .action(async (options) => {
       const { startDemo } = await import("../inspector/demo.ts");

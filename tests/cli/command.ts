@@ -134,6 +134,11 @@ export class Running {
     );
   }
 
+  /** Sends SIGINT. After `child.kill`, Deno reports the signal instead of the exit code. */
+  interrupt(): void {
+    spawnSync("sh", ["-c", `kill -INT ${this.child.pid}`]);
+  }
+
   /** Waits until it has printed this. */
   async prints(pattern: RegExp): Promise<string> {
     await eventually(

@@ -70,8 +70,8 @@ export async function night(broker: Night, operator: Operator, asks: boolean): P
   const work = async (count: number): Promise<void> => {
     let left = count;
     await eventually(async () => {
-      const { received } = await worker.consume({ maxMessages: left, waitMs: 2_000 });
-      return (left -= received) === 0;
+      const { handled, deadLettered } = await worker.consume({ maxMessages: left, waitMs: 2_000 });
+      return (left -= handled + deadLettered) === 0;
     }, { timeoutMs: 90_000 });
   };
   try {

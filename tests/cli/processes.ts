@@ -85,7 +85,7 @@ export function processTests(
         try {
           assert.match(await pageAt(await running.prints(/^http.*\n/)), new RegExp(queue));
         } finally {
-          running.child.kill("SIGINT");
+          running.interrupt();
         }
         ended(await running.ended);
       }),

@@ -70,7 +70,7 @@ test("demo serves a shop without a broker", async () => {
   try {
     assert.match(await pageAt(await running.prints(/^http.*\n/)), /orders/);
   } finally {
-    running.child.kill("SIGINT");
+    running.interrupt();
   }
   ended(await running.ended);
 });

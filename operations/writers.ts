@@ -293,12 +293,18 @@ function writeOf(bq: BabelQueue, writer: Writer, { count, waiting, refs }: Exten
     const inPlace = removesInPlace(bq.transport);
     // Only a peek meets the messages in the same order again. A snapshot bounds a pass that receives.
     const pass = { decide, max: inPlace && !refs ? waiting : Infinity, rate, inPlace, stop };
-    for await (const { steps, done, errors } of batchesOf(source, pass)) {
+    for await (const { steps, done, errors, contested } of batchesOf(source, pass)) {
       const chosen = steps.filter(({ action }) => action !== undefined).length;
-      yield { done: done.size, failed: errors.length > 0 ? chosen - done.size : 0, errors };
+      const failed = errors.length > 0 ? chosen - done.size : 0;
+      yield { done: done.size, failed, errors: contested ? [secondRun(source.queue)] : errors };
       if (left === 0) return;
     }
   };
+}
+
+function secondRun(queue: string): BabelQueueError {
+  const why = "another run or a worker takes the same messages; the last batch may exist twice";
+  return new BabelQueueError("lease_lost", `Cannot go on with '${queue}': ${why}`);
 }
 
 function notesOf(bq: BabelQueue, { action, rules, keep }: Writer): string[] {

@@ -53,6 +53,11 @@ export interface BatchResult<S extends Step> {
   /** The deliveries whose copy was confirmed, and those that were dropped. */
   readonly done: ReadonlySet<Delivery>;
   readonly unacknowledged: number;
+  /**
+   * True when a moved message was gone before its removal. No lease keeps two runs in place apart, so the
+   * second one must end its pass; it has then repeated one batch at most.
+   */
+  readonly contested: boolean;
   /** The first error of each step that failed. */
   readonly errors: readonly unknown[];
 }
@@ -155,11 +160,10 @@ async function moveBatch<S extends Step>(
   const unacknowledged = await settle(deliveries.filter((one) => written.has(one)), "ack");
   // On Kafka a return rewinds the partition. Contract: C195, K56.
   await settle(deliveries.filter((delivery) => !written.has(delivery)), "return");
-  const twice = unacknowledged.filter((delivery) => moved.has(delivery)).length;
-  // No lease keeps two runs apart here. The one that comes second stops, and so repeats one batch at most.
-  if (pass.inPlace && twice > 0 && errors.length === 0) errors.push(contested(source.queue, twice));
+  const contested = pass.inPlace && errors.length === 0 &&
+    unacknowledged.some((delivery) => moved.has(delivery));
   const done = new Set([...moved, ...dropped.filter((one) => !unacknowledged.includes(one))]);
-  return { steps, done, unacknowledged: unacknowledged.length, errors };
+  return { steps, done, unacknowledged: unacknowledged.length, contested, errors };
 }
 
 /** Decides on the deliveries that still belong to this run afterwards: another run may move the others. */
@@ -177,13 +181,6 @@ async function decideBatch<S extends Step>(
     );
   }
   return steps.filter(({ delivery }) => !lost.has(delivery));
-}
-
-function contested(queue: string, count: number): BabelQueueError {
-  return new BabelQueueError(
-    "lease_lost",
-    `Cannot remove ${count} moved messages from '${queue}': another run or a worker has taken them, so they may exist twice`,
-  );
 }
 
 function redriven({ delivery: from, marker, body }: Move & Step): Outgoing {

@@ -18,16 +18,18 @@ import {
 import { type RedriveOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { plan } from "./plan.ts";
 import { RedriveError, type RedriveItem, type RedriveResult } from "./result.ts";
-import { isReady, Source } from "./source.ts";
+import { isReady, removesInPlace, Source } from "./source.ts";
 
 /** The finished messages of one batch. */
-interface Batch extends Omit<BatchResult<Step>, "steps" | "done"> {
+interface Batch extends Omit<BatchResult<Step>, "steps" | "done" | "contested"> {
   readonly items: readonly RedriveItem[];
+  /** True when the run now starts again, and so meets the skipped messages a second time. */
+  readonly restarts?: boolean;
 }
 
 /**
  * Moves the messages that wait on a dead-letter queue back to their queues, with `attempts` 0 and without
- * `dead_letter`. Key, headers and all other members stay. It restores skipped messages byte for byte, and
+ * `dead_letter`. Key, headers and all other members stay. Skipped messages stay byte for byte, and it
  * acknowledges a message only after the broker confirmed its copy. Plug-ins do not run.
  * Contract: C182–C198.
  *
@@ -64,7 +66,7 @@ export async function redrive(
   const { signal: stop = new AbortController().signal, maxItems, onProgress } = resolved;
   const source = new Source(on, deadLetterQueue, stop);
   const counts = { redriven: 0, skipped: 0, unacknowledged: 0 };
-  const items: RedriveItem[] = [];
+  let items: RedriveItem[] = [];
   const errors: unknown[] = [];
   try {
     await source.connect();
@@ -79,6 +81,10 @@ export async function redrive(
       });
       if (onProgress) { for (const report of reports) await onProgress(report); }
       if (errors.length > 0) break;
+      if (batch.restarts) {
+        counts.skipped = 0;
+        items = items.filter(({ redriven }) => redriven);
+      }
     }
   } catch (error) {
     errors.push(error);
@@ -114,13 +120,22 @@ async function* run(
       if (item.skipped) return { delivery, item };
       return { delivery, item, action: await moveOf(item, delivery.body, source, options) };
     }));
-  const pass = { decide, max, rate, stop, inPlace: false };
-  for await (const { steps, done, ...batch } of batchesOf(source, pass)) {
-    const items = steps.map(({ delivery, item, action }): RedriveItem =>
-      done.has(delivery)
-        ? { ...item, redriven: true, bypassed: (action as Move).marker !== "" }
-        : { ...item, skipped: item.skipped ?? "publishFailed" }
-    );
-    yield { ...batch, items };
+  // A run that picks single messages leaves the others in place. With `max`, the next run must meet other
+  // messages, so the skipped ones go to the end. Contract: C186.
+  const picks = options.select !== undefined && max === Infinity && removesInPlace(transport);
+  for (const inPlace of picks ? [true, false] : [false]) {
+    let restarts = false;
+    for await (const batch of batchesOf(source, { decide, max, rate, stop, inPlace })) {
+      const items = batch.steps.map(({ delivery, item, action }): RedriveItem =>
+        batch.done.has(delivery)
+          ? { ...item, redriven: true, bypassed: (action as Move).marker !== "" }
+          : { ...item, skipped: item.skipped ?? "publishFailed" }
+      );
+      // Another run takes the same messages. Leases let both share the rest.
+      restarts = batch.contested && !stop.aborted;
+      yield { ...batch, items, restarts };
+      if (restarts) break;
+    }
+    if (!restarts) return;
   }
 }

@@ -65,7 +65,8 @@ export interface RedriveOptions {
   /**
    * Chooses the messages to move. It gets the envelope as stored, so encrypted fields stay encrypted, and
    * its `dead_letter` member, which is empty when the broker itself moved the message. Up to 100 calls
-   * run at a time, and must end within the lease.
+   * run at a time. Without `max`, the other messages stay in place where the transport can remove one
+   * message; elsewhere the calls must end within the lease.
    *
    * @default {all but poison}
    */

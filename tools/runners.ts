@@ -39,6 +39,7 @@ const PORTABLE_FOLDERS: readonly string[] = [
   "tests/core",
   "tests/runtime",
   "tests/rooms",
+  "tests/operations",
   "tests/testing",
   "tests/transports/kit",
   "tests/transports/memory",
@@ -81,6 +82,8 @@ const LONG: readonly RegExp[] = [
   /(artemis|sqs)\/interop_python|artemis\/jms|kafka\/(compression|transactions)|bus\/examples/,
   // The command on each broker that takes long to start, and on every platform.
   /cli\/(brokers|platforms)_test/,
+  // Every operation once more on each broker; the short run has memory and Redis.
+  /transports\/[\w-]+\/operations_test/,
   // Tests of the launchers, which every other file uses.
   /brokers\/(amqp|artemis|kafka)_test|rabbitmq\/launcher/,
 ];

@@ -145,7 +145,10 @@ test("any text is a filter that can run, or a FilterError with a place inside th
     ...":=~<>!-.,*\"'\\ \n“”",
   );
   let parsed = 0;
-  const texts = fc.oneof(fc.array(pieces).map((all) => all.join("")), fc.string({ unit: "binary" }));
+  const texts = fc.oneof(
+    fc.array(pieces).map((all) => all.join("")),
+    fc.string({ unit: "binary" }),
+  );
   fc.assert(
     fc.property(texts, (text) => {
       try {

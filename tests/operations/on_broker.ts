@@ -25,7 +25,7 @@ export function testOperations(
 ): void {
   test(`${name}: every operation works, and keeps bytes, headers and key`, async () => {
     const harness = await make();
-    const bq = new BabelQueue(harness.transport()).on("warning", () => {});
+    const bq = new BabelQueue(harness.transport());
     try {
       await operate(bq, await harness.queue());
     } finally {
@@ -43,7 +43,9 @@ async function operate(bq: BabelQueue, queue: string): Promise<void> {
   const bodies = [0, 1, 2, 3].map((n) =>
     record(`m${n}`, { queue, trace: "t", data: data(n), block: { error: `late by ${n} s` } })
   );
-  for (const body of [...bodies, "not json"]) await bq.publishRaw(dlq, bytes(body), { headers, ...key });
+  for (const body of [...bodies, "not json"]) {
+    await bq.publishRaw(dlq, bytes(body), { headers, ...key });
+  }
   const applied = async (planning: Promise<operations.Plan>, count: number): Promise<void> => {
     const report = await (await planning).apply();
     assert.deepEqual(report, { done: count, total: count, failed: 0, stopped: false });
@@ -51,7 +53,9 @@ async function operate(bq: BabelQueue, queue: string): Promise<void> {
   const exported = async (from: string): Promise<string[]> =>
     (await Array.fromAsync(exportMessages(bq, from, { receive }))).sort();
 
-  await eventually(async () => assert.equal((await stats(bq, { queues: [queue] }))[0]!.deadLetters, 5));
+  await eventually(async () =>
+    assert.equal((await stats(bq, { queues: [queue] }))[0]!.deadLetters, 5)
+  );
   const findings = await diagnose(bq, { queues: [queue] });
   assert.ok(findings.some(({ check }) => check === "deadLetters"), JSON.stringify(findings));
   const causes = (await groups(bq, dlq, { receive })).groups;

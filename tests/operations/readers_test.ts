@@ -11,10 +11,25 @@ import * as operations from "@bq/core/operations";
 import { foldError } from "../../operations/fold_error.ts";
 import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { bodiesOn, DLQ, fill, idsOn, message, record, records, testWith, without } from "./records.ts";
+import {
+  bodiesOn,
+  DLQ,
+  fill,
+  idsOn,
+  message,
+  record,
+  records,
+  testWith,
+  without,
+} from "./records.ts";
 
 const { checkEnvelope, diagnose, groups, lookCost, search, stats, trace } = operations;
-const block = poisonBlock({ cause: "no JSON", originalQueue: "orders", attempts: 0, failedAtMs: 5 });
+const block = poisonBlock({
+  cause: "no JSON",
+  originalQueue: "orders",
+  attempts: 0,
+  failedAtMs: 5,
+});
 
 const ODD = [
   poisonRecord(bytes("<xml>"), block),
@@ -115,21 +130,32 @@ testWith("groups() keeps 1,000 groups, with a large one that comes last", [
   assert.deepEqual([matched, ungrouped], [2_540, 2_500 - 999]);
 });
 
-testWith("stats() finds the queues, also by their dead letters alone", records(2), async (bq, clock) => {
-  await fill(bq, "mail", [message("a", { createdAtMs: clock.now() })]);
-  await bq.publish("urn:babel:mail:send", {}, { queue: "mail", delayMs: 60_000 });
-  await clock.advance(5_000);
-  const none = { ready: 0, delayed: 0, inFlight: 0, deadLetters: 0, oldestAgeMs: null };
-  assert.deepEqual(await stats(bq), [
-    { ...none, queue: "mail", deadLetterQueue: "mail.dlq", ready: 1, delayed: 1, oldestAgeMs: 5_000 },
-    { ...none, queue: "orders", deadLetterQueue: DLQ, deadLetters: 2 },
-  ]);
-  without(bq, "queues");
-  await assert.rejects(stats(bq), { code: "unsupported", message: /name them/ });
-  bq.transport.size = () => Promise.reject(new Error("no such queue"));
-  const [failed] = await stats(bq, { queues: ["x"] });
-  assert.deepEqual([failed!.error?.message, failed!.deadLetters], ["no such queue", null]);
-});
+testWith(
+  "stats() finds the queues, also by their dead letters alone",
+  records(2),
+  async (bq, clock) => {
+    await fill(bq, "mail", [message("a", { createdAtMs: clock.now() })]);
+    await bq.publish("urn:babel:mail:send", {}, { queue: "mail", delayMs: 60_000 });
+    await clock.advance(5_000);
+    const none = { ready: 0, delayed: 0, inFlight: 0, deadLetters: 0, oldestAgeMs: null };
+    assert.deepEqual(await stats(bq), [
+      {
+        ...none,
+        queue: "mail",
+        deadLetterQueue: "mail.dlq",
+        ready: 1,
+        delayed: 1,
+        oldestAgeMs: 5_000,
+      },
+      { ...none, queue: "orders", deadLetterQueue: DLQ, deadLetters: 2 },
+    ]);
+    without(bq, "queues");
+    await assert.rejects(stats(bq), { code: "unsupported", message: /name them/ });
+    bq.transport.size = () => Promise.reject(new Error("no such queue"));
+    const [failed] = await stats(bq, { queues: ["x"] });
+    assert.deepEqual([failed!.error?.message, failed!.deadLetters], ["no such queue", null]);
+  },
+);
 
 testWith("trace() finds one trace on all queues, the oldest first", [
   record("second", { trace: "a b*", createdAtMs: 2 }),
@@ -137,7 +163,9 @@ testWith("trace() finds one trace on all queues, the oldest first", [
 ], async (bq) => {
   await fill(bq, "mail", [3, 1].map((n) => message(`m${n}`, { trace: "a b*", createdAtMs: n })));
   assert.deepEqual((await trace(bq, "a b*")).map(({ id }) => id), ["m1", "second", "m3"]);
-  assert.deepEqual((await trace(bq, "a b*", { queues: ["orders"] })).map(({ id }) => id), ["second"]);
+  assert.deepEqual((await trace(bq, "a b*", { queues: ["orders"] })).map(({ id }) => id), [
+    "second",
+  ]);
 });
 
 test("checkEnvelope() names the rule of each fault", () => {
@@ -167,21 +195,33 @@ test("checkEnvelope() names the rule of each fault", () => {
   assert.match(checkEnvelope(valid, { maxBytes: 10 })[0]!.message, /limits.maxBytes/);
 });
 
-testWith("diagnose() adds dead letters and a backlog to the broker's findings", records(2), async (bq, clock) => {
-  await fill(bq, "orders", [message("old", { createdAtMs: clock.now() })]);
-  await clock.advance(3_600_000);
-  bq.transport.diagnose = ({ queues }) =>
-    Promise.resolve([{ level: "error", check: "own", message: queues[0]!.deadLetterQueue }]);
-  const findings = await diagnose(bq);
-  assert.deepEqual(findings.map(({ check }) => check), ["connection", "own", "deadLetters", "backlog"]);
-  assert.equal(findings[1]!.message, DLQ);
-  assert.match(findings[3]!.message, /is 60 minutes old/);
-  bq.transport.diagnose = () => Promise.reject(new Error("no permission"));
-  assert.equal((await diagnose(bq))[1]!.message, "no permission.");
-});
+testWith(
+  "diagnose() adds dead letters and a backlog to the broker's findings",
+  records(2),
+  async (bq, clock) => {
+    await fill(bq, "orders", [message("old", { createdAtMs: clock.now() })]);
+    await clock.advance(3_600_000);
+    bq.transport.diagnose = ({ queues }) =>
+      Promise.resolve([{ level: "error", check: "own", message: queues[0]!.deadLetterQueue }]);
+    const findings = await diagnose(bq);
+    assert.deepEqual(findings.map(({ check }) => check), [
+      "connection",
+      "own",
+      "deadLetters",
+      "backlog",
+    ]);
+    assert.equal(findings[1]!.message, DLQ);
+    assert.match(findings[3]!.message, /is 60 minutes old/);
+    bq.transport.diagnose = () => Promise.reject(new Error("no permission"));
+    assert.equal((await diagnose(bq))[1]!.message, "no permission.");
+  },
+);
 
 test("diagnose() reports a refused login as a finding", async () => {
   await using bq = new BabelQueue(memory());
   bq.transport.open = () => Promise.reject(new ConnectionError("wrong password", { fatal: true }));
-  assert.deepEqual((await diagnose(bq)).map(({ level, check }) => [level, check]), [["error", "login"]]);
+  assert.deepEqual((await diagnose(bq)).map(({ level, check }) => [level, check]), [[
+    "error",
+    "login",
+  ]]);
 });

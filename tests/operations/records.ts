@@ -43,7 +43,10 @@ export function record(id: string, parts: Parts = {}): string {
 
 /** Records `m0`, `m1` and so on, whose `data.shop` is 0 and 1 in turn. */
 export function records(count: number, queue = "orders"): string[] {
-  return Array.from({ length: count }, (_, n) => record(`m${n}`, { queue, data: `{"shop":${n % 2}}` }));
+  return Array.from(
+    { length: count },
+    (_, n) => record(`m${n}`, { queue, data: `{"shop":${n % 2}}` }),
+  );
 }
 
 /** Publishes bodies as they are. */

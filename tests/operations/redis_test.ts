@@ -27,23 +27,33 @@ for (const layout of ["legacy", "zset"] as const) {
 }
 
 for (const name of ["memory", "redis"]) {
-  test(`${name}: acting on one of many records leaves the others untouched and in order`, async () => {
-    await using bq = new BabelQueue(name === "redis" ? redis(broker().url) : memory());
-    const queue = crypto.randomUUID();
-    const dlq = `${queue}.dlq`;
-    const bodies = records(MANY, queue);
-    await fill(bq, dlq, bodies);
-    const { transport } = bq;
-    const publish = transport.publish.bind(transport);
-    transport.publish = (to, ...rest) => to === dlq ? assert.fail("a rewrite") : publish(to, ...rest);
-    transport.subscribe = () => assert.fail("a receive");
-    await (await planRedrive(bq, dlq, { where: `id:m${MANY - 7}` })).apply();
-    await (await planDrop(bq, dlq, { where: "id:m500" })).apply();
-    const { redriven, skipped } = await redrive(bq, dlq, { select: ({ meta }) => meta.id === "m2000" });
-    assert.deepEqual([redriven, skipped], [1, MANY - 3]);
-    assert.deepEqual(await idsOn(bq, queue), [`m${MANY - 7}`, "m2000"]);
-    assert.deepEqual(await bodiesOn(bq, dlq), bodies.filter((_, n) => ![500, 2_000, MANY - 7].includes(n)));
-  }, { ignore: name === "redis" && ignore });
+  test(
+    `${name}: acting on one of many records leaves the others untouched and in order`,
+    async () => {
+      await using bq = new BabelQueue(name === "redis" ? redis(broker().url) : memory());
+      const queue = crypto.randomUUID();
+      const dlq = `${queue}.dlq`;
+      const bodies = records(MANY, queue);
+      await fill(bq, dlq, bodies);
+      const { transport } = bq;
+      const publish = transport.publish.bind(transport);
+      transport.publish = (to, ...rest) =>
+        to === dlq ? assert.fail("a rewrite") : publish(to, ...rest);
+      transport.subscribe = () => assert.fail("a receive");
+      await (await planRedrive(bq, dlq, { where: `id:m${MANY - 7}` })).apply();
+      await (await planDrop(bq, dlq, { where: "id:m500" })).apply();
+      const { redriven, skipped } = await redrive(bq, dlq, {
+        select: ({ meta }) => meta.id === "m2000",
+      });
+      assert.deepEqual([redriven, skipped], [1, MANY - 3]);
+      assert.deepEqual(await idsOn(bq, queue), [`m${MANY - 7}`, "m2000"]);
+      assert.deepEqual(
+        await bodiesOn(bq, dlq),
+        bodies.filter((_, n) => ![500, 2_000, MANY - 7].includes(n)),
+      );
+    },
+    { ignore: name === "redis" && ignore },
+  );
 }
 
 test("nothing is lost when a writer's process is killed, and a second run finishes", async () => {
@@ -53,7 +63,14 @@ test("nothing is lost when a writer's process is killed, and a second run finish
     const dlq = `${queue}.dlq`;
     await fill(bq, dlq, records(300, queue));
     const [stay, go] = [await idsOn(bq, dlq, "data.shop:0"), await idsOn(bq, dlq, "data.shop:1")];
-    const { code, stderr } = await child("deno", ["run", "-A", PROGRAM, broker().url, dlq, `${step}`]);
+    const { code, stderr } = await child("deno", [
+      "run",
+      "-A",
+      PROGRAM,
+      broker().url,
+      dlq,
+      `${step}`,
+    ]);
     assert.equal(code, null, stderr);
     await (await planRedrive(bq, dlq, { where: "data.shop:1" })).apply();
     const moved = await idsOn(bq, queue);

@@ -14,9 +14,20 @@ import fc from "fast-check";
 import { withData } from "../../operations/edit_data.ts";
 import { text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { bodiesOn, DLQ, fill, idsOn, message, record, records, testWith, without } from "./records.ts";
+import {
+  bodiesOn,
+  DLQ,
+  fill,
+  idsOn,
+  message,
+  record,
+  records,
+  testWith,
+  without,
+} from "./records.ts";
 
-const { exportMessages, mergePatch, planDrop, planEdit, planImport, planRedrive, search } = operations;
+const { exportMessages, mergePatch, planDrop, planEdit, planImport, planRedrive, search } =
+  operations;
 
 testWith("a plan counts, changes nothing, and applies once", [
   record("a"),
@@ -46,12 +57,16 @@ testWith("apply() touches no message that came after its plan", records(3), asyn
   assert.deepEqual(await idsOn(bq, DLQ), ["new"]);
 });
 
-testWith("a plan of more than 10,000 messages touches no more than its count", records(10_050), async (bq) => {
-  const plan = await planDrop(bq, DLQ, { where: "-id:m7" });
-  await fill(bq, DLQ, [record("new")]);
-  assert.equal((await plan.apply()).done, 10_049);
-  assert.deepEqual(await idsOn(bq, DLQ), ["m7", "new"]);
-});
+testWith(
+  "a plan of more than 10,000 messages touches no more than its count",
+  records(10_050),
+  async (bq) => {
+    const plan = await planDrop(bq, DLQ, { where: "-id:m7" });
+    await fill(bq, DLQ, [record("new")]);
+    assert.equal((await plan.apply()).done, 10_049);
+    assert.deepEqual(await idsOn(bq, DLQ), ["m7", "new"]);
+  },
+);
 
 testWith("a ref drops one of several equal copies", ["x", "y", "x"], async (bq) => {
   const [found] = await Array.fromAsync(search(bq, DLQ));
@@ -67,22 +82,30 @@ testWith("a drop removes nothing that keep has not taken", records(150), async (
   assert.deepEqual(await bodiesOn(bq, DLQ), records(150).slice(100));
 });
 
-testWith("a writer keeps its rate, and says what it did before the signal", records(20), async (bq, clock) => {
-  const stop = new AbortController();
-  const run = (await planRedrive(bq, DLQ)).apply({ rate: 2, signal: stop.signal });
-  await clock.advance(0);
-  await clock.advance(2_900);
-  stop.abort();
-  assert.deepEqual(await run, { done: 6, total: 20, failed: 0, stopped: true });
-});
+testWith(
+  "a writer keeps its rate, and says what it did before the signal",
+  records(20),
+  async (bq, clock) => {
+    const stop = new AbortController();
+    const run = (await planRedrive(bq, DLQ)).apply({ rate: 2, signal: stop.signal });
+    await clock.advance(0);
+    await clock.advance(2_900);
+    stop.abort();
+    assert.deepEqual(await run, { done: 6, total: 20, failed: 0, stopped: true });
+  },
+);
 
-testWith("a writer ends at a refused publish, and leaves the queue as it was", records(3), async (bq) => {
-  const plan = await planRedrive(bq, DLQ);
-  bq.transport.publish = () => Promise.reject(new Error("full"));
-  const { done, failed, error } = await plan.apply();
-  assert.deepEqual([done, failed, error?.message], [0, 3, "full"]);
-  assert.deepEqual(await bodiesOn(bq, DLQ), records(3));
-});
+testWith(
+  "a writer ends at a refused publish, and leaves the queue as it was",
+  records(3),
+  async (bq) => {
+    const plan = await planRedrive(bq, DLQ);
+    bq.transport.publish = () => Promise.reject(new Error("full"));
+    const { done, failed, error } = await plan.apply();
+    assert.deepEqual([done, failed, error?.message], [0, 3, "full"]);
+    assert.deepEqual(await bodiesOn(bq, DLQ), records(3));
+  },
+);
 
 testWith("of two writers at once, the second stops after one batch", records(450), async (bq) => {
   const plans = [await planRedrive(bq, DLQ), await planRedrive(bq, DLQ)];
@@ -103,17 +126,22 @@ testWith("two runs of redrive() with select share all but one batch", records(90
 const EXACT = '{ "id":12345678901234567890, "r":1.0,"s":"\\u00e9\\/","9":1E2,' +
   '"to":{"zip":"0","x":[1.10, {"k":-0}]},"gone":1 }';
 
-testWith("an edit keeps the bytes of all that it does not change", [record("a", { data: EXACT })], async (bq) => {
-  const checked: unknown[] = [];
-  const plan = await planEdit(bq, DLQ, {
-    change: (data) => Promise.resolve(mergePatch(data, { to: { zip: "1" }, gone: null, n: 2n ** 64n })),
-    check: (_, data) => checked.push(data["id"]),
-  });
-  await plan.apply();
-  const data = EXACT.replace('"0"', '"1"').replace('"gone":1 ', '"n":18446744073709551616');
-  assert.deepEqual(await bodiesOn(bq, "orders"), [message("a", { data })]);
-  assert.deepEqual(checked, [12345678901234567890n, 12345678901234567890n]);
-});
+testWith(
+  "an edit keeps the bytes of all that it does not change",
+  [record("a", { data: EXACT })],
+  async (bq) => {
+    const checked: unknown[] = [];
+    const plan = await planEdit(bq, DLQ, {
+      change: (data) =>
+        Promise.resolve(mergePatch(data, { to: { zip: "1" }, gone: null, n: 2n ** 64n })),
+      check: (_, data) => checked.push(data["id"]),
+    });
+    await plan.apply();
+    const data = EXACT.replace('"0"', '"1"').replace('"gone":1 ', '"n":18446744073709551616');
+    assert.deepEqual(await bodiesOn(bq, "orders"), [message("a", { data })]);
+    assert.deepEqual(checked, [12345678901234567890n, 12345678901234567890n]);
+  },
+);
 
 test("an edit keeps moved items, rounded integers, and a member named __proto__", () => {
   const edit = (old: string, data: unknown): string =>
@@ -121,7 +149,10 @@ test("an edit keeps moved items, rounded integers, and a member named __proto__"
   assert.equal(edit('{"l":[1.0,{"a":2.0},3.0]}', { l: [{ a: 2 }, 3] }), '{"l":[{"a":2.0},3.0]}');
   assert.equal(edit(EXACT, JSON.parse(EXACT)), EXACT);
   assert.equal(edit('{"a":1,"a":2}', { b: 1 }), '{"b":1}');
-  assert.equal(edit("null", mergePatch({}, JSON.parse('{"__proto__":{"a":1}}'))), '{"__proto__":{"a":1}}');
+  assert.equal(
+    edit("null", mergePatch({}, JSON.parse('{"__proto__":{"a":1}}'))),
+    '{"__proto__":{"a":1}}',
+  );
   assert.equal(text(withData('{"job":"u"}', { a: 1 })), '{"job":"u","data":{"a":1}}');
   const objects = fc.dictionary(fc.constantFrom("a", "b", '"'), fc.jsonValue({ maxDepth: 3 }));
   fc.assert(
@@ -144,40 +175,58 @@ testWith("an edit that fails for one message has no plan", records(3), async (bq
 });
 
 testWith("export and import keep bytes and headers", [], async (bq) => {
-  const bodies = [Uint8Array.of(0xff, 0, 10), "", "\ufeff{\r\n}\u2028\x9b", record("a", { data: EXACT })];
+  const bodies = [
+    Uint8Array.of(0xff, 0, 10),
+    "",
+    "\ufeff{\r\n}\u2028\x9b",
+    record("a", { data: EXACT }),
+  ];
   await fill(bq, DLQ, bodies);
   await bq.publishRaw(DLQ, Uint8Array.of(1), { headers: { tenant: "é" } });
   const lines = await Array.fromAsync(exportMessages(bq, DLQ));
   assert.doesNotMatch(lines.join(""), /[\p{Cc}\u2028]/u);
   assert.equal(JSON.parse(JSON.parse(lines[3]!).body).meta.id, "a");
   await (await planImport(bq, () => lines, { queue: "copy" })).apply();
-  const refs = (queue: string) => Array.fromAsync(search(bq, queue), ({ ref, body }) => [ref, body]);
+  const refs = (queue: string) =>
+    Array.fromAsync(search(bq, queue), ({ ref, body }) => [ref, body]);
   assert.deepEqual(await refs("copy"), await refs(DLQ));
 });
 
-testWith("an import takes plain envelopes, and names a wrong line before it writes", [], async (bq) => {
-  const good = [`\ufeff${message("a")}\r`, "", message("b", { queue: "mail" })];
-  const cases: [string, RegExp][] = [
-    ["{", /line 4: it is no valid JSON/],
-    ["[]", /line 4: it is no JSON object/],
-    ['{"job":"u","attempts":"1"}', /line 4: attempts is not .* \(C46\)/],
-    ['{"job":"u"}', /line 4: it names no queue/],
-    ['{"queue":"q","bodyBase64":"?"}', /line 4: 'bodyBase64' is no base64/],
-    ['{"queue":"q","body":{}}', /line 4: 'body' must be a text/],
-    ['{"queue":"q","body":"","headers":{"a":1}}', /line 4: 'headers'/],
-  ];
-  for (const [line, why] of cases) await assert.rejects(planImport(bq, () => [...good, line]), why);
-  const plan = await planImport(bq, () => good);
-  assert.deepEqual(plan.targets, { orders: 1, mail: 1 });
-  await plan.apply();
-  assert.deepEqual(await bodiesOn(bq, "orders"), [message("a")]);
-});
+testWith(
+  "an import takes plain envelopes, and names a wrong line before it writes",
+  [],
+  async (bq) => {
+    const good = [`\ufeff${message("a")}\r`, "", message("b", { queue: "mail" })];
+    const cases: [string, RegExp][] = [
+      ["{", /line 4: it is no valid JSON/],
+      ["[]", /line 4: it is no JSON object/],
+      ['{"job":"u","attempts":"1"}', /line 4: attempts is not .* \(C46\)/],
+      ['{"job":"u"}', /line 4: it names no queue/],
+      ['{"queue":"q","bodyBase64":"?"}', /line 4: 'bodyBase64' is no base64/],
+      ['{"queue":"q","body":{}}', /line 4: 'body' must be a text/],
+      ['{"queue":"q","body":"","headers":{"a":1}}', /line 4: 'headers'/],
+    ];
+    for (const [line, why] of cases) {
+      await assert.rejects(
+        planImport(bq, () => [...good, line]),
+        why,
+      );
+    }
+    const plan = await planImport(bq, () => good);
+    assert.deepEqual(plan.targets, { orders: 1, mail: 1 });
+    await plan.apply();
+    assert.deepEqual(await bodiesOn(bq, "orders"), [message("a")]);
+  },
+);
 
 testWith("an import that ends early says where the next one continues", [], async (bq) => {
   const stop = new AbortController();
   const options = { queue: DLQ, skip: 10 };
   const plan = await planImport(bq, () => records(250), options);
-  const { skip, stopped } = await plan.apply({ signal: stop.signal, onProgress: () => stop.abort() });
+  const { skip, stopped } = await plan.apply({
+    signal: stop.signal,
+    onProgress: () => stop.abort(),
+  });
   assert.deepEqual([skip, stopped], [110, true]);
   await (await planImport(bq, () => records(250), { ...options, skip })).apply();
   assert.deepEqual(await bodiesOn(bq, DLQ), records(250).slice(10));
@@ -214,7 +263,8 @@ for (const action of ["redrive", "edit", "drop", "import"] as const) {
     const how = removes ? "" : ", without remove";
     test(`nothing is lost when ${action} is killed at any step, and a second run finishes${how}`, async () => {
       const bodies = records(210);
-      const ids = (shop: number): string[] => bodies.map((_, n) => `m${n}`).filter((_, n) => n % 2 === shop);
+      const ids = (shop: number): string[] =>
+        bodies.map((_, n) => `m${n}`).filter((_, n) => n % 2 === shop);
       for (let steps = 0, killed = true; killed; steps++) {
         const [store, clock, kept] = [new MemoryStore(), fakeClock(), [] as string[]];
         const run = async (steps: number): Promise<operations.Report> => {

@@ -136,7 +136,9 @@ test("docs/errors.md has every exported class of errors in the row of its code",
       .map(([name]) => name),
   );
   assert.ok(classes.size > 10);
-  const sources = ["core/errors.ts", "redrive/result.ts", "operations/filter/error.ts"].map((path) => read(path)).join("");
+  const sources = ["core/errors.ts", "redrive/result.ts", "operations/filter/error.ts"].map((
+    path,
+  ) => read(path)).join("");
   const codeOf = (name: string) =>
     new RegExp(`class ${name} [^]*?super\\(\\s*"(\\w+)"`).exec(sources)?.[1];
   const listed = rowsOf(read("docs/errors.md")).flatMap(([code, names = ""]) =>

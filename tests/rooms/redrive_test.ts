@@ -178,7 +178,10 @@ testWith("returns its batch when the signal interrupts select", records(3), asyn
 
 testWith("publishes nothing after the end of a lease", records(1), async (bq, clock) => {
   const select = (): Promise<boolean> => clock.advance(5_001).then(() => true);
-  assert.match((await failure(redrive(bq, DLQ, { select }))).message, /its lease has ended/);
+  assert.match(
+    (await failure(redrive(bq, DLQ, { select, max: 1 }))).message,
+    /its lease has ended/,
+  );
   assert.deepEqual([await bodiesOn(bq, "orders"), await bodiesOn(bq, DLQ)], [[], records(1)]);
 });
 

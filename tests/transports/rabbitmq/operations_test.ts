@@ -1,0 +1,14 @@
+/**
+ * Every operation on RabbitMQ.
+ *
+ * @module
+ */
+
+import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
+import { testOperations } from "../../operations/on_broker.ts";
+import { rabbitmqHarness } from "./harness.ts";
+
+const ignore = await absentRabbitmq();
+const broker = brokerOfFile(ignore, () => startRabbitmq());
+
+testOperations("rabbitmq", () => rabbitmqHarness(broker()), ignore);

@@ -20,6 +20,7 @@ import {
 import { headerTests } from "./headers.ts";
 import { inspectTests } from "./inspect.ts";
 import { leaseTests } from "./lease.ts";
+import { operationsTests } from "./operations.ts";
 import { poisonTests } from "./poison.ts";
 import { publishTests } from "./publish.ts";
 import { redriveTests } from "./redrive.ts";
@@ -57,6 +58,7 @@ const TESTS: readonly SuiteTest[] = [
   ...leaseTests,
   ...shutdownTests,
   ...inspectTests,
+  ...operationsTests,
   ...redriveTests,
   ...gateTests,
   ...restartTests,

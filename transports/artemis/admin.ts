@@ -1,5 +1,5 @@
 /**
- * Inspects a queue without removing a message: checks its name, peeks, and reads its counts.
+ * Inspects a queue without removing a message: checks its name, peeks, reads its counts, and lists the queues.
  *
  * @module
  */
@@ -12,12 +12,10 @@ import {
   type Peeked,
   type QueueSize,
   settledWithin,
-  unlessAborted,
-  withTimeout,
 } from "@bq/core/transport";
-import type { AmqpMessage, AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { brokerError, connectionError } from "./errors.ts";
+import { connectionError } from "./errors.ts";
+import { ask, manage } from "./management.ts";
 import { toDelivery } from "./message.ts";
 import { accepted, type Arrival, Receiver } from "./receiver.ts";
 
@@ -25,10 +23,8 @@ import { accepted, type Arrival, Receiver } from "./receiver.ts";
 const ANSWER_TIMEOUT_MS = 10_000;
 /** Most messages that a peek keeps in memory. */
 const MAX_PAGE = 1_000;
-/** The management address of Artemis. */
-const MANAGEMENT = "activemq.management";
-/** The product that answers there; on another one the questions would stay in a queue of that name. */
-const ANSWERING = "apache-activemq-artemis";
+/** The code of the answer about an address or a queue that does not exist. */
+const NO_RESOURCE = "AMQ229067";
 /** The counts that are read; the first one includes delayed and delivered messages. */
 const COUNTS = ["messageCount", "scheduledCount", "deliveringCount"] as const;
 
@@ -93,84 +89,72 @@ export async function sizeOf(
   clock: Clock,
   queue: string,
 ): Promise<QueueSize> {
-  const { product } = connection;
-  if (connection.up && product !== ANSWERING) {
-    throw unsupported(queue, new Error(product ? `it is '${product}'` : "it names no product"));
-  }
-  const session = connection.session();
-  const late = (): never => {
-    throw connectionError(`count '${queue}'`, new Error("no answer came in time"));
+  const questions = COUNTS.map((attribute) => ({ resource: `queue.${queue}`, attribute }));
+  const { values } = await manage(connection, clock, `count '${queue}'`, questions);
+  // A queue that there is not is empty.
+  const counted = values.length === COUNTS.length &&
+    values.every((count) => typeof count === "number");
+  const [all = 0, delayed = 0, inFlight = 0] = counted ? values as number[] : [];
+  return { ready: Math.max(0, all - delayed - inFlight), delayed, inFlight };
+}
+
+/** Returns true when the management says that there is no such address. A link to it could create it. */
+export async function isMissing(
+  connection: BrokerConnection,
+  clock: Clock,
+  queue: string,
+): Promise<boolean> {
+  const question = {
+    resource: `address.${queue.split("::")[0]}`,
+    operation: "getAddress",
+    parameters: [],
   };
-  try {
-    const [all = 0, delayed = 0, inFlight = 0] = await withTimeout(
-      ANSWER_TIMEOUT_MS,
-      clock,
-      undefined,
-      (over) => unlessAborted(askAll(session, queue), over, late),
-    );
-    return { ready: Math.max(0, all - delayed - inFlight), delayed, inFlight };
-  } finally {
-    connection.endSession(session);
-  }
+  const { failure = "" } = await manage(connection, clock, `look for '${queue}'`, [question]);
+  return failure.includes(NO_RESOURCE);
 }
 
-/** One question after the other, each answered to an address that is made for them. */
-function askAll(session: AmqpSession, queue: string): Promise<readonly number[]> {
-  return new Promise((resolve, reject) => {
-    const counts: number[] = [];
-    const replies = session.attach_receiver({
-      source: { dynamic: true },
-      credit_window: COUNTS.length,
-      autoaccept: true,
-    });
-    const questions = session.attach_sender({ target: { address: MANAGEMENT } });
-    const ask = (): void => {
-      const attribute = COUNTS[counts.length];
-      const to = replies.source?.address;
-      if (attribute === undefined || !to || !questions.target?.address) return;
-      questions.send({
-        reply_to: to,
-        application_properties: {
-          _AMQ_ResourceName: `queue.${queue}`,
-          _AMQ_Attribute: attribute,
-        },
-      });
-    };
-    const refused = (): void =>
-      reject(unsupported(queue, brokerError(questions.error ?? replies.error, "it was refused")));
-    replies.on("receiver_open", ask);
-    questions.on("sender_open", ask);
-    replies.on("message", ({ message = {} }) => {
-      const count = countIn(message);
-      // A queue that there is not is empty.
-      if (count === undefined) return resolve([]);
-      if (counts.push(count) === COUNTS.length) return resolve(counts);
-      ask();
-    });
-    questions.on("rejected", refused);
-    for (const event of ["sender_error", "sender_close"]) questions.on(event, refused);
-    for (const event of ["receiver_error", "receiver_close"]) replies.on(event, refused);
-    for (const event of ["session_error", "session_close"]) session.on(event, refused);
+/** A queue as the management lists it. Its switches are texts or booleans, by the version. */
+interface Listed {
+  readonly name: string;
+  readonly address: string;
+  readonly routingType: string;
+  readonly temporary?: unknown;
+  readonly internalQueue?: unknown;
+}
+
+/** Lists the anycast queues, without temporary ones and those of the broker. */
+export async function* listQueues(
+  connection: BrokerConnection,
+  clock: Clock,
+  signal: AbortSignal | undefined,
+): AsyncGenerator<string> {
+  const filter = JSON.stringify({
+    field: "temporary",
+    operation: "EQUALS",
+    value: "false",
+    sortColumn: "name",
+    sortField: "name",
+    sortOrder: "asc",
   });
-}
-
-/** The answer is a JSON array in a string; undefined when the question could not be answered. */
-function countIn({ body, application_properties }: AmqpMessage): number | undefined {
-  if (application_properties?.["_AMQ_OperationSucceeded"] === false) return undefined;
-  try {
-    const [count] = JSON.parse(String(body)) as unknown[];
-    return typeof count === "number" ? count : undefined;
-  } catch {
-    return undefined;
+  for (let page = 1;; page++) {
+    signal?.throwIfAborted();
+    const question = {
+      resource: "broker",
+      operation: "listQueues",
+      parameters: [filter, page, MAX_PAGE],
+    };
+    const { data } = JSON.parse(
+      String(await ask(connection, clock, "list the queues", question)),
+    ) as { data: Listed[] };
+    for (const { name, address, routingType, temporary, internalQueue } of data) {
+      const hidden = [temporary, internalQueue].map(String).includes("true") ||
+        name.startsWith("$");
+      if (routingType === "ANYCAST" && !hidden) {
+        yield name === address ? name : `${address}::${name}`;
+      }
+    }
+    if (data.length < MAX_PAGE) return;
   }
-}
-
-function unsupported(queue: string, cause: Error): BabelQueueError {
-  return new BabelQueueError(
-    "unsupported",
-    `Cannot count '${queue}': the broker does not answer as Artemis' management: ${cause.message}`,
-    { cause },
-  );
 }
 
 /** Names that Artemis does not take for a queue, with the reason. Measured on 2.55. */

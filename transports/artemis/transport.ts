@@ -8,6 +8,8 @@ import {
   cannotOpen,
   type Capabilities,
   type Delivery,
+  type DiagnoseOptions,
+  type Finding,
   firstOf,
   notOpen,
   type Outgoing,
@@ -16,6 +18,7 @@ import {
   type PublishOutcome,
   type QueueSize,
   Refusals,
+  refuseCursor,
   refuseDelays,
   type SettlementPolicy,
   type SignalOptions,
@@ -27,8 +30,9 @@ import {
   withDeprecatedCalls,
   withTimeout,
 } from "@bq/core/transport";
-import { assertAddress, browse, sizeOf } from "./admin.ts";
+import { assertAddress, browse, isMissing, listQueues, sizeOf } from "./admin.ts";
 import { BrokerConnection, type Dialler } from "./connection.ts";
+import { diagnose, schedulerFaults } from "./diagnose.ts";
 import { dial, unanswered } from "./dial.ts";
 import { REFUSAL_TIMEOUT_MS } from "./errors.ts";
 import { toMessage } from "./message.ts";
@@ -47,9 +51,6 @@ const MAX_IDLE_SENDERS = 32;
 
 /** Longest wait for the broker's answer to a close, in milliseconds. */
 const CLOSE_TIMEOUT_MS = 1_000;
-
-/** The capability of a broker that schedules messages. */
-const SCHEDULER = "DELAYED_DELIVERY";
 
 /** The transport made by {@linkcode artemis}: it can look at and count its queues. */
 export interface ArtemisTransport extends Transport {
@@ -159,7 +160,9 @@ class OnArtemis implements ArtemisTransport {
       end();
     }
     this.#broker = broker;
-    this.#warnOfScheduler(broker, context);
+    for (const { message, cure } of schedulerFaults(broker, this.#options.scheduler)) {
+      context.emit({ type: "warning", code: "noScheduler", message: `${message}; ${cure}` });
+    }
   }
 
   async publish(
@@ -207,7 +210,20 @@ class OnArtemis implements ArtemisTransport {
   async *peek(queue: string, options: PeekOptions = {}): AsyncIterable<Peeked> {
     const { context, broker } = this.#open(`peek at '${queue}'`);
     assertAddress(queue);
+    refuseCursor(queue, options.after);
+    // Without the management nothing tells whether the queue exists.
+    if (await isMissing(broker, context.clock, queue).catch(() => false)) return;
     yield* browse(broker, context.clock, queue, options.max ?? 100);
+  }
+
+  async *queues({ signal }: SignalOptions = {}): AsyncIterable<string> {
+    const { context, broker } = this.#open("list the queues");
+    yield* listQueues(broker, context.clock, signal);
+  }
+
+  async diagnose(options: DiagnoseOptions): Promise<readonly Finding[]> {
+    const { context, broker } = this.#open("check the broker");
+    return await diagnose(broker, context.clock, this.#options.scheduler, options);
   }
 
   async size(queue: string): Promise<QueueSize> {
@@ -264,16 +280,5 @@ class OnArtemis implements ArtemisTransport {
       this.#senders.delete(queue);
       return;
     }
-  }
-
-  /** Warns of a broker that would silently deliver delayed messages at once. */
-  #warnOfScheduler(broker: BrokerConnection, context: TransportContext): void {
-    if (!this.#options.scheduler || broker.offers.includes(SCHEDULER)) return;
-    context.emit({
-      type: "warning",
-      code: "noScheduler",
-      message:
-        "the broker does not offer to delay messages; the option 'scheduler: false' makes the worker delay retries locally",
-    });
   }
 }

@@ -1,10 +1,17 @@
 /**
- * Inspects an entity without a lock: its messages, and its `MaxDeliveryCount`.
+ * Inspects entities without a lock: their names, their messages, and their `MaxDeliveryCount`.
  *
  * @module
  */
 
-import { type TransportContext, unlessAborted, withTimeout } from "@bq/core/transport";
+import {
+  BabelQueueError,
+  type Fault,
+  messageOf,
+  type TransportContext,
+  unlessAborted,
+  withTimeout,
+} from "@bq/core/transport";
 import { type ReceivedMessage, receiverOptions } from "./client.ts";
 import type { BrokerConnection, Connection } from "./connection.ts";
 import { assertEntity } from "./entities.ts";
@@ -15,6 +22,8 @@ import { asLong, contextOf } from "./sdk_internals.ts";
 import { authorization } from "./tokens.ts";
 
 const MAX_PAGE_MESSAGES = 250;
+/** The most queues that the service lists in one answer. */
+const QUEUES_PAGE = 100;
 const DESCRIPTION_TIMEOUT_MS = 10_000;
 /** The wait that the service asks for when it throttles, and the number of such waits for one page. */
 const THROTTLE_INTERVAL_MS = 2_000;
@@ -29,9 +38,10 @@ export async function* browse(
   { connection, context }: { connection: BrokerConnection; context: TransportContext },
   entity: string,
   max: number = Infinity,
+  from: bigint = 0n,
 ): AsyncGenerator<ReceivedMessage> {
   assertEntity(entity);
-  for (let next = 0n, left = max, throttles = 0; left > 0;) {
+  for (let next = from, left = max, throttles = 0; left > 0;) {
     let page: ReceivedMessage[];
     try {
       const { client, ended } = await connection.open();
@@ -64,39 +74,86 @@ export async function checkMaxDeliveryCount(
   entity: string,
   maxAttempts: number,
 ): Promise<void> {
-  const description = await withTimeout(
-    DESCRIPTION_TIMEOUT_MS,
-    context.clock,
-    connection.ended,
-    (signal) => describe(connection, entity, signal).catch(() => ""),
-  );
-  const count = /<MaxDeliveryCount>(\d+)</.exec(description)?.[1];
-  if (count === undefined || Number(count) > maxAttempts) return;
-  context.emit({
-    type: "warning",
-    code: "maxDeliveryCount",
-    message: `'${entity}' has MaxDeliveryCount ${count} and the worker has maxAttempts ` +
-      `${maxAttempts}: Service Bus can move a message to '${entity}/$deadletterqueue' before the ` +
-      `worker dead-letters it; set MaxDeliveryCount above ${maxAttempts}`,
-  });
+  const { text } = await describe(connection, context, entity).catch(() => ({ text: "" }));
+  for (const { message, cure } of deliveryCountFaults(entity, text, maxAttempts)) {
+    context.emit({ type: "warning", code: "maxDeliveryCount", message: `${message}; ${cure}` });
+  }
 }
 
-/** Returns the Atom description of an entity. */
-async function describe(
-  { client }: Connection,
+/** Finds a `MaxDeliveryCount` that is too low, in the description of an entity. */
+export function deliveryCountFaults(
   entity: string,
-  signal: AbortSignal,
-): Promise<string> {
-  const { config, tokenCredential } = contextOf(client);
-  const { host } = new URL(config.endpoint);
-  const url = httpUrl({ host, emulator: config.useDevelopmentEmulator === true }, entity);
-  const headers = {
-    authorization: await unlessAborted(authorization(tokenCredential, url), signal),
-  };
-  const response = await fetch(`${url}?api-version=2021-05`, {
-    headers,
-    signal,
-    redirect: "manual",
+  description: string,
+  maxAttempts: number,
+): Fault[] {
+  const count = /<MaxDeliveryCount>(\d+)</.exec(description)?.[1];
+  if (count === undefined || Number(count) > maxAttempts) return [];
+  const message = `'${entity}' has MaxDeliveryCount ${count} and the worker has maxAttempts ` +
+    `${maxAttempts}: Service Bus can move a message to '${entity}/$deadletterqueue' before the ` +
+    "worker dead-letters it";
+  return [{ level: "warning", message, cure: `set MaxDeliveryCount above ${maxAttempts}` }];
+}
+
+/** The fault of a dead-letter queue that does not exist. */
+export function missingDeadLetterQueue(queue: string): Fault {
+  const message =
+    `the dead-letter queue '${queue}' does not exist: no record can be written, and ` +
+    "Service Bus redelivers the message up to MaxDeliveryCount";
+  return { level: "error", message, cure: "create the queue" };
+}
+
+/**
+ * Lists the queues of the namespace, without topics and their subscriptions.
+ *
+ * @throws {BabelQueueError} `unsupported` without the Manage right or without HTTPS.
+ */
+export async function* listQueues(
+  connection: Connection,
+  context: TransportContext,
+  signal: AbortSignal | undefined,
+): AsyncGenerator<string> {
+  for (let skip = 0;; skip += QUEUES_PAGE) {
+    signal?.throwIfAborted();
+    const { text } = await describe(
+      connection,
+      context,
+      "$Resources/queues",
+      `&$skip=${skip}&$top=${QUEUES_PAGE}`,
+    )
+      .catch((cause) => {
+        const why = `that needs the Manage right and HTTPS; ${messageOf(cause)}`;
+        throw new BabelQueueError("unsupported", `Cannot list the queues: ${why}`, { cause });
+      });
+    // The name of a queue has no character that XML escapes.
+    const entries = [...text.matchAll(/<entry\b.*?<title\b[^>]*>([^<]+)</gs)];
+    for (const [, name] of entries) yield name!;
+    if (entries.length < QUEUES_PAGE) return;
+  }
+}
+
+/** Returns the Atom description of an entity, and the time of the service in Unix milliseconds. */
+export function describe(
+  { client, ended }: Connection,
+  { clock }: TransportContext,
+  entity: string,
+  query: string = "",
+): Promise<{ readonly text: string; readonly dateMs: number }> {
+  return withTimeout(DESCRIPTION_TIMEOUT_MS, clock, ended, async (signal) => {
+    const { config, tokenCredential } = contextOf(client);
+    const { host } = new URL(config.endpoint);
+    const url = httpUrl({ host, emulator: config.useDevelopmentEmulator === true }, entity);
+    const headers = {
+      authorization: await unlessAborted(authorization(tokenCredential, url), signal),
+    };
+    const response = await fetch(`${url}?api-version=2021-05${query}`, {
+      headers,
+      signal,
+      redirect: "manual",
+    });
+    const text = await response.text();
+    if (!response.ok) {
+      throw new Error(`the management interface answers with status ${response.status}`);
+    }
+    return { text, dateMs: Date.parse(response.headers.get("date") ?? "") };
   });
-  return await response.text();
 }

@@ -8,12 +8,15 @@ import {
   cannotOpen,
   type Capabilities,
   type Delivery,
+  type DiagnoseOptions,
+  type Finding,
   notOpen,
   type Outgoing,
   type Peeked,
   type PeekOptions,
   type PublishOutcome,
   type QueueSize,
+  readCursor,
   type SettlementPolicy,
   type SignalOptions,
   type SubscribeOptions,
@@ -22,9 +25,10 @@ import {
   type TransportContext,
   unlessAborted,
 } from "@bq/core/transport";
-import { browse, checkMaxDeliveryCount } from "./admin.ts";
+import { browse, checkMaxDeliveryCount, listQueues, missingDeadLetterQueue } from "./admin.ts";
 import type { ReceivedMessage } from "./client.ts";
 import { type BrokerConnection, brokerConnection } from "./connection.ts";
+import { diagnose } from "./diagnose.ts";
 import { acceptsPublishes, assertEntity, assertPublishTarget, isSubQueue } from "./entities.ts";
 import { connectionError } from "./errors.ts";
 import { isReady, sequenceOf, toDelivery, toNative, type Write } from "./message.ts";
@@ -206,22 +210,33 @@ class OnServiceBus implements ServiceBusTransport {
   /** Attaches the sender of the records early, which needs no more than the Send right. */
   async #checkDeadLetterQueue(queue: string): Promise<void> {
     if (!await this.#publisherOf(queue).isMissing()) return;
-    const message =
-      `the dead-letter queue '${queue}' does not exist: no record can be written, and ` +
-      "Service Bus redelivers the message up to MaxDeliveryCount; create the queue";
+    const fault = missingDeadLetterQueue(queue);
+    const message = `${fault.message}; ${fault.cure}`;
     this.#context?.emit({ type: "warning", code: "noDeadLetterQueue", message });
   }
 
-  async *peek(queue: string, { max = 100 }: PeekOptions = {}): AsyncIterable<Peeked> {
+  async *peek(queue: string, { max = 100, after }: PeekOptions = {}): AsyncIterable<Peeked> {
     const open = this.#opened(`peek at '${queue}'`);
     const locked = new Set(
       [...this.#subscriptions].flatMap((one) => one.lockedOn(queue)).map(sequenceOf),
     );
-    for await (const message of browse(open, queue, max)) {
+    const [last = -1] = after === undefined ? [] : readCursor(queue, after, /^(\d{1,19})$/);
+    for await (const message of browse(open, queue, max, BigInt(last) + 1n)) {
       const waiting = isReady(message, open.context.clock.now()) ? "ready" : "delayed";
       const state = locked.has(sequenceOf(message)) ? "inFlight" : waiting;
-      const { body, headers, schemaVersion } = toDelivery(queue, message, 0);
-      yield { body, headers, schemaVersion, state };
+      const { body, headers, schemaVersion, key } = toDelivery(queue, message, 0);
+      const id = String(sequenceOf(message));
+      const enqueuedAtMs = Number(message.enqueuedTimeUtc);
+      yield {
+        body,
+        headers,
+        schemaVersion,
+        state,
+        id,
+        cursor: id,
+        ...(key !== undefined && { key }),
+        ...(enqueuedAtMs > 0 && { enqueuedAtMs }),
+      };
     }
   }
 
@@ -229,6 +244,15 @@ class OnServiceBus implements ServiceBusTransport {
     const size = { ready: 0, delayed: 0, inFlight: 0 };
     for await (const { state } of this.peek(queue, { max: Infinity })) size[state]++;
     return size;
+  }
+
+  async *queues({ signal }: SignalOptions = {}): AsyncIterable<string> {
+    const { connection, context } = this.#opened("list the queues");
+    yield* listQueues(await connection.open(), context, signal);
+  }
+
+  async diagnose(options: DiagnoseOptions): Promise<readonly Finding[]> {
+    return await diagnose(this.#opened("check the queues"), options);
   }
 
   async close(options: SignalOptions = {}): Promise<void> {

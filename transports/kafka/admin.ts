@@ -1,5 +1,5 @@
 /**
- * Administers the Kafka topics of a queue: counts and peeks without joining a group, creates the work topic, the
+ * Administers the Kafka topics of a queue: counts without joining a group, creates the work topic, the
  * tiers and the dead-letter topic, and checks their settings.
  *
  * @module
@@ -11,22 +11,14 @@ import {
   ConnectionError,
   flag,
   integer,
-  type Peeked,
   type QueueSize,
   refuseOption,
   systemClock,
 } from "@bq/core/transport";
-import type {
-  IncomingRecord,
-  KafkaClient,
-  KafkaReader,
-  NewTopic,
-  PartitionOffset,
-  RangeOptions,
-} from "./client.ts";
+import type { KafkaClient, NewTopic, PartitionOffset, RangeOptions } from "./client.ts";
 import { withConnection } from "./connection.ts";
 import { connectionError, NotYetError, whenReady } from "./errors.ts";
-import { deliveryOf, relatedTopic, topicOf } from "./message.ts";
+import { relatedTopic, topicOf } from "./message.ts";
 import {
   type KafkaOptions,
   type ResolvedOptions,
@@ -34,7 +26,7 @@ import {
   type TopicOptions,
   type TopicSize,
 } from "./options.ts";
-import { retryTopic, workTopicOf } from "./tiers/choose_tier.ts";
+import { retryTopic } from "./tiers/choose_tier.ts";
 
 /**
  * Where the partitions of a topic end that hold something a group has not read.
@@ -86,51 +78,13 @@ async function lag(client: KafkaClient, groupId: string, topic: string): Promise
   return Number(ranges.reduce((sum, { offset, end }) => sum + end - offset, 0n));
 }
 
-/** The parts that a peek works with. */
-export interface PeekSetup {
-  /** The client that knows where topics begin and end. */
-  readonly client: KafkaClient;
-  /** The reader of their records. */
-  readonly reader: KafkaReader;
-  /** Groups, tiers, sizes. */
-  readonly options: ResolvedOptions;
-  /** Times the wait for a broker that is not ready. */
-  readonly clock: Clock;
-  /** Says whether this process works on a record. */
-  inFlight(record: IncomingRecord): boolean;
-}
-
 /** A partition from where it is looked at, and its end. */
-interface OffsetRange extends PartitionOffset {
+export interface OffsetRange extends PartitionOffset {
   readonly end: bigint;
 }
 
-/**
- * The messages of a queue behind what its group has committed, then those on its tiers behind what the
- * re-injectors have: a partition after the other in turn, each in its order.
- *
- * @param topic A work topic, a tier's topic or a dead-letter topic.
- */
-export async function* peekAt(setup: PeekSetup, topic: string): AsyncGenerator<Peeked, void> {
-  const { client, options: { groupId, reinjectGroupId, tiersMs } } = setup;
-  const isTier = tiersMs.length > 0 && workTopicOf(topic) !== null;
-  const tiers = isTier ? [topic] : tiersMs.map((_, index) => retryTopic(topic, index + 1));
-  const there = await whenReady(setup.clock, () => client.partitions([topic, ...tiers]));
-  if (!isTier && there.has(topic)) {
-    for await (const record of inTurn(setup, groupId, topic)) {
-      yield peekedOf(record, setup.inFlight(record) ? "inFlight" : "ready");
-    }
-  }
-  for (const tier of tiers) {
-    if (!there.has(tier)) continue;
-    for await (const record of inTurn(setup, reinjectGroupId, tier)) {
-      yield peekedOf(record, "delayed");
-    }
-  }
-}
-
 /** The records that a group has not committed, for each partition that has some. */
-async function unreadRanges(
+export async function unreadRanges(
   client: KafkaClient,
   groupId: string,
   topic: string,
@@ -142,44 +96,6 @@ async function unreadRanges(
     const known = committed.get(partition) ?? low;
     return { topic, partition, offset: known > low ? known : low, end: high };
   }).filter(({ offset, end }) => offset < end).sort((a, b) => a.partition - b.partition);
-}
-
-/** One unread record of each partition after the other. */
-async function* inTurn(setup: PeekSetup, groupId: string, topic: string) {
-  const all = await whenReady(
-    setup.clock,
-    () => unreadRanges(setup.client, groupId, topic, { skipLeaderless: true }),
-  );
-  let open = all.map((range) => recordsOf(setup, range));
-  while (open.length > 0) {
-    const still: typeof open = [];
-    for (const records of open) {
-      const { done, value } = await records.next();
-      if (done || value === undefined) continue;
-      yield value;
-      still.push(records);
-    }
-    open = still;
-  }
-}
-
-async function* recordsOf(
-  { reader, options: { maxBytesPerPartition } }: PeekSetup,
-  { topic, partition, offset, end }: OffsetRange,
-): AsyncGenerator<IncomingRecord, void> {
-  for (let at = offset; at < end;) {
-    const from = { topic, partition, offset: at };
-    const { records, next } = await reader.read(from, maxBytesPerPartition);
-    for (const record of records) if (record.offset < end) yield record;
-    // Nothing of it can be read any more, or for now.
-    if (next <= at) return;
-    at = next;
-  }
-}
-
-function peekedOf(record: IncomingRecord, state: Peeked["state"]): Peeked {
-  const { body, headers, schemaVersion } = deliveryOf(record.topic, record);
-  return { body, headers, schemaVersion, state };
 }
 
 /** A fault of a topic. */
@@ -310,11 +226,7 @@ export async function findFaults(
   const work = new Set(queues.map((queue) => prefix + queue));
   const largestMs = retryTiersMs.at(-1) ?? 0;
   return [
-    ...wanted.filter((topic) => !there.has(topic)).map((topic): TopicFinding => ({
-      topic,
-      code: "missing",
-      message: `the topic '${topic}' does not exist`,
-    })),
+    ...wanted.filter((topic) => !there.has(topic)).map(missingTopic),
     ...existing.flatMap((topic) => {
       const settings: ReadonlyMap<string, string> = configs.get(topic) ?? new Map();
       const compacted = compactions(topic, settings);
@@ -324,7 +236,13 @@ export async function findFaults(
   ];
 }
 
-function compactions(topic: string, configs: ReadonlyMap<string, string>): TopicFinding[] {
+/** The fault of a topic that does not exist. */
+export function missingTopic(topic: string): TopicFinding {
+  return { topic, code: "missing", message: `the topic '${topic}' does not exist` };
+}
+
+/** Finds a policy that compacts a topic. */
+export function compactions(topic: string, configs: ReadonlyMap<string, string>): TopicFinding[] {
   const cleanup = configs.get("cleanup.policy") ?? "delete";
   if (!cleanup.includes("compact")) return [];
   const message =

@@ -195,6 +195,8 @@ export interface KafkaClient {
   consumer(setup: ConsumerSetup): KafkaConsumer;
   /** Opens a reader that joins no group; a client without it cannot show what waits. */
   reader?(): Promise<KafkaReader>;
+  /** Names all topics that the user may see; a client without it cannot list queues. */
+  topics?(): Promise<readonly string[]>;
   /** Counts the partitions of topics; one that does not exist is absent. */
   partitions(topics: readonly string[]): Promise<ReadonlyMap<string, number>>;
   /**

@@ -5,8 +5,11 @@
  */
 
 import {
+  BabelQueueError,
   cannotOpen,
   type Capabilities,
+  type DiagnoseOptions,
+  type Finding,
   notOpen,
   type Outgoing,
   type Peeked,
@@ -25,7 +28,7 @@ import {
   withDeprecatedCalls,
 } from "@bq/core/transport";
 import { currentOptions } from "./compat.ts";
-import { assertTopic, findFaults, peekAt, sizeOf, type TopicFinding, unread } from "./admin.ts";
+import { assertTopic, findFaults, sizeOf, type TopicFinding, unread } from "./admin.ts";
 import type {
   ConsumerEvents,
   IncomingRecord,
@@ -34,6 +37,7 @@ import type {
   KafkaReader,
 } from "./client.ts";
 import { adapted, BrokerConnection } from "./connection.ts";
+import { diagnose } from "./diagnose.ts";
 import { connectionError, whenReady } from "./errors.ts";
 import { publishRecord, relatedTopic, topicOf } from "./message.ts";
 import {
@@ -42,12 +46,13 @@ import {
   resolveOptions,
   writeOptions,
 } from "./options.ts";
+import { peekAt, positionOf } from "./peek.ts";
 import { kafkaPolicy } from "./policy.ts";
 import { CONFIRMED, outcomeOf, Publisher } from "./publisher.ts";
 import { RecordDelivery } from "./record_delivery.ts";
 import { SnapshotEnds } from "./snapshot_ends.ts";
 import { KafkaSubscription } from "./subscription.ts";
-import { retryTopic } from "./tiers/choose_tier.ts";
+import { retryTopic, workTopicOf } from "./tiers/choose_tier.ts";
 import { Reinjections } from "./tiers/reinjector.ts";
 
 /** The transport made by {@linkcode kafka}: it can count its queues and check their topics. */
@@ -255,9 +260,10 @@ class OnKafka implements KafkaTransport {
     }
   }
 
-  async *#peek(queue: string, { max = 100 }: PeekOptions = {}): AsyncIterable<Peeked> {
+  async *#peek(queue: string, { max = 100, after }: PeekOptions = {}): AsyncIterable<Peeked> {
     const { client, context: { clock } } = this.#use(`peek at '${queue}'`);
     const topic = this.#topic(queue);
+    const from = positionOf(queue, after);
     if (max <= 0) return;
     await this.#flushed(queue);
     let reader: KafkaReader | undefined;
@@ -267,7 +273,11 @@ class OnKafka implements KafkaTransport {
         [...this.#subscriptions].some((one) => one.works(record));
       let seen = 0;
       for await (
-        const peeked of peekAt({ client, reader, options: this.#options, clock, inFlight }, topic)
+        const peeked of peekAt(
+          { client, reader, options: this.#options, clock, inFlight },
+          topic,
+          from,
+        )
       ) {
         yield peeked;
         if (++seen >= max) return;
@@ -290,6 +300,28 @@ class OnKafka implements KafkaTransport {
     const { client } = this.#use("check topics");
     const { tiersMs: retryTiersMs, prefix } = this.#options;
     return await findFaults(client, queues, { retryTiersMs, prefix });
+  }
+
+  async *queues({ signal }: SignalOptions = {}): AsyncIterable<string> {
+    const doing = "list the queues";
+    const { client, context: { clock } } = this.#use(doing);
+    if (client.topics === undefined) {
+      throw new BabelQueueError("unsupported", `Cannot ${doing}: the given client has no topics()`);
+    }
+    const asking = whenReady(clock, () => client.topics!()).catch((error) => {
+      throw connectionError(doing, error);
+    });
+    const { prefix } = this.#options;
+    for (const topic of await unlessAborted(asking, signal)) {
+      // The topics of Kafka and of its tools begin with an underscore.
+      const own = topic.startsWith(prefix) && topic !== prefix &&
+        (prefix !== "" || !topic.startsWith("_"));
+      if (own && workTopicOf(topic) === null) yield topic.slice(prefix.length);
+    }
+  }
+
+  async diagnose(options: DiagnoseOptions): Promise<readonly Finding[]> {
+    return await diagnose(this.#use("check topics").client, this.#options, options);
   }
 
   async close(options: SignalOptions = {}): Promise<void> {

@@ -51,7 +51,7 @@ export interface Capabilities {
   /** True when waiting messages can be read without removing them. */
   readonly peek: boolean;
   /**
-   * True when `peek` receives the messages and returns them. Workers do not see them meanwhile, and the broker may
+   * True when messages can be seen only by receiving and returning them. Workers do not see them meanwhile, and the broker may
    * count a delivery or change their order. A tool looks at such a queue only when its user asks for it.
    */
   readonly peekReceives?: boolean;
@@ -340,7 +340,7 @@ export interface Peeked {
   readonly key?: string | Uint8Array | null;
   /** The broker's own name of this one message, where it has one; it is not `meta.id`. */
   readonly id?: string;
-  /** The value of `after` that continues behind this message. */
+  /** The value of `after` that continues behind this message. It is a position, and no name of the message. */
   readonly cursor?: string;
   /** The time at which the broker stored it, in Unix milliseconds, where the broker tells. */
   readonly enqueuedAtMs?: number;

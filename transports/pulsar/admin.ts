@@ -4,7 +4,13 @@
  * @module
  */
 
-import { type Clock, type Peeked, type QueueSize, withTimeout } from "@bq/core/transport";
+import {
+  type Clock,
+  type Fault,
+  type Peeked,
+  type QueueSize,
+  withTimeout,
+} from "@bq/core/transport";
 import { get } from "./clients/http.ts";
 import {
   connectionError,
@@ -18,7 +24,7 @@ import {
 import { positionsIn, writeId } from "./ids.ts";
 import type { PulsarReceived } from "./message.ts";
 import type { ResolvedOptions } from "./options.ts";
-import { type InternalStats, readBacklog } from "./reader.ts";
+import { type Cursor, type InternalStats, readBacklog } from "./reader.ts";
 import type { Topic } from "./topics.ts";
 
 /** Time-out of one request, in milliseconds. */
@@ -27,6 +33,8 @@ const REQUEST_TIMEOUT_MS = 10_000;
 const MAX_INSPECTED = 1_000;
 /** Unacknowledged messages among which one with a null value is looked for. Each costs a request. */
 const MAX_SEARCHED = 200;
+
+const NO_ADMIN_URL = "the option 'adminUrl' is not set";
 
 /** What the broker knows of one consumer, over all partitions. */
 export interface ConsumerStats {
@@ -197,12 +205,42 @@ export class Admin {
   }
 
   /** Reads up to `max` messages of the backlog, and acknowledges none. */
-  async *peek(topic: Topic, max: number): AsyncIterable<Peeked> {
-    yield* this.#read(await this.#parts(topic), max);
+  async *peek(topic: Topic, max: number, after?: Cursor): AsyncIterable<Peeked> {
+    yield* this.#read(await this.#parts(topic), max, after);
+  }
+
+  /** The names of the subscriptions of a topic; undefined when the topic does not exist. */
+  subscriptions(topic: Topic): Promise<readonly string[] | undefined> {
+    return this.#get<string[]>(topic, "subscriptions");
+  }
+
+  /** The full names of the topics of the namespace, and the time of the broker in Unix milliseconds. */
+  async topics(): Promise<{ readonly names: readonly string[]; readonly dateMs: number }> {
+    const { tenant, namespace } = this.#options;
+    const path = `/admin/v2/persistent/${encodeURIComponent(tenant)}/${
+      encodeURIComponent(namespace)
+    }`;
+    const doing = `list the topics of '${tenant}/${namespace}'`;
+    if (this.#options.adminUrl === undefined) throw unsupported(doing, NO_ADMIN_URL);
+    try {
+      const [plain, partitioned] = [
+        await this.#fetch(path),
+        await this.#fetch(`${path}/partitioned`),
+      ];
+      const parents = new Set<string>(JSON.parse(partitioned.text));
+      const others = (JSON.parse(plain.text) as string[])
+        .filter((name) => !parents.has(name.replace(/-partition-\d+$/, "")));
+      return {
+        names: [...parents, ...others],
+        dateMs: Date.parse(partitioned.headers.get("date") ?? ""),
+      };
+    } catch (error) {
+      throw failure(doing, error);
+    }
   }
 
   /** Describes each policy that lets the broker drop messages. It skips policies that it cannot read. */
-  async retentionWarnings(topic: Topic): Promise<readonly string[]> {
+  async retentionFaults(topic: Topic): Promise<readonly Fault[]> {
     const [ttl = 0, quotas = {}, compaction = 0] = await Promise.all([
       this.#applied<number>(topic, "messageTTL"),
       this.#applied<BacklogQuotas>(topic, "backlogQuotaMap"),
@@ -211,13 +249,24 @@ export class Admin {
     const evicts = Object.values(quotas).some(({ policy, limitSize, limitTime }) =>
       policy === "consumer_backlog_eviction" && Math.max(limitSize, limitTime) >= 0
     );
+    const warning = (message: string, cure: string): Fault => ({ level: "warning", message, cure });
     return [
-      ttl > 0 && `the broker drops messages of '${topic.name}' that wait for ${ttl} s (TTL)`,
-      evicts && `the broker drops the oldest messages of '${topic.name}' at its backlog quota`,
-      compaction > 0 &&
-      `'${topic.name}' is compacted: the worker reads every message, but a retry copy replaces ` +
-        "a newer message of its key in the compacted view",
-    ].filter((warning) => warning !== false);
+      ttl > 0 &&
+      warning(
+        `the broker drops messages of '${topic.name}' that wait for ${ttl} s (TTL)`,
+        "set its message TTL to 0",
+      ),
+      evicts &&
+      warning(
+        `the broker drops the oldest messages of '${topic.name}' at its backlog quota`,
+        "set the policy of the quota to producer_exception",
+      ),
+      compaction > 0 && warning(
+        `'${topic.name}' is compacted: the worker reads every message, but a retry copy replaces ` +
+          "a newer message of its key in the compacted view",
+        "set its compaction threshold to 0",
+      ),
+    ].filter((fault) => fault !== false);
   }
 
   /** The partitions of a topic, or the topic itself. */
@@ -255,15 +304,17 @@ export class Admin {
     return Object.hasOwn(subscriptions, name) ? subscriptions[name] : undefined;
   }
 
-  async *#read(parts: readonly Topic[], max: number): AsyncIterable<Peeked> {
+  async *#read(parts: readonly Topic[], max: number, from?: Cursor): AsyncIterable<Peeked> {
     const setup = { options: this.#options, clock: this.#clock, signal: this.#closing };
     let left = max;
-    for (const topic of parts) {
+    for (const [part, topic] of parts.entries()) {
       if (left <= 0) return;
+      if (from !== undefined && part < from.part) continue;
+      const after = part === from?.part ? from : undefined;
       const stats = await this.#get<InternalStats>(topic, "internalStats");
       if (stats === undefined) continue;
       try {
-        for await (const message of readBacklog({ ...setup, topic, stats })) {
+        for await (const message of readBacklog({ ...setup, topic, stats, part, after })) {
           yield message;
           if (--left <= 0) return;
         }
@@ -293,25 +344,39 @@ export class Admin {
     signal: AbortSignal,
   ): Promise<Awaited<ReturnType<typeof get>> | undefined> {
     if (this.#options.adminUrl === undefined) {
-      throw unsupported(`inspect '${topic.name}'`, "the option 'adminUrl' is not set");
+      throw unsupported(`inspect '${topic.name}'`, NO_ADMIN_URL);
     }
     const path = `/admin/v2/${topic.path}/${resource}`;
     try {
-      return await withTimeout(
-        REQUEST_TIMEOUT_MS,
-        this.#clock,
-        signal,
-        (over) => get(this.#options, path, over),
-      );
+      return await this.#fetch(path, signal);
     } catch (error) {
       if (statusOf(error) === NOT_FOUND) return undefined;
       throw inspectionError(topic, error);
     }
   }
+
+  #fetch(path: string, signal: AbortSignal = this.#closing): ReturnType<typeof get> {
+    return withTimeout(
+      REQUEST_TIMEOUT_MS,
+      this.#clock,
+      signal,
+      (over) => get(this.#options, path, over),
+    );
+  }
+}
+
+/** The fault of a topic for which {@linkcode Admin.keepsNothing} is true. */
+export function noSubscription(topic: Topic): Fault {
+  const message = `'${topic.name}' has no subscription and no retention policy, so the broker ` +
+    "may discard its messages";
+  return { level: "error", message, cure: "start a worker once, or create the subscription" };
 }
 
 function inspectionError(topic: Topic, error: unknown): Error {
-  const doing = `inspect '${topic.name}'`;
+  return failure(`inspect '${topic.name}'`, error);
+}
+
+function failure(doing: string, error: unknown): Error {
   return isRefusal(error)
     ? unsupported(doing, (error as Error).message)
     : connectionError(doing, error);

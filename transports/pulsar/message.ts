@@ -166,10 +166,16 @@ function foreignHeaders(properties: Properties): HeaderCarrier {
  * @param received The native message.
  * @param ageMs The time since its publish, in milliseconds.
  */
-export function toPeeked({ payload, properties }: PulsarReceived, ageMs: number): Peeked {
+export function toPeeked({ payload, properties, key }: PulsarReceived, ageMs: number): Peeked {
   const state = Number(own(properties, DELAY)) > ageMs ? "delayed" : "ready";
   const schemaVersion = own(properties, SCHEMA_VERSION);
-  return { body: payload, headers: foreignHeaders(properties), schemaVersion, state };
+  return {
+    body: payload,
+    headers: foreignHeaders(properties),
+    schemaVersion,
+    state,
+    ...(key !== undefined && { key }),
+  };
 }
 
 function project(slots: Projection, properties: Record<string, string>): void {

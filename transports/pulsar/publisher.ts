@@ -16,7 +16,7 @@ import {
   uncertainOutcome,
   unlessAborted,
 } from "@bq/core/transport";
-import type { Admin } from "./admin.ts";
+import { type Admin, noSubscription } from "./admin.ts";
 import type { Encoded, Producer } from "./client.ts";
 import type { Connection, Connections } from "./connection.ts";
 import { CONFLICT, connectionError, publishFailure, statusOf, TopicRefusal } from "./errors.ts";
@@ -84,8 +84,8 @@ export class Publisher {
     if (this.#checks.has(queue)) return;
     const { options, context } = this.#connections;
     const topic = Topic.of(queue, options);
-    const message = `'${topic.name}' has no subscription and no retention policy, so the broker ` +
-      "may discard its messages; start a worker once, or create the subscription";
+    const fault = noSubscription(topic);
+    const message = `${fault.message}; ${fault.cure}`;
     const check = this.#admin.keepsNothing(topic, this.#closed.signal).then((discards) => {
       if (discards) context.emit({ type: "warning", code: "noSubscription", message });
     }, () => {});

@@ -5,7 +5,13 @@
  * @module
  */
 
-import { type Clock, type Peeked, settledWithin, withTimeout } from "@bq/core/transport";
+import {
+  type Clock,
+  type Peeked,
+  readCursor,
+  settledWithin,
+  withTimeout,
+} from "@bq/core/transport";
 import { bytesOf, type Frame, receivedOf } from "./clients/frames.ts";
 import { Socket } from "./clients/socket.ts";
 import { isBefore, type Position, positionsIn, readId, writeId } from "./ids.ts";
@@ -43,16 +49,38 @@ export interface ReadSetup {
   /** A topic without partitions, or one partition. */
   readonly topic: Topic;
   readonly stats: InternalStats;
+  /** The number of the partition; 0 for a topic without partitions. */
+  readonly part: number;
+  /** The message behind which reading continues. */
+  readonly after: Cursor | undefined;
+}
+
+/** The place of a message. */
+export interface Cursor {
+  readonly part: number;
+  readonly position: Position;
+  /** Its index in a batch; 0 for a message that has an entry to itself. */
+  readonly index: number;
+}
+
+/** Reads the option `after`. */
+export function cursorOf(queue: string, after: string): Cursor {
+  const [part, ledger, entry, index] = readCursor(queue, after, /^(\d+)_(\d+)_(\d+)_(\d+)$/);
+  return { part: Number(part), position: [BigInt(ledger!), BigInt(entry!)], index: Number(index) };
 }
 
 /** Streams the messages that the subscription has not acknowledged. */
 export async function* readBacklog(setup: ReadSetup): AsyncIterable<Peeked> {
-  const { options, clock, stats } = setup;
+  const { options, clock, stats, part, after } = setup;
   const cursor = Object.entries(stats.cursors).find(([name]) =>
     decodeURIComponent(name.replaceAll("+", " ")) === options.subscription
   )?.[1];
   const [last] = positionsIn(stats.lastConfirmedEntry);
-  const [start] = positionsIn(cursor?.markDeletePosition);
+  let [start] = positionsIn(cursor?.markDeletePosition);
+  // The entry of the cursor is read again, because it may be a batch with more messages.
+  if (after !== undefined && (start === undefined || isBefore(start, after.position))) {
+    start = [after.position[0], after.position[1] - 1n];
+  }
   if (stats.numberOfEntries === 0 || last === undefined) return;
   if (start !== undefined && !isBefore(start, last)) return;
   const bounds = positionsIn(cursor?.individuallyDeletedMessages);
@@ -61,8 +89,15 @@ export async function* readBacklog(setup: ReadSetup): AsyncIterable<Peeked> {
     const endsEntry = batch === undefined || batch.index + 1 === batch.size;
     // The bounds alternate: the start of an acknowledged range, its end, the next start.
     const acknowledged = bounds.findIndex((bound) => !isBefore(bound, position)) % 2 === 1;
-    const ageMs = clock.now() - Date.parse(String(frame["publishTime"]));
-    if (!acknowledged) yield toPeeked(receivedOf(frame), ageMs);
+    const index = batch?.index ?? 0;
+    const isNew = after === undefined || isBefore(after.position, position) ||
+      (!isBefore(position, after.position) && index > after.index);
+    if (isNew && !acknowledged) {
+      const enqueuedAtMs = Date.parse(String(frame["publishTime"]));
+      const id = [part, ...position, index].join("_");
+      const peeked = toPeeked(receivedOf(frame), clock.now() - enqueuedAtMs);
+      yield { ...peeked, id, cursor: id, ...(enqueuedAtMs > 0 && { enqueuedAtMs }) };
+    }
     if (endsEntry && !isBefore(position, last)) return;
   }
 }

@@ -8,6 +8,8 @@ import {
   cannotOpen,
   type Capabilities,
   type Delivery,
+  type DiagnoseOptions,
+  type Finding,
   firstOf,
   notOpen,
   type Outgoing,
@@ -31,11 +33,13 @@ import { loadClient, type OwnClient } from "./clients/load.ts";
 import { NativeAdapter } from "./clients/native.ts";
 import { WebSocketAdapter } from "./clients/websocket.ts";
 import { Connections } from "./connection.ts";
+import { diagnose } from "./diagnose.ts";
 import { CONFLICT, connectionError, statusOf } from "./errors.ts";
 import { type PulsarReceived, toMessage } from "./message.ts";
 import { type PulsarOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { isShared, pulsarPolicy } from "./policy.ts";
 import { Publisher } from "./publisher.ts";
+import { cursorOf } from "./reader.ts";
 import { PulsarSubscription } from "./subscription.ts";
 import { Topic } from "./topics.ts";
 
@@ -191,7 +195,7 @@ class OnPulsar implements PulsarTransport {
     this.#subscriptions.add(subscription);
     try {
       await subscription.open();
-      for (const message of await admin.retentionWarnings(topic)) {
+      for (const { message } of await admin.retentionFaults(topic)) {
         connections.context.emit({ type: "warning", code: "retention", message });
       }
       // The transport may have been closed meanwhile.
@@ -204,8 +208,30 @@ class OnPulsar implements PulsarTransport {
     }
   }
 
-  async *peek(queue: string, { max = 100 }: PeekOptions = {}): AsyncIterable<Peeked> {
-    yield* this.#opened(`peek at '${queue}'`).admin.peek(Topic.of(queue, this.#options), max);
+  async *peek(queue: string, { max = 100, after }: PeekOptions = {}): AsyncIterable<Peeked> {
+    const { admin } = this.#opened(`peek at '${queue}'`);
+    const from = after === undefined ? undefined : cursorOf(queue, after);
+    yield* admin.peek(Topic.of(queue, this.#options), max, from);
+  }
+
+  async *queues({ signal }: SignalOptions = {}): AsyncIterable<string> {
+    const { admin } = this.#opened("list the queues");
+    const { prefix } = this.#options;
+    for (const name of (await unlessAborted(admin.topics(), signal)).names) {
+      const local = name.slice(name.lastIndexOf("/") + 1);
+      // The broker's own topics begin with two underscores.
+      if (local.startsWith(prefix) && local !== prefix && !local.startsWith("__")) {
+        yield local.slice(prefix.length);
+      }
+    }
+  }
+
+  async diagnose(given: DiagnoseOptions): Promise<readonly Finding[]> {
+    const { admin, connections: { context: { clock } } } = this.#opened("check the topics");
+    return await diagnose(
+      { admin, options: this.#options, clock, closing: this.#closing.signal },
+      given,
+    );
   }
 
   async size(queue: string): Promise<QueueSize> {

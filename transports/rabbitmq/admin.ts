@@ -139,6 +139,21 @@ export class Queues {
     return await this.#look(queue);
   }
 
+  /** Counts the ready messages and the consumers of a queue; undefined when it does not exist. */
+  async describe(
+    queue: string,
+  ): Promise<{ readonly ready: number; readonly consumers: number | undefined } | undefined> {
+    try {
+      const found: { messageCount: number; consumerCount?: number } = await this.#on((channel) =>
+        channel.checkQueue(queue)
+      );
+      return { ready: found.messageCount, consumers: found.consumerCount };
+    } catch (error) {
+      if (codeOf(error) === 404) return undefined;
+      throw error;
+    }
+  }
+
   /** Counts the messages of a queue and of its delay queues. A queue that does not exist has none. */
   async size(queue: string): Promise<{ readonly ready: number; readonly delayed: number }> {
     const delays = this.#options.delayExchange === undefined ? DELAYS_MS : [];
@@ -146,18 +161,9 @@ export class Queues {
       (name) => !nameTrouble(name),
     );
     const [ready = 0, ...delayed] = await Promise.all(
-      [queue, ...names].map((name) => this.#countOrNone(name)),
+      [queue, ...names].map(async (name) => (await this.describe(name))?.ready ?? 0),
     );
     return { ready, delayed: delayed.reduce((sum, count) => sum + count, 0) };
-  }
-
-  async #countOrNone(queue: string): Promise<number> {
-    try {
-      return await this.#look(queue);
-    } catch (error) {
-      if (codeOf(error) === 404) return 0;
-      throw error;
-    }
   }
 
   async #prepare(place: Place, name: string): Promise<void> {

@@ -9,6 +9,8 @@ import {
   type Capabilities,
   type CredentialsOption,
   type Delivery,
+  type DiagnoseOptions,
+  type Finding,
   notOpen,
   type Outgoing,
   outgoingHeaders,
@@ -33,6 +35,7 @@ import { BrokerConnection, dial } from "./connection.ts";
 import type { KnownQueues } from "./consumer_channel.ts";
 import { delayFor, delayQueueOf, MAX_DELAY_MS } from "./delays.ts";
 import { lastCountOf } from "./delivery_limit.ts";
+import { diagnose } from "./diagnose.ts";
 import { connectionError } from "./errors.ts";
 import {
   continuedProperties,
@@ -125,6 +128,7 @@ class OnRabbitmq implements Transport {
       versionGate: false,
       leases: false,
       peek: false,
+      peekReceives: true,
       size: true,
     };
     this.policy = rabbitmqPolicy({
@@ -216,6 +220,17 @@ class OnRabbitmq implements Transport {
     } catch (error) {
       throw connectionError(`count '${queue}'`, out.explain(error));
     }
+  }
+
+  async diagnose(options: DiagnoseOptions): Promise<readonly Finding[]> {
+    const { out, queuesOut } = this.#use("check the queues");
+    await out.open();
+    return await diagnose(
+      queuesOut,
+      this.#options,
+      lastCountOf(this.#options, out.connection),
+      options,
+    );
   }
 
   async close(options: SignalOptions = {}): Promise<void> {

@@ -131,7 +131,9 @@ async function layoutFaults(
   const stored = await Array.fromAsync(storedQueues(connection, options, "all", signal));
   const names = new Set(queues.map(({ queue }) => queue));
   const anyOwn = stored.some(({ own }) => own);
-  return stored.flatMap(({ queue, prefix, own }): Fault[] => {
+  return stored.flatMap(({ queue: name, prefix: known, own }): Fault[] => {
+    const queue = known === "" ? [...names].find((given) => name.endsWith(given)) ?? name : name;
+    const prefix = known === "" ? name.slice(0, -queue.length) : known;
     if (own || (anyOwn && !names.has(queue))) return [];
     const where = prefix === undefined
       ? "the legacy layout"

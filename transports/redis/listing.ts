@@ -12,13 +12,13 @@ import type { ResolvedOptions } from "./options.ts";
 
 /** Number of keys that one SCAN looks at. */
 const SCAN_COUNT = "1000";
-/** The keys of a queue in Laravel's layout, under any prefix of Laravel. */
-const LARAVEL = /^(.*?queues:)(.+?)(?::delayed|:reserved)?$/s;
+/** Any key prefix of Laravel. */
+const LARAVEL = /^.*?queues:(?=.)/s;
 
 /** A queue, and the layout that it is stored in. */
 export interface StoredQueue {
   readonly queue: string;
-  /** The prefix of the zset layout; undefined in the legacy layout. */
+  /** The prefix of the zset layout, or "" when it cannot be told from the name. Undefined in the legacy layout. */
   readonly prefix: string | undefined;
   /** True when a transport with these options works on it. */
   readonly own: boolean;
@@ -85,10 +85,11 @@ async function queueOf(
   if (layout === "zset" && ready.startsWith(prefix) && ready !== prefix) {
     return { queue: ready.slice(prefix.length), prefix, own: true };
   }
-  const [, laravel, queue = ""] = LARAVEL.exec(ready) ?? [];
-  // A legacy queue may have such a name too, and has no wake-up tokens.
-  const isZset = type === "zset" || (laravel !== undefined && await hasTokens(connection, key));
-  if (isZset) return laravel === undefined ? undefined : { queue, prefix: laravel, own: false };
+  // Only the zset layout has sorted sets of messages, and wake-up tokens.
+  if (type === "zset" || await hasTokens(connection, key)) {
+    const laravel = LARAVEL.exec(ready)?.[0] ?? "";
+    return { queue: ready.slice(laravel.length), prefix: laravel, own: false };
+  }
   const name = key.endsWith(processingSuffix) ? key.slice(0, -processingSuffix.length) : key;
   return name === "" ? undefined : { queue: name, prefix: undefined, own: layout === "legacy" };
 }

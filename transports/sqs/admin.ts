@@ -4,7 +4,14 @@
  * @module
  */
 
-import { checkOptions, plainName, type QueueSize, refuseOption } from "@bq/core/transport";
+import {
+  BabelQueueError,
+  checkOptions,
+  type Fault,
+  plainName,
+  type QueueSize,
+  refuseOption,
+} from "@bq/core/transport";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError, isDenied, isMissingQueue } from "./errors.ts";
 import { isFifo } from "./fifo.ts";
@@ -31,7 +38,7 @@ export interface CreateQueuesOptions {
 const SIZES = ["", "Delayed", "NotVisible"].map((end) => `ApproximateNumberOfMessages${end}`);
 
 /** Returns the values of queue attributes, in the order of their names. */
-async function readAttributes(
+export async function readAttributes(
   connection: BrokerConnection,
   verb: "count" | "inspect",
   queue: string,
@@ -73,16 +80,30 @@ export async function inspectQueue(
     if (!isDenied(error.cause)) throw error;
   });
   if (values === undefined) return undefined;
-  const count = maxReceiveCountOf(values[1]);
-  if (maxAttempts !== undefined && (count === undefined || count <= maxAttempts)) {
-    const message = count === undefined
-      ? `'${queue}' has no RedrivePolicy: SQS redelivers a message that no worker can settle until ` +
-        "its retention ends"
-      : `the RedrivePolicy of '${queue}' moves a message after ${count} receives, and a worker needs ` +
-        `${maxAttempts} to write its record: set maxReceiveCount above ${maxAttempts}`;
+  for (
+    const fault of maxAttempts === undefined ? [] : redriveFaults(queue, values[1], maxAttempts)
+  ) {
+    const message = `${fault.message}: ${fault.cure}`;
     connection.context.emit({ type: "warning", code: "redrivePolicy", message });
   }
   return Number(values[0]) || undefined;
+}
+
+/** Finds a RedrivePolicy that is missing, or moves a message before the worker does. */
+export function redriveFaults(
+  queue: string,
+  policy: string | undefined,
+  maxAttempts: number,
+): Fault[] {
+  const count = maxReceiveCountOf(policy);
+  if (count !== undefined && count > maxAttempts) return [];
+  const message = count === undefined
+    ? `'${queue}' has no RedrivePolicy: SQS redelivers a message that no worker can settle until ` +
+      "its retention ends"
+    : `the RedrivePolicy of '${queue}' moves a message after ${count} receives, and a worker needs ` +
+      `${maxAttempts} to write its record`;
+  const cure = `set ${count === undefined ? "one with " : ""}maxReceiveCount above ${maxAttempts}`;
+  return [{ level: "warning", message, cure }];
 }
 
 /** Warns when the dead-letter queue of a worker does not exist. Any other failure of the check is ignored. */
@@ -92,11 +113,39 @@ export async function checkDeadLetterQueue(
 ): Promise<void> {
   await readAttributes(connection, "inspect", queue, ["QueueArn"]).catch((error) => {
     if (!isMissingQueue(error.cause)) return;
-    const message =
-      `the dead-letter queue '${queue}' does not exist, or these credentials may not ` +
-      "see it: no record can be written, and SQS redelivers the message; create the queue";
-    connection.context.emit({ type: "warning", code: "noDeadLetterQueue", message });
+    const { message, cure } = missingDeadLetterQueue(queue);
+    connection.context.emit({
+      type: "warning",
+      code: "noDeadLetterQueue",
+      message: `${message}; ${cure}`,
+    });
   });
+}
+
+/** The fault of a dead-letter queue that SQS does not know. */
+export function missingDeadLetterQueue(queue: string): Fault {
+  const message = `the dead-letter queue '${queue}' does not exist, or these credentials may not ` +
+    "see it: no record can be written, and SQS redelivers the message";
+  return { level: "error", message, cure: "create the queue" };
+}
+
+/** Lists the queues of the account in the region. */
+export async function* listQueues(
+  connection: BrokerConnection,
+  signal: AbortSignal | undefined,
+): AsyncGenerator<string> {
+  let NextToken: string | undefined;
+  do {
+    signal?.throwIfAborted();
+    const input = { MaxResults: 1_000, ...(NextToken === undefined ? {} : { NextToken }) };
+    const page = await connection.call("ListQueues", input).catch((cause) => {
+      if (!isDenied(cause)) throw connectionError("list the queues", cause);
+      const message = "Cannot list the queues: these credentials lack sqs:ListQueues";
+      throw new BabelQueueError("unsupported", message, { cause });
+    });
+    for (const url of page.QueueUrls ?? []) yield url.slice(url.lastIndexOf("/") + 1);
+    NextToken = page.NextToken || undefined;
+  } while (NextToken !== undefined);
 }
 
 /** Reads `maxReceiveCount`, which is a number or a text, from the JSON of a RedrivePolicy. */

@@ -78,7 +78,10 @@ type BatchCall = [OfQueue<{ readonly Entries: readonly { readonly Id: string }[]
 
 /** The input and the output of each request. */
 export interface Calls extends Record<BatchAction, BatchCall> {
-  readonly ListQueues: [{ readonly MaxResults: number }, object];
+  readonly ListQueues: [
+    { readonly MaxResults: number; readonly NextToken?: string },
+    { readonly QueueUrls?: readonly string[]; readonly NextToken?: string },
+  ];
   readonly GetQueueUrl: [{ readonly QueueName: string }, { readonly QueueUrl: string }];
   readonly GetQueueAttributes: [
     OfQueue<{ readonly AttributeNames: readonly string[] }>,

@@ -63,6 +63,7 @@ export function sqsCapabilities({ fifo }: { readonly fifo: boolean }): Capabilit
     versionGate: true,
     leases: true,
     peek: false,
+    peekReceives: true,
     size: true,
   });
 }

@@ -9,6 +9,8 @@ import {
   cannotOpen,
   type Capabilities,
   type Delivery,
+  type DiagnoseOptions,
+  type Finding,
   notOpen,
   type Outgoing,
   type PublishOutcome,
@@ -26,10 +28,12 @@ import {
   createQueues,
   type CreateQueuesOptions,
   inspectQueue,
+  listQueues,
   sizeOf,
 } from "./admin.ts";
 import { type ReceivedMessage, useClient } from "./client.ts";
 import { BrokerConnection } from "./connection.ts";
+import { diagnose } from "./diagnose.ts";
 import { connectionError } from "./errors.ts";
 import { isFifo } from "./fifo.ts";
 import { type ResolvedOptions, resolveOptions, type SqsOptions } from "./options.ts";
@@ -157,6 +161,14 @@ class OnSqs implements SqsTransport {
     const open = this.#opened(`count '${queue}'`);
     assertQueueName(queue);
     return await sizeOf(open.connection, queue);
+  }
+
+  async *queues({ signal }: SignalOptions = {}): AsyncIterable<string> {
+    yield* listQueues(this.#opened("list the queues").connection, signal);
+  }
+
+  async diagnose(options: DiagnoseOptions): Promise<readonly Finding[]> {
+    return await diagnose(this.#opened("check the queues").connection, options);
   }
 
   async createQueues(queues: readonly string[], options: CreateQueuesOptions = {}): Promise<void> {

@@ -115,3 +115,32 @@ test("memory: a queue with a delayed message, or with a receive that waits, is k
   await clock.advance(1_000);
   assert.deepEqual((await receiving).map(bodyText), ["later"]);
 });
+
+test("a cursor leads through ready, delayed and in-flight messages, and an id is never used again", async () => {
+  const { put, subscribe, transport, clock } = await memoryFixture();
+  await put(["old"]);
+  const [old] = await Array.fromAsync(transport.peek(QUEUE));
+  assert.equal(old!.enqueuedAtMs, clock.now());
+  assert.deepEqual(await transport.remove!(QUEUE, [old!]), [true]);
+  assert.deepEqual(await Array.fromAsync(transport.queues!()), []);
+  await put(["a", "b", "c"]);
+  assert.deepEqual(await transport.remove!(QUEUE, [old!]), [false]);
+  await transport.publish(QUEUE, [9, 5].map((delayMs) => ({ body: new Uint8Array(), delayMs })));
+  await (await subscribe()).receive(1, 0);
+  const all = await Array.fromAsync(transport.peek(QUEUE));
+  assert.deepEqual(all.map(({ state }) => state), [
+    "ready",
+    "ready",
+    "delayed",
+    "delayed",
+    "inFlight",
+  ]);
+  for (const [at, { cursor }] of all.entries()) {
+    assert.deepEqual(
+      await Array.fromAsync(transport.peek(QUEUE, { after: cursor! })),
+      all.slice(at + 1),
+    );
+  }
+  assert.deepEqual(await transport.remove!(QUEUE, all.slice(1)), [true, false, false, false]);
+  assert.deepEqual(await transport.size(QUEUE), { ready: 1, delayed: 2, inFlight: 1 });
+});

@@ -28,6 +28,16 @@ export function rest(
   const { headers, method, url = "" } = request;
   const path = url.slice(1).replace(/(\/messages)?(\?.*)?$/, "");
   namespace.authorize(headers.authorization ?? "", path, method === "GET" ? "Manage" : "Send");
+  if (method === "GET" && path === "$Resources/queues") {
+    // [sdk] The administration client pages with these keys, and reads the name from the title of an entry.
+    const query = new URLSearchParams(url.split("?")[1]);
+    const names = [...namespace.entities.keys()].filter((name) =>
+      !/\/(\$|subscriptions\/)/i.test(name)
+    )
+      .slice(Number(query.get("$skip"))).slice(0, Number(query.get("$top")));
+    const entries = names.map((name) => `<entry><title type="text">${name}</title></entry>`);
+    return [200, `<feed><title type="text">Queues</title>${entries.join("")}</feed>`];
+  }
   if (method === "GET") {
     // [sdk] The administration client reads this element of an Atom entry.
     const { maxDeliveryCount = 10 } = namespace.find(path).settings;

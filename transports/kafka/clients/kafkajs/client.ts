@@ -145,6 +145,22 @@ class Kafkajs implements KafkaClient {
     return await kafkajsReader(cluster);
   }
 
+  async topics(): Promise<readonly string[]> {
+    if (this.#closed) throw closedError("list the topics", "the client is closed");
+    const make = clusterMaker(this.#session.kafka(this.#kafka, { allTopics: true }));
+    if (make === undefined) {
+      const { topics } = await this.#admins.askFresh((admin) => admin.fetchTopicMetadata());
+      return topics.map(({ name }) => name);
+    }
+    const cluster = make({ allowAutoTopicCreation: false, metadataMaxAge: METADATA_MAX_AGE_MS });
+    try {
+      await cluster.connect();
+      return (await cluster.metadata()).topicMetadata.map(({ topic }) => topic);
+    } finally {
+      await cluster.disconnect();
+    }
+  }
+
   partitions(topics: readonly string[]): Promise<ReadonlyMap<string, number>> {
     return this.#admins.ask(async (admin) => {
       const found = new Map<string, number>();

@@ -104,6 +104,8 @@ export interface KafkajsCluster {
   disconnect(): Promise<void>;
   /** Loads what is said of topics, unless it is known. */
   addMultipleTargetTopics(topics: readonly string[]): Promise<void>;
+  /** Asks for the topics; see {@linkcode ClusterHooks.allTopics}. */
+  metadata(): Promise<MetadataAnswer>;
   /** Loads it again. */
   refreshMetadata(): Promise<void>;
   /** Loads it again when it is old. */
@@ -123,6 +125,8 @@ export interface KafkajsCluster {
 
 /** Hooks on every cluster that a `Kafka` makes. */
 export interface ClusterHooks {
+  /** True lets a question without topics ask for every topic, instead of for none. */
+  readonly allTopics?: boolean;
   /** It was made. */
   made?(cluster: KafkajsCluster): void;
   /** The metadata of topics has arrived. */
@@ -203,7 +207,7 @@ function isUsable(cluster: Partial<KafkajsCluster>): boolean {
 function prepare(cluster: KafkajsCluster, hooks: ClusterHooks): void {
   const { brokerPool } = cluster;
   const createBroker = brokerPool.createBroker;
-  brokerPool.createBroker = (options) => tolerant(createBroker(options));
+  brokerPool.createBroker = (options) => tolerant(createBroker(options), hooks);
   const refresh = brokerPool.refreshMetadata.bind(brokerPool);
   brokerPool.refreshMetadata = async (topics) => {
     await refresh(topics);
@@ -243,12 +247,12 @@ function skipLeaderless(cluster: KafkajsCluster): void {
   };
 }
 
-function tolerant(broker: KafkajsBroker): KafkajsBroker {
+function tolerant(broker: KafkajsBroker, { allTopics }: ClusterHooks): KafkajsBroker {
   const metadata = broker.metadata;
   broker.metadata = (topics = []) => {
     const lookupRequest: Lookup = (api, definition) => {
       const protocol = broker.lookupRequest(api, definition);
-      return (options) => tolerantProtocol(protocol(options), topics.length === 0);
+      return (options) => tolerantProtocol(protocol(options), topics.length === 0 && !allTopics);
     };
     return metadata.call(
       Object.create(broker, { lookupRequest: { value: lookupRequest } }),

@@ -178,6 +178,10 @@ class Platformatic implements KafkaClient {
     });
   }
 
+  async topics(): Promise<readonly string[]> {
+    return await (await this.#administrating()).listTopics();
+  }
+
   async partitions(topics: readonly string[]): Promise<ReadonlyMap<string, number>> {
     const admin = await this.#administrating();
     const found = new Map<string, number>();

@@ -8,14 +8,27 @@ import assert from "node:assert/strict";
 import { systemClock, systemRandom, type Transport } from "@bq/core/transport";
 
 /** Opens a transport, on a clock that is ahead by some milliseconds. */
-export async function open<T extends Transport>(transport: T, aheadMs: number = 0): Promise<T> {
-  await transport.open({
-    clock: { ...systemClock, now: () => Date.now() + aheadMs },
-    random: systemRandom,
-    bytes: (length) => crypto.getRandomValues(new Uint8Array(length)),
-    emit: () => {},
-  });
-  return transport;
+export type Open = <T extends Transport>(transport: T, aheadMs?: number) => Promise<T>;
+
+/** Makes the body of a test whose transports are closed at its end. */
+export function withTransports(run: (open: Open) => Promise<void>): () => Promise<void> {
+  return async () => {
+    const opened: Transport[] = [];
+    try {
+      await run(async (transport, aheadMs = 0) => {
+        opened.push(transport);
+        await transport.open({
+          clock: { ...systemClock, now: () => Date.now() + aheadMs },
+          random: systemRandom,
+          bytes: (length) => crypto.getRandomValues(new Uint8Array(length)),
+          emit: () => {},
+        });
+        return transport;
+      });
+    } finally {
+      await Promise.all(opened.map((transport) => transport.close()));
+    }
+  };
 }
 
 /** The findings about a queue that are not `ok`, each as `level check: message; cure`. */
@@ -37,4 +50,4 @@ export function assertFaults(faults: readonly string[], ...wanted: readonly RegE
 }
 
 /** The fault of a clock that is a minute ahead. */
-export const MINUTE_AHEAD = /^warning clock: .* \d+ s ahead of .*NTP/;
+export const MINUTE_AHEAD: RegExp = /^warning clock: .* \d+ s ahead of .*NTP/;

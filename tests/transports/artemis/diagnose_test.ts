@@ -9,24 +9,34 @@ import { transportFromUrl } from "@bq/artemis";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { assertFaults, faultsOf, MINUTE_AHEAD, open } from "../findings.ts";
+import { assertFaults, faultsOf, MINUTE_AHEAD, withTransports } from "../findings.ts";
+import { withPeer } from "./harness.ts";
 
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
 
-test("diagnose() names the clock and the delivery limit, and peek() refuses a cursor", async () => {
-  const queue = `q-${crypto.randomUUID()}`;
-  await using transport = await open(transportFromUrl(broker().url));
-  await transport.publish(queue, [{ body: bytes("waits") }]);
-  assert.ok((await Array.fromAsync(transport.queues!())).includes(queue));
-  assertFaults(await faultsOf(transport, queue));
-  await using ahead = await open(transportFromUrl(broker().url), 60_000);
-  assertFaults(
-    await faultsOf(ahead, queue, 1_000),
-    MINUTE_AHEAD,
-    /deliveryLimit: .*max-delivery-attempts above 1000/,
-  );
-  await assert.rejects(Array.fromAsync(transport.peek(queue, { after: "1" })), {
-    code: "unsupported",
-  });
-}, { ignore });
+test(
+  "diagnose() names the clock and the delivery limit, and peek() refuses a cursor",
+  withTransports(async (open) => {
+    const queue = `q-${crypto.randomUUID()}`;
+    const transport = await open(transportFromUrl(broker().url));
+    await transport.publish(queue, [{ body: bytes("waits") }]);
+    assert.ok((await Array.fromAsync(transport.queues!())).includes(queue));
+    assertFaults(await faultsOf(transport, queue));
+    const settings = JSON.stringify({ maxDeliveryAttempts: 5 });
+    await withPeer(
+      broker().port,
+      (peer) => peer.manage("broker", "addAddressSettings", queue, settings),
+    );
+    const ahead = await open(transportFromUrl(broker().url), 60_000);
+    assertFaults(
+      await faultsOf(ahead, queue, 5),
+      MINUTE_AHEAD,
+      /deliveryLimit: .*max-delivery-attempts above 5/,
+    );
+    await assert.rejects(Array.fromAsync(transport.peek(queue, { after: "1" })), {
+      code: "unsupported",
+    });
+  }),
+  { ignore },
+);

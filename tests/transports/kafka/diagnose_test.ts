@@ -9,19 +9,19 @@ import { createTopics, transportFromUrl } from "@bq/kafka";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { assertFaults, faultsOf, open } from "../findings.ts";
+import { assertFaults, faultsOf, withTransports } from "../findings.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
 test(
   "diagnose() names missing and unknown tiers, and a cursor spans partitions and tiers",
-  async () => {
+  withTransports(async (open) => {
     const prefix = `p${crypto.randomUUID()}.`;
     const { url } = broker();
     await createTopics({ url, prefix, retryTiersMs: [60_000] }, ["orders"], { partitions: 2 });
     const tool = (query: string) => open(transportFromUrl(`${url}?prefix=${prefix}${query}`));
-    await using right = await tool("&tiers=60000");
+    const right = await tool("&tiers=60000");
     assertFaults(await faultsOf(right, "orders"));
     assert.deepEqual((await Array.fromAsync(right.queues!())).sort(), ["orders", "orders.dlq"]);
     assertFaults(
@@ -30,9 +30,9 @@ test(
       /^error topics: .*retry\.1' does not/,
       /^error deadLetterQueue/,
     );
-    await using none = await tool("");
+    const none = await tool("");
     assertFaults(await faultsOf(none, "orders"), /^warning topics: .*retry\.1' exists/);
-    await using more = await tool("&tiers=60000,999999999");
+    const more = await tool("&tiers=60000,999999999");
     assertFaults(
       await faultsOf(more, "orders"),
       /^error topics: .*retry\.2' does not/,
@@ -53,6 +53,6 @@ test(
       from = { after: next.cursor };
     }
     assert.equal(new Set(ids).size, 6);
-  },
+  }),
   { ignore },
 );

@@ -8,16 +8,16 @@ import { transportFromUrl } from "@bq/pulsar";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { assertFaults, faultsOf, MINUTE_AHEAD, open } from "../findings.ts";
+import { assertFaults, faultsOf, MINUTE_AHEAD, withTransports } from "../findings.ts";
 
 const ignore = await absentPulsar();
 const broker = brokerOfFile(ignore, () => startPulsar());
 
 test(
   "diagnose() names a missing topic, one that keeps nothing, and another subscription",
-  async () => {
+  withTransports(async (open) => {
     const queue = `q-${crypto.randomUUID()}`;
-    await using transport = await open(transportFromUrl(broker().url));
+    const transport = await open(transportFromUrl(broker().url));
     assertFaults(await faultsOf(transport, queue), /^warning subscription: .*does not exist/);
     await transport.publish(queue, [{ body: bytes("waits") }]);
     assertFaults(
@@ -27,12 +27,12 @@ test(
     const { signal: receiving } = new AbortController();
     await (await transport.subscribe(queue, { prefetch: 1, receiving, lost: () => {} })).close();
     assertFaults(await faultsOf(transport, queue));
-    await using other = await open(transportFromUrl(`${broker().url}?subscription=other`), 60_000);
+    const other = await open(transportFromUrl(`${broker().url}?subscription=other`), 60_000);
     assertFaults(
       await faultsOf(other, queue),
       MINUTE_AHEAD,
       /no subscription 'other'; it has babelqueue/,
     );
-  },
+  }),
   { ignore },
 );

@@ -11,19 +11,22 @@ import { B0 } from "../../contract/vectors.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { bytes, latinText } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { assertFaults, faultsOf, MINUTE_AHEAD, open } from "../findings.ts";
+import { assertFaults, faultsOf, MINUTE_AHEAD, type Open, withTransports } from "../findings.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 const NO_AOF = /^warning persistence: .*appendonly yes/;
 
 /** Runs a test on an empty server. */
-function onServer(name: string, run: (server: RespClient, url: string) => Promise<void>): void {
+function onServer(
+  name: string,
+  run: (server: RespClient, url: string, open: Open) => Promise<void>,
+): void {
   test(name, async () => {
     const server = await RespClient.connect(broker().port);
     try {
       await server.call("FLUSHALL");
-      await run(server, `redis://127.0.0.1:${broker().port}`);
+      await withTransports((open) => run(server, `redis://127.0.0.1:${broker().port}`, open))();
     } finally {
       await server.close();
     }
@@ -40,10 +43,10 @@ const names = async (transport: Transport): Promise<string[]> =>
 
 onServer(
   "queues() lists its own layout and prefix, and no list of another program",
-  async (server, url) => {
-    await using legacy = await open(transportFromUrl(url));
-    await using zset = await open(transportFromUrl(`${url}?layout=zset&prefix=s[1]:`));
-    await using prefixed = await open(transportFromUrl(`${url}?keyPrefix=app:`));
+  async (server, url, open) => {
+    const legacy = await open(transportFromUrl(url));
+    const zset = await open(transportFromUrl(`${url}?layout=zset&prefix=s[1]:`));
+    const prefixed = await open(transportFromUrl(`${url}?keyPrefix=app:`));
     await legacy.publish("framed", [{ body: bytes(B0), headers: { tenant: "7" } }]);
     await legacy.publish("orders.dlq", [{ body: bytes("poison") }]);
     await server.call("RPUSH", "busy:processing", B0);
@@ -58,21 +61,24 @@ onServer(
   },
 );
 
-onServer("remove() finds its messages after workers have moved the list", async (server, url) => {
-  await using transport = await open(redis(url));
-  await server.call("RPUSH", "q", ...numbers(20), "twin", "between", "twin");
-  const seen = await all(transport);
-  await server.call("LTRIM", "q", 10, -1);
-  const chosen = [...seen.slice(0, 12), seen[22]!];
-  assert.deepEqual(await transport.remove!("q", chosen), chosen.map((_, index) => index >= 10));
-  assert.deepEqual(texts(await all(transport)), [...numbers(20).slice(12), "twin", "between"]);
-  await assert.rejects(transport.remove!("q", [{ ...seen[15]! }]), { code: "invalid_option" });
-});
+onServer(
+  "remove() finds its messages after workers have moved the list",
+  async (server, url, open) => {
+    const transport = await open(redis(url));
+    await server.call("RPUSH", "q", ...numbers(20), "twin", "between", "twin");
+    const seen = await all(transport);
+    await server.call("LTRIM", "q", 10, -1);
+    const chosen = [...seen.slice(0, 12), seen[22]!];
+    assert.deepEqual(await transport.remove!("q", chosen), chosen.map((_, index) => index >= 10));
+    assert.deepEqual(texts(await all(transport)), [...numbers(20).slice(12), "twin", "between"]);
+    await assert.rejects(transport.remove!("q", [{ ...seen[15]! }]), { code: "invalid_option" });
+  },
+);
 
 onServer(
   "a peek misses no message while workers and remove() shorten the list",
-  async (server, url) => {
-    await using transport = await open(redis(url));
+  async (server, url, open) => {
+    const transport = await open(redis(url));
     await server.call("RPUSH", "q", ...numbers(600));
     const seen: string[] = [];
     for await (const message of transport.peek("q", { max: Infinity })) {
@@ -84,18 +90,21 @@ onServer(
   },
 );
 
-onServer("remove() takes wake-up tokens along, and no delayed message", async (server, url) => {
-  await using transport = await open(redis({ url, layout: "zset" }));
-  await transport.publish("q", [{ body: bytes("a") }, { body: bytes("b") }, {
-    body: bytes("c"),
-    delayMs: 60_000,
-  }]);
-  assert.deepEqual(await transport.remove!("q", (await all(transport)).slice(1)), [true, false]);
-  assert.equal(Number(await server.call("LLEN", "queues:q:notify")), 1);
-});
+onServer(
+  "remove() takes wake-up tokens along, and no delayed message",
+  async (server, url, open) => {
+    const transport = await open(redis({ url, layout: "zset" }));
+    await transport.publish("q", [{ body: bytes("a") }, { body: bytes("b") }, {
+      body: bytes("c"),
+      delayMs: 60_000,
+    }]);
+    assert.deepEqual(await transport.remove!("q", (await all(transport)).slice(1)), [true, false]);
+    assert.equal(Number(await server.call("LLEN", "queues:q:notify")), 1);
+  },
+);
 
-onServer("remove() works when the memory of the server is full", async (server, url) => {
-  await using transport = await open(redis(url));
+onServer("remove() works when the memory of the server is full", async (server, url, open) => {
+  const transport = await open(redis(url));
   await transport.publish(
     "q",
     numbers(3).map((body) => ({ body: bytes(body), headers: { a: "b" } })),
@@ -112,13 +121,13 @@ onServer("remove() works when the memory of the server is full", async (server, 
 
 onServer(
   "the documented user may operate, and one without a command loses nothing",
-  async (server, url) => {
+  async (server, url, open) => {
     await server.call("RPUSH", "q", B0, "b", B0);
     await server.call("RPUSH", "hidden", B0);
     const rules = "reset on >secret ~q* +@read +@write +@scripting +@connection -@dangerous +info"
       .split(" ");
     await server.call("ACL", "SETUSER", "operator", ...rules);
-    await using transport = await open(redis(url.replace("//", "//operator:secret@")));
+    const transport = await open(redis(url.replace("//", "//operator:secret@")));
     assert.deepEqual(await names(transport), ["q"]);
     assertFaults(await faultsOf(transport, "q"), NO_AOF);
     assertFaults(await faultsOf(transport, "hidden"), NO_AOF, /^error permissions: .*NOPERM/);
@@ -136,13 +145,13 @@ onServer(
 
 onServer(
   "diagnose() names eviction, the clock, and the wrong layout or prefix",
-  async (server, url) => {
-    await using zset = await open(redis({ url, layout: "zset", prefix: "shop:" }));
+  async (server, url, open) => {
+    const zset = await open(redis({ url, layout: "zset", prefix: "shop:" }));
     await zset.publish("orders", [{ body: bytes(B0) }]);
     await server.call("RPUSH", "mail", B0);
     assertFaults(await faultsOf(zset, "orders"), NO_AOF);
     assertFaults(await faultsOf(zset, "mail"), NO_AOF, /^error layout: .*need layout=legacy$/);
-    await using legacy = await open(redis(url), 60_000);
+    const legacy = await open(redis(url), 60_000);
     await server.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru");
     try {
       assertFaults(

@@ -102,6 +102,7 @@ export async function sizeOf(
 export async function isMissing(
   connection: BrokerConnection,
   clock: Clock,
+  doing: string,
   queue: string,
 ): Promise<boolean> {
   const question = {
@@ -109,7 +110,7 @@ export async function isMissing(
     operation: "getAddress",
     parameters: [],
   };
-  const { failure = "" } = await manage(connection, clock, `look for '${queue}'`, [question]);
+  const { failure = "" } = await manage(connection, clock, doing, [question]);
   return failure.includes(NO_RESOURCE);
 }
 

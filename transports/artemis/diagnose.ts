@@ -143,7 +143,7 @@ async function addressFaults(
     const message = `the broker confirms and drops new messages while '${queue}' is full`;
     faults.push({ level: "error", message, cure: "set address-full-policy to PAGE or FAIL" });
   }
-  if (autoCreateQueues === false && await isMissing(broker, clock, queue)) {
+  if (autoCreateQueues === false && await isMissing(broker, clock, `look for '${queue}'`, queue)) {
     const message = `'${queue}' does not exist, and the broker does not create it`;
     faults.push({ level: "error", message, cure: "create it as a durable anycast queue" });
   }

@@ -211,8 +211,13 @@ class OnArtemis implements ArtemisTransport {
     const { context, broker } = this.#open(`peek at '${queue}'`);
     assertAddress(queue);
     refuseCursor(queue, options.after);
-    // Without the management nothing tells whether the queue exists.
-    if (await isMissing(broker, context.clock, queue).catch(() => false)) return;
+    const missing = await isMissing(broker, context.clock, `peek at '${queue}'`, queue).catch(
+      (error) => {
+        // Without the management nothing tells whether the queue exists.
+        if (error.code !== "unsupported") throw error;
+      },
+    );
+    if (missing) return;
     yield* browse(broker, context.clock, queue, options.max ?? 100);
   }
 

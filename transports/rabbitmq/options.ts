@@ -210,7 +210,8 @@ const CHECKS: Record<Exclude<keyof RabbitmqOptions, keyof DeprecatedOptions>, Op
         throw new BabelQueueError(
           "invalid_option",
           `Cannot use option '${name}': its query has the unknown key '${option}'; the keys are ` +
-            `${[...NUMBERS].join(", ")} and locale`,
+            `${[...NUMBERS].join(", ")} and locale; ` +
+            "a tool also takes queues, queue_type, delay and delay_exchange",
         );
       }
     }

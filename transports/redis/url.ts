@@ -104,7 +104,8 @@ export function readUrl(
       throw new BabelQueueError(
         "invalid_option",
         `Cannot use option '${option}': its query has the unknown key '${key}'; the keys are laravel, ` +
-          "prefix, retry_after, migration_batch_size and the options of ioredis",
+          "prefix, retry_after, migration_batch_size and the options of ioredis; " +
+          "a tool also takes layout, cluster and processing_suffix",
       );
     }
   }

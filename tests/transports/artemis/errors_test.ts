@@ -156,8 +156,15 @@ test("a subscription whose connection dies before its end is answered is closed"
 test("a peek whose connection is lost throws, and does not show a part as all", async () => {
   const proxy = await startProxy(broker().port);
   const transport = await opened(`artemis://127.0.0.1:${proxy.port}`);
-  proxy.cutAnswer({ request: (piece: Uint8Array) => Buffer.from(piece).includes(FLOW) });
-  await assert.rejects(Array.fromAsync(transport.peek(freshQueue())), {
+  const queue = freshQueue();
+  await transport.publish(queue, [{ body: new Uint8Array(1) }]);
+  // The link that browses asks for copies. Before it, the management is asked whether the queue exists.
+  let browsing = false;
+  proxy.cutAnswer({
+    request: (piece: Uint8Array) =>
+      (browsing ||= Buffer.from(piece).includes("copy")) && Buffer.from(piece).includes(FLOW),
+  });
+  await assert.rejects(Array.fromAsync(transport.peek(queue)), {
     code: "connection",
     message: /Cannot peek at/,
   });

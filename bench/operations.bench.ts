@@ -86,16 +86,17 @@ if (half !== "writer") {
   report("groups() / bare loop, 10^5 records", await ratioInTurn(3, own, bare));
   await bq.close();
 
-  let peak = 0;
+  const peaks: number[] = [];
   const command = async (): Promise<number> => {
     const result = await run(BQ, "dlq", "groups", DLQ, "--url", broker.url, "--json");
     assert.match(result.output, /"count":100000/);
-    peak = Math.max(peak, result.peak);
+    peaks.push(result.peak);
     return 1 / result.ms;
   };
   const program = async (): Promise<number> => 1 / (await run(PROGRAM, "bare", broker.url)).ms;
   report("bq dlq groups / bare program, 10^5 records", await ratioInTurn(3, command, program));
-  report("peak MB of bq dlq groups, 10^5 records", peak);
+  // The first run also compiles the sources.
+  report("peak MB of bq dlq groups, 10^5 records", Math.max(...peaks.slice(1)));
 }
 if (half !== "groups") {
   for (const power of [4, 5, 6]) {

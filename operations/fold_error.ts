@@ -24,6 +24,7 @@ export function foldError(error: string): string {
 }
 
 function foldWord(word: string): string {
+  if (/^\d+$/.test(word)) return "<n>";
   const number = /^\d[\d.:,-]*(ms|s|m|h|[kKMG]i?B)?$/.exec(word);
   if (number) return `<n>${number[1] ?? ""}`;
   // A short name such as S3, utf8 or sha256 tells causes apart.

@@ -169,6 +169,11 @@ export class Examined {
     return versionSupported ? null : "meta.schema_version is not 1";
   }
 
+  /** Stands for the body alone, so it is the same in a peek and a delivery of any transport. */
+  get bodyDigest(): string {
+    return digest([this.stored.body]);
+  }
+
   get ref(): string {
     const { body, headers, key } = this.stored;
     const names = Object.keys(headers).sort();

@@ -212,7 +212,7 @@ async function planOf(
   const skipped = new Map<string, number>();
   const targets = new Map<string, number>();
   const sample: FoundMessage[] = [];
-  const extent: Extent = { count: 0, waiting: 0, refs: new Map() };
+  const extent: Extent = { count: 0, waiting: 0, bodies: new Map() };
   let examined = 0;
   let waiting = 0;
   scanning: for await (const batch of scan(bq, queue, { signal, receive })) {
@@ -228,8 +228,8 @@ async function planOf(
       }
       if (choice) tally(targets, choice.item.to);
       if (sample.length < SAMPLE_SIZE) sample.push(message.found());
-      if (++extent.count > MAX_REMEMBERED) extent.refs = undefined;
-      if (extent.refs) tally(extent.refs, message.ref);
+      if (++extent.count > MAX_REMEMBERED) extent.bodies = undefined;
+      if (extent.bodies) tally(extent.bodies, message.bodyDigest);
       extent.waiting = waiting;
       if (extent.count >= Math.min(max, selection.max)) break scanning;
     }
@@ -253,19 +253,19 @@ interface Extent {
   count: number;
   /** Number of ready messages up to the last one of the plan. */
   waiting: number;
-  /** The number of copies of each, unless they are too many. */
-  refs: Map<string, number> | undefined;
+  /** The number of copies of each body, by its digest, unless they are too many. */
+  bodies: Map<string, number> | undefined;
 }
 
-function writeOf(bq: BabelQueue, writer: Writer, { count, waiting, refs }: Extent): Write {
+function writeOf(bq: BabelQueue, writer: Writer, { count, waiting, bodies }: Extent): Write {
   return async function* (source, rate, stop) {
     let left = count;
     const isPlanned = (message: Examined): boolean => {
       if (!writer.selection.matches(message)) return false;
-      if (refs === undefined) return true;
-      const { ref } = message;
-      const copies = refs.get(ref) ?? 0;
-      if (copies > 0) refs.set(ref, copies - 1);
+      if (bodies === undefined) return true;
+      const { bodyDigest } = message;
+      const copies = bodies.get(bodyDigest) ?? 0;
+      if (copies > 0) bodies.set(bodyDigest, copies - 1);
       return copies > 0;
     };
     const decide = async (deliveries: readonly Delivery[]): Promise<Step[]> => {
@@ -292,7 +292,7 @@ function writeOf(bq: BabelQueue, writer: Writer, { count, waiting, refs }: Exten
     };
     const inPlace = removesInPlace(bq.transport);
     // Only a peek meets the messages in the same order again. A snapshot bounds a pass that receives.
-    const pass = { decide, max: inPlace && !refs ? waiting : Infinity, rate, inPlace, stop };
+    const pass = { decide, max: inPlace && !bodies ? waiting : Infinity, rate, inPlace, stop };
     for await (const { steps, done, errors, contested } of batchesOf(source, pass)) {
       const chosen = steps.filter(({ action }) => action !== undefined).length;
       const failed = errors.length > 0 ? chosen - done.size : 0;

@@ -15,8 +15,8 @@ import { REMOVE } from "./lua/scripts.ts";
 
 /** Number of messages in the first page of a peek. */
 const PEEK_PAGE = 16;
-/** Pages double while they have fewer bytes: Redis walks the list for each one (bench/redrive.bench.ts). */
-const PEEK_PAGE_BYTES = 65_536;
+/** Pages double while they have fewer bytes: Redis walks the list for each one (bench/operations.bench.ts). */
+const PEEK_PAGE_BYTES = 262_144;
 /** Limits of one call that removes, so that other clients do not wait long. */
 const REMOVE_BATCH = 1_000;
 const REMOVE_BYTES = 1_048_576;
@@ -40,9 +40,31 @@ interface Position {
 
 /** A ready message that a peek gave. */
 interface Place extends Position {
+  readonly browser: Browser;
   /** True once the server has answered its removal. A second one must not take an equal message. */
   tried: boolean;
   readonly stored: Uint8Array;
+}
+
+/** A constructor that returns its argument, so that a subclass adds its private field to that object. */
+class Existing {
+  constructor(object: object) {
+    return object;
+  }
+}
+
+/** Keeps the place on the message itself, unseen. A WeakMap slows the groups line of bench/operations.bench.ts. */
+class Placed extends Existing {
+  readonly #place: Place;
+
+  constructor(message: Peeked, place: Place) {
+    super(message);
+    this.#place = place;
+  }
+
+  static of(message: object): Place | undefined {
+    return #place in message ? message.#place : undefined;
+  }
 }
 
 /** The next message of a peek. It is read ahead, and read again to see whether the list has moved. */
@@ -56,7 +78,6 @@ export class Browser {
   readonly #connection: BrokerConnection;
   readonly #layout: QueueLayout;
   readonly #unpack: Layout["unpack"];
-  readonly #places: WeakMap<Peeked, Place> = new WeakMap();
   #moment: Moment = {};
   #turn: Promise<unknown> = Promise.resolve();
 
@@ -109,13 +130,7 @@ export class Browser {
           if (state === "ready") {
             // A member is a view that would keep its whole page in memory.
             const stored = body.length === member.length ? body : new Uint8Array(member);
-            browser.#places.set(peeked, {
-              index: start + at,
-              moment,
-
-              tried: false,
-              stored,
-            });
+            new Placed(peeked, { browser, index: start + at, moment, tried: false, stored });
           }
           bytes += member.length;
           yield peeked;
@@ -136,8 +151,9 @@ export class Browser {
    */
   async remove(messages: readonly Peeked[], mark: Uint8Array): Promise<boolean[]> {
     const places = messages.map((message) => {
-      const place = this.#places.get(message);
-      if (place !== undefined || message.state !== "ready") return place;
+      const place = Placed.of(message);
+      if (place?.browser === this) return place;
+      if (message.state !== "ready") return undefined;
       throw new BabelQueueError(
         "invalid_option",
         `Cannot remove from '${this.#queue}': a message is not an object that peek() of this transport gave for it`,

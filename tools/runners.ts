@@ -83,7 +83,7 @@ const LONG: readonly RegExp[] = [
   // The command on each broker that takes long to start, and on every platform.
   /cli\/(brokers|platforms)_test/,
   // Every operation once more on each broker; the short run has memory and Redis.
-  /transports\/[\w-]+\/operations_test/,
+  /transports\/(?!redis|memory)[\w-]+\/operations_test/,
   // Tests of the launchers, which every other file uses.
   /brokers\/(amqp|artemis|kafka)_test|rabbitmq\/launcher/,
 ];

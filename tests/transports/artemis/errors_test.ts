@@ -161,8 +161,11 @@ test("a peek whose connection is lost throws, and does not show a part as all", 
   // The link that browses asks for copies. Before it, the management is asked whether the queue exists.
   let browsing = false;
   proxy.cutAnswer({
-    request: (piece: Uint8Array) =>
-      (browsing ||= Buffer.from(piece).includes("copy")) && Buffer.from(piece).includes(FLOW),
+    request(piece: Uint8Array): boolean {
+      if (browsing) return Buffer.from(piece).includes(FLOW);
+      browsing = Buffer.from(piece).includes("copy");
+      return false;
+    },
   });
   await assert.rejects(Array.fromAsync(transport.peek(queue)), {
     code: "connection",

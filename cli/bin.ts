@@ -4,19 +4,31 @@
  * @module
  */
 
+import { messageOf } from "@bq/core/transport";
 import process from "node:process";
 import { EXIT } from "./exit.ts";
+import { printable } from "./printable.ts";
 import { run } from "./run.ts";
+import { redact } from "./secrets.ts";
+
+/** A launcher such as npx passes on the signal that the terminal has already sent to both. */
+const ECHO_MS = 500;
 
 const interrupt = new AbortController();
+let interruptedMs = Infinity;
 for (const name of ["SIGINT", "SIGTERM"] as const) {
   // The first signal lets a writer finish the messages that it holds. The second does not wait.
-  process.on(name, () => interrupt.signal.aborted ? process.exit(EXIT.interrupted) : stop());
+  process.on(name, () => {
+    if (performance.now() - interruptedMs > ECHO_MS) process.exit(EXIT.interrupted);
+    interruptedMs = Math.min(interruptedMs, performance.now());
+    interrupt.abort();
+  });
 }
-
-function stop(): void {
-  interrupt.abort();
-}
+// The platform would print every member of a client's error, and one may be the password.
+process.on("uncaughtException", (error) => {
+  process.stderr.write(`error: ${printable(redact(messageOf(error)))}\n`);
+  process.exit(EXIT.failed);
+});
 
 const code = await run(process.argv.slice(2), {
   get stdin() {

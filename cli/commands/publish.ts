@@ -47,6 +47,9 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       if (header && !bq.transport.capabilities.headers) {
         out.problem("warning", "this broker carries no headers, so the message has none");
       }
+      if (key !== undefined && !bq.transport.capabilities.keys) {
+        out.problem("warning", "this broker has no keys, so the message has none");
+      }
       // Ctrl-C does not end the wait for the confirmation: the outcome would be unknown.
       const id = await bq.publish(urn, data, {
         queue,

@@ -25,7 +25,7 @@ const BATCH_LENGTH = 4_000_000;
 
 /** Adds the commands. */
 export function addTransfer(program: CommandUnknownOpts, session: Session): void {
-  const { out, io } = session;
+  const { io } = session;
 
   program.command("export")
     .description("write messages as NDJSON, with exact bytes, headers and key; they stay queued")

@@ -6,7 +6,7 @@
 
 import type { BabelQueue } from "@bq/core";
 import { exportMessages, type ImportOptions, type Plan, planImport } from "@bq/core/operations";
-import { messageOf } from "@bq/core/transport";
+import { messageOf, readJsonFile } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { count, examples } from "../arguments.ts";
 import { mayLook } from "../consent.ts";
@@ -78,10 +78,10 @@ async function planOf(
   { path, name }: { readonly path: string; readonly name: string },
   options: ImportOptions,
 ): Promise<Plan> {
-  let [lastLine, inLine] = [0, 0];
+  let [lastLine, inLine, lastText] = [0, 0, ""];
   async function* lines(): AsyncGenerator<string> {
     for await (const { line, text } of valuesOf(io, path, name)) {
-      [lastLine, inLine] = [line, line === lastLine ? inLine + 1 : 1];
+      [lastLine, inLine, lastText] = [line, line === lastLine ? inLine + 1 : 1, text];
       yield text.replace(/\r?\n/g, " ");
     }
   }
@@ -91,7 +91,18 @@ async function planOf(
     const [, why] = /^Cannot import line \d+: (.*)/s.exec(messageOf(cause)) ?? [];
     if (why === undefined) throw cause;
     const place = `${inLine > 1 ? `value ${inLine} of ` : ""}line ${lastLine}`;
-    throw new Error(`Cannot import ${place}: ${why}. Nothing was sent.`, { cause });
+    const refuse = (why: string): never => {
+      throw new Error(`Cannot import ${place}: ${why}. Nothing was sent.`, { cause });
+    };
+    // The kit names the fault of a syntax error. It counts lines from the start of the value.
+    readJsonFile(
+      lastText,
+      (fault) =>
+        refuse(
+          fault.replace(/line (\d+), column \d+$/, (_, at) => `line ${lastLine + Number(at) - 1}`),
+        ),
+    );
+    return refuse(why);
   }
 }
 

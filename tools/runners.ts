@@ -66,6 +66,8 @@ const PORTABLE_PLATFORM_TESTS: readonly string[] = [
   "tests/platforms/package_test.ts",
   "tests/platforms/exit_test.ts",
   "tests/platforms/shutdown_signal_test.ts",
+  "tests/inspector/pages_test.ts",
+  "tests/inspector/serve_test.ts",
 ];
 
 /** Files that the short run leaves out on Deno. Each costs 20 s of CPU or more. */
@@ -84,6 +86,9 @@ const LONG: readonly RegExp[] = [
   /cli\/(brokers|platforms)_test/,
   // Every operation once more on each broker; the short run has memory and Redis.
   /transports\/(?!redis|memory)[\w-]+\/operations_test/,
+  /transports\/[\w-]+\/operations_test/,
+  // The inspector: every page in a browser, and brokers of its own.
+  /inspector\/(chromium_tour|brokers)/,
   // Tests of the launchers, which every other file uses.
   /brokers\/(amqp|artemis|kafka)_test|rabbitmq\/launcher/,
 ];
@@ -98,6 +103,9 @@ export const SLOW: readonly RegExp[] = [
 
 /** Files that the short run takes whole on Bun and Node: the codec, the worker and the SQL clients. */
 const WHOLE = /^tests\/(core\/|platforms\/|transports\/memory\/|rooms\/sql_executor)/;
+
+/** Tests in a browser run on Node: on Deno, Playwright needs every permission. */
+const BROWSER = "tests/inspector/chromium";
 
 /** Files that run the transport suite on a broker's clients. */
 const SUITES =
@@ -163,8 +171,13 @@ export const RUNNERS: readonly Runner[] = [
   {
     name: "node22",
     platform: "node22",
-    files: portable,
-    isShort: (file) => WHOLE.test(file) || SUITES.test(file),
+    files: () => [
+      ...portable(),
+      ...filesIn("tests", "_test.ts").filter((file) => file.startsWith(BROWSER)),
+    ],
+    isShort: (file) =>
+      WHOLE.test(file) || SUITES.test(file) ||
+      (file.startsWith(BROWSER) && !LONG.some((pattern) => pattern.test(file))),
     args: nodeArgs,
   },
   { name: "node24", platform: "node24", files: portable, isShort: () => false, args: nodeArgs },
@@ -187,7 +200,7 @@ function only(file: string, short: boolean): string[] {
 /** The files that a plain `deno test` leaves out. `deno task test:live` runs those of a cloud service. */
 function needPermissions(): string[] {
   const plain = packages()[0]!.config.test?.include ?? [];
-  const prefixes = ["tests/live/", ...plain.map((path) => path.replace(/\*$/, ""))];
+  const prefixes = ["tests/live/", BROWSER, ...plain.map((path) => path.replace(/\*$/, ""))];
   return filesIn("tests", "_test.ts").filter((file) =>
     !prefixes.some((one) => file.startsWith(one))
   );

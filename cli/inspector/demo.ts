@@ -59,7 +59,7 @@ export async function startDemo(): Promise<Demo> {
   const ended = new AbortController();
   const { signal } = ended;
   const running = Promise.all([
-    bq.run({ queues: QUEUES, concurrency: 5, signal }),
+    ...QUEUES.map((queue) => bq.run({ queues: [queue], concurrency: 1, signal })),
     customers(bq, signal),
   ]);
   return {
@@ -98,7 +98,7 @@ function addHandlers(bq: BabelQueue, time: Time): void {
   };
 
   bq.handle("urn:shop:orders:placed", async (order, ctx) => {
-    await work(150);
+    await work(190);
     const { order_id, shop, email, total_cents, currency, carrier, items } = order;
     if (!CURRENCIES.includes(`${currency}`)) {
       throw new NonRetriableError(`Unknown currency '${currency}': use EUR, USD or GBP`);
@@ -118,23 +118,23 @@ function addHandlers(bq: BabelQueue, time: Time): void {
   });
 
   bq.handle("urn:shop:payments:charge", async ({ order_id, shop, carrier }, ctx) => {
-    await work(300);
+    await work(235);
     if (during(95, 35)) {
       throw new Error(`Payment gateway answered 503 (request ${crypto.randomUUID()})`);
     }
     await ctx.publish("urn:shop:shipping:book", { order_id, shop, carrier }, { queue: "shipping" });
   });
 
-  bq.handle("urn:shop:inventory:reserve", () => work(100));
+  bq.handle("urn:shop:inventory:reserve", () => work(225));
 
   bq.handle("urn:shop:shipping:book", async ({ carrier }) => {
-    await work(200);
+    await work(245);
     if (!CARRIERS.includes(`${carrier}`)) {
       throw new NonRetriableError(`Unknown carrier '${carrier}': use post, express or freight`);
     }
   });
 
-  bq.handle("urn:shop:emails:send", () => work(80));
+  bq.handle("urn:shop:emails:send", () => work(120));
 }
 
 async function writeHistory(bq: BabelQueue, time: Time): Promise<void> {

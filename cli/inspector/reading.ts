@@ -94,6 +94,7 @@ export function addReading(app: Hono, site: Site): void {
   app.get("/export", async (c) => {
     const where = parseFilter(c.req.query("where") ?? "");
     const queue = site.nameOf(placeOf(c, site));
+    await site.connect();
     const lines = exportMessages(site.bq, queue, { where })[Symbol.asyncIterator]();
     // The first line is read here, so that a refusal becomes a page and not a broken file.
     let next = await lines.next();
@@ -176,6 +177,7 @@ async function list(
 
 async function find(site: Site, place: Place, ref: string, look: Look): Promise<FoundMessage> {
   const queue = site.nameOf(place);
+  await site.connect();
   for await (const message of search(site.bq, queue, { ...look, where: only(ref), max: 1 })) {
     site.remember(message);
     return message;

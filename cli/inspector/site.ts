@@ -6,10 +6,14 @@
 
 import { type BabelQueue, BabelQueueError } from "@bq/core";
 import { type FoundMessage, lookCost, type QueueStats, stats } from "@bq/core/operations";
+import { messageOf } from "@bq/core/transport";
 import { HTTPException } from "hono/http-exception";
 import { Jobs } from "./jobs.ts";
 import type { InspectorOptions } from "./options.ts";
 import { Shelf } from "./shelf.ts";
+
+/** How long a page waits for a connection. */
+const CONNECT_TIMEOUT_MS = 3_000;
 
 /** How long a page waits for the numbers of the broker. */
 const STATS_TIMEOUT_MS = 15_000;
@@ -115,8 +119,24 @@ export class Site {
     }
   }
 
+  /** The client waits for a broker that is down; a page gives up soon, with the cause. */
+  async connect(): Promise<void> {
+    if (this.bq.internals.connected()) return;
+    const ended = new AbortController();
+    const timer = this.bq.internals.clock.sleep(CONNECT_TIMEOUT_MS, ended.signal);
+    void timer.then(() => ended.abort());
+    try {
+      await this.bq.connect({ signal: ended.signal });
+    } catch (cause) {
+      throw new BabelQueueError("connection", messageOf(cause), { cause });
+    } finally {
+      ended.abort();
+    }
+  }
+
   /** Asks the broker for numbers, and adds them to the charts. It never receives. */
   async stats(queues: readonly string[] | undefined): Promise<readonly QueueStats[]> {
+    await this.connect();
     const ended = new AbortController();
     const { signal } = ended;
     const late = this.bq.internals.clock.sleep(STATS_TIMEOUT_MS, signal).then(() => {

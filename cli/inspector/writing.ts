@@ -41,6 +41,8 @@ export function addWriting(app: Hono, site: Site): void {
     const whole = form.get("whole") === "true" && ref !== "";
     const source = site.nameOf({ queue, dead: true });
 
+    await site.connect();
+
     // The plan outlives the request, so it gets a signal that ends only while it is being made.
     const making = new AbortController();
     const abort = (): void => making.abort();

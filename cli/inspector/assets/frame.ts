@@ -75,8 +75,9 @@ main:focus-visible { outline: none; }
 main { padding-block: 28px 64px; }
 .crumbs { display: flex; flex-wrap: wrap; gap: 8px; margin: -6px 0 4px; }
 .crumbs a { color: var(--quiet); text-decoration: none; }
+.crumbs a:first-child::before { content: "←" / ""; margin-right: 6px; }
 .crumbs a:hover { color: var(--accent); }
-.crumbs a::after { content: "/" / ""; margin-left: 8px; color: var(--edge); }
+.crumbs a:not(:last-child)::after { content: "/" / ""; margin-left: 8px; color: var(--edge); }
 .heading {
   display: flex;
   flex-wrap: wrap;

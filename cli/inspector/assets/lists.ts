@@ -57,6 +57,9 @@ export const LISTS: string = `
 .what { flex: 1; min-width: 0; }
 .what .meta { margin-top: 4px; font-size: 0.8125rem; }
 
+.what var { color: var(--quiet); font-style: normal; font-weight: 400; }
+.cause:not(:hover, :focus-within) .button { border-color: transparent; background: none; box-shadow: none; }
+
 .facts { padding: 10px var(--pad); }
 .facts > div { display: grid; grid-template-columns: minmax(0, 110px) minmax(0, 1fr); gap: 12px; padding: 5px 0; }
 .facts dt { color: var(--quiet); }
@@ -69,6 +72,7 @@ export const LISTS: string = `
 .trace li::after { inset: 20px auto -2px 4px; width: 2px; background: var(--line); }
 
 .code { padding: 14px var(--pad); }
+.bytes { word-break: break-all; line-break: anywhere; }
 .code .name { color: var(--accent); }
 .code .string { color: var(--good); }
 .code .literal { color: var(--warn); }
@@ -78,6 +82,12 @@ export const LISTS: string = `
   .tile { padding-block: 10px; }
   .tile dd { font-size: 1.375rem; }
   .tile.wide { grid-column: 1 / -1; }
+  .compact .tiles { grid-template-columns: repeat(4, auto); gap: 6px; margin-bottom: 10px; }
+  .compact .tile { padding: 8px 10px; }
+  .compact .tile dt { font-size: 0.75rem; white-space: nowrap; }
+  .compact .tile dt::before { content: none; }
+  .compact .tile dd { font-size: 1.125rem; }
+  .compact .tile .chart, .chart { height: 24px; }
   .rows thead { display: none; }
   .rows, .rows tbody { display: block; }
   .rows tbody tr { display: grid; grid-template-columns: repeat(4, minmax(0, 1fr)); gap: 8px; padding: 12px var(--pad); }
@@ -93,6 +103,9 @@ export const LISTS: string = `
   .cause { flex-wrap: wrap; align-items: start; column-gap: 14px; }
   .share { flex-basis: 56px; }
   .cause .actions { flex-basis: 100%; }
+  .cause:not(:hover, :focus-within) .button { border-color: var(--line); }
+  .toolbar .actions .icon { display: none; }
+  .toolbar .actions .button { padding-inline: 8px; }
   .cause .button, .toolbar .actions, .toolbar .actions .button { flex: auto; }
 }
 `;

@@ -37,6 +37,7 @@ export function editPage(site: Site, { queue, where, ref, whole, text, problem }
   const matching = where === "" ? "" : html`
     that match <code>${shown(where, 500)}</code>
   `;
+  const which = ref === "" ? "All dead letters" : "One dead letter";
   const help = whole
     ? "Change what is wrong. Encrypted fields keep their value."
     : html`Write the members to set, such as <code>{"currency": "EUR"}</code>. <code>null</code> removes one; the others stay.`;
@@ -44,9 +45,7 @@ export function editPage(site: Site, { queue, where, ref, whole, text, problem }
     <div class="heading">
       <div>
         <h1>Edit and send again</h1>
-        <p class="quiet">${ref === "" ? "All dead letters" : "One dead letter"} in ${shown(
-          name,
-        )}${matching}</p>
+        <p class="quiet">${which} in ${shown(name)}${matching}</p>
       </div>
     </div>
     ${problem && html`<p class="notice bad" role="alert">${shown(problem, 1_000)}</p>`}
@@ -55,9 +54,8 @@ export function editPage(site: Site, { queue, where, ref, whole, text, problem }
       <input type="hidden" name="whole" value="${`${whole}`}">
       <label for="text">${whole ? "Data" : "Patch"}</label>
       <p class="quiet" id="help">${help}</p>
-      <textarea id="text" name="text" rows="${whole
-        ? 18
-        : 8}" aria-describedby="help" autocapitalize="off" spellcheck="false" required>${text}</textarea>
+      <textarea id="text" name="text" rows="${whole ? 18 : 8}" aria-describedby="help"
+        autocapitalize="off" spellcheck="false" required>${text}</textarea>
       ${site.cost && html`<p class="quiet">${site.cost}</p>`}
       <div class="actions"><button class="button primary">Show the plan</button><a class="button" href="${back}">Cancel</a></div>
     </form>

@@ -62,12 +62,11 @@ export function date(atMs: number | null): string {
 /** How long ago something was, with its time as a tooltip. */
 export function ago(atMs: number | null, nowMs: number): Html {
   if (atMs === null || date(atMs) === "–") return html`<span>–</span>`;
-  const text = atMs - nowMs > 60_000
-    ? `in ${duration(atMs - nowMs)}`
-    : `${duration(nowMs - atMs)} ago`;
-  return html`<time datetime="${new Date(atMs).toISOString()}" title="${
-    date(atMs)
-  }">${text}</time>`;
+  const pastMs = nowMs - atMs;
+  const near = pastMs < 5_000 ? "just now" : `${duration(pastMs)} ago`;
+  const text = pastMs < -60_000 ? `in ${duration(-pastMs)}` : near;
+  const iso = new Date(atMs).toISOString();
+  return html`<time datetime="${iso}" title="${date(atMs)}">${text}</time>`;
 }
 
 /** The text of an error of the client, without logins and keys. */

@@ -9,7 +9,7 @@ import { html } from "hono/html";
 import type { Job } from "../jobs.ts";
 import type { Site } from "../site.ts";
 import { count, counted, errorText, type Html, shown } from "./format.ts";
-import { emptyState, facts, icon, layout } from "./layout.ts";
+import { emptyState, facts, layout } from "./layout.ts";
 import { messageRow, messageTable } from "./queue.ts";
 
 const WORDS = {
@@ -75,18 +75,18 @@ function planned(
     return html`${none}<section class="card">${summary}</section>`;
   }
   const drops = plan.action === "drop";
-  const save = html`<a href="${
-    site.link("export", { ...place, where })
-  }" download>Export them first</a>`;
+  const file = site.link("export", { ...place, where });
+  const save = site.cost === undefined && html`<a href="${file}" download>Export them first</a>`;
+  const warning = html`
+    <p class="notice bad"><span>Dropped messages are gone for good.</span>${save}</p>
+  `;
+  const sample = plan.sample.length < plan.count ? "Some of them" : "What it touches";
   const rate = html`
     <label
       class="rate">At most <input name="rate" type="number" min="1" placeholder="any"> a second</label>
   `;
   return html`
-    ${drops &&
-      html`<p class="notice bad"><span>Dropped messages are gone for good.</span>${
-        site.cost === undefined && save
-      }</p>`}
+    ${drops && warning}
     ${plan.notes.map((note) => html`<p class="notice">${shown(note, 1_000)}</p>`)}
     <section class="card">
       <div class="toolbar"><h2>Nothing has changed yet</h2></div>
@@ -98,9 +98,7 @@ function planned(
       </form>
     </section>
     <section class="card">
-      <div class="toolbar"><h2>${plan.sample.length < plan.count
-        ? "Some of them"
-        : "What it touches"}</h2></div>
+      <div class="toolbar"><h2>${sample}</h2></div>
       ${messageTable(true, plan.sample.map((message) => messageRow(site, place, message)))}
     </section>
   `;
@@ -115,9 +113,9 @@ function running(site: Site, { id, plan, stop }: Job, { done, total, failed }: P
         <progress max="${total}" value="${done + failed}" aria-label="Progress"></progress>
       </div>
       <p>${stop.signal.aborted ? "Stopping…" : "It goes on when you leave this page."}</p>
-      <form method="post" action="${site.link("stop", {
-        id,
-      })}"><button class="button risky">Stop</button></form>
+      <form method="post" action="${site.link("stop", { id })}">
+        <button class="button risky">Stop</button>
+      </form>
     </section>
   `;
 }
@@ -135,8 +133,6 @@ function reported(
     error ? errorText(error, 1_000) : "",
     whole ? "" : "A new plan takes up what is left.",
   ].join(" ");
-  const link = html`<a class="button primary" href="${back}">${
-    icon("inbox")
-  }Back to the dead letters</a>`;
-  return emptyState(whole ? "check" : "alert", title, text, link);
+  const link = html`<a class="button primary" href="${back}">Back to the dead letters</a>`;
+  return emptyState(whole ? "check" : stopped && !error ? "stop" : "alert", title, text, link);
 }

@@ -14,11 +14,12 @@ const ICONS = {
   logo: "M5 7h14M5 12h10M5 17h6",
   search: "M11 4a7 7 0 1 0 0 14 7 7 0 0 0 0-14zM16 16l4 4",
   theme: "M20 14a8 8 0 0 1-10-10 8 8 0 1 0 10 10z",
-  redrive: "M4 5v5h5M4.500 10a8 8 0 1 1 .5 5",
+  redrive: "M4 5v5h5M4.5 10a8 8 0 1 1 .5 5",
   edit: "M4 20l1-4L16 5l3 3L8 19zM14 7l3 3",
   drop: "M4 7h16M9 7V4h6v3M6 7l1 13h10l1-13",
   download: "M12 4v11M7 11l5 5 5-5M5 20h14",
   check: "M5 13l4 4L19 7",
+  stop: "M9 6v12M15 6v12",
   alert: "M12 4l9 16H3zM12 10v4M12 17v.1",
   inbox: "M3 13l3-8h12l3 8v6H3zM3 13h5l1 3h6l1-3h5",
   eye: "M2 12c5-9 15-9 20 0-5 9-15 9-20 0zM12 9a3 3 0 1 0 0 6 3 3 0 0 0 0-6z",
@@ -52,6 +53,7 @@ export function icon(name: Icon): Html {
 export function layout(site: Site, { title, parents, live }: Frame, content: Html): Html {
   const asset = ({ name, version }: { name: string; version: string }): string =>
     site.link(name, { v: version });
+  const whole = live?.whole ? "true" : "";
   const reload = html`<noscript><meta http-equiv="refresh" content="2"></noscript>`;
   const crumbs = [["Queues", site.link("")] as const, ...parents ?? []]
     .map(([name, href]) => html`<a href="${href}">${shown(name)}</a>`);
@@ -59,26 +61,25 @@ export function layout(site: Site, { title, parents, live }: Frame, content: Htm
     <!DOCTYPE html>
     <html lang="en">
       <head>
-    <meta charset="utf-8">
-    <meta name="viewport" content="width=device-width, initial-scale=1">
-    <meta name="color-scheme" content="light dark">
-    <title>${shown(title)} · bq</title>
-    <link rel="icon" href="${asset(ASSETS.icon)}">
-    <link rel="stylesheet" href="${asset(ASSETS.styles)}">
-    <script src="${asset(ASSETS.script)}"></script>
-    ${live?.whole && reload}
+        <meta charset="utf-8">
+        <meta name="viewport" content="width=device-width, initial-scale=1">
+        <meta name="color-scheme" content="light dark">
+        <title>${shown(title)} · bq</title>
+        <link rel="icon" href="${asset(ASSETS.icon)}">
+        <link rel="stylesheet" href="${asset(ASSETS.styles)}">
+        <script src="${asset(ASSETS.script)}"></script>
+        ${live?.whole && reload}
       </head>
-      <body data-every="${live?.everyMs}" data-from="${live?.from}" data-whole="${live?.whole &&
-        "true"}">
-    <a class="skip" href="#main">Skip to the content</a>
-    ${topBar(site)}
-    <main id="main" tabindex="-1">
-    <div id="outage" role="status"></div>
-    <div id="running" data-live>${live?.whole || running(site)}</div>
-    ${parents && html`<nav class="crumbs" aria-label="Breadcrumb">${crumbs}</nav>`}
-    ${content}
-    </main>
-    <div id="loading" role="status"></div>
+      <body data-every="${live?.everyMs}" data-from="${live?.from}" data-whole="${whole}">
+        <a class="skip" href="#main">Skip to the content</a>
+        ${topBar(site)}
+        <main id="main" tabindex="-1">
+          <div id="outage" role="status"></div>
+          <div id="running" data-live>${live?.whole || running(site)}</div>
+          ${parents && html`<nav class="crumbs" aria-label="Breadcrumb">${crumbs}</nav>`}
+          ${content}
+        </main>
+        <div id="loading" role="status"></div>
       </body>
     </html>
   `;
@@ -88,18 +89,19 @@ function topBar(site: Site): Html {
   return html`
     <header class="top">
       <div class="bar">
-        <a class="brand" href="${site.link("")}"><span class="logo">${icon(
-          "logo",
-        )}</span>bq <span class="quiet">inspector</span></a>
+        <a class="brand" href="${site.link("")}">
+          <span class="logo">${icon("logo")}</span>bq <span class="quiet">inspector</span>
+        </a>
         <span class="chip">${shown(site.bq.transport.name)}</span>
         ${site.options.write !== true && html`<span class="chip warn">read-only</span>`}
         <form class="field" role="search" aria-label="Traces" action="${site.link("trace")}">
           ${icon("search")}
-          <input name="id" aria-label="Trace id" placeholder="Find a trace by its id" required autocomplete="off" spellcheck="false">
+          <input name="id" aria-label="Trace id" placeholder="Find a trace by its id" required
+            autocomplete="off" spellcheck="false">
         </form>
-        <button id="theme" class="button plain" type="button" aria-label="Switch between light and dark">${icon(
-          "theme",
-        )}</button>
+        <button id="theme" class="button plain" type="button" aria-label="Switch between light and dark">
+          ${icon("theme")}
+        </button>
       </div>
     </header>
   `;
@@ -110,9 +112,10 @@ function running(site: Site): Html[] {
   return site.jobs.running().map(({ id, plan, progress }) =>
     html`
       <p class="notice">
-        <span>Running: ${plan.action} in ${shown(plan.queue)}, ${count(progress?.done)} of ${count(
-          plan.count,
-        )}.</span>
+        <span>
+          Running: ${plan.action} in ${shown(plan.queue)},
+          ${count(progress?.done)} of ${count(plan.count)}.
+        </span>
         <a href="${site.link("job", { id })}">Show progress</a>
       </p>
     `

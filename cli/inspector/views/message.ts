@@ -29,6 +29,10 @@ function card(title: string, content: Html, aside?: Html): Html {
   `;
 }
 
+function andMore(rest: number): Html | undefined {
+  return rest > 0 ? html`<p class="foot">And ${count(rest)} more.</p>` : undefined;
+}
+
 function code(text: string | null | undefined): Html | undefined {
   return text ? html`<code>${shown(text, 500)}</code>` : undefined;
 }
@@ -41,11 +45,13 @@ export function messageDetails(
   trace: Html | null,
 ): Html {
   const { ref, data, body, traceId } = message;
-  const cut = html`<p class="foot">Only the start of ${
-    size(body.length)
-  } is shown. The download has all of it.</p>`;
+  const cut = html`
+    <p class="foot">Only the start of ${size(body.length)} is shown. The download has all of it.</p>
+  `;
   const json = data && dataText(data, MAX_CODE, 2);
   const bytes = bytesText(body);
+  const exact = html`<pre class="code bytes quiet">${bytes.text}</pre>${bytes.cut && cut}`;
+  const mendable = message.problem === null;
   const href = site.link("bytes", { ...place, ref });
   const save = html`<a class="button" href="${href}" download>${icon("download")}Download</a>`;
   const toTrace = site.link("trace", { id: traceId.slice(0, 500), queue: place.queue });
@@ -55,17 +61,13 @@ export function messageDetails(
     <div class="heading">
       <div class="meta"><h2>${titleOf(message)}</h2>${stateChip(place, message)}</div>
       ${place.dead &&
-        actions(site, { queue: place.queue, ref }, { mendable: message.problem === null })}
+        actions(site, { queue: place.queue, ref }, { mendable })}
     </div>
     ${failure(message)}
     <div class="columns">
       <div>
         ${json && card("Data", html`${coloured(json.text)}${json.cut && cut}`)}
-        ${card(
-          "Exact bytes",
-          html`<pre class="code quiet">${bytes.text}</pre>${bytes.cut && cut}`,
-          save,
-        )}
+        ${card("Exact bytes", exact, save)}
       </div>
       <div>
         ${card("Details", details(message, toTrace))}
@@ -109,8 +111,7 @@ function headers(message: FoundMessage): Html {
   const rows = all.slice(0, MAX_HEADERS).map(([name, value]) =>
     [shown(name), code(value) ?? ""] as const
   );
-  const rest = all.length - rows.length;
-  return html`${facts(rows)}${rest > 0 && html`<p class="foot">And ${count(rest)} more.</p>`}`;
+  return html`${facts(rows)}${andMore(all.length - rows.length)}`;
 }
 
 /** One message of a trace. */
@@ -118,14 +119,12 @@ export function traceStep(site: Site, place: Place, message: FoundMessage, curre
   const href = site.link("message", { ...place, ref: message.ref });
   return html`
     <li class="${place.dead && "dead"}">
-      <a class="title" href="${href}" aria-current="${current ? "page" : "false"}">${titleOf(
-        message,
-      )}</a>
+      <a class="title" href="${href}" aria-current="${current ? "page" : "false"}">
+        ${titleOf(message)}
+      </a>
       <p class="quiet meta">
-        ${stateChip(place, message)}<span>${shown(message.queue)}</span>${ago(
-          message.createdAtMs,
-          site.now(),
-        )}
+        ${stateChip(place, message)}<span>${shown(message.queue)}</span>
+        ${ago(message.createdAtMs, site.now())}
         ${current && html`<span>this message</span>`}
       </p>
     </li>
@@ -138,10 +137,7 @@ export function traceList(steps: readonly Html[], total: number): Html {
     const text = "No queue holds a message of this trace. Handled messages leave no record.";
     return emptyState("search", "Nothing found", text);
   }
-  const rest = total - steps.length;
-  return html`<ol class="trace">${steps}</ol>${
-    rest > 0 && html`<p class="foot">And ${count(rest)} more.</p>`
-  }`;
+  return html`<ol class="trace">${steps}</ol>${andMore(total - steps.length)}`;
 }
 
 /** The frame of a trace. */

@@ -69,9 +69,7 @@ export function overviewPage(
   { rows, listed }: { readonly rows: readonly QueueStats[]; readonly listed: boolean },
 ): Html {
   const mending = rows.filter(({ deadLetters }) => deadLetters).length;
-  const summary = `${counted(rows.length, "queue")}${
-    mending ? `, ${mending} with dead letters` : ""
-  }`;
+  const summary = counted(rows.length, "queue") + (mending ? `, ${mending} with dead letters` : "");
   const table = html`
     <div class="card">
       <table class="rows queues">
@@ -131,11 +129,13 @@ function queueRow(site: Site, row: QueueStats): Html {
         ${error && html`<p class="failure">${errorText(error, 300)}</p>`}
       </th>
       <td class="depth">${chart(site.depthsOf(queue))}</td>
-      ${cell("Ready", count(numberOf(row, "ready")))}${cell(
+      ${cell("Ready", count(numberOf(row, "ready")))}
+      ${cell(
         "In flight",
         count(numberOf(row, "inFlight")),
       )}
-      ${cell("Delayed", count(numberOf(row, "delayed")))}${cell(
+      ${cell("Delayed", count(numberOf(row, "delayed")))}
+      ${cell(
         "Oldest",
         duration(row.oldestAgeMs),
       )}

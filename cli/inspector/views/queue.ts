@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { FoundMessage, GroupsResult, QueueStats } from "@bq/core/operations";
+import type { FoundMessage, Group, GroupsResult, QueueStats } from "@bq/core/operations";
 import { html } from "hono/html";
 import type { Place, Site } from "../site.ts";
 import { dataText } from "./code.ts";
@@ -38,23 +38,24 @@ export function queuePage(site: Site, view: QueueView, content: Html, wrong = fa
   const { place: { queue, dead }, tab, where, row } = view;
   const link = (name: string, href: string, current: boolean): Html =>
     html`<a href="${href}" aria-current="${current ? "page" : "false"}">${name}</a>`;
+  const oldest = row.oldestAgeMs !== null && html`<span>oldest ${duration(row.oldestAgeMs)}</span>`;
+  const deadList = site.link("messages", { queue, dead: true, where });
   const depth = html`
     <div class="tile wide">
-      <dt>Depth${row.oldestAgeMs !== null &&
-        html`<span>oldest ${duration(row.oldestAgeMs)}</span>`}</dt>
+      <dt>Depth${oldest}</dt>
       <dd>${chart(site.depthsOf(queue))}</dd>
     </div>
   `;
   const page = html`
     <div class="heading"><h1>${shown(queue)}</h1>${pause()}</div>
     ${row.error && html`<p class="notice bad">${errorText(row.error, 500)}</p>`}
-    ${tiles([row], depth)}
+    <div class="compact">${tiles([row], depth)}</div>
     <nav class="tabs" aria-label="Views of this queue">
       ${link("Messages", site.link("messages", { queue, where }), !dead)}
       ${link("Causes", site.link("causes", { queue, where }), tab === "causes")}
       ${link(
         "Dead letters",
-        site.link("messages", { queue, dead: true, where }),
+        deadList,
         dead && tab === "list",
       )}
     </nav>
@@ -66,13 +67,12 @@ export function queuePage(site: Site, view: QueueView, content: Html, wrong = fa
 }
 
 function filterForm(site: Site, { place, tab, where }: QueueView, wrong: boolean): Html {
+  const action = site.link(tab === "causes" ? "causes" : "messages");
   const examples = EXAMPLES.map(([text, meaning]) =>
     html`<li><code>${text}</code> ${meaning}</li>`
   );
   return html`
-    <form class="filter" role="search" aria-label="Messages" action="${site.link(
-      tab === "causes" ? "causes" : "messages",
-    )}">
+    <form class="filter" role="search" aria-label="Messages" action="${action}">
       <input type="hidden" name="queue" value="${place.queue}">
       ${place.dead && html`<input type="hidden" name="dead" value="true">`}
       <span class="field">
@@ -89,9 +89,8 @@ function filterForm(site: Site, { place, tab, where }: QueueView, wrong: boolean
 
 function nothing(site: Site, place: Place, where: string): Html {
   if (where !== "") {
-    const all = html`<a class="button" href="${
-      site.link("messages", { ...place })
-    }">Clear the filter</a>`;
+    const href = site.link("messages", { ...place });
+    const all = html`<a class="button" href="${href}">Clear the filter</a>`;
     return emptyState(
       "search",
       "Nothing matches",
@@ -108,14 +107,22 @@ function nothing(site: Site, place: Place, where: string): Html {
 /** The line above a list, with what can be done to all that match. */
 function toolbar(site: Site, place: Place, where: string, summary: string): Html {
   const href = site.link("export", { ...place, where });
+  const suffix = where === "" ? " all" : " matches";
   const save = html`<a class="button" href="${href}" download>${icon("download")}Export</a>`;
   return html`
     <div class="toolbar">
       <h2>${summary}</h2>
       ${site.cost === undefined && save}
-      ${place.dead && actions(site, { queue: place.queue, where }, { suffix: " all" })}
+      ${place.dead && actions(site, { queue: place.queue, where }, { suffix })}
     </div>
   `;
+}
+
+/** The folded error, with its placeholders set apart. */
+function causeOf({ error, reason }: Group): Html {
+  const otherwise = reason === "unknown_urn" ? "No handler takes this URN" : "No error is recorded";
+  const parts = shown(error || otherwise, 300).split(/(<[a-z]{1,8}>)/);
+  return html`${parts.map((part, index) => index % 2 === 0 ? part : html`<var>${part}</var>`)}`;
 }
 
 /** Dead letters by cause, the largest first. */
@@ -133,21 +140,17 @@ export function causeList(
       <li class="cause">
         <div class="share">
           <strong>${count(group.count)}</strong>
-          <progress max="${matched}" value="${group
-            .count}" aria-label="Share of the dead letters"></progress>
+          <progress max="${matched}" value="${group.count}"
+            aria-label="Share of the dead letters"></progress>
         </div>
         <div class="what">
-          <a class="title" href="${href}">${shown(
-            group.error || group.reason || "No cause is recorded",
-            300,
-          )}</a>
+          <a class="title" href="${href}">${causeOf(group)}</a>
           <p class="quiet meta">
             ${group.reason && html`<span class="chip bad">${shown(group.reason, 40)}</span>`}
             ${group.urn && html`<code>${shown(group.urn)}</code>`}
-            <span>first ${ago(group.firstAtMs, site.now())}, last ${ago(
-              group.lastAtMs,
-              site.now(),
-            )}</span>
+            <span>
+              first ${ago(group.firstAtMs, site.now())}, last ${ago(group.lastAtMs, site.now())}
+            </span>
           </p>
         </div>
         ${actions(site, { queue: place.queue, where: filter }, options)}
@@ -155,9 +158,8 @@ export function causeList(
     `;
   });
   const rest = html`<p class="foot">These are the largest causes. Filter to see the others.</p>`;
-  const summary = `${counted(matched, "dead letter")}, ${ungrouped > 0 ? "over " : ""}${
-    counted(groups.length, "cause")
-  }`;
+  const causes = (ungrouped > 0 ? "over " : "") + counted(groups.length, "cause");
+  const summary = `${counted(matched, "dead letter")}, ${causes}`;
   return html`
     <section class="card">
       ${toolbar(site, place, where, summary)}
@@ -183,24 +185,19 @@ export function titleOf({ urn }: FoundMessage): string {
 export function messageRow(site: Site, place: Place, message: FoundMessage): Html {
   const { data, deadLetter, ref } = message;
   const error = deadLetter?.error || message.problem;
-  const atMs = deadLetter?.failedAtMs ?? message.createdAtMs;
+  const preview = data === null ? size(message.body.length) : dataText(data, 160, 0).text;
+  const attempts = count(deadLetter?.attempts ?? message.attempts);
+  const time = ago(deadLetter?.failedAtMs ?? message.createdAtMs, site.now());
   return html`
     <tr>
       <th scope="row">
         <a class="title" href="${site.link("message", { ...place, ref })}">${titleOf(message)}</a>
         ${error && html`<p class="failure line">${shown(error)}</p>`}
-        <p class="quiet line"><code>${data === null
-          ? size(message.body.length)
-          : dataText(data, 160, 0).text}</code></p>
+        <p class="quiet line"><code>${preview}</code></p>
       </th>
-      <td data-label="State">${stateChip(place, message)}</td>
-      <td class="number" data-label="Attempts">${count(
-        deadLetter?.attempts ?? message.attempts,
-      )}</td>
-      <td class="number" data-label="${place.dead ? "Failed" : "Created"}">${ago(
-        atMs,
-        site.now(),
-      )}</td>
+      <td data-label="${place.dead ? "Reason" : "State"}">${stateChip(place, message)}</td>
+      <td class="number" data-label="Attempts">${attempts}</td>
+      <td class="number" data-label="${place.dead ? "Failed" : "Created"}">${time}</td>
     </tr>
   `;
 }
@@ -245,17 +242,18 @@ export function messageList(
     ? "More follow. Filter to see them."
     : page("Next page", cursor);
   const part = first ? more ? "First " : "" : "Next ";
+  const summary = part + counted(rows.length, place.dead ? "dead letter" : "message");
+  const pages = html`<p class="foot">${!first && page("First page")} ${more && next}</p>`;
   return html`
     <section class="card">
       ${toolbar(
         site,
         place,
         where,
-        part + counted(rows.length, place.dead ? "dead letter" : "message"),
+        summary,
       )}
       ${messageTable(place.dead, rows)}
-      ${(more || !first) &&
-        html`<p class="foot">${!first && page("First page")} ${more && next}</p>`}
+      ${(more || !first) && pages}
     </section>
   `;
 }

@@ -32,8 +32,10 @@ export async function withProgress<Result>(
 ): Promise<Result> {
   if (!stderr.isTTY || env["TERM"] === "dumb") return await work(() => {});
   const { createLogUpdate } = await import("log-update");
-  // A hidden cursor would stay hidden after a kill.
-  const line = createLogUpdate(stderr as Parameters<typeof createLogUpdate>[0], {
+  // A terminal of a container may say that it has no size. A hidden cursor would stay hidden after a kill.
+  const columns = stderr.columns || 80;
+  const stream = { columns, write: (text: string) => stderr.write(text) };
+  const line = createLogUpdate(stream as Parameters<typeof createLogUpdate>[0], {
     showCursor: true,
   });
   const startMs = performance.now();
@@ -43,7 +45,7 @@ export async function withProgress<Result>(
       const nowMs = performance.now();
       if (nowMs - drawnMs < REDRAW_MS) return;
       drawnMs = nowMs;
-      line(cut(progressText(done, total, nowMs - startMs), (stderr.columns || 80) - 1));
+      line(cut(progressText(done, total, nowMs - startMs), columns - 1));
     });
   } finally {
     line.clear();

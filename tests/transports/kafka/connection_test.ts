@@ -214,6 +214,35 @@ test("a cluster that has accepted the worker may refuse it for 30 s, and fail TL
   await transport.close();
 });
 
+test("a commit that fails is a warning, and a later one covers its records", async () => {
+  const { client, transport, clock, members, commits } = scriptedTransport();
+  const { consumer } = client;
+  let refuses = true;
+  client.consumer = (setup) => {
+    const member = consumer(setup);
+    return { ...member, commit: (offsets) => refuses ? refused() : member.commit(offsets) };
+  };
+  const codes: string[] = [];
+  const emit = (event: TransportEvent) => void (event.type === "warning" && codes.push(event.code));
+  await transport.open(context({ clock, emit }));
+  const { signal: receiving } = new AbortController();
+  const options = { prefetch: 1, keepsOrder: true, receiving, lost: () => {} };
+  const subscription = await transport.subscribe("shop", options);
+  const place = PLACES[0]!;
+  members[0]!.records(place, [{ ...place, ...RECORD }], 1n);
+  const [delivery] = await subscription.receive(1, 1_000);
+  assert.equal(
+    await subscription.settle([{ delivery: delivery!, settlement: { kind: "ack" } }])[0],
+    "settled",
+  );
+  await clock.advance(20_000);
+  assert.deepEqual([codes.includes("commitFailed"), commits], [true, []]);
+  refuses = false;
+  await clock.advance(20_000);
+  assert.deepEqual(commits, [[{ ...place, offset: 1n }]]);
+  await transport.close();
+});
+
 test("the publishes of one tick are one request", async () => {
   const { client, transport, open } = scriptedTransport();
   const sizes: number[] = [];

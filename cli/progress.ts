@@ -35,7 +35,7 @@ export async function withProgress<Result>(
   // A terminal of a container may say that it has no size. A hidden cursor would stay hidden after a kill.
   const columns = stderr.columns || 80;
   const stream = { columns, write: (text: string) => stderr.write(text) };
-  const line = createLogUpdate(stream as Parameters<typeof createLogUpdate>[0], {
+  const line = createLogUpdate(stream as unknown as Parameters<typeof createLogUpdate>[0], {
     showCursor: true,
   });
   const startMs = performance.now();

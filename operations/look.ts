@@ -106,6 +106,8 @@ export async function* scan(
       yield* source.peek(capabilities.peekReceives ? MAX_BATCH_SIZE : LOOK_BATCH_SIZE, max, after);
       return;
     }
+    // A subscription would create a queue that does not exist.
+    if (capabilities.size && (await bq.size(queue)).ready === 0) return;
     const decide = (deliveries: readonly Delivery[]): Promise<{ delivery: Delivery }[]> =>
       Promise.resolve(deliveries.map((delivery) => ({ delivery })));
     const pass = { decide, max, rate: Infinity, inPlace: false, stop: signal };

@@ -44,7 +44,7 @@ export async function queuesOf(
   given: readonly string[] | undefined,
   signal: AbortSignal | undefined,
 ): Promise<Queues> {
-  const { transport, internals: { deadLetterQueueOf } } = clientOf(bq);
+  const { transport, internals: { deadLetterQueueOf, connected } } = clientOf(bq);
   if (given === undefined && transport.queues === undefined) {
     const message = `Cannot list the queues: '${transport.name}' has no way to do it; name them`;
     throw new BabelQueueError("unsupported", message);
@@ -69,14 +69,9 @@ export async function queuesOf(
     })),
     mayExist: async (queue) =>
       names.has(queue) || !transport.capabilities.size ||
-      await bq.size(queue).then(() => true, (error) => isOutage(error) && Promise.reject(error)),
+      // Each broker has its own error for a missing queue. Only a lost connection is certainly another cause.
+      await bq.size(queue).then(() => true, (error) => !connected() && Promise.reject(error)),
   };
-}
-
-/** Returns true when an error is about the connection, and not about one queue. */
-export function isOutage(error: unknown): boolean {
-  if (error instanceof ConnectionError) return !error.fatal;
-  return error instanceof BabelQueueError && error.code === "closed";
 }
 
 /** Makes a call of the transport within a time-out. */

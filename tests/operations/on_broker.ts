@@ -47,7 +47,11 @@ async function operate(bq: BabelQueue, queue: string): Promise<void> {
     await bq.publishRaw(dlq, bytes(body), { headers, ...key });
   }
   const applied = async (planning: Promise<operations.Plan>, count: number): Promise<void> => {
-    const report = await (await planning).apply();
+    const plan = await planning;
+    if (bq.transport.name === "kafka" && plan.action !== "import") {
+      assert.match(plan.notes.join(), /written again.*only commits/);
+    }
+    const report = await plan.apply();
     assert.deepEqual(report, { done: count, total: count, failed: 0, stopped: false });
   };
   const exported = async (from: string): Promise<string[]> =>
@@ -80,6 +84,8 @@ async function operate(bq: BabelQueue, queue: string): Promise<void> {
   }
   const traced = await trace(bq, "t", { queues: [queue], receive });
   assert.deepEqual(traced.map(({ id }) => id).sort(), ["m0", "m1", "m2", "m3"]);
+  // The dead-letter queue of a dead-letter queue does not exist.
+  assert.equal((await trace(bq, "t", { queues: [dlq], receive })).length, 2);
 
   const kept: string[] = [];
   await applied(planDrop(bq, dlq, { keep: (lines) => kept.push(...lines), receive }), 3);

@@ -218,10 +218,15 @@ testWith(
 );
 
 test("diagnose() reports a refused login as a finding", async () => {
-  await using bq = new BabelQueue(memory());
-  bq.transport.open = () => Promise.reject(new ConnectionError("wrong password", { fatal: true }));
-  assert.deepEqual((await diagnose(bq)).map(({ level, check }) => [level, check]), [[
-    "error",
-    "login",
-  ]]);
+  const bq = new BabelQueue(memory());
+  try {
+    bq.transport.open = () =>
+      Promise.reject(new ConnectionError("wrong password", { fatal: true }));
+    assert.deepEqual((await diagnose(bq)).map(({ level, check }) => [level, check]), [[
+      "error",
+      "login",
+    ]]);
+  } finally {
+    await bq.close();
+  }
 });

@@ -30,52 +30,60 @@ for (const name of ["memory", "redis"]) {
   test(
     `${name}: acting on one of many records leaves the others untouched and in order`,
     async () => {
-      await using bq = new BabelQueue(name === "redis" ? redis(broker().url) : memory());
-      const queue = crypto.randomUUID();
-      const dlq = `${queue}.dlq`;
-      const bodies = records(MANY, queue);
-      await fill(bq, dlq, bodies);
-      const { transport } = bq;
-      const publish = transport.publish.bind(transport);
-      transport.publish = (to, ...rest) =>
-        to === dlq ? assert.fail("a rewrite") : publish(to, ...rest);
-      transport.subscribe = () => assert.fail("a receive");
-      await (await planRedrive(bq, dlq, { where: `id:m${MANY - 7}` })).apply();
-      await (await planDrop(bq, dlq, { where: "id:m500" })).apply();
-      const { redriven, skipped } = await redrive(bq, dlq, {
-        select: ({ meta }) => meta.id === "m2000",
-      });
-      assert.deepEqual([redriven, skipped], [1, MANY - 3]);
-      assert.deepEqual(await idsOn(bq, queue), [`m${MANY - 7}`, "m2000"]);
-      assert.deepEqual(
-        await bodiesOn(bq, dlq),
-        bodies.filter((_, n) => ![500, 2_000, MANY - 7].includes(n)),
-      );
+      const bq = new BabelQueue(name === "redis" ? redis(broker().url) : memory());
+      try {
+        const queue = crypto.randomUUID();
+        const dlq = `${queue}.dlq`;
+        const bodies = records(MANY, queue);
+        await fill(bq, dlq, bodies);
+        const { transport } = bq;
+        const publish = transport.publish.bind(transport);
+        transport.publish = (to, ...rest) =>
+          to === dlq ? assert.fail("a rewrite") : publish(to, ...rest);
+        transport.subscribe = () => assert.fail("a receive");
+        await (await planRedrive(bq, dlq, { where: `id:m${MANY - 7}` })).apply();
+        await (await planDrop(bq, dlq, { where: "id:m500" })).apply();
+        const { redriven, skipped } = await redrive(bq, dlq, {
+          select: ({ meta }) => meta.id === "m2000",
+        });
+        assert.deepEqual([redriven, skipped], [1, MANY - 3]);
+        assert.deepEqual(await idsOn(bq, queue), [`m${MANY - 7}`, "m2000"]);
+        assert.deepEqual(
+          await bodiesOn(bq, dlq),
+          bodies.filter((_, n) => ![500, 2_000, MANY - 7].includes(n)),
+        );
+      } finally {
+        await bq.close();
+      }
     },
     { ignore: name === "redis" && ignore },
   );
 }
 
 test("nothing is lost when a writer's process is killed, and a second run finishes", async () => {
-  await using bq = new BabelQueue(redis(broker().url));
-  for (const step of IS_SHORT_RUN ? [5] : [0, 1, 2, 3, 4, 5, 6, 7]) {
-    const queue = crypto.randomUUID();
-    const dlq = `${queue}.dlq`;
-    await fill(bq, dlq, records(300, queue));
-    const [stay, go] = [await idsOn(bq, dlq, "data.shop:0"), await idsOn(bq, dlq, "data.shop:1")];
-    const { code, stderr } = await child("deno", [
-      "run",
-      "-A",
-      PROGRAM,
-      broker().url,
-      dlq,
-      `${step}`,
-    ]);
-    assert.equal(code, null, stderr);
-    await (await planRedrive(bq, dlq, { where: "data.shop:1" })).apply();
-    const moved = await idsOn(bq, queue);
-    assert.deepEqual([[...new Set(moved)], await idsOn(bq, dlq)], [go, stay]);
-    // Steps 1 and 2 of each four lie between the confirmation of a batch and its removal.
-    assert.equal(moved.length, step % 4 === 1 || step % 4 === 2 ? 200 : 150);
+  const bq = new BabelQueue(redis(broker().url));
+  try {
+    for (const step of IS_SHORT_RUN ? [5] : [0, 1, 2, 3, 4, 5, 6, 7]) {
+      const queue = crypto.randomUUID();
+      const dlq = `${queue}.dlq`;
+      await fill(bq, dlq, records(300, queue));
+      const [stay, go] = [await idsOn(bq, dlq, "data.shop:0"), await idsOn(bq, dlq, "data.shop:1")];
+      const { code, stderr } = await child("deno", [
+        "run",
+        "-A",
+        PROGRAM,
+        broker().url,
+        dlq,
+        `${step}`,
+      ]);
+      assert.equal(code, null, stderr);
+      await (await planRedrive(bq, dlq, { where: "data.shop:1" })).apply();
+      const moved = await idsOn(bq, queue);
+      assert.deepEqual([[...new Set(moved)], await idsOn(bq, dlq)], [go, stay]);
+      // Steps 1 and 2 of each four lie between the confirmation of a batch and its removal.
+      assert.equal(moved.length, step % 4 === 1 || step % 4 === 2 ? 200 : 150);
+    }
+  } finally {
+    await bq.close();
   }
 }, { ignore });

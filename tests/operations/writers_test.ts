@@ -268,32 +268,40 @@ for (const action of ["redrive", "edit", "drop", "import"] as const) {
       for (let steps = 0, killed = true; killed; steps++) {
         const [store, clock, kept] = [new MemoryStore(), fakeClock(), [] as string[]];
         const run = async (steps: number): Promise<operations.Report> => {
-          await using bq = new BabelQueue(memory({ store, leaseMs: 1_000 }), { clock });
-          if (!removes) without(bq, "remove");
-          const step = killAt(bq, steps);
-          const where = "data.shop:1";
-          const keep = (lines: readonly string[]) =>
-            step(() => Promise.resolve(kept.push(...lines.map((line) => JSON.parse(line).id))));
-          const plan = await {
-            redrive: () => planRedrive(bq, DLQ, { where }),
-            edit: () => planEdit(bq, DLQ, { where, change: () => ({}) }),
-            drop: () => planDrop(bq, DLQ, { where, keep }),
-            import: () => planImport(bq, () => ids(1).map((id) => message(id))),
-          }[action]();
-          return await plan.apply();
+          const bq = new BabelQueue(memory({ store, leaseMs: 1_000 }), { clock });
+          try {
+            if (!removes) without(bq, "remove");
+            const step = killAt(bq, steps);
+            const where = "data.shop:1";
+            const keep = (lines: readonly string[]) =>
+              step(() => Promise.resolve(kept.push(...lines.map((line) => JSON.parse(line).id))));
+            const plan = await {
+              redrive: () => planRedrive(bq, DLQ, { where }),
+              edit: () => planEdit(bq, DLQ, { where, change: () => ({}) }),
+              drop: () => planDrop(bq, DLQ, { where, keep }),
+              import: () => planImport(bq, () => ids(1).map((id) => message(id))),
+            }[action]();
+            return await plan.apply();
+          } finally {
+            await bq.close();
+          }
         };
-        await using bq = new BabelQueue(memory({ store }), { clock });
-        await fill(bq, DLQ, bodies);
-        killed = (await run(steps)).error !== undefined;
-        assert.ok(killed || steps > 3);
-        await clock.advance(2_000);
-        if (killed) assert.equal((await run(Infinity)).error, undefined);
-        const moved = action === "drop" ? kept : await idsOn(bq, "orders");
-        assert.deepEqual(new Set(moved), new Set(ids(1)), `step ${steps}`);
-        if (action === "import") continue;
-        assert.ok(moved.length <= 105 + 50, `${moved.length} copies at step ${steps}`);
-        const left = await idsOn(bq, DLQ);
-        assert.deepEqual(removes ? left : new Set(left), removes ? ids(0) : new Set(ids(0)));
+        const bq = new BabelQueue(memory({ store }), { clock });
+        try {
+          await fill(bq, DLQ, bodies);
+          killed = (await run(steps)).error !== undefined;
+          assert.ok(killed || steps > 3);
+          await clock.advance(2_000);
+          if (killed) assert.equal((await run(Infinity)).error, undefined);
+          const moved = action === "drop" ? kept : await idsOn(bq, "orders");
+          assert.deepEqual(new Set(moved), new Set(ids(1)), `step ${steps}`);
+          if (action === "import") continue;
+          assert.ok(moved.length <= 105 + 50, `${moved.length} copies at step ${steps}`);
+          const left = await idsOn(bq, DLQ);
+          assert.deepEqual(removes ? left : new Set(left), removes ? ids(0) : new Set(ids(0)));
+        } finally {
+          await bq.close();
+        }
       }
     });
   }

@@ -86,7 +86,6 @@ const LONG: readonly RegExp[] = [
   /cli\/(brokers|platforms)_test/,
   // Every operation once more on each broker; the short run has memory and Redis.
   /transports\/(?!redis|memory)[\w-]+\/operations_test/,
-  /transports\/[\w-]+\/operations_test/,
   // The inspector: every page in a browser, and brokers of its own.
   /inspector\/(chromium_tour|brokers)/,
   // Tests of the launchers, which every other file uses.

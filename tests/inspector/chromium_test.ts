@@ -1,5 +1,6 @@
 /**
  * From the printed address to one redriven message, in Chromium.
+ * Run it with `deno task test node22 -- <file>`: on Deno, Playwright needs every permission.
  *
  * @module
  */

@@ -1,5 +1,6 @@
 /**
  * Every page in Chromium: both themes, a phone, the keyboard, no scripts, and a broker that goes away.
+ * Run it with `deno task test node22 -- <file>`: on Deno, Playwright needs every permission.
  *
  * @module
  */

@@ -37,8 +37,11 @@ function masked(value: JsonValue | undefined): unknown {
   return Object.fromEntries(Object.entries(value).map(([name, one]) => [name, masked(one)]));
 }
 
-/** The login of a URL, up to its last `@`: a password may hold any character by mistake. */
-const LOGIN = /(:\/\/)\S*@|[^\s'"/@]*:(?!\/\/)\S*@/g;
+/**
+ * The login of a URL, up to its last `@`: a password may hold any character by mistake. Without a scheme it is
+ * `user:password@`, which the `npm:name@version` of an install command is not.
+ */
+const LOGIN = /(:\/\/)\S*@|(?<![^\s'"/@])(?!npm:)[^\s'"/@:]*:(?!\/\/)\S*@/g;
 const NAMED = /((?:password|passwd|secret|token|signature|sig|AccessKey|api_?key)\w*=)[^\s&;'"]+/gi;
 
 /** A shorter password is also a part of ordinary words. */

@@ -8,7 +8,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import stringWidth from "string-width";
 import { progressText } from "../../cli/progress.ts";
-import { maskEncrypted } from "../../cli/secrets.ts";
+import { maskEncrypted, redact } from "../../cli/secrets.ts";
 import { test } from "../fixtures/harness.ts";
 import { bq, ended, folderWith, valuesIn } from "./command.ts";
 import { ORDER, orders, Shop } from "./shop.ts";
@@ -113,6 +113,11 @@ test("no error of a wrong URL prints its secret", async () => {
       assert.doesNotMatch(stdout + stderr, /hunter22/);
     }
   }
+});
+
+test("an install command is not taken for a login", () => {
+  const text = "add it with 'deno add npm:@bq/redis' or 'deno add npm:ioredis@6.0'";
+  assert.equal(redact(text), text);
 });
 
 test("a wrong config is a usage error that names it and quotes no value", async () => {

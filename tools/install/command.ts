@@ -32,9 +32,15 @@ export async function checkCommand(setup: Setup, tarballs: readonly string[]): P
 
   // Away from `node_modules`, the one file has only what is compiled into it.
   const away = new Project(setup, "command-compiled", "@bq/");
-  const compile = ["build", "--compile", "node_modules/@bq/cli/bin.js"];
+  const compile = [
+    "build",
+    "--compile",
+    "--compile-autoload-package-json",
+    "node_modules/@bq/cli/bin.js",
+  ];
   await project.expect("bun", [...compile, "--outfile", `${away.folder}/bq`]);
   await away.expectOf(`${away.folder}/bq`, [...peek, "--url", setup.redisUrl], [HELD]);
+  await project.expectOf(`${away.folder}/bq`, peek, [HELD]);
 }
 
 /** Adds the command's tarball to a project whose core came from a git URL, with the brokers in it. */

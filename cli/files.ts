@@ -6,12 +6,13 @@
 
 import { messageOf, readJsonFile, readTextFile } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import { createReadStream } from "node:fs";
-import { mkdtemp, rm, stat, writeFile } from "node:fs/promises";
+import { mkdtemp, open, rm, stat, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { codeOf } from "./exit.ts";
 import type { Io } from "./io.ts";
+
+const CHUNK_BYTES = 65_536;
 
 const REASONS: Readonly<Record<string, string>> = {
   ENOENT: "there is no such file or folder",
@@ -35,13 +36,32 @@ export function refusal(path: string): (why: string) => never {
 /** The bytes of a file, piece by piece. */
 export async function* chunksOf(io: Io, path: string): AsyncGenerator<Uint8Array> {
   try {
-    if (path !== "-") return yield* createReadStream(resolve(io.cwd, path));
+    if (path !== "-") return yield* fileChunks(resolve(io.cwd, path));
     const input = io.stdin[Symbol.asyncIterator]();
     for (let chunk; (chunk = await nextChunk(input, io.signal)) !== undefined;) yield chunk;
   } catch (error) {
     refusal(path)(reasonOf(error));
   }
   io.signal.throwIfAborted();
+}
+
+/** A read stream would read ahead, and so still be at work when its reader has stopped. */
+async function* fileChunks(path: string): AsyncGenerator<Uint8Array> {
+  const file = await open(path);
+  try {
+    while (true) {
+      const { buffer, bytesRead } = await file.read(
+        Buffer.alloc(CHUNK_BYTES),
+        0,
+        CHUNK_BYTES,
+        null,
+      );
+      if (bytesRead === 0) return;
+      yield buffer.subarray(0, bytesRead);
+    }
+  } finally {
+    await file.close();
+  }
 }
 
 /** The next bytes of an input that may stay silent for ever; undefined at its end and after Ctrl-C. */

@@ -82,7 +82,11 @@ export async function runCheck(
     return faults.map(({ level, message, cure }) => ({ ...about, level, message, cure }));
   } catch (error) {
     const message = `the check has failed: ${messageOf(error)}`;
-    return [{ ...about, level: failure, message, cure: needs }];
+    // A refused setting names its own cure.
+    const cure = Object(error).code === "invalid_option"
+      ? "change the name or the option as the message says"
+      : needs;
+    return [{ ...about, level: failure, message, cure }];
   }
 }
 

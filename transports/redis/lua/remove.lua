@@ -2,7 +2,8 @@
 -- KEYS    1 ready list, 2 notify list if the layout has one
 -- ARGV    1 a value that no message has, then for each message its likely index and its value
 -- Returns the index that each message had, or -1 when it is gone. After a few searches of the whole
---         list it answers for the first messages only, so that other clients do not wait long.
+--         list, or many walks into a long one, it answers for the first messages only, so that other
+--         clients do not wait long.
 -- Atomic  When a write fails, the list is as before and the error is returned.
 
 --@include parts/failed.lua
@@ -10,6 +11,8 @@
 local ready, mark = KEYS[1], ARGV[1]
 local found, taken, count, shift, searches = {}, {}, 0, 0, 0
 local low, high = math.huge, -1
+-- Redis walks to an index from the nearer end.
+local length, walked = redis.call('LLEN', ready), 0
 for i = 2, #ARGV, 2 do
   local likely, value = tonumber(ARGV[i]), ARGV[i + 1]
   local index = likely + shift
@@ -31,6 +34,10 @@ for i = 2, #ARGV, 2 do
   if index >= 0 then
     taken[index], count, shift = value, count + 1, index - likely
     low, high = math.min(low, index), math.max(high, index)
+    walked = walked + math.min(index, length - index)
+    if walked > 25000000 then
+      break
+    end
   end
 end
 if count == 0 then
@@ -39,7 +46,7 @@ end
 
 -- It changes nothing. After this first write, a server whose memory is full allows LSET too.
 redis.call('LTRIM', ready, 0, -1)
-local fromHead = high < redis.call('LLEN', ready) - low
+local fromHead = high < length - low
 for index in pairs(taken) do
   redis.call('LSET', ready, index, mark)
 end

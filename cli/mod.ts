@@ -2,7 +2,8 @@
  * The command `bq`: look into queues and mend dead letters, on seven brokers. This entry point has the type
  * of `bq.config.ts`, and the command as a function.
  *
- * @example bq.config.ts exports this as its default
+ * `bq.config.ts` exports this as its default:
+ *
  * ```ts
  * import { defineConfig } from "@bq/cli";
  *

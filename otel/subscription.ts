@@ -61,8 +61,6 @@ export function spanned(
       return subscription.maxConcurrentReceives;
     },
     receiveBatchSize: subscription.receiveBatchSize,
-    lookAhead: subscription.lookAhead,
-    cumulative: subscription.cumulative,
     receive(max, waitMs) {
       const startedMs = systemClock.now();
       const answer = subscription.receive(max, waitMs);

@@ -76,8 +76,8 @@ export class DeliveryManager {
   readonly #active: Map<Delivery, ActiveDelivery> = new Map();
   readonly #ready: ActiveDelivery[] = [];
   readonly #units: OrderingUnits = new OrderingUnits();
-  /** Queued deliveries that use no handler slot. */
-  #lookAhead = 0;
+  /** The subscription of the transport. A plug-in around it need not pass these members on. */
+  #source: Pick<Subscription, "lookAhead" | "cumulative"> = {};
   #arrivals = 0;
   /** On a `cumulative` subscription: the latest arrival that has started. A stop runs those before it. */
   #latestStarted = 0;
@@ -88,7 +88,7 @@ export class DeliveryManager {
   readonly #backOff: DependencyBackOff;
   /** Nothing more is received. */
   #ended = false;
-  /** No more handlers start. */
+  /** The worker stops, so no delivery waits for a dependency any more. */
   #stopping = false;
 
   constructor(env: DeliveryManagerEnvironment, concurrency: number, owner: DeliveryManagerOwner) {
@@ -115,7 +115,8 @@ export class DeliveryManager {
   get free(): number {
     if (this.#settler.full) return 0;
     // Each active delivery ends in a settle, so both limits count what is not settled yet.
-    const unsettled = this.#inFlight - Math.min(this.#units.queued, this.#lookAhead);
+    const { queued } = this.#units;
+    const unsettled = this.#inFlight - (queued && Math.min(queued, this.#source.lookAhead ?? 0));
     const left = Math.min(this.#concurrency, this.#maxSettling - this.#settler.settling) -
       unsettled;
     return Math.max(0, left);
@@ -145,6 +146,11 @@ export class DeliveryManager {
     };
   }
 
+  /** Takes the subscription as the transport made it, before the first delivery. */
+  subscribed(source: Subscription): void {
+    this.#source = source;
+  }
+
   /** Admits a delivery; once receiving has stopped, it is returned at once. */
   admit(delivery: Delivery, subscription: Subscription): void {
     const active = new ActiveDelivery(delivery, subscription);
@@ -152,7 +158,6 @@ export class DeliveryManager {
     active.lease = new LeaseKeeper(active, this.#env.clock, this.#env.deadlines, onLost);
     active.arrival = ++this.#arrivals;
     this.#active.set(delivery, active);
-    this.#lookAhead = subscription.lookAhead ?? 0;
     const lost = this.#lostEarly.get(delivery);
     if (lost) this.leaseLost(active, lost);
     else if (this.#ended) this.#conclude(active, { kind: "shutdown" });
@@ -250,7 +255,7 @@ export class DeliveryManager {
     // It waited for its slot longer than its lease lasted.
     if (active.lease?.over) return this.leaseLost(active);
     active.state = "working";
-    if (active.subscription.cumulative) {
+    if (this.#source.cumulative) {
       this.#latestStarted = Math.max(this.#latestStarted, active.arrival);
     }
     active.startedAtMs = this.#env.clock.elapsed();

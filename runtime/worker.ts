@@ -227,6 +227,7 @@ export class Worker implements DeliveryManagerOwner {
     return await bounded(bounds, async () => {
       const subscription = await subscribe();
       if (!used) await subscription.close();
+      else this.#manager.subscribed(subscription);
       return surrounded(this.#env.runner, subscription, this.queue);
     }, late).catch((error) => {
       used = false;

@@ -20,10 +20,10 @@ interface Ordered extends ClientFixture<ScriptedTransport> {
 }
 
 function withUnits(
-  { lookAhead, concurrency }: { lookAhead: number; concurrency: number },
+  { concurrency, ...order }: { lookAhead: number; cumulative?: boolean; concurrency: number },
   work: (fixture: Ordered) => Promise<void>,
 ): Promise<void> {
-  const transport = new ScriptedTransport({}, { lookAhead });
+  const transport = new ScriptedTransport({}, order);
   return withClient({ transport, concurrency, deadLetter: true }, async (fixture) => {
     const { bq, clock } = fixture;
     const started: string[] = [];
@@ -118,4 +118,26 @@ test("consume() handles the queued deliveries that it has taken", () =>
     await clock.advance(0);
     for (const name of ["a1", "a2", "a3"]) await finish(name);
     assert.equal((await ended(counts, clock)).handled, 3);
+  }));
+
+test("behind a plug-in that passes on neither lookAhead nor cumulative, free keys pass and a stop leaves no gap", () =>
+  withUnits({ lookAhead: 5, cumulative: true, concurrency: 2 }, async (fixture) => {
+    const { bq, transport, clock, started, put, finish } = fixture;
+    bq.use({
+      name: "bare",
+      subscription: (inner) => ({
+        maxConcurrentReceives: inner.maxConcurrentReceives,
+        receive: (max, waitMs) => inner.receive(max, waitMs),
+        settle: (batch) => inner.settle(batch),
+        close: (options) => inner.close(options),
+      }),
+    });
+    put("a1", "a2", "b1");
+    const run = bq.run();
+    await clock.advance(0);
+    assert.deepEqual(started, ["a1", "b1"]);
+    void bq.stop();
+    for (const name of ["b1", "a1", "a2"]) await finish(name);
+    await ended(run, clock);
+    assert.deepEqual(transport.settlements, ["ack", "ack", "ack"]);
   }));

@@ -45,6 +45,7 @@ export interface ScriptedOptions {
   readonly policy?: Partial<SettlementPolicy>;
   readonly maxConcurrentReceives?: number;
   readonly lookAhead?: number;
+  readonly cumulative?: boolean;
   /** Leases of what is put, in milliseconds; without it there are none. */
   readonly leaseMs?: number;
   /** True if leases can be extended. */
@@ -135,6 +136,7 @@ export class ScriptedTransport implements Transport {
     return {
       maxConcurrentReceives: this.#options.maxConcurrentReceives ?? 1,
       lookAhead: this.#options.lookAhead,
+      cumulative: this.#options.cumulative,
       receive: (max, waitMs) => {
         this.receives.push({ queue, max, waitMs });
         return this.script.receive?.(queue, max) ??

@@ -298,7 +298,8 @@ export interface Subscription {
   readonly receiveBatchSize?: number | undefined;
   /**
    * The number of deliveries that may wait in the worker behind busy ordering units, while it receives for its free
-   * handlers. Without it, each of them uses a handler slot.
+   * handlers. Without it, each of them uses a handler slot. It may change at any time. The worker reads it, and
+   * `cumulative`, from the transport, so a plug-in need not pass them on.
    */
   readonly lookAhead?: number | undefined;
   /**

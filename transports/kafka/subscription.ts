@@ -96,8 +96,6 @@ export interface SubscriptionSetup {
 export class KafkaSubscription implements Subscription {
   /** One receive gets whatever is there: a second one would only wait beside it. */
   readonly maxConcurrentReceives: number = 1;
-  /** With `order: "key"`, the commit window of each partition bounds what waits in the worker. */
-  readonly lookAhead: number | undefined;
   /** With `order: "key"`, a record that a stop leaves out would keep the commit behind all later ones. */
   readonly cumulative: boolean;
   readonly #setup: SubscriptionSetup;
@@ -125,7 +123,6 @@ export class KafkaSubscription implements Subscription {
     // Any other subscriber than a worker learns of its commit from the answer to its settle.
     const background = !!options.keepsOrder && !options.snapshot && settings.commit !== "each";
     this.cumulative = this.#byKey = background && settings.order === "key";
-    this.lookAhead = this.#byKey ? Infinity : undefined;
     this.#waits = new Waits(clock);
     this.#membership = new Membership({
       doing: `receive from '${queue}'`,
@@ -170,6 +167,11 @@ export class KafkaSubscription implements Subscription {
     };
     options.receiving.addEventListener("abort", this.#receivingStops, { once: true });
     if (options.receiving.aborted) this.#receivingStops();
+  }
+
+  /** The commit window bounds the number of records that wait for their key, and this bounds their bytes. */
+  get lookAhead(): number {
+    return this.#deliveries.fitting;
   }
 
   /** Name of the queue. */

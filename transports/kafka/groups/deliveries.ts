@@ -11,6 +11,9 @@ import type { IncomingRecord } from "../client.ts";
 import type { ReceivedBatch } from "./partition_state.ts";
 import type { ReceivedRecords } from "./received.ts";
 
+/** About the most bytes that wait behind busy keys while others are received. */
+const MAX_LOOK_AHEAD_BYTES = 64 * 1_024 * 1_024;
+
 /** The Kafka ordering unit of a record with `order: "key"`; a record without a key has none. */
 export function unitOf({ partition, key }: IncomingRecord): string | undefined {
   if (key === null) return undefined;
@@ -34,6 +37,7 @@ export class Deliveries {
   /** The deliveries of each ordering unit, the oldest first. */
   readonly #lines: Map<string, Held[]> = new Map();
   readonly #takenBack: WeakSet<Delivery> = new WeakSet();
+  #bytes = 0;
 
   /**
    * @param receiving Their records.
@@ -49,6 +53,11 @@ export class Deliveries {
     return this.#byDelivery.size;
   }
 
+  /** The number of deliveries of their average size that may wait for their key. */
+  get fitting(): number {
+    return Math.floor(MAX_LOOK_AHEAD_BYTES * this.size / Math.max(1, this.#bytes));
+  }
+
   /** True when the settle of some delivery has not begun. */
   get hasUnsettled(): boolean {
     for (const { settling } of this.#byDelivery.values()) if (!settling) return true;
@@ -59,6 +68,7 @@ export class Deliveries {
   add(delivery: Delivery, received: ReceivedBatch): void {
     const held: Held = { delivery, received, settling: false };
     this.#byDelivery.set(delivery, held);
+    this.#bytes += delivery.body.length;
     received.delivery = delivery;
     const unit = delivery.orderingUnit;
     if (unit === undefined) return;
@@ -81,6 +91,7 @@ export class Deliveries {
   /** Forgets a delivery. */
   remove(held: Held): void {
     if (!this.#byDelivery.delete(held.delivery)) return;
+    this.#bytes -= held.delivery.body.length;
     const unit = held.delivery.orderingUnit;
     if (unit === undefined) return;
     const line = this.#lines.get(unit)!;

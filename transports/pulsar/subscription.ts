@@ -287,6 +287,8 @@ export class PulsarSubscription implements Subscription {
   /** The broker redelivers the messages of a lost consumer, so their settlements are dropped. */
   #lost(cause: Error): void {
     const deliveries = [...this.#active.keys(), ...this.#replacing];
+    // The newest goes first, so that none of them becomes the first of its key in the worker.
+    if (this.#ordered) deliveries.reverse();
     this.#active.clear();
     this.#replacing.clear();
     this.#batches.clear();

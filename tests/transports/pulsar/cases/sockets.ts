@@ -28,6 +28,36 @@ proxyTest(
   (scenario, proxy) => cutOverAndOver(scenario, 100, () => proxy.cut()),
 );
 
+proxyTest(
+  fixture,
+  "a cut is one lost lease for a busy key, and none for the messages behind it",
+  async ({ url, queue }, proxy) => {
+    const events: string[] = [];
+    const worker = new BabelQueue(pulsar({ url, subscriptionType: "KeyShared" }), {
+      queue,
+      concurrency: 2,
+      onEvent: ({ type }) => void events.push(type),
+    });
+    const busy = Promise.withResolvers<void>();
+    const handled: unknown[] = [];
+    worker.handle(URN, async ({ n }, { signal }) => {
+      await busy.promise;
+      if (!signal.aborted) handled.push(n);
+    });
+    const run = worker.run();
+    for (const n of [1, 2, 3]) await worker.publish(URN, { n }, { key: "a" });
+    await eventually(() => worker.health().queues[0]?.inFlight === 3);
+    proxy.cut();
+    await eventually(() => events.includes("leaseLost"));
+    busy.resolve();
+    await eventually(() => handled.length === 3);
+    await worker.close();
+    await run;
+    assert.deepEqual(handled, [1, 2, 3]);
+    assert.equal(events.filter((type) => type === "leaseLost").length, 1);
+  },
+);
+
 socketTests(fixture, {
   cut: "an idle worker whose connections were cut",
   stalled: "its connections were stalled",

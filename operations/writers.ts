@@ -212,7 +212,8 @@ async function planOf(
   const skipped = new Map<string, number>();
   const targets = new Map<string, number>();
   const sample: FoundMessage[] = [];
-  const extent: Extent = { count: 0, waiting: 0, bodies: new Map() };
+  const extent: Extent = { count: 0, waiting: 0, latestMs: -Infinity, bodies: new Map() };
+  let live = 0;
   let examined = 0;
   let waiting = 0;
   scanning: for await (const batch of scan(bq, queue, { signal, receive })) {
@@ -231,6 +232,8 @@ async function planOf(
       if (++extent.count > MAX_REMEMBERED) extent.bodies = undefined;
       if (extent.bodies) tally(extent.bodies, message.bodyDigest);
       extent.waiting = waiting;
+      extent.latestMs = Math.max(extent.latestMs, message.atMs ?? -Infinity);
+      if (message.deadLetter === null && message.homeQueue === queue) live++;
       if (extent.count >= Math.min(max, selection.max)) break scanning;
     }
   }
@@ -243,7 +246,7 @@ async function planOf(
     skipped: Object.fromEntries(skipped),
     targets: Object.fromEntries(targets),
     sample,
-    notes: count === 0 ? [] : notesOf(bq, writer),
+    notes: count === 0 ? [] : notesOf(bq, writer, live),
     apply: applyOnce(bq, queue, count, writeOf(bq, writer, extent)),
   };
 }
@@ -253,16 +256,19 @@ interface Extent {
   count: number;
   /** Number of ready messages up to the last one of the plan. */
   waiting: number;
+  /** The latest failure among them. What fails later is no part of the plan. */
+  latestMs: number;
   /** The number of copies of each body, by its digest, unless they are too many. */
   bodies: Map<string, number> | undefined;
 }
 
-function writeOf(bq: BabelQueue, writer: Writer, { count, waiting, bodies }: Extent): Write {
+function writeOf(bq: BabelQueue, writer: Writer, extent: Extent): Write {
+  const { count, waiting, latestMs, bodies } = extent;
   return async function* (source, rate, stop) {
     let left = count;
     const isPlanned = (message: Examined): boolean => {
       if (!writer.selection.matches(message)) return false;
-      if (bodies === undefined) return true;
+      if (bodies === undefined) return (message.atMs ?? -Infinity) <= latestMs;
       const { bodyDigest } = message;
       const copies = bodies.get(bodyDigest) ?? 0;
       if (copies > 0) bodies.set(bodyDigest, copies - 1);
@@ -307,9 +313,15 @@ function secondRun(queue: string): BabelQueueError {
   return new BabelQueueError("lease_lost", `Cannot go on with '${queue}': ${why}`);
 }
 
-function notesOf(bq: BabelQueue, { action, rules, keep }: Writer): string[] {
+/** @param live Number of messages that lie on the queue that they were published to. */
+function notesOf(bq: BabelQueue, { action, rules, keep }: Writer, live: number): string[] {
   const { name, capabilities } = bq.transport;
   const notes = [lookCost(bq)];
+  if (live > 0) {
+    notes.push(
+      `This is a work queue: ${live} of the plan still wait for a worker, and are no dead letters.`,
+    );
+  }
   if (!removesInPlace(bq.transport)) {
     notes.push(
       `'${name}' cannot remove a single message. The other messages up to the last one of this plan ` +

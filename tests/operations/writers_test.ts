@@ -306,3 +306,21 @@ for (const action of ["redrive", "edit", "drop", "import"] as const) {
     });
   }
 }
+
+testWith(
+  "a plan of more than 10,000 messages spares what has failed since, when its own are gone",
+  records(10_050),
+  async (bq) => {
+    const plan = await planDrop(bq, DLQ);
+    await (await planDrop(bq, DLQ, { max: 50 })).apply();
+    await fill(bq, DLQ, [record("new", { block: { failed_at: 3 } })]);
+    assert.equal((await plan.apply()).done, 10_000);
+    assert.deepEqual(await idsOn(bq, DLQ), ["new"]);
+  },
+);
+
+testWith("a plan says when its messages are no dead letters", [message("a")], async (bq) => {
+  await fill(bq, "orders", [message("b")]);
+  assert.match((await planDrop(bq, "orders")).notes.join(), /work queue: 1 of the plan/);
+  assert.doesNotMatch((await planDrop(bq, DLQ)).notes.join(), /work queue/);
+});

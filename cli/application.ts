@@ -54,13 +54,34 @@ export class Application {
   }
 
   /** The data as a handler gets it. */
-  async decrypt(urn: string, data: JsonObject): Promise<JsonObject> {
-    let clear: unknown = data;
-    await this.#encryption?.handle?.({ urn, data } as HandlerContext, (opened) => {
-      clear = opened ?? data;
+  decrypt(urn: string, data: JsonObject): Promise<JsonObject> {
+    return this.withClear(urn, data, (clear) => Promise.resolve(clear));
+  }
+
+  /** Works on the decrypted data. A validator quotes values, so an error of `work` loses the decrypted ones. */
+  async withClear<T>(
+    urn: string,
+    data: JsonObject,
+    work: (clear: JsonObject) => Promise<T>,
+  ): Promise<T> {
+    let clear = data;
+    let clean = (error: unknown): unknown => error;
+    const ctx: unknown = { urn, data, cleanErrors: (cleaner: typeof clean) => clean = cleaner };
+    await this.#encryption?.handle?.(ctx as HandlerContext, (opened) => {
+      clear = opened as JsonObject | undefined ?? data;
       return Promise.resolve();
     });
-    return clear as JsonObject;
+    return await work(clear).catch((error) => Promise.reject(clean(error)));
+  }
+
+  /** Throws unless data may be stored as it is: valid, and with a ciphertext in each marked member. */
+  checkStored(urn: string, data: JsonObject): Promise<void> {
+    return this.withClear(urn, data, async (clear) => {
+      await this.check(urn, clear);
+      const path = clearMember(data, clear, await this.encrypt(urn, clear), "data");
+      if (path === undefined) return;
+      throw new Error(`${path} would be stored in clear; 'bq dlq edit' encrypts it`);
+    });
   }
 
   /** The data as a publish writes it. */
@@ -72,6 +93,23 @@ export class Application {
     });
     return sealed;
   }
+}
+
+/** The path of the first member that a publish encrypts, and that is stored in clear. */
+function clearMember(
+  stored: unknown,
+  clear: unknown,
+  sealed: unknown,
+  path: string,
+): string | undefined {
+  if (sealed === clear || clear === null) return undefined;
+  if (typeof sealed === "string") {
+    return typeof stored === "string" && stored !== clear ? undefined : path;
+  }
+  if (typeof sealed !== "object" || sealed === null) return undefined;
+  return Object.entries(sealed).map(([name, member]) =>
+    clearMember(Object(stored)[name], Object(clear)[name], member, `${path}.${name}`)
+  ).find((found) => found !== undefined);
 }
 
 function pluginNamed(plugins: readonly (Plugin | Middleware)[], name: string): Plugin | undefined {

@@ -70,6 +70,12 @@ export function selectionOf(
   id?: string,
 ): { readonly where: string; readonly max?: number } {
   if (id?.trim() === "") throw new UsageError("Cannot find a message: its id is empty");
-  const named = id === undefined ? "" : id.startsWith("ref:") ? id : `id:${JSON.stringify(id)}`;
+  const named = id === undefined ? "" : termOf(id);
   return { where: `${where} ${named}`.trim(), ...(max === undefined ? {} : { max }) };
+}
+
+/** The term for the name of one message. With `=`, a star or a comma in it selects no others. */
+function termOf(id: string): string {
+  const [field, value] = id.startsWith("ref:") ? ["ref", id.slice("ref:".length)] : ["id", id];
+  return `${field}=${JSON.stringify(value)}`;
 }

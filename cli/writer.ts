@@ -22,6 +22,8 @@ export interface WriterOptions {
   readonly yes?: true | undefined;
   readonly dryRun?: true | undefined;
   readonly rate?: number | undefined;
+  readonly max?: number | undefined;
+  readonly skip?: number | undefined;
 }
 
 /** `--yes`. */
@@ -49,12 +51,12 @@ const VERBS = {
 /** What differs between the writers. */
 export interface Writer {
   plan(bq: BabelQueue): Promise<Plan>;
+  /** The argument that names one message. */
+  readonly id?: string | undefined;
   /** More lines of the plan. */
   readonly details?: readonly string[];
   /** Runs after the yes, before the first change. */
   prepare?(): Promise<void>;
-  /** The sentence that says how to finish a run that ended early. */
-  resume?(report: Report): string;
 }
 
 /** Runs a writer, and sets the exit code. */
@@ -87,6 +89,13 @@ export async function write(
     else out.note(line);
   }
   const left = Object.values(skipped).some((messages) => messages > 0);
+  if (count === 0 && !left && action !== "import") {
+    if (examined === 0) {
+      out.note(`No message in '${queue}'. 'bq stats' names the dead-letter queues.`);
+    } else if (writer.id) {
+      out.note(`No message has the id '${writer.id}'. A filter goes behind --where.`);
+    }
+  }
   if (dryRun || count === 0) {
     if (out.json) out.value({ ...planned, done: 0, failed: 0, stopped: false, error: null });
     else if (dryRun) out.note("Dry run: nothing was changed.");
@@ -110,10 +119,22 @@ export async function write(
   else out.line(result);
   if (why !== null) out.problem("error", why);
   if (stopped || error !== undefined || failed > 0) {
-    const resume = writer.resume?.(report) ?? "Run the command again for the rest.";
-    out.note(`${stopped ? "Interrupted. " : ""}Nothing is lost. ${resume}`);
+    out.note(`${stopped ? "Interrupted. " : ""}Nothing is lost. ${restOf(report, options)}`);
+    if (error !== undefined && action !== "drop") out.note("The last batch may then arrive twice.");
   } else if (done < count) out.note(`${counted(count - done)} had left the queue meanwhile.`);
   session.exitCode = exitCodeOfReport(report, left);
+}
+
+/** Says how to finish a run that ended early. The same `--max` would touch more than was meant. */
+function restOf({ done, total, skip }: Report, { max, skip: skipped = 0 }: WriterOptions): string {
+  const rest = total - (skip === undefined ? done : skip - skipped);
+  if (rest === 0) return "No message of the plan is left to send.";
+  const changes = [skip && `--skip ${skip}`, max && rest < total && `--max ${rest}`].filter(
+    Boolean,
+  );
+  return changes.length === 0
+    ? "Run the command again for the rest."
+    : `For the rest, run the command with ${changes.join(" ")}.`;
 }
 
 function exitCodeOfReport({ done, failed, stopped, error }: Report, skipped: boolean): number {
@@ -125,6 +146,19 @@ function exitCodeOfReport({ done, failed, stopped, error }: Report, skipped: boo
 
 const MAX_SAMPLE = 3;
 
+const REASONS: Readonly<Record<string, string>> = {
+  unreadable: "no envelope that a worker could read; export or drop them",
+  tooLarge: "past the limits of a body; export or drop them",
+  poison: "a complete one goes when a filter chooses it, such as reason:poison",
+  noTarget: "they name no other queue; pass --to",
+  delayed: "their delay has not ended",
+  inFlight: "a consumer holds them",
+};
+
+function whyLeft(reason: string): string {
+  return reason in REASONS ? `${reason} (${REASONS[reason]})` : reason;
+}
+
 function linesOf(plan: Plan, details: readonly string[]): Part[] {
   const { action, queue, count, examined, skipped, targets, notes, sample } = plan;
   const source = action === "import" ? "" : ` of ${number(examined)} examined in '${queue}'`;
@@ -134,7 +168,7 @@ function linesOf(plan: Plan, details: readonly string[]): Part[] {
     ...Object.entries(targets).map(([target, sent]) => `  ${number(sent)} to '${target}'`),
     ...details.map((detail) => `  ${detail}`),
     ...Object.entries(skipped).map(([reason, left]): Part => (
-      { text: `  ${number(left)} left alone: ${reason}`, style: "yellow" }
+      { text: `  ${number(left)} left alone: ${whyLeft(reason)}`, style: "yellow" }
     )),
     ...sample.slice(0, MAX_SAMPLE).map((one): Part => ({
       text: short(`  such as ${nameOf(one)}  ${one.urn}  ${one.deadLetter?.error ?? ""}`.trimEnd()),

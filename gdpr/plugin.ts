@@ -148,9 +148,10 @@ export function gdpr(options: GdprOptions): Plugin {
     const data = structuredClone(ctx.data);
     const limits = own?.limits ?? DEFAULT_LIMITS;
     const opened = await open(data, marks, watched, limits, { acceptClear, bigint: own?.bigint });
-    if (own !== undefined && opened.values.length > 0) {
-      report(own, opened);
-      own.cleanErrors(cleanerOf(marks, opened));
+    if (opened.values.length > 0) {
+      if (own !== undefined) report(own, opened);
+      // `bq` decrypts without a delivery, and has errors to clean too.
+      (ctx as Partial<Pick<MessageContext, "cleanErrors">>).cleanErrors?.(cleanerOf(marks, opened));
     }
     await next(data);
   };

@@ -42,6 +42,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
     )
     .action((queue, id, { to, bypass, ...options }) =>
       write(session, options, {
+        id,
         details: bypass ? ["as a replay: handlers skip their effects"] : [],
         plan: async (bq) =>
           planRedrive(bq, queue, {
@@ -62,6 +63,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
     .action(async (queue, id, { keep, ...options }) => {
       const file = keep === undefined ? undefined : new ExportFile(session.io, keep);
       await write(session, options, {
+        id,
         details: [file ? `kept in '${keep}'` : "for good; --keep FILE would keep a copy"],
         plan: async (bq) =>
           planDrop(bq, queue, {
@@ -88,13 +90,15 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
     .action(async (queue, id, { to, ...options }) => {
       const { steps, apply } = await changeOf(session.io, options);
       const application = await applicationOf(session);
-      const change = async (data: JsonObject, { urn }: FoundMessage): Promise<JsonObject> => {
-        const changed = apply(await application.decrypt(urn, data));
-        if (!application.encrypts) refuseClearValues(data, changed);
-        await application.check(urn, changed);
-        return await application.encrypt(urn, changed);
-      };
+      const change = (data: JsonObject, { urn }: FoundMessage): Promise<JsonObject> =>
+        application.withClear(urn, data, async (clear) => {
+          const changed = apply(clear);
+          if (!application.encrypts) refuseClearValues(data, changed);
+          await application.check(urn, changed);
+          return await application.encrypt(urn, changed);
+        });
       await write(session, options, {
+        id,
         details: steps,
         plan: async (bq) =>
           planEdit(bq, queue, {

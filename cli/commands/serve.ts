@@ -27,8 +27,8 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
     .addHelpText("after", examples("bq serve", "bq serve orders mail --write --port 8080"))
     .action(async (named, options) => {
       const application = await applicationOf(session);
-      const check = async (urn: string, data: unknown): Promise<void> =>
-        await application.check(urn, await application.decrypt(urn, data as JsonObject));
+      const check = (urn: string, data: unknown): Promise<void> =>
+        application.checkStored(urn, data as JsonObject);
       const queues = await session.queues(named);
       await serve(session, await session.client(), { ...options, ...queues, check });
     });

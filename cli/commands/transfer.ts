@@ -58,15 +58,14 @@ export function addTransfer(program: CommandUnknownOpts, session: Session): void
       "after",
       examples("bq import night.ndjson", "zcat night.gz | bq import - --queue orders.dlq --yes"),
     )
-    .action(async (name, { queue, skip, max, ...options }) => {
+    .action(async (name, options) => {
+      const { queue, skip, max } = options;
       let file: Awaited<ReturnType<typeof rereadable>> | undefined;
       await write(session, options, {
         async plan(bq) {
           const { path } = file = await rereadable(io, name);
           return await planOf(session, bq, { path, name }, { queue, skip, max });
         },
-        resume: ({ skip }) =>
-          skip ? `For the rest, run the command with --skip ${skip}.` : "Run the command again.",
       }).finally(() => file?.remove());
     });
 }

@@ -11,6 +11,8 @@ import type { Transport } from "@bq/core/transport";
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
 import { z } from "zod";
+import { applicationOf } from "../../cli/application.ts";
+import type { Session } from "../../cli/session.ts";
 import { test } from "../fixtures/harness.ts";
 import { bq, ended, folderWithConfig, valuesIn } from "./command.ts";
 import { ORDER, orders, Shop } from "./shop.ts";
@@ -53,6 +55,10 @@ test("no slip on the command line widens what a writer touches", async () => {
   ) {
     ended(await shop.bq([...drop, ...slip]), 2);
   }
+  for (const name of ["*", "ref:*", "ref:* urn:*", "reason:failed"]) {
+    assert.match(ended(await shop.bq([...drop, name])).stderr, /drop 0 [^]*behind --where/);
+  }
+  assert.match(ended(await shop.bq("dlq drop odrers.dlq -y")).stderr, /'bq stats' names/);
   ended(await shop.bq([...drop, "-w", "data.shop:1", "-w", "urn:orders:*"]));
   const [{ id }, { ref }] = valuesIn(await shop.bq("dlq ls orders.dlq --json"));
   ended(await shop.bq([...drop, id]));
@@ -215,4 +221,46 @@ test("where looking means receiving, a reader tells the cost and asks", async ()
   }
   ended(await shop.bq("dlq redrive orders.dlq", { cwd, columns: 80, stdin: "y\ny\n" }));
   assert.deepEqual(await shop.data("orders"), orders(1));
+});
+
+test("a run with --max that ends early names the --max that is left", async () => {
+  const shop = await new Shop().fail(...orders(50));
+  const cwd = watched(shop, (calls) => assert.ok(calls < 3, "the disk is full"));
+  const { stderr } = ended(await shop.bq("dlq redrive orders.dlq -y -n 20 --rate 50", { cwd }), 3);
+  assert.match(stderr, /with --max 10\./);
+  const { stdout: stdin } = await shop.bq("export orders.dlq");
+  const line = "import - -y -q copy --skip 3 -n 20 --rate 50";
+  assert.match(ended(await shop.bq(line, { cwd, stdin }), 3).stderr, /with --skip 13 --max 10\./);
+});
+
+test("a plan says what to do with the messages that it leaves alone", async () => {
+  const shop = new Shop();
+  ended(await shop.bq(`publish ${ORDER} {}`));
+  assert.match(ended(await shop.bq("dlq redrive orders -y"), 1).stderr, /noTarget .*pass --to/);
+});
+
+test("a check that refuses an edit quotes no decrypted value", async () => {
+  const quoting = z.object({ shop: z.number(), email: z.string() }).superRefine((order, ctx) => {
+    if (order.shop > 7) ctx.addIssue(`${order.email} is no customer of shop ${order.shop}`);
+  });
+  const shop = new Shop({ definitions: [defineMessage(ORDER, quoting)], schemas, cipher });
+  ended(await shop.bq(`publish ${ORDER} ${ADA}`));
+  await shop.fail();
+  const { stderr } = ended(await shop.bq("dlq edit orders.dlq -y --set shop=8"), 1);
+  assert.match(stderr, /is no customer of shop 8/);
+  assert.doesNotMatch(stderr, /ada@/);
+});
+
+test("the check of bq serve refuses a marked member that an edit has added in clear", async () => {
+  const marked = { type: "string", "x-gdpr-sensitive": true };
+  const properties = { email: marked, phone: { anyOf: [marked, { type: "null" }] } };
+  const config = { schemas: mapProvider({ [ORDER]: { type: "object", properties } }), cipher };
+  const session = { config: () => Promise.resolve(config), out: { problem(): void {} } };
+  const application = await applicationOf(session as unknown as Session);
+  const stored = await application.encrypt(ORDER, { shop: 7, email: "ada@example.com" });
+  await application.checkStored(ORDER, { ...stored, shop: 8, phone: null });
+  await assert.rejects(
+    application.checkStored(ORDER, { ...stored, phone: "030 1234" }),
+    /data\.phone would be stored in clear/,
+  );
 });

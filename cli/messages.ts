@@ -9,7 +9,7 @@ import type { FoundMessage } from "@bq/core/operations";
 import { toBase64Text } from "@bq/core/transport";
 import type { Column, Output } from "./output.ts";
 import { jsonText } from "./printable.ts";
-import type { Reveal } from "./secrets.ts";
+import { maskEncryptedText, type Reveal } from "./secrets.ts";
 import { age, moment, number } from "./words.ts";
 
 /** A message as it is printed: without its bytes, which hold ciphertexts, and with data that may be shown. */
@@ -125,6 +125,9 @@ export async function printMessage(
     );
   }
   out.line({ text: shown.data === null ? "body" : "data", style: "dim" });
-  if (shown.data !== null) out.text(jsonText(shown.data, 2));
-  else out.line(new TextDecoder().decode(found.body.subarray(0, MAX_BODY_BYTES)));
+  if (shown.data !== null) return out.text(jsonText(shown.data, 2));
+  // Twice as much is read as is shown, so that a ciphertext at the cut is still known as one.
+  const start = new TextDecoder().decode(found.body.subarray(0, 2 * MAX_BODY_BYTES));
+  out.line(maskEncryptedText(start).slice(0, MAX_BODY_BYTES));
+  if (shown.bytes > MAX_BODY_BYTES) out.note("'bq export' has the whole body.");
 }

@@ -30,6 +30,14 @@ export function maskEncrypted(data: JsonObject | null): JsonObject | null {
   return masked(data) as JsonObject | null;
 }
 
+/** Masks the ciphertexts in the text of a body, also inside a quoted body and with PHP's `\/`. */
+export function maskEncryptedText(text: string): string {
+  return text.replace(
+    /(?<=")[A-Za-z0-9+/=\\]{39,}[A-Za-z0-9+/=](?=\\*")/g,
+    (run) => isCiphertext(run.replace(/\\+\//g, "/")) ? MASK : run,
+  );
+}
+
 function masked(value: JsonValue | undefined): unknown {
   if (typeof value === "string") return isCiphertext(value) ? MASK : value;
   if (typeof value !== "object" || value === null) return value;

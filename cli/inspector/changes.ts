@@ -7,6 +7,7 @@
 import { BabelQueueError, type JsonObject, type JsonValue } from "@bq/core";
 import { mergePatch } from "@bq/core/operations";
 import { messageOf } from "@bq/core/transport";
+import { jsonText } from "../printable.ts";
 import { MASK, maskEncrypted } from "../secrets.ts";
 
 type Member = JsonValue | undefined;
@@ -50,6 +51,16 @@ export function changeOf(text: string, whole: boolean): (data: JsonObject) => Js
   };
 }
 
+/** True when a list has another length, or a changed item that stood at another place. */
+function haveMoved(shown: readonly JsonValue[], edited: readonly JsonValue[]): boolean {
+  if (edited.length !== shown.length) return true;
+  const before = shown.map((item) => jsonText(item));
+  const known = new Set(before);
+  return edited.map((item) => jsonText(item)).some((text, at) =>
+    text !== before[at] && known.has(text)
+  );
+}
+
 /** Gives `edited`, with the stored ciphertext in the place of each mask. */
 function restore(stored: Member, shown: Member, edited: JsonValue, path: string): JsonValue {
   if (typeof stored === "string" && stored !== shown) {
@@ -57,8 +68,8 @@ function restore(stored: Member, shown: Member, edited: JsonValue, path: string)
     refuse(`${path} is encrypted, and a new value would be stored in clear`);
   }
   if (typeof edited === "object" && edited !== null) {
-    // Masks go by place. In a list of another length, one could get its neighbour's value.
-    if (Array.isArray(edited) && Array.isArray(stored) && edited.length !== stored.length) {
+    // Masks go by place. Where items have moved, one could get its neighbour's value.
+    if (Array.isArray(edited) && Array.isArray(shown) && haveMoved(shown, edited)) {
       stored = shown = undefined;
     }
     const members = Object.entries(edited).map(([name, value]) =>

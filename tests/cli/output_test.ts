@@ -175,3 +175,14 @@ test("a digest, a UUID and a sentence are not taken for ciphertexts", () => {
     list: ["[encrypted]"],
   });
 });
+
+test("the body of a poison record is shown with masks, and says when it is cut", async () => {
+  const shop = new Shop();
+  const ciphertext = btoa("Secret?".repeat(6)).replaceAll("/", "\\/");
+  const raw = `{"data":{"email":"${ciphertext}","note":"${"and more ".repeat(300)}"`;
+  const stdin = JSON.stringify({ queue: "orders.dlq", body: JSON.stringify({ raw }) });
+  ended(await shop.bq("import - -y", { stdin }));
+  const { stdout, stderr } = ended(await shop.bq("dlq show orders.dlq"));
+  assert.ok(stdout.includes('\\"email\\":\\"[encrypted]\\"'), stdout);
+  assert.match(stderr, /'bq export' has the whole body/);
+});

@@ -201,6 +201,20 @@ test("an encrypted field is masked on every page, and an edit keeps it", async (
   assert.deepEqual(JSON.parse((await visit.bodies("orders"))[0]!).data, { n: 5, email: stored });
 });
 
+test("an edit that reorders a list gives no item the ciphertext of another", async () => {
+  const visit = new Visit();
+  await visit.fail(1, {
+    to: ["Ada", "Bob"].map((name) => ({ name, iban: btoa(name.repeat(12)) })),
+  });
+  const edit = (...names: string[]) =>
+    visit.post("/plan?queue=orders", {
+      action: "edit",
+      text: JSON.stringify({ to: names.map((name) => ({ name, iban: "[encrypted]" })) }),
+    });
+  assert.match(words(await edit("Bob", "Ada")), /data.to.0.iban holds the mask/);
+  assert.match(words(await edit("Ada", "Robert")), /Nothing has changed yet/);
+});
+
 test("a message of 10 MB makes small pages, and downloads exactly", async () => {
   for (
     const data of [{ text: "é ".repeat(3_400_000) }, {

@@ -6,7 +6,7 @@
 
 import type { JsonObject } from "@bq/core";
 import { html } from "hono/html";
-import { maskEncrypted } from "../../secrets.ts";
+import { maskEncrypted, maskEncryptedText } from "../../secrets.ts";
 import { type Html, shown } from "./format.ts";
 
 /** The most characters of a block of data or bytes. */
@@ -70,12 +70,7 @@ export function bytesText(body: Uint8Array): { text: string; cut: boolean } {
     const hex = Array.from(start, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
     return { text: hex, cut: start.length < body.length };
   }
-  const masked = text.replace(/"[\w+/\\=:.-]{24,}"/g, (literal) => {
-    // PHP writes a slash of base64 as `\/`.
-    const value = literal.slice(1, -1).replaceAll("\\/", "/");
-    const mask = maskEncrypted({ value }).value;
-    return mask === value ? literal : JSON.stringify(mask);
-  });
+  const masked = maskEncryptedText(text);
   const cut = masked.length > MAX_CODE || body.length > 2 * MAX_CODE;
   return { text: shown(masked, MAX_CODE), cut };
 }

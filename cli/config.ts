@@ -6,6 +6,7 @@
 
 import type { BabelQueueOptions, MessageDefinition, Middleware, Plugin } from "@bq/core";
 import type { Cipher } from "@bq/core/gdpr";
+import type { SignedBypassOptions } from "@bq/core/redrive";
 import type { SchemaProvider } from "@bq/core/schema";
 import { checkOptions, messageOf, type OptionCheck, type Transport } from "@bq/core/transport";
 import { existsSync } from "node:fs";
@@ -34,6 +35,8 @@ export interface Config {
   readonly schemas?: SchemaProvider;
   /** The keys of encrypted fields: an `AesGcmCipher`, a `keyRing`, or your own. */
   readonly cipher?: Cipher;
+  /** The keys that sign the marker of `redrive --bypass`, for workers with a `replayGuard`. */
+  readonly bypass?: SignedBypassOptions;
   /** The plug-ins of the application, in its order. */
   readonly plugins?: readonly (Plugin | Middleware)[];
 }
@@ -80,6 +83,7 @@ const CHECKS: Record<keyof Config, OptionCheck> = {
   definitions: must("a list of what defineMessage returns", listOf(has("urn"))),
   schemas: must("a schema provider, such as mapProvider(…)", has("schemaFor")),
   cipher: must("a cipher, such as new AesGcmCipher(key)", has("decrypt")),
+  bypass: must("an object with 'keys'", has("keys")),
   plugins: must("a list of plug-ins", Array.isArray),
 };
 

@@ -40,19 +40,23 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
         "bq dlq redrive orders.dlq --where 'error~timeout' --rate 50 --yes",
       ),
     )
-    .action((queue, id, { to, bypass, ...options }) =>
-      write(session, options, {
+    .action(async (queue, id, { to, bypass, ...options }) => {
+      const { bypass: signed } = await session.config();
+      const replay = signed
+        ? "as a signed replay: handlers skip their effects"
+        : "as an unsigned replay: handlers skip their effects, unless a replayGuard requires the config's 'bypass' keys";
+      await write(session, options, {
         id,
-        details: bypass ? ["as a replay: handlers skip their effects"] : [],
+        details: bypass ? [replay] : [],
         plan: async (bq) =>
           planRedrive(bq, queue, {
             ...selectionOf(options, id),
             ...await mayLook(session, bq, options.receive ?? options.yes),
             toQueue: to,
-            bypass,
+            bypass: bypass && (signed ?? true),
           }),
-      })
-    );
+      });
+    });
 
   writer("drop", "remove dead letters")
     .option("--keep <file>", "first add them to this export, which 'bq import' reads")

@@ -4,8 +4,9 @@
  * @module
  */
 
-import { defineMessage, memory } from "@bq/core";
+import { BabelQueue, defineMessage, memory } from "@bq/core";
 import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
+import { replayGuard } from "@bq/core/redrive";
 import { mapProvider } from "@bq/core/schema";
 import type { Transport } from "@bq/core/transport";
 import assert from "node:assert/strict";
@@ -263,4 +264,27 @@ test("the check of bq serve refuses a marked member that an edit has added in cl
     application.checkStored(ORDER, { ...stored, phone: "030 1234" }),
     /data\.phone would be stored in clear/,
   );
+});
+
+test("--bypass signs with the keys of the config, and without them says what a guard does", async () => {
+  const keys = { k1: new Uint8Array(32).fill(1) };
+  const cases = [[{ bypass: { keys } }, /a signed replay/, 0], [
+    {},
+    /unless a replayGuard/,
+    1,
+  ]] as const;
+  for (const [config, plan, expected] of cases) {
+    const shop = await new Shop(config).fail(...orders(1));
+    assert.match(ended(await shop.bq("dlq redrive orders.dlq -y --bypass")).stderr, plan);
+    const worker = new BabelQueue(memory({ store: shop.store }), {
+      queue: "orders",
+      onEvent: () => {},
+    });
+    let effects = 0;
+    worker.use(replayGuard({ keys }));
+    worker.handle(ORDER, (_, ctx) => ctx.effect(() => effects++));
+    await worker.consume({ waitMs: 0 });
+    await worker.close();
+    assert.deepEqual([effects, await shop.data("orders")], [expected, []]);
+  }
 });

@@ -75,5 +75,8 @@ function decoded(text: string): string {
 /** The text of an error or a warning without logins, keys and the secrets given. */
 export function redact(text: string, secrets: Iterable<string> = []): string {
   for (const secret of secrets) text = text.replaceAll(secret, "***");
-  return text.replace(LOGIN, "$1***@").replace(NAMED, "$1***");
+  // The hints of the transports show the form of a URL with these two words.
+  const hidden = (login: string, start = ""): string =>
+    login === "://user:password@" ? login : `${start}***@`;
+  return text.replace(LOGIN, hidden).replace(NAMED, "$1***");
 }

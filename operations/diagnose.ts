@@ -102,16 +102,21 @@ function findingsOf(stats: QueueStats): Finding[] {
     );
   }
   if (oldestAgeMs !== null && oldestAgeMs >= BACKLOG_MS) {
-    const minutes = Math.floor(oldestAgeMs / 60_000);
     warn(
       "backlog",
-      `The first of ${ready} ready messages on '${queue}' is ${minutes} minutes old.`,
+      `The first of ${ready} ready messages on '${queue}' is ${ageText(oldestAgeMs)} old.`,
       inFlight > 0 ? "Add workers, or raise their concurrency." : "Check that a worker runs on it.",
     );
   }
   if (findings.length > 0) return findings;
   const message = `'${queue}' has ${ready} ready messages, and no dead letter was found.`;
   return [{ level: "ok", check: "queue", queue, message }];
+}
+
+function ageText(ms: number): string {
+  const hours = ms / 3_600_000;
+  if (hours < 2) return `${Math.floor(ms / 60_000)} minutes`;
+  return hours < 48 ? `${Math.floor(hours)} hours` : `${Math.floor(hours / 24)} days`;
 }
 
 function sentence(error: unknown): string {

@@ -11,6 +11,7 @@ import { applicationOf } from "../application.ts";
 import { examples, repeated } from "../arguments.ts";
 import { mayLook } from "../consent.ts";
 import { changeOf, refuseClearValues } from "../data_changes.ts";
+import { UsageError } from "../exit.ts";
 import { ExportFile } from "../export_file.ts";
 import { idArgument, maxOption, receiveOption, selectionOf, whereOption } from "../selection.ts";
 import type { Session } from "../session.ts";
@@ -41,6 +42,9 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       ),
     )
     .action(async (queue, id, { to, bypass, ...options }) => {
+      if (to === queue) {
+        throw new UsageError(`Cannot redrive '${queue}' into itself: give --to another queue`);
+      }
       const { bypass: signed } = await session.config();
       const replay = signed
         ? "as a signed replay: handlers skip their effects"

@@ -118,6 +118,8 @@ test("no error of a wrong URL prints its secret", async () => {
 test("an install command is not taken for a login", () => {
   const text = "add it with 'deno add npm:@bq/redis' or 'deno add npm:ioredis@6.0'";
   assert.equal(redact(text), text);
+  const hint = "in the URL: redis://user:password@host:6379";
+  assert.equal(redact(`redis://user:password1@a ${hint}`), `redis://***@a ${hint}`);
 });
 
 test("a wrong config is a usage error that names it and quotes no value", async () => {

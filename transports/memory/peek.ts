@@ -25,7 +25,9 @@ export function* peekAt(
     : readCursor(name, after, CURSOR).map(Number);
   if (queue === undefined) return;
   const filled = queue.size(nowMs).ready >= max && after === undefined;
-  const [delayed = [], leased = []] = filled ? [] : [queue.notReady("delayed"), queue.notReady("inFlight")];
+  const [delayed = [], leased = []] = filled
+    ? []
+    : [queue.notReady("delayed"), queue.notReady("inFlight")];
   let left = max;
   for (const [state, messages] of [readyOf(queue, order, max), delayed, leased].entries()) {
     if (state < from) continue;

@@ -24,7 +24,9 @@ export interface StoredMessage extends HeapItem {
 }
 
 /** A message as it was at one moment. */
-export type Seen = Readonly<Pick<StoredMessage, "body" | "headers" | "enqueuedAtMs" | "rank" | "order">>;
+export type Seen = Readonly<
+  Pick<StoredMessage, "body" | "headers" | "enqueuedAtMs" | "rank" | "order">
+>;
 
 /** The body of a dropped message. The message keeps its slot for a while, so that a drop moves no others. */
 const DROPPED: Uint8Array = /* @__PURE__ */ new Uint8Array(0);

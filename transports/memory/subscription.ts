@@ -109,7 +109,12 @@ export class MemorySubscription implements Subscription {
         break;
       case "deadLetter":
         this.#setup.store.queue(settlement.queue).put(
-          { body: settlement.record, headers: recordHeaders(message.headers), beside: undefined, enqueuedAtMs: this.#setup.context.clock.now() },
+          {
+            body: settlement.record,
+            headers: recordHeaders(message.headers),
+            beside: undefined,
+            enqueuedAtMs: this.#setup.context.clock.now(),
+          },
           nowMs,
           0,
         );

@@ -69,6 +69,7 @@ test("a record whose settle took longer than the worker waits is redelivered", a
     queue: "shop",
     topic: "shop",
     connection: { lost: () => {} },
+    groupId: "billing",
     tiersMs: [1_000],
     settings: resolveOptions({}),
     publisher: { write: () => [writing.promise] } as unknown as Publisher,

@@ -5,7 +5,7 @@
  */
 
 import { ConnectionError } from "../core/errors.ts";
-import { asError } from "../core/thrown.ts";
+import { asError, attempt } from "../core/thrown.ts";
 import {
   backOffMs,
   bounded,
@@ -189,6 +189,9 @@ export class Worker implements DeliveryManagerOwner {
     const { transport, connection, options } = this.#env;
     const { queue, concurrency } = this.#options;
     const receiving = this.#receiving.signal;
+    // A policy that throws is reported when a record is due.
+    const deadLetterQueue = recordsOn({ options }) &&
+      attempt(() => deadLetterQueueOf(queue, transport.policy, options));
     while (!receiving.aborted) {
       try {
         await connection.ready(receiving);
@@ -197,8 +200,7 @@ export class Worker implements DeliveryManagerOwner {
             prefetch: options.prefetch ?? concurrency,
             concurrency,
             maxAttempts: this.#env.router.maxAttempts(queue, options.maxAttempts),
-            ...(recordsOn({ options }) &&
-              { deadLetterQueue: deadLetterQueueOf(queue, transport.policy, options) }),
+            ...(deadLetterQueue && { deadLetterQueue }),
             receiving,
             keepsOrder: true,
             lost: (delivery, cause) => this.#manager.lost(delivery, cause),

@@ -49,7 +49,11 @@ it("Deno without --allow-net gets a fatal error that names the flag", async () =
 test("the native client passes the transport suite and the contract's cases, on Node", async () => {
   const addon = await pulsarAddon();
   // libpulsar needs the C++ library of conda-forge, and Node would load the older one of the system.
-  const env = { BQ_TEST_PULSAR_URL: broker().url, LD_LIBRARY_PATH: `${addon}/../../lib` };
+  const env = {
+    BQ_TEST_PULSAR_URL: broker().url,
+    BQ_TEST_PULSAR_BINARY_URL: broker().binaryUrl,
+    LD_LIBRARY_PATH: `${addon}/../../lib`,
+  };
   const { code, stdout, stderr } = await child("node24", [
     "--test-reporter=tap",
     "tests/transports/pulsar/programs/native.ts",

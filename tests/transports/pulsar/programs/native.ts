@@ -65,7 +65,8 @@ it("a key has the same partition with both clients", async (fixture) => {
   await (await fixture.transport()).publish(fixture.queue, messages);
   const first = await Array.fromAsync(overWebSocket.peek(`${fixture.queue}-partition-0`));
   assert.equal(first.length, 8);
-  assert.deepEqual(first.slice(4), first.slice(0, 4));
+  const sent = first.map(({ body, key }) => ({ body, key }));
+  assert.deepEqual(sent.slice(4), sent.slice(0, 4));
 });
 
 it("without 'adminUrl' a worker runs, and size is unsupported", async (fixture) => {

@@ -40,7 +40,7 @@ export interface SkeletonSession {
   close(): void;
 }
 
-/** Makes sessions. Errors of sessions carry a `code`, see `errors.ts`. */
+/** Makes sessions. An error has the `code` `denied` for a login and `refused` for a message that is not taken. */
 export interface SkeletonClient {
   /**
    * Connects, and waits for the broker's first answer.

@@ -13,6 +13,7 @@ import {
   outgoingHeaders,
   projectionOf,
   recordHeaders,
+  type Settlement,
 } from "@bq/core/transport";
 import type { SkeletonMessage, SkeletonReceived } from "./client.ts";
 
@@ -50,8 +51,13 @@ export function published(message: Outgoing): SkeletonMessage {
 }
 
 /** The native form of a copy that takes the place of a delivery. */
-export function copyOf(delivery: Delivery, body: Uint8Array, attempts?: number): SkeletonMessage {
-  return nativeMessage(body, delivery.headers, attempts ?? delivery.counting.beside);
+export function copyOf(
+  { body, headers, counting }: Delivery,
+  how: Extract<Settlement, { kind: "retry" | "release" }>,
+): SkeletonMessage {
+  return how.kind === "retry"
+    ? nativeMessage(how.body, headers, how.attempts)
+    : nativeMessage(body, headers, counting.beside);
 }
 
 /** The native form of a dead-letter record. */

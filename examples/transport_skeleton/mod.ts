@@ -10,6 +10,5 @@ export type {
   SkeletonReceived,
   SkeletonSession,
 } from "./client.ts";
-export type { SkeletonOptions } from "./options.ts";
 export { skeletonPolicy } from "./policy.ts";
-export { skeleton } from "./transport.ts";
+export { skeleton, type SkeletonOptions } from "./transport.ts";

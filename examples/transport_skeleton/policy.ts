@@ -1,11 +1,24 @@
 /**
- * The settlement policy of the skeleton, as data. Each member is one column of the broker's
- * decision table.
+ * The capabilities and the settlement policy of the skeleton, as data. Each member of the policy is one
+ * column of the broker's decision table.
  *
  * @module
  */
 
-import type { SettlementPolicy } from "@bq/core/transport";
+import type { Capabilities, SettlementPolicy } from "@bq/core/transport";
+
+/** What the broker can do. The shell refuses a delay, and the suite tests what is promised here. */
+export const CAPABILITIES: Capabilities = Object.freeze({
+  headers: true,
+  publishDelay: Object.freeze({ kind: "none", why: "the broker cannot delay a message" }),
+  order: "queue",
+  keys: false,
+  nativeCount: false,
+  versionGate: false,
+  leases: false,
+  peek: false,
+  size: true,
+});
 
 /**
  * The rules: a retry is a confirmed copy to the tail of the queue. The broker cannot delay, so the

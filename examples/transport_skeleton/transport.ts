@@ -1,132 +1,138 @@
 /**
- * The transport: opens once, publishes, subscribes, counts, closes.
+ * The driver of the skeleton: all that this broker does. The shell of the kit does the rest.
  *
  * @module
  */
 
-import {
-  assertQueueName,
-  cannotOpen,
-  type Capabilities,
-  notOpen,
-  type Outgoing,
-  type PublishOutcome,
-  type QueueSize,
-  refuseDelays,
-  type SettlementPolicy,
-  type SignalOptions,
-  type SubscribeOptions,
-  type Subscription,
-  type Transport,
-  type TransportContext,
-  unlessAborted,
-} from "@bq/core/transport";
-import { sessionOf, type SkeletonConnection, supervise } from "./connection.ts";
-import { connectionError } from "./errors.ts";
-import { resolveOptions, type SkeletonOptions } from "./options.ts";
-import { skeletonPolicy } from "./policy.ts";
-import { publishAll } from "./publisher.ts";
-import { SkeletonSubscription } from "./subscription.ts";
+import * as kit from "@bq/core/transport";
+import type { SkeletonClient, SkeletonMessage, SkeletonSession } from "./client.ts";
+import { copyOf, deliveryOf, published, recordOf } from "./message.ts";
+import { CAPABILITIES, skeletonPolicy } from "./policy.ts";
 
-const CAPABILITIES: Capabilities = Object.freeze({
-  headers: true,
-  publishDelay: Object.freeze({ kind: "none", why: "the broker cannot delay a message" }),
-  order: "queue",
-  keys: false,
-  nativeCount: false,
-  versionGate: false,
-  leases: false,
-  peek: false,
-  size: true,
-});
-
-/**
- * A transport to copy: complete, and as small as the interfaces allow.
- *
- * @param options The client.
- * @returns The transport, for one client of `@bq/core`.
- * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
- */
-export function skeleton(options: SkeletonOptions): Transport {
-  return new SkeletonTransport(resolveOptions(options));
+/** Options of {@linkcode skeleton}. A real transport also takes a URL and makes the client itself. */
+export interface SkeletonOptions {
+  /** A ready client. It stays yours. */
+  readonly client: SkeletonClient;
+  /** Time-out of one attempt to connect, in milliseconds; 10,000 by default. */
+  readonly connectTimeoutMs?: number;
 }
 
-class SkeletonTransport implements Transport {
-  readonly name: string = "skeleton";
-  readonly capabilities: Capabilities = CAPABILITIES;
-  readonly policy: SettlementPolicy = skeletonPolicy();
-  readonly #options: Required<SkeletonOptions>;
-  readonly #subscriptions: Set<SkeletonSubscription> = new Set();
-  #connection: SkeletonConnection | undefined;
-  #opened = false;
-  #closed = false;
+/** The parts of an open transport. */
+interface Open {
+  readonly connection: kit.SupervisedConnection<SkeletonSession>;
+  readonly window: kit.PublishWindow<SkeletonMessage>;
+}
 
-  constructor(options: Required<SkeletonOptions>) {
-    this.#options = options;
-  }
+/** Settles one delivery. A tag is valid only in its session. */
+type Handle = { readonly session: SkeletonSession; readonly tag: bigint };
 
-  async open(context: TransportContext, options?: SignalOptions): Promise<void> {
-    if (this.#closed || this.#connection !== undefined) {
-      throw cannotOpen("skeleton", this.#closed);
-    }
-    const connection = supervise(this.#options, context, (cause) => {
-      for (const subscription of this.#subscriptions) subscription.connectionLost(cause);
-    });
-    this.#connection = connection;
-    try {
-      await unlessAborted(connection.open(), options?.signal);
-      this.#opened = true;
-    } catch (error) {
-      connection.close();
-      this.#connection = undefined;
-      throw connectionError("connect", error);
-    }
-  }
+/** Makes the transport, for one client of `@bq/core`. It throws `invalid_option` for a wrong option. */
+export function skeleton(options: SkeletonOptions): kit.Transport {
+  const checks = { client: checkClient, connectTimeoutMs: kit.duration(1) };
+  const { client, connectTimeoutMs = 10_000 } = kit.checkOptions(options, checks);
+  checkClient("client", client);
+  return kit.defineTransport<Open, Handle>({
+    name: "skeleton",
+    capabilities: CAPABILITIES,
+    policy: skeletonPolicy(),
+    open: (context, life) => open({ client, connectTimeoutMs }, context, life),
+    publish: ({ window }, queue, messages, signal) =>
+      window.publish(queue, messages.map(published), signal),
+    listen,
+    admin: { size },
+    close: ({ connection }) => connection.close(),
+  });
+}
 
-  async publish(
-    queue: string,
-    messages: readonly Outgoing[],
-    options?: SignalOptions,
-  ): Promise<readonly PublishOutcome[]> {
-    const connection = this.#use(`publish to '${queue}'`);
-    assertQueueName(queue);
-    refuseDelays(queue, messages, CAPABILITIES.publishDelay);
-    return await publishAll(connection, queue, messages, options?.signal);
-  }
+async function open(
+  { client, connectTimeoutMs }: Required<SkeletonOptions>,
+  { clock, random, emit }: kit.TransportContext,
+  { signal, closed, books }: kit.OpenOptions<Handle>,
+): Promise<Open> {
+  const connection = new kit.SupervisedConnection<SkeletonSession>({
+    clock,
+    random,
+    dialTimeoutMs: connectTimeoutMs,
+    dial: (over, lost) => client.connect(over, lost),
+    destroy: (session) => session.close(),
+    emit(event) {
+      if (event.code === "up") return emit({ type: "connected" });
+      emit({ type: "disconnected", error: event.error });
+      // The broker gives the unsettled messages of a lost session to other consumers.
+      for (const book of books) book.lose(event.error);
+    },
+  });
+  await kit.unlessAborted(connection.open(), signal).catch((error) => {
+    connection.close();
+    throw connectionError("connect", error);
+  });
+  const window = new kit.PublishWindow<SkeletonMessage>({
+    closed,
+    // The client has no call for several messages. One at a time keeps the order of a queue.
+    limits: { maxItems: 1, maxOpen: 1 },
+    unitOf: () => "the whole queue",
+    async send(queue, [pending]) {
+      const session = sessionOf(connection, `publish to '${queue}'`);
+      pending!.sent = true;
+      await session.send(queue, pending!.message);
+      pending!.end({ status: "confirmed" });
+    },
+    outcomeOf: (doing, cause, sent) =>
+      sent && Object(cause).code !== "refused"
+        ? kit.uncertainOutcome(doing, cause)
+        : kit.failedOutcome(doing, cause),
+  });
+  return { connection, window };
+}
 
-  async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
-    const connection = this.#use(`subscribe to '${queue}'`);
-    assertQueueName(queue);
-    const most = options.snapshot ? (await this.size(queue)).ready : Infinity;
-    const subscription = new SkeletonSubscription({
-      connection,
-      queue,
-      options,
-      most,
-      onClose: (closed) => this.#subscriptions.delete(closed),
-    });
-    this.#subscriptions.add(subscription);
-    return subscription;
-  }
+async function listen(opened: Open, book: kit.Book<Handle>): Promise<kit.Source<Handle>> {
+  const { connection, window } = opened;
+  const { queue, stopped, options: { snapshot } } = book;
+  const doing = `receive from '${queue}'`;
+  return {
+    maxDeliveries: snapshot ? (await size(opened, queue)).ready : undefined,
+    async receive(max, waitMs) {
+      const session = sessionOf(connection, doing);
+      const came = await session.receive(queue, max, snapshot ? 0 : waitMs, stopped)
+        .catch((error) => Promise.reject(connectionError(doing, error)));
+      // The session was lost meanwhile, so the broker has these messages again.
+      if (session !== connection.current) return [];
+      return came.map((one) => book.enter(deliveryOf(queue, one), { session, tag: one.tag }));
+    },
+    async settle(entry, how) {
+      const { delivery, handle: { session, tag } } = entry;
+      if (how.kind === "return") return await session.release(queue, tag) ? "settled" : "expired";
+      if (how.kind !== "ack") {
+        const [to, message] = how.kind === "deadLetter"
+          ? [how.queue, recordOf(delivery, how.record)]
+          : [queue, copyOf(delivery, how)];
+        const ours = await book.write(entry, to, (over) => window.publish(to, [message], over));
+        if (!ours) return "expired";
+      }
+      return await session.accept(queue, tag) ? "settled" : "expired";
+    },
+    giveBack: ({ session, tag }) => session.release(queue, tag),
+  };
+}
 
-  async size(queue: string): Promise<QueueSize> {
-    const doing = `count '${queue}'`;
-    const { ready, unsettled } = await sessionOf(this.#use(doing), doing).count(queue);
-    return { ready, delayed: 0, inFlight: unsettled };
-  }
+async function size({ connection }: Open, queue: string): Promise<kit.QueueSize> {
+  const { ready, unsettled } = await sessionOf(connection, `count '${queue}'`).count(queue);
+  return { ready, delayed: 0, inFlight: unsettled };
+}
 
-  async close(options?: SignalOptions): Promise<void> {
-    this.#closed = true;
-    await Promise.all([...this.#subscriptions].map((open) => open.close(options)));
-    this.#connection?.close();
-  }
+/** Throws while there is no session. The worker backs off and asks again. */
+function sessionOf({ current }: Open["connection"], doing: string): SkeletonSession {
+  if (current === undefined) throw connectionError(doing, new Error("the connection is lost"));
+  return current;
+}
 
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.close();
-  }
+/** A refused login is fatal, because trying again cannot help. */
+function connectionError(doing: string, cause: unknown): kit.ConnectionError {
+  const fatal = Object(cause).code === "denied";
+  return new kit.ConnectionError(`Cannot ${doing}: ${kit.messageOf(cause)}`, { cause, fatal });
+}
 
-  #use(doing: string): SkeletonConnection {
-    if (this.#connection !== undefined && this.#opened && !this.#closed) return this.#connection;
-    throw notOpen(doing, "skeleton", this.#closed);
-  }
+function checkClient(name: string, value: unknown): void {
+  if (typeof Object(value).connect === "function") return;
+  kit.refuseOption(name, value, "an object with connect()");
 }

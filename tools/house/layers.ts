@@ -36,6 +36,7 @@ const ENTRANCES: readonly string[] = [
   "runtime/babel_queue.ts",
   "runtime/health.ts",
   "runtime/options.ts",
+  "transports/kit/define_transport.ts",
   "transports/kit/mod.ts",
   "redrive/source.ts",
   "testing/inject.ts",

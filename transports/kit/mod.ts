@@ -1,5 +1,5 @@
 /**
- * The transport kit: the interfaces of a transport, the settlement policy, the option checks, and
+ * The transport kit: the interfaces of a transport, its shell, the settlement policy, the option checks, and
  * the rules that are the same on every broker. Only authors of transports and tools need it.
  *
  * @module
@@ -33,6 +33,18 @@ export { hasTooManyValues } from "../../core/limits.ts";
 export { escapedParts, joinParts } from "../../core/pieces.ts";
 export { type Projection, projectionOf } from "../../core/projection.ts";
 export { asError, messageOf } from "../../core/thrown.ts";
+export type { BatchLimits } from "./batcher.ts";
+export { defineTransport, type UseConnection } from "./define_transport.ts";
+export type {
+  Book,
+  BookEntry,
+  Driver,
+  DriverAdmin,
+  OpenOptions,
+  Source,
+  SourceSettlement,
+} from "./driver.ts";
+export { type PendingPublish, PublishWindow, type PublishWindowOptions } from "./publish_window.ts";
 export { EventLoopYield } from "./event_loop_yield.ts";
 export {
   type Check,

@@ -19,8 +19,6 @@ export interface StoredMessage extends HeapItem {
   beside: number | undefined;
   /** The delivery that has the lease. */
   leasedTo: Delivery | undefined;
-  /** The subscription of that delivery. */
-  owner: object | undefined;
 }
 
 /** A message as it was at one moment. */
@@ -86,7 +84,7 @@ export class MemoryQueue {
   ): void {
     this.#advance(nowMs);
     this.#append(
-      { ...content, leasedTo: undefined, owner: undefined, rank: 0, order: 0, heapIndex: -1 },
+      { ...content, leasedTo: undefined, rank: 0, order: 0, heapIndex: -1 },
       nowMs,
       delayMs,
     );
@@ -125,7 +123,7 @@ export class MemoryQueue {
   /** Ends an active message. */
   remove(message: StoredMessage): void {
     this.#leased.remove(message);
-    message.leasedTo = message.owner = undefined;
+    message.leasedTo = undefined;
   }
 
   /** Gives an active message back to the head, unchanged. */
@@ -140,11 +138,6 @@ export class MemoryQueue {
   putAgain(message: StoredMessage, nowMs: number, delayMs: number): void {
     this.remove(message);
     this.#append(message, nowMs, delayMs);
-  }
-
-  /** The active messages of a subscription. */
-  activeOf(owner: object): StoredMessage[] {
-    return this.#leased.values().filter((message) => message.owner === owner);
   }
 
   /** Time at which the next delay or lease ends; Infinity when there is none. */

@@ -1,12 +1,14 @@
 /**
- * The transport in memory: it opens, publishes, counts and closes.
+ * The driver of the transport in memory: it publishes, counts and shows its queues.
  *
  * @module
  */
 
 import {
-  BabelQueueError,
   type Capabilities,
+  defineTransport,
+  type Driver,
+  type DriverAdmin,
   EventLoopYield,
   type HeaderCarrier,
   NO_HEADERS,
@@ -16,19 +18,14 @@ import {
   type PeekOptions,
   type PublishOutcome,
   type QueueSize,
-  type SettlementPolicy,
-  type SignalOptions,
-  type SubscribeOptions,
-  type Subscription,
   type Transport,
-  type TransportContext,
-  withDeprecatedCalls,
 } from "../kit/mod.ts";
+import { isOpenAlready } from "../kit/rules.ts";
 import { type MemoryOptions, resolveOptions } from "./options.ts";
 import { peekAt } from "./peek.ts";
 import { memoryPolicy } from "./policy.ts";
-import type { MemoryStore } from "./store.ts";
-import { MemorySubscription } from "./subscription.ts";
+import type { StoredMessage } from "./queue.ts";
+import { type MemoryConnection, MemorySource } from "./subscription.ts";
 
 /** The transport made by {@linkcode memory}: it can always look at and count its queues. */
 export interface MemoryTransport extends Transport {
@@ -75,7 +72,53 @@ const CAPABILITIES: Capabilities = Object.freeze({
  * ```
  */
 export function memory(options: MemoryOptions = {}): MemoryTransport {
-  return withDeprecatedCalls(new InMemory(resolveOptions(options)));
+  const { leaseMs, store } = resolveOptions(options);
+  const driver: Driver<MemoryConnection, StoredMessage> = {
+    name: "memory",
+    capabilities: CAPABILITIES,
+    policy: memoryPolicy(),
+    open: ({ clock }) => ({ store, leaseMs, clock, eventLoop: new EventLoopYield(clock) }),
+    publish,
+    listen: (connection, book) => new MemorySource(connection, book),
+    admin: ADMIN,
+    close: ({ eventLoop }) => eventLoop.close(),
+  };
+  const transport = defineTransport(driver) as MemoryTransport;
+  const { open } = transport;
+  transport.open = (context, options) => open(context, options).catch(nameTheStore);
+  return transport;
+}
+
+/** Two clients cannot share a transport, and on memory a second transport alone does not help. */
+function nameTheStore(error: Error): never {
+  if (isOpenAlready(error)) error.message += "; share its queues through a MemoryStore";
+  throw error;
+}
+
+async function publish(
+  { store, clock, eventLoop }: MemoryConnection,
+  queue: string,
+  messages: readonly Outgoing[],
+): Promise<readonly PublishOutcome[]> {
+  const target = store.queue(queue);
+  const nowMs = clock.elapsed();
+  const enqueuedAtMs = clock.now();
+  for (const message of messages) {
+    const { body, delayMs, from, verbatim } = message;
+    target.put(
+      {
+        // A copy: what the caller does with its bytes later must not reach a consumer.
+        body: new Uint8Array(body),
+        headers: frozenCopy(outgoingHeaders(message)),
+        enqueuedAtMs,
+        beside: verbatim ? from?.counting.beside : undefined,
+      },
+      nowMs,
+      delayMs ?? 0,
+    );
+  }
+  await eventLoop.ifOverdue();
+  return messages.map(() => ({ status: "confirmed" }));
 }
 
 function frozenCopy(headers: HeaderCarrier | undefined): HeaderCarrier {
@@ -83,129 +126,29 @@ function frozenCopy(headers: HeaderCarrier | undefined): HeaderCarrier {
   return Object.freeze(Object.assign(Object.create(null), headers));
 }
 
-class InMemory implements MemoryTransport {
-  readonly name: string = "memory";
-  readonly capabilities: Capabilities = CAPABILITIES;
-  readonly policy: SettlementPolicy = memoryPolicy();
-  readonly #leaseMs: number;
-  readonly #store: MemoryStore;
-  readonly #subscriptions: Set<MemorySubscription> = new Set();
-  #context: TransportContext | undefined;
-  #yield: EventLoopYield | undefined;
-  #closed = false;
-
-  constructor({ leaseMs, store }: Required<MemoryOptions>) {
-    this.#leaseMs = leaseMs;
-    this.#store = store;
-  }
-
-  // deno-lint-ignore require-await
-  async open(context: TransportContext, options?: SignalOptions): Promise<void> {
-    options?.signal?.throwIfAborted();
-    if (this.#closed || this.#context !== undefined) {
-      throw new BabelQueueError(
-        this.#closed ? "closed" : "invalid_option",
-        `Cannot open the memory transport: it is ${
-          this.#closed ? "closed" : "open already; share its queues through a MemoryStore"
-        }`,
-      );
-    }
-    this.#context = context;
-    this.#yield = new EventLoopYield(context.clock);
-  }
-
-  async publish(
-    queue: string,
-    messages: readonly Outgoing[],
-    options?: SignalOptions,
-  ): Promise<readonly PublishOutcome[]> {
-    const { clock } = this.#open(`publish to '${queue}'`);
-    options?.signal?.throwIfAborted();
-    const target = this.#store.queue(queue);
-    const nowMs = clock.elapsed();
-    const enqueuedAtMs = clock.now();
-    for (const message of messages) {
-      const { body, delayMs, from, verbatim } = message;
-      target.put(
-        {
-          // A copy: what the caller does with its bytes later must not reach a consumer.
-          body: new Uint8Array(body),
-          headers: frozenCopy(outgoingHeaders(message)),
-          enqueuedAtMs,
-          beside: verbatim ? from?.counting.beside : undefined,
-        },
-        nowMs,
-        delayMs ?? 0,
-      );
-    }
-    await this.#yield?.ifOverdue();
-    return messages.map(() => ({ status: "confirmed" }));
-  }
-
-  // deno-lint-ignore require-await
-  async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
-    const context = this.#open(`subscribe to '${queue}'`);
-    const subscription = new MemorySubscription({
-      store: this.#store,
-      name: queue,
-      leaseMs: this.#leaseMs,
-      context,
-      eventLoopYield: this.#yield!,
-      options,
-      onClose: (closed) => this.#subscriptions.delete(closed),
-    });
-    this.#subscriptions.add(subscription);
-    return subscription;
-  }
-
-  async *peek(queue: string, options: PeekOptions = {}): AsyncIterable<Peeked> {
-    const { clock } = this.#open(`peek at '${queue}'`);
-    await this.#yield?.ifOverdue();
+const ADMIN: DriverAdmin<MemoryConnection> = {
+  async *peek({ store, clock, eventLoop }, queue, options) {
+    await eventLoop.ifOverdue();
     let count = 0;
-    for (const message of peekAt(queue, this.#store.find(queue), clock.elapsed(), options)) {
+    for (const message of peekAt(queue, store.find(queue), clock.elapsed(), options)) {
       yield message;
-      if (++count % 1_000 === 0) await this.#yield?.ifOverdue();
+      if (++count % 1_000 === 0) await eventLoop.ifOverdue();
     }
-  }
+  },
 
-  async *queues({ signal }: SignalOptions = {}): AsyncIterable<string> {
-    this.#open("list the queues");
-    signal?.throwIfAborted();
-    yield* this.#store.names();
-  }
+  queues: ({ store }) => store.names(),
 
-  async remove(queue: string, messages: readonly Peeked[]): Promise<readonly boolean[]> {
-    const { clock } = this.#open(`remove from '${queue}'`);
-    const stored = this.#store.find(queue);
+  async remove({ store, clock, eventLoop }, queue, messages) {
+    const stored = store.find(queue);
     const nowMs = clock.elapsed();
     const removed = messages.map(({ id }) => stored?.drop(Number(id), nowMs) ?? false);
-    this.#store.tidy(queue);
-    await this.#yield?.ifOverdue();
+    store.tidy(queue);
+    await eventLoop.ifOverdue();
     return removed;
-  }
+  },
 
-  async size(queue: string): Promise<QueueSize> {
-    const { clock } = this.#open(`count '${queue}'`);
-    await this.#yield?.ifOverdue();
-    return this.#store.find(queue)?.size(clock.elapsed()) ?? { ready: 0, delayed: 0, inFlight: 0 };
-  }
-
-  async close(): Promise<void> {
-    this.#closed = true;
-    this.#context = undefined;
-    this.#yield?.close();
-    await Promise.all([...this.#subscriptions].map((subscription) => subscription.close()));
-  }
-
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.close();
-  }
-
-  #open(verb: string): TransportContext {
-    if (this.#context !== undefined) return this.#context;
-    throw new BabelQueueError(
-      "closed",
-      `Cannot ${verb}: the memory transport is ${this.#closed ? "closed" : "not open yet"}`,
-    );
-  }
-}
+  async size({ store, clock, eventLoop }, queue) {
+    await eventLoop.ifOverdue();
+    return store.find(queue)?.size(clock.elapsed()) ?? { ready: 0, delayed: 0, inFlight: 0 };
+  },
+};

@@ -1,0 +1,68 @@
+/**
+ * Joins the items of one tick into batches, and bounds the batches that are open at a time.
+ *
+ * @module
+ */
+
+/** The limits of the batches to one queue. */
+export interface BatchLimits {
+  /** Most items of a batch. */
+  readonly maxItems: number;
+  /** Most batches that are open at a time. */
+  readonly maxOpen: number;
+}
+
+/** Options of a {@linkcode Batcher}. */
+export interface BatcherOptions<Item> extends BatchLimits {
+  /** Sends one batch, which is open until the promise resolves. It must not reject. */
+  send(batch: Item[]): Promise<void>;
+  /** Called when the last batch has ended and no item waits. */
+  onIdle(): void;
+}
+
+/** Sends items in batches, in the order in which they were added. */
+export class Batcher<Item> {
+  readonly #options: BatcherOptions<Item>;
+  /** A `Set` keeps the order, and lets an item leave from any place. */
+  readonly #waiting: Set<Item> = new Set();
+  #scheduled = false;
+  #open = 0;
+
+  /** Makes a batcher without items. */
+  constructor(options: BatcherOptions<Item>) {
+    this.#options = options;
+  }
+
+  /** Adds an item. It leaves when the caller's synchronous code has ended, or when there is room. */
+  add(item: Item): void {
+    this.#waiting.add(item);
+    if (this.#scheduled) return;
+    this.#scheduled = true;
+    queueMicrotask(() => {
+      this.#scheduled = false;
+      this.#flush();
+    });
+  }
+
+  /** Takes an item out, if it still waits. */
+  withdraw(item: Item): void {
+    this.#waiting.delete(item);
+  }
+
+  #flush(): void {
+    const { maxItems, maxOpen, send, onIdle } = this.#options;
+    while (this.#waiting.size > 0 && this.#open < maxOpen) {
+      const batch: Item[] = [];
+      for (const item of this.#waiting) {
+        this.#waiting.delete(item);
+        if (batch.push(item) === maxItems) break;
+      }
+      this.#open++;
+      void send(batch).then(() => {
+        this.#open--;
+        this.#flush();
+      });
+    }
+    if (this.#open === 0 && !this.#scheduled) onIdle();
+  }
+}

@@ -6,7 +6,9 @@
 
 import { Buffer } from "node:buffer";
 import {
+  type BatchLimits,
   failedOutcome,
+  type PendingPublish,
   type PublishOutcome,
   reconnectDelayMs,
   tooLargeOutcome,
@@ -32,13 +34,19 @@ const MAX_BATCH_MESSAGES = 100;
 const MAX_TRANSFERS = 64;
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
 
-/** One message, until it has an outcome. */
-interface PendingPublish {
-  readonly message: NativeMessage;
-  state: "waiting" | "sent" | "done";
-  /** True after the service refused its batch. */
-  alone: boolean;
-  finish(outcome: PublishOutcome): void;
+/** The publisher of a queue takes the messages of one round from the window, and then the next. */
+export const ROUND_LIMITS: BatchLimits = {
+  maxItems: MAX_TRANSFERS * MAX_BATCH_MESSAGES,
+  maxOpen: 1,
+};
+
+type Pending = PendingPublish<NativeMessage>;
+
+/** Returns a message whose body is the `Buffer` that the SDK needs. */
+export function withBuffer(message: NativeMessage | Error): NativeMessage | Error {
+  if (message instanceof Error) return message;
+  const { buffer, byteOffset, length } = message.body;
+  return { ...message, body: Buffer.from(buffer, byteOffset, length) };
 }
 
 /** An attached sender. */
@@ -54,18 +62,16 @@ interface SenderLink {
 
 /** Publishes to one queue or topic. */
 export class Publisher {
+  /** The reason why messages wait for another try. */
+  obstacle: unknown;
   readonly #queue: string;
   readonly #doing: string;
   readonly #connection: BrokerConnection;
   readonly #context: TransportContext;
-  readonly #closing: AbortController = new AbortController();
-  /** In the order of the calls. */
-  readonly #pending: Set<PendingPublish> = new Set();
+  /** Messages whose batch the service refused. */
+  readonly #alone: WeakSet<Pending> = new WeakSet();
   #link: SenderLink | undefined;
   #attaching: Promise<SenderLink> | undefined;
-  #running = false;
-  /** The reason why messages wait for another try. */
-  #obstacle: unknown;
 
   constructor(queue: string, connection: BrokerConnection, context: TransportContext) {
     this.#queue = queue;
@@ -74,87 +80,39 @@ export class Publisher {
     this.#context = context;
   }
 
-  /** Returns one outcome for each message. An error in the place of a message is its outcome. */
-  async publish(
-    messages: readonly (NativeMessage | Error)[],
-    signal: AbortSignal | undefined,
-  ): Promise<PublishOutcome[]> {
-    const own: PendingPublish[] = [];
-    const outcomes = Promise.all(
-      messages.map((message) =>
-        new Promise<PublishOutcome>((resolve) => {
-          if (message instanceof Error) return resolve({ status: "failed", error: message });
-          const { buffer, byteOffset, length } = message.body;
-          const pending: PendingPublish = {
-            message: { ...message, body: Buffer.from(buffer, byteOffset, length) },
-            state: "waiting",
-            alone: false,
-            finish: (outcome) => {
-              pending.state = "done";
-              this.#pending.delete(pending);
-              resolve(outcome);
-            },
-          };
-          own.push(pending);
-          this.#pending.add(pending);
-        })
-      ),
-    );
-    const cancel = (): void => this.#cancel(own, new Error("its time is over"));
-    signal?.addEventListener("abort", cancel);
-    if (signal?.aborted) cancel();
-    if (!this.#running) void this.#run();
-    return await outcomes.finally(() => signal?.removeEventListener("abort", cancel));
-  }
-
   /** Returns true when the service says that the entity does not exist. It sends no message. */
   isMissing(): Promise<boolean> {
     return this.#attach().then(() => false, (error) => kindOf(error) === "notFound");
   }
 
-  /** Ends every pending publish. */
-  close(): void {
-    this.#closing.abort();
-    this.#cancel(this.#pending, new Error("the transport is closed"));
-  }
-
-  #cancel(publishes: Iterable<PendingPublish>, cause: Error): void {
-    for (const { state, finish } of publishes) {
-      if (state === "sent") finish(uncertainOutcome(this.#doing, cause));
-      if (state === "waiting") finish(failedOutcome(this.#doing, this.#obstacle ?? cause));
-    }
-  }
-
   /** Sends round after round. It repeats only what the service certainly did not store. */
-  async #run(): Promise<void> {
+  async send(waiting: readonly Pending[], closed: AbortSignal): Promise<void> {
     const { clock, random } = this.#context;
-    this.#running = true;
-    for (let failures = 0; this.#pending.size > 0;) {
+    for (let failures = 0; waiting.length > 0; waiting = waiting.filter(({ ended }) => !ended)) {
       try {
         const link = await this.#attach();
-        this.#obstacle = undefined;
-        await Promise.all(this.#nextRound().map((group) => this.#send(link, group)));
+        this.obstacle = undefined;
+        await Promise.all(this.#nextRound(waiting).map((group) => this.#send(link, group)));
       } catch (cause) {
-        const error = this.#obstacle = connectionError(this.#doing, cause);
+        const error = this.obstacle = connectionError(this.#doing, cause);
         if (error.fatal || kindOf(cause) === "refused") {
-          for (const { finish } of this.#pending) finish({ status: "failed", error });
-          break;
+          return waiting.forEach(({ end }) => end({ status: "failed", error }));
         }
       }
-      if (this.#obstacle === undefined) failures = 0;
-      else await clock.sleep(reconnectDelayMs(failures++, random()), this.#closing.signal);
+      if (this.obstacle === undefined) failures = 0;
+      else await clock.sleep(reconnectDelayMs(failures++, random()), closed);
     }
-    this.#running = false;
   }
 
   /** Groups the first messages. A partitioned entity accepts a batch only when it has one key. */
-  #nextRound(): PendingPublish[][] {
-    const groups: PendingPublish[][] = [];
-    const open = new Map<string | undefined, PendingPublish[]>();
-    for (const pending of this.#pending) {
+  #nextRound(waiting: readonly Pending[]): Pending[][] {
+    const groups: Pending[][] = [];
+    const open = new Map<string | undefined, Pending[]>();
+    for (const pending of waiting) {
+      if (pending.ended) continue;
       const key = pending.message.partitionKey;
       const group = open.get(key);
-      if (group && group.length < MAX_BATCH_MESSAGES && !group[0]!.alone) {
+      if (group && group.length < MAX_BATCH_MESSAGES && !this.#alone.has(group[0]!)) {
         group.push(pending);
         continue;
       }
@@ -167,33 +125,33 @@ export class Publisher {
   }
 
   /** Sends as many messages of a group as fit into one transfer. The others wait for the next round. */
-  async #send(link: SenderLink, group: readonly PendingPublish[]): Promise<void> {
+  async #send(link: SenderLink, group: readonly Pending[]): Promise<void> {
     const { sender, maxBytes, ending: { signal: abortSignal } } = link;
     const first = group[0]!;
-    const sent: PendingPublish[] = [];
+    const sent: Pending[] = [];
     try {
       let batch: Batch | undefined;
       if (group.length > 1) {
         const maxSizeInBytes = Math.min(maxBytes, MAX_BATCH_BYTES);
         batch = await sender.createMessageBatch({ abortSignal, maxSizeInBytes });
       }
-      if (group.some(({ state }) => state === "done")) return;
+      if (group.some(({ ended }) => ended)) return;
       for (const pending of group) {
         if (!batch?.tryAddMessage(pending.message)) break;
         sent.push(pending);
       }
       if (sent.length === 0) {
         const refusal = this.#refusalOf(link, first.message);
-        if (refusal !== undefined) return first.finish(refusal);
+        if (refusal !== undefined) return first.end(refusal, true);
         sent.push(first);
       }
-      for (const pending of sent) pending.state = "sent";
+      for (const pending of sent) pending.sent = true;
       await sender.sendMessages(sent.length > 1 ? batch! : first.message, { abortSignal });
-      for (const { finish } of sent) finish(CONFIRMED);
+      for (const { end } of sent) end(CONFIRMED);
     } catch (error) {
-      if (first.state !== "waiting") this.#failed(link, sent, abortSignal.reason ?? error);
+      if (first.sent) this.#failed(link, sent, abortSignal.reason ?? error);
       // The batch could not be made. Single transfers show which message is the reason.
-      else for (const pending of group) pending.alone = true;
+      else for (const pending of group) this.#alone.add(pending);
     }
   }
 
@@ -209,21 +167,21 @@ export class Publisher {
     }
   }
 
-  #failed(link: SenderLink, sent: readonly PendingPublish[], cause: unknown): void {
+  #failed(link: SenderLink, sent: readonly Pending[], cause: unknown): void {
     const kind = kindOf(cause);
     // A detach says nothing about the transfers that were open.
     const uncertain = link.ending.signal.aborted || kind === "timeout" || kind === "unknown";
     const split = sent.length > 1 && (kind === "notAllowed" || kind === "refused");
-    for (const pending of sent.filter(({ state }) => state === "sent")) {
-      if (uncertain) pending.finish(uncertainOutcome(this.#doing, cause, explain(cause)));
+    for (const pending of sent) {
+      if (uncertain) pending.end(uncertainOutcome(this.#doing, cause, explain(cause)));
       else if (kind === "throttled" || split) {
-        pending.state = "waiting";
-        pending.alone ||= split;
+        pending.sent = false;
+        if (split) this.#alone.add(pending);
       } else if (isSizeRefusal(cause)) {
-        pending.finish(tooLargeOutcome(this.#doing, explain(cause), cause));
-      } else pending.finish(failedOutcome(this.#doing, cause, explain(cause)));
+        pending.end(tooLargeOutcome(this.#doing, explain(cause), cause));
+      } else pending.end(failedOutcome(this.#doing, cause, explain(cause)));
     }
-    if (kind === "throttled") this.#obstacle = cause;
+    if (kind === "throttled") this.obstacle = cause;
     if (kind === "unauthorized") link.ending.abort(cause);
     if (kind === "timeout") link.connection.suspect(connectionError(this.#doing, cause));
   }

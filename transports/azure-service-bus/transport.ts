@@ -1,32 +1,28 @@
 /**
- * The transport on Azure Service Bus.
+ * The driver of Azure Service Bus.
  *
  * @module
  */
 
 import {
-  cannotOpen,
-  type Capabilities,
+  type Book,
+  defineTransport,
   type Delivery,
-  type DiagnoseOptions,
-  type Finding,
-  notOpen,
+  type Driver,
+  type OpenOptions,
   type Outgoing,
   type Peeked,
   type PeekOptions,
   type PublishOutcome,
+  PublishWindow,
   type QueueSize,
   readCursor,
-  type SettlementPolicy,
-  type SignalOptions,
-  type SubscribeOptions,
-  type Subscription,
   type Transport,
   type TransportContext,
   unlessAborted,
 } from "@bq/core/transport";
 import { browse, checkMaxDeliveryCount, listQueues, missingDeadLetterQueue } from "./admin.ts";
-import type { ReceivedMessage } from "./client.ts";
+import type { NativeMessage, ReceivedMessage } from "./client.ts";
 import { type BrokerConnection, brokerConnection } from "./connection.ts";
 import { diagnose } from "./diagnose.ts";
 import { acceptsPublishes, assertEntity, assertPublishTarget, isSubQueue } from "./entities.ts";
@@ -39,9 +35,9 @@ import {
   type ServiceBusOptions,
 } from "./options.ts";
 import { serviceBusCapabilities, serviceBusPolicy } from "./policy.ts";
-import { Publisher } from "./publisher.ts";
+import { Publisher, ROUND_LIMITS, withBuffer } from "./publisher.ts";
 import { Snapshot } from "./snapshot.ts";
-import { ServiceBusSubscription } from "./subscription.ts";
+import { ServiceBusSource, type Unsettled } from "./subscription.ts";
 
 const NAME = "Service Bus";
 
@@ -77,56 +73,80 @@ export interface ServiceBusTransport extends Transport {
  * ```
  */
 export function serviceBus(options: string | ServiceBusOptions): ServiceBusTransport {
-  return new OnServiceBus(resolveOptions(typeof options === "string" ? { url: options } : options));
+  const resolved = resolveOptions(typeof options === "string" ? { url: options } : options);
+  const driver: Driver<OpenBus, Unsettled> = {
+    name: "azure-service-bus",
+    title: NAME,
+    capabilities: serviceBusCapabilities(resolved.sessions === true),
+    policy: serviceBusPolicy(),
+    checkName: assertEntity,
+    async open(context, life) {
+      const hasLocks = (): boolean => [...life.books].some(({ busy }) => busy);
+      let connection: BrokerConnection | undefined;
+      try {
+        connection = await brokerConnection(resolved, context, hasLocks);
+        life.signal.throwIfAborted();
+        await unlessAborted(connection.open(), life.signal);
+        return new OpenBus(resolved, context, connection, life);
+      } catch (error) {
+        connection?.close();
+        throw connectionError(`connect to ${NAME}`, error);
+      }
+    },
+    publish: (bus, queue, messages, signal) => bus.publish(queue, messages, signal),
+    listen: (bus, book) => bus.listen(book),
+    admin: {
+      peek: (bus, queue, given) => bus.peek(queue, given),
+      async size(bus, queue) {
+        const size = { ready: 0, delayed: 0, inFlight: 0 };
+        for await (const { state } of bus.peek(queue, { max: Infinity })) size[state]++;
+        return size;
+      },
+      async *queues({ connection, context }, signal) {
+        yield* listQueues(await connection.open(), context, signal);
+      },
+      diagnose,
+    },
+    close: (bus) => bus.close(),
+  };
+  return defineTransport(driver) as ServiceBusTransport;
 }
 
 /** The state of an open transport. */
-interface Open {
+class OpenBus {
   readonly context: TransportContext;
   readonly connection: BrokerConnection;
-}
-
-class OnServiceBus implements ServiceBusTransport {
-  readonly name: string = "azure-service-bus";
-  readonly capabilities: Capabilities;
-  readonly policy: SettlementPolicy = serviceBusPolicy();
   readonly #options: ResolvedOptions;
+  readonly #books: ReadonlySet<Book<Unsettled>>;
+  readonly #window: PublishWindow<NativeMessage>;
   readonly #publishers: Map<string, Publisher> = new Map();
-  readonly #subscriptions: Set<ServiceBusSubscription> = new Set();
   readonly #originals: WeakMap<Delivery, ReceivedMessage> = new WeakMap();
   /** The checks at the start of a worker, once for each queue and for each dead-letter queue. */
   readonly #checks: Map<string, Promise<void>> = new Map();
-  #connection: BrokerConnection | undefined;
-  #context: TransportContext | undefined;
-  #opening = false;
-  #closed = false;
 
-  constructor(options: ResolvedOptions) {
+  constructor(
+    options: ResolvedOptions,
+    context: TransportContext,
+    connection: BrokerConnection,
+    { books, closed }: OpenOptions<Unsettled>,
+  ) {
+    this.context = context;
+    this.connection = connection;
     this.#options = options;
-    this.capabilities = serviceBusCapabilities(options.sessions === true);
-  }
-
-  async open(context: TransportContext, { signal }: SignalOptions = {}): Promise<void> {
-    if (this.#closed || this.#opening) throw cannotOpen(NAME, this.#closed);
-    signal?.throwIfAborted();
-    this.#opening = true;
-    const hasLocks = (): boolean => [...this.#subscriptions].some((one) => one.hasLocks);
-    try {
-      this.#connection = await brokerConnection(this.#options, context, hasLocks);
-      if (this.#closed) this.#connection.close();
-      await unlessAborted(this.#connection.open(), signal);
-      this.#context = context;
-    } catch (error) {
-      this.#opening = false;
-      this.#connection?.close();
-      throw connectionError(`connect to ${NAME}`, error);
-    }
+    this.#books = books;
+    this.#window = new PublishWindow({
+      closed,
+      limits: ROUND_LIMITS,
+      unitOf: ({ sessionId }) => sessionId,
+      send: (queue, batch) => this.#publisherOf(queue).send(batch, closed),
+      obstacleOf: (queue) => this.#publishers.get(queue)?.obstacle,
+    });
   }
 
   async publish(
     queue: string,
     messages: readonly Outgoing[],
-    { signal }: SignalOptions = {},
+    signal: AbortSignal | undefined,
   ): Promise<readonly PublishOutcome[]> {
     if (!acceptsPublishes(queue) && messages.every((one) => this.#restoreInPlace(queue, one))) {
       return messages.map(() => ({ status: "confirmed" }));
@@ -137,7 +157,11 @@ class OnServiceBus implements ServiceBusTransport {
   /** A redrive restores a message by a verbatim copy. A sub-queue accepts no copy, so the original stays. */
   #restoreInPlace(queue: string, { from, verbatim }: Outgoing): boolean {
     if (!verbatim || from?.queue !== queue) return false;
-    return [...this.#subscriptions].some((subscription) => subscription.restoreInPlace(from));
+    for (const book of this.#books) {
+      const unsettled = book.options.snapshot ? book.handleOf(from) : undefined;
+      if (unsettled !== undefined) return unsettled.restored = true;
+    }
+    return false;
   }
 
   #write(
@@ -146,18 +170,19 @@ class OnServiceBus implements ServiceBusTransport {
     signal: AbortSignal | undefined,
     origin?: Pick<Write, "original">,
   ): Promise<readonly PublishOutcome[]> {
-    const { context } = this.#opened(`publish to '${queue}'`);
-    const publisher = this.#publisherOf(queue);
+    const { context } = this;
+    // It refuses an entity that accepts no publish.
+    this.#publisherOf(queue);
     const sessions = hasSessions(this.#options, queue);
     const natives = messages.map((outgoing) => {
       const original = outgoing.from && this.#originals.get(outgoing.from);
-      return toNative(outgoing, { queue, sessions, context, original, ...origin });
+      return withBuffer(toNative(outgoing, { queue, sessions, context, original, ...origin }));
     });
-    return publisher.publish(natives, signal);
+    return this.#window.publish(queue, natives, signal);
   }
 
   #publisherOf(queue: string): Publisher {
-    const { connection, context } = this.#opened(`publish to '${queue}'`);
+    const { connection, context } = this;
     let publisher = this.#publishers.get(queue);
     if (publisher === undefined) {
       assertPublishTarget(queue);
@@ -166,33 +191,23 @@ class OnServiceBus implements ServiceBusTransport {
     return publisher;
   }
 
-  async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
-    const doing = `subscribe to '${queue}'`;
-    const open = this.#opened(doing);
-    const { connection, context } = open;
-    assertEntity(queue);
-    const subscription: ServiceBusSubscription = new ServiceBusSubscription({
-      queue,
-      options,
+  async listen(book: Book<Unsettled>): Promise<ServiceBusSource> {
+    const { connection, context } = this;
+    const { queue, options } = book;
+    const source = new ServiceBusSource(book, {
       connection,
-      clock: context.clock,
-      random: () => context.random(),
+      context,
       sessions: hasSessions(this.#options, queue),
       snapshot: options.snapshot
-        ? await Snapshot.of(queue, browse(open, queue), context)
+        ? await Snapshot.of(queue, browse(this, queue), context)
         : undefined,
       originals: this.#originals,
       writeRecord: (to, record, original, signal) =>
         this.#write(to, [record], signal, { original }),
-      onClose: () => this.#subscriptions.delete(subscription),
     });
-    this.#subscriptions.add(subscription);
-    try {
-      await subscription.attach();
-    } catch (error) {
-      await subscription.close();
-      throw connectionError(doing, error);
-    }
+    await source.attach().catch((error) => {
+      throw connectionError(`subscribe to '${queue}'`, error);
+    });
     const { maxAttempts, deadLetterQueue: dead } = options;
     if (dead !== undefined && !this.#checks.has(`records to ${dead}`)) {
       this.#checks.set(`records to ${dead}`, this.#checkDeadLetterQueue(dead).catch(() => {}));
@@ -204,7 +219,7 @@ class OnServiceBus implements ServiceBusTransport {
         checkMaxDeliveryCount(connection.current, context, queue, maxAttempts),
       );
     }
-    return subscription;
+    return source;
   }
 
   /** Attaches the sender of the records early, which needs no more than the Send right. */
@@ -212,17 +227,17 @@ class OnServiceBus implements ServiceBusTransport {
     if (!await this.#publisherOf(queue).isMissing()) return;
     const fault = missingDeadLetterQueue(queue);
     const message = `${fault.message}; ${fault.cure}`;
-    this.#context?.emit({ type: "warning", code: "noDeadLetterQueue", message });
+    this.context.emit({ type: "warning", code: "noDeadLetterQueue", message });
   }
 
-  async *peek(queue: string, { max = 100, after }: PeekOptions = {}): AsyncIterable<Peeked> {
-    const open = this.#opened(`peek at '${queue}'`);
+  async *peek(queue: string, { max = 100, after }: PeekOptions): AsyncIterable<Peeked> {
+    const own = [...this.#books].filter((book) => book.queue === queue);
     const locked = new Set(
-      [...this.#subscriptions].flatMap((one) => one.lockedOn(queue)).map(sequenceOf),
+      own.flatMap((book) => book.handles()).map(({ locked }) => sequenceOf(locked.message)),
     );
     const [last = -1] = after === undefined ? [] : readCursor(queue, after, /^(\d{1,19})$/);
-    for await (const message of browse(open, queue, max, BigInt(last) + 1n)) {
-      const waiting = isReady(message, open.context.clock.now()) ? "ready" : "delayed";
+    for await (const message of browse(this, queue, max, BigInt(last) + 1n)) {
+      const waiting = isReady(message, this.context.clock.now()) ? "ready" : "delayed";
       const state = locked.has(sequenceOf(message)) ? "inFlight" : waiting;
       const { body, headers, schemaVersion, key } = toDelivery(queue, message, 0);
       const id = String(sequenceOf(message));
@@ -240,35 +255,8 @@ class OnServiceBus implements ServiceBusTransport {
     }
   }
 
-  async size(queue: string): Promise<QueueSize> {
-    const size = { ready: 0, delayed: 0, inFlight: 0 };
-    for await (const { state } of this.peek(queue, { max: Infinity })) size[state]++;
-    return size;
-  }
-
-  async *queues({ signal }: SignalOptions = {}): AsyncIterable<string> {
-    const { connection, context } = this.#opened("list the queues");
-    yield* listQueues(await connection.open(), context, signal);
-  }
-
-  async diagnose(options: DiagnoseOptions): Promise<readonly Finding[]> {
-    return await diagnose(this.#opened("check the queues"), options);
-  }
-
-  async close(options: SignalOptions = {}): Promise<void> {
-    this.#closed = true;
-    await Promise.all([...this.#subscriptions].map((one) => one.close(options)));
-    for (const publisher of this.#publishers.values()) publisher.close();
-    this.#connection?.close();
+  async close(): Promise<void> {
+    this.connection.close();
     await Promise.all(this.#checks.values());
-  }
-
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.close();
-  }
-
-  #opened(doing: string): Open {
-    if (this.#closed || this.#context === undefined) throw notOpen(doing, NAME, this.#closed);
-    return { connection: this.#connection!, context: this.#context };
   }
 }

@@ -308,7 +308,8 @@ export function sectionOf(body: Uint8Array): string | Uint8Array {
   try {
     return strict.decode(body);
   } catch {
-    return body;
+    // A copy, because the message is written later and the bytes belong to the caller.
+    return new Uint8Array(body);
   }
 }
 

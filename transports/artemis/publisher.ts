@@ -1,20 +1,18 @@
 /**
- * The Artemis publisher of one queue: its window, its confirmations and its outcomes.
+ * The Artemis publisher of one queue: its link, its credit and its confirmations.
  *
  * @module
  */
 
 import {
-  asError,
-  BabelQueueError,
-  type Clock,
+  type BatchLimits,
   ConnectionError,
   failedOutcome,
   messageOf,
+  type PendingPublish,
   type PublishOutcome,
   tooLargeOutcome,
   uncertainOutcome,
-  withTimeout,
 } from "@bq/core/transport";
 import type { AmqpContext, AmqpDelivery, AmqpOutgoing, AmqpSender, AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
@@ -23,6 +21,9 @@ import { brokerError, connectionError, isTooLarge } from "./errors.ts";
 /** Most messages that are sent and not confirmed. */
 const MAX_WINDOW = 2_000;
 
+/** The window hands over every message at once, because the broker's credit says when it leaves. */
+export const BATCH_LIMITS: BatchLimits = { maxItems: Infinity, maxOpen: Infinity };
+
 /**
  * The outcomes that the broker may answer with. Qpid ends the whole link for a message that it does not take, unless it
  * reads here that it may be rejected.
@@ -30,21 +31,8 @@ const MAX_WINDOW = 2_000;
 const OUTCOMES: readonly string[] = ["accepted", "rejected", "released", "modified"]
   .map((outcome) => `amqp:${outcome}:list`);
 
-/** Some messages with one deadline. */
-interface Batch {
-  readonly outcomes: PublishOutcome[];
-  left: number;
-  done(): void;
-}
-
 /** One message on its way. */
-interface Entry {
-  readonly message: AmqpOutgoing;
-  readonly batch: Batch;
-  readonly index: number;
-  sent: boolean;
-  ended: boolean;
-}
+type Entry = PendingPublish<AmqpOutgoing>;
 
 /** A link that is attached, or about to be. */
 interface OpenLink {
@@ -67,7 +55,6 @@ export class Publisher {
   readonly #pending: Map<AmqpDelivery, Entry> = new Map();
   readonly #waiting: Set<Entry> = new Set();
   #attached: OpenLink | undefined;
-  #closed = false;
 
   /**
    * @param address Name of the queue.
@@ -87,55 +74,25 @@ export class Publisher {
     return this.#pending.size === 0 && this.#waiting.size === 0;
   }
 
-  /**
-   * Sends in order.
-   *
-   * @param messages The messages.
-   * @param signal Ends the wait: what was sent is uncertain then, the rest is not sent.
-   * @returns One outcome a message. It never rejects.
-   */
-  send(
-    messages: readonly AmqpOutgoing[],
-    signal: AbortSignal | undefined,
-  ): Promise<readonly PublishOutcome[]> {
-    return new Promise((resolve) => {
-      const outcomes: PublishOutcome[] = new Array(messages.length);
-      const abort = (): void => {
-        for (const entry of entries) {
-          if (!entry.ended) this.#end(entry, this.#late(entry));
-        }
-      };
-      const batch: Batch = {
-        outcomes,
-        left: messages.length,
-        done: () => {
-          signal?.removeEventListener("abort", abort);
-          resolve(outcomes);
-        },
-      };
-      const entries = messages.map((message, index): Entry => ({
-        message,
-        batch,
-        index,
-        sent: false,
-        ended: false,
-      }));
-      if (entries.length === 0) return batch.done();
-      signal?.addEventListener("abort", abort, { once: true });
-      for (const entry of entries) this.#waiting.add(entry);
-      if (signal?.aborted) abort();
-      else this.#flush();
-    });
+  /** Why waiting messages are not sent. */
+  get obstacle(): Error | undefined {
+    if (!this.#connection.up) return this.#connection.lost;
+    const blocked = this.#attached?.open && this.#pending.size < MAX_WINDOW;
+    return blocked ? new Error("the broker gives no credit") : undefined;
   }
 
-  /** Ends the link; what is on its way has its outcome. */
+  /** Sends a batch of the window, behind the earlier ones. */
+  async send(batch: readonly Entry[], ended: Promise<void>): Promise<void> {
+    for (const entry of batch) this.#waiting.add(entry);
+    this.#flush();
+    await ended;
+    // What is not sent any more is not kept until there is a connection again.
+    for (const entry of batch) this.#waiting.delete(entry);
+  }
+
+  /** Ends the link. Its messages have their outcomes already. */
   close(): void {
-    if (this.#closed) return;
-    this.#closed = true;
     this.#unwatch();
-    const closed = new BabelQueueError("closed", "the transport is closed");
-    this.#failWaiting(connectionError(this.#doing, closed));
-    this.#endAsUncertain(closed);
     this.#attached?.session.close();
     this.#attached = undefined;
   }
@@ -145,7 +102,7 @@ export class Publisher {
   }
 
   #flush(): void {
-    if (this.#waiting.size === 0 || this.#closed) return;
+    if (this.#waiting.size === 0) return;
     if (!this.#connection.up) {
       if (this.#connection.lost.fatal) this.#failWaiting(this.#connection.lost);
       return;
@@ -158,12 +115,13 @@ export class Publisher {
       // The client counts a message as sent a tick after it was handed over.
       if (attached.handed >= link.delivery_count + link.credit) return;
       this.#waiting.delete(entry);
+      if (entry.ended) continue;
       try {
         this.#pending.set(this.#transfer(link, entry.message), entry);
         entry.sent = true;
         attached.handed++;
       } catch (error) {
-        this.#end(entry, failed(this.#doing, error));
+        entry.end(failed(this.#doing, error), true);
       }
     }
   }
@@ -212,7 +170,7 @@ export class Publisher {
     const entry = delivery && this.#pending.get(delivery);
     if (entry === undefined) return;
     this.#pending.delete(delivery!);
-    this.#end(entry, outcome);
+    entry.end(outcome);
     this.#flush();
   }
 
@@ -230,75 +188,37 @@ export class Publisher {
       "the broker ended the link",
     );
     this.#connection.endSession(attached.session);
-    this.#endAsUncertain(error);
+    // The waiting messages end first, so that they get this error and not that of a follower.
     this.#failWaiting(this.#connection.failure(this.#doing, error));
+    this.#endAsUncertain(error);
   }
 
   #down(error: ConnectionError): void {
     this.#attached = undefined;
-    this.#endAsUncertain(error);
     if (error.fatal) this.#failWaiting(error);
+    this.#endAsUncertain(error);
   }
 
   /** Ends the sent messages as uncertain: the broker may or may not have them. */
   #endAsUncertain(cause: Error): void {
     const entries = [...this.#pending.values()];
     this.#pending.clear();
-    for (const entry of entries) this.#end(entry, uncertainOutcome(this.#doing, cause));
+    for (const entry of entries) entry.end(uncertainOutcome(this.#doing, cause));
   }
 
   #failWaiting(error: ConnectionError): void {
-    for (const entry of [...this.#waiting]) this.#end(entry, failed(this.#doing, error));
+    for (const entry of this.#waiting) entry.end(failed(this.#doing, error));
+    this.#waiting.clear();
   }
+}
 
-  #late(entry: Entry): PublishOutcome {
-    const late = new Error("no answer came in time");
-    if (entry.sent) return uncertainOutcome(this.#doing, late);
-    if (!this.#connection.up) return failed(this.#doing, this.#connection.lost);
-    const blocked = this.#attached?.open && this.#pending.size < MAX_WINDOW;
-    return failed(this.#doing, blocked ? new Error("the broker gives no credit") : late);
-  }
-
-  #end(entry: Entry, outcome: PublishOutcome): void {
-    if (entry.ended) return;
-    entry.ended = true;
-    // What is not sent any more is not kept until there is a connection again.
-    this.#waiting.delete(entry);
-    entry.batch.outcomes[entry.index] = outcome;
-    if (--entry.batch.left === 0) entry.batch.done();
-  }
+/** Returns the outcome of a message whose time is over, or whose transport closes. */
+export function outcomeOf(doing: string, cause: unknown, sent: boolean): PublishOutcome {
+  return sent ? uncertainOutcome(doing, cause) : failed(doing, cause);
 }
 
 function failed(doing: string, cause: unknown): PublishOutcome {
   if (isTooLarge(cause)) return tooLargeOutcome(doing, messageOf(cause), cause);
   if (!(cause instanceof ConnectionError)) return failedOutcome(doing, cause);
   return { status: "failed", error: connectionError(doing, cause) };
-}
-
-/** Longest wait for the confirmation of a copy or a record, in milliseconds. */
-const WRITE_TIMEOUT_MS = 20_000;
-
-/**
- * Sends what has to be there before an original is acknowledged.
- *
- * @param sender Gives the link to its queue; it may throw.
- * @param message The message.
- * @param clock The clock.
- * @param ended Ends the wait, as its time does.
- * @returns Undefined when the broker has it, else why that is not known. Contract: G36, X16.
- */
-export async function confirmed(
-  sender: () => Publisher,
-  message: AmqpOutgoing,
-  clock: Clock,
-  ended: AbortSignal,
-): Promise<Error | undefined> {
-  try {
-    const link = sender();
-    const send = (over: AbortSignal) => link.send([message], over);
-    const [outcome] = await withTimeout(WRITE_TIMEOUT_MS, clock, ended, send);
-    return outcome === undefined || outcome.status === "confirmed" ? undefined : outcome.error;
-  } catch (error) {
-    return asError(error);
-  }
 }

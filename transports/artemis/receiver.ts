@@ -164,10 +164,9 @@ export class Receiver {
    * Settles an arrival. rhea writes the settlements of one tick together.
    *
    * @param arrival A message of this link.
-   * @param outcome The disposition; undefined sends none.
+   * @param outcome The disposition.
    */
-  settle(arrival: Arrival, outcome: Outcome | undefined): void {
-    if (outcome === undefined) return;
+  settle(arrival: Arrival, outcome: Outcome): void {
     arrival.settled = true;
     this.#unsettled--;
     while (this.#span[0]?.settled) this.#span.shift();

@@ -1,32 +1,30 @@
 /**
- * The Artemis subscription receives and settles the messages of one queue.
+ * The Artemis source receives and settles the messages of one queue.
  *
  * @module
  */
 
 import {
   asError,
-  closedError,
+  type Book,
+  type BookEntry,
   type Delivery,
-  messageOf,
   type Outgoing,
   outgoingRecord,
+  type PublishWindow,
   settledWithin,
-  settleEach,
-  type SettleEntry,
   type Settlement,
   type SettleResult,
-  SettleWriteError,
-  type SignalOptions,
-  type SubscribeOptions,
-  type Subscription,
+  type Source,
+  type SourceSettlement,
   type TransportContext,
   unlessAborted,
 } from "@bq/core/transport";
+import { assertAddress } from "./admin.ts";
+import type { AmqpOutgoing } from "./client.ts";
 import { type BrokerConnection, SESSION_BUFFER } from "./connection.ts";
-import { connectionError, isTooLarge } from "./errors.ts";
+import { connectionError } from "./errors.ts";
 import { deliveryCount, type MessageOptions, toDelivery, toMessage } from "./message.ts";
-import { confirmed, type Publisher } from "./publisher.ts";
 import {
   accepted,
   type Arrival,
@@ -48,86 +46,70 @@ const MIN_SHARE = 0.25;
 /** Longest wait for the broker to take credit back, in milliseconds. */
 const DRAIN_TIMEOUT_MS = 5_000;
 
-/** The collaborators of a subscription. */
-export interface SubscriptionSetup {
-  readonly queue: string;
+/** The collaborators of a source. */
+export interface SourceSetup {
   readonly connection: BrokerConnection;
   readonly context: TransportContext;
-  readonly options: SubscribeOptions;
-  /** Most deliveries; a snapshot's are counted. */
-  readonly budget: number;
   /** The native message of each delivery, for a publish that continues one. */
   readonly natives: WeakMap<Delivery, Received>;
   /** Failed deliveries that the broker does not count. */
   readonly uncounted: Uncounted;
-  /** The link to a queue. */
-  sender(queue: string): Publisher;
-  /** Called when the subscription has ended. */
-  onClose(subscription: ArtemisSubscription): void;
+  /** Writes copies and records. */
+  readonly window: PublishWindow<AmqpOutgoing>;
 }
 
 /** Receives from and settles with one queue. It opens its link again after each loss. */
-export class ArtemisSubscription implements Subscription {
+export class ArtemisSource implements Source<Arrival> {
   readonly maxConcurrentReceives: number = MAX_CONCURRENT_RECEIVES;
   /**
    * One receive takes all free slots, so that another is left for those that become free later. Bench line:
    * "worker", with 100 handlers, over a link with 2 ms of latency, on Deno 0.93 with it and 0.70 without.
    */
   readonly receiveBatchSize: number = SESSION_BUFFER;
-  readonly #setup: SubscriptionSetup;
+  readonly maxDeliveries: number;
+  readonly #book: Book<Arrival>;
+  readonly #setup: SourceSetup;
   readonly #listener: ReceiverListener;
-  readonly #unsettled: Map<Delivery, Arrival> = new Map();
-  /** Deliveries that are settled as soon as a write is confirmed. */
-  readonly #replacing: Map<Delivery, Arrival> = new Map();
   readonly #waiters: Waiters;
-  readonly #writes: Set<Promise<unknown>> = new Set();
-  readonly #ending: () => void;
-  /** Aborted when nothing may be waited for any more. */
-  readonly #ended: AbortController = new AbortController();
   #window: Arrival[] = [];
   #receiver: Receiver | undefined;
   #opening: Promise<Receiver> | undefined;
   /** Links that get no more credit, until all their deliveries are settled. */
   readonly #retired: Set<Receiver> = new Set();
+  /** The rest of a snapshot; it bounds the credit. */
   #left: number;
-  #closing: Promise<void> | undefined;
 
-  /** @param setup Its options and collaborators. */
-  constructor(setup: SubscriptionSetup) {
+  /** @param maxDeliveries The size of a snapshot, else infinite. */
+  constructor(book: Book<Arrival>, setup: SourceSetup, maxDeliveries: number) {
+    this.#book = book;
     this.#setup = setup;
-    this.#left = setup.budget;
+    this.#left = this.maxDeliveries = maxDeliveries;
     this.#waiters = new Waiters(setup.context.clock, () => this.#deliver());
     this.#listener = {
       arrived: (arrival) => this.#arrived(arrival),
       gone: (receiver, error) => this.#gone(receiver, error),
     };
-    const { receiving } = setup.options;
-    this.#ending = (): void => void this.#stopReceiving();
-    receiving.addEventListener("abort", this.#ending, { once: true });
   }
 
   /** Opens the link. */
   async open(): Promise<void> {
     await this.#link();
-    if (this.#setup.options.receiving.aborted) this.#ending();
   }
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    const { queue, options, connection, context: { clock } } = this.#setup;
-    if (this.#over) throw closedError(`receive from '${queue}'`, "the subscription is closed");
-    const wanted = Math.min(max, this.#left);
-    if (options.receiving.aborted || wanted <= 0) return [];
+    const { connection, context: { clock } } = this.#setup;
+    const { queue, options, stopped } = this.#book;
     if (this.#window.length > 0) {
-      const deliveries = this.#take(wanted);
+      const deliveries = this.#take(max);
       if (this.#ahead > 0) this.#ask();
       return deliveries;
     }
     if (!connection.up) throw connectionError(`receive from '${queue}'`, connection.lost);
     const receiver = await this.#link();
-    if (options.receiving.aborted || this.#over) return [];
+    if (stopped.aborted) return [];
     const atOnce = waitMs <= 0 || options.snapshot;
     const { waiter, came } = this.#waiters.add(
-      wanted,
+      max,
       atOnce ? Infinity : clock.elapsed() + waitMs,
     );
     // An empty answer ends a snapshot, so it waits for a slow broker as long as the caller allows.
@@ -137,29 +119,16 @@ export class ArtemisSubscription implements Subscription {
     return await came;
   }
 
-  settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
-    return settleEach(batch, (delivery, settlement) => this.#settle(delivery, settlement));
-  }
-
-  async #settle(delivery: Delivery, settlement: Settlement): Promise<SettleResult> {
-    if (this.#over) {
-      const verb = `settle a message of '${delivery.queue}'`;
-      throw closedError(verb, "the subscription is closed");
-    }
-    const arrival = this.#unsettled.get(delivery);
-    if (arrival === undefined) return "expired";
+  settle(
+    entry: BookEntry<Arrival>,
+    settlement: SourceSettlement,
+  ): SettleResult | Promise<SettleResult> {
+    const { delivery, handle: arrival } = entry;
     switch (settlement.kind) {
       case "ack":
-        return this.#settled(delivery, arrival, accepted);
+        return this.#settled(arrival, accepted);
       case "return":
-        return this.#settled(delivery, arrival, released);
-      case "leave":
-        return this.#settled(delivery, arrival, undefined);
-      case "deadLetterNatively": {
-        const { reason, description = reason } = settlement;
-        const error = { condition: "amqp:internal-error", description };
-        return this.#settled(delivery, arrival, (native) => native.reject(error));
-      }
+        return this.#settled(arrival, released);
       case "retry": {
         const { attempts, delayMs } = settlement;
         const { received, receiver } = arrival;
@@ -168,17 +137,17 @@ export class ArtemisSubscription implements Subscription {
         const counts = attempts === deliveryCount(received) + 1 && uncounted.counts(received);
         if (delayMs <= 0 && counts) {
           uncounted.failed(delivery.queue, received, attempts, receiver);
-          return this.#settled(delivery, arrival, failed);
+          return this.#settled(arrival, failed);
         }
         const copy = { body: settlement.body, from: delivery, delayMs };
-        return await this.#replace(delivery, arrival, delivery.queue, copy);
+        return this.#replace(entry, delivery.queue, copy);
       }
       case "release": {
         const { delayMs } = settlement;
         // No handler failed, and the broker's own limit of deliveries is not there for that.
-        if (delayMs <= 0) return this.#settled(delivery, arrival, released);
+        if (delayMs <= 0) return this.#settled(arrival, released);
         const copy = { body: delivery.body, from: delivery, delayMs };
-        return await this.#replace(delivery, arrival, delivery.queue, copy);
+        return this.#replace(entry, delivery.queue, copy);
       }
       case "deadLetter": {
         const { queue, reason } = settlement;
@@ -188,55 +157,43 @@ export class ArtemisSubscription implements Subscription {
         const overrides = reason === "poison"
           ? { expires: false, attempts: delivery.counting.floor ?? 0 }
           : { expires: false };
-        return await this.#replace(delivery, arrival, queue, outgoing, overrides);
+        return this.#replace(entry, queue, outgoing, overrides);
       }
     }
   }
 
-  async close({ signal }: SignalOptions = {}): Promise<void> {
-    // The signal of a later call ends the wait of the first.
-    const abort = (): void => this.#ended.abort();
-    signal?.addEventListener("abort", abort, { once: true });
-    this.#closing ??= this.#close();
-    if (signal?.aborted) abort();
-    try {
-      await this.#closing;
-    } finally {
-      signal?.removeEventListener("abort", abort);
-    }
+  deadLetterNatively(
+    { handle }: BookEntry<Arrival>,
+    { reason, description = reason }: Extract<Settlement, { kind: "deadLetterNatively" }>,
+  ): SettleResult {
+    const error = { condition: "amqp:internal-error", description };
+    return this.#settled(handle, (native) => native.reject(error));
   }
 
-  get #over(): boolean {
-    return this.#closing !== undefined;
+  /** The broker would take it back with the link, but Qpid counts what it takes back like that. */
+  giveBack(arrival: Arrival): void {
+    arrival.receiver.settle(arrival, released);
   }
 
-  async #close(): Promise<void> {
-    const { options: { receiving }, onClose } = this.#setup;
-    receiving.removeEventListener("abort", this.#ending);
+  stop(): void {
     this.#waiters.end();
-    try {
-      await Promise.all([...this.#writes]);
-      // A broker that has fallen silent never opens it.
-      const opened = Promise.resolve(this.#opening).then(() => {}, () => {});
-      await unlessAborted(opened, this.#ended.signal, () => {});
-      const receivers = [this.#receiver, ...this.#retired].filter((one) => one !== undefined);
-      // The broker would take back what is unsettled with the links; but
-      // Qpid counts what it takes back like that.
-      for (const arrival of [...this.#window.splice(0), ...this.#unsettled.values()]) {
-        arrival.receiver.settle(arrival, released);
-      }
-      this.#unsettled.clear();
-      await Promise.all(receivers.map((receiver) => receiver.close(this.#ended.signal)));
-    } finally {
-      this.#ended.abort();
-      onClose(this);
-    }
+    for (const arrival of this.#window.splice(0)) this.giveBack(arrival);
+    if (this.#receiver !== undefined) void this.#drained(this.#receiver);
+  }
+
+  async close(): Promise<void> {
+    const { ended } = this.#book;
+    // A broker that has fallen silent never opens the link.
+    if (this.#opening) await unlessAborted(this.#opening, ended).catch(() => {});
+    const receivers = [this.#receiver, ...this.#retired].filter((one) => one !== undefined);
+    await Promise.all(receivers.map((receiver) => receiver.close(ended)));
   }
 
   /** The link that gets credit. */
   async #link(): Promise<Receiver> {
     if (this.#receiver !== undefined) return this.#receiver;
-    const { queue, connection } = this.#setup;
+    const { connection } = this.#setup;
+    const { queue } = this.#book;
     this.#opening ??= Receiver.open(queue, connection, this.#listener).then((receiver) => {
       this.#receiver = receiver;
       return receiver;
@@ -248,8 +205,8 @@ export class ArtemisSubscription implements Subscription {
 
   /** The part of the prefetch beyond the handlers. Bench line: "worker, 1 handler, prefetch 1,000 / rhea". */
   get #ahead(): number {
-    const { prefetch, concurrency = prefetch, receiving } = this.#setup.options;
-    return receiving.aborted ? 0 : Math.max(0, prefetch - concurrency);
+    const { prefetch, concurrency = prefetch } = this.#book.options;
+    return this.#book.stopped.aborted ? 0 : Math.max(0, prefetch - concurrency);
   }
 
   /** Gives credit for what is waited for, and for what may wait ahead of the handlers. */
@@ -273,9 +230,7 @@ export class ArtemisSubscription implements Subscription {
   }
 
   #arrived(arrival: Arrival): void {
-    if (this.#setup.options.receiving.aborted) {
-      return arrival.receiver.settle(arrival, released);
-    }
+    if (this.#book.stopped.aborted) return this.giveBack(arrival);
     this.#window.push(arrival);
     this.#deliver();
   }
@@ -291,16 +246,16 @@ export class ArtemisSubscription implements Subscription {
   }
 
   #take(max: number): readonly Delivery[] {
-    const { queue, uncounted } = this.#setup;
+    const { uncounted } = this.#setup;
+    const { queue } = this.#book;
     const taken = this.#window.splice(0, Math.min(max, this.#left));
     this.#left -= taken.length;
     return taken.map((arrival) => {
       const { received, receiver } = arrival;
       const count = uncounted.count(queue, received, deliveryCount(received), receiver);
       const delivery = toDelivery(queue, received, count);
-      this.#unsettled.set(delivery, arrival);
-      this.#setup.natives.set(delivery, arrival.received);
-      return delivery;
+      this.#setup.natives.set(delivery, received);
+      return this.#book.enter(delivery, arrival);
     });
   }
 
@@ -322,73 +277,47 @@ export class ArtemisSubscription implements Subscription {
     await settledWithin(receiver.drain(), timeoutMs, this.#setup.context.clock);
   }
 
-  async #stopReceiving(): Promise<void> {
-    const receiver = this.#receiver;
-    this.#deliver();
-    this.#waiters.answerAll();
-    for (const arrival of this.#window.splice(0)) {
-      arrival.receiver.settle(arrival, released);
-    }
-    if (receiver !== undefined) await this.#drained(receiver);
-  }
-
   /** The deliveries of a lost link are the broker's again. Contract: X18. */
   #gone(receiver: Receiver, error: Error): void {
-    const { lost } = this.#setup.options;
     this.#retired.delete(receiver);
     const active = receiver === this.#receiver;
     if (active) this.#receiver = undefined;
     this.#window = this.#window.filter((arrival) => arrival.receiver !== receiver);
-    for (const deliveries of [this.#unsettled, this.#replacing]) {
-      for (const [delivery, arrival] of [...deliveries]) {
-        if (arrival.receiver !== receiver) continue;
-        deliveries.delete(delivery);
-        lost(delivery, error);
-      }
-    }
+    this.#book.lose(error, (arrival) => arrival.receiver === receiver);
     if (active) {
-      this.#waiters.answerAll(connectionError(`receive from '${this.#setup.queue}'`, error));
+      this.#waiters.answerAll(connectionError(`receive from '${this.#book.queue}'`, error));
     }
   }
 
   /** Settles a delivery, and closes a retired link after its last one. */
-  #settled(delivery: Delivery, arrival: Arrival, outcome: Outcome | undefined): "settled" {
-    this.#unsettled.delete(delivery);
+  #settled(arrival: Arrival, outcome: Outcome): "settled" {
     const { receiver } = arrival;
     receiver.settle(arrival, outcome);
     if (this.#retired.has(receiver) && receiver.idle) {
       this.#retired.delete(receiver);
-      void receiver.close(this.#ended.signal);
+      void receiver.close(this.#book.ended);
     }
     return "settled";
   }
 
   /** Writes what takes the message's place, and then acknowledges it. Contract: G36, X13, X16. */
   async #replace(
-    delivery: Delivery,
-    arrival: Arrival,
+    entry: BookEntry<Arrival>,
     queue: string,
     outgoing: Outgoing,
     overrides?: MessageOptions,
-  ): Promise<"settled" | "expired"> {
-    const { sender, context: { clock } } = this.#setup;
-    const message = toMessage(outgoing, clock.now(), arrival.received, overrides);
-    const write = confirmed(() => sender(queue), message, clock, this.#ended.signal);
-    this.#unsettled.delete(delivery);
-    this.#replacing.set(delivery, arrival);
-    this.#writes.add(write);
-    const error = await write;
-    this.#writes.delete(write);
+  ): Promise<SettleResult> {
+    const { window, context: { clock } } = this.#setup;
+    const { handle: arrival } = entry;
+    const ours = await this.#book.write(entry, queue, (over) => {
+      assertAddress(queue);
+      return window.publish(
+        queue,
+        [toMessage(outgoing, clock.now(), arrival.received, overrides)],
+        over,
+      );
+    });
     // The link may have gone meanwhile: then the message comes again, beside what was written.
-    const ours = this.#replacing.delete(delivery);
-    if (error !== undefined) {
-      if (ours) this.#unsettled.set(delivery, arrival);
-      const what = queue === delivery.queue ? "the copy of a message" : "a record";
-      throw new SettleWriteError(`Cannot write ${what} to '${queue}': ${messageOf(error)}`, {
-        cause: error,
-        tooLarge: isTooLarge(error),
-      });
-    }
-    return ours ? this.#settled(delivery, arrival, accepted) : "expired";
+    return ours ? this.#settled(arrival, accepted) : "expired";
   }
 }

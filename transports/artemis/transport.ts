@@ -1,36 +1,27 @@
 /**
- * The transport on Artemis: it ties connection, publishers and subscriptions together.
+ * The driver of Artemis: it ties connection, publishers and subscriptions together.
  *
  * @module
  */
 
 import {
-  cannotOpen,
   type Capabilities,
-  type Delivery,
-  type DiagnoseOptions,
-  type Finding,
-  firstOf,
-  notOpen,
-  type Outgoing,
+  defineTransport,
+  type Driver,
+  type DriverAdmin,
   type Peeked,
   type PeekOptions,
-  type PublishOutcome,
+  PublishWindow,
   type QueueSize,
   Refusals,
   refuseCursor,
-  refuseDelays,
-  type SettlementPolicy,
-  type SignalOptions,
-  type SubscribeOptions,
-  type Subscription,
   type Transport,
   type TransportContext,
   watchCredentials,
-  withDeprecatedCalls,
   withTimeout,
 } from "@bq/core/transport";
 import { assertAddress, browse, isMissing, listQueues, sizeOf } from "./admin.ts";
+import type { AmqpOutgoing } from "./client.ts";
 import { BrokerConnection, type Dialler } from "./connection.ts";
 import { diagnose, schedulerFaults } from "./diagnose.ts";
 import { dial, unanswered } from "./dial.ts";
@@ -38,10 +29,9 @@ import { REFUSAL_TIMEOUT_MS } from "./errors.ts";
 import { toMessage } from "./message.ts";
 import { type ArtemisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { artemisPolicy } from "./policy.ts";
-import { Publisher } from "./publisher.ts";
-import { Uncounted } from "./receiver.ts";
-import { ArtemisSubscription } from "./subscription.ts";
-import type { Received } from "./wire/decode.ts";
+import { BATCH_LIMITS, outcomeOf, Publisher } from "./publisher.ts";
+import { type Arrival, Uncounted } from "./receiver.ts";
+import { ArtemisSource, type SourceSetup } from "./subscription.ts";
 
 /**
  * Links to queues that are kept while nothing is on its way to them. Each has a session, and some
@@ -87,203 +77,144 @@ export interface ArtemisTransport extends Transport {
  * ```
  */
 export function artemis(options: string | ArtemisOptions = {}): ArtemisTransport {
-  return withDeprecatedCalls(
-    new OnArtemis(resolveOptions(typeof options === "string" ? { url: options } : options)),
-  );
+  const resolved = resolveOptions(typeof options === "string" ? { url: options } : options);
+  const { scheduler } = resolved;
+  // It lasts over attempts to open.
+  let refusals: Refusals | undefined;
+  const driver: Driver<Open, Arrival> = {
+    name: "artemis",
+    title: "Artemis",
+    capabilities: capabilitiesOf(scheduler),
+    policy: artemisPolicy({ scheduler }),
+    checkName: assertAddress,
+    async open(context, { signal, closed }) {
+      refusals ??= new Refusals(context.clock, REFUSAL_TIMEOUT_MS);
+      return partsOf(await connect(resolved, context, refusals, signal), context, closed);
+    },
+    publish({ window, natives, context }, queue, messages, signal) {
+      const nowMs = context.clock.now();
+      const written = messages.map((one) =>
+        toMessage(one, nowMs, one.from && natives.get(one.from))
+      );
+      return window.publish(queue, written, signal);
+    },
+    async listen(open, book) {
+      const { connection, context: { clock } } = open;
+      const size = book.options.snapshot ? await sizeOf(connection, clock, book.queue) : undefined;
+      const source = new ArtemisSource(book, open, size?.ready ?? Infinity);
+      await source.open();
+      return source;
+    },
+    admin: adminOf(scheduler),
+    close({ connection, senders, context }, signal) {
+      for (const sender of senders.values()) sender.close();
+      return withTimeout(CLOSE_TIMEOUT_MS, context.clock, signal, (over) => connection.close(over));
+    },
+  };
+  return defineTransport(driver) as ArtemisTransport;
 }
 
-class OnArtemis implements ArtemisTransport {
-  readonly name: string = "artemis";
-  readonly capabilities: Capabilities;
-  readonly policy: SettlementPolicy;
-  readonly #options: ResolvedOptions;
-  readonly #senders: Map<string, Publisher> = new Map();
-  readonly #subscriptions: Set<ArtemisSubscription> = new Set();
-  readonly #natives: WeakMap<Delivery, Received> = new WeakMap();
-  readonly #uncounted: Uncounted = new Uncounted();
-  readonly #closing: AbortController = new AbortController();
-  /** It lasts over attempts to open. */
-  #refusals: Refusals | undefined;
-  #context: TransportContext | undefined;
-  #broker: BrokerConnection | undefined;
+/** The parts of an open transport. */
+interface Open extends SourceSetup {
+  readonly senders: ReadonlyMap<string, Publisher>;
+}
 
-  constructor(options: ResolvedOptions) {
-    const { scheduler } = options;
-    this.#options = options;
-    this.policy = artemisPolicy({ scheduler });
-    this.capabilities = Object.freeze({
-      headers: true,
-      publishDelay: Object.freeze(
-        scheduler ? { kind: "native" } : {
-          kind: "none",
-          why: "`scheduler: false` says that the broker cannot delay a message",
-        },
-      ),
-      order: "queue",
-      keys: false,
-      nativeCount: true,
-      versionGate: true,
-      leases: false,
-      peek: true,
-      size: true,
-    });
-  }
-
-  async open(context: TransportContext, options: SignalOptions = {}): Promise<void> {
-    const closing = this.#closing.signal;
-    if (closing.aborted || this.#context !== undefined) {
-      throw cannotOpen("Artemis", closing.aborted);
-    }
-    options.signal?.throwIfAborted();
-    this.#context = context;
-    const { signal, end } = firstOf([options.signal, closing]);
-    const { client: given, target: peer } = this.#options;
-    const target = { ...peer, login: watchCredentials(peer.login, context) };
-    const refusals = this.#refusals ??= new Refusals(context.clock, REFUSAL_TIMEOUT_MS);
-    const dialler: Dialler = {
-      dial: (end, lost) => dial(target, end, lost),
-      unanswered: () => unanswered(target),
-      asksCredentials: typeof target.login === "function",
-    };
-    const broker = new BrokerConnection(
-      context,
-      given === undefined ? dialler : undefined,
-      refusals,
-    );
-    try {
-      if (given === undefined) await broker.open(signal);
-      else await broker.adopt(given, signal);
-    } catch (error) {
-      this.#context = undefined;
-      throw error;
-    } finally {
-      end();
-    }
-    this.#broker = broker;
-    for (const { message, cure } of schedulerFaults(broker, this.#options.scheduler)) {
-      context.emit({ type: "warning", code: "noScheduler", message: `${message}; ${cure}` });
-    }
-  }
-
-  async publish(
-    queue: string,
-    messages: readonly Outgoing[],
-    options: SignalOptions = {},
-  ): Promise<readonly PublishOutcome[]> {
-    const { context: { clock } } = this.#open(`publish to '${queue}'`);
-    assertAddress(queue);
-    refuseDelays(queue, messages, this.capabilities.publishDelay);
-    options.signal?.throwIfAborted();
-    const nowMs = clock.now();
-    // Closing ends what is under way in every sender, with or without a signal.
-    return await this.#sender(queue).send(
-      messages.map((message) => toMessage(message, nowMs, this.#nativeOf(message))),
-      options.signal,
-    );
-  }
-
-  async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
-    const { context, broker } = this.#open(`subscribe to '${queue}'`);
-    assertAddress(queue);
-    const budget = options.snapshot ? (await sizeOf(broker, context.clock, queue)).ready : Infinity;
-    const subscription = new ArtemisSubscription({
-      queue,
-      connection: broker,
-      context,
-      options,
-      budget,
-      natives: this.#natives,
-      uncounted: this.#uncounted,
-      sender: (to) => this.#sender(to),
-      onClose: (closed) => this.#subscriptions.delete(closed),
-    });
-    this.#subscriptions.add(subscription);
-    try {
-      await subscription.open();
-    } catch (error) {
-      await subscription.close();
-      throw error;
-    }
-    return subscription;
-  }
-
-  async *peek(queue: string, options: PeekOptions = {}): AsyncIterable<Peeked> {
-    const { context, broker } = this.#open(`peek at '${queue}'`);
-    assertAddress(queue);
-    refuseCursor(queue, options.after);
-    const missing = await isMissing(broker, context.clock, `peek at '${queue}'`, queue).catch(
-      (error) => {
-        // Without the management nothing tells whether the queue exists.
-        if (error.code !== "unsupported") throw error;
+function capabilitiesOf(scheduler: boolean): Capabilities {
+  return Object.freeze({
+    headers: true,
+    publishDelay: Object.freeze(
+      scheduler ? { kind: "native" } : {
+        kind: "none",
+        why: "`scheduler: false` says that the broker cannot delay a message",
       },
-    );
-    if (missing) return;
-    yield* browse(broker, context.clock, queue, options.max ?? 100);
-  }
+    ),
+    order: "queue",
+    keys: false,
+    nativeCount: true,
+    versionGate: true,
+    leases: false,
+    peek: true,
+    size: true,
+  });
+}
 
-  async *queues({ signal }: SignalOptions = {}): AsyncIterable<string> {
-    const { context, broker } = this.#open("list the queues");
-    yield* listQueues(broker, context.clock, signal);
+async function connect(
+  { client: given, target: peer, scheduler }: ResolvedOptions,
+  context: TransportContext,
+  refusals: Refusals,
+  signal: AbortSignal,
+): Promise<BrokerConnection> {
+  const target = { ...peer, login: watchCredentials(peer.login, context) };
+  const dialler: Dialler = {
+    dial: (end, lost) => dial(target, end, lost),
+    unanswered: () => unanswered(target),
+    asksCredentials: typeof target.login === "function",
+  };
+  const broker = new BrokerConnection(context, given === undefined ? dialler : undefined, refusals);
+  if (given === undefined) await broker.open(signal);
+  else await broker.adopt(given, signal);
+  for (const { message, cure } of schedulerFaults(broker, scheduler)) {
+    context.emit({ type: "warning", code: "noScheduler", message: `${message}; ${cure}` });
   }
+  return broker;
+}
 
-  async diagnose(options: DiagnoseOptions): Promise<readonly Finding[]> {
-    const { context, broker } = this.#open("check the broker");
-    return await diagnose(broker, context.clock, this.#options.scheduler, options);
-  }
+function partsOf(
+  connection: BrokerConnection,
+  context: TransportContext,
+  closed: AbortSignal,
+): Open {
+  const senders = new Map<string, Publisher>();
+  const window = new PublishWindow<AmqpOutgoing>({
+    closed,
+    limits: BATCH_LIMITS,
+    unitOf: () => "the whole queue",
+    send(queue, batch, ended) {
+      if (!senders.has(queue)) {
+        dropIdle(senders);
+        senders.set(queue, new Publisher(queue, connection));
+      }
+      return senders.get(queue)!.send(batch, ended);
+    },
+    obstacleOf: (queue) => closed.aborted ? undefined : senders.get(queue)?.obstacle,
+    outcomeOf,
+  });
+  return {
+    connection,
+    context,
+    window,
+    senders,
+    natives: new WeakMap(),
+    uncounted: new Uncounted(),
+  };
+}
 
-  async size(queue: string): Promise<QueueSize> {
-    const { context, broker } = this.#open(`count '${queue}'`);
-    assertAddress(queue);
-    return await sizeOf(broker, context.clock, queue);
+/** A client that answers to ever new queues would gather links without end. */
+function dropIdle(senders: Map<string, Publisher>): void {
+  if (senders.size < MAX_IDLE_SENDERS) return;
+  for (const [queue, sender] of senders) {
+    if (!sender.idle) continue;
+    sender.close();
+    senders.delete(queue);
+    return;
   }
+}
 
-  async close(options: SignalOptions = {}): Promise<void> {
-    await Promise.allSettled([...this.#subscriptions].map((one) => one.close(options)));
-    this.#closing.abort();
-    for (const sender of this.#senders.values()) sender.close();
-    this.#senders.clear();
-    const { clock } = this.#context ?? {};
-    const broker = this.#broker;
-    this.#broker = undefined;
-    this.#context = undefined;
-    if (broker === undefined || clock === undefined) return;
-    await withTimeout(CLOSE_TIMEOUT_MS, clock, options.signal, (over) => broker.close(over));
-  }
-
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.close();
-  }
-
-  #open(verb: string): { context: TransportContext; broker: BrokerConnection } {
-    if (this.#context !== undefined && this.#broker !== undefined) {
-      return { context: this.#context, broker: this.#broker };
-    }
-    throw notOpen(verb, "Artemis", this.#closing.signal.aborted);
-  }
-
-  #sender(queue: string): Publisher {
-    assertAddress(queue);
-    let sender = this.#senders.get(queue);
-    if (sender === undefined) {
-      this.#dropIdle();
-      sender = new Publisher(queue, this.#broker!);
-      this.#senders.set(queue, sender);
-    }
-    return sender;
-  }
-
-  #nativeOf({ from }: Outgoing): Received | undefined {
-    return from && this.#natives.get(from);
-  }
-
-  /** A client that answers to ever new queues would gather links without end. */
-  #dropIdle(): void {
-    if (this.#senders.size < MAX_IDLE_SENDERS) return;
-    for (const [queue, sender] of this.#senders) {
-      if (!sender.idle) continue;
-      sender.close();
-      this.#senders.delete(queue);
-      return;
-    }
-  }
+function adminOf(scheduler: boolean): DriverAdmin<Open> {
+  return {
+    async *peek({ connection, context: { clock } }, queue, { after, max = 100 }) {
+      refuseCursor(queue, after);
+      const missing = await isMissing(connection, clock, `peek at '${queue}'`, queue).catch(
+        (error) => {
+          // Without the management nothing tells whether the queue exists.
+          if (error.code !== "unsupported") throw error;
+        },
+      );
+      if (!missing) yield* browse(connection, clock, queue, max);
+    },
+    queues: ({ connection, context }, signal) => listQueues(connection, context.clock, signal),
+    diagnose: ({ connection, context }, given) =>
+      diagnose(connection, context.clock, scheduler, given),
+    size: ({ connection, context }, queue) => sizeOf(connection, context.clock, queue),
+  };
 }

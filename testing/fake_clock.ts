@@ -106,6 +106,8 @@ export function fakeClock(startMs: number = 1_760_000_000_000): FakeClock {
       const targetMs = nowMs + ms;
       // Real timers of 0 have their turn too, but not between the sleeps: they would take too long.
       await systemClock.sleep(0);
+      // A timer can fire before a sleep of 0 ends, and what follows that sleep may sleep again.
+      if (yields > 0) await settle();
       for (let next = sleepers[0]; next && next.dueMs <= targetMs; next = sleepers[0]) {
         nowMs = Math.max(nowMs, next.dueMs);
         next.end();

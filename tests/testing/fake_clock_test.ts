@@ -92,3 +92,19 @@ test("fakeClock().advance() refuses an invalid duration", async () => {
   await assert.rejects(clock.advance(Infinity), /Cannot advance the clock by Infinity ms/);
   await clock.advance(0);
 });
+
+test("fakeClock().advance() ends a sleep that begins after sleeps of 0", async () => {
+  const clock = fakeClock(0);
+  const work = (async () => {
+    for (let turn = 0; turn < 50; turn++) {
+      await clock.sleep(0);
+      // Slow turns, as on a busy machine: a real timer of 0 fires before the last of them.
+      for (const startMs = performance.now(); performance.now() - startMs < 0.2;);
+    }
+    await clock.sleep(100);
+    return clock.now();
+  })();
+  await clock.advance(1_000);
+  assert.equal(clock.pending, 0);
+  assert.equal(await work, 100);
+});

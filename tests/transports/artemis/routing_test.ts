@@ -97,7 +97,10 @@ live("an event names an address that others made multicast, and the remedy", asy
       address: fixture.queue,
       "routing-type": "ANYCAST",
     }),
-  );
+  ).catch((error) => {
+    // The worker's next attempt can fall between the two steps, and then it has made the anycast queue.
+    assert.match(error.message, /AMQ229019/);
+  });
   const came = Promise.withResolvers<void>();
   bq.handle("urn:babel:shop:later", () => came.resolve());
   await fixture.peer.send(fixture.queue, { body: B0.replace(U, "urn:babel:shop:later") }, []);

@@ -63,6 +63,8 @@ export interface ConsumerEvents {
     memberId: string,
     partitions: readonly TopicPartition[],
   ): readonly PartitionOffset[];
+  /** The offset that was fetched is not in the log: the next records may lie below it, and are new. */
+  outOfRange?(partition: TopicPartition): void;
   /**
    * Records of one partition, in order. `nextOffset` is where the partition goes on; without a record
    * what was before it is nothing to be handled, such as a transaction that was aborted.

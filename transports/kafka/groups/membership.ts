@@ -220,6 +220,7 @@ export class Membership {
     const events: ConsumerEvents = {
       ...(this.#setup.joining && { joining }),
       assigned: (memberId, partitions) => this.receiving.assigned(memberId, partitions),
+      outOfRange: (partition) => this.receiving.outOfRange(partition),
       records: (partition, records, next) => {
         this.#refusals.forget(this.#setup.doing);
         this.#setup.received?.(records);

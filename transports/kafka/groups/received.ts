@@ -122,6 +122,12 @@ export class ReceivedRecords {
     return goOn;
   }
 
+  /** The log does not hold the position, so lower offsets are no repeats from before a join. */
+  outOfRange(place: TopicPartition): void {
+    const state = this.#partitions.get(keyOf(place));
+    if (state !== undefined) state.caughtUp = true;
+  }
+
   /** Adds fetched records; returns a promise when the partition is to be paused until it resolves. */
   records(
     place: TopicPartition,

@@ -78,7 +78,7 @@ export class KafkajsMember implements KafkaConsumer {
       made: (cluster) => {
         // At each join a member clears the offsets of its group, also those of a member on another topic.
         cluster.committedOffsetsByGroup = new Map();
-        readFetches(cluster, (from, raw) => this.#read(from, raw));
+        readFetches(cluster, (from, raw) => this.#read(from, raw), (error) => this.#refused(error));
         if (setup.events.joining) beforeJoin(cluster, setup.events.joining);
       },
       refreshed: (topics) => this.#looked(topics),
@@ -241,6 +241,13 @@ export class KafkajsMember implements KafkaConsumer {
       this.#pause(from, this.#setup.clock.sleep(LOOK_INTERVAL_MS, this.#ended.signal));
     }
     return read;
+  }
+
+  /** The client starts a partition again by itself when its offset is not in the log, and tells nobody. */
+  #refused(error: Error): void {
+    if (error.name !== "KafkaJSOffsetOutOfRange" || this.#over) return;
+    const { topic, partition } = error as Error & TopicPartition;
+    this.#setup.events.outOfRange?.({ topic, partition });
   }
 
   /** Fetches nothing of a partition until then. */

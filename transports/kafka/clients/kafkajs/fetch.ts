@@ -72,13 +72,16 @@ interface Broker {
   fetch(request: FetchRequest): Promise<unknown>;
 }
 
+type Failed = (error: Error) => void;
+
 /**
  * Reads the records of a consumer from now on.
  *
  * @param cluster The consumer's cluster.
  * @param read Reads the batches of a partition.
+ * @param failed Sees the error of a fetch before the client does.
  */
-export function readFetches(cluster: KafkajsCluster, read: Read): void {
+export function readFetches(cluster: KafkajsCluster, read: Read, failed?: Failed): void {
   const find = cluster.findBroker;
   if (typeof find !== "function") return;
   const known = new WeakSet<KafkajsBroker>();
@@ -86,13 +89,13 @@ export function readFetches(cluster: KafkajsCluster, read: Read): void {
     const broker = await find.call(cluster, node);
     if (!known.has(broker)) {
       known.add(broker);
-      onBroker(broker as unknown as Broker, read);
+      onBroker(broker as unknown as Broker, read, failed);
     }
     return broker;
   };
 }
 
-function onBroker(broker: Broker, read: Read): void {
+function onBroker(broker: Broker, read: Read, failed: Failed | undefined): void {
   const { fetch } = broker;
   if (typeof fetch !== "function" || typeof broker.lookupRequest !== "function") return;
   let own: Lookup | undefined;
@@ -102,7 +105,9 @@ function onBroker(broker: Broker, read: Read): void {
       own = lookedUp(broker.lookupRequest, read);
       broker.lookupRequest = own;
     }
-    return fetch.call(broker, request);
+    const fetching = fetch.call(broker, request);
+    if (failed !== undefined) fetching.catch(failed);
+    return fetching;
   };
 }
 

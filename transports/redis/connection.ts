@@ -12,6 +12,7 @@ import {
   settledWithin,
   SupervisedConnection,
   type TransportContext,
+  withTimeout,
 } from "@bq/core/transport";
 import {
   type ClientFactory,
@@ -41,6 +42,8 @@ export const DIAL_TIMEOUT_MS = 5_000;
 const USER_DIAL_TIMEOUT_MS = 10_000;
 /** Time-out of closing the sockets, in milliseconds. */
 const CLOSE_TIMEOUT_MS = 500;
+/** Longest wait for the open replies of a server that the transport leaves, in milliseconds. */
+const LEAVE_TIMEOUT_MS = 2_000;
 /** Interval of the check that the server is still the master, in milliseconds. */
 const ROLE_INTERVAL_MS = 2_500;
 
@@ -68,6 +71,10 @@ export class BrokerConnection {
   /** True from the end of the user's client until its user connects it again. No dial runs meanwhile. */
   #suspended = false;
   #checkingRole = false;
+  /** Number of commands without a reply. */
+  #due = 0;
+  /** The client whose last replies are awaited before a reconnect. It gets no more commands. */
+  #leaving: RedisClient | undefined;
   #stopListening: (() => void) | undefined;
   #opened = false;
   #userClientUp = true;
@@ -91,7 +98,7 @@ export class BrokerConnection {
   /** True when a command would be sent now. */
   get up(): boolean {
     const client = this.#supervised.current;
-    return client !== undefined && client.connected !== false;
+    return client !== undefined && client !== this.#leaving && client.connected !== false;
   }
 
   /** True when `dial` can open a second connection. */
@@ -149,7 +156,7 @@ export class BrokerConnection {
 
   /** Reconnects when an error text in a script's reply shows that the server is not the master. */
   checkErrorText(text: string): void {
-    if (text !== "" && errorKindOfText(text) === "redial") this.#reconnect(new Error(text));
+    if (text !== "" && errorKindOfText(text) === "redial") void this.#leave(new Error(text));
   }
 
   /** Resolves when the connection is up, the user's client has ended, or the signal aborts. */
@@ -167,16 +174,17 @@ export class BrokerConnection {
     if (!this.up) return Promise.reject(this.unsent());
     const client = this.#supervised.current!;
     const reply = callClient(client, args, key);
+    this.#due++;
     this.#watchdog?.sent();
     return reply.then(this.#answered, (error) => {
-      this.#watchdog?.answered();
+      this.#answered(null);
       if (script !== undefined && isUnknownScript(error)) {
         return this.call(["EVAL", script.source, ...args.slice(2)], key);
       }
       // A token expired, or a cluster client dialled a node with the old password.
       const staleLogin = this.#source.rotates && isLoginRefused(error);
       const current = client === this.#supervised.current;
-      if (current && (staleLogin || errorKindOf(error) === "redial")) this.#reconnect(error);
+      if (current && (staleLogin || errorKindOf(error) === "redial")) void this.#leave(error);
       throw staleLogin ? this.unsent() : error;
     });
   }
@@ -244,6 +252,7 @@ export class BrokerConnection {
 
   readonly #answered = (reply: RedisReply): RedisReply => {
     this.#watchdog?.answered();
+    if (--this.#due === 0 && this.#leaving !== undefined) this.#supervised.notify();
     return reply;
   };
 
@@ -257,6 +266,26 @@ export class BrokerConnection {
       destroy: (client) => void (user ?? this.destroy(client)),
       emit: (event) => this.#changed(event),
     });
+  }
+
+  /**
+   * Reconnects when the server has answered the open commands. It refuses them too, so a publish among
+   * them can be sent again. Without its reply it would be uncertain.
+   */
+  async #leave(cause: Error): Promise<void> {
+    if (!this.up || !this.#canReconnect) return;
+    const client = this.#leaving = this.#supervised.current;
+    this.#lastError = cause;
+    const isOver = (): boolean => this.#due === 0 || client !== this.#supervised.current;
+    await withTimeout(
+      LEAVE_TIMEOUT_MS,
+      this.#context.clock,
+      this.#closed.signal,
+      (over) => this.#supervised.until(isOver, over),
+    );
+    if (client === this.#supervised.current) this.#reconnect(cause);
+    this.#leaving = undefined;
+    this.#supervised.notify();
   }
 
   #reconnect(cause: Error): void {
@@ -326,7 +355,7 @@ export class BrokerConnection {
       const cluster = this.#supervised.current?.cluster === true;
       if (!this.up) continue;
       await this.#role.assertMaster({ cluster, call: (args) => this.call(args) }).catch((error) => {
-        if (!signal.aborted && errorKindOf(error) === "redial") this.#reconnect(error);
+        if (errorKindOf(error) === "redial") void this.#leave(error);
       });
     }
     this.#checkingRole = false;

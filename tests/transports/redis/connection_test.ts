@@ -6,9 +6,10 @@
 
 import assert from "node:assert/strict";
 import { type AddressInfo, createServer, type Socket } from "node:net";
+import { setImmediate } from "node:timers";
 import { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
-import { redis, type RedisOptions } from "@bq/redis";
+import { redis, type RedisClient, type RedisOptions } from "@bq/redis";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { latin, latinText } from "../../fixtures/bytes.ts";
 import {
@@ -195,6 +196,42 @@ for (const layout of LAYOUTS) {
     });
   }, { ignore });
 }
+
+test("a publish that a replica refuses is sent again, although its reply comes late", async () => {
+  const server = await startRedis({ own: true });
+  const inner = await RespClient.connect(server.port);
+  let dials = 0;
+  const client: RedisClient = {
+    async call(args) {
+      const dial = dials;
+      const [reply] = await Promise.allSettled([inner.call(...args)]);
+      if (args[1] === "late") await new Promise((resolve) => setImmediate(resolve));
+      if (dial !== dials) throw new Error("Connection is closed.");
+      if (reply.status === "rejected") throw reply.reason;
+      return reply.value as never;
+    },
+    redial() {
+      dials++;
+      void inner.call("REPLICAOF", "NO", "ONE");
+    },
+  };
+  const transport = redis({ client });
+  try {
+    await transport.open({ clock: systemClock, random: () => 0, bytes: randomBytes, emit() {} });
+    await inner.call("REPLICAOF", "127.0.0.1", `${broker().port}`);
+    const queues = ["early", "late"];
+    const outcomes = await Promise.all(
+      queues.map((queue) => transport.publish(queue, [{ body: latin("{}") }])),
+    );
+    assert.deepEqual(outcomes.flat(), [{ status: "confirmed" }, { status: "confirmed" }]);
+    assert.equal(dials, 1);
+    for (const queue of queues) assert.equal(await inner.call("LLEN", queue), 1);
+  } finally {
+    await transport.close();
+    await inner.close();
+    await server.stop();
+  }
+}, { ignore });
 
 /** No replica is there, so that every write is refused with NOREPLICAS. */
 async function refuseWrites(admin: RespClient, refuse: boolean): Promise<void> {

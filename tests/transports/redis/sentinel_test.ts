@@ -95,6 +95,8 @@ sentinelTest(
     await eventually(async () => (await transport.size(queue)).inFlight === 1);
     const server = await RespClient.connect(master.port);
     // Wait for the replica: a failover loses writes that it does not have.
+    // WAIT covers only what came before the last write of its own connection.
+    await server.call("SET", `${queue}:mark`, "1");
     assert.equal(await server.call("WAIT", 1, 20_000), 1);
     await server.close();
     await master.kill();

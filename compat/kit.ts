@@ -11,6 +11,8 @@ import {
   type Outcome as CurrentOutcome,
   type Subject,
 } from "../runtime/decide.ts";
+import type { Clock } from "../core/clock.ts";
+import { firstOf, sleep } from "../transports/kit/time_outs.ts";
 import type { Settlement } from "../transports/kit/transport.ts";
 import { currentPolicy } from "./transport.ts";
 import type { SettlementPolicy } from "./transport_types.ts";
@@ -28,6 +30,32 @@ export {
   /** @deprecated Use `withTimeout`. */
   withTimeout as within,
 } from "../transports/kit/time_outs.ts";
+
+/**
+ * Waits for a promise, at most until the signal aborts.
+ *
+ * @deprecated Use `firstOf(promise, signal, otherwise)`.
+ */
+export function unlessAborted<T, U = never>(
+  promise: Promise<T>,
+  signal: AbortSignal | undefined,
+  otherwise?: (reason: unknown) => U,
+): Promise<T | U> {
+  return firstOf(promise, signal, otherwise);
+}
+
+/**
+ * Waits for a promise at most `ms` milliseconds, and returns true when it ended in time.
+ *
+ * @deprecated Use `sleep(clock, ms, promise)`.
+ */
+export function settledWithin(
+  promise: Promise<unknown>,
+  ms: number,
+  clock: Clock,
+): Promise<boolean> {
+  return sleep(clock, ms, promise);
+}
 
 /**
  * Values that belong to objects.

@@ -8,7 +8,7 @@ import { BabelQueueError, DeferError, DependencyError } from "../core/errors.ts"
 import { attempt, codeOf, messageOf } from "../core/thrown.ts";
 import { uuid } from "../core/uuid.ts";
 import { deliveryOf, type HandlerContext } from "../runtime/context.ts";
-import { settledWithin } from "../transports/kit/time_outs.ts";
+import { sleep } from "../transports/kit/time_outs.ts";
 import { isOfTheMessage } from "./message_faults.ts";
 import type { ResolvedIdempotentOptions } from "./options.ts";
 import { type ClaimingStore, type ClaimResult, isUsableId, type MaybePromise } from "./store.ts";
@@ -133,7 +133,7 @@ async function inTime<T>(
   answer: MaybePromise<T>,
   { storeTimeoutMs, clock }: ResolvedIdempotentOptions,
 ): Promise<T> {
-  if (answer instanceof Promise && !await settledWithin(answer, storeTimeoutMs, clock)) {
+  if (answer instanceof Promise && !await sleep(clock, storeTimeoutMs, answer)) {
     throw new DependencyError(`no answer within storeTimeoutMs, which is ${storeTimeoutMs}`);
   }
   return await answer;

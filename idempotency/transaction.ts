@@ -7,7 +7,7 @@
 import type { JsonObject } from "../core/envelope.ts";
 import { deliveryOf, type Handler, type HandlerContext } from "../runtime/context.ts";
 import type { SqlTransaction } from "../sql/executor.ts";
-import { abortable, issue } from "../transports/kit/time_outs.ts";
+import { firstOf, issue } from "../transports/kit/time_outs.ts";
 import { type Claim, claimed, claimOf, lostClaim, storeFailed } from "./claims.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
 import { CLAIMING } from "./plugin.ts";
@@ -84,7 +84,8 @@ async function transact<Client>(
     await store.executor.transaction(async (tx) => {
       begun = tx;
       // An executor of the user may ignore the signal.
-      await abortable(issue(async () => await handle(tx)), signal, () => signal.reason);
+      await firstOf(issue(async () => await handle(tx)), signal);
+      signal.throwIfAborted();
       if (claim === undefined) return;
       // Last, so that the row is locked for as short a time as can be.
       if (!await store.complete(tx, claim.id, claim.token, claim.ttlMs)) throw lostClaim(claim.id);

@@ -8,7 +8,7 @@ import { BabelQueueError, ConnectionError } from "../core/errors.ts";
 import { messageOf } from "../core/thrown.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
 import { abortSignal, checkOptions } from "../transports/kit/option_checks.ts";
-import { Deadlines, limit } from "../transports/kit/time_outs.ts";
+import { withTimeout } from "../transports/kit/time_outs.ts";
 import type { Finding } from "../transports/kit/transport.ts";
 import { clientOf } from "./look.ts";
 import { answerOf, type Pair, queueList, queuesOf } from "./queues.ts";
@@ -64,11 +64,10 @@ export async function diagnose(
 }
 
 async function connect(bq: BabelQueue, early: AbortSignal | undefined): Promise<Finding> {
-  const deadlines = new Deadlines(bq.internals.clock);
-  const { signal, end } = limit({ deadlines, ms: CONNECT_TIMEOUT_MS, signals: [early] });
   const { name } = bq.transport;
   try {
-    await bq.connect({ signal });
+    const { clock } = bq.internals;
+    await withTimeout(CONNECT_TIMEOUT_MS, clock, early, (signal) => bq.connect({ signal }));
     if (!bq.internals.connected()) throw new Error(`The connection to '${name}' is down`);
     return { level: "ok", check: "connection", message: `The connection to '${name}' works.` };
   } catch (error) {
@@ -80,9 +79,6 @@ async function connect(bq: BabelQueue, early: AbortSignal | undefined): Promise<
     }
     const cure = "Check that the broker runs, and the host, port and TLS settings of the URL.";
     return { level: "error", check: "connection", message, cure };
-  } finally {
-    end();
-    deadlines.close();
   }
 }
 

@@ -7,7 +7,7 @@
 import { BabelQueueError, ConnectionError } from "../core/errors.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
 import { type OptionCheck, plainName, refuseOption } from "../transports/kit/option_checks.ts";
-import { bounded, Deadlines } from "../transports/kit/time_outs.ts";
+import { withTimeout } from "../transports/kit/time_outs.ts";
 import { clientOf } from "./look.ts";
 
 /** A work queue and its dead-letter queue. */
@@ -81,13 +81,11 @@ export async function answerOf<T>(
   signal: AbortSignal | undefined,
   call: (signal: AbortSignal) => Promise<T>,
 ): Promise<T> {
-  const deadlines = new Deadlines(bq.internals.clock);
   const reason = (): Error =>
     signal?.aborted
       ? signal.reason
       : new ConnectionError(`Cannot ${doing}: no answer within ${TIMEOUT_MS} ms`);
-  return await bounded({ deadlines, ms: TIMEOUT_MS, signals: [signal] }, call, reason)
-    .finally(() => deadlines.close());
+  return await withTimeout(TIMEOUT_MS, bq.internals.clock, signal, call, reason);
 }
 
 /** Replaces each dead-letter queue by its work queue. */

@@ -7,7 +7,7 @@
 import { asError } from "../core/thrown.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
 import { abortSignal, checkOptions } from "../transports/kit/option_checks.ts";
-import { unlessAborted } from "../transports/kit/time_outs.ts";
+import { firstOf } from "../transports/kit/time_outs.ts";
 import { lookCost } from "./look.ts";
 import { Examined } from "./message.ts";
 import { type Pair, queueList, queuesOf } from "./queues.ts";
@@ -78,7 +78,7 @@ export async function statsOf(
   const all: QueueStats[] = [];
   for (let at = 0; at < pairs.length; at += CONCURRENCY) {
     const some = Promise.all(pairs.slice(at, at + CONCURRENCY).map((pair) => count(bq, pair)));
-    all.push(...await (signal ? unlessAborted(some, signal) : some));
+    all.push(...await (signal ? firstOf(some, signal) : some));
   }
   return all;
 }

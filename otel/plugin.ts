@@ -27,7 +27,7 @@ import { ProcessSpans, spanned } from "./subscription.ts";
 import { injectTraceparent, isValid, senderOf } from "./traceparent.ts";
 import { activeContext, extract, inject, ROOT, within } from "../transports/kit/trace_context.ts";
 import { parentOf, unknownSenderOf } from "./parent.ts";
-import { abortable } from "../transports/kit/time_outs.ts";
+import { firstOf } from "../transports/kit/time_outs.ts";
 
 /** Options of {@linkcode otel}. */
 export interface OtelOptions {
@@ -109,7 +109,7 @@ export function otel(options: OtelOptions = {}): Plugin {
       const measured = measure();
       // A time-out ends the span and the measurement, though the handler may never end.
       let running: Promise<void> | undefined;
-      const run = () => abortable(running = next(), ctx.signal, () => ctx.signal.reason);
+      const run = () => firstOf(running = next(), ctx.signal);
       const work = tracer === undefined ? run : () => handled(tracer, relation, ctx, run, spans);
       try {
         await (measured === undefined ? work() : measured.working(ctx, systemClock, work));

@@ -10,7 +10,7 @@ import { asError } from "../core/thrown.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
 import type { ClientInternals } from "../runtime/internals.ts";
 import { abortSignal, checkOptions, integer } from "../transports/kit/option_checks.ts";
-import { backOffMs, firstOf, pause } from "../transports/kit/time_outs.ts";
+import { backOffMs, firstOf, sleep } from "../transports/kit/time_outs.ts";
 import type { SignalOptions } from "../transports/kit/transport.ts";
 import { type Batch, BatchPublisher, type Outcome } from "./batch.ts";
 import { ContractStore } from "./contract_store.ts";
@@ -252,7 +252,7 @@ export class OutboxRelay {
       else {
         const waitMs = backOffMs(failures, this.#client.random());
         this.#blocked(failure, waitMs);
-        await pause(this.#client.clock, waitMs, signal);
+        await sleep(this.#client.clock, waitMs, signal);
       }
     }
     const unused = await ahead?.catch(() => undefined);
@@ -340,7 +340,7 @@ export class OutboxRelay {
         const waitMs = backOffMs(tries, this.#client.random());
         this.#blocked(asError(error), waitMs);
         if (tries === MAX_MARK_TRIES || clock.elapsed() + waitMs >= endMs) return;
-        await pause(clock, waitMs);
+        await sleep(clock, waitMs);
       }
     }
   }
@@ -354,7 +354,7 @@ export class OutboxRelay {
   async #listen(waker: Waker, signal: AbortSignal): Promise<void> {
     for (let failures = 1; this.#store.listen !== undefined && !signal.aborted; failures++) {
       await this.#store.listen(waker.wake, signal).catch(() => {});
-      await pause(this.#client.clock, backOffMs(failures, this.#client.random()), signal);
+      await sleep(this.#client.clock, backOffMs(failures, this.#client.random()), signal);
     }
   }
 
@@ -369,7 +369,7 @@ export class OutboxRelay {
       } catch (error) {
         this.#blocked(asError(error), backlogIntervalMs);
       }
-      await pause(this.#client.clock, backlogIntervalMs, signal);
+      await sleep(this.#client.clock, backlogIntervalMs, signal);
     }
   }
 }

@@ -5,7 +5,7 @@
  */
 
 import { ConnectionError } from "../core/errors.ts";
-import { abortable, issue } from "../transports/kit/time_outs.ts";
+import { firstOf, issue } from "../transports/kit/time_outs.ts";
 import type { LeasingOutboxStore, OutboxClaim } from "./store.ts";
 import type { SharedTimer } from "./shared_timer.ts";
 
@@ -72,7 +72,7 @@ export function timedStore(
     wrapped.listen = async (wake, signal) => {
       const listening = store.listen!(wake, signal);
       // The time-out starts at the stop.
-      await abortable(listening, signal, () => signal.reason).catch(() => {});
+      await firstOf(listening, signal).catch(() => {});
       await timer.settledWithin(listening, timeoutMs);
     };
   }

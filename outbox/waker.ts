@@ -5,7 +5,7 @@
  */
 
 import type { Clock } from "../core/clock.ts";
-import { firstOf, pause } from "../transports/kit/time_outs.ts";
+import { firstOf, sleep } from "../transports/kit/time_outs.ts";
 
 /**
  * Minimum interval between two notifications of a store, in milliseconds: commits with a NOTIFY wait for
@@ -35,7 +35,7 @@ export class Waker {
     const { signal: woken } = this.#now;
     return async (ms, signal) => {
       const first = firstOf([woken, signal]);
-      await pause(this.#clock, ms, first.signal);
+      await sleep(this.#clock, ms, first.signal);
       first.end();
     };
   }

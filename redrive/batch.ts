@@ -8,7 +8,7 @@
 import { BabelQueueError } from "../core/errors.ts";
 import { HEADER_REPLAY_BYPASS, isReplay } from "../core/headers.ts";
 import { resetForRedrive } from "../core/splice.ts";
-import { abortable, pause } from "../transports/kit/time_outs.ts";
+import { firstOf, sleep } from "../transports/kit/time_outs.ts";
 import type { Delivery, Outgoing } from "../transports/kit/transport.ts";
 import type { ResolvedOptions } from "./options.ts";
 import type { RedriveItem } from "./result.ts";
@@ -93,7 +93,7 @@ export async function keepRate(
   stop: AbortSignal,
 ): Promise<void> {
   const waitMs = startMs + 1_000 * count / rate - clock.elapsed();
-  if (waitMs > 0) await pause(clock, waitMs, stop);
+  if (waitMs > 0) await sleep(clock, waitMs, stop);
 }
 
 /** Makes the move of a planned item, with its marker where headers travel. Contract: C191, C202. */
@@ -135,11 +135,7 @@ async function moveBatch<S extends Step>(
 
   let steps: readonly S[] = [];
   try {
-    steps = await abortable(
-      decideBatch(source, deliveries, pass),
-      pass.stop,
-      () => pass.stop.reason,
-    );
+    steps = await firstOf(decideBatch(source, deliveries, pass), pass.stop);
   } catch (error) {
     errors.push(error);
   }

@@ -5,7 +5,7 @@
  */
 
 import type { BabelQueue } from "../runtime/babel_queue.ts";
-import { abortable } from "../transports/kit/time_outs.ts";
+import { firstOf } from "../transports/kit/time_outs.ts";
 import type { Delivery, Transport } from "../transports/kit/transport.ts";
 import {
   batchesOf,
@@ -107,7 +107,7 @@ async function* run(
     for await (const messages of source.peek(MAX_BATCH_SIZE, max)) {
       const plans = Promise.all(messages.filter(isReady).map((one) => plan(one, queue, options)));
       yield {
-        items: await abortable(plans, stop, () => stop.reason),
+        items: await firstOf(plans, stop),
         unacknowledged: 0,
         errors: [],
       };

@@ -12,7 +12,7 @@ import type { BabelQueue } from "../runtime/babel_queue.ts";
 import { EventHub } from "../runtime/events.ts";
 import { EventLoopYield } from "../transports/kit/event_loop_yield.ts";
 import { isOpenAlready } from "../transports/kit/rules.ts";
-import { bounded, Deadlines, issue } from "../transports/kit/time_outs.ts";
+import { issue, withTimeout } from "../transports/kit/time_outs.ts";
 import type {
   Counting,
   Delivery,
@@ -74,7 +74,6 @@ export class Source {
   readonly lost: WeakSet<Delivery> = new WeakSet();
   readonly #client: BabelQueue | undefined;
   readonly #stop: AbortSignal;
-  readonly #deadlines: Deadlines;
   #subscribing: Promise<Subscription> | undefined;
   #subscription: Subscription | undefined;
   #ownsTransport = false;
@@ -90,7 +89,6 @@ export class Source {
     this.queue = queue;
     this.clock = this.#client?.internals.clock ?? systemClock;
     this.#stop = stop;
-    this.#deadlines = new Deadlines(this.clock);
   }
 
   /** Connects, unless the transport is open. */
@@ -225,7 +223,7 @@ export class Source {
       } finally {
         if (this.#ownsTransport) await this.transport.close({ signal });
       }
-    }).finally(() => this.#deadlines.close());
+    });
   }
 
   #remove(messages: readonly InPlace[]): Promise<(SettleResult | Error)[]> {
@@ -256,8 +254,8 @@ export class Source {
     call: (signal: AbortSignal) => Promise<T>,
     stop?: AbortSignal,
   ): Promise<T> {
-    const bounds = { deadlines: this.#deadlines, ms: CALL_TIMEOUT_MS, signals: [stop] };
-    return bounded(bounds, call, () => stop?.aborted ? stop.reason : timeOut(doing, bounds.ms));
+    const late = (): unknown => stop?.aborted ? stop.reason : timeOut(doing, CALL_TIMEOUT_MS);
+    return withTimeout(CALL_TIMEOUT_MS, this.clock, stop, call, late);
   }
 }
 

@@ -7,7 +7,7 @@
 import type { Outcome } from "./decide.ts";
 import type { EventSubject } from "./events.ts";
 import type { LeaseKeeper } from "./lease.ts";
-import type { Deadline } from "../transports/kit/time_outs.ts";
+import type { Deadline } from "../transports/kit/deadlines.ts";
 import type { Delivery, Subscription } from "../transports/kit/transport.ts";
 
 /** State of a delivery in the worker. It only moves forward, except after a failed write or a failed dependency. */

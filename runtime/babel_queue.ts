@@ -11,7 +11,8 @@ import type { Transport as DeprecatedTransport } from "../compat/transport_types
 import type { JsonObject } from "../core/envelope.ts";
 import { abortSignal, checkOptions } from "../transports/kit/option_checks.ts";
 import { closedError } from "../transports/kit/rules.ts";
-import { Deadlines, settledWithin } from "../transports/kit/time_outs.ts";
+import { Deadlines } from "../transports/kit/deadlines.ts";
+import { sleep } from "../transports/kit/time_outs.ts";
 import type {
   Peeked,
   PeekOptions,
@@ -117,9 +118,9 @@ export class BabelQueue implements AsyncDisposable {
       this.#options.deadLetterQueue !== undefined || options.onUnknownUrn === "dead_letter";
     this.#hub = new EventHub(onEvent);
     this.#deadlines = new Deadlines(clock);
-    this.#connection = new Connection(transport, clock, random, this.#hub, this.#deadlines);
+    this.#connection = new Connection(transport, clock, random, this.#hub);
     const [connection, deadlines] = [this.#connection, this.#deadlines];
-    this.#inspection = { transport, connection, deadlines };
+    this.#inspection = { transport, connection, clock };
     this.#publisher = new Publisher(transport, connection, clock, deadlines, queue);
     this.#runner = {
       layers: [],
@@ -431,7 +432,7 @@ export class BabelQueue implements AsyncDisposable {
     const abort = new AbortController();
     const leftMs = Math.max(0, endsAtMs - clock.elapsed());
     const closing = this.#connection.close(abort.signal, leftMs);
-    const inTime = await settledWithin(closing, leftMs, clock);
+    const inTime = await sleep(clock, leftMs, closing);
     abort.abort();
     this.#publisher.close();
     this.#deadlines.close();

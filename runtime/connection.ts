@@ -7,16 +7,7 @@
 import type { Clock } from "../core/clock.ts";
 import { BabelQueueError, ConnectionError } from "../core/errors.ts";
 import { asError } from "../core/thrown.ts";
-import {
-  abortable,
-  backOffMs,
-  bounded,
-  type Deadlines,
-  issue,
-  limit,
-  pause,
-  settledWithin,
-} from "../transports/kit/time_outs.ts";
+import { backOffMs, firstOf, issue, sleep, withTimeout } from "../transports/kit/time_outs.ts";
 import { EventLoopYield } from "../transports/kit/event_loop_yield.ts";
 import type { Transport, TransportEvent } from "../transports/kit/transport.ts";
 import type { EventHub } from "./events.ts";
@@ -40,7 +31,6 @@ export class Connection {
   readonly #clock: Clock;
   readonly #random: () => number;
   readonly #hub: EventHub;
-  readonly #deadlines: Deadlines;
   readonly #closing: AbortController = new AbortController();
   /** The end of each wait for the connection: adding the n-th listener to one signal takes Node n steps. */
   readonly #waits: Set<AbortController> = new Set();
@@ -57,13 +47,11 @@ export class Connection {
     clock: Clock,
     random: () => number,
     hub: EventHub,
-    deadlines: Deadlines,
   ) {
     this.#transport = transport;
     this.#clock = clock;
     this.#random = random;
     this.#hub = hub;
-    this.#deadlines = deadlines;
     this.yieldAfterFailure = new EventLoopYield(clock);
   }
 
@@ -100,12 +88,7 @@ export class Connection {
    * @throws {ConnectionError} of the last attempt; at once when it is fatal.
    */
   async connect(early?: AbortSignal): Promise<void> {
-    const { signal, end } = limit({
-      deadlines: this.#deadlines,
-      ms: CONNECT_TIMEOUT_MS,
-      signals: [early],
-    });
-    await this.ready(signal).finally(end);
+    await withTimeout(CONNECT_TIMEOUT_MS, this.#clock, early, (signal) => this.ready(signal));
   }
 
   /**
@@ -133,7 +116,9 @@ export class Connection {
       this.refuseClosed();
       let last: Error;
       try {
-        await abortable(this.#attempt(), waitEnds, () => this.#lastRefusal ?? this.#unanswerable());
+        await firstOf(this.#attempt(), waitEnds, () => {
+          throw this.#lastRefusal ?? this.#unanswerable();
+        });
         return;
       } catch (error) {
         last = asError(error);
@@ -146,7 +131,7 @@ export class Connection {
       if (final !== undefined) throw final;
       if (!signal.aborted) {
         this.#hub.emit({ level: "warn", type: "disconnected", error: last });
-        await pause(this.#clock, backOffMs(failures, this.#random()), waitEnds);
+        await sleep(this.#clock, backOffMs(failures, this.#random()), waitEnds);
       }
       if (signal.aborted) throw last;
     }
@@ -159,7 +144,7 @@ export class Connection {
     this.yieldAfterFailure.close();
     // An open that is under way still owns a half-made connection: it ends first.
     if (this.#unanswered.size > 0 && leftMs > 0) {
-      await settledWithin(Promise.allSettled(this.#unanswered), leftMs / 2, this.#clock);
+      await sleep(this.#clock, leftMs / 2, Promise.allSettled(this.#unanswered));
     }
     this.#up = false;
     await this.#transport.close({ signal });
@@ -187,13 +172,10 @@ export class Connection {
       bytes: (length: number): Uint8Array => crypto.getRandomValues(new Uint8Array(length)),
       emit: (event: TransportEvent): void => this.#report(event),
     };
-    const bounds = {
-      deadlines: this.#deadlines,
-      ms: OPEN_TIMEOUT_MS,
-      signals: [this.#closing.signal],
-    };
-    await bounded(
-      bounds,
+    await withTimeout(
+      OPEN_TIMEOUT_MS,
+      this.#clock,
+      this.#closing.signal,
       (signal) => this.#adopt(issue(() => this.#transport.open(context, { signal }))),
       () => new ConnectionError(`Cannot connect to '${this.#transport.name}': no answer in time`),
     );

@@ -7,7 +7,8 @@
 import type { Clock } from "../core/clock.ts";
 import { BabelQueueError, DeferError, HandlerTimeoutError } from "../core/errors.ts";
 import { asError, codeOf } from "../core/thrown.ts";
-import { type Deadlines, issue } from "../transports/kit/time_outs.ts";
+import type { Deadlines } from "../transports/kit/deadlines.ts";
+import { issue } from "../transports/kit/time_outs.ts";
 import type { Delivery, Subscription, Transport } from "../transports/kit/transport.ts";
 import { ActiveDelivery } from "./active_delivery.ts";
 import { type Decision, type Outcome, thrownOutcome } from "./decide.ts";

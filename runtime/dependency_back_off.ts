@@ -5,7 +5,8 @@
  */
 
 import type { Clock } from "../core/clock.ts";
-import { backOffMs, type Deadline, type Deadlines } from "../transports/kit/time_outs.ts";
+import type { Deadline, Deadlines } from "../transports/kit/deadlines.ts";
+import { backOffMs } from "../transports/kit/time_outs.ts";
 import type { ActiveDelivery } from "./active_delivery.ts";
 
 /** Delay of a message that is released because its worker may not keep it any longer, in milliseconds. */

@@ -4,9 +4,10 @@
  * @module
  */
 
+import type { Clock } from "../core/clock.ts";
 import { BabelQueueError, ConnectionError } from "../core/errors.ts";
 import { checkOptions, integer, plainName, text } from "../transports/kit/option_checks.ts";
-import { bounded, type Deadlines, issue } from "../transports/kit/time_outs.ts";
+import { issue, withTimeout } from "../transports/kit/time_outs.ts";
 import type { Peeked, PeekOptions, QueueSize, Transport } from "../transports/kit/transport.ts";
 import type { Connection } from "./connection.ts";
 
@@ -19,7 +20,7 @@ const TIMEOUT_MS = 30_000;
 export interface Inspection {
   readonly transport: Transport;
   readonly connection: Connection;
-  readonly deadlines: Deadlines;
+  readonly clock: Clock;
 }
 
 /** The messages of a queue, as they are when each one is asked for. */
@@ -57,13 +58,14 @@ export async function sizeOf(on: Inspection, queue: string): Promise<QueueSize> 
 
 /** Waits for an answer, at most 30 s and not beyond the end of the client. */
 async function answered<T>(
-  { connection, deadlines }: Inspection,
+  { connection, clock }: Inspection,
   what: string,
   call: () => Promise<T>,
 ): Promise<T> {
-  const bounds = { deadlines, ms: TIMEOUT_MS, signals: [connection.closing] };
-  return await bounded(
-    bounds,
+  return await withTimeout(
+    TIMEOUT_MS,
+    clock,
+    connection.closing,
     call,
     () =>
       connection.closed

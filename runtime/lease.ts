@@ -6,7 +6,8 @@
 
 import type { Clock } from "../core/clock.ts";
 import { asError } from "../core/thrown.ts";
-import { type Deadline, type Deadlines, issue } from "../transports/kit/time_outs.ts";
+import type { Deadline, Deadlines } from "../transports/kit/deadlines.ts";
+import { issue } from "../transports/kit/time_outs.ts";
 import type { Delivery, Subscription } from "../transports/kit/transport.ts";
 
 /** Minimum wait between two tries to extend one lease, in milliseconds. */

@@ -6,7 +6,8 @@
 
 import type { Clock } from "../core/clock.ts";
 import { BabelQueueError, PublishUncertainError } from "../core/errors.ts";
-import { abortable, type Deadline, type Deadlines, issue } from "../transports/kit/time_outs.ts";
+import type { Deadline, Deadlines } from "../transports/kit/deadlines.ts";
+import { firstOf, issue } from "../transports/kit/time_outs.ts";
 
 /**
  * The part of the time-out in which the transport may report the result of an aborted publish; at
@@ -59,7 +60,12 @@ export class PublishWait {
 
   /** Runs the work before the sending, at most until the publish is aborted. */
   before<T>(call: () => Promise<T>, queue: string): Promise<T> {
-    return abortable(issue(call), this.calledOff, () => this.notSent(queue));
+    const notSent = (): never => {
+      throw this.notSent(queue);
+    };
+    // An abort wins over a result that is ready too, so that nothing is sent after it.
+    return firstOf(issue(call), this.calledOff, notSent)
+      .then((result) => this.calledOff.aborted ? notSent() : result);
   }
 
   /** Runs the sending, at most until the end of the time-out. */

@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { Deadlines } from "../transports/kit/time_outs.ts";
+import type { Deadlines } from "../transports/kit/deadlines.ts";
 import type { SettleEntry, SettleResult } from "../transports/kit/transport.ts";
 import type { ActiveDelivery, SettleCause } from "./active_delivery.ts";
 

@@ -7,7 +7,7 @@
 
 import { codeOf } from "../core/thrown.ts";
 import { isTooLargeError } from "../transports/kit/rules.ts";
-import type { Deadlines } from "../transports/kit/time_outs.ts";
+import type { Deadlines } from "../transports/kit/deadlines.ts";
 import type { Settlement, SettleResult } from "../transports/kit/transport.ts";
 import type { ActiveDelivery, SettleCause } from "./active_delivery.ts";
 import type { Decision } from "./decide.ts";

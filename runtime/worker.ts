@@ -6,13 +6,8 @@
 
 import { ConnectionError } from "../core/errors.ts";
 import { asError, attempt } from "../core/thrown.ts";
-import {
-  backOffMs,
-  bounded,
-  type Deadline,
-  Deadlines,
-  pause,
-} from "../transports/kit/time_outs.ts";
+import { type Deadline, Deadlines } from "../transports/kit/deadlines.ts";
+import { backOffMs, sleep, withTimeout } from "../transports/kit/time_outs.ts";
 import type { Delivery, Subscription } from "../transports/kit/transport.ts";
 import type { Connection } from "./connection.ts";
 import {
@@ -218,20 +213,21 @@ export class Worker implements DeliveryManagerOwner {
 
   /** A subscribe that hangs counts as failed; a late subscription is closed. */
   async #subscribeInTime(subscribe: () => Promise<Subscription>): Promise<Subscription> {
-    const bounds = {
-      deadlines: this.#deadlines,
-      ms: SUBSCRIBE_TIMEOUT_MS,
-      signals: [this.#finished.signal],
-    };
     const late = (): Error =>
       new ConnectionError(`Cannot subscribe to '${this.queue}': no answer in time`);
     let used = true;
-    return await bounded(bounds, async () => {
-      const subscription = await subscribe();
-      if (!used) await subscription.close();
-      else this.#manager.subscribed(subscription);
-      return surrounded(this.#env.runner, subscription, this.queue);
-    }, late).catch((error) => {
+    return await withTimeout(
+      SUBSCRIBE_TIMEOUT_MS,
+      this.#env.clock,
+      this.#finished.signal,
+      async () => {
+        const subscription = await subscribe();
+        if (!used) await subscription.close();
+        else this.#manager.subscribed(subscription);
+        return surrounded(this.#env.runner, subscription, this.queue);
+      },
+      late,
+    ).catch((error) => {
       used = false;
       throw error;
     });
@@ -358,7 +354,7 @@ export class Worker implements DeliveryManagerOwner {
       backOffMs: waitMs,
     });
     this.#backOffs++;
-    await pause(clock, waitMs, this.#receiving.signal);
+    await sleep(clock, waitMs, this.#receiving.signal);
     this.#backOffs--;
   }
 
@@ -390,15 +386,12 @@ export class Worker implements DeliveryManagerOwner {
 
   async #closeSubscription(): Promise<void> {
     if (this.#subscription === undefined) return;
-    const bounds = {
-      deadlines: this.#deadlines,
-      ms: this.#plan ? Infinity : CLOSE_TIMEOUT_MS,
-      signals: [this.#hardEnd.signal],
-    };
+    const ms = this.#plan ? Infinity : CLOSE_TIMEOUT_MS;
     const late = (): Error => new ConnectionError(`Cannot end '${this.queue}': no answer in time`);
     const subscription = this.#subscription;
     try {
-      await bounded(bounds, (signal) => subscription.close({ signal }), late);
+      const close = (signal: AbortSignal): Promise<void> => subscription.close({ signal });
+      await withTimeout(ms, this.#env.clock, this.#hardEnd.signal, close, late);
     } catch (error) {
       this.#lastError = asError(error);
       const message = `the subscription of '${this.queue}' did not end: ${this.#lastError.message}`;

@@ -5,7 +5,7 @@
  */
 
 import type { BabelQueue } from "../runtime/babel_queue.ts";
-import { settledWithin } from "../transports/kit/time_outs.ts";
+import { sleep } from "../transports/kit/time_outs.ts";
 import type { Sample } from "./prometheus.ts";
 
 /** Time for which one count serves every scrape, in milliseconds. */
@@ -35,7 +35,7 @@ export class Depths {
     const { endedAtMs = Infinity } = this.#last ?? { endedAtMs: -Infinity };
     if (clock.elapsed() - endedAtMs >= MAX_AGE_MS) this.#last = this.#count(queues);
     const { samples, done } = this.#last!;
-    await settledWithin(done, TIMEOUT_MS, clock);
+    await sleep(clock, TIMEOUT_MS, done);
     return samples;
   }
 

@@ -8,7 +8,7 @@ import assert from "node:assert/strict";
 import { BabelQueue, memory, RetryAfterError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { fakeClock } from "@bq/core/testing";
-import { Deadlines } from "../../transports/kit/time_outs.ts";
+import { Deadlines } from "../../transports/kit/deadlines.ts";
 import { test } from "../fixtures/harness.ts";
 import { ended, URN, withClient } from "../fixtures/client.ts";
 import { ScriptedTransport } from "./scripted.ts";

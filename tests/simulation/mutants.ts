@@ -273,7 +273,7 @@ export const MUTANTS: readonly Mutant[] = [
   },
   {
     name: "measures durations on the wall clock",
-    file: "transports/kit/time_outs.ts",
+    file: "transports/kit/deadlines.ts",
     symbol: "Deadlines.at",
     text: `    const entry = new Entry(`,
     instead: `    atMs += this.#clock.now() - (this.wall ??= this.#clock.now());

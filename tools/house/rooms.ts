@@ -126,6 +126,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "rules.ts",
     "settle_each.ts",
     "text_file.ts",
+    "deadlines.ts",
     "time_outs.ts",
     "trace_context.ts",
     "transport.ts",

@@ -9,7 +9,7 @@ import { SettleWriteError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 import type { Book, BookEntry } from "./driver.ts";
 import { closedError, isTooLargeError } from "./rules.ts";
-import { unlessAborted, withTimeout } from "./time_outs.ts";
+import { firstOf, withTimeout } from "./time_outs.ts";
 import type { Delivery, PublishOutcome, SubscribeOptions } from "./transport.ts";
 
 /** The worker abandons a settle after 30 s, and the acknowledgement needs some of that time. */
@@ -108,7 +108,7 @@ export class DeliveryBook<Handle> implements Book<Handle> {
   async idle(): Promise<void> {
     while (this.working) {
       const idle = new Promise<void>((resolve) => this.#onIdle = resolve);
-      await unlessAborted(idle, this.ended, () => {});
+      await firstOf(idle, this.ended, () => {});
     }
   }
 

@@ -9,7 +9,7 @@ import { DeliveryBook } from "./book.ts";
 import type { Book, Driver, DriverAdmin } from "./driver.ts";
 import { assertQueueName, cannotOpen, notOpen, refuseDelays } from "./rules.ts";
 import { ShellSubscription } from "./subscription.ts";
-import { firstOf, unlessAborted } from "./time_outs.ts";
+import { firstOf } from "./time_outs.ts";
 import type {
   SignalOptions,
   SubscribeOptions,
@@ -183,7 +183,7 @@ class Life<Connection, Handle> {
     if (signal?.aborted) this.#deadline.abort();
     this.#closing ??= this.#close();
     // The signal of a later call also ends the wait of the first one.
-    await unlessAborted(this.#closing, signal, () => this.#deadline.abort());
+    await firstOf(this.#closing, signal, () => this.#deadline.abort());
     await this.#closing;
   }
 
@@ -193,7 +193,7 @@ class Life<Connection, Handle> {
     // The subscriptions close first, because their last settles and writes need the connection.
     const closing = [...this.#subscriptions].map((one) => one.close());
     if (closing.length > 0) {
-      await unlessAborted(
+      await firstOf(
         Promise.all(closing),
         signal,
         () => Promise.all([...this.#subscriptions].map((one) => one.close({ signal }))),
@@ -202,6 +202,6 @@ class Life<Connection, Handle> {
     this.#closed.abort(new Error("the transport is closed"));
     if (this.#open === undefined) return;
     const disconnected = Promise.resolve(this.#driver.close(this.#open.connection, signal));
-    await unlessAborted(disconnected, signal, () => {});
+    await firstOf(disconnected, signal, () => {});
   }
 }

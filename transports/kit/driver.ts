@@ -145,6 +145,10 @@ export interface Source<Handle> {
   readonly maxConcurrentReceives?: number;
   /** As in a `Subscription`. */
   readonly receiveBatchSize?: number;
+  /** As in a `Subscription`; it may change at any time. */
+  readonly lookAhead?: number | undefined;
+  /** As in a `Subscription`. */
+  readonly cumulative?: boolean | undefined;
   /** The size of a snapshot. The shell asks for no more deliveries than these. */
   readonly maxDeliveries?: number | undefined;
   /** Takes 1 to `max` messages and enters them in the book. It gives `[]` after `waitMs` or when `stopped` aborts. */

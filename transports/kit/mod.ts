@@ -57,14 +57,7 @@ export {
 export { optionsOfUrl, type UrlKeys, urlSwitch } from "./url_options.ts";
 export { neverConnected } from "./unsent.ts";
 export { settleEach } from "./settle_each.ts";
-export {
-  backOffMs,
-  type EndedSignal,
-  firstOf,
-  settledWithin,
-  unlessAborted,
-  withTimeout,
-} from "./time_outs.ts";
+export { backOffMs, type EndedSignal, firstOf, sleep, withTimeout } from "./time_outs.ts";
 export {
   type BrokerHost,
   type BrokerUrl,
@@ -114,7 +107,7 @@ export {
 } from "./option_checks.ts";
 export { readJsonFile, readTextFile } from "./text_file.ts";
 export { type TraceScope, traceScope } from "./trace_context.ts";
-export { warnOfUnusedKeys, watchCredentials } from "./setting_warnings.ts";
+export { warnOfTwoLogins, warnOfUnusedKeys, watchCredentials } from "./setting_warnings.ts";
 export { readSwitch, slipOf, unwrap } from "./typed_text.ts";
 export type { OffRoute, RetryDelay, SettlementPolicy, WriteFailedRule } from "./policy.ts";
 export type {

@@ -21,6 +21,23 @@ export function warnOfUnusedKeys(keys: readonly string[], context: TransportCont
 }
 
 /**
+ * Emits the warning `setting` when the URL has a login and `credentials` is set too. On every broker the option wins.
+ *
+ * @param option The option `credentials`.
+ * @param inUrl The user and the password of the URL, where it has them.
+ * @param context Gets the warning.
+ */
+export function warnOfTwoLogins(
+  option: unknown,
+  inUrl: { readonly username?: string | undefined; readonly password?: string | undefined },
+  context: Pick<TransportContext, "emit">,
+): void {
+  if (option === undefined || !(inUrl.username || inUrl.password)) return;
+  const message = "the login of the URL has no effect, because the option 'credentials' is set";
+  context.emit({ type: "warning", code: "setting", message });
+}
+
+/**
  * Emits the warning `setting`, once, when a user or a password has a slip such as a line break at its
  * end. The broker may hold the same slip, so the value stays as it is.
  *

@@ -10,7 +10,7 @@ import type { DeliveryBook } from "./book.ts";
 import type { BookEntry, Source } from "./driver.ts";
 import { closedError } from "./rules.ts";
 import { settleEach } from "./settle_each.ts";
-import { unlessAborted } from "./time_outs.ts";
+import { firstOf } from "./time_outs.ts";
 import type {
   Delivery,
   SettleEntry,
@@ -67,6 +67,14 @@ export class ShellSubscription<Handle> implements Subscription {
     return this.#source.receiveBatchSize;
   }
 
+  get lookAhead(): number | undefined {
+    return this.#source.lookAhead;
+  }
+
+  get cumulative(): boolean | undefined {
+    return this.#source.cumulative;
+  }
+
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     this.#assertOpen("receive from");
     const wanted = Math.min(max, this.#left);
@@ -97,7 +105,7 @@ export class ShellSubscription<Handle> implements Subscription {
   async close({ signal }: SignalOptions = {}): Promise<void> {
     this.#closing ??= this.#close();
     // The signal of a later call also ends the wait of the first one.
-    await unlessAborted(this.#closing, signal, () => this.#book.end());
+    await firstOf(this.#closing, signal, () => this.#book.end());
     await this.#closing;
   }
 

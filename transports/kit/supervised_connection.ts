@@ -7,7 +7,7 @@
 
 import type { Clock } from "../../core/clock.ts";
 import { asError } from "../../core/thrown.ts";
-import { backOffMs, unlessAborted } from "./time_outs.ts";
+import { backOffMs, firstOf } from "./time_outs.ts";
 
 /** Longest back-off between two dials, in milliseconds. */
 const MAX_RECONNECT_DELAY_MS = 2_000;
@@ -164,7 +164,7 @@ export class SupervisedConnection<Connection> {
     if (condition()) return;
     const { promise, resolve } = Promise.withResolvers<void>();
     const unwatch = this.watch(() => condition() && resolve());
-    await unlessAborted(promise, signal, () => {});
+    await firstOf(promise, signal, () => {});
     unwatch();
   }
 

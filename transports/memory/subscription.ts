@@ -9,11 +9,11 @@ import {
   type Clock,
   type Delivery,
   type EventLoopYield,
+  firstOf,
   recordHeaders,
   type SettleResult,
   type Source,
   type SourceSettlement,
-  unlessAborted,
 } from "../kit/mod.ts";
 import type { MemoryQueue, StoredMessage, Waiter } from "./queue.ts";
 import type { MemoryStore } from "./store.ts";
@@ -52,7 +52,7 @@ export class MemorySource implements Source<StoredMessage> {
     const { clock, eventLoop } = this.#connection;
     const endMs = clock.elapsed() + waitMs;
     const turn = eventLoop.ifOverdue();
-    if (turn !== undefined) await unlessAborted(turn, this.#book.stopped, () => {});
+    if (turn !== undefined) await firstOf(turn, this.#book.stopped, () => {});
     while (!this.#book.stopped.aborted) {
       const nowMs = clock.elapsed();
       const taken = this.#take(max, nowMs);

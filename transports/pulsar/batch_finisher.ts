@@ -5,13 +5,7 @@
  * @module
  */
 
-import {
-  type Clock,
-  type PublishOutcome,
-  settledWithin,
-  unlessAborted,
-  withTimeout,
-} from "@bq/core/transport";
+import { type Clock, firstOf, type PublishOutcome, sleep, withTimeout } from "@bq/core/transport";
 import type { Batches } from "./batches.ts";
 import type { Consumer } from "./client.ts";
 import type { Connection } from "./connection.ts";
@@ -79,7 +73,7 @@ export class BatchFinisher {
       if (missing > 0) consumer.permit(missing);
       let quiet = true;
       const heard = arrival.then(() => void (quiet = false));
-      await settledWithin(unlessAborted(heard, over, () => {}), QUIET_MS, this.#clock);
+      await sleep(this.#clock, QUIET_MS, firstOf(heard, over, () => {}));
       if (quiet) return this.#batches.expectNoMore();
     }
   }

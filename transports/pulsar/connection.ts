@@ -7,10 +7,10 @@
 
 import {
   type ConnectionError,
+  firstOf,
   Refusals,
   SupervisedConnection,
   type TransportContext,
-  unlessAborted,
   withTimeout,
 } from "@bq/core/transport";
 import type { Adapter, Dial, Endpoint } from "./client.ts";
@@ -72,7 +72,7 @@ export class Connections {
     const topic = Topic.of(PROBE_TOPIC, this.options);
     await withTimeout(DIAL_TIMEOUT_MS, this.context.clock, signal, async (over) => {
       try {
-        await unlessAborted(this.adapter.probe(topic, over), over);
+        await firstOf(this.adapter.probe(topic, over), over);
       } catch (error) {
         const status = statusOf(error);
         // The role may have other topics, a separate WebSocket proxy has no lookup, and a cluster redirects.
@@ -132,7 +132,7 @@ export class Connections {
             CLOSE_TIMEOUT_MS,
             clock,
             signal,
-            (over) => unlessAborted(closed, over, () => {}),
+            (over) => firstOf(closed, over, () => {}),
           );
         }
         supervised.close();

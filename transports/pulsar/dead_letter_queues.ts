@@ -4,7 +4,7 @@
  * @module
  */
 
-import { unlessAborted } from "@bq/core/transport";
+import { firstOf } from "@bq/core/transport";
 import type { Connections } from "./connection.ts";
 import { CONFLICT, FORBIDDEN, statusOf } from "./errors.ts";
 import { Topic } from "./topics.ts";
@@ -53,7 +53,7 @@ export class DeadLetterQueues {
       () => {},
     );
     try {
-      await unlessAborted(connection.open(), this.#ended);
+      await firstOf(connection.open(), this.#ended);
     } catch (error) {
       // A conflict with another consumer proves that the subscription exists.
       if (statusOf(error) === CONFLICT) return;

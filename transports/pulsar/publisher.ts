@@ -9,12 +9,12 @@ import {
   closedError,
   type ConnectionError,
   failedOutcome,
+  firstOf,
   type PublishOutcome,
   reconnectDelayMs,
-  settledWithin,
+  sleep,
   tooLargeOutcome,
   uncertainOutcome,
-  unlessAborted,
 } from "@bq/core/transport";
 import { type Admin, noSubscription } from "./admin.ts";
 import type { Encoded, Producer } from "./client.ts";
@@ -74,8 +74,8 @@ export class Publisher {
     for (const queue of this.#topics.keys()) this.#remove(queue, signal);
     // A program that publishes once and exits gets its warning too.
     const { clock } = this.#connections.context;
-    const checked = unlessAborted(Promise.all(this.#checks.values()), signal, () => []);
-    await Promise.all([...this.#closing, settledWithin(checked, CHECK_TIMEOUT_MS, clock)]);
+    const checked = firstOf(Promise.all(this.#checks.values()), signal, () => []);
+    await Promise.all([...this.#closing, sleep(clock, CHECK_TIMEOUT_MS, checked)]);
     this.#closed.abort();
   }
 

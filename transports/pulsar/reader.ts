@@ -5,13 +5,7 @@
  * @module
  */
 
-import {
-  type Clock,
-  type Peeked,
-  readCursor,
-  settledWithin,
-  withTimeout,
-} from "@bq/core/transport";
+import { type Clock, type Peeked, readCursor, sleep, withTimeout } from "@bq/core/transport";
 import { bytesOf, type Frame, receivedOf } from "./clients/frames.ts";
 import { Socket } from "./clients/socket.ts";
 import { isBefore, type Position, positionsIn, readId, writeId } from "./ids.ts";
@@ -132,11 +126,7 @@ async function* framesAfter(
   try {
     for (;;) {
       if (arrived.length === 0) {
-        await settledWithin(
-          new Promise<void>((resolve) => wake = resolve),
-          QUIET_TIMEOUT_MS,
-          clock,
-        );
+        await sleep(clock, QUIET_TIMEOUT_MS, new Promise<void>((resolve) => wake = resolve));
       }
       const item = arrived.shift();
       if (item === undefined) return;

@@ -7,6 +7,7 @@
 import {
   closedError,
   type Delivery,
+  firstOf,
   isTooLargeError,
   messageOf,
   outgoingRecord,
@@ -18,7 +19,6 @@ import {
   type SignalOptions,
   type SubscribeOptions,
   type Subscription,
-  unlessAborted,
   withTimeout,
 } from "@bq/core/transport";
 import { BatchFinisher } from "./batch_finisher.ts";
@@ -179,7 +179,7 @@ export class PulsarSubscription implements Subscription {
     const wanted = Math.min(max, this.#left);
     if (receiving.aborted || wanted <= 0) return [];
     const consumer = this.#connection.current ??
-      await unlessAborted(this.#connection.open(), receiving, () => undefined);
+      await firstOf(this.#connection.open(), receiving, () => undefined);
     if (consumer === undefined || receiving.aborted || this.#closed) return [];
     const ready = this.#window.take(wanted);
     if (ready.length === 0) {
@@ -203,7 +203,7 @@ export class PulsarSubscription implements Subscription {
       // One check for each silence is enough; later ones are the consumer's own.
       const arrivals = this.#arrivals;
       const again = skipped < this.#skipped || this.#silentAt !== arrivals &&
-          await unlessAborted(
+          await firstOf(
             consumer.unstall?.() ?? Promise.resolve(false),
             receiving,
             () => false,
@@ -247,7 +247,7 @@ export class PulsarSubscription implements Subscription {
   async close({ signal }: SignalOptions = {}): Promise<void> {
     this.#closing ??= this.#close();
     // The signal of a later call also ends the wait of the first one.
-    await unlessAborted(this.#closing, signal, () => this.#ended.abort());
+    await firstOf(this.#closing, signal, () => this.#ended.abort());
     await this.#closing;
   }
 
@@ -400,7 +400,7 @@ export class PulsarSubscription implements Subscription {
     const isRecord = queue !== delivery.queue;
     if (isRecord) publisher.subscribes(queue);
     const write = withTimeout(WRITE_TIMEOUT_MS, clock, this.#ended.signal, async (over) => {
-      if (isRecord) await unlessAborted(this.#deadLetterQueues.retain(queue), over);
+      if (isRecord) await firstOf(this.#deadLetterQueues.retain(queue), over);
       const [outcome] = await publisher.publish(queue, [message], over);
       if (outcome!.status !== "confirmed") throw outcome!.error;
     });

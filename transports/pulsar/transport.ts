@@ -18,14 +18,13 @@ import {
   type PublishOutcome,
   type QueueSize,
   refuseDelays,
-  settledWithin,
   type SettlementPolicy,
   type SignalOptions,
+  sleep,
   type SubscribeOptions,
   type Subscription,
   type Transport,
   type TransportContext,
-  unlessAborted,
 } from "@bq/core/transport";
 import { Admin } from "./admin.ts";
 import type { SettledMembers } from "./batches.ts";
@@ -217,7 +216,7 @@ class OnPulsar implements PulsarTransport {
   async *queues({ signal }: SignalOptions = {}): AsyncIterable<string> {
     const { admin } = this.#opened("list the queues");
     const { prefix } = this.#options;
-    for (const name of (await unlessAborted(admin.topics(), signal)).names) {
+    for (const name of (await firstOf(admin.topics(), signal)).names) {
       const local = name.slice(name.lastIndexOf("/") + 1);
       // The broker's own topics begin with two underscores.
       if (local.startsWith(prefix) && local !== prefix && !local.startsWith("__")) {
@@ -246,8 +245,8 @@ class OnPulsar implements PulsarTransport {
     const own = this.#own;
     this.#own = undefined;
     if (own === undefined) return;
-    const closed = unlessAborted(own.client.close().catch(() => {}), options.signal, () => {});
-    await settledWithin(closed, CLIENT_CLOSE_TIMEOUT_MS, own.context.clock);
+    const closed = firstOf(own.client.close().catch(() => {}), options.signal, () => {});
+    await sleep(own.context.clock, CLIENT_CLOSE_TIMEOUT_MS, closed);
   }
 
   [Symbol.asyncDispose](): Promise<void> {

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { backOffMs, settledWithin } from "@bq/core/transport";
+import { backOffMs, sleep } from "@bq/core/transport";
 import type { BatchAction, BatchFields, Progress } from "./client.ts";
 import type { Requests } from "./connection.ts";
 import {
@@ -92,7 +92,7 @@ export class Batches<Action extends BatchAction> {
       this.#requests++;
       this.#recent++;
       const sending = this.#send(batch.map(({ entry }) => entry));
-      void settledWithin(sending, SLOW_REQUEST_MS, connection.context.clock).then(
+      void sleep(connection.context.clock, SLOW_REQUEST_MS, sending).then(
         async (inTime) => {
           this.#recent--;
           if (!inTime) {

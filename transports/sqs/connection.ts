@@ -10,7 +10,6 @@ import {
   Refusals,
   SupervisedConnection,
   type TransportContext,
-  unlessAborted,
   withTimeout,
 } from "@bq/core/transport";
 import type { Calls, ClientInUse, Progress } from "./client.ts";
@@ -76,23 +75,19 @@ export class Requests {
     { pollMs = 0, progress }: CallOptions = {},
   ): Promise<Calls[Name][1]> {
     const timeoutMs = pollMs + ANSWER_TIMEOUT_MS;
+    const late = (): Error =>
+      new ConnectionError(
+        signal.aborted ? "closed before the answer" : `no answer within ${timeoutMs} ms`,
+      );
+    const call = (over: AbortSignal): Promise<Calls[Name][1]> =>
+      this.#client.call(name, input, over, progress).catch((cause) => {
+        if (isExpiredToken(cause) && this.#client.renews) {
+          throw new StaleTokenError(reasonOf(name, cause), { cause });
+        }
+        throw over.aborted ? late() : cause;
+      });
     // A function for credentials may ignore the signal, so the wait ends here.
-    return withTimeout(
-      timeoutMs,
-      this.context.clock,
-      signal,
-      (over) =>
-        unlessAborted(this.#client.call(name, input, over, progress), over).catch((cause) => {
-          if (isExpiredToken(cause) && this.#client.renews) {
-            throw new StaleTokenError(reasonOf(name, cause), { cause });
-          }
-          if (!over.aborted) throw cause;
-          const message = signal.aborted
-            ? "closed before the answer"
-            : `no answer within ${timeoutMs} ms`;
-          throw new ConnectionError(message, { cause });
-        }),
-    );
+    return withTimeout(timeoutMs, this.context.clock, signal, call, late);
   }
 
   /** Returns the time on the clock of SQS, in Unix milliseconds. */

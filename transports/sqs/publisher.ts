@@ -9,12 +9,12 @@ import {
   assertQueueName,
   ConnectionError,
   failedOutcome,
+  firstOf,
   projectionOf,
   type PublishOutcome,
   refuseDelays,
   tooLargeOutcome,
   uncertainOutcome,
-  unlessAborted,
 } from "@bq/core/transport";
 import { Batches, type Entry } from "./batches.ts";
 import type { Requests } from "./connection.ts";
@@ -71,7 +71,7 @@ export class Publisher {
       }
     });
     const sending = entries.map((entry) => "fields" in entry && batches.add(entry));
-    await unlessAborted(Promise.all(sending), signal, () => {});
+    await firstOf(Promise.all(sending), signal, () => {});
     return entries.map((entry) => "fields" in entry ? outcomeOf(doing, entry) : entry);
   }
 

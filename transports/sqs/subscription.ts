@@ -9,6 +9,7 @@ import {
   type BookEntry,
   ConnectionError,
   type Delivery,
+  firstOf,
   messageOf,
   outgoingRecord,
   type SettleResult,
@@ -16,7 +17,6 @@ import {
   type SourceSettlement,
   toBase64Text,
   type TransportContext,
-  unlessAborted,
 } from "@bq/core/transport";
 import { MAX_ENTRIES } from "./batches.ts";
 import type { ReceivedMessage } from "./client.ts";
@@ -107,7 +107,7 @@ export class SqsSource implements Source<Receipt> {
       const seconds = snapshot ? 1 : Math.min(Math.floor(restMs / 1_000), this.#setup.waitTime);
       // SQS can give a message to an aborted poll, so a poll continues when receiving stops.
       const poll = this.#book.track(this.#poll(wanted, seconds));
-      const deliveries = await unlessAborted(poll, stopped, () => null);
+      const deliveries = await firstOf(poll, stopped, () => null);
       this.#adapt(deliveries?.length ?? 0, wanted);
       if (deliveries !== null && deliveries.length > 0) return deliveries;
       if (deliveries !== null) continue;

@@ -8,11 +8,11 @@ import {
   type Book,
   defineTransport,
   type Driver,
+  firstOf,
   type OpenOptions,
   type QueueSize,
   type Transport,
   type TransportContext,
-  unlessAborted,
 } from "@bq/core/transport";
 import {
   checkDeadLetterQueue,
@@ -107,7 +107,7 @@ async function open(
   let connection: BrokerConnection | undefined;
   try {
     connection = new BrokerConnection(await useClient(options), context, options.prefix, closed);
-    await unlessAborted(connection.open(), signal);
+    await firstOf(connection.open(), signal);
     return { connection, publisher: new Publisher(options, connection), natives: new WeakMap() };
   } catch (error) {
     connection?.close();

@@ -9,12 +9,12 @@ import { BabelQueueError, ConnectionError, PublishUncertainError } from "@bq/cor
 import {
   cannotOpen,
   failedOutcome,
+  firstOf,
   NO_HEADERS,
   notOpen,
   type PublishDelay,
   refuseDelays,
   uncertainOutcome,
-  unlessAborted,
   withTimeout,
 } from "@bq/core/transport";
 import { fakeClock } from "@bq/core/testing";
@@ -90,20 +90,20 @@ test("no headers are shared, frozen and without a prototype", () => {
 
 test("a wait gives what it waited for, or ends with the signal", async () => {
   const aborting = new AbortController();
-  assert.equal(await unlessAborted(Promise.resolve("a"), aborting.signal, () => "b"), "a");
-  assert.equal(await unlessAborted(Promise.resolve("a"), undefined, () => "b"), "a");
-  await assert.rejects(unlessAborted(Promise.reject(new Error("c")), aborting.signal), /c/);
-  const waiting = unlessAborted(never, aborting.signal, (reason) => reason);
+  assert.equal(await firstOf(Promise.resolve("a"), aborting.signal, () => "b"), "a");
+  assert.equal(await firstOf(Promise.resolve("a"), undefined, () => "b"), "a");
+  await assert.rejects(firstOf(Promise.reject(new Error("c")), aborting.signal), /c/);
+  const waiting = firstOf(never, aborting.signal, (reason) => reason);
   const reason = new Error("stop");
   aborting.abort(reason);
   assert.equal(await waiting, reason);
-  assert.equal(await unlessAborted(never, aborting.signal, () => "b"), "b");
-  await assert.rejects(unlessAborted(never, aborting.signal), reason);
+  assert.equal(await firstOf(never, aborting.signal, () => "b"), "b");
+  await assert.rejects(firstOf(never, aborting.signal), reason);
 });
 
 test("a promise may still reject after the wait for it has ended", async () => {
   const late = Promise.withResolvers<string>();
-  assert.equal(await unlessAborted(late.promise, AbortSignal.abort(), () => "b"), "b");
+  assert.equal(await firstOf(late.promise, AbortSignal.abort(), () => "b"), "b");
   late.reject(new Error("too late"));
   await systemClock.sleep(0);
 });
@@ -111,7 +111,7 @@ test("a promise may still reject after the wait for it has ended", async () => {
 test("work is aborted by its time-out and by the caller's signal", async () => {
   const clock = fakeClock();
   const abortedAt = (over: AbortSignal): Promise<string> =>
-    unlessAborted(never, over, () => `at ${clock.elapsed() - startMs}`);
+    firstOf(never, over, () => `at ${clock.elapsed() - startMs}`);
   const startMs = clock.elapsed();
   const late = withTimeout(100, clock, undefined, abortedAt);
   await clock.advance(99);

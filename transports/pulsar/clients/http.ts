@@ -4,7 +4,7 @@
  * @module
  */
 
-import { askCredentials, ConnectionError, unlessAborted, unwrap } from "@bq/core/transport";
+import { askCredentials, ConnectionError, firstOf, unwrap } from "@bq/core/transport";
 import { FORBIDDEN, StatusError, TEMPORARY_REDIRECT, UNAUTHORIZED } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
 
@@ -18,7 +18,7 @@ export async function askToken(
   signal: AbortSignal,
 ): Promise<string | undefined> {
   if (credentials === undefined) return undefined;
-  const { username, password } = await unlessAborted(askCredentials(credentials, signal), signal);
+  const { username, password } = await firstOf(askCredentials(credentials, signal), signal);
   // A token from a file ends with a line break.
   const token = unwrap(password);
   if (username === undefined && /^[!-~]+$/.test(token)) return token;

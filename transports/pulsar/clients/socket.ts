@@ -4,7 +4,7 @@
  * @module
  */
 
-import { asError, unlessAborted } from "@bq/core/transport";
+import { asError, firstOf } from "@bq/core/transport";
 import type { Dial, Endpoint } from "../client.ts";
 import { StatusError } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
@@ -58,7 +58,7 @@ export class Socket implements Endpoint {
     const bearer = inQuery ? undefined : token;
     const socket = new Socket(createSocket(url, requestOptions(options, bearer)), setup);
     try {
-      await unlessAborted(socket.#opened.promise, setup.signal);
+      await firstOf(socket.#opened.promise, setup.signal);
     } catch (error) {
       socket.destroy();
       if (!HIDDEN_STATUS.test(String(error))) throw error;

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { type Clock, type TransportContext, unlessAborted } from "@bq/core/transport";
+import { type Clock, firstOf, type TransportContext } from "@bq/core/transport";
 import type { Admin } from "../admin.ts";
 import {
   type Adapter,
@@ -193,7 +193,7 @@ class WebSocketConsumer implements Consumer {
   roundTrip(): Promise<void> {
     const answer = new Promise<void>((resolve) => this.#pings.push(resolve));
     this.#socket.send(PING);
-    return unlessAborted(answer, this.closed, () => {});
+    return firstOf(answer, this.closed, () => {});
   }
 
   permit(count: number): void {

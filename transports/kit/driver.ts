@@ -158,6 +158,8 @@ export interface Source<Handle> {
     entry: BookEntry<Handle>,
     settlement: SourceSettlement,
   ): SettleResult | Promise<SettleResult>;
+  /** Called after the settles of one call, in the same tick, so that they can travel together. It must not throw. */
+  flush?(): void;
   /** Moves a message to the broker's own dead-letter place. Without it, the shell refuses that settlement. */
   deadLetterNatively?(
     entry: BookEntry<Handle>,

@@ -93,13 +93,15 @@ export class ShellSubscription<Handle> implements Subscription {
   }
 
   settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
-    return settleEach(batch, (delivery, settlement) => {
+    const results = settleEach(batch, (delivery, settlement) => {
       const result = this.#settle(delivery, settlement);
       if (typeof result === "string") return Promise.resolve(result);
       this.#book.settling++;
       result.then(this.#answered, this.#answered);
       return this.#book.track(result);
     });
+    this.#source.flush?.();
+    return results;
   }
 
   async close({ signal }: SignalOptions = {}): Promise<void> {

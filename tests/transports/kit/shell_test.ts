@@ -243,6 +243,14 @@ test("the end of receiving stops the source once, and settles still work", async
   assert.deepEqual([await (await subscribe()).receive(1, 0), stops], [[], 2]);
 });
 
+test("a source is flushed once after the settles of a call, in the same tick", async () => {
+  const { calls, subscribed } = made({}, () => ({ flush: () => void calls.push("flush") }));
+  const subscription = await subscribed();
+  const deliveries = await subscription.receive(2, 0);
+  subscription.settle(deliveries.map((delivery) => ({ delivery, settlement: ACK })));
+  assert.deepEqual(calls, ["ack 1", "ack 2", "flush"]);
+});
+
 test("receives at the same time take no more than a snapshot has", async () => {
   const subscription = await made({}, () => ({ maxDeliveries: 3 })).subscribed();
   const came = await Promise.all([2, 2, 2].map((max) => subscription.receive(max, 0)));

@@ -10,10 +10,16 @@ export interface BatchLimits {
   readonly maxItems: number;
   /** Most batches that are open at a time. */
   readonly maxOpen: number;
+  /** Most bytes of a batch. An item that is larger travels alone. */
+  readonly maxBytes?: number;
+  /** No further batch opens while the open ones have this many bytes. */
+  readonly maxOpenBytes?: number;
 }
 
 /** Options of a {@linkcode Batcher}. */
 export interface BatcherOptions<Item> extends BatchLimits {
+  /** Returns the size of an item. */
+  bytesOf(item: Item): number;
   /** Sends one batch, which is open until the promise resolves. It must not reject. */
   send(batch: Item[]): Promise<void>;
   /** Called when the last batch has ended and no item waits. */
@@ -27,6 +33,7 @@ export class Batcher<Item> {
   readonly #waiting: Set<Item> = new Set();
   #scheduled = false;
   #open = 0;
+  #openBytes = 0;
 
   /** Makes a batcher without items. */
   constructor(options: BatcherOptions<Item>) {
@@ -50,16 +57,23 @@ export class Batcher<Item> {
   }
 
   #flush(): void {
-    const { maxItems, maxOpen, send, onIdle } = this.#options;
-    while (this.#waiting.size > 0 && this.#open < maxOpen) {
+    const { maxItems, maxOpen, maxBytes = Infinity, maxOpenBytes = Infinity } = this.#options;
+    const { bytesOf, send, onIdle } = this.#options;
+    while (this.#waiting.size > 0 && this.#open < maxOpen && this.#openBytes < maxOpenBytes) {
       const batch: Item[] = [];
+      let bytes = 0;
       for (const item of this.#waiting) {
+        const size = bytesOf(item);
+        if (batch.length > 0 && bytes + size > maxBytes) break;
+        bytes += size;
         this.#waiting.delete(item);
         if (batch.push(item) === maxItems) break;
       }
       this.#open++;
+      this.#openBytes += bytes;
       void send(batch).then(() => {
         this.#open--;
+        this.#openBytes -= bytes;
         this.#flush();
       });
     }

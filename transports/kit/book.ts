@@ -82,7 +82,7 @@ export class DeliveryBook<Handle> implements Book<Handle> {
   }
 
   lose(cause: Error, which: (handle: Handle) => boolean = () => true): void {
-    const lost = [...this.unsettled.values(), ...this.#writing].filter(({ handle }) =>
+    const lost = [...this.#writing, ...this.unsettled.values()].filter(({ handle }) =>
       which(handle)
     );
     for (const entry of lost) {
@@ -91,7 +91,8 @@ export class DeliveryBook<Handle> implements Book<Handle> {
     }
     // After the end the subscriber has gone, and nobody works on a delivery.
     if (this.ended.aborted) return;
-    for (const { delivery } of lost) this.options.lost(delivery, cause);
+    // The newest goes first, so that none of them becomes the first of its ordering unit and starts.
+    for (const { delivery } of lost.reverse()) this.options.lost(delivery, cause);
   }
 
   track<T>(work: Promise<T>): Promise<T> {

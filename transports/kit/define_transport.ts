@@ -102,6 +102,8 @@ class Life<Connection, Handle> {
   readonly #title: string;
   readonly #subscriptions: Set<Subscription> = new Set();
   readonly #books: Set<Book<Handle>> = new Set();
+  /** The books whose source is being made. */
+  readonly #subscribing: Set<DeliveryBook<Handle>> = new Set();
   /** Aborted when the subscriptions have closed. */
   readonly #closed: AbortController = new AbortController();
   /** Aborted by the signal of any call of `close`. */
@@ -163,13 +165,16 @@ class Life<Connection, Handle> {
       if (subscription !== undefined) this.#subscriptions.delete(subscription);
     };
     this.#books.add(book);
+    this.#subscribing.add(book);
     try {
       const source = await this.#driver.listen(connection, book);
       subscription = new ShellSubscription({ source, book, clock, title: this.#title, onClose });
     } catch (error) {
       book.end();
       onClose();
-      throw error;
+      throw this.#isClosed ? notOpen(doing, this.#title, true) : error;
+    } finally {
+      this.#subscribing.delete(book);
     }
     if (this.#isClosed) {
       await subscription.close({ signal: AbortSignal.abort() });
@@ -190,6 +195,7 @@ class Life<Connection, Handle> {
   async #close(): Promise<void> {
     const { signal } = this.#deadline;
     this.#state = "closed";
+    for (const book of this.#subscribing) book.end();
     // The subscriptions close first, because their last settles and writes need the connection.
     const closing = [...this.#subscriptions].map((one) => one.close());
     if (closing.length > 0) {

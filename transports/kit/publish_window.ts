@@ -35,6 +35,8 @@ export interface PublishWindowOptions<Message> {
   readonly closed: AbortSignal;
   /** The limits of the batches to each queue. */
   readonly limits: BatchLimits;
+  /** Returns the size of a message, for the limits in bytes. */
+  bytesOf?(message: Message): number;
   /**
    * Names the ordering unit of a message; undefined when it has none. After a message that was not confirmed, the
    * unsent messages behind it in the same call and unit fail, because they would overtake it.
@@ -141,6 +143,7 @@ export class PublishWindow<Message> {
     if (batcher === undefined) {
       batcher = new Batcher({
         ...this.#options.limits,
+        bytesOf: ({ message }) => this.#options.bytesOf?.(message) ?? 0,
         send: (batch) => this.#send(queue, batch),
         // A client that answers to ever new queues must not gather batchers without end.
         onIdle: () => this.#batchers.delete(queue),

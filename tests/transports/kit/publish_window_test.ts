@@ -67,6 +67,21 @@ test("the calls of one tick share batches, in order and within the limits", asyn
   assert.deepEqual((await Promise.all(calls)).map(({ length }) => length), [2, 0, 3, 2]);
 });
 
+test("batches keep to the limits in bytes, and a larger message travels alone", async () => {
+  const limits = { maxItems: 9, maxOpen: 9, maxBytes: 4, maxOpenBytes: 6 };
+  const { window, clock, sent, answer } = made(limits, { bytesOf: (text) => text.length });
+  const publishing = window.publish("q", ["aa", "bb", "c", "dddddd", "e"]);
+  await clock.advance(0);
+  assert.deepEqual(sent, ["aa bb", "c", "dddddd"]);
+  await answer();
+  await answer();
+  assert.equal(sent.length, 3);
+  await answer();
+  await answer();
+  assert.equal(sent.at(-1), "e");
+  assert.equal((await publishing).length, 5);
+});
+
 test("a full window of one queue delays no other queue", async () => {
   const { window, sent, clock } = made({ maxItems: 1, maxOpen: 1 });
   void window.publish("slow", ["a", "b"]);

@@ -11,6 +11,7 @@ import {
   defineTransport,
   type Delivery,
   type Driver,
+  firstOf,
   NO_HEADERS,
   type PublishOutcome,
   type Source,
@@ -208,6 +209,25 @@ test("a subscribe that a close overtakes is closed and rejects", async () => {
   listening.resolve({ receive: unused, settle: unused, giveBack: unused, close });
   await assert.rejects(subscribing, { code: "closed" });
   assert.deepEqual(calls, ["close", "close source"]);
+});
+
+test("a close ends the waits of a subscribe that is under way", async () => {
+  const { transport, open, subscribe } = made({
+    listen: (_, { ended }) => firstOf(never(), ended),
+  });
+  await open();
+  const refused = assert.rejects(subscribe(), { code: "closed" });
+  await transport.close();
+  await refused;
+});
+
+test("lost deliveries are reported newest first, so that none starts in the place of an older one", async () => {
+  const { transport, open, subscribe, books, lost } = made();
+  await open();
+  const deliveries = await (await subscribe()).receive(3, 0);
+  books[0]!.lose(new Error("gone"));
+  assert.deepEqual(lost.map((one) => deliveries.indexOf(one)), [2, 1, 0]);
+  await transport.close();
 });
 
 test("what a receive takes while its subscription closes is given back, whatever else fails", async () => {

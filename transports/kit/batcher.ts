@@ -19,7 +19,7 @@ export interface BatchLimits {
 /** Options of a {@linkcode Batcher}. */
 export interface BatcherOptions<Item> extends BatchLimits {
   /** Returns the size of an item. */
-  bytesOf(item: Item): number;
+  bytesOf?(item: Item): number;
   /** Sends one batch, which is open until the promise resolves. It must not reject. */
   send(batch: Item[]): Promise<void>;
   /** Called when the last batch has ended and no item waits. */
@@ -47,7 +47,7 @@ export class Batcher<Item> {
     this.#scheduled = true;
     queueMicrotask(() => {
       this.#scheduled = false;
-      this.#flush();
+      this.flush();
     });
   }
 
@@ -56,14 +56,15 @@ export class Batcher<Item> {
     this.#waiting.delete(item);
   }
 
-  #flush(): void {
+  /** Sends what waits now, as far as there is room. */
+  flush(): void {
     const { maxItems, maxOpen, maxBytes = Infinity, maxOpenBytes = Infinity } = this.#options;
     const { bytesOf, send, onIdle } = this.#options;
     while (this.#waiting.size > 0 && this.#open < maxOpen && this.#openBytes < maxOpenBytes) {
       const batch: Item[] = [];
       let bytes = 0;
       for (const item of this.#waiting) {
-        const size = bytesOf(item);
+        const size = bytesOf?.(item) ?? 0;
         if (batch.length > 0 && bytes + size > maxBytes) break;
         bytes += size;
         this.#waiting.delete(item);
@@ -74,7 +75,7 @@ export class Batcher<Item> {
       void send(batch).then(() => {
         this.#open--;
         this.#openBytes -= bytes;
-        this.#flush();
+        this.flush();
       });
     }
     if (this.#open === 0 && !this.#scheduled) onIdle();

@@ -33,7 +33,7 @@ export { hasTooManyValues } from "../../core/limits.ts";
 export { escapedParts, joinParts } from "../../core/pieces.ts";
 export { type Projection, projectionOf } from "../../core/projection.ts";
 export { asError, messageOf } from "../../core/thrown.ts";
-export type { BatchLimits } from "./batcher.ts";
+export { Batcher, type BatcherOptions, type BatchLimits } from "./batcher.ts";
 export { defineTransport, type UseConnection } from "./define_transport.ts";
 export type {
   Book,

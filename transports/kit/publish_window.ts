@@ -21,6 +21,8 @@ export interface PendingPublish<Message> {
   sent: boolean;
   /** Why the last try did not succeed. */
   error?: unknown;
+  /** Set it in `send` when the driver ends the message later. It then stays open, and the next batch may leave. */
+  deferred?: boolean;
   /**
    * Sets the outcome. Only the first call counts.
    *
@@ -35,6 +37,13 @@ export interface PublishWindowOptions<Message> {
   readonly closed: AbortSignal;
   /** The limits of the batches to each queue. */
   readonly limits: BatchLimits;
+  /**
+   * Names where a message is written, for a broker on which the messages of a queue go to several places. Each lane
+   * has its own batches, and `send` gets its name.
+   *
+   * @default {"the queue"}
+   */
+  laneOf?(message: Message): string;
   /** Returns the size of a message, for the limits in bytes. */
   bytesOf?(message: Message): number;
   /**
@@ -84,6 +93,7 @@ export class PublishWindow<Message> {
   readonly #options: PublishWindowOptions<Message>;
   readonly #batchers: Map<string, Batcher<Pending<Message>>> = new Map();
   readonly #calls: Set<Call<Message>> = new Set();
+  #drained: PromiseWithResolvers<void> | undefined;
 
   /** Makes a window without messages. */
   constructor(options: PublishWindowOptions<Message>) {
@@ -117,25 +127,33 @@ export class PublishWindow<Message> {
       this.#calls.delete(call);
       signal?.removeEventListener("abort", cancel);
       resolve(outcomes);
+      if (this.#calls.size === 0) this.#drained?.resolve();
     };
     this.#calls.add(call);
     signal?.addEventListener("abort", cancel, { once: true });
     messages.forEach((message, index) => {
       if (message instanceof Error) return conclude(index, { status: "failed", error: message });
+      const lane = this.#options.laneOf?.(message) ?? queue;
       const end = (outcome: PublishOutcome, alone = false): void => {
         if (pending.ended) return;
         pending.ended = true;
-        this.#batchers.get(queue)?.withdraw(pending);
+        this.#batchers.get(lane)?.withdraw(pending);
         pending.onEnd?.();
         conclude(index, outcome);
         if (outcome.status !== "confirmed" && !alone) this.#failBehind(pending, outcome);
       };
       const pending: Pending<Message> = { message, call, index, sent: false, ended: false, end };
       call.pending.push(pending);
-      this.#batcherOf(queue).add(pending);
+      this.#batcherOf(lane).add(pending);
     });
     if (signal?.aborted || this.#options.closed.aborted) cancel();
     return promise;
+  }
+
+  /** Waits until every message has its outcome. */
+  async drained(): Promise<void> {
+    if (this.#calls.size > 0) await (this.#drained ??= Promise.withResolvers()).promise;
+    this.#drained = undefined;
   }
 
   #batcherOf(queue: string): Batcher<Pending<Message>> {
@@ -165,7 +183,7 @@ export class PublishWindow<Message> {
       thrown = error;
     }
     for (const pending of batch) {
-      if (pending.ended) continue;
+      if (pending.ended || pending.deferred) continue;
       this.#fail(pending, thrown ?? pending.error ?? new Error("no answer came"));
     }
   }

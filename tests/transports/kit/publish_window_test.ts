@@ -171,3 +171,31 @@ test("a batch has ended when each of its messages has, by an answer or by its de
   await clock.advance(0);
   assert.equal(batches.length, 2);
 });
+
+test("the lanes of a queue have batches of their own", async () => {
+  const { window, sent, clock } = made({ maxItems: 9, maxOpen: 1 }, { laneOf: (text) => text[0]! });
+  void window.publish("q", ["a1", "b1", "a2"]);
+  void window.publish("other", ["b2"]);
+  await clock.advance(0);
+  assert.deepEqual(sent, ["a1 a2", "b1 b2"]);
+});
+
+test("a deferred message stays open while the next batch leaves, and drained() waits for it", async () => {
+  let first: PendingPublish<string> | undefined;
+  const { window, clock } = made({ maxItems: 1, maxOpen: 1 }, {
+    send(_, [pending]) {
+      if (first === undefined) (first = pending!).deferred = true;
+      else pending!.end(CONFIRMED);
+      return Promise.resolve();
+    },
+  });
+  const late = window.publish("q", ["a"]);
+  let drained = false;
+  void window.drained().then(() => drained = true);
+  assert.equal(await statuses(window.publish("q", ["b"])), "confirmed");
+  await clock.advance(0);
+  assert.equal(drained, false);
+  first!.end(CONFIRMED);
+  await clock.advance(0);
+  assert.deepEqual([await statuses(late), drained], ["confirmed", true]);
+});

@@ -14,6 +14,7 @@ import type {
   SubscribeOptions,
   Subscription,
   Transport,
+  TransportContext,
 } from "../../transports/kit/transport.ts";
 import { type Recorder, recorder } from "../recorder.ts";
 import { withCheckedAnswers } from "./answers.ts";
@@ -23,6 +24,14 @@ import { settleOne } from "../settle_one.ts";
 
 /** Maximum wait for what has to happen; nothing here measures speed. */
 export const TIMEOUT_MS = 30_000;
+
+/** The context of a transport that is opened without a client. */
+export const CONTEXT: TransportContext = {
+  clock: systemClock,
+  random: systemRandom,
+  bytes: (length) => crypto.getRandomValues(new Uint8Array(length)),
+  emit: () => {},
+};
 
 /** Simulates the work of a handler, so that handlers overlap. Nothing has to happen within it. */
 export function simulateWork(ms: number): Promise<void> {
@@ -99,12 +108,7 @@ export class Fixture {
   /** An open transport. */
   async open(options?: HarnessTransportOptions): Promise<Transport> {
     const transport = this.transport(options);
-    await transport.open({
-      clock: systemClock,
-      random: systemRandom,
-      bytes: (length) => crypto.getRandomValues(new Uint8Array(length)),
-      emit: () => {},
-    });
+    await transport.open(CONTEXT);
     return transport;
   }
 

@@ -4,12 +4,11 @@
  * @module
  */
 
-import { systemClock } from "../../core/clock.ts";
 import { inject } from "../inject.ts";
 import { check, equal, rejects } from "./assert.ts";
 import { bytes, envelope, text } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
-import { type Fixture, TIMEOUT_MS, within } from "./fixture.ts";
+import { CONTEXT, type Fixture, TIMEOUT_MS, within } from "./fixture.ts";
 import { settleOne } from "../settle_one.ts";
 
 async function put(fixture: Fixture, count: number): Promise<string[]> {
@@ -31,13 +30,7 @@ export const subscriptionTests: readonly SuiteTest[] = [
     title: "an open transport cannot be opened again",
     async run(fixture) {
       const transport = await fixture.open();
-      const context = {
-        clock: systemClock,
-        random: () => 0,
-        bytes: (length: number) => new Uint8Array(length),
-        emit: () => {},
-      };
-      await rejects(transport.open(context), "a second open()");
+      await rejects(transport.open(CONTEXT), "a second open()");
       await inject(transport, fixture.queue, envelope(fixture.queue));
       await fixture.takeOff(fixture.queue, 1);
     },

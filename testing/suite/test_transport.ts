@@ -20,6 +20,7 @@ import {
 import { headerTests } from "./headers.ts";
 import { inspectTests } from "./inspect.ts";
 import { leaseTests } from "./lease.ts";
+import { lifeCycleTests } from "./life_cycle.ts";
 import { operationsTests } from "./operations.ts";
 import { poisonTests } from "./poison.ts";
 import { publishTests } from "./publish.ts";
@@ -48,6 +49,7 @@ export interface DeprecatedHarness extends Omit<TransportHarness, "transport"> {
 const TESTS: readonly SuiteTest[] = [
   ...publishTests,
   ...subscriptionTests,
+  ...lifeCycleTests,
   ...settleTests,
   ...retryTests,
   ...deadLetterTests,

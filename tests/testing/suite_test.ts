@@ -36,6 +36,8 @@ interface Breakage {
   readonly extend?: (subscription: Subscription, delivery: Delivery) => Promise<number | null>;
   readonly deliver?: (delivery: Delivery) => object;
   readonly snapshot?: false;
+  /** Members that take the place of the transport's own. */
+  readonly members?: (transport: Transport) => Partial<Transport>;
 }
 
 function broken(inner: Transport, breakage: Breakage): Transport {
@@ -83,6 +85,7 @@ function broken(inner: Transport, breakage: Breakage): Transport {
     peek: (queue) => inner.peek!(queue),
     close: () => inner.close(),
     [Symbol.asyncDispose]: () => inner.close(),
+    ...breakage.members?.(inner),
   };
 }
 
@@ -111,6 +114,30 @@ const BREAKAGES: readonly (readonly [what: string, title: string, breakage: Brea
   ["parses and writes bodies", "a body arrives byte for byte", {
     publish: (transport, queue, messages) =>
       transport.publish(queue, messages.map((each) => ({ ...each, body: rewritten(each) }))),
+  }],
+  ["opens again after its close", "a closed transport does not open again", {
+    members: (transport) => ({ open: (context) => transport.open(context).catch(() => {}) }),
+  }],
+  ["does not wait in a second close", "a second close() waits for the first", {
+    members(transport) {
+      const third = Promise.withResolvers<void>();
+      let calls = 0;
+      return {
+        async close() {
+          if (++calls === 3) third.resolve();
+          if (calls > 1) return;
+          await transport.close();
+          if (calls > 1) await third.promise;
+        },
+      };
+    },
+  }],
+  ["calls a sent message failed", "a publish that is aborted midway has true outcomes", {
+    members: (transport) => ({
+      publish: async (queue, messages) =>
+        (await transport.publish(queue, messages))
+          .map(() => ({ status: "failed", error: new Error("its time is over") })),
+    }),
   }],
   ["turns the order round", "the order of publishing is kept as far as the transport says", {
     publish: (transport, queue, messages) => transport.publish(queue, messages.toReversed()),

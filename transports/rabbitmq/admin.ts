@@ -108,7 +108,7 @@ export class Queues {
 
   /** Counts a queue that has refused a message. With messages it has started, so it is full. It never rejects. */
   async recheck(queue: string): Promise<void> {
-    if (await this.#look(queue).catch(() => 0) > 0) this.started(queue);
+    if (await this.count(queue).catch(() => 0) > 0) this.started(queue);
   }
 
   /** Forgets a queue that does not exist any more. */
@@ -136,7 +136,8 @@ export class Queues {
 
   /** Counts the ready messages of a queue. */
   async count(queue: string): Promise<number> {
-    return await this.#look(queue);
+    const { messageCount } = await this.#on((channel) => channel.checkQueue(queue));
+    return messageCount;
   }
 
   /** Counts the ready messages and the consumers of a queue; undefined when it does not exist. */
@@ -220,7 +221,7 @@ export class Queues {
 
   /** Checks that a queue exists. */
   async #find(queue: string): Promise<void> {
-    if (await this.#look(queue) === 0) this.#mayStartWithin(queue, FOUND_START_TIMEOUT_MS);
+    if (await this.count(queue) === 0) this.#mayStartWithin(queue, FOUND_START_TIMEOUT_MS);
   }
 
   /** Checks that a queue exists whose declaration was refused. If it does not, the refusal is the cause. */
@@ -235,11 +236,6 @@ export class Queues {
   #mayStartWithin(queue: string, ms: number): void {
     const untilMs = this.#clock.elapsed() + ms;
     this.#starting.set(queue, Math.max(untilMs, this.#starting.get(queue) ?? 0));
-  }
-
-  async #look(queue: string): Promise<number> {
-    const { messageCount } = await this.#on((channel) => channel.checkQueue(queue));
-    return messageCount;
   }
 
   async #declare(queue: string, args: Readonly<Record<string, unknown>>): Promise<void> {

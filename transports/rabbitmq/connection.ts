@@ -10,24 +10,29 @@ import {
   type Clock,
   ConnectionError,
   type ConnectionStateEvent,
+  firstOf,
   importClient,
   SupervisedConnection,
   tlsFailure,
-  unlessAborted,
   withTimeout,
 } from "@bq/core/transport";
 import type { RabbitConnection } from "./client.ts";
-import { connectionError, isGone, isRefusedLogin } from "./errors.ts";
+import { connectionError, isRefusedLogin } from "./errors.ts";
+import {
+  cut,
+  isClosedByOwner,
+  isForeignProtocol,
+  isGone,
+  isRefusedVhost,
+  TESTED_VERSION,
+} from "./internals.ts";
 import { loginOf, type ResolvedOptions, targetOf } from "./options.ts";
-import { refused } from "./refusal_probe.ts";
+import { refusalOf } from "./refusal_probe.ts";
 
 /** Longest back-off between two dials, in milliseconds. Contract: Q15. */
 const MAX_RECONNECT_DELAY_MS = 5_000;
 /** Longest wait for the broker's answer to a close, in milliseconds. */
 const CLOSE_TIMEOUT_MS = 2_000;
-
-/** The error of a recovering client on a connection that its owner closed. */
-const OWNER_CLOSED = "Connection closed";
 
 /** Options of a {@linkcode BrokerConnection}. */
 export interface BrokerConnectionOptions {
@@ -75,7 +80,6 @@ export class BrokerConnection {
   #wasUp = false;
   /** The connection that close() is closing. */
   #closing: RabbitConnection | undefined;
-  #isClosed = false;
   #unlisten: () => void = () => {};
 
   /** @param options The dial and the listeners. */
@@ -152,14 +156,16 @@ export class BrokerConnection {
   /** Disconnects; at the latest when `signal` is aborted, without the broker's answer. */
   async close(signal: AbortSignal | undefined): Promise<void> {
     const connection = this.#closing = this.#supervised.current;
-    this.#isClosed = true;
     this.#unlisten();
     this.#supervised.close();
     this.#destroyLost();
     if (connection === undefined || connection === this.#options.given) return;
-    const closed = closeQuietly(connection);
-    const end = (over: AbortSignal) => unlessAborted(closed, over, () => {});
-    await withTimeout(CLOSE_TIMEOUT_MS, this.#options.clock, signal, end);
+    const closed = connection.close();
+    const { clock } = this.#options;
+    // It rejects when the connection was lost in this moment.
+    await withTimeout(CLOSE_TIMEOUT_MS, clock, signal, (over) => firstOf(closed, over)).catch(
+      () => {},
+    );
     cut(connection);
   }
 
@@ -235,11 +241,11 @@ export class BrokerConnection {
       if (given.waitForConnect === undefined || this.#isOver(error)) this.#endGiven();
       throw this.#failed(this.#lastError);
     }
-    if (this.#isClosed) {
+    this.#supervised.adopt(given);
+    if (this.connection === undefined) {
       throw new ConnectionError("Cannot connect to RabbitMQ: the transport is closed");
     }
     this.#listen(given, (error) => this.#givenLost(error));
-    this.#supervised.adopt(given);
   }
 
   /** A client recovers by itself after its first connect; where that fails, it does not. */
@@ -255,7 +261,7 @@ export class BrokerConnection {
   /** Returns true when a recovering client does not recover any more: its owner closed it, or it gave up. */
   #isOver(error: unknown): boolean {
     if (this.#options.given?.waitForConnect === undefined) return false;
-    return this.#ended || asError(error).message === OWNER_CLOSED;
+    return this.#ended || isClosedByOwner(error);
   }
 
   /** The user's connection does not recover. */
@@ -320,17 +326,6 @@ export class BrokerConnection {
   }
 }
 
-async function closeQuietly(connection: RabbitConnection): Promise<void> {
-  try {
-    await connection.close();
-  } catch {
-    // It was closed already.
-  }
-}
-
-/** The client's texts about a first answer that does not follow the protocol. */
-const FOREIGN = /^(Invalid frame|Unknown frame type|Frame size \d+ exceeds|Frame on channel != 0)/;
-
 /**
  * Dials. Without `noDelay` a small write that follows another waits 40 ms for the answer to the first on
  * Deno and Node.
@@ -342,7 +337,7 @@ export async function dial(
   options: ResolvedOptions,
   signal: AbortSignal,
 ): Promise<RabbitConnection> {
-  const { default: amqp } = await importClient("amqplib", () => import("amqplib"), "2.3");
+  const { default: amqp } = await importClient("amqplib", () => import("amqplib"), TESTED_VERSION);
   const target = targetOf(options, await loginOf(options, signal));
   const { hostname, port } = target;
   // The client's types do not know the signal; it hands the socket whatever it gets.
@@ -355,33 +350,19 @@ export async function dial(
   };
   const connecting: Promise<RabbitConnection> = amqp.connect(target as never, socket as never);
   try {
-    return await unlessAborted(connecting, signal, () => {
+    return await firstOf(connecting, signal, () => {
       // It may be up after its time-out.
       connecting.then(cut, () => {});
       throw new Error(`no answer from ${hostname}:${port}`);
     });
   } catch (error) {
-    const cause = error ?? new Error("the connection ended while it was opened");
-    const { message } = asError(cause);
-    if (FOREIGN.test(message)) {
-      throw new Error(`the server at ${hostname}:${port} does not speak AMQP 0-9-1: ${message}`, {
-        cause,
-      });
+    const cause = asError(error ?? new Error("the connection ended while it was opened"));
+    if (isRefusedVhost(cause)) {
+      const why = await refusalOf(options, target, signal);
+      throw new Error(why ?? "it did not open the virtual host", { cause });
     }
-    if (!/Expected ConnectionOpenOk/.test(message)) throw cause;
-    throw await refused(options, target, asError(cause), signal);
+    if (!isForeignProtocol(cause)) throw cause;
+    const why = `the server at ${hostname}:${port} does not speak AMQP 0-9-1: ${cause.message}`;
+    throw new Error(why, { cause });
   }
-}
-
-/**
- * Destroys the socket of a connection, without a close to the broker: a broker that does not answer would
- * otherwise keep the process alive until its heartbeat is missed.
- */
-function cut(connection: RabbitConnection): void {
-  const { stream } = (connection as { connection?: { stream?: Stream } }).connection ?? {};
-  stream?.destroy?.(new Error("the connection was destroyed"));
-}
-
-interface Stream {
-  destroy?(error: Error): unknown;
 }

@@ -5,6 +5,7 @@
  */
 
 import type { RabbitConnection, RabbitMessage } from "./client.ts";
+import { brokerVersionOf } from "./internals.ts";
 import { deliveriesOf } from "./message.ts";
 import type { ResolvedOptions } from "./options.ts";
 
@@ -26,17 +27,12 @@ export function lastCountOf(
   connection: RabbitConnection | undefined,
 ): number {
   const given = typeof declare === "object" ? declare.arguments["x-delivery-limit"] : undefined;
-  const limit = typeof given === "number" ? given : isVersion3(connection) ? -1 : DEFAULT_LIMIT;
+  const isVersion3 = brokerVersionOf(connection)?.startsWith("3.");
+  const limit = typeof given === "number" ? given : isVersion3 ? -1 : DEFAULT_LIMIT;
   return limit < 0 ? Infinity : Math.max(MIN_COUNT, limit - RESERVE);
 }
 
 /** The broker's count of earlier deliveries. On a first delivery the header is the publisher's, and does not count. */
 export function countOf({ fields, properties }: RabbitMessage): number {
   return fields.redelivered ? deliveriesOf(properties.headers) : 0;
-}
-
-/** A connection that recovers by itself does not show its broker's version. */
-function isVersion3(connection: RabbitConnection | undefined): boolean {
-  type Inner = { connection?: { serverProperties?: { version?: unknown } } } | undefined;
-  return String((connection as Inner)?.connection?.serverProperties?.version).startsWith("3.");
 }

@@ -140,16 +140,6 @@ export function sizeLimitOf(error: Error | undefined): number | undefined {
   return limit === undefined ? undefined : Number(limit);
 }
 
-/** Returns true when the client refused a call on a closed channel or connection; nothing was sent. */
-export function isClosedUse(error: unknown): boolean {
-  return asError(error).name === "IllegalOperationError";
-}
-
-/** Returns true when an error only says that its channel is closed. */
-export function isGone(error: unknown): boolean {
-  return isClosedUse(error) || /^channel (ended|closed|closing)/i.test(asError(error).message);
-}
-
 /**
  * Makes the error of a connection that cannot be used.
  *

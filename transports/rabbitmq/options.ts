@@ -62,9 +62,10 @@ export interface RabbitmqOptions extends DeprecatedOptions {
    */
   readonly client?: RabbitConnection;
   /**
-   * User and password, instead of those in the URL, or a function that returns them before every
+   * User and password, or a function that returns them before every
    * dial. Use a function for rotated passwords and for tokens that expire. `username` is `guest` by
-   * default. Do not combine it with a user in the URL or with `clientOptions.credentials`.
+   * default. It wins over a login in the URL, with the warning `setting`. Do not combine it with
+   * `clientOptions.credentials`.
    *
    * @default {undefined}
    */
@@ -261,7 +262,12 @@ export function resolveOptions(given: RabbitmqOptions): ResolvedOptions {
   for (const own of ["credentials", "clientOptions", "heartbeatMs", "connectTimeoutMs"] as const) {
     refuseBoth(options, own, "client", "a ready connection has its own");
   }
-  refuseTwoLogins(options);
+  if (options.credentials !== undefined && options.clientOptions?.credentials !== undefined) {
+    throw new BabelQueueError(
+      "invalid_option",
+      "Cannot use option 'credentials' with 'clientOptions.credentials': each of them says who connects",
+    );
+  }
   const { queues = "declare", delay } = options;
   if (options.arguments !== undefined && queues !== "declare") {
     throw new BabelQueueError(
@@ -275,8 +281,9 @@ export function resolveOptions(given: RabbitmqOptions): ResolvedOptions {
       "Cannot use option 'delay: \"queues\"' with 'queues: \"leave\"': delay queues have to be declared",
     );
   }
+  const guest = options.credentials === undefined ? "guest:guest@" : "";
   return {
-    url: readUrl(options.url ?? "amqp://guest:guest@localhost:5672", "url"),
+    url: readUrl(options.url ?? `amqp://${guest}localhost:5672`, "url"),
     client: options.client,
     credentials: options.credentials,
     clientOptions: options.clientOptions ?? {},
@@ -298,21 +305,6 @@ function declarationOf(
   if (queues === "leave") return false;
   if (queues === "passive") return "passive";
   return given === undefined ? undefined : { arguments: given };
-}
-
-function refuseTwoLogins({ url, credentials, clientOptions }: RabbitmqOptions): void {
-  if (credentials === undefined) return;
-  const { username, password } = url === undefined ? {} : readUrl(url, "url");
-  const other = username !== undefined || password !== undefined
-    ? "a user in 'url'"
-    : clientOptions?.credentials !== undefined
-    ? "'clientOptions.credentials'"
-    : undefined;
-  if (other === undefined) return;
-  throw new BabelQueueError(
-    "invalid_option",
-    `Cannot use option 'credentials' with ${other}: each of them says who connects`,
-  );
 }
 
 function refuseBoth(

@@ -4,115 +4,68 @@
  * @module
  */
 
-import {
-  type Arrived,
-  type ConsumerChannel,
-  type Died,
-  openConsumerChannel,
-  type Source,
-  type SourceSetup,
-} from "./consumer_channel.ts";
+import { sleep } from "@bq/core/transport";
+import type { Arrived, ConsumerChannel } from "./consumer_channel.ts";
 import { connectionError } from "./errors.ts";
+import { Intake, type IntakeSetup } from "./intake.ts";
 
 /**
- * Fetches one message at a time. It polls an empty queue once an interval, however often it is called; a
+ * Fetches one message at a time. It polls an empty queue once an interval, however often it is called. A
  * receive without a wait polls at once. Contract: Q6.
  */
-export class PullSource implements Source {
-  readonly #setup: SourceSetup;
-  readonly #died: Died;
-  readonly #end: AbortController = new AbortController();
-  #consumerChannel: ConsumerChannel | undefined;
-  #opening: Promise<void> | undefined;
+export class PullIntake extends Intake {
+  readonly #intervalMs: number;
   /** The last poll, until its answer. */
-  #asked: Promise<void> = Promise.resolve();
+  #asked: Promise<unknown> | undefined;
   /** Time of the next poll, by `Clock.elapsed`. */
   #nextPollMs = 0;
 
-  /**
-   * @param setup Queue, connection and options.
-   * @param died Called when the channel died, with its messages.
-   */
-  constructor(setup: SourceSetup, died: Died) {
-    this.#setup = setup;
-    this.#died = died;
-  }
-
-  async open(): Promise<void> {
-    if (this.#consumerChannel !== undefined || this.#end.signal.aborted) return;
-    this.#opening ??= this.#open().finally(() => this.#opening = undefined);
-    await this.#opening;
+  /** @param intervalMs Wait after an empty fetch, in milliseconds. */
+  constructor(setup: IntakeSetup, intervalMs: number) {
+    super(setup);
+    this.#intervalMs = intervalMs;
   }
 
   async receive(_max: number, waitMs: number): Promise<readonly Arrived[]> {
-    const { queue, context: { clock }, pollIntervalMs } = this.#setup;
-    const { signal } = this.#end;
+    const { book: { stopped }, context: { clock }, giveBack } = this.setup;
     const endMs = clock.elapsed() + waitMs;
     for (;;) {
       const nowMs = clock.elapsed();
       const pauseMs = waitMs > 0 ? this.#nextPollMs - nowMs : 0;
-      if (signal.aborted || pauseMs > 0 && nowMs >= endMs) return [];
+      if (stopped.aborted || pauseMs > 0 && nowMs >= endMs) return [];
       if (pauseMs > 0) {
-        await clock.sleep(Math.min(pauseMs, endMs - nowMs), signal);
+        await sleep(clock, Math.min(pauseMs, endMs - nowMs), stopped);
         continue;
       }
       await this.open();
-      const consumerChannel = this.#consumerChannel;
-      if (consumerChannel === undefined) return [];
-      let message;
-      try {
-        const asked = consumerChannel.channel.get(queue);
-        this.#asked = asked.then(() => {}, () => {});
-        message = await asked;
-      } catch (error) {
-        throw connectionError(`receive from '${queue}'`, this.#setup.broker.explain(error));
+      if (this.current === undefined) return [];
+      const arrived = await (this.#asked = this.#get(this.current));
+      if (arrived !== undefined) {
+        if (!stopped.aborted) return [arrived];
+        giveBack(arrived);
       }
-      if (message !== false) {
-        consumerChannel.came(message);
-        if (!signal.aborted) return [{ message, consumerChannel }];
-        this.#setup.giveBack({ message, consumerChannel });
-        return [];
-      }
-      this.#nextPollMs = clock.elapsed() + pollIntervalMs;
+      this.#nextPollMs = clock.elapsed() + this.#intervalMs;
       if (clock.elapsed() >= endMs) return [];
     }
   }
 
-  get buffered(): number {
-    return 0;
+  override async quiet(): Promise<void> {
+    await super.quiet();
+    await this.#asked?.catch(() => {});
   }
 
-  end(): void {
-    this.#end.abort();
+  /** The queue may have been deleted. */
+  protected lost(): void {
+    this.setup.queues.forget(this.setup.book.queue);
   }
 
-  async quiet(): Promise<void> {
-    await this.#opening?.catch(() => {});
-    await this.#asked;
-  }
-
-  async close(): Promise<void> {
-    this.end();
-    await this.#opening?.catch(() => {});
-    await this.#consumerChannel?.close();
-  }
-
-  async #open(): Promise<void> {
-    const { broker, queue } = this.#setup;
+  async #get(consumerChannel: ConsumerChannel): Promise<Arrived | undefined> {
+    const { broker, book: { queue } } = this.setup;
     try {
-      const consumerChannel = await openConsumerChannel(
-        this.#setup,
-        (...end) => this.#lost(...end),
-      );
-      if (!consumerChannel.dead) this.#consumerChannel = consumerChannel;
+      const message = await consumerChannel.channel.get(queue);
+      return message === false ? undefined : consumerChannel.came(message);
     } catch (error) {
       throw connectionError(`receive from '${queue}'`, broker.explain(error));
     }
-  }
-
-  #lost(consumerChannel: ConsumerChannel, cause: Error, alone: boolean): void {
-    if (this.#consumerChannel === consumerChannel) this.#consumerChannel = undefined;
-    this.#setup.queues.forget(this.#setup.queue);
-    this.#died(consumerChannel, cause, alone);
   }
 }

@@ -1,42 +1,35 @@
 /**
- * The transport: connections, publishers and subscriptions on one RabbitMQ.
+ * The driver of RabbitMQ: it ties connections, publishers and sources together.
  *
  * @module
  */
 
 import {
-  cannotOpen,
+  type Book,
   type Capabilities,
-  type CredentialsOption,
+  defineTransport,
   type Delivery,
-  type DiagnoseOptions,
-  type Finding,
-  notOpen,
+  type Driver,
+  firstOf,
+  type OpenOptions,
   type Outgoing,
   outgoingHeaders,
-  type PublishOutcome,
   type QueueSize,
-  refuseDelays,
-  type SettlementPolicy,
-  type SignalOptions,
-  type SubscribeOptions,
-  type Subscription,
   type Transport,
   type TransportContext,
-  unlessAborted,
+  warnOfTwoLogins,
   warnOfUnusedKeys,
   watchCredentials,
-  withDeprecatedCalls,
 } from "@bq/core/transport";
-import { assertName, type Bound, type Place, Queues } from "./admin.ts";
-import type { PendingPublish } from "./batch.ts";
-import type { RabbitMessage, RabbitProperties } from "./client.ts";
+import { assertName, type Bound, Queues } from "./admin.ts";
+import type { RabbitMessage } from "./client.ts";
 import { BrokerConnection, dial } from "./connection.ts";
-import type { KnownQueues } from "./consumer_channel.ts";
-import { delayFor, delayQueueOf, MAX_DELAY_MS } from "./delays.ts";
+import type { Arrived } from "./consumer_channel.ts";
+import { MAX_DELAY_MS } from "./delays.ts";
 import { lastCountOf } from "./delivery_limit.ts";
 import { diagnose } from "./diagnose.ts";
 import { connectionError } from "./errors.ts";
+import type { Intake } from "./intake.ts";
 import {
   continuedProperties,
   type KnownHeaders,
@@ -52,8 +45,9 @@ import {
   userOf,
 } from "./options.ts";
 import { rabbitmqPolicy } from "./policy.ts";
+import { Publication } from "./publication.ts";
 import { Publisher } from "./publisher.ts";
-import { RabbitmqSubscription } from "./subscription.ts";
+import { RabbitmqSource, type Side, type SourceSetup } from "./subscription.ts";
 
 /**
  * Makes a transport on RabbitMQ.
@@ -73,293 +67,188 @@ import { RabbitmqSubscription } from "./subscription.ts";
  * ```
  */
 export function rabbitmq(options: string | RabbitmqOptions = {}): Transport {
-  return withDeprecatedCalls(
-    new OnRabbitmq(resolveOptions(typeof options === "string" ? { url: options } : options)),
-  );
-}
-
-/** Longest time until a copy or a record is sent, in milliseconds; shorter than the worker's time-out of a settle. */
-const MAX_UNSENT_MS = 20_000;
-
-/** Parts of an open transport. */
-interface Opened {
-  readonly context: TransportContext;
-  /** A connection for publishing alone: a broker that is short of memory stops reading such connections, acknowledgements on them included. */
-  readonly out: BrokerConnection;
-  readonly in: BrokerConnection;
-  readonly queuesOut: Queues;
-  readonly queuesIn: Queues;
-  readonly publishes: Publisher;
-  /** Copies and records, which must not wait behind publishes. */
-  readonly copies: Publisher;
-}
-
-class OnRabbitmq implements Transport {
-  readonly name: string = "rabbitmq";
-  readonly capabilities: Capabilities;
-  readonly policy: SettlementPolicy;
-  readonly #options: ResolvedOptions;
-  readonly #user: string | undefined;
-  readonly #subscriptions: Set<RabbitmqSubscription> = new Set();
-  readonly #knownHeaders: KnownHeaders = new Map();
-  readonly #known: KnownQueues = new Map();
-  /** Connections that are lost. */
-  readonly #down: Set<BrokerConnection> = new Set();
-  #credentials: CredentialsOption | undefined;
-  /** True when a login was accepted once. */
-  #wasUp = false;
-  #opened: Opened | undefined;
-  #closed = false;
-
-  constructor(options: ResolvedOptions) {
-    const { delayExchange, delayQueues, declare } = options;
-    this.#options = options;
-    this.#user = userOf(options);
-    const delays = delayExchange !== undefined || delayQueues;
-    this.capabilities = {
-      headers: true,
-      publishDelay: delays ? { kind: "native", maxMs: MAX_DELAY_MS } : {
-        kind: "none",
-        why: "no publish can be delayed without the option 'delay', as `delay: \"queues\"`",
-      },
-      order: "queue",
-      keys: false,
-      nativeCount: false,
-      versionGate: false,
-      leases: false,
-      peek: false,
-      peekReceives: true,
-      size: true,
-    };
-    this.policy = rabbitmqPolicy({
+  const resolved = resolveOptions(typeof options === "string" ? { url: options } : options);
+  const { declare, delayExchange } = resolved;
+  const driver: Driver<Open, Arrived> = {
+    name: "rabbitmq",
+    title: "RabbitMQ",
+    capabilities: capabilitiesOf(resolved),
+    policy: rabbitmqPolicy({
       brokerDelays: declare !== false || delayExchange !== undefined,
       delayExchange: delayExchange !== undefined,
-    });
-  }
-
-  async open(context: TransportContext, options: SignalOptions = {}): Promise<void> {
-    if (this.#closed || this.#opened !== undefined) throw cannotOpen("RabbitMQ", this.#closed);
-    options.signal?.throwIfAborted();
-    warnOfUnusedKeys(unusedKeysOf(this.#options), context);
-    this.#credentials = watchCredentials(this.#options.credentials, context);
-    const opened = this.#parts(context);
-    this.#opened = opened;
-    try {
-      await unlessAborted(opened.out.open(), options.signal);
-    } catch (error) {
-      this.#opened = undefined;
-      this.#down.clear();
-      void opened.out.close(options.signal);
-      throw connectionError("connect to RabbitMQ", error);
-    }
-  }
-
-  async publish(
-    queue: string,
-    messages: readonly Outgoing[],
-    options: SignalOptions = {},
-  ): Promise<readonly PublishOutcome[]> {
-    const { publishes } = this.#use(`publish to '${queue}'`);
-    assertName(queue);
-    refuseDelays(queue, messages, this.capabilities.publishDelay);
-    options.signal?.throwIfAborted();
-    const pendingPublishes = messages.map((message) => this.#pendingOf(queue, message));
-    return await publishes.publish(queue, pendingPublishes, options.signal);
-  }
-
-  async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
-    const opened = this.#use(`subscribe to '${queue}'`);
-    assertName(queue);
-    const { context, in: broker, queuesIn: queues, copies: publisher } = opened;
-    await broker.open();
-    this.#learn(queue);
-    const { receive, pollIntervalMs } = this.#options;
-    const subscription = new RabbitmqSubscription({
-      queue,
-      broker,
-      queues,
-      publisher,
-      pending: (place, body, properties) => this.#pending(place, body, properties, true),
-      context,
-      options,
-      receive,
-      pollIntervalMs,
-      user: this.#user,
-      known: this.#known,
-      lastCount: lastCountOf(this.#options, broker.connection),
-      budget: options.snapshot ? await waiting(opened, queue) : Infinity,
-      onClose: (closed) => this.#subscriptions.delete(closed),
-    });
-    this.#subscriptions.add(subscription);
-    try {
-      await subscription.open();
-    } catch (error) {
-      await subscription.close();
-      throw error;
-    }
-    return subscription;
-  }
-
-  /**
-   * Counts ready and delayed messages at the broker; messages in flight are those of this transport's own
-   * subscriptions.
-   */
-  async size(queue: string): Promise<QueueSize> {
-    const { out, queuesOut } = this.#use(`count '${queue}'`);
-    assertName(queue);
-    const mine = [...this.#subscriptions].filter((one) => one.queue === queue);
-    try {
-      await out.open();
-      const { ready, delayed } = await queuesOut.size(queue);
-      const loads = mine.map((one) => one.load);
-      return {
-        ready: ready + loads.reduce((sum, { buffered }) => sum + buffered, 0),
-        delayed,
-        inFlight: loads.reduce((sum, { inFlight }) => sum + inFlight, 0),
-      };
-    } catch (error) {
-      throw connectionError(`count '${queue}'`, out.explain(error));
-    }
-  }
-
-  async diagnose(options: DiagnoseOptions): Promise<readonly Finding[]> {
-    const { out, queuesOut } = this.#use("check the queues");
-    await out.open();
-    return await diagnose(
-      queuesOut,
-      this.#options,
-      lastCountOf(this.#options, out.connection),
-      options,
-    );
-  }
-
-  async close(options: SignalOptions = {}): Promise<void> {
-    await Promise.allSettled([...this.#subscriptions].map((one) => one.close(options)));
-    this.#closed = true;
-    const opened = this.#opened;
-    this.#opened = undefined;
-    if (opened === undefined) return;
-    opened.publishes.close();
-    opened.copies.close();
-    await Promise.all([opened.out.close(options.signal), opened.in.close(options.signal)]);
-  }
-
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.close();
-  }
-
-  #parts(context: TransportContext): Opened {
-    const { client, maxUnconfirmed } = this.#options;
-    const out = this.#broker(context);
-    const inward = client === undefined ? this.#broker(context) : out;
-    const bound: Bound = new Map();
-    const queuesOut = new Queues(out, this.#options, context.clock, bound);
-    const queuesIn = inward === out
-      ? queuesOut
-      : new Queues(inward, this.#options, context.clock, bound);
-    const setup = {
-      clock: context.clock,
-      broker: out,
-      queues: queuesOut,
-      window: maxUnconfirmed,
-      headersLost: (queue: string, { message: why }: Error): void => {
-        const message =
-          `a message for '${queue}' goes on without the headers that cannot be written: ${why}`;
-        context.emit({ type: "warning", code: "headersLost", message });
+    }),
+    checkName: assertName,
+    open: (context, given) => connect(resolved, context, given),
+    publish(open, queue, messages, signal) {
+      const publications = messages.map((message) => publicationOf(open, queue, message));
+      return open.publishes.window.publish(queue, publications, signal);
+    },
+    listen,
+    admin: {
+      size,
+      async diagnose({ publishing: { broker, queues } }, given) {
+        await broker.open();
+        return await diagnose(queues, resolved, lastCountOf(resolved, broker.connection), given);
       },
-    };
-    const publishes = new Publisher(setup);
-    const copies = new Publisher({ ...setup, unsentMs: MAX_UNSENT_MS });
-    return { context, out, in: inward, queuesOut, queuesIn, publishes, copies };
-  }
+    },
+    async close({ publishes, copies, publishing, receiving }, signal) {
+      publishes.close();
+      copies.close();
+      await Promise.all([publishing.broker.close(signal), receiving.broker.close(signal)]);
+    },
+  };
+  return defineTransport(driver);
+}
 
-  #broker({ clock, random, emit }: TransportContext): BrokerConnection {
-    const { client, connectTimeoutMs, credentials } = this.#options;
+/** The parts of an open transport. */
+interface Open extends SourceSetup {
+  /** A broker that is short of memory stops reading a connection that publishes, so acknowledgements use another. */
+  readonly publishing: Side;
+  /** It has a channel of its own, so that copies and records do not wait behind publishes. */
+  readonly publishes: Publisher;
+  readonly books: ReadonlySet<Book<Arrived>>;
+  readonly intakes: WeakMap<Book<Arrived>, Intake>;
+  readonly knownHeaders: KnownHeaders;
+}
+
+function capabilitiesOf({ delayExchange, delayQueues }: ResolvedOptions): Capabilities {
+  const why = "no publish can be delayed without the option 'delay', as `delay: \"queues\"`";
+  return {
+    headers: true,
+    publishDelay: delayExchange !== undefined || delayQueues
+      ? { kind: "native", maxMs: MAX_DELAY_MS }
+      : { kind: "none", why },
+    order: "queue",
+    keys: false,
+    nativeCount: false,
+    versionGate: false,
+    leases: false,
+    peek: false,
+    peekReceives: true,
+    size: true,
+  };
+}
+
+/** Dials the connection for publishing. The first subscription dials the other one. */
+async function connect(
+  options: ResolvedOptions,
+  context: TransportContext,
+  { signal, closed, books }: OpenOptions<Arrived>,
+): Promise<Open> {
+  warnOfUnusedKeys(unusedKeysOf(options), context);
+  warnOfTwoLogins(options.credentials, options.url, context);
+  const [publishing, receiving] = sidesOf(options, context);
+  try {
+    await firstOf(publishing.broker.open(), signal);
+  } catch (error) {
+    void publishing.broker.close(signal);
+    throw connectionError("connect to RabbitMQ", error);
+  }
+  const setup = { ...publishing, context, closed, maxUnconfirmed: options.maxUnconfirmed };
+  return {
+    context,
+    options,
+    publishing,
+    receiving,
+    publishes: new Publisher(setup),
+    copies: new Publisher(setup),
+    books,
+    intakes: new WeakMap(),
+    known: new Map(),
+    knownHeaders: new Map(),
+  };
+}
+
+/** Makes both connections, which report to the client as one. The user's own connection serves as both. */
+function sidesOf(options: ResolvedOptions, context: TransportContext): [Side, Side] {
+  const { clock, random, emit } = context;
+  const credentials = watchCredentials(options.credentials, context);
+  const down = new Set<BrokerConnection>();
+  const bound: Bound = new Map();
+  let wasUp = false;
+  const side = (): Side => {
     const broker: BrokerConnection = new BrokerConnection({
-      dial: (signal) => dial({ ...this.#options, credentials: this.#credentials }, signal),
-      dialTimeoutMs: connectTimeoutMs,
-      peer: peerOf(this.#options),
-      mayRelogin: () => typeof credentials === "function" && this.#wasUp,
-      given: client,
+      dial: (signal) => dial({ ...options, credentials }, signal),
+      dialTimeoutMs: options.connectTimeoutMs,
+      peer: peerOf(options),
+      mayRelogin: () => typeof credentials === "function" && wasUp,
+      given: options.client,
       clock,
-      random: () => random(),
-      changed: (up, error) => {
-        if (up) this.#wasUp = true;
-        if (up) this.#down.delete(broker);
-        else this.#down.add(broker);
-        if (up && this.#down.size === 0) emit({ type: "connected" });
-        else if (!up) emit({ type: "disconnected", ...(error ? { error } : {}) });
+      random,
+      changed(up, error) {
+        if (!up) {
+          down.add(broker);
+          return emit({ type: "disconnected", ...(error ? { error } : {}) });
+        }
+        wasUp = true;
+        down.delete(broker);
+        if (down.size === 0) emit({ type: "connected" });
       },
-      blocked: (reason) => {
+      blocked(reason) {
         const message = `the broker takes no publishes at the moment: ${reason}`;
         emit({ type: "warning", code: "blocked", message });
       },
     });
-    return broker;
-  }
+    return { broker, queues: new Queues(broker, options, clock, bound) };
+  };
+  const publishing = side();
+  return [publishing, options.client === undefined ? side() : publishing];
+}
 
-  /** Learns from the declaration whether the queue counts deliveries. */
-  #learn(queue: string): void {
-    const { declare } = this.#options;
-    const type = typeof declare === "object" ? declare.arguments?.["x-queue-type"] : undefined;
-    if (type !== undefined && !this.#known.has(queue)) this.#known.set(queue, type === "quorum");
-  }
+function publicationOf(open: Open, queue: string, message: Outgoing): Publication {
+  const { options, books, knownHeaders } = open;
+  const { body, canonical, delayMs = 0, from, headers, verbatim } = message;
+  const origin = from && originOf(books, from);
+  const properties = origin === undefined
+    ? newProperties(body, outgoingHeaders(message), knownHeaders, canonical)
+    : verbatim
+    ? verbatimProperties(origin, userOf(options))
+    : continuedProperties(origin, body, headers, userOf(options));
+  const draft = { place: { queue, delayMs }, body, properties };
+  return new Publication(draft, origin !== undefined, options.delayExchange);
+}
 
-  #use(verb: string): Opened {
-    if (this.#opened !== undefined) return this.#opened;
-    throw notOpen(verb, "RabbitMQ", this.#closed);
-  }
+/** Returns the message of an unsettled delivery, as it came. */
+function originOf(books: Open["books"], delivery: Delivery): RabbitMessage | undefined {
+  return [...books].map((book) => book.handleOf(delivery)).find(Boolean)?.message;
+}
 
-  #pendingOf(queue: string, message: Outgoing): PendingPublish {
-    const { body, canonical, delayMs = 0, from, headers, verbatim } = message;
-    const origin = from && this.#originOf(from);
-    const properties = origin === undefined
-      ? newProperties(body, outgoingHeaders(message), this.#knownHeaders, canonical)
-      : verbatim
-      ? verbatimProperties(origin, this.#user)
-      : continuedProperties(origin, body, headers, this.#user);
-    return this.#pending({ queue, delayMs }, body, properties, origin !== undefined);
-  }
+async function listen(open: Open, book: Book<Arrived>): Promise<RabbitmqSource> {
+  const { receiving, known, options: { declare } } = open;
+  const { queue, options: { snapshot } } = book;
+  await receiving.broker.open();
+  const type = typeof declare === "object" ? declare.arguments["x-queue-type"] : undefined;
+  if (type !== undefined && !known.has(queue)) known.set(queue, type === "quorum");
+  const waiting = snapshot ? await countReady(receiving, queue) : undefined;
+  const source = new RabbitmqSource(book, open, waiting);
+  open.intakes.set(book, source.intake);
+  await source.intake.open();
+  return source;
+}
 
-  /** The message of an unsettled delivery. */
-  #originOf(delivery: Delivery): RabbitMessage | undefined {
-    for (const subscription of this.#subscriptions) {
-      const message = subscription.messageOf(delivery);
-      if (message !== undefined) return message;
-    }
-    return undefined;
-  }
-
-  /** Addresses a message: to its queue, or to its delay queue or exchange. Contract: Q3, Q5, G47. */
-  #pending(
-    place: Place,
-    body: Uint8Array,
-    properties: RabbitProperties,
-    continues: boolean,
-  ): PendingPublish {
-    const { queue, delayMs = 0 } = place;
-    const { delayExchange } = this.#options;
-    const pending = { place, exchange: "", routingKey: queue, body, properties, continues };
-    if (delayMs <= 0) return pending;
-    if (delayExchange !== undefined) {
-      const headers = { ...properties.headers, "x-delay": Math.ceil(delayMs) };
-      return { ...pending, exchange: delayExchange, properties: { ...properties, headers } };
-    }
-    const waitsMs = delayFor(delayMs);
-    const routingKey = delayQueueOf(queue, waitsMs);
-    return { ...pending, place: { ...place, delayMs: waitsMs }, routingKey };
+async function countReady({ broker, queues }: Side, queue: string): Promise<number> {
+  try {
+    await queues.prepare({ queue });
+    return await queues.count(queue);
+  } catch (error) {
+    const cause = broker.connection === undefined ? broker.trouble : error;
+    throw connectionError(`count '${queue}'`, cause);
   }
 }
 
-/** Counts the messages that can be received now. */
-async function waiting({ in: broker, queuesIn }: Opened, queue: string): Promise<number> {
+/** AMQP does not count unacknowledged messages, so those in flight are the ones of this transport. */
+async function size(open: Open, queue: string): Promise<QueueSize> {
+  const { publishing: { broker, queues }, books, intakes } = open;
   try {
-    await queuesIn.prepare({ queue });
-    return await queuesIn.count(queue);
+    await broker.open();
+    const counted = { ...await queues.size(queue), inFlight: 0 };
+    for (const book of books) {
+      const intake = book.queue === queue ? intakes.get(book) : undefined;
+      counted.ready += intake?.buffered ?? 0;
+      counted.inFlight += intake?.inFlight ?? 0;
+    }
+    return counted;
   } catch (error) {
-    throw connectionError(
-      `count '${queue}'`,
-      broker.connection === undefined ? broker.trouble : error,
-    );
+    throw connectionError(`count '${queue}'`, broker.explain(error));
   }
 }

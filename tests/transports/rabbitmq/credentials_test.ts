@@ -172,6 +172,14 @@ it("fixed credentials log in, beside 'clientOptions' too; the user is 'guest' by
   });
 });
 
+it("'credentials' wins over the login of the URL, with a warning", async (fixture) => {
+  const url = new URL(fixture.url);
+  [url.username, url.password] = ["nobody", "wrong"];
+  const { events } = await fixture.open({ url: url.href, credentials: { password: "guest" } });
+  const message = "the login of the URL has no effect, because the option 'credentials' is set";
+  assert.deepEqual(events, [{ type: "warning", code: "setting", message }, { type: "connected" }]);
+});
+
 it("credentials that cannot be had fail the dial, and the next dial asks again", async (fixture) => {
   let asked = 0;
   const credentials = () => {
@@ -190,11 +198,9 @@ it("credentials that cannot be had fail the dial, and the next dial asks again",
   );
 });
 
-test("'credentials' stands alone: no user in the URL, no ready client, no credentials of the client's own", () => {
+test("'credentials' is refused beside a ready client, and beside credentials of the client's own", () => {
   const credentials = { username: "orders", password: "secret" };
   const rows: readonly [RabbitmqOptions, RegExp][] = [
-    [{ url: "amqp://user@h", credentials }, /'credentials' with a user in 'url'/],
-    [{ url: "amqp://user:secret@h", credentials: () => credentials }, /with a user in 'url'/],
     [
       { credentials, clientOptions: { credentials: amqp.credentials.plain("a", "secret") } },
       /'credentials' with 'clientOptions\.credentials'/,

@@ -1,0 +1,99 @@
+/**
+ * The part that both ways of receiving share: a channel that is opened again after each loss.
+ *
+ * @module
+ */
+
+import type { Book, TransportContext } from "@bq/core/transport";
+import type { Queues } from "./admin.ts";
+import type { BrokerConnection } from "./connection.ts";
+import { type Arrived, ConsumerChannel } from "./consumer_channel.ts";
+import { connectionError } from "./errors.ts";
+
+/** The collaborators of an {@linkcode Intake}. */
+export interface IntakeSetup {
+  readonly book: Book<Arrived>;
+  readonly context: TransportContext;
+  readonly broker: BrokerConnection;
+  readonly queues: Queues;
+  /** Returns a message that the worker never received. */
+  giveBack(arrived: Arrived): void;
+}
+
+/** Takes the messages of one queue from the broker. */
+export abstract class Intake {
+  /** The channel, while it lives. */
+  current: ConsumerChannel | undefined;
+  /** Messages that have arrived and were not yet received. */
+  protected buffer: Arrived[] = [];
+  protected readonly setup: IntakeSetup;
+  #opening: Promise<void> | undefined;
+
+  constructor(setup: IntakeSetup) {
+    this.setup = setup;
+  }
+
+  /** Number of messages that have arrived and were not yet received. */
+  get buffered(): number {
+    return this.buffer.length;
+  }
+
+  /** Number of messages that were received and are not settled at the broker. */
+  get inFlight(): number {
+    return (this.current?.unsettled ?? 0) - this.buffer.length;
+  }
+
+  /** Opens the channel, unless it is open or receiving has ended. */
+  async open(): Promise<void> {
+    if (this.current !== undefined || this.setup.book.stopped.aborted) return;
+    await (this.#opening ??= this.#open().finally(() => this.#opening = undefined));
+  }
+
+  /** Takes up to `max` messages, and waits up to `waitMs` for the first. */
+  abstract receive(max: number, waitMs: number): Promise<readonly Arrived[]>;
+
+  /** Tells the broker that receiving has ended, and returns the buffered messages. */
+  stop(): void {}
+
+  /** Resolves, after `stop`, when no further message can arrive. It never rejects. */
+  async quiet(): Promise<void> {
+    await this.#opening?.catch(() => {});
+  }
+
+  /** Makes the messages flow on a new channel. */
+  protected async start(_consumerChannel: ConsumerChannel): Promise<void> {}
+
+  /** Called when the channel has died. */
+  protected abstract lost(cause: Error): void;
+
+  async #open(): Promise<void> {
+    const { broker, queues, book: { queue } } = this.setup;
+    try {
+      const { connection } = broker;
+      if (connection === undefined) throw broker.trouble;
+      await queues.prepare({ queue });
+      const channel = await connection.createChannel();
+      this.current = new ConsumerChannel(channel, () => broker.trouble, this.#died);
+      await this.start(this.current);
+    } catch (error) {
+      const failed = this.current;
+      this.current = undefined;
+      this.buffer = [];
+      queues.forget(queue);
+      await failed?.close();
+      throw connectionError(`receive from '${queue}'`, broker.explain(error));
+    }
+  }
+
+  readonly #died = (dead: ConsumerChannel, cause: Error, alone: boolean): void => {
+    const { book, context } = this.setup;
+    this.current = undefined;
+    this.buffer = [];
+    this.lost(cause);
+    if (alone) {
+      const message = `the channel of '${book.queue}' was lost: ${cause.message}`;
+      context.emit({ type: "warning", code: "channelLost", message });
+    }
+    book.lose(cause, ({ consumerChannel }) => consumerChannel === dead);
+  };
+}

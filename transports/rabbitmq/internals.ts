@@ -1,0 +1,69 @@
+/**
+ * The members and error texts of amqplib that its makers do not document. Tested with amqplib 2.3. Each use
+ * checks for the member and has a fallback, so other versions work too.
+ *
+ * @module
+ */
+
+import { asError } from "@bq/core/transport";
+import type { RabbitConnection } from "./client.ts";
+
+/** The versions of amqplib that are tested. */
+export const TESTED_VERSION = "2.3";
+
+/** The protocol's connection inside the client's. A connection that recovers by itself does not show it. */
+interface Inner {
+  readonly stream?: { destroy?(error: Error): unknown };
+  readonly serverProperties?: { readonly version?: unknown };
+}
+
+function innerOf(connection: RabbitConnection | undefined): Inner {
+  return (connection as { connection?: Inner } | undefined)?.connection ?? {};
+}
+
+/**
+ * Destroys the socket of a connection. A broker that does not answer a close would keep the process alive until
+ * its heartbeat is missed. Where the socket cannot be reached, the connection is closed in the documented way.
+ */
+export function cut(connection: RabbitConnection): void {
+  const { stream } = innerOf(connection);
+  if (stream?.destroy === undefined) connection.close().catch(() => {});
+  else stream.destroy(new Error("the connection was destroyed"));
+}
+
+/** Returns the broker's version, or undefined where the connection does not show it. */
+export function brokerVersionOf(connection: RabbitConnection | undefined): string | undefined {
+  const version = innerOf(connection).serverProperties?.version;
+  return typeof version === "string" ? version : undefined;
+}
+
+/** Returns true when the broker refused a publish. Any other error of a confirmation counts as uncertain. */
+export function isNack({ message }: Error): boolean {
+  return /nacked/.test(message);
+}
+
+/** Returns true when the client refused a call on a closed channel or connection, so that nothing was sent. */
+export function isClosedUse(error: unknown): boolean {
+  return asError(error).name === "IllegalOperationError";
+}
+
+/** Returns true when an error only says that its channel is closed. */
+export function isGone(error: unknown): boolean {
+  return isClosedUse(error) || /^channel (ended|closed|closing)/i.test(asError(error).message);
+}
+
+/** Returns true when the owner has closed a connection that recovers by itself. */
+export function isClosedByOwner(error: unknown): boolean {
+  return asError(error).message === "Connection closed";
+}
+
+/** Returns true when the first answer of a server does not follow the protocol. */
+export function isForeignProtocol({ message }: Error): boolean {
+  return /^(Invalid frame|Unknown frame type|Frame size \d+ exceeds|Frame on channel != 0)/
+    .test(message);
+}
+
+/** Returns true when the broker accepted the login and then refused the virtual host. */
+export function isRefusedVhost({ message }: Error): boolean {
+  return /Expected ConnectionOpenOk/.test(message);
+}

@@ -6,9 +6,10 @@
 
 import {
   BabelQueueError,
+  type Clock,
   type Fault,
   type QueueSize,
-  type TransportEvent,
+  type TransportContext,
   type TransportWarningCode,
 } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
@@ -32,6 +33,25 @@ export async function sizeOf(
   };
 }
 
+/** Migrates all due messages, and returns the number of ready ones. */
+export async function snapshotSize(
+  connection: BrokerConnection,
+  layout: QueueLayout,
+  clock: Clock,
+): Promise<number> {
+  const before = await sizeOf(connection, layout);
+  let { ready } = before;
+  // One call migrates a limited number. `left` ends the loop even while others publish.
+  let left = before.delayed + before.inFlight;
+  for (;;) {
+    await connection.run(layout.work(0, [], clock.now()));
+    const now = (await sizeOf(connection, layout)).ready;
+    left -= now - ready;
+    if (now <= ready || left <= 0) return now;
+    ready = now;
+  }
+}
+
 /**
  * Laravel's default key prefixes, without `REDIS_PREFIX` and `APP_NAME`. Newer versions use dashes.
  */
@@ -53,16 +73,12 @@ export function evictionFaults(info: string): Fault[] {
 /** Warns of settings that lose or hide messages. Each check runs once. */
 export class ServerChecks {
   readonly #connection: BrokerConnection;
-  readonly #emit: (event: TransportEvent) => void;
+  readonly #context: TransportContext;
   readonly #checked: Set<string> = new Set();
 
-  /**
-   * @param connection The connection.
-   * @param emit Gets the warnings.
-   */
-  constructor(connection: BrokerConnection, emit: (event: TransportEvent) => void) {
+  constructor(connection: BrokerConnection, context: TransportContext) {
     this.#connection = connection;
-    this.#emit = emit;
+    this.#context = context;
   }
 
   /** Warns when the server may evict any key. Does nothing if the user may not run `INFO`. */
@@ -106,17 +122,12 @@ export class ServerChecks {
   }
 
   /** Returns the reply as text, or undefined after any error. */
-  async #ask(command: readonly string[], key: string | undefined): Promise<string | undefined> {
-    try {
-      const reply = await this.#connection.call(command, key);
-      return typeof reply === "number" ? String(reply) : replyText(reply);
-    } catch {
-      return undefined;
-    }
+  #ask(command: readonly string[], key: string | undefined): Promise<string | undefined> {
+    return this.#connection.call(command, key).then(replyText, () => undefined);
   }
 
   #warn(code: TransportWarningCode, message: string): void {
-    this.#emit({ type: "warning", code, message });
+    this.#context.emit({ type: "warning", code, message });
   }
 }
 
@@ -137,57 +148,45 @@ export async function requeueUnexpiring(
   }
   return layout.values === undefined
     ? total
-    : total + await requeueValues(connection, layout.values);
+    : total + await requeueValues(connection, layout.places.inFlight, layout.values);
 }
 
 /** Requeues values that have no entry in the deadlines. Equal values need one entry each. */
 async function requeueValues(
   connection: BrokerConnection,
-  values: InFlightValues,
+  key: string,
+  { deadlines, requeue }: InFlightValues,
 ): Promise<number> {
+  const pageOf = async (command: string, of: string, start: number): Promise<Uint8Array[]> => {
+    const reply = await connection.call(
+      [command, of, `${start}`, `${start + REQUEUE_PAGE - 1}`],
+      of,
+    );
+    return (reply as readonly RedisReply[]).map(bytesOf);
+  };
   const reserved = new Map<string, number>();
-  for await (const member of pages(connection, values.deadlines)) {
-    const value = latin1(member.subarray(33));
-    reserved.set(value, (reserved.get(value) ?? 0) + 1);
+  for (let start = 0;; start += REQUEUE_PAGE) {
+    const members = await pageOf("ZRANGE", deadlines, start);
+    for (const member of members) {
+      const value = latin1(member.subarray(33));
+      reserved.set(value, (reserved.get(value) ?? 0) + 1);
+    }
+    if (members.length < REQUEUE_PAGE) break;
   }
   let total = 0;
   for (let start = 0;;) {
-    const page = await pageOf(
-      connection,
-      values.values(start, start + REQUEUE_PAGE - 1),
-      values.key,
-    );
+    const page = await pageOf("LRANGE", key, start);
     const strays = page.filter((value) => {
-      const key = latin1(value);
-      const left = reserved.get(key) ?? 0;
-      if (left > 0) reserved.set(key, left - 1);
+      const text = latin1(value);
+      const left = reserved.get(text) ?? 0;
+      if (left > 0) reserved.set(text, left - 1);
       return left === 0;
     });
-    const moved = strays.length === 0 ? 0 : Number(await connection.run(values.requeue(strays)));
+    const moved = strays.length === 0 ? 0 : Number(await connection.run(requeue(strays)));
     total += moved;
     if (page.length < REQUEUE_PAGE) return total;
     start += page.length - moved;
   }
-}
-
-async function* pages(
-  connection: BrokerConnection,
-  page: InFlightValues["deadlines"],
-): AsyncGenerator<Uint8Array> {
-  for (let start = 0;; start += REQUEUE_PAGE) {
-    const [command, key] = page(start, start + REQUEUE_PAGE - 1);
-    const members = await pageOf(connection, command, key);
-    yield* members;
-    if (members.length < REQUEUE_PAGE) return;
-  }
-}
-
-async function pageOf(
-  connection: BrokerConnection,
-  command: Parameters<BrokerConnection["call"]>[0],
-  key: string,
-): Promise<Uint8Array[]> {
-  return (await connection.call(command, key) as readonly RedisReply[]).map(bytesOf);
 }
 
 function latin1(bytes: Uint8Array): string {

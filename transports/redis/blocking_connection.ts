@@ -6,11 +6,12 @@
 
 import {
   asError,
+  type Book,
+  firstOf,
   reconnectDelayMs,
-  settledWithin,
+  sleep,
   SupervisedConnection,
   type TransportContext,
-  unlessAborted,
 } from "@bq/core/transport";
 import type { RedisClient } from "./client.ts";
 import { type BrokerConnection, DIAL_TIMEOUT_MS } from "./connection.ts";
@@ -18,7 +19,7 @@ import { ReplyWatchdog } from "./reply_watchdog.ts";
 
 /** The parts that a blocking connection needs. */
 export interface BlockingSetup {
-  readonly queue: string;
+  readonly book: Pick<Book<unknown>, "queue" | "ended">;
   readonly context: TransportContext;
   /** The main connection. */
   readonly connection: BrokerConnection;
@@ -42,7 +43,7 @@ export class BlockingConnection {
   #failures = 0;
 
   constructor(setup: BlockingSetup) {
-    const { connection, context } = setup;
+    const { book, connection, context } = setup;
     this.#setup = setup;
     this.#supervised = new SupervisedConnection<RedisClient>({
       clock: context.clock,
@@ -62,7 +63,11 @@ export class BlockingConnection {
         this.#interrupt();
       },
     });
-    this.#watchdog = new ReplyWatchdog(context.clock, (cause) => this.#supervised.drop(cause));
+    this.#watchdog = new ReplyWatchdog(
+      context.clock,
+      book.ended,
+      (cause) => this.#supervised.drop(cause),
+    );
     // Both connections go to the same server, so they are lost together.
     this.#stopListening = connection.watch(() => {
       if (!connection.up) this.#supervised.drop(connection.unsent());
@@ -78,7 +83,7 @@ export class BlockingConnection {
   async connect(ms: number, signal: AbortSignal): Promise<void> {
     if (!this.#started) this.#supervised.start();
     this.#started = true;
-    await settledWithin(unlessAborted(this.#interrupted(), signal), ms, this.#setup.context.clock);
+    await sleep(this.#setup.context.clock, ms, firstOf(this.#interrupted(), signal));
     this.#interrupt();
   }
 
@@ -104,7 +109,6 @@ export class BlockingConnection {
 
   /** Disconnects, and ends the current wait. */
   close(): void {
-    this.#watchdog.end();
     this.#stopListening();
     this.#supervised.close();
     this.#interrupt();
@@ -112,7 +116,7 @@ export class BlockingConnection {
 
   /** Warns that the worker polls. `until` says what ends that. */
   warn(error: Error, until: string): void {
-    const { context, queue } = this.#setup;
+    const { context, book: { queue } } = this.#setup;
     context.emit({
       type: "warning",
       code: "wakeConnectionFailed",

@@ -93,44 +93,36 @@ export class Browser {
     this.#unpack = unpack;
   }
 
-  /**
-   * Lists messages: ready, then delayed, then in flight.
-   *
-   * @param open Called at the first read, so that the transport needs no generator around this one.
-   */
-  static async *peek(
-    open: () => Browser,
-    { max = 100, after }: PeekOptions,
-  ): AsyncGenerator<Peeked> {
-    const browser = open();
+  /** Lists messages: ready, then delayed, then in flight. */
+  async *peek({ max = 100, after }: PeekOptions): AsyncGenerator<Peeked> {
     const [from = 0, last = -1] = after === undefined
       ? []
-      : readCursor(browser.#queue, after, CURSOR).map(Number);
+      : readCursor(this.#queue, after, CURSOR).map(Number);
     let left = max;
     for (const [number, state] of STATES.entries()) {
-      const key = browser.#layout.places[state];
+      const key = this.#layout.places[state];
       if (key === null || number < from) continue;
       const index = number === from ? last + 1 : 0;
-      let anchor: Anchor = { index, moment: browser.#moment, stored: undefined };
+      let anchor: Anchor = { index, moment: this.#moment, stored: undefined };
       let head: Uint8Array | undefined;
       for (let size = PEEK_PAGE; left > 0;) {
         const count = Math.min(size, left);
-        const { start, members, moment } = await browser.#inTurn("peek at", async () => {
+        const { start, members, moment } = await this.#inTurn("peek at", async () => {
           const page = state === "ready"
-            ? await browser.#readyPage(anchor, head, count + 1)
-            : { start: anchor.index, members: await browser.#page(key, anchor.index, count + 1) };
-          return { ...page, moment: browser.#moment };
+            ? await this.#readyPage(anchor, head, count + 1)
+            : { start: anchor.index, members: await this.#page(key, anchor.index, count + 1) };
+          return { ...page, moment: this.#moment };
         });
         const ahead = members.length > count ? members.pop() : undefined;
         let bytes = size;
         for (let at = 0; at < members.length; at++) {
           const member = members[at]!;
-          const { body, headers } = browser.#unpack(member);
+          const { body, headers } = this.#unpack(member);
           const peeked = { body, headers, state, cursor: `${number}_${start + at}` };
           if (state === "ready") {
             // A member is a view that would keep its whole page in memory.
             const stored = body.length === member.length ? body : new Uint8Array(member);
-            new Placed(peeked, { browser, index: start + at, moment, tried: false, stored });
+            new Placed(peeked, { browser: this, index: start + at, moment, tried: false, stored });
           }
           bytes += member.length;
           yield peeked;

@@ -8,8 +8,9 @@ import {
   BabelQueueError,
   ConnectionError,
   type ConnectionStateEvent,
+  firstOf,
   Refusals,
-  settledWithin,
+  sleep,
   SupervisedConnection,
   type TransportContext,
   withTimeout,
@@ -29,7 +30,6 @@ import { callClient } from "./clients/adapt.ts";
 import {
   connectionError,
   errorKindOf,
-  errorKindOfText,
   isLoginRefused,
   isUnknownScript,
   UnsentError,
@@ -64,8 +64,7 @@ export class BrokerConnection {
   readonly #source: ClientSource;
   readonly #context: TransportContext;
   readonly #watchdog: ReplyWatchdog | undefined;
-  readonly #role: RoleCheck = new RoleCheck();
-  readonly #closed: AbortController = new AbortController();
+  readonly #closed: AbortSignal;
   readonly #closingClients: Map<RedisClient, Promise<unknown>> = new Map();
   readonly #supervised: SupervisedConnection<RedisClient>;
   /** True from the end of the user's client until its user connects it again. No dial runs meanwhile. */
@@ -76,22 +75,34 @@ export class BrokerConnection {
   /** The client whose last replies are awaited before a reconnect. It gets no more commands. */
   #leaving: RedisClient | undefined;
   #stopListening: (() => void) | undefined;
-  #opened = false;
-  #userClientUp = true;
+  /** The last state that the user's client has reported. */
+  #userClientUp: boolean | undefined;
+  /** True when the user may not run `INFO`. The server logs each refusal, so one is enough. */
+  #infoRefused = false;
   #lastError: Error | undefined;
   readonly #refusals: Refusals;
   /** True when the reconnects have been refused for too long. */
   #refusedForGood = false;
 
-  constructor(source: ClientSource, context: TransportContext) {
+  /** @param closed Aborted when the transport closes. It ends the regular checks. */
+  constructor(source: ClientSource, context: TransportContext, closed: AbortSignal) {
     const { clock } = context;
     const { user } = source;
     this.#source = source;
     this.#context = context;
+    this.#closed = closed;
     this.#refusals = new Refusals(clock, REFUSAL_TIMEOUT_MS);
-    this.#supervised = this.#supervise();
+    this.#supervised = new SupervisedConnection<RedisClient>({
+      clock,
+      random: () => context.random(),
+      dialTimeoutMs: user ? USER_DIAL_TIMEOUT_MS : DIAL_TIMEOUT_MS,
+      dial: (signal, lost) => user ? this.#awaitUserClient(user, signal) : this.dial(signal, lost),
+      destroy: (client) => void (user ?? this.destroy(client)),
+      // The first dial is no event, so `open` begins to watch after it.
+      emit: () => {},
+    });
     if (user === undefined || user.reconnect !== undefined) {
-      this.#watchdog = new ReplyWatchdog(clock, (cause) => this.#reconnect(cause));
+      this.#watchdog = new ReplyWatchdog(clock, closed, (cause) => this.#reconnect(cause));
     }
   }
 
@@ -108,9 +119,9 @@ export class BrokerConnection {
   }
 
   /** Dials for the first time. After a failure the caller closes this connection. */
-  async open(): Promise<void> {
-    await this.#supervised.open();
-    this.#opened = true;
+  async open(signal: AbortSignal): Promise<void> {
+    await firstOf(this.#supervised.open(), signal);
+    this.#supervised.watch((event) => event && this.#changed(event));
     this.#stopListening = this.#source.user?.onConnection?.((up, error) =>
       this.#userClientChanged(up, error)
     );
@@ -131,8 +142,7 @@ export class BrokerConnection {
       signal.throwIfAborted();
       client.onConnection?.((up, error) => up || lost?.(error ?? new Error(CLOSED)));
       await client.connect?.();
-      if (this.#canReconnect) await this.#role.assertMaster(client);
-      if (!this.#opened) await assertBytes(client);
+      if (this.#canReconnect) await this.#assertMaster(client);
       return client;
     } catch (error) {
       destroy();
@@ -154,9 +164,9 @@ export class BrokerConnection {
     return this.#supervised.watch(watcher);
   }
 
-  /** Reconnects when an error text in a script's reply shows that the server is not the master. */
-  checkErrorText(text: string): void {
-    if (text !== "" && errorKindOfText(text) === "redial") void this.#leave(new Error(text));
+  /** Reconnects when an error shows that the server is not the master. */
+  leaveIfReplica(error: Error): void {
+    if (errorKindOf(error) === "redial") void this.#leave(error);
   }
 
   /** Resolves when the connection is up, the user's client has ended, or the signal aborts. */
@@ -233,12 +243,10 @@ export class BrokerConnection {
   /** Closes the clients that `dial` made, and stops listening to the user's client. */
   async close(): Promise<void> {
     this.#stopListening?.();
-    this.#watchdog?.end();
-    this.#closed.abort();
     this.#supervised.close();
     if (this.#closingClients.size === 0) return;
     const closing = Promise.all(this.#closingClients.values());
-    await settledWithin(closing, CLOSE_TIMEOUT_MS, this.#context.clock);
+    await sleep(this.#context.clock, CLOSE_TIMEOUT_MS, closing);
   }
 
   get #ended(): boolean {
@@ -256,18 +264,6 @@ export class BrokerConnection {
     return reply;
   };
 
-  #supervise(): SupervisedConnection<RedisClient> {
-    const { user } = this.#source;
-    return new SupervisedConnection<RedisClient>({
-      clock: this.#context.clock,
-      random: () => this.#context.random(),
-      dialTimeoutMs: user ? USER_DIAL_TIMEOUT_MS : DIAL_TIMEOUT_MS,
-      dial: (signal, lost) => user ? this.#awaitUserClient(user, signal) : this.dial(signal, lost),
-      destroy: (client) => void (user ?? this.destroy(client)),
-      emit: (event) => this.#changed(event),
-    });
-  }
-
   /**
    * Reconnects when the server has answered the open commands. It refuses them too, so a publish among
    * them can be sent again. Without its reply it would be uncertain.
@@ -280,7 +276,7 @@ export class BrokerConnection {
     await withTimeout(
       LEAVE_TIMEOUT_MS,
       this.#context.clock,
-      this.#closed.signal,
+      this.#closed,
       (over) => this.#supervised.until(isOver, over),
     );
     if (client === this.#supervised.current) this.#reconnect(cause);
@@ -295,8 +291,8 @@ export class BrokerConnection {
   }
 
   async #awaitUserClient(client: RedisClient, signal: AbortSignal): Promise<RedisClient> {
-    if (this.#opened) await this.#supervised.until(() => this.#userClientUp, signal);
-    else await client.connect?.();
+    if (this.#userClientUp === undefined) await client.connect?.();
+    else await this.#supervised.until(() => this.#userClientUp!, signal);
     signal.throwIfAborted();
     await assertBytes(client);
     return client;
@@ -322,7 +318,6 @@ export class BrokerConnection {
   }
 
   #changed(event: ConnectionStateEvent): void {
-    if (!this.#opened) return;
     this.#refusedForGood = event.code === "dialFailed" &&
       this.#isRefused(event.error) && this.#refusals.record("login");
     if (event.code === "up") {
@@ -349,16 +344,37 @@ export class BrokerConnection {
   async #checkRoleRegularly(): Promise<void> {
     if (this.#checkingRole || !this.#canReconnect) return;
     this.#checkingRole = true;
-    const { signal } = this.#closed;
+    const signal = this.#closed;
     while (!signal.aborted && !this.#ended) {
       await this.#context.clock.sleep(ROLE_INTERVAL_MS, signal);
       const cluster = this.#supervised.current?.cluster === true;
       if (!this.up) continue;
-      await this.#role.assertMaster({ cluster, call: (args) => this.call(args) }).catch((error) => {
-        if (errorKindOf(error) === "redial") void this.#leave(error);
-      });
+      await this.#assertMaster({ cluster, call: (args) => this.call(args) })
+        .catch((error) => this.leaveIfReplica(error));
     }
     this.#checkingRole = false;
+  }
+
+  /**
+   * Probes the server, and checks its role if the user may run `INFO`.
+   *
+   * @throws {ConnectionError} when it is a replica that takes no writes.
+   */
+  async #assertMaster(client: RedisClient): Promise<void> {
+    if (client.cluster === true || this.#infoRefused) {
+      return void await client.call(["ECHO", "role"]);
+    }
+    let info: string;
+    try {
+      info = replyText(await client.call(["INFO", "replication"]));
+    } catch (error) {
+      if (errorKindOf(error) !== "fatal" || isLoginRefused(error)) throw error;
+      this.#infoRefused = true;
+      return await this.#assertMaster(client);
+    }
+    if (/^role:slave/m.test(info) && !/^slave_read_only:0/m.test(info)) {
+      throw new ConnectionError("the server is a replica, which takes no writes");
+    }
   }
 }
 
@@ -381,31 +397,4 @@ async function assertBytes(client: RedisClient): Promise<void> {
     "Cannot use option 'client': its call() " +
       (echoed === null ? "does not return bytes" : "changes bytes on their way"),
   );
-}
-
-/** Checks with `INFO` that the server is a master. */
-class RoleCheck {
-  /** True when the user may not run `INFO`. The server logs each refusal, so one is enough. */
-  #refused = false;
-
-  /**
-   * Probes the server, and checks its role if the user may run `INFO`.
-   *
-   * @throws {ConnectionError} when it is a replica that takes no writes.
-   */
-  async assertMaster(client: RedisClient): Promise<void> {
-    if (client.cluster === true || this.#refused) return void await client.call(["ECHO", "role"]);
-    let info: string;
-    try {
-      info = replyText(await client.call(["INFO", "replication"]));
-    } catch (error) {
-      // A refusal also shows that the server replies.
-      if (errorKindOf(error) !== "fatal" || isLoginRefused(error)) throw error;
-      this.#refused = true;
-      return;
-    }
-    if (/^role:slave/m.test(info) && !/^slave_read_only:0/m.test(info)) {
-      throw new ConnectionError("the server is a replica, which takes no writes");
-    }
-  }
 }

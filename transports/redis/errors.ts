@@ -9,6 +9,11 @@ import { asError, ConnectionError, messageOf, tlsFailure } from "@bq/core/transp
 /** A command that was not sent, since there is no connection. */
 export class UnsentError extends ConnectionError {}
 
+/** The error of one command inside a script. The script has returned it, and has run its other parts. */
+export class ScriptRefusal extends Error {
+  override readonly name: string = "ReplyError";
+}
+
 /** Replies after which a retry cannot help. */
 const FATAL =
   /^(WRONGPASS|NOAUTH|NOPERM|DENIED|NOPROTO|MOVED|CROSSSLOT)\b|unknown (redis )?command|DB index|invalid password|no password is set|SELECT is not allowed|ACL failure in script|user executing the script can't/i;

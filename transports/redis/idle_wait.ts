@@ -30,7 +30,6 @@ export class Idle<T> {
   readonly #waiters: Waiter<T>[] = [];
   /** Ends the current pause. */
   #pausing: AbortController | undefined;
-  #over = false;
 
   constructor(pause: Pause<T>, clock: Clock) {
     this.#pause = pause;
@@ -43,7 +42,6 @@ export class Idle<T> {
    * @returns Up to `max` items from the pause.
    */
   wait(untilMs: number, max: number): Promise<readonly T[]> {
-    if (this.#over) return Promise.resolve([]);
     return new Promise((resolve) => {
       this.#waiters.push({ untilMs, max, resolve });
       if (this.#pausing === undefined) void this.#run();
@@ -55,9 +53,8 @@ export class Idle<T> {
     if (!this.#next()) this.#pausing?.abort();
   }
 
-  /** Ends every wait, now and later. */
+  /** Ends every wait. */
   end(): void {
-    this.#over = true;
     this.#pausing?.abort();
     for (const waiter of this.#waiters.splice(0)) waiter.resolve([]);
   }

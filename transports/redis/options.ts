@@ -101,8 +101,9 @@ export interface RedisOptions extends DeprecatedOptions {
   readonly clientOptions?: RedisClientOptions;
   /**
    * User and password, or a function that returns them before every dial: for rotated passwords and
-   * for tokens that expire. They override the login in the URL. With a function, a login that the
-   * server refuses on a reconnect is not fatal: the transport backs off and calls the function again.
+   * for tokens that expire. They override the login in the URL, and a password there gives the warning
+   * `setting`. Without a `username` the user of the URL counts. With a function, a login that the server
+   * refuses on a reconnect is not fatal: the transport backs off and calls the function again.
    *
    * @default {"the login in the URL"}
    */

@@ -1,31 +1,37 @@
 /**
- * The Redis publisher writes to one queue, and gives each message its outcome.
+ * Publishes to Redis through the kit's window, over TCP or HTTP.
  *
  * @module
  */
 
 import {
-  BabelQueueError,
-  type Clock,
-  type ConnectionError,
+  ConnectionError,
   failedOutcome,
-  firstOf,
   messageOf,
   type Outgoing,
   outgoingHeaders,
+  type PendingPublish,
+  type PublishFunction,
   type PublishOutcome,
+  PublishWindow,
   tooLargeOutcome,
   type TransportContext,
   uncertainOutcome,
 } from "@bq/core/transport";
 import type { Command } from "./client.ts";
 import { connectionError, isAnswer, isTooLarge, publishesLater } from "./errors.ts";
-import { type PublishGroup, publishGroups, type QueueLayout } from "./layouts/layout.ts";
+import { isDelayed, type Layout } from "./layouts/layout.ts";
 
 /** Interval between the tries of a publish that wrote nothing, in milliseconds. */
 const RETRY_INTERVAL_MS = 50;
+/** Maximum number of messages in one command. Lua cannot unpack many more. */
+const MAX_MESSAGES = 1_000;
+/** Maximum size of one command, unless it has only one message. */
+const MAX_BYTES = 1_048_576;
 
 const CONFIRMED: PublishOutcome = Object.freeze({ status: "confirmed" });
+
+type Batch = readonly PendingPublish<Outgoing>[];
 
 /** The way to the server: TCP or HTTP. */
 export interface PublishConnection {
@@ -38,144 +44,102 @@ export interface PublishConnection {
   ready(signal: AbortSignal): Promise<void>;
 }
 
-/** The parts that a publisher needs. */
-export interface PublisherSetup {
-  readonly queue: string;
-  readonly layout: QueueLayout;
-  readonly connection: PublishConnection;
-  readonly clock: Clock;
-  /** Aborted when the transport closes. */
-  readonly closing: AbortSignal;
-}
-
-/** Messages of one `publish` call that fit into one command. */
-interface PendingPublish {
-  readonly messages: readonly Outgoing[];
-  readonly signal: AbortSignal | undefined;
-  /** True while the server may have the messages. */
-  sent: boolean;
-  /** The reason why the last try wrote nothing. */
-  refusal: unknown;
-  /** Sets the outcome. Only the first call counts. */
-  end(outcome: PublishOutcome): void;
-}
-
 /**
- * Joins the publishes of one tick into one command. Each keeps its own outcome and its own deadline.
- * Bench: "publish, 50 in flight" is three to four times as fast as with one command for each.
+ * Makes the publish function of a transport. The publishes of one tick to a queue are one batch, and usually one
+ * command. Bench: "publish, 50 in flight" is three to four times as fast as with one command for each.
+ *
+ * @param closed Aborted when the transport closes.
  */
-export class Publisher {
-  readonly #setup: PublisherSetup;
-  readonly #doing: string;
-  readonly #pending: Set<PendingPublish> = new Set();
-  #queued: PendingPublish[] = [];
+export function publisherOf(
+  layout: Layout,
+  connection: PublishConnection,
+  context: TransportContext,
+  closed: AbortSignal,
+): PublishFunction {
+  const { clock } = context;
 
-  constructor(setup: PublisherSetup) {
-    this.#setup = setup;
-    this.#doing = `publish to '${setup.queue}'`;
-    setup.closing.addEventListener("abort", () => {
-      for (const pending of this.#pending) this.#abort(pending);
-    }, { once: true });
-  }
-
-  /** Publishes in order: each group waits for the confirmation of the one before. Never rejects. */
-  async publish(
-    messages: readonly Outgoing[],
-    signal: AbortSignal | undefined,
-  ): Promise<readonly PublishOutcome[]> {
-    const outcomes: PublishOutcome[] = new Array(messages.length);
-    let failure: PublishOutcome | undefined;
-    for (const group of publishGroups(messages.keys(), (index) => [messages[index]!])) {
-      // After a failure the later groups fail too, because they would overtake the missing messages.
-      const outcome = failure ?? await this.#start(group.messages, signal);
-      if (outcome.status !== "confirmed") failure ??= failed(outcome.error);
-      for (const index of group.items) outcomes[index] = outcome;
-    }
-    return outcomes;
-  }
-
-  #start(messages: readonly Outgoing[], signal: AbortSignal | undefined): Promise<PublishOutcome> {
-    return new Promise((resolve) => {
-      const abort = (): void => this.#abort(pending);
-      const end = (outcome: PublishOutcome): void => {
-        this.#pending.delete(pending);
-        signal?.removeEventListener("abort", abort);
-        resolve(outcome);
-      };
-      const pending: PendingPublish = { messages, signal, sent: false, refusal: undefined, end };
-      if (signal?.aborted || this.#setup.closing.aborted) return abort();
-      this.#pending.add(pending);
-      signal?.addEventListener("abort", abort, { once: true });
-      this.#enqueue(pending);
-    });
-  }
-
-  #enqueue(pending: PendingPublish): void {
-    if (this.#queued.push(pending) === 1) queueMicrotask(() => this.#flush());
-  }
-
-  #flush(): void {
-    // An aborted publish has its outcome already, and must not be sent.
-    const queued = this.#queued.filter((pending) => this.#pending.has(pending));
-    this.#queued = [];
-    if (this.#setup.connection.up) {
-      for (const group of publishGroups(queued, ({ messages }) => messages)) void this.#send(group);
-    } else for (const pending of queued) void this.#awaitConnection(pending);
-  }
-
-  async #send({ items, messages }: PublishGroup<PendingPublish>): Promise<void> {
-    const { connection, layout, clock, closing } = this.#setup;
+  /** Sends one command. When it has written nothing and can work later, its messages stay open. */
+  async function send(queue: string, group: Batch): Promise<void> {
     let outcome = CONFIRMED;
-    for (const pending of items) pending.sent = true;
+    mark(group, true);
     try {
-      await connection.send(layout.publish(messages, clock.now()));
+      const messages = group.map(({ message }) => message);
+      await connection.send(layout.queue(queue).publish(messages, clock.now()));
     } catch (error) {
+      const doing = `publish to '${queue}'`;
       if (publishesLater(error)) {
-        for (const pending of items) Object.assign(pending, { sent: false, refusal: error });
-        await clock.sleep(RETRY_INTERVAL_MS, closing);
-        return items.forEach((pending) => this.#enqueue(pending));
+        mark(group, false, connectionError(doing, error));
+        return await clock.sleep(RETRY_INTERVAL_MS, closed);
       }
-      outcome = outcomeOf(this.#doing, error);
+      outcome = rejectedOutcome(doing, error);
     }
-    for (const pending of items) pending.end(outcome);
+    for (const pending of group) pending.end(outcome);
   }
 
-  async #awaitConnection(pending: PendingPublish): Promise<void> {
-    const { connection, closing } = this.#setup;
+  /** Waits for the connection, at most until every message of the batch has its outcome. */
+  async function awaitConnection(batch: Batch, ended: Promise<void>): Promise<void> {
     const error = connection.unsent();
-    if (error.fatal) return pending.end(failed(error));
-    const { signal, end } = firstOf([closing, pending.signal]);
-    await connection.ready(signal).finally(end);
-    this.#enqueue(pending);
+    if (error.fatal) throw error;
+    // At a deadline the state of the connection says more than an earlier refusal.
+    mark(batch, false);
+    const over = new AbortController();
+    void ended.then(() => over.abort());
+    await connection.ready(over.signal);
   }
 
-  /** Ends a publish whose time is over, or whose transport closes. */
-  #abort({ sent, refusal, end }: PendingPublish): void {
-    const { connection, closing } = this.#setup;
-    const doing = this.#doing;
-    const reason = closing.aborted
-      ? new BabelQueueError("closed", "the transport is closed")
-      : new Error(sent ? "no answer came in time" : "its time is over");
-    if (sent) return end(uncertainOutcome(doing, reason));
-    const cause = connection.up ? refusal : connection.unsent();
-    end(cause === undefined ? failedOutcome(doing, reason) : failed(connectionError(doing, cause)));
+  const window = new PublishWindow<Outgoing>({
+    closed,
+    // A call stays in one batch, whose commands wait for each other. So a repeated command is not overtaken.
+    limits: { maxItems: Infinity, maxOpen: Infinity },
+    unitOf: () => "the whole queue",
+    async send(queue, batch, ended) {
+      for (let open = batch; open.length > 0; open = open.filter((pending) => !pending.ended)) {
+        await (connection.up ? send(queue, nextGroup(open)) : awaitConnection(open, ended));
+      }
+    },
+    obstacleOf: () => connection.up ? undefined : connection.unsent(),
+    outcomeOf(doing, error, sent) {
+      if (sent) return uncertainOutcome(doing, error);
+      if (error instanceof ConnectionError) return { status: "failed", error };
+      return failedOutcome(doing, error);
+    },
+  });
+  let warned = layout.capabilities.headers;
+  return (queue, messages, signal) => {
+    warned ||= warnOfHeaders(queue, messages, context);
+    return window.publish(queue, messages, signal);
+  };
+}
+
+function mark(batch: Batch, sent: boolean, error?: Error): void {
+  for (const pending of batch) {
+    pending.sent = sent;
+    pending.error = error;
   }
+}
+
+/** Returns the messages of the next command. The immediate ones go first, and then the delayed ones. */
+function nextGroup(open: Batch): Batch {
+  const immediate = open.filter(({ message }) => !isDelayed(message));
+  const alike = immediate.length > 0 ? immediate : open;
+  let bytes = 0;
+  const end = alike.findIndex(({ message }, at) => {
+    bytes += message.body.length;
+    return at > 0 && (at === MAX_MESSAGES || bytes > MAX_BYTES);
+  });
+  return end < 0 ? alike : alike.slice(0, end);
 }
 
 /** Returns the outcome of a command that rejected. Without a reply the server may have run it. */
-function outcomeOf(doing: string, error: unknown): PublishOutcome {
-  if (!isAnswer(error)) return uncertainOutcome(doing, error);
-  if (isTooLarge(error)) return tooLargeOutcome(doing, messageOf(error), error);
-  const problem = connectionError(doing, error);
-  return problem.fatal ? failed(problem) : failedOutcome(doing, error);
-}
-
-function failed(error: Error): PublishOutcome {
-  return { status: "failed", error };
+function rejectedOutcome(doing: string, cause: unknown): PublishOutcome {
+  if (!isAnswer(cause)) return uncertainOutcome(doing, cause);
+  if (isTooLarge(cause)) return tooLargeOutcome(doing, messageOf(cause), cause);
+  const error = connectionError(doing, cause);
+  return error.fatal ? { status: "failed", error } : failedOutcome(doing, cause);
 }
 
 /** Warns that the zset layout drops headers. Returns true when a message has some. Contract: R5. */
-export function warnOfHeaders(
+function warnOfHeaders(
   queue: string,
   messages: readonly Outgoing[],
   context: TransportContext,

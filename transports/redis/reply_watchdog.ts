@@ -18,14 +18,18 @@ const CHECKS_PER_TIMEOUT = 4;
 export class ReplyWatchdog {
   readonly #clock: Clock;
   readonly #silent: (cause: Error) => void;
-  readonly #end: AbortController = new AbortController();
+  readonly #ended: AbortSignal;
   #due = 0;
   #answers = 0;
   #watching = false;
 
-  /** @param silent Called when the connection counts as broken. */
-  constructor(clock: Clock, silent: (cause: Error) => void) {
+  /**
+   * @param ended Stops the checks.
+   * @param silent Called when the connection counts as broken.
+   */
+  constructor(clock: Clock, ended: AbortSignal, silent: (cause: Error) => void) {
     this.#clock = clock;
+    this.#ended = ended;
     this.#silent = silent;
   }
 
@@ -41,13 +45,8 @@ export class ReplyWatchdog {
     this.#answers++;
   }
 
-  /** Stops the checks. */
-  end(): void {
-    this.#end.abort();
-  }
-
   async #run(): Promise<void> {
-    const { signal } = this.#end;
+    const signal = this.#ended;
     this.#watching = true;
     let quiet = 0;
     while (this.#due > 0 && !signal.aborted) {

@@ -54,6 +54,20 @@ test("the error of a refused login does not hold the password", async () => {
   await bq.close();
 }, { ignore });
 
+test("credentials warn of a password in the URL, and keep its user without a warning", async () => {
+  const [username, password] = ODD_LOGINS[0]!;
+  await addUser([broker().port], [username, password]);
+  for (const [inUrl, expected] of [["old", ["setting"]], ["", []]] as const) {
+    const codes: string[] = [];
+    const url = withLogin(broker().url, [username, inUrl]);
+    const bq = new BabelQueue(redis({ url, credentials: { password } }), {
+      onEvent: (event) => void (event.type === "warning" && codes.push(event.code)),
+    });
+    await bq.connect().finally(() => bq.close());
+    assert.deepEqual(codes, expected);
+  }
+}, { ignore });
+
 test("the user of a cluster's first URL logs in to every node", async () => {
   const login = ODD_LOGINS[0]!;
   await addUser(cluster().ports, login);

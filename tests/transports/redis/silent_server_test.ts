@@ -43,7 +43,8 @@ function stepped(): { clock: Clock; slept: number[]; step(): Promise<void> } {
 test("a connection is broken when pending commands get no reply for ten seconds", async () => {
   const { clock, slept, step } = stepped();
   const silent: string[] = [];
-  const watch = new ReplyWatchdog(clock, ({ message }) => silent.push(message));
+  const ended = new AbortController();
+  const watch = new ReplyWatchdog(clock, ended.signal, ({ message }) => silent.push(message));
   watch.sent();
   for (let look = 0; look < 3; look++) await step();
   // Any reply counts, because replies arrive in order.
@@ -59,7 +60,7 @@ test("a connection is broken when pending commands get no reply for ten seconds"
   assert.equal(slept.length, looks, "no command is pending, so the checks stop");
   watch.sent();
   assert.equal(slept.length, looks + 1);
-  watch.end();
+  ended.abort();
   await step();
   assert.equal(slept.length, looks + 1);
 });

@@ -15,7 +15,7 @@ import {
 } from "@bq/core/transport";
 import { legacyLayout } from "../layouts/legacy.ts";
 import { zsetLayout } from "../layouts/zset.ts";
-import { Publisher, warnOfHeaders } from "../publisher.ts";
+import { publisherOf } from "../publisher.ts";
 import { argumentText, HttpConnection } from "./connection.ts";
 import { type RedisHttpOptions, resolveHttpOptions } from "./options.ts";
 
@@ -56,24 +56,13 @@ export function redisHttp(options: RedisHttpOptions): Transport {
   const facts = { name: "redis", subpath: "@bq/redis/http", capabilities, policy };
   return publishOnlyTransport(facts, (context, closing) => {
     const connection = new HttpConnection(resolved, context, closing);
-    const publishers = new Map<string, Publisher>();
-    let warned = capabilities.headers;
+    const publish = publisherOf(layout, connection, context, closing);
     return async (queue, messages, signal) => {
       assertQueueName(queue);
       refuseDelays(queue, messages, capabilities.publishDelay);
-      warned ||= warnOfHeaders(queue, messages, context);
-      const publisher = publishers.get(queue) ??
-        new Publisher({
-          queue,
-          layout: layout.queue(queue),
-          connection,
-          clock: context.clock,
-          closing,
-        });
-      publishers.set(queue, publisher);
       const refusals = messages.map((message) => refusalOf(queue, message));
       const texts = messages.filter((_, index) => refusals[index] === undefined);
-      const outcomes = (await publisher.publish(texts, signal)).values();
+      const outcomes = (await publish(queue, texts, signal)).values();
       return refusals.map((refusal) => refusal ?? outcomes.next().value!);
     };
   });

@@ -1,6 +1,6 @@
 /**
- * The interface of a layout, and the parts that both layouts share: publish groups, script replies
- * and scores. A layout builds commands and sends none. It is web-standard.
+ * The interface of a layout, and the parts that both layouts share: script replies and scores.
+ * A layout builds commands and sends none. It is web-standard.
  *
  * @module
  */
@@ -59,7 +59,7 @@ export interface QueueLayout {
   readonly keys: readonly string[];
   /** The list of wake-up tokens. Without one a consumer blocks on the ready list. */
   readonly wakeKey?: string;
-  /** Returns the command that publishes one group of {@linkcode publishGroups}. */
+  /** Returns the command that publishes messages of which all are delayed, or none. */
   publish(messages: readonly Outgoing[], nowMs: number): Command;
   /**
    * Settles, and reserves up to `max` jobs. With -1 it only settles, with 0 it also migrates.
@@ -104,14 +104,10 @@ export interface QueueLayout {
   readonly values?: InFlightValues;
 }
 
-/** The commands that list in-flight values and their deadlines. */
+/** The values of the processing list. */
 export interface InFlightValues {
-  /** The list of values. */
-  readonly key: string;
-  /** Reads a page of them. */
-  values(start: number, stop: number): readonly RedisArgument[];
-  /** Returns the command and the key for a page of deadlines. Each member is `token:value`. */
-  deadlines(start: number, stop: number): readonly [readonly RedisArgument[], string];
+  /** The sorted set of their deadlines. Each member is `token:value`. */
+  readonly deadlines: string;
   /** Requeues values. */
   requeue(values: readonly Uint8Array[]): ScriptCall;
 }
@@ -141,43 +137,6 @@ export interface LayoutOptions {
 
 /** Approximate limit of the bytes that one call reserves. It always takes the first job. */
 export const MAX_BATCH_BYTES = 262_144;
-/** Maximum number of messages in one command. Lua cannot unpack many more. */
-const MAX_PUBLISH = 1_000;
-/** Maximum size of one publish command, unless it has only one message. */
-const MAX_PUBLISH_BYTES = 1_048_576;
-
-/** Messages that one command can publish: all of them are delayed, or none. */
-export interface PublishGroup<Item> {
-  readonly items: Item[];
-  readonly messages: Outgoing[];
-  bytes: number;
-}
-
-/**
- * Groups items for `QueueLayout.publish`: first the immediate ones, then the delayed ones, each in
- * their order. The messages of one item stay together.
- */
-export function publishGroups<Item>(
-  items: Iterable<Item>,
-  messagesOf: (item: Item) => readonly Outgoing[],
-): PublishGroup<Item>[] {
-  const immediate: PublishGroup<Item>[] = [];
-  const delayed: PublishGroup<Item>[] = [];
-  for (const item of items) {
-    const messages = messagesOf(item);
-    const bytes = messages.reduce((sum, { body }) => sum + body.length, 0);
-    const groups = isDelayed(messages[0]!) ? delayed : immediate;
-    let group = groups.at(-1);
-    if (
-      group === undefined || group.messages.length + messages.length > MAX_PUBLISH ||
-      group.bytes + bytes > MAX_PUBLISH_BYTES
-    ) groups.push(group = { items: [], messages: [], bytes: 0 });
-    group.items.push(item);
-    for (const message of messages) group.messages.push(message);
-    group.bytes += bytes;
-  }
-  return delayed.length === 0 ? immediate : [...immediate, ...delayed];
-}
 
 /** Returns true when the message has a delay. */
 export function isDelayed({ delayMs = 0 }: Outgoing): boolean {

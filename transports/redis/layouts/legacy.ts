@@ -150,9 +150,7 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
     requeue: (max) => ({ script: LEGACY_REQUEUE, keys, args: [String(max)] }),
 
     values: {
-      key: processing,
-      values: (start, stop) => ["LRANGE", processing, `${start}`, `${stop}`],
-      deadlines: (start, stop) => [["ZRANGE", deadlines, `${start}`, `${stop}`], deadlines],
+      deadlines,
       requeue: (values) => ({
         script: LEGACY_REQUEUE_VALUES,
         keys: [ready, processing],

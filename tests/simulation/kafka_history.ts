@@ -15,6 +15,8 @@ const URN = "urn:babel:orders:created";
 const WINDOW = 1_000;
 /** A history that takes longer is stuck, in milliseconds. */
 const STUCK_MS = 1_200_000;
+/** A close runs through the client, the shell and the driver in one chain of promise jobs. */
+const TURNS = 96;
 const NO_TROUBLE: Trouble = { failedCommits: 0, stalledCommits: 0, failedWrites: 0 };
 
 const encoder = new TextEncoder();
@@ -74,7 +76,7 @@ class History {
 
   constructor(seed: number) {
     const chance = this.#chance = new Chance(seed);
-    const time = this.#time = new Time(chance);
+    const time = this.#time = new Time(chance, TURNS);
     this.#long = seed % 20 === 0;
     this.#clean = !this.#long && chance.hits(0.35);
     this.#order = chance.hits(0.65) ? "key" : "partition";

@@ -29,6 +29,7 @@ export interface Entry {
  */
 export class Time {
   readonly #chance: Chance;
+  readonly #turns: number;
   /** The next one is the last. */
   readonly #entries: Entry[] = [];
   /** Called when a step is over and nothing happens any more without time. */
@@ -37,8 +38,10 @@ export class Time {
   #blockedMs = 0;
   #steps = 0;
 
-  constructor(chance: Chance) {
+  /** @param turns Takes the place of `TURNS`, for a history with longer chains of promise jobs. */
+  constructor(chance: Chance, turns: number = TURNS) {
     this.#chance = chance;
+    this.#turns = turns;
   }
 
   /** Milliseconds since the history began. */
@@ -102,7 +105,7 @@ export class Time {
 
   /** Lets the promise jobs run that are ready. */
   async pause(): Promise<void> {
-    for (let turn = 0; turn < TURNS; turn++) await null;
+    for (let turn = 0; turn < this.#turns; turn++) await null;
   }
 
   #runNext(): boolean {

@@ -13,14 +13,15 @@ import {
   ConnectionError,
   type Credentials,
   type CredentialsOption,
+  firstOf,
   messageOf,
-  settledWithin,
   type SignalOptions,
+  sleep,
   SupervisedConnection,
   systemClock,
   systemRandom,
   type TransportContext,
-  unlessAborted,
+  warnOfTwoLogins,
   withTimeout,
 } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
@@ -75,7 +76,8 @@ export class BrokerConnection {
     options: ResolvedBroker,
     context: ConnectionContext,
   ): Promise<BrokerConnection> {
-    const { client } = options;
+    const { client, credentials, unusedLogin = {} } = options;
+    warnOfTwoLogins(credentials, unusedLogin, context);
     return new BrokerConnection(
       client === undefined ? await ownClient(options) : adapted(client),
       context,
@@ -106,7 +108,7 @@ export class BrokerConnection {
    */
   async open(signal?: AbortSignal): Promise<void> {
     try {
-      await unlessAborted(this.#supervised.open(), signal);
+      await firstOf(this.#supervised.open(), signal);
     } catch (error) {
       throw signal?.aborted ? error : connectionError("connect to Kafka", error);
     }
@@ -116,7 +118,7 @@ export class BrokerConnection {
   async probe(cause: Error): Promise<void> {
     if (this.#probing !== undefined || this.#supervised.current === undefined) return;
     const { signal } = this.#probing = new AbortController();
-    const answer = (over: AbortSignal) => unlessAborted(this.client.connect(), over);
+    const answer = (over: AbortSignal) => firstOf(this.client.connect(), over);
     await withTimeout(DIAL_TIMEOUT_MS, this.#clock, signal, answer).catch(() => {
       if (!signal.aborted) this.lost(cause);
     });
@@ -133,7 +135,7 @@ export class BrokerConnection {
     this.#supervised.close();
     const left = users.get(this.client)! - 1;
     users.set(this.client, left);
-    if (left === 0) await unlessAborted(this.client.close(options), options.signal, () => {});
+    if (left === 0) await firstOf(this.client.close(options), options.signal, () => {});
   }
 }
 
@@ -277,14 +279,12 @@ class Login {
   }
 
   #ask(): Promise<Credentials> {
-    const late = (): never => {
-      throw new ConnectionError(
+    const late = (): Error =>
+      new ConnectionError(
         `Cannot connect: 'credentials' gave no answer within ${CREDENTIALS_TIMEOUT_MS} ms`,
       );
-    };
-    const ask = (over: AbortSignal) =>
-      unlessAborted(askCredentials(this.#credentials, over), over, late);
-    return withTimeout(CREDENTIALS_TIMEOUT_MS, systemClock, undefined, ask);
+    const ask = (over: AbortSignal) => askCredentials(this.#credentials, over);
+    return withTimeout(CREDENTIALS_TIMEOUT_MS, systemClock, undefined, ask, late);
   }
 }
 
@@ -416,7 +416,7 @@ async function handshake(sockets: Sockets, peer: SocketOptions): Promise<Buffer>
     answer = Buffer.concat([answer, chunk]);
     if (isAnswer(answer) || isAlert(answer)) socket.destroy();
   });
-  await settledWithin(ended, DIAGNOSIS_TIMEOUT_MS, systemClock);
+  await sleep(systemClock, DIAGNOSIS_TIMEOUT_MS, ended);
   socket.destroy();
   return answer;
 }

@@ -9,6 +9,7 @@ import {
   type Counting,
   type Delivery,
   type HeaderCarrier,
+  NO_HEADERS,
   type Outgoing,
   outgoingHeaders,
   type Projection,
@@ -16,12 +17,9 @@ import {
   readCount,
   recordHeaders,
   type Settlement,
-  SettleWriteError,
   slipOf,
-  type TransportContext,
 } from "@bq/core/transport";
 import type { IncomingRecord, OutgoingRecord, RecordHeaders } from "./client.ts";
-import { textOf } from "./errors.ts";
 import {
   chooseDelayTier,
   chooseRetryTier,
@@ -226,7 +224,6 @@ const CONTRACT: ReadonlySet<string> = new Set(Object.values(HEADER));
 /** Headers that say where a record waits, and end with its wait. */
 const WAIT: ReadonlySet<string> = new Set([HEADER.delay, HEADER.originalTopic]);
 
-const NO_HEADERS: HeaderCarrier = Object.freeze(Object.create(null));
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 
 /** The text of a header's value; bytes that are no UTF-8 become U+FFFD. */
@@ -341,67 +338,6 @@ export function kafkaCounting(header: unknown): Counting {
 /** Text of a short header; anything outside ASCII becomes a character that is no digit. */
 function ascii(bytes: Uint8Array): string {
   return bytes.length > 64 ? "" : String.fromCharCode(...bytes);
-}
-
-/** The queue on which a record is settled. */
-export interface SettlementPlace {
-  /** Name of the queue. */
-  readonly queue: string;
-  /** Its topic. */
-  readonly topic: string;
-  /** The retry tiers. */
-  readonly tiersMs: readonly number[];
-  /** The clock. */
-  readonly context: Pick<TransportContext, "clock">;
-  /** The topic of a queue. */
-  topicOf(queue: string): string;
-}
-
-/**
- * The record that a settlement wants written before the commit.
- *
- * @param source The record that is settled.
- * @param settlement Its settlement.
- * @param from Its queue.
- * @returns Null when it returns to its place, undefined when nothing is to be written.
- * @throws {SettleWriteError} when the record cannot be made, for instance since no topic can be named
- * so: the same as a write that failed. Contract: K14.
- */
-export function recordFor(
-  source: IncomingRecord,
-  settlement: Settlement,
-  from: SettlementPlace,
-): OutgoingRecord | null | undefined {
-  if (settlement.kind === "ack") return undefined;
-  const { queue, topic, tiersMs, context: { clock } } = from;
-  const place = { topic, tiersMs, nowMs: clock.now() };
-  switch (settlement.kind) {
-    case "return":
-    case "leave":
-      return null;
-    case "retry":
-      return made(queue, () => retryRecord(source, settlement, place));
-    case "deadLetter":
-      return made(
-        queue,
-        () => deadLetterRecord(source, settlement, from.topicOf(settlement.queue), place),
-      );
-    case "release":
-    case "deadLetterNatively":
-      throw new BabelQueueError(
-        "unsupported",
-        `Cannot settle a message of '${queue}' with '${settlement.kind}': Kafka has no such thing of its own`,
-      );
-  }
-}
-
-function made(queue: string, make: () => OutgoingRecord): OutgoingRecord {
-  try {
-    return make();
-  } catch (error) {
-    const text = `Cannot make a record of a message of '${queue}': ${textOf(error)}`;
-    throw new SettleWriteError(text, { cause: error });
-  }
 }
 
 /** Most characters of a topic's name. */

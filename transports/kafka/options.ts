@@ -86,9 +86,9 @@ export interface BrokerOptions extends GroupOptions {
    */
   readonly client?: KafkaClientLike;
   /**
-   * User and password instead of those in the URL, or a function that returns them before every
-   * login: for rotated passwords and for tokens that expire. The client logs in on each of its
-   * sockets, so cache a costly answer. While the function fails, its last answer is used.
+   * User and password, or a function that returns them before every login: for rotated passwords and
+   * for tokens that expire. The client logs in on each of its sockets, so cache a costly answer. While
+   * the function fails, its last answer is used. It wins over a login in the URL, with the warning `setting`.
    *
    * @default {undefined}
    */
@@ -183,6 +183,8 @@ export interface ResolvedBroker extends Required<GroupOptions> {
   readonly clientOptions: KafkaClientOptions;
   /** Those of the option or of the URL. */
   readonly credentials: CredentialsOption | undefined;
+  /** The login of the URL, where the option `credentials` takes its place. */
+  readonly unusedLogin: Credentials | undefined;
   readonly saslMechanism: SaslMechanism;
   readonly prefix: string;
   readonly tiersMs: readonly number[];
@@ -294,6 +296,7 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
     client: options.client,
     clientOptions: { ...address, ...options.clientOptions },
     credentials: credentialsOf(options, login),
+    unusedLogin: options.credentials === undefined ? undefined : login,
     saslMechanism: options.saslMechanism ?? "plain",
     prefix: options.prefix ?? "",
     tiersMs: Object.freeze([...options.retryTiersMs ?? []]),
@@ -312,19 +315,16 @@ function credentialsOf(
   { credentials, clientOptions, saslMechanism }: BrokerOptions,
   inUrl: Credentials | undefined,
 ): CredentialsOption | undefined {
-  const given = Object.entries({
-    "'credentials'": credentials,
-    "a user in 'url'": inUrl,
-    "'clientOptions.sasl'": clientOptions?.sasl,
-  })
-    .filter(([, login]) => login !== undefined).map(([name]) => name);
-  if (given.length > 1) {
+  const login = credentials ?? inUrl;
+  if (login !== undefined && clientOptions?.sasl !== undefined) {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot use ${given.join(" with ")}: each of them says who connects`,
+      `Cannot use ${
+        credentials ? "'credentials'" : "a user in 'url'"
+      } with 'clientOptions.sasl': ` +
+        "each of them says who connects",
     );
   }
-  const login = credentials ?? inUrl;
   if (login === undefined && saslMechanism !== undefined) {
     refuseOption(
       "saslMechanism",

@@ -86,27 +86,3 @@ export function noLeaderText(topic: string, partitions: readonly number[]): stri
   } no leader: nothing is ` +
     `read from ${them} or written to ${them} until a broker leads ${them} again; the others go on`;
 }
-
-/** Reports which partitions of each topic have no leader, once for every change. */
-export class LeaderChanges {
-  readonly #reported: Map<string, string> = new Map();
-  readonly #report: (topic: string, partitions: readonly number[]) => void;
-
-  /** @param report Gets each change, but not when all have a leader again. */
-  constructor(report: (topic: string, partitions: readonly number[]) => void) {
-    this.#report = report;
-  }
-
-  /**
-   * Looks at what a broker said of a topic.
-   *
-   * @param topic The topic.
-   * @param leaderless Numbers of its partitions without a leader.
-   */
-  seen(topic: string, leaderless: readonly number[]): void {
-    const now = leaderless.join(",");
-    if ((this.#reported.get(topic) ?? "") === now) return;
-    this.#reported.set(topic, now);
-    if (leaderless.length > 0) this.#report(topic, leaderless);
-  }
-}

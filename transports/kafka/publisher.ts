@@ -1,17 +1,20 @@
 /**
- * The Kafka publisher writes one batch of a topic at a time, and everything that comes meanwhile is the
- * next batch. So the order is kept, and under load a request carries many records.
+ * Writes the batches of the publish window to Kafka. One batch of a topic is under way at a time, and
+ * what comes meanwhile is the next one. So the order is kept, and under load a request carries many records.
  *
  * @module
  */
 
 import {
   BabelQueueError,
+  Batcher,
+  type BatchLimits,
   type Clock,
-  closedError,
   failedOutcome,
+  firstOf,
+  type PendingPublish,
   type PublishOutcome,
-  systemClock,
+  PublishWindow,
   tooLargeOutcome,
   uncertainOutcome,
 } from "@bq/core/transport";
@@ -26,10 +29,9 @@ import {
   textOf,
 } from "./errors.ts";
 
-/** Most records of one batch. */
-const MAX_BATCH = 500;
-/** Most bytes of one batch; a broker refuses more than about a million for a partition. */
+/** A broker refuses more than about a million bytes for a partition. */
 export const MAX_BATCH_BYTES: number = 900_000;
+const LIMITS: BatchLimits = { maxItems: 500, maxBytes: MAX_BATCH_BYTES, maxOpen: 1 };
 /** Cost of a record beside its bytes. */
 const RECORD_BYTES = 80;
 /** Wait of a record for a leader of its partition, in milliseconds. */
@@ -37,271 +39,157 @@ const LEADER_TIMEOUT_MS = 10_000;
 /** Interval between the tries meanwhile, in milliseconds. */
 const LEADER_INTERVAL_MS = 500;
 
-/** Records that are written together. */
-interface Waiting {
+const CONFIRMED: PublishOutcome = Object.freeze({ status: "confirmed" });
+
+/** Records of one topic that have one outcome. Only the re-injector writes more than one at a time. */
+interface Write {
+  readonly queue: string;
   readonly records: readonly OutgoingRecord[];
-  readonly written: PromiseWithResolvers<void>;
-  /** True when its first refusal is the caller's to deal with. */
-  readonly together: boolean;
   /** True when it continues a received record, which its producer may have compressed to fit. */
   readonly continues: boolean;
-  /** When it began to wait for a leader. */
-  leaderlessAtMs?: number;
-  sent: boolean;
-  /** True when an earlier try lost its leader: no later error proves that it is not written. */
-  mayBeWritten?: true;
-  /** True when its publisher waits no longer. */
-  over: boolean;
+  /** When it stops waiting for a leader. It is set when the wait begins. */
+  leaderUntilMs?: number;
+  /** True when an earlier try lost its leader. No later error proves that it is not written. */
+  mayBeWritten?: boolean;
 }
 
-/** A write that was cancelled; `sent` says whether it was under way. */
-export class CancelledError extends Error {
-  /** True when it was under way. */
-  readonly sent: boolean;
+type Pending = PendingPublish<Write>;
 
-  /** @param sent True when it was sent. */
-  constructor(sent: boolean) {
-    super(sent ? "no answer came in time" : "it was called off before it was sent");
-    this.sent = sent;
-  }
-}
-
-/** A write failed, but an earlier try of it may have succeeded. */
-class UncertainWriteError extends Error {}
-
-/** The writes of a transport. */
+/** The writes of a transport or a re-injector. */
 export class Publisher {
   readonly #client: KafkaClient;
   readonly #clock: Clock;
   readonly #options: WriteOptions;
-  readonly #topics: Map<string, Waiting[]> = new Map();
-  /** Records without a leader, and what came behind them: in order, by topic and key. */
-  readonly #leaderless: Map<string, Waiting[]> = new Map();
-  readonly #over: AbortController = new AbortController();
-  readonly #running: Set<Promise<void>> = new Set();
-  #ended: Error | undefined;
+  readonly #ended: AbortController = new AbortController();
+  readonly #window: PublishWindow<Write>;
+  /** Records without a leader, and those behind them, by topic and key. Other keys go on meanwhile. */
+  readonly #leaderless: Map<string, Batcher<Pending>> = new Map();
 
-  /**
-   * @param client The client.
-   * @param clock The clock.
-   * @param options Options of every write.
-   */
-  constructor(client: KafkaClient, clock: Clock = systemClock, options: WriteOptions = {}) {
+  constructor(client: KafkaClient, clock: Clock, options: WriteOptions) {
     this.#client = client;
     this.#clock = clock;
     this.#options = options;
+    this.#window = new PublishWindow<Write>({
+      closed: this.#ended.signal,
+      limits: LIMITS,
+      bytesOf,
+      laneOf: ({ records }) => records[0]!.topic,
+      unitOf: (write) => write.records[0]!.key === null ? undefined : lineOf(write),
+      send: (_, batch) => this.#send(batch),
+    });
   }
 
   /**
-   * Writes records of one topic, in order.
+   * Writes records in order, each with an outcome of its own.
    *
-   * @param records The records.
-   * @param signal Cancels the unsent records, and waits no longer for the rest.
-   * @param continues True for copies of received records: one that is too large is compressed.
-   * @returns One promise a record.
+   * @param continues True for copies of received records. One that is too large is compressed.
    */
-  write(
+  publish(
+    queue: string,
     records: readonly OutgoingRecord[],
-    signal?: AbortSignal,
-    continues: boolean = false,
-  ): Promise<void>[] {
-    const all = records.map((record) => newWaiting([record], false, continues));
-    const promises = all.map(({ written }) => written.promise);
-    if (this.#ended !== undefined || signal?.aborted) {
-      const error = this.#ended ?? new CancelledError(false);
-      for (const { written } of all) written.reject(error);
-      return promises;
-    }
-    for (const waiting of all) this.#add(waiting);
-    if (signal === undefined) return promises;
-    const cancel = (): void => {
-      for (const waiting of all) this.#cancel(waiting);
-    };
-    signal.addEventListener("abort", cancel, { once: true });
-    let open = promises.length;
-    const settled = (): void => {
-      if (--open === 0) signal.removeEventListener("abort", cancel);
-    };
-    for (const promise of promises) promise.then(settled, settled);
-    return promises;
+    signal: AbortSignal | undefined,
+    continues: boolean,
+  ): Promise<readonly PublishOutcome[]> {
+    const writes = records.map((record) => ({ queue, records: [record], continues }));
+    return this.#window.publish(queue, writes, signal);
   }
 
-  /**
-   * Writes copies of received records to one topic in one request, and never some of them alone: after a refusal, what
-   * comes next is the caller's to say.
-   *
-   * @param records The records.
-   */
+  /** Writes copies of received records to one topic in one request. The caller tries again after a failure. */
   async writeTogether(records: readonly OutgoingRecord[]): Promise<void> {
-    if (this.#ended !== undefined) throw this.#ended;
-    const waiting = newWaiting(records, true, true);
-    this.#add(waiting);
-    await waiting.written.promise;
+    const queue = records[0]!.topic;
+    const write = { queue, records, continues: true, leaderUntilMs: -Infinity };
+    const [outcome] = await this.#window.publish(queue, [write]);
+    if (outcome!.status !== "confirmed") throw outcome!.error;
   }
 
-  /** Waits for what is under way. */
-  async drained(): Promise<void> {
-    while (this.#running.size > 0) await Promise.all(this.#running);
+  /** Waits for the open publishes until `signal` aborts, and ends what is left. */
+  async close(signal: AbortSignal): Promise<void> {
+    await firstOf(this.#window.drained(), signal, () => {});
+    this.#ended.abort();
   }
 
-  /** Refuses everything from now on, and what waits. */
-  end(): void {
-    this.#ended = closedError("write to Kafka", "the transport is closed");
-    this.#over.abort();
-    for (const queue of [...this.#topics.values(), ...this.#leaderless.values()]) {
-      for (const waiting of queue.splice(0)) fail(waiting, this.#ended);
-    }
+  async #send(batch: readonly Pending[]): Promise<void> {
+    const free = this.#leaderless.size === 0 ? batch : batch.filter((pending) => {
+      const isBehind = this.#leaderless.has(lineOf(pending.message));
+      if (isBehind) this.#defer(pending);
+      return !isBehind;
+    });
+    for (const pending of await this.#write(free)) this.#defer(pending);
   }
 
-  #add(waiting: Waiting): void {
-    if (this.#leaderless.size > 0) {
-      // Behind those that it may not overtake.
-      const before = this.#leaderless.get(partitionKeyOf(waiting));
-      if (before !== undefined) return void before.push(waiting);
-    }
-    const topic = topicOf(waiting);
-    const queue = this.#topics.get(topic);
-    if (queue !== undefined) return void queue.push(waiting);
-    const started = [waiting];
-    this.#topics.set(topic, started);
-    const run = this.#run(topic, started).finally(() => this.#running.delete(run));
-    this.#running.add(run);
-  }
-
-  #cancel(waiting: Waiting): void {
-    waiting.over = true;
-    for (
-      const queue of [
-        this.#topics.get(topicOf(waiting)),
-        this.#leaderless.get(partitionKeyOf(waiting)),
-      ]
-    ) {
-      if (queue?.includes(waiting)) queue.splice(queue.indexOf(waiting), 1);
-    }
-    fail(waiting, new CancelledError(waiting.sent || waiting.mayBeWritten === true));
-  }
-
-  async #run(topic: string, queue: Waiting[]): Promise<void> {
-    // Publishes of one tick share a request. "produce, 100 calls at a time" of bench/kafka.bench.ts sends
-    // 10 requests for 1,000 messages with this wait, and 20 without it.
-    await Promise.resolve();
-    while (queue.length > 0) await this.#send(nextBatch(queue));
-    this.#topics.delete(topic);
-  }
-
-  async #send(batch: readonly Waiting[], options: WriteOptions = this.#options): Promise<void> {
-    if (batch.length === 0) return;
-    if (this.#ended !== undefined) {
-      for (const waiting of batch) fail(waiting, this.#ended);
-      return;
-    }
-    for (const waiting of batch) waiting.sent = true;
+  /** Writes one request and ends its records. Returns those that wait for a leader. */
+  async #write(given: readonly Pending[], options = this.#options): Promise<Pending[]> {
+    const batch = given.filter(({ ended }) => !ended);
+    if (batch.length === 0) return [];
+    for (const pending of batch) pending.sent = true;
+    const failed = new Map<Pending, unknown>();
     try {
-      await this.#client.send(batch.flatMap(({ records }) => records), options);
-      for (const { written } of batch) written.resolve();
+      await this.#client.send(batch.flatMap(({ message }) => message.records), options);
     } catch (error) {
       const left = error instanceof PartialWriteError ? error.left : undefined;
-      const failed = new Map<Waiting, unknown>();
-      for (const waiting of batch) {
-        const which = left === undefined ? undefined : waiting.records.find((one) => left.has(one));
-        if (left === undefined) failed.set(waiting, error);
-        else if (which === undefined) waiting.written.resolve();
-        else failed.set(waiting, left.get(which));
+      for (const pending of batch) {
+        const record = pending.message.records.find((one) => left?.has(one) ?? true);
+        if (record !== undefined) failed.set(pending, left?.get(record) ?? error);
       }
-      const leaderless: Waiting[] = [];
-      for (const [waiting, cause] of failed) {
-        if (waiting.over) continue;
-        if (!waiting.together && isLeaderLost(cause)) waiting.mayBeWritten = true;
+    }
+    for (const pending of batch) if (!failed.has(pending)) pending.end(CONFIRMED);
+    const leaderless: Pending[] = [];
+    for (const [pending, cause] of failed) {
+      const write = pending.message;
+      write.mayBeWritten ||= isLeaderLost(cause);
+      if (batch.length > 1 && isAboutARecord(cause)) {
         // One record may be the reason that all were refused.
-        if (batch.length > 1 && isAboutARecord(cause)) await this.#send([waiting]);
-        else if (waiting.continues && !options.compression && isTooLarge(cause)) {
-          await this.#send([waiting], { compression: "gzip" });
-        } else if (isNoLeader(cause) && this.#mayWait(waiting)) leaderless.push(waiting);
-        else fail(waiting, cause);
+        leaderless.push(...await this.#write([pending]));
+      } else if (write.continues && !options.compression && isTooLarge(cause)) {
+        leaderless.push(...await this.#write([pending], { compression: "gzip" }));
+      } else if (isNoLeader(cause) && this.#clock.elapsed() < this.#leaderUntilMs(write)) {
+        pending.sent = write.mayBeWritten;
+        pending.error = cause;
+        leaderless.push(pending);
+      } else {
+        const outcome = outcomeOf(write.queue, write.records[0]!, cause, write.mayBeWritten);
+        pending.end(outcome, isAboutARecord(cause));
       }
-      this.#waitForLeaders(leaderless);
     }
+    return leaderless;
   }
 
-  /** Returns true when a record may wait for a leader any longer. */
-  #mayWait(waiting: Waiting): boolean {
-    if (this.#ended !== undefined || waiting.together) return false;
-    const nowMs = this.#clock.elapsed();
-    waiting.leaderlessAtMs ??= nowMs;
-    return nowMs - waiting.leaderlessAtMs < LEADER_TIMEOUT_MS;
+  #leaderUntilMs(write: Write): number {
+    return write.leaderUntilMs ??= this.#clock.elapsed() + LEADER_TIMEOUT_MS;
   }
 
-  /** Records wait for a leader beside those that have one, with everything behind them. */
-  #waitForLeaders(records: readonly Waiting[]): void {
-    for (const [name, first] of Map.groupBy(records, partitionKeyOf)) {
-      for (const waiting of first) waiting.sent = false;
-      const waitingHere = this.#leaderless.get(name);
-      if (waitingHere !== undefined) {
-        waitingHere.unshift(...first);
-        continue;
-      }
-      const queue = this.#topics.get(topicOf(first[0]!)) ?? [];
-      const behind = queue.filter((waiting) => partitionKeyOf(waiting) === name);
-      for (const waiting of behind) queue.splice(queue.indexOf(waiting), 1);
-      const started = [...first, ...behind];
-      this.#leaderless.set(name, started);
-      const run = this.#runLeaderless(name, started).finally(() => this.#running.delete(run));
-      this.#running.add(run);
-    }
+  /** Moves a record out of the batches of its topic, into the line of its key. */
+  #defer(pending: Pending): void {
+    const name = lineOf(pending.message);
+    const line = this.#leaderless.get(name) ?? new Batcher<Pending>({
+      ...LIMITS,
+      bytesOf: ({ message }) => bytesOf(message),
+      send: (batch) => this.#writeWhenLed(batch),
+      onIdle: () => this.#leaderless.delete(name),
+    });
+    this.#leaderless.set(name, line);
+    this.#leaderUntilMs(pending.message);
+    pending.deferred = true;
+    line.add(pending);
   }
 
-  async #runLeaderless(name: string, waitingHere: Waiting[]): Promise<void> {
-    while (waitingHere.length > 0) {
+  async #writeWhenLed(batch: readonly Pending[]): Promise<void> {
+    for (let left = batch; left.length > 0; left = await this.#write(left)) {
       // Records that only stood behind the failed ones follow at once.
-      if (waitingHere[0]!.leaderlessAtMs !== undefined) {
-        await this.#clock.sleep(LEADER_INTERVAL_MS, this.#over.signal);
-      }
-      await this.#send(nextBatch(waitingHere));
+      if (left[0]!.error === undefined) continue;
+      await this.#clock.sleep(LEADER_INTERVAL_MS, this.#ended.signal);
     }
-    this.#leaderless.delete(name);
   }
 }
 
-function newWaiting(
-  records: readonly OutgoingRecord[],
-  together: boolean,
-  continues: boolean,
-): Waiting {
-  return {
-    records,
-    written: Promise.withResolvers(),
-    together,
-    continues,
-    sent: false,
-    over: false,
-  };
-}
-
-function fail({ written, mayBeWritten }: Waiting, cause: unknown): void {
-  written.reject(mayBeWritten ? new UncertainWriteError(textOf(cause), { cause }) : cause);
-}
-
-function topicOf({ records }: Waiting): string {
-  return records[0]!.topic;
-}
-
-/** Records of one key never overtake each other; those without one have no order. */
-function partitionKeyOf({ records }: Waiting): string {
+/** Names the records that must not overtake each other. */
+function lineOf({ records }: Write): string {
   const { topic, key } = records[0]!;
   return key === null ? topic : `${topic} ${key.join(",")}`;
 }
 
-function nextBatch(queue: Waiting[]): Waiting[] {
-  let count = 0;
-  let bytes = 0;
-  let units = 0;
-  for (const { records } of queue) {
-    bytes += records.reduce((sum, record) => sum + sizeOf(record), 0);
-    count += records.length;
-    if (units > 0 && (bytes > MAX_BATCH_BYTES || count > MAX_BATCH)) break;
-    units++;
-  }
-  return queue.splice(0, units);
+function bytesOf({ records }: Write): number {
+  return records.reduce((sum, record) => sum + sizeOf(record), 0);
 }
 
 /** About how many bytes a record takes on the way. */
@@ -313,16 +201,16 @@ export function sizeOf({ value, key, headers }: OutgoingRecord): number {
   return RECORD_BYTES + (value?.length ?? 0) + (key?.length ?? 0) + sides;
 }
 
-/** The outcome of a publish that was written. */
-export const CONFIRMED: PublishOutcome = Object.freeze({ status: "confirmed" });
-
-/** The outcome of a publish that failed: not written, or unknown. */
-export function outcomeOf(queue: string, record: OutgoingRecord, error: unknown): PublishOutcome {
+/** The outcome of a write that the client has rejected. */
+export function outcomeOf(
+  queue: string,
+  record: OutgoingRecord,
+  error: unknown,
+  mayBeWritten: boolean = false,
+): PublishOutcome {
   const { topic } = record;
-  const cancelled = error instanceof CancelledError ? error : undefined;
-  const nothing = cancelled !== undefined ? !cancelled.sent : isRefused(error);
   const doing = `publish to '${queue}'${topic === queue ? "" : `, topic '${topic}'`}`;
-  if (error instanceof UncertainWriteError) return uncertainOutcome(doing, error, textOf(error));
+  if (mayBeWritten) return uncertainOutcome(doing, error, textOf(error));
   if (isTooLarge(error)) {
     const why = `its value has ${record.value?.length ?? 0} bytes, more than the broker ` +
       `takes: 'max.message.bytes' of topic '${topic}', by default 1048588 for a batch with its headers`;
@@ -332,5 +220,5 @@ export function outcomeOf(queue: string, record: OutgoingRecord, error: unknown)
     const text = `Cannot ${doing}: ${textOf(error)}`;
     return { status: "failed", error: new BabelQueueError(error.code, text, { cause: error }) };
   }
-  return (nothing ? failedOutcome : uncertainOutcome)(doing, error, textOf(error));
+  return (isRefused(error) ? failedOutcome : uncertainOutcome)(doing, error, textOf(error));
 }

@@ -1,46 +1,38 @@
 /**
- * A Kafka subscription on one topic: receive, settle, and the end of a snapshot.
+ * The source of a Kafka subscription on one topic: receive, settle, and the end of a snapshot.
  *
  * @module
  */
 
 import {
-  closedError,
+  BabelQueueError,
+  type Book,
+  type BookEntry,
   type Delivery,
-  settleEach,
-  type SettleEntry,
-  type Settlement,
+  firstOf,
   type SettleResult,
-  SettleWriteError,
-  type SignalOptions,
-  type SubscribeOptions,
-  type Subscription,
+  type Source,
+  type SourceSettlement,
   type TransportContext,
-  unlessAborted,
-  withTimeout,
 } from "@bq/core/transport";
-import type { ConsumerEvents, KafkaConsumer, OutgoingRecord, PartitionOffset } from "./client.ts";
+import { unread } from "./admin.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { connectionError, isTooLarge, textOf } from "./errors.ts";
+import { connectionError } from "./errors.ts";
 import { Committer } from "./groups/committer.ts";
-import { Deliveries, type Held, unitOf } from "./groups/deliveries.ts";
+import { laterOfKey, unitOf, waitingTail } from "./groups/key_order.ts";
 import { Membership } from "./groups/membership.ts";
 import type { ReceivedBatch } from "./groups/partition_state.ts";
+import type { ReceivedRecords } from "./groups/received.ts";
 import { Waits } from "./groups/waits.ts";
-import { recordFor } from "./message.ts";
+import { deadLetterRecord, retryRecord, topicOf } from "./message.ts";
 import type { ResolvedOptions } from "./options.ts";
-import { noLeaderText } from "./partitions.ts";
 import type { Publisher } from "./publisher.ts";
 import { RecordDelivery } from "./record_delivery.ts";
-import type { SnapshotEnds } from "./snapshot_ends.ts";
-import { addressed, isForAnother } from "./tiers/copy_for.ts";
+import { SnapshotEnds } from "./snapshot_ends.ts";
+import { addressed, type Addressee, isForAnother } from "./tiers/copy_for.ts";
+import type { Reinjections } from "./tiers/reinjector.ts";
 
-/**
- * Longest time for the record that a settlement wants written first, in milliseconds. The worker waits 30 s
- * for the whole settle: a failed write has to reach it before, or the record is delivered to no handler again.
- */
-const WRITE_TIMEOUT_MS = 20_000;
-/** A settle that took so long has been given up by the worker. */
+/** A settle that took so long has been given up by the worker. It happens when the process was asleep. */
 const SETTLE_TIMEOUT_MS = 28_000;
 /** Wait before a record that the worker has given up is delivered again, in milliseconds. */
 const RETRY_INTERVAL_MS = 1_000;
@@ -54,175 +46,314 @@ const SNAPSHOT_INTERVAL_MS = 500;
 const JOIN_DELAY_TIMEOUT_MS = 8_000;
 /** Most records of a partition that are delivered and not committed, unless there are more handlers. */
 const COMMIT_WINDOW = 1_000;
+/** About the most bytes that wait behind busy keys while others are received. */
+const MAX_LOOK_AHEAD_BYTES = 64 * 1_024 * 1_024;
 
-/** The parts of a subscription. */
-export interface SubscriptionSetup {
-  /** Name of the queue. */
-  readonly queue: string;
-  /** Its topic. */
-  readonly topic: string;
-  /** Its group. */
-  readonly groupId: string;
-  /** The retry tiers. */
-  readonly tiersMs: readonly number[];
-  /** How a worker commits and keeps the order, and the times of its group. */
-  readonly settings: Pick<
-    ResolvedOptions,
-    "commit" | "order" | "sessionTimeoutMs" | "rebalanceTimeoutMs"
-  >;
-  /** Hears that the consumer has failed. */
-  readonly connection: Pick<BrokerConnection, "lost">;
-  /** The writer. */
-  readonly publisher: Publisher;
-  /** Clock and events. */
+/** The parts of an open transport that its sources share. */
+export interface SourceSetup {
+  readonly options: ResolvedOptions;
   readonly context: TransportContext;
-  /** The options of `subscribe`. */
-  readonly options: SubscribeOptions;
-  /** Where each partition ends for a snapshot; undefined = it does not. */
-  readonly ends: SnapshotEnds | undefined;
-  /** The transport, which alone may read the records of its deliveries. */
-  readonly owner: object;
-  /** Where each partition ends that holds something its group has not read. */
-  look(): Promise<ReadonlyMap<number, bigint>>;
-  /** The topic of a queue. */
-  topicOf(queue: string): string;
-  /** Makes a member of the group. */
-  consumer(events: ConsumerEvents): KafkaConsumer;
-  /** Called when the subscription has ended; closing waits for what it gives, as long as it may. */
-  onClose(subscription: KafkaSubscription): Promise<void>;
+  readonly connection: BrokerConnection;
+  readonly publisher: Publisher;
+  /** Absent without retry tiers. */
+  readonly reinjections: Reinjections | undefined;
+  /** The sources that have started and are not closed. */
+  readonly sources: Set<KafkaSource>;
 }
 
+type Writing = Extract<SourceSettlement, { kind: "retry" | "deadLetter" }>;
+
 /** Receives from and settles with one queue. */
-export class KafkaSubscription implements Subscription {
-  /** One receive gets whatever is there: a second one would only wait beside it. */
-  readonly maxConcurrentReceives: number = 1;
-  /** With `order: "key"`, a record that a stop leaves out would keep the commit behind all later ones. */
+export class KafkaSource implements Source<ReceivedBatch> {
+  readonly queue: string;
+  /** True with `order: "key"`. A record that a stop leaves out would keep the commit behind all later ones. */
   readonly cumulative: boolean;
-  readonly #setup: SubscriptionSetup;
+  /** The records of its partitions. */
+  readonly receiving: ReceivedRecords;
+  readonly #book: Book<ReceivedBatch>;
+  readonly #setup: SourceSetup;
+  readonly #reader: Addressee;
   readonly #membership: Membership;
   /** Absent when each settle waits for its own commit. */
   readonly #committer: Committer | undefined;
-  readonly #byKey: boolean;
-  readonly #deliveries: Deliveries;
   readonly #waits: Waits;
-  readonly #writes: Set<Promise<unknown>> = new Set();
-  /** Resolves when nothing is to be received any more. */
-  readonly #over: PromiseWithResolvers<void> = Promise.withResolvers();
-  readonly #receivingStops: () => void;
+  /** Where each partition ends for a snapshot. */
+  #snapshot: SnapshotEnds | undefined;
   /** The ends of the partitions at the first receive without a wait. */
   #ends: Promise<ReadonlyMap<number, bigint>> | undefined;
-  /** Set while the member joins its group: it delivers nothing meanwhile. */
+  /** Set while the member joins its group. It delivers nothing meanwhile. */
   #joining: Promise<void> | undefined;
-  #closing: Promise<void> | undefined;
 
-  /** @param setup Its options and collaborators. */
-  constructor(setup: SubscriptionSetup) {
-    this.#setup = setup;
-    const { queue, topic, context, options, settings } = setup;
+  constructor(book: Book<ReceivedBatch>, setup: SourceSetup) {
+    const { queue, ended, options: { keepsOrder, snapshot, concurrency = 0 } } = book;
+    const { context, connection, options } = setup;
     const { clock } = context;
+    const topic = topicOf(options.prefix, queue);
     // Any other subscriber than a worker learns of its commit from the answer to its settle.
-    const background = !!options.keepsOrder && !options.snapshot && settings.commit !== "each";
-    this.cumulative = this.#byKey = background && settings.order === "key";
+    const background = !!keepsOrder && !snapshot && options.commit !== "each";
+    this.queue = queue;
+    this.cumulative = background && options.order === "key";
+    this.#book = book;
+    this.#setup = setup;
+    this.#reader = { topic, groupId: options.groupId };
     this.#waits = new Waits(clock);
-    this.#membership = new Membership({
+    const membership = this.#membership = new Membership({
       doing: `receive from '${queue}'`,
       ahead: true,
-      clock,
-      consumer: (events) => setup.consumer(events),
-      ...((options.snapshot || background) &&
-        { joining: () => this.#joining ??= this.#beforeJoin() }),
+      context,
+      ended,
+      consumer: (events) =>
+        connection.client.consumer({ ...options, topics: [topic], clock, events }),
+      ...((snapshot || background) && { joining: () => this.#joining ??= this.#beforeJoin() }),
       ...(background && {
         background: {
-          size: Math.max(COMMIT_WINDOW, this.#byKey ? 2 * (options.concurrency ?? 0) : 0),
-          parallel: this.#byKey,
+          size: Math.max(COMMIT_WINDOW, this.cumulative ? 2 * concurrency : 0),
+          parallel: this.cumulative,
           passed: () => this.#committer!.wake(),
           repeated: (place, count) => this.#committer!.gaveUp(place, count),
         },
       }),
       available: () => this.#waits.wake(),
-      lost: (received, cause) => this.#deliveries.lost(received, cause),
+      lost: (cause) => book.lose(cause, ({ lost }) => lost),
       restarted: (_, message) => context.emit({ type: "warning", code: "topic", message }),
-      leaderless: (topic, partitions) => {
-        const message = noLeaderText(topic, partitions);
-        context.emit({ type: "warning", code: "noLeader", message });
-      },
-      undecodable: (message) =>
-        context.emit({ type: "warning", code: "undecodableBatch", message }),
       failed: (error) => {
-        setup.connection.lost(error);
+        connection.lost(error);
         this.#waits.wake();
       },
     });
-    const { receiving } = this.#membership;
-    this.#deliveries = new Deliveries(
-      receiving,
-      (delivery, cause) => options.lost(delivery, cause),
-    );
-    const send = (offsets: readonly PartitionOffset[]) => this.#membership.send(offsets);
-    this.#committer = background ? new Committer({ topic, context, receiving, send }) : undefined;
-    this.#receivingStops = (): void => {
-      this.#over.resolve();
-      receiving.close();
-      this.#waits.clear();
-    };
-    options.receiving.addEventListener("abort", this.#receivingStops, { once: true });
-    if (options.receiving.aborted) this.#receivingStops();
+    this.receiving = membership.receiving;
+    this.#committer = background ? new Committer(membership, topic, context) : undefined;
   }
 
   /** The commit window bounds the number of records that wait for their key, and this bounds their bytes. */
   get lookAhead(): number {
-    return this.#deliveries.fitting;
-  }
-
-  /** Name of the queue. */
-  get queue(): string {
-    return this.#setup.queue;
-  }
-
-  /** Number of records that the worker has and has not settled. */
-  get inFlight(): number {
-    return this.#membership.receiving.inFlight;
-  }
-
-  /** Returns true when the worker has a record and has not settled it. */
-  works(record: PartitionOffset): boolean {
-    return this.#membership.receiving.works(record);
-  }
-
-  /** Waits until what is settled is committed, unless commits stall. */
-  async flush(): Promise<void> {
-    await this.#committer?.flush();
+    return this.receiving.fittingIn(MAX_LOOK_AHEAD_BYTES);
   }
 
   /** Joins the group. */
   async start(): Promise<void> {
-    await this.#membership.join();
+    const { snapshot } = this.#book.options;
+    if (snapshot) this.#snapshot = new SnapshotEnds(await this.#look());
+    try {
+      await this.#membership.join();
+    } catch (error) {
+      await this.#membership.leave();
+      throw error;
+    }
+    this.#setup.sources.add(this);
+    // A snapshot is read by a tool, which retries nothing.
+    if (!snapshot) this.#setup.reinjections?.acquire(this.queue);
+  }
+
+  /** Waits until what is settled is committed, unless commits stall. */
+  async committed(): Promise<void> {
+    await this.#committer?.flush();
   }
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    this.#assertOpen("receive");
-    const { context: { clock }, options, ends } = this.#setup;
+    const { clock } = this.#setup.context;
+    const { stopped } = this.#book;
+    const membership = this.#membership;
     const endMs = clock.elapsed() + waitMs;
-    for (;;) {
-      if (this.#closing !== undefined || options.receiving.aborted) return [];
-      if (!this.#membership.joined) {
-        await Promise.race([this.#membership.join(), this.#over.promise]);
-        if (!this.#membership.joined) continue;
+    while (!stopped.aborted) {
+      if (!membership.joined) {
+        await firstOf(membership.join(), stopped, () => {});
+        continue;
       }
       const deliveries = this.#take(max);
-      if (deliveries.length > 0 || this.#ended) return deliveries;
+      if (deliveries.length > 0 || this.#isAtEnd) return deliveries;
       const leftMs = endMs - clock.elapsed();
-      if (leftMs > 0) await (ends ? this.#waitInSnapshot(ends, leftMs) : this.#waits.wait(leftMs));
-      else if (waitMs > 0 || leftMs < -LOOK_TIMEOUT_MS || !await this.#isBehind()) {
+      if (leftMs > 0) {
+        await (this.#snapshot ? this.#waitInSnapshot(leftMs) : this.#waits.wait(leftMs));
+      } else if (waitMs > 0 || leftMs < -LOOK_TIMEOUT_MS || !await this.#isBehind()) {
         // `consume()` ends at an empty receive, and has little time to close.
-        await this.#committer?.flush();
+        await this.committed();
         return this.#take(max);
       } else await this.#waits.wait(LOOK_INTERVAL_MS);
-      const { failure } = this.#membership;
-      if (!this.#membership.joined && failure !== undefined && this.#closing === undefined) {
-        throw this.#membership.errorOf(failure);
-      }
+      const { joined, failure } = membership;
+      if (!joined && failure && !stopped.aborted) throw membership.errorOf(failure);
     }
+    return [];
+  }
+
+  settle(
+    entry: BookEntry<ReceivedBatch>,
+    settlement: SourceSettlement,
+  ): SettleResult | Promise<SettleResult> {
+    switch (settlement.kind) {
+      case "ack":
+        return this.#acknowledge(entry.handle);
+      case "return":
+        return this.#return(entry.handle);
+      case "release":
+        this.#book.enter(entry.delivery, entry.handle);
+        throw new BabelQueueError(
+          "unsupported",
+          `Cannot settle a message of '${this.queue}' with 'release': Kafka has no such thing of its own`,
+        );
+      default:
+        return this.#replace(entry, settlement);
+    }
+  }
+
+  flush(): void {
+    this.#membership.flush();
+  }
+
+  /** Puts a record back in its place, and with it the later ones of its key. Contract: K14. */
+  forget(received: ReceivedBatch): void {
+    this.#takeBack(laterOfKey(received), "an earlier record of its key is delivered again");
+    this.receiving.rewind(received);
+  }
+
+  /** The next member reads what is not committed. */
+  giveBack(): void {}
+
+  stop(): void {
+    this.receiving.close();
+    this.#waits.clear();
+  }
+
+  async close(): Promise<void> {
+    const { sources, reinjections } = this.#setup;
+    sources.delete(this);
+    const released = this.#snapshot ? undefined : reinjections?.release(this.queue);
+    await this.#membership.drained();
+    await this.committed();
+    if (this.#committer) this.receiving.end("the subscription is closed");
+    await this.#membership.leave();
+    this.#waits.clear();
+    await released;
+  }
+
+  #take(max: number): Delivery[] {
+    const deliveries: Delivery[] = [];
+    while (deliveries.length < max && !this.#joining) {
+      const received = this.receiving.next();
+      if (received === undefined) break;
+      const record = received.records[0]!;
+      // What came after the snapshot stays, and its partition is not asked again.
+      if (this.#snapshot?.isLate(record)) continue;
+      if (isForAnother(record, this.#reader)) {
+        this.#skip(received);
+        continue;
+      }
+      const unit = this.cumulative ? unitOf(record) : undefined;
+      received.delivery = new RecordDelivery(this.#setup, this.queue, record, unit);
+      deliveries.push(this.#book.enter(received.delivery, received));
+    }
+    return deliveries;
+  }
+
+  /** Commits a record without a delivery. */
+  #skip(received: ReceivedBatch): void {
+    if (this.#committer === undefined) return void this.#book.track(this.#commit(received));
+    this.receiving.skip(received);
+    this.#committer.wake();
+  }
+
+  #acknowledge(received: ReceivedBatch): SettleResult | Promise<SettleResult> {
+    if (this.#committer === undefined) return this.#commit(received);
+    if (received.lost) return "expired";
+    this.receiving.done(received);
+    this.#committer.wake();
+    // A worker that stops waits for its last settle, and has little time to close.
+    const isLast = this.#book.stopped.aborted && this.receiving.inFlight === 0;
+    return isLast ? this.committed().then(() => "settled") : "settled";
+  }
+
+  async #commit(received: ReceivedBatch): Promise<SettleResult> {
+    try {
+      return await this.#membership.commit(received);
+    } catch (error) {
+      throw connectionError(`acknowledge a message of '${this.queue}'`, error);
+    } finally {
+      // A later commit of the partition covers one that failed.
+      this.receiving.done(received);
+    }
+  }
+
+  async #return(received: ReceivedBatch): Promise<SettleResult> {
+    // The same batch may return later records of the key. They are settled first, or they would count as lost.
+    if (this.cumulative) await undefined;
+    this.forget(received);
+    return "settled";
+  }
+
+  /** Writes the copy or the dead-letter record, and then acknowledges the original. */
+  async #replace(entry: BookEntry<ReceivedBatch>, settlement: Writing): Promise<SettleResult> {
+    const { context: { clock }, publisher, options: { prefix, tiersMs } } = this.#setup;
+    const source = entry.handle.records[0]!;
+    const queue = settlement.kind === "retry" ? this.queue : settlement.queue;
+    const place = { topic: this.#reader.topic, tiersMs, nowMs: clock.now() };
+    const startMs = clock.elapsed();
+    try {
+      const isOurs = await this.#book.write(entry, queue, (signal) => {
+        // A record that cannot be made counts as a write that failed. Contract: K14.
+        const record = settlement.kind === "retry"
+          ? addressed(retryRecord(source, settlement, place), this.#reader)
+          : deadLetterRecord(source, settlement, topicOf(prefix, queue), place);
+        return publisher.publish(queue, [record], signal, true);
+      });
+      if (!isOurs) return "expired";
+    } catch (error) {
+      if (clock.elapsed() - startMs >= SETTLE_TIMEOUT_MS) {
+        this.#redeliver(entry.handle, error as Error);
+      }
+      throw error;
+    }
+    return await this.#acknowledge(entry.handle);
+  }
+
+  /** The worker settles this delivery no more, so its partition would stand still. Contract: K14. */
+  #redeliver(received: ReceivedBatch, cause: Error): void {
+    const rewind = (): void => this.forget(received);
+    // With order by key it cannot wait, because the worker would start the next record of the key.
+    if (this.cumulative) rewind();
+    else void this.#setup.context.clock.sleep(RETRY_INTERVAL_MS, this.#book.ended).then(rewind);
+    this.#book.lose(cause, (handle) => handle === received);
+  }
+
+  /** Puts records that wait in the worker back in their places. */
+  #takeBack(all: ReceivedBatch[], why: string): void {
+    if (all.length === 0) return;
+    const taken = new Set(all);
+    // The newest goes first, because a rewind searches its place from the front.
+    for (const received of all.reverse()) this.receiving.rewind(received);
+    const cause = new Error(`Lost a record that had not begun: ${why}`);
+    this.#book.lose(cause, (handle) => taken.has(handle));
+  }
+
+  /** Finishes and commits the active deliveries before their partitions can move, so that none is repeated. */
+  async #beforeJoin(): Promise<void> {
+    const { context: { clock }, options } = this.#setup;
+    const book = this.#book;
+    let joined = false;
+    const joining = this.receiving.joined.then(() => {
+      joined = true;
+      this.#joining = undefined;
+      this.#waits.wake();
+    });
+    // The group waits for this member no longer than its time-outs.
+    const shareMs = Math.min(options.sessionTimeoutMs, options.rebalanceTimeoutMs) / 6;
+    const endMs = clock.elapsed() + (this.#committer ? shareMs : JOIN_DELAY_TIMEOUT_MS);
+    if (!book.stopped.aborted) {
+      this.#takeBack(this.receiving.partitions.flatMap(waitingTail), "the group rebalances");
+    }
+    while (book.busy && !book.ended.aborted && clock.elapsed() < endMs) {
+      await this.#waits.wait(LOOK_INTERVAL_MS);
+    }
+    await this.#committer?.flush(shareMs);
+    if (!joined) this.#committer?.pauseUntil(joining);
+  }
+
+  /** Returns the end of each partition that holds records which the group has not read. */
+  #look(): Promise<ReadonlyMap<number, bigint>> {
+    const { connection: { client }, context: { clock } } = this.#setup;
+    const { groupId, topic } = this.#reader;
+    const skipLeaderless = !this.#book.options.snapshot;
+    const asking = unread(client, groupId, topic, this.queue, clock, { skipLeaderless });
+    return firstOf(asking, this.#book.stopped, () => new Map());
   }
 
   /**
@@ -230,209 +361,27 @@ export class KafkaSubscription implements Subscription {
    * The first fetches take a moment, and a partition delivers one record at a time.
    */
   async #isBehind(): Promise<boolean> {
-    this.#ends ??= this.#setup.look().catch(() => new Map());
-    const ends = await this.#ends;
-    const { receiving } = this.#membership;
-    return receiving.hasWaiting || receiving.positions.some(({ partition, position }) => {
+    const ends = await (this.#ends ??= this.#look().catch(() => new Map()));
+    return this.receiving.partitions.some(({ partition, position, waiting }) => {
       const end = ends.get(partition);
-      return end !== undefined && (position === undefined || position < end);
+      return waiting.length > 0 || (end !== undefined && (position ?? -1n) < end);
     });
-  }
-
-  settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
-    const each = () =>
-      settleEach(batch, (delivery, settlement) => this.#settle(delivery, settlement));
-    return this.#committer ? each() : this.#membership.inOneCommit(each);
-  }
-
-  async #settle(delivery: Delivery, settlement: Settlement): Promise<SettleResult> {
-    this.#assertOpen("settle");
-    const held = this.#deliveries.unsettled(delivery);
-    if (held === undefined) {
-      const returned = settlement.kind === "return" && this.#deliveries.wasTakenBack(delivery);
-      return returned ? "settled" : "expired";
-    }
-    const { received } = held;
-    const write = recordFor(received.records[0]!, settlement, this.#setup);
-    // Contract: K14.
-    if (write === null) {
-      this.#deliveries.rewind(held);
-      return "settled";
-    }
-    held.settling = true;
-    if (write !== undefined) {
-      await this.#writeFor(
-        held,
-        settlement.kind === "retry" ? addressed(write, this.#setup) : write,
-      );
-    }
-    if (this.#committer === undefined) return await this.#commit(held);
-    if (received.lost) return "expired";
-    this.#deliveries.remove(held);
-    this.#membership.receiving.done(received);
-    this.#committer.wake();
-    // A worker that stops waits for its last settle, and has little time to close.
-    if (this.#deliveries.size === 0 && this.#setup.options.receiving.aborted) await this.flush();
-    return "settled";
-  }
-
-  async #commit(held: Held): Promise<SettleResult> {
-    try {
-      return await this.#track(this.#membership.commit(held.received));
-    } catch (error) {
-      throw connectionError(`acknowledge a message of '${this.#setup.queue}'`, error);
-    } finally {
-      // A later commit of the partition covers one that failed.
-      this.#deliveries.remove(held);
-      this.#membership.receiving.done(held.received);
-    }
-  }
-
-  /** After a failure nothing is settled, so that the worker can settle the delivery in another way. */
-  async #writeFor(held: Held, record: OutgoingRecord): Promise<void> {
-    const { publisher, context: { clock } } = this.#setup;
-    const startMs = clock.elapsed();
-    const write = (over: AbortSignal) =>
-      this.#track(Promise.all(publisher.write([record], over, true)));
-    try {
-      await withTimeout(WRITE_TIMEOUT_MS, clock, undefined, write);
-    } catch (error) {
-      if (clock.elapsed() - startMs >= SETTLE_TIMEOUT_MS) this.#rewindGivenUp(held);
-      else held.settling = false;
-      throw new SettleWriteError(`Cannot write a record to '${record.topic}': ${textOf(error)}`, {
-        cause: error,
-        tooLarge: isTooLarge(error),
-      });
-    }
-  }
-
-  /** Otherwise its partition would stand still. Contract: K14. */
-  #rewindGivenUp(held: Held): void {
-    // The worker would start the next record of its key meanwhile.
-    if (this.#byKey) return this.#deliveries.rewind(held);
-    this.#deliveries.remove(held);
-    const { clock } = this.#setup.context;
-    void clock.sleep(RETRY_INTERVAL_MS).then(() =>
-      this.#membership.receiving.rewind(held.received)
-    );
-  }
-
-  close(options: SignalOptions = {}): Promise<void> {
-    return this.#closing ??= this.#close(options.signal);
-  }
-
-  async #close(signal: AbortSignal | undefined): Promise<void> {
-    const { options, onClose } = this.#setup;
-    const abort = (): void => {
-      this.#committer?.end();
-      this.#membership.end();
-    };
-    options.receiving.removeEventListener("abort", this.#receivingStops);
-    this.#receivingStops();
-    signal?.addEventListener("abort", abort, { once: true });
-    if (signal?.aborted) abort();
-    try {
-      await unlessAborted(this.#end(), signal, () => {});
-    } finally {
-      this.#waits.clear();
-      await unlessAborted(onClose(this), signal, () => {});
-      signal?.removeEventListener("abort", abort);
-    }
-  }
-
-  async #end(): Promise<void> {
-    await Promise.all([...this.#writes]);
-    await this.#membership.drained();
-    await this.flush();
-    this.#committer?.end();
-    if (this.#committer) this.#membership.receiving.end("the subscription is closed");
-    await this.#membership.leave().catch(() => {});
-  }
-
-  /** Finishes and commits the active deliveries before their partitions can move, so that none is repeated. */
-  async #beforeJoin(): Promise<void> {
-    const { context: { clock }, options, settings } = this.#setup;
-    let joined = false;
-    const joining = this.#membership.receiving.joined.then(() => {
-      joined = true;
-      this.#joining = undefined;
-      this.#waits.wake();
-    });
-    // The group waits for this member no longer than its time-outs.
-    const shareMs = Math.min(settings.sessionTimeoutMs, settings.rebalanceTimeoutMs) / 6;
-    const endMs = clock.elapsed() + (this.#committer ? shareMs : JOIN_DELAY_TIMEOUT_MS);
-    if (!options.receiving.aborted) this.#deliveries.takeBackTail();
-    while (this.#deliveries.size > 0 && this.#closing === undefined && clock.elapsed() < endMs) {
-      await this.#waits.wait(LOOK_INTERVAL_MS);
-    }
-    await this.#committer?.flush(shareMs);
-    if (!joined) this.#committer?.pauseUntil(joining);
   }
 
   /** Waits for a record of a snapshot. A finished partition sends none, so it also reads the committed offsets. */
-  async #waitInSnapshot(ends: SnapshotEnds, ms: number): Promise<void> {
+  async #waitInSnapshot(ms: number): Promise<void> {
     await this.#waits.wait(Math.min(ms, SNAPSHOT_INTERVAL_MS));
-    if (this.#membership.receiving.hasAvailable || this.#closing !== undefined) return;
-    ends.noteUnread(await this.#setup.look());
-  }
-
-  #take(max: number): Delivery[] {
-    const { queue, owner } = this.#setup;
-    const deliveries: Delivery[] = [];
-    while (deliveries.length < max && !this.#joining) {
-      const received = this.#membership.receiving.next();
-      if (received === undefined) break;
-      const record = received.records[0]!;
-      // What came after the snapshot stays, and its partition is not asked again.
-      if (this.#setup.ends?.isLate(record)) continue;
-      if (isForAnother(record, this.#setup)) {
-        void this.#skip(received);
-        continue;
-      }
-      const delivery = new RecordDelivery(
-        owner,
-        queue,
-        record,
-        this.#byKey ? unitOf(record) : undefined,
-      );
-      this.#deliveries.add(delivery, received);
-      deliveries.push(delivery);
-    }
-    return deliveries;
-  }
-
-  /** Commits a record without a delivery. A later commit of the partition covers one that fails. */
-  async #skip(received: ReceivedBatch): Promise<void> {
-    if (this.#committer) {
-      this.#membership.receiving.skip(received);
-      return this.#committer.wake();
-    }
-    await this.#track(this.#membership.commit(received)).catch(() => {});
-    this.#membership.receiving.done(received);
+    if (this.receiving.hasAvailable || this.#book.stopped.aborted) return;
+    this.#snapshot!.noteUnread(await this.#look());
   }
 
   /** True when a snapshot has nothing left to come. */
-  get #ended(): boolean {
-    const { ends } = this.#setup;
-    if (ends === undefined || this.#joining) return false;
-    const { receiving } = this.#membership;
-    return !this.#deliveries.hasUnsettled && !receiving.hasAvailable &&
-      receiving.positions.every(({ partition, position }) => ends.isReached(partition, position));
-  }
-
-  /** Closing waits for it. */
-  async #track<T>(work: Promise<T>): Promise<T> {
-    const quiet = work.catch(() => {});
-    this.#writes.add(quiet);
-    try {
-      return await work;
-    } finally {
-      this.#writes.delete(quiet);
-    }
-  }
-
-  #assertOpen(verb: string): void {
-    if (this.#closing === undefined) return;
-    throw closedError(`${verb} on '${this.#setup.queue}'`, "the subscription is closed");
+  get #isAtEnd(): boolean {
+    const ends = this.#snapshot;
+    if (ends === undefined || this.#joining || this.receiving.hasAvailable) return false;
+    return this.#book.handles().length === 0 &&
+      this.receiving.partitions.every(({ partition, position }) =>
+        ends.isReached(partition, position)
+      );
   }
 }

@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { kafka, type KafkaClient, kafkajsClient, platformaticClient } from "@bq/kafka";
 import { fakeClock } from "@bq/core/testing";
-import { type Clock, settledWithin, systemClock } from "@bq/core/transport";
+import { type Clock, sleep, systemClock } from "@bq/core/transport";
 import { context } from "../../fixtures/context.ts";
 import { awaitTopics } from "../../../transports/kafka/admin.ts";
 import { AdminPool } from "../../../transports/kafka/clients/kafkajs/admin.ts";
@@ -122,7 +122,7 @@ test("a question without an answer blocks no other, and close() ends it", async 
   assert.equal((await client.ranges("shop")).length, 1);
   assert.equal(kafka.made, 2, "the one that answered is kept");
   const closed = client.close({ signal: AbortSignal.abort() });
-  assert.ok(await settledWithin(closed, 900, systemClock), "it waits behind its signal");
+  assert.ok(await sleep(systemClock, 900, closed), "it waits behind its signal");
 });
 
 /** A question whose answer is the test's to give, and what becomes of its client. */

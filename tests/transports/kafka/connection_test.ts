@@ -16,6 +16,7 @@ import {
   type PartitionOffset,
   RetryReinjector,
 } from "@bq/kafka";
+import { NoLeaderError, PartialWriteError } from "../../../transports/kafka/errors.ts";
 import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -264,5 +265,48 @@ test("the acknowledgements of a batch are one commit, sent before settle() retur
   );
   assert.deepEqual(commits, [PLACES.map((place) => ({ ...place, offset: 1n }))]);
   assert.deepEqual(await Promise.all(results), ["settled", "settled", "settled"]);
+  await transport.close();
+});
+
+test("a batch has at most 900 KB, and close() waits for the batches that are not sent yet", async () => {
+  const { client, transport, open, clock } = scriptedTransport();
+  const sizes: number[] = [];
+  client.send = ({ length }) => clock.sleep(100).then(() => void sizes.push(length));
+  await open();
+  const publishing = transport.publish("shop", Array(5).fill({ body: new Uint8Array(400_000) }));
+  const closing = transport.close();
+  await clock.advance(1_000);
+  await closing;
+  assert.deepEqual(sizes, [2, 2, 1]);
+  assert.deepEqual((await publishing).map(({ status }) => status), Array(5).fill("confirmed"));
+});
+
+test("a key without a leader keeps its order, and holds up no other key", async () => {
+  const { client, transport, open, clock } = scriptedTransport();
+  const written: string[] = [];
+  let isLed = false;
+  client.send = (records) => {
+    const left = records.filter(({ key }) => !isLed && key![0] === 0);
+    for (const record of records) if (!left.includes(record)) written.push(record.value!.join(""));
+    const cause = new NoLeaderError("write to", PLACES[0]!);
+    const error = new PartialWriteError(new Map(left.map((record) => [record, cause])));
+    return left.length > 0 ? Promise.reject(error) : done();
+  };
+  await open();
+  const publish = async (key: number, n: number): Promise<string> => {
+    const message = { key: Uint8Array.of(key), body: Uint8Array.of(key, n) };
+    return (await transport.publish("shop", [message]))[0]!.status;
+  };
+  const statuses = [publish(0, 1), publish(1, 1)];
+  await clock.advance(2_100);
+  isLed = true;
+  statuses.push(publish(0, 2), publish(1, 2));
+  await clock.advance(1_000);
+  assert.deepEqual(written, ["11", "12", "01", "02"]);
+  assert.deepEqual(await Promise.all(statuses), Array(4).fill("confirmed"));
+  isLed = false;
+  const late = publish(0, 3);
+  await clock.advance(10_500);
+  assert.equal(await late, "failed");
   await transport.close();
 });

@@ -22,7 +22,7 @@ import {
 import { eventually, test } from "../../fixtures/harness.ts";
 import { contextOf } from "./fixture.ts";
 import { withGroupFixture } from "./group_fixture.ts";
-import { systemClock } from "@bq/core/transport";
+import { systemClock, type TransportEvent } from "@bq/core/transport";
 
 const SECURITY = "org.apache.kafka.common.security";
 const conf = Object.entries({
@@ -72,6 +72,17 @@ test("a wrong password from a function is fatal at the first connect", async () 
     fatal: true,
     message: /Invalid username or password/,
   });
+}, { ignore });
+
+test("'credentials' wins over a login in the URL, with a warning", async () => {
+  const credentials = { username: "test", password: "test" };
+  const transport = kafka({ url: url().replace("//", "//test:wrong@"), credentials });
+  const events: TransportEvent[] = [];
+  await transport.open(contextOf(events)).finally(() => transport.close());
+  assert.deepEqual(events.map((one) => "code" in one ? one.code : one.type), [
+    "setting",
+    "connected",
+  ]);
 }, { ignore });
 
 test("a function that fails is not fatal, and the error names it", async () => {

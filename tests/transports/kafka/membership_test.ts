@@ -21,21 +21,22 @@ function refuse(): never {
 async function withRecord(...answers: readonly Answer[]) {
   const clock = fakeClock();
   const script = scripted(PLACE, answers);
+  const ending = new AbortController();
   const nothing = (): void => {};
   const membership = new Membership({
     doing: "receive from 'orders'",
     ahead: false,
-    clock,
+    context: { clock, emit: nothing },
+    ended: ending.signal,
     available: nothing,
     lost: nothing,
     failed: nothing,
-    undecodable: nothing,
     consumer: script.consumer,
   });
   await membership.join();
   script.deliver();
   const [received] = membership.receiving.take(1);
-  return { membership, clock, received: received!, committed: script.committed };
+  return { membership, clock, ending, received: received!, committed: script.committed };
 }
 
 test("a commit is tried at once when the group was rejoined before its refusal arrived", async () => {
@@ -73,7 +74,7 @@ test("a commit is tried again without a word of the group, and given up in the e
 
 test("a commit without an answer counts as one that failed", async () => {
   const silent: Answer = () => new Promise(() => {});
-  const { membership, clock, received, committed } = await withRecord(silent, silent);
+  const { membership, clock, ending, received, committed } = await withRecord(silent, silent);
   const given = assert.rejects(
     membership.commit(received),
     /no answer to a commit within 30000 ms/,
@@ -82,7 +83,7 @@ test("a commit without an answer counts as one that failed", async () => {
   await given;
   const cut = assert.rejects(membership.commit(received), /no answer to a commit before the end/);
   await clock.advance(0);
-  membership.end();
+  ending.abort();
   await cut;
   assert.deepEqual(committed, []);
 });

@@ -9,10 +9,10 @@ import { SettleWriteError } from "@bq/core/transport";
 import { fakeClock, settleOne } from "@bq/core/testing";
 import type { Publisher } from "../../../transports/kafka/publisher.ts";
 import { Reinjection } from "../../../transports/kafka/tiers/reinjector.ts";
-import type { KafkaClient } from "../../../transports/kafka/client.ts";
-import { resolveBroker, resolveOptions } from "../../../transports/kafka/options.ts";
-import { KafkaSubscription } from "../../../transports/kafka/subscription.ts";
+import { type ConsumerSetup, kafka, type KafkaClient } from "@bq/kafka";
+import { resolveBroker } from "../../../transports/kafka/options.ts";
 import { retryTopic } from "../../../transports/kafka/tiers/choose_tier.ts";
+import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
 import { type Answer, scripted } from "./scripted.ts";
 
@@ -64,25 +64,29 @@ test("a re-injector that cannot commit what it wrote commits it later, and does 
 test("a record whose settle took longer than the worker waits is redelivered", async () => {
   const clock = fakeClock();
   const script = scripted({ topic: "shop", partition: 0 });
-  const writing = Promise.withResolvers<void>();
-  const subscription = new KafkaSubscription({
-    queue: "shop",
-    topic: "shop",
-    connection: { lost: () => {} },
-    groupId: "billing",
-    tiersMs: [1_000],
-    settings: resolveOptions({}),
-    publisher: { write: () => [writing.promise] } as unknown as Publisher,
-    context: { clock, random: () => 0, bytes: (n) => new Uint8Array(n), emit: () => {} },
-    options: { prefetch: 1, receiving: new AbortController().signal, lost: () => {} },
-    ends: undefined,
-    owner: {},
-    look: () => Promise.resolve(new Map()),
-    topicOf: (queue) => queue,
-    consumer: script.consumer,
-    onClose: () => Promise.resolve(),
+  const client = {
+    connect: () => Promise.resolve(),
+    send: () => new Promise<void>(() => {}),
+    consumer: ({ events }: ConsumerSetup) => script.consumer(events),
+    partitions: () => Promise.resolve(new Map([["shop", 1]])),
+    ranges: () => Promise.resolve([]),
+    committed: () => Promise.resolve(new Map()),
+    configs: () => Promise.resolve(new Map()),
+    createTopics: () => Promise.resolve(),
+    close: () => Promise.resolve(),
+  } satisfies KafkaClient;
+  const transport = kafka({ client, retryTiersMs: [1_000], reinject: false });
+  // The process sleeps through the end of the write's time-out.
+  let asleepMs = 0;
+  const { now, sleep } = clock;
+  await transport.open(
+    context({ clock: { now, sleep, elapsed: () => clock.elapsed() + asleepMs } }),
+  );
+  const subscription = await transport.subscribe("shop", {
+    prefetch: 1,
+    receiving: new AbortController().signal,
+    lost: () => {},
   });
-  await subscription.start();
   script.deliver();
   const [first] = await subscription.receive(1, 0);
   const body = new Uint8Array();
@@ -93,8 +97,8 @@ test("a record whose settle took longer than the worker waits is redelivered", a
     delayMs: 0,
   });
   const refused = assert.rejects(settling, SettleWriteError);
-  await clock.advance(29_000);
-  writing.reject(new Error("no connection"));
+  asleepMs = 9_000;
+  await clock.advance(20_000);
   await refused;
   assert.deepEqual(await subscription.receive(1, 0), []);
   await clock.advance(1_000);
@@ -103,5 +107,5 @@ test("a record whose settle took longer than the worker waits is redelivered", a
   assert.equal(await settleOne(subscription, first!, { kind: "ack" }), "expired");
   assert.equal(await settleOne(subscription, again!, { kind: "ack" }), "settled");
   assert.deepEqual(script.committed, [8n]);
-  await subscription.close();
+  await transport.close();
 });

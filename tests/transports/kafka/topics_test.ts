@@ -260,8 +260,8 @@ test("options that cannot be meant are refused, each with its bound", () => {
     [{ client: {}, credentials: { password: "p" } }, /'credentials' and 'client' together/],
     [{ client: {}, clientOptions: {} }, /'clientOptions' and 'client' together/],
     [
-      { url: "kafka://u:p@h", credentials: { password: "p" } },
-      /'credentials' with a user in 'url'/,
+      { clientOptions: { sasl: {} }, credentials: { password: "p" } },
+      /'credentials' with 'clientOptions.sasl'/,
     ],
     [{ url: "kafka://u:p@h", clientOptions: { sasl: {} } }, /'url' with 'clientOptions.sasl'/],
     [{ credentials: { username: "u" } }, /'password' has to be a string/],

@@ -4,31 +4,21 @@
  * @module
  */
 
-import { settledWithin, type TransportContext } from "@bq/core/transport";
-import type { PartitionOffset, TopicPartition } from "../client.ts";
+import { firstOf, type TransportContext, withTimeout } from "@bq/core/transport";
+import type { TopicPartition } from "../client.ts";
 import { textOf } from "../errors.ts";
-import type { ReceivedRecords } from "./received.ts";
+import type { Membership } from "./membership.ts";
 
 /** Interval between two tries of a commit, in milliseconds. */
 const RETRY_INTERVAL_MS = 100;
 /** Time after which commits count as stalled, and nothing waits for them any more, in milliseconds. */
 const STALL_TIMEOUT_MS = 15_000;
 
-/** The parts of a committer. */
-export interface CommitterSetup {
-  /** The topic, for warnings. */
-  readonly topic: string;
-  readonly context: Pick<TransportContext, "clock" | "emit">;
-  /** Knows what is settled. */
-  readonly receiving: Pick<ReceivedRecords, "dueCommits">;
-  /** Sends one commit, and rejects when no answer comes in time. */
-  send(offsets: readonly PartitionOffset[]): Promise<void>;
-}
-
-/** The commits of one member. */
+/** The commits of one member. They end with its membership. */
 export class Committer {
-  readonly #setup: CommitterSetup;
-  readonly #ended: AbortController = new AbortController();
+  readonly #membership: Membership;
+  readonly #topic: string;
+  readonly #context: TransportContext;
   /** Resolves when the next commit has succeeded. */
   #next: PromiseWithResolvers<void> | undefined;
   /** Start of the oldest try since the last success, in milliseconds of `Clock.elapsed`. */
@@ -37,9 +27,10 @@ export class Committer {
   #warned = false;
   #paused = false;
 
-  /** @param setup Its collaborators. */
-  constructor(setup: CommitterSetup) {
-    this.#setup = setup;
+  constructor(membership: Membership, topic: string, context: TransportContext) {
+    this.#membership = membership;
+    this.#topic = topic;
+    this.#context = context;
   }
 
   /** Commits what is settled, at once or after the commit that is in flight. */
@@ -51,14 +42,15 @@ export class Committer {
 
   /** Waits until all that is settled now is committed, unless commits stall. Never rejects. */
   async flush(timeoutMs: number = STALL_TIMEOUT_MS): Promise<void> {
-    const { context: { clock }, receiving } = this.#setup;
-    if (this.#ended.signal.aborted || receiving.dueCommits().length === 0) return;
+    const { clock } = this.#context;
+    const { ended, receiving } = this.#membership;
+    if (ended.aborted || receiving.dueCommits().length === 0) return;
     const triedMs = clock.elapsed() - (this.#tryingSinceMs ?? clock.elapsed());
     const leftMs = Math.min(timeoutMs, STALL_TIMEOUT_MS - triedMs);
     if (leftMs <= 0) return;
     const { promise } = this.#next ??= Promise.withResolvers();
     this.wake();
-    await settledWithin(promise, leftMs, clock);
+    await withTimeout(leftMs, clock, ended, (over) => firstOf(promise, over, () => {}));
   }
 
   /** Sends nothing until the member has joined again: meanwhile another member may get its partitions. */
@@ -78,24 +70,18 @@ export class Committer {
     );
   }
 
-  /** Gives up what is not committed. */
-  end(): void {
-    this.#ended.abort();
-    this.#next?.resolve();
-  }
-
   async #run(): Promise<void> {
     // The other settles of this tick join the commit.
     await undefined;
-    const { context: { clock }, receiving } = this.#setup;
-    const { signal } = this.#ended;
+    const { clock } = this.#context;
+    const { ended: signal, receiving } = this.#membership;
     while (!signal.aborted && !this.#paused) {
       const flushed = this.#next;
       this.#next = undefined;
       const due = receiving.dueCommits();
       this.#tryingSinceMs ??= clock.elapsed();
       try {
-        if (due.length > 0) await this.#setup.send(due.map(({ place }) => place));
+        if (due.length > 0) await this.#membership.send(due.map(({ place }) => place));
       } catch (error) {
         this.#failed(error, flushed);
         await clock.sleep(RETRY_INTERVAL_MS, signal);
@@ -112,15 +98,15 @@ export class Committer {
 
   /** Reports the first failure in a row. Who has waited for this commit waits for the next one. */
   #failed(error: unknown, flushed: PromiseWithResolvers<void> | undefined): void {
-    if (this.#ended.signal.aborted) return flushed?.resolve();
+    if (this.#membership.ended.aborted) return;
     flushed?.resolve((this.#next ??= Promise.withResolvers()).promise);
     if (this.#warned) return;
     this.#warned = true;
-    const { topic } = this.#setup;
+    const topic = this.#topic;
     this.#warn(`Cannot commit offsets of '${topic}': ${textOf(error)}; the worker tries again`);
   }
 
   #warn(message: string): void {
-    this.#setup.context.emit({ type: "warning", code: "commitFailed", message });
+    this.#context.emit({ type: "warning", code: "commitFailed", message });
   }
 }

@@ -6,18 +6,19 @@
  */
 
 import {
+  Batcher,
   type Clock,
   closedError,
   ConnectionError,
   firstOf,
   Refusals,
-  settledWithin,
-  unlessAborted,
+  sleep,
+  type TransportContext,
   withTimeout,
 } from "@bq/core/transport";
 import type { ConsumerEvents, IncomingRecord, KafkaConsumer, PartitionOffset } from "../client.ts";
 import { connectionError, isMovedOn, isTlsFailure, whenReady } from "../errors.ts";
-import { LeaderChanges } from "../partitions.ts";
+import { noLeaderText } from "../partitions.ts";
 import type { ReceivedBatch } from "./partition_state.ts";
 import { type CommitWindow, ReceivedRecords, type ReceivedRecordsEvents } from "./received.ts";
 
@@ -42,16 +43,13 @@ export interface MembershipSetup extends Omit<ReceivedRecordsEvents, "passed"> {
   readonly ahead: boolean;
   /** Set when the owner commits in the background; `passed` then tells it that a partition has gone on. */
   readonly background?: CommitWindow & { passed(): void };
-  /** The clock. */
-  readonly clock: Clock;
+  readonly context: Pick<TransportContext, "clock" | "emit">;
+  /** Gives up every commit that is under way. */
+  readonly ended: AbortSignal;
   /** As `joining` of the consumer's events. */
   joining?(): Promise<void>;
   /** Records have arrived; called before `take` returns any of them. */
   received?(records: readonly IncomingRecord[]): void;
-  /** Some partitions of a topic have no leader, which is news. */
-  leaderless?(topic: string, partitions: readonly number[]): void;
-  /** A batch of records cannot be read; `message` says which, why and what to do. */
-  undecodable(message: string): void;
   /** Makes a member, not yet started. */
   consumer(events: ConsumerEvents): KafkaConsumer;
   /** The member has ended by itself. */
@@ -69,15 +67,27 @@ interface Waiting {
 export class Membership {
   /** The records that it received. */
   readonly receiving: ReceivedRecords;
+  /** Aborted when the member leaves, or its owner waits no longer. */
+  readonly ended: AbortSignal;
   readonly #setup: MembershipSetup;
-  readonly #ended: AbortController = new AbortController();
-  readonly #leaders: LeaderChanges;
-  /** The commits that `inOneCommit` collects. */
-  #collected: Waiting[] | undefined;
+  readonly #clock: Clock;
+  readonly #left: AbortController = new AbortController();
+  /** The last warning about partitions without a leader, by topic. */
+  readonly #leaderless: Map<string, string> = new Map();
+  /** The commits of one tick are one request. */
+  readonly #commits: Batcher<Waiting> = new Batcher({
+    maxItems: Infinity,
+    maxOpen: Infinity,
+    send: (batch) => this.#send(batch),
+    onIdle: () => {
+      this.#idle?.resolve();
+      this.#idle = undefined;
+    },
+  });
   readonly #refusals: Refusals;
   #wasMember = false;
-  #open = 0;
-  #idle: (() => void) | undefined;
+  /** Resolves when the commits that are under way have ended. */
+  #idle: PromiseWithResolvers<void> | undefined;
   #consumer: KafkaConsumer | undefined;
   #starting: Promise<void> | undefined;
   #failure: Error | undefined;
@@ -85,14 +95,15 @@ export class Membership {
   /** @param setup Its options and collaborators. */
   constructor(setup: MembershipSetup) {
     this.#setup = setup;
-    this.#refusals = new Refusals(setup.clock, REFUSAL_TIMEOUT_MS);
+    this.#clock = setup.context.clock;
+    this.ended = firstOf([setup.ended, this.#left.signal]).signal;
+    this.#refusals = new Refusals(this.#clock, REFUSAL_TIMEOUT_MS);
     const passed = (received: ReceivedBatch, offset: bigint): void => {
       if (setup.background) return setup.background.passed();
       // What is not committed now is with the next record.
       this.#commit(received, offset).catch(() => {});
     };
     this.receiving = new ReceivedRecords({ ...setup, passed }, setup.ahead, setup.background);
-    this.#leaders = new LeaderChanges((topic, partitions) => setup.leaderless?.(topic, partitions));
   }
 
   /** True when it is in the group, as far as it knows. */
@@ -131,17 +142,6 @@ export class Membership {
     return this.#starting = starting;
   }
 
-  /** Sends the commits that `work` makes before it returns as one request. */
-  inOneCommit<T>(work: () => T): T {
-    const collected: Waiting[] = this.#collected = [];
-    try {
-      return work();
-    } finally {
-      this.#collected = undefined;
-      void this.#send(collected);
-    }
-  }
-
   /**
    * Commits the offset behind settled records. Contract: K10, K61.
    *
@@ -158,15 +158,15 @@ export class Membership {
 
   #commit(received: ReceivedBatch, offset: bigint): Promise<"settled" | "expired"> {
     const committed = Promise.withResolvers<"settled" | "expired">();
-    const untilMs = this.#setup.clock.elapsed() + TIMEOUT_MS;
-    this.#open++;
-    void committed.promise.catch(() => {}).then(() => {
-      if (--this.#open === 0) this.#idle?.();
-    });
-    const waiting = { received, offset, untilMs, committed };
-    if (this.#collected === undefined) void this.#send([waiting]);
-    else this.#collected.push(waiting);
+    const untilMs = this.#clock.elapsed() + TIMEOUT_MS;
+    this.#idle ??= Promise.withResolvers();
+    this.#commits.add({ received, offset, untilMs, committed });
     return committed.promise;
+  }
+
+  /** Sends the commits of this tick now. */
+  flush(): void {
+    this.#commits.flush();
   }
 
   /** Sends one commit, as the member of this moment. */
@@ -177,32 +177,27 @@ export class Membership {
 
   /** Waits until no commit is under way. */
   async drained(): Promise<void> {
-    if (this.#open > 0) await new Promise<void>((resolve) => this.#idle = resolve);
+    await this.#idle?.promise;
   }
 
-  /** Gives up every commit that is under way. */
-  end(): void {
-    this.#ended.abort();
-  }
-
-  /** Leaves the group; a start that is under way is given up. */
+  /** Leaves the group, and gives up a start that is under way. Never rejects. */
   async leave(): Promise<void> {
-    this.#ended.abort();
+    this.#left.abort();
     if (this.#starting !== undefined) {
       // One that does not come to its end, with a broker that is away, stops by itself when it does.
-      if (!await settledWithin(this.#starting, START_TIMEOUT_MS, this.#setup.clock)) return;
+      if (!await sleep(this.#clock, START_TIMEOUT_MS, this.#starting)) return;
     }
     const consumer = this.#consumer;
     this.#consumer = undefined;
-    await consumer?.stop();
+    await consumer?.stop().catch(() => {});
   }
 
   /** A broker that has just come up needs a moment until it knows its groups. */
   async #join(signal: AbortSignal | undefined): Promise<void> {
-    const { clock, doing } = this.#setup;
-    const { signal: over, end } = firstOf([signal, this.#ended.signal]);
+    const { doing } = this.#setup;
+    const { signal: over, end } = firstOf([signal, this.ended]);
     try {
-      await whenReady(clock, () => this.#joinOnce(), { signal: over });
+      await whenReady(this.#clock, () => this.#joinOnce(), { signal: over });
       this.#wasMember = true;
     } catch (error) {
       if (over.aborted) throw closedError(doing, "it was closed meanwhile");
@@ -226,8 +221,8 @@ export class Membership {
         this.#setup.received?.(records);
         return this.receiving.records(partition, records, next);
       },
-      looked: (topic, leaderless) => this.#leaders.seen(topic, leaderless),
-      undecodable: (_, message) => this.#setup.undecodable(message),
+      looked: (topic, leaderless) => this.#looked(topic, leaderless),
+      undecodable: (_, message) => this.#warn("undecodableBatch", message),
       failed: (error) => {
         if (this.#consumer !== mine) return;
         this.#consumer = undefined;
@@ -244,9 +239,20 @@ export class Membership {
       if (this.#consumer === mine) this.#consumer = undefined;
       throw error;
     }
-    if (!this.#ended.signal.aborted) return;
+    if (!this.ended.aborted) return;
     await mine.stop();
     throw closedError(this.#setup.doing, "it was closed meanwhile");
+  }
+
+  /** Warns once for each change of the partitions that have no leader. */
+  #looked(topic: string, leaderless: readonly number[]): void {
+    const message = leaderless.length > 0 ? noLeaderText(topic, leaderless) : "";
+    if (message !== "" && message !== this.#leaderless.get(topic)) this.#warn("noLeader", message);
+    this.#leaderless.set(topic, message);
+  }
+
+  #warn(code: "noLeader" | "undecodableBatch", message: string): void {
+    this.#setup.context.emit({ type: "warning", code, message });
   }
 
   async #send(all: readonly Waiting[]): Promise<void> {
@@ -269,13 +275,12 @@ export class Membership {
 
   /** A client may lose a request. One that is made again meanwhile changes nothing. */
   async #answered(commit: Promise<void>): Promise<void> {
-    const ended = this.#ended.signal;
-    const late = (): never => {
+    const { ended } = this;
+    const late = (): Error => {
       const why = ended.aborted ? "before the end" : `within ${ANSWER_TIMEOUT_MS} ms`;
-      throw new Error(`no answer to a commit ${why}`);
+      return new Error(`no answer to a commit ${why}`);
     };
-    const answer = (over: AbortSignal): Promise<void> => unlessAborted(commit, over, late);
-    await withTimeout(ANSWER_TIMEOUT_MS, this.#setup.clock, ended, answer);
+    await withTimeout(ANSWER_TIMEOUT_MS, this.#clock, ended, () => commit, late);
   }
 
   /** The group may have moved on: then the next join decides who has the partition. */
@@ -284,10 +289,10 @@ export class Membership {
     error: unknown,
     joined: Promise<void>,
   ): Promise<void> {
-    const { clock } = this.#setup;
-    const signal = this.#ended.signal;
+    const clock = this.#clock;
+    const signal = this.ended;
     if (isMovedOn(error) && !signal.aborted) {
-      const join = (over: AbortSignal) => unlessAborted(joined, over, () => {});
+      const join = (over: AbortSignal) => firstOf(joined, over, () => {});
       await withTimeout(JOIN_TIMEOUT_MS, clock, signal, join);
     } else {
       await clock.sleep(RETRY_INTERVAL_MS, signal);
@@ -298,6 +303,6 @@ export class Membership {
       else if (signal.aborted || clock.elapsed() >= one.untilMs) one.committed.reject(error);
       else again.push(one);
     }
-    void this.#send(again);
+    await this.#send(again);
   }
 }

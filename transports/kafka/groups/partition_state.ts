@@ -38,6 +38,8 @@ export interface PartitionState extends TopicPartition {
   settled: bigint | undefined;
   /** The records in flight. */
   readonly open: ReceivedBatchState[];
+  /** The bytes of the first value of each of them. */
+  openBytes: number;
   progress: Progress;
   /** True when what came last reached where the partition goes on; not yet when that is from before a join. */
   caughtUp: boolean;
@@ -76,10 +78,12 @@ export function isNew({ uncommitted }: Progress, { offset }: IncomingRecord): bo
 
 /** Takes records out of flight. Returns false when they were not. */
 export function removeOpen(received: ReceivedBatch): boolean {
-  const { open } = (received as ReceivedBatchState).state;
+  const { state, records } = received as ReceivedBatchState;
+  const { open } = state;
   const at = open.indexOf(received as ReceivedBatchState);
   if (at === 0) open.shift();
   else if (at > 0) open.splice(at, 1);
+  if (at >= 0) state.openBytes -= records[0]!.value?.length ?? 0;
   return at >= 0;
 }
 
@@ -100,6 +104,7 @@ export function newState(topic: string, partition: number): PartitionState {
     settled: undefined,
     caughtUp: true,
     open: [],
+    openBytes: 0,
     progress: newProgress(),
     limit: 0,
     room: undefined,

@@ -41,8 +41,8 @@ export interface CommitWindow {
 export interface ReceivedRecordsEvents {
   /** A partition has a record to deliver. */
   available(): void;
-  /** Records in flight went to another member. */
-  lost(received: ReceivedBatch, cause: Error): void;
+  /** Records in flight went to another member. They are marked as `lost`. */
+  lost(cause: Error): void;
   /** All that is left before where a partition goes on is nothing to be handled, and can be committed. */
   passed(passed: ReceivedBatch, offset: bigint): void;
   /** A partition starts at its beginning, because its topic was deleted and made again. */
@@ -78,24 +78,26 @@ export class ReceivedRecords {
     return this.#joined.promise;
   }
 
-  /** Number of records that a handler has. */
+  /** The partitions of this member. */
+  get partitions(): readonly PartitionState[] {
+    return this.#turns;
+  }
+
+  /** Number of records that a subscriber has. */
   get inFlight(): number {
-    let sum = 0;
-    for (const state of this.#partitions.values()) {
-      for (const { records } of state.open) sum += records.length;
-    }
-    return sum;
+    return this.#turns.reduce((sum, { open }) => sum + open.length, 0);
+  }
+
+  /** Returns how many records of the average size of those in flight have that many bytes. */
+  fittingIn(bytes: number): number {
+    const openBytes = this.#turns.reduce((sum, state) => sum + state.openBytes, 0);
+    return Math.floor(bytes * this.inFlight / Math.max(1, openBytes));
   }
 
   /** Returns true when a record is in flight. */
   works({ topic, partition, offset }: PartitionOffset): boolean {
     const open = this.#partitions.get(keyOf({ topic, partition }))?.open ?? [];
     return open.some(({ records }) => records.some((record) => record.offset === offset));
-  }
-
-  /** The partitions of this member, each with where it goes on behind what waits. */
-  get positions(): readonly (TopicPartition & { readonly position: bigint | undefined })[] {
-    return [...this.#partitions.values()];
   }
 
   /** The partitions of this member, from now on. */
@@ -165,6 +167,7 @@ export class ReceivedRecords {
       const { place: partition, progress } = state;
       const received = { partition, records: [record], lost: false, delivery: undefined, state };
       state.open.push(received);
+      state.openBytes += record.value?.length ?? 0;
       if (this.#window && isNew(progress, record)) progress.uncommitted.push(record.offset);
       this.#makeRoom(state);
       return received;
@@ -225,12 +228,6 @@ export class ReceivedRecords {
     this.#goOn(state);
   }
 
-  /** Returns true when a later record of the partition is settled. */
-  isOvertaken(received: ReceivedBatch): boolean {
-    const { state, records } = received as ReceivedBatchState;
-    return state.progress.highest > records[0]!.offset;
-  }
-
   /** The commits that are due in the background. Contract: K10, K11. */
   dueCommits(): DueCommit[] {
     const due: DueCommit[] = [];
@@ -248,12 +245,6 @@ export class ReceivedRecords {
       due.push({ place: { topic, partition, offset }, succeeded });
     }
     return due;
-  }
-
-  /** True when any record waits, even behind a record in flight. */
-  get hasWaiting(): boolean {
-    for (const { waiting } of this.#partitions.values()) if (waiting.length > 0) return true;
-    return false;
   }
 
   /** True when `take` would return a record. */
@@ -333,16 +324,13 @@ export class ReceivedRecords {
     for (const state of states) {
       state.room?.resolve();
       const repeated = settledUncommitted(state);
-      // The newest goes first, so that none of them becomes the first of its key in the worker.
-      const open = [...state.open].reverse();
-      state.open.length = 0;
+      const open = state.open.splice(0);
+      state.openBytes = 0;
       state.waiting.length = 0;
       state.progress = newProgress();
       const place = `partition ${state.partition} of '${state.topic}'`;
-      for (const received of open) {
-        received.lost = true;
-        this.#events.lost(received, new Error(`Lost ${place}: ${reason}`));
-      }
+      for (const received of open) received.lost = true;
+      if (open.length > 0) this.#events.lost(new Error(`Lost ${place}: ${reason}`));
       if (repeated > 0) this.#window?.repeated(state, repeated);
     }
   }

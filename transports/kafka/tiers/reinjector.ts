@@ -11,14 +11,13 @@ import {
   callable,
   checkOptions,
   type Clock,
+  firstOf,
   messageOf,
   type OptionCheck,
   refuseOption,
-  settledWithin,
+  sleep,
   systemClock,
   type TransportEvent,
-  type TransportWarningCode,
-  unlessAborted,
 } from "@bq/core/transport";
 import type { IncomingRecord } from "../client.ts";
 import { currentOptions } from "../compat.ts";
@@ -39,7 +38,6 @@ import {
   type ResolvedBroker,
   writeOptions,
 } from "../options.ts";
-import { noLeaderText } from "../partitions.ts";
 import { MAX_BATCH_BYTES, Publisher, sizeOf } from "../publisher.ts";
 import { dueMs, retryTopic } from "./choose_tier.ts";
 
@@ -153,7 +151,7 @@ export class RetryReinjector {
       try {
         await new Reinjection({ broker, queues, connection, publisher, context }).run(signal);
       } finally {
-        publisher.end();
+        await publisher.close(AbortSignal.abort());
       }
     }, { clock, emit });
   }
@@ -170,7 +168,6 @@ export class Reinjections {
   readonly #setup: Omit<ReinjectionSetup, "queues">;
   readonly #runsHere: boolean;
   readonly #running: Map<string, Running> = new Map();
-  readonly #ending: Set<Promise<void>> = new Set();
 
   /**
    * @param setup Options, connection and publisher.
@@ -205,7 +202,7 @@ export class Reinjections {
       // The first wait gives a re-injector that starts with the worker time to join.
       await context.clock.sleep(broker.sessionTimeoutMs, signal);
       if (signal.aborted) return;
-      const served = await unlessAborted(this.#isServed(queue), signal, () => undefined);
+      const served = await firstOf(this.#isServed(queue), signal, () => undefined);
       if (wasServed && served === false) {
         context.emit({ type: "warning", code: "noReinjector", message });
       }
@@ -233,16 +230,7 @@ export class Reinjections {
     if (running === undefined || --running.users > 0) return;
     this.#running.delete(queue);
     running.stopping.abort();
-    const ending = running.ended.finally(() => this.#ending.delete(ending));
-    this.#ending.add(ending);
-    await ending;
-  }
-
-  /** Ends all of them; `signal` waits no longer. */
-  async close(signal: AbortSignal | undefined): Promise<void> {
-    for (const running of this.#running.values()) running.users = 1;
-    for (const queue of [...this.#running.keys()]) void this.release(queue);
-    await unlessAborted(Promise.all([...this.#ending]), signal, () => {});
+    await running.ended;
   }
 }
 
@@ -274,13 +262,14 @@ export class Reinjection {
   readonly #membership: Membership;
   readonly #working: Set<Promise<void>> = new Set();
   readonly #due: WeakMap<IncomingRecord, number> = new WeakMap();
+  readonly #ended: AbortController = new AbortController();
   #signal: AbortSignal = new AbortController().signal;
   #wake: () => void = () => {};
 
   /** @param setup Its options and collaborators. */
   constructor(setup: ReinjectionSetup) {
     this.#setup = setup;
-    const { broker, queues, connection, context: { clock } } = setup;
+    const { broker, queues, connection, context } = setup;
     this.#tiers = new Map(
       queues.flatMap((queue) =>
         broker.tiersMs.map((tierMs, index) =>
@@ -292,21 +281,20 @@ export class Reinjection {
       doing: `serve the retry tiers of '${queues.join("', '")}'`,
       // Its partitions are paused while a record waits.
       ahead: false,
-      clock,
+      context,
+      ended: this.#ended.signal,
       consumer: (events) =>
         connection.client.consumer({
           ...broker,
           groupId: broker.reinjectGroupId,
           topics: [...this.#tiers.keys()],
-          clock,
+          clock: context.clock,
           events,
         }),
       received: (records) => this.#received(records),
       available: () => this.#start(),
       lost: () => {},
       restarted: (_, message) => this.#warn(message),
-      leaderless: (topic, partitions) => this.#warn(noLeaderText(topic, partitions), "noLeader"),
-      undecodable: (message) => this.#warn(message, "undecodableBatch"),
       failed: (error) => {
         // A broker that refuses has answered.
         if (!connectionError("serve the retry tiers", error).fatal) connection.lost(error);
@@ -325,8 +313,6 @@ export class Reinjection {
   async run(signal: AbortSignal, onFatal: "throw" | "restart" = "throw"): Promise<void> {
     this.#signal = signal;
     const { connection, context } = this.#setup;
-    const stop = (): void => this.#wake();
-    signal.addEventListener("abort", stop, { once: true });
     try {
       for (let failures = 0, refusals = 0; !signal.aborted;) {
         try {
@@ -348,7 +334,6 @@ export class Reinjection {
         }
       }
     } finally {
-      signal.removeEventListener("abort", stop);
       await this.#end();
     }
   }
@@ -357,16 +342,17 @@ export class Reinjection {
   async #end(): Promise<void> {
     const end = async (): Promise<void> => {
       await Promise.all([...this.#working]);
-      await this.#membership.leave().catch(() => {});
+      await this.#membership.leave();
     };
     this.#membership.receiving.close();
-    await settledWithin(end(), DRAIN_TIMEOUT_MS, this.#setup.context.clock);
-    this.#membership.end();
+    await sleep(this.#setup.context.clock, DRAIN_TIMEOUT_MS, end());
+    this.#ended.abort();
   }
 
   async #untilWoken(): Promise<void> {
-    if (this.#signal.aborted || !this.#membership.joined) return;
-    await new Promise<void>((resolve) => this.#wake = resolve);
+    if (!this.#membership.joined) return;
+    const failed = new Promise<void>((resolve) => this.#wake = resolve);
+    await firstOf(failed, this.#signal, () => {});
   }
 
   #start(): void {
@@ -429,8 +415,8 @@ export class Reinjection {
     await publisher.writeTogether(records.map((record) => forwardRecord(record, nowMs)));
   }
 
-  #warn(message: string, code: TransportWarningCode = "reinject"): void {
-    this.#setup.context.emit({ type: "warning", code, message });
+  #warn(message: string): void {
+    this.#setup.context.emit({ type: "warning", code: "reinject", message });
   }
 
   #received(records: readonly IncomingRecord[]): void {

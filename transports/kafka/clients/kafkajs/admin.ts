@@ -4,13 +4,7 @@
  * @module
  */
 
-import {
-  type Clock,
-  closedError,
-  systemClock,
-  unlessAborted,
-  withTimeout,
-} from "@bq/core/transport";
+import { type Clock, closedError, firstOf, systemClock, withTimeout } from "@bq/core/transport";
 import type { KafkajsAdmin, KafkajsLike } from "../../client.ts";
 import { isUnknownTopic, NotYetError } from "../../errors.ts";
 
@@ -93,7 +87,7 @@ export class AdminPool {
     if (idle !== undefined) this.#end(idle);
     const underWay = new Map(this.#busy);
     const ended = Promise.all(underWay.values());
-    const wait = (over: AbortSignal) => unlessAborted(ended, over, () => {});
+    const wait = (over: AbortSignal) => firstOf(ended, over, () => {});
     await withTimeout(TIMEOUT_MS, this.#clock, signal, wait);
     for (const admin of underWay.keys()) if (this.#busy.delete(admin)) this.#end(admin);
     await Promise.all(this.#ending);

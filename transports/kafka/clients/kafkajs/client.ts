@@ -4,7 +4,7 @@
  * @module
  */
 
-import { closedError, type SignalOptions, unlessAborted } from "@bq/core/transport";
+import { closedError, firstOf, type SignalOptions } from "@bq/core/transport";
 import type {
   ConsumerSetup,
   KafkaClient,
@@ -248,7 +248,7 @@ class Kafkajs implements KafkaClient {
     this.#writer = undefined;
     if (writer !== undefined) this.#end(writer.producer);
     const ended = Promise.allSettled([this.#admins.close(signal), ...this.#closing]);
-    await unlessAborted(ended, signal, () => {});
+    await firstOf(ended, signal, () => {});
     this.#session.end();
   }
 

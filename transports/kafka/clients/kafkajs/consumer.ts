@@ -4,7 +4,7 @@
  * @module
  */
 
-import { settledWithin } from "@bq/core/transport";
+import { sleep } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import type {
   ConsumerSetup,
@@ -117,7 +117,7 @@ export class KafkajsMember implements KafkaConsumer {
       await Promise.race([started.promise, this.#run().then(() => started.promise)]);
     } catch (error) {
       this.#ended.abort();
-      await settledWithin(this.#consumer.disconnect(), LEAVE_TIMEOUT_MS, this.#setup.clock);
+      await sleep(this.#setup.clock, LEAVE_TIMEOUT_MS, this.#consumer.disconnect());
       throw error;
     }
   }

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { systemClock, unlessAborted } from "@bq/core/transport";
+import { firstOf, systemClock } from "@bq/core/transport";
 import type { KafkajsLike } from "../../client.ts";
 import {
   type ClusterHooks,
@@ -96,7 +96,7 @@ export class Session {
       const broker = createBroker(options);
       const connectBroker = broker.connect.bind(broker);
       broker.connect = () =>
-        unlessAborted(connectBroker(), this.#over.signal, () => {
+        firstOf(connectBroker(), this.#over.signal, () => {
           destroy(broker);
           // A login whose connection broke can keep the lock for ever.
           broker.lock?.release();

@@ -6,10 +6,10 @@
 
 import {
   closedError,
+  firstOf,
   importClient,
   type SignalOptions,
   type TlsOptions,
-  unlessAborted,
 } from "@bq/core/transport";
 import type { Admin, Producer } from "@platformatic/kafka";
 import { Buffer } from "node:buffer";
@@ -277,7 +277,7 @@ class Platformatic implements KafkaClient {
       }
       await Promise.all(this.#closing);
     };
-    await unlessAborted(end(), signal, () => {});
+    await firstOf(end(), signal, () => {});
     this.#clients.destroy();
   }
 

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { settledWithin } from "@bq/core/transport";
+import { sleep } from "@bq/core/transport";
 import type { Consumer } from "@platformatic/kafka";
 import { Buffer } from "node:buffer";
 import type {
@@ -140,7 +140,7 @@ export class PlatformaticMember implements KafkaConsumer {
   /** Leaves the group, unless that takes too long, and lets go of the connections. */
   async #end(client: Consumer | undefined): Promise<void> {
     if (client === undefined) return;
-    await settledWithin(client.close(true), LEAVE_TIMEOUT_MS, this.#setup.clock);
+    await sleep(this.#setup.clock, LEAVE_TIMEOUT_MS, client.close(true));
     destroy(client);
     this.#clients.delete(client);
   }

@@ -1,0 +1,44 @@
+/**
+ * The order of keys with `order: "key"`. A record that goes back to its place takes the later records of
+ * its key along. Contract: K11.
+ *
+ * @module
+ */
+
+import { Buffer } from "node:buffer";
+import type { IncomingRecord } from "../client.ts";
+import type { PartitionState, ReceivedBatch, ReceivedBatchState } from "./partition_state.ts";
+
+/** The Kafka ordering unit of a record with `order: "key"`. A record without a key has none. */
+export function unitOf({ partition, key }: IncomingRecord): string | undefined {
+  if (key === null) return undefined;
+  // Latin-1 keeps keys apart that are no UTF-8.
+  return `${partition}:${Buffer.from(key.buffer, key.byteOffset, key.length).toString("latin1")}`;
+}
+
+/** Returns the records in flight that wait behind one of their key, the oldest first. */
+export function laterOfKey(received: ReceivedBatch): ReceivedBatch[] {
+  const own = received as ReceivedBatchState;
+  const { open } = own.state;
+  const at = open.indexOf(own);
+  const unit = received.delivery?.orderingUnit;
+  if (at < 0 || unit === undefined) return [];
+  return open.filter(({ delivery }, index) => index > at && delivery?.orderingUnit === unit);
+}
+
+/**
+ * Returns the records in flight that wait behind all that has begun in their partition, the oldest first.
+ * The other waiting records fill gaps before a record that has begun, so a commit needs them.
+ */
+export function waitingTail({ open, progress }: PartitionState): ReceivedBatch[] {
+  const units = new Set<string>();
+  let begun = progress.highest;
+  const waiting = open.filter(({ delivery, records }) => {
+    const unit = delivery?.orderingUnit;
+    if (unit !== undefined && units.has(unit)) return true;
+    if (unit !== undefined) units.add(unit);
+    if (records[0]!.offset > begun) begun = records[0]!.offset;
+    return false;
+  });
+  return waiting.filter(({ records }) => records[0]!.offset > begun);
+}

@@ -6,11 +6,12 @@
 
 /** A known fault: an edit of one symbol of the runtime. */
 export interface Mutant {
+  /** What the runtime does wrong with this fault. */
   readonly name: string;
   readonly file: string;
   /** The function, the constant or the member of a class that is edited: `DeliveryManager.#finish`. */
   readonly symbol: string;
-  /** Stands exactly once in the symbol. */
+  /** The code that is replaced. Its tokens stand exactly once in the symbol. */
   readonly text: string;
   readonly instead: string;
 }
@@ -25,10 +26,8 @@ export const MUTANTS: readonly Mutant[] = [
     name: "acknowledges although the write it depends on failed",
     file: settler,
     symbol: "Settler.#writeFailed",
-    text: `    active.state = "deciding";
-    const decision = decideDelivery(active, { kind: "writeFailed", ...again }, this.#env);`,
-    instead: `    active.state = "deciding";
-    const decision: Decision = { settlement: { kind: "ack" }, localDelayMs: 0 };`,
+    text: `const decision =`,
+    instead: `const decision = { settlement: { kind: "ack" }, localDelayMs: 0 } ??`,
   },
   {
     name: "settles after its lease is over",
@@ -41,8 +40,8 @@ export const MUTANTS: readonly Mutant[] = [
     name: "starts a handler after its lease is over",
     file: manager,
     symbol: "DeliveryManager.#start",
-    text: `if (active.lease?.over) return this.leaseLost(active);`,
-    instead: ``,
+    text: `active.lease?.over`,
+    instead: `false`,
   },
   {
     name: "settles a delivery that was lost",
@@ -62,23 +61,22 @@ export const MUTANTS: readonly Mutant[] = [
     name: "forgets to give back what waits for a handler",
     file: manager,
     symbol: "DeliveryManager.#returnUnstarted",
-    text: `for (const active of unstarted) this.#conclude(active, { kind: "shutdown" });`,
-    instead: `for (const active of unstarted) this.#leave(active);`,
+    text: `this.#conclude(active, { kind: "shutdown" })`,
+    instead: `this.#leave(active)`,
   },
   {
     name: "does not send the settlements of a tick",
     file: worker,
     symbol: "Worker.#endTick",
-    text: `    this.#manager.sendSettles();
-    this.#pump();`,
-    instead: `    this.#pump();`,
+    text: `this.#manager.sendSettles();`,
+    instead: ``,
   },
   {
     name: "loses the settlements of a batch behind the first",
     file: "runtime/settle_batch.ts",
     symbol: "settleBatch",
-    text: `  batch.forEach((settling, at) => {`,
-    instead: `  batch.slice(0, 1).forEach((settling, at) => {`,
+    text: `batch.forEach((settling, at) => {`,
+    instead: `batch.slice(0, 1).forEach((settling, at) => {`,
   },
   {
     name: "takes a batch that throws for settled",
@@ -91,9 +89,8 @@ export const MUTANTS: readonly Mutant[] = [
     name: "is not woken when a handler ends",
     file: manager,
     symbol: "DeliveryManager.#finish",
-    text: `    this.#conclude(active, outcome);
-    this.#owner.wake();`,
-    instead: `    this.#conclude(active, outcome);`,
+    text: `this.#owner.wake();`,
+    instead: ``,
   },
   {
     name: "is not woken after a receive that was rejected",
@@ -113,45 +110,36 @@ export const MUTANTS: readonly Mutant[] = [
     name: "is not woken when a lease is lost",
     file: manager,
     symbol: "DeliveryManager.leaseLost",
-    text: `error ? { cause: error } : undefined));
-    this.#owner.wake();`,
-    instead: `error ? { cause: error } : undefined));`,
+    text: `; this.#owner.wake();`,
+    instead: `;`,
   },
   {
     name: "is not woken when a settle was answered",
     file: settler,
     symbol: "Settler.settleAnswered",
-    text: `    this.#report.answered(active, settlement, cause, result);
-    this.#owner.leave(active);
-    if (this.#owner.ended() || this.#owner.free() > free) this.#owner.wake();`,
-    instead: `    this.#report.answered(active, settlement, cause, result);
-    this.#owner.leave(active);`,
+    text: `this.#owner.wake()`,
+    instead: ``,
   },
   {
     name: "is not woken when a settle failed",
     file: settler,
     symbol: "Settler.settleFailed",
-    text: `    this.#report.settleFailed(active, error);
-    this.#owner.leave(active);
-    this.#owner.wake();`,
-    instead: `    this.#report.settleFailed(active, error);
-    this.#owner.leave(active);`,
+    text: `this.#owner.wake()`,
+    instead: ``,
   },
   {
     name: "extends a lease while it settles",
     file: settler,
     symbol: "Settler.send",
-    text: `    for (const { active } of batch) active.lease?.stop();
-`,
+    text: `active.lease?.stop()`,
     instead: ``,
   },
   {
     name: "does not keep the lease of a message whose write failed",
     file: settler,
     symbol: "Settler.#writeFailed",
-    text: `    active.lease?.start();
-    const failed`,
-    instead: `    const failed`,
+    text: `active.lease?.start()`,
+    instead: ``,
   },
   {
     name: "receives on while it backs off",
@@ -171,14 +159,14 @@ export const MUTANTS: readonly Mutant[] = [
     name: "ends before a receive under way has returned what it took",
     file: worker,
     symbol: "Worker.#settleUp",
-    text: `    if (this.#receives > 0 && !this.#over) return;`,
-    instead: ``,
+    text: `this.#receives > 0`,
+    instead: `false`,
   },
   {
     name: "stops for good when a receive is rejected",
     file: worker,
     symbol: "Worker.#backOff",
-    text: `    this.#backOffs--;`,
+    text: `this.#backOffs--;`,
     instead: ``,
   },
   {
@@ -192,26 +180,22 @@ export const MUTANTS: readonly Mutant[] = [
     name: "drops its local delays at the end of receiving",
     file: settler,
     symbol: "Settler.endLocalDelays",
-    text: `for (const active of [...this.#delayedLocally]) active.afterLocalDelay?.(true);`,
-    instead: `for (const active of [...this.#delayedLocally]) this.#owner.leave(active);`,
+    text: `active.afterLocalDelay?.(true)`,
+    instead: `this.#owner.leave(active)`,
   },
   {
     name: "keeps its local delays beyond the end of receiving",
     file: settler,
     symbol: "Settler.endLocalDelays",
-    text: `for (const active of [...this.#delayedLocally]) active.afterLocalDelay?.(true);`,
+    text: `active.afterLocalDelay?.(true)`,
     instead: ``,
   },
   {
     name: "does not count a failed delivery",
     file: "runtime/decide.ts",
     symbol: "failed",
-    text: `    counted,
-    retryPace(requestedMs, policy.retryDelay, options.retry.maxLocalDelayMs),
-    () => edited(of, { attempts: counted }),`,
-    instead: `    counted,
-    retryPace(requestedMs, policy.retryDelay, options.retry.maxLocalDelayMs),
-    () => edited(of, { attempts: subject.reconciled }),`,
+    text: `attempts: counted`,
+    instead: `attempts: subject.reconciled`,
   },
   {
     name: "retries once more than allowed",
@@ -231,8 +215,8 @@ export const MUTANTS: readonly Mutant[] = [
     name: "does not free the slot of a handler past its time-out",
     file: manager,
     symbol: "DeliveryManager.#start",
-    text: `      this.#cutOff(active, { kind: "failed", error }, error);`,
-    instead: `      this.#working++;
+    text: `this.#cutOff(active, { kind: "failed", error }, error);`,
+    instead: `this.#working++;
       this.#cutOff(active, { kind: "failed", error }, error);`,
   },
   {
@@ -246,9 +230,8 @@ export const MUTANTS: readonly Mutant[] = [
     name: "renews a lease only once",
     file: "runtime/lease.ts",
     symbol: "LeaseKeeper.#extend",
-    text: `      this.#overAtMs = overAtMs(untilMs, this.#clock);
-      this.start();`,
-    instead: `      this.#overAtMs = overAtMs(untilMs, this.#clock);`,
+    text: `; this.start()`,
+    instead: ``,
   },
   {
     name: "reads a lease on the wall clock all the time",
@@ -261,8 +244,8 @@ export const MUTANTS: readonly Mutant[] = [
     name: "ignores the end of the time for stopping",
     file: worker,
     symbol: "Worker.stop",
-    text: `this.#deadlines.at(plan.endsAtMs, () => this.#overrun()),`,
-    instead: `this.#deadlines.at(plan.endsAtMs, () => {}),`,
+    text: `this.#overrun()`,
+    instead: `{}`,
   },
   {
     name: "lets a second stop lengthen the first one's time",
@@ -275,37 +258,37 @@ export const MUTANTS: readonly Mutant[] = [
     name: "measures durations on the wall clock",
     file: "transports/kit/deadlines.ts",
     symbol: "Deadlines.at",
-    text: `    const entry = new Entry(`,
-    instead: `    atMs += this.#clock.now() - (this.wall ??= this.#clock.now());
+    text: `const entry = new Entry(`,
+    instead: `atMs += this.#clock.now() - (this.wall ??= this.#clock.now());
     const entry = new Entry(`,
   },
   {
     name: "waits for ever for a receive that hangs",
     file: worker,
     symbol: "RECEIVE_GRACE_MS",
-    text: `const RECEIVE_GRACE_MS = 30_000;`,
-    instead: `const RECEIVE_GRACE_MS = 1e12;`,
+    text: `30_000`,
+    instead: `1e12`,
   },
   {
     name: "waits for ever for an open that hangs",
     file: "runtime/connection.ts",
     symbol: "OPEN_TIMEOUT_MS",
-    text: `const OPEN_TIMEOUT_MS = 30_000;`,
-    instead: `const OPEN_TIMEOUT_MS = 1e12;`,
+    text: `30_000`,
+    instead: `1e12`,
   },
   {
     name: "waits for ever for a subscribe that hangs",
     file: worker,
     symbol: "SUBSCRIBE_TIMEOUT_MS",
-    text: `const SUBSCRIBE_TIMEOUT_MS = 30_000;`,
-    instead: `const SUBSCRIBE_TIMEOUT_MS = 1e12;`,
+    text: `30_000`,
+    instead: `1e12`,
   },
   {
     name: "waits for ever for the answer to a settle",
     file: "runtime/settle_batch.ts",
     symbol: "SETTLE_TIMEOUT_MS",
-    text: `const SETTLE_TIMEOUT_MS = 30_000;`,
-    instead: `const SETTLE_TIMEOUT_MS = 1e12;`,
+    text: `30_000`,
+    instead: `1e12`,
   },
   {
     name: "runs one handler too many",
@@ -332,7 +315,7 @@ export const MUTANTS: readonly Mutant[] = [
     name: "forgets a loss that comes before the delivery",
     file: manager,
     symbol: "DeliveryManager.lost",
-    text: `else this.#lostEarly.set(delivery, cause);`,
+    text: `this.#lostEarly.set(delivery, cause)`,
     instead: ``,
   },
   {
@@ -346,18 +329,15 @@ export const MUTANTS: readonly Mutant[] = [
     name: "drops its active deliveries after a fatal error",
     file: worker,
     symbol: "Worker.#backOff",
-    text: `return this.#onFatal?.();`,
-    instead: `this.#overrun();
-      return this.#onFatal?.();`,
+    text: `return this.#onFatal?.()`,
+    instead: `return this.#overrun(), this.#onFatal?.()`,
   },
   {
     name: "runs a handler although the broker counted up to the cap",
     file: "runtime/examine.ts",
     symbol: "examine",
-    text: `const neverSettled = route !== undefined &&
-    isNeverSettled(`,
-    instead: `const neverSettled = route === null &&
-    isNeverSettled(`,
+    text: `isNeverSettled`,
+    instead: `false && isNeverSettled`,
   },
   {
     name: "gives every request to stop a time of its own",
@@ -370,39 +350,36 @@ export const MUTANTS: readonly Mutant[] = [
     name: "leaves a publish behind when it closes",
     file: "runtime/babel_queue.ts",
     symbol: "BabelQueue.#close",
-    text: `    this.#publisher.close();`,
+    text: `this.#publisher.close();`,
     instead: ``,
   },
   {
     name: "leaves a timer behind when it closes",
     file: "runtime/babel_queue.ts",
     symbol: "BabelQueue.#close",
-    text: `    this.#deadlines.close();`,
+    text: `this.#deadlines.close();`,
     instead: ``,
   },
   {
     name: "leaves a listener on the user's signal",
     file: "runtime/worker_pool.ts",
     symbol: "WorkerPool.run",
-    text: `    signal?.removeEventListener("abort", stop);`,
+    text: `signal?.removeEventListener("abort", stop);`,
     instead: ``,
   },
   {
     name: "says nothing when a lease is lost",
     file: manager,
     symbol: "DeliveryManager.leaseLost",
-    text: `    this.#report.leaseLost(active, error);
-    const reason`,
-    instead: `    const reason`,
+    text: `this.#report.leaseLost(active, error)`,
+    instead: ``,
   },
   {
     name: "says nothing when a message is dropped",
     file: "runtime/reporter.ts",
     symbol: "Reporter.#settled",
-    text: `        if (cause === "handled") return;
-        this.#counts.dropped++;`,
-    instead: `        if (cause === "handled" || cause === "failed") return;
-        this.#counts.dropped++;`,
+    text: `this.#counts.dropped++`,
+    instead: `if (cause === "failed") return; this.#counts.dropped++`,
   },
   {
     name: "reports a publish without an answer as one that failed",

@@ -12,7 +12,7 @@ import { FAULTS } from "./faults.ts";
 import { simulate } from "./history.ts";
 import { MUTANTS } from "./mutants.ts";
 import { expectGreen, report } from "./report.ts";
-import { placeOf, withFault } from "./with_fault.ts";
+import { tokensOfSymbol, withFault } from "./with_fault.ts";
 
 const SEEDS = Number(environment("BQ_SIM_SEEDS") ?? (IS_SHORT_RUN ? 1_000 : 10_000));
 const SEEDS_A_TEST = 1_000;
@@ -91,14 +91,14 @@ export function fill(box: Box): void {
 }
 `;
   const part = (symbol: string): string => {
-    const place = placeOf(code, symbol);
-    return place === undefined ? "none" : code.slice(place.from, place.to);
+    const tokens = tokensOfSymbol(code, symbol);
+    return tokens === undefined ? "none" : code.slice(tokens[0]!.from, tokens.at(-1)!.to);
   };
-  assert.equal(part("LIMIT"), "const LIMIT = 1;");
-  assert.equal(part("Box.#size"), "  #size = 1;");
-  assert.match(part("Box.size"), /^ {2}get size\(\)[^]*return this.#size;\n {2}}$/);
-  assert.match(part("Box.fill"), /^ {2}async fill\([^]*= size;\n {2}}$/);
-  assert.match(part("fill"), /^export function fill[^]*\n}$/);
+  assert.equal(part("LIMIT"), "LIMIT = 1;");
+  assert.equal(part("Box.#size"), "#size = 1;");
+  assert.match(part("Box.size"), /^size\(\)[^]*return this.#size;\n {2}}$/);
+  assert.match(part("Box.fill"), /^fill\([^]*= size;\n {2}}$/);
+  assert.match(part("fill"), /^fill\(box[^]*\n}$/);
   assert.deepEqual([part("Box.empty"), part("empty")], ["none", "none"]);
 
   const fault = { name: "grows", file: "box.ts", text: "= size;", instead: "= size + 1;" };

@@ -1,10 +1,23 @@
 /**
- * Puts a known fault into the code of a file, in the symbol that it names.
+ * Puts a known fault into the code of a file, in the symbol that it names. It compares tokens, so line breaks,
+ * indentation, comments, the kind of quotes and trailing commas do not matter.
  *
  * @module
  */
 
 import type { Mutant } from "./mutants.ts";
+
+interface Token {
+  readonly text: string;
+  readonly from: number;
+  readonly to: number;
+  /** Number of brackets around it. */
+  readonly depth: number;
+}
+
+const TOKEN = /\/\/.*|\/\*[^]*?\*\/|(["'`])(?:\\.|(?!\1)[^\\])*\1|\\.|[\w$#]+|\S/g;
+const OPENS = /^[([{]$/;
+const CLOSES = /^[)\]}]$/;
 
 /**
  * The code of a file with the fault in it.
@@ -14,40 +27,62 @@ import type { Mutant } from "./mutants.ts";
 export function withFault(mutant: Mutant, code: string): string {
   const { name, file, symbol, text, instead } = mutant;
   const cannot = (why: string): Error => new Error(`Cannot make the fault '${name}': ${why}`);
-  const place = placeOf(code, symbol);
-  if (place === undefined) throw cannot(`${file} has no symbol ${symbol}`);
-  const before = code.slice(0, place.from);
-  const body = code.slice(place.from, place.to);
-  const times = body.split(text).length - 1;
-  if (times !== 1) throw cannot(`its text stands ${times} times in ${symbol} of ${file}, not once`);
-  return before + body.replace(text, () => instead) + code.slice(place.to);
+  const body = tokensOfSymbol(code, symbol);
+  if (body === undefined) throw cannot(`${file} has no symbol ${symbol}`);
+  const wanted = tokensOf(text);
+  const starts = [...body.keys()].filter((at) =>
+    wanted.every((token, offset) => body[at + offset]?.text === token.text)
+  );
+  if (starts.length !== 1) {
+    throw cannot(`its text stands ${starts.length} times in ${symbol} of ${file}, not once`);
+  }
+  const [first, last] = [body[starts[0]!]!, body[starts[0]! + wanted.length - 1]!];
+  return code.slice(0, first.from) + instead + code.slice(last.to);
 }
 
 /**
- * Where a symbol stands in formatted code: from its first line to the line that ends it.
+ * The tokens of a symbol, from its name to its end.
  *
  * @param symbol A name at the top level of the file, or a class and its member: `Worker.#pump`.
- * @returns The offsets, or undefined when the file has no such symbol.
+ * @returns The tokens, or undefined when the file has no such symbol.
  */
-export function placeOf(code: string, symbol: string): { from: number; to: number } | undefined {
+export function tokensOfSymbol(code: string, symbol: string): Token[] | undefined {
   const [name = "", member] = symbol.split(".");
-  const outer = find(code, "", `(?:export )?(?:async )?(?:class|function|const) ${name}\\b`);
+  const outer = declaration(tokensOf(code), name, 0, /^(class|function|const)$/);
   if (outer === undefined || member === undefined) return outer;
-  const modifiers = "(?:(?:static|async|readonly|override|get|set) )*";
-  const inner = find(code.slice(outer.from, outer.to), "  ", `${modifiers}${member}(?![\\w$])`);
-  return inner && { from: outer.from + inner.from, to: outer.from + inner.to };
+  return declaration(outer, member, 1, /^([{};]|static|async|readonly|override|get|set)$/);
 }
 
-/** A declaration ends with the first line of its own indentation that ends with `;` or `}`. */
-function find(
-  code: string,
-  indent: string,
-  head: string,
-): { from: number; to: number } | undefined {
-  const start = new RegExp(`^${indent}${head}`, "m").exec(code);
-  if (start === null) return undefined;
-  const end = new RegExp(`^${indent}(?=\\S).*[;}]$`, "gm");
-  end.lastIndex = start.index;
-  const last = end.exec(code);
-  return last === null ? undefined : { from: start.index, to: end.lastIndex };
+/** A declaration ends with a `;` or a `}` of its own depth, unless that closes a type. */
+function declaration(
+  tokens: readonly Token[],
+  name: string,
+  depth: number,
+  before: RegExp,
+): Token[] | undefined {
+  const start = tokens.findIndex((token, at) =>
+    token.text === name && token.depth === depth && before.test(tokens[at - 1]?.text ?? "")
+  );
+  if (start < 0) return undefined;
+  const end = tokens.findIndex((token, at) =>
+    at > start && token.depth === depth &&
+    (token.text === ";" || token.text === "}" && !/^[{>|=;]$/.test(tokens[at + 1]?.text ?? ""))
+  );
+  return tokens.slice(start, end + 1);
+}
+
+function tokensOf(code: string): Token[] {
+  const tokens: Token[] = [];
+  let depth = 0;
+  for (const { 0: found, 1: quote, index: from } of code.matchAll(TOKEN)) {
+    if (/^\/[/*]/.test(found)) continue;
+    if (CLOSES.test(found)) {
+      depth--;
+      if (tokens.at(-1)?.text === ",") tokens.pop();
+    }
+    const text = quote === undefined ? found : `"${found.slice(1, -1)}"`;
+    tokens.push({ text, from, to: from + found.length, depth });
+    if (OPENS.test(found)) depth++;
+  }
+  return tokens;
 }

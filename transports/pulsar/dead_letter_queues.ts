@@ -4,7 +4,7 @@
  * @module
  */
 
-import { firstOf } from "@bq/core/transport";
+import { type Book, firstOf } from "@bq/core/transport";
 import type { Connections } from "./connection.ts";
 import { CONFLICT, FORBIDDEN, statusOf } from "./errors.ts";
 import { Topic } from "./topics.ts";
@@ -12,19 +12,13 @@ import { Topic } from "./topics.ts";
 /** The dead-letter queues of one subscription. */
 export class DeadLetterQueues {
   readonly #connections: Connections;
-  readonly #ended: AbortSignal;
+  readonly #book: Pick<Book<unknown>, "ended" | "track">;
   /** The creation of the subscription of each queue. */
   readonly #retained: Map<string, Promise<void>> = new Map();
 
-  /** @param ended Aborted when every wait has to end. */
-  constructor(connections: Connections, ended: AbortSignal) {
+  constructor(connections: Connections, book: Pick<Book<unknown>, "ended" | "track">) {
     this.#connections = connections;
-    this.#ended = ended;
-  }
-
-  /** Resolves when no creation is under way. */
-  async idle(): Promise<void> {
-    await Promise.allSettled(this.#retained.values());
+    this.#book = book;
   }
 
   /** Creates the subscription of a dead-letter queue once. */
@@ -53,7 +47,7 @@ export class DeadLetterQueues {
       () => {},
     );
     try {
-      await firstOf(connection.open(), this.#ended);
+      await firstOf(connection.open(), this.#book.ended);
     } catch (error) {
       // A conflict with another consumer proves that the subscription exists.
       if (statusOf(error) === CONFLICT) return;
@@ -62,7 +56,7 @@ export class DeadLetterQueues {
         "unless it has a subscription or a retention policy";
       context.emit({ type: "warning", code: "retention", message });
     } finally {
-      await connection.close(this.#ended);
+      await connection.close(this.#book.ended);
     }
   }
 }

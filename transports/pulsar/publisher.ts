@@ -1,16 +1,18 @@
 /**
- * The Pulsar publisher: one producer for each topic, a window of unconfirmed messages, and one
- * outcome for each message.
+ * The Pulsar publisher: one producer for each topic, behind the publish window.
  *
  * @module
  */
 
 import {
-  closedError,
+  BabelQueueError,
+  type BatchLimits,
   type ConnectionError,
   failedOutcome,
   firstOf,
+  type PendingPublish,
   type PublishOutcome,
+  PublishWindow,
   reconnectDelayMs,
   sleep,
   tooLargeOutcome,
@@ -23,9 +25,13 @@ import { CONFLICT, connectionError, publishFailure, statusOf, TopicRefusal } fro
 import type { PulsarOutgoing } from "./message.ts";
 import { Topic } from "./topics.ts";
 
-/** The window of one topic: unconfirmed messages, and their bytes. */
-const MAX_UNCONFIRMED = 500;
-const MAX_UNCONFIRMED_BYTES = 8 * 1_048_576;
+/** The window of one topic has 500 unconfirmed messages, or about 8 MiB. */
+const LIMITS: BatchLimits = {
+  maxItems: 25,
+  maxOpen: 20,
+  maxBytes: 1_048_576,
+  maxOpenBytes: 8 * 1_048_576,
+};
 /** Above this number of producers, a new one closes an idle one. Each has its own socket. */
 const MAX_IDLE_PRODUCERS = 32;
 /** Checks for silence within one `keepAliveMs`. */
@@ -39,6 +45,15 @@ const MAX_CHECKED = 1_000;
 
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
 
+/** A message in the form that the client sends. */
+interface Written {
+  readonly id: number;
+  readonly key: string | undefined;
+  readonly encoded: Encoded;
+}
+
+type Pending = PendingPublish<Written>;
+
 /** Publishes to any queue. */
 export class Publisher {
   readonly #connections: Connections;
@@ -47,11 +62,27 @@ export class Publisher {
   readonly #admin: Admin;
   /** The check of each queue for a subscription. */
   readonly #checks: Map<string, Promise<void>> = new Map();
-  readonly #closed: AbortController = new AbortController();
+  /** Aborted at the end of `close`, which waits a moment for the checks. */
+  readonly #checking: AbortController = new AbortController();
+  readonly #window: PublishWindow<Written>;
+  #nextId = 0;
 
-  constructor(connections: Connections, admin: Admin) {
+  constructor(connections: Connections, admin: Admin, closed: AbortSignal) {
     this.#connections = connections;
     this.#admin = admin;
+    const ordered = connections.options.subscriptionType !== "Shared";
+    this.#window = new PublishWindow({
+      closed,
+      limits: LIMITS,
+      bytesOf: ({ encoded }) => encoded.length,
+      unitOf: ({ key }) => key ?? (ordered ? "" : undefined),
+      send: (queue, batch, ended) => {
+        if (this.#topics.get(queue)?.stale) this.#remove(queue);
+        return (this.#topics.get(queue) ?? this.#add(queue)).send(batch, ended);
+      },
+      obstacleOf: (queue) => closed.aborted ? undefined : this.#topics.get(queue)?.dialError,
+      outcomeOf,
+    });
   }
 
   /** Notes that this transport creates the subscription of a queue, so that no publish warns of its absence. */
@@ -65,18 +96,29 @@ export class Publisher {
     messages: readonly PulsarOutgoing[],
     signal: AbortSignal | undefined,
   ): Promise<readonly PublishOutcome[]> {
-    if (this.#topics.get(queue)?.stale) this.#remove(queue);
-    return (this.#topics.get(queue) ?? this.#add(queue)).publish(messages, signal);
+    const written = messages.map((message): Written | Error => {
+      const id = this.#nextId++;
+      try {
+        return { id, key: message.key, encoded: this.#connections.adapter.encode(message, id) };
+      } catch (error) {
+        const doing = `publish to '${queue}'`;
+        const outcome = error instanceof RangeError
+          ? tooLargeOutcome(doing, error.message, error)
+          : failedOutcome(doing, error);
+        return (outcome as { readonly error: Error }).error;
+      }
+    });
+    return this.#window.publish(queue, written, signal);
   }
 
-  /** Closes every producer. Pending publishes get their outcomes at once. */
+  /** Closes every producer. */
   async close(signal: AbortSignal | undefined): Promise<void> {
     for (const queue of this.#topics.keys()) this.#remove(queue, signal);
     // A program that publishes once and exits gets its warning too.
     const { clock } = this.#connections.context;
     const checked = firstOf(Promise.all(this.#checks.values()), signal, () => []);
     await Promise.all([...this.#closing, sleep(clock, CHECK_TIMEOUT_MS, checked)]);
-    this.#closed.abort();
+    this.#checking.abort();
   }
 
   /** Warns once when the broker may discard what is published. No publish waits for this. */
@@ -86,7 +128,7 @@ export class Publisher {
     const topic = Topic.of(queue, options);
     const fault = noSubscription(topic);
     const message = `${fault.message}; ${fault.cure}`;
-    const check = this.#admin.keepsNothing(topic, this.#closed.signal).then((discards) => {
+    const check = this.#admin.keepsNothing(topic, this.#checking.signal).then((discards) => {
       if (discards) context.emit({ type: "warning", code: "noSubscription", message });
     }, () => {});
     this.#remember(queue, check);
@@ -118,19 +160,12 @@ export class Publisher {
   }
 }
 
-/** One call of `publish`. Its messages have consecutive ids. */
-interface Call {
-  readonly firstId: number;
-  readonly outcomes: PublishOutcome[];
-  /** Number of messages without an outcome. */
-  open: number;
-  done(): void;
-}
-
-/** A message that the broker has not answered. */
-interface PendingPublish {
-  readonly call: Call;
-  readonly encoded: Encoded;
+/** The error of a dial says already what could not be done. */
+function outcomeOf(doing: string, cause: unknown, sent: boolean): PublishOutcome {
+  if (sent) return uncertainOutcome(doing, cause);
+  return cause instanceof BabelQueueError
+    ? { status: "failed", error: cause }
+    : failedOutcome(doing, cause);
 }
 
 /** What the publisher of one topic reports. */
@@ -143,19 +178,18 @@ interface TopicListener {
 
 /** Publishes to one topic. A lost connection makes the sent messages uncertain; the others wait. */
 class TopicPublisher {
+  /** Why the topic takes no producer at the moment. */
+  dialError: ConnectionError | undefined;
   readonly #doing: string;
   readonly #connections: Connections;
   readonly #connection: Connection<Producer>;
   readonly #topic: Topic;
   readonly #admin: Admin;
   readonly #listener: TopicListener;
-  readonly #unsent: Map<number, PendingPublish> = new Map();
-  readonly #unconfirmed: Map<number, PendingPublish> = new Map();
+  readonly #unsent: Set<Pending> = new Set();
+  readonly #unconfirmed: Map<number, Pending> = new Map();
   readonly #closing: AbortController = new AbortController();
-  #unconfirmedBytes = 0;
-  #nextId = 0;
   #dialling = false;
-  #dialError: ConnectionError | undefined;
   /** Checks since the last answer, or since the window was empty. */
   #silentChecks = 0;
   /** Until this time of `Clock.elapsed`, an idle producer is trusted. */
@@ -191,43 +225,17 @@ class TopicPublisher {
     return this.idle && this.#connections.context.clock.elapsed() >= this.#freshUntilMs;
   }
 
-  publish(
-    messages: readonly PulsarOutgoing[],
-    signal: AbortSignal | undefined,
-  ): Promise<readonly PublishOutcome[]> {
-    return new Promise((resolve) => {
-      if (messages.length === 0) return resolve([]);
-      const cancel = (): void => this.#cancel(call);
-      const call: Call = {
-        firstId: this.#nextId,
-        outcomes: new Array(messages.length),
-        open: messages.length,
-        done(): void {
-          signal?.removeEventListener("abort", cancel);
-          resolve(call.outcomes);
-        },
-      };
-      signal?.addEventListener("abort", cancel);
-      for (const message of messages) {
-        const id = this.#nextId++;
-        try {
-          this.#unsent.set(id, { call, encoded: this.#connections.adapter.encode(message, id) });
-        } catch (error) {
-          const outcome = error instanceof RangeError
-            ? tooLargeOutcome(this.#doing, error.message, error)
-            : failedOutcome(this.#doing, error);
-          conclude(call, id, outcome);
-        }
-      }
-      if (signal?.aborted) cancel();
-      else this.#flush();
-    });
+  /** Sends a batch behind the earlier ones. It resolves when each message has its outcome. */
+  async send(batch: readonly Pending[], ended: Promise<void>): Promise<void> {
+    for (const pending of batch) this.#unsent.add(pending);
+    this.#flush();
+    await ended;
+    for (const pending of batch) this.#unsent.delete(pending);
   }
 
   close(signal: AbortSignal | undefined): Promise<void> {
     this.#closing.abort();
-    this.#failUnsent(closedError(this.#doing, "the transport is closed"));
-    this.#abandonUnconfirmed(new Error("the transport is closed"));
+    this.#unsent.clear();
     return this.#connection.close(signal);
   }
 
@@ -236,13 +244,12 @@ class TopicPublisher {
     const producer = this.#connection.current;
     if (producer === undefined) return void this.#dial();
     if (this.#unconfirmed.size === 0) this.#silentChecks = 0;
-    for (const [id, pending] of this.#unsent) {
-      if (this.#unconfirmed.size >= MAX_UNCONFIRMED) return;
-      if (this.#unconfirmedBytes >= MAX_UNCONFIRMED_BYTES) return;
-      this.#unsent.delete(id);
-      this.#unconfirmed.set(id, pending);
-      this.#unconfirmedBytes += pending.encoded.length;
-      producer.send(pending.encoded);
+    for (const pending of this.#unsent) {
+      this.#unsent.delete(pending);
+      if (pending.ended) continue;
+      pending.sent = true;
+      this.#unconfirmed.set(pending.message.id, pending);
+      producer.send(pending.message.encoded);
     }
   }
 
@@ -262,14 +269,14 @@ class TopicPublisher {
       if (error === undefined) break;
       if (error.fatal) this.#failUnsent(error);
       else {
-        this.#dialError ??= error;
-        if (!await this.#explain(this.#closing.signal, error)) this.#dialError = error;
+        this.dialError ??= error;
+        if (!await this.#explain(this.#closing.signal, error)) this.dialError = error;
       }
       if (this.#unsent.size > 0) {
         await clock.sleep(reconnectDelayMs(failures, random()), this.#closing.signal);
       }
     }
-    this.#dialError = undefined;
+    this.dialError = undefined;
     this.#dialling = false;
     if (this.#connection.current !== undefined) this.#listener.opened();
     this.#flush();
@@ -295,8 +302,8 @@ class TopicPublisher {
       ? await this.#admin.refusal(this.#topic, status === CONFLICT, signal).catch(() => undefined)
       : undefined;
     if (refusal === undefined || signal.aborted) return false;
-    this.#dialError = connectionError(this.#doing, refusal);
-    if (!refusal.holds) this.#failUnsent(this.#dialError);
+    this.dialError = connectionError(this.#doing, refusal);
+    if (!refusal.holds) this.#failUnsent(this.dialError);
     return true;
   }
 
@@ -304,14 +311,9 @@ class TopicPublisher {
     const pending = this.#unconfirmed.get(id);
     if (pending === undefined) return;
     this.#unconfirmed.delete(id);
-    this.#unconfirmedBytes -= pending.encoded.length;
     this.#silentChecks = 0;
-    conclude(
-      pending.call,
-      id,
-      error === undefined ? CONFIRMED : publishFailure(this.#doing, error),
-    );
-    if (!this.idle) return this.#flush();
+    pending.end(error === undefined ? CONFIRMED : publishFailure(this.#doing, error));
+    if (!this.idle) return;
     const { context: { clock }, options: { keepAliveMs } } = this.#connections;
     this.#freshUntilMs = error === undefined ? clock.elapsed() + 2 * keepAliveMs : 0;
   }
@@ -330,34 +332,14 @@ class TopicPublisher {
     }
   }
 
-  #cancel(call: Call): void {
-    const late = new Error("no answer in time");
-    const uncertain = uncertainOutcome(this.#doing, late);
-    const failed: PublishOutcome = this.#dialError === undefined
-      ? failedOutcome(this.#doing, late)
-      : { status: "failed", error: this.#dialError };
-    for (let id = call.firstId; id < call.firstId + call.outcomes.length; id++) {
-      conclude(call, id, this.#unsent.delete(id) ? failed : uncertain);
-    }
-  }
-
   #abandonUnconfirmed(cause: Error): void {
     const outcome = uncertainOutcome(this.#doing, cause);
-    for (const [id, { call }] of this.#unconfirmed) conclude(call, id, outcome);
+    for (const pending of this.#unconfirmed.values()) pending.end(outcome);
     this.#unconfirmed.clear();
-    this.#unconfirmedBytes = 0;
   }
 
   #failUnsent(error: Error): void {
-    for (const [id, { call }] of this.#unsent) conclude(call, id, { status: "failed", error });
+    for (const pending of this.#unsent) pending.end({ status: "failed", error });
     this.#unsent.clear();
   }
-}
-
-/** Sets the outcome of a message, unless it has one. */
-function conclude(call: Call, id: number, outcome: PublishOutcome): void {
-  const index = id - call.firstId;
-  if (call.outcomes[index] !== undefined) return;
-  call.outcomes[index] = outcome;
-  if (--call.open === 0) call.done();
 }

@@ -1,25 +1,19 @@
 /**
- * The Pulsar subscription receives and settles the messages of one queue.
+ * Receives and settles the messages of one Pulsar topic.
  *
  * @module
  */
 
 import {
-  closedError,
+  type Book,
+  type BookEntry,
+  type Clock,
   type Delivery,
   firstOf,
-  isTooLargeError,
-  messageOf,
   outgoingRecord,
-  settleEach,
-  type SettleEntry,
-  type Settlement,
   type SettleResult,
-  SettleWriteError,
-  type SignalOptions,
-  type SubscribeOptions,
-  type Subscription,
-  withTimeout,
+  type Source,
+  type SourceSettlement,
 } from "@bq/core/transport";
 import { BatchFinisher } from "./batch_finisher.ts";
 import { Batches, type SettledMembers } from "./batches.ts";
@@ -48,90 +42,85 @@ const MAX_CONCURRENT_RECEIVES = 2;
 const MIN_WAIT_MS = 250;
 /** Interval at which an idle snapshot asks the broker whether messages are left, in milliseconds. */
 const SNAPSHOT_INTERVAL_MS = 2_000;
-/** Time-out for the confirmation of a retry copy or a dead-letter record, in milliseconds. */
-const WRITE_TIMEOUT_MS = 20_000;
 /** A receive that meets only stalls and skipped messages goes on for at most this many milliseconds. */
 const MAX_OVERTIME_MS = 10_000;
 
-/** The arguments of a {@linkcode PulsarSubscription}. */
-export interface SubscriptionSetup {
-  readonly queue: string;
+/** The arguments of a {@linkcode PulsarSource}. */
+export interface SourceSetup {
   readonly connections: Connections;
   readonly publisher: Publisher;
-  readonly options: SubscribeOptions;
   /** The size of a snapshot, or Infinity. */
-  readonly maxDeliveries: number;
+  readonly size: number;
   /** Counts the messages that wait on the broker. */
   countReady(): Promise<number>;
   /** The native message of each delivery, for a publish that continues a delivery. */
   readonly natives: WeakMap<Delivery, PulsarReceived>;
   readonly settledMembers: SettledMembers;
-  /** Called when the subscription is closed. */
-  onClose(): void;
 }
 
-/** The subscription of one queue. It survives reconnects. */
-export class PulsarSubscription implements Subscription {
+/** A delivered message, and the time of its delivery. */
+export interface Arrival {
+  readonly received: PulsarReceived;
+  readonly atMs: number;
+}
+
+/** The source of one queue. It survives reconnects. */
+export class PulsarSource implements Source<Arrival> {
   readonly maxConcurrentReceives: number = MAX_CONCURRENT_RECEIVES;
-  readonly #setup: SubscriptionSetup;
+  readonly #book: Book<Arrival>;
+  readonly #setup: SourceSetup;
+  readonly #clock: Clock;
+  readonly #ordered: boolean;
   readonly #doing: string;
   readonly #connection: Connection<Consumer>;
   readonly #window: ReceiveWindow;
   readonly #flow: Flow;
-  /** The unsettled deliveries, with the time of each. */
-  readonly #active: Map<Delivery, number> = new Map();
-  /** Deliveries that went back to their place with an earlier one of their key. */
-  readonly #takenBack: WeakSet<Delivery> = new WeakSet();
-  /** Deliveries that are acknowledged as soon as their write is confirmed. */
-  readonly #replacing: Set<Delivery> = new Set();
-  readonly #writes: Set<Promise<unknown>> = new Set();
   readonly #deadLetterQueues: DeadLetterQueues;
   readonly #addressee: Addressee;
   readonly #batches: Batches;
   readonly #finisher: BatchFinisher;
-  readonly #stopReceiving = (): void => this.#window.answerAll();
-  /** Aborted when every wait has to end. */
-  readonly #ended: AbortController = new AbortController();
+  readonly #afterSettles: (() => void)[] = [];
+  /** Messages that are left of a snapshot. The number grows when one of them turns out to be a batch. */
   #left: number;
   /** Number of messages that have arrived, and of those that were acknowledged without a delivery. */
   #arrivals = 0;
   #skipped = 0;
   /** The number of arrivals when a silence was last found to be no stall. */
   #silentAt = -1;
-  #closing: Promise<void> | undefined;
 
-  constructor(setup: SubscriptionSetup) {
-    const { queue, connections } = setup;
-    const { adapter, options, context } = connections;
+  constructor(book: Book<Arrival>, setup: SourceSetup) {
+    const { connections, publisher } = this.#setup = setup;
+    const { adapter, options, context: { clock } } = connections;
+    const { queue, ended, options: { keepsOrder, prefetch } } = this.#book = book;
     const topic = Topic.of(queue, options);
-    const arrived = (received: PulsarReceived): void => this.#arrived(received);
-    this.#setup = setup;
+    this.#clock = clock;
+    this.#ordered = options.subscriptionType !== "Shared";
     this.#addressee = { topic: withoutPartition(topic.name), subscription: options.subscription };
     this.#batches = new Batches(setup.settledMembers);
     this.#finisher = new BatchFinisher(
       this.#batches,
-      context.clock,
-      this.#ended.signal,
+      clock,
+      ended,
       this.#ordered ? undefined : (rest, signal) => {
         const copies = rest.map((one) => this.#own({ ...one, deliverAfterMs: undefined }));
-        return setup.publisher.publish(queue, copies, signal);
+        return publisher.publish(queue, copies, signal);
       },
     );
-    this.#deadLetterQueues = new DeadLetterQueues(connections, this.#ended.signal);
+    this.#deadLetterQueues = new DeadLetterQueues(connections, book);
     this.#doing = `receive from '${queue}'`;
-    this.#left = setup.maxDeliveries;
-    const keeper = !this.#ordered ? "nobody" : setup.options.keepsOrder ? "subscriber" : "window";
+    this.#left = setup.size;
+    const keeper = !this.#ordered ? "nobody" : keepsOrder ? "subscriber" : "window";
     const deliver = (received: PulsarReceived): Delivery =>
       this.#deliver(received, keeper === "subscriber");
-    const receiverQueueSize = options.receiverQueueSize ?? receiverQueueOf(setup.options.prefetch);
-    this.#window = new ReceiveWindow(context.clock, keeper, deliver);
+    const arrived = (received: PulsarReceived): void => this.#arrived(received);
+    const receiverQueueSize = options.receiverQueueSize ?? receiverQueueOf(prefetch);
+    this.#window = new ReceiveWindow(clock, keeper, deliver);
     this.#flow = new Flow(receiverQueueSize);
     this.#connection = connections.create(
       this.#doing,
       (dial) => adapter.openConsumer({ ...options, receiverQueueSize, topic, arrived }, dial),
       (cause) => this.#lost(cause),
     );
-    setup.options.receiving.addEventListener("abort", this.#stopReceiving, { once: true });
   }
 
   get lookAhead(): number {
@@ -140,11 +129,11 @@ export class PulsarSubscription implements Subscription {
 
   /** Opens the consumer. */
   async open(): Promise<void> {
-    await this.#connection.open();
+    await firstOf(this.#connection.open(), this.#book.ended);
   }
 
   receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    return this.#setup.options.snapshot
+    return this.#book.options.snapshot
       ? this.#receiveFromSnapshot(max, waitMs)
       : this.#receive(max, waitMs);
   }
@@ -161,12 +150,11 @@ export class PulsarSubscription implements Subscription {
 
   /** Silence has two causes: the broker is slow, or another worker took the rest. A count shows which. */
   async #answerWhenEmpty(received: AbortSignal): Promise<void> {
-    const { connections: { context: { clock } }, countReady } = this.#setup;
     for (;;) {
-      await clock.sleep(SNAPSHOT_INTERVAL_MS, received);
+      await this.#clock.sleep(SNAPSHOT_INTERVAL_MS, received);
       if (received.aborted) return;
       // A failed count proves nothing.
-      if (await countReady().catch(() => 1) > 0) continue;
+      if (await this.#setup.countReady().catch(() => 1) > 0) continue;
       // A message in transit is not in the count.
       await this.#connection.current?.roundTrip();
       if (!received.aborted) this.#window.answerAll();
@@ -174,13 +162,12 @@ export class PulsarSubscription implements Subscription {
   }
 
   async #receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    const { receiving } = this.#setup.options;
-    if (this.#closed) throw closedError(this.#doing, "the subscription is closed");
+    const { stopped } = this.#book;
     const wanted = Math.min(max, this.#left);
-    if (receiving.aborted || wanted <= 0) return [];
+    if (wanted <= 0) return [];
     const consumer = this.#connection.current ??
-      await firstOf(this.#connection.open(), receiving, () => undefined);
-    if (consumer === undefined || receiving.aborted || this.#closed) return [];
+      await firstOf(this.#connection.open(), stopped, () => undefined);
+    if (consumer === undefined || stopped.aborted) return [];
     const ready = this.#window.take(wanted);
     if (ready.length === 0) {
       return await this.#wait(consumer, wanted, waitMs <= 0 ? MIN_WAIT_MS : waitMs);
@@ -191,9 +178,9 @@ export class PulsarSubscription implements Subscription {
 
   /** Waits for messages. An empty answer ends `consume()`, so a stall or a run of skipped messages gives none. */
   async #wait(consumer: Consumer, max: number, waitMs: number): Promise<readonly Delivery[]> {
-    const { options: { receiving }, connections: { context: { clock } } } = this.#setup;
+    const [{ stopped }, clock] = [this.#book, this.#clock];
     const untilMs = clock.elapsed() + waitMs + MAX_OVERTIME_MS;
-    const goesOn = (): boolean => !receiving.aborted && !this.#closed && clock.elapsed() < untilMs;
+    const goesOn = (): boolean => !stopped.aborted && clock.elapsed() < untilMs;
     for (let ms = waitMs;; ms = Math.min(ms, 4 * MIN_WAIT_MS)) {
       const skipped = this.#skipped;
       const arrival = this.#window.wait(max, ms);
@@ -205,7 +192,7 @@ export class PulsarSubscription implements Subscription {
       const again = skipped < this.#skipped || this.#silentAt !== arrivals &&
           await firstOf(
             consumer.unstall?.() ?? Promise.resolve(false),
-            receiving,
+            stopped,
             () => false,
           );
       if (!goesOn()) return [];
@@ -222,7 +209,7 @@ export class PulsarSubscription implements Subscription {
 
   #permit(): void {
     const consumer = this.#connection.current;
-    if (consumer === undefined || this.#setup.options.receiving.aborted || this.#closed) return;
+    if (consumer === undefined || this.#book.stopped.aborted) return;
     const missing = this.#flow.missing(this.#window, consumer.permits, this.#left);
     if (missing > 0) consumer.permit(missing);
   }
@@ -240,104 +227,75 @@ export class PulsarSubscription implements Subscription {
     this.#finisher.arrived();
   }
 
-  settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
-    return settleEach(batch, (delivery, settlement) => this.#settle(delivery, settlement));
+  settle(
+    entry: BookEntry<Arrival>,
+    settlement: SourceSettlement,
+  ): SettleResult | Promise<SettleResult> {
+    const { delivery: from, handle: { received, atMs } } = entry;
+    switch (settlement.kind) {
+      case "ack":
+        this.#flow.acknowledged(this.#clock.elapsed() - atMs);
+        return this.#finish(received);
+      case "return":
+        return this.#return(received);
+      case "retry": {
+        const { body, attempts, delayMs } = settlement;
+        const copy = toMessage({ body, from, delayMs }, received, attempts);
+        return this.#replace(entry, from.queue, this.#own(copy));
+      }
+      case "release": {
+        const copy = toMessage({ body: from.body, from, delayMs: settlement.delayMs }, received);
+        return this.#replace(entry, from.queue, this.#own(copy));
+      }
+      case "deadLetter": {
+        // A gated record keeps the version that it was rejected for. Contract: G25, P16.
+        const record = toMessage(outgoingRecord(from, settlement), received);
+        return this.#replace(entry, settlement.queue, record);
+      }
+    }
   }
 
-  async close({ signal }: SignalOptions = {}): Promise<void> {
-    this.#closing ??= this.#close();
-    // The signal of a later call also ends the wait of the first one.
-    await firstOf(this.#closing, signal, () => this.#ended.abort());
-    await this.#closing;
+  /** The broker's own dead-letter policy counts returns. */
+  deadLetterNatively({ handle }: BookEntry<Arrival>): SettleResult {
+    return this.#return(handle.received);
   }
 
-  get #closed(): boolean {
-    return this.#closing !== undefined;
+  flush(): void {
+    for (const step of this.#afterSettles.splice(0)) step();
   }
 
-  get #ordered(): boolean {
-    return this.#setup.connections.options.subscriptionType !== "Shared";
+  forget({ received }: Arrival): void {
+    if (this.#ordered) this.#takeBack(received);
   }
 
-  async #close(): Promise<void> {
-    const { options: { receiving }, onClose } = this.#setup;
-    receiving.removeEventListener("abort", this.#stopReceiving);
-    this.#stopReceiving();
-    await Promise.allSettled(this.#writes);
+  /** When the consumer closes, the broker gives its unacknowledged messages to others. Contract: P20. */
+  giveBack(): void {}
+
+  stop(): void {
+    this.#window.answerAll();
+  }
+
+  async close(): Promise<void> {
     await this.#finisher.finish(this.#connection, "all");
-    // The broker gives the unacknowledged messages to other consumers. Contract: P20.
-    await this.#connection.close(this.#ended.signal);
-    this.#ended.abort();
+    await this.#connection.close(this.#book.ended);
     this.#window.clear();
-    this.#active.clear();
-    await this.#deadLetterQueues.idle();
-    onClose();
   }
 
   #deliver(received: PulsarReceived, inUnit: boolean): Delivery {
-    const { queue, natives, connections } = this.#setup;
-    const delivery = toDelivery(queue, received, inUnit);
+    const delivery = toDelivery(this.#book.queue, received, inUnit);
     this.#left--;
-    this.#active.set(delivery, connections.context.clock.elapsed());
-    natives.set(delivery, received);
+    this.#setup.natives.set(delivery, received);
     if (received.batch !== undefined) this.#batches.delivered(received);
-    return delivery;
+    return this.#book.enter(delivery, { received, atMs: this.#clock.elapsed() });
   }
 
   /** The broker redelivers the messages of a lost consumer, so their settlements are dropped. */
   #lost(cause: Error): void {
-    const deliveries = [...this.#active.keys(), ...this.#replacing];
-    // The newest goes first, so that none of them becomes the first of its key in the worker.
-    if (this.#ordered) deliveries.reverse();
-    this.#active.clear();
-    this.#replacing.clear();
     this.#batches.clear();
     this.#silentAt = -1;
     this.#window.clear();
-    for (const delivery of deliveries) this.#setup.options.lost(delivery, cause);
+    this.#book.lose(cause);
     this.#window.answerAll(connectionError(this.#doing, cause));
-  }
-
-  async #settle(delivery: Delivery, settlement: Settlement): Promise<SettleResult> {
-    if (this.#closed) {
-      throw closedError(`settle a message of '${delivery.queue}'`, "the subscription is closed");
-    }
-    const { natives, options: { receiving }, connections: { context: { clock } } } = this.#setup;
-    const deliveredAtMs = this.#active.get(delivery);
-    if (deliveredAtMs === undefined) {
-      const goesBack = settlement.kind === "return" || settlement.kind === "leave";
-      return goesBack && receiving.aborted && this.#takenBack.delete(delivery)
-        ? "settled"
-        : "expired";
-    }
-    this.#active.delete(delivery);
-    const received = natives.get(delivery)!;
-    switch (settlement.kind) {
-      case "ack":
-        this.#flow.acknowledged(clock.elapsed() - deliveredAtMs);
-        return this.#finish(received);
-      case "leave":
-        if (this.#ordered) this.#takeBack(received);
-        return "settled";
-      case "return":
-      case "deadLetterNatively":
-        return this.#return(received);
-      case "retry": {
-        const { body, attempts, delayMs } = settlement;
-        const copy = toMessage({ body, from: delivery, delayMs }, received, attempts);
-        return await this.#replace(delivery, received, delivery.queue, this.#own(copy));
-      }
-      case "release": {
-        const { delayMs } = settlement;
-        const copy = toMessage({ body: delivery.body, from: delivery, delayMs }, received);
-        return await this.#replace(delivery, received, delivery.queue, this.#own(copy));
-      }
-      case "deadLetter": {
-        // A gated record keeps the version that it was rejected for. Contract: G25, P16.
-        const record = toMessage(outgoingRecord(delivery, settlement), received);
-        return await this.#replace(delivery, received, settlement.queue, record);
-      }
-    }
   }
 
   #own(copy: PulsarOutgoing): PulsarOutgoing {
@@ -353,13 +311,12 @@ export class PulsarSubscription implements Subscription {
   #finish(received: PulsarReceived): "settled" | Promise<"settled"> {
     this.#acknowledge(received);
     this.#window.release(received);
-    if (received.batch === undefined || !this.#setup.options.receiving.aborted) return "settled";
+    if (received.batch === undefined || !this.#book.stopped.aborted) return "settled";
     return this.#finisher.finish(this.#connection, "undelivered").then(() => "settled");
   }
 
   /** Contract: P17. */
   #return(received: PulsarReceived): "settled" {
-    const { options, context: { clock } } = this.#setup.connections;
     const consumer = this.#connection.current;
     if (!this.#ordered) {
       consumer?.negativeAcknowledge(received);
@@ -368,9 +325,9 @@ export class PulsarSubscription implements Subscription {
     // After a negative acknowledgement later messages of the key would pass this one, and on Exclusive and Failover
     // the broker would also redeliver those of running handlers. So the subscription redelivers it, and counts
     // that where the broker would.
-    const counted = options.subscriptionType === "KeyShared" ? 1 : 0;
+    const counted = this.#setup.connections.options.subscriptionType === "KeyShared" ? 1 : 0;
     this.#takeBack(received, { ...received, redeliveryCount: received.redeliveryCount + counted });
-    void clock.sleep(REDELIVERY_DELAY_MS, this.#ended.signal).then(() => {
+    void this.#clock.sleep(REDELIVERY_DELAY_MS, this.#book.ended).then(() => {
       if (this.#connection.current === consumer) this.#window.resume(received.key);
     });
     return "settled";
@@ -378,47 +335,32 @@ export class PulsarSubscription implements Subscription {
 
   /** Puts a message back in its place. The later deliveries of its key must not run before it, so they are lost. */
   #takeBack(received: PulsarReceived, again?: PulsarReceived): void {
-    const later = this.#window.takeBack(received, again);
-    if (later.length === 0) return;
-    const cause = new Error("an earlier message of its key was returned");
-    for (const delivery of later) {
-      this.#active.delete(delivery);
-      this.#replacing.delete(delivery);
-      this.#takenBack.add(delivery);
-      this.#setup.options.lost(delivery, cause);
-    }
+    const takeBack = (): void => {
+      const later = new Set(this.#window.takeBack(received, again));
+      if (later.size === 0) return;
+      const cause = new Error("an earlier message of its key was returned");
+      this.#book.lose(cause, (one) => later.has(one.received));
+    };
+    // A worker that stops returns all deliveries of a key in one call. They are settled first, and so are not lost.
+    if (this.#book.stopped.aborted) this.#afterSettles.push(takeBack);
+    else takeBack();
   }
 
   /** Writes a retry copy or a record, then acknowledges the original. Contract: G36, P11, P13, P14. */
   async #replace(
-    delivery: Delivery,
-    received: PulsarReceived,
+    entry: BookEntry<Arrival>,
     queue: string,
     message: PulsarOutgoing,
   ): Promise<SettleResult> {
-    const { connections: { context: { clock } }, publisher } = this.#setup;
-    const isRecord = queue !== delivery.queue;
-    if (isRecord) publisher.subscribes(queue);
-    const write = withTimeout(WRITE_TIMEOUT_MS, clock, this.#ended.signal, async (over) => {
-      if (isRecord) await firstOf(this.#deadLetterQueues.retain(queue), over);
-      const [outcome] = await publisher.publish(queue, [message], over);
-      if (outcome!.status !== "confirmed") throw outcome!.error;
+    const { publisher } = this.#setup;
+    const written = await this.#book.write(entry, queue, async (over) => {
+      if (queue !== this.#book.queue) {
+        publisher.subscribes(queue);
+        await firstOf(this.#deadLetterQueues.retain(queue), over);
+      }
+      return await publisher.publish(queue, [message], over);
     });
-    this.#replacing.add(delivery);
-    this.#writes.add(write);
-    try {
-      await write;
-    } catch (cause) {
-      if (this.#replacing.delete(delivery)) this.#active.set(delivery, clock.elapsed());
-      const what = isRecord ? "a record" : "the copy of a message";
-      throw new SettleWriteError(`Cannot write ${what} to '${queue}': ${messageOf(cause)}`, {
-        cause,
-        tooLarge: isTooLargeError(cause),
-      });
-    } finally {
-      this.#writes.delete(write);
-    }
     // When the consumer was lost meanwhile, the broker redelivers the original beside the copy.
-    return this.#replacing.delete(delivery) ? this.#finish(received) : "expired";
+    return written ? this.#finish(entry.handle.received) : "expired";
   }
 }

@@ -1,28 +1,21 @@
 /**
- * The transport on Apache Pulsar: it ties publishing, subscriptions and the HTTP interface together.
+ * The driver for Apache Pulsar. It ties publishing, subscriptions and the HTTP interface together.
  *
  * @module
  */
 
 import {
-  cannotOpen,
+  type Book,
   type Capabilities,
+  defineTransport,
   type Delivery,
-  type DiagnoseOptions,
-  type Finding,
+  type Driver,
+  type DriverAdmin,
   firstOf,
-  notOpen,
-  type Outgoing,
   type Peeked,
   type PeekOptions,
-  type PublishOutcome,
   type QueueSize,
-  refuseDelays,
-  type SettlementPolicy,
-  type SignalOptions,
   sleep,
-  type SubscribeOptions,
-  type Subscription,
   type Transport,
   type TransportContext,
 } from "@bq/core/transport";
@@ -39,7 +32,7 @@ import { type PulsarOptions, type ResolvedOptions, resolveOptions } from "./opti
 import { isShared, pulsarPolicy } from "./policy.ts";
 import { Publisher } from "./publisher.ts";
 import { cursorOf } from "./reader.ts";
-import { PulsarSubscription } from "./subscription.ts";
+import { type Arrival, PulsarSource } from "./subscription.ts";
 import { Topic } from "./topics.ts";
 
 /** The transport made by {@linkcode pulsar}: it can look at and count its queues. */
@@ -77,7 +70,26 @@ export interface PulsarTransport extends Transport {
  * ```
  */
 export function pulsar(options: string | PulsarOptions = {}): PulsarTransport {
-  return new OnPulsar(resolveOptions(typeof options === "string" ? { url: options } : options));
+  const resolved = resolveOptions(typeof options === "string" ? { url: options } : options);
+  const driver: Driver<Open, Arrival> = {
+    name: "pulsar",
+    title: "Pulsar",
+    capabilities: capabilitiesOf(resolved),
+    policy: pulsarPolicy({ subscriptionType: resolved.subscriptionType }),
+    checkName: (queue) => void Topic.of(queue, resolved),
+    open: (context, { signal, closed }) => connect(resolved, context, signal, closed),
+    publish({ publisher, natives }, queue, messages, signal) {
+      const written = messages.map((one) => toMessage(one, one.from && natives.get(one.from)));
+      return publisher.publish(queue, written, signal);
+    },
+    listen,
+    admin: adminOf(resolved),
+    async close({ publisher, own, connections: { context } }, signal) {
+      await publisher.close(signal);
+      await closeClient(own, context);
+    },
+  };
+  return defineTransport(driver) as PulsarTransport;
 }
 
 /** Longest wait for the close of a native client, in milliseconds. */
@@ -88,183 +100,116 @@ interface Open {
   readonly connections: Connections;
   readonly publisher: Publisher;
   readonly admin: Admin;
+  /** The client of a `pulsar://` URL. */
+  readonly own: OwnClient | undefined;
+  /** The native message of each delivery, for a publish that continues it. */
+  readonly natives: WeakMap<Delivery, PulsarReceived>;
+  /** By queue. With it a later subscription skips what an earlier one has settled of a batch. */
+  readonly settledMembers: Map<string, SettledMembers>;
+  readonly closed: AbortSignal;
 }
 
-class OnPulsar implements PulsarTransport {
-  readonly name: string = "pulsar";
-  readonly capabilities: Capabilities;
-  readonly policy: SettlementPolicy;
-  readonly #options: ResolvedOptions;
-  readonly #subscriptions: Set<PulsarSubscription> = new Set();
-  readonly #natives: WeakMap<Delivery, PulsarReceived> = new WeakMap();
-  /** By queue. With it a later subscription skips what an earlier one has settled of a batch. */
-  readonly #settledMembers: Map<string, SettledMembers> = new Map();
-  readonly #closing: AbortController = new AbortController();
-  /** The client of a `pulsar://` URL. It outlives a failed `open`. */
-  #own: { readonly client: OwnClient; readonly context: TransportContext } | undefined;
-  #opening = false;
-  #open: Open | undefined;
+function capabilitiesOf({ subscriptionType, adminUrl }: ResolvedOptions): Capabilities {
+  return Object.freeze({
+    headers: true,
+    publishDelay: Object.freeze(
+      isShared(subscriptionType) ? { kind: "native" } : {
+        kind: "none",
+        why: `a subscription of type ${subscriptionType} delays nothing, Shared and KeyShared do ` +
+          "(option 'subscriptionType')",
+      },
+    ),
+    order: subscriptionType === "Shared" ? "none" : "key",
+    keys: true,
+    nativeCount: true,
+    versionGate: true,
+    leases: false,
+    peek: adminUrl !== undefined,
+    size: adminUrl !== undefined,
+  });
+}
 
-  constructor(options: ResolvedOptions) {
-    const { subscriptionType } = options;
-    const delays = isShared(subscriptionType);
-    this.#options = options;
-    this.policy = pulsarPolicy({ subscriptionType });
-    this.capabilities = Object.freeze({
-      headers: true,
-      publishDelay: Object.freeze(
-        delays ? { kind: "native" } : {
-          kind: "none",
-          why:
-            `a subscription of type ${subscriptionType} delays nothing, Shared and KeyShared do ` +
-            "(option 'subscriptionType')",
-        },
-      ),
-      order: subscriptionType === "Shared" ? "none" : "key",
-      keys: true,
-      nativeCount: true,
-      versionGate: true,
-      leases: false,
-      peek: options.adminUrl !== undefined,
-      size: options.adminUrl !== undefined,
-    });
+async function connect(
+  options: ResolvedOptions,
+  context: TransportContext,
+  signal: AbortSignal,
+  closed: AbortSignal,
+): Promise<Open> {
+  const admin = new Admin(options, context.clock, closed);
+  const own = options.serviceUrl === undefined ? undefined : await loadClient(options, signal);
+  const client = own ?? options.client;
+  const adapter = client === undefined
+    ? new WebSocketAdapter(options, context, admin)
+    : new NativeAdapter(client, admin, context.clock);
+  const connections = new Connections(adapter, options, context);
+  try {
+    await connections.probe(signal);
+  } catch (error) {
+    await closeClient(own, context);
+    throw error;
   }
+  context.emit({ type: "connected" });
+  const publisher = new Publisher(connections, admin, closed);
+  return {
+    connections,
+    publisher,
+    admin,
+    own,
+    closed,
+    natives: new WeakMap(),
+    settledMembers: new Map(),
+  };
+}
 
-  async open(context: TransportContext, options: SignalOptions = {}): Promise<void> {
-    const closing = this.#closing.signal;
-    if (closing.aborted || this.#opening || this.#open !== undefined) {
-      throw cannotOpen("Pulsar", closing.aborted);
+async function closeClient(own: OwnClient | undefined, { clock }: TransportContext): Promise<void> {
+  if (own !== undefined) await sleep(clock, CLIENT_CLOSE_TIMEOUT_MS, own.close());
+}
+
+async function listen(open: Open, book: Book<Arrival>): Promise<PulsarSource> {
+  const { connections: { options, context }, publisher, admin } = open;
+  const topic = Topic.of(book.queue, options);
+  const countReady = async (): Promise<number> => (await admin.size(topic)).ready;
+  const settledMembers = open.settledMembers.get(book.queue) ?? new Map();
+  open.settledMembers.set(book.queue, settledMembers);
+  publisher.subscribes(book.queue);
+  const size = book.options.snapshot ? await countReady() : Infinity;
+  const source = new PulsarSource(book, { ...open, settledMembers, size, countReady });
+  try {
+    await source.open();
+    for (const { message } of await admin.retentionFaults(topic)) {
+      context.emit({ type: "warning", code: "retention", message });
     }
-    options.signal?.throwIfAborted();
-    this.#opening = true;
-    const { signal, end } = firstOf([options.signal, closing]);
-    const admin = new Admin(this.#options, context.clock, closing);
-    let connections: Connections;
-    try {
-      if (this.#options.serviceUrl !== undefined) {
-        this.#own ??= { client: await loadClient(this.#options, signal), context };
-      }
-      const client = this.#own?.client ?? this.#options.client;
-      const adapter = client === undefined
-        ? new WebSocketAdapter(this.#options, context, admin)
-        : new NativeAdapter(client, admin, context.clock);
-      connections = new Connections(adapter, this.#options, context);
-      await connections.probe(signal);
-    } finally {
-      this.#opening = false;
-      end();
-    }
-    this.#open = { connections, publisher: new Publisher(connections, admin), admin };
-    context.emit({ type: "connected" });
-  }
-
-  async publish(
-    queue: string,
-    messages: readonly Outgoing[],
-    options: SignalOptions = {},
-  ): Promise<readonly PublishOutcome[]> {
-    const { publisher } = this.#opened(`publish to '${queue}'`);
-    refuseDelays(queue, messages, this.capabilities.publishDelay);
-    options.signal?.throwIfAborted();
-    const written = messages.map((message) =>
-      toMessage(message, message.from && this.#natives.get(message.from))
-    );
-    return await publisher.publish(queue, written, options.signal);
-  }
-
-  async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
-    const doing = `subscribe to '${queue}'`;
-    const { connections, publisher, admin } = this.#opened(doing);
-    const topic = Topic.of(queue, this.#options);
-    const countReady = async (): Promise<number> => (await admin.size(topic)).ready;
-    const settledMembers = this.#settledMembers.get(queue) ?? new Map();
-    this.#settledMembers.set(queue, settledMembers);
-    publisher.subscribes(queue);
-    const subscription: PulsarSubscription = new PulsarSubscription({
-      queue,
-      connections,
-      publisher,
-      options,
-      maxDeliveries: options.snapshot ? await countReady() : Infinity,
-      countReady,
-      natives: this.#natives,
-      settledMembers,
-      onClose: () => this.#subscriptions.delete(subscription),
-    });
-    this.#subscriptions.add(subscription);
-    try {
-      await subscription.open();
-      for (const { message } of await admin.retentionFaults(topic)) {
-        connections.context.emit({ type: "warning", code: "retention", message });
-      }
-      // The transport may have been closed meanwhile.
-      this.#opened(doing);
-      return subscription;
-    } catch (error) {
-      await subscription.close();
-      if (statusOf(error) === CONFLICT) await this.#refuseOtherType(doing, admin, topic);
-      throw error;
-    }
-  }
-
-  async *peek(queue: string, { max = 100, after }: PeekOptions = {}): AsyncIterable<Peeked> {
-    const { admin } = this.#opened(`peek at '${queue}'`);
-    const from = after === undefined ? undefined : cursorOf(queue, after);
-    yield* admin.peek(Topic.of(queue, this.#options), max, from);
-  }
-
-  async *queues({ signal }: SignalOptions = {}): AsyncIterable<string> {
-    const { admin } = this.#opened("list the queues");
-    const { prefix } = this.#options;
-    for (const name of (await firstOf(admin.topics(), signal)).names) {
-      const local = name.slice(name.lastIndexOf("/") + 1);
-      // The broker's own topics begin with two underscores.
-      if (local.startsWith(prefix) && local !== prefix && !local.startsWith("__")) {
-        yield local.slice(prefix.length);
-      }
-    }
-  }
-
-  async diagnose(given: DiagnoseOptions): Promise<readonly Finding[]> {
-    const { admin, connections: { context: { clock } } } = this.#opened("check the topics");
-    return await diagnose(
-      { admin, options: this.#options, clock, closing: this.#closing.signal },
-      given,
-    );
-  }
-
-  async size(queue: string): Promise<QueueSize> {
-    return await this.#opened(`count '${queue}'`).admin.size(Topic.of(queue, this.#options));
-  }
-
-  async close(options: SignalOptions = {}): Promise<void> {
-    this.#closing.abort();
-    // The subscriptions close first, because their last writes need the publisher.
-    await Promise.all([...this.#subscriptions].map((one) => one.close(options)));
-    await this.#open?.publisher.close(options.signal);
-    const own = this.#own;
-    this.#own = undefined;
-    if (own === undefined) return;
-    const closed = firstOf(own.client.close().catch(() => {}), options.signal, () => {});
-    await sleep(own.context.clock, CLIENT_CLOSE_TIMEOUT_MS, closed);
-  }
-
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.close();
-  }
-
-  #opened(doing: string): Open {
-    if (this.#open !== undefined && !this.#closing.signal.aborted) return this.#open;
-    throw notOpen(doing, "Pulsar", this.#closing.signal.aborted);
-  }
-
-  /** A second Exclusive worker waits for its turn, but a conflict of types is a configuration error. */
-  async #refuseOtherType(doing: string, admin: Admin, topic: Topic): Promise<void> {
-    const { subscription, subscriptionType } = this.#options;
+    return source;
+  } catch (error) {
+    await source.close();
+    if (statusOf(error) !== CONFLICT) throw error;
+    // A second Exclusive worker waits for its turn, but a conflict of types is a configuration error.
     const active = await admin.activeType(topic).catch(() => undefined);
-    if (active === undefined || active === subscriptionType) return;
-    const why = `consumers of type ${active} use the subscription '${subscription}', ` +
-      `and the option 'subscriptionType' is ${subscriptionType}`;
-    throw connectionError(doing, new Error(why), true);
+    if (active === undefined || active === options.subscriptionType) throw error;
+    const why = `consumers of type ${active} use the subscription '${options.subscription}', ` +
+      `and the option 'subscriptionType' is ${options.subscriptionType}`;
+    throw connectionError(`subscribe to '${book.queue}'`, new Error(why), true);
   }
+}
+
+function adminOf(options: ResolvedOptions): DriverAdmin<Open> {
+  return {
+    size: ({ admin }, queue) => admin.size(Topic.of(queue, options)),
+    peek({ admin }, queue, { max = 100, after }) {
+      const from = after === undefined ? undefined : cursorOf(queue, after);
+      return admin.peek(Topic.of(queue, options), max, from);
+    },
+    async *queues({ admin }, signal) {
+      const { prefix } = options;
+      for (const name of (await firstOf(admin.topics(), signal)).names) {
+        const local = name.slice(name.lastIndexOf("/") + 1);
+        // The broker's own topics begin with two underscores.
+        if (local.startsWith(prefix) && local !== prefix && !local.startsWith("__")) {
+          yield local.slice(prefix.length);
+        }
+      }
+    },
+    diagnose: ({ admin, connections: { context: { clock } }, closed }, given) =>
+      diagnose({ admin, options, clock, closing: closed }, given),
+  };
 }

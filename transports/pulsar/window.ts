@@ -15,12 +15,6 @@ interface Waiter {
   fail(error: Error): void;
 }
 
-/** A message that was delivered and is not settled. */
-interface Unsettled {
-  readonly received: PulsarReceived;
-  readonly delivery: Delivery;
-}
-
 /**
  * Who keeps the order of a key. With `window` a key has at most one unsettled delivery, and with `subscriber` any
  * number.
@@ -33,7 +27,7 @@ export class ReceiveWindow {
   readonly #keeper: OrderKeeper;
   readonly #deliver: (received: PulsarReceived) => Delivery;
   /** The unsettled messages of each key, the oldest first. */
-  readonly #unsettled: Map<string | undefined, Unsettled[]> = new Map();
+  readonly #unsettled: Map<string | undefined, PulsarReceived[]> = new Map();
   /** Keys whose messages were taken back, and are not delivered yet. */
   readonly #paused: Set<string | undefined> = new Set();
   #messages: PulsarReceived[] = [];
@@ -68,13 +62,15 @@ export class ReceiveWindow {
    * Puts a delivered message and the later ones of its key back in their place, and pauses the key.
    *
    * @param again The message as it is delivered the next time.
-   * @returns The deliveries of the later messages.
+   * @returns The later messages.
    */
-  takeBack(received: PulsarReceived, again: PulsarReceived = received): readonly Delivery[] {
-    const later = this.#remove(received, Infinity).slice(1);
-    this.#messages = [again, ...later.map((one) => one.received), ...this.#messages];
+  takeBack(received: PulsarReceived, again: PulsarReceived = received): readonly PulsarReceived[] {
+    const [first, ...later] = this.#remove(received, Infinity);
+    // It may have gone back with an earlier one already.
+    if (first === undefined) return [];
+    this.#messages = [again, ...later, ...this.#messages];
     this.#paused.add(received.key);
-    return later.map((one) => one.delivery);
+    return later;
   }
 
   /** Delivers the messages of a paused key again. */
@@ -95,11 +91,10 @@ export class ReceiveWindow {
     const taken: Delivery[] = [];
     this.#messages = this.#messages.filter((received) => {
       if (taken.length >= max || !this.#isFree(received.key)) return true;
-      const delivery = this.#deliver(received);
       const line = this.#unsettled.get(received.key) ?? [];
-      line.push({ received, delivery });
+      line.push(received);
       this.#unsettled.set(received.key, line);
-      taken.push(delivery);
+      taken.push(this.#deliver(received));
       return false;
     });
     return taken;
@@ -136,9 +131,9 @@ export class ReceiveWindow {
   }
 
   /** Removes `count` unsettled messages of a key, beginning with `first`. */
-  #remove(first: PulsarReceived, count: number): readonly Unsettled[] {
+  #remove(first: PulsarReceived, count: number): readonly PulsarReceived[] {
     const line = this.#unsettled.get(first.key) ?? [];
-    const at = line.findIndex(({ received }) => received === first);
+    const at = line.indexOf(first);
     const removed = at < 0 ? [] : line.splice(at, count);
     if (line.length === 0) this.#unsettled.delete(first.key);
     return removed;

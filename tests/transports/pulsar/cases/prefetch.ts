@@ -109,7 +109,7 @@ for (const subscriptionType of ORDERED) {
     const [a1, b1, a2, a3] = await take(subscription, 4);
     assert.deepEqual([a1!.key, b1!.key, a1!.orderingUnit], ["a", "b", a3!.orderingUnit]);
     const [returned] = subscription.settle([{ delivery: a1!, settlement: { kind: "return" } }]);
-    assert.deepEqual(lost, [a2, a3]);
+    assert.deepEqual(lost, [a3, a2]);
     assert.equal(await returned, "settled");
     assert.equal(await settleOne(subscription, a2!, { kind: "ack" }), "expired");
     const again = await take(subscription, 3);

@@ -62,7 +62,7 @@ function mayOverflow(text: string): boolean {
 }
 
 /** Returns true when a text has enough digits in a row to overflow without a long exponent. */
-export function hasManyDigits(text: string): boolean {
+function hasManyDigits(text: string): boolean {
   // A run of that many digits cannot hide between two probes.
   for (let at = FINITE_DIGITS - 1; at < text.length; at += FINITE_DIGITS) {
     if (!isDigit(text.charCodeAt(at))) continue;

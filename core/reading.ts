@@ -5,18 +5,11 @@
  */
 
 import { MAX_NESTING } from "./contract.ts";
-import { type Cut, cutOf, parseAround } from "./cut.ts";
+import { cutOf, parseAround } from "./cut.ts";
 import type { JsonObject } from "./envelope.ts";
 import { fold, type Folded, isObject } from "./fold.ts";
 import { illTyped, lastMember, layoutOf } from "./layout.ts";
-import {
-  hasManyDigits,
-  holdsLongInteger,
-  mayHoldLongInteger,
-  overflows,
-  parseExactly,
-} from "./numbers.ts";
-import { isPlain, READ_BEHIND } from "./prescan.ts";
+import { holdsLongInteger, mayHoldLongInteger, overflows, parseExactly } from "./numbers.ts";
 import {
   type Frame,
   frameOfText,
@@ -209,8 +202,7 @@ export function validateQuickly(
   const cut = frame ?? cutOf(text);
   if (cut === null) return null;
   const slice = text.slice(cut.dataStart, text.length - cut.dataTail);
-  const plain = isPlainData(body, cut, slice);
-  if (!plain && (nestsTooDeep(slice, DATA_NESTING) || overflows(slice))) return null;
+  if (nestsTooDeep(slice, DATA_NESTING) || overflows(slice)) return null;
   // Outside of its data a canonical envelope has neither escapes nor numbers of any length.
   if (wide && (frame ? splitsPair(slice) : beyondCjson(text) !== null)) return null;
   const parse = bigint && mayHoldLongInteger(body) ? parseExactly : JSON.parse;
@@ -224,17 +216,6 @@ export function validateQuickly(
     // A frame does not see members between `data` and `meta`.
     return frame && validateQuickly(body, text, null, { bigint, wide });
   }
-}
-
-/** Returns true when one pass over the bytes shows that `data` is neither too deep nor overflows. */
-function isPlainData(
-  body: Uint8Array | string,
-  { dataStart, dataTail }: Cut,
-  slice: string,
-): boolean {
-  // The offsets count characters, so in bytes they include at least all of `data`.
-  return body instanceof Uint8Array && dataTail >= READ_BEHIND &&
-    isPlain(body, dataStart, body.length - dataTail, DATA_NESTING) && !hasManyDigits(slice);
 }
 
 /** The exact path: it validates a body of any shape, and names the cause. */

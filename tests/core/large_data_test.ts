@@ -1,12 +1,11 @@
 /**
- * The quick pass over a large `data` never changes the result of a validation.
+ * A large `data` is validated whole: one deep or infinite value anywhere in it decides.
  *
  * @module
  */
 
 import assert from "node:assert/strict";
 import { readEnvelope } from "@bq/core/codec";
-import { isPlain } from "../../core/prescan.ts";
 import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
 import { canonical } from "./documents.ts";
@@ -39,9 +38,3 @@ for (const [status, values] of Object.entries(VALUES)) {
     }
   });
 }
-
-test("the pass accepts records of words and numbers, up to the limit of containers", () => {
-  const records = bytes(`[${'{"title":"the 5 trees","price":12.5},'.repeat(200)}0]        `);
-  assert.equal(isPlain(records, 0, records.length - 8, 201), true);
-  assert.equal(isPlain(records, 0, records.length - 8, 200), false);
-});

@@ -8,21 +8,6 @@
 /** One argument of a command. */
 export type RedisArgument = string | Uint8Array;
 
-/** Bytes that are made when a command is encoded, so that a body is copied only once. */
-export interface LazyBytes {
-  readonly length: number;
-  /** Writes all bytes into `target`, from `offset` on. */
-  writeTo(target: Uint8Array, offset: number): void;
-}
-
-/** One argument of a command inside the transport. */
-export type CommandArgument = RedisArgument | LazyBytes;
-
-/** Returns true when the bytes of an argument are still to be made. */
-export function isLazy(argument: CommandArgument): argument is LazyBytes {
-  return typeof argument !== "string" && !ArrayBuffer.isView(argument);
-}
-
 /** The reply to a command. Strings are bytes; a status such as `OK` may be a string. */
 export type RedisReply =
   | Uint8Array
@@ -107,17 +92,17 @@ export interface ScriptCall {
   /** Every key it touches; the first one routes the call in a cluster. */
   readonly keys: readonly string[];
   /** Its arguments. */
-  readonly args: readonly CommandArgument[];
+  readonly args: readonly RedisArgument[];
 }
 
 /** Returns the `EVALSHA` command of a script call. */
-export function commandOf({ script, keys, args }: ScriptCall): CommandArgument[] {
+export function commandOf({ script, keys, args }: ScriptCall): RedisArgument[] {
   return ["EVALSHA", script.sha, `${keys.length}`, ...keys, ...args];
 }
 
 /** A plain command with its key. */
 export interface PlainCommand {
-  readonly command: readonly CommandArgument[];
+  readonly command: readonly RedisArgument[];
   readonly key: string;
 }
 

@@ -18,8 +18,8 @@ import {
 import {
   type ClientFactory,
   type Command,
-  type CommandArgument,
   commandOf,
+  type RedisArgument,
   type RedisClient,
   type RedisReply,
   replyText,
@@ -180,7 +180,7 @@ export class BrokerConnection {
    * @param script The source for an `EVALSHA`, in case the server does not know it. Contract: R9.
    * @throws {UnsentError} when the server did not get the command.
    */
-  call(args: readonly CommandArgument[], key?: string, script?: Script): Promise<RedisReply> {
+  call(args: readonly RedisArgument[], key?: string, script?: Script): Promise<RedisReply> {
     if (!this.up) return Promise.reject(this.unsent());
     const client = this.#supervised.current!;
     const reply = callClient(client, args, key);

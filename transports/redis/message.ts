@@ -12,7 +12,6 @@ import {
   NO_HEADERS,
   sanitizeHeaders,
 } from "@bq/core/transport";
-import type { LazyBytes } from "./client.ts";
 
 /** The parts of a list element. */
 export interface Unframed {
@@ -100,38 +99,6 @@ function containsMark(bytes: Uint8Array): boolean {
 
 const ZERO = 0x30;
 const NINE = 0x39;
-
-/** A member that is a body with its attempts raised by one. */
-export class RaisedMember implements LazyBytes {
-  readonly length: number;
-  readonly #body: Uint8Array;
-
-  /** @param body It ends in `"attempts":N}`, as {@linkcode lowered} gave it. */
-  constructor(body: Uint8Array) {
-    this.#body = body;
-    this.length = body.length + (allNines(body) ? 1 : 0);
-  }
-
-  writeTo(target: Uint8Array, offset: number): void {
-    target.set(this.#body, offset);
-    const brace = offset + this.#body.length - 1;
-    let digit = brace - 1;
-    for (; target[digit] === NINE; digit--) target[digit] = ZERO;
-    if (this.length === this.#body.length) target[digit]!++;
-    else {
-      // 99 becomes 100.
-      target[digit + 1] = ZERO + 1;
-      target[brace + 1] = target[brace]!;
-      target[brace] = ZERO;
-    }
-  }
-}
-
-function allNines(body: Uint8Array): boolean {
-  let at = body.length - 2;
-  while (body[at] === NINE) at--;
-  return !isDigit(body[at]);
-}
 
 /**
  * Lowers the attempts at the end of a member by one, in place if the length stays the same.

@@ -9,7 +9,6 @@ import { systemClock } from "@bq/core/codec";
 import { legacyKeys, redis, type RedisOptions, type RedisTransport, zsetKeys } from "@bq/redis";
 import { QueueFixture } from "../../fixtures/queue_fixture.ts";
 import { bytes, latin, latinText } from "../../fixtures/bytes.ts";
-import { eager } from "../../../transports/redis/clients/ioredis.ts";
 import { legacyLayout } from "../../../transports/redis/layouts/legacy.ts";
 import { zsetLayout } from "../../../transports/redis/layouts/zset.ts";
 import { RespClient } from "../../fixtures/brokers/mod.ts";
@@ -136,7 +135,7 @@ export class Fixture extends QueueFixture {
         ? zsetLayout({ ...common, prefix, reserve: "splice" })
         : legacyLayout({ ...common, processingSuffix, bytes: randomBytes }))
         .queue(this.queue).work(0, [], this.now * 1_000);
-    await this.server.call("EVAL", script.source, keys.length, ...keys, ...args.map(eager));
+    await this.server.call("EVAL", script.source, keys.length, ...keys, ...args);
   }
 
   /** Writes the keys. */

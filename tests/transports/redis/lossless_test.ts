@@ -12,7 +12,7 @@ import { recorder, settleOne } from "@bq/core/testing";
 import { redis, type RedisTransport, zsetKeys } from "@bq/redis";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { bytes, latinText } from "../../fixtures/bytes.ts";
-import { lowered, RaisedMember } from "../../../transports/redis/message.ts";
+import { lowered } from "../../../transports/redis/message.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { Fixture, utf8 } from "./fixture.ts";
@@ -29,17 +29,9 @@ const attempts = fc.oneof(
   fc.integer({ min: 0, max: 999_999_999_999_998 }),
 );
 
-test("a member lowered by one, then raised by one, is the member again", () => {
+test("a lowered member is the body with one attempt less", () => {
   fc.assert(fc.property(attempts, (count) => {
-    const member = ending(count + 1);
-    const body = lowered(bytes(member));
-    assert.equal(latinText(body), ending(count));
-    const raised = new RaisedMember(body);
-    assert.equal(raised.length, member.length);
-    const command = bytes("9".repeat(member.length + 5));
-    raised.writeTo(command, 3);
-    assert.equal(latinText(command), `999${member}99`);
-    assert.equal(latinText(body), ending(count), "the body stays as it is");
+    assert.equal(latinText(lowered(bytes(ending(count + 1)))), ending(count));
   }));
 });
 

@@ -5,9 +5,9 @@
  */
 
 import { BabelQueueError } from "@bq/core/transport";
-import type { CommandArgument, RedisClient, RedisReply } from "../client.ts";
+import type { RedisArgument, RedisClient, RedisReply } from "../client.ts";
 import { denoRedisClient, type DenoRedisLike } from "./deno_redis.ts";
-import { eager, ioredisClient, type IoredisLike, OwnIoredis } from "./ioredis.ts";
+import { ioredisClient, type IoredisLike } from "./ioredis.ts";
 import { nodeRedisClient, type NodeRedisLike } from "./node_redis.ts";
 
 /** A client that `redis({ client })` takes. */
@@ -46,11 +46,11 @@ function refuse(why: string): never {
 /** Sends a command. A user's client may throw; this function always rejects instead. */
 export function callClient(
   client: RedisClient,
-  args: readonly CommandArgument[],
+  args: readonly RedisArgument[],
   key: string | undefined,
 ): Promise<RedisReply> {
   try {
-    return client instanceof OwnIoredis ? client.call(args) : client.call(args.map(eager), key);
+    return client.call(args, key);
   } catch (error) {
     return Promise.reject(error);
   }

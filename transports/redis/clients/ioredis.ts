@@ -7,17 +7,14 @@
 import { askCredentials, type CredentialsOption, importClient } from "@bq/core/transport";
 import type { RedisOptions } from "ioredis";
 import { Buffer } from "node:buffer";
-import { tracingChannel } from "node:diagnostics_channel";
-import {
-  type ClientFactory,
-  type CommandArgument,
-  type ConnectionListener,
-  isLazy,
-  type RedisArgument,
-  type RedisClient,
-  type RedisReply,
+import type {
+  ClientFactory,
+  ConnectionListener,
+  RedisArgument,
+  RedisClient,
+  RedisReply,
 } from "../client.ts";
-import { CommandEncoder } from "./resp.ts";
+import { hideCommand, isCluster, keyPrefixOf } from "../internals.ts";
 
 /**
  * The part of `ioredis`, `iovalkey` and their `Cluster` that the transport uses. It is structural,
@@ -82,7 +79,7 @@ const BLOCKING = {
  * @returns The adapted client.
  */
 export function ioredisClient(client: IoredisLike): RedisClient {
-  return client.isCluster === true ? new Ioredis(client) : new SingleServer(client);
+  return isCluster(client) ? new Ioredis(client) : new SingleServer(client);
 }
 
 class Ioredis implements RedisClient {
@@ -91,15 +88,13 @@ class Ioredis implements RedisClient {
   protected readonly failed = (error: unknown): void => {
     // A cluster wraps the reason, such as a wrong password, in an error about its slots.
     this.#lastError = (error as { lastNodeError?: Error }).lastNodeError ?? error as Error;
-    // ioredis puts the refused login into its error, and a log of the cause would show the password.
-    const { command } = this.#lastError as { command?: { args?: unknown } };
-    if (command?.args !== undefined) command.args = [];
+    hideCommand(this.#lastError);
   };
   #lastError: Error | undefined;
 
   constructor(client: IoredisLike) {
     this.client = client;
-    this.cluster = client.isCluster === true;
+    this.cluster = isCluster(client);
   }
 
   get connected(): boolean {
@@ -111,8 +106,7 @@ class Ioredis implements RedisClient {
   }
 
   get keyPrefix(): string {
-    const { options } = this.client as Partial<NativeClient>;
-    return options?.keyPrefix ?? "";
+    return keyPrefixOf(this.client);
   }
 
   masters(): Promise<readonly RedisClient[]> {
@@ -223,14 +217,6 @@ export function writable(argument: RedisArgument): RedisArgument {
     : Buffer.from(argument.buffer, argument.byteOffset, argument.byteLength);
 }
 
-/** Makes the bytes of a lazy argument, for a client that encodes commands itself. */
-export function eager(argument: CommandArgument): RedisArgument {
-  if (!isLazy(argument)) return argument;
-  const bytes = Buffer.allocUnsafe(argument.length);
-  argument.writeTo(bytes, 0);
-  return bytes;
-}
-
 /** Time-out of a connect, and of a reply from a cluster node, in milliseconds. */
 const SOCKET_TIMEOUT_MS = 10_000;
 
@@ -241,7 +227,7 @@ const SOCKET_TIMEOUT_MS = 10_000;
 export async function ioredisFactory(
   { server, cluster, clientOptions, credentials }: IoredisSetup,
 ): Promise<ClientFactory> {
-  const { Cluster, Command, Redis } = await importClient("ioredis", () => import("ioredis"), "6.0");
+  const { Cluster, Redis } = await importClient("ioredis", () => import("ioredis"), "6.0");
   const never = (): null => null;
   const common: RedisOptions = {
     connectTimeout: SOCKET_TIMEOUT_MS,
@@ -277,7 +263,7 @@ export async function ioredisFactory(
       } as never);
     // Without a listener ioredis prints every error.
     client.on("error", () => {});
-    return new OwnIoredis(client as never, Command as never);
+    return new Ioredis(client as never);
   };
 }
 
@@ -288,72 +274,4 @@ function sharedBy([{ username, password, tls } = {}]: readonly ServerOptions[]):
 
 function defined(options: object): object {
   return Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
-}
-
-/** The part of a command of ioredis that the transport uses. */
-interface NativeCommand {
-  args: CommandArgument[];
-  /** True when ioredis must not trace the command again. */
-  isTraced: boolean;
-  /** Encodes the command. ioredis writes the result to the socket. */
-  toWritable(): Uint8Array | string;
-}
-
-type NativeCommandClass = new (name: string) => NativeCommand;
-
-interface NativeClient extends IoredisLike {
-  readonly options: { readonly keyPrefix?: string };
-  sendCommand(command: NativeCommand): Promise<RedisReply>;
-}
-
-/**
- * A client that the transport made. It builds and encodes its commands itself.
- * Bench: "zset, 1 handler" gains 16 % on Deno and 11 % on Bun.
- */
-export class OwnIoredis extends Ioredis {
-  readonly #Command: NativeCommandClass;
-  readonly #channels: readonly { readonly hasSubscribers: boolean }[];
-  readonly #encoder: CommandEncoder = new CommandEncoder();
-  /** The next script call. It is made while the server works. */
-  #next: NativeCommand | undefined;
-
-  constructor(client: NativeClient, Command: NativeCommandClass) {
-    super(client);
-    this.#Command = Command;
-    const { start, end, asyncStart, asyncEnd, error } = tracingChannel("ioredis:command");
-    this.#channels = [start, end, asyncStart, asyncEnd, error];
-  }
-
-  override call(args: readonly CommandArgument[]): Promise<RedisReply> {
-    const client = this.client as NativeClient;
-    // Only ioredis knows which arguments are keys, and how to show them to a tracer.
-    if (client.options.keyPrefix || this.#channels.some((channel) => channel.hasSubscribers)) {
-      return super.call(args.map(eager));
-    }
-    const isScript = args[0] === "EVALSHA";
-    const command = (isScript && this.#next) ||
-      new this.#Command((args[0] as string).toLowerCase());
-    this.#next = undefined;
-    command.args = args.slice(1);
-    for (let at = 1; at < args.length; at++) {
-      const argument = args[at];
-      if (argument instanceof Uint8Array) command.args[at - 1] = writable(argument);
-    }
-    command.toWritable = () => this.#encoder.encode(args);
-    // On Bun ioredis cannot see that no tracer listens, and converts every argument to a string.
-    command.isTraced = true;
-    const reply = client.sendCommand(command);
-    // A queued command is written later, and a tracer may listen by then.
-    command.isTraced = false;
-    if (isScript) this.#next = new this.#Command("evalsha");
-    return reply.then((value) => {
-      // V8 keeps a command of ioredis until a full collection, so it must not keep the bodies.
-      // Bench: `redrive.bench.ts`, on Deno 20 MB less.
-      args = command.args = [];
-      if (!Array.isArray(value)) return value;
-      const copy = value.slice();
-      value.fill(null);
-      return copy;
-    });
-  }
 }

@@ -62,8 +62,7 @@ export class HttpConnection implements PublishConnection {
     const args = "script" in command
       ? ["EVAL", command.script.source, `${command.keys.length}`, ...command.keys, ...command.args]
       : command.command;
-    // Only settles have lazy arguments, and this connection only publishes.
-    const body = JSON.stringify((args as readonly RedisArgument[]).map(argumentText));
+    const body = JSON.stringify(args.map(argumentText));
     return await withTimeout(
       REQUEST_TIMEOUT_MS,
       this.#context.clock,

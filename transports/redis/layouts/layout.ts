@@ -15,8 +15,6 @@ import type {
 import {
   bytesOf,
   type Command,
-  type CommandArgument,
-  type LazyBytes,
   type PlainCommand,
   type RedisArgument,
   type RedisReply,
@@ -34,7 +32,7 @@ export interface Reserved {
   /** End of the lease, in Unix milliseconds; Infinity without a lease. */
   readonly endsAtMs: number;
   /** The member. */
-  readonly member: Uint8Array | LazyBytes;
+  readonly member: Uint8Array;
 }
 
 /** One settle as the script takes it. */
@@ -173,11 +171,25 @@ export function readWork(reply: RedisReply): WorkReply {
   return { settles, problem: replyText(parts[1]), kinds, bodies, errors };
 }
 
+/**
+ * Copies the values of a reply into one buffer, which is faster than a buffer for each.
+ *
+ * @param room Free bytes at the start of each copy.
+ */
+export function copiesOf(values: readonly Uint8Array[], room: number = 0): Uint8Array[] {
+  const all = new Uint8Array(values.reduce((sum, { length }) => sum + room + length, 0));
+  let end = 0;
+  return values.map((value) => {
+    all.set(value, end + room);
+    return all.subarray(end, end += room + value.length);
+  });
+}
+
 /** Appends settles to the arguments of a script: their kinds in one string, then the arguments of each. */
 export function appendSettles(
-  args: CommandArgument[],
+  args: RedisArgument[],
   parts: readonly SettlePart[],
-): CommandArgument[] {
+): RedisArgument[] {
   args.push(parts.reduce((kinds, { kind }) => kinds + kind, ""));
   for (const { reserved, rest } of parts) {
     args.push(reserved.member);

@@ -21,6 +21,7 @@ import { frame, unframe } from "../message.ts";
 import { redisPolicy } from "../policy.ts";
 import {
   appendSettles,
+  copiesOf,
   type Layout,
   type LayoutOptions,
   MAX_BATCH_BYTES,
@@ -118,8 +119,8 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
         args: appendSettles(head, settles),
         reserved(stored) {
           pool.giveBack(tokens.slice(stored.length));
-          return stored.map((raw, index) =>
-            reservedOf(name, raw, tokens[index]!, deadline * 1_000)
+          return copiesOf(stored, 2 * TOKEN_BYTES + 1).map((member, index) =>
+            reservedOf(name, member, tokens[index]!, deadline * 1_000)
           );
         },
       };
@@ -160,22 +161,19 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
   };
 }
 
-/** A reservation whose member is a token and the stored element, frame included. Contract: R67, R82. */
-function reservedOf(queue: string, stored: Uint8Array, token: string, endsAtMs: number): Reserved {
-  const { body, headers } = unframe(stored);
+const COLON = 0x3a;
+
+/**
+ * Makes a reservation, whose member is `token:element`. Contract: R67, R82.
+ *
+ * @param member The stored element, frame included, behind room for the token and its colon.
+ */
+function reservedOf(queue: string, member: Uint8Array, token: string, endsAtMs: number): Reserved {
+  for (let at = 0; at < token.length; at++) member[at] = token.charCodeAt(at);
+  member[token.length] = COLON;
+  const { body, headers } = unframe(member.subarray(token.length + 1));
   const lease = endsAtMs < Infinity ? { leaseUntilMs: endsAtMs } : {};
-  return {
-    delivery: { queue, body, headers, counting: NOT_COUNTED, ...lease },
-    endsAtMs,
-    member: {
-      length: token.length + 1 + stored.length,
-      writeTo(target, offset): void {
-        for (let i = 0; i < token.length; i++) target[offset + i] = token.charCodeAt(i);
-        target[offset + token.length] = 0x3a;
-        target.set(stored, offset + token.length + 1);
-      },
-    },
-  };
+  return { delivery: { queue, body, headers, counting: NOT_COUNTED, ...lease }, endsAtMs, member };
 }
 
 /** Number of random bytes in a token. Contract: R66. */

@@ -7,10 +7,11 @@
 import { type Capabilities, type Counting, type Delivery, NO_HEADERS } from "@bq/core/transport";
 import type { Command } from "../client.ts";
 import { EXTEND, ZSET_DEAD_LETTER, ZSET_PUSH, ZSET_REQUEUE, ZSET_WORK } from "../lua/scripts.ts";
-import { lowered, RaisedMember } from "../message.ts";
+import { lowered } from "../message.ts";
 import { redisPolicy } from "../policy.ts";
 import {
   appendSettles,
+  copiesOf,
   delayedScore,
   isDelayed,
   type Layout,
@@ -181,16 +182,13 @@ function reservedOf(
       ? { queue, body, headers: NO_HEADERS, counting: NOT_COUNTED, leaseUntilMs: endsAtMs }
       : { queue, body, headers: NO_HEADERS, counting: NOT_COUNTED };
   const jobs: Reserved[] = [];
+  const copies = copiesOf(bodies);
   let next = 0;
   for (const kind of kinds) {
-    const first = bodies[next++]!;
-    if (kind === "s") {
-      const body = lowered(first);
-      jobs.push({ delivery: deliveryOf(body), endsAtMs, member: new RaisedMember(body) });
-      continue;
-    }
-    const member = kind === "c" ? bodies[next++]! : first;
-    const body = new Uint8Array(first);
+    // `s`: the reply has only the member, whose count is raised. `c`: it has the job, and then the member.
+    const body = kind === "s" ? lowered(copies[next]!) : copies[next]!;
+    if (kind === "c") next++;
+    const member = bodies[next++]!;
     const delivery = kind === "p" ? { ...deliveryOf(body), undecodable: true } : deliveryOf(body);
     jobs.push({ delivery, endsAtMs, member });
   }

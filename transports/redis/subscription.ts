@@ -149,9 +149,9 @@ export class RedisSource implements Source<Lease> {
     return this.#settler.settle(lease, { kind: "return" });
   }
 
-  stop(): void {
+  stop(): void | Promise<void> {
     this.#idle.end();
-    this.#blockingWait?.cancel();
+    return this.#blockingWait?.cancel();
   }
 
   /** Calls are still open only when the deadline of the close has passed. */

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { sleep } from "@bq/core/transport";
 import { BlockingConnection, type BlockingSetup, timeoutSeconds } from "./blocking_connection.ts";
 import { commandOf, type RedisClient, type RedisReply } from "./client.ts";
 import { callClient } from "./clients/adapt.ts";
@@ -39,9 +40,8 @@ export interface TokenWaitSetup extends BlockingSetup {
 export class TokenWait {
   readonly #setup: TokenWaitSetup;
   readonly #blocking: BlockingConnection;
-  #waiting = false;
-  /** Set by `cancel`, and aborted when the wait has ended. */
-  #cancelled: AbortController | undefined;
+  /** The blocking command that is under way. */
+  #blocked: Promise<readonly Reserved[] | undefined> | undefined;
 
   constructor(setup: TokenWaitSetup) {
     this.#setup = setup;
@@ -65,18 +65,26 @@ export class TokenWait {
     }
     const client = this.#blocking.current;
     if (client === undefined || leftMs <= 0 || signal.aborted) return [];
-    this.#waiting = true;
-    const jobs = await this.#blocking.result(this.#block(client, leftMs, max));
-    this.#waiting = false;
-    this.#cancelled?.abort();
+    this.#blocked = this.#blocking.result(this.#block(client, leftMs, max));
+    const jobs = await this.#blocked;
+    this.#blocked = undefined;
     return jobs ?? [];
   }
 
-  /** Ends the blocking command when receiving stops. The wait still returns the jobs that it reserved. */
-  cancel(): void {
-    if (!this.#waiting || this.#cancelled !== undefined) return;
-    this.#cancelled = new AbortController();
-    void this.#wake(this.#cancelled.signal);
+  /**
+   * Ends the blocking command when receiving stops. It uses the wake key, because closing the connection could lose a
+   * reply with jobs. It disconnects only when that does not help.
+   */
+  async cancel(): Promise<void> {
+    const { connection, key, wakeKey, reserve, context: { clock } } = this.#setup;
+    const blocked = this.#blocked;
+    if (blocked !== undefined && reserve !== undefined) {
+      const woken = connection.call(["RPUSH", wakeKey, "1"], key);
+      void connection.call(["EXPIRE", wakeKey, WAKE_KEY_SECONDS], key).catch(() => {});
+      // A wake that fails ends this wait too.
+      await sleep(clock, CANCEL_TIMEOUT_MS, Promise.race([blocked, woken.then(() => blocked)]));
+    }
+    if (this.#blocked !== undefined) this.close();
   }
 
   /** Disconnects. Jobs whose reply is on its way may stay reserved until their lease ends. */
@@ -107,21 +115,6 @@ export class TokenWait {
     }
     if (jobs.length === 0 && waited.status === "rejected") throw waited.reason;
     return jobs;
-  }
-
-  /** Ends BLPOP through the wake key. Closing the connection could lose a reply with jobs. */
-  async #wake(over: AbortSignal): Promise<void> {
-    const { connection, key, wakeKey, reserve, context: { clock } } = this.#setup;
-    if (reserve !== undefined) {
-      const woken = connection.call(["RPUSH", wakeKey, "1"], key);
-      void connection.call(["EXPIRE", wakeKey, WAKE_KEY_SECONDS], key).catch(() => {});
-      const sent = await Promise.race([
-        woken.then(() => true, () => false),
-        clock.sleep(CANCEL_TIMEOUT_MS, over).then(() => false),
-      ]);
-      if (sent) await clock.sleep(CANCEL_TIMEOUT_MS, over);
-    }
-    if (!over.aborted) this.close();
   }
 }
 

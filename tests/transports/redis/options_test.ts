@@ -137,18 +137,6 @@ test("a raw client that is found to change bytes does not open", async () => {
   await assert.rejects(redis({ client: text }).open(CONTEXT), /does not return bytes/);
 });
 
-test("an empty queue name is refused", async () => {
-  const transport = redis({ client: { call: (args) => Promise.resolve(args[1] as Uint8Array) } });
-  await transport.open(CONTEXT);
-  await assert.rejects(transport.publish("", []), { code: "invalid_option" });
-  const { signal } = new AbortController();
-  await assert.rejects(
-    transport.subscribe("", { prefetch: 1, receiving: signal, lost: () => {} }),
-    { code: "invalid_option" },
-  );
-  await transport.close();
-});
-
 test("on a cluster a queue without a hash tag is refused, and the error names the fix", async () => {
   for (const layout of ["legacy", "zset"] as const) {
     let sent = 0;

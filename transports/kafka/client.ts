@@ -183,6 +183,8 @@ export interface WriteOptions {
 
 /** The surface of a Kafka client that the transport uses. */
 export interface KafkaClient {
+  /** What a user must know of this client. The transport emits it as the warning `setting` when it opens. */
+  readonly warning?: string;
   /** Connects and waits for a broker's answer. After a failure the transport calls it again, as a probe. */
   connect(): Promise<void>;
   /**

@@ -29,6 +29,7 @@ import { connect as connectPlain, isIP, type Socket } from "node:net";
 import { connect as connectTls } from "node:tls";
 import type { KafkaClient, KafkajsLike } from "./client.ts";
 import { kafkajsClient } from "./clients/kafkajs/client.ts";
+import { aroundLogins } from "./clients/kafkajs/internals.ts";
 import { loadKafkajs } from "./clients/kafkajs/load.ts";
 import { connectionError } from "./errors.ts";
 import type { ResolvedBroker, SaslMechanism } from "./options.ts";
@@ -78,10 +79,9 @@ export class BrokerConnection {
   ): Promise<BrokerConnection> {
     const { client, credentials, unusedLogin = {} } = options;
     warnOfTwoLogins(credentials, unusedLogin, context);
-    return new BrokerConnection(
-      client === undefined ? await ownClient(options) : adapted(client),
-      context,
-    );
+    const made = client === undefined ? await ownClient(options) : adapted(client);
+    if (made.warning) context.emit({ type: "warning", code: "setting", message: made.warning });
+    return new BrokerConnection(made, context);
   }
 
   private constructor(client: KafkaClient, context: ConnectionContext) {
@@ -228,37 +228,22 @@ async function ownClient(
   return client;
 }
 
-/** Makes the login of one socket. */
-type Provider = (socket: unknown) => { authenticate(): Promise<void> };
-
-/**
- * The option `sasl` of kafkajs, with fresh credentials for each login. kafkajs has no hook for that. It stores
- * the provider of its mechanism in this object, and that provider reads user and password from here.
- */
+/** The option `sasl` of kafkajs, with fresh credentials for each login. */
 class Login {
   readonly mechanism: SaslMechanism;
   username: string | undefined;
   password: string | undefined;
   readonly oauthBearerProvider = (): { value: string | undefined } => ({ value: this.password });
   readonly #credentials: CredentialsOption;
-  #provider: Provider | undefined;
   #wasAccepted = false;
 
   constructor(mechanism: SaslMechanism, credentials: CredentialsOption) {
     this.mechanism = mechanism;
     this.#credentials = credentials;
+    aroundLogins(this, (authenticate) => this.#logIn(authenticate));
   }
 
-  get authenticationProvider(): Provider | undefined {
-    const provider = this.#provider;
-    return provider && ((socket) => ({ authenticate: () => this.#logIn(provider, socket) }));
-  }
-
-  set authenticationProvider(provider: Provider | undefined) {
-    this.#provider = provider;
-  }
-
-  async #logIn(provider: Provider, socket: unknown): Promise<void> {
+  async #logIn(authenticate: () => Promise<void>): Promise<void> {
     let unavailable: unknown;
     try {
       ({ username: this.username, password: this.password } = await this.#ask());
@@ -268,7 +253,7 @@ class Login {
       unavailable = error;
     }
     try {
-      await provider(socket).authenticate();
+      await authenticate();
       this.#wasAccepted = true;
     } catch (error) {
       if (!this.#wasAccepted || typeof this.#credentials !== "function") throw error;

@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { COMPRESSIONS, loadCodecs } from "../../../transports/kafka/records/codecs.ts";
-import { registerCodecs } from "../../../transports/kafka/clients/kafkajs/fetch.ts";
+import { registerCodecs } from "../../../transports/kafka/clients/kafkajs/load.ts";
 import { outcomeOf } from "../../../transports/kafka/publisher.ts";
 import { kafka } from "@bq/kafka";
 import type { OutgoingRecord } from "../../../transports/kafka/client.ts";

@@ -10,9 +10,9 @@ import { type KafkaClient, kafkajsClient, type KafkaOptions, platformaticClient 
 import type { Admin } from "kafkajs";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import {
-  type KafkajsCluster,
+  type InnerCluster,
   withClusters,
-} from "../../../transports/kafka/clients/kafkajs/cluster.ts";
+} from "../../../transports/kafka/clients/kafkajs/internals.ts";
 import { LEADERLESS, murmur2 } from "../../../transports/kafka/partitions.ts";
 import {
   absentKafka,
@@ -85,7 +85,7 @@ interface ProduceRequest {
 
 /** A client whose first write to a partition meets the fault. */
 function clientWith(fault: Fault): KafkaClient {
-  const made = (cluster: KafkajsCluster): void => {
+  const made = (cluster: InnerCluster): void => {
     const { createBroker } = cluster.brokerPool;
     const partitionsOf = cluster.findTopicPartitionMetadata.bind(cluster);
     cluster.findTopicPartitionMetadata = (topic) =>

@@ -8,9 +8,9 @@ import assert from "node:assert/strict";
 import { kafkajsClient, type KafkajsLike } from "@bq/kafka";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import {
-  type KafkajsCluster,
+  type InnerCluster,
   withClusters,
-} from "../../../transports/kafka/clients/kafkajs/cluster.ts";
+} from "../../../transports/kafka/clients/kafkajs/internals.ts";
 import { publishRecord } from "../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
@@ -69,7 +69,7 @@ test("kafkajs is asked for an idempotent producer, for all replicas, and once fo
 });
 
 /** The broker writes the first batch, answers that it is not the leader, and has no leader for a moment. */
-function loseLeaderOnce(cluster: KafkajsCluster): void {
+function loseLeaderOnce(cluster: InnerCluster): void {
   const { createBroker } = cluster.brokerPool;
   const partitionsOf = cluster.findTopicPartitionMetadata.bind(cluster);
   let writes = 0;
@@ -98,7 +98,7 @@ test(
     withGroupFixture(broker(), {}, async (group) => {
       const topic = await group.newQueue(1);
       let producers = 0;
-      const made = (cluster: KafkajsCluster): void => {
+      const made = (cluster: InnerCluster): void => {
         if (++producers === 1) loseLeaderOnce(cluster);
       };
       const client = kafkajsClient(withClusters(group.fixture.kafka, { made }));

@@ -24,18 +24,26 @@ import { decodeSubscription } from "../../groups/assignment.ts";
 import { LEADERLESS, Partitioner } from "../../partitions.ts";
 import { COMPRESSIONS } from "../../records/codecs.ts";
 import { AdminPool, partitionsOf, RETRY } from "./admin.ts";
-import { clusterMaker, type KafkajsCluster, type PartitionMetadata } from "./cluster.ts";
+import type { PartitionMetadata } from "./cluster.ts";
 import { KafkajsMember } from "./consumer.ts";
-import { kafkajsReader, registerCodecs } from "./fetch.ts";
+import {
+  hasInternals,
+  type InnerCluster,
+  knownPartitions,
+  makeCluster,
+  UNTESTED,
+} from "./internals.ts";
+import { registerCodecs } from "./load.ts";
 import { byTopic, unanswered, type Written } from "./produce.ts";
+import { kafkajsReader } from "./reader.ts";
 import { Session } from "./session.ts";
 
 /** The client's number for records as they are. */
 const NO_COMPRESSION = 0;
 /** Number of the resource type "topic". */
 const TOPIC = 2;
-/** Age at which a producer asks for the partitions of its topics again: new ones are written to then. */
-export const METADATA_MAX_AGE_MS = 30_000;
+/** A cluster asks for the partitions of its topics again every 30 s, and new ones are used from then on. */
+const CLUSTER = { allowAutoTopicCreation: false, metadataMaxAge: 30_000 };
 
 /** Options of {@linkcode kafkajsClient}. */
 export interface KafkajsOptions {
@@ -63,7 +71,7 @@ export function kafkajsClient(kafka: KafkajsLike, options: KafkajsOptions = {}):
 interface Writer {
   readonly producer: KafkajsProducer;
   /** Its cluster, where that can be reached. */
-  readonly cluster: KafkajsCluster | undefined;
+  readonly cluster: InnerCluster | undefined;
   readonly connected: Promise<void>;
   sending: number;
   retired: boolean;
@@ -73,11 +81,12 @@ class Kafkajs implements KafkaClient {
   readonly #kafka: KafkajsLike;
   /** Opens a reader without a group, where the client is built as expected. */
   readonly reader?: () => Promise<KafkaReader>;
+  readonly warning?: string;
   /** The `Kafka` that makes the producers. */
   #publisher!: KafkajsLike;
   #session!: Session;
   /** Cluster of the last producer. */
-  #made: KafkajsCluster | undefined;
+  #made: InnerCluster | undefined;
   readonly #idempotent: boolean;
   readonly #partitioner: Partitioner = new Partitioner();
   readonly #admins: AdminPool;
@@ -95,7 +104,8 @@ class Kafkajs implements KafkaClient {
     this.#idempotent = idempotent;
     this.#admins = new AdminPool(kafka);
     this.#begin();
-    if (clusterMaker(kafka) !== undefined) this.reader = () => this.#read();
+    if (hasInternals(kafka)) this.reader = () => this.#read();
+    else this.warning = UNTESTED;
   }
 
   async connect(): Promise<void> {
@@ -137,22 +147,18 @@ class Kafkajs implements KafkaClient {
 
   async #read(): Promise<KafkaReader> {
     if (this.#closed) throw closedError("read from Kafka", "the client is closed");
-    const kafka = this.#session.kafka(this.#kafka, { skipLeaderless: true });
-    const cluster = clusterMaker(kafka)!({
-      allowAutoTopicCreation: false,
-      metadataMaxAge: METADATA_MAX_AGE_MS,
-    });
-    return await kafkajsReader(cluster);
+    return await kafkajsReader((hooks) =>
+      makeCluster(this.#session.kafka(this.#kafka, hooks), CLUSTER)
+    );
   }
 
   async topics(): Promise<readonly string[]> {
     if (this.#closed) throw closedError("list the topics", "the client is closed");
-    const make = clusterMaker(this.#session.kafka(this.#kafka, { allTopics: true }));
-    if (make === undefined) {
+    if (!hasInternals(this.#kafka)) {
       const { topics } = await this.#admins.askFresh((admin) => admin.fetchTopicMetadata());
       return topics.map(({ name }) => name);
     }
-    const cluster = make({ allowAutoTopicCreation: false, metadataMaxAge: METADATA_MAX_AGE_MS });
+    const cluster = makeCluster(this.#session.kafka(this.#kafka, { allTopics: true }), CLUSTER);
     try {
       await cluster.connect();
       return (await cluster.metadata()).topicMetadata.map(({ topic }) => topic);
@@ -301,15 +307,13 @@ class Kafkajs implements KafkaClient {
 
   /** Records by the node that leads their partition; `left` takes those that no node does. */
   async #shares(
-    cluster: KafkajsCluster,
+    cluster: InnerCluster,
     topic: string,
     all: readonly Written[],
     left: Map<OutgoingRecord, unknown>,
   ): Promise<(readonly Written[])[]> {
     for (let look = 1;; look++) {
-      const known = cluster.brokerPool.metadata === null
-        ? []
-        : cluster.findTopicPartitionMetadata(topic);
+      const known = knownPartitions(cluster, topic);
       const leaders = new Set(known.map(({ leader }) => leader));
       if (leaders.size < 2 && !leaders.has(LEADERLESS)) return [all];
       const shares = new Map<number, Written[]>();
@@ -376,8 +380,7 @@ class Kafkajs implements KafkaClient {
     const tried = new WeakSet<KafkajsMessage>();
     const producer = this.#publisher.producer({
       idempotent: this.#idempotent,
-      allowAutoTopicCreation: false,
-      metadataMaxAge: METADATA_MAX_AGE_MS,
+      ...CLUSTER,
       retry: this.#session.retry(),
       createPartitioner: () => ({ topic, message, partitionMetadata }: Place) => {
         const mayBeWritten = tried.has(message);

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { sleep } from "@bq/core/transport";
+import { firstOf, sleep, withTimeout } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import type {
   ConsumerSetup,
@@ -36,8 +36,8 @@ import {
 } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
 import { type KafkajsCluster, leaderlessOf, type TopicMetadata } from "./cluster.ts";
-import { Session } from "./session.ts";
-import { readFetches, registerCodecs } from "./fetch.ts";
+import type { Session } from "./session.ts";
+import { registerCodecs } from "./load.ts";
 
 /**
  * Time that a batch may keep the client from fetching before its partition is paused instead, in
@@ -72,15 +72,12 @@ export class KafkajsMember implements KafkaConsumer {
    * @param setup Group, topics and callbacks.
    * @param session Ends its connections.
    */
-  constructor(kafka: KafkajsLike, setup: ConsumerSetup, session: Session = new Session()) {
+  constructor(kafka: KafkajsLike, setup: ConsumerSetup, session: Session) {
     this.#setup = setup;
     const hooked = session.kafka(kafka, {
-      made: (cluster) => {
-        // At each join a member clears the offsets of its group, also those of a member on another topic.
-        cluster.committedOffsetsByGroup = new Map();
-        readFetches(cluster, (from, raw) => this.#read(from, raw), (error) => this.#refused(error));
-        if (setup.events.joining) beforeJoin(cluster, setup.events.joining);
-      },
+      read: (from, raw) => this.#read(from, raw),
+      fetchFailed: (error) => this.#refused(error),
+      joining: setup.events.joining,
       refreshed: (topics) => this.#looked(topics),
       skipLeaderless: true,
     });
@@ -222,17 +219,10 @@ export class KafkajsMember implements KafkaConsumer {
     const full = events.records({ topic, partition }, records, BigInt(lastOffset) + 1n);
     resolveOffset(lastOffset);
     if (full === undefined) return;
-    let room = false;
-    const waited = new AbortController();
-    const end = (): void => waited.abort();
-    void full.then(() => {
-      room = true;
-      end();
-    });
-    this.#ended.signal.addEventListener("abort", end, { once: true });
-    await clock.sleep(Math.max(GRACE_MS, Math.min(records.length, maxWaitMs)), waited.signal);
-    this.#ended.signal.removeEventListener("abort", end);
-    if (!room && !this.#over) this.#pause({ topic, partition }, full);
+    const graceMs = Math.max(GRACE_MS, Math.min(records.length, maxWaitMs));
+    const room = (over: AbortSignal) => firstOf(full.then(() => true), over, () => false);
+    const hasRoom = await withTimeout(graceMs, clock, this.#ended.signal, room);
+    if (!hasRoom && !this.#over) this.#pause({ topic, partition }, full);
   }
 
   #read(from: PartitionOffset, raw: RawRecords): FetchedRecords {
@@ -262,19 +252,6 @@ export class KafkajsMember implements KafkaConsumer {
       if (!this.#over) this.#consumer.resume([selection(key)]);
     });
   }
-}
-
-/** Lets every request to join wait for `joining`. */
-function beforeJoin(cluster: object, joining: () => Promise<void>): void {
-  type Coordinator = { joinGroup(request: unknown): Promise<unknown> };
-  const finder = cluster as { findGroupCoordinator(group: unknown): Promise<Coordinator> };
-  finder.findGroupCoordinator = async (group) => {
-    const find = (Object.getPrototypeOf(cluster) as typeof finder).findGroupCoordinator;
-    const broker = await find.call(cluster, group);
-    const { joinGroup } = Object.getPrototypeOf(broker) as Coordinator;
-    broker.joinGroup = (request) => joining().then(() => joinGroup.call(broker, request));
-    return broker;
-  };
 }
 
 function selection(key: string): { topic: string; partitions: number[] } {
@@ -378,13 +355,11 @@ async function faultOf({ consumer, setup, over }: LivenessCheck): Promise<string
   const limitMs = Math.max(sessionTimeoutMs, rebalanceTimeoutMs) + SILENCE_MS;
   const ended = new AbortController();
   let fault: string | undefined;
-  const end = (why?: string): void => {
+  const end = (why: string): void => {
     fault ??= why;
     ended.abort();
   };
-  const stop = (): void => end();
-  over.addEventListener("abort", stop, { once: true });
-  if (over.aborted) stop();
+  const watching = firstOf([over, ended.signal]);
 
   /** Since it was a member last, or was on its way to be: in steps, and when that was. */
   let silent = 0;
@@ -417,13 +392,14 @@ async function faultOf({ consumer, setup, over }: LivenessCheck): Promise<string
   const listening = Object.entries(signs).map(([name, sign]) =>
     consumer.on(name, ({ payload }) => sign(payload as Partial<Payload>))
   );
-  while (!ended.signal.aborted) {
-    await clock.sleep(limitMs / STEPS, ended.signal);
+  for (;;) {
+    await clock.sleep(limitMs / STEPS, watching.signal);
+    if (watching.signal.aborted) break;
     silent++;
     for (const [broker, steps] of fetching) fetching.set(broker, steps + 1);
     if (Math.max(silent, ...fetching.values()) > STEPS) end(`the client hangs for ${limitMs} ms`);
   }
   for (const endListening of listening) endListening();
-  over.removeEventListener("abort", stop);
+  watching.end();
   return fault;
 }

@@ -4,16 +4,18 @@
  * @module
  */
 
-import { firstOf, systemClock } from "@bq/core/transport";
+import { systemClock } from "@bq/core/transport";
 import type { KafkajsLike } from "../../client.ts";
 import {
   type ClusterHooks,
-  type KafkajsBroker,
-  type KafkajsCluster,
+  connectUntil,
+  destroy,
+  type InnerCluster,
   type Retried,
+  setRetries,
   userRetry,
   withClusters,
-} from "./cluster.ts";
+} from "./internals.ts";
 
 /** Retry options of the client; waits are short, since nothing can cancel one under way. */
 interface RetryOptions {
@@ -43,7 +45,7 @@ const OF_THE_PROGRAM: ReadonlySet<string> = new Set([
 /** The clusters between a connect and a close. It ends their retries, whose timers would keep the process alive. */
 export class Session {
   readonly #over: AbortController = new AbortController();
-  readonly #open: Set<KafkajsCluster> = new Set();
+  readonly #open: Set<InnerCluster> = new Set();
 
   /** True when it has ended. */
   get over(): boolean {
@@ -71,8 +73,8 @@ export class Session {
     return withClusters(kafka, {
       ...hooks,
       made: (cluster) => {
-        cluster.retry = this.retry(options);
-        cluster.retrier = cluster.brokerPool.retrier = (work) => this.#tried(work, options);
+        setRetries(cluster, this.retry(options), (work) => this.#tried(work, options));
+        connectUntil(cluster, this.#over.signal);
         this.#follow(cluster);
         hooks.made?.(cluster);
       },
@@ -82,28 +84,11 @@ export class Session {
   /** Ends every connection, with whatever waits on it, and every wait. */
   end(): void {
     this.#over.abort();
-    for (const { brokerPool: { brokers, seedBroker } } of this.#open) {
-      for (const broker of Object.values(brokers)) destroy(broker);
-      if (seedBroker !== undefined) destroy(seedBroker);
-    }
+    for (const cluster of this.#open) destroy(cluster);
   }
 
-  #follow(cluster: KafkajsCluster): void {
-    const { connect, disconnect, brokerPool } = cluster;
-    const { createBroker } = brokerPool;
-    brokerPool.createBroker = (options) => {
-      if (this.over) throw new ClosedError();
-      const broker = createBroker(options);
-      const connectBroker = broker.connect.bind(broker);
-      broker.connect = () =>
-        firstOf(connectBroker(), this.#over.signal, () => {
-          destroy(broker);
-          // A login whose connection broke can keep the lock for ever.
-          broker.lock?.release();
-          throw new ClosedError();
-        });
-      return broker;
-    };
+  #follow(cluster: InnerCluster): void {
+    const { connect, disconnect } = cluster;
     cluster.connect = () => {
       this.#open.add(cluster);
       return connect.call(cluster);
@@ -153,25 +138,7 @@ class GivenUpError extends Error {
   }
 }
 
-/** The error of a call that is under way at the end. */
-class ClosedError extends Error {
-  readonly retriable: boolean = false;
-
-  constructor() {
-    super("the client is closed");
-  }
-}
-
 function isRetriable(error: unknown): boolean {
   const { retriable, name } = error as { readonly retriable?: boolean; readonly name: string };
   return retriable !== false && !OF_THE_PROGRAM.has(name);
-}
-
-/** A client on it would connect again, and wait for a broker that does not answer. */
-function destroy({ connectionPool }: KafkajsBroker): void {
-  for (const connection of connectionPool?.pool ?? []) {
-    connection.connect = () => Promise.reject(new ClosedError());
-    // kafkajs cleans up a socket only after an error.
-    connection.socket?.destroy(new ClosedError());
-  }
 }

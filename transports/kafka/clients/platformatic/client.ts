@@ -4,13 +4,7 @@
  * @module
  */
 
-import {
-  closedError,
-  firstOf,
-  importClient,
-  type SignalOptions,
-  type TlsOptions,
-} from "@bq/core/transport";
+import { closedError, firstOf, type SignalOptions, type TlsOptions } from "@bq/core/transport";
 import type { Admin, Producer } from "@platformatic/kafka";
 import { Buffer } from "node:buffer";
 import type {
@@ -30,9 +24,10 @@ import { EARLIEST, LATEST, PlatformaticMember } from "./consumer.ts";
 import {
   Clients,
   fetchRaw,
-  type PlatformaticModule,
+  load,
   platformaticReader,
   withLeaderless,
+  writtenPlaces,
 } from "./internals.ts";
 
 /** Options of `@platformatic/kafka`, handed on as they are; for instance `sasl`, `tls`, `connectTimeout`. */
@@ -162,7 +157,7 @@ class Platformatic implements KafkaClient {
   }
 
   consumer(setup: ConsumerSetup): KafkaConsumer {
-    return new PlatformaticMember(load, this.#common(), setup, this.#clients);
+    return new PlatformaticMember(this.#common(), setup, this.#clients);
   }
 
   async reader(): Promise<KafkaReader> {
@@ -336,20 +331,6 @@ interface Placed {
   readonly messages: readonly { readonly topic: string; readonly partition: number }[];
   readonly records: readonly OutgoingRecord[];
   readonly left: ReadonlyMap<OutgoingRecord, unknown>;
-}
-
-/** The partitions of a batch that were written although others were not. */
-function writtenPlaces(error: unknown): ReadonlySet<string> {
-  const { produced } = error as {
-    readonly produced?: {
-      readonly offsets?: readonly { readonly topic: string; readonly partition: number }[];
-    };
-  };
-  return new Set((produced?.offsets ?? []).map(keyOf));
-}
-
-function load(): Promise<PlatformaticModule> {
-  return importClient("@platformatic/kafka", () => import("@platformatic/kafka"), "2.12");
 }
 
 function buffer(bytes: Uint8Array | string | null): Buffer | null {

@@ -18,13 +18,7 @@ import { range } from "../../groups/assignment.ts";
 import { keyOf, LEADERLESS } from "../../partitions.ts";
 import { BatchReader, LOOK_INTERVAL_MS, type RawRecords } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
-import {
-  Clients,
-  destroy,
-  fetchRaw,
-  type PlatformaticModule,
-  withLeaderless,
-} from "./internals.ts";
+import { type Clients, destroy, fetchRaw, load, withLeaderless } from "./internals.ts";
 
 /** Wait before what failed is tried again, in milliseconds. */
 const RETRY_INTERVAL_MS = 200;
@@ -57,7 +51,6 @@ interface JoinEvent {
 
 /** A member of a group, on `@platformatic/kafka`: joins and heartbeats are the client's, fetches are made here. */
 export class PlatformaticMember implements KafkaConsumer {
-  readonly #load: () => Promise<PlatformaticModule>;
   readonly #common: Record<string, unknown>;
   readonly #setup: ConsumerSetup;
   readonly #clients: Clients;
@@ -75,29 +68,26 @@ export class PlatformaticMember implements KafkaConsumer {
   #woken: AbortController | undefined;
   /** Nodes that are asked for records. */
   readonly #asked: Map<number, Promise<void>> = new Map();
-  /** Number of partitions of each topic at the last look. */
-  readonly #counts: Map<string, number> = new Map();
+  /** The id and the number of partitions of each topic at the last look. */
+  readonly #seen: Map<string, { readonly id: string; readonly count: number }> = new Map();
 
   /**
-   * @param load Imports the client.
    * @param common Options of the client.
    * @param setup Group, topics and callbacks.
    * @param clients Takes what it works with.
    */
   constructor(
-    load: () => Promise<PlatformaticModule>,
     common: Record<string, unknown>,
     setup: ConsumerSetup,
-    clients: Clients = new Clients(),
+    clients: Clients,
   ) {
     this.#clients = clients;
-    this.#load = load;
     this.#common = common;
     this.#setup = setup;
   }
 
   async start(): Promise<void> {
-    const module = await this.#load();
+    const module = await load();
     this.#reader = new BatchReader(this.#setup, await loadCodecs());
     const { groupId, topics } = this.#setup;
     // The client's own way to try again would commit as whatever member it is by then.
@@ -228,14 +218,26 @@ export class PlatformaticMember implements KafkaConsumer {
     const { topics, events } = this.#setup;
     const metadata = await this.#fetcher!.metadata({ topics: [...topics] });
     for (const topic of topics) {
-      const { partitions = [] } = metadata.topics.get(topic) ?? {};
+      const { id = "", partitions = [] } = metadata.topics.get(topic) ?? {};
       const leaderless = [...partitions.keys()].filter((n) => partitions[n]?.leader === LEADERLESS);
       events.looked?.(topic, leaderless);
-      const before = this.#counts.get(topic) ?? partitions.length;
-      this.#counts.set(topic, partitions.length);
-      if (partitions.length > before) void this.#grown();
+      if (partitions.length === 0) continue;
+      const now = { id, count: partitions.length };
+      const before = this.#seen.get(topic) ?? now;
+      this.#seen.set(topic, now);
+      if (now.id !== before.id) this.#recreated(topic);
+      if (now.count > before.count) void this.#grown();
     }
     return metadata;
+  }
+
+  /** A topic with another id has a new log. It is read from its start, even if it is longer than the old one. */
+  #recreated(topic: string): void {
+    // The answers that are under way are about the old log.
+    this.#generation++;
+    for (const place of this.#places.values()) {
+      if (place.topic === topic && place.offset !== undefined) place.offset = EARLIEST;
+    }
   }
 
   /** The group shares new partitions when it is joined again. */
@@ -251,7 +253,7 @@ export class PlatformaticMember implements KafkaConsumer {
    */
   async #locate(metadata: Metadata): Promise<void> {
     const fresh = [...this.#places.values()].filter((place) =>
-      (this.#unsure || place.offset === undefined) && leaderOf(metadata, place) !== undefined
+      (this.#unsure || !isLocated(place)) && leaderOf(metadata, place) !== undefined
     );
     if (fresh.length === 0) return;
     const member = this.#member!;
@@ -269,6 +271,9 @@ export class PlatformaticMember implements KafkaConsumer {
       const known = place.offset ?? committed.get(topic)?.[partition] ?? -1n;
       const first = low.get(topic)?.[partition] ?? 0n;
       const there = known >= first && known <= (high.get(topic)?.[partition] ?? known);
+      if (!there && place.offset !== undefined) {
+        this.#setup.events.outOfRange?.({ topic, partition });
+      }
       place.offset = there ? known : first;
     }
     this.#unsure = false;
@@ -281,9 +286,7 @@ export class PlatformaticMember implements KafkaConsumer {
     const { clock, maxWaitMs } = this.#setup;
     const byNode = new Map<number, Place[]>();
     for (const place of this.#places.values()) {
-      const leader = place.full || place.offset === undefined
-        ? undefined
-        : leaderOf(metadata, place);
+      const leader = place.full || !isLocated(place) ? undefined : leaderOf(metadata, place);
       if (leader === undefined || this.#asked.has(leader)) continue;
       byNode.set(leader, [...byNode.get(leader) ?? [], place]);
     }
@@ -385,6 +388,10 @@ interface Metadata {
     string,
     { readonly id: string; readonly partitions: readonly { readonly leader: number }[] }
   >;
+}
+
+function isLocated({ offset }: Place): boolean {
+  return offset !== undefined && offset !== EARLIEST;
 }
 
 /** The node that leads a partition; undefined where none does. */

@@ -1,17 +1,46 @@
 /**
- * Access to `@platformatic/kafka` below its public interface. The client fails a whole fetch for one
+ * Every member of `@platformatic/kafka` that its makers do not document. The client fails a whole fetch for one
  * unreadable batch, delivers records of aborted transactions, fails on a partition without a leader, and
  * keeps sockets to a silent broker. The hooks here correct that, mostly through its symbol `kGetApi`.
  *
  * @module
  */
 
+import { ConnectionError, importClient } from "@bq/core/transport";
 import type { Consumer, Reader } from "@platformatic/kafka";
 import type { Buffer } from "node:buffer";
 import type { KafkaReader, PartitionOffset, ReadRecords } from "../../client.ts";
 import { NoLeaderError } from "../../errors.ts";
+import { keyOf } from "../../partitions.ts";
 import { type RawRecords, readBatches, splitFetch } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
+
+/** The versions that are tested. */
+const VERSIONS = "2.12";
+
+/** The module of the client. */
+export type PlatformaticModule = typeof import("@platformatic/kafka");
+
+/** Imports the client, and checks that it has the members that are used here. */
+export async function load(): Promise<PlatformaticModule> {
+  const name = "@platformatic/kafka";
+  return assertInternals(await importClient(name, () => import("@platformatic/kafka"), VERSIONS));
+}
+
+/**
+ * Returns a module that has the members that are used here.
+ *
+ * @throws {ConnectionError} `fatal` for any other one, because it would deliver aborted records.
+ */
+export function assertInternals(module: PlatformaticModule): PlatformaticModule {
+  const client = module.Consumer?.prototype ?? {};
+  const members = [client[module.kGetApi], module.Reader?.from];
+  if ("connections" in client && members.every((one) => typeof one === "function")) return module;
+  throw new ConnectionError(
+    `Cannot use this version of @platformatic/kafka: it is not built as ${VERSIONS}, which is supported`,
+    { fatal: true },
+  );
+}
 
 type Parse = (correlationId: number, apiKey: number, apiVersion: number, reader: Reader) => unknown;
 
@@ -46,10 +75,7 @@ interface Answer {
  */
 export function fetchRaw(consumer: Consumer, module: PlatformaticModule): void {
   const finding = consumer as unknown as Record<symbol, Find>;
-  const find = finding[module.kGetApi];
-  if (typeof find !== "function") {
-    throw new Error("Cannot read with this version of @platformatic/kafka: it has no kGetApi");
-  }
+  const find = finding[module.kGetApi]!;
   finding[module.kGetApi] = (name, done) =>
     find.call(consumer, name, (error, api) => {
       if (error !== null || name !== "Fetch") return done(error, api);
@@ -157,9 +183,8 @@ const OF_A_PARTITION = /^\/topics\/\d+\/partitions\/\d+$/;
  */
 export function withLeaderless<C extends object>(module: PlatformaticModule, client: C): C {
   const { kGetApi } = module;
-  const own = client as { [kGetApi]?: (name: string, callback: Callback) => void };
-  const given = own[kGetApi]?.bind(client);
-  if (given === undefined) return client;
+  const own = client as { [kGetApi]: (name: string, callback: Callback) => void };
+  const given = own[kGetApi]!.bind(client);
   own[kGetApi] = (name, callback) => {
     if (name !== "Metadata") return given(name, callback);
     given(name, (error, api) => callback(error, error ? undefined : tolerant(api as MetadataApi)));
@@ -193,8 +218,15 @@ function leaderlessAnswer(error: unknown): unknown {
   return harmless ? response : undefined;
 }
 
-/** The module, imported when it is needed first. */
-export type PlatformaticModule = typeof import("@platformatic/kafka");
+/** The partitions of a batch that were written although others were not. */
+export function writtenPlaces(error: unknown): ReadonlySet<string> {
+  const { produced } = error as {
+    readonly produced?: {
+      readonly offsets?: readonly { readonly topic: string; readonly partition: number }[];
+    };
+  };
+  return new Set((produced?.offsets ?? []).map(keyOf));
+}
 
 interface PooledConnection {
   readonly socket?: { destroy(): void };

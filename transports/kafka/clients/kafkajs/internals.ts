@@ -1,0 +1,391 @@
+/**
+ * Every member of kafkajs that its makers do not document. The hooks here let it work beside partitions without
+ * a leader, end its retries at a close, wait before a join, and leave the reading of records to `records/`.
+ * A client that lacks these members is used as it is, with a warning.
+ *
+ * @module
+ */
+
+import { firstOf } from "@bq/core/transport";
+import type { Buffer } from "node:buffer";
+import type { IncomingRecord, KafkajsLike, PartitionOffset, ReadRecords } from "../../client.ts";
+import { type RawRecords, splitFetch } from "../../records/batches.ts";
+import {
+  type KafkajsBroker,
+  type KafkajsCluster,
+  leaderlessOf,
+  type Metadata,
+  type PartitionMetadata,
+  skipLeaderless,
+  type TopicMetadata,
+} from "./cluster.ts";
+
+/** The warning about a client for which {@linkcode hasInternals} is false. */
+export const UNTESTED: string =
+  "the given client is not built as kafkajs 2.2.4, the version that is tested, so it reads records " +
+  "by itself: it checks no checksum, a rebalance can repeat records, and there is no peek()";
+
+/** The number of the request `Fetch`. */
+const FETCH = 1;
+/** LEADER_NOT_AVAILABLE, REPLICA_NOT_AVAILABLE, LISTENER_NOT_FOUND. */
+const ABOUT_A_LEADER: ReadonlySet<number> = new Set([5, 9, 72]);
+/** Age at which a partition without a leader is asked for again, in milliseconds. */
+const LEADERLESS_MAX_AGE_MS = 2_000;
+
+interface Protocol {
+  readonly request: { readonly apiVersion: number; encode(): Promise<{ readonly buffer: Buffer }> };
+  readonly response: {
+    decode(answer: Buffer): Promise<FetchAnswer>;
+    parse(data: Metadata): Promise<Metadata>;
+  };
+}
+
+interface FetchRequest {
+  readonly topics: readonly {
+    readonly topic: string;
+    readonly partitions: readonly { readonly partition: number; readonly fetchOffset: string }[];
+  }[];
+}
+
+interface FetchAnswer {
+  readonly responses: readonly {
+    readonly topicName: string;
+    readonly partitions: readonly {
+      readonly partition: number;
+      abortedTransactions: unknown;
+      messages: { readonly offset: string; readonly carried?: readonly IncomingRecord[] }[];
+    }[];
+  }[];
+}
+
+type Lookup = (apiKey: number, definition: unknown) => (request: FetchRequest) => Protocol;
+
+interface Broker extends KafkajsBroker {
+  lookupRequest: Lookup;
+  joinGroup(request: unknown): Promise<unknown>;
+  /** Each connect waits for it with a timer. A release ends one wait. */
+  readonly lock?: { release(): unknown };
+  readonly connectionPool?: {
+    readonly pool?: readonly {
+      readonly socket?: { destroy(error: Error): void };
+      connect: unknown;
+    }[];
+  };
+}
+
+/** Work that the client tries again; `bail` ends that. */
+export type Retried<T> = (
+  bail: (error?: Error) => void,
+  count: number,
+  waitMs: number,
+) => Promise<T>;
+
+type Retrier = <T>(work: Retried<T>) => Promise<T>;
+
+/** A cluster with its undocumented members. */
+export interface InnerCluster extends KafkajsCluster {
+  /** All clusters of a `Kafka` share this map. */
+  committedOffsetsByGroup: Map<string, unknown>;
+  retry?: Record<string, unknown>;
+  retrier: Retrier;
+  readonly brokerPool: {
+    retrier: Retrier;
+    createBroker(options: unknown): Broker;
+    refreshMetadata(topics: readonly string[]): Promise<unknown>;
+    readonly brokers: Readonly<Record<string, Broker>>;
+    readonly seedBroker?: Broker;
+    readonly metadata: Metadata | null;
+    metadataExpireAt: number | null;
+    readonly metadataMaxAge?: number;
+  };
+}
+
+/** Hooks on every cluster that a `Kafka` makes. */
+export interface ClusterHooks {
+  /** True lets a question without topics ask for every topic, instead of for none. */
+  readonly allTopics?: boolean;
+  /** True when offsets of partitions without a leader are left out instead of failing. */
+  readonly skipLeaderless?: boolean;
+  /** The metadata of topics has arrived. */
+  refreshed?(topics: readonly TopicMetadata[]): void;
+  /** Reads the fetched batches of a partition in the place of the client. */
+  read?(from: PartitionOffset, raw: RawRecords): ReadRecords;
+  /** Sees the error of a fetch before the client does. */
+  fetchFailed?(error: Error): void;
+  /** Every request to join a group waits for it. */
+  readonly joining?: (() => Promise<void>) | undefined;
+  /** It was made. */
+  made?(cluster: InnerCluster): void;
+}
+
+const MAKER = "private:Kafka:createCluster";
+const checked: WeakMap<KafkajsLike, boolean> = new WeakMap();
+
+function symbolOf(kafka: object, name: string): symbol | undefined {
+  const key = Object.getOwnPropertySymbols(kafka).find(({ description }) => description === name);
+  const inherited = Object.getPrototypeOf(kafka);
+  return key ?? (inherited === null ? undefined : symbolOf(inherited, name));
+}
+
+function privateOf(kafka: KafkajsLike, name: string): unknown {
+  return Reflect.get(kafka, symbolOf(kafka, name) ?? Symbol());
+}
+
+/** Makes a cluster that is not connected. The client must have its internals. */
+export function makeCluster(kafka: KafkajsLike, options: object): InnerCluster {
+  return (privateOf(kafka, MAKER) as (options: object) => InnerCluster)(options);
+}
+
+/** Returns true when the client has the members that the hooks need. */
+export function hasInternals(kafka: KafkajsLike): boolean {
+  if (!checked.has(kafka)) checked.set(kafka, isBuiltAsTested(kafka));
+  return checked.get(kafka)!;
+}
+
+/** Looks at a cluster and a broker that never connect. */
+function isBuiltAsTested(kafka: KafkajsLike): boolean {
+  try {
+    const { brokerPool: pool, retrier } = makeCluster(kafka, {});
+    const broker = pool.createBroker({ connectionPool: {}, logger: { namespace: () => ({}) } });
+    return [retrier, pool.retrier, pool.refreshMetadata, broker.lookupRequest, broker.joinGroup]
+      .every((member) => typeof member === "function");
+  } catch {
+    return false;
+  }
+}
+
+/** The retry options that the user gave the client. */
+export function userRetry(kafka: KafkajsLike): object {
+  return Object(privateOf(kafka, "private:Kafka:clusterRetry"));
+}
+
+/** The partitions of a topic, as far as they are loaded. */
+export function knownPartitions(
+  cluster: InnerCluster,
+  topic: string,
+): readonly PartitionMetadata[] {
+  return cluster.brokerPool.metadata === null ? [] : cluster.findTopicPartitionMetadata(topic);
+}
+
+/** Returns a `Kafka` whose clusters have hooks. The given one is not changed. */
+export function withClusters(kafka: KafkajsLike, hooks: ClusterHooks): KafkajsLike {
+  if (!hasInternals(kafka)) return kafka;
+  const value = (options: object): InnerCluster => prepared(makeCluster(kafka, options), hooks);
+  const hooked = Object.create(kafka, { [symbolOf(kafka, MAKER)!]: { value } });
+  checked.set(hooked, true);
+  return hooked;
+}
+
+function prepared(cluster: InnerCluster, hooks: ClusterHooks): InnerCluster {
+  const { brokerPool } = cluster;
+  const { createBroker } = brokerPool;
+  brokerPool.createBroker = (options) => {
+    const broker = createBroker(options);
+    tolerateLeaderless(broker, hooks);
+    if (hooks.read) readFetches(broker, hooks);
+    const { joining } = hooks;
+    const join = broker.joinGroup.bind(broker);
+    if (joining) broker.joinGroup = (request) => joining().then(() => join(request));
+    return broker;
+  };
+  const refresh = brokerPool.refreshMetadata.bind(brokerPool);
+  brokerPool.refreshMetadata = async (topics) => {
+    await refresh(topics);
+    const metadata = brokerPool.metadata?.topicMetadata ?? [];
+    const hasLeaderless = metadata.some((topic) => leaderlessOf(topic).length > 0);
+    if (hasLeaderless && brokerPool.metadataExpireAt !== null) {
+      const sooner = (brokerPool.metadataMaxAge ?? 0) - LEADERLESS_MAX_AGE_MS;
+      brokerPool.metadataExpireAt -= Math.max(0, sooner);
+    }
+    hooks.refreshed?.(metadata);
+  };
+  // At each join a member clears the offsets of its group, also those of a member on another topic.
+  cluster.committedOffsetsByGroup = new Map();
+  if (hooks.skipLeaderless) skipLeaderless(cluster);
+  hooks.made?.(cluster);
+  return cluster;
+}
+
+/** By itself a broker asks for all topics of the cluster, and fails for any partition without a leader. */
+function tolerateLeaderless(broker: Broker, { allTopics }: ClusterHooks): void {
+  const { metadata } = broker;
+  broker.metadata = (topics = []) => {
+    const lookupRequest: Lookup = (apiKey, definition) => (options) =>
+      tolerant(
+        broker.lookupRequest(apiKey, definition)(options),
+        topics.length === 0 && !allTopics,
+      );
+    return metadata.call(
+      Object.create(broker, { lookupRequest: { value: lookupRequest } }),
+      topics,
+    );
+  };
+}
+
+function tolerant({ request, response }: Protocol, asksForNone: boolean): Protocol {
+  const encode = async (): Promise<{ readonly buffer: Buffer }> => {
+    const encoded = await request.encode();
+    // The list is first. No list at all asks for every topic of the cluster, an empty one for none.
+    if (asksForNone) encoded.buffer.writeInt32BE(0, 0);
+    return encoded;
+  };
+  const withoutError = (partition: PartitionMetadata): PartitionMetadata =>
+    ABOUT_A_LEADER.has(partition.partitionErrorCode)
+      ? { ...partition, partitionErrorCode: 0 }
+      : partition;
+  const parse = (data: Metadata): Promise<Metadata> =>
+    response.parse({
+      ...data,
+      topicMetadata: data.topicMetadata.map((topic) => ({
+        ...topic,
+        partitionMetadata: topic.partitionMetadata.map(withoutError),
+      })),
+    });
+  return { request: { ...request, encode }, response: { ...response, parse } };
+}
+
+function readFetches(broker: Broker, { read, fetchFailed }: ClusterHooks): void {
+  const { fetch } = broker;
+  let own: Lookup | undefined;
+  broker.fetch = (request) => {
+    // A broker makes a new table of requests with every connection.
+    if (broker.lookupRequest !== own) {
+      broker.lookupRequest = own = reading(broker.lookupRequest, read!);
+    }
+    const fetching = fetch.call(broker, request);
+    if (fetchFailed) fetching.catch(fetchFailed);
+    return fetching;
+  };
+}
+
+type Read = NonNullable<ClusterHooks["read"]>;
+
+/** Takes the records out of the answer to a fetch, and lets the client decode the rest. */
+function reading(lookup: Lookup, read: Read): Lookup {
+  return (apiKey, definition) => {
+    const make = lookup(apiKey, definition);
+    if (apiKey !== FETCH) return make;
+    return (request) => {
+      const protocol = make(request);
+      const { response, request: { apiVersion } } = protocol;
+      const decode = async (answer: Buffer): Promise<FetchAnswer> => {
+        const split = splitFetch(apiVersion, answer);
+        if (split === undefined || split.partitions.some(isOld)) {
+          return await response.decode(answer);
+        }
+        const decoded = await response.decode(split.rest);
+        carry(request, decoded, split.partitions, read);
+        return decoded;
+      };
+      return { ...protocol, response: { ...response, decode } };
+    };
+  };
+}
+
+/** The client reads records from before Kafka 0.11 itself. The format of a batch is its byte 16. */
+function isOld({ bytes }: RawRecords): boolean {
+  return bytes.length > 16 && bytes.readInt8(16) < 2;
+}
+
+/**
+ * Gives the client one message for each partition, which carries all records that were read. It stands at the last
+ * offset, so the client keeps its own positions and pauses.
+ */
+function carry(
+  request: FetchRequest,
+  { responses }: FetchAnswer,
+  raws: readonly RawRecords[],
+  read: Read,
+): void {
+  let index = 0;
+  for (const { topicName: topic, partitions } of responses) {
+    for (const answered of partitions) {
+      const raw = raws[index++]!;
+      const asked = request.topics.find((one) => one.topic === topic)
+        ?.partitions.find(({ partition }) => partition === answered.partition);
+      if (asked === undefined || (raw.bytes.length === 0 && !raw.corrupt)) continue;
+      const offset = BigInt(asked.fetchOffset);
+      const { records, next } = read({ topic, partition: answered.partition, offset }, raw);
+      answered.abortedTransactions = [];
+      if (next > offset) answered.messages = [{ offset: `${next - 1n}`, carried: records }];
+    }
+  }
+}
+
+/** Returns what the hook `read` has read for a fetch of one partition; undefined when that is nothing. */
+export function carriedBy(answer: unknown): ReadRecords | undefined {
+  const [message] = (answer as FetchAnswer).responses[0]?.partitions[0]?.messages ?? [];
+  return message?.carried && { records: message.carried, next: BigInt(message.offset) + 1n };
+}
+
+/** The error of a call that is under way at the end. */
+class ClosedError extends Error {
+  readonly retriable: boolean = false;
+
+  constructor() {
+    super("the client is closed");
+  }
+}
+
+/** Replaces the retries of a cluster, and of the clients on it. */
+export function setRetries(
+  cluster: InnerCluster,
+  options: Record<string, unknown>,
+  retrier: Retrier,
+): void {
+  cluster.retry = options;
+  cluster.retrier = cluster.brokerPool.retrier = retrier;
+}
+
+/** Lets a cluster connect only until `over` aborts. */
+export function connectUntil({ brokerPool }: InnerCluster, over: AbortSignal): void {
+  const { createBroker } = brokerPool;
+  brokerPool.createBroker = (options) => {
+    if (over.aborted) throw new ClosedError();
+    const broker = createBroker(options);
+    const connect = broker.connect.bind(broker);
+    broker.connect = () =>
+      firstOf(connect(), over, () => {
+        destroyBroker(broker);
+        // A login whose connection broke can keep the lock for ever.
+        broker.lock?.release();
+        throw new ClosedError();
+      });
+    return broker;
+  };
+}
+
+/** Ends every connection of a cluster, with whatever waits on it. */
+export function destroy({ brokerPool: { brokers, seedBroker } }: InnerCluster): void {
+  for (const broker of Object.values(brokers)) destroyBroker(broker);
+  if (seedBroker !== undefined) destroyBroker(seedBroker);
+}
+
+function destroyBroker({ connectionPool }: Broker): void {
+  for (const connection of connectionPool?.pool ?? []) {
+    // A client on it would connect again, and wait for a broker that does not answer.
+    connection.connect = () => Promise.reject(new ClosedError());
+    // kafkajs cleans up a socket only after an error.
+    connection.socket?.destroy(new ClosedError());
+  }
+}
+
+type Provider = (socket: unknown) => { authenticate(): Promise<void> };
+
+/**
+ * Runs each login through `logIn`. kafkajs has no hook for that. It stores the provider of its mechanism in the
+ * option `sasl`, and that provider reads user and password from there.
+ */
+export function aroundLogins(
+  sasl: object,
+  logIn: (authenticate: () => Promise<void>) => Promise<void>,
+): void {
+  let provider: Provider | undefined;
+  const around: Provider = (socket) => ({
+    authenticate: () => logIn(() => provider!(socket).authenticate()),
+  });
+  Object.defineProperty(sasl, "authenticationProvider", {
+    get: () => provider && around,
+    set: (given: Provider) => void (provider = given),
+  });
+}

@@ -40,3 +40,16 @@ test("records of a topic that was recreated during a join are delivered", () => 
   receiving.records(place, [record(0n)], 1n);
   assert.equal(receiving.next()?.records[0]?.offset, 0n);
 });
+
+test("they are also delivered after a second join, and a later join repeats none of them", () => {
+  const receiving = rejoined();
+  receiving.outOfRange(place);
+  const offsets = [1, 2].map(() => {
+    receiving.assigned("me", [place]);
+    receiving.records(place, [record(0n)], 1n);
+    const received = receiving.next();
+    if (received) receiving.done(received);
+    return received?.records[0]?.offset;
+  });
+  assert.deepEqual(offsets, [0n, undefined]);
+});

@@ -43,6 +43,8 @@ export interface PartitionState extends TopicPartition {
   progress: Progress;
   /** True when what came last reached where the partition goes on; not yet when that is from before a join. */
   caughtUp: boolean;
+  /** True from a fetch that was out of range until the next record, also across joins. */
+  outOfRange: boolean;
   /** Number of waiting records at which the partition is paused. */
   limit: number;
   room: PromiseWithResolvers<void> | undefined;
@@ -103,6 +105,7 @@ export function newState(topic: string, partition: number): PartitionState {
     position: undefined,
     settled: undefined,
     caughtUp: true,
+    outOfRange: false,
     open: [],
     openBytes: 0,
     progress: newProgress(),

@@ -127,7 +127,7 @@ export class ReceivedRecords {
   /** The log does not hold the position, so lower offsets are no repeats from before a join. */
   outOfRange(place: TopicPartition): void {
     const state = this.#partitions.get(keyOf(place));
-    if (state !== undefined) state.caughtUp = true;
+    if (state !== undefined) state.outOfRange = true;
   }
 
   /** Adds fetched records; returns a promise when the partition is to be paused until it resolves. */
@@ -138,7 +138,8 @@ export class ReceivedRecords {
   ): Promise<void> | undefined {
     const state = this.#partitions.get(keyOf(place));
     if (state === undefined || this.#closed) return undefined;
-    if (state.caughtUp) this.#restart(state, records);
+    if (state.caughtUp || state.outOfRange) this.#restart(state, records);
+    if (records.length > 0) state.outOfRange = false;
     state.caughtUp = true;
     const known = state.position;
     const fresh = known === undefined ? records : records.filter(({ offset }) => offset >= known);

@@ -10,12 +10,11 @@ import { Buffer } from "node:buffer";
 import {
   type Assign,
   ASSIGNORS,
-  decodeSubscription,
-  encodeAssignment,
-  encodeSubscription,
   range,
   roundRobin,
 } from "../../../transports/kafka/groups/assignment.ts";
+import { kafkajsAssigners } from "../../../transports/kafka/clients/kafkajs/assigners.ts";
+import { loadKafkajs } from "../../../transports/kafka/clients/kafkajs/load.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { murmur2, Partitioner } from "../../../transports/kafka/partitions.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -66,24 +65,24 @@ test("every partition that a member wants goes to exactly one member that wants 
   }));
 });
 
-test("members say what they want in the bytes that every client reads", () => {
-  const bytes = encodeSubscription(["ab", "ü"]);
-  assert.equal(
-    Buffer.from(bytes).toString("hex"),
-    "00000000000200026162" + "0002c3bc" + "00000000",
-  );
-  assert.deepEqual(decodeSubscription(bytes), ["ab", "ü"]);
+test("members and their leader speak in the bytes that every client reads", async () => {
+  const { AssignerProtocol } = await loadKafkajs();
+  const cluster = {
+    addMultipleTargetTopics: () => Promise.resolve(),
+    findTopicPartitionMetadata: (topic: string) => topic === "ab" ? [0, 1] : [],
+  } as never;
+  const assigner = kafkajsAssigners(() => AssignerProtocol)[0]!({ cluster });
+  const { metadata } = assigner.protocol({ topics: ["ab", "ü"] });
+  assert.equal(metadata.toString("hex"), "00000000000200026162" + "0002c3bc" + "00000000");
   // Later versions of the format go on behind it: partitions that are owned, a generation, a rack.
-  const later = Buffer.concat([Buffer.from([0, 3]), bytes.subarray(2), Buffer.alloc(9)]);
-  assert.deepEqual(decodeSubscription(later), ["ab", "ü"]);
-});
-
-test("the leader encodes assignments in the format that every client reads", () => {
-  const hex = Buffer.from(encodeAssignment({ ab: [0, 258] })).toString("hex");
-  assert.equal(
-    hex,
-    "0000" + "00000001" + "00026162" + "00000002" + "00000000" + "00000102" + "00000000",
-  );
+  const later = Buffer.concat([Buffer.from([0, 3]), metadata.subarray(2), Buffer.alloc(9)]);
+  for (const memberMetadata of [metadata, later]) {
+    const [share] = await assigner.assign({ members: [{ memberId: "me", memberMetadata }] });
+    assert.equal(
+      share!.memberAssignment.toString("hex"),
+      "0000" + "00000001" + "00026162" + "00000002" + "00000000" + "00000001" + "00000000",
+    );
+  }
 });
 
 test("a key goes where the Java clients put it", () => {

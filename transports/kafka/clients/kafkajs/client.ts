@@ -5,6 +5,7 @@
  */
 
 import { closedError, firstOf, type SignalOptions } from "@bq/core/transport";
+import { Buffer } from "node:buffer";
 import type {
   ConsumerSetup,
   KafkaClient,
@@ -20,7 +21,6 @@ import type {
   WriteOptions,
 } from "../../client.ts";
 import { NoLeaderError, NotYetError, PartialWriteError } from "../../errors.ts";
-import { decodeSubscription } from "../../groups/assignment.ts";
 import { LEADERLESS, Partitioner } from "../../partitions.ts";
 import { COMPRESSIONS } from "../../records/codecs.ts";
 import { AdminPool, partitionsOf, RETRY } from "./admin.ts";
@@ -33,7 +33,7 @@ import {
   makeCluster,
   UNTESTED,
 } from "./internals.ts";
-import { registerCodecs } from "./load.ts";
+import { loadKafkajs, registerCodecs } from "./load.ts";
 import { byTopic, unanswered, type Written } from "./produce.ts";
 import { kafkajsReader } from "./reader.ts";
 import { Session } from "./session.ts";
@@ -213,9 +213,12 @@ class Kafkajs implements KafkaClient {
 
   members(groupId: string): Promise<readonly (readonly string[])[]> {
     return this.#admins.ask(async (admin) => {
+      const { MemberMetadata } = (await loadKafkajs()).AssignerProtocol;
       const { groups = [] } = await admin.describeGroups?.([groupId]) ?? {};
       return (groups[0]?.members ?? []).map(({ memberMetadata }) =>
-        memberMetadata.length === 0 ? [] : decodeSubscription(memberMetadata)
+        memberMetadata.length === 0
+          ? []
+          : MemberMetadata.decode(Buffer.from(memberMetadata))!.topics
       );
     });
   }

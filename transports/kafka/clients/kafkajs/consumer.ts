@@ -5,12 +5,10 @@
  */
 
 import { firstOf, sleep, withTimeout } from "@bq/core/transport";
-import { Buffer } from "node:buffer";
 import type {
   ConsumerSetup,
   IncomingRecord,
   KafkaConsumer,
-  KafkajsAssigner,
   KafkajsBatchPayload,
   KafkajsConsumer as Consumer,
   KafkajsLike,
@@ -20,13 +18,6 @@ import type {
   RecordHeaders,
   TopicPartition,
 } from "../../client.ts";
-import {
-  ASSIGNORS,
-  decodeSubscription,
-  encodeAssignment,
-  encodeSubscription,
-  topicsOf,
-} from "../../groups/assignment.ts";
 import { keyOf, partitionOf } from "../../partitions.ts";
 import {
   BatchReader,
@@ -35,9 +26,10 @@ import {
   type RawRecords,
 } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
-import { type KafkajsCluster, leaderlessOf, type TopicMetadata } from "./cluster.ts";
+import { kafkajsAssigners, type MemberFormats } from "./assigners.ts";
+import { leaderlessOf, type TopicMetadata } from "./cluster.ts";
 import type { Session } from "./session.ts";
-import { registerCodecs } from "./load.ts";
+import { loadKafkajs, registerCodecs } from "./load.ts";
 
 /**
  * Time that a batch may keep the client from fetching before its partition is paused instead, in
@@ -62,6 +54,7 @@ export class KafkajsMember implements KafkaConsumer {
   /** Which partitions wait for room, by name; this object's own, since the client forgets it or keeps it too long. */
   readonly #full: Map<string, Promise<void>> = new Map();
   #reader: BatchReader | undefined;
+  #formats: MemberFormats | undefined;
   #commit: ((offsets: KafkajsOffsets) => Promise<void>) | undefined;
   readonly #committing: Set<Promise<void>> = new Set();
   #started: PromiseWithResolvers<void> | undefined;
@@ -84,7 +77,7 @@ export class KafkajsMember implements KafkaConsumer {
     this.#consumer = hooked.consumer({
       metadataMaxAge: METADATA_MAX_AGE_MS,
       groupId: setup.groupId,
-      partitionAssigners: kafkajsAssigners(),
+      partitionAssigners: kafkajsAssigners(() => this.#formats!),
       sessionTimeout: setup.sessionTimeoutMs,
       rebalanceTimeout: setup.rebalanceTimeoutMs,
       heartbeatInterval: setup.heartbeatIntervalMs,
@@ -121,6 +114,7 @@ export class KafkajsMember implements KafkaConsumer {
 
   async #run(): Promise<void> {
     this.#reader = new BatchReader(this.#setup, await loadCodecs());
+    this.#formats = (await loadKafkajs()).AssignerProtocol;
     // For what the client reads by itself.
     await registerCodecs();
     await this.#consumer.connect();
@@ -278,46 +272,6 @@ function headersOf(headers: Readonly<Record<string, unknown>>): RecordHeaders {
       .filter((value) => value === null || value instanceof Uint8Array)
       .map((value) => [name, value as Uint8Array | null] as const)
   );
-}
-
-/**
- * The assigners for `kafkajs`, whose own one is called otherwise than every other client's and assigns
- * only the leader's topics.
- */
-export function kafkajsAssigners(): ((
-  options: { cluster: KafkajsCluster },
-) => KafkajsAssigner)[] {
-  return [...ASSIGNORS].map(([name, share]) => ({ cluster }) => ({
-    name,
-    version: 0,
-    async assign({ members }) {
-      const wanted = members.map(({ memberId, memberMetadata }) => ({
-        memberId,
-        topics: decodeSubscription(memberMetadata),
-      }));
-      const counts = await countsOf(cluster, topicsOf(wanted));
-      return [...share(wanted, counts)].map(([memberId, assignment]) => ({
-        memberId,
-        memberAssignment: Buffer.from(encodeAssignment(assignment)),
-      }));
-    },
-    protocol({ topics }) {
-      return { name, metadata: Buffer.from(encodeSubscription(topics)) };
-    },
-  }));
-}
-
-async function countsOf(
-  cluster: KafkajsCluster,
-  topics: readonly string[],
-): Promise<ReadonlyMap<string, number>> {
-  const counts = new Map<string, number>();
-  for (const topic of topics) {
-    // One topic that is gone must not keep the whole group from being assigned.
-    await cluster.addMultipleTargetTopics([topic]).catch(() => {});
-    counts.set(topic, cluster.findTopicPartitionMetadata(topic).length);
-  }
-  return counts;
 }
 
 /** Silence of the client beyond the longest wait that the group may ask of it, in milliseconds. */

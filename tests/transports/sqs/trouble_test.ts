@@ -8,6 +8,7 @@
 import assert from "node:assert/strict";
 import { SQSClient } from "@aws-sdk/client-sqs";
 import { NonRetriableError } from "@bq/core";
+import { InMemoryOutboxStore, Outbox, OutboxRelay } from "@bq/core/outbox";
 import { redrive } from "@bq/core/redrive";
 import { systemClock } from "@bq/core/transport";
 import { receiveMessages } from "@bq/core/webhook";
@@ -112,21 +113,36 @@ for (const by of ["sqs()", "sqsFetch()"]) {
   }, { fifo: true });
 }
 
-troubleTest("a provider that fails to refresh is asked again", async (fixture, proxy) => {
-  let failures = 0;
-  const credentials = () =>
-    failures-- > 0
-      ? Promise.reject(Object.assign(new Error("none"), { name: "CredentialsProviderError" }))
-      : Promise.resolve({ ...CREDENTIALS, expiration: new Date(0) });
-  const { endpoint, prefix } = proxy.options;
-  const client = new SQSClient({ region: "us-east-1", endpoint, credentials });
-  fixture.onClose(() => client.destroy());
-  const { bq } = fixture.client({}, fixture.make({ client, prefix }));
-  await bq.connect();
-  failures = 2;
-  await bq.publish(U, {});
-  assert.deepEqual(await fixture.peer.count(fixture.queue), [1, 0, 0]);
-});
+troubleTest(
+  "a provider that fails to refresh is asked again, and ends no relay",
+  async (fixture, proxy) => {
+    let failures = 0;
+    const credentials = () =>
+      failures-- > 0
+        ? Promise.reject(Object.assign(new Error("none"), { name: "CredentialsProviderError" }))
+        : Promise.resolve({ ...CREDENTIALS, expiration: new Date(0) });
+    const { endpoint, prefix } = proxy.options;
+    const client = new SQSClient({ region: "us-east-1", endpoint, credentials });
+    fixture.onClose(() => client.destroy());
+    const { bq } = fixture.client({}, fixture.make({ client, prefix }));
+    await bq.connect();
+    failures = 2;
+    await bq.publish(U, {});
+    assert.deepEqual(await fixture.peer.count(fixture.queue), [1, 0, 0]);
+
+    // An answer that is no answer of SQS makes the transport dial again, and that dial meets the failures.
+    proxy.next("SendMessageBatch", () => (failures = 3, new Response("<html>")));
+    const store = new InMemoryOutboxStore();
+    const stop = new AbortController();
+    await new Outbox(bq, store).publish(null, U, {});
+    const relay = new OutboxRelay(bq, store).run({ signal: stop.signal });
+    await Promise.race([relay, eventually(() => store.pendingCount() === 0)]);
+    stop.abort();
+    await relay;
+    assert.ok(failures < 0);
+    assert.deepEqual(await fixture.peer.count(fixture.queue), [2, 0, 0]);
+  },
+);
 
 troubleTest(
   "a key that is refused at each redial is fatal after two minutes",

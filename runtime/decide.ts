@@ -110,8 +110,8 @@ export interface Decision {
 }
 
 /** The decision about every message that was handled. */
-export const ACK: Decision = Object.freeze({
-  settlement: Object.freeze({ kind: "ack" }),
+export const ACK: Decision = /* @__PURE__ */ Object.freeze({
+  settlement: /* @__PURE__ */ Object.freeze({ kind: "ack" }),
   localDelayMs: 0,
 });
 

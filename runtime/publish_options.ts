@@ -95,7 +95,8 @@ export interface PublishRawOptions extends SendOptions {
 
 type Checks<Options> = { readonly [Name in keyof Required<Options>]: OptionCheck };
 
-const anything: OptionCheck = () => {};
+/** Accepts every value. */
+export const anything: OptionCheck = () => {};
 const anyObject: OptionCheck = (name, value) => {
   if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
 };
@@ -135,21 +136,4 @@ export const PUBLISH_CHECKS: Checks<PublishOptions> = {
   queue: plainName,
   traceId: anyText,
   meta: anyObject,
-};
-/** One check for each member of an item of `publishMany`. */
-export const ITEM_CHECKS: Checks<PublishItem & PublishOptions> = {
-  ...PUBLISH_CHECKS,
-  message: anything,
-  data: anything,
-};
-
-/** One check for each member that a plug-in may change. */
-export const CHANGE_CHECKS: Checks<MessageOptions & Pick<PublishItem, "data">> = {
-  queue: plainName,
-  data: anything,
-  traceId: anyText,
-  meta: anyObject,
-  headers: plainObject,
-  key,
-  delayMs: duration(0),
 };

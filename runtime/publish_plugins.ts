@@ -19,8 +19,19 @@ import {
   type PublishContext,
   runLayers,
 } from "./plugin.ts";
-import { CHANGE_CHECKS, type MessageOptions } from "./publish_options.ts";
+import { anything, type MessageOptions, PUBLISH_CHECKS } from "./publish_options.ts";
 import type { Outgoing } from "../transports/kit/transport.ts";
+
+/** One check for each member that a plug-in may change. */
+const CHANGE_CHECKS = {
+  queue: PUBLISH_CHECKS.queue,
+  traceId: PUBLISH_CHECKS.traceId,
+  meta: PUBLISH_CHECKS.meta,
+  headers: PUBLISH_CHECKS.headers,
+  key: PUBLISH_CHECKS.key,
+  delayMs: PUBLISH_CHECKS.delayMs,
+  data: anything,
+};
 
 /** A plug-in that stands around publishes. */
 export type PublishPlugin = Plugin & Required<Pick<Plugin, "publish">>;

@@ -26,7 +26,7 @@ import {
   unconfirmedError,
 } from "./publish_errors.ts";
 import {
-  ITEM_CHECKS,
+  anything,
   type MessageOptions,
   PUBLISH_CHECKS,
   type PublishItem,
@@ -45,6 +45,8 @@ import {
   type PublishPlugin,
 } from "./publish_plugins.ts";
 import { survivesJson, validateJsonForm } from "./json_form.ts";
+
+const ITEM_CHECKS = { ...PUBLISH_CHECKS, message: anything, data: anything };
 
 const DEFAULT_TIMEOUT_MS = 30_000;
 

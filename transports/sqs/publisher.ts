@@ -56,10 +56,12 @@ export class Publisher {
     const batches = this.#batchesOf(queue, fifo);
     const doing = `publish to '${queue}'`;
     const { maxMessageBytes } = this.#options;
-    const wanted = (): boolean => !signal?.aborted;
+    /** The error of each FIFO group with a message that was not confirmed. No later one may overtake it. */
+    const broken = new Map<string | undefined, unknown>();
     const entries = messages.map((message): Send | PublishOutcome => {
       try {
         const { fields, bytes } = this.#project(queue, fifo, message);
+        const wanted = (): boolean => !signal?.aborted && !broken.has(fields.MessageGroupId);
         if (bytes <= maxMessageBytes) return { fields, bytes, wanted, status: "failed" };
         return tooLargeOutcome(
           doing,
@@ -70,7 +72,13 @@ export class Publisher {
         return { status: "failed", error: asError(error) };
       }
     });
-    const sending = entries.map((entry) => "fields" in entry && batches.add(entry));
+    const sending = entries.map((entry) =>
+      "fields" in entry && batches.add(entry).then(() => {
+        if (!fifo || entry.status === "confirmed" || isSizeRefusal(entry.error)) return;
+        const group = entry.fields.MessageGroupId;
+        broken.set(group, entry.error ??= broken.get(group));
+      })
+    );
     await firstOf(Promise.all(sending), signal, () => {});
     return entries.map((entry) => "fields" in entry ? outcomeOf(doing, entry) : entry);
   }

@@ -78,6 +78,24 @@ for (const by of ["sqs()", "sqsFetch()"]) {
   );
 
   faultTest(
+    `${by} sends nothing of a FIFO group behind a message that failed`,
+    async (fixture, proxy) => {
+      const transport = await fixture.opened(make(fixture, proxy));
+      const keys = [..."abbbbbbbbb", ..."ab"];
+      proxy.next(SEND, refuseFirst("InvalidMessageContents", true));
+      const outcomes = await transport.publish(
+        fixture.queue,
+        keys.map((key, n) => ({ body: bytes(`${n}`), key })),
+      );
+      const statuses = outcomes.map(({ status }) => status);
+      assert.deepEqual(statuses, keys.map((key) => key === "a" ? "failed" : "confirmed"));
+      assert.match(`${Object(outcomes[10]).error}`, /InvalidMessageContents/);
+      assert.deepEqual(await fixture.peer.count(fixture.queue), [10, 0, 0]);
+    },
+    { fifo: true },
+  );
+
+  faultTest(
     `${by} signs with rotated credentials, also after their function failed`,
     async (fixture, proxy) => {
       let [accessKeyId, failures] = ["", 0];

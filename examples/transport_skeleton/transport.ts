@@ -62,7 +62,7 @@ async function open(
       for (const book of books) book.lose(event.error);
     },
   });
-  await kit.unlessAborted(connection.open(), signal).catch((error) => {
+  await kit.firstOf(connection.open(), signal).catch((error) => {
     connection.close();
     throw connectionError("connect", error);
   });

@@ -1,8 +1,11 @@
 /**
  * Reads the record batches in the answer to a fetch: checks them, decompresses them, and leaves out aborted
- * transactions. No client does all of that. Both fail a whole fetch for one unreadable batch. kafkajs checks
- * no checksum and expects sorted aborted transactions. `@platformatic/kafka` knows only one aborted
- * transaction of a producer in a fetch, and only one that ends there.
+ * transactions.
+ *
+ * The clients have readers of their own. With that of kafkajs, "worker, empty handlers" of bench/kafka.bench.ts
+ * falls from 83,000 to 54,000 messages a second. It also checks no checksum, so a damaged record would be handled
+ * and committed. Both clients can deliver records of aborted transactions, and fail a whole fetch for one
+ * unreadable batch.
  *
  * @module
  */

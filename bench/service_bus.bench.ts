@@ -10,7 +10,7 @@ import { BabelQueue } from "@bq/core";
 import { Fixture } from "../tests/transports/azure-service-bus/fixture.ts";
 import { startPeer } from "../tests/transports/azure-service-bus/peer/mod.ts";
 import type { SdkClient } from "../transports/azure-service-bus/client.ts";
-import { connect, contextOf } from "../transports/azure-service-bus/sdk_internals.ts";
+import { connect } from "../transports/azure-service-bus/internals.ts";
 import { bareData, bareMessage } from "./bare_message.ts";
 import { publishesMany, works } from "./broker_ours.ts";
 import { countdown, dataOf, inFlight, perSecond, URN } from "./load.ts";
@@ -81,11 +81,7 @@ async function line(
     const { queue } = await new Fixture(peer.url).create();
     const client = new ServiceBusClient(peer.url);
     // The bare client gets the same TCP option as ours, so that the ratio shows the cost of the library.
-    await connect(
-      contextOf(client as unknown as SdkClient),
-      new AbortController().signal,
-      () => {},
-    );
+    await connect(client as unknown as SdkClient, new AbortController().signal, () => {});
     return await bare(client, queue).finally(() => client.close());
   });
   report(`${name} / Azure SDK`, value);

@@ -7,9 +7,9 @@
 import {
   BabelQueueError,
   type Fault,
+  firstOf,
   messageOf,
   type TransportContext,
-  unlessAborted,
   withTimeout,
 } from "@bq/core/transport";
 import { type ReceivedMessage, receiverOptions } from "./client.ts";
@@ -18,7 +18,7 @@ import { assertEntity } from "./entities.ts";
 import { connectionError, kindOf } from "./errors.ts";
 import { sequenceOf } from "./message.ts";
 import { httpUrl } from "./options.ts";
-import { asLong, contextOf } from "./sdk_internals.ts";
+import { asLong, namespaceOfClient } from "./internals.ts";
 import { authorization } from "./tokens.ts";
 
 const MAX_PAGE_MESSAGES = 250;
@@ -48,7 +48,7 @@ export async function* browse(
       // A receiver that only peeks has no link of its own to close.
       const peeking = client.createReceiver(entity, receiverOptions())
         .peekMessages(Math.min(left, MAX_PAGE_MESSAGES), { fromSequenceNumber: asLong(next) });
-      page = await unlessAborted(peeking, ended);
+      page = await firstOf(peeking, ended);
     } catch (error) {
       if (kindOf(error) !== "throttled" || ++throttles > MAX_THROTTLES) {
         throw connectionError(`peek at '${entity}'`, error);
@@ -139,11 +139,10 @@ export function describe(
   query: string = "",
 ): Promise<{ readonly text: string; readonly dateMs: number }> {
   return withTimeout(DESCRIPTION_TIMEOUT_MS, clock, ended, async (signal) => {
-    const { config, tokenCredential } = contextOf(client);
-    const { host } = new URL(config.endpoint);
-    const url = httpUrl({ host, emulator: config.useDevelopmentEmulator === true }, entity);
+    const { endpoint, emulator, tokens } = namespaceOfClient(client);
+    const url = httpUrl({ host: new URL(endpoint).host, emulator }, entity);
     const headers = {
-      authorization: await unlessAborted(authorization(tokenCredential, url), signal),
+      authorization: await firstOf(authorization(tokens, url), signal),
     };
     const response = await fetch(`${url}?api-version=2021-05${query}`, {
       headers,

@@ -14,7 +14,14 @@ import {
 import type { SdkClient } from "./client.ts";
 import { Admission, connectionError, kindOf } from "./errors.ts";
 import type { Namespace, ResolvedOptions } from "./options.ts";
-import { connect, contextOf, destroyClient } from "./sdk_internals.ts";
+import {
+  connect,
+  destroyClient,
+  namespaceOfClient,
+  presentSignature,
+  TESTED_VERSION,
+  useTokens,
+} from "./internals.ts";
 import { authorization, tokenProvider } from "./tokens.ts";
 
 /** Longest wait for an answer of the service, in milliseconds. */
@@ -64,7 +71,7 @@ export async function brokerConnection(
       };
       signal.addEventListener("abort", destroy);
       try {
-        await connect(contextOf(client), ending.signal, lost);
+        await connect(client, ending.signal, lost);
         if (namespace !== undefined) await probeLogin(client, namespace);
       } catch (error) {
         destroy();
@@ -102,7 +109,11 @@ async function clientFactory(
   { clock }: TransportContext,
 ): Promise<(ended: AbortSignal) => SdkClient> {
   if ("client" in options) return () => options.client as SdkClient;
-  const sdk = await importClient("@azure/service-bus", () => import("@azure/service-bus"), "7.9");
+  const sdk = await importClient(
+    "@azure/service-bus",
+    () => import("@azure/service-bus"),
+    TESTED_VERSION,
+  );
   const { namespace: { host, emulator, login }, clientOptions = {} } = options;
   // The SDK demands a key here. The token provider below replaces it.
   const address = `Endpoint=sb://${host};SharedAccessKeyName=none;SharedAccessKey=none;` +
@@ -114,19 +125,19 @@ async function clientFactory(
       ...clientOptions as object,
       retryOptions: { ...defaults, ...clientOptions.retryOptions },
     }) as unknown as SdkClient;
-    contextOf(client).tokenCredential = tokenProvider(login, clock, ended);
+    useTokens(client, tokenProvider(login, clock, ended));
     return client;
   };
 }
 
 /** Gets a token, and presents it if it is from a key. The entities of other logins are not known here. */
 async function probeLogin(client: SdkClient, { entityPath, login }: Namespace): Promise<void> {
-  const { config, cbsSession, tokenCredential } = contextOf(client);
-  const audience = config.endpoint + entityPath;
-  const token = await authorization(tokenCredential, audience);
+  const { endpoint, tokens } = namespaceOfClient(client);
+  const audience = endpoint + entityPath;
+  const token = await authorization(tokens, audience);
   if (!("key" in login)) return;
   try {
-    await cbsSession.negotiateClaim(audience, token, "servicebus.windows.net:sastoken");
+    await presentSignature(client, audience, token);
   } catch (error) {
     if (kindOf(error) !== "notFound") throw connectionError(`log in to ${audience}`, error);
   }

@@ -8,13 +8,13 @@ import { Buffer } from "node:buffer";
 import {
   type BatchLimits,
   failedOutcome,
+  firstOf,
   type PendingPublish,
   type PublishOutcome,
   reconnectDelayMs,
   tooLargeOutcome,
   type TransportContext,
   uncertainOutcome,
-  unlessAborted,
 } from "@bq/core/transport";
 import type { Batch, NativeMessage, Sender } from "./client.ts";
 import {
@@ -24,7 +24,7 @@ import {
   linkController,
 } from "./connection.ts";
 import { connectionError, explain, isSizeRefusal, kindOf } from "./errors.ts";
-import { encodedSize, onSenderDetached } from "./sdk_internals.ts";
+import { encodedSize, onSenderDetached } from "./internals.ts";
 
 /** The premium tier accepts a larger message, but no larger batch. */
 const MAX_BATCH_BYTES = 1_048_576;
@@ -200,7 +200,7 @@ export class Publisher {
     abortSignal.addEventListener("abort", () => void sender.close().catch(() => {}));
     onSenderDetached(sender, (cause) => ending.abort(cause));
     try {
-      const empty = await unlessAborted(sender.createMessageBatch({ abortSignal }), abortSignal);
+      const empty = await firstOf(sender.createMessageBatch({ abortSignal }), abortSignal);
       const { maxSizeInBytes: maxBytes } = empty;
       if (maxBytes) return this.#link = { connection, sender, ending, maxBytes, empty };
       // A refused link has no size limit. A detach with the error follows.

@@ -17,7 +17,6 @@ import {
   type Source as KitSource,
   type SourceSettlement,
   type TransportContext,
-  unlessAborted,
 } from "@bq/core/transport";
 import type { ReceivedMessage } from "./client.ts";
 import { type BrokerConnection, linkController } from "./connection.ts";
@@ -118,7 +117,7 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     try {
       if (this.#source === undefined) {
         this.#failure = undefined;
-        await unlessAborted(this.attach(), stopped);
+        await firstOf(this.attach(), stopped);
       }
       await this.#fill(max, snapshot ? SNAPSHOT_TIMEOUT_MS : waitMs);
     } catch (error) {
@@ -143,7 +142,7 @@ export class ServiceBusSource implements KitSource<Unsettled> {
       if (source === undefined || this.#failure !== undefined) throw this.#failure;
       const leftMs = endMs - clock.elapsed();
       if (leftMs <= 0) {
-        await unlessAborted(source.drain(), stopped);
+        await firstOf(source.drain(), stopped);
         if (source !== this.#source) throw this.#failure;
         return;
       }

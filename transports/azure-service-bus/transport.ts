@@ -9,6 +9,7 @@ import {
   defineTransport,
   type Delivery,
   type Driver,
+  firstOf,
   type OpenOptions,
   type Outgoing,
   type Peeked,
@@ -19,7 +20,6 @@ import {
   readCursor,
   type Transport,
   type TransportContext,
-  unlessAborted,
 } from "@bq/core/transport";
 import { browse, checkMaxDeliveryCount, listQueues, missingDeadLetterQueue } from "./admin.ts";
 import type { NativeMessage, ReceivedMessage } from "./client.ts";
@@ -86,7 +86,7 @@ export function serviceBus(options: string | ServiceBusOptions): ServiceBusTrans
       try {
         connection = await brokerConnection(resolved, context, hasLocks);
         life.signal.throwIfAborted();
-        await unlessAborted(connection.open(), life.signal);
+        await firstOf(connection.open(), life.signal);
         return new OpenBus(resolved, context, connection, life);
       } catch (error) {
         connection?.close();

@@ -8,9 +8,13 @@ import assert from "node:assert/strict";
 import { RetryMode, ServiceBusClient, type ServiceBusClientOptions } from "@azure/service-bus";
 import { serviceBus, type ServiceBusOptions } from "@bq/azure-service-bus";
 import { systemClock } from "@bq/core/transport";
-import { destroyClient } from "../../../transports/azure-service-bus/sdk_internals.ts";
+import {
+  destroyClient,
+  onSenderDetached,
+} from "../../../transports/azure-service-bus/internals.ts";
 import { authorization, tokenProvider } from "../../../transports/azure-service-bus/tokens.ts";
 import { B0, U } from "../../contract/vectors.ts";
+import { context } from "../../fixtures/context.ts";
 import { eventually, test as plainTest } from "../../fixtures/harness.ts";
 import type { RecordedClient } from "../../fixtures/queue_fixture.ts";
 import { peerTests } from "./fixture.ts";
@@ -52,6 +56,20 @@ plainTest("service bus: wrong options are refused without the key in the message
     );
   }
 });
+
+plainTest(
+  "service bus: an SDK without the inner members is refused, with the tested version",
+  async () => {
+    const refusal = { fatal: true, message: /it must be of @azure\/service-bus 7\.9/ };
+    const url = "Endpoint=sb://127.0.0.1;SharedAccessKeyName=name;SharedAccessKey=key";
+    for (const member of ["connection", "cbsSession", "managementClients", "readyToOpenLink"]) {
+      const client = new ServiceBusClient(url);
+      Reflect.set(Reflect.get(client, "_connectionContext"), member, undefined);
+      await assert.rejects(serviceBus({ client }).open(context()), refusal);
+    }
+    assert.throws(() => onSenderDetached({} as never, () => {}), refusal);
+  },
+);
 
 test("a wrong key is fatal at connect, and a missing right at its first use", async (fixture) => {
   const credentials = { username: "manager", password: "key" };

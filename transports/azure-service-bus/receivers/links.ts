@@ -5,11 +5,11 @@
  */
 
 import { nextTick } from "node:process";
-import { ConnectionError, settledWithin, unlessAborted } from "@bq/core/transport";
+import { ConnectionError, firstOf, sleep } from "@bq/core/transport";
 import { type ReceivedMessage, type Receiver, receiverOptions } from "../client.ts";
 import { ANSWER_TIMEOUT_MS, linkController } from "../connection.ts";
 import { explain } from "../errors.ts";
-import { attachWithoutCredit, closeReceiver, type CreditLink } from "../sdk_internals.ts";
+import { attachWithoutCredit, closeReceiver, type CreditLink } from "../internals.ts";
 import { type Disposition, sendDisposition, type Source, type SourceSetup } from "./source.ts";
 
 /**
@@ -90,7 +90,7 @@ class ReceiverLink {
     this.#ending = linkController(setup.ending.signal);
     const { signal } = this.#ending;
     const attach = Promise.withResolvers<void>();
-    this.attached = unlessAborted(attach.promise, signal);
+    this.attached = firstOf(attach.promise, signal);
     attachWithoutCredit(this.#receiver, signal, {
       attached: (link) => {
         this.#link = link;
@@ -135,7 +135,7 @@ class ReceiverLink {
     if (this.#draining === undefined) this.#link.drainCredit();
     this.#draining ??= Promise.withResolvers();
     const { clock, connection } = this.#setup;
-    if (await settledWithin(this.#draining.promise, ANSWER_TIMEOUT_MS, clock)) return;
+    if (await sleep(clock, ANSWER_TIMEOUT_MS, this.#draining.promise)) return;
     this.#drained();
     connection.suspect(new Error(`no answer within ${ANSWER_TIMEOUT_MS} ms`));
   }

@@ -5,10 +5,10 @@
  * @module
  */
 
-import { type Clock, settledWithin } from "@bq/core/transport";
+import { type Clock, sleep } from "@bq/core/transport";
 import type { ReceivedMessage, SessionReceiver } from "../client.ts";
 import { ANSWER_TIMEOUT_MS } from "../connection.ts";
-import { type CreditLink, sessionLink } from "../sdk_internals.ts";
+import { type CreditLink, sessionLink } from "../internals.ts";
 
 /** Gives the link of a session one credit for each message. */
 export class SessionReader {
@@ -43,9 +43,9 @@ export class SessionReader {
     const { promise, resolve } = Promise.withResolvers<ReceivedMessage | undefined>();
     this.#answer = resolve;
     this.#link.addCredit(1);
-    if (!await settledWithin(promise, waitMs, this.#clock) && !this.ended) {
+    if (!await sleep(this.#clock, waitMs, promise) && !this.ended) {
       this.#link.drainCredit();
-      await settledWithin(promise, ANSWER_TIMEOUT_MS, this.#clock);
+      await sleep(this.#clock, ANSWER_TIMEOUT_MS, promise);
       this.#link.drain = false;
     }
     this.#answer = undefined;

@@ -7,7 +7,7 @@
 
 import { type ReceivedMessage, receiverOptions, type SessionReceiver } from "../client.ts";
 import { kindOf } from "../errors.ts";
-import { closeReceiver, onSessionDetached } from "../sdk_internals.ts";
+import { closeReceiver, onSessionDetached } from "../internals.ts";
 import { SessionReader } from "./session_reader.ts";
 import { sendDisposition, type Source, type SourceSetup } from "./source.ts";
 

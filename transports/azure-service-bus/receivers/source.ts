@@ -4,11 +4,11 @@
  * @module
  */
 
-import { backOffMs, type Clock, unlessAborted } from "@bq/core/transport";
+import { backOffMs, type Clock, firstOf } from "@bq/core/transport";
 import type { ReceivedMessage, Receiver } from "../client.ts";
 import { ANSWER_TIMEOUT_MS, type Connection } from "../connection.ts";
 import { kindOf } from "../errors.ts";
-import { byLockToken } from "../sdk_internals.ts";
+import { byLockToken } from "../internals.ts";
 
 /** The service asks for a wait of two seconds when it throttles. */
 const MAX_BACK_OFF_MS = 2_000;
@@ -68,7 +68,7 @@ export async function sendDisposition(
   for (let failures = 0;;) {
     try {
       if (failures === 0) return await send(receiver, message, disposition);
-      return await unlessAborted(
+      return await firstOf(
         send(receiver, byLockToken(receiver, message), disposition),
         signal,
       );

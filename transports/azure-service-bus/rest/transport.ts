@@ -22,7 +22,6 @@ import {
   type Transport,
   type TransportContext,
   uncertainOutcome,
-  unlessAborted,
 } from "@bq/core/transport";
 import { assertPublishTarget } from "../entities.ts";
 import { toNative } from "../message.ts";
@@ -136,7 +135,7 @@ async function send(
     let response: Response;
     let sent = false;
     try {
-      const token = await unlessAborted(authorization(tokens, url), signal);
+      const token = await firstOf(authorization(tokens, url), signal);
       signal.throwIfAborted();
       sent = true;
       response = await client(`${url}/messages`, {

@@ -1,6 +1,8 @@
 /**
- * Every use of a private member of `@azure/service-bus`. The version range of the package is narrow because
- * of this file. The public API cannot connect without an entity, report a lost connection, destroy a socket
+ * The undocumented members of `@azure/service-bus`, and of `@azure/core-amqp` and rhea inside it. Tested with
+ * `@azure/service-bus` 7.9. None has a fallback, so a version that lacks one is refused.
+ *
+ * The public API cannot connect without an entity, report a lost connection, destroy a socket
  * or give exact credit. Its `receiveMessages` waits one more second for a batch that is not full, and closes
  * the link, with all its locks, when a drain takes more than 200 ms.
  *
@@ -17,6 +19,9 @@ import type {
   Sender,
 } from "./client.ts";
 import type { TokenProvider } from "./tokens.ts";
+
+/** The versions of `@azure/service-bus` that are tested. */
+export const TESTED_VERSION = "7.9";
 
 /** An AMQP error. */
 interface AmqpError {
@@ -67,7 +72,8 @@ interface ReceiverInternals {
   readonly _messageSession?: SettlingLink & {
     readonly link: CreditLink & { on(event: "message", listener: (event: object) => void): void };
     readonly _batchingReceiverLite: { _createServiceBusMessage(event: object): ReceivedMessage };
-    _onError(): void;
+    _onError?(): void;
+    _notifyError(): void;
   };
   readonly _streamingReceiver?: SettlingLink & {
     readonly link?: CreditLink;
@@ -77,7 +83,7 @@ interface ReceiverInternals {
 }
 
 /** The state that all links of a client share. */
-export interface ConnectionContext {
+interface ConnectionContext {
   readonly config: { readonly endpoint: string; readonly useDevelopmentEmulator?: boolean };
   readonly connection: { readonly _connection: AmqpConnection };
   readonly managementClients: Readonly<Record<string, { readonly link?: RequestLink }>>;
@@ -92,24 +98,59 @@ export interface ConnectionContext {
 }
 
 /**
- * Returns the shared state of a client.
+ * Checks that members exist.
  *
- * @throws {ConnectionError} `fatal` for an SDK version that has another shape.
+ * @throws {ConnectionError} `fatal` for a version of the SDK that has another shape.
  */
-export function contextOf(client: SdkClient): ConnectionContext {
+function need(...members: readonly unknown[]): void {
+  if (!members.includes(undefined)) return;
+  const why = `it must be of @azure/service-bus ${TESTED_VERSION}`;
+  throw new ConnectionError(`Cannot use the client: ${why}`, { fatal: true });
+}
+
+function contextOf(client: SdkClient): ConnectionContext {
   const context = (client as { _connectionContext?: ConnectionContext })._connectionContext;
-  if (typeof context?.connection?._connection?.abort_socket === "function") return context;
-  throw new ConnectionError("Cannot use the client: it must be of @azure/service-bus 7.9", {
-    fatal: true,
-  });
+  need(
+    context?.connection?._connection?.abort_socket,
+    context?.cbsSession?.negotiateClaim,
+    context?.config?.endpoint,
+    context?.managementClients,
+    context?.readyToOpenLink,
+    context?.tokenCredential,
+  );
+  return context!;
+}
+
+/** Returns the namespace of a client, and the source of its tokens. */
+export function namespaceOfClient(
+  client: SdkClient,
+): { readonly endpoint: string; readonly emulator: boolean; readonly tokens: TokenProvider } {
+  const { config: { endpoint, useDevelopmentEmulator }, tokenCredential } = contextOf(client);
+  return { endpoint, emulator: useDevelopmentEmulator === true, tokens: tokenCredential };
+}
+
+/** Replaces the source of a client's tokens. */
+export function useTokens(client: SdkClient, tokens: TokenProvider): void {
+  contextOf(client).tokenCredential = tokens;
+}
+
+/** Presents a shared access signature to the service, without a link. */
+export async function presentSignature(
+  client: SdkClient,
+  audience: string,
+  token: string,
+): Promise<void> {
+  const { cbsSession } = contextOf(client);
+  await cbsSession.negotiateClaim(audience, token, "servicebus.windows.net:sastoken");
 }
 
 /** Connects, and reports the loss of this connection until the signal is aborted. */
 export async function connect(
-  context: ConnectionContext,
+  client: SdkClient,
   signal: AbortSignal,
   lost: (cause: Error) => void,
 ): Promise<void> {
+  const context = contextOf(client);
   await context.readyToOpenLink();
   signal.throwIfAborted();
   const amqp = context.connection._connection;
@@ -153,12 +194,16 @@ export function onSenderDetached(sender: Sender, detached: (cause: Error) => voi
   const { _sender } = sender as unknown as {
     _sender: { _onAmqpError(event: { sender?: { error?: AmqpError } }): void };
   };
+  need(_sender?._onAmqpError);
   _sender._onAmqpError = (event) => detached(detachError(event.sender?.error));
 }
 
 /** Reports that the service detached a session. The SDK lets an open settlement wait for a minute. */
 export function onSessionDetached(receiver: Receiver, detached: () => void): void {
-  (receiver as ReceiverInternals)._messageSession!._onError = detached;
+  const session = (receiver as ReceiverInternals)._messageSession;
+  // `_onError` is not set yet. `_notifyError` calls it.
+  need(session?._notifyError, session?._deliveryDispositionMap);
+  session!._onError = detached;
 }
 
 /** Returns the link of a session and reports its messages. The caller gives the credit. */
@@ -166,7 +211,9 @@ export function sessionLink(
   receiver: Receiver,
   arrived: (message: ReceivedMessage) => void,
 ): CreditLink {
-  const { link, _batchingReceiverLite: reader } = (receiver as ReceiverInternals)._messageSession!;
+  const session = (receiver as ReceiverInternals)._messageSession;
+  need(session?._batchingReceiverLite?._createServiceBusMessage);
+  const { link, _batchingReceiverLite: reader } = session!;
   link.on("message", (event) => arrived(reader._createServiceBusMessage(event)));
   return link;
 }
@@ -220,7 +267,9 @@ export function attachWithoutCredit(
     },
   }, { autoCompleteMessages: false, abortSignal });
   const streaming = (receiver as ReceiverInternals)._streamingReceiver!;
-  streaming._receiverHelper.addCredit = streaming._receiverHelper.drain = () => {};
+  const helper = streaming?._receiverHelper;
+  need(helper?.addCredit, helper?.drain, streaming?.onDetached, streaming?._deliveryDispositionMap);
+  helper.addCredit = helper.drain = () => {};
   streaming.onDetached = (error) => Promise.resolve(listener.failed(detachError(error)));
 }
 

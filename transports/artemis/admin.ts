@@ -11,7 +11,7 @@ import {
   type ConnectionError,
   type Peeked,
   type QueueSize,
-  settledWithin,
+  sleep,
 } from "@bq/core/transport";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError } from "./errors.ts";
@@ -58,7 +58,7 @@ export async function* browse(
     }
     for (let left = max; left > 0;) {
       receiver.ask(Math.min(left, MAX_PAGE, receiver.room));
-      await settledWithin(receiver.drain(), ANSWER_TIMEOUT_MS, clock);
+      await sleep(clock, ANSWER_TIMEOUT_MS, receiver.drain());
       if (lost !== undefined) throw connectionError(`peek at '${queue}'`, lost);
       const page = arrivals.splice(0, left);
       // A broker that reads from its disk may send less than it has, so only an empty page is the end.

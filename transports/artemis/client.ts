@@ -1,6 +1,6 @@
 /**
- * The part of rhea that the transport uses. The types are structural, so that a user can give a ready
- * connection, and because rhea's own types leave out the counters of a link.
+ * The documented part of rhea that the transport uses. The types are structural, so that a user can give a
+ * ready connection.
  *
  * @module
  */
@@ -90,15 +90,12 @@ interface Listened {
 
 interface AmqpLink extends Listened {
   readonly error?: AmqpError;
-  readonly credit: number;
   close(): void;
 }
 
 /** A link that sends. */
 export interface AmqpSender extends AmqpLink {
   readonly target?: { readonly address?: string } | null;
-  /** Messages sent, in the sequence in which the broker gives credit. */
-  readonly delivery_count: number;
   /** Largest message that the broker takes, in bytes; without a limit it is absent, 0, or 8 raw bytes. */
   readonly max_message_size?: unknown;
   /** With a format, rhea sends bytes unchanged. 0 is the format of a message. */
@@ -127,14 +124,10 @@ export interface Terminus {
 /** A session. */
 export interface AmqpSession extends Listened {
   readonly error?: AmqpError;
-  /** `process` writes the dispositions that wait for the end of the tick. */
-  readonly incoming: { process(session: AmqpSession): void };
   begin(): void;
   close(): void;
   /** Forgets it at once, so that a reconnect does not open it again. */
   remove(): void;
-  /** Takes a frame of a message. */
-  on_transfer(frame: { readonly performative: { message_format?: unknown } }): void;
   attach_sender(options: { source?: Terminus; target: Terminus }): AmqpSender;
   attach_receiver(options: {
     source: Terminus;
@@ -149,8 +142,6 @@ export interface RheaConnection extends AmqpConnection {
   readonly properties?: AmqpMap | null;
   readonly options?: { readonly host?: string };
   readonly container: Codec;
-  /** Writes all frames that wait. */
-  _process(): void;
   create_session(bufferSize?: { incoming?: number; outgoing?: number }): AmqpSession;
   close(): void;
 }

@@ -9,11 +9,11 @@ import {
   backOffMs,
   ConnectionError,
   type ConnectionStateEvent,
+  firstOf,
   messageOf,
   Refusals,
   SupervisedConnection,
   type TransportContext,
-  unlessAborted,
 } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { refusedBroker } from "./brokers.ts";
@@ -33,6 +33,7 @@ import {
   REFUSAL_TIMEOUT_MS,
   retryable,
 } from "./errors.ts";
+import { assertSupported } from "./internals.ts";
 
 /** Longest back-off between two dials, in milliseconds. */
 const MAX_RECONNECT_DELAY_MS = 5_000;
@@ -136,6 +137,7 @@ export class BrokerConnection {
   /** Takes a connection that is open, or will be within the signal's time. */
   async adopt(given: AmqpConnection, signal: AbortSignal): Promise<void> {
     const connection = given as RheaConnection;
+    assertSupported(connection);
     const opened = Promise.withResolvers<void>();
     const up = (): void => {
       const refused = refusedBroker("use the connection given", connection);
@@ -168,7 +170,7 @@ export class BrokerConnection {
     };
     if (connection.is_open()) up();
     try {
-      await unlessAborted(opened.promise, signal, () => {
+      await firstOf(opened.promise, signal, () => {
         throw new ConnectionError("Cannot use the connection given: it did not open in time");
       });
     } catch (error) {

@@ -9,9 +9,9 @@ import {
   ConnectionError,
   type Credentials,
   type CredentialsOption,
+  firstOf,
   importClient,
   type TlsOptions,
-  unlessAborted,
 } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { connect as connectTcp, isIP, type Socket } from "node:net";
@@ -19,6 +19,7 @@ import { connect as connectTls } from "node:tls";
 import { refusedBroker } from "./brokers.ts";
 import type { AmqpContext, RheaConnection } from "./client.ts";
 import { connectionError } from "./errors.ts";
+import { assertSupported, destroySocket, joinWrites, TESTED_VERSION } from "./internals.ts";
 
 /** User and password as far as the URL or the options say them; without a password the login is anonymous. */
 export interface Login {
@@ -93,7 +94,7 @@ export async function dial(
   const login = typeof target.login === "function"
     ? await askCredentials(target.login, signal)
     : target.login;
-  const { default: rhea } = await importClient("rhea", () => import("rhea"), "3.0");
+  const { default: rhea } = await importClient("rhea", () => import("rhea"), TESTED_VERSION);
   const container = rhea.create_container();
   let socket: Socket | undefined;
   let cause: unknown;
@@ -134,13 +135,14 @@ export async function dial(
       tcp_no_delay: true,
     } as never,
   ) as unknown as RheaConnection & { connect(): unknown };
+  assertSupported(connection);
   joinWrites(connection, () => socket);
   let destroyed = false;
   const destroy = (): void => {
     if (destroyed) return;
     destroyed = true;
     // rhea arms a timer after each event that it emits, so the clean-up must follow its call.
-    queueMicrotask(() => destroySocket(connection, socket));
+    queueMicrotask(() => socket && destroySocket(connection, socket));
   };
   connection.on("connection_open", () => {
     // A broker that refuses says so by its open, and why by the close that follows.
@@ -199,32 +201,6 @@ function plainLogin({ username, password = "" }: Login): object {
   };
 }
 
-/**
- * Joins the frames of one round of rhea into one write; rhea makes a system call for each frame. It pays in
- * "publish, 100 unconfirmed / rhea" of bench/artemis.bench.ts.
- */
-function joinWrites(connection: RheaConnection, socket: () => Socket | undefined): void {
-  const writeFrames = connection._process.bind(connection);
-  connection._process = (): void => {
-    socket()?.cork();
-    try {
-      writeFrames();
-    } finally {
-      socket()?.uncork();
-    }
-  };
-}
-
-/** Closes a socket and the timers that rhea keeps for it. */
-function destroySocket(connection: RheaConnection, socket: Socket | undefined): void {
-  if (socket === undefined) return;
-  const { abort_socket } = connection as { abort_socket?: (socket: Socket) => void };
-  abort_socket?.call(connection, socket);
-  // The listeners are gone with that, and a late error without any would end the process.
-  socket.on("error", () => {});
-  socket.destroy();
-}
-
 /** Waits for the broker's answer to a close, then closes the socket. */
 export async function closeGracefully(
   { connection, destroy }: OpenConnection,
@@ -234,6 +210,6 @@ export async function closeGracefully(
   connection.on("connection_close", () => resolve());
   connection.on("disconnected", () => resolve());
   connection.close();
-  await unlessAborted(promise, signal, () => {});
+  await firstOf(promise, signal, () => {});
   destroy();
 }

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { BabelQueueError, type Clock, unlessAborted, withTimeout } from "@bq/core/transport";
+import { BabelQueueError, type Clock, firstOf, withTimeout } from "@bq/core/transport";
 import type { AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { brokerError, connectionError } from "./errors.ts";
@@ -57,7 +57,7 @@ export async function manage(
       ANSWER_TIMEOUT_MS,
       clock,
       undefined,
-      (over) => unlessAborted(askAll(session, doing, questions), over, late),
+      (over) => firstOf(askAll(session, doing, questions), over, late),
     );
   } finally {
     connection.endSession(session);

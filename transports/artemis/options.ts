@@ -58,10 +58,10 @@ export interface ArtemisOptions extends DeprecatedOptions {
    */
   readonly client?: AmqpConnection;
   /**
-   * User and password, instead of those in the URL, or a function that returns them before every
+   * User and password, or a function that returns them before every
    * dial. Use a function for rotated passwords and for tokens that expire. `username` is
-   * `anonymous` by default. Do not combine it with a user in the URL. With neither, the login is
-   * anonymous.
+   * `anonymous` by default. It wins over a login in the URL, with the warning `setting`. With
+   * neither, the login is anonymous.
    *
    * @default {undefined}
    */
@@ -92,6 +92,8 @@ export interface ArtemisOptions extends DeprecatedOptions {
 /** Options with every default filled in. */
 export interface ResolvedOptions {
   readonly target: Target;
+  readonly credentials: CredentialsOption | undefined;
+  readonly inUrl: Login;
   readonly client: AmqpConnection | undefined;
   readonly scheduler: boolean;
 }
@@ -162,7 +164,6 @@ export function resolveOptions(given: ArtemisOptions): ResolvedOptions {
   if (client !== undefined) refuseBeside(options);
   const { scheme, username, password, hosts: [{ host, port }] } = readUrl(url, "url");
   const inUrl: Login = { username: username || undefined, password: password || undefined };
-  if (options.credentials !== undefined) refuseTwoLogins(inUrl);
   const secure = scheme === "artemis+ssl";
   const { open = [], tls = [] } = Object.groupBy(
     Object.entries(options.clientOptions ?? {}),
@@ -179,6 +180,8 @@ export function resolveOptions(given: ArtemisOptions): ResolvedOptions {
   return {
     client,
     scheduler,
+    credentials: options.credentials,
+    inUrl,
     target: {
       host,
       port: port ?? (secure ? TLS_PORT : PLAIN_PORT),
@@ -188,14 +191,6 @@ export function resolveOptions(given: ArtemisOptions): ResolvedOptions {
       idleTimeoutMs: options.idleTimeoutMs ?? 15_000,
     },
   };
-}
-
-function refuseTwoLogins({ username, password }: Login): void {
-  if (username === undefined && password === undefined) return;
-  throw new BabelQueueError(
-    "invalid_option",
-    "Cannot use option 'credentials' with a user in 'url': each of them says who connects",
-  );
 }
 
 /** A given connection is made already, so options of a dial are refused beside it. */

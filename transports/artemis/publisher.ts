@@ -17,6 +17,7 @@ import {
 import type { AmqpContext, AmqpDelivery, AmqpOutgoing, AmqpSender, AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { brokerError, connectionError, isTooLarge } from "./errors.ts";
+import { creditLimitOf } from "./internals.ts";
 
 /** Most messages that are sent and not confirmed. */
 const MAX_WINDOW = 2_000;
@@ -113,7 +114,7 @@ export class Publisher {
     for (const entry of this.#waiting) {
       if (this.#pending.size >= MAX_WINDOW) return;
       // The client counts a message as sent a tick after it was handed over.
-      if (attached.handed >= link.delivery_count + link.credit) return;
+      if (attached.handed >= creditLimitOf(link)) return;
       this.#waiting.delete(entry);
       if (entry.ended) continue;
       try {

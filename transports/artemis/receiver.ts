@@ -4,13 +4,14 @@
  * @module
  */
 
-import { type Clock, type ConnectionError, type Delivery, unlessAborted } from "@bq/core/transport";
+import { type Clock, type ConnectionError, type Delivery, firstOf } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
 import type { AmqpDelivery, AmqpReceiver, AmqpSession, Terminus } from "./client.ts";
 import { type BrokerConnection, SESSION_BUFFER } from "./connection.ts";
 import { brokerError, connectionError } from "./errors.ts";
-import { Received, withoutDecoding } from "./wire/decode.ts";
+import { flushSettlements, withoutDecoding } from "./internals.ts";
+import { Received } from "./wire/decode.ts";
 
 /** A message that came, until it is settled. */
 export interface Arrival {
@@ -172,7 +173,7 @@ export class Receiver {
     while (this.#span[0]?.settled) this.#span.shift();
     if (this.#over) return;
     // rhea joins two neighbours into one frame with the outcome of the first, even when they differ.
-    if (outcome !== this.#lastOutcome) this.#session.incoming.process(this.#session);
+    if (outcome !== this.#lastOutcome) flushSettlements(this.#session);
     this.#lastOutcome = outcome;
     outcome(arrival.native);
   }
@@ -188,7 +189,7 @@ export class Receiver {
       // A connection that is lost before the answer is one, too.
       void this.#closed.promise.then(this.#unwatch);
     }
-    await unlessAborted(this.#closed.promise, signal, () => {});
+    await firstOf(this.#closed.promise, signal, () => {});
   }
 
   #arrived(received: Received, native: AmqpDelivery): void {

@@ -9,16 +9,16 @@ import {
   type Book,
   type BookEntry,
   type Delivery,
+  firstOf,
   type Outgoing,
   outgoingRecord,
   type PublishWindow,
-  settledWithin,
   type Settlement,
   type SettleResult,
+  sleep,
   type Source,
   type SourceSettlement,
   type TransportContext,
-  unlessAborted,
 } from "@bq/core/transport";
 import { assertAddress } from "./admin.ts";
 import type { AmqpOutgoing } from "./client.ts";
@@ -184,7 +184,7 @@ export class ArtemisSource implements Source<Arrival> {
   async close(): Promise<void> {
     const { ended } = this.#book;
     // A broker that has fallen silent never opens the link.
-    if (this.#opening) await unlessAborted(this.#opening, ended).catch(() => {});
+    if (this.#opening) await firstOf(this.#opening, ended).catch(() => {});
     const receivers = [this.#receiver, ...this.#retired].filter((one) => one !== undefined);
     await Promise.all(receivers.map((receiver) => receiver.close(ended)));
   }
@@ -274,7 +274,7 @@ export class ArtemisSource implements Source<Arrival> {
   }
 
   async #drained(receiver: Receiver, timeoutMs: number = DRAIN_TIMEOUT_MS): Promise<void> {
-    await settledWithin(receiver.drain(), timeoutMs, this.#setup.context.clock);
+    await sleep(this.#setup.context.clock, timeoutMs, receiver.drain());
   }
 
   /** The deliveries of a lost link are the broker's again. Contract: X18. */

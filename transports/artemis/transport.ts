@@ -17,6 +17,7 @@ import {
   refuseCursor,
   type Transport,
   type TransportContext,
+  warnOfTwoLogins,
   watchCredentials,
   withTimeout,
 } from "@bq/core/transport";
@@ -139,11 +140,12 @@ function capabilitiesOf(scheduler: boolean): Capabilities {
 }
 
 async function connect(
-  { client: given, target: peer, scheduler }: ResolvedOptions,
+  { client: given, target: peer, scheduler, credentials, inUrl }: ResolvedOptions,
   context: TransportContext,
   refusals: Refusals,
   signal: AbortSignal,
 ): Promise<BrokerConnection> {
+  warnOfTwoLogins(credentials, inUrl, context);
   const target = { ...peer, login: watchCredentials(peer.login, context) };
   const dialler: Dialler = {
     dial: (end, lost) => dial(target, end, lost),

@@ -174,20 +174,3 @@ test("a peek whose connection is lost throws, and does not show a part as all", 
   await transport.close();
   await proxy.close();
 }, { ignore });
-
-test("the signal of a second close ends the wait of the first", async () => {
-  const proxy = await startProxy(broker().port);
-  const transport = await opened(`artemis://127.0.0.1:${proxy.port}`);
-  const { signal } = new AbortController();
-  const subscription = await transport.subscribe(freshQueue(), {
-    prefetch: 1,
-    receiving: signal,
-    lost: () => {},
-  });
-  proxy.stall();
-  const first = subscription.close();
-  await subscription.close({ signal: AbortSignal.abort() });
-  await first;
-  await transport.close();
-  await proxy.close();
-}, { ignore });

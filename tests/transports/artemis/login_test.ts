@@ -5,6 +5,7 @@
  */
 
 import { BabelQueue } from "@bq/core";
+import type { TransportEvent } from "@bq/core/transport";
 import { artemis } from "@bq/artemis";
 import assert from "node:assert/strict";
 import {
@@ -15,6 +16,7 @@ import {
   withLogin,
 } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
+import { opened } from "./harness.ts";
 
 const ignore = await absentArtemis({ own: true });
 const broker = brokerOfFile(ignore, () => startArtemis({ own: true }));
@@ -33,4 +35,14 @@ test("every user and password that a URL can carry logs in, percent-encoded", as
     await byOption.close();
   }
   assert.ok(ODD_LOGINS.length > 0);
+}, { ignore });
+
+test("'credentials' wins over the login of the URL, with a warning", async () => {
+  const url = withLogin(broker().usersUrl!, ["nobody", "wrong"]);
+  const events: TransportEvent[] = [];
+  const credentials = { username: "test", password: "test" };
+  const transport = await opened({ url, credentials }, { emit: (event) => events.push(event) });
+  await transport.close();
+  const message = "the login of the URL has no effect, because the option 'credentials' is set";
+  assert.deepEqual(events, [{ type: "warning", code: "setting", message }, { type: "connected" }]);
 }, { ignore });

@@ -89,15 +89,6 @@ test("user and password come from the URL, decoded, or from the option", () => {
   });
 });
 
-test("a user in the URL and the option 'credentials' together are refused", () => {
-  const credentials = { username: "u", password: "secret" };
-  for (const user of ["u", "u:p", ":p"]) {
-    const both = { url: `artemis://${user}@h`, credentials };
-    refused(both, /^Cannot use option 'credentials' with a user in 'url': each of them says/);
-    refused({ ...both, credentials: () => credentials }, /'credentials' with a user in 'url'/);
-  }
-});
-
 test("port 80 is port 80, however it is written", () => {
   for (const port of ["80", "080"]) {
     assert.equal(resolveOptions({ url: `artemis://h:${port}` }).target.port, 80);
@@ -110,22 +101,6 @@ test("without a scheduler a delayed publish is refused, and the worker delays re
   assert.deepEqual(transport.policy.retryDelay, { kind: "local" });
   assert.deepEqual(artemis().policy.retryDelay, { kind: "native" });
   await transport.close();
-});
-
-test("a transport that is not open, or closed, refuses work and says so", async () => {
-  const transport = artemis();
-  const { signal } = new AbortController();
-  const work = [
-    (): Promise<unknown> => transport.publish("q", [{ body: new Uint8Array() }]),
-    (): Promise<unknown> =>
-      transport.subscribe("q", { prefetch: 1, receiving: signal, lost: () => {} }),
-    (): Promise<unknown> => transport.size("q"),
-    (): Promise<unknown> => Array.fromAsync(transport.peek("q")),
-  ];
-  for (const one of work) await assert.rejects(one(), { code: "closed", message: /not open yet/ });
-  await transport.close();
-  for (const one of work) await assert.rejects(one(), { code: "closed", message: /is closed/ });
-  await assert.rejects(transport.open(context()), { code: "closed" });
 });
 
 test("the peer sees 'clientOptions' in the open frame", async () => {

@@ -1,12 +1,13 @@
 /**
- * Reads messages as they came: the client decodes them inside its own reading, where one that it
- * cannot decode ends the connection, and leaves out of what type a value was.
+ * Reads messages from their bytes, with rhea's decoder. Left to itself, rhea decodes while it reads the socket. One
+ * message that it cannot decode would then end the connection at every delivery, and a copy would lose the types of
+ * its values.
  *
  * @module
  */
 
 import { Buffer } from "node:buffer";
-import type { AmqpContext, AmqpMap, AmqpMessage, AmqpSession, Codec, Typed } from "../client.ts";
+import type { AmqpContext, AmqpMap, AmqpMessage, Codec, Typed } from "../client.ts";
 import { isReadable, skim, type Skimmed } from "./skim.ts";
 
 /** The parts of a message that a copy takes over, each value with the type that it came as. */
@@ -31,28 +32,10 @@ const SECTIONS: ReadonlyMap<unknown, Section> = new Map<unknown, Section>([
 const BODY: ReadonlySet<unknown> = new Set([0x75, 0x76, 0x77, 0x78]);
 const MESSAGE_ID = 0;
 const CORRELATION_ID = 5;
-const MAX_FORMAT = 0xffff_ffff;
 
 /**
- * Lets a session hand on its messages undecoded, as the client does with every format but 0.
- *
- * @param session The session, before anything came on it.
- */
-export function withoutDecoding(session: AmqpSession): void {
-  const onTransfer = session.on_transfer.bind(session);
-  session.on_transfer = (frame): void => {
-    const { performative } = frame;
-    const { message_format } = performative;
-    if (typeof message_format === "number") {
-      performative.message_format = Math.min(message_format + 1, MAX_FORMAT);
-    }
-    onTransfer(frame);
-  };
-}
-
-/**
- * A message that such a session handed on. Reading it never throws: what cannot be decoded, or is of a
- * unknown format, has all of its bytes as its body.
+ * A message that a session `withoutDecoding` has handed on. Reading it never throws. A message that cannot be
+ * decoded, or has an unknown format, has all of its bytes as its body.
  */
 export class Received {
   /** Its body, and whether that is of a kind that carries no envelope. */

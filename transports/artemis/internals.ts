@@ -1,0 +1,107 @@
+/**
+ * The members of rhea that neither its manual nor its types name. Tested with rhea 3.0. Where one of those that
+ * guard against loss is missing, the transport refuses to start. The others have a fallback.
+ *
+ * @module
+ */
+
+import { ConnectionError } from "@bq/core/transport";
+import type { Socket } from "node:net";
+import type { AmqpSender, AmqpSession, RheaConnection } from "./client.ts";
+
+/** The versions of rhea that are tested. */
+export const TESTED_VERSION = "3.0";
+
+const MAX_FORMAT = 0xffff_ffff;
+
+interface InnerConnection {
+  /** Writes all frames that wait. */
+  _process?(): void;
+  /** Ends the timers and removes the listeners of a socket. */
+  abort_socket?(socket: Socket): void;
+}
+
+interface InnerSession {
+  /** `process` writes the dispositions that wait for the end of the tick. */
+  readonly incoming: { process(session: AmqpSession): void };
+  /** Takes a frame of a message. */
+  on_transfer(frame: { readonly performative: { message_format?: unknown } }): void;
+}
+
+interface InnerSender {
+  /** Messages that were written to the link. */
+  readonly delivery_count: number;
+  readonly credit: number;
+}
+
+/**
+ * Looks at a session and a link that never reach the broker.
+ *
+ * @throws {ConnectionError} `fatal` when a member without a fallback is missing.
+ */
+export function assertSupported(connection: RheaConnection): void {
+  const session = connection.create_session();
+  const { incoming, on_transfer } = session as Partial<InnerSession>;
+  const sender = session.attach_sender({ target: {} });
+  session.remove();
+  const supported = typeof incoming?.process === "function" && typeof on_transfer === "function" &&
+    Number.isInteger(creditLimitOf(sender));
+  if (supported) return;
+  const why = `it lacks members that the transport needs; use rhea ${TESTED_VERSION}`;
+  throw new ConnectionError(`Cannot use this version of rhea: ${why}`, { fatal: true });
+}
+
+/** Returns how many messages the broker has allowed on a link since it was attached. */
+export function creditLimitOf(sender: AmqpSender): number {
+  const { delivery_count, credit } = sender as unknown as InnerSender;
+  return delivery_count + credit;
+}
+
+/** Writes the settlements that rhea would keep until the end of the tick. */
+export function flushSettlements(session: AmqpSession): void {
+  (session as unknown as InnerSession).incoming.process(session);
+}
+
+/**
+ * Lets a session hand on its messages undecoded, as rhea does with every format but 0. Each format is one higher then.
+ *
+ * @param session The session, before anything came on it.
+ */
+export function withoutDecoding(session: AmqpSession): void {
+  const inner = session as unknown as InnerSession;
+  const onTransfer = inner.on_transfer.bind(session);
+  inner.on_transfer = (frame): void => {
+    const { performative } = frame;
+    const { message_format } = performative;
+    if (typeof message_format === "number") {
+      performative.message_format = Math.min(message_format + 1, MAX_FORMAT);
+    }
+    onTransfer(frame);
+  };
+}
+
+/**
+ * Joins the frames of one round of rhea into one write, because rhea makes a system call for each frame. It pays in
+ * "publish, 100 unconfirmed / rhea" of bench/artemis.bench.ts. Without the member, each frame is written alone.
+ */
+export function joinWrites(connection: RheaConnection, socket: () => Socket | undefined): void {
+  const inner = connection as InnerConnection;
+  const writeFrames = inner._process?.bind(connection);
+  if (writeFrames === undefined) return;
+  inner._process = (): void => {
+    socket()?.cork();
+    try {
+      writeFrames();
+    } finally {
+      socket()?.uncork();
+    }
+  };
+}
+
+/** Destroys a socket, and the timers that rhea keeps for it. Without the member, they run until their end. */
+export function destroySocket(connection: RheaConnection, socket: Socket): void {
+  (connection as InnerConnection).abort_socket?.(socket);
+  // The listeners are gone with that, and a late error without any would end the process.
+  socket.on("error", () => {});
+  socket.destroy();
+}

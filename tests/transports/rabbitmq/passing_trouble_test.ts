@@ -6,7 +6,8 @@
 
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
-import type { PublishOutcome } from "@bq/core/transport";
+import { settleOne } from "@bq/core/testing";
+import type { Delivery, PublishOutcome } from "@bq/core/transport";
 import amqp from "amqplib";
 import { B0 } from "../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
@@ -158,4 +159,28 @@ it("a delay queue that the broker refuses to declare fails the publish with that
     await connection.close();
     assert.match(failureOf(outcomes), cause);
   }
+});
+
+it("a copy that is refused after a long local delay returns its message, because the worker has gone on", async (fixture) => {
+  const { admin, queue } = fixture;
+  await admin.declare(queue, { "x-max-length": 1, "x-overflow": "reject-publish" });
+  await admin.put(queue, body);
+  const delayMs = 30_000;
+  let nowMs = 0;
+  const sleep: typeof systemClock.sleep = (ms, signal) =>
+    ms === delayMs ? Promise.resolve(void (nowMs += ms)) : systemClock.sleep(ms, signal);
+  const transport = fixture.transport({ queues: "passive", receive: "get" });
+  await transport.open(context({ clock: { ...systemClock, elapsed: () => nowMs, sleep } }));
+  const lost: Delivery[] = [];
+  const subscription = await transport.subscribe(queue, {
+    prefetch: 1,
+    receiving: new AbortController().signal,
+    lost: (delivery) => void lost.push(delivery),
+  });
+  const [delivery] = await subscription.receive(1, 0);
+  await admin.put(queue, "what fills it");
+  const retry = { kind: "retry", body, attempts: 1, delayMs } as const;
+  await assert.rejects(settleOne(subscription, delivery!, retry), /the broker refused it/);
+  assert.deepEqual(lost, [delivery]);
+  assert.deepEqual((await subscription.receive(1, 0)).map(({ body }) => body), [body]);
 });

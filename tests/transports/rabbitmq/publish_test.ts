@@ -284,13 +284,13 @@ it("a header with a meaning for the broker is not published", async (fixture) =>
 
 it("headers that do not fit fail their publish, and no other", async (fixture) => {
   const { transport } = await fixture.open();
-  const outcomes = await Promise.all([
-    transport.publish(fixture.queue, [{ body, headers: { large: "x".repeat(70_000) } }]),
-    transport.publish(fixture.queue, [{ body, headers: { ["n".repeat(300)]: "x" } }]),
-    transport.publish(fixture.queue, [{ body }]),
+  const outcomes = await transport.publish(fixture.queue, [
+    { body, headers: { large: "x".repeat(70_000) } },
+    { body, headers: { ["n".repeat(300)]: "x" } },
+    { body },
   ]);
-  assert.deepEqual(outcomes.map(([outcome]) => outcome!.status), ["failed", "failed", "confirmed"]);
-  const { error } = outcomes[1]![0] as { error: Error };
+  assert.deepEqual(outcomes.map(({ status }) => status), ["failed", "failed", "confirmed"]);
+  const { error } = outcomes[1] as { error: Error };
   assert.match(error.message, /header 'n+…' has a name of 300 bytes, and AMQP takes 255/);
 });
 

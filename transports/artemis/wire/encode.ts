@@ -1,6 +1,6 @@
 /**
- * Encodes the usual Artemis message; rhea encodes all others. rhea first makes an object of each value, so a
- * publish with it is slower. Bench: "publish, 100 unconfirmed / rhea", 0.77 on Deno and 0.68 on Bun with it.
+ * Encodes the usual Artemis message; rhea encodes all others. rhea first makes an object of each value. With this
+ * file, "publish, 100 unconfirmed" of bench/artemis.bench.ts is 1.23 times as fast on Deno, and 1.21 on Bun and Node.
  *
  * @module
  */

@@ -19,6 +19,8 @@ interface InnerConnection {
   _process?(): void;
   /** Ends the timers and removes the listeners of a socket. */
   abort_socket?(socket: Socket): void;
+  /** While it is false, rhea writes nothing. */
+  socket_ready?: boolean;
 }
 
 interface InnerSession {
@@ -100,7 +102,10 @@ export function joinWrites(connection: RheaConnection, socket: () => Socket | un
 
 /** Destroys a socket, and the timers that rhea keeps for it. Without the member, they run until their end. */
 export function destroySocket(connection: RheaConnection, socket: Socket): void {
-  (connection as InnerConnection).abort_socket?.(socket);
+  const inner = connection as InnerConnection;
+  inner.abort_socket?.(socket);
+  // Frames may still wait for the next tick, and their write would start the idle timer again.
+  if (inner.socket_ready) inner.socket_ready = false;
   // The listeners are gone with that, and a late error without any would end the process.
   socket.on("error", () => {});
   socket.destroy();

@@ -31,6 +31,7 @@ import {
   connectionError,
   errorKindOf,
   isLoginRefused,
+  isTooLarge,
   isUnknownScript,
   UnsentError,
 } from "./errors.ts";
@@ -193,8 +194,10 @@ export class BrokerConnection {
       }
       // A token expired, or a cluster client dialled a node with the old password.
       const staleLogin = this.#source.rotates && isLoginRefused(error);
-      const current = client === this.#supervised.current;
-      if (current && (staleLogin || errorKindOf(error) === "redial")) void this.#leave(error);
+      // The server closes the connection of a command that is too large, so a next publish would be uncertain.
+      const closes = this.#source.user === undefined && isTooLarge(error);
+      const leaves = staleLogin || closes || errorKindOf(error) === "redial";
+      if (leaves && client === this.#supervised.current) void this.#leave(error);
       throw staleLogin ? this.unsent() : error;
     });
   }

@@ -233,6 +233,24 @@ test("a publish that a replica refuses is sent again, although its reply comes l
   }
 }, { ignore });
 
+test("the message behind one that is too large is not uncertain", async () => {
+  const server = await startRedis({ conf: [["proto-max-bulk-len", "1mb"]] });
+  const transport = redis(server.url);
+  try {
+    await transport.open({ clock: systemClock, random: () => 0, bytes: randomBytes, emit() {} });
+    const messages = [{ body: new Uint8Array(1_048_577) }, { body: latin("{}") }];
+    const outcomes = await transport.publish(freshQueue(), messages);
+    // The server closes the connection, and its reason may get lost with it.
+    assert.match(
+      outcomes.map(({ status }) => status).join(),
+      /^failed,confirmed$|^uncertain,failed$/,
+    );
+  } finally {
+    await transport.close();
+    await server.stop();
+  }
+}, { ignore });
+
 /** No replica is there, so that every write is refused with NOREPLICAS. */
 async function refuseWrites(admin: RespClient, refuse: boolean): Promise<void> {
   await admin.call("CONFIG", "SET", "min-replicas-to-write", refuse ? "1" : "0");

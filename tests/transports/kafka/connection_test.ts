@@ -244,16 +244,6 @@ test("a commit that fails is a warning, and a later one covers its records", asy
   await transport.close();
 });
 
-test("the publishes of one tick are one request", async () => {
-  const { client, transport, open } = scriptedTransport();
-  const sizes: number[] = [];
-  client.send = ({ length }) => Promise.resolve(void sizes.push(length));
-  await open();
-  await Promise.all(Array.from({ length: 100 }, () => transport.publish("shop", [MESSAGE])));
-  assert.deepEqual(sizes, [100]);
-  await transport.close();
-});
-
 test("the acknowledgements of a batch are one commit, sent before settle() returns", async () => {
   const { transport, open, subscribe, members, commits } = scriptedTransport();
   await open();

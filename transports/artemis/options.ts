@@ -92,8 +92,8 @@ export interface ArtemisOptions extends DeprecatedOptions {
 /** Options with every default filled in. */
 export interface ResolvedOptions {
   readonly target: Target;
-  readonly credentials: CredentialsOption | undefined;
-  readonly inUrl: Login;
+  /** The login of the URL, where the option `credentials` replaces it. */
+  readonly replaced: Login;
   readonly client: AmqpConnection | undefined;
   readonly scheduler: boolean;
 }
@@ -180,8 +180,7 @@ export function resolveOptions(given: ArtemisOptions): ResolvedOptions {
   return {
     client,
     scheduler,
-    credentials: options.credentials,
-    inUrl,
+    replaced: options.credentials !== undefined && (username || password) ? inUrl : {},
     target: {
       host,
       port: port ?? (secure ? TLS_PORT : PLAIN_PORT),

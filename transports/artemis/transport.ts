@@ -140,12 +140,12 @@ function capabilitiesOf(scheduler: boolean): Capabilities {
 }
 
 async function connect(
-  { client: given, target: peer, scheduler, credentials, inUrl }: ResolvedOptions,
+  { client: given, target: peer, scheduler, replaced }: ResolvedOptions,
   context: TransportContext,
   refusals: Refusals,
   signal: AbortSignal,
 ): Promise<BrokerConnection> {
-  warnOfTwoLogins(credentials, inUrl, context);
+  warnOfTwoLogins(peer.login, replaced, context);
   const target = { ...peer, login: watchCredentials(peer.login, context) };
   const dialler: Dialler = {
     dial: (end, lost) => dial(target, end, lost),

@@ -15,6 +15,16 @@ import type { Delivery, PublishOutcome, SubscribeOptions } from "./transport.ts"
 /** The worker abandons a settle after 30 s, and the acknowledgement needs some of that time. */
 const WRITE_TIMEOUT_MS = 20_000;
 
+/** An entry with its place in the order of arrival. A write moves it within the book, so the book's order does not tell. */
+interface Entry<Handle> extends BookEntry<Handle> {
+  readonly serial: number;
+}
+
+/** Sorts entries of a book, the oldest first. */
+export function byArrival<Handle>(entries: Iterable<BookEntry<Handle>>): BookEntry<Handle>[] {
+  return ([...entries] as Entry<Handle>[]).sort((a, b) => a.serial - b.serial);
+}
+
 /** A {@linkcode Book}, with the members that only the shell uses. */
 export class DeliveryBook<Handle> implements Book<Handle> {
   readonly queue: string;
@@ -27,6 +37,7 @@ export class DeliveryBook<Handle> implements Book<Handle> {
   readonly #writing: Set<BookEntry<Handle>> = new Set();
   readonly #stopping: AbortController = new AbortController();
   readonly #ending: AbortController = new AbortController();
+  #entered = 0;
   #tracked = 0;
   #onIdle: (() => void) | undefined;
 
@@ -69,7 +80,8 @@ export class DeliveryBook<Handle> implements Book<Handle> {
   }
 
   enter(delivery: Delivery, handle: Handle): Delivery {
-    this.unsettled.set(delivery, { delivery, handle });
+    const entry: Entry<Handle> = { delivery, handle, serial: this.#entered++ };
+    this.unsettled.set(delivery, entry);
     return delivery;
   }
 
@@ -92,7 +104,7 @@ export class DeliveryBook<Handle> implements Book<Handle> {
     // After the end the subscriber has gone, and nobody works on a delivery.
     if (this.ended.aborted) return;
     // The newest goes first, so that none of them becomes the first of its ordering unit and starts.
-    for (const { delivery } of lost.reverse()) this.options.lost(delivery, cause);
+    for (const { delivery } of byArrival(lost).reverse()) this.options.lost(delivery, cause);
   }
 
   track<T>(work: Promise<T>): Promise<T> {

@@ -6,7 +6,7 @@
 
 import type { Clock } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
-import type { DeliveryBook } from "./book.ts";
+import { byArrival, type DeliveryBook } from "./book.ts";
 import type { BookEntry, Source } from "./driver.ts";
 import { closedError } from "./rules.ts";
 import { settleEach } from "./settle_each.ts";
@@ -173,7 +173,7 @@ export class ShellSubscription<Handle> implements Subscription {
     book.stop();
     // An open receive may still add deliveries, and a failed write makes its delivery unsettled again.
     if (book.working) await book.idle();
-    for (const delivery of book.unsettled.keys()) {
+    for (const { delivery } of byArrival(book.unsettled.values())) {
       const entry = this.#entryOf(delivery);
       book.unsettled.delete(delivery);
       if (entry !== undefined) this.#attempt(() => source.giveBack(entry.handle));

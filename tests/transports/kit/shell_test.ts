@@ -230,6 +230,26 @@ test("lost deliveries are reported newest first, so that none starts in the plac
   await transport.close();
 });
 
+test("a delivery keeps its age through a write, also through one that fails", async () => {
+  const { transport, subscribed, books, lost, calls } = made({}, (book) => ({
+    settle: (entry) =>
+      book.write(entry, "dead", (over) => entry.handle === 3 ? firstOf(never(), over) : refuse())
+        .then(() => "settled"),
+  }));
+  const refuse = (): Promise<never> => Promise.reject(new Error("refused"));
+  const subscription = await subscribed();
+  const deliveries = await subscription.receive(5, 0);
+  for (const delivery of [deliveries[0]!, deliveries[3]!]) {
+    await assert.rejects(settleOne(subscription, delivery, RECORD), /refused/);
+  }
+  const writing = assert.rejects(settleOne(subscription, deliveries[2]!, RECORD));
+  books[0]!.lose(new Error("gone"), (handle) => handle <= 3);
+  assert.deepEqual(lost.map((one) => deliveries.indexOf(one)), [2, 1, 0]);
+  await transport.close({ signal: AbortSignal.abort() });
+  await writing;
+  assert.deepEqual(calls.slice(0, 2), ["giveBack 4", "giveBack 5"]);
+});
+
 test("what a receive takes while its subscription closes is given back, whatever else fails", async () => {
   const came = Promise.withResolvers<void>();
   const given: number[] = [];

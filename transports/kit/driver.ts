@@ -40,14 +40,17 @@ export interface Driver<Connection, Handle>
   checkName?(queue: string): void;
   /** Connects and probes. When it fails it destroys what it made, and the shell may call it again. */
   open(context: TransportContext, options: OpenOptions<Handle>): Connection | Promise<Connection>;
-  /** Publishes as {@linkcode Transport.publish} does, usually through a `PublishWindow`. */
+  /**
+   * Publishes as {@linkcode Transport.publish} does, usually through a `PublishWindow`. The driver applies the
+   * `delayMs` of each message. It copies a body that it keeps after the call, because the bytes belong to the caller.
+   */
   publish(
     connection: Connection,
     queue: string,
     messages: readonly Outgoing[],
     signal: AbortSignal | undefined,
   ): Promise<readonly PublishOutcome[]>;
-  /** Makes the source of one subscription. */
+  /** Makes the source of one subscription. When it fails it destroys what it made. Its waits end with `book.ended`. */
   listen(connection: Connection, book: Book<Handle>): Source<Handle> | Promise<Source<Handle>>;
   /** The members for tools. The transport has those that are given here. */
   readonly admin?: DriverAdmin<Connection>;
@@ -106,11 +109,14 @@ export interface Book<Handle> {
   readonly ended: AbortSignal;
   /** True while a delivery is unsettled, or its settle has no answer yet. */
   readonly busy: boolean;
-  /** Enters a delivery that `receive` is about to return, and returns it. */
+  /**
+   * Enters a delivery that `receive` is about to return, and returns it. With leases, the delivery needs its
+   * `leaseUntilMs`, or the worker never extends it.
+   */
   enter(delivery: Delivery, handle: Handle): Delivery;
   /** Returns the handle of a delivery while it is unsettled. */
   handleOf(delivery: Delivery): Handle | undefined;
-  /** Returns the handles of all unsettled deliveries. */
+  /** Returns the handles of all unsettled deliveries, and of those in a `write`. */
   handles(): Handle[];
   /** Reports unsettled deliveries as lost: all of them, or those for which `which` returns true. */
   lose(cause: Error, which?: (handle: Handle) => boolean): void;
@@ -120,10 +126,13 @@ export interface Book<Handle> {
    * Writes the copy or the record that takes the place of a delivery. A settle calls it before it
    * acknowledges the original. Contract: G36.
    *
+   * A broker that does both in one step needs no `write`. When that step is refused, the driver enters the
+   * delivery again and throws a `SettleWriteError`.
+   *
    * @param queue Where it is written to.
-   * @param publish Publishes the one message. Its signal aborts after 20 seconds, or with `ended`.
+   * @param publish Publishes the one message. It must end when its signal aborts: after 20 seconds, or with `ended`.
    * @returns False when the delivery was lost meanwhile, so that it must not be acknowledged.
-   * @throws {SettleWriteError} when the write is not confirmed. The delivery is unsettled again.
+   * @throws {SettleWriteError} when the write is not confirmed. The delivery is unsettled again, unless it was lost.
    */
   write(
     entry: BookEntry<Handle>,
@@ -153,7 +162,10 @@ export interface Source<Handle> {
   readonly maxDeliveries?: number | undefined;
   /** Takes 1 to `max` messages and enters them in the book. It gives `[]` after `waitMs` or when `stopped` aborts. */
   receive(max: number, waitMs: number): Promise<readonly Delivery[]>;
-  /** Settles a delivery. The shell has taken it out of the book. */
+  /**
+   * Settles a delivery. The shell has taken it out of the book. Where `policy.retryDelay` is `native`, the driver
+   * applies the `delayMs` of a retry or a release. The answer is `"expired"` when the broker has taken the message back.
+   */
   settle(
     entry: BookEntry<Handle>,
     settlement: SourceSettlement,
@@ -165,11 +177,17 @@ export interface Source<Handle> {
     entry: BookEntry<Handle>,
     settlement: Extract<Settlement, { kind: "deadLetterNatively" }>,
   ): SettleResult | Promise<SettleResult>;
-  /** Gives back a message that is unsettled at `close`. After a failure the broker redelivers it by itself. */
+  /** Gives back a message that is unsettled at `close`, the oldest first. After a failure the broker redelivers it by itself. */
   giveBack(handle: Handle): unknown;
-  /** Moves a lease forward. It answers with the new end in Unix milliseconds, or null when the lease is lost. */
+  /**
+   * Moves a lease forward, by a length that the driver chooses. It answers with the new end in Unix milliseconds, or
+   * null when the lease is lost. The delivery's `leaseUntilMs` stays as it was, so keep the new end in the handle.
+   */
   extend?(handle: Handle): number | null | Promise<number | null>;
-  /** Returns true when a lease has ended. The shell then drops the delivery, and asks nothing more about it. */
+  /**
+   * Returns true when a lease has ended, extensions included. The shell then drops the delivery, and asks nothing more
+   * about it. A worker never settles such a delivery, so without this member it stays in the book until `close`.
+   */
   isExpired?(entry: BookEntry<Handle>): boolean;
   /** Frees what belongs to a delivery that ends without a call to the broker: it is left, or has expired. */
   forget?(handle: Handle): void;

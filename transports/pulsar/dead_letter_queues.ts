@@ -4,7 +4,7 @@
  * @module
  */
 
-import { type Book, firstOf } from "@bq/core/transport";
+import { firstOf } from "@bq/core/transport";
 import type { Connections } from "./connection.ts";
 import { CONFLICT, FORBIDDEN, statusOf } from "./errors.ts";
 import { Topic } from "./topics.ts";
@@ -12,13 +12,13 @@ import { Topic } from "./topics.ts";
 /** The dead-letter queues of one subscription. */
 export class DeadLetterQueues {
   readonly #connections: Connections;
-  readonly #book: Pick<Book<unknown>, "ended" | "track">;
+  readonly #ended: AbortSignal;
   /** The creation of the subscription of each queue. */
   readonly #retained: Map<string, Promise<void>> = new Map();
 
-  constructor(connections: Connections, book: Pick<Book<unknown>, "ended" | "track">) {
+  constructor(connections: Connections, ended: AbortSignal) {
     this.#connections = connections;
-    this.#book = book;
+    this.#ended = ended;
   }
 
   /** Creates the subscription of a dead-letter queue once. */
@@ -47,7 +47,7 @@ export class DeadLetterQueues {
       () => {},
     );
     try {
-      await firstOf(connection.open(), this.#book.ended);
+      await firstOf(connection.open(), this.#ended);
     } catch (error) {
       // A conflict with another consumer proves that the subscription exists.
       if (statusOf(error) === CONFLICT) return;
@@ -56,7 +56,7 @@ export class DeadLetterQueues {
         "unless it has a subscription or a retention policy";
       context.emit({ type: "warning", code: "retention", message });
     } finally {
-      await connection.close(this.#book.ended);
+      await connection.close(this.#ended);
     }
   }
 }

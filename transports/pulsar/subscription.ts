@@ -106,7 +106,7 @@ export class PulsarSource implements Source<Arrival> {
         return publisher.publish(queue, copies, signal);
       },
     );
-    this.#deadLetterQueues = new DeadLetterQueues(connections, book);
+    this.#deadLetterQueues = new DeadLetterQueues(connections, ended);
     this.#doing = `receive from '${queue}'`;
     this.#left = setup.size;
     const keeper = !this.#ordered ? "nobody" : keepsOrder ? "subscriber" : "window";

@@ -86,7 +86,7 @@ export function pulsar(options: string | PulsarOptions = {}): PulsarTransport {
     admin: adminOf(resolved),
     async close({ publisher, own, connections: { context } }, signal) {
       await publisher.close(signal);
-      await closeClient(own, context);
+      await closeClient(own, context, signal);
     },
   };
   return defineTransport(driver) as PulsarTransport;
@@ -145,7 +145,7 @@ async function connect(
   try {
     await connections.probe(signal);
   } catch (error) {
-    await closeClient(own, context);
+    await closeClient(own, context, signal);
     throw error;
   }
   context.emit({ type: "connected" });
@@ -161,8 +161,12 @@ async function connect(
   };
 }
 
-async function closeClient(own: OwnClient | undefined, { clock }: TransportContext): Promise<void> {
-  if (own !== undefined) await sleep(clock, CLIENT_CLOSE_TIMEOUT_MS, own.close());
+async function closeClient(
+  own: OwnClient | undefined,
+  { clock }: TransportContext,
+  signal: AbortSignal,
+): Promise<void> {
+  if (own !== undefined) await sleep(clock, CLIENT_CLOSE_TIMEOUT_MS, firstOf(own.close(), signal));
 }
 
 async function listen(open: Open, book: Book<Arrival>): Promise<PulsarSource> {

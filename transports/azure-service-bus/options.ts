@@ -32,7 +32,7 @@ export interface NamespaceOptions {
   readonly url?: string;
   /**
    * A credential of `@azure/identity`, or a shared access key as `{ username: <policy>, password: <key> }`,
-   * or a function that returns the current key. It replaces the key of the connection string.
+   * or a function that returns the current key. It replaces the key of the connection string, with the warning `setting`.
    *
    * @default {the key of the connection string}
    */
@@ -99,11 +99,13 @@ export interface Namespace {
   /** The only entity that the key is valid for; empty for a key of the namespace. */
   readonly entityPath: string;
   readonly login: Login;
+  /** The key or the signature of the connection string, which `credentials` replaces. */
+  readonly inUrl: { readonly password: string | undefined };
 }
 
 /** Checked options. */
 export type ResolvedOptions =
-  & Pick<ServiceBusOptions, "sessions" | "clientOptions">
+  & Pick<ServiceBusOptions, "sessions" | "clientOptions" | "credentials">
   & ({ readonly client: ServiceBusClient } | { readonly namespace: Namespace });
 
 /** The checks of the options that both transports have. */
@@ -173,6 +175,7 @@ export function namespaceOf({ url: typed = "", credentials }: NamespaceOptions):
     host: port === undefined ? host : `${host}:${port}`,
     emulator: fields.get("usedevelopmentemulator")?.toLowerCase() === "true",
     entityPath: fields.get("entitypath") ?? "",
+    inUrl: { password: password ?? fields.get("sharedaccesssignature") },
     login: loginOf(given, fields.get("sharedaccesssignature")),
   };
 }

@@ -20,6 +20,7 @@ import {
   readCursor,
   type Transport,
   type TransportContext,
+  warnOfTwoLogins,
 } from "@bq/core/transport";
 import { browse, checkMaxDeliveryCount, listQueues, missingDeadLetterQueue } from "./admin.ts";
 import type { NativeMessage, ReceivedMessage } from "./client.ts";
@@ -81,6 +82,9 @@ export function serviceBus(options: string | ServiceBusOptions): ServiceBusTrans
     policy: serviceBusPolicy(),
     checkName: assertEntity,
     async open(context, life) {
+      if ("namespace" in resolved) {
+        warnOfTwoLogins(resolved.credentials, resolved.namespace.inUrl, context);
+      }
       const hasLocks = (): boolean => [...life.books].some(({ busy }) => busy);
       let connection: BrokerConnection | undefined;
       try {

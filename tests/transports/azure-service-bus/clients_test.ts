@@ -78,8 +78,9 @@ test("a wrong key is fatal at connect, and a missing right at its first use", as
     message: /invalid signature/,
   });
   await fixture.call("policy", "manager", { key: "key", rights: [] });
-  const { bq } = fixture.client({}, { credentials });
+  const { bq, seen } = fixture.client({}, { credentials });
   await assert.rejects(bq.publish(U, {}), /'Send' claim/);
+  assert.match(seen.of("warning")[0]!.message, /login of the URL has no effect/);
   await assert.rejects(bq.run(), /'Listen' claim/);
 });
 

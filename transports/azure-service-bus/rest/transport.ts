@@ -22,6 +22,7 @@ import {
   type Transport,
   type TransportContext,
   uncertainOutcome,
+  warnOfTwoLogins,
 } from "@bq/core/transport";
 import { assertPublishTarget } from "../entities.ts";
 import { toNative } from "../message.ts";
@@ -74,9 +75,14 @@ export function serviceBusRest(options: string | ServiceBusRestOptions): Transpo
     subpath: "@bq/azure-service-bus/rest",
     capabilities: serviceBusCapabilities(checked.sessions === true),
     policy: serviceBusPolicy(),
-  }, (context, closing) => (queue, messages, deadline) => {
-    const { signal, end } = firstOf([deadline, closing]);
-    return publish({ queue, options: checked, namespace, context, signal }, messages).finally(end);
+  }, (context, closing) => {
+    warnOfTwoLogins(checked.credentials, namespace.inUrl, context);
+    return (queue, messages, deadline) => {
+      const { signal, end } = firstOf([deadline, closing]);
+      return publish({ queue, options: checked, namespace, context, signal }, messages).finally(
+        end,
+      );
+    };
   });
 }
 

@@ -32,10 +32,6 @@ import { SnapshotEnds } from "./snapshot_ends.ts";
 import { addressed, type Addressee, isForAnother } from "./tiers/copy_for.ts";
 import type { Reinjections } from "./tiers/reinjector.ts";
 
-/** A settle that took so long has been given up by the worker. It happens when the process was asleep. */
-const SETTLE_TIMEOUT_MS = 28_000;
-/** Wait before a record that the worker has given up is delivered again, in milliseconds. */
-const RETRY_INTERVAL_MS = 1_000;
 /** Longest time that a receive without a wait looks for what is there, in milliseconds. */
 const LOOK_TIMEOUT_MS = 15_000;
 /** Interval between two looks at the ends of the partitions, in milliseconds. */
@@ -286,32 +282,14 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const source = entry.handle.records[0]!;
     const queue = settlement.kind === "retry" ? this.queue : settlement.queue;
     const place = { topic: this.#reader.topic, tiersMs, nowMs: clock.now() };
-    const startMs = clock.elapsed();
-    try {
-      const isOurs = await this.#book.write(entry, queue, (signal) => {
-        // A record that cannot be made counts as a write that failed. Contract: K14.
-        const record = settlement.kind === "retry"
-          ? addressed(retryRecord(source, settlement, place), this.#reader)
-          : deadLetterRecord(source, settlement, topicOf(prefix, queue), place);
-        return publisher.publish(queue, [record], signal, true);
-      });
-      if (!isOurs) return "expired";
-    } catch (error) {
-      if (clock.elapsed() - startMs >= SETTLE_TIMEOUT_MS) {
-        this.#redeliver(entry.handle, error as Error);
-      }
-      throw error;
-    }
-    return await this.#acknowledge(entry.handle);
-  }
-
-  /** The worker settles this delivery no more, so its partition would stand still. Contract: K14. */
-  #redeliver(received: ReceivedBatch, cause: Error): void {
-    const rewind = (): void => this.forget(received);
-    // With order by key it cannot wait, because the worker would start the next record of the key.
-    if (this.cumulative) rewind();
-    else void this.#setup.context.clock.sleep(RETRY_INTERVAL_MS, this.#book.ended).then(rewind);
-    this.#book.lose(cause, (handle) => handle === received);
+    const isOurs = await this.#book.write(entry, queue, (signal) => {
+      // A record that cannot be made counts as a write that failed. Contract: K14.
+      const record = settlement.kind === "retry"
+        ? addressed(retryRecord(source, settlement, place), this.#reader)
+        : deadLetterRecord(source, settlement, topicOf(prefix, queue), place);
+      return publisher.publish(queue, [record], signal, true);
+    });
+    return isOurs ? await this.#acknowledge(entry.handle) : "expired";
   }
 
   /** Puts records that wait in the worker back in their places. */

@@ -7,7 +7,7 @@
 import type { Clock } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { byArrival, type DeliveryBook } from "./book.ts";
-import type { BookEntry, Source } from "./driver.ts";
+import type { BookEntry, Source, SourceSettlement } from "./driver.ts";
 import { closedError } from "./rules.ts";
 import { settleEach } from "./settle_each.ts";
 import { firstOf } from "./time_outs.ts";
@@ -22,6 +22,9 @@ import type {
 
 /** Interval of the search for expired deliveries, which a worker never settles. */
 const SWEEP_INTERVAL_MS = 1_000;
+
+/** A worker abandons a settle after 30 s. One takes so long when the process was asleep. */
+const ABANDONED_MS = 28_000;
 
 /** The parts of a subscription. */
 export interface SubscriptionSetup<Handle> {
@@ -132,9 +135,28 @@ export class ShellSubscription<Handle> implements Subscription {
         return "settled";
       case "deadLetterNatively":
         return source.deadLetterNatively!(entry, settlement);
-      default:
+      case "ack":
+      case "return":
         return source.settle(entry, settlement);
+      default:
+        return this.#replace(entry, settlement);
     }
+  }
+
+  /** A worker does not settle again what it has abandoned, so a write that fails so late returns its message. */
+  #replace(
+    entry: BookEntry<Handle>,
+    settlement: SourceSettlement,
+  ): SettleResult | Promise<SettleResult> {
+    const { source, book, clock } = this.#setup;
+    const abandonedAtMs = clock.elapsed() + ABANDONED_MS;
+    const result = source.settle(entry, settlement);
+    return typeof result === "string" ? result : result.catch(async (error) => {
+      if (clock.elapsed() < abandonedAtMs || !book.unsettled.delete(entry.delivery)) throw error;
+      await Promise.resolve().then(() => source.settle(entry, { kind: "return" })).catch(() => {});
+      book.options.lost(entry.delivery, error);
+      throw error;
+    });
   }
 
   async #extend(delivery: Delivery): Promise<number | null> {

@@ -5,7 +5,6 @@
  */
 
 import {
-  asError,
   backOffMs,
   type Book,
   type BookEntry,
@@ -42,8 +41,8 @@ import { type KnownQueues, PushIntake } from "./push.ts";
 /** Longest local delay, in milliseconds. The `consumer_timeout` of the broker must not end the channel meanwhile. */
 const MAX_LOCAL_DELAY_MS = 30_000;
 
-/** Longest settle, in milliseconds. The worker abandons one after 30 s. */
-const MAX_SETTLE_MS = 25_000;
+/** Time-out of a write behind a local delay, in milliseconds. */
+const WRITE_TIMEOUT_MS = 25_000;
 
 /**
  * Count of deliveries from which a message is returned as a copy. The client cannot read the limit of the
@@ -75,6 +74,10 @@ export class RabbitmqSource implements Source<Arrived> {
   readonly intake: Intake;
   readonly maxDeliveries: number | undefined;
   readonly #book: Book<Arrived>;
+  readonly #openWrites: WeakMap<
+    Arrived,
+    { withdrawn: AbortController; outcome: Promise<PublishOutcome> }
+  > = new WeakMap();
   readonly #setup: SourceSetup;
   readonly #user: string | undefined;
   readonly #lastCount: number;
@@ -145,6 +148,7 @@ export class RabbitmqSource implements Source<Arrived> {
     const { message, consumerChannel } = arrived;
     const { stopped, ended } = this.#book;
     const count = deliveriesOf(message.properties.headers);
+    this.#openWrites.get(arrived)?.withdrawn.abort();
     // amqplib cancels one consumer at a time. Until the last is gone, a quorum queue could deliver the
     // message here again, and the end of the channel would count it once more.
     if (count > 0 && stopped.aborted) await firstOf(this.intake.quiet(), ended, () => {});
@@ -186,21 +190,25 @@ export class RabbitmqSource implements Source<Arrived> {
 
   /** Publishes the copy or record, and acknowledges the message when it is confirmed. Contract: Q8, Q9, G36. */
   async #replace(entry: BookEntry<Arrived>, draft: Draft): Promise<SettleResult> {
-    const { clock } = this.#setup.context;
     const { handle: arrived, handle: { consumerChannel, message } } = entry;
-    const startedMs = clock.elapsed();
-    try {
-      const write = (over: AbortSignal) => this.#writeOrDelay(draft, arrived, over);
-      const ours = await this.#book.write(entry, draft.place.queue, write);
-      return ours && consumerChannel.ack(message) ? "settled" : "expired";
-    } catch (error) {
-      // The worker has abandoned a settle that took longer, and does not settle it again.
-      if (clock.elapsed() - startedMs > MAX_SETTLE_MS) {
-        this.#book.lose(asError(error), (one) => one === arrived);
-        void this.#book.track(this.giveBack(arrived));
-      }
-      throw error;
+    const write = (over: AbortSignal) => this.#writeOrDelay(draft, arrived, over);
+    const ours = await this.#book.write(entry, draft.place.queue, write);
+    return ours && consumerChannel.ack(message) ? "settled" : "expired";
+  }
+
+  /** An alarm of the broker holds a write back without losing it. So the next try waits for the same write. */
+  async #writeOnce(draft: Draft, arrived: Arrived, over: AbortSignal): Promise<PublishOutcome> {
+    let open = this.#openWrites.get(arrived);
+    if (open === undefined) {
+      const withdrawn = new AbortController();
+      open = { withdrawn, outcome: this.#write(draft, arrived, withdrawn.signal) };
+      this.#openWrites.set(arrived, open);
     }
+    const outcome = await firstOf(open.outcome, over, () => {
+      throw new Error("no confirmation came in time");
+    });
+    this.#openWrites.delete(arrived);
+    return outcome;
   }
 
   /** Where the broker cannot delay the copy, it waits here. The end of receiving ends that wait. */
@@ -209,7 +217,7 @@ export class RabbitmqSource implements Source<Arrived> {
     arrived: Arrived,
     over: AbortSignal,
   ): Promise<readonly PublishOutcome[]> {
-    const outcome = await this.#write(draft, arrived, over);
+    const outcome = await this.#writeOnce(draft, arrived, over);
     const undelayable = "error" in outcome && outcome.error.cause instanceof NoDelayError;
     if (!undelayable) return [outcome];
     const { clock } = this.#setup.context;
@@ -218,7 +226,7 @@ export class RabbitmqSource implements Source<Arrived> {
     await sleep(clock, Math.min(delayMs, MAX_LOCAL_DELAY_MS), signal).finally(end);
     // The delay may have used up the time of the first write.
     const write = (over: AbortSignal) => this.#write({ ...draft, place: { queue } }, arrived, over);
-    return [await withTimeout(MAX_SETTLE_MS, clock, this.#book.ended, write)];
+    return [await withTimeout(WRITE_TIMEOUT_MS, clock, this.#book.ended, write)];
   }
 
   /** Writes a copy until it is confirmed, or until `over` aborts. */

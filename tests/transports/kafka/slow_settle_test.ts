@@ -100,8 +100,6 @@ test("a record whose settle took longer than the worker waits is redelivered", a
   asleepMs = 9_000;
   await clock.advance(20_000);
   await refused;
-  assert.deepEqual(await subscription.receive(1, 0), []);
-  await clock.advance(1_000);
   const [again] = await subscription.receive(1, 0);
   assert.deepEqual(again?.body, first!.body);
   assert.equal(await settleOne(subscription, first!, { kind: "ack" }), "expired");

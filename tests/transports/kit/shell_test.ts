@@ -360,6 +360,26 @@ test("a write without a confirmation ends after 20 s and leaves its delivery uns
   assert.equal(clock.pending, 0);
 });
 
+test("a write that fails after the worker has abandoned its settle returns the message", async () => {
+  const written = Promise.withResolvers<readonly PublishOutcome[]>();
+  const { subscribed, transport, clock, calls, lost } = made({}, (book) => ({
+    async settle(entry, { kind }) {
+      calls.push(`${kind} ${entry.handle}`);
+      if (kind !== "return") await book.write(entry, "dead", () => written.promise);
+      return "settled" as const;
+    },
+  }));
+  const subscription = await subscribed();
+  const [delivery] = await subscription.receive(1, 0);
+  const failing = assert.rejects(settleOne(subscription, delivery!, RECORD), /too late/);
+  await clock.advance(31_000);
+  written.reject(new Error("too late"));
+  await failing;
+  assert.deepEqual([calls, lost], [["deadLetter 1", "return 1"], [delivery]]);
+  assert.equal(await settleOne(subscription, delivery!, ACK), "expired");
+  await transport.close();
+});
+
 test("a delivery that is lost during its write is reported, and never acknowledged", async () => {
   for (const outcome of [{ status: "confirmed" } as const, tooLargeOutcome("publish", "why")]) {
     const answer = Promise.withResolvers<PublishOutcome[]>();

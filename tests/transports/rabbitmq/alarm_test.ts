@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import type { BabelQueue, BabelQueueOptions } from "@bq/core";
 import type { Recorder } from "@bq/core/testing";
+import { systemClock } from "@bq/core/transport";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
@@ -103,3 +104,30 @@ for (
     );
   });
 }
+
+it("a record that the broker holds back beyond the time-out of a write arrives once", async (fixture) => {
+  const sleep = (ms: number, signal?: AbortSignal) =>
+    systemClock.sleep(ms === 20_000 ? 100 : ms, signal);
+  const clock = { ...systemClock, sleep };
+  const { bq, seen } = fixture.client({ maxAttempts: 1, deadLetter: true, clock });
+  bq.handle(U, async ({ alarms }) => {
+    if (alarms) await alarm(true);
+    throw new Error("boom");
+  });
+  // The first record declares its queue, so that the second one is sent before the broker blocks.
+  const stop = new AbortController();
+  const running = bq.run({ signal: stop.signal });
+  await bq.publish(U, {});
+  await seen.waitFor("deadLettered");
+  const before = seen.of("writeFailed").length;
+  try {
+    await bq.publish(U, { alarms: true });
+    await eventually(() => seen.of("writeFailed").length >= before + 2);
+  } finally {
+    await alarm(false);
+  }
+  await eventually(() => seen.of("deadLettered").length === 2);
+  stop.abort();
+  await running;
+  assert.equal(await fixture.admin.count(`${fixture.queue}.dlq`), 2);
+});

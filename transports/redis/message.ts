@@ -62,11 +62,11 @@ export function frame(
  * R81.
  *
  * @param stored The element.
- * @returns Its body, as a copy, and its headers.
+ * @returns Its body and its headers. A bare body is the element itself, not a copy.
  */
 export function unframe(stored: Uint8Array): Unframed {
   return (stored[0] === OPEN_BRACE && containsMark(stored) ? framed(stored) : null) ??
-    { body: new Uint8Array(stored), headers: NO_HEADERS };
+    { body: stored, headers: NO_HEADERS };
 }
 
 function framed(stored: Uint8Array): Unframed | null {

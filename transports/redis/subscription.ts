@@ -33,6 +33,11 @@ const MIN_CONCURRENT_RECEIVES = 2;
 const AVERAGED_BATCHES = 4;
 /** Time for which the empty result of a receive holds for the next one, in milliseconds. */
 const STILL_EMPTY_MS = 100;
+/**
+ * Time for which a delivery is kept after the end of its lease, in milliseconds. The server accepts a settle or an
+ * extension until a reserve has recovered the message, and a late one saves a second run of the handler.
+ */
+const LATE_MS = 60_000;
 
 /** The parts that a source needs. */
 export interface SourceSetup {
@@ -141,6 +146,12 @@ export class RedisSource implements Source<Lease> {
 
   settle({ handle }: BookEntry<Lease>, settlement: SourceSettlement): Promise<SettleResult> {
     return this.#settler.settle(handle, settlement);
+  }
+
+  /** A snapshot keeps its deliveries, because its queue may have no worker that recovers what `close` does not give back. */
+  isExpired({ handle }: BookEntry<Lease>): boolean {
+    const { book, context: { clock } } = this.#setup;
+    return !book.options.snapshot && clock.elapsed() >= handle.untilMs + LATE_MS;
   }
 
   /** A member without a job has nothing to put back, so it stays reserved. */

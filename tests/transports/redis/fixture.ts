@@ -50,6 +50,8 @@ export class Fixture extends QueueFixture {
   readonly options: FixtureOptions;
   /** The time of the clock, in seconds. */
   now = 1_760_000_000;
+  /** Milliseconds that the clock adds to its elapsed time. */
+  skippedMs = 0;
   #subscription: Subscription | undefined;
 
   private constructor(server: RespClient, client: RespClient, options: FixtureOptions) {
@@ -83,7 +85,11 @@ export class Fixture extends QueueFixture {
 
   /** The clock that the transport sees. */
   get clock(): Parameters<Transport["open"]>[0]["clock"] {
-    return { ...systemClock, now: () => this.now * 1_000 };
+    return {
+      ...systemClock,
+      now: () => this.now * 1_000,
+      elapsed: () => systemClock.elapsed() + this.skippedMs,
+    };
   }
 
   /** Names of the keys. */

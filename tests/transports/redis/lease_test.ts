@@ -59,6 +59,50 @@ for (const layout of ["legacy", "zset"] as const) {
     }
   }, { ignore });
 
+  test(
+    `a delivery can be settled for a minute after its lease, and is then dropped, ${layout}`,
+    async () => {
+      const fixture = await Fixture.open(broker().port, { layout });
+      const pass = (seconds: number): void => {
+        fixture.now += seconds;
+        fixture.skippedMs += seconds * 1_000;
+      };
+      try {
+        await fixture.put({ ready: [B0, B0.replace("paid", "sent"), B0.replace("paid", "lost")] });
+        const [late, extended, forgotten] = await fixture.reserve(3);
+        const subscription = await fixture.subscription();
+        pass(100);
+        assert.equal(await settleOne(subscription, late!, { kind: "ack" }), "settled");
+        assert.equal(await subscription.extend!(extended!), (NOW + 190) * 1_000);
+        pass(51);
+        // The server still has both reservations, so this answer comes from the subscription.
+        assert.equal(await settleOne(subscription, forgotten!, { kind: "ack" }), "expired");
+        assert.equal(await settleOne(subscription, extended!, { kind: "ack" }), "settled");
+        assert.equal((await fixture.look())[place].length, 1);
+        assert.equal((await fixture.reserve(3)).length, 1);
+      } finally {
+        await fixture.close();
+      }
+    },
+    { ignore },
+  );
+
+  test(`a snapshot gives a message back long after its lease, ${layout}`, async () => {
+    const fixture = await Fixture.open(broker().port, { layout });
+    try {
+      await fixture.put({ ready: [B0] });
+      const { signal } = new AbortController();
+      const options = { prefetch: 1, receiving: signal, lost: () => {}, snapshot: true };
+      const snapshot = await fixture.transport.subscribe(fixture.queue, options);
+      assert.equal((await snapshot.receive(1, 0)).length, 1);
+      fixture.skippedMs = 3_600_000;
+      await snapshot.close();
+      assert.deepEqual((await fixture.look())[place], []);
+    } finally {
+      await fixture.close();
+    }
+  }, { ignore });
+
   test(`a lease of a fraction of a second is a second, ${layout}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout, retryAfterMs: 1_200 });
     try {

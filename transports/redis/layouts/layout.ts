@@ -31,8 +31,8 @@ export interface Reserved {
   readonly delivery: Delivery;
   /** End of the lease, in Unix milliseconds; Infinity without a lease. */
   readonly endsAtMs: number;
-  /** The member. */
-  readonly member: Uint8Array;
+  /** The member. A string is ASCII, so its length is that of its bytes. */
+  readonly member: RedisArgument;
 }
 
 /** One settle as the script takes it. */
@@ -169,20 +169,6 @@ export function readWork(reply: RedisReply): WorkReply {
     else errors.push(replyText(parts[at]));
   }
   return { settles, problem: replyText(parts[1]), kinds, bodies, errors };
-}
-
-/**
- * Copies the values of a reply into one buffer, which is faster than a buffer for each.
- *
- * @param room Free bytes at the start of each copy.
- */
-export function copiesOf(values: readonly Uint8Array[], room: number = 0): Uint8Array[] {
-  const all = new Uint8Array(values.reduce((sum, { length }) => sum + room + length, 0));
-  let end = 0;
-  return values.map((value) => {
-    all.set(value, end + room);
-    return all.subarray(end, end += room + value.length);
-  });
 }
 
 /** Appends settles to the arguments of a script: their kinds in one string, then the arguments of each. */

@@ -21,7 +21,6 @@ import { frame, unframe } from "../message.ts";
 import { redisPolicy } from "../policy.ts";
 import {
   appendSettles,
-  copiesOf,
   type Layout,
   type LayoutOptions,
   MAX_BATCH_BYTES,
@@ -31,6 +30,7 @@ import {
   secondsOf,
   type WorkCall,
 } from "./layout.ts";
+import { argumentsOf, copiesOf, type Copy } from "./values.ts";
 
 /** The keys of one queue in the legacy layout. Contract: R60. */
 export interface LegacyKeys {
@@ -86,7 +86,7 @@ export function legacyLayout(options: LegacyOptions): Layout {
     capabilities,
     policy: redisPolicy({ layout: "legacy" }),
     queue: (name) => legacyQueue(name, options, pool),
-    unpack: unframe,
+    unpack: (stored) => unframe(new Uint8Array(stored)),
   };
 }
 
@@ -104,7 +104,7 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
 
     publish(messages) {
       const elements = messages.map((message) => frame(message.body, outgoingHeaders(message)));
-      return { key: ready, command: ["RPUSH", ready, ...elements] };
+      return { key: ready, command: ["RPUSH", ready, ...argumentsOf(elements)] };
     },
 
     work(max, settles, nowMs, withinMs = 0): WorkCall {
@@ -119,8 +119,8 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
         args: appendSettles(head, settles),
         reserved(stored) {
           pool.giveBack(tokens.slice(stored.length));
-          return copiesOf(stored, 2 * TOKEN_BYTES + 1).map((member, index) =>
-            reservedOf(name, member, tokens[index]!, deadline * 1_000)
+          return copiesOf(stored).map((element, index) =>
+            reservedOf(name, element, tokens[index]!, deadline * 1_000)
           );
         },
       };
@@ -161,19 +161,21 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
   };
 }
 
-const COLON = 0x3a;
-
-/**
- * Makes a reservation, whose member is `token:element`. Contract: R67, R82.
- *
- * @param member The stored element, frame included, behind room for the token and its colon.
- */
-function reservedOf(queue: string, member: Uint8Array, token: string, endsAtMs: number): Reserved {
-  for (let at = 0; at < token.length; at++) member[at] = token.charCodeAt(at);
-  member[token.length] = COLON;
-  const { body, headers } = unframe(member.subarray(token.length + 1));
+/** Makes a reservation, whose member is a token and the stored element, frame included. Contract: R67, R82. */
+function reservedOf(queue: string, element: Copy, token: string, endsAtMs: number): Reserved {
+  const { bytes, text } = element;
+  const member = text === undefined ? prefixed(`${token}:`, bytes) : `${token}:${text}`;
+  const { body, headers } = unframe(bytes);
   const lease = endsAtMs < Infinity ? { leaseUntilMs: endsAtMs } : {};
   return { delivery: { queue, body, headers, counting: NOT_COUNTED, ...lease }, endsAtMs, member };
+}
+
+/** Puts an ASCII text before bytes. */
+function prefixed(text: string, bytes: Uint8Array): Uint8Array {
+  const whole = new Uint8Array(text.length + bytes.length);
+  for (let at = 0; at < text.length; at++) whole[at] = text.charCodeAt(at);
+  whole.set(bytes, text.length);
+  return whole;
 }
 
 /** Number of random bytes in a token. Contract: R66. */

@@ -11,7 +11,6 @@ import { lowered } from "../message.ts";
 import { redisPolicy } from "../policy.ts";
 import {
   appendSettles,
-  copiesOf,
   delayedScore,
   isDelayed,
   type Layout,
@@ -23,6 +22,7 @@ import {
   secondsOf,
   type WorkCall,
 } from "./layout.ts";
+import { argumentsOf, copiesOf } from "./values.ts";
 
 /** The keys of one queue in the zset layout. Contract: R1. */
 export interface ZsetKeys {
@@ -112,7 +112,8 @@ function zsetQueue(
 
     publish(messages, nowMs): Command {
       if (!isDelayed(messages[0]!)) {
-        return { script: ZSET_PUSH, keys: [ready, notify], args: messages.map(({ body }) => body) };
+        const args = argumentsOf(messages.map(({ body }) => body));
+        return { script: ZSET_PUSH, keys: [ready, notify], args };
       }
       const scored = messages.flatMap((
         { body, delayMs = 0 },
@@ -186,9 +187,10 @@ function reservedOf(
   let next = 0;
   for (const kind of kinds) {
     // `s`: the reply has only the member, whose count is raised. `c`: it has the job, and then the member.
-    const body = kind === "s" ? lowered(copies[next]!) : copies[next]!;
+    const body = kind === "s" ? lowered(copies[next]!.bytes) : copies[next]!.bytes;
     if (kind === "c") next++;
-    const member = bodies[next++]!;
+    const member = copies[next]!.text ?? bodies[next]!;
+    next++;
     const delivery = kind === "p" ? { ...deliveryOf(body), undecodable: true } : deliveryOf(body);
     jobs.push({ delivery, endsAtMs, member });
   }

@@ -6,11 +6,11 @@
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
-import { Cluster, Redis } from "ioredis";
+import { Cluster, Command, Redis } from "ioredis";
 import { ioredisClient, type RedisClient } from "@bq/redis";
 import { resolveOptions } from "../../../transports/redis/options.ts";
 import { ioredisFactory } from "../../../transports/redis/clients/ioredis.ts";
-import { hideCommand } from "../../../transports/redis/internals.ts";
+import { hideCommand, releasingCall } from "../../../transports/redis/internals.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -70,4 +70,25 @@ test("a client and an error without the undocumented members still work", () => 
   const error = new Error("WRONGPASS");
   hideCommand(error);
   assert.deepEqual(error, new Error("WRONGPASS"));
+});
+
+test("a command and its reply are emptied after the call, where ioredis has the members", async () => {
+  const reply = ["body"];
+  const sent: Command[] = [];
+  const sendCommand = (command: Command): Promise<unknown> => {
+    assert.deepEqual(command.args, ["k"]);
+    sent.push(command);
+    return Promise.resolve(reply);
+  };
+  const [client, Class] = [{ options: {}, sendCommand }, Command as never];
+  assert.deepEqual(await releasingCall(client, Class)!("LPOP", ["k"]), ["body"]);
+  assert.deepEqual([sent[0]!.args, reply], [[], [null]]);
+
+  assert.notEqual(releasingCall(new Redis({ lazyConnect: true }) as never, Class), undefined);
+  assert.equal(releasingCall({ options: {} }, Class), undefined);
+  assert.equal(releasingCall(client, undefined), undefined);
+  assert.equal(releasingCall(client, class {}), undefined);
+  for (const options of [{ keyPrefix: "a" }, { enableAutoPipelining: true }]) {
+    assert.equal(releasingCall({ options, sendCommand }, Class), undefined);
+  }
 });

@@ -14,7 +14,7 @@ import type {
   RedisClient,
   RedisReply,
 } from "../client.ts";
-import { hideCommand, isCluster, keyPrefixOf } from "../internals.ts";
+import { type Call, hideCommand, isCluster, keyPrefixOf, releasingCall } from "../internals.ts";
 
 /**
  * The part of `ioredis`, `iovalkey` and their `Cluster` that the transport uses. It is structural,
@@ -90,9 +90,12 @@ class Ioredis implements RedisClient {
     this.#lastError = (error as { lastNodeError?: Error }).lastNodeError ?? error as Error;
     hideCommand(this.#lastError);
   };
+  readonly #call: Call;
   #lastError: Error | undefined;
 
-  constructor(client: IoredisLike) {
+  /** @param call Replaces `callBuffer`. */
+  constructor(client: IoredisLike, call?: Call) {
+    this.#call = call ?? ((name, args) => client.callBuffer(name, ...args as never[]));
     this.client = client;
     this.cluster = isCluster(client);
   }
@@ -116,9 +119,7 @@ class Ioredis implements RedisClient {
 
   call(args: readonly RedisArgument[]): Promise<RedisReply> {
     const [command, ...rest] = args;
-    return this.client.callBuffer(command as string, ...rest.map(writable) as never[]) as Promise<
-      RedisReply
-    >;
+    return this.#call(command as string, rest.map(writable)) as Promise<RedisReply>;
   }
 
   async connect(): Promise<void> {
@@ -227,7 +228,7 @@ const SOCKET_TIMEOUT_MS = 10_000;
 export async function ioredisFactory(
   { server, cluster, clientOptions, credentials }: IoredisSetup,
 ): Promise<ClientFactory> {
-  const { Cluster, Redis } = await importClient("ioredis", () => import("ioredis"), "6.0");
+  const { Cluster, Command, Redis } = await importClient("ioredis", () => import("ioredis"), "6.0");
   const never = (): null => null;
   const common: RedisOptions = {
     connectTimeout: SOCKET_TIMEOUT_MS,
@@ -263,7 +264,7 @@ export async function ioredisFactory(
       } as never);
     // Without a listener ioredis prints every error.
     client.on("error", () => {});
-    return new Ioredis(client as never);
+    return new Ioredis(client as never, releasingCall(client as never, Command as never));
   };
 }
 

@@ -24,6 +24,8 @@ export {
   BabelQueue,
   type BabelQueueEvent,
   type BabelQueueOptions,
+  type BatchHandler,
+  type BatchItem,
   type ConsumeOptions,
   type ConsumeResult,
   defineMessage,
@@ -38,6 +40,7 @@ export {
   type PublishContext,
   type PublishItem,
   type PublishOptions,
+  RateLimitError,
   type RunOptions,
   type WarningCode,
 } from "./runtime/mod.ts";

@@ -4,16 +4,20 @@
  * @module
  */
 
+import type { BatchCall, BatchRoute } from "./batch_handler.ts";
 import type { Outcome } from "./decide.ts";
 import type { EventSubject } from "./events.ts";
+import type { Examination } from "./examine.ts";
 import type { LeaseKeeper } from "./lease.ts";
 import type { Deadline } from "../transports/kit/deadlines.ts";
 import type { Delivery, Subscription } from "../transports/kit/transport.ts";
 
-/** State of a delivery in the worker. It only moves forward, except after a failed write or a failed dependency. */
+/** State of a delivery in the worker. From `working` on it only moves forward, except after a failed write or a failed dependency. */
 export type ActiveDeliveryState =
-  /** It waits behind another delivery of its ordering unit. */
+  /** It waits behind another delivery of its ordering unit or its key. */
   | "queued"
+  /** A rate limit has refused it for now. */
+  | "parked"
   | "ready"
   | "working"
   | "deciding"
@@ -67,9 +71,22 @@ export class ActiveDelivery {
   lost = false;
   /** Its number among the deliveries of its worker, in the order of arrival. */
   arrival = 0;
+  /** True while it is in the backlog. */
+  waits = false;
+  /** The result of an examination at its arrival, until its handler starts. */
+  examined: Examination | undefined;
+  /** Its key for the option `concurrency`, and whether a function of the user has taken it. */
+  key: string | undefined;
+  keyIsTaken = false;
+  /** Its key for each rate limit. Undefined where no limit applies: none is set, or no handler will run. */
+  limitKeys: readonly (string | undefined)[] | undefined;
+  /** Its batch handler, the batch in which it waits, and the call in which it runs. */
+  batchRoute: BatchRoute | undefined;
+  batch: object | undefined;
+  call: BatchCall | undefined;
   /** Start of the handler, in milliseconds of `Clock.elapsed`. */
   startedAtMs = 0;
-  /** The time-out of the handler, later the end of the local delay. */
+  /** The longest wait in the backlog, then the time-out of the handler, then the end of the local delay. */
   deadline: Deadline | undefined;
   /** Ends the local delay; `cut` when it ends early. */
   afterLocalDelay: ((cut?: boolean) => void) | undefined;
@@ -106,6 +123,13 @@ export class ActiveDelivery {
     this.#controller?.abort(this.#aborted);
   }
 
+  /** True when it must not run before another delivery, which has its ordering unit or its key. */
+  follows(other: ActiveDelivery): boolean {
+    const { key, delivery: { orderingUnit } } = this;
+    return other.arrival < this.arrival && (key !== undefined && key === other.key ||
+      orderingUnit !== undefined && orderingUnit === other.delivery.orderingUnit);
+  }
+
   /** The part of an event that names this message. */
   subject(): EventSubject {
     const { urn, messageId, reconciled, neverSettled } = this.message;
@@ -119,4 +143,4 @@ export class ActiveDelivery {
 }
 
 /** The reason of a settlement. */
-export type SettleCause = Exclude<Outcome["kind"], "neverSettled">;
+export type SettleCause = Exclude<Outcome["kind"], "neverSettled"> | "paused";

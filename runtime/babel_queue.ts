@@ -20,21 +20,18 @@ import type {
   SignalOptions,
   Transport,
 } from "../transports/kit/transport.ts";
+import type { BatchHandler } from "./batch_handler.ts";
 import { Connection } from "./connection.ts";
 import type { Handler } from "./context.ts";
 import { deadLetterQueueOf } from "./decide.ts";
 import { type BabelQueueEvent, EventHub } from "./events.ts";
+import { assertKeys } from "./flow/options.ts";
 import { addPlugin, type HandlerRunner } from "./handler.ts";
 import type { Health } from "./health.ts";
 import type { ClientInternals } from "./internals.ts";
 import { type Inspection, peekAt, sizeOf } from "./inspect.ts";
 import type { MessageDefinition } from "./message.ts";
-import {
-  type BabelQueueOptions,
-  MIN_POLL_TIMEOUT_MS,
-  type ResolvedOptions,
-  resolveOptions,
-} from "./options.ts";
+import { type BabelQueueOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { type Middleware, type Plugin, pluginOf } from "./plugin.ts";
 import type {
   PublishItem,
@@ -43,16 +40,14 @@ import type {
   SendOptions,
 } from "./publish_options.ts";
 import { Publisher } from "./publisher.ts";
-import { type HandleOptions, Router } from "./router.ts";
+import { type HandleBatchOptions, type HandleOptions, Router } from "./router.ts";
 import {
-  CONSUME_CHECKS,
   type ConsumeOptions,
   type ConsumeResult,
-  queuesOf,
-  RUN_CHECKS,
   type RunOptions,
+  workerOfConsume,
+  workersOfRun,
 } from "./run_options.ts";
-import { startWarnings } from "./start_warnings.ts";
 import { assertTransport } from "./transport_argument.ts";
 import { WorkerPool } from "./worker_pool.ts";
 
@@ -85,14 +80,11 @@ export class BabelQueue implements AsyncDisposable {
   /** For the tools of this package, such as the outbox; applications need none of it. */
   readonly internals: ClientInternals;
   readonly #options: ResolvedOptions;
-  readonly #deadLetterSet: boolean;
   readonly #hub: EventHub;
   readonly #connection: Connection;
   readonly #deadlines: Deadlines;
   readonly #publisher: Publisher;
   readonly #router: Router = new Router();
-  /** Warnings that were given once already, in the whole life of the client. */
-  readonly #said: Set<string> = new Set();
   readonly #inspection: Inspection;
   readonly #runner: HandlerRunner;
   readonly #pool: WorkerPool;
@@ -112,9 +104,10 @@ export class BabelQueue implements AsyncDisposable {
   constructor(transport: unknown, options: BabelQueueOptions = {}) {
     assertTransport(transport);
     this.#options = resolveOptions(options);
+    assertKeys(this.#options, transport);
     const { clock, random, onEvent, queue } = this.#options;
     this.transport = transport;
-    this.#deadLetterSet = options.deadLetter !== undefined ||
+    const deadLetterSet = options.deadLetter !== undefined ||
       this.#options.deadLetterQueue !== undefined || options.onUnknownUrn === "dead_letter";
     this.#hub = new EventHub(onEvent);
     this.#deadlines = new Deadlines(clock);
@@ -155,9 +148,9 @@ export class BabelQueue implements AsyncDisposable {
       hub: this.#hub,
       router: this.#router,
       connection: this.#connection,
-      said: this.#said,
+      said: new Set(),
       runner: this.#runner,
-    });
+    }, deadLetterSet);
   }
 
   /**
@@ -268,7 +261,34 @@ export class BabelQueue implements AsyncDisposable {
     options: HandleOptions = {},
   ): this {
     if (this.#closing) throw closedError("add a handler", "the client is closed");
-    this.#router.add(message, handler as Handler<unknown>, options);
+    this.#router.add(message, handler as Handler<unknown>, options, false);
+    return this;
+  }
+
+  /**
+   * Registers a handler that gets several messages of a URN in one call, which uses one handler slot. Each message
+   * has its own attempts, lease and plug-ins. `item.fail(error)` fails one of them, and a throw fails all.
+   *
+   * @param message The URN, or a definition whose schema gives the data's type.
+   * @param handler Gets the items, in the order of their arrival.
+   * @param options `maxSize`, `maxWaitMs`, and those of `handle`.
+   * @returns This client.
+   * @throws {BabelQueueError} as `handle`.
+   */
+  handleBatch(urn: string, handler: BatchHandler<JsonObject>, options?: HandleBatchOptions): this;
+  /** Registers the batch handler of a definition; each item's data has the type of the schema's output. */
+  handleBatch<Input, Output>(
+    message: MessageDefinition<Input, Output>,
+    handler: BatchHandler<Output>,
+    options?: HandleBatchOptions,
+  ): this;
+  handleBatch(
+    message: string | MessageDefinition<unknown, unknown>,
+    handler: BatchHandler<never>,
+    options: HandleBatchOptions = {},
+  ): this {
+    if (this.#closing) throw closedError("add a handler", "the client is closed");
+    this.#router.add(message, handler as BatchHandler<unknown>, options, true);
     return this;
   }
 
@@ -299,39 +319,23 @@ export class BabelQueue implements AsyncDisposable {
    * @throws {ConnectionError} when the transport has a fatal error.
    */
   async run(options: RunOptions = {}): Promise<void> {
-    const given = checkOptions(options, RUN_CHECKS);
-    const concurrency = given.concurrency ?? this.#options.concurrency;
-    const queues = queuesOf(given.queues ?? [this.#options.queue], concurrency);
-    const waitMs = Math.max(this.#options.pollTimeoutMs, MIN_POLL_TIMEOUT_MS);
-    const workers = this.#pool.start(
-      queues.map(([queue, slots]) => ({ queue, concurrency: slots, waitMs })),
-    );
-    this.#warnOfStart(queues.map(([queue]) => queue), false);
+    const [given, wanted] = workersOfRun(options, this.#options, this.transport);
+    const workers = this.#pool.start(wanted);
     await this.#pool.run(workers, given.signal, given.forceSignal);
   }
 
   /**
    * Handles messages until the first empty receive, or until it has received `maxMessages`.
-   * It also ends when a dependency of a plug-in has failed for 30 s.
+   * It also ends at a `pause`, and when a dependency has failed or the circuit has been open for 30 s.
    *
    * @param options Queue, limits.
    * @returns The counts of the outcomes.
    * @throws as `run`.
    */
   async consume(options: ConsumeOptions = {}): Promise<ConsumeResult> {
-    const { queue, concurrency, waitMs, maxMessages, signal } = checkOptions(
-      options,
-      CONSUME_CHECKS,
-    );
-    const [worker] = this.#pool.start([{
-      queue: queue ?? this.#options.queue,
-      concurrency: concurrency ?? this.#options.concurrency,
-      waitMs: waitMs ?? this.#options.pollTimeoutMs,
-      untilEmpty: true,
-      ...(maxMessages === undefined ? {} : { maxMessages }),
-    }]);
-    this.#warnOfStart([queue ?? this.#options.queue], true);
-    await this.#pool.run([worker!], signal);
+    const [given, wanted] = workerOfConsume(options, this.#options, this.transport);
+    const [worker] = this.#pool.start([wanted]);
+    await this.#pool.run([worker!], given.signal);
     return { ...worker!.counts };
   }
 
@@ -358,6 +362,19 @@ export class BabelQueue implements AsyncDisposable {
    */
   size(queue: string = this.#options.queue): Promise<QueueSize> {
     return sizeOf(this.#inspection, queue);
+  }
+
+  /**
+   * Pauses a queue in this client, or all queues, until `resume`; also for a later `run`. No further handler starts,
+   * running ones finish, and messages that wait in the worker go back, uncounted where the broker allows it.
+   */
+  pause(queue?: string): void {
+    this.#pool.gates.set("pause", queue);
+  }
+
+  /** Ends the pause of a queue, or of all: that of `pause`, else that of a `RateLimitError`, else an open circuit. */
+  resume(queue?: string): void {
+    this.#pool.gates.set("resume", queue);
   }
 
   /**
@@ -409,21 +426,6 @@ export class BabelQueue implements AsyncDisposable {
    */
   events(): AsyncIterableIterator<BabelQueueEvent> {
     return this.#hub.read();
-  }
-
-  /** The warnings that come before the first message; a program that consumes in a loop gets each once. */
-  #warnOfStart(queues: readonly string[], once: boolean): void {
-    const { options, transport: { policy } } = {
-      options: this.#options,
-      transport: this.transport,
-    };
-    const handlers = this.#router.size;
-    const state = { handlers, deadLetterSet: this.#deadLetterSet, queues, options, policy };
-    for (const [code, message] of startWarnings(state)) {
-      if (once && this.#said.has(message)) continue;
-      if (once) this.#said.add(message);
-      this.#hub.emit({ level: "warn", type: "warning", code, message });
-    }
   }
 
   async #close(): Promise<void> {

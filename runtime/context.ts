@@ -32,6 +32,11 @@ export interface HandlerContext {
   readonly data: unknown;
   /** Foreign headers, frozen and without a prototype. */
   readonly headers: Readonly<Record<string, string>>;
+  /**
+   * The key that the message was published with, where the broker carries one; bytes only when it is no UTF-8. If
+   * `concurrency.key` is set, it is the key which that function took.
+   */
+  readonly key?: string | Uint8Array | undefined;
   /** True when the message is a replay. Contract: C199. */
   readonly replay: boolean;
   /** Aborted when the lease is lost, on the handler's time-out and at the shutdown deadline; not on the first request to stop. */
@@ -66,6 +71,8 @@ export interface ContextParts {
   readonly queue: string;
   /** The delivery as the transport gave it. */
   readonly delivery: Delivery;
+  /** Returns the key; called on each use. */
+  readonly key: () => HandlerContext["key"];
   readonly messageId: string;
   readonly traceId: string;
   readonly traceIdIsNew: boolean;
@@ -123,6 +130,9 @@ export class MessageContext implements HandlerContext {
   get headers(): Readonly<Record<string, string>> {
     // A retry takes the same headers along, so no handler may change them. Contract: C313.
     return Object.freeze(this.#parts.headers);
+  }
+  get key(): HandlerContext["key"] {
+    return this.#parts.key();
   }
   get replay(): boolean {
     return isReplay(this.#parts.headers);

@@ -11,17 +11,21 @@ import type { Deadlines } from "../transports/kit/deadlines.ts";
 import { issue } from "../transports/kit/time_outs.ts";
 import type { Delivery, Subscription, Transport } from "../transports/kit/transport.ts";
 import { ActiveDelivery } from "./active_delivery.ts";
+import { Backlog } from "./backlog.ts";
+import { BatchCall, type BatchRoute } from "./batch_handler.ts";
 import { type Decision, type Outcome, thrownOutcome } from "./decide.ts";
 import { decideDelivery } from "./decide_delivery.ts";
 import { DEPENDENCY_RELEASE_DELAY_MS, DependencyBackOff } from "./dependency_back_off.ts";
 import type { EventHub } from "./events.ts";
 import { type Dispatch, type ExaminationRules, examine } from "./examine.ts";
-import { OrderingUnits } from "./ordering_units.ts";
+import { lookEarly } from "./flow/early_look.ts";
+import type { Gate } from "./flow/gate.ts";
+import type { Flow } from "./flow/options.ts";
 import { forWorker } from "./outage.ts";
 import { type HandlerRunner, runHandler } from "./handler.ts";
 import { LeaseKeeper } from "./lease.ts";
 import type { ResolvedOptions } from "./options.ts";
-import { type Counts, Reporter } from "./reporter.ts";
+import { type Counts, noCounts, Reporter } from "./reporter.ts";
 import type { Router } from "./router.ts";
 import { Settler } from "./settler.ts";
 import { stopped } from "./shutdown.ts";
@@ -44,6 +48,9 @@ export interface DeliveryManagerEnvironment {
 
 /** The worker, as its delivery manager sees it. */
 export interface DeliveryManagerOwner {
+  readonly queue: string;
+  /** True when it must be woken after each settle, because it waits to close a subscription. */
+  readonly watchesSettles: boolean;
   /**
    * A settlement waits to be sent, a handler slot became free, or the last delivery is gone. The owner calls
    * {@linkcode DeliveryManager.sendSettles} at the end of the tick, and receives for the free slots.
@@ -54,36 +61,29 @@ export interface DeliveryManagerOwner {
 }
 
 /**
- * Moves each delivery (queued →) ready → working → (delayed locally →) settling → gone, unless it is lost on the way.
- * Its handler slot is free as soon as it is settling. After a `DependencyError` it keeps the slot and is ready
- * again after a back-off. The {@linkcode Settler} has it from the decision on.
+ * Moves each delivery from the {@linkcode Backlog} to its handler, and from there to the {@linkcode Settler}, unless it
+ * is lost on the way. Its handler slot is free as soon as it is decided. After a `DependencyError` it keeps its place
+ * in the worker, and is ready again after a back-off.
  */
 export class DeliveryManager {
-  readonly counts: Counts = {
-    handled: 0,
-    failed: 0,
-    retried: 0,
-    deadLettered: 0,
-    dropped: 0,
-    released: 0,
-    returned: 0,
-  };
+  readonly counts: Counts = noCounts();
   readonly #env: DeliveryManagerEnvironment;
-  readonly #concurrency: number;
-  readonly #maxSettling: number;
+  readonly #flow: Flow;
+  readonly #gate: Gate;
   readonly #owner: DeliveryManagerOwner;
   readonly #report: Reporter;
   readonly #rules: ExaminationRules;
   readonly #active: Map<Delivery, ActiveDelivery> = new Map();
-  readonly #ready: ActiveDelivery[] = [];
-  readonly #units: OrderingUnits = new OrderingUnits();
+  readonly #backlog: Backlog;
   /** The subscription of the transport. A plug-in around it need not pass these members on. */
   #source: Pick<Subscription, "lookAhead" | "cumulative"> = {};
   #arrivals = 0;
   /** On a `cumulative` subscription: the latest arrival that has started. A stop runs those before it. */
   #latestStarted = 0;
   readonly #lostEarly: WeakMap<Delivery, Error> = new WeakMap();
+  /** Deliveries at work, and the handler slots that they use. Those of a batch share one. */
   #working = 0;
+  #busySlots = 0;
   #lateResults = 0;
   readonly #settler: Settler;
   readonly #backOff: DependencyBackOff;
@@ -92,39 +92,62 @@ export class DeliveryManager {
   /** The worker stops, so no delivery waits for a dependency any more. */
   #stopping = false;
 
-  constructor(env: DeliveryManagerEnvironment, concurrency: number, owner: DeliveryManagerOwner) {
+  constructor(
+    env: DeliveryManagerEnvironment,
+    flow: Flow,
+    gate: Gate,
+    owner: DeliveryManagerOwner,
+  ) {
     this.#env = env;
-    this.#concurrency = concurrency;
-    this.#maxSettling = concurrency + (env.options.prefetch ?? concurrency);
+    this.#flow = flow;
+    this.#gate = gate;
     this.#owner = owner;
     const { router, transport: { policy }, options: { strict, limits, maxAttempts } } = env;
     this.#rules = { router, policy, strict, limits, maxAttempts };
     this.#report = new Reporter(env.hub, env.clock, this.counts, env.said, policy.retryDelay);
-    this.#backOff = new DependencyBackOff(env, (deliveries) => {
-      this.#ready.unshift(...deliveries);
-      owner.wake();
+    this.#backlog = new Backlog(env, flow, gate, {
+      slots: () => flow.concurrency - this.#busySlots,
+      start: (run, batch) => this.#startRun(run, batch),
+      conclude: (active, outcome) => this.#conclude(active, outcome),
+      wake: () => owner.wake(),
     });
+    this.#backOff = new DependencyBackOff(env, (deliveries) => this.#backlog.addAgain(deliveries));
     this.#settler = new Settler(env, this.#report, {
       free: () => this.free,
       ended: () => this.#ended,
+      watched: () => owner.watchesSettles,
       leave: (active) => this.#leave(active),
       wake: () => owner.wake(),
     });
   }
 
-  /** Handler slots that nothing waits for. */
+  /** The number of messages that fill all handler slots, and the number that may wait for their key beside them. */
+  get room(): { readonly capacity: number; readonly lookAhead: number } {
+    return { capacity: this.#capacity, lookAhead: this.#backlog.lookAhead };
+  }
+
+  /** Number of messages that the worker may receive now. */
   get free(): number {
     if (this.#settler.full) return 0;
+    const [capacity, { aside, lookAhead }] = [this.#capacity, this.#backlog];
+    const ahead = aside && Math.min(aside, Math.max(lookAhead, this.#source.lookAhead ?? 0));
     // Each active delivery ends in a settle, so both limits count what is not settled yet.
-    const { queued } = this.#units;
-    const unsettled = this.#inFlight - (queued && Math.min(queued, this.#source.lookAhead ?? 0));
-    const left = Math.min(this.#concurrency, this.#maxSettling - this.#settler.settling) -
-      unsettled;
-    return Math.max(0, left);
+    const maxSettling = capacity + (this.#env.options.prefetch ?? capacity);
+    const left = Math.min(capacity, maxSettling - this.#settler.settling) - this.#inFlight + ahead;
+    return Math.max(0, this.#gate.idle ? left : Math.min(left, this.#allowed));
+  }
+
+  get #capacity(): number {
+    return this.#flow.concurrency * this.#env.router.batchSize(this.#owner.queue);
+  }
+
+  /** Number of messages that the gate allows beside those that are about to start. */
+  get #allowed(): number {
+    return this.#gate.allowance - this.#backlog.size + this.#backlog.aside - this.#backOff.waiting;
   }
 
   get #inFlight(): number {
-    return this.#working + this.#ready.length + this.#backOff.waiting + this.#units.queued;
+    return this.#working + this.#backlog.size + this.#backOff.waiting;
   }
 
   /** True while a delivery waits for a failed dependency. */
@@ -147,13 +170,20 @@ export class DeliveryManager {
     };
   }
 
+  /** The active deliveries of a subscription. */
+  deliveriesOf(subscription: Subscription | undefined): Delivery[] {
+    return [...this.#active.values()].flatMap((one) =>
+      one.subscription === subscription ? [one.delivery] : []
+    );
+  }
+
   /** Takes the subscription as the transport made it, before the first delivery. */
   subscribed(source: Subscription): void {
     this.#source = source;
   }
 
-  /** Admits a delivery; once receiving has stopped, it is returned at once. */
-  admit(delivery: Delivery, subscription: Subscription): void {
+  /** Admits a delivery. It goes back at once when receiving has stopped, or when it came during a pause. */
+  admit(delivery: Delivery, subscription: Subscription, paused: boolean): void {
     const active = new ActiveDelivery(delivery, subscription);
     const onLost = (error?: Error): void => this.leaseLost(active, error);
     active.lease = new LeaseKeeper(active, this.#env.clock, this.#env.deadlines, onLost);
@@ -162,7 +192,13 @@ export class DeliveryManager {
     const lost = this.#lostEarly.get(delivery);
     if (lost) this.leaseLost(active, lost);
     else if (this.#ended) this.#conclude(active, { kind: "shutdown" });
-    else if (this.#units.enter(active)) this.#ready.push(active);
+    else if (paused) this.#conclude(active, { kind: "shutdown" }, "paused");
+    else {
+      const { byKey, rateLimits } = this.#flow;
+      const batches = this.#env.router.hasBatches;
+      if (byKey || rateLimits.length > 0 || batches) lookEarly(active, this.#rules, this.#flow);
+      this.#backlog.add(active);
+    }
   }
 
   /** Returns a delivery of a receive that ended after the worker, if it can still be settled. */
@@ -182,29 +218,28 @@ export class DeliveryManager {
 
   /** Starts ready deliveries while handler slots are free. */
   startReady(): void {
-    while (this.#ready.length > 0 && this.#working < this.#concurrency) {
-      this.#start(this.#ready.shift()!);
-    }
+    if (this.#ended || (!this.#gate.idle && this.#allowed <= 0)) this.#backlog.closeBatches();
+    this.#backlog.startReady();
   }
 
   /** Ends every local delay and, unless `finishReady`, returns the deliveries that wait for a handler. */
   stopReceiving(finishReady: boolean): void {
     this.#ended = true;
     this.#stopping ||= !finishReady;
-    if (!finishReady) this.#returnUnstarted(this.#latestStarted);
+    if (!finishReady) this.#returnUnstarted(this.#gate.idle ? this.#latestStarted : 0);
     this.#settler.endLocalDelays();
   }
 
+  /** Returns the deliveries that wait, because the queue is paused. */
+  pause(): void {
+    if (this.#inFlight > this.#working) this.#returnUnstarted(this.#latestStarted, "paused");
+  }
+
   /** Returns the deliveries that wait for a dependency, and those that wait for a handler and arrived `after`. */
-  #returnUnstarted(after: number): void {
-    const ready = this.#ready.splice(0);
-    this.#ready.push(...ready.filter(({ arrival }) => arrival <= after));
-    const unstarted = [
-      ...this.#backOff.takeAll(),
-      ...ready.filter(({ arrival }) => arrival > after),
-      ...this.#units.takeQueued(after),
-    ];
-    for (const active of unstarted) this.#conclude(active, { kind: "shutdown" });
+  #returnUnstarted(after: number, cause?: "paused"): void {
+    const waiting = [...this.#active.values()].filter((one) => one.waits && one.arrival > after);
+    const unstarted = [...this.#backOff.takeAll(), ...waiting];
+    for (const active of unstarted) this.#conclude(active, { kind: "shutdown" }, cause);
   }
 
   /** Returns what handlers have not finished; their late results are ignored. Contract: C165, C169. */
@@ -230,8 +265,7 @@ export class DeliveryManager {
     const { state } = active;
     active.lost = true;
     if (state === "deciding" || state === "settling" || state === "gone") return;
-    if (state === "working") this.#working--;
-    else if (this.#ready.includes(active)) this.#ready.splice(this.#ready.indexOf(active), 1);
+    if (state === "working") this.#endWork(active);
     this.#leave(active);
     // A queued delivery was never looked at, and a transport takes back a whole unit at a time.
     if (state === "queued") return this.#owner.wake();
@@ -245,26 +279,39 @@ export class DeliveryManager {
   /** Forgets everything; the broker delivers what is still active again when its lease ends. */
   close(): void {
     this.#ended = true;
-    this.#units.takeQueued();
+    for (const active of this.#active.values()) this.#backlog.remove(active);
     for (const active of [...this.#active.values()]) {
+      if (active.state === "working") this.#endWork(active);
       this.#leave(active);
       active.abort(stopped());
     }
   }
 
+  /** Gives a handler slot to one delivery, or to the deliveries of a batch. */
+  #startRun(run: ActiveDelivery | readonly ActiveDelivery[], batch: BatchRoute | undefined): void {
+    const members = run instanceof ActiveDelivery ? [run] : run;
+    const call = batch && new BatchCall(batch, members, this.#env.deadlines);
+    this.#busySlots++;
+    for (const active of members) {
+      active.state = "working";
+      active.call = call;
+      this.#working++;
+      this.#gate.started(active);
+    }
+    for (const active of members) if (active.state === "working") this.#start(active);
+  }
+
   #start(active: ActiveDelivery): void {
     // It waited for its slot longer than its lease lasted.
     if (active.lease?.over) return this.leaseLost(active);
-    active.state = "working";
     if (this.#source.cumulative) {
       this.#latestStarted = Math.max(this.#latestStarted, active.arrival);
     }
     active.startedAtMs = this.#env.clock.elapsed();
-    this.#working++;
     const next = this.#examine(active);
     // A listener may have stopped the worker at a warning: then it is returned already.
     if (active.state !== "working") return;
-    if (next.kind !== "dispatch") return this.#finish(active, next);
+    if (next.kind !== "dispatch") return this.#finish(active, next, false);
     const { deadlines, options, runner } = this.#env;
     const timeoutMs = next.route.timeoutMs ?? options.handlerTimeoutMs;
     active.deadline = deadlines.at(active.startedAtMs + timeoutMs, () => {
@@ -294,9 +341,7 @@ export class DeliveryManager {
       const deferral = new DeferError(waitMs, error.message, { cause: error });
       this.#finish(active, { kind: "deferred", error: deferral });
     } else {
-      this.#working--;
-      this.#env.deadlines.remove(active.deadline);
-      active.deadline = undefined;
+      this.#endWork(active, error);
       active.state = "ready";
       waitMs = this.#backOff.hold(active);
     }
@@ -307,7 +352,8 @@ export class DeliveryManager {
   /** Examines a delivery, and emits its warnings at its first run. Each run gets fresh data. */
   #examine(active: ActiveDelivery): Dispatch | Outcome {
     try {
-      const { message, next, warnings } = examine(active.delivery, this.#rules);
+      const { message, next, warnings } = active.examined ?? examine(active.delivery, this.#rules);
+      active.examined = undefined;
       active.message = message;
       if (this.#backOff.has(active)) return next;
       for (const { code, message, once } of warnings) {
@@ -328,28 +374,41 @@ export class DeliveryManager {
   }
 
   /** Takes the first outcome; a later one is only counted. */
-  #finish(active: ActiveDelivery, outcome: Outcome): void {
+  #finish(active: ActiveDelivery, outcome: Outcome, ran: boolean = true): void {
     if (active.state !== "working") {
       this.#lateResults++;
       return this.#report.lateResult(active);
     }
-    this.#working--;
-    this.#env.deadlines.remove(active.deadline);
-    // Its closure would keep the parsed data in memory until the settle is answered.
-    active.deadline = undefined;
-    this.#conclude(active, outcome);
+    // The gate emits events, and a listener may stop the worker.
+    active.state = "deciding";
+    const pauses = outcome.kind === "deferred" && this.#gate.obeys(outcome.error);
+    if (ran) outcome = this.#gate.judge(active, outcome, this.#env.transport.policy.returnCounts);
+    this.#endWork(active);
+    this.#conclude(active, outcome, pauses ? "paused" : undefined);
     this.#owner.wake();
   }
 
-  #conclude(active: ActiveDelivery, outcome: Outcome): void {
+  /** Frees the handler slot, unless others of its batch still use it. */
+  #endWork(active: ActiveDelivery, heldBy?: Error): void {
+    this.#working--;
+    if (active.call?.leave(active, heldBy) ?? true) this.#busySlots--;
+    this.#gate.ended(active);
+    this.#env.deadlines.remove(active.deadline);
+    // Its closure would keep the parsed data in memory until the settle is answered.
+    active.deadline = undefined;
+  }
+
+  /** @param paused Makes it go back as at a stop, whatever its outcome. */
+  #conclude(active: ActiveDelivery, outcome: Outcome, paused?: "paused"): void {
+    this.#backlog.remove(active);
     // Before a listener is called: it may stop the worker, and this delivery is not at work any more.
     active.state = "deciding";
     this.#backOff.remove(active);
     this.#report.outcome(active, outcome);
-    const cause = outcome.kind === "neverSettled" ? "failed" : outcome.kind;
+    const cause = paused ?? (outcome.kind === "neverSettled" ? "failed" : outcome.kind);
     let decision: Decision;
     try {
-      decision = this.#decide(active, outcome);
+      decision = this.#decide(active, paused ? { kind: "shutdown" } : outcome);
     } catch (error) {
       // A record that cannot be made must not lose the message: it is returned as after a failed write,
       // and since nothing counts that, not at once.
@@ -380,10 +439,7 @@ export class DeliveryManager {
     this.#settler.forget(active);
     this.#backOff.remove(active);
     this.#active.delete(active.delivery);
+    this.#backlog.leave(active);
     active.state = "gone";
-    const next = this.#units.leave(active);
-    if (next === undefined) return;
-    this.#ready.push(next);
-    this.#owner.wake();
   }
 }

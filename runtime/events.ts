@@ -38,6 +38,9 @@ export type DropReason = DeadLetterReason;
 /** Reason why a replay marker does not verify. `badSignature`: forged, or moved from another message or queue. */
 export type ReplayProblem = "unsigned" | "unknownKey" | "badSignature" | "expired";
 
+/** Why a queue is paused: by `pause()`, by a `RateLimitError` of a handler, or by its circuit breaker. */
+export type PauseReason = "manual" | "retryAfter" | "circuitOpen";
+
 /**
  * Everything the library reports. `level` is the severity: `info`, `warn` (someone should look) or
  * `error`.
@@ -47,6 +50,23 @@ export type BabelQueueEvent =
   & (
     /** The worker of some queues started or stopped. */
     | { readonly type: "started" | "stopped"; readonly queues: readonly string[] }
+    /** A queue pauses: for `forMs` because of `error`, or until `resume()`. An open circuit has one after each failed probe. */
+    | {
+      readonly type: "paused";
+      readonly queue: string;
+      readonly reason: PauseReason;
+      readonly forMs?: number;
+      readonly error?: unknown;
+    }
+    /** A queue is no longer paused. */
+    | { readonly type: "resumed"; readonly queue: string }
+    /** The store of a shared rate limit fails. The worker starts nothing, and asks it again after `backOffMs`. */
+    | {
+      readonly type: "rateLimitStoreFailed";
+      readonly queue: string;
+      readonly error: Error;
+      readonly backOffMs: number;
+    }
     /** The transport's connection. */
     | { readonly type: "connected" }
     | { readonly type: "disconnected"; readonly error?: Error }
@@ -87,7 +107,7 @@ export type BabelQueueEvent =
     /** The message was returned unchanged. */
     | ({
       readonly type: "returned";
-      readonly cause: "shutdown" | "writeFailed" | "retryImpossible";
+      readonly cause: "shutdown" | "writeFailed" | "retryImpossible" | "paused";
     } & EventSubject)
     /** The message was left to the broker. */
     | ({ readonly type: "left" } & EventSubject)

@@ -7,6 +7,7 @@
 import type { ActiveDelivery } from "./active_delivery.ts";
 import { type ContextParts, type Handler, MessageContext } from "./context.ts";
 import { type Dispatch, envelopeFor } from "./examine.ts";
+import { keyOfDelivery } from "./flow/keys.ts";
 import type { ClientInternals } from "./internals.ts";
 import { validate } from "./message.ts";
 import { activeOf, type Middleware, type PayloadCheck, type Plugin, runLayers } from "./plugin.ts";
@@ -75,11 +76,12 @@ export function runHandler(
 ): Promise<void> {
   const { definition, handler } = route;
   const { checks, replayChecks } = runner;
-  const { message } = active;
+  const { message, call } = active;
   const ctx = new MessageContext({
     urn: message.urn,
     queue: active.delivery.queue,
     delivery: active.delivery,
+    key: () => active.keyIsTaken ? active.key : keyOfDelivery(active.delivery),
     messageId: message.messageId,
     traceId: message.traceId,
     traceIdIsNew: body.missing.includes("trace_id"),
@@ -99,7 +101,7 @@ export function runHandler(
     const data: unknown = definition === undefined ? at.data : await validate(definition, at.data);
     // A schema or a plug-in took too long: the message is settled or lost already.
     if (active.aborted) throw active.aborted;
-    await (handler as Handler<unknown>)(data, at);
+    await (call ? call.join(active, data, at) : (handler as Handler<unknown>)(data, at));
   };
   const layers = activeOf(runner.layers);
   if (replayChecks.length === 0 || !ctx.replay) return runInside(layers, ctx, run);

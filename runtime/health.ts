@@ -5,18 +5,21 @@
  */
 
 import type { DeprecatedHealth } from "../compat/health.ts";
+import type { PauseReason } from "./events.ts";
 
 /** State of the work on one queue. */
 export interface QueueHealth {
   /** The queue. */
   readonly queue: string;
   /** The state. `backingOff`: the broker or a dependency of a plug-in fails; see `lastError`. */
-  readonly state: "subscribing" | "working" | "backingOff" | "stopping";
+  readonly state: "subscribing" | "working" | "backingOff" | "paused" | "stopping";
+  /** Why the queue is paused; absent while it is not. */
+  readonly paused?: PauseReason;
   /** When a receive last answered, in Unix milliseconds. */
   readonly lastPollAtMs: number | null;
   /** The last failure. */
   readonly lastError: Error | null;
-  /** Messages whose handler runs, or that wait for a free handler, for their key or for a failed dependency. */
+  /** Messages whose handler runs, or that wait for a free handler, their key, their batch, a rate limit or a failed dependency. */
   readonly inFlight: number;
   /** Messages that the worker delays locally before a retry. */
   readonly delayedLocally: number;

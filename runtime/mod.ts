@@ -5,6 +5,17 @@
  */
 
 export { BabelQueue } from "./babel_queue.ts";
+export type { BatchContext, BatchHandler, BatchItem } from "./batch_handler.ts";
+export type {
+  CircuitBreakerOptions,
+  ConcurrencyOptions,
+  FlowOptions,
+  KeyedMessage,
+  KeyOf,
+  RateLimitOptions,
+} from "./flow/options.ts";
+export { RateLimitError } from "./flow/rate_limit_error.ts";
+export type { RateLimitGrant, RateLimitRequest, RateLimitStore } from "./flow/store.ts";
 export type { ConsumeOptions, ConsumeResult, RunOptions } from "./run_options.ts";
 export type { Handler, HandlerContext } from "./context.ts";
 export {
@@ -13,6 +24,7 @@ export {
   type DropReason,
   type EventSubject,
   type OutboxSubject,
+  type PauseReason,
   type WarningCode,
 } from "./events.ts";
 export type { Health, QueueHealth } from "./health.ts";
@@ -32,4 +44,4 @@ export type {
   SendOptions,
 } from "./publish_options.ts";
 export type { ClientInternals, EncodedMessage } from "./internals.ts";
-export type { HandleOptions } from "./router.ts";
+export type { HandleBatchOptions, HandleOptions } from "./router.ts";

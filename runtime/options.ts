@@ -13,6 +13,7 @@ import {
 import { type Clock, systemClock, systemRandom } from "../core/clock.ts";
 import { attempt } from "../core/thrown.ts";
 import type { BabelQueueEvent } from "./events.ts";
+import { type Flow, FLOW_CHECKS, flowOf, type FlowOptions, FREE_FLOW } from "./flow/options.ts";
 import {
   callable,
   checkOptions,
@@ -84,7 +85,7 @@ export interface DeadLetterQueueOptions {
 }
 
 /** Options of a {@linkcode BabelQueue}. Contract: C126. */
-export interface BabelQueueOptions extends DeprecatedOptions {
+export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
   /**
    * Queue that `publish` writes to and `run` works on when none is named.
    *
@@ -137,14 +138,8 @@ export interface BabelQueueOptions extends DeprecatedOptions {
    */
   readonly shutdownTimeoutMs?: number;
   /**
-   * Maximum number of concurrent handlers for each queue.
-   *
-   * @default {1}
-   */
-  readonly concurrency?: number;
-  /**
-   * Number of messages that a broker may push to the worker in advance. By default the number of
-   * handlers.
+   * Number of messages that a broker may push to the worker in advance. By default as many as the handlers
+   * take at a time, and those that may wait for their key.
    *
    * @default {undefined}
    */
@@ -196,7 +191,7 @@ export interface BabelQueueOptions extends DeprecatedOptions {
 }
 
 /** Options with every default filled in. */
-export interface ResolvedOptions {
+export interface ResolvedOptions extends Flow {
   readonly queue: string;
   readonly onUnknownUrn: UnknownUrnStrategy | undefined;
   readonly maxAttempts: number;
@@ -206,7 +201,6 @@ export interface ResolvedOptions {
   readonly retry: Required<RetryOptions>;
   readonly unknownUrnReleaseDelayMs: number;
   readonly shutdownTimeoutMs: number;
-  readonly concurrency: number;
   readonly prefetch: number | undefined;
   readonly strict: boolean;
   readonly limits: Required<BodyLimits>;
@@ -280,7 +274,7 @@ const OPTION_CHECKS: Record<
   retry: (name, value) => void checkOptions(currentRetry(value), RETRY_CHECKS, `${name}.`),
   unknownUrnReleaseDelayMs: duration(0),
   shutdownTimeoutMs: duration(0),
-  concurrency: integer(1),
+  ...FLOW_CHECKS,
   prefetch: integer(1),
   strict: flag,
   limits: () => {}, // `limitsOf` checks them
@@ -310,7 +304,7 @@ export const DEFAULTS: Omit<ResolvedOptions, "random"> = {
   retry: { baseMs: 0, multiplier: 1, maxMs: 0, jitter: "none", maxLocalDelayMs: 30_000 },
   unknownUrnReleaseDelayMs: 0,
   shutdownTimeoutMs: 30_000,
-  concurrency: 1,
+  ...FREE_FLOW,
   prefetch: undefined,
   strict: false,
   limits: DEFAULT_LIMITS,
@@ -329,11 +323,15 @@ export const DEFAULTS: Omit<ResolvedOptions, "random"> = {
  */
 export function resolveOptions(options: BabelQueueOptions = {}): ResolvedOptions {
   const [current, deprecated] = splitOptions(options);
-  const { deadLetter, ...given } = checkOptions(current, OPTION_CHECKS);
+  const { deadLetter, concurrency, rateLimit, circuitBreaker, ...given } = checkOptions(
+    current,
+    OPTION_CHECKS,
+  );
   const retry = checkOptions(currentRetry(given.retry ?? {}), RETRY_CHECKS, "retry.");
   return {
     ...DEFAULTS,
     ...(given as Partial<ResolvedOptions>),
+    ...flowOf({ concurrency, rateLimit, circuitBreaker } as FlowOptions, FREE_FLOW),
     ...deadLetterOf(deadLetter),
     ...deprecated,
     retry: { ...DEFAULTS.retry, ...retry },

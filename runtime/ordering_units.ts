@@ -1,59 +1,61 @@
 /**
- * Keeps the order within each ordering unit: one delivery at a time, in the order of arrival.
+ * Keeps the order within each ordering unit: a few deliveries at a time, in the order of arrival.
  *
  * @module
  */
 
 import type { ActiveDelivery } from "./active_delivery.ts";
 
-/** The busy ordering units of one worker. A unit is busy until the settle of its first delivery is answered. */
+/**
+ * The lines of one kind of unit: the broker's ordering units, or the keys of the option `concurrency`. A delivery
+ * stays in its line until its settle is answered.
+ */
 export class OrderingUnits {
-  /** The deliveries of each busy unit, the oldest first. All but the first are queued. */
-  readonly #units: Map<string, ActiveDelivery[]> = new Map();
-  #queued = 0;
+  readonly #limit: number;
+  readonly #unitOf: (active: ActiveDelivery) => string | undefined;
+  /** The deliveries of each unit, the oldest first. */
+  readonly #lines: Map<string | undefined, ActiveDelivery[]> = new Map();
 
-  /** Number of deliveries that wait behind another one. */
-  get queued(): number {
-    return this.#queued;
+  /** @param limit Number of deliveries at the front of a line that may run. */
+  constructor(limit: number, unitOf: (active: ActiveDelivery) => string | undefined) {
+    this.#limit = limit;
+    this.#unitOf = unitOf;
   }
 
-  /** Adds a delivery to its unit. Returns true when it may start, and false when it is queued. */
-  enter(active: ActiveDelivery): boolean {
-    const unit = active.delivery.orderingUnit;
-    if (unit === undefined) return true;
-    const line = this.#units.get(unit);
-    if (line === undefined) {
-      this.#units.set(unit, [active]);
-      return true;
-    }
-    line.push(active);
-    this.#queued++;
-    active.state = "queued";
-    return false;
+  /** Adds a delivery to the end of its line, if it has a unit. */
+  enter(active: ActiveDelivery): void {
+    const unit = this.#unitOf(active);
+    if (unit === undefined) return;
+    const line = this.#lines.get(unit);
+    if (line === undefined) this.#lines.set(unit, [active]);
+    else line.push(active);
   }
 
-  /** Removes a delivery from its unit, and returns the one that may start now. */
+  /** Returns the delivery directly in front of one that has to wait, and undefined for one that may run. */
+  blocker(active: ActiveDelivery): ActiveDelivery | undefined {
+    const line = this.#lineOf(active);
+    if (line === undefined || line[0] === active) return undefined;
+    const at = line.lastIndexOf(active);
+    return at < this.#limit ? undefined : line[at - 1];
+  }
+
+  /** Returns the delivery directly behind one. */
+  follower(active: ActiveDelivery): ActiveDelivery | undefined {
+    const line = this.#lineOf(active);
+    return line?.[line.indexOf(active) + 1];
+  }
+
+  /** Removes a delivery from its line, and returns the one that this line lets run now. */
   leave(active: ActiveDelivery): ActiveDelivery | undefined {
-    const unit = active.delivery.orderingUnit;
-    const line = unit === undefined ? undefined : this.#units.get(unit);
+    const line = this.#lineOf(active);
     const at = line?.indexOf(active) ?? -1;
-    if (at < 0) return undefined;
-    line!.splice(at, 1);
-    const [first] = line!;
-    if (first === undefined) return void this.#units.delete(unit!);
-    this.#queued--;
-    if (at > 0) return undefined;
-    first.state = "ready";
-    return first;
+    if (line === undefined || at < 0) return undefined;
+    line.splice(at, 1);
+    if (line.length === 0) this.#lines.delete(this.#unitOf(active));
+    return at < this.#limit ? line[this.#limit - 1] : undefined;
   }
 
-  /** Removes the queued deliveries that arrived after the one with that number, and returns each unit in its order. */
-  takeQueued(after: number = 0): ActiveDelivery[] {
-    const taken = [...this.#units.values()].flatMap((line) => {
-      const first = line.findIndex(({ arrival }, at) => at > 0 && arrival > after);
-      return first < 0 ? [] : line.splice(first);
-    });
-    this.#queued -= taken.length;
-    return taken;
+  #lineOf(active: ActiveDelivery): ActiveDelivery[] | undefined {
+    return this.#lines.size === 0 ? undefined : this.#lines.get(this.#unitOf(active));
   }
 }

@@ -22,6 +22,19 @@ const MAX_MEMORY = 10_000;
 /** Counts of outcomes, while they rise. */
 export type Counts = { -readonly [Name in keyof ConsumeResult]: ConsumeResult[Name] };
 
+/** Returns counts that are all 0. */
+export function noCounts(): Counts {
+  return {
+    handled: 0,
+    failed: 0,
+    retried: 0,
+    deadLettered: 0,
+    dropped: 0,
+    released: 0,
+    returned: 0,
+  };
+}
+
 /** Turns what happens to a delivery into events and counts. */
 export class Reporter {
   readonly #hub: EventHub;
@@ -133,7 +146,7 @@ export class Reporter {
         return this.#info({ type: "released", delayMs: this.#waitOf(settlement, active) }, active);
       case "return":
         this.#counts.returned++;
-        if (cause === "shutdown" || cause === "writeFailed") {
+        if (cause === "shutdown" || cause === "writeFailed" || cause === "paused") {
           return this.#info({ type: "returned", cause }, active);
         }
         return this.#emit({
@@ -143,6 +156,8 @@ export class Reporter {
           ...active.subject(),
         });
       case "leave":
+        // The broker takes it back when the subscription closes.
+        if (cause === "paused") return this.#settled(active, { kind: "return" }, cause);
         return this.#emit({ level: "warn", type: "left", ...active.subject() });
       case "deadLetter":
         this.#counts.deadLettered++;
@@ -242,7 +257,7 @@ export class Reporter {
   #info(
     event:
       | { type: "retried" | "released"; delayMs: number }
-      | { type: "returned"; cause: "shutdown" | "writeFailed" }
+      | { type: "returned"; cause: "shutdown" | "writeFailed" | "paused" }
       | { type: "lateResult" },
     active: ActiveDelivery,
   ): void {

@@ -6,6 +6,7 @@
 
 import { isBlank } from "../core/blank.ts";
 import { BabelQueueError } from "../core/errors.ts";
+import type { BatchHandler, BatchRoute } from "./batch_handler.ts";
 import type { Handler } from "./context.ts";
 import { isDefinition, type MessageDefinition } from "./message.ts";
 import {
@@ -44,15 +45,33 @@ export interface HandleOptions {
   readonly bigint?: boolean;
 }
 
+/** Options of a batch handler. `timeoutMs` is the time for the whole call. */
+export interface HandleBatchOptions extends HandleOptions {
+  /**
+   * Most messages of one call.
+   *
+   * @default {100}
+   */
+  readonly maxSize?: number;
+  /**
+   * Longest wait of a message for others, in milliseconds.
+   *
+   * @default {100}
+   */
+  readonly maxWaitMs?: number;
+}
+
 /** A handler and how it was registered. */
 export interface HandlerRoute {
   readonly urn: string;
-  readonly handler: Handler<unknown>;
+  readonly handler: Handler<unknown> | BatchHandler<unknown>;
   readonly definition: MessageDefinition<unknown, unknown> | undefined;
   readonly queue: string | undefined;
   readonly maxAttempts: number | undefined;
   readonly timeoutMs: number | undefined;
   readonly bigint: boolean;
+  /** Set for a batch handler. */
+  readonly batch: BatchRoute | undefined;
 }
 
 const CHECKS = {
@@ -62,9 +81,24 @@ const CHECKS = {
   bigint: flag,
 };
 
+const BATCH_CHECKS = { ...CHECKS, maxSize: integer(1), maxWaitMs: duration(0) };
+
 /** Finds the handler of a URN, by the exact string. Contract: C131. */
 export class Router {
   readonly #routes: Map<string, HandlerRoute[]> = new Map();
+  /** The largest `maxSize` of the batch handlers of each queue. Undefined stands for every queue. */
+  readonly #batchSizes: Map<string | undefined, number> = new Map();
+
+  /** True when there is a batch handler. */
+  get hasBatches(): boolean {
+    return this.#batchSizes.size > 0;
+  }
+
+  /** The most messages of `queue` that one handler takes at a time. */
+  batchSize(queue: string): number {
+    if (!this.hasBatches) return 1;
+    return Math.max(this.#batchSizes.get(queue) ?? 1, this.#batchSizes.get(undefined) ?? 1);
+  }
 
   /** URNs with a handler. */
   get size(): number {
@@ -89,8 +123,9 @@ export class Router {
   /** @throws {BabelQueueError} `invalid_option`, or `duplicate_handler` when a message could reach two handlers. */
   add(
     message: string | MessageDefinition<unknown, unknown>,
-    handler: Handler<unknown>,
-    given: HandleOptions,
+    handler: Handler<unknown> | BatchHandler<unknown>,
+    given: HandleBatchOptions,
+    takesBatches: boolean,
   ): void {
     const definition = typeof message === "string" ? undefined : message;
     const urn = typeof message === "string" ? message : message?.urn;
@@ -109,7 +144,9 @@ export class Router {
         `Cannot add a handler for '${urn}': it is no function`,
       );
     }
-    const { queue, maxAttempts, timeoutMs, bigint = false } = checkOptions(given, CHECKS);
+    const options = checkOptions(given, takesBatches ? BATCH_CHECKS : CHECKS);
+    const { queue, maxAttempts, timeoutMs, bigint = false, maxSize = 100, maxWaitMs = 100 } =
+      options;
     const routes = this.#routes.get(urn) ?? [];
     const rival = routes.find((route) =>
       route.queue === undefined || queue === undefined || route.queue === queue
@@ -122,7 +159,11 @@ export class Router {
         }`,
       );
     }
-    routes.push({ urn, handler, definition, queue, maxAttempts, timeoutMs, bigint });
+    const batch = takesBatches
+      ? { handler: handler as BatchHandler<unknown>, maxSize, maxWaitMs }
+      : undefined;
+    if (batch) this.#batchSizes.set(queue, Math.max(maxSize, this.#batchSizes.get(queue) ?? 1));
+    routes.push({ urn, handler, definition, queue, maxAttempts, timeoutMs, bigint, batch });
     this.#routes.set(urn, routes);
   }
 

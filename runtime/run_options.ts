@@ -7,27 +7,25 @@
 import { BabelQueueError } from "../core/errors.ts";
 import {
   abortSignal,
+  checkOptions,
   duration,
   integer,
   type OptionCheck,
   plainName,
   refuseOption,
 } from "../transports/kit/option_checks.ts";
+import type { Transport } from "../transports/kit/transport.ts";
+import { assertKeys, type Flow, FLOW_CHECKS, flowOf, type FlowOptions } from "./flow/options.ts";
+import { MIN_POLL_TIMEOUT_MS, type ResolvedOptions } from "./options.ts";
 
 /** Options of `run`: the queues, and when to stop. */
-export interface RunOptions {
+export interface RunOptions extends FlowOptions {
   /**
    * The queues: their names, or an object that gives the concurrency of each.
    *
    * @default {the client's queue}
    */
   readonly queues?: readonly string[] | Readonly<Record<string, number>>;
-  /**
-   * Maximum number of concurrent handlers for each queue without its own number.
-   *
-   * @default {the client's concurrency}
-   */
-  readonly concurrency?: number;
   /**
    * Stops the run when aborted: the worker stops receiving, then finishes and settles the messages
    * in flight.
@@ -44,7 +42,7 @@ export interface RunOptions {
 }
 
 /** Options of `consume`: the queues, and when to stop. */
-export interface ConsumeOptions {
+export interface ConsumeOptions extends FlowOptions {
   /**
    * The queue.
    *
@@ -63,12 +61,6 @@ export interface ConsumeOptions {
    * @default {the client's pollTimeoutMs}
    */
   readonly waitMs?: number;
-  /**
-   * Maximum number of concurrent handlers.
-   *
-   * @default {the client's concurrency}
-   */
-  readonly concurrency?: number;
   /**
    * Stops early when aborted.
    *
@@ -95,32 +87,83 @@ export interface ConsumeResult {
   readonly returned: number;
 }
 
+/** Options of one worker. */
+export interface WorkerOptions {
+  readonly queue: string;
+  readonly flow: Flow;
+  readonly waitMs: number;
+  /** Ends at the first empty receive. */
+  readonly untilEmpty?: boolean;
+  /** True when a caller waits for the result of pushed messages. A pause then ends the worker at once. */
+  readonly pushed?: boolean;
+  /** Maximum number of messages to take. */
+  readonly maxMessages?: number;
+}
+
 /** One check for each option of `run`. */
-export const RUN_CHECKS: Readonly<Record<keyof RunOptions, OptionCheck>> = {
+const RUN_CHECKS: Readonly<Record<keyof RunOptions, OptionCheck>> = {
   queues: (name, value): void => {
     if (typeof value !== "object" || value === null) {
       refuseOption(name, value, "an array of names, or an object of numbers");
     }
   },
-  concurrency: integer(1),
+  ...FLOW_CHECKS,
   signal: abortSignal,
   forceSignal: abortSignal,
 };
 /** One check for each option of `consume`. */
-export const CONSUME_CHECKS: Readonly<Record<keyof ConsumeOptions, OptionCheck>> = {
+const CONSUME_CHECKS: Readonly<Record<keyof ConsumeOptions, OptionCheck>> = {
   queue: plainName,
   maxMessages: integer(1),
   waitMs: duration(0),
-  concurrency: integer(1),
+  ...FLOW_CHECKS,
   signal: abortSignal,
 };
+
+/**
+ * Checks the options of `run`, and returns them with a worker for each queue.
+ *
+ * @throws {BabelQueueError} `invalid_option`.
+ */
+export function workersOfRun(
+  options: RunOptions,
+  client: ResolvedOptions,
+  transport: Transport,
+): [RunOptions, WorkerOptions[]] {
+  const given = checkOptions(options, RUN_CHECKS);
+  const flow = flowOf(given, client);
+  assertKeys(flow, transport);
+  const waitMs = Math.max(client.pollTimeoutMs, MIN_POLL_TIMEOUT_MS);
+  const queues = queuesOf(given.queues ?? [client.queue], flow.concurrency);
+  return [
+    given,
+    queues.map(([queue, concurrency]) => ({ queue, flow: { ...flow, concurrency }, waitMs })),
+  ];
+}
+
+/**
+ * Checks the options of `consume`, and returns them with its worker.
+ *
+ * @throws {BabelQueueError} `invalid_option`.
+ */
+export function workerOfConsume(
+  options: ConsumeOptions,
+  client: ResolvedOptions,
+  transport: Transport,
+): [ConsumeOptions, WorkerOptions] {
+  const given = checkOptions(options, CONSUME_CHECKS);
+  const { queue = client.queue, waitMs = client.pollTimeoutMs, maxMessages = Infinity } = given;
+  const flow = flowOf(given, client);
+  assertKeys(flow, transport);
+  return [given, { queue, flow, waitMs, untilEmpty: true, maxMessages }];
+}
 
 /**
  * The queues of a `run` and the handlers at a time for each.
  *
  * @throws {BabelQueueError} `invalid_option` when there is none, or a name or number is out of bounds.
  */
-export function queuesOf(
+function queuesOf(
   queues: readonly string[] | Readonly<Record<string, number>>,
   concurrency: number,
 ): readonly (readonly [string, number])[] {

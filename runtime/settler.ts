@@ -28,6 +28,8 @@ export interface SettlerOwner {
   free(): number;
   /** True when nothing more is received. */
   ended(): boolean;
+  /** True when each answer to a settle must wake the worker. */
+  watched(): boolean;
   /** The delivery is gone: it is settled, lost or given up. */
   leave(active: ActiveDelivery): void;
   /** A settlement waits for {@linkcode Settler.send}, or the worker can receive more. */
@@ -137,7 +139,7 @@ export class Settler implements SettleListener {
     this.#settling--;
     this.#report.answered(active, settlement, cause, result);
     this.#owner.leave(active);
-    if (this.#owner.ended() || this.#owner.free() > free) this.#owner.wake();
+    if (this.#owner.watched() || this.#owner.free() > free) this.#owner.wake();
   }
 
   /** As {@linkcode SettleListener.settleFailed}. */

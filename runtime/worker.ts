@@ -4,11 +4,10 @@
  * @module
  */
 
-import { ConnectionError } from "../core/errors.ts";
 import { asError, attempt } from "../core/thrown.ts";
 import { type Deadline, Deadlines } from "../transports/kit/deadlines.ts";
-import { backOffMs, sleep, withTimeout } from "../transports/kit/time_outs.ts";
-import type { Delivery, Subscription } from "../transports/kit/transport.ts";
+import { backOffMs, sleep } from "../transports/kit/time_outs.ts";
+import type { Delivery, SubscribeOptions } from "../transports/kit/transport.ts";
 import type { Connection } from "./connection.ts";
 import {
   DeliveryManager,
@@ -17,13 +16,13 @@ import {
 } from "./delivery_manager.ts";
 import { deadLetterQueueOf, recordsOn } from "./decide.ts";
 import { finalError } from "./final_errors.ts";
+import type { Gate } from "./flow/gate.ts";
+import { Intake } from "./intake.ts";
 import { ProgramErrors } from "./program_errors.ts";
 import { surrounded } from "./handler.ts";
 import type { QueueHealth } from "./health.ts";
+import type { WorkerOptions } from "./run_options.ts";
 import { earlierOf, type ShutdownPlan } from "./shutdown.ts";
-
-/** Time that a receive may take beyond its own wait before it counts as hung, in milliseconds. */
-const RECEIVE_GRACE_MS = 30_000;
 
 /**
  * Promise jobs that a tick has for its handlers to end, before their settlements are sent and the next
@@ -31,25 +30,17 @@ const RECEIVE_GRACE_MS = 30_000;
  */
 const COLLECTING_TURNS = 2;
 
-/** Time-out of a subscribe, in milliseconds. */
-const SUBSCRIBE_TIMEOUT_MS = 30_000;
-
 /** Time-out of the close of a subscription when nothing else bounds it, in milliseconds. */
 const CLOSE_TIMEOUT_MS = 1_000;
 
+/** Time-out of the close of a subscription at a pause, in milliseconds. */
+const PAUSE_CLOSE_TIMEOUT_MS = 30_000;
+
+/** A worker looks at its gate at least so often, in milliseconds. The timer keeps a paused process alive. */
+const GATE_INTERVAL_MS = 60_000;
+
 /** Time for which a worker that must end with its queue waits for a failed dependency, in milliseconds. */
 const MAX_DEPENDENCY_WAIT_MS = 30_000;
-
-/** Options of one worker. */
-export interface WorkerOptions {
-  readonly queue: string;
-  readonly concurrency: number;
-  readonly waitMs: number;
-  /** Ends at the first empty receive. */
-  readonly untilEmpty?: boolean;
-  /** Maximum number of messages to take. */
-  readonly maxMessages?: number;
-}
 
 /** The parts that a worker shares with its client. */
 export interface WorkerEnvironment extends Omit<DeliveryManagerEnvironment, "deadlines"> {
@@ -63,7 +54,7 @@ export interface WorkerEnvironment extends Omit<DeliveryManagerEnvironment, "dea
 export class Worker implements DeliveryManagerOwner {
   readonly #env: WorkerEnvironment;
   readonly #options: WorkerOptions;
-  readonly #receiving: AbortController = new AbortController();
+  readonly #gate: Gate;
   /** Aborted when nothing is left to be done. */
   readonly #finished: AbortController = new AbortController();
   /** Aborted when the time for stopping is over. */
@@ -73,15 +64,19 @@ export class Worker implements DeliveryManagerOwner {
   readonly #programErrors: ProgramErrors = new ProgramErrors();
   readonly #ended: Promise<void>;
   readonly #end: { resolve: () => void; reject: (error: Error) => void };
-  #subscription: Subscription | undefined;
+  /** The intake that receives. A paused worker has none, unless its broker keeps it. */
+  #intake: Intake | undefined;
+  /** Every intake whose subscription is not closed yet, with its close once that has begun. */
+  readonly #intakes: Map<Intake, Promise<void> | undefined> = new Map();
+  #subscribing: Promise<void> | undefined;
+  #gateTimer: Deadline | undefined;
   #plan: ShutdownPlan | undefined;
   #planned: Deadline[] = [];
-  #receives = 0;
-  #promised = 0;
+  #startedAtMs = 0;
   #taken = 0;
   #failures = 0;
-  /** Back-offs under way; two open receives can fail one after the other. */
-  #backOffs = 0;
+  /** Nothing more is received. */
+  #stopping = false;
   #woken = false;
   #over = false;
   #lastPollAtMs: number | null = null;
@@ -89,8 +84,9 @@ export class Worker implements DeliveryManagerOwner {
   #fatal: Error | undefined;
   #onFatal: (() => void) | undefined;
 
-  constructor(env: WorkerEnvironment, options: WorkerOptions) {
+  constructor(env: WorkerEnvironment, options: WorkerOptions, gate: Gate) {
     this.#env = env;
+    this.#gate = gate;
     this.#options = options;
     const { promise, resolve, reject } = Promise.withResolvers<void>();
     // A fatal error may come before anybody waits.
@@ -99,7 +95,7 @@ export class Worker implements DeliveryManagerOwner {
     this.#end = { resolve, reject };
     this.#deadlines = new Deadlines(env.clock);
     const manager = { ...env, deadlines: this.#deadlines };
-    this.#manager = new DeliveryManager(manager, options.concurrency, this);
+    this.#manager = new DeliveryManager(manager, options.flow, gate, this);
   }
 
   /** The queue it works on. */
@@ -121,16 +117,21 @@ export class Worker implements DeliveryManagerOwner {
    */
   async run(onFatal: () => void): Promise<void> {
     this.#onFatal = onFatal;
+    this.#startedAtMs = this.#env.clock.elapsed();
+    const { flow, pushed = false } = this.#options;
+    const leave = this.#gate.join(flow, pushed, () => this.wake());
     try {
-      await this.#subscribe();
-      if (this.#subscription && !this.#receiving.signal.aborted) this.#pump();
-      else this.#over = true;
-      this.#settleUp();
+      this.#pump();
       await this.#ended;
     } finally {
       this.#over = true;
+      leave();
       this.#manager.close();
-      await this.#closeSubscription();
+      await this.#subscribing;
+      const ms = this.#plan ? Infinity : CLOSE_TIMEOUT_MS;
+      await Promise.all(
+        [...this.#intakes].map(([one, closing]) => closing ?? this.#close(one, ms)),
+      );
       this.#deadlines.close();
     }
   }
@@ -157,80 +158,118 @@ export class Worker implements DeliveryManagerOwner {
 
   /** The reason why it does not receive; undefined when it does, or stops. */
   get trouble(): string | undefined {
-    if (this.#receiving.signal.aborted) return undefined;
+    if (this.#stopping) return undefined;
+    const { trouble, paused } = this.#gate;
+    if (trouble !== undefined || paused !== undefined) return trouble;
     const failing = this.#failures > 0 || this.#manager.backingOff;
     if (failing) return `the worker of '${this.queue}' backs off: ${this.#lastError?.message}`;
-    return this.#subscription ? undefined : `the worker of '${this.queue}' has not subscribed yet`;
+    // A queue that resumes was ready before, and stays so.
+    const isReady = this.#intake?.subscription !== undefined || this.#lastPollAtMs !== null;
+    return isReady ? undefined : `the worker of '${this.queue}' has not subscribed yet`;
   }
 
   /** State of the worker. */
   health(): QueueHealth {
+    const { paused, limits } = this.#gate;
+    const backsOff = this.#intake?.backOffs || this.#manager.backingOff || limits?.failure;
+    const works = this.#intake?.subscription ? "working" : "subscribing";
     return {
-      queue: this.#options.queue,
-      state: this.#receiving.signal.aborted
-        ? "stopping"
-        : this.#backOffs > 0 || this.#manager.backingOff
-        ? "backingOff"
-        : this.#subscription
-        ? "working"
-        : "subscribing",
+      queue: this.queue,
+      state: this.#stopping ? "stopping" : paused ? "paused" : backsOff ? "backingOff" : works,
+      ...(paused && { paused }),
       lastPollAtMs: this.#lastPollAtMs,
-      lastError: this.#lastError,
+      lastError: limits?.failure?.error ?? this.#lastError,
       ...this.#manager.load,
     };
   }
 
-  async #subscribe(): Promise<void> {
-    const { transport, connection, options } = this.#env;
-    const { queue, concurrency } = this.#options;
-    const receiving = this.#receiving.signal;
+  /** As {@linkcode DeliveryManagerOwner.watchesSettles}. */
+  get watchesSettles(): boolean {
+    return this.#stopping || this.#intakes.size > (this.#intake ? 1 : 0);
+  }
+
+  /** Follows the gate: it ends the intake at a pause, and begins a new one after it. */
+  #steer(): void {
+    const gate = this.#gate;
+    if (gate.idle && this.#intakes.size === 1 && this.#intake?.forProbe === false) return;
+    gate.refresh();
+    if (this.#hasWaitedEnough()) this.#stopReceiving(false);
+    const stays = this.#env.transport.policy.staysWhenPaused === true;
+    if (this.#intake && !stays && (gate.closed || this.#intake.forProbe !== gate.probing)) {
+      const intake = this.#intake;
+      this.#intake = undefined;
+      intake.stop();
+    }
+    if (gate.closed) this.#manager.pause();
+    let mayBegin = !this.#stopping && !gate.closed && this.#intake === undefined;
+    for (const [intake, closing] of this.#intakes) {
+      if (intake === this.#intake) continue;
+      const active = this.#manager.deliveriesOf(intake.subscription);
+      // Running handlers delay no new subscription, unless the broker could give it their ordering unit.
+      mayBegin &&= active.length > 0 && active.every((one) => one.orderingUnit === undefined);
+      if (closing || intake.subscribing || intake.receives + active.length > 0) continue;
+      this.#intakes.set(intake, this.#close(intake, PAUSE_CLOSE_TIMEOUT_MS));
+    }
+    if (mayBegin) this.#subscribing = this.#subscribe(gate.probing && !stays);
+  }
+
+  /** True when a worker that must end with its queue should not wait for the gate any longer. */
+  #hasWaitedEnough(): boolean {
+    const { untilEmpty, pushed } = this.#options;
+    const { closed, paused, waitMs, troubledSinceMs } = this.#gate;
+    const { clock, options: { retry } } = this.#env;
+    if (this.#stopping) return closed;
+    if (pushed && (closed || (waitMs < Infinity && waitMs > retry.maxLocalDelayMs))) return true;
+    const sinceMs = pushed ? troubledSinceMs : Math.max(troubledSinceMs, this.#startedAtMs);
+    const gaveUp = !this.#gate.probing && clock.elapsed() - sinceMs >= MAX_DEPENDENCY_WAIT_MS;
+    return untilEmpty === true && (paused === "manual" || gaveUp);
+  }
+
+  async #subscribe(forProbe: boolean): Promise<void> {
+    const { transport, connection, runner, clock } = this.#env;
+    const { queue } = this;
+    const intake = this.#intake = new Intake({
+      queue,
+      clock,
+      deadlines: this.#deadlines,
+      received: (...answer) => this.#take(...answer),
+      failed: (...failure) => void this.#backOff(...failure).then(() => this.#pump()),
+    }, forProbe);
+    this.#intakes.set(intake, undefined);
+    while (!intake.receiving.aborted && intake.subscription === undefined) {
+      try {
+        await connection.ready(intake.receiving);
+        const subscribe = () => transport.subscribe(queue, this.#subscribeOptions(intake));
+        await intake.subscribe(subscribe, (source) => {
+          this.#manager.subscribed(source);
+          return surrounded(runner, source, queue);
+        }, this.#finished.signal);
+        this.#failures = 0;
+      } catch (error) {
+        if (!intake.receiving.aborted) await this.#backOff(intake, error);
+      }
+    }
+    intake.subscribing = false;
+    this.#pump();
+  }
+
+  #subscribeOptions({ forProbe, receiving }: Intake): SubscribeOptions {
+    const { transport, router, options } = this.#env;
+    const { queue } = this;
+    const { capacity, lookAhead } = this.#manager.room;
     // A policy that throws is reported when a record is due.
     const deadLetterQueue = recordsOn({ options }) &&
       attempt(() => deadLetterQueueOf(queue, transport.policy, options));
-    while (!receiving.aborted) {
-      try {
-        await connection.ready(receiving);
-        this.#subscription = await this.#subscribeInTime(() =>
-          transport.subscribe(queue, {
-            prefetch: options.prefetch ?? concurrency,
-            concurrency,
-            maxAttempts: this.#env.router.maxAttempts(queue, options.maxAttempts),
-            ...(deadLetterQueue && { deadLetterQueue }),
-            receiving,
-            keepsOrder: true,
-            lost: (delivery, cause) => this.#manager.lost(delivery, cause),
-          })
-        );
-        assertReceives(this.#subscription, queue);
-        this.#failures = 0;
-        return;
-      } catch (error) {
-        if (receiving.aborted) return;
-        await this.#backOff(error);
-      }
-    }
-  }
-
-  /** A subscribe that hangs counts as failed; a late subscription is closed. */
-  async #subscribeInTime(subscribe: () => Promise<Subscription>): Promise<Subscription> {
-    const late = (): Error =>
-      new ConnectionError(`Cannot subscribe to '${this.queue}': no answer in time`);
-    let used = true;
-    return await withTimeout(
-      SUBSCRIBE_TIMEOUT_MS,
-      this.#env.clock,
-      this.#finished.signal,
-      async () => {
-        const subscription = await subscribe();
-        if (!used) await subscription.close();
-        else this.#manager.subscribed(subscription);
-        return surrounded(this.#env.runner, subscription, this.queue);
-      },
-      late,
-    ).catch((error) => {
-      used = false;
-      throw error;
-    });
+    return {
+      prefetch: forProbe ? 1 : options.prefetch ?? capacity + lookAhead,
+      concurrency: forProbe ? 1 : capacity + lookAhead,
+      maxAttempts: router.maxAttempts(queue, options.maxAttempts),
+      ...(deadLetterQueue && { deadLetterQueue }),
+      ...(router.batchSize(queue) > 1 && { batchSize: router.batchSize(queue) }),
+      receiving,
+      keepsOrder: true,
+      lost: (delivery, cause) => this.#manager.lost(delivery, cause),
+    };
   }
 
   /**
@@ -254,97 +293,76 @@ export class Worker implements DeliveryManagerOwner {
   async #endTick(): Promise<void> {
     for (let turn = 0; turn < COLLECTING_TURNS; turn++) await undefined;
     this.#woken = false;
+    // A broker must know of a pause before it gets messages back, or it would push them again.
+    if (!this.#over) this.#steer();
     this.#manager.sendSettles();
     this.#pump();
   }
 
   /** Starts the ready deliveries, and receives for the handler slots that are still free. */
   #pump(): void {
-    const subscription = this.#subscription;
-    if (subscription === undefined || this.#over) return;
+    if (this.#over) return;
+    this.#steer();
     this.#manager.startReady();
-    const receiving = this.#receiving.signal;
+    const intake = this.#intake;
+    const subscription = intake?.subscribing === false ? intake.subscription : undefined;
     while (
-      !receiving.aborted && this.#backOffs === 0 &&
-      this.#receives < subscription.maxConcurrentReceives
+      intake && subscription && !intake.receiving.aborted && intake.backOffs === 0 &&
+      intake.receives < subscription.maxConcurrentReceives
     ) {
       const budget = (this.#options.maxMessages ?? Infinity) - this.#taken;
-      const free = Math.min(this.#manager.free, budget) - this.#promised;
+      const free = Math.min(this.#manager.free, budget) - intake.promised;
       if (free <= 0) break;
       this.#manager.sendSettles();
       // The free slots are shared among the receives that are not open, so that none takes all of them.
-      const share = Math.ceil(free / (subscription.maxConcurrentReceives - this.#receives));
-      this.#receive(subscription, Math.min(free, subscription.receiveBatchSize ?? share));
+      const share = Math.ceil(free / (subscription.maxConcurrentReceives - intake.receives));
+      intake.receive(Math.min(free, subscription.receiveBatchSize ?? share), this.#options.waitMs);
+    }
+    if (!this.#gate.idle) {
+      this.#deadlines.remove(this.#gateTimer);
+      const waitMs = Math.min(this.#gate.waitMs, GATE_INTERVAL_MS);
+      this.#gateTimer = this.#deadlines.add(waitMs, () => this.#pump());
     }
     this.#settleUp();
   }
 
-  #receive(subscription: Subscription, max: number): void {
-    const { clock } = this.#env;
-    const { waitMs } = this.#options;
-    const deadlines = this.#deadlines;
-    this.#receives++;
-    this.#promised += max;
-    let outstanding = true;
-    const ended = (): void => {
-      if (!outstanding) return;
-      outstanding = false;
-      this.#receives--;
-      this.#promised -= max;
-      deadlines.remove(watchdog);
-    };
-    const failed = (error: unknown): void => {
-      const counted = outstanding;
-      ended();
-      if (counted) void this.#backOff(error).then(() => this.#pump());
-    };
-    const watchdog = deadlines.add(waitMs + RECEIVE_GRACE_MS, () => {
-      failed(new ConnectionError(`Cannot receive from '${this.queue}': no answer in time`));
-    });
-    let answer: Promise<readonly Delivery[]>;
-    try {
-      answer = subscription.receive(max, waitMs);
-    } catch (error) {
-      // Before the next receive is issued.
-      return failed(error);
-    }
-    answer.then((deliveries) => {
-      this.#lastPollAtMs = clock.now();
-      ended();
-      this.#failures = 0;
-      this.#take(subscription, deliveries);
-    }, failed);
-  }
-
-  #take(subscription: Subscription, deliveries: readonly Delivery[]): void {
+  #take(intake: Intake, deliveries: readonly Delivery[]): void {
+    const subscription = intake.subscription!;
+    this.#lastPollAtMs = this.#env.clock.now();
+    this.#failures = 0;
     if (this.#over) {
       for (const delivery of deliveries) this.#manager.giveBackLate(delivery, subscription);
       return;
     }
-    this.#taken += deliveries.length;
-    for (const delivery of deliveries) this.#manager.admit(delivery, subscription);
-    const { untilEmpty, maxMessages = Infinity } = this.#options;
-    if ((untilEmpty && deliveries.length === 0) || this.#taken >= maxMessages) {
-      this.#stopReceiving(true);
+    if (!this.#gate.idle) this.#steer();
+    const paused = intake !== this.#intake || this.#gate.closed;
+    for (const delivery of deliveries) this.#manager.admit(delivery, subscription, paused);
+    if (!paused) {
+      this.#taken += deliveries.length;
+      const { untilEmpty, maxMessages = Infinity } = this.#options;
+      if ((untilEmpty && deliveries.length === 0) || this.#taken >= maxMessages) {
+        this.#stopReceiving(true);
+      }
     }
     this.#pump();
   }
 
   #stopReceiving(finishReady: boolean): void {
-    if (!this.#receiving.signal.aborted) this.#receiving.abort();
-    else if (finishReady) return;
+    if (this.#stopping && finishReady) return;
+    this.#stopping = true;
+    this.#intake?.stop();
     this.#manager.stopReceiving(finishReady);
     this.#settleUp();
   }
 
-  async #backOff(error: unknown): Promise<void> {
+  async #backOff(intake: Intake, error: unknown): Promise<void> {
     const { hub, options, clock } = this.#env;
     const cause = this.#lastError = asError(error);
     const doing = `receive from '${this.queue}'`;
     this.#fatal ??= finalError(cause, doing) ??
       this.#programErrors.lasting(doing, cause, this.#failures);
     if (this.#fatal !== undefined) return this.#onFatal?.();
-    if (this.#receiving.signal.aborted) return this.#settleUp();
+    if (intake.receiving.aborted) return this.#settleUp();
     const waitMs = backOffMs(++this.#failures, options.random());
     hub.emit({
       level: "warn",
@@ -353,15 +371,15 @@ export class Worker implements DeliveryManagerOwner {
       error: cause,
       backOffMs: waitMs,
     });
-    this.#backOffs++;
-    await sleep(clock, waitMs, this.#receiving.signal);
-    this.#backOffs--;
+    intake.backOffs++;
+    await sleep(clock, waitMs, intake.receiving);
+    intake.backOffs--;
   }
 
   /** Ends the run once receiving has ended and no delivery is active. */
   #settleUp(): void {
-    if (!this.#receiving.signal.aborted || !this.#manager.idle) return;
-    if (this.#receives > 0 && !this.#over) return;
+    if (!this.#stopping || !this.#manager.idle) return;
+    if (!this.#over && [...this.#intakes.keys()].some(({ receives }) => receives > 0)) return;
     this.#finish();
   }
 
@@ -384,28 +402,15 @@ export class Worker implements DeliveryManagerOwner {
     this.#finish();
   }
 
-  async #closeSubscription(): Promise<void> {
-    if (this.#subscription === undefined) return;
-    const ms = this.#plan ? Infinity : CLOSE_TIMEOUT_MS;
-    const late = (): Error => new ConnectionError(`Cannot end '${this.queue}': no answer in time`);
-    const subscription = this.#subscription;
+  async #close(intake: Intake, ms: number): Promise<void> {
     try {
-      const close = (signal: AbortSignal): Promise<void> => subscription.close({ signal });
-      await withTimeout(ms, this.#env.clock, this.#hardEnd.signal, close, late);
+      await intake.close(ms, this.#hardEnd.signal);
     } catch (error) {
       this.#lastError = asError(error);
       const message = `the subscription of '${this.queue}' did not end: ${this.#lastError.message}`;
       this.#env.hub.emit({ level: "warn", type: "warning", code: "transport", message });
     }
+    this.#intakes.delete(intake);
+    this.#pump();
   }
-}
-
-/** Without this check the worker would never receive, and would not say why. */
-function assertReceives({ maxConcurrentReceives }: Subscription, queue: string): void {
-  if (maxConcurrentReceives >= 1) return;
-  throw new ConnectionError(
-    `Cannot subscribe to '${queue}': the transport gives maxConcurrentReceives ` +
-      `${maxConcurrentReceives}, and it must be at least 1`,
-    { fatal: true },
-  );
 }

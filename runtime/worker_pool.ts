@@ -6,13 +6,19 @@
 
 import { BabelQueueError } from "../core/errors.ts";
 import { messageOf } from "../core/thrown.ts";
+import { Gates } from "./flow/gates.ts";
 import type { QueueHealth } from "./health.ts";
 import { ShutdownBudget, type ShutdownPlan } from "./shutdown.ts";
-import { Worker, type WorkerEnvironment, type WorkerOptions } from "./worker.ts";
+import { startWarnings } from "./start_warnings.ts";
+import type { WorkerOptions } from "./run_options.ts";
+import { Worker, type WorkerEnvironment } from "./worker.ts";
 
 /** The workers of one client: at most one a queue, started and stopped together. */
 export class WorkerPool {
+  /** The gate of each queue. It keeps a pause from one run to the next. */
+  readonly gates: Gates;
   readonly #env: WorkerEnvironment;
+  readonly #deadLetterSet: boolean;
   readonly #workers: Map<string, Worker> = new Map();
   /** The workers of `consumeFrom`; several may share a queue name. */
   readonly #pushWorkers: Set<Worker> = new Set();
@@ -22,8 +28,11 @@ export class WorkerPool {
   readonly #failures: Map<string, unknown> = new Map();
   #closed = false;
 
-  constructor(env: WorkerEnvironment) {
+  /** @param deadLetterSet True when the user has decided for or against dead letters. */
+  constructor(env: WorkerEnvironment, deadLetterSet: boolean) {
     this.#env = env;
+    this.#deadLetterSet = deadLetterSet;
+    this.gates = new Gates({ clock: env.clock, hub: env.hub, random: env.options.random });
   }
 
   /**
@@ -46,13 +55,33 @@ export class WorkerPool {
         : undefined;
       if (why) throw new BabelQueueError("invalid_option", `Cannot work on '${queue}': ${why}`);
     }
-    const workers = wanted.map((options) => new Worker(this.#env, options));
+    const workers = wanted.map((options) =>
+      new Worker(this.#env, options, this.gates.of(options.queue))
+    );
     for (const worker of workers) {
       this.#workers.set(worker.queue, worker);
       this.#failures.delete(worker.queue);
       this.#budget.begin(worker);
     }
+    this.#warnOfStart(queues, wanted[0]?.untilEmpty === true);
     return workers;
+  }
+
+  /** Emits the warnings that come before the first message. A program that consumes in a loop gets each once. */
+  #warnOfStart(queues: readonly string[], once: boolean): void {
+    const { options, transport: { policy }, router, said, hub } = this.#env;
+    const state = {
+      handlers: router.size,
+      deadLetterSet: this.#deadLetterSet,
+      queues,
+      options,
+      policy,
+    };
+    for (const [code, message] of startWarnings(state)) {
+      if (once && said.has(message)) continue;
+      if (once) said.add(message);
+      hub.emit({ level: "warn", type: "warning", code, message });
+    }
   }
 
   /**
@@ -91,12 +120,15 @@ export class WorkerPool {
   /** Runs one worker on another source than the client's transport, which it does not open. */
   async consumeFrom(
     transport: WorkerEnvironment["transport"],
-    given: Partial<WorkerOptions>,
+    given: { readonly maxMessages: number; readonly queue?: string; readonly concurrency?: number },
   ): Promise<void> {
     if (this.#closed) return;
-    const { options: { queue, concurrency }, clock } = this.#env;
+    const { options, clock } = this.#env;
+    const { maxMessages, queue = options.queue, concurrency = options.concurrency } = given;
+    const flow = { ...options, concurrency };
     const env = { ...this.#env, transport, connection: { ready: () => Promise.resolve() } };
-    const worker = new Worker(env, { queue, concurrency, waitMs: 0, untilEmpty: true, ...given });
+    const ends = { waitMs: 0, untilEmpty: true, pushed: true, maxMessages };
+    const worker = new Worker(env, { queue, flow, ...ends }, this.gates.of(queue));
     this.#pushWorkers.add(worker);
     this.#budget.begin(worker);
     const run = worker.run(() => this.#stop([worker], 0)).finally(() => {

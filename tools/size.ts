@@ -18,8 +18,8 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + sqsFetch", ONCE + SQS, 20],
   ["publishOnce + redisHttp", ONCE + REDIS, 20],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
-  ["BabelQueue + sqsFetch", CLIENT + SQS, 45],
-  ["BabelQueue + redisHttp", CLIENT + REDIS, 45],
+  ["BabelQueue + sqsFetch", CLIENT + SQS, 53],
+  ["BabelQueue + redisHttp", CLIENT + REDIS, 53],
 ];
 
 async function gzippedBytes(source: string): Promise<number> {

@@ -152,7 +152,9 @@ test("an unknown option is refused with the names that there are", async () => {
   );
   await assert.rejects(
     bq.run(loose({ queue: "shop" })),
-    unknown(/'queue': the options here are queues, concurrency, signal, forceSignal$/),
+    unknown(
+      /'queue': the options here are queues, concurrency, rateLimit, circuitBreaker, signal, forceSignal$/,
+    ),
   );
   await assert.rejects(
     bq.consume(loose({ max: 1 })),

@@ -16,6 +16,8 @@ export interface Mutant {
   readonly instead: string;
 }
 
+const backlog = "runtime/backlog.ts";
+const intake = "runtime/intake.ts";
 const manager = "runtime/delivery_manager.ts";
 const settler = "runtime/settler.ts";
 const worker = "runtime/worker.ts";
@@ -61,7 +63,7 @@ export const MUTANTS: readonly Mutant[] = [
     name: "forgets to give back what waits for a handler",
     file: manager,
     symbol: "DeliveryManager.#returnUnstarted",
-    text: `this.#conclude(active, { kind: "shutdown" })`,
+    text: `this.#conclude(active, { kind: "shutdown" }, cause)`,
     instead: `this.#leave(active)`,
   },
   {
@@ -95,9 +97,9 @@ export const MUTANTS: readonly Mutant[] = [
   {
     name: "is not woken after a receive that was rejected",
     file: worker,
-    symbol: "Worker.#receive",
-    text: `void this.#backOff(error).then(() => this.#pump());`,
-    instead: `void this.#backOff(error);`,
+    symbol: "Worker.#subscribe",
+    text: `.then(() => this.#pump())`,
+    instead: ``,
   },
   {
     name: "does not tell a handler that its message is taken away",
@@ -145,28 +147,28 @@ export const MUTANTS: readonly Mutant[] = [
     name: "receives on while it backs off",
     file: worker,
     symbol: "Worker.#pump",
-    text: `!receiving.aborted && this.#backOffs === 0 &&`,
-    instead: `!receiving.aborted &&`,
+    text: `intake.backOffs === 0`,
+    instead: `true`,
   },
   {
     name: "goes on receiving after the end of receiving",
     file: worker,
     symbol: "Worker.#pump",
-    text: `!receiving.aborted && this.#backOffs === 0 &&`,
-    instead: `this.#backOffs === 0 &&`,
+    text: `!intake.receiving.aborted`,
+    instead: `true`,
   },
   {
     name: "ends before a receive under way has returned what it took",
     file: worker,
     symbol: "Worker.#settleUp",
-    text: `this.#receives > 0`,
+    text: `receives > 0`,
     instead: `false`,
   },
   {
     name: "stops for good when a receive is rejected",
     file: worker,
     symbol: "Worker.#backOff",
-    text: `this.#backOffs--;`,
+    text: `intake.backOffs--;`,
     instead: ``,
   },
   {
@@ -216,8 +218,7 @@ export const MUTANTS: readonly Mutant[] = [
     file: manager,
     symbol: "DeliveryManager.#start",
     text: `this.#cutOff(active, { kind: "failed", error }, error);`,
-    instead: `this.#working++;
-      this.#cutOff(active, { kind: "failed", error }, error);`,
+    instead: `this.#busySlots++; this.#cutOff(active, { kind: "failed", error }, error);`,
   },
   {
     name: "lets a handler run past its time-out",
@@ -264,7 +265,7 @@ export const MUTANTS: readonly Mutant[] = [
   },
   {
     name: "waits for ever for a receive that hangs",
-    file: worker,
+    file: intake,
     symbol: "RECEIVE_GRACE_MS",
     text: `30_000`,
     instead: `1e12`,
@@ -278,7 +279,7 @@ export const MUTANTS: readonly Mutant[] = [
   },
   {
     name: "waits for ever for a subscribe that hangs",
-    file: worker,
+    file: intake,
     symbol: "SUBSCRIBE_TIMEOUT_MS",
     text: `30_000`,
     instead: `1e12`,
@@ -292,24 +293,24 @@ export const MUTANTS: readonly Mutant[] = [
   },
   {
     name: "runs one handler too many",
-    file: manager,
-    symbol: "DeliveryManager.startReady",
-    text: `this.#ready.length > 0 && this.#working < this.#concurrency`,
-    instead: `this.#ready.length > 0 && this.#working <= this.#concurrency`,
+    file: backlog,
+    symbol: "Backlog.startReady",
+    text: `> this.#asking`,
+    instead: `>= this.#asking`,
   },
   {
     name: "asks for slots that were promised to another receive",
     file: worker,
     symbol: "Worker.#pump",
-    text: `Math.min(this.#manager.free, budget) - this.#promised;`,
-    instead: `Math.min(this.#manager.free, budget);`,
+    text: `- intake.promised`,
+    instead: ``,
   },
   {
     name: "does not bound the settles without an answer",
     file: manager,
     symbol: "DeliveryManager.free",
-    text: `Math.min(this.#concurrency, this.#maxSettling - this.#settler.settling)`,
-    instead: `this.#concurrency`,
+    text: `maxSettling - this.#settler.settling`,
+    instead: `Infinity`,
   },
   {
     name: "forgets a loss that comes before the delivery",

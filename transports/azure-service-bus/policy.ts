@@ -27,6 +27,7 @@ export function serviceBusPolicy(): SettlementPolicy {
     gatedOff: "native",
     exhaustedOff: "native",
     writeFailed: Object.freeze({ kind: "return", localDelayMs: 1_000 }),
+    returnCounts: true,
     shutdown: "return",
     // A return raises the delivery count too, so the count does not prove that a handler ran.
     brokerCount: "none",

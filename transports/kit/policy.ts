@@ -110,6 +110,13 @@ export interface SettlementPolicy {
    * message. Absent where the broker sets no limit, or where a release counts as a delivery.
    */
   readonly maxHoldMs?: number;
+  /** True where the broker counts every delivery, also that of a message which was returned or released. */
+  readonly returnCounts?: boolean;
+  /**
+   * True where a paused worker keeps its subscription and only stops calling `receive`, because leaving would disturb
+   * the other workers. Elsewhere it closes the subscription, so that the broker takes back what it has pushed.
+   */
+  readonly staysWhenPaused?: boolean;
   /** Action on a message that shutdown finds unfinished. Contract: G49. */
   readonly shutdown: "return" | "leave";
   /**

@@ -254,6 +254,11 @@ export interface SubscribeOptions {
    * messages by their own count.
    */
   readonly maxAttempts?: number;
+  /**
+   * Most messages that one handler takes at a time; absent without a batch handler. A transport with ordering units
+   * should then name them in its deliveries, so that a batch can have several messages of one unit.
+   */
+  readonly batchSize?: number;
   /** The queue that gets the worker's dead-letter records; absent when dead-lettering is off. */
   readonly deadLetterQueue?: string;
   /**

@@ -39,6 +39,7 @@ export function sqsPolicy(): SettlementPolicy {
     gatedOff: "leave",
     exhaustedOff: "drop",
     writeFailed: Object.freeze({ kind: "leave", localDelayMs: 0 }),
+    returnCounts: true,
     shutdown: "return",
     // A return and a release raise the receive count too, so the count does not prove that a handler ran.
     // The RedrivePolicy moves a message that kills its workers.

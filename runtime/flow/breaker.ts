@@ -1,0 +1,64 @@
+/**
+ * The circuit breaker of one queue: a state machine over results and times.
+ *
+ * @module
+ */
+
+import { attempt, codeOf } from "../../core/thrown.ts";
+import type { CircuitBreakerOptions } from "./options.ts";
+
+/** Opens after a share of failures, and closes when a probe succeeds. Times are those of `Clock.elapsed`. */
+export class Breaker {
+  options: CircuitBreakerOptions;
+  /** While it is open: since when, the time of the next probe, the pause before it, and the last failure. */
+  open: { sinceMs: number; probeAtMs: number; forMs: number; error: unknown } | undefined;
+  /** The recent results, in a ring. True is a failure. */
+  #results: boolean[] = [];
+  #next = 0;
+  #failures = 0;
+
+  constructor(options: CircuitBreakerOptions) {
+    this.options = options;
+  }
+
+  /** Returns true for an error that counts as a failure. So does one at which `when` throws. */
+  counts(error: unknown): boolean {
+    const { when = isNotOfTheMessage } = this.options;
+    return attempt(() => Boolean(when(error))) ?? true;
+  }
+
+  /** Records a success while it is closed. */
+  succeeded(): void {
+    this.#record(false);
+  }
+
+  /** Records a failure while it is closed, or that of a probe. */
+  failed(error: unknown, nowMs: number): void {
+    const { window = 20, failureRate = 0.5, openMs = 1_000 } = this.options;
+    const { maxOpenMs = Math.max(openMs, 30_000) } = this.options;
+    if (this.open === undefined) {
+      this.#record(true);
+      if (this.#failures / window < failureRate) return;
+    }
+    const forMs = Math.min(this.open ? 2 * this.open.forMs : openMs, maxOpenMs);
+    this.open = { sinceMs: this.open?.sinceMs ?? nowMs, probeAtMs: nowMs + forMs, forMs, error };
+  }
+
+  /** Closes it, and forgets the earlier results. */
+  close(): void {
+    this.open = undefined;
+    this.#results = [];
+    this.#next = this.#failures = 0;
+  }
+
+  #record(failed: boolean): void {
+    this.#failures += Number(failed) - Number(this.#results[this.#next] ?? false);
+    this.#results[this.#next] = failed;
+    this.#next = (this.#next + 1) % (this.options.window ?? 20);
+  }
+}
+
+function isNotOfTheMessage(error: unknown): boolean {
+  const code = codeOf(error);
+  return code !== "non_retriable" && code !== "invalid_payload";
+}

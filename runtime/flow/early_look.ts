@@ -1,0 +1,41 @@
+/**
+ * Examines a delivery at its arrival, where its handler or its keys decide when it runs.
+ *
+ * @module
+ */
+
+import type { JsonObject } from "../../core/envelope.ts";
+import type { ActiveDelivery } from "../active_delivery.ts";
+import { type ExaminationRules, examine } from "../examine.ts";
+import { keyOfDelivery, keyTakenBy } from "./keys.ts";
+import type { Flow, KeyedMessage } from "./options.ts";
+
+/** Sets the examination, the batch route and the keys of a delivery. An error of a key function becomes its outcome. */
+export function lookEarly(active: ActiveDelivery, rules: ExaminationRules, flow: Flow): void {
+  const { delivery } = active;
+  const { byKey, rateLimits } = flow;
+  try {
+    const { message, next } = active.examined = examine(delivery, rules);
+    active.message = message;
+    if (next.kind !== "dispatch") return;
+    if (byKey !== undefined || rateLimits.length > 0) {
+      const keyed: KeyedMessage = {
+        urn: message.urn,
+        data: next.body.data as JsonObject,
+        headers: Object.freeze(delivery.headers),
+        key: keyOfDelivery(delivery),
+      };
+      const keys = rateLimits.map(({ key }) => key && keyTakenBy(key, keyed, "rateLimit.key"));
+      active.key = byKey && keyTakenBy(byKey.key ?? ownKey, keyed, "concurrency.key");
+      active.keyIsTaken = byKey?.key !== undefined;
+      active.limitKeys = keys;
+    }
+    active.batchRoute = next.route.batch;
+  } catch (error) {
+    active.examined = { message: active.message, next: { kind: "failed", error }, warnings: [] };
+  }
+}
+
+function ownKey({ key }: KeyedMessage): unknown {
+  return key;
+}

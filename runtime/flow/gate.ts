@@ -1,0 +1,221 @@
+/**
+ * The gate in front of `receive`. Pause, circuit breaker and rate limits answer one question: how many messages
+ * may a worker take now, and if none, when?
+ *
+ * @module
+ */
+
+import type { Clock } from "../../core/clock.ts";
+import { DeferError } from "../../core/errors.ts";
+import { attempt, messageOf } from "../../core/thrown.ts";
+import type { ActiveDelivery } from "../active_delivery.ts";
+import type { Outcome } from "../decide.ts";
+import type { EventHub, PauseReason } from "../events.ts";
+import { Breaker } from "./breaker.ts";
+import type { Flow } from "./options.ts";
+import { RateLimits } from "./rate_limits.ts";
+import type { SlidingWindows } from "./sliding_window.ts";
+
+/** Shortest pause for a `Retry-After`, in milliseconds. With 0 the message would come back in a tight loop. */
+const MIN_PAUSE_MS = 100;
+/** Longest time for which a failed probe stays away, in milliseconds. */
+const MAX_PROBE_DELAY_MS = 900_000;
+
+/** The parts of its client that a gate uses. */
+export interface GateEnvironment {
+  readonly clock: Clock;
+  readonly hub: EventHub;
+  readonly windows: SlidingWindows;
+  random(): number;
+}
+
+/** The state of one queue's flow. It outlives the workers, and has no timer: they call `refresh` in time. */
+export class Gate {
+  /** Why the queue is paused. An open circuit is a pause until a probe succeeds. */
+  paused: PauseReason | undefined;
+  /** True when the circuit is open and its probe is due. */
+  probing = false;
+  /** True when nothing restrains the queue. A worker then asks nothing more. */
+  idle = true;
+  limits: RateLimits | undefined;
+  readonly #queue: string;
+  readonly #env: GateEnvironment;
+  readonly #listeners: Set<() => void> = new Set();
+  #unused: AbortController = new AbortController();
+  #byHand = false;
+  #untilMs = -Infinity;
+  #breaker: Breaker | undefined;
+  #probe: ActiveDelivery | undefined;
+
+  constructor(queue: string, env: GateEnvironment) {
+    this.#queue = queue;
+    this.#env = env;
+  }
+
+  /** True when nothing may be received or started, not even a probe. */
+  get closed(): boolean {
+    return this.paused !== undefined && !this.probing;
+  }
+
+  /** True when a handler may start, as far as pause and circuit say. */
+  get mayStart(): boolean {
+    return this.paused === undefined || (this.probing && this.#probe === undefined);
+  }
+
+  /** Number of messages that may start now. */
+  get allowance(): number {
+    if (!this.mayStart) return 0;
+    return Math.min(this.probing ? 1 : Infinity, this.limits?.room().left ?? Infinity);
+  }
+
+  /** The time until the gate can open by itself, in milliseconds; Infinity when no time is known. */
+  get waitMs(): number {
+    if (this.paused === "manual") return Infinity;
+    if (!this.closed) return this.limits?.room().waitMs || Infinity;
+    const atMs = this.paused === "retryAfter" ? this.#untilMs : this.#breaker!.open!.probeAtMs;
+    return atMs - this.#env.clock.elapsed();
+  }
+
+  /** The time since which a failure holds the queue back, by `Clock.elapsed`; Infinity without one. */
+  get troubledSinceMs(): number {
+    return Math.min(
+      this.#breaker?.open?.sinceMs ?? Infinity,
+      this.limits?.failure?.sinceMs ?? Infinity,
+    );
+  }
+
+  /** The failure that holds the queue back: an open circuit, or a store that fails. */
+  get trouble(): string | undefined {
+    const [open, error] = [this.#breaker?.open, this.limits?.failure?.error];
+    if (open) return `the circuit of '${this.#queue}' is open: ${messageOf(open.error)}`;
+    return error && `the store of a rate limit of '${this.#queue}' fails: ${error.message}`;
+  }
+
+  /**
+   * Adds a worker, with its limits and its breaker. What they have counted so far stays.
+   *
+   * @param isGuest True for a worker that keeps to the options of those that are there.
+   * @param changed Called when the worker should look at the gate again.
+   * @returns Removes the worker.
+   */
+  join(flow: Flow, isGuest: boolean, changed: () => void): () => void {
+    if (this.#listeners.size === 0) this.#unused = new AbortController();
+    if (this.#listeners.size === 0 || !isGuest) this.#configure(flow);
+    this.#listeners.add(changed);
+    this.refresh();
+    return () => {
+      this.#listeners.delete(changed);
+      if (this.#listeners.size === 0) this.#unused.abort();
+    };
+  }
+
+  /** Pauses until `resume`. */
+  pause(): void {
+    this.#byHand = true;
+    this.refresh();
+  }
+
+  /** Ends the pause that the queue is in. */
+  resume(): void {
+    this.refresh();
+    if (this.paused === "manual") this.#byHand = false;
+    else if (this.paused === "retryAfter") this.#untilMs = -Infinity;
+    else if (this.paused === "circuitOpen") this.#breaker!.close();
+    this.refresh();
+  }
+
+  /** Looks at the clock, and reports a change. */
+  refresh(error?: unknown): void {
+    const { clock, hub } = this.#env;
+    const [queue, nowMs, open] = [this.#queue, clock.elapsed(), this.#breaker?.open];
+    const [before, wasProbing] = [this.paused, this.probing];
+    const waits = this.#untilMs > nowMs;
+    const reason = this.#byHand ? "manual" : waits ? "retryAfter" : open && "circuitOpen";
+    this.paused = reason;
+    this.probing = reason === "circuitOpen" && open!.probeAtMs <= nowMs;
+    this.idle = reason === undefined && this.limits === undefined;
+    if (reason === before && this.probing === wasProbing) return;
+    this.#notify();
+    if (reason === undefined) return hub.emit({ level: "info", type: "resumed", queue });
+    if (reason === "manual") return hub.emit({ level: "info", type: "paused", queue, reason });
+    if (reason === before && this.probing) return;
+    const forMs = this.probing ? 0 : Math.ceil(this.waitMs);
+    const cause = reason === "circuitOpen" ? open!.error : error;
+    hub.emit({ level: "warn", type: "paused", queue, reason, forMs, error: cause });
+  }
+
+  /** Notes that the handler of a delivery starts. */
+  started(active: ActiveDelivery): void {
+    if (this.probing) this.#probe = active;
+  }
+
+  /** Notes that a delivery is no longer at work. After a probe without a verdict, the next one may start. */
+  ended(active: ActiveDelivery): void {
+    if (active !== this.#probe) return;
+    this.#probe = undefined;
+    this.#notify();
+  }
+
+  /**
+   * Gives the outcome of a handler to the breaker.
+   *
+   * @param returnCounts True where the broker counts every delivery.
+   * @returns The outcome to settle it by. A probe that fails is deferred, so that it is never dead-lettered.
+   */
+  judge(active: ActiveDelivery, outcome: Outcome, returnCounts?: boolean): Outcome {
+    const breaker = this.#breaker;
+    if (breaker === undefined || (breaker.open && active !== this.#probe)) return outcome;
+    const wasOpen = breaker.open !== undefined;
+    if (outcome.kind === "handled") {
+      if (!wasOpen) breaker.succeeded();
+      else breaker.close();
+    } else if (outcome.kind === "failed" && breaker.counts(outcome.error)) {
+      const nowMs = this.#env.clock.elapsed();
+      breaker.failed(outcome.error, nowMs);
+      if (wasOpen) {
+        // Where each delivery counts, the broker itself would dead-letter a message that is the probe again and again.
+        const { sinceMs, probeAtMs } = breaker.open!;
+        const delayMs = returnCounts ? Math.min(probeAtMs - sinceMs, MAX_PROBE_DELAY_MS) : 0;
+        const why = `the probe of an open circuit failed: ${messageOf(outcome.error)}`;
+        outcome = {
+          kind: "deferred",
+          error: new DeferError(delayMs, why, { cause: outcome.error }),
+        };
+      }
+    }
+    if (wasOpen || breaker.open) this.refresh();
+    return outcome;
+  }
+
+  /** Pauses the queue if a handler's error asks for it, and returns true then. */
+  obeys(error: unknown): boolean {
+    const { pausesQueue, delayMs } = attempt(() => ({ ...Object(error) })) ?? {};
+    if (pausesQueue !== true || !(delayMs >= 0 && delayMs < Infinity)) return false;
+    const forMs = Math.max(delayMs, MIN_PAUSE_MS);
+    this.#untilMs = Math.max(this.#untilMs, this.#env.clock.elapsed() + forMs);
+    this.limits?.pause(Math.ceil(forMs));
+    this.refresh(error);
+    return true;
+  }
+
+  #configure({ rateLimits, breaker }: Flow): void {
+    const { clock, hub, windows, random } = this.#env;
+    const queue = this.#queue;
+    const before = this.#breaker;
+    if (breaker && before && breaker.window === before.options.window) before.options = breaker;
+    else this.#breaker = breaker && new Breaker(breaker);
+    if (rateLimits === this.limits?.options) return;
+    this.limits = rateLimits.length === 0 ? undefined : new RateLimits(rateLimits, queue, windows, {
+      clock,
+      random,
+      ended: () => this.#unused.signal,
+      changed: () => this.#notify(),
+      failed: (error, backOffMs) =>
+        hub.emit({ level: "warn", type: "rateLimitStoreFailed", queue, error, backOffMs }),
+    });
+  }
+
+  #notify(): void {
+    for (const changed of this.#listeners) changed();
+  }
+}

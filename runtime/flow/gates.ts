@@ -1,0 +1,40 @@
+/**
+ * The gates of one client.
+ *
+ * @module
+ */
+
+import { plainName } from "../../transports/kit/option_checks.ts";
+import { Gate, type GateEnvironment } from "./gate.ts";
+import { SlidingWindows } from "./sliding_window.ts";
+
+/** Has a gate for each queue that was worked on or paused. */
+export class Gates {
+  readonly #env: GateEnvironment;
+  readonly #gates: Map<string, Gate> = new Map();
+  /** True after a `pause()` of all queues. It also holds for those that have no gate yet. */
+  #allPaused = false;
+
+  constructor(env: Omit<GateEnvironment, "windows">) {
+    this.#env = { ...env, windows: new SlidingWindows() };
+  }
+
+  /** Returns the gate of a queue. */
+  of(queue: string): Gate {
+    let gate = this.#gates.get(queue);
+    if (gate === undefined) {
+      this.#gates.set(queue, gate = new Gate(queue, this.#env));
+      if (this.#allPaused) gate.pause();
+    }
+    return gate;
+  }
+
+  /** Pauses or resumes one queue, or all. */
+  set(action: "pause" | "resume", queue: string | undefined): void {
+    if (queue === undefined) this.#allPaused = action === "pause";
+    else plainName("queue", queue);
+    for (const gate of queue === undefined ? this.#gates.values() : [this.of(queue)]) {
+      gate[action]();
+    }
+  }
+}

@@ -1,0 +1,99 @@
+/**
+ * The deliveries of one worker that a rate limit has refused.
+ *
+ * @module
+ */
+
+import type { Clock } from "../../core/clock.ts";
+import type { Deadline, Deadlines } from "../../transports/kit/deadlines.ts";
+import type { SettlementPolicy } from "../../transports/kit/policy.ts";
+import type { ActiveDelivery } from "../active_delivery.ts";
+import type { Refusal } from "./rate_limits.ts";
+
+/** Most names whose next turn is remembered; the oldest are forgotten. */
+const MAX_TURNS = 10_000;
+
+/** The parts of its worker that the parking uses. */
+export interface ParkingEnvironment {
+  readonly clock: Clock;
+  readonly deadlines: Deadlines;
+  readonly transport: { readonly policy: SettlementPolicy };
+  readonly options: { readonly retry: { readonly maxLocalDelayMs: number } };
+}
+
+/** The deliveries that wait under one name. */
+interface Lot {
+  readonly name: string;
+  readonly deliveries: Set<ActiveDelivery>;
+  readonly deadline: Deadline;
+}
+
+/** Keeps refused deliveries for a local delay, and says which ones should wait on the broker instead. */
+export class Parking {
+  readonly #env: ParkingEnvironment;
+  readonly #tryAgain: (deliveries: ActiveDelivery[]) => void;
+  readonly #lots: Map<string, Lot> = new Map();
+  readonly #lotOf: Map<ActiveDelivery, Lot> = new Map();
+  readonly #sinceMs: WeakMap<ActiveDelivery, number> = new WeakMap();
+  /** For each name, the time at which the last message that was given back has its turn. */
+  readonly #turns: Map<string, number> = new Map();
+
+  /** @param tryAgain Takes the deliveries of a name at the end of their wait. */
+  constructor(env: ParkingEnvironment, tryAgain: (deliveries: ActiveDelivery[]) => void) {
+    this.#env = env;
+    this.#tryAgain = tryAgain;
+  }
+
+  /**
+   * Returns the delay with which a delivery goes back to the broker, or undefined when it should wait here.
+   *
+   * @param isFull True when the worker has no room for one more that waits.
+   */
+  delayOf(active: ActiveDelivery, refusal: Refusal, isFull: boolean): number | undefined {
+    const { clock, transport: { policy }, options: { retry: { maxLocalDelayMs } } } = this.#env;
+    const { name, waitMs, limit: { max, perMs, key } } = refusal;
+    const nowMs = clock.elapsed();
+    const waitedMs = nowMs - (this.#sinceMs.get(active) ?? nowMs);
+    // A broker without delays would deliver it again at once, so it first waits here for as long as it may.
+    if (policy.retryDelay.kind !== "native") return waitedMs >= maxLocalDelayMs ? 0 : undefined;
+    const ahead = this.#lots.get(name)?.deliveries.size ?? 0;
+    const untilTurnMs = waitMs + Math.floor(ahead / max) * perMs;
+    if (waitedMs + untilTurnMs <= maxLocalDelayMs && !(isFull && key)) return undefined;
+    // The messages of a name come back at the pace of its limit, so that each goes back about once.
+    const turnMs = Math.max(
+      nowMs + untilTurnMs,
+      (this.#turns.get(name) ?? -Infinity) + perMs / max,
+    );
+    this.#turns.delete(name);
+    this.#turns.set(name, turnMs);
+    if (this.#turns.size > MAX_TURNS) this.#turns.delete(this.#turns.keys().next().value!);
+    return turnMs - nowMs;
+  }
+
+  /** Keeps a delivery until its limit may have room. */
+  add(active: ActiveDelivery, { name, waitMs }: Refusal): void {
+    const { clock, deadlines, options: { retry: { maxLocalDelayMs } } } = this.#env;
+    if (!this.#sinceMs.has(active)) this.#sinceMs.set(active, clock.elapsed());
+    const lot: Lot = this.#lots.get(name) ?? {
+      name,
+      deliveries: new Set(),
+      deadline: deadlines.add(
+        Math.min(waitMs, Math.max(maxLocalDelayMs, 1_000)),
+        () => this.#tryAgain([...lot.deliveries]),
+      ),
+    };
+    lot.deliveries.add(active);
+    this.#lots.set(name, lot);
+    this.#lotOf.set(active, lot);
+  }
+
+  /** Takes a delivery out. */
+  remove(active: ActiveDelivery): void {
+    const lot = this.#lotOf.get(active)!;
+    this.#lotOf.delete(active);
+    lot.deliveries.delete(active);
+    if (lot.deliveries.size > 0) return;
+    this.#lots.delete(lot.name);
+    this.#env.deadlines.remove(lot.deadline);
+  }
+}

@@ -1,0 +1,153 @@
+/**
+ * The rate limits of one queue: how many messages may be received, and which of them may start.
+ *
+ * @module
+ */
+
+import type { ActiveDelivery } from "../active_delivery.ts";
+import type { RateLimitOptions } from "./options.ts";
+import { SharedLimit, type SharedLimitEnvironment } from "./shared_limit.ts";
+import type { SlidingWindows } from "./sliding_window.ts";
+import type { RateLimitGrant } from "./store.ts";
+
+/** Why a delivery may not start now. */
+export interface Refusal {
+  readonly limit: RateLimitOptions;
+  /** The name under which the delivery counts. */
+  readonly name: string;
+  /** The time until the limit grants a start again, in milliseconds. */
+  readonly waitMs: number;
+}
+
+/** Gets each delivery that may not start now. */
+export type Refuse = (active: ActiveDelivery, refusal: Refusal) => void;
+
+/** A limit, its place in `ActiveDelivery.limitKeys`, and its name without a key. */
+interface Counter {
+  readonly limit: RateLimitOptions;
+  readonly index: number;
+  readonly name: string;
+}
+
+/** The limits of one queue. Those without a store are exact, because they count in the tick of the start. */
+export class RateLimits {
+  readonly options: readonly RateLimitOptions[];
+  readonly #windows: SlidingWindows;
+  readonly #env: SharedLimitEnvironment;
+  readonly #local: Counter[] = [];
+  readonly #shared: (Counter & { readonly store: SharedLimit })[] = [];
+
+  constructor(
+    options: readonly RateLimitOptions[],
+    queue: string,
+    windows: SlidingWindows,
+    env: SharedLimitEnvironment,
+  ) {
+    this.options = options;
+    this.#windows = windows;
+    this.#env = env;
+    options.forEach((limit, index) => {
+      const counter = { limit, index, name: `${limit.name ?? queue}/${limit.perMs}` };
+      if (limit.store === undefined) this.#local.push(counter);
+      else this.#shared.push({ ...counter, store: new SharedLimit(limit, limit.store, env) });
+    });
+    // A key refuses more often than the queue, and a start that an earlier limit has granted is then wasted.
+    this.#shared.sort((a, b) => Number(!a.limit.key) - Number(!b.limit.key));
+  }
+
+  /** True when a start needs the answer of a store. */
+  get asksStore(): boolean {
+    return this.#shared.length > 0;
+  }
+
+  /** The failure of a store, while it lasts. */
+  get failure(): SharedLimit["failure"] {
+    return this.#shared.find(({ store }) => store.failure)?.store.failure;
+  }
+
+  /** Returns how many messages may start now, and if none may, the time until that can change. */
+  room(): Pick<RateLimitGrant, "left" | "waitMs"> {
+    let [left, waitMs] = [Infinity, 0];
+    const consider = (grant: RateLimitGrant): void => {
+      left = Math.min(left, grant.left);
+      waitMs = Math.max(waitMs, grant.waitMs);
+    };
+    for (const { limit, name } of this.#local) if (!limit.key) consider(this.#take(limit, name, 0));
+    for (const { limit, name, store } of this.#shared) {
+      // A limit by key says nothing of the next message, unless its store fails.
+      const grant = store.peek(limit.key ? `${name}/` : name);
+      if (!limit.key || store.failure || grant.waitMs === Infinity) consider(grant);
+    }
+    return { left, waitMs };
+  }
+
+  /** Returns the deliveries for which the limits of this process have room. It counts nothing. */
+  fit(deliveries: readonly ActiveDelivery[], refuse: Refuse): readonly ActiveDelivery[] {
+    const refused = new Set<ActiveDelivery>();
+    for (const counter of this.#local) {
+      const { limit } = counter;
+      for (const [name, group] of byName(counter, deliveries, refused)) {
+        const { left, waitMs } = this.#take(limit, name, 0);
+        for (const active of group.slice(left)) {
+          refused.add(active);
+          // While there is room, the others of the group take it. The next try then finds the real wait.
+          refuse(active, { limit, name, waitMs });
+        }
+      }
+    }
+    return refused.size === 0 ? deliveries : deliveries.filter((active) => !refused.has(active));
+  }
+
+  /** Returns the deliveries that the stores grant a start. It never rejects. */
+  async ask(
+    deliveries: readonly ActiveDelivery[],
+    refuse: Refuse,
+  ): Promise<readonly ActiveDelivery[]> {
+    const refused = new Set<ActiveDelivery>();
+    for (const counter of this.#shared) {
+      const { limit, store } = counter;
+      await Promise.all([...byName(counter, deliveries, refused)].map(async ([name, group]) => {
+        const { taken, waitMs } = await store.take(name, group.length);
+        for (const active of group.slice(taken)) {
+          refused.add(active);
+          refuse(active, { limit, name, waitMs });
+        }
+      }));
+    }
+    return deliveries.filter((active) => !refused.has(active));
+  }
+
+  /** Counts the starts of deliveries that `fit` has returned in this tick. */
+  count(deliveries: readonly ActiveDelivery[]): void {
+    for (const counter of this.#local) {
+      for (const [name, { length }] of byName(counter, deliveries)) {
+        this.#take(counter.limit, name, length);
+      }
+    }
+  }
+
+  /** Pauses the other processes that share a limit of the whole queue. */
+  pause(forMs: number): void {
+    for (const { limit, name, store } of this.#shared) if (!limit.key) store.pause(name, forMs);
+  }
+
+  #take({ max, perMs }: RateLimitOptions, name: string, count: number): RateLimitGrant {
+    return this.#windows.take(name, { count, max, perMs }, this.#env.clock.elapsed());
+  }
+}
+
+/** Groups deliveries by the name under which they count. Those without the limit's key are left out. */
+function byName(
+  { limit, index, name }: Counter,
+  deliveries: readonly ActiveDelivery[],
+  refused?: ReadonlySet<ActiveDelivery>,
+): Map<string, ActiveDelivery[]> {
+  const counting = deliveries.filter((active) =>
+    active.limitKeys !== undefined && !refused?.has(active) &&
+    (!limit.key || active.limitKeys[index] !== undefined)
+  );
+  return Map.groupBy(
+    counting,
+    ({ limitKeys }) => limit.key ? `${name}/${limitKeys![index]}` : name,
+  );
+}

@@ -1,0 +1,51 @@
+/**
+ * Counts the starts of a rate limit in one process.
+ *
+ * @module
+ */
+
+import type { RateLimitGrant, RateLimitRequest } from "./store.ts";
+
+/** A window has at most about this many entries. A larger limit counts each start a thousandth of its span longer. */
+const MAX_ENTRIES = 1_000;
+
+/** The starts that still count under one name, the oldest first. */
+interface Window {
+  readonly entries: { readonly endsAtMs: number; count: number }[];
+  used: number;
+}
+
+/** The sliding windows of a client, by name. No span of `perMs` ever has more than `max` starts. */
+export class SlidingWindows {
+  readonly #windows: Map<string, Window> = new Map();
+  #sweepAtSize = MAX_ENTRIES;
+
+  /** As a store's `take`, at the time `nowMs`. */
+  take(name: string, { count, max, perMs }: RateLimitRequest, nowMs: number): RateLimitGrant {
+    const window = this.#windows.get(name) ?? { entries: [], used: 0 };
+    const { entries } = window;
+    while (entries.length > 0 && entries[0]!.endsAtMs <= nowMs) {
+      window.used -= entries.shift()!.count;
+    }
+    const taken = Math.max(0, Math.min(count, max - window.used));
+    if (taken > 0) {
+      const grainMs = perMs / MAX_ENTRIES;
+      const endsAtMs = perMs + (max > MAX_ENTRIES ? Math.ceil(nowMs / grainMs) * grainMs : nowMs);
+      if (entries.at(-1)?.endsAtMs === endsAtMs) entries.at(-1)!.count += taken;
+      else entries.push({ endsAtMs, count: taken });
+      window.used += taken;
+      this.#windows.set(name, window);
+      if (this.#windows.size > this.#sweepAtSize) this.#sweep(nowMs);
+    }
+    const left = Math.max(0, max - window.used);
+    return { taken, left, waitMs: left > 0 ? 0 : entries[0]!.endsAtMs - nowMs };
+  }
+
+  /** Forgets the keys that have not come for a whole span. */
+  #sweep(nowMs: number): void {
+    for (const [name, { entries }] of this.#windows) {
+      if ((entries.at(-1)?.endsAtMs ?? nowMs) <= nowMs) this.#windows.delete(name);
+    }
+    this.#sweepAtSize = Math.max(MAX_ENTRIES, 2 * this.#windows.size);
+  }
+}

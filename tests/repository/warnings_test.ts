@@ -64,7 +64,6 @@ test("the tests of each transport name every warning code that it emits", () => 
     return ofTransports.filter((code) => emits(source, code))
       .map((code) => ({ name, code, tested: names(tests, code) }));
   });
-  // The kit emits `setting` for the transports.
-  assert.deepEqual([...new Set(emitted.map(({ code }) => code)), "setting"].sort(), ofTransports);
+  assert.deepEqual([...new Set(emitted.map(({ code }) => code))].sort(), ofTransports);
   assert.deepEqual(emitted.filter(({ tested }) => !tested), []);
 });

@@ -55,9 +55,18 @@ export class Project {
 
   /** Installs packages, or ends the check. */
   async add(installer: "npm" | "bun", specifiers: readonly string[]): Promise<void> {
-    const installed = installer === "npm"
-      ? await this.run("npm", ["install", "--prefer-offline", "--no-audit", ...specifiers])
-      : await this.run(programOf("bun"), ["add", ...specifiers]);
+    const install = (cached: boolean): Promise<Finished> =>
+      installer === "npm"
+        ? this.run("npm", [
+          "install",
+          cached ? "--prefer-offline" : "--prefer-online",
+          "--no-audit",
+          ...specifiers,
+        ])
+        : this.run(programOf("bun"), ["add", ...cached ? [] : ["--no-cache"], ...specifiers]);
+    // A new release can need a version of another package that the cached list of versions does not have yet.
+    let installed = await install(true);
+    if (installed.code !== 0) installed = await install(false);
     must(`install into '${this.#name}'`, installed);
   }
 

@@ -196,7 +196,7 @@ export class Backlog {
     active.waits = true;
     this.size++;
     // The broker would take the whole channel away from a worker that keeps a message for too long.
-    if (active.limitKeys === undefined || policy.maxHoldMs === undefined) return;
+    if (active.limitKeys === undefined || !policy.maxHoldMs) return;
     active.deadline = deadlines.add(policy.maxHoldMs, () => this.#defer(active, 0));
   }
 

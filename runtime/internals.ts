@@ -61,6 +61,8 @@ export interface ClientInternals {
       readonly maxMessages: number;
       readonly queue?: string;
       readonly concurrency?: number;
+      /** Ends the handlers at once when it aborts, and returns their messages. */
+      readonly forceSignal?: AbortSignal;
     },
   ): Promise<void>;
   /**

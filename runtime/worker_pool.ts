@@ -8,7 +8,8 @@ import { BabelQueueError } from "../core/errors.ts";
 import { messageOf } from "../core/thrown.ts";
 import { Gates } from "./flow/gates.ts";
 import type { QueueHealth } from "./health.ts";
-import { ShutdownBudget, type ShutdownPlan } from "./shutdown.ts";
+import type { ClientInternals } from "./internals.ts";
+import { planShutdown, ShutdownBudget, type ShutdownPlan } from "./shutdown.ts";
 import { startWarnings } from "./start_warnings.ts";
 import type { WorkerOptions } from "./run_options.ts";
 import { Worker, type WorkerEnvironment } from "./worker.ts";
@@ -120,7 +121,7 @@ export class WorkerPool {
   /** Runs one worker on another source than the client's transport, which it does not open. */
   async consumeFrom(
     transport: WorkerEnvironment["transport"],
-    given: { readonly maxMessages: number; readonly queue?: string; readonly concurrency?: number },
+    given: Parameters<ClientInternals["consumeFrom"]>[1],
   ): Promise<void> {
     if (this.#closed) return;
     const { options, clock } = this.#env;
@@ -131,7 +132,10 @@ export class WorkerPool {
     const worker = new Worker(env, { queue, flow, ...ends }, this.gates.of(queue));
     this.#pushWorkers.add(worker);
     this.#budget.begin(worker);
+    const force = (): void => worker.stop(planShutdown(clock.elapsed(), 0));
+    given.forceSignal?.addEventListener("abort", force, { once: true });
     const run = worker.run(() => this.#stop([worker], 0)).finally(() => {
+      given.forceSignal?.removeEventListener("abort", force);
       this.#runs.delete(run);
       this.#pushWorkers.delete(worker);
       this.#budget.end(worker, clock.elapsed());

@@ -23,6 +23,12 @@ export interface EncodeNewOptions {
    */
   readonly traceId?: string | null | undefined;
   /**
+   * `meta.id`.
+   *
+   * @default {a new UUID}
+   */
+  readonly messageId?: string | undefined;
+  /**
    * Extension members of `meta`.
    *
    * @default {undefined}
@@ -82,16 +88,16 @@ export function encodeNewText(
   data: object | null | undefined,
   options: EncodeNewOptions,
 ): Omit<EncodedMessage, "body"> {
-  const { traceId: given, meta, newId = uuid, memo } = options;
+  const { traceId: given, messageId, meta, newId = uuid, memo } = options;
   const head = memo ? memo.head.of(urn) : headOf(urn);
   const middle = memo ? memo.middle.of(options.queue) : middleOf(options.queue);
   const extension = meta ? extensionText(meta) : "";
   const payload = toJson(dataOf(data), "/data");
   const traceId = traceIdOf(given, newId);
-  const id = newId();
+  const id = messageId ?? newId();
   // A UUID needs no escape.
   const trace = given || newId !== uuid ? escaped(traceId) : traceId;
-  const own = newId === uuid ? id : escaped(id);
+  const own = messageId || newId !== uuid ? escaped(id) : id;
   const createdAt = Math.trunc(options.nowMs);
   const text = `${head}${trace}","data":${payload},"meta":{"id":"${own}${middle}${createdAt}` +
     `${extension}},"attempts":0}`;

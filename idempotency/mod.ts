@@ -26,5 +26,6 @@ export {
 export { type SqlStore, sqlStore, type SqlStoreOptions } from "./sql_store.ts";
 export type { ClaimingStore, ClaimResult, MaybePromise, Store } from "./store.ts";
 export { type TransactionHandler, withTransaction } from "./transaction.ts";
+export { uuidFor } from "./uuid_for.ts";
 export { wrap, type WrapOptions } from "./wrap.ts";
 export * from "../sql/mod.ts";

@@ -59,6 +59,14 @@ export interface MessageOptions {
    */
   readonly headers?: Readonly<Record<string, string>>;
   /**
+   * `meta.id`, so that a repeated publish makes the same message and an idempotent handler runs once. It has 1 to
+   * 100 visible characters of ASCII. The contract's schema asks for a UUID, which `uuidFor` of
+   * `@bq/core/idempotency` makes of a name.
+   *
+   * @default {a new UUID}
+   */
+  readonly messageId?: string;
+  /**
    * Trace id to continue.
    *
    * @default {a new UUID}
@@ -103,6 +111,11 @@ const anyObject: OptionCheck = (name, value) => {
 const anyText: OptionCheck = (name, value) => {
   if (typeof value !== "string") refuseOption(name, value, "a string");
 };
+/** SQS and Service Bus take ids of 128 characters, and that of a dead-letter record has a time behind it. */
+const messageId: OptionCheck = (name, value) => {
+  if (typeof value === "string" && /^[!-~]{1,100}$/.test(value)) return;
+  refuseOption(name, value, "1 to 100 visible characters of ASCII");
+};
 const key: OptionCheck = (name, value) => {
   if (value !== null && typeof value !== "string" && !(value instanceof Uint8Array)) {
     refuseOption(name, value, "a string, bytes or null");
@@ -136,4 +149,5 @@ export const PUBLISH_CHECKS: Checks<PublishOptions> = {
   queue: plainName,
   traceId: anyText,
   meta: anyObject,
+  messageId,
 };

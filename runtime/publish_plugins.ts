@@ -130,7 +130,7 @@ export class PublishMessage implements PublishContext {
         nowMs: createdAtMs,
         traceId,
         meta,
-        newId: () => id,
+        messageId: id,
       }).body
       : first.body;
     const options = {

@@ -347,6 +347,7 @@ export class Publisher {
         queue,
         nowMs: createdAtMs,
         memo: this.#memo,
+        messageId: options.messageId,
         ...(options.traceId === undefined ? {} : { traceId: options.traceId }),
         ...(options.meta === undefined ? {} : { meta: options.meta }),
       },

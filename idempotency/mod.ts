@@ -17,12 +17,8 @@
 export { InMemoryStore, type InMemoryStoreOptions } from "./memory_store.ts";
 export type { IdempotentOptions } from "./options.ts";
 export { idempotent } from "./plugin.ts";
-export {
-  type RedisCommand,
-  redisStore,
-  type RedisStoreClient,
-  type RedisStoreOptions,
-} from "./redis_store.ts";
+export type { RedisCommand, RedisStoreClient } from "./redis_client.ts";
+export { redisStore, type RedisStoreOptions } from "./redis_store.ts";
 export { type SqlStore, sqlStore, type SqlStoreOptions } from "./sql_store.ts";
 export type { ClaimingStore, ClaimResult, MaybePromise, Store } from "./store.ts";
 export { type TransactionHandler, withTransaction } from "./transaction.ts";

@@ -6,12 +6,9 @@
  */
 
 import { runMigration, type SqlRunner } from "../sql/executor.ts";
-import { quotedName, storedName, storeRows } from "../sql/names.ts";
-import { MAX_ID_BYTES, type TableName } from "./sql_text.ts";
-
-/** Maximum index name that every database takes. */
-const MAX_NAME = 63;
-const INDEX_SUFFIX = "_expires_at_idx";
+import { quotedName } from "../sql/names.ts";
+import { expiryIndexOf, mysqlHas, postgresParts, type TableName } from "../sql/store_table.ts";
+import { MAX_ID_BYTES } from "./sql_text.ts";
 
 /** Makes table and index where they are missing, and adds what a table of the Go SDK lacks. */
 export async function migrate(db: SqlRunner, name: TableName): Promise<void> {
@@ -23,11 +20,11 @@ export async function migrate(db: SqlRunner, name: TableName): Promise<void> {
 async function missingOf(db: SqlRunner, name: TableName): Promise<readonly string[]> {
   const { dialect } = db;
   const table = quotedName(dialect, name.table, name.schema);
-  const index = name.table.slice(0, MAX_NAME - INDEX_SUFFIX.length) + INDEX_SUFFIX;
+  const index = expiryIndexOf(name);
   const create = `CREATE TABLE IF NOT EXISTS ${table}`;
   switch (dialect) {
     case "postgres": {
-      const there = await postgresParts(db, name, index);
+      const there = await postgresParts(db, name, "claimed_by");
       const statements = {
         table:
           `${create} (message_id TEXT PRIMARY KEY, created_at TIMESTAMPTZ NOT NULL DEFAULT now(), ` +
@@ -39,9 +36,7 @@ async function missingOf(db: SqlRunner, name: TableName): Promise<readonly strin
       return Object.entries(statements).filter(([part]) => !there.has(part)).map(([, sql]) => sql);
     }
     case "mysql": {
-      // The server decides if the case of a name counts, so a read tells best that the table is there.
-      const there = await db.query(`SELECT 1 FROM ${table} LIMIT 0`).then(() => true, () => false);
-      return there ? [] : [
+      return await mysqlHas(db, name) ? [] : [
         // Bytes, so that ids which differ by case or by a space at the end stay apart.
         `${create} (message_id VARBINARY(${MAX_ID_BYTES}) NOT NULL PRIMARY KEY, ` +
         "created_at DATETIME(3) NOT NULL, expires_at DATETIME(3) NULL, " +
@@ -57,24 +52,4 @@ async function missingOf(db: SqlRunner, name: TableName): Promise<readonly strin
         `ON ${quotedName(dialect, name.table)} (expires_at)`,
       ];
   }
-}
-
-/** The parts that exist, of `table`, `column` and `index`, in the schema in which CREATE would make them. */
-async function postgresParts(
-  db: SqlRunner,
-  { table, schema }: TableName,
-  index: string,
-): Promise<ReadonlySet<unknown>> {
-  const stored = (name: string): string => `'${storedName("postgres", name)}'`;
-  const named = (name: string): string =>
-    `relname = ${stored(name)} AND relnamespace = (SELECT oid FROM pg_catalog.pg_namespace ` +
-    `WHERE nspname = ${schema === undefined ? "current_schema()" : stored(schema)})`;
-  const rows = await storeRows(
-    db,
-    `SELECT 'table' AS part FROM pg_catalog.pg_class WHERE ${named(table)} ` +
-      `UNION ALL SELECT 'index' FROM pg_catalog.pg_class WHERE ${named(index)} ` +
-      "UNION ALL SELECT 'column' FROM pg_catalog.pg_class c JOIN pg_catalog.pg_attribute ON attrelid = c.oid " +
-      `WHERE ${named(table)} AND attname = 'claimed_by'`,
-  );
-  return new Set(rows.map((row) => row["part"]));
 }

@@ -5,16 +5,9 @@
  */
 
 import { systemClock } from "../core/clock.ts";
-import { BabelQueueError } from "../core/errors.ts";
-import { codeOf } from "../core/thrown.ts";
-import {
-  checkTableName,
-  type SqlExecutor,
-  type SqlTransaction,
-  type SqlValue,
-} from "../sql/executor.ts";
+import type { SqlExecutor, SqlTransaction, SqlValue } from "../sql/executor.ts";
 import { storeRows } from "../sql/names.ts";
-import { checkOptions } from "../transports/kit/option_checks.ts";
+import { type TableName, tableOf, unmet, unreadable } from "../sql/store_table.ts";
 import { migrate } from "./sql_migration.ts";
 import {
   LEASE_PREFIX,
@@ -22,7 +15,6 @@ import {
   PURGE_ROWS,
   type Statements,
   statementsOf,
-  type TableName,
 } from "./sql_text.ts";
 import { type ClaimingStore, type ClaimResult, type MaybePromise, storedId } from "./store.ts";
 
@@ -86,16 +78,7 @@ export interface SqlStore<Client = unknown> extends ClaimingStore {
 
 const TABLE = "babelqueue_idempotency";
 
-/** The errors of a database about statements that met each other, and that can be run again. */
-const CONFLICTS: ReadonlySet<unknown> = new Set([
-  "40001",
-  "40P01",
-  "ER_LOCK_DEADLOCK",
-  "ER_CHECKREAD",
-]);
-/**
- * The maximum number of tries after a conflict, or after the row of a claim was deleted meanwhile.
- */
+/** The maximum number of tries after the row of a claim was deleted meanwhile. */
 const TRIES = 5;
 
 /**
@@ -120,18 +103,7 @@ export function sqlStore<Client>(
   executor: SqlExecutor<Client>,
   options: SqlStoreOptions = {},
 ): SqlStore<Client> {
-  const { table = TABLE, schema } = checkOptions(options, {
-    table: (_name, value) => checkTableName(value),
-    schema: (_name, value) => checkTableName(value),
-  });
-  const dialects: readonly unknown[] = ["postgres", "mysql", "sqlite"];
-  if (typeof executor?.transaction !== "function" || !dialects.includes(executor.dialect)) {
-    throw new BabelQueueError(
-      "invalid_option",
-      "Cannot make a store: it needs an executor, made by postgresExecutor(), pgExecutor(), mysqlExecutor() or sqliteExecutor()",
-    );
-  }
-  return new TableStore(executor, { table, schema });
+  return new TableStore(executor, tableOf(executor, options, TABLE));
 }
 
 class TableStore<Client> implements SqlStore<Client> {
@@ -175,6 +147,7 @@ class TableStore<Client> implements SqlStore<Client> {
       if (row?.["claimed_by"] === token) return { kind: "claimed" };
       if (row !== undefined) {
         const { claimed_by: owner, left_ms: left, lease_ms: beside } = row;
+        // Without this error, every message would seem to be claimed.
         if (left === undefined) throw unreadable(row);
         const forMs = Math.max(Number(left ?? Infinity), Number(beside ?? 0));
         if (forMs > 0) return owner === null ? { kind: "done" } : { kind: "inProgress", forMs };
@@ -232,25 +205,4 @@ class TableStore<Client> implements SqlStore<Client> {
 
 function keyOf(id: string): Promise<string> {
   return storedId(id, MAX_ID_BYTES);
-}
-
-/** Without this error, every message would seem to be claimed. */
-function unreadable(row: object): BabelQueueError {
-  return new BabelQueueError(
-    "invalid_option",
-    `Cannot read a row with the keys '${
-      Object.keys(row).join("', '")
-    }': the client must give columns by name`,
-  );
-}
-
-/** Runs a statement again when the database says that it met another one. */
-async function unmet<T>(run: () => Promise<T>): Promise<T> {
-  for (let tries = 1;; tries++) {
-    try {
-      return await run();
-    } catch (error) {
-      if (tries === TRIES || !CONFLICTS.has(codeOf(error))) throw error;
-    }
-  }
 }

@@ -7,6 +7,7 @@
 
 import type { SqlDialect } from "../sql/executor.ts";
 import { quotedName } from "../sql/names.ts";
+import type { TableName } from "../sql/store_table.ts";
 
 /** Most bytes of an id; a longer one is written as its digest. */
 export const MAX_ID_BYTES = 255;
@@ -16,12 +17,6 @@ export const LEASE_PREFIX = "bq:lease:";
 
 /** Rows that one statement of a purge deletes. */
 export const PURGE_ROWS = 500;
-
-/** A table, with checked names. */
-export interface TableName {
-  readonly table: string;
-  readonly schema: string | undefined;
-}
 
 /** The SQL of a time now, and of one that lies some milliseconds ahead. */
 interface Times {

@@ -6,7 +6,13 @@
 
 import { Redis as Ioredis } from "ioredis";
 import { createClient } from "redis";
-import { type ClaimingStore, InMemoryStore, redisStore, sqlStore } from "../../idempotency/mod.ts";
+import {
+  type ClaimingStore,
+  InMemoryStore,
+  redisStore,
+  type RedisStoreClient,
+  sqlStore,
+} from "../../idempotency/mod.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../fixtures/brokers/mod.ts";
 import { clientsOfFile, tableName } from "./databases.ts";
 
@@ -27,30 +33,25 @@ export interface StoreKind {
   open(): Promise<OpenStore>;
 }
 
-/** Every kind of store, its server started for the file. */
-export async function storesOfFile(): Promise<readonly StoreKind[]> {
+/** One client of Redis. */
+export interface RedisClientKind {
+  readonly name: string;
+  /** True if its tests are skipped here. */
+  readonly ignore: boolean;
+  /** Connects, inside a test. Returns the client and the function that closes it. */
+  open(): Promise<[RedisStoreClient, () => unknown]>;
+}
+
+/** Every client of Redis that a store takes, its server started for the file. */
+export async function redisClientsOfFile(): Promise<readonly RedisClientKind[]> {
   const noRedis = await absentRedis();
   const redis = brokerOfFile(noRedis, () => startRedis());
   const overRedis = (
     name: string,
-    open: (url: string) => Promise<[Parameters<typeof redisStore>[0], () => unknown]>,
+    open: (url: string) => ReturnType<RedisClientKind["open"]>,
     absent: boolean = false,
-  ): StoreKind => ({
-    name: `redis, ${name}`,
-    ignore: noRedis || absent,
-    async open() {
-      const [client, end] = await open(redis().url);
-      const store = redisStore(client, { prefix: `${tableName()}:` });
-      return { store, close: async () => void await end() };
-    },
-  });
-  const databases = await clientsOfFile();
+  ): RedisClientKind => ({ name, ignore: noRedis || absent, open: () => open(redis().url) });
   return [
-    {
-      name: "memory",
-      ignore: false,
-      open: () => Promise.resolve({ store: new InMemoryStore(), close: () => Promise.resolve() }),
-    },
     overRedis("ioredis", (url) => {
       const client = new Ioredis(url);
       return Promise.resolve([client, () => client.quit()]);
@@ -81,6 +82,28 @@ export async function storesOfFile(): Promise<readonly StoreKind[]> {
       const client = new RedisClient(url);
       return Promise.resolve([client, () => client.close()]);
     }, !("Bun" in globalThis)),
+  ];
+}
+
+/** Every kind of store, its server started for the file. */
+export async function storesOfFile(): Promise<readonly StoreKind[]> {
+  const redisClients = await redisClientsOfFile();
+  const databases = await clientsOfFile();
+  return [
+    {
+      name: "memory",
+      ignore: false,
+      open: () => Promise.resolve({ store: new InMemoryStore(), close: () => Promise.resolve() }),
+    },
+    ...redisClients.map(({ name, ignore, open }): StoreKind => ({
+      name: `redis, ${name}`,
+      ignore,
+      async open() {
+        const [client, end] = await open();
+        const store = redisStore(client, { prefix: `${tableName()}:` });
+        return { store, close: async () => void await end() };
+      },
+    })),
     ...databases.map(({ name, ignore, open }): StoreKind => ({
       name: `sql, ${name}`,
       ignore,

@@ -21,6 +21,7 @@ const BELOW: Readonly<Record<string, readonly string[]>> = {
   otel: ["core", "runtime", "transports/kit"],
   gdpr: ["core", "runtime", "transports/kit", "schema"],
   idempotency: ["core", "runtime", "transports/kit", "sql"],
+  rate_limit: ["core", "runtime", "transports/kit", "sql", "idempotency"],
   sql: ["core", "transports/kit"],
   schema: ["core", "runtime", "transports/kit"],
   redrive: ["core", "runtime", "transports/kit"],

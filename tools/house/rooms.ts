@@ -28,6 +28,7 @@ export const SHIPPED: readonly string[] = [
   "webhook",
   "watch",
   "idempotency",
+  "rate_limit",
   "schema",
   "redrive",
   "operations",
@@ -51,6 +52,7 @@ export const WEB_ONLY: readonly string[] = [
   "webhook",
   "watch",
   "idempotency",
+  "rate_limit",
   "schema",
   "redrive",
   "operations",
@@ -110,6 +112,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "decide.ts",
     "event_json.ts",
     "events.ts",
+    "flow/store.ts",
     "internals.ts",
     "message.ts",
     "options.ts",
@@ -140,7 +143,8 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "subschemas.ts",
   ],
   redrive: ["batch.ts", "options.ts", "plan.ts", "source.ts"],
-  sql: ["executor.ts", "names.ts"],
+  idempotency: ["redis_client.ts", "store.ts"],
+  sql: ["executor.ts", "names.ts", "store_table.ts"],
 };
 
 /** Places a file by its absolute path, or by its path from the repository's root. */

@@ -8,6 +8,7 @@
 import type { Transport as DeprecatedTransport } from "../../compat/transport_types.ts";
 import { concurrencyTests } from "./concurrency.ts";
 import { deadLetterTests } from "./dead_letter.ts";
+import { flowTests } from "./flow.ts";
 import { gateTests } from "./gate.ts";
 import {
   FEATURES,
@@ -59,6 +60,7 @@ const TESTS: readonly SuiteTest[] = [
   ...concurrencyTests,
   ...leaseTests,
   ...shutdownTests,
+  ...flowTests,
   ...inspectTests,
   ...operationsTests,
   ...redriveTests,

@@ -33,3 +33,10 @@ testTransport(
   () => kafkaHarness({ broker: broker(), tiersMs: [] }),
   FEATURES,
 );
+
+testTransport(
+  (name, fn) => everything && name.includes("flow:") && run(name, fn),
+  "kafka, order by key",
+  () => kafkaHarness({ broker: broker(), tiersMs: [300, 1_000], options: { order: "key" } }),
+  FEATURES,
+);

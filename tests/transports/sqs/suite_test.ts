@@ -16,3 +16,10 @@ const broker = brokerOfFile(ignore, () => startSqs({ own }));
 const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 
 testTransport(run, "sqs", () => sqsHarness(broker()), { ...FEATURES, restartBroker: own });
+
+testTransport(
+  (name, fn) => name.includes("flow:") && run(name, fn),
+  "sqs, FIFO",
+  () => sqsHarness(broker(), { fifo: true }),
+  FEATURES,
+);

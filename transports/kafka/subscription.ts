@@ -16,10 +16,11 @@ import {
   type TransportContext,
 } from "@bq/core/transport";
 import { unread } from "./admin.ts";
+import type { IncomingRecord } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError } from "./errors.ts";
 import { Committer } from "./groups/committer.ts";
-import { laterOfKey, unitOf, waitingTail } from "./groups/key_order.ts";
+import { keyUnitOf, laterOfUnit, partitionUnitOf, waitingTail } from "./groups/ordering_units.ts";
 import { Membership } from "./groups/membership.ts";
 import type { ReceivedBatch } from "./groups/partition_state.ts";
 import type { ReceivedRecords } from "./groups/received.ts";
@@ -69,6 +70,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
   readonly #book: Book<ReceivedBatch>;
   readonly #setup: SourceSetup;
   readonly #reader: Addressee;
+  /** Names the ordering unit of a record. Absent where a partition has one record in flight. */
+  readonly #unitOf: ((record: IncomingRecord) => string | undefined) | undefined;
   readonly #membership: Membership;
   /** Absent when each settle waits for its own commit. */
   readonly #committer: Committer | undefined;
@@ -81,7 +84,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
   #joining: Promise<void> | undefined;
 
   constructor(book: Book<ReceivedBatch>, setup: SourceSetup) {
-    const { queue, ended, options: { keepsOrder, snapshot, concurrency = 0 } } = book;
+    const { queue, ended, options: { keepsOrder, snapshot, concurrency = 0, batchSize = 1 } } =
+      book;
     const { context, connection, options } = setup;
     const { clock } = context;
     const topic = topicOf(options.prefix, queue);
@@ -89,6 +93,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const background = !!keepsOrder && !snapshot && options.commit !== "each";
     this.queue = queue;
     this.cumulative = background && options.order === "key";
+    if (this.cumulative) this.#unitOf = keyUnitOf;
+    else if (background && batchSize > 1) this.#unitOf = partitionUnitOf;
+    const parallel = this.#unitOf !== undefined;
     this.#book = book;
     this.#setup = setup;
     this.#reader = { topic, groupId: options.groupId };
@@ -103,8 +110,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
       ...((snapshot || background) && { joining: () => this.#joining ??= this.#beforeJoin() }),
       ...(background && {
         background: {
-          size: Math.max(COMMIT_WINDOW, this.cumulative ? 2 * concurrency : 0),
-          parallel: this.cumulative,
+          size: Math.max(COMMIT_WINDOW, parallel ? 2 * concurrency : 0),
+          parallel,
           passed: () => this.#committer!.wake(),
           repeated: (place, count) => this.#committer!.gaveUp(place, count),
         },
@@ -121,7 +128,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     this.#committer = background ? new Committer(membership, topic, context) : undefined;
   }
 
-  /** The commit window bounds the number of records that wait for their key, and this bounds their bytes. */
+  /** The commit window bounds the number of records that wait for their unit, and this bounds their bytes. */
   get lookAhead(): number {
     return this.receiving.fittingIn(MAX_LOOK_AHEAD_BYTES);
   }
@@ -196,9 +203,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
     this.#membership.flush();
   }
 
-  /** Puts a record back in its place, and with it the later ones of its key. Contract: K14. */
+  /** Puts a record back in its place, and with it the later ones of its unit. Contract: K14. */
   forget(received: ReceivedBatch): void {
-    this.#takeBack(laterOfKey(received), "an earlier record of its key is delivered again");
+    const unit = this.cumulative ? "key" : "partition";
+    this.#takeBack(laterOfUnit(received), `an earlier record of its ${unit} is delivered again`);
     this.receiving.rewind(received);
   }
 
@@ -234,7 +242,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
         this.#skip(received);
         continue;
       }
-      const unit = this.cumulative ? unitOf(record) : undefined;
+      const unit = this.#unitOf?.(record);
       received.delivery = new RecordDelivery(this.#setup, this.queue, record, unit);
       deliveries.push(this.#book.enter(received.delivery, received));
     }
@@ -270,8 +278,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
   }
 
   async #return(received: ReceivedBatch): Promise<SettleResult> {
-    // The same batch may return later records of the key. They are settled first, or they would count as lost.
-    if (this.cumulative) await undefined;
+    // The same batch may return later records of the unit. They are settled first, or they would count as lost.
+    if (this.#unitOf) await undefined;
     this.forget(received);
     return "settled";
   }
@@ -316,7 +324,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const shareMs = Math.min(options.sessionTimeoutMs, options.rebalanceTimeoutMs) / 6;
     const endMs = clock.elapsed() + (this.#committer ? shareMs : JOIN_DELAY_TIMEOUT_MS);
     if (!book.stopped.aborted) {
-      this.#takeBack(this.receiving.partitions.flatMap(waitingTail), "the group rebalances");
+      const { batchSize = 1 } = book.options;
+      const waiting = this.receiving.partitions.flatMap((state) => waitingTail(state, batchSize));
+      this.#takeBack(waiting, "the group rebalances");
     }
     while (book.busy && !book.ended.aborted && clock.elapsed() < endMs) {
       await this.#waits.wait(LOOK_INTERVAL_MS);

@@ -106,6 +106,8 @@ interface Open {
   readonly natives: WeakMap<Delivery, PulsarReceived>;
   /** By queue. With it a later subscription skips what an earlier one has settled of a batch. */
   readonly settledMembers: Map<string, SettledMembers>;
+  /** The queues whose retention was checked. A worker subscribes again after each pause. */
+  readonly checked: Set<string>;
   readonly closed: AbortSignal;
 }
 
@@ -158,6 +160,7 @@ async function connect(
     closed,
     natives: new WeakMap(),
     settledMembers: new Map(),
+    checked: new Set(),
   };
 }
 
@@ -180,9 +183,11 @@ async function listen(open: Open, book: Book<Arrival>): Promise<PulsarSource> {
   const source = new PulsarSource(book, { ...open, settledMembers, size, countReady });
   try {
     await source.open();
+    if (open.checked.has(book.queue)) return source;
     for (const { message } of await admin.retentionFaults(topic)) {
       context.emit({ type: "warning", code: "retention", message });
     }
+    open.checked.add(book.queue);
     return source;
   } catch (error) {
     await source.close();

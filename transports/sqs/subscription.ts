@@ -41,6 +41,8 @@ export interface Open {
   readonly publisher: Publisher;
   /** The native message of each delivery, for a publish with `from`. */
   readonly natives: WeakMap<Delivery, ReceivedMessage>;
+  /** The settings of workers that were checked. A worker subscribes again after each pause. */
+  readonly checked: Set<string>;
 }
 
 /** The parts that a source needs. */

@@ -108,7 +108,8 @@ async function open(
   try {
     connection = new BrokerConnection(await useClient(options), context, options.prefix, closed);
     await firstOf(connection.open(), signal);
-    return { connection, publisher: new Publisher(options, connection), natives: new WeakMap() };
+    const publisher = new Publisher(options, connection);
+    return { connection, publisher, natives: new WeakMap(), checked: new Set() };
   } catch (error) {
     connection?.close();
     throw connectionError("connect to SQS", error);
@@ -120,10 +121,14 @@ async function listen(
   opened: Open,
   book: Book<Receipt>,
 ): Promise<SqsSource> {
-  const { connection } = opened;
+  const { connection, checked } = opened;
   const { queue, options: { snapshot, maxAttempts, deadLetterQueue } } = book;
-  const ofQueue = await inspectQueue(connection, queue, snapshot ? undefined : maxAttempts);
-  if (deadLetterQueue) await checkDeadLetterQueue(connection, deadLetterQueue);
+  const attempts = snapshot ? undefined : maxAttempts;
+  const settings = JSON.stringify([queue, attempts, deadLetterQueue]);
+  const isNew = !checked.has(settings);
+  const ofQueue = await inspectQueue(connection, queue, isNew ? attempts : undefined);
+  if (deadLetterQueue && isNew) await checkDeadLetterQueue(connection, deadLetterQueue);
+  checked.add(settings);
   return new SqsSource(book, {
     ...opened,
     fifo: isFifo(queue, options),

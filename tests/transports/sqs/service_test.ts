@@ -71,7 +71,8 @@ test("SQS: a worker warns of a RedrivePolicy that is missing or too strict", asy
     await transport.createQueues([queue], { maxReceiveCount: 3 });
     bq.handle(U, () => {});
     await transport.createQueues([`${queue}.fifo`], { maxReceiveCount: 4 });
-    for (const name of [fixture.queue, queue, `${queue}.fifo`]) {
+    // A second subscription, as after a pause, repeats no warning.
+    for (const name of [fixture.queue, queue, `${queue}.fifo`, fixture.queue]) {
       await bq.consume({ queue: name, waitMs: 0 });
     }
     const warnings = seen.of("warning").filter(({ code }) => code === "redrivePolicy");

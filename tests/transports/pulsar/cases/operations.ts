@@ -64,6 +64,9 @@ it("a worker warns of a TTL, a quota that evicts, and compaction", async (fixtur
     await admin(fixture.place, "POST", `${topicPath(fixture.queue)}/${policy}`, value);
     await eventually(async () => assert.match(await warnings(), warning));
   }
+  const { bq, seen } = fixture.client();
+  for (const _ of ["first", "as after a pause"]) await bq.consume({ waitMs: 1 });
+  assert.equal(seen.of("warning").filter(({ code }) => code === "retention").length, 3);
 });
 
 it("a dead-letter queue has its subscription before the first record", async (fixture) => {

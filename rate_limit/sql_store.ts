@@ -11,7 +11,7 @@ import { uuid } from "../core/uuid.ts";
 import type { RateLimitGrant, RateLimitStore } from "../runtime/flow/store.ts";
 import { runMigration, type SqlExecutor } from "../sql/executor.ts";
 import { storeRows } from "../sql/names.ts";
-import { type TableName, tableOf, unmet, unreadable } from "../sql/store_table.ts";
+import { isConflict, type TableName, tableOf, unmet, unreadable } from "../sql/store_table.ts";
 import { missingOf, PURGE_ROWS, type Statements, statementsOf } from "./sql_text.ts";
 import { type Step, storeOf } from "./step.ts";
 import { advance, entriesOf, entriesToText, type Window } from "./window.ts";
@@ -155,14 +155,14 @@ class WindowTable {
     const expiresAtMs = Math.ceil(endsAtMs / EXPIRY_GRAIN_MS) * EXPIRY_GRAIN_MS;
     // A counter would repeat a revision after the row was deleted and made again.
     const values = [entriesToText(entries), pausedUntilMs, expiresAtMs, uuid(), name];
-    if (revision !== null) {
-      return await unmet(() => this.#db.execute(this.#sql.update, [...values, revision])) > 0;
-    }
-    this.#insertsUntilPurge--;
     try {
-      return await unmet(() => this.#db.execute(this.#sql.insert, values)) > 0;
+      if (revision !== null) {
+        return await this.#db.execute(this.#sql.update, [...values, revision]) > 0;
+      }
+      this.#insertsUntilPurge--;
+      return await this.#db.execute(this.#sql.insert, values) > 0;
     } catch (error) {
-      if (codeOf(error) === "ER_DUP_ENTRY") return false;
+      if (isConflict(error) || codeOf(error) === "ER_DUP_ENTRY") return false;
       throw error;
     }
   }

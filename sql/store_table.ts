@@ -96,13 +96,18 @@ export function unreadable(row: object): BabelQueueError {
   );
 }
 
+/** True when a statement failed because it met another one. It has then changed nothing. */
+export function isConflict(error: unknown): boolean {
+  return CONFLICTS.has(codeOf(error));
+}
+
 /** Runs a statement again when the database says that it met another one. */
 export async function unmet<T>(run: () => Promise<T>): Promise<T> {
   for (let tries = 1;; tries++) {
     try {
       return await run();
     } catch (error) {
-      if (tries === TRIES || !CONFLICTS.has(codeOf(error))) throw error;
+      if (tries === TRIES || !isConflict(error)) throw error;
     }
   }
 }

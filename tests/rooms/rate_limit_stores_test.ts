@@ -5,10 +5,12 @@
  */
 
 import assert from "node:assert/strict";
+import postgres from "postgres";
 import { BabelQueue, memory, RateLimitError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { commandOf } from "../../idempotency/redis_client.ts";
 import {
+  postgresExecutor,
   type RateLimitStore,
   redisRateLimitStore,
   type SqlExecutor,
@@ -220,7 +222,8 @@ for (const { name, ignore, open } of await redisClientsOfFile()) {
   });
 }
 
-for (const { name, ignore, open } of await clientsOfFile()) {
+const databases = await clientsOfFile();
+for (const { name, ignore, open } of databases) {
   const on: On<Opened & { store: SqlRateLimitStore; executor: SqlExecutor; table: string }> = (
     behaviour,
     body,
@@ -262,6 +265,29 @@ for (const { name, ignore, open } of await clientsOfFile()) {
     assert.equal(await names(), 2);
   });
 }
+
+const postgresServer = databases.find(({ name }) => name === "postgres")!;
+test("sql, postgres: takes a schema, camelCase columns and serializable transactions", async () => {
+  const sql = postgres(postgresServer.url!(), {
+    onnotice() {},
+    transform: postgres.camel,
+    connection: { default_transaction_isolation: "serializable" },
+  });
+  const [executor, schema] = [postgresExecutor(sql), tableName()];
+  await executor.execute(`CREATE SCHEMA ${schema}`);
+  try {
+    const store = sqlRateLimitStore(executor, { schema });
+    await store.migrate();
+    const take = () => store.take("a", { count: 1, max: 15, perMs: HOUR_MS });
+    const grants = await Promise.all(Array.from({ length: 20 }, take));
+    assert.equal(grants.filter(({ taken }) => taken === 1).length, 15);
+    const rows = await executor.query(`SELECT name FROM ${schema}.babelqueue_rate_limits`);
+    assert.deepEqual(rows, [{ name: "a" }]);
+  } finally {
+    await executor.execute(`DROP SCHEMA ${schema} CASCADE`);
+    await sql.end();
+  }
+}, { ignore: postgresServer.ignore });
 
 test("a store refuses a client of another kind and a wrong option", () => {
   const send = (): Promise<unknown> => Promise.resolve();

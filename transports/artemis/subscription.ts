@@ -74,6 +74,8 @@ export class ArtemisSource implements Source<Arrival> {
   #window: Arrival[] = [];
   #receiver: Receiver | undefined;
   #opening: Promise<Receiver> | undefined;
+  /** Resolves, after `stop`, when no further message arrives. */
+  #lastDrain: Promise<void> | undefined;
   /** Links that get no more credit, until all their deliveries are settled. */
   readonly #retired: Set<Receiver> = new Set();
   /** The rest of a snapshot; it bounds the credit. */
@@ -178,13 +180,15 @@ export class ArtemisSource implements Source<Arrival> {
   stop(): void {
     this.#waiters.end();
     for (const arrival of this.#window.splice(0)) this.giveBack(arrival);
-    if (this.#receiver !== undefined) void this.#drained(this.#receiver);
+    if (this.#receiver !== undefined) this.#lastDrain = this.#drained(this.#receiver);
   }
 
   async close(): Promise<void> {
     const { ended } = this.#book;
     // A broker that has fallen silent never opens the link.
     if (this.#opening) await firstOf(this.#opening, ended).catch(() => {});
+    // Qpid would count the messages that are still on their way.
+    if (this.#lastDrain) await firstOf(this.#lastDrain, ended, () => {});
     const receivers = [this.#receiver, ...this.#retired].filter((one) => one !== undefined);
     await Promise.all(receivers.map((receiver) => receiver.close(ended)));
   }

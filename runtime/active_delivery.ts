@@ -4,10 +4,11 @@
  * @module
  */
 
-import type { BatchCall, BatchRoute } from "./batch_handler.ts";
+import type { BatchCall } from "./batch_call.ts";
+import type { BatchRoute } from "./batch_handler.ts";
 import type { Outcome } from "./decide.ts";
 import type { EventSubject } from "./events.ts";
-import type { Examination } from "./examine.ts";
+import { type Examination, type MessageFacts, UNREAD } from "./examine.ts";
 import type { LeaseKeeper } from "./lease.ts";
 import type { Deadline } from "../transports/kit/deadlines.ts";
 import type { Delivery, Subscription } from "../transports/kit/transport.ts";
@@ -24,38 +25,6 @@ export type ActiveDeliveryState =
   | "delayedLocally"
   | "settling"
   | "gone";
-
-/** The facts that a worker knows of a message: what was read of its body, and its count. */
-export interface MessageFacts {
-  /** The URN it is routed on; empty while nothing was read. */
-  readonly urn: string;
-  /** `meta.id`; empty when the message has none. */
-  readonly messageId: string;
-  /** Its trace id, or a fresh one. */
-  readonly traceId: string;
-  /** `meta.queue`, where it is a string. */
-  readonly metaQueue: string | null;
-  /** Earlier deliveries: the count of the body and of the broker, combined. */
-  readonly reconciled: number;
-  /** True when its attempts were used up when it came, so that this delivery is none. */
-  readonly neverSettled: boolean;
-  /** The handler's own cap of attempts. */
-  readonly maxAttempts: number | undefined;
-  /** True when the body has the canonical shape, so that a splice need not validate it again. */
-  readonly canonical: boolean;
-}
-
-/** The facts of a message that was not read. */
-export const UNREAD: MessageFacts = {
-  urn: "",
-  messageId: "",
-  traceId: "",
-  metaQueue: null,
-  reconciled: 0,
-  neverSettled: false,
-  maxAttempts: undefined,
-  canonical: false,
-};
 
 /** A delivery that the worker is responsible for. */
 export class ActiveDelivery {
@@ -84,6 +53,8 @@ export class ActiveDelivery {
   batchRoute: BatchRoute | undefined;
   batch: object | undefined;
   call: BatchCall | undefined;
+  /** True for a failed probe that stays away until its delay is over, or the circuit closes. */
+  awaitsCircuit = false;
   /** Start of the handler, in milliseconds of `Clock.elapsed`. */
   startedAtMs = 0;
   /** The longest wait in the backlog, then the time-out of the handler, then the end of the local delay. */

@@ -77,6 +77,11 @@ export class Backlog {
     });
   }
 
+  /** As {@linkcode Parking.longestWaitMs}. */
+  get parkedForMs(): number {
+    return this.#parking.longestWaitMs;
+  }
+
   /** Adds a delivery that has arrived. */
   add(active: ActiveDelivery): void {
     for (const units of this.#units) units.enter(active);
@@ -183,6 +188,7 @@ export class Backlog {
     active.state = "parked";
     this.aside++;
     this.#parking.add(active, refusal);
+    this.#owner.wake();
   };
 
   #defer(active: ActiveDelivery, delayMs: number): void {

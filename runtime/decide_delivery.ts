@@ -36,6 +36,7 @@ export function decideDelivery(
     nowMs: clock.now(),
     random: options.random(),
   };
-  const capped = maxAttempts === undefined ? options : { ...options, maxAttempts };
-  return decide(outcome, subject, transport.policy, capped);
+  let own = maxAttempts === undefined ? options : { ...options, maxAttempts };
+  if (active.awaitsCircuit) own = { ...own, retry: { ...own.retry, maxLocalDelayMs: Infinity } };
+  return decide(outcome, subject, transport.policy, own);
 }

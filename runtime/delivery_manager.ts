@@ -12,7 +12,8 @@ import { issue } from "../transports/kit/time_outs.ts";
 import type { Delivery, Subscription, Transport } from "../transports/kit/transport.ts";
 import { ActiveDelivery } from "./active_delivery.ts";
 import { Backlog } from "./backlog.ts";
-import { BatchCall, type BatchRoute } from "./batch_handler.ts";
+import { BatchCall } from "./batch_call.ts";
+import type { BatchRoute } from "./batch_handler.ts";
 import { type Decision, type Outcome, thrownOutcome } from "./decide.ts";
 import { decideDelivery } from "./decide_delivery.ts";
 import { DEPENDENCY_RELEASE_DELAY_MS, DependencyBackOff } from "./dependency_back_off.ts";
@@ -155,6 +156,11 @@ export class DeliveryManager {
     return this.#backOff.active;
   }
 
+  /** The longest time that a limit has told a delivery here to wait, in milliseconds. */
+  get parkedForMs(): number {
+    return this.#backlog.parkedForMs;
+  }
+
   /** True when no delivery is active. */
   get idle(): boolean {
     return this.#active.size === 0;
@@ -194,31 +200,25 @@ export class DeliveryManager {
     else if (this.#ended) this.#conclude(active, { kind: "shutdown" });
     else if (paused) this.#conclude(active, { kind: "shutdown" }, "paused");
     else {
-      const { byKey, rateLimits } = this.#flow;
-      const batches = this.#env.router.hasBatches;
-      if (byKey || rateLimits.length > 0 || batches) lookEarly(active, this.#rules, this.#flow);
+      const { byKey } = this.#flow;
+      // The limits are those of the gate, because pushed work keeps to the options of a run beside it.
+      const limits = this.#gate.limits?.options;
+      const decides = byKey || limits || this.#env.router.hasBatches;
+      if (decides) lookEarly(active, this.#rules, byKey, limits);
       this.#backlog.add(active);
     }
   }
 
   /** Returns a delivery of a receive that ended after the worker, if it can still be settled. */
   giveBackLate(delivery: Delivery, subscription: Subscription): void {
-    const { clock } = this.#env;
     const active = new ActiveDelivery(delivery, subscription);
-    const lost = this.#lostEarly.get(delivery);
-    if (lost || (delivery.leaseUntilMs ?? Infinity) <= clock.now()) {
-      return this.#report.leaseLost(active, lost);
-    }
-    const { settlement } = this.#decide(active, { kind: "shutdown" });
-    issue(() => subscription.settle([{ delivery, settlement }])[0]!).then(
-      (answer) => this.#report.answered(active, settlement, "shutdown", answer),
-      (error) => this.#report.settleFailed(active, error),
-    );
+    this.#settler.giveBackLate(active, this.#lostEarly.get(delivery));
   }
 
   /** Starts ready deliveries while handler slots are free. */
   startReady(): void {
     if (this.#ended || (!this.#gate.idle && this.#allowed <= 0)) this.#backlog.closeBatches();
+    if (this.#gate.paused === undefined) this.#settler.endProbeDelays();
     this.#backlog.startReady();
   }
 
@@ -267,8 +267,8 @@ export class DeliveryManager {
     if (state === "deciding" || state === "settling" || state === "gone") return;
     if (state === "working") this.#endWork(active);
     this.#leave(active);
-    // A queued delivery was never looked at, and a transport takes back a whole unit at a time.
-    if (state === "queued") return this.#owner.wake();
+    // A transport takes back a whole unit at a time, and what waited in it was never looked at.
+    if (state === "queued" && active.delivery.orderingUnit !== undefined) return this.#owner.wake();
     this.#report.leaseLost(active, error);
     const reason =
       `Lost the lease of message '${active.message.messageId}' from '${active.delivery.queue}'`;
@@ -313,6 +313,8 @@ export class DeliveryManager {
     if (active.state !== "working") return;
     if (next.kind !== "dispatch") return this.#finish(active, next, false);
     const { deadlines, options, runner } = this.#env;
+    // Its batch handler was added while it waited.
+    if (next.route.batch) active.call ??= new BatchCall(next.route.batch, [active], deadlines);
     const timeoutMs = next.route.timeoutMs ?? options.handlerTimeoutMs;
     active.deadline = deadlines.at(active.startedAtMs + timeoutMs, () => {
       const error = new HandlerTimeoutError(active.message.urn, timeoutMs);
@@ -333,6 +335,7 @@ export class DeliveryManager {
   #dependencyFailed(active: ActiveDelivery, error: Error): void {
     const heldMs = this.#backOff.heldMs(active);
     let waitMs: number | undefined;
+    active.call?.hold(active, error);
     if (this.#stopping) {
       waitMs = 0;
       this.#finish(active, { kind: "shutdown" });
@@ -341,7 +344,7 @@ export class DeliveryManager {
       const deferral = new DeferError(waitMs, error.message, { cause: error });
       this.#finish(active, { kind: "deferred", error: deferral });
     } else {
-      this.#endWork(active, error);
+      this.#endWork(active);
       active.state = "ready";
       waitMs = this.#backOff.hold(active);
     }
@@ -355,11 +358,7 @@ export class DeliveryManager {
       const { message, next, warnings } = active.examined ?? examine(active.delivery, this.#rules);
       active.examined = undefined;
       active.message = message;
-      if (this.#backOff.has(active)) return next;
-      for (const { code, message, once } of warnings) {
-        if (once) this.#report.warnOnce(code, message, active);
-        else this.#report.warn(code, message, active);
-      }
+      if (!this.#backOff.has(active)) this.#report.examined(active, warnings);
       return next;
     } catch (error) {
       // Nothing in there throws; if it does all the same the message must not be lost with it.
@@ -382,6 +381,7 @@ export class DeliveryManager {
     // The gate emits events, and a listener may stop the worker.
     active.state = "deciding";
     const pauses = outcome.kind === "deferred" && this.#gate.obeys(outcome.error);
+    if (pauses) active.call?.hold(active, (outcome as { error: unknown }).error);
     if (ran) outcome = this.#gate.judge(active, outcome, this.#env.transport.policy.returnCounts);
     this.#endWork(active);
     this.#conclude(active, outcome, pauses ? "paused" : undefined);
@@ -389,9 +389,9 @@ export class DeliveryManager {
   }
 
   /** Frees the handler slot, unless others of its batch still use it. */
-  #endWork(active: ActiveDelivery, heldBy?: Error): void {
+  #endWork(active: ActiveDelivery): void {
     this.#working--;
-    if (active.call?.leave(active, heldBy) ?? true) this.#busySlots--;
+    if (active.call?.leave(active) ?? true) this.#busySlots--;
     this.#gate.ended(active);
     this.#env.deadlines.remove(active.deadline);
     // Its closure would keep the parsed data in memory until the settle is answered.

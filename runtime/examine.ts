@@ -11,7 +11,6 @@ import { UnknownUrnError } from "../core/errors.ts";
 import { versionGate } from "../core/gate.ts";
 import { readEnvelope, type Validation } from "../core/reading.ts";
 import { uuid } from "../core/uuid.ts";
-import { type MessageFacts, UNREAD } from "./active_delivery.ts";
 import type { Outcome } from "./decide.ts";
 import type { WarningCode } from "./events.ts";
 import { isNeverSettled, neverSettledError } from "./never_settled.ts";
@@ -20,6 +19,38 @@ import type { Delivery } from "../transports/kit/transport.ts";
 import type { HandlerRoute, Router } from "./router.ts";
 import { type BodyLimits, excessOf } from "../core/limits.ts";
 import { frameOfBytes } from "../core/routing_fields.ts";
+
+/** The facts that a worker knows of a message: what was read of its body, and its count. */
+export interface MessageFacts {
+  /** The URN it is routed on; empty while nothing was read. */
+  readonly urn: string;
+  /** `meta.id`; empty when the message has none. */
+  readonly messageId: string;
+  /** Its trace id, or a fresh one. */
+  readonly traceId: string;
+  /** `meta.queue`, where it is a string. */
+  readonly metaQueue: string | null;
+  /** Earlier deliveries: the count of the body and of the broker, combined. */
+  readonly reconciled: number;
+  /** True when its attempts were used up when it came, so that this delivery is none. */
+  readonly neverSettled: boolean;
+  /** The handler's own cap of attempts. */
+  readonly maxAttempts: number | undefined;
+  /** True when the body has the canonical shape, so that a splice need not validate it again. */
+  readonly canonical: boolean;
+}
+
+/** The facts of a message that was not read. */
+export const UNREAD: MessageFacts = {
+  urn: "",
+  messageId: "",
+  traceId: "",
+  metaQueue: null,
+  reconciled: 0,
+  neverSettled: false,
+  maxAttempts: undefined,
+  canonical: false,
+};
 
 /** A message that a handler may process. */
 export interface Dispatch {

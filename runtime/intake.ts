@@ -23,6 +23,8 @@ export interface IntakeOwner {
   readonly deadlines: Deadlines;
   /** A receive has answered, perhaps after it was counted as hung. */
   received(intake: Intake, deliveries: readonly Delivery[]): void;
+  /** That receive is no longer open. It stays so while its deliveries are taken, or a stop would not wait for them. */
+  answered(): void;
   /** A receive has failed or hangs. */
   failed(intake: Intake, error: unknown): void;
 }
@@ -118,8 +120,9 @@ export class Intake {
       return failed(error);
     }
     answer.then((deliveries) => {
-      ended();
       owner.received(this, deliveries);
+      ended();
+      owner.answered();
     }, failed);
   }
 

@@ -11,6 +11,7 @@ import type { ActiveDelivery, SettleCause } from "./active_delivery.ts";
 import type { Outcome } from "./decide.ts";
 import type { ConsumeResult } from "./run_options.ts";
 import type { BabelQueueEvent, DropReason, EventHub, WarningCode } from "./events.ts";
+import type { ExaminationWarning } from "./examine.ts";
 import type { RetryDelay } from "../transports/kit/policy.ts";
 import { brokerWaitMs } from "./retry.ts";
 import { tooLargeText } from "./too_large.ts";
@@ -241,9 +242,12 @@ export class Reporter {
     this.#emit({ level: "warn", type: "warning", code, message, subject: active.subject() });
   }
 
-  /** Warns of a message once for its URN. */
-  warnOnce(code: WarningCode, message: string, active: ActiveDelivery): void {
-    this.#once(code, active.message.urn, message, active);
+  /** Emits the warnings of an examination. Some come once for each URN. */
+  examined(active: ActiveDelivery, warnings: readonly ExaminationWarning[]): void {
+    for (const { code, message, once } of warnings) {
+      if (once) this.#once(code, active.message.urn, message, active);
+      else this.warn(code, message, active);
+    }
   }
 
   #once(code: WarningCode, key: string, message: string, active: ActiveDelivery): void {

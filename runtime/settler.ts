@@ -8,6 +8,7 @@
 import { codeOf } from "../core/thrown.ts";
 import { isTooLargeError } from "../transports/kit/rules.ts";
 import type { Deadlines } from "../transports/kit/deadlines.ts";
+import { issue } from "../transports/kit/time_outs.ts";
 import type { Settlement, SettleResult } from "../transports/kit/transport.ts";
 import type { ActiveDelivery, SettleCause } from "./active_delivery.ts";
 import type { Decision } from "./decide.ts";
@@ -46,6 +47,7 @@ export class Settler implements SettleListener {
   /** Settlements of this tick, in the order in which they were decided. */
   #unsent: Settling[] = [];
   #settling = 0;
+  #delaysProbes = false;
 
   constructor(env: SettlerEnvironment, report: Reporter, owner: SettlerOwner) {
     this.#env = env;
@@ -73,6 +75,28 @@ export class Settler implements SettleListener {
     for (const active of [...this.#delayedLocally]) active.afterLocalDelay?.(true);
   }
 
+  /** Cuts the delays of failed probes short, because the circuit has closed. */
+  endProbeDelays(): void {
+    if (!this.#delaysProbes) return;
+    this.#delaysProbes = false;
+    for (const active of [...this.#delayedLocally]) {
+      if (active.awaitsCircuit) active.afterLocalDelay?.(true);
+    }
+  }
+
+  /** Returns a delivery that came after the end of its worker, unless it is `lost` or its lease is over. */
+  giveBackLate(active: ActiveDelivery, lost: Error | undefined): void {
+    const { delivery, subscription } = active;
+    if (lost || (delivery.leaseUntilMs ?? Infinity) <= this.#env.clock.now()) {
+      return this.#report.leaseLost(active, lost);
+    }
+    const { settlement } = decideDelivery(active, { kind: "shutdown" }, this.#env);
+    issue(() => subscription.settle([{ delivery, settlement }])[0]!).then(
+      (answer) => this.#report.answered(active, settlement, "shutdown", answer),
+      (error) => this.#report.settleFailed(active, error),
+    );
+  }
+
   /** Forgets a delivery that is about to be gone. */
   forget(active: ActiveDelivery): void {
     if (active.state !== "gone") this.#failedWrites.left(active);
@@ -97,12 +121,13 @@ export class Settler implements SettleListener {
     const sinceMs = clock.elapsed();
     active.state = "delayedLocally";
     this.#delayedLocally.add(active);
+    this.#delaysProbes ||= active.awaitsCircuit;
     active.afterLocalDelay = (cut = false): void => {
       this.#delayedLocally.delete(active);
       deadlines.remove(active.deadline);
       active.afterLocalDelay = undefined;
       active.waitedMs = cut ? clock.elapsed() - sinceMs : localDelayMs;
-      if (cut) this.#report.delayEnded(localDelayMs, settlement, active);
+      if (cut && this.#owner.ended()) this.#report.delayEnded(localDelayMs, settlement, active);
       this.#settle(active, settlement, cause);
     };
     active.deadline = deadlines.add(localDelayMs, () => active.afterLocalDelay?.());
@@ -111,6 +136,7 @@ export class Settler implements SettleListener {
   /** Settles a delivery together with what else is settled in this tick. */
   #settle(active: ActiveDelivery, settlement: Settlement, cause: SettleCause): void {
     active.state = "settling";
+    active.awaitsCircuit = false;
     this.#settling++;
     this.#unsent.push({ active, delivery: active.delivery, settlement, cause });
     this.#owner.wake();
@@ -124,7 +150,12 @@ export class Settler implements SettleListener {
     const expired = unsent.filter(({ active }) => active.lost || active.lease?.over);
     const batch = expired.length === 0 ? unsent : unsent.filter((one) => !expired.includes(one));
     for (const { active } of batch) active.lease?.stop();
-    if (batch.length > 0) settleBatch(batch, this.#env.deadlines, this);
+    // After a pause, the handlers of an earlier subscription may end together with those of the new one.
+    const first = batch[0]?.active.subscription;
+    const parts = batch.every(({ active }) => active.subscription === first)
+      ? [batch]
+      : Map.groupBy(batch, ({ active }) => active.subscription).values();
+    if (first) { for (const part of parts) settleBatch(part, this.#env.deadlines, this); }
     // After the end of its lease another worker may have the message: a settle could hit that delivery.
     for (const { active } of expired) {
       this.#settling--;

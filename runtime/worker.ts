@@ -218,8 +218,12 @@ export class Worker implements DeliveryManagerOwner {
     const { untilEmpty, pushed } = this.#options;
     const { closed, paused, waitMs, troubledSinceMs } = this.#gate;
     const { clock, options: { retry } } = this.#env;
-    if (this.#stopping) return closed;
-    if (pushed && (closed || (waitMs < Infinity && waitMs > retry.maxLocalDelayMs))) return true;
+    if (closed && (pushed || this.#stopping)) return true;
+    // A limit holds back the next receive, or what has arrived.
+    const toReceiveMs = this.#stopping || waitMs === Infinity ? 0 : waitMs;
+    if (pushed && Math.max(toReceiveMs, this.#manager.parkedForMs) > retry.maxLocalDelayMs) {
+      return true;
+    }
     const sinceMs = pushed ? troubledSinceMs : Math.max(troubledSinceMs, this.#startedAtMs);
     const gaveUp = !this.#gate.probing && clock.elapsed() - sinceMs >= MAX_DEPENDENCY_WAIT_MS;
     return untilEmpty === true && (paused === "manual" || gaveUp);
@@ -233,6 +237,7 @@ export class Worker implements DeliveryManagerOwner {
       clock,
       deadlines: this.#deadlines,
       received: (...answer) => this.#take(...answer),
+      answered: () => this.#pump(),
       failed: (...failure) => void this.#backOff(...failure).then(() => this.#pump()),
     }, forProbe);
     this.#intakes.set(intake, undefined);
@@ -344,7 +349,6 @@ export class Worker implements DeliveryManagerOwner {
         this.#stopReceiving(true);
       }
     }
-    this.#pump();
   }
 
   #stopReceiving(finishReady: boolean): void {

@@ -11,9 +11,13 @@ import { keyOfDelivery, keyTakenBy } from "./keys.ts";
 import type { Flow, KeyedMessage } from "./options.ts";
 
 /** Sets the examination, the batch route and the keys of a delivery. An error of a key function becomes its outcome. */
-export function lookEarly(active: ActiveDelivery, rules: ExaminationRules, flow: Flow): void {
+export function lookEarly(
+  active: ActiveDelivery,
+  rules: ExaminationRules,
+  byKey: Flow["byKey"],
+  rateLimits: Flow["rateLimits"] = [],
+): void {
   const { delivery } = active;
-  const { byKey, rateLimits } = flow;
   try {
     const { message, next } = active.examined = examine(delivery, rules);
     active.message = message;

@@ -44,6 +44,7 @@ export class Gate {
   #unused: AbortController = new AbortController();
   #byHand = false;
   #untilMs = -Infinity;
+  #obeyed: unknown;
   #breaker: Breaker | undefined;
   #probe: ActiveDelivery | undefined;
 
@@ -109,19 +110,16 @@ export class Gate {
     };
   }
 
-  /** Pauses until `resume`. */
+  /** Pauses until `resume`, from the next `refresh` on. */
   pause(): void {
     this.#byHand = true;
-    this.refresh();
   }
 
-  /** Ends the pause that the queue is in. */
+  /** Ends the pause that the queue is in, from the next `refresh` on. */
   resume(): void {
-    this.refresh();
-    if (this.paused === "manual") this.#byHand = false;
-    else if (this.paused === "retryAfter") this.#untilMs = -Infinity;
-    else if (this.paused === "circuitOpen") this.#breaker!.close();
-    this.refresh();
+    if (this.#byHand) this.#byHand = false;
+    else if (this.#untilMs > this.#env.clock.elapsed()) this.#untilMs = -Infinity;
+    else if (this.#breaker?.open) this.#breaker.close();
   }
 
   /** Looks at the clock, and reports a change. */
@@ -176,6 +174,7 @@ export class Gate {
         // Where each delivery counts, the broker itself would dead-letter a message that is the probe again and again.
         const { sinceMs, probeAtMs } = breaker.open!;
         const delayMs = returnCounts ? Math.min(probeAtMs - sinceMs, MAX_PROBE_DELAY_MS) : 0;
+        active.awaitsCircuit = delayMs > 0;
         const why = `the probe of an open circuit failed: ${messageOf(outcome.error)}`;
         outcome = {
           kind: "deferred",
@@ -192,6 +191,10 @@ export class Gate {
     const { pausesQueue, delayMs } = attempt(() => ({ ...Object(error) })) ?? {};
     if (pausesQueue !== true || !(delayMs >= 0 && delayMs < Infinity)) return false;
     const forMs = Math.max(delayMs, MIN_PAUSE_MS);
+    const wasPaused = this.#untilMs > this.#env.clock.elapsed();
+    // All items of a batch come with one error, and the stores need to hear of it once.
+    if (wasPaused && error === this.#obeyed) return true;
+    this.#obeyed = error;
     this.#untilMs = Math.max(this.#untilMs, this.#env.clock.elapsed() + forMs);
     this.limits?.pause(Math.ceil(forMs));
     this.refresh(error);

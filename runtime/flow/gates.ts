@@ -33,8 +33,9 @@ export class Gates {
   set(action: "pause" | "resume", queue: string | undefined): void {
     if (queue === undefined) this.#allPaused = action === "pause";
     else plainName("queue", queue);
-    for (const gate of queue === undefined ? this.#gates.values() : [this.of(queue)]) {
-      gate[action]();
-    }
+    const gates = queue === undefined ? [...this.#gates.values()] : [this.of(queue)];
+    for (const gate of gates) gate[action]();
+    // The events come last, because a listener may pause or resume again.
+    for (const gate of gates) gate.refresh();
   }
 }

@@ -25,6 +25,7 @@ export interface ParkingEnvironment {
 interface Lot {
   readonly name: string;
   readonly deliveries: Set<ActiveDelivery>;
+  readonly waitMs: number;
   readonly deadline: Deadline;
 }
 
@@ -42,6 +43,11 @@ export class Parking {
   constructor(env: ParkingEnvironment, tryAgain: (deliveries: ActiveDelivery[]) => void) {
     this.#env = env;
     this.#tryAgain = tryAgain;
+  }
+
+  /** The longest time that a limit has told a delivery here to wait, in milliseconds. */
+  get longestWaitMs(): number {
+    return [...this.#lots.values()].reduce((most, { waitMs }) => Math.max(most, waitMs), 0);
   }
 
   /**
@@ -76,6 +82,7 @@ export class Parking {
     if (!this.#sinceMs.has(active)) this.#sinceMs.set(active, clock.elapsed());
     const lot: Lot = this.#lots.get(name) ?? {
       name,
+      waitMs,
       deliveries: new Set(),
       deadline: deadlines.add(
         Math.min(waitMs, Math.max(maxLocalDelayMs, 1_000)),

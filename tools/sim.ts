@@ -1,18 +1,21 @@
 /**
  * Plays simulated histories of the runtime: `deno task sim --seeds 10000`, one of them again with
- * `--seed 1234`, and with `--trace` every step of it. `--from` is the first seed of many.
+ * `--seed 1234`, and with `--trace` every step of it. `--from` is the first seed of many. With `--flow`
+ * the workers pause, and have circuit breakers, rate limits, keys and batches.
  *
  * @module
  */
 
 import { simulate } from "../tests/simulation/history.ts";
+import { commandOf } from "../tests/simulation/report.ts";
 
 const given = new Map<string, string>();
 for (let i = 0; i < Deno.args.length; i++) {
   const arg = Deno.args[i]!;
   const next = Deno.args[i + 1];
-  given.set(arg, arg === "--trace" || next === undefined ? "" : next);
-  if (arg !== "--trace") i++;
+  const isFlag = arg === "--trace" || arg === "--flow";
+  given.set(arg, isFlag || next === undefined ? "" : next);
+  if (!isFlag) i++;
 }
 const number = (name: string, otherwise: number): number => {
   const value = Number(given.get(name) ?? otherwise);
@@ -21,6 +24,7 @@ const number = (name: string, otherwise: number): number => {
   Deno.exit(2);
 };
 
+const kind = given.has("--flow") ? "flow" : "plain";
 const one = given.has("--seed");
 const first = number(one ? "--seed" : "--from", 1);
 const count = one ? 1 : number("--seeds", 1_000);
@@ -30,17 +34,17 @@ let failures = 0;
 let steps = 0;
 let played = 0;
 for (let seed = first; seed < first + count && failures < most; seed++) {
-  const history = await simulate(seed, given.has("--trace"));
+  const history = await simulate(seed, given.has("--trace"), kind);
   played++;
   steps += history.steps;
   for (const line of history.trace) console.log(line);
   if (history.violations.length === 0) continue;
   failures++;
   if (!given.has("--trace")) {
-    const { trace } = await simulate(seed, true);
+    const { trace } = await simulate(seed, true, kind);
     console.log(most > 1 ? history.violations[0]! : trace.join("\n"));
   }
-  console.log(`seed ${seed} breaks a rule; again: deno task sim --seed ${seed} --trace`);
+  console.log(`seed ${seed} breaks a rule; again: ${commandOf(seed, kind)}`);
 }
 const ms = performance.now() - started;
 console.log(

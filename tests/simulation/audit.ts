@@ -6,7 +6,9 @@
 
 import type { ConsumeResult, QueueHealth } from "../../runtime/mod.ts";
 import type { Delivered } from "./delivered.ts";
+import { checkRest } from "./flow/rules.ts";
 import type { Process, Run } from "./process.ts";
+import type { SimSubscription } from "./subscription.ts";
 
 /** After this time without an answer the worker may count on none, in milliseconds. */
 const TIMEOUT_MS = 30_000;
@@ -19,11 +21,14 @@ export function ended(process: Process, run: Run): void {
   const { simulated, transport, name } = process;
   const { time, log } = simulated;
   const mine = transport.subscriptions.filter((subscription) =>
-    subscription.bornAtMs >= run.sinceMs && subscription.endedAtMs === Infinity
+    subscription.bornAtMs >= run.sinceMs && subscription.endedAtMs === Infinity &&
+    subscription.pushed === run.pushed
   );
   for (const subscription of mine) subscription.endedAtMs = time.nowMs;
   const delivered = mine.flatMap((subscription) => subscription.delivered);
-  const asked = delivered.filter(({ surplus }) => !surplus).length;
+  // What a pause sends back on its arrival does not count.
+  const asked =
+    delivered.filter(({ surplus, handler }) => !surplus && (handler || !process.flow)).length;
   if (asked > run.maxMessages) {
     log.broken("consume keeps its maximum", `${name}: ${asked} of ${run.maxMessages}`);
   }
@@ -49,19 +54,27 @@ export function atRest(process: Process): void {
     if (health.state === "working") asksForMessages(process, health);
     if (health.state === "stopping") delaysNothing(process, health);
     knowsWhatItHas(process, health);
+    const last = process.flow && subscriptionsOf(process, health.queue).at(-1);
+    if (last && health.state !== "stopping") checkRest(process, last, health.state);
   }
+}
+
+/** The subscriptions of the `run` or `consume` that works on a queue. */
+function subscriptionsOf({ transport }: Process, name: string): SimSubscription[] {
+  return transport.subscriptions.filter(({ queue, endedAtMs, pushed }) =>
+    queue === name && endedAtMs === Infinity && pushed === undefined
+  );
 }
 
 /** Where slots are free and nothing is in the way, the worker has asked for messages. */
 function asksForMessages(process: Process, health: QueueHealth): void {
-  const { name, options, transport, simulated, clock } = process;
+  const { name, concurrency, options: { prefetch = concurrency }, simulated, clock } = process;
   const { queue, inFlight, settling } = health;
-  const { concurrency = 1, prefetch = concurrency } = options;
+  if (process.flow && simulated.plan.flow!.limits.length > 0) return;
   const free = Math.min(concurrency, concurrency + prefetch - settling) - inFlight;
   // It may wait for the event loop to turn first.
   if (free <= 0 || clock.yielding) return;
-  const asked = transport.subscriptions.some((subscription) =>
-    subscription.queue === queue && subscription.endedAtMs === Infinity &&
+  const asked = subscriptionsOf(process, queue).some((subscription) =>
     [...subscription.receives].some((receive) => receive.ageMs < TIMEOUT_MS + TIMER_MS)
   );
   if (!asked) simulated.log.broken("free slots are asked for", `${name}: ${free} on ${queue}`);
@@ -79,11 +92,10 @@ function delaysNothing({ name, simulated }: Process, { queue, delayedLocally }: 
 
 /** Nothing that was delivered is forgotten before its end. */
 function knowsWhatItHas(process: Process, { queue, inFlight, delayedLocally }: QueueHealth): void {
-  const { name, runs, transport, simulated: { log, time } } = process;
+  const { name, runs, simulated: { log, time } } = process;
   // When the time for stopping is over, the worker lets go of everything.
   if ([...runs].some(({ call }) => call.bounds.some(({ reached }) => reached))) return;
-  const has = transport.subscriptions
-    .filter((subscription) => subscription.queue === queue && subscription.endedAtMs === Infinity)
+  const has = subscriptionsOf(process, queue)
     .flatMap((subscription) => subscription.delivered)
     .filter((one) => one.isActive(time.nowMs) && one.deliveredInStep < time.steps).length;
   const known = inFlight + delayedLocally;
@@ -123,7 +135,10 @@ export function closedClean(process: Process): void {
 }
 
 /** At the end of the history nothing may be left of a client that was closed, whatever happened since. */
-export function stillClean({ name, clock, calls, simulated }: Process): void {
+export function stillClean({ name, clock, calls, simulated, transport }: Process): void {
+  for (const { owed, queue } of transport.subscriptions) {
+    if (owed) simulated.log.broken("no subscription after close", `${name}: ${queue}`);
+  }
   if (clock.sleeping > 0) {
     simulated.log.broken("no timer after close", `${name}: ${clock.sleeping}`);
   }
@@ -166,6 +181,8 @@ function endsOf(delivered: Delivered): { least: number; most: number } {
   // A delivery that arrives after the run is returned without an event.
   if (delivered.late) return { least: 0, most: 1 };
   const last = delivered.settles.at(-1);
+  // A transport takes back a whole ordering unit at a time, and what waited in it has no event.
+  if (!last && delivered.delivery.orderingUnit) return { least: 0, most: 1 };
   if (last?.unclear) return { least: 0, most: 1 };
   const silent = last?.handled && last.answer === "settled";
   // The worker emits `handled` when the handler returns; a late answer to the settle may add an

@@ -7,6 +7,7 @@
 import type { Counting, Delivery } from "../../transports/kit/transport.ts";
 import type { Stored } from "./broker.ts";
 import { Delivered } from "./delivered.ts";
+import { keyOf, unitOf } from "./flow/plan.ts";
 import type { Host } from "./simulated_broker.ts";
 
 /** Makes the delivery of a message that was just taken. */
@@ -19,12 +20,17 @@ export function deliver(host: Host, item: Stored): Delivered {
       : {}),
     ...(item.beside === undefined ? {} : { beside: item.beside }),
   };
+  const flow = host.flow && host.simulated.plan.flow;
+  const key = flow && keyOf(flow, item.message.serial);
+  const orderingUnit = flow && unitOf(flow, item.message.serial);
   const delivery: Delivery = {
     queue: item.queue,
     body: item.body.slice(),
     // Each delivery has its own object, which identifies the handler's call.
     headers: Object.assign(Object.create(null), item.headers),
     counting,
+    ...(key && { key }),
+    ...(orderingUnit && { orderingUnit }),
     ...(item.gated ? { schemaVersion: "2" } : broker.gate ? { schemaVersion: "1" } : {}),
     ...(broker.leaseMs === null ? {} : { leaseUntilMs: host.wallMs + broker.leaseMs }),
   };

@@ -39,6 +39,14 @@ export interface HandlerCall {
   /** When it ended, and in which step of the history. */
   endedAtMs: number;
   endedInStep: number;
+  /** True if it ended with a `DependencyError`, or with a `DeferError`. */
+  held?: boolean;
+  deferred?: boolean;
+  /** True if it began as the probe of a circuit, and if that circuit is still open. */
+  wasProbe?: boolean;
+  probe?: boolean;
+  /** Behind a plug-in: the call of the handler, which a batch shares. */
+  inCall?: object;
 }
 
 /** A delivery to a worker, as the simulation sees it. */
@@ -66,6 +74,9 @@ export class Delivered {
   doubtful = false;
   /** The step of the history in which it was delivered. */
   deliveredInStep: number = -1;
+  deliveredAtMs: number = NaN;
+  /** Its number among the deliveries of its process. */
+  arrival = 0;
   readonly settles: SettleCall[] = [];
   handler: HandlerCall | null = null;
   readonly lease: LeaseMonitor;
@@ -111,6 +122,24 @@ export class Delivered {
     if (this.handler === null) return !this.surplus;
     const { state, startedAtMs, timeoutMs } = this.handler;
     return state === "running" && nowMs < startedAtMs + timeoutMs;
+  }
+
+  /** True if it waits for its handler: for the first time, or again after a failed dependency. */
+  get waits(): boolean {
+    const { handler } = this;
+    if (handler === null) return this.dispatchable;
+    return handler.held === true && handler.endedAtMs < handler.startedAtMs + handler.timeoutMs;
+  }
+
+  /** Checks whether its handler certainly runs and counts, at this time. */
+  atWork(nowMs: number): boolean {
+    return this.handler !== null && this.inSlot(nowMs);
+  }
+
+  /** Checks whether the worker may still count its handler as running, by a clock that shows this time. */
+  mayBeAtWork(nowMs: number): boolean {
+    const { handler } = this;
+    return handler?.state === "running" && nowMs < handler.startedAtMs + handler.timeoutMs;
   }
 
   /** Checks whether a settle at this time follows at once on the end of the work. */

@@ -68,8 +68,29 @@ export const FAULTS = [
   "asked to stop",
 ] as const;
 
+/** What can happen beside them where workers control their flow. */
+export const FLOW_FAULTS = [
+  "operator pauses",
+  "operator resumes",
+  "handler pauses",
+  "listener pauses",
+  "listener resumes",
+  "listener stops",
+  "handler meets a 429",
+  "handler defers",
+  "handler lacks a dependency",
+  "item fails",
+  "plug-in throws",
+  "plug-in lacks a dependency",
+  "store throws",
+  "store rejects",
+  "store hangs",
+  "store late",
+  "work is pushed",
+] as const;
+
 /** One thing that can go wrong. */
-export type Fault = typeof FAULTS[number];
+export type Fault = typeof FAULTS[number] | typeof FLOW_FAULTS[number];
 
 /** Stands for a few faults, as often as the rest together. */
 const FEW: readonly number[] = [-1, -1, -1, -1];
@@ -81,6 +102,7 @@ const ENDING: ReadonlySet<Fault> = new Set<Fault>([
   "receive fatal",
   "handler closes",
   "handler stops",
+  "listener stops",
 ]);
 
 /**
@@ -93,10 +115,11 @@ export class Faults {
   readonly #log: Log;
   #healed = false;
 
-  constructor(chance: Chance, log: Log) {
+  constructor(chance: Chance, log: Log, ofFlow: boolean) {
     this.#chance = chance;
     this.#log = log;
-    for (const fault of drawFaults(chance)) {
+    const share = ofFlow ? chance.pick([0.1, 0.3, 0.5]) : 0;
+    for (const fault of [...drawFaults(chance), ...FLOW_FAULTS.filter(() => chance.hits(share))]) {
       const rate = chance.pick([0.02, 0.1, 0.3]);
       this.#rates.set(fault, ENDING.has(fault) ? rate / 5 : rate);
     }

@@ -20,7 +20,7 @@ export function handle(
   timeoutMs: number,
 ): unknown {
   const { simulated, transport } = process;
-  const { chance, faults, time } = simulated;
+  const { time } = simulated;
   const [subscription, delivered] = transport.find(ctx.headers);
   const call = transport.rules.handlerStarts(subscription, delivered, ctx.attempt, timeoutMs);
   const { message } = delivered.item;
@@ -37,6 +37,17 @@ export function handle(
       simulated.log.step(process.name, `handler of ${delivered} ${state} ${describeError(error)}`);
     }
   };
+  return act(process, ctx, delivered, end);
+}
+
+/** The work of a handler, with its faults. `end` is called just before it returns or throws. */
+export function act(
+  process: Process,
+  ctx: HandlerContext,
+  delivered: Delivered,
+  end: (state: "returned" | "threw", error?: unknown) => void,
+): unknown {
+  const { chance, faults, time } = process.simulated;
   if (faults.strikes("handler blocks")) time.block(chance.pick([1, 40, 400, 3_000]));
   if (chance.hits(0.2)) return work(process, end);
   return later(process, ctx, delivered, end);

@@ -6,9 +6,10 @@
 
 import { atRest, everyEndEmitted, stillClean } from "./audit.ts";
 import { NATIVE_PLACE } from "./effects.ts";
+import type { Process } from "./process.ts";
 import { unhandledIn } from "./unhandled.ts";
 import { Script } from "./script.ts";
-import { makeFixture, type SimulatedBroker } from "./simulated_broker.ts";
+import { type HistoryKind, makeFixture, type SimulatedBroker } from "./simulated_broker.ts";
 
 /**
  * The time that a worker has to recover after the faults end, in milliseconds. It covers all its
@@ -39,8 +40,12 @@ export interface History {
 }
 
 /** Plays the history of a seed. The same seed always gives the same one. */
-export async function simulate(seed: number, traced = false): Promise<History> {
-  const simulated = makeFixture(seed, traced);
+export async function simulate(
+  seed: number,
+  traced = false,
+  kind: HistoryKind = "plain",
+): Promise<History> {
+  const simulated = makeFixture(seed, traced, kind);
   const { log, time } = simulated;
   if (traced) describe(simulated);
   const unhandled = await unhandledIn(() =>
@@ -97,11 +102,12 @@ async function play(simulated: SimulatedBroker): Promise<void> {
 }
 
 async function recover(simulated: SimulatedBroker, script: Script): Promise<void> {
-  const { faults, log, time } = simulated;
+  const { faults, log, time, plan } = simulated;
   log.step("simulated", "heals");
   faults.heal();
-  const waiting = (): boolean => script.working.length > 0 && stuck(simulated);
-  await until(simulated, () => !waiting(), time.nowMs + RECOVERY_MS);
+  const held = (): boolean => plan.flow !== undefined && script.working.some(holdsBack);
+  const waiting = (): boolean => script.working.length > 0 && (stuck(simulated) || held());
+  await until(simulated, () => !waiting(), time.nowMs + (plan.flow ? DRAIN_MS : RECOVERY_MS));
   if (!waiting()) return;
   log.broken("a healed worker works", script.working.map(({ name }) => name).join(", "));
 }
@@ -129,6 +135,13 @@ function stuck({ broker, plan }: SimulatedBroker): boolean {
     if (good && state === "ready" && plan.queues.includes(queue)) return true;
   }
   return false;
+}
+
+/** Checks whether a message waits in a process for its handler. */
+function holdsBack({ transport, simulated: { time } }: Process): boolean {
+  return transport.subscriptions.some(({ delivered, endedAtMs }) =>
+    endedAtMs === Infinity && delivered.some((one) => one.waits && one.isActive(time.nowMs))
+  );
 }
 
 function buried({ plan }: SimulatedBroker, queue: string): boolean {
@@ -163,5 +176,9 @@ function describe({ plan, faults, log }: SimulatedBroker): void {
     `${messages} messages on ${queues}, ${workers} workers, ${horizonMs} ms, ` +
       `patient handlers ${handlerTimeoutMs} ms`,
   );
+  if (plan.flow) {
+    const { staysWhenPaused, maxHoldMs } = policy;
+    log.step("plan", JSON.stringify({ ...plan.flow, staysWhenPaused, maxHoldMs }));
+  }
   log.step("plan", `faults: ${faults.known.join(", ") || "none"}`);
 }

@@ -15,6 +15,7 @@ import { rabbitmqPolicy } from "../../transports/rabbitmq/policy.ts";
 import { redisPolicy } from "../../transports/redis/policy.ts";
 import { sqsPolicy } from "../../transports/sqs/policy.ts";
 import type { Chance } from "./chance.ts";
+import type { FlowPlan } from "./flow/plan.ts";
 
 /** The behaviour of the simulated broker. */
 export interface BrokerPlan {
@@ -50,6 +51,8 @@ export interface Plan {
   /** The maximum lateness of timers on a busy event loop. */
   readonly lagMs: number;
   readonly queues: readonly string[];
+  /** Set where the workers control their flow. */
+  readonly flow?: FlowPlan;
 }
 
 interface Kind {

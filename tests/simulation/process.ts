@@ -9,6 +9,8 @@ import type { BabelQueueEvent } from "../../runtime/events.ts";
 import type { BabelQueueOptions } from "../../runtime/options.ts";
 import { closedClean, countsMatchEvents, ended } from "./audit.ts";
 import { Calls, type OpenCall } from "./calls.ts";
+import { FlowControl } from "./flow/control.ts";
+import { Handlers } from "./flow/handlers.ts";
 import { handle } from "./handler.ts";
 import { CountedAbort } from "../fixtures/counted_abort.ts";
 import { KNOWN_URNS } from "./message.ts";
@@ -17,7 +19,7 @@ import { ProcessClock } from "./time.ts";
 import { SimTransport } from "./transport.ts";
 import type { Host, SimulatedBroker } from "./simulated_broker.ts";
 
-/** A `run` or `consume` that goes on. */
+/** A `run`, a `consume` or pushed work that goes on. */
 export interface Run {
   readonly call: OpenCall;
   readonly queues: readonly string[];
@@ -26,6 +28,8 @@ export interface Run {
   readonly maxMessages: number;
   /** True if it has a signal to force it. */
   readonly forcible: boolean;
+  /** Marks the subscriptions of pushed work. */
+  readonly pushed?: object;
 }
 
 /** One process: a client over its own connection, under its own clock. It can be killed. */
@@ -33,12 +37,15 @@ export class Process implements Host {
   readonly name: string;
   readonly simulated: SimulatedBroker;
   readonly options: BabelQueueOptions;
+  readonly concurrency: number;
+  readonly flow: FlowControl | undefined;
   readonly clock: ProcessClock;
   readonly transport: SimTransport;
   readonly client: BabelQueue;
   readonly calls: Calls;
   readonly publisher: Publisher;
   readonly runs: Set<Run> = new Set();
+  readonly pushes: Set<Run> = new Set();
   readonly signals: CountedAbort[] = [];
   readonly events: Map<string, number> = new Map();
   readonly stopBoundMs: number;
@@ -58,10 +65,13 @@ export class Process implements Host {
     name: string,
     options: BabelQueueOptions,
     urns: readonly string[],
+    controlsFlow: boolean,
   ) {
     this.name = name;
     this.simulated = simulated;
     this.options = options;
+    this.concurrency = options.concurrency as number;
+    this.flow = controlsFlow ? new FlowControl(this) : undefined;
     const { time, chance, plan } = simulated;
     this.clock = new ProcessClock(
       time,
@@ -74,14 +84,19 @@ export class Process implements Host {
     this.stopBoundMs = Math.max(1_000, options.shutdownTimeoutMs ?? 30_000);
     this.client = new BabelQueue(this.transport, {
       ...options,
+      ...this.flow?.options,
       clock: this.clock,
       random: () => chance.next(),
       onEvent: (event) => this.#note(event),
     });
     const { handlerTimeoutMs = 1_800_000 } = options;
+    const handlers = this.flow && new Handlers(this);
     for (const urn of urns) {
       const timeoutMs = urn === KNOWN_URNS[1] ? plan.handlerTimeoutMs : handlerTimeoutMs;
-      this.client.handle(urn, (data, ctx) => handle(this, data, ctx, timeoutMs), { timeoutMs });
+      if (handlers) handlers.add(urn, timeoutMs);
+      else {this.client.handle(urn, (data, ctx) => handle(this, data, ctx, timeoutMs), {
+          timeoutMs,
+        });}
     }
   }
 
@@ -103,7 +118,7 @@ export class Process implements Host {
   /** Works on the queues, by `run` or, at times, by `consume`. */
   work(drain = false): void {
     if (!this.alive || !this.wanted) return;
-    const { chance, plan, time } = this.simulated;
+    const { chance, plan, time, faults } = this.simulated;
     const stop = new CountedAbort();
     const force = new CountedAbort();
     this.signals.push(stop, force);
@@ -111,16 +126,23 @@ export class Process implements Host {
     const maxMessages = once && chance.hits(0.5) ? chance.between(1, 6) : Infinity;
     const first = this.signals.length === 2;
     if (!drain && chance.hits(0.02)) stop.abort();
+    const flow = plan.flow?.repeatsOptions ? this.flow?.options : {};
     const promise: Promise<unknown> = once
       ? this.client.consume({
+        ...flow,
         waitMs: chance.pick([1, 200, 2_000]),
         signal: stop.signal,
         ...(maxMessages < Infinity ? { maxMessages } : {}),
       }).then((counts) => {
         // Later ones follow others, whose last events may come among their own.
-        if (first && this.alive) countsMatchEvents(this, counts);
+        if (first && this.alive && !faults.knows("work is pushed")) countsMatchEvents(this, counts);
       })
-      : this.client.run({ queues: plan.queues, signal: stop.signal, forceSignal: force.signal });
+      : this.client.run({
+        ...flow,
+        queues: plan.queues,
+        signal: stop.signal,
+        forceSignal: force.signal,
+      });
     const label = once ? `consume(${maxMessages})` : "run()";
     const call = this.calls.follow(label, promise, null, () => {
       this.runs.delete(run);
@@ -138,8 +160,28 @@ export class Process implements Host {
     this.runs.add(run);
   }
 
+  /** Works on a few messages as a webhook does, beside its other work. */
+  push(): void {
+    const { chance, plan, time } = this.simulated;
+    if (!this.wanted || !this.transport.line.up) return;
+    const [queue, maxMessages, pushed] = [chance.pick(plan.queues), chance.between(1, 4), {}];
+    const promise = this.client.internals.consumeFrom({
+      policy: plan.policy,
+      subscribe: (name, options) => this.transport.subscribe(name, options, pushed),
+    }, { queue, maxMessages });
+    const call = this.calls.follow(`consumeFrom(${maxMessages})`, promise, null, () => {
+      this.pushes.delete(run);
+      ended(this, run);
+    });
+    const since = { sinceMs: time.nowMs, sinceStep: time.steps };
+    const run: Run = { call, queues: [queue], ...since, maxMessages, forcible: false, pushed };
+    this.pushes.add(run);
+  }
+
   /** A fatal error: the run that met it ends gracefully. */
-  fatal(step: number): void {
+  fatal(step: number, pushed: object | undefined): void {
+    for (const run of this.pushes) if (run.pushed === pushed) this.calls.limit(run.call, 1_000);
+    if (pushed) return;
     for (const { call, sinceStep } of this.runs) {
       if (sinceStep <= step) this.calls.limit(call, this.stopBoundMs);
     }
@@ -156,7 +198,7 @@ export class Process implements Host {
   /** Aborts the signals of the runs: the first asks, the second forces. */
   signal(forced: boolean): void {
     this.wanted = false;
-    if (!forced && this.runs.size > 0) {
+    if (!forced && this.runs.size > 0 && this.pushes.size === 0) {
       this.#stopByMs = Math.min(this.#stopByMs, this.simulated.time.nowMs + this.stopBoundMs);
     }
     for (const { call, forcible } of this.runs) {
@@ -211,7 +253,7 @@ export class Process implements Host {
   }
 
   #limitRuns(): void {
-    for (const run of this.runs) this.calls.limit(run.call, this.stopBoundMs);
+    for (const { call } of [...this.runs, ...this.pushes]) this.calls.limit(call, this.stopBoundMs);
   }
 
   #note(event: BabelQueueEvent): void {
@@ -221,5 +263,6 @@ export class Process implements Host {
     if (event.type === "shutdownTimedOut") this.unfinished += event.unfinished;
     const about = "messageId" in event ? ` attempt ${event.attempt}` : "";
     this.simulated.log.step(this.name, `event ${event.type}${about}`);
+    this.flow?.note(event);
   }
 }

@@ -154,7 +154,7 @@ export class Receive {
       if (!this.givenUp) {
         this.#subscription.receiveFailed();
         if (error instanceof ConnectionError && error.fatal) {
-          this.#subscription.host.fatal(this.#issuedInStep);
+          this.#subscription.host.fatal(this.#issuedInStep, this.#subscription.pushed);
         }
       }
       this.#answer.reject(error);

@@ -5,15 +5,21 @@
  */
 
 import { simulate } from "./history.ts";
+import type { HistoryKind } from "./simulated_broker.ts";
 
 /** Plays a seed; when it breaks a rule, throws the whole trace and the one command that plays it again. */
-export async function expectGreen(seed: number): Promise<void> {
-  const { violations } = await simulate(seed);
-  if (violations.length > 0) throw new Error(await report(seed));
+export async function expectGreen(seed: number, kind: HistoryKind): Promise<void> {
+  const { violations } = await simulate(seed, false, kind);
+  if (violations.length > 0) throw new Error(await report(seed, kind));
 }
 
 /** The trace of a seed, what it breaks, and how to play it again. */
-export async function report(seed: number): Promise<string> {
-  const { trace, violations } = await simulate(seed, true);
-  return [...trace, "", ...violations, `again: deno task sim --seed ${seed} --trace`].join("\n");
+export async function report(seed: number, kind: HistoryKind): Promise<string> {
+  const { trace, violations } = await simulate(seed, true, kind);
+  return [...trace, "", ...violations, `again: ${commandOf(seed, kind)}`].join("\n");
+}
+
+/** The command that plays a history again. */
+export function commandOf(seed: number, kind: HistoryKind): string {
+  return `deno task sim ${kind === "flow" ? "--flow " : ""}--seed ${seed} --trace`;
 }

@@ -51,8 +51,9 @@ export class Rules {
     }
     const asked = alive.reduce((sum, receive) => sum + receive.max, max);
     const slots = subscription.delivered.filter((delivered) => delivered.inSlot(nowMs)).length;
-    const { concurrency = 1 } = this.#host.options;
-    if (asked + slots > concurrency) {
+    const { concurrency, flow } = this.#host;
+    if (flow) flow.receives(subscription, asked);
+    else if (asked + slots > concurrency) {
       const detail = `${asked} asked for, ${slots} in slots, concurrency ${concurrency}`;
       this.broken("receive asks for free slots only", detail);
     }
@@ -122,7 +123,9 @@ export class Rules {
       answeredAtMs: NaN,
     };
     delivered.settles.push(call);
-    const { concurrency = 1, prefetch = concurrency } = this.#host.options;
+    // A pause returns all that waits at once.
+    if (this.#host.flow) return call;
+    const { concurrency, options: { prefetch = concurrency } } = this.#host;
     const open = subscription.delivered.filter(({ settles, surplus }) =>
       !surplus &&
       settles.some(({ answer, atMs, prompt }) =>
@@ -195,7 +198,9 @@ export class Rules {
     const { simulated, name } = this.#host;
     const { nowMs } = simulated.time;
     simulated.log.step(name, `handler of ${delivered}, attempt ${attempt}`);
-    if (delivered.handler !== null) this.broken("one handler a delivery", String(delivered));
+    if (delivered.handler && !delivered.handler.held) {
+      this.broken("one handler a delivery", String(delivered));
+    }
     if (!delivered.dispatchable && !simulated.faults.healed) {
       this.broken("only messages with a handler are handled", String(delivered));
     }
@@ -221,8 +226,8 @@ export class Rules {
       subscription.delivered.filter((other) =>
         other.handler?.state === "running" && other.inSlot(nowMs)
       ).length;
-    const { concurrency = 1 } = this.#host.options;
-    if (running > concurrency) {
+    const { concurrency, flow } = this.#host;
+    if (!flow && running > concurrency) {
       this.broken("handlers ≤ concurrency", `${running} of ${concurrency}`);
     }
     return call;

@@ -39,11 +39,15 @@ export class Script {
   /** Draws what happens until the horizon. */
   write(): void {
     const { plan, time, chance } = this.#simulated;
-    const source = new Process(this.#simulated, "pub", plan.options, []);
+    const source = new Process(this.#simulated, "pub", plan.options, [], false);
     this.#processes.push(source);
     for (let i = 0; i < plan.messages; i++) {
       time.at(chance.next() * plan.horizonMs * 0.8, () => {
         if (source.closed) return;
+        // Limits, keys and batches only matter where several messages wait.
+        for (let more = plan.flow ? chance.between(0, 2) : 0; more > 0; more--) {
+          source.publisher.many(plan.queues);
+        }
         if (chance.hits(0.1)) source.publisher.many(plan.queues);
         else source.publisher.one(this.#kind(), chance.pick(plan.queues));
       });
@@ -62,6 +66,9 @@ export class Script {
       this.#ask();
       this.#later(() => this.start());
     });
+    this.#often("operator pauses", 8, () => this.#someone()?.flow?.pauseAWhile());
+    this.#often("operator resumes", 4, () => this.#someone()?.flow?.set("resume"));
+    this.#often("work is pushed", 8, () => this.#someone()?.push());
   }
 
   /** Another worker begins. */
@@ -74,6 +81,7 @@ export class Script {
       `w${this.#processes.length}`,
       plan.options,
       KNOWN_URNS,
+      plan.flow !== undefined,
     );
     this.#processes.push(worker);
     worker.replace = () => this.#later(() => this.start());
@@ -86,15 +94,21 @@ export class Script {
   startLast(): Process {
     const { plan } = this.#simulated;
     const { retry: _, ...options } = plan.options;
-    const worker = new Process(this.#simulated, "last", {
-      ...options,
-      onUnknownUrn: "fail",
-      deadLetter: "buried",
-      concurrency: 4,
-      prefetch: 4,
-      pollTimeoutMs: 5_000,
-      shutdownTimeoutMs: 5_000,
-    }, [...KNOWN_URNS, UNKNOWN_URN]);
+    const worker = new Process(
+      this.#simulated,
+      "last",
+      {
+        ...options,
+        onUnknownUrn: "fail",
+        deadLetter: "buried",
+        concurrency: 4,
+        prefetch: 4,
+        pollTimeoutMs: 5_000,
+        shutdownTimeoutMs: 5_000,
+      },
+      [...KNOWN_URNS, UNKNOWN_URN],
+      false,
+    );
     this.#processes.push(worker);
     worker.work(true);
     return worker;

@@ -12,7 +12,7 @@ import type { Host } from "./simulated_broker.ts";
 
 /** Checks the first settlement of a delivery against its history. */
 export function checkSettlement(
-  { simulated, options }: Host,
+  { simulated, options, flow }: Host,
   delivered: Delivered,
   settlement: Settlement,
   broken: (rule: string, detail: string) => void,
@@ -27,6 +27,19 @@ export function checkSettlement(
   const cutShort = handler?.state === "running" && settlement.kind !== "return" &&
     settlement.kind !== "leave" && nowMs < handler.startedAtMs + handler.timeoutMs;
   if (cutShort) broken("no settlement while the handler runs", "");
+  const isUncounted = settlement.kind === "retry" && settlement.attempts === reconciled;
+  const counts = !isUncounted && !["release", "return", "leave"].includes(settlement.kind);
+  if (flow && delivered.dispatchable && !delivered.neverSettled(options.maxAttempts)) {
+    const inTime = handler !== null && handler.endedAtMs < handler.startedAtMs + handler.timeoutMs;
+    if (counts && (delivered.waits || (handler?.deferred && inTime))) {
+      broken("waiting uses no attempt", "");
+    }
+    if (counts && handler?.probe && handler.state === "threw" && !handler.final) {
+      broken("a probe uses no attempt", "");
+    }
+    const mayWait = handler === null || handler.held || handler.deferred || handler.wasProbe;
+    if (isUncounted && mayWait && (attemptsOf(settlement.body) ?? 0) === reconciled) return;
+  }
   switch (settlement.kind) {
     case "ack":
       if (handler?.state === "returned" || mayDrop(options, simulated.plan.policy, delivered)) {

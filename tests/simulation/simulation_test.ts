@@ -8,7 +8,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { systemClock } from "@bq/core/codec";
 import { environment, IS_SHORT_RUN, test } from "../fixtures/harness.ts";
-import { FAULTS } from "./faults.ts";
+import { FAULTS, FLOW_FAULTS } from "./faults.ts";
 import { simulate } from "./history.ts";
 import { MUTANTS } from "./mutants.ts";
 import { expectGreen, report } from "./report.ts";
@@ -17,21 +17,25 @@ import { tokensOfSymbol, withFault } from "./with_fault.ts";
 const SEEDS = Number(environment("BQ_SIM_SEEDS") ?? (IS_SHORT_RUN ? 1_000 : 10_000));
 const SEEDS_A_TEST = 1_000;
 
-for (let first = 1; first <= SEEDS; first += SEEDS_A_TEST) {
-  const last = Math.min(SEEDS, first + SEEDS_A_TEST - 1);
-  test(`every rule holds in the simulated histories of seeds ${first} to ${last}`, async () => {
-    for (let seed = first; seed <= last; seed++) {
-      await expectGreen(seed);
-      if (seed % 50 === 0) await systemClock.sleep(0);
-    }
-  }, { timeoutMs: 900_000 });
+// A history with flow control is about three times as long.
+for (const [kind, seeds] of [["plain", SEEDS], ["flow", Math.ceil(SEEDS * 0.3)]] as const) {
+  for (let first = 1; first <= seeds; first += SEEDS_A_TEST) {
+    const last = Math.min(seeds, first + SEEDS_A_TEST - 1);
+    test(`every rule holds in the ${kind} histories of seeds ${first} to ${last}`, async () => {
+      for (let seed = first; seed <= last; seed++) {
+        await expectGreen(seed, kind);
+        if (seed % 50 === 0) await systemClock.sleep(0);
+      }
+    }, { timeoutMs: 900_000 });
+  }
 }
 
 test("a seed always gives the same simulated history", async () => {
   for (let seed = 1; seed <= 20; seed++) {
-    const [first, second] = [await simulate(seed, true), await simulate(seed, true)];
+    const kind = seed % 4 === 0 ? "flow" : "plain";
+    const [first, second] = [await simulate(seed, true, kind), await simulate(seed, true, kind)];
     assert.deepEqual(second.trace, first.trace);
-    assert.equal((await simulate(seed)).steps, first.steps);
+    assert.equal((await simulate(seed, false, kind)).steps, first.steps);
     await systemClock.sleep(0);
   }
 }, { timeoutMs: 300_000 });
@@ -55,8 +59,21 @@ test(
   { timeoutMs: 300_000 },
 );
 
+test("the flow histories reach every fault of the flow, probes and large batches", async () => {
+  const missing = new Set([
+    ...FLOW_FAULTS.map((fault) => `fault ${fault}`),
+    ...FLOW_EVENTS.map((event) => `event ${event}`),
+    "flow probe",
+    "flow batch above the concurrency",
+  ]);
+  for (let seed = 1; seed <= 300 && missing.size > 0; seed++) {
+    for (const what of (await simulate(seed, false, "flow")).seen) missing.delete(what);
+  }
+  assert.deepEqual([...missing], []);
+}, { timeoutMs: 300_000 });
+
 test("the report of a simulated history ends with the command that plays it again", async () => {
-  const lines = (await report(7)).split("\n");
+  const lines = (await report(7, "plain")).split("\n");
   assert.match(lines[0] ?? "", /plan/);
   assert.equal(lines.at(-1), "again: deno task sim --seed 7 --trace");
 });
@@ -136,6 +153,7 @@ const SETTLEMENTS = [
   "deadLetter",
   "deadLetterNatively",
 ];
+const FLOW_EVENTS = ["paused", "resumed", "deferred", "dependencyFailed", "rateLimitStoreFailed"];
 const EVENTS = [
   "handled",
   "failed",

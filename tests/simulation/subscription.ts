@@ -28,6 +28,9 @@ const MIN_BACK_OFF_MS = 50;
 export class SimSubscription implements Subscription, Owner {
   readonly maxConcurrentReceives: number;
   readonly extend?: (delivery: Delivery) => Promise<number | null>;
+  readonly cumulative: boolean | undefined;
+  readonly lookAhead: number | undefined;
+  readonly pushed: object | undefined;
   readonly host: Host;
   readonly transport: SimTransport;
   readonly queue: string;
@@ -38,11 +41,23 @@ export class SimSubscription implements Subscription, Owner {
   /** When the run ended that it belongs to. */
   endedAtMs: number = Infinity;
   closed: boolean = false;
+  /** True from the answer to `subscribe` until the call of `close`. */
+  owed: boolean = false;
   /** Until then the worker backs off from a failure in `failedInStep`. */
   quietUntilMs: number = -1;
   failedInStep: number = -1;
 
-  constructor(host: Host, transport: SimTransport, queue: string, options: SubscribeOptions) {
+  constructor(
+    host: Host,
+    transport: SimTransport,
+    queue: string,
+    options: SubscribeOptions,
+    pushed: object | undefined,
+  ) {
+    const flow = host.flow && host.simulated.plan.flow;
+    this.cumulative = flow?.cumulative;
+    this.lookAhead = flow?.lookAhead;
+    this.pushed = pushed;
     this.host = host;
     this.transport = transport;
     this.queue = queue;
@@ -51,6 +66,13 @@ export class SimSubscription implements Subscription, Owner {
     const { broker } = host.simulated.plan;
     this.maxConcurrentReceives = broker.maxConcurrentReceives;
     if (broker.extend) this.extend = (delivery) => extend(this, this.find(delivery)!);
+  }
+
+  /** The subscriptions that its worker has made, one after each pause. */
+  get ofItsWorker(): SimSubscription[] {
+    return this.transport.subscriptions.filter(({ queue, pushed, endedAtMs }) =>
+      queue === this.queue && pushed === this.pushed && endedAtMs === this.endedAtMs
+    );
   }
 
   receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
@@ -66,12 +88,23 @@ export class SimSubscription implements Subscription, Owner {
   }
 
   settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
-    return settle(this, batch);
+    if (batch.some(({ delivery }) => this.find(delivery) === undefined)) {
+      this.transport.rules.broken("a delivery is settled on its own subscription", this.queue);
+    }
+    const answers = settle(this, batch);
+    for (const { delivery, settlement } of batch) {
+      if (settlement.kind === "return") this.#rewind(this.find(delivery)!);
+    }
+    return answers;
   }
 
   close(options: SignalOptions = {}): Promise<void> {
     // A subscription that comes after the end is closed after the end.
     this.host.simulated.log.step(this.host.name, "calls subscription.close");
+    this.owed = false;
+    const { nowMs } = this.host.simulated.time;
+    const active = this.delivered.find((one) => !one.surplus && one.isActive(nowMs));
+    if (active) this.transport.rules.broken("no close with an active delivery", String(active));
     if (this.host.simulated.faults.strikes("subscription close throws")) {
       throw new Error("no channel");
     }
@@ -98,6 +131,8 @@ export class SimSubscription implements Subscription, Owner {
     for (const [i, delivered] of batch.entries()) {
       delivered.surplus = givenUp || i >= max;
       delivered.deliveredInStep = time.steps;
+      delivered.deliveredAtMs = time.nowMs;
+      delivered.arrival = ++this.transport.arrivals;
       delivered.untilMs = (delivered.delivery.leaseUntilMs ?? Infinity) - this.host.wallMs +
         time.nowMs;
       delivered.lease.known(delivered.untilMs);
@@ -169,6 +204,18 @@ export class SimSubscription implements Subscription, Owner {
 
   find(delivery: Delivery): Delivered | undefined {
     return this.delivered.find((delivered) => delivered.delivery === delivery);
+  }
+
+  /** A delivery goes back to its place, and takes the later ones of its ordering unit with it. */
+  #rewind({ delivery: { orderingUnit }, arrival }: Delivered): void {
+    if (orderingUnit === undefined) return;
+    const { broker } = this.host.simulated;
+    for (const later of this.delivered.toReversed()) {
+      if (later.arrival <= arrival) break;
+      if (later.delivery.orderingUnit !== orderingUnit || later.settles.length > 0) continue;
+      if (broker.isLeasedTo(later.item, later.delivery)) broker.giveBack(later.item);
+      this.#lose(later, new Error("its unit is delivered again"));
+    }
   }
 
   #lose(delivered: Delivered, error: Error): void {

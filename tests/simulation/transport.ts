@@ -31,6 +31,8 @@ export class SimTransport implements Transport {
   readonly rules: Rules;
   readonly line: Line;
   readonly subscriptions: SimSubscription[] = [];
+  /** The number of deliveries so far. */
+  arrivals = 0;
   readonly #host: Host;
   #context: TransportContext | undefined;
   #closed = false;
@@ -43,7 +45,7 @@ export class SimTransport implements Transport {
       headers: true,
       publishDelay: { kind: "native" },
       order: "none",
-      keys: false,
+      keys: host.flow !== undefined,
       nativeCount: broker.counting === "floor",
       versionGate: broker.gate,
       leases: broker.leaseMs !== null,
@@ -88,7 +90,8 @@ export class SimTransport implements Transport {
     return publish(this.#host, this.line, queue, messages, options);
   }
 
-  subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
+  /** @param pushed Marks the subscriptions of one piece of pushed work. */
+  subscribe(queue: string, options: SubscribeOptions, pushed?: object): Promise<Subscription> {
     const { faults, time } = this.#host.simulated;
     const step = time.steps;
     this.rules.called("subscribe");
@@ -99,12 +102,15 @@ export class SimTransport implements Transport {
       ? new ConnectionError("no such queue", { fatal })
       : undefined;
     const answer = this.line.ask(() => {
-      const subscription = new SimSubscription(this.#host, this, queue, options);
+      const subscription = new SimSubscription(this.#host, this, queue, options, pushed);
       this.subscriptions.push(subscription);
       return subscription;
     }, before ? { before } : {});
-    return answer.catch((error) => {
-      if (error instanceof ConnectionError && error.fatal) this.#host.fatal(step);
+    return answer.then((subscription) => {
+      subscription.owed = true;
+      return subscription;
+    }, (error) => {
+      if (error instanceof ConnectionError && error.fatal) this.#host.fatal(step, pushed);
       throw error;
     });
   }

@@ -1,0 +1,135 @@
+/**
+ * The plug-in, the handlers and the batch handlers of a process that controls its flow.
+ *
+ * @module
+ */
+
+import { DeferError, DependencyError, NonRetriableError } from "../../../core/errors.ts";
+import type { BatchItem } from "../../../runtime/batch_handler.ts";
+import type { HandlerContext } from "../../../runtime/context.ts";
+import { RateLimitError } from "../../../runtime/flow/rate_limit_error.ts";
+import type { HandlerCall } from "../delivered.ts";
+import { act } from "../handler.ts";
+import type { Process } from "../process.ts";
+import { Outage } from "./pauses.ts";
+import { checkCall } from "./rules.ts";
+
+/** The work on a message begins and ends in the plug-in. The handlers say how it has to end. */
+export class Handlers {
+  readonly #process: Process;
+  readonly #timeoutsMs: Map<string, number> = new Map();
+  readonly #verdicts: WeakMap<HandlerCall, "returned" | "threw"> = new WeakMap();
+  /** Resolves when the serial plug-in is free for one more message. */
+  #turn: Promise<unknown> = Promise.resolve();
+
+  constructor(process: Process) {
+    this.#process = process;
+    process.client.use({ name: "simulated", handle: (ctx, next) => this.#around(ctx, next) });
+  }
+
+  /** Registers the handler of a URN. */
+  add(urn: string, timeoutMs: number): void {
+    const { client, simulated: { plan }, transport: { rules } } = this.#process;
+    const batch = plan.flow!.batches[urn];
+    this.#timeoutsMs.set(urn, timeoutMs);
+    if (batch === undefined) {
+      client.handle(urn, (data, ctx) => this.#call([{ data, ctx }]), { timeoutMs });
+      return;
+    }
+    client.handleBatch(urn, (items) => {
+      if (items.length > batch.maxSize || items.some(({ ctx }) => ctx.urn !== urn)) {
+        rules.broken("a batch has up to maxSize of its URN", `${items.length} of ${batch.maxSize}`);
+      }
+      return this.#call(items);
+    }, { timeoutMs, ...batch });
+  }
+
+  async #around(ctx: HandlerContext, next: () => Promise<void>): Promise<void> {
+    const { name, transport, simulated: { time, log, limits }, flow } = this.#process;
+    const [subscription, delivered] = transport.find(ctx.headers);
+    const timeoutMs = this.#timeoutsMs.get(ctx.urn)!;
+    const call = transport.rules.handlerStarts(subscription, delivered, ctx.attempt, timeoutMs);
+    const pauses = flow!.pausesOf(ctx.queue);
+    pauses.starts(delivered);
+    limits.starts(this.#process, delivered.item.message.serial);
+    try {
+      await this.#pass(ctx, next);
+      call.state = "returned";
+    } catch (error) {
+      call.state = "threw";
+      call.final = error instanceof NonRetriableError;
+      call.held = error instanceof DependencyError;
+      call.deferred = error instanceof DeferError;
+      pauses.threw(error);
+      throw error;
+    } finally {
+      call.endedAtMs = time.nowMs;
+      call.endedInStep = time.steps;
+      log.step(name, `work on ${delivered} ${call.held ? "is held" : call.state}`);
+      if (call.state !== (this.#verdicts.get(call) ?? "threw")) {
+        transport.rules.broken("an item ends as its handler says", String(delivered));
+      }
+    }
+  }
+
+  async #pass(ctx: HandlerContext, next: () => Promise<void>): Promise<void> {
+    const { plan, faults, chance } = this.#process.simulated;
+    const kind = faults.healed ? "prompt" : plan.flow!.plugin;
+    const done = Promise.withResolvers<void>();
+    try {
+      if (kind === "slow") await this.#process.wait(chance.pick([0, 0, 5, 30, 1_500]));
+      if (kind === "serial") {
+        const turn = this.#turn;
+        this.#turn = turn.then(() => done.promise);
+        ctx.signal.addEventListener("abort", () => done.resolve(), { once: true });
+        await turn;
+        await this.#process.wait(0);
+      }
+      if (faults.strikes("plug-in throws")) throw new Error("the plug-in failed");
+      if (faults.strikes("plug-in lacks a dependency")) throw new DependencyError("no store");
+      await next();
+    } finally {
+      done.resolve();
+    }
+  }
+
+  async #call(items: readonly (Omit<BatchItem, "fail"> & Partial<BatchItem>)[]): Promise<void> {
+    const process = this.#process;
+    const { transport, simulated: { faults, log } } = process;
+    const found = items.map(({ ctx }) => transport.find(ctx.headers));
+    const members = found.map(([, delivered]) => delivered);
+    const calls = members.map(({ handler }) => handler!);
+    log.step(process.name, `call with [${members.join(", ")}]`);
+    for (const [at, call] of calls.entries()) {
+      if (call.inCall) transport.rules.broken("one handler a delivery", String(members[at]));
+      if (items[at]!.data.serial !== members[at]!.item.message.serial) {
+        transport.rules.broken("a handler gets the data of its message", String(members[at]));
+      }
+      call.inCall = calls[0]!;
+    }
+    checkCall(process, found[0]![0], members, items[0]!.fail !== undefined);
+    if (faults.strikes("handler pauses")) process.flow!.pauseAWhile();
+    await act(process, items[0]!.ctx, members[0]!, () => {});
+    const error = this.#failure();
+    if (error) throw error;
+    for (const [at, { fail }] of items.entries()) {
+      if (fail && faults.strikes("item fails")) fail(this.#failure() ?? new Error("a bad row"));
+      else {
+        this.#verdicts.set(calls[at]!, "returned");
+        members[at]!.item.message.handled++;
+      }
+    }
+  }
+
+  #failure(): Error | undefined {
+    const { faults, chance, plan, time: { nowMs } } = this.#process.simulated;
+    const { outage } = plan.flow!;
+    if (outage && !faults.healed && nowMs >= outage.fromMs && nowMs < outage.untilMs) {
+      return new Outage("the dependency is down");
+    }
+    if (faults.strikes("handler lacks a dependency")) return new DependencyError("no database");
+    if (faults.strikes("handler defers")) return new DeferError(chance.pick([0, 300]), "not yet");
+    if (!faults.strikes("handler meets a 429")) return undefined;
+    return new RateLimitError(chance.pick([0, 300, 5_000]));
+  }
+}

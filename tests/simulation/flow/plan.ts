@@ -1,0 +1,113 @@
+/**
+ * Draws the control of the flow for one history.
+ *
+ * @module
+ */
+
+import type { CircuitBreakerOptions, ConcurrencyOptions } from "../../../runtime/flow/options.ts";
+import type { Chance } from "../chance.ts";
+import { KNOWN_URNS } from "../message.ts";
+import type { Plan } from "../plan.ts";
+
+/** A rate limit. Its name is the same on all queues. */
+export interface LimitPlan {
+  readonly max: number;
+  readonly perMs: number;
+  readonly byKey: boolean;
+  readonly shared: boolean;
+  readonly name: string;
+}
+
+/** How the workers of a history control their flow. */
+export interface FlowPlan {
+  /** The number of keys, and of the broker's ordering units; 0 = it has none. */
+  readonly keys: number;
+  readonly units: number;
+  /** As a subscription has them. */
+  readonly cumulative: boolean;
+  readonly lookAhead: number;
+  readonly byKey: Pick<ConcurrencyOptions, "perKey" | "lookAhead"> | undefined;
+  /** True if a function takes the key, and false if the broker carries it. */
+  readonly takesKey: boolean;
+  readonly limits: readonly LimitPlan[];
+  /** Maximum way of a call to the store, and of the answer back. */
+  readonly storeLatencyMs: number;
+  readonly breaker: Required<Omit<CircuitBreakerOptions, "when">> | undefined;
+  /** The URNs that have a batch handler. */
+  readonly batches: Readonly<Record<string, { maxSize: number; maxWaitMs: number }>>;
+  /** A `serial` plug-in lets one message through at a time, as a pool with one connection does. */
+  readonly plugin: "prompt" | "slow" | "serial";
+  /** The time in which the dependency of all handlers is down. */
+  readonly outage: { readonly fromMs: number; readonly untilMs: number } | undefined;
+  /** True if each `run` and `consume` gets the options once more. */
+  readonly repeatsOptions: boolean;
+}
+
+/** Adds a flow to a plan, with more messages and with the broker's part in it. */
+export function withFlow(plan: Plan, chance: Chance): Plan {
+  const { broker, horizonMs } = plan;
+  const concurrency = plan.options.concurrency as number;
+  const units = chance.hits(0.3) ? chance.between(1, 4) : 0;
+  const stays = plan.policy.staysWhenPaused === true || chance.hits(units > 0 ? 0.6 : 0.1);
+  const breaker = chance.hits(0.4) ? drawBreaker(chance) : undefined;
+  const fromMs = chance.next() * horizonMs * 0.5;
+  // A message that waits for its batch for longer than its lease can last is never handled.
+  const longestWaitMs = broker.extend ? Infinity : (broker.leaseMs ?? Infinity) / 4;
+  const batched = chance.hits(0.5) ? KNOWN_URNS.filter(() => chance.hits(0.7)) : [];
+  const flow: FlowPlan = {
+    keys: chance.between(1, 4),
+    units,
+    cumulative: units > 0 && stays && chance.hits(0.7),
+    lookAhead: units > 0 ? chance.pick([0, 2, 20]) : 0,
+    byKey: chance.hits(0.4)
+      ? {
+        perKey: chance.hits(0.6) ? 1 : chance.between(1, concurrency),
+        ...(chance.hits(0.5) && { lookAhead: chance.pick([0, 1, 5]) }),
+      }
+      : undefined,
+    takesKey: chance.hits(0.5),
+    limits: Array.from({ length: chance.pick([0, 0, 0, 1, 1, 2, 3]) }, (_, at) => ({
+      max: chance.pick([1, 2, 3, 8, 200]),
+      perMs: chance.pick([20, 300, 3_000]),
+      byKey: chance.hits(0.4),
+      shared: chance.hits(0.4),
+      name: `limit${at}`,
+    })),
+    storeLatencyMs: chance.pick([0, 0, 2, 40]),
+    breaker,
+    batches: Object.fromEntries(batched.map((urn) => [urn, {
+      maxSize: chance.pick([1, 2, 3, 8]),
+      maxWaitMs: Math.min(longestWaitMs, chance.pick([0, 20, 500])),
+    }])),
+    plugin: chance.pick(["prompt", "prompt", "slow", "serial"] as const),
+    outage: breaker && { fromMs, untilMs: fromMs + chance.next() * horizonMs },
+    repeatsOptions: chance.hits(0.3),
+  };
+  const policy = {
+    ...plan.policy,
+    staysWhenPaused: stays,
+    returnCounts: broker.returnCounts,
+    ...(chance.hits(0.15) && { maxHoldMs: chance.pick([2_000, 10_000]) }),
+  };
+  return { ...plan, policy, flow, messages: chance.between(2, 10) };
+}
+
+function drawBreaker(chance: Chance): FlowPlan["breaker"] {
+  const openMs = chance.pick([10, 200, 2_000]);
+  return {
+    window: chance.between(1, 4),
+    failureRate: chance.pick([0.3, 0.5, 1]),
+    openMs,
+    maxOpenMs: Math.max(1_000, openMs * chance.pick([1, 4])),
+  };
+}
+
+/** The key of a message. Some have none. */
+export function keyOf({ keys }: FlowPlan, serial: number): string | undefined {
+  return serial % 7 === 6 ? undefined : `key${serial % keys}`;
+}
+
+/** The ordering unit of a message. Keys and units cross each other. */
+export function unitOf({ units }: FlowPlan, serial: number): string | undefined {
+  return units === 0 || serial % 11 === 10 ? undefined : `unit${(serial >> 1) % units}`;
+}

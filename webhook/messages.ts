@@ -13,6 +13,8 @@ import { stripReplay } from "../redrive/mod.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
 import {
   checkOptions,
+  duration,
+  flag,
   integer,
   type OptionCheck,
   plainName,
@@ -21,6 +23,7 @@ import {
 } from "../transports/kit/option_checks.ts";
 import type { SettlementPolicy } from "../transports/kit/policy.ts";
 import { isTooLargeError } from "../transports/kit/rules.ts";
+import { sleep } from "../transports/kit/time_outs.ts";
 import type {
   Delivery,
   SettleEntry,
@@ -52,6 +55,12 @@ export interface PushedMessage {
    * @default {"none: the message has no order"}
    */
   readonly key?: string;
+  /**
+   * The schema version that the broker carries beside the body. A message of another version is not read.
+   *
+   * @default {none}
+   */
+  readonly schemaVersion?: string;
 }
 
 /** The result of one pushed message. */
@@ -63,7 +72,7 @@ export type PushResult =
   /** The message cannot be handled and the client has no dead-letter queue. The sender must keep it. */
   | { readonly status: "rejected"; readonly reason: string };
 
-/** Options of {@linkcode receiveMessages}. */
+/** Options for pushed messages. */
 export interface PushOptions {
   /**
    * The queue name for handler routes, `ctx.queue` and the dead-letter queue.
@@ -77,12 +86,36 @@ export interface PushOptions {
    * @default {the client's concurrency}
    */
   readonly concurrency?: number;
+  /**
+   * Time until the answer, in milliseconds. What is unfinished then gets `retry`. The signals of running handlers
+   * abort a tenth earlier, at most a second.
+   *
+   * @default {no limit}
+   */
+  readonly timeoutMs?: number;
+}
+
+/** Options of {@linkcode receiveMessages}. */
+export interface ReceiveOptions extends PushOptions {
+  /**
+   * False when the keys of the messages say nothing about their order.
+   *
+   * @default {true}
+   */
+  readonly ordered?: boolean;
+  /**
+   * True when the messages come from your own queue, so that their replay markers count.
+   *
+   * @default {false}
+   */
+  readonly keepReplay?: boolean;
 }
 
 /** The checks of {@linkcode PushOptions}. */
 export const PUSH_CHECKS: Readonly<Record<keyof PushOptions, OptionCheck>> = {
   queue: plainName,
   concurrency: integer(1),
+  timeoutMs: duration(1),
 };
 
 const MESSAGE_CHECKS: Readonly<Record<keyof PushedMessage, OptionCheck>> = {
@@ -96,6 +129,7 @@ const MESSAGE_CHECKS: Readonly<Record<keyof PushedMessage, OptionCheck>> = {
   },
   attempt: integer(1),
   key: text,
+  schemaVersion: text,
 };
 
 /** Time-out of the write of a dead-letter record, in milliseconds. The sender waits meanwhile. */
@@ -108,7 +142,7 @@ const RETRY_NOW: PushResult = { status: "retry", delayMs: 0 };
  *
  * @param bq The client with the handlers.
  * @param messages The messages; handlers start in this order.
- * @param options Queue and concurrency.
+ * @param options Queue, concurrency and time-out.
  * @returns One result for each message, in the same order. A closed client answers `retry`.
  * @throws {BabelQueueError} `invalid_option` for a wrong option or message; no handler has run.
  *
@@ -127,7 +161,7 @@ const RETRY_NOW: PushResult = { status: "retry", delayMs: 0 };
 export async function receiveMessages(
   bq: BabelQueue,
   messages: readonly PushedMessage[],
-  options: PushOptions = {},
+  options: ReceiveOptions = {},
 ): Promise<PushResult[]> {
   return await receivePushed(bq, messages, options, () => {});
 }
@@ -136,23 +170,45 @@ export async function receiveMessages(
 export async function receivePushed(
   bq: BabelQueue,
   messages: readonly PushedMessage[],
-  options: PushOptions,
+  options: ReceiveOptions,
   rejected: (index: number, cause: string) => void,
 ): Promise<PushResult[]> {
-  const given = checkOptions(options, PUSH_CHECKS);
+  const given = checkOptions(options, { ...PUSH_CHECKS, ordered: flag, keepReplay: flag });
   if (!Array.isArray(messages)) refuseOption("messages", messages, "an array");
   const checked = Array.from(messages, checkMessage);
   // A message that the worker does not settle stays with the sender.
   const results: PushResult[] = checked.map(() => RETRY_NOW);
   if (checked.length === 0) return results;
-  await bq.internals.consumeFrom({
+  const force = new AbortController();
+  const working = bq.internals.consumeFrom({
     policy: pushPolicy(bq.transport.policy),
     subscribe: (queue, { lost }) => {
-      const deliveries = checked.map((message) => toDelivery(queue, message));
+      const deliveries = checked.map((message) => toDelivery(queue, message, given));
       return Promise.resolve(listSubscription(bq, deliveries, lost, results, rejected));
     },
-  }, { ...given, maxMessages: checked.length });
-  return results;
+  }, { ...given, maxMessages: checked.length, forceSignal: force.signal });
+  const { timeoutMs } = given;
+  if (timeoutMs === undefined) await working;
+  else {
+    // The rest of the time is for dead-letter records that are being written.
+    const restMs = Math.min(timeoutMs / 10, 1_000);
+    if (!await sleep(bq.internals.clock, timeoutMs - restMs, working)) force.abort();
+    if (await sleep(bq.internals.clock, restMs, working)) await working;
+  }
+  return given.ordered === false ? [...results] : inOrder(checked, results);
+}
+
+/** A batch handler can finish a message behind one of its key that failed. It stays with the sender too. */
+function inOrder(messages: readonly PushedMessage[], results: readonly PushResult[]): PushResult[] {
+  const stopped = new Map<string | undefined, PushResult>();
+  return results.map((result, index) => {
+    const { key } = messages[index]!;
+    if (result.status === "done") return stopped.get(key) ?? result;
+    if (key !== undefined && result.status !== "deadLettered" && !stopped.has(key)) {
+      stopped.set(key, result.status === "retry" ? result : RETRY_NOW);
+    }
+    return result;
+  });
 }
 
 /** Checks the message at an index of a batch. */
@@ -172,6 +228,7 @@ function pushPolicy(broker: SettlementPolicy): SettlementPolicy {
     retryDelay: { kind: "native" },
     release: "unbounded",
     poison: { deletable: true, off: "native", optedOut: "native" },
+    gatedOff: "native",
     exhaustedOff: "native",
     writeFailed: { kind: "return", localDelayMs: 0 },
     // The sender waits for the answer, so it does the backing off.
@@ -182,13 +239,15 @@ function pushPolicy(broker: SettlementPolicy): SettlementPolicy {
   };
 }
 
-function toDelivery(queue: string, message: PushedMessage): Delivery {
-  const { body, headers, key, attempt = 1 } = message;
+function toDelivery(queue: string, message: PushedMessage, options: ReceiveOptions): Delivery {
+  const { body, headers, key, schemaVersion, attempt = 1 } = message;
   return {
     queue,
     body: typeof body === "string" ? encodeUtf8(body) : body,
-    headers: sanitizeHeaders(stripReplay(headers)),
-    ...(key !== undefined && { key, orderingUnit: key }),
+    headers: sanitizeHeaders(options.keepReplay ? headers : stripReplay(headers)),
+    ...(key !== undefined && { key }),
+    ...(key !== undefined && options.ordered !== false && { orderingUnit: key }),
+    ...(schemaVersion !== undefined && { schemaVersion }),
     counting: { floor: attempt - 1 },
   };
 }
@@ -205,10 +264,10 @@ function listSubscription(
   const unsettled = new Set(deliveries);
   /** The later messages of a key must not come back before one that stays with the sender. */
   const stopKey = (index: number, result: PushResult): void => {
-    const { key } = deliveries[index]!;
-    if (key === undefined) return;
+    const { orderingUnit } = deliveries[index]!;
+    if (orderingUnit === undefined) return;
     for (const later of deliveries.slice(index + 1)) {
-      if (later.key !== key || !unsettled.delete(later)) continue;
+      if (later.orderingUnit !== orderingUnit || !unsettled.delete(later)) continue;
       results[indexes.get(later)!] = result;
       if (!unreceived.delete(later)) lost(later, new Error("an earlier message of its key failed"));
     }
@@ -245,6 +304,7 @@ function listSubscription(
 /** The sender may know what is wrong with its own message, but not the error of a handler. */
 function causeOf({ body, queue }: Delivery, reason: string, description: string = ""): string {
   if (reason === "poison") return description;
+  if (reason === "unsupported schema version") return reason;
   const { urn } = readEnvelope(body);
   const isOfMessage = description.startsWith(new InvalidPayloadError(urn, "").message) ||
     description === new UnknownUrnError(urn, queue).message;

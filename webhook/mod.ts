@@ -30,6 +30,7 @@ export {
   type PushOptions,
   type PushResult,
   receiveMessages,
+  type ReceiveOptions,
 } from "./messages.ts";
 export { receiveWebhook, type ReplayCache, type WebhookOptions } from "./receive.ts";
 export { signWebhook, type SignWebhookOptions } from "./signature.ts";

@@ -25,3 +25,6 @@ export type { SqsClient } from "./client.ts";
 export type { CreateQueuesOptions } from "./admin.ts";
 export { sqsPolicy } from "./policy.ts";
 export type { AwsCredentials, AwsCredentialsOption } from "./credentials.ts";
+export type { LambdaContext, SqsBatchResponse, SqsEvent, SqsRecord } from "./lambda/event.ts";
+export { sqsLambda, type SqsLambdaHandler, type SqsLambdaOptions } from "./lambda/handler.ts";
+export type { Redelivery } from "./lambda/redelivery.ts";

@@ -11,6 +11,7 @@ import {
   firstOf,
   type OpenOptions,
   type QueueSize,
+  type SignalOptions,
   type Transport,
   type TransportContext,
 } from "@bq/core/transport";
@@ -30,6 +31,7 @@ import { isFifo } from "./fifo.ts";
 import { type ResolvedOptions, resolveOptions, type SqsOptions } from "./options.ts";
 import { sqsCapabilities, sqsPolicy } from "./policy.ts";
 import { Publisher } from "./publisher.ts";
+import { redeliverAfter, type Redelivery } from "./lambda/redelivery.ts";
 import type { Receipt } from "./receipts.ts";
 import { type Open, SqsSource } from "./subscription.ts";
 
@@ -49,6 +51,18 @@ export interface SqsTransport extends Transport {
    * @throws {ConnectionError} when SQS refuses, for instance for an existing queue with other attributes.
    */
   createQueues(queues: readonly string[], options?: CreateQueuesOptions): Promise<void>;
+  /**
+   * Sets the time after which received messages are delivered again. `sqsLambda` delays retries with it.
+   *
+   * @param queue Their queue.
+   * @param messages The receipt handle of each, and its delay in milliseconds. SQS takes at most 12 hours.
+   * @throws {ConnectionError} when SQS has not confirmed one of them.
+   */
+  redeliverAfter(
+    queue: string,
+    messages: readonly Redelivery[],
+    options?: SignalOptions,
+  ): Promise<void>;
 }
 
 /**
@@ -95,6 +109,18 @@ export function sqs(options: string | SqsOptions = {}): SqsTransport {
   return defineTransport(driver, (use) => ({
     async createQueues(queues: readonly string[], given: CreateQueuesOptions = {}): Promise<void> {
       await createQueues(use("create queues").connection, queues, given, resolved);
+    },
+    async redeliverAfter(
+      queue: string,
+      messages: readonly Redelivery[],
+      { signal }: SignalOptions = {},
+    ): Promise<void> {
+      await redeliverAfter(
+        use(`delay messages of '${queue}'`, queue).connection,
+        queue,
+        messages,
+        signal,
+      );
     },
   })) as SqsTransport;
 }

@@ -1,0 +1,176 @@
+/**
+ * `sqsLambda`, on events in the shape that AWS documents. Dead letters and delays go to ElasticMQ.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import { RateLimitError, RetryAfterError } from "@bq/core";
+import { type SqsBatchResponse, sqsLambda } from "@bq/sqs";
+import type { SQSHandler, SQSRecord } from "aws-lambda";
+import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
+import { ended, envelope, URN, withClient } from "../../fixtures/client.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
+import { withFixture } from "./fixture.ts";
+
+const ignore = await absentSqs();
+const broker = brokerOfFile(ignore, () => startSqs());
+
+interface Parts {
+  readonly queue?: string;
+  readonly count?: number;
+  readonly group?: string;
+  readonly attributes?: Record<string, string>;
+}
+
+/** A record whose `messageId` is its `data.n`. */
+function record(
+  n: number,
+  { queue = "orders", count = 1, group, attributes = {} }: Parts = {},
+): SQSRecord {
+  return {
+    messageId: `${n}`,
+    receiptHandle: `receipt-${n}`,
+    body: envelope({ data: `{"n":${n}}` }),
+    attributes: {
+      ApproximateReceiveCount: `${count}`,
+      SentTimestamp: "1760000000123",
+      SenderId: "AIDAEXAMPLE",
+      ApproximateFirstReceiveTimestamp: "1760000000125",
+      ...(group && { MessageGroupId: group }),
+    },
+    messageAttributes: Object.fromEntries(
+      Object.entries(attributes).map(([name, stringValue]) => [
+        name,
+        { stringValue, stringListValues: [], binaryListValues: [], dataType: "String" },
+      ]),
+    ),
+    md5OfBody: "",
+    eventSource: "aws:sqs",
+    eventSourceARN: `arn:aws:sqs:eu-central-1:123456789012:${queue}`,
+    awsRegion: "eu-central-1",
+  };
+}
+
+const failures = ({ batchItemFailures }: SqsBatchResponse): string =>
+  batchItemFailures.map(({ itemIdentifier }) => itemIdentifier).join("");
+
+test("sqsLambda() reports the failed records, and gives handlers attempt, queue, key and headers", () =>
+  withClient({}, async ({ bq }) => {
+    const seen: unknown[] = [];
+    bq.handle(URN, ({ n }, { attempt, queue, key, headers, replay }) => {
+      seen.push([n, attempt, queue, key, { ...headers }, replay]);
+      if (n === 1) throw new Error("no");
+    });
+    const handler = sqsLambda(bq) satisfies SQSHandler;
+    const attributes = { "bq-job": URN, "bq-schema-version": "1", "bq-replay-bypass": "1" };
+    const Records = [record(1, { group: "t" }), record(2, { count: 2, group: "t", attributes })];
+    assert.deepEqual(await handler({ Records }), { batchItemFailures: [{ itemIdentifier: "1" }] });
+    assert.deepEqual(seen, [
+      [1, 1, "orders", "t", {}, false],
+      [2, 2, "orders", "t", { "bq-replay-bypass": "1" }, true],
+    ]);
+    assert.deepEqual(await handler({ Records: [] }), { batchItemFailures: [] });
+  }));
+
+test("without dead letters, poison, another version and a last attempt are left to the RedrivePolicy", () =>
+  withClient({}, async ({ bq }) => {
+    const ran: unknown[] = [];
+    bq.handle(URN, ({ n }) => (ran.push(n), Promise.reject(new Error("no"))));
+    const Records = [
+      { ...record(1), body: "not JSON" },
+      record(2, { attributes: { "bq-schema-version": "2" } }),
+      record(3, { count: 3 }),
+    ];
+    assert.deepEqual([failures(await sqsLambda(bq)({ Records })), ran], ["123", [3]]);
+  }));
+
+test("on a FIFO queue a group stops at its first failure, also in a batch, and other groups go on", async () => {
+  const Records = [..."aabaab"].map((group, n) => record(n, { queue: "orders.fifo", group }));
+  await withClient({ concurrency: 10 }, async ({ bq }) => {
+    const ran: unknown[] = [];
+    bq.handle(URN, ({ n }) => (ran.push(n), n === 1 && Promise.reject(new Error("no"))));
+    assert.deepEqual([failures(await sqsLambda(bq)({ Records })), ran.sort()], ["134", [
+      0,
+      1,
+      2,
+      5,
+    ]]);
+  });
+  await withClient({}, async ({ bq }) => {
+    bq.handleBatch(URN, (items) => items.find(({ data }) => data.n === 1)?.fail(new Error("no")));
+    assert.equal(failures(await sqsLambda(bq)({ Records })), "134");
+  });
+});
+
+test("unfinished work is reported before the function's time ends, and the next invocation works", () =>
+  withClient({}, async ({ bq, clock }) => {
+    const signals: AbortSignal[] = [];
+    bq.handle(URN, ({ n }, { signal }) => (signals.push(signal), n === 2 && new Promise(() => {})));
+    const handler = sqsLambda(bq);
+    let answer = "";
+    const context = { getRemainingTimeInMillis: () => 3_000 };
+    void handler({ Records: [1, 2, 3].map((n) => record(n)) }, context)
+      .then((response) => answer = failures(response));
+    await clock.advance(2_000);
+    assert.equal(answer, "");
+    await clock.advance(500);
+    assert.deepEqual([answer, signals.map(({ aborted }) => aborted)], ["23", [false, true]]);
+    assert.equal(failures(await handler({ Records: [record(3)] }, context)), "");
+  }));
+
+test("a paused function reports its records without running them, and limits hold across invocations", () =>
+  withClient({ rateLimit: { max: 2, perMs: 60_000 } }, async ({ bq, clock }) => {
+    bq.handle(URN, ({ n }) => n === 1 && Promise.reject(new RateLimitError(5_000)));
+    const handler = sqsLambda(bq);
+    assert.equal(failures(await handler({ Records: [record(1), record(2)] })), "12");
+    await clock.advance(5_000);
+    assert.equal(failures(await ended(handler({ Records: [record(2), record(3)] }), clock)), "3");
+  }));
+
+test("an event of another source is refused, so that Lambda deletes nothing", () =>
+  withClient({}, async ({ bq }) => {
+    const handler = sqsLambda(bq);
+    await assert.rejects(handler({} as never), /not one of SQS: it has no array 'Records'/);
+    await assert.rejects(
+      handler({ Records: [{ Sns: {} }] } as never),
+      /Records\[0\] has no 'messageId'/,
+    );
+    assert.throws(() => sqsLambda(bq, { concurrency: 0 }), /'concurrency' to 0/);
+    assert.throws(() => sqsLambda({} as never), /it must be a BabelQueue/);
+  }));
+
+test("a delay that the transport cannot make is said once", () =>
+  withClient({ retry: { baseMs: 1_000 } }, async ({ bq, seen }) => {
+    bq.handle(URN, () => Promise.reject(new Error("no")));
+    const handler = sqsLambda(bq);
+    for (const n of [1, 2]) assert.equal(failures(await handler({ Records: [record(n)] })), `${n}`);
+    assert.deepEqual(seen.of("warning").map(({ code }) => code), ["delayCut"]);
+  }));
+
+test(
+  "on SQS a retry comes after its own delay, and the last attempt leaves a record",
+  () =>
+    withFixture(broker().url, async (fixture) => {
+      const { peer, queue } = fixture;
+      const { bq } = fixture.client({ maxAttempts: 2, deadLetter: true });
+      bq.handle(URN, () => Promise.reject(new RetryAfterError(1_000)));
+      const handler = sqsLambda(bq);
+      /** Polls as Lambda does, with a visibility time-out that outlasts the test. */
+      const invoke = async (): Promise<string> => {
+        const message = await eventually(async () => (await peer.receive(queue, 1, 3_600))[0]);
+        const count = Number(message!.Attributes!["ApproximateReceiveCount"]);
+        const one = {
+          ...record(1, { queue, count }),
+          body: message!.Body,
+          receiptHandle: message!.ReceiptHandle,
+        };
+        return failures(await handler({ Records: [one] }));
+      };
+      await bq.publish(URN, {});
+      assert.deepEqual([await invoke(), await invoke()], ["1", ""]);
+      const { attempts, dead_letter } = JSON.parse((await fixture.take(fixture.dead)).Body);
+      assert.deepEqual([attempts, dead_letter.reason], [2, "failed"]);
+    }),
+  { ignore },
+);

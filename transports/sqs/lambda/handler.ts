@@ -1,0 +1,131 @@
+/**
+ * The handler of an AWS Lambda function that SQS triggers.
+ *
+ * @module
+ */
+
+import {
+  checkOptions,
+  integer,
+  messageOf,
+  plainName,
+  refuseOption,
+  withTimeout,
+} from "@bq/core/transport";
+import { receiveMessages } from "@bq/core/webhook";
+import type { SqsTransport } from "../transport.ts";
+import {
+  type LambdaContext,
+  pushedOf,
+  queueOf,
+  recordsOf,
+  type SqsBatchResponse,
+  type SqsEvent,
+} from "./event.ts";
+import type { Redelivery } from "./redelivery.ts";
+
+/** The time that is kept for the answer: this share of the function's time, and at most these milliseconds. */
+const RESERVED_SHARE = 0.2;
+const MAX_RESERVED_MS = 2_000;
+
+/** Options of {@linkcode sqsLambda}. */
+export interface SqsLambdaOptions {
+  /**
+   * The queue name for handler routes, `ctx.queue` and the dead-letter queue.
+   *
+   * @default {the name in the event}
+   */
+  readonly queue?: string;
+  /**
+   * Handlers at a time in one invocation.
+   *
+   * @default {the client's concurrency}
+   */
+  readonly concurrency?: number;
+}
+
+/** The handler of a function. Without a context it has no time limit. */
+export type SqsLambdaHandler = (
+  event: SqsEvent,
+  context?: LambdaContext,
+) => Promise<SqsBatchResponse>;
+
+/**
+ * Makes the handler of a Lambda function. It passes the messages of an SQS event through the client's pipeline, and
+ * reports those that failed or did not finish in time. **The trigger needs `ReportBatchItemFailures`**: without it
+ * Lambda ignores the report, and deletes them too.
+ *
+ * @param bq The client with the handlers. It connects only to write a dead letter or to delay a retry.
+ * @param options Queue and concurrency.
+ * @returns The handler.
+ * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
+ *
+ * @example A function
+ * ```ts
+ * import { BabelQueue } from "@bq/core";
+ * import { sqs, sqsLambda } from "@bq/sqs";
+ *
+ * const bq = new BabelQueue(sqs("sqs://eu-central-1"), { deadLetter: true });
+ * bq.handle("urn:babel:orders:created", (order) => console.log(order.order_id));
+ * const handler = sqsLambda(bq); // export it
+ * ```
+ */
+export function sqsLambda(
+  bq: Parameters<typeof receiveMessages>[0],
+  options: SqsLambdaOptions = {},
+): SqsLambdaHandler {
+  if (typeof bq?.internals?.consumeFrom !== "function") refuseOption("bq", bq, "a BabelQueue");
+  const given = checkOptions(options, { queue: plainName, concurrency: integer(1) });
+  const { clock, emit } = bq.internals;
+  let warned = false;
+
+  /** Without this a retry waits for the visibility time-out of the queue. So a failure costs no message. */
+  const delay = async (
+    queue: string,
+    retries: Redelivery[],
+    signal: AbortSignal,
+  ): Promise<void> => {
+    const transport: Partial<SqsTransport> = bq.transport;
+    if (transport.redeliverAfter === undefined) throw new Error("that needs the transport sqs()");
+    await bq.connect({ signal });
+    await transport.redeliverAfter(queue, retries, { signal });
+  };
+
+  return async (event, context) => {
+    const allMs = context?.getRemainingTimeInMillis() ?? Infinity;
+    const reservedMs = Math.min(allMs * RESERVED_SHARE, MAX_RESERVED_MS);
+    const endMs = clock.elapsed() + allMs - reservedMs;
+    const batchItemFailures: SqsBatchResponse["batchItemFailures"] = [];
+    for (const [queue, records] of Map.groupBy(recordsOf(event), queueOf)) {
+      const results = await receiveMessages(bq, records.map(pushedOf), {
+        queue,
+        ...given,
+        // On a standard queue a group is a tenant of fair queues, and has no order.
+        ordered: queue.endsWith(".fifo"),
+        keepReplay: true,
+        ...(allMs < Infinity && { timeoutMs: Math.max(1, Math.floor(endMs - clock.elapsed())) }),
+      });
+      const retries: Redelivery[] = [];
+      results.forEach((result, index) => {
+        const { messageId, receiptHandle } = records[index]!;
+        if (result.status === "done" || result.status === "deadLettered") return;
+        batchItemFailures.push({ itemIdentifier: messageId });
+        if ("delayMs" in result && result.delayMs > 0) {
+          retries.push({ receiptHandle, delayMs: result.delayMs });
+        }
+      });
+      if (retries.length === 0) continue;
+      const leftMs = Math.min(endMs + reservedMs / 2 - clock.elapsed(), 10_000);
+      const late = (): Error => new Error("no answer in time");
+      await withTimeout(leftMs, clock, undefined, (signal) => delay(queue, retries, signal), late)
+        .catch((error) => {
+          if (warned) return;
+          warned = true;
+          const message = `retries of '${queue}' wait for its visibility time-out, not for their ` +
+            `own delay: ${messageOf(error)}`;
+          emit({ level: "warn", type: "warning", code: "delayCut", message });
+        });
+    }
+    return { batchItemFailures };
+  };
+}

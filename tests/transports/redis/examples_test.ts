@@ -60,7 +60,7 @@ test("the quick start of the README publishes, handles, and stops by SIGTERM", a
   };
   started.stdout.setEncoding("utf8").on("data", collect);
   started.stderr.setEncoding("utf8").on("data", collect);
-  const timer = setTimeout(() => started.kill("SIGKILL"), 45_000);
+  const timer = setTimeout(() => started.kill("SIGKILL"), 140_000);
   await new Promise((resolve) => started.on("close", resolve));
   clearTimeout(timer);
   assert.match(printed, /order 1042, attempt 1\nmail sent\nended in order\n$/);

@@ -58,10 +58,14 @@ export function monitor(
   async function scrape(): Promise<string> {
     const { ok, connected, queues: workers } = bq.health();
     const inFlight = workers.map(({ queue, inFlight }): Sample => [{ queue }, inFlight]);
+    const pauses = workers.flatMap(({ queue, paused }): Sample[] =>
+      paused ? [[{ queue, reason: paused }, 1]] : []
+    );
     const depth = await depths.samples([...new Set(queues ?? workers.map(({ queue }) => queue))]);
     return metricText("bq_ok", "gauge", "1 while the client is healthy.", [[{}, Number(ok)]]) +
       metricText("bq_connected", "gauge", "1 while it is connected.", [[{}, Number(connected)]]) +
       metricText("bq_in_flight", "gauge", "Messages that this worker has.", inFlight) +
+      metricText("bq_paused", "gauge", "1 while a queue is paused.", pauses) +
       metricText("bq_queue_depth", "gauge", "Messages on the broker, by state.", depth) +
       metrics.text();
   }

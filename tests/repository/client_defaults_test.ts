@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
 import { bytes, text } from "../fixtures/bytes.ts";
+import { FREE_FLOW } from "../../runtime/flow/options.ts";
 import { DEFAULTS, resolveOptions } from "../../runtime/options.ts";
 import { test } from "../fixtures/harness.ts";
 import {
@@ -40,6 +41,17 @@ test("every option says its default, except where another call's option says it"
 // Contract: C126, G48.
 test("a client's documented defaults are the ones it has", () => {
   const { retry, ...settings } = DEFAULTS;
+  const flow = documentedDefaults("runtime/flow/options.ts");
+  assert.deepEqual(
+    ["concurrency", "rateLimit", "circuitBreaker"].map((name) => flow.get(`FlowOptions.${name}`)),
+    ["1", "no limit", "false"],
+  );
+  assert.deepEqual(FREE_FLOW, {
+    concurrency: 1,
+    byKey: undefined,
+    rateLimits: [],
+    breaker: undefined,
+  });
   const actual: Record<string, unknown> = { ...settings, retry };
   for (const [name, value] of Object.entries(retry)) actual[`RetryOptions.${name}`] = value;
   let checked = 0;
@@ -66,7 +78,10 @@ test("a client's documented defaults are the ones it has", () => {
       assert.deepEqual(evaluated(value!), actual[option], name);
     }
   }
-  assert.equal(checked, Object.keys(DEFAULTS).length - 1 + Object.keys(retry).length);
+  assert.equal(
+    checked + Object.keys(FREE_FLOW).length,
+    Object.keys(DEFAULTS).length - 1 + Object.keys(retry).length,
+  );
   const { random, ...resolved } = resolveOptions();
   assert.deepEqual(resolved, DEFAULTS);
   const drawn = Array.from({ length: 100 }, random);

@@ -86,11 +86,15 @@ function rowsOf(page: string): [name: string, ...cells: string[]][] {
 }
 
 test("docs/runtime.md lists every option of a client with its default", () => {
-  const { retry, limits, deadLetter: _, deadLetterQueue, deadLetterSuffix, ...settings } = DEFAULTS;
+  const { retry, limits, deadLetter: _, deadLetterQueue, deadLetterSuffix, ...rest } = DEFAULTS;
+  const { byKey, rateLimits, breaker, ...settings } = rest;
+  assert.deepEqual([byKey, rateLimits], [undefined, []]);
   assert.deepEqual([deadLetterQueue, deadLetterSuffix], [undefined, undefined]);
   const expected: Record<string, unknown> = {
     ...settings,
     deadLetter: undefined,
+    rateLimit: undefined,
+    circuitBreaker: breaker,
     random: undefined,
   };
   for (const [name, value] of Object.entries(retry)) expected[`retry.${name}`] = value;

@@ -4,7 +4,13 @@
  * @module
  */
 
-import { type BatchItem, defineMessage, DependencyError, NonRetriableError } from "@bq/core";
+import {
+  type BatchItem,
+  defineMessage,
+  DependencyError,
+  memory,
+  NonRetriableError,
+} from "@bq/core";
 import { idempotent, InMemoryStore } from "@bq/core/idempotency";
 import assert from "node:assert/strict";
 import { B0, ended, gate, URN } from "../fixtures/client.ts";
@@ -129,6 +135,16 @@ test("a batch past its time-out fails each item, aborts its signal, and frees it
     await clock.advance(1_000);
     assert.deepEqual(signals.map(({ reason }) => reason?.code), ["handler_timeout", undefined]);
     assert.equal(seen.of("deadLettered").length, 2);
+  }));
+
+test("the lease of each item is kept while its batch gathers and runs", () =>
+  withFlow({ transport: memory({ leaseMs: 1_000 }) }, async ({ bq, clock, seen, put, start }) => {
+    bq.handleBatch(URN, () => clock.sleep(5_000), { maxWaitMs: 5_000 });
+    await put(3);
+    await start();
+    await clock.advance(10_000);
+    assert.deepEqual([seen.of("handled").length, seen.of("leaseLost")], [3, []]);
+    assert.deepEqual(await bq.size(), { ready: 0, delayed: 0, inFlight: 0 });
   }));
 
 test("a stop returns a batch that still gathers, and a rate limit counts messages", () =>

@@ -5,6 +5,7 @@
  */
 
 import type { BabelQueueOptions, RunOptions } from "@bq/core";
+import type { MemoryTransport } from "@bq/core/types";
 import assert from "node:assert/strict";
 import { type ClientFixture, URN, withClient } from "../fixtures/client.ts";
 
@@ -18,7 +19,7 @@ export interface FlowFixture extends ClientFixture {
 
 /** Runs a test. At its end no timer may be left. */
 export async function withFlow(
-  options: BabelQueueOptions,
+  options: BabelQueueOptions & { readonly transport?: MemoryTransport },
   work: (fixture: FlowFixture) => Promise<void>,
 ): Promise<void> {
   const runs: Promise<void>[] = [];

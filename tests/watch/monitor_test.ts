@@ -164,3 +164,17 @@ test("promtool accepts the metrics, and the alerts of the guide", async () => {
     assert.ok(metrics.includes(`# TYPE ${name} `), name);
   }
 }, { ignore });
+
+test("a paused queue stays ready, and shows in the metrics with its reason", () =>
+  withClient({}, async ({ bq, clock }) => {
+    const fetch = monitor(bq);
+    const running = bq.run();
+    const paused = async () => (await ask(fetch, "/metrics"))[1].match(/^bq_paused.*/gm);
+    await clock.advance(0);
+    assert.equal(await paused(), null);
+    bq.pause();
+    assert.deepEqual(await paused(), ['bq_paused{queue="shop",reason="manual"} 1']);
+    assert.deepEqual(await ask(fetch, "/ready"), [200, "ok\n"]);
+    await ended(bq.stop(), clock);
+    await running;
+  }));

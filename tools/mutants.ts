@@ -7,8 +7,9 @@
  * @module
  */
 
-import { type Mutant, MUTANTS } from "../tests/simulation/mutants.ts";
-import { withFault } from "../tests/simulation/with_fault.ts";
+import { FLOW_MUTANTS } from "../tests/simulation/flow/mutants.ts";
+import { MUTANTS } from "../tests/simulation/mutants.ts";
+import { type Mutant, withFault } from "../tests/simulation/with_fault.ts";
 import { deno, root } from "./shell.ts";
 
 /** The files that the simulation needs. */
@@ -78,6 +79,7 @@ async function search(
   const original = await Deno.readTextFile(path);
   await Deno.writeTextFile(path, withFault(mutant, original));
   const sim = ["run", "--no-check", "--allow-env=BQ_*", `${copy}/tools/sim.ts`];
+  if (FLOW_MUTANTS.includes(mutant)) sim.push("--flow");
   const { code, output } = await deno([...sim, "--seeds", `${seeds}`], {
     cwd: copy,
     timeoutMs: SEARCH_TIMEOUT_MS,

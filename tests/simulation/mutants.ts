@@ -4,17 +4,8 @@
  * @module
  */
 
-/** A known fault: an edit of one symbol of the runtime. */
-export interface Mutant {
-  /** What the runtime does wrong with this fault. */
-  readonly name: string;
-  readonly file: string;
-  /** The function, the constant or the member of a class that is edited: `DeliveryManager.#finish`. */
-  readonly symbol: string;
-  /** The code that is replaced. Its tokens stand exactly once in the symbol. */
-  readonly text: string;
-  readonly instead: string;
-}
+import { FLOW_MUTANTS } from "./flow/mutants.ts";
+import type { Mutant } from "./with_fault.ts";
 
 const backlog = "runtime/backlog.ts";
 const intake = "runtime/intake.ts";
@@ -389,4 +380,5 @@ export const MUTANTS: readonly Mutant[] = [
     text: `sent && codeOf(error) === "publish_uncertain"`,
     instead: `false`,
   },
+  ...FLOW_MUTANTS,
 ];

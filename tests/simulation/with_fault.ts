@@ -5,7 +5,17 @@
  * @module
  */
 
-import type { Mutant } from "./mutants.ts";
+/** A known fault: an edit of one symbol of the runtime. */
+export interface Mutant {
+  /** What the runtime does wrong with this fault. */
+  readonly name: string;
+  readonly file: string;
+  /** The function, the constant or the member of a class that is edited: `DeliveryManager.#finish`. */
+  readonly symbol: string;
+  /** The code that is replaced. Its tokens stand exactly once in the symbol. */
+  readonly text: string;
+  readonly instead: string;
+}
 
 interface Token {
   readonly text: string;

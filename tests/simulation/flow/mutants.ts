@@ -1,0 +1,137 @@
+/**
+ * The known faults in the control of the flow. The `flow` histories have to find them.
+ *
+ * @module
+ */
+
+import type { Mutant } from "../with_fault.ts";
+
+/** Each takes away one thing that a pause, a breaker, a limit, a key or a batch is careful about. */
+export const FLOW_MUTANTS: readonly Mutant[] = [
+  {
+    name: "starts a handler while it is paused",
+    file: "runtime/flow/gate.ts",
+    symbol: "Gate.mayStart",
+    text: `this.paused === undefined`,
+    instead: `!this.probing`,
+  },
+  {
+    name: "keeps what waits during a pause",
+    file: "runtime/worker.ts",
+    symbol: "Worker.#steer",
+    text: `this.#manager.pause();`,
+    instead: `;`,
+  },
+  {
+    name: "leaves a subscription that has to stay at a pause",
+    file: "runtime/worker.ts",
+    symbol: "Worker.#steer",
+    text: `staysWhenPaused === true`,
+    instead: `staysWhenPaused === 0`,
+  },
+  {
+    name: "forgets the subscription that a pause has ended",
+    file: "runtime/worker.ts",
+    symbol: "Worker.#steer",
+    text: `this.#intakes.set(intake, this.#close(intake, PAUSE_CLOSE_TIMEOUT_MS));`,
+    instead: `this.#intakes.delete(intake);`,
+  },
+  {
+    name: "settles on the subscription of another delivery",
+    file: "runtime/settler.ts",
+    symbol: "Settler.send",
+    text: `active.subscription === first`,
+    instead: `true`,
+  },
+  {
+    name: "ignores a Retry-After",
+    file: "runtime/flow/gate.ts",
+    symbol: "Gate.obeys",
+    text: `pausesQueue !== true`,
+    instead: `true`,
+  },
+  {
+    name: "never opens its circuit",
+    file: "runtime/flow/breaker.ts",
+    symbol: "Breaker.failed",
+    text: `this.#record(true)`,
+    instead: `this.#record(false)`,
+  },
+  {
+    name: "starts a whole batch as a probe",
+    file: "runtime/backlog.ts",
+    symbol: "Backlog.#allowed",
+    text: `probing ? 1`,
+    instead: `probing ? 9`,
+  },
+  {
+    name: "lets a failed probe use an attempt",
+    file: "runtime/flow/gate.ts",
+    symbol: "Gate.judge",
+    text: `if (wasOpen) {`,
+    instead: `if (false) {`,
+  },
+  {
+    name: "does not wake up when its gate opens",
+    file: "runtime/worker.ts",
+    symbol: "Worker.#pump",
+    text: `!this.#gate.idle`,
+    instead: `false`,
+  },
+  {
+    name: "does not count a start in its rate limit",
+    file: "runtime/backlog.ts",
+    symbol: "Backlog.#start",
+    text: `limits?.count(run);`,
+    instead: ``,
+  },
+  {
+    name: "starts what the store has not granted",
+    file: "runtime/flow/rate_limits.ts",
+    symbol: "RateLimits.ask",
+    text: `group.slice(taken)`,
+    instead: `group.slice(taken + 1)`,
+  },
+  {
+    name: "runs one handler too many for a key",
+    file: "runtime/backlog.ts",
+    symbol: "Backlog.constructor",
+    text: `byKey.perKey`,
+    instead: `byKey.perKey + 1`,
+  },
+  {
+    name: "lets an item overtake a late one of its unit",
+    file: "runtime/batch_call.ts",
+    symbol: "BatchCall.#takeInOrder",
+    text: `late.some((other) => active.follows(other))`,
+    instead: `false`,
+  },
+  {
+    name: "lets an item overtake a held one of its unit",
+    file: "runtime/batch_call.ts",
+    symbol: "BatchCall.hold",
+    text: `this.#held.push([active, error]);`,
+    instead: ``,
+  },
+  {
+    name: "fills a batch beyond maxSize",
+    file: "runtime/backlog.ts",
+    symbol: "Backlog.#place",
+    text: `route.maxSize`,
+    instead: `route.maxSize + 1`,
+  },
+  {
+    name: "frees the slot of a batch with each of its items",
+    file: "runtime/delivery_manager.ts",
+    symbol: "DeliveryManager.#endWork",
+    text: `?? true`,
+    instead: `|| true`,
+  },
+  {
+    name: "acknowledges an item that its handler has failed",
+    file: "runtime/batch_call.ts",
+    symbol: "BatchCall.#call",
+    text: `errors.set(arrival, error); const why`,
+    instead: `0; const why`,
+  },
+];

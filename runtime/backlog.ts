@@ -151,7 +151,8 @@ export class Backlog {
   #start(members: readonly ActiveDelivery[], batch: Batch | undefined): void {
     const { limits } = this.#gate;
     let run: readonly ActiveDelivery[] = this.#allowed(members);
-    if (limits !== undefined) run = limits.fit(run, this.#refuse);
+    // A refusal may emit an event, and its listener may pause.
+    if (limits !== undefined) run = this.#allowed(limits.fit(run, this.#refuse));
     // A member waits when the one in front of it was refused.
     run = run.filter((active) => {
       if (!active.waits) return false;
@@ -195,6 +196,7 @@ export class Backlog {
     this.remove(active);
     const error = new DeferError(delayMs, "its turn under a limit has not come");
     this.#owner.conclude(active, { kind: "deferred", error });
+    this.#owner.wake();
   }
 
   #enter(active: ActiveDelivery): void {

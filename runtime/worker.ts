@@ -195,12 +195,13 @@ export class Worker implements DeliveryManagerOwner {
     gate.refresh();
     if (this.#hasWaitedEnough()) this.#stopReceiving(false);
     const stays = this.#env.transport.policy.staysWhenPaused === true;
-    if (this.#intake && !stays && (gate.closed || this.#intake.forProbe !== gate.probing)) {
+    const givesBack = this.#givesBack;
+    if (this.#intake && !stays && (givesBack || this.#intake.forProbe !== gate.probing)) {
       const intake = this.#intake;
       this.#intake = undefined;
       intake.stop();
     }
-    if (gate.closed) this.#manager.pause();
+    if (givesBack) this.#manager.pause();
     let mayBegin = !this.#stopping && !gate.closed && this.#intake === undefined;
     for (const [intake, closing] of this.#intakes) {
       if (intake === this.#intake) continue;
@@ -211,6 +212,15 @@ export class Worker implements DeliveryManagerOwner {
       this.#intakes.set(intake, this.#close(intake, PAUSE_CLOSE_TIMEOUT_MS));
     }
     if (mayBegin) this.#subscribing = this.#subscribe(gate.probing && !stays);
+  }
+
+  /** True when a pause sends messages back. Where the broker counts that, they wait here for a short `Retry-After`. */
+  get #givesBack(): boolean {
+    const gate = this.#gate;
+    if (gate.paused !== "retryAfter" || !this.#env.transport.policy.returnCounts) {
+      return gate.closed;
+    }
+    return gate.waitMs > this.#env.options.retry.maxLocalDelayMs;
   }
 
   /** True when a worker that must end with its queue should not wait for the gate any longer. */
@@ -340,7 +350,7 @@ export class Worker implements DeliveryManagerOwner {
       return;
     }
     if (!this.#gate.idle) this.#steer();
-    const paused = intake !== this.#intake || this.#gate.closed;
+    const paused = intake !== this.#intake || this.#givesBack;
     for (const delivery of deliveries) this.#manager.admit(delivery, subscription, paused);
     if (!paused) {
       this.#taken += deliveries.length;

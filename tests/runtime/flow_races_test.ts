@@ -96,6 +96,26 @@ test("where each return counts, a failed probe stays away beyond maxLocalDelayMs
   });
 });
 
+test("where each return counts, waiting messages stay for a short Retry-After and go back for a long one", async () => {
+  for (const [pauseMs, returns] of [[1_000, 1], [60_000, 3]] as const) {
+    const transport = new ScriptedTransport({}, { policy: { returnCounts: true } });
+    const concurrency = { perKey: 1, key: (): string => "one" };
+    await withClient({ transport, concurrency }, async ({ bq, clock }) => {
+      let calls = 0;
+      bq.handle(URN, async () => {
+        await clock.sleep(10);
+        if (++calls === 1) throw new RateLimitError(pauseMs);
+      });
+      for (let i = 0; i < 3; i++) transport.put("shop");
+      void bq.run();
+      await clock.advance(1_000);
+      assert.deepEqual([calls, transport.settlements.length], [1, returns]);
+      await clock.advance(100);
+      assert.equal(calls, 4 - returns);
+    });
+  }
+});
+
 test("consume() that has received its maximum gives up on a store that stays down", () =>
   withFlow({}, async ({ bq, clock, put }) => {
     let calls = 0;

@@ -8,7 +8,14 @@ import { systemClock } from "../../core/clock.ts";
 import { equal } from "./assert.ts";
 import { text, URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
-import { type Client, eventually, type Fixture, simulateWork, TIMEOUT_MS } from "./fixture.ts";
+import {
+  type Client,
+  eventually,
+  type Fixture,
+  reaches,
+  simulateWork,
+  TIMEOUT_MS,
+} from "./fixture.ts";
 import { settleOne } from "../settle_one.ts";
 
 /** Publishes that many messages, each with a key of its own, and gives their ids. */
@@ -32,18 +39,22 @@ function chance(id: string, attempt: number): number {
 async function collect(
   fixture: Fixture,
   queues: readonly string[],
-  enough: (count: number) => boolean,
+  count: number,
 ): Promise<string[]> {
   const ids: string[] = [];
   const readers = await Promise.all(queues.map((queue) => fixture.read(queue)));
-  await eventually("every message is somewhere", async () => {
+  await reaches("messages are found", count, async () => {
     for (const { subscription } of readers) {
-      for (const delivery of await subscription.receive(50, 50)) {
-        ids.push(JSON.parse(text(delivery.body)).meta.id);
-        await settleOne(subscription, delivery, { kind: "ack" });
+      // A broker that keeps an order gives only a few at a time.
+      for (let came; (came = await subscription.receive(50, 50)).length > 0;) {
+        for (const delivery of came) {
+          ids.push(JSON.parse(text(delivery.body)).meta.id);
+          await settleOne(subscription, delivery, { kind: "ack" });
+        }
+        if (ids.length >= count) return ids.length;
       }
     }
-    return enough(ids.length);
+    return ids.length;
   });
   for (const { subscription } of readers) await subscription.close();
   return ids;
@@ -69,7 +80,7 @@ export const concurrencyTests: readonly SuiteTest[] = [
       const count = 8 * concurrency;
       await publish(client, count);
       const work = fixture.work(client, { concurrency });
-      await client.seen.waitFor(() => client.seen.of("handled").length === count);
+      await reaches("messages are handled", count, () => client.seen.of("handled").length);
       await work.stop();
       equal(most, concurrency, "the most handlers at a time");
     },
@@ -93,7 +104,7 @@ export const concurrencyTests: readonly SuiteTest[] = [
         () => workers.every(({ bq }) => bq.health().queues[0]?.lastPollAtMs != null),
       );
       const ids = await publish(fixture.client(), count);
-      await eventually("every message is handled", () => handled.length >= count);
+      await reaches("messages are handled", count, () => handled.length);
       for (const run of runs) await run.stop();
       equal(handled.map(([, id]) => id).sort(), ids.sort(), "what was handled");
       await fixture.expectEmpty();
@@ -117,10 +128,10 @@ export const concurrencyTests: readonly SuiteTest[] = [
       const ended = (): number =>
         client.seen.of("handled").length + client.seen.of("deadLettered").length;
       // It is stopped on the way, so that some are left, and some are active when it stops.
-      await eventually("half of them have ended", () => ended() >= count / 2);
+      await reaches("messages have ended", count / 2, ended);
       await work.stop();
       const queues = [fixture.queue, fixture.deadLetterQueue];
-      const elsewhere = await collect(fixture, queues, (found) => handled.length + found >= count);
+      const elsewhere = await collect(fixture, queues, count - handled.length);
       equal([...handled, ...elsewhere].sort(), ids.sort(), "handled, dead-lettered and left");
       for (const queue of queues) await fixture.expectEmpty(queue);
     },

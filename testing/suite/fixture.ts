@@ -155,11 +155,13 @@ export class Fixture {
     this.#closing.push(() => subscription.close(), () => receiving.abort());
     const take = async (count: number): Promise<Delivery[]> => {
       const taken: Delivery[] = [];
-      const endMs = systemClock.elapsed() + TIMEOUT_MS;
+      let endMs = systemClock.elapsed() + TIMEOUT_MS;
       while (taken.length < count) {
-        taken.push(...await subscription.receive(count - taken.length, 500));
+        const came = await subscription.receive(count - taken.length, 500);
+        taken.push(...came);
+        if (came.length > 0) endMs = systemClock.elapsed() + TIMEOUT_MS;
         check(
-          taken.length >= count || systemClock.elapsed() < endMs,
+          systemClock.elapsed() < endMs,
           `${count} messages come from '${queue}' within ${TIMEOUT_MS} ms; ${taken.length} came`,
         );
       }
@@ -221,6 +223,19 @@ export async function eventually(
   for (let waitMs = 5; !await holds(); waitMs = Math.min(2 * waitMs, 200)) {
     check(systemClock.elapsed() < endMs, `${expectation} within ${timeoutMs} ms`);
     await systemClock.sleep(waitMs);
+  }
+}
+
+/** Waits until a count has risen to `wanted`. It fails only when the count stands still, so a slow machine passes. */
+export async function reaches(
+  what: string,
+  wanted: number,
+  count: () => number | Promise<number>,
+): Promise<void> {
+  for (let now = await count(); now < wanted;) {
+    const before = now;
+    const expectation = `more than ${before} of ${wanted} ${what}`;
+    await eventually(expectation, async () => (now = await count()) > before);
   }
 }
 

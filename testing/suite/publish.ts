@@ -10,7 +10,7 @@ import { settleOne } from "../settle_one.ts";
 import { check, equal, rejects } from "./assert.ts";
 import { bytes, envelope, text, URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
-import { eventually, type Fixture } from "./fixture.ts";
+import { type Fixture, reaches } from "./fixture.ts";
 
 function refused(error: Error, code: string, what: string): void {
   check(error instanceof BabelQueueError, `${what} is refused with a BabelQueueError`);
@@ -28,7 +28,7 @@ async function order(fixture: Fixture, count: number, key?: string): Promise<num
   await client.bq.publishMany(many.slice(0, count / 2));
   for (const { data } of many.slice(count / 2)) await client.bq.publish(URN, data, options);
   const work = fixture.work(client);
-  await eventually(`${count} messages are handled`, () => came.length >= count);
+  await reaches("messages are handled", count, () => came.length);
   await work.stop();
   return came;
 }

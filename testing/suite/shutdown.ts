@@ -13,6 +13,7 @@ import {
   type Client,
   eventually,
   type Fixture,
+  reaches,
   simulateWork,
   TIMEOUT_MS,
   within,
@@ -157,7 +158,7 @@ export const shutdownTests: readonly SuiteTest[] = [
       await first.bq.close();
       const second = worker();
       const working = fixture.work(second, { concurrency: fixture.features.concurrency });
-      await eventually("all are handled", () => handled.length >= count);
+      await reaches("messages are handled", count, () => handled.length);
       await working.stop();
       equal(handled.sort(), ids.sort(), "what was handled");
       await fixture.expectEmpty();

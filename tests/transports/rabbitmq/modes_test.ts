@@ -14,14 +14,7 @@ const broker = brokerOfFile(ignore, () => startRabbitmq());
 const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 const features = quickFeatures();
 
-testTransport(run, "rabbitmq, get", () => rabbitmqHarness(broker(), { receive: "get" }), {
-  ...features,
-  skip: {
-    ...features.skip,
-    "of 500 messages with failing handlers none is lost and none ends twice":
-      "looks in two queues in turn, one message a look; tests/transports/rabbitmq/lossless_test.ts has it",
-  },
-});
+testTransport(run, "rabbitmq, get", () => rabbitmqHarness(broker(), { receive: "get" }), features);
 
 testTransport(
   run,

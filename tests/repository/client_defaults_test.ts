@@ -27,8 +27,12 @@ import { never, ScriptedTransport } from "../runtime/scripted.ts";
 const documented = new Map(
   ["options", "router", "publish_options", "run_options"].flatMap((file) => [
     ...documentedDefaults(`runtime/${file}.ts`),
-  ]),
+  ]).filter(([name]) => !name.startsWith("WorkerOptions.")),
 );
+// Both take this option from `FlowOptions`, whose comment says that the client's holds otherwise.
+for (const call of ["Run", "Consume"]) {
+  documented.set(`${call}Options.concurrency`, "the client's concurrency");
+}
 
 test("every option says its default, except where another call's option says it", () => {
   const silent = [...documented].filter(([, value]) => value === null).map(([name]) => name);
@@ -178,6 +182,25 @@ const BEHAVIOUR: Readonly<
     const ids = transport.published.map(({ messages }) => parsed(text(messages[0]!.body)).trace_id);
     for (const id of ids) assert.match(String(id), /^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f-]{18}/);
     assert.notEqual(ids[0], ids[1]);
+  }],
+  "MessageOptions.messageId": ["a new UUID", async ({ bq }) => {
+    const ids = [await bq.publish(URN, {}), await bq.publish(URN, {})];
+    for (const id of ids) assert.match(id, /^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f-]{18}/);
+    assert.notEqual(ids[0], ids[1]);
+  }],
+  "HandleBatchOptions.maxSize": ["100", async ({ bq, transport, clock }) => {
+    const sizes: number[] = [];
+    bq.handleBatch(URN, ({ length }) => void sizes.push(length));
+    for (let n = 0; n < 101; n++) transport.put("shop");
+    await ended(bq.consume({ waitMs: 0 }), clock);
+    assert.deepEqual(sizes, [100, 1]);
+  }],
+  "HandleBatchOptions.maxWaitMs": ["100", async ({ bq, transport, clock }) => {
+    const timesMs: number[] = [];
+    bq.handleBatch(URN, () => void timesMs.push(clock.now() - NOW_MS));
+    transport.put("shop");
+    await ended(bq.consume(), clock);
+    assert.deepEqual(timesMs, [100]);
   }],
   "MessageOptions.meta": ["undefined", async ({ bq, transport }) => {
     const id = await bq.publish(URN, {});

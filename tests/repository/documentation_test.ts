@@ -6,7 +6,7 @@
 
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
-import { BabelQueueError } from "../../core/errors.ts";
+import { BabelQueueError, RateLimitError } from "../../core/errors.ts";
 import { DEFAULTS } from "../../runtime/options.ts";
 import { filesIn } from "../../tools/files.ts";
 import { test } from "../fixtures/harness.ts";
@@ -144,7 +144,9 @@ test("docs/errors.md has every exported class of errors in the row of its code",
     path,
   ) => read(path)).join("");
   const codeOf = (name: string) =>
-    new RegExp(`class ${name} [^]*?super\\(\\s*"(\\w+)"`).exec(sources)?.[1];
+    name === "RateLimitError"
+      ? new RateLimitError().code
+      : new RegExp(`class ${name} [^]*?super\\(\\s*"(\\w+)"`).exec(sources)?.[1];
   const listed = rowsOf(read("docs/errors.md")).flatMap(([code, names = ""]) =>
     names.match(/\w+/g)!.filter((name) => name !== "BabelQueueError").map((name) =>
       `${name} ${code}`

@@ -5,7 +5,7 @@
  */
 
 import assert from "node:assert/strict";
-import { context, SpanKind, trace } from "@opentelemetry/api";
+import { context, SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
 import {
   AggregationTemporality,
   InMemoryMetricExporter,
@@ -374,4 +374,18 @@ test("an observer does not silence the console, and what it throws stops nothing
 
 test("otel() refuses another relation", () => {
   assert.throws(() => otel({ relation: "child" as "parent" }), { code: "invalid_option" });
+});
+
+test("each item of a batch has a span in its own trace, and only a failed one has an error", async () => {
+  await traced(async ({ bq, spans }) => {
+    bq.handleBatch(URN, ([first]) => first!.fail(new Error("no")), { maxAttempts: 1 });
+    for (const n of [0, 1]) await bq.publish(URN, { n });
+    await bq.consume({ waitMs: 0 });
+    const of = (verb: string) => spans().filter(({ name }) => name === `${verb} ${URN}`);
+    const failed = of("publish").map((sent) =>
+      of("process").filter((one) => one.spanContext().traceId === sent.spanContext().traceId)
+        .map(({ status }) => status.code === SpanStatusCode.ERROR)
+    );
+    assert.deepEqual(failed, [[true], [false]]);
+  });
 });

@@ -30,7 +30,9 @@ test("a kafkajs that is built in another way publishes, and a warning names the 
   const outcomes = await transport.publish("shop", [{ body: new Uint8Array() }]);
   await transport.close();
   assert.deepEqual([outcomes, transport.peek], [[{ status: "confirmed" }], undefined]);
-  assert.match(JSON.stringify(events[0]), /"setting".*not built as kafkajs 2\.2\.4/);
+  const [warning] = events;
+  assert.ok(warning?.type === "warning" && warning.code === "setting");
+  assert.match(warning.message, /not built as kafkajs 2\.2\.4/);
 });
 
 test("a @platformatic/kafka that is built in another way is refused, with the supported version", async () => {

@@ -6,7 +6,8 @@
 
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
-import { BabelQueueError, RateLimitError } from "../../core/errors.ts";
+import { BabelQueueError } from "../../core/errors.ts";
+import { RateLimitError } from "../../runtime/mod.ts";
 import { DEFAULTS } from "../../runtime/options.ts";
 import { filesIn } from "../../tools/files.ts";
 import { test } from "../fixtures/harness.ts";

@@ -158,7 +158,9 @@ test("an unknown option is refused with the names that there are", async () => {
   );
   await assert.rejects(
     bq.consume(loose({ max: 1 })),
-    unknown(/'max': the options here are queue, maxMessages, waitMs, concurrency, signal$/),
+    unknown(
+      /'max': the options here are queue, maxMessages, waitMs, concurrency, rateLimit, circuitBreaker, signal$/,
+    ),
   );
   await assert.rejects(bq.publish(URN, {}, loose({ delay: 1 })), unknown(/'delay': the options/));
   await assert.rejects(

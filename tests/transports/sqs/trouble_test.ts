@@ -91,7 +91,8 @@ for (const by of ["sqs()", "sqsFetch()"]) {
     proxy.next("ListQueues", () => Response.json({}, { headers: { connection: "close" } }));
     const deadline = new AbortController();
     // The transport draws the jitter when its back-off begins.
-    const random = (): number => (setTimeout(() => deadline.abort()), 0);
+    let timer: unknown;
+    const random = (): number => (timer ??= setTimeout(() => deadline.abort()), 0);
     const transport = await fixture.opened(make(fixture, { options }), { random });
     await tcp.close();
     const [outcome] = await transport.publish(fixture.queue, [{ body: bytes(B0) }], deadline);

@@ -9,6 +9,7 @@ import { readFileSync } from "node:fs";
 import { systemClock } from "@bq/core/codec";
 import { environment, IS_SHORT_RUN, test } from "../fixtures/harness.ts";
 import { FAULTS, FLOW_FAULTS } from "./faults.ts";
+import { FLOW_MUTANTS } from "./flow/mutants.ts";
 import { simulate } from "./history.ts";
 import { MUTANTS } from "./mutants.ts";
 import { expectGreen, report } from "./report.ts";
@@ -17,7 +18,7 @@ import { tokensOfSymbol, withFault } from "./with_fault.ts";
 const SEEDS = Number(environment("BQ_SIM_SEEDS") ?? (IS_SHORT_RUN ? 1_000 : 10_000));
 const SEEDS_A_TEST = 1_000;
 
-// A history with flow control is about three times as long.
+// A flow history takes longer, so there are fewer of them.
 for (const [kind, seeds] of [["plain", SEEDS], ["flow", Math.ceil(SEEDS * 0.3)]] as const) {
   for (let first = 1; first <= seeds; first += SEEDS_A_TEST) {
     const last = Math.min(seeds, first + SEEDS_A_TEST - 1);
@@ -141,7 +142,8 @@ test("docs/mutants.md lists every known fault and its symbol, found within the s
     rows.map(([, name, symbol]) => [name, symbol]),
     MUTANTS.map(({ name, symbol }) => [name, symbol]),
   );
-  assert.deepEqual(rows.filter(([, , , seeds]) => !(Number(seeds) <= 10_000)), []);
+  const most = (at: number): number => FLOW_MUTANTS.includes(MUTANTS[at]!) ? 3_000 : 10_000;
+  assert.deepEqual(rows.filter(([, , , seeds], at) => !(Number(seeds) <= most(at))), []);
 });
 
 const SETTLEMENTS = [

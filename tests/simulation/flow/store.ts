@@ -4,8 +4,11 @@
  * @module
  */
 
-import type { RateLimitGrant, RateLimitRequest } from "../../../runtime/flow/store.ts";
-import type { RateLimitStore } from "../../../runtime/flow/store.ts";
+import type {
+  RateLimitGrant,
+  RateLimitRequest,
+  RateLimitStore,
+} from "../../../runtime/flow/store.ts";
 import type { Host, SimulatedBroker } from "../simulated_broker.ts";
 import { keyOf } from "./plan.ts";
 

@@ -17,6 +17,9 @@ import { programError } from "./program_errors.ts";
 /** Maximum wait for one attempt to open, in milliseconds. */
 const OPEN_TIMEOUT_MS = 30_000;
 
+/** With less time left a close waits for no open, in milliseconds: a late timer would outlast the close. */
+const MIN_TIME_TO_WAIT_MS = 100;
+
 /** Time-out of `connect`, in milliseconds. */
 const CONNECT_TIMEOUT_MS = 30_000;
 
@@ -143,7 +146,7 @@ export class Connection {
     for (const wait of this.#waits) wait.abort();
     this.yieldAfterFailure.close();
     // An open that is under way still owns a half-made connection: it ends first.
-    if (this.#unanswered.size > 0 && leftMs > 0) {
+    if (this.#unanswered.size > 0 && leftMs >= MIN_TIME_TO_WAIT_MS) {
       await sleep(this.#clock, leftMs / 2, Promise.allSettled(this.#unanswered));
     }
     this.#up = false;

@@ -55,7 +55,7 @@ export function atRest(process: Process): void {
     if (health.state === "stopping") delaysNothing(process, health);
     knowsWhatItHas(process, health);
     const last = process.flow && subscriptionsOf(process, health.queue).at(-1);
-    if (last && health.state !== "stopping") checkRest(process, last, health.state);
+    if (last && health.state !== "stopping") checkRest(process, last, health);
   }
 }
 

@@ -110,7 +110,9 @@ export class SimTransport implements Transport {
       subscription.owed = true;
       return subscription;
     }, (error) => {
-      if (error instanceof ConnectionError && error.fatal) this.#host.fatal(step, pushed);
+      // After a pause nobody waits for this answer, and the next subscribe meets the error again.
+      const counts = !this.#host.flow || !options.receiving.aborted;
+      if (counts && error instanceof ConnectionError && error.fatal) this.#host.fatal(step, pushed);
       throw error;
     });
   }

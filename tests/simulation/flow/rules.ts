@@ -4,6 +4,7 @@
  * @module
  */
 
+import type { QueueHealth } from "../../../runtime/health.ts";
 import type { Delivered } from "../delivered.ts";
 import type { Process } from "../process.ts";
 import type { SimSubscription } from "../subscription.ts";
@@ -94,7 +95,11 @@ export function checkReceive(process: Process, subscription: SimSubscription, as
 }
 
 /** Checks a worker that does not stop, when only timers are pending. */
-export function checkRest(process: Process, subscription: SimSubscription, state: string): void {
+export function checkRest(
+  process: Process,
+  subscription: SimSubscription,
+  { state, delayedLocally }: QueueHealth,
+): void {
   const { concurrency, transport: { rules }, simulated: { plan, time, faults } } = process;
   const { cumulative, limits, batches } = plan.flow!;
   const active = activeOf(subscription);
@@ -104,7 +109,10 @@ export function checkRest(process: Process, subscription: SimSubscription, state
     if (!plan.policy.staysWhenPaused && !subscription.options.receiving.aborted) {
       rules.broken("a pause ends the subscription", subscription.queue);
     }
-    if (!cumulative && waiting.length > 0) rules.broken("a pause returns what waits", `${waiting}`);
+    // What a limit has deferred may still be in its local delay.
+    if (!cumulative && waiting.length > delayedLocally) {
+      rules.broken("a pause returns what waits", `${waiting}`);
+    }
   }
   // Limits and late timers are further reasons to wait.
   if (state !== "working" || limits.length > 0 || faults.knows("handler blocks")) return;

@@ -106,13 +106,18 @@ export class RateLimits {
     const refused = new Set<ActiveDelivery>();
     for (const counter of this.#shared) {
       const { limit, store } = counter;
-      await Promise.all([...byName(counter, deliveries, refused)].map(async ([name, group]) => {
-        const { taken, waitMs } = await store.take(name, group.length);
-        for (const active of group.slice(taken)) {
+      const groups = [...byName(counter, deliveries, refused)];
+      const grants = await Promise.all(
+        groups.map(([name, { length }]) => store.take(name, length)),
+      );
+      for (const [at, [name, group]] of groups.entries()) {
+        const { taken, waitMs } = grants[at]!;
+        // A grant that has waited for the time-out of another key's request belongs to an earlier span.
+        for (const active of group.slice(store.failure ? 0 : taken)) {
           refused.add(active);
           refuse(active, { limit, name, waitMs });
         }
-      }));
+      }
     }
     return deliveries.filter((active) => !refused.has(active));
   }

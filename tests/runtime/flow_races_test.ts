@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { B0, ended, gate, URN, withClient } from "../fixtures/client.ts";
 import { test } from "../fixtures/harness.ts";
 import { withFlow } from "./flow_fixture.ts";
-import { ScriptedTransport } from "./scripted.ts";
+import { never, ScriptedTransport } from "./scripted.ts";
 
 const grant = { taken: 100, left: 100, waitMs: 0 };
 
@@ -161,6 +161,23 @@ test("pushed work counts in the limits of a run on its queue", () =>
     await put(1);
     await clock.advance(0);
     assert.equal(calls, 1);
+  }));
+
+test("a grant is not used after it has waited for a request that hangs", () =>
+  withFlow({}, async ({ bq, clock, put, start }) => {
+    let [hangs, calls] = [true, 0];
+    const take = (name: string) =>
+      hangs && name.endsWith("/b") ? never<never>() : Promise.resolve(grant);
+    bq.handleBatch(URN, (items) => void (calls += items.length), { maxSize: 2 });
+    await put("ab");
+    await start({
+      rateLimit: { max: 1, perMs: 100, key: ({ data }) => data.tenant, store: { take } },
+    });
+    hangs = false;
+    await clock.advance(5_000);
+    assert.equal(calls, 0);
+    await clock.advance(5_000);
+    assert.equal(calls, 2);
   }));
 
 test("a batch that meets a 429 tells the store of the pause once", () =>

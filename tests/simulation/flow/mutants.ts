@@ -89,8 +89,8 @@ export const FLOW_MUTANTS: readonly Mutant[] = [
     name: "starts what the store has not granted",
     file: "runtime/flow/rate_limits.ts",
     symbol: "RateLimits.ask",
-    text: `group.slice(taken)`,
-    instead: `group.slice(taken + 1)`,
+    text: `0 : taken`,
+    instead: `0 : taken + 1`,
   },
   {
     name: "runs one handler too many for a key",
@@ -131,7 +131,7 @@ export const FLOW_MUTANTS: readonly Mutant[] = [
     name: "acknowledges an item that its handler has failed",
     file: "runtime/batch_call.ts",
     symbol: "BatchCall.#call",
-    text: `errors.set(arrival, error); const why`,
-    instead: `0; const why`,
+    text: `void errors.set`,
+    instead: `void errors.get`,
   },
 ];

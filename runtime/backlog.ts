@@ -84,8 +84,9 @@ export class Backlog {
 
   /** Adds a delivery that has arrived. */
   add(active: ActiveDelivery): void {
-    for (const units of this.#units) units.enter(active);
     this.#enter(active);
+    if (hasNoUnit(active) && active.batchRoute === undefined) return void this.#ready.push(active);
+    for (const units of this.#units) units.enter(active);
     this.#place(active, this.#ready);
   }
 
@@ -105,6 +106,7 @@ export class Backlog {
   /** Forgets a delivery that is gone, so that the next ones of its units may run. */
   leave(active: ActiveDelivery): void {
     this.remove(active);
+    if (hasNoUnit(active)) return;
     for (const units of this.#units) {
       const next = units.leave(active);
       if (next?.state !== "queued" || !next.waits) continue;
@@ -181,8 +183,7 @@ export class Backlog {
     if (!active.waits) return;
     this.#detach(active);
     // On the broker it would lose its place in its unit.
-    const isOrdered = active.key !== undefined || active.delivery.orderingUnit !== undefined ||
-      this.#env.transport.policy.retryDelay.kind === "tiers";
+    const isOrdered = !hasNoUnit(active) || this.#env.transport.policy.retryDelay.kind === "tiers";
     const isFull = this.aside >= this.lookAhead;
     const delayMs = isOrdered ? undefined : this.#parking.delayOf(active, refusal, isFull);
     if (delayMs !== undefined) return this.#defer(active, delayMs);
@@ -299,6 +300,10 @@ export class Backlog {
     }
     return true;
   }
+}
+
+function hasNoUnit({ key, delivery }: ActiveDelivery): boolean {
+  return key === undefined && delivery.orderingUnit === undefined;
 }
 
 function drop<T>(list: T[], item: T): void {

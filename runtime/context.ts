@@ -8,6 +8,7 @@ import type { Envelope, JsonObject } from "../core/envelope.ts";
 import { bypassExternalEffects, isReplay, recordHeaders } from "../core/headers.ts";
 import type { BodyLimits } from "../core/limits.ts";
 import type { BabelQueueEvent } from "./events.ts";
+import { keyOfDelivery } from "./flow/keys.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions } from "./publish_options.ts";
 import type { Delivery } from "../transports/kit/transport.ts";
@@ -71,8 +72,8 @@ export interface ContextParts {
   readonly queue: string;
   /** The delivery as the transport gave it. */
   readonly delivery: Delivery;
-  /** Returns the key; called on each use. */
-  readonly key: () => HandlerContext["key"];
+  /** Has the key, where a function of the user has taken it. */
+  readonly taken: { readonly key: string | undefined } | undefined;
   readonly messageId: string;
   readonly traceId: string;
   readonly traceIdIsNew: boolean;
@@ -132,7 +133,8 @@ export class MessageContext implements HandlerContext {
     return Object.freeze(this.#parts.headers);
   }
   get key(): HandlerContext["key"] {
-    return this.#parts.key();
+    const { taken, delivery } = this.#parts;
+    return taken ? taken.key : keyOfDelivery(delivery);
   }
   get replay(): boolean {
     return isReplay(this.#parts.headers);

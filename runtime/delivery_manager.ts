@@ -130,7 +130,8 @@ export class DeliveryManager {
   /** Number of messages that the worker may receive now. */
   get free(): number {
     if (this.#settler.full) return 0;
-    const [capacity, { aside, lookAhead }] = [this.#capacity, this.#backlog];
+    const capacity = this.#capacity;
+    const { aside, lookAhead } = this.#backlog;
     const ahead = aside && Math.min(aside, Math.max(lookAhead, this.#source.lookAhead ?? 0));
     // Each active delivery ends in a settle, so both limits count what is not settled yet.
     const maxSettling = capacity + (this.#env.options.prefetch ?? capacity);
@@ -289,16 +290,19 @@ export class DeliveryManager {
 
   /** Gives a handler slot to one delivery, or to the deliveries of a batch. */
   #startRun(run: ActiveDelivery | readonly ActiveDelivery[], batch: BatchRoute | undefined): void {
-    const members = run instanceof ActiveDelivery ? [run] : run;
-    const call = batch && new BatchCall(batch, members, this.#env.deadlines);
     this.#busySlots++;
-    for (const active of members) {
-      active.state = "working";
-      active.call = call;
-      this.#working++;
-      this.#gate.started(active);
-    }
-    for (const active of members) if (active.state === "working") this.#start(active);
+    if (run instanceof ActiveDelivery) return this.#start(this.#beginWork(run));
+    const call = new BatchCall(batch!, run, this.#env.deadlines);
+    for (const active of run) this.#beginWork(active).call = call;
+    for (const active of run) if (active.state === "working") this.#start(active);
+  }
+
+  #beginWork(active: ActiveDelivery): ActiveDelivery {
+    active.state = "working";
+    active.call = undefined;
+    this.#working++;
+    this.#gate.started(active);
+    return active;
   }
 
   #start(active: ActiveDelivery): void {

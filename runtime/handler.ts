@@ -7,7 +7,6 @@
 import type { ActiveDelivery } from "./active_delivery.ts";
 import { type ContextParts, type Handler, MessageContext } from "./context.ts";
 import { type Dispatch, envelopeFor } from "./examine.ts";
-import { keyOfDelivery } from "./flow/keys.ts";
 import type { ClientInternals } from "./internals.ts";
 import { validate } from "./message.ts";
 import { activeOf, type Middleware, type PayloadCheck, type Plugin, runLayers } from "./plugin.ts";
@@ -81,7 +80,7 @@ export function runHandler(
     urn: message.urn,
     queue: active.delivery.queue,
     delivery: active.delivery,
-    key: () => active.keyIsTaken ? active.key : keyOfDelivery(active.delivery),
+    taken: active.keyIsTaken ? active : undefined,
     messageId: message.messageId,
     traceId: message.traceId,
     traceIdIsNew: body.missing.includes("trace_id"),

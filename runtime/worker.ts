@@ -246,7 +246,7 @@ export class Worker implements DeliveryManagerOwner {
       queue,
       clock,
       deadlines: this.#deadlines,
-      received: (...answer) => this.#take(...answer),
+      received: (from, deliveries) => this.#take(from, deliveries),
       answered: () => this.#pump(),
       failed: (...failure) => void this.#backOff(...failure).then(() => this.#pump()),
     }, forProbe);

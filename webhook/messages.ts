@@ -179,21 +179,35 @@ export async function receivePushed(
   // A message that the worker does not settle stays with the sender.
   const results: PushResult[] = checked.map(() => RETRY_NOW);
   if (checked.length === 0) return results;
+  const { timeoutMs = Infinity } = given;
+  const { clock } = bq.internals;
+  // The rest of the time is for dead-letter records that are being written.
+  const restMs = Math.min(timeoutMs / 10, 1_000);
+  const endMs = clock.elapsed() + timeoutMs - restMs;
   const force = new AbortController();
+  // Handlers that never wait for I/O let no timer fire, so each settle looks at the clock too.
+  const endIfLate = (): void => {
+    if (clock.elapsed() >= endMs) force.abort();
+  };
   const working = bq.internals.consumeFrom({
     policy: pushPolicy(bq.transport.policy),
     subscribe: (queue, { lost }) => {
       const deliveries = checked.map((message) => toDelivery(queue, message, given));
-      return Promise.resolve(listSubscription(bq, deliveries, lost, results, rejected));
+      const list = listSubscription(bq, deliveries, lost, results, rejected);
+      return Promise.resolve({
+        ...list,
+        settle(...batch) {
+          const settled = list.settle(...batch);
+          endIfLate();
+          return settled;
+        },
+      });
     },
   }, { ...given, maxMessages: checked.length, forceSignal: force.signal });
-  const { timeoutMs } = given;
-  if (timeoutMs === undefined) await working;
+  if (timeoutMs === Infinity) await working;
   else {
-    // The rest of the time is for dead-letter records that are being written.
-    const restMs = Math.min(timeoutMs / 10, 1_000);
-    if (!await sleep(bq.internals.clock, timeoutMs - restMs, working)) force.abort();
-    if (await sleep(bq.internals.clock, restMs, working)) await working;
+    if (!await sleep(clock, timeoutMs - restMs, working)) force.abort();
+    if (await sleep(clock, restMs, working)) await working;
   }
   return given.ordered === false ? [...results] : inOrder(checked, results);
 }

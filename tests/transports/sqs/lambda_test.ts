@@ -5,7 +5,7 @@
  */
 
 import assert from "node:assert/strict";
-import { RateLimitError, RetryAfterError } from "@bq/core";
+import { NonRetriableError, RateLimitError, RetryAfterError } from "@bq/core";
 import { type SqsBatchResponse, sqsLambda } from "@bq/sqs";
 import type { SQSHandler, SQSRecord } from "aws-lambda";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
@@ -118,6 +118,22 @@ test("unfinished work is reported before the function's time ends, and the next 
     assert.deepEqual([answer, signals.map(({ aborted }) => aborted)], ["23", [false, true]]);
     assert.equal(failures(await handler({ Records: [record(3)] }, context)), "");
   }));
+
+test("handlers that compute, and so let no timer fire, stop before the function's time ends", async () => {
+  for (const concurrency of [1, { max: 10, perKey: 1, key: () => "one tenant" }]) {
+    await withClient({ concurrency, deadLetter: true }, async ({ bq, clock }) => {
+      let spentMs = 0;
+      Object.assign(clock, { elapsed: () => spentMs });
+      bq.handle(URN, ({ n }) => {
+        spentMs += 600;
+        if (n === 4) throw new NonRetriableError("no");
+      });
+      const Records = [1, 2, 3, 4, 5, 6, 7].map((n) => record(n));
+      const answer = await sqsLambda(bq)({ Records }, { getRemainingTimeInMillis: () => 3_000 });
+      assert.deepEqual([failures(answer), spentMs], ["567", 2_400]);
+    });
+  }
+});
 
 test("a paused function reports its records without running them, and limits hold across invocations", () =>
   withClient({ rateLimit: { max: 2, perMs: 60_000 } }, async ({ bq, clock }) => {

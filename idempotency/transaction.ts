@@ -4,6 +4,7 @@
  * @module
  */
 
+import { BabelQueueError } from "../core/errors.ts";
 import type { JsonObject } from "../core/envelope.ts";
 import { deliveryOf, type Handler, type HandlerContext } from "../runtime/context.ts";
 import type { SqlTransaction } from "../sql/executor.ts";
@@ -59,6 +60,10 @@ export function withTransaction<Data = JsonObject, Client = unknown>(
   checkStore(store, [...CLAIMING, "complete"]);
   const resolved = resolveOptions(options);
   return async (data, ctx) => {
+    if (Array.isArray(data) && !("messageId" in ctx)) {
+      const why = "it marks one message; use 'handle', or the plug-in 'idempotent'";
+      throw new BabelQueueError("unsupported", `Cannot use 'withTransaction' for a batch: ${why}`);
+    }
     const work = (claim?: Claim): Promise<void> =>
       transact(store, ctx, claim, (tx) => handler(data, ctx, tx));
     const claim = claimOf(ctx, store);

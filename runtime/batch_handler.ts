@@ -18,7 +18,7 @@ export interface BatchItem<Data = JsonObject> {
    *
    * @throws {BabelQueueError} `closed` when the handler has ended already.
    */
-  fail(error: unknown): void;
+  fail(error?: unknown): void;
 }
 
 /** What a batch handler knows beside its items. */

@@ -11,7 +11,7 @@ import {
   memory,
   NonRetriableError,
 } from "@bq/core";
-import { idempotent, InMemoryStore } from "@bq/core/idempotency";
+import { idempotent, InMemoryStore, withTransaction } from "@bq/core/idempotency";
 import assert from "node:assert/strict";
 import { B0, ended, gate, URN } from "../fixtures/client.ts";
 import { bytes } from "../fixtures/bytes.ts";
@@ -81,6 +81,15 @@ test("each item passes its schema and its plug-ins alone", () =>
     await bq.publishRaw("shop", bytes(B0));
     assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).handled, 1);
     assert.deepEqual(calls, [[0, 2, 8]]);
+  }));
+
+test("withTransaction() refuses a batch, whose messages it could not mark", () =>
+  withFlow({ maxAttempts: 1 }, async ({ bq, clock, seen, put }) => {
+    const store = Object.assign(new InMemoryStore(), { complete() {} });
+    bq.handleBatch(URN, withTransaction(store as never, () => assert.fail("it ran")) as never);
+    await put(1);
+    await ended(bq.consume({ waitMs: 0 }), clock);
+    assert.match(`${seen.of("failed")[0]!.error}`, /Cannot use 'withTransaction' for a batch/);
   }));
 
 test("a plug-in that lets one message in at a time makes smaller calls, and no deadlock", () =>

@@ -43,6 +43,7 @@ for (const [log, count] of [["shorter", 5], ["longer", 15]] as const) {
         await write(numbersFrom(100, count));
         await eventually(() => assert.deepEqual(handled.slice(10), numbersFrom(100, count)));
       }),
-    { ignore },
+    // The client keeps a timer for a while after it was closed. `exit_test.ts` shows that the process ends.
+    { ignore, sanitize: false },
   );
 }

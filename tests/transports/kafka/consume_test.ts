@@ -43,6 +43,7 @@ for (const [name, options] of Object.entries(clients)) {
         await group.fixture.write(queue, records.slice(0, 1));
         assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
       }),
-    { ignore },
+    // The second client keeps a timer for a while after it was closed.
+    { ignore, sanitize: name === "kafkajs" },
   );
 }

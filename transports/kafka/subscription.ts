@@ -151,6 +151,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       ...(isWorker && {
         background: {
           size: this.#windowSize,
+          maxAttempts: book.options.maxAttempts,
           notes,
           parallel,
           passed: () => this.#committer!.wake(),

@@ -19,8 +19,8 @@ function metadataOf(tenure: Tenure, offset: bigint): string {
 }
 
 /** A worker that finds this metadata at `offset`, and delivers the records below `reach`. */
-function worker(metadata: string, offset: bigint, reach: bigint): Tenure {
-  const tenure = new Tenure();
+function worker(metadata: string, offset: bigint, reach: bigint, maxAttempts = 3): Tenure {
+  const tenure = new Tenure(maxAttempts);
   const note = readNote(offset, metadata);
   if (note !== undefined) tenure.inherit(offset, note, "next", 1_000);
   tenure.request(offset, reach - 1n);
@@ -76,6 +76,19 @@ test("a record that crashes its workers before a commit names it is a suspect af
   assert.deepEqual(costs(third, 3n), { ...NONE, commitsFirst: true });
   const fifth = successor(successor(third, 50n, 51n), 50n, 51n);
   assert.deepEqual(costs(fifth, 50n).crashes, [1, 0, 0, 0]);
+});
+
+test("with two attempts such a record is a suspect after three crashes, and one crash still costs nothing", () => {
+  const next = (last: Tenure, offset: bigint, reach: bigint) =>
+    worker(metadataOf(last, offset), offset, reach, 2);
+  const second = next(worker("", 0n, 2n, 2), 0n, 3n);
+  assert.deepEqual(costs(second, 0n), NONE);
+  const third = next(second, 3n, 51n);
+  assert.deepEqual(costs(third, 50n).crashes, [0, 0, 0, 0]);
+  assert.deepEqual(costs(next(third, 50n, 51n), 50n).crashes, [1, 0, 0, 0]);
+  third.drained(51n);
+  third.delivered(51n);
+  assert.deepEqual(costs(next(third, 51n, 52n), 51n), NONE);
 });
 
 test("a suspect that is requeued unstarted keeps its count, and a crash alone raises it", () => {

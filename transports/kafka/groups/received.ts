@@ -62,6 +62,8 @@ export interface CommitWindow {
   readonly size: number;
   /** True when a partition may have several records in flight. */
   readonly parallel: boolean;
+  /** The worker's `maxAttempts`. */
+  readonly maxAttempts?: number | undefined;
   /** Absent with a client that cannot read them. */
   readonly notes?: NoteKeeping | undefined;
   /** Settled records were given up without a commit, so the group handles them again. */
@@ -143,14 +145,14 @@ export class ReceivedRecords {
     this.#memberId = memberId;
     this.#partitions.clear();
     this.#released = false;
-    const notes = this.#window?.notes;
+    const { notes, maxAttempts } = this.#window ?? {};
     const goOn: PartitionOffset[] = [];
     for (const { topic, partition } of partitions) {
       const key = keyOf({ topic, partition });
       const state = stayed ? before.get(key) : undefined;
       this.#partitions.set(
         key,
-        state ?? { ...newState(topic, partition), tenure: notes && new Tenure() },
+        state ?? { ...newState(topic, partition), tenure: notes && new Tenure(maxAttempts) },
       );
       if (state === undefined) continue;
       before.delete(key);

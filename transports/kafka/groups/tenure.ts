@@ -14,6 +14,8 @@ import { type CommitNote, merged, type OffsetRange } from "./commit_note.ts";
 
 /** Most records whose own counts a note keeps. */
 const MAX_COUNTS = 16;
+/** With this many attempts or fewer, the third crash in a row makes suspects of all its records, which saves one crash. */
+const FEW_ATTEMPTS = 2;
 
 /** Pure: it neither reads nor commits. */
 export class Tenure {
@@ -35,6 +37,11 @@ export class Tenure {
   #suspectsUntil = 0n;
   readonly #crashes: Map<bigint, number> = new Map();
   #alone: bigint | undefined;
+  readonly #hasFewAttempts: boolean;
+
+  constructor(maxAttempts: number = Infinity) {
+    this.#hasFewAttempts = maxAttempts <= FEW_ATTEMPTS;
+  }
 
   /**
    * Takes over the note of the commit at `offset`.
@@ -151,10 +158,13 @@ export class Tenure {
     if (alone !== undefined) crashes.unshift([alone, this.crashesOf(alone) + 1]);
     const inherited = this.#settled.filter(([, until]) => until > offset)
       .map(([from, until]): OffsetRange => [from < offset ? offset : from, until]);
+    // The two dead workers may have had these records too, beyond what they had noted.
+    const presumesCrash = this.#hasFewAttempts && this.#careful > 0 &&
+      this.#reach > (this.#crashedUntil ?? this.#reach);
     return {
       holder: this.#holds ? self : "",
       reach: this.#reach,
-      crashedUntil: this.#crashedUntil,
+      crashedUntil: presumesCrash ? this.#reach : this.#crashedUntil,
       suspectsUntil: this.#suspectsUntil,
       crashes: crashes.slice(0, MAX_COUNTS),
       settled: inherited.length === 0 ? settled : merged([...inherited, ...settled]),

@@ -25,7 +25,7 @@ export class Progress {
   readonly #tree: Tree;
   readonly #passed: Map<string, Passed>;
   readonly #whole: string;
-  /** The digest of all but the Markdown pages and what lies in `tests/`. */
+  /** The digest of all but the pages, the benches and what lies in `tests/`. */
   readonly #shared: string;
   /** The helpers, programs and data of the tests, by their area. */
   readonly #areas: ReadonlyMap<string, readonly string[]>;
@@ -37,7 +37,7 @@ export class Progress {
     const paths = [...tree.keys()].sort();
     this.#whole = this.#digest(paths);
     const read = paths.filter((path) => !path.endsWith(".md"));
-    this.#shared = this.#digest(read.filter((path) => !path.startsWith("tests/")));
+    this.#shared = this.#digest(read.filter((path) => !/^(tests|bench|docs)\//.test(path)));
     this.#areas = Map.groupBy(
       read.filter((path) => path.startsWith("tests/") && !path.endsWith("_test.ts")),
       areaOf,

@@ -93,7 +93,7 @@ export class AesGcmCipher implements Cipher {
     if (bytes === null || bytes.length < NONCE_BYTES + TAG_BYTES) {
       throw new MalformedCiphertextError(
         bytes === null
-          ? "Cannot decrypt a value: it is not valid base64"
+          ? "Cannot decrypt a value: it is no base64"
           : `Cannot decrypt a value: it has ${bytes.length} bytes, at least ${
             NONCE_BYTES + TAG_BYTES
           } are needed`,

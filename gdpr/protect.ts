@@ -171,7 +171,7 @@ export async function open(
       if (isInstruction(cause)) throw cause;
       const clear = cause instanceof MalformedCiphertextError || !TAG.test(text);
       if (clear && (acceptClear ?? !isEncryptedEverywhere(value))) return text;
-      const hint = clear ? "; if it was sent unencrypted, set the option 'acceptClear'" : "";
+      const hint = clear ? "; if it was sent in clear, set the option 'acceptClear'" : "";
       refuse(value, reasonOf(cause) + hint, { cause });
     }
     admit(value, plaintext);
@@ -181,7 +181,7 @@ export async function open(
       return read(json);
     } catch {
       // The parser's own error quotes the text.
-      refuse(value, "the decrypted value is not JSON");
+      refuse(value, "what was encrypted is no JSON");
     }
   });
   const outermost = values.filter((value) => !isInsideMarked(value));
@@ -202,7 +202,7 @@ function admission(
     if ((left -= values) < 0) {
       refuse(
         value,
-        `the encrypted fields have more than ${maxValues} values, which is limits.maxValues`,
+        `the encrypted members have more than ${maxValues} values, which is limits.maxValues`,
       );
     }
     // The envelope is the first level.

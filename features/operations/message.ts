@@ -183,7 +183,7 @@ export class Examined {
     }
     const { status, cause, versionSupported } = this.#validate();
     if (status === "no_identity" && typeof own(this.parsed, "raw") === "string") {
-      return "the dead letter wraps a body that is not an envelope, in its field 'raw'";
+      return "the record wraps a body that is no envelope, in its member 'raw'";
     }
     if (status !== "ok") return cause;
     return versionSupported ? null : "meta.schema_version is not 1";

@@ -30,7 +30,7 @@ export function smallerSettlement(
     return { kind: "deadLetter", record: body, queue: to, reason: "failed" };
   }
   if (policy.exhaustedOff !== "native") return undefined;
-  return { kind: "deadLetterNatively", reason: "too large to retry or dead-letter" };
+  return { kind: "deadLetterNatively", reason: "too large for a copy or a record" };
 }
 
 /** The text of the warning `tooLarge`: what was refused, and where the message goes. */

@@ -321,7 +321,7 @@ test("'acceptClear' lets queued clear values through and counts them, and no cip
   assert.deepEqual(strict.seen, []);
   assert.match(
     [...strict.errors].join(),
-    /not valid base64; if it was sent unencrypted, set the option 'acceptClear'/,
+    /it is no base64; if it was sent in clear, set the option 'acceptClear'/,
   );
 });
 

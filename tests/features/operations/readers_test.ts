@@ -47,7 +47,7 @@ const ODD = [
 testWith("search() finds any bytes, and says why they are no envelope", ODD, async (bq) => {
   const found = await Array.fromAsync(search(bq, DLQ));
   assert.deepEqual(found.map(({ problem }) => problem), [
-    "the dead letter wraps a body that is not an envelope, in its field 'raw'",
+    "the record wraps a body that is no envelope, in its member 'raw'",
     "meta.schema_version is not 1",
     null,
     "the body is not valid UTF-8",

@@ -61,7 +61,7 @@ export function poisonBlock(options: PoisonOptions): DeadLetter {
  *
  * @internal Exported for the packages of this library.
  *
- * @example Make the record of a body that is not JSON
+ * @example Make the dead letter of a body that is not JSON
  * ```ts
  * import { poisonBlock, poisonRecord } from "@bq/core/codec";
  * import assert from "node:assert/strict";

@@ -139,7 +139,7 @@ export class EnvelopeReading {
  * @param options How it is read.
  * @returns The reader.
  *
- * @example RoutingFields without parsing the payload
+ * @example Route without parsing the payload
  * ```ts
  * import { EnvelopeCodec, readEnvelope } from "@bq/core/codec";
  * import assert from "node:assert/strict";

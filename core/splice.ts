@@ -14,7 +14,11 @@ import { lastMember, layoutOf, metaSpan, stringOf } from "./layout.ts";
 import type { Member, ObjectSpan } from "./scan.ts";
 import { decodeUtf8, encodeUtf8, textOf } from "./text.ts";
 
-/** The changes to make to a body. */
+/**
+ * The changes to make to a body.
+ *
+ * @internal
+ */
 export interface Edit {
   /**
    * The new count of deliveries; without it the count stays.
@@ -74,6 +78,7 @@ export function reemit(body: Uint8Array, edit: Edit): Uint8Array<ArrayBuffer> {
  * @param edit What changes.
  * @returns The new body.
  * @throws {BabelQueueError} `invalid_envelope` when the body is not one JSON object.
+ * @internal
  */
 export function reemitText(body: string, edit: Edit): string {
   const start = edit.canonical === true ? countStartOfText(body) : 0;

@@ -18,7 +18,7 @@ export type MarkedSchema = { readonly [keyword: string]: unknown };
 /** A marked place in a schema. */
 export interface SensitivePath {
   /**
-   * Members joined by `.`, with `[]` for the items of a list, `[1]` for one of a tuple and `*` for
+   * Fields joined by `.`, with `[]` for the items of a list, `[1]` for one of a tuple and `*` for
    * the fields of a record; empty for the root.
    */
   readonly path: string;

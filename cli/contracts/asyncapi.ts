@@ -26,7 +26,7 @@ export function asyncApiOf(schemas: ReadonlyMap<string, JsonSchema>, info: Docum
     Object.fromEntries(entries.map((entry) => [entry.id, value(entry)]));
   return {
     asyncapi: "3.0.0",
-    info: { ...info, description: "Each payload is the member `data` of a BabelQueue envelope." },
+    info: { ...info, description: "Each payload is the field `data` of a BabelQueue envelope." },
     defaultContentType: "application/json",
     channels: byId(({ id, urn }) => ({
       address: urn,

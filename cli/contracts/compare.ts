@@ -25,7 +25,7 @@ export type Side = "producers" | "consumers";
 
 /** A change that breaks a side. */
 export interface BreakingChange {
-  /** The member: `items[].sku`; empty for the payload itself. */
+  /** The field: `items[].sku`; empty for the payload itself. */
   readonly path: string;
   readonly change: string;
   readonly breaks: readonly Side[];
@@ -81,7 +81,7 @@ function* ofSchema(
   if (seen.some(([a, b]) => a === old && b === now) || isDeepStrictEqual(old, now)) return;
   seen.push([old, now]);
   if (looksAround(old) || looksAround(now)) {
-    return yield unjudged(path, "it changes beside unevaluated members or items");
+    return yield unjudged(path, "it changes beside unevaluated fields or items");
   }
   if (alternativesOf(old) || alternativesOf(now)) {
     return yield* ofAlternatives(old, now, path, seen);
@@ -220,7 +220,7 @@ function* ofMembers(
 ): Generator<BreakingChange> {
   const below = (name: string): string => path === "" ? name : `${path}.${name}`;
   if ((was.further === false) !== (is.further === false)) {
-    const change = `${is.further === false ? "refuses" : "allows"} further members now`;
+    const change = `${is.further === false ? "refuses" : "allows"} further fields now`;
     yield { path, change, breaks: is.further === false ? PRODUCERS : CONSUMERS };
   } else yield* ofSchema(was.further, is.further, below("*"), seen);
   const names = new Set(
@@ -273,7 +273,7 @@ function* ofDeclaration(
   }
 }
 
-/** Compares the schemas of a member. `false` says that an object may not have it. */
+/** Compares the schemas of a field. `false` says that an object may not have it. */
 function* ofMember(
   old: unknown,
   now: unknown,
@@ -281,7 +281,7 @@ function* ofMember(
   seen: Seen,
 ): Generator<BreakingChange> {
   if (old === false && now !== false) {
-    yield { path, change: "is new, and the old schema refuses further members", breaks: CONSUMERS };
+    yield { path, change: "is new, and the old schema refuses further fields", breaks: CONSUMERS };
   } else if (now === false && old !== false) {
     yield { path, change: "is refused now", breaks: PRODUCERS };
   } else yield* ofSchema(old, now, path, seen);

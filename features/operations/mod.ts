@@ -1,5 +1,5 @@
 /**
- * Operations forevery broker: browse queues, group and search dead letters, and redrive, drop,
+ * Operations for every broker: browse queues, group and search dead letters, and redrive, drop,
  * edit, export or import them. An operation returns data and prints nothing. An operation that
  * writes returns a plan first.
  *

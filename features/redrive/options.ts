@@ -113,7 +113,7 @@ export interface RedriveOptions {
    */
   readonly signal?: AbortSignal;
   /**
-   * Called with each finished message with the counts so far. The run awaits it, and stops when it
+   * Called with each finished message and the counts so far. The run awaits it, and stops when it
    * throws.
    *
    * @default {undefined}

@@ -22,15 +22,15 @@ export type {
   Delivery,
   /** @deprecated Import it from `@bq/core/transport`. */
   Outgoing,
-  /** @deprecated Import it from `@bq/core/transport`. */
+  /** @deprecated Import it from `@bq/core/types`. */
   Peeked,
-  /** @deprecated Import it from `@bq/core/transport`. */
+  /** @deprecated Import it from `@bq/core/types`. */
   PeekOptions,
   /** @deprecated Import it from `@bq/core/transport`. */
   PublishDelay,
   /** @deprecated Import it from `@bq/core/transport`. */
   PublishOutcome,
-  /** @deprecated Import it from `@bq/core/transport`. */
+  /** @deprecated Import it from `@bq/core/types`. */
   QueueSize,
   /** @deprecated Import it from `@bq/core/transport`. */
   SignalOptions,
@@ -76,6 +76,7 @@ export {
  * The back-off between the attempts of a message.
  *
  * @deprecated Use `RetryOptions` of `@bq/core/types`.
+ * @internal
  */
 export interface RetryOptions extends CurrentRetryOptions, DeprecatedRetryOptions {}
 
@@ -83,6 +84,7 @@ export interface RetryOptions extends CurrentRetryOptions, DeprecatedRetryOption
  * The state of the worker on one queue.
  *
  * @deprecated Use `QueueHealth` of `@bq/core/types`.
+ * @internal
  */
 export interface QueueHealth extends CurrentQueueHealth, DeprecatedHealth {}
 
@@ -90,6 +92,7 @@ export interface QueueHealth extends CurrentQueueHealth, DeprecatedHealth {}
  * Validation of a whole body.
  *
  * @deprecated Use `Validation`.
+ * @internal
  */
 export interface BodyVerdict extends Omit<Validation, "status"> {
   /** The `status` of the validation. */

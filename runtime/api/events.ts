@@ -20,7 +20,7 @@ export interface EventSubject {
   readonly urn: string;
   /** `meta.id`. */
   readonly messageId: string;
-  /** Number of this delivery, from 1. */
+  /** Number of this attempt, from 1. */
   readonly attempt: number;
 }
 

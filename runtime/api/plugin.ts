@@ -43,7 +43,7 @@ export type PublishChange = Partial<
 /**
  * A plug-in wraps publishes, handlers or both. An omitted hook costs nothing.
  *
- * The order for a publish: the definition's schema, every `check`, every `publish`, the codec. The
+ * The order for a publish: the definition's schema, the codec, every `check`, every `publish`. The
  * order for a delivery: the codec, every `handle`, every `check`, the definition's schema, the
  * handler.
  */

@@ -1,5 +1,6 @@
 /**
- * Turns the policy of a transport into the choices of a worker. Besides this file, only `decide` interprets a policy.
+ * Turns the policy of a transport into the choices of a worker.
+ * Besides this file, only the decision of a settlement and the warnings of a start read a policy.
  *
  * @module
  */

@@ -97,7 +97,7 @@ export interface FailedWrite {
 export interface DecideOptions {
   /** Strategy for an unknown URN; undefined = not set = `fail`. */
   readonly onUnknownUrn?: UnknownUrnStrategy | undefined;
-  /** Maximum number of deliveries, the first included; 1 or more. */
+  /** Maximum number of attempts, the first included; 1 or more. */
   readonly maxAttempts: number;
   /** True when dead-lettering is on. */
   readonly deadLetter: boolean;
@@ -232,7 +232,7 @@ function countedOf({ subject }: Case): number {
   return saturate(subject.reconciled + 1);
 }
 
-/** The failure route: try again below the cap, else a record or the broker's way without one. Contract: G41, C138. */
+/** The failure route: try again below the cap, else a dead letter or the broker's way without one. Contract: G41, C138. */
 function failed(of: Case, reason: "failed" | "unknown_urn", error: unknown): Decision {
   const { subject, policy, options } = of;
   const counted = countedOf(of);
@@ -369,7 +369,7 @@ function poison(of: Case, cause: string): Decision {
   const { subject, policy, options } = of;
   if (policy.poison.deletable && options.onUnknownUrn === "delete") return ACK;
   const on = recordsOn(of);
-  // With records off, the strategy `dead_letter` means that the queue is opted out.
+  // With dead letters off, the strategy `dead_letter` means that the queue is opted out.
   const off = options.onUnknownUrn === "dead_letter" ? policy.poison.optedOut : policy.poison.off;
   const route: OffRoute = on ? "deadLetter" : off;
   switch (route) {
@@ -458,7 +458,7 @@ export interface Case {
   readonly options: DecideOptions;
 }
 
-/** Returns true when records are written at all. Contract: G30. */
+/** Returns true when dead letters are written at all. Contract: G30. */
 export function recordsOn(
   { options }: {
     readonly options: Pick<DecideOptions, "deadLetter" | "deadLetterQueue" | "onUnknownUrn">;
@@ -469,12 +469,12 @@ export function recordsOn(
     options.onUnknownUrn === "dead_letter";
 }
 
-/** The body of a readable message with another count and, for a record, the block. Contract: C56. */
+/** The body of a readable message with another count and, for a dead letter, the block. Contract: C56. */
 export function edited({ subject }: Case, edit: Omit<Edit, "canonical">): Uint8Array {
   return reemit(subject.body, { ...edit, canonical: subject.canonical === true });
 }
 
-/** A record for the dead-letter queue. */
+/** A message for the dead-letter queue. */
 export function record(of: Case, reason: DeadLetterReason, bytes: Uint8Array): Decision {
   const queue = deadLetterQueueOf(of.subject.queue, of.policy, of.options);
   return { settlement: { kind: "deadLetter", record: bytes, queue, reason }, localDelayMs: 0 };

@@ -33,7 +33,7 @@ export interface MessageFacts {
   readonly metaQueue: string | null;
   /** Earlier deliveries: the count of the body and of the broker, combined. */
   readonly reconciled: number;
-  /** True for the author of a crash. No handler runs, so this delivery is no attempt. */
+  /** True for the cause of a crash. No handler runs, so this delivery is not an attempt. */
   readonly neverSettled: boolean;
   /** The handler's own cap of attempts. */
   readonly maxAttempts: number | undefined;

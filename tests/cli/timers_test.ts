@@ -34,6 +34,16 @@ crewTest("timers list shows every queue, and 'due' takes a duration or a time", 
   }
 });
 
+crewTest("no timers command shortens a text that does not go to a terminal", async (crew) => {
+  const note = "and more ".repeat(3_000) + "end";
+  await crew.client().publish(ORDER, { note }, { delayMs: DAY_MS, cancelable: true });
+  for (const line of ["list orders", "export orders", "drop orders --dry-run", "now orders -y"]) {
+    const { stdout, stderr } = ended(await crew.bq(`timers ${line}`));
+    assert.doesNotMatch(stdout + stderr, /…/, line);
+    if (line.endsWith("orders")) assert.ok(stdout.includes(note), line);
+  }
+});
+
 crewTest("timers drop asks, and an import of its copy restores time and id", async (crew) => {
   const [id] = [await crew.timer(1), await crew.timer(2, 2 * DAY_MS)];
   const before = ended(await crew.bq("timers export orders")).stdout;

@@ -1,5 +1,6 @@
 /**
- * Timers on the real brokers: what a copy keeps, and whom it reaches.
+ * Timers on the real brokers: what a copy keeps, and whom it reaches. `BabelPublisher` meets each broker here
+ * too, which saves seven more starts.
  *
  * @module
  * @level long
@@ -10,6 +11,7 @@
 import assert from "node:assert/strict";
 import { BabelQueue, DeferError, RetryAfterError } from "@bq/core";
 import { memoryCompanion } from "@bq/core/companion";
+import { BabelPublisher } from "@bq/core/edge";
 import { recorder } from "@bq/core/testing";
 import type { Transport } from "@bq/core/transport";
 import { kafka } from "@bq/kafka";
@@ -23,6 +25,7 @@ import type { SetUpName } from "../../promises/trial.ts";
 import { absentPeer, controlOf, startPeer } from "../../transports/azure-service-bus/peer/mod.ts";
 
 const URN = "urn:babel:orders:remind";
+const LIGHT_URN = "urn:babel:orders:created";
 const PATIENT = { timeoutMs: 90_000 };
 
 interface Case {
@@ -94,7 +97,10 @@ for (const { setUp, ignore, start, ofGroup } of CASES) {
         });
         const others: number[] = [];
         if (ofGroup) (await clientOf("b")).handle(URN, ({ n }) => void others.push(Number(n)));
-        for (const client of clients) void client.run();
+        const fromLight: unknown[] = [];
+        for (const client of clients) {
+          void client.handle(LIGHT_URN, ({ n }) => void fromLight.push(n)).run();
+        }
         await eventually(
           () => clients.every((one) => one.health().queues[0]?.lastPollAtMs),
           PATIENT,
@@ -117,6 +123,10 @@ for (const { setUp, ignore, start, ofGroup } of CASES) {
             assert.ok(runs[at]!.atMs >= (runs[at - 1]?.atMs ?? sentAtMs) + 299);
           }
         }
+        const light = new BabelPublisher(await transportOf(place), { queue });
+        await light.publish(LIGHT_URN, { n: 3 }, { ...(key && { key }) })
+          .finally(() => light.close());
+        await eventually(() => assert.deepEqual(fromLight, clients.map(() => 3)), PATIENT);
         if (ofGroup === undefined) return;
         await bq.stop();
         await bq.publish(URN, { n: 2 }, { key: "k" });

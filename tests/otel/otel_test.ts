@@ -333,6 +333,8 @@ test("a tracer and a meter may be given, and nothing has to be registered", asyn
   );
   assert.ok(names?.includes("messaging.process.duration"), names?.join());
   await meters.shutdown();
+  // The exporter confirms each span from a timer, and a shutdown does not wait for that.
+  await provider.forceFlush();
   await provider.shutdown();
 });
 

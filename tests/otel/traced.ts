@@ -122,6 +122,8 @@ export async function traced(
     context.disable();
     propagation.disable();
     await meters.shutdown();
+    // The exporter confirms each span from a timer, and a shutdown does not wait for that.
+    await provider.forceFlush();
     await provider.shutdown();
   }
 }

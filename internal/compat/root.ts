@@ -1,5 +1,6 @@
 /**
- * The deprecated names of `@bq/core`.
+ * The deprecated names of `@bq/core`, which the generated docs leave out. Re-exports have the tag
+ * `ignore`, because `deno doc` reads `internal` only on a declaration.
  *
  * @module
  */
@@ -14,61 +15,130 @@ import type { DeprecatedRetryOptions } from "./options.ts";
 
 export type * from "./transport_types.ts";
 export type {
-  /** @deprecated Import it from `@bq/core/transport`. */
+  /**
+   * @deprecated Import it from `@bq/core/transport`.
+   * @ignore
+   */
   Capabilities,
-  /** @deprecated Import it from `@bq/core/transport`. */
+  /**
+   * @deprecated Import it from `@bq/core/transport`.
+   * @ignore
+   */
   DeadLetterReason,
-  /** @deprecated Import it from `@bq/core/transport`. */
+  /**
+   * @deprecated Import it from `@bq/core/transport`.
+   * @ignore
+   */
   Delivery,
-  /** @deprecated Import it from `@bq/core/transport`. */
+  /**
+   * @deprecated Import it from `@bq/core/transport`.
+   * @ignore
+   */
   Outgoing,
-  /** @deprecated Import it from `@bq/core/types`. */
+  /**
+   * @deprecated Import it from `@bq/core/types`.
+   * @ignore
+   */
   Peeked,
-  /** @deprecated Import it from `@bq/core/types`. */
+  /**
+   * @deprecated Import it from `@bq/core/types`.
+   * @ignore
+   */
   PeekOptions,
-  /** @deprecated Import it from `@bq/core/transport`. */
+  /**
+   * @deprecated Import it from `@bq/core/transport`.
+   * @ignore
+   */
   PublishDelay,
-  /** @deprecated Import it from `@bq/core/transport`. */
+  /**
+   * @deprecated Import it from `@bq/core/transport`.
+   * @ignore
+   */
   PublishOutcome,
-  /** @deprecated Import it from `@bq/core/types`. */
+  /**
+   * @deprecated Import it from `@bq/core/types`.
+   * @ignore
+   */
   QueueSize,
-  /** @deprecated Import it from `@bq/core/transport`. */
+  /**
+   * @deprecated Import it from `@bq/core/transport`.
+   * @ignore
+   */
   SignalOptions,
 } from "../../transports/kit/transport.ts";
 export type {
-  /** @deprecated Import it from `@bq/core/transport`. */
+  /**
+   * @deprecated Import it from `@bq/core/transport`.
+   * @ignore
+   */
   OffRoute,
 } from "../../transports/kit/policy.ts";
 export type {
-  /** @deprecated Import it from `@bq/core/types`. */
+  /**
+   * @deprecated Import it from `@bq/core/types`.
+   * @ignore
+   */
   DropReason,
-  /** @deprecated Import it from `@bq/core/types`. */
+  /**
+   * @deprecated Import it from `@bq/core/types`.
+   * @ignore
+   */
   EventSubject,
-  /** @deprecated Import it from `@bq/core/types`. */
+  /**
+   * @deprecated Import it from `@bq/core/types`.
+   * @ignore
+   */
   MessageOptions,
-  /** @deprecated Import it from `@bq/core/types`. */
+  /**
+   * @deprecated Import it from `@bq/core/types`.
+   * @ignore
+   */
   PublishRawOptions,
-  /** @deprecated Import it from `@bq/core/types`. */
+  /**
+   * @deprecated Import it from `@bq/core/types`.
+   * @ignore
+   */
   SendOptions,
-  /** @deprecated Import it from `@bq/core/types`. */
+  /**
+   * @deprecated Import it from `@bq/core/types`.
+   * @ignore
+   */
   StandardSchema,
-  /** @deprecated Import it from `@bq/core/types`. */
+  /**
+   * @deprecated Import it from `@bq/core/types`.
+   * @ignore
+   */
   UnknownUrnStrategy,
 } from "../../runtime/mod.ts";
 export type {
-  /** @deprecated Import it from `@bq/core/types`. */
+  /**
+   * @deprecated Import it from `@bq/core/types`.
+   * @ignore
+   */
   MemoryOptions,
-  /** @deprecated Import it from `@bq/core/types`. */
+  /**
+   * @deprecated Import it from `@bq/core/types`.
+   * @ignore
+   */
   MemoryTransport,
 } from "../../transports/memory/mod.ts";
 export type {
-  /** @deprecated Import it from `@bq/core/schema`. */
+  /**
+   * @deprecated Import it from `@bq/core/schema`.
+   * @ignore
+   */
   StandardIssue,
-  /** @deprecated Import it from `@bq/core/schema`. */
+  /**
+   * @deprecated Import it from `@bq/core/schema`.
+   * @ignore
+   */
   StandardResult,
 } from "../../runtime/api/message.ts";
 export {
-  /** @deprecated Use `memory().policy`. */
+  /**
+   * @deprecated Use `memory().policy`.
+   * @ignore
+   */
   memoryPolicy,
 } from "../../transports/memory/mod.ts";
 

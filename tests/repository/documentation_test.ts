@@ -12,7 +12,7 @@ import { RateLimitError } from "../../runtime/mod.ts";
 import { DEFAULTS } from "../../runtime/api/options.ts";
 import { filesIn } from "../../tools/files.ts";
 import { documents } from "../../tools/samples.ts";
-import { test } from "../fixtures/harness.ts";
+import { child, test } from "../fixtures/harness.ts";
 
 const read = (path: string): string =>
   readFileSync(new URL(`../../${path}`, import.meta.url), "utf8");
@@ -182,4 +182,19 @@ test("docs/events.md lists every type of event, and no other", () => {
   const types = members.join().match(/\w+/g)?.map((type) => `\`${type}\``);
   const [events = ""] = read("docs/events.md").split("\n## Warnings\n");
   assert.deepEqual(rowsOf(events).map(([type]) => type).sort(), types?.sort());
+});
+
+test("the generated docs of the root leave out deprecated and internal names", async () => {
+  const { stdout } = await child("deno", ["doc", "--json", "mod.ts"]);
+  type Documented = { name: string; declarations: { jsDoc?: { tags?: { kind: string }[] } }[] };
+  const [root] = Object.values<{ symbols: Documented[] }>(JSON.parse(stdout).nodes);
+  const has = ({ declarations }: Documented, tag: string) =>
+    declarations.some(({ jsDoc }) => jsDoc?.tags?.some(({ kind }) => kind === tag));
+  const shown = root!.symbols.filter((symbol) => !has(symbol, "internal"));
+  assert.deepEqual(shown.filter((symbol) => has(symbol, "deprecated")), []);
+  const names = shown.map(({ name }) => name);
+  assert.ok(names.includes("BabelQueue"));
+  const moved = read("internal/compat/root.ts").match(/(?<=^ {2})\w+(?=,$)/gm)!;
+  const hidden = [...moved, "Transport", "poisonBlock", "reemitText"];
+  assert.deepEqual(hidden.filter((name) => names.includes(name)), []);
 });

@@ -106,7 +106,7 @@ export function addLook(program: CommandUnknownOpts, session: Session): void {
 
   program.command("peek")
     .description("list the messages and timers of a queue without consuming them")
-    .argument("<queue>")
+    .argument("<queue>", "the queue to browse")
     .addOption(whereOption())
     .addOption(maxOption(`the maximum number to list (default: ${PEEK_MAX})`))
     .addOption(revealOption())

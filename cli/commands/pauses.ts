@@ -33,7 +33,7 @@ export function addPauses(program: CommandUnknownOpts, session: Session): void {
 
   program.command("pause")
     .description("stop every worker of a queue from starting handlers, until 'bq resume'")
-    .argument("[queue]")
+    .argument("[queue]", "the queue to pause")
     .option("--all", "all queues, including those created later")
     .option("--reason <text>", "the reason, shown in the status of the queue")
     .addOption(yesOption())
@@ -52,7 +52,7 @@ export function addPauses(program: CommandUnknownOpts, session: Session): void {
 
   program.command("resume")
     .description("resume a paused queue")
-    .argument("[queue]")
+    .argument("[queue]", "the queue to resume")
     .option("--all", "undo 'bq pause --all'; queues that were paused by name stay paused")
     .addOption(yesOption())
     .addOption(dryRunOption())

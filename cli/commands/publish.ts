@@ -16,7 +16,7 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
   const { out, io } = session;
   program.command("publish")
     .description("publish one message, validated and encrypted according to the config")
-    .argument("<urn>")
+    .argument("<urn>", "the message type, such as urn:babel:orders:created")
     .argument("<data>", "a JSON object, @file, or - for standard input")
     .option("-q, --queue <queue>", "default: the config's options.queue, or 'default'")
     .option("--key <key>", "the key, on a broker that has keys")

@@ -82,7 +82,7 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
   const writer = (name: string, description: string) =>
     timers.command(name)
       .description(description)
-      .argument("<queue>")
+      .argument("<queue>", "the queue of the timers")
       .argument("[id]", "the id of one timer, as 'bq timers list' shows it")
       .addOption(whereOption())
       .addOption(maxOption("the maximum number of timers"))
@@ -114,7 +114,7 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
 
   timers.command("export")
     .description("write timers as NDJSON, with their due times, without removing them")
-    .argument("<queue>")
+    .argument("<queue>", "the queue of the timers")
     .option("-o, --out <file>", "a new file, instead of standard output")
     .addOption(whereOption())
     .addOption(maxOption("the maximum number of timers"))

@@ -30,7 +30,7 @@ export function addTransfer(program: CommandUnknownOpts, session: Session): void
 
   program.command("export")
     .description("write messages as NDJSON, with exact bytes, headers and key; they stay queued")
-    .argument("<queue>")
+    .argument("<queue>", "the queue to export")
     .option("-o, --out <file>", "a new file, instead of standard output")
     .addOption(whereOption())
     .addOption(maxOption("the maximum number of messages"))

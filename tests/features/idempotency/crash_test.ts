@@ -4,7 +4,6 @@
  *
  * @module
  * @level long
- * @portable long
  * @slow
  */
 
@@ -32,11 +31,9 @@ import { child, eventually, test } from "../../fixtures/harness.ts";
 import { OPEN, openSqlite, tableName } from "../../fixtures/databases.ts";
 import type { Plan } from "./programs/idempotent_worker.ts";
 
-// The workers run on Deno whatever the tests run on, so one platform is enough.
-const deno = "Deno" in globalThis;
-const noRedis = !deno || await absentRedis({ own: true });
-const noPostgres = !deno || await absentSql("postgres", { own: true });
-const noMariadb = !deno || await absentSql("mariadb", { own: true });
+const noRedis = await absentRedis({ own: true });
+const noPostgres = await absentSql("postgres", { own: true });
+const noMariadb = await absentSql("mariadb", { own: true });
 const redisServer = brokerOfFile(noRedis, () => startRedis({ own: true, persistent: true }));
 const postgresServer = brokerOfFile(noPostgres, () => startSql("postgres", { own: true }));
 const mariadbServer = brokerOfFile(noMariadb, () => startSql("mariadb", { own: true }));

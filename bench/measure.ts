@@ -4,6 +4,7 @@
  * @module
  */
 
+import process from "node:process";
 import { median } from "./load.ts";
 
 const globals = globalThis as { Deno?: unknown; Bun?: unknown };
@@ -55,19 +56,24 @@ export function ratio(base: () => unknown, own: () => unknown): number {
 
 /**
  * Returns the throughput of `own` relative to `base`: the median of alternating rounds, after one
- * round of each to warm up.
+ * round of each to warm up. With `BQ_BENCH_RATES` it also prints the median rate of each side.
  */
 export async function ratioInTurn(
   rounds: number,
   own: () => Promise<number>,
   base: () => Promise<number>,
 ): Promise<number> {
-  const ratios: number[] = [];
+  const pairs: { own: number; base: number }[] = [];
   for (let round = 0; round <= rounds; round++) {
-    const [first, second] = [await base(), await own()];
-    if (round > 0) ratios.push(second / first);
+    const pair = { base: await base(), own: await own() };
+    if (round > 0) pairs.push(pair);
   }
-  return median(ratios);
+  if (process.env.BQ_BENCH_RATES) {
+    const rate = (side: "own" | "base"): number =>
+      Number(median(pairs.map((pair) => pair[side])).toPrecision(3));
+    console.log(`  rates of the next row: ${rate("own")} / ${rate("base")}`);
+  }
+  return median(pairs.map((pair) => pair.own / pair.base));
 }
 
 /** The fastest of three calls, in milliseconds. */

@@ -24,7 +24,7 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 25],
   ["BabelQueue + sqsFetch", CLIENT + SQS, 62],
   ["BabelQueue + redisHttp", CLIENT + REDIS, 62],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 112],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 111],
 ];
 
 const lines: string[] = [];

@@ -125,6 +125,18 @@ test("Bun.redis: a wrong password is named", async () => {
   await bq.close();
 }, onBun);
 
+test("Bun.redis: a refused database ends the worker with the reason", async () => {
+  await ask(broker(), "", "ACL", "SETUSER", "first", "on", ">pw", "~*", "+@all", "-select");
+  const address = `127.0.0.1:${broker().port}`;
+  const cases = [[`${address}/99999`, /DB index/], [`first:pw@${address}/3`, /NOPERM/]] as const;
+  for (const [url, message] of cases) {
+    const bq = new BabelQueue(redis({ client: bunRedis(`redis://${url}`) }), { deadLetter: true });
+    bq.handle(URN, () => {});
+    await assert.rejects(bq.run(), { code: "connection", fatal: true, message });
+    await bq.close();
+  }
+}, onBun);
+
 test("Bun.redis: a store works again after an outage in which the client gave up", async () => {
   const client = bunRedis(broker().url, { maxRetries: 1 });
   const store = redisStore(client);

@@ -65,6 +65,9 @@ class BunClient implements OwnClient {
     // Only a waiting command gets the reason of a refused login.
     const probe = this.#client.send("ECHO", ["role"] as never[]).catch((error) => error);
     await connecting.catch(async (error) => Promise.reject(await probe ?? error));
+    // Bun selects the database after `connect` has resolved, and disconnects if that is refused.
+    const error = await probe;
+    if (!this.#client.connected && error instanceof Error) throw error;
   }
 
   async call(args: readonly RedisArgument[], _key?: string, source?: string): Promise<RedisReply> {

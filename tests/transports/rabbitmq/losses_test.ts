@@ -160,20 +160,20 @@ it("a stream deletes its old segments", async (transport, admin) => {
   const limits = { "x-max-age": "1s", "x-stream-max-segment-size-bytes": 100 };
   await admin.declare("stream", { "x-queue-type": "stream", ...limits });
   await seeFault(transport, "stream", /max-age of 1s/);
-  const channel = await admin.channel();
-  await channel.prefetch(1);
   await eventually(async () => {
     // The broker applies the age when it begins a segment.
     await confirm(transport, "stream", 1);
-    const first = Promise.withResolvers<unknown>();
-    const { consumerTag } = await channel.consume(
-      "stream",
-      (message) => first.resolve(message?.properties.headers?.["x-stream-offset"]),
-      { arguments: { "x-stream-offset": "first" } },
-    );
-    const offset = await first.promise;
+    // A consumer that starts while segments are deleted can lose its connection, or get no message.
+    // So each try has its own channel, and does not wait for a delivery.
+    const channel = await admin.channel();
+    await channel.prefetch(1);
+    let firstOffset: unknown;
+    const { consumerTag } = await channel.consume("stream", (message) => {
+      firstOffset ??= message?.properties.headers?.["x-stream-offset"];
+    }, { arguments: { "x-stream-offset": "first" } });
     await channel.cancel(consumerTag);
-    return Number(offset) > 0;
+    await channel.close();
+    return Number(firstOffset) > 0;
   });
 });
 

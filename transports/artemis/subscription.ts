@@ -204,14 +204,13 @@ export class ArtemisSource implements Source<Arrival> {
 
   /** The broker would take it back with the link, but Qpid counts what it takes back like that. */
   giveBack(arrival: Arrival): unknown {
-    if (arrival.transaction !== undefined) return this.#settled(arrival, released);
-    return arrival.receiver.settle(arrival, released);
+    return this.#requeue(arrival);
   }
 
   stop(): void {
     this.#waiters.end();
-    for (const arrival of this.#window.splice(0)) this.giveBack(arrival);
     if (this.#receiver !== undefined) this.#lastDrain = this.#drained(this.#receiver);
+    for (const arrival of this.#window.splice(0)) this.giveBack(arrival);
   }
 
   async close(): Promise<void> {
@@ -370,7 +369,7 @@ export class ArtemisSource implements Source<Arrival> {
   /** Returns a message uncounted. A rollback would count, so a suspect that has run goes back as a copy. */
   #release(entry: BookEntry<Arrival>): SettleResult | Promise<SettleResult> {
     const { delivery, handle: arrival } = entry;
-    if (arrival.transaction === undefined) return this.#settled(arrival, released);
+    if (arrival.transaction === undefined) return this.#requeue(arrival);
     const copy = { body: delivery.body, from: delivery };
     return this.#replace(entry, delivery.queue, copy).catch((error) => {
       if (this.#book.handleOf(delivery) === undefined) throw error;
@@ -378,6 +377,15 @@ export class ArtemisSource implements Source<Arrival> {
       this.#book.lose(asError(error), (one) => one === arrival);
       return this.#finish(arrival, false);
     });
+  }
+
+  /**
+   * Releases a message once a stopped link has no credit left. Otherwise Artemis sends it to that link again,
+   * and if the credit ends in that moment, keeps it from all consumers until the link closes.
+   */
+  #requeue(arrival: Arrival): SettleResult | Promise<SettleResult> {
+    const release = (): SettleResult | Promise<SettleResult> => this.#settled(arrival, released);
+    return this.#lastDrain && arrival.receiver.draining ? this.#lastDrain.then(release) : release();
   }
 
   #closeIfRetired(receiver: Receiver): void {

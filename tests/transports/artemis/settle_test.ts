@@ -8,6 +8,7 @@
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import type { Delivery, Settlement } from "@bq/core/transport";
+import { Receiver } from "../../../transports/artemis/receiver.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { B0, b0, U } from "../../contract/vectors.ts";
@@ -233,3 +234,28 @@ for (const prefetch of [undefined, 5]) {
     },
   );
 }
+
+live("a stopped link requeues its messages only when it has no credit left", async (fixture) => {
+  const transport = await fixture.transport();
+  await transport.publish(fixture.queue, [{ body: bytes(B0) }, { body: bytes(B0) }]);
+  const stop = new AbortController();
+  const options = { prefetch: 50, receiving: stop.signal, lost: () => {} };
+  const subscription = await transport.subscribe(fixture.queue, options);
+  const taken: Delivery[] = [];
+  while (taken.length < 2) taken.push(...await subscription.receive(50, 10_000));
+  const credits: number[] = [];
+  const { settle } = Receiver.prototype;
+  Receiver.prototype.settle = function (...args) {
+    credits.push(this.credit);
+    settle.apply(this, args);
+  };
+  try {
+    stop.abort();
+    assert.equal(await settleOne(subscription, taken[1]!, { kind: "return" }), "settled");
+  } finally {
+    Receiver.prototype.settle = settle;
+  }
+  assert.deepEqual(credits, [0]);
+  assert.equal((await fixture.peer.receive(fixture.queue, 1)).length, 1);
+  await subscription.close();
+});

@@ -48,10 +48,17 @@ function isSelecting() {
     [...document.querySelectorAll("[data-live]")].some((part) => selection.containsNode(part, true));
 }
 
+/** True while the page must not change. An update under a pressed pointer would swallow the click. */
+function isHeld() {
+  const paused = byId("live")?.getAttribute("aria-pressed") === "false";
+  return document.hidden || paused || pressed || byId("loading").textContent !== "";
+}
+
 async function refresh() {
   const { from, whole, every } = document.body.dataset;
   const response = await fetch(from || location.href, { signal: AbortSignal.timeout(20000) });
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
+  if (isHeld()) return;
   if (response.ok && isSelecting()) return setOutage("Updates wait while text is selected.");
   // A run has ended, or the broker is back.
   if (whole && page.body.dataset.every !== every) {
@@ -75,8 +82,7 @@ addEventListener("contextmenu", () => pressed = false);
 async function keepCurrent() {
   while (document.body.dataset.every) {
     await new Promise((resolve) => setTimeout(resolve, Number(document.body.dataset.every)));
-    const paused = byId("live")?.getAttribute("aria-pressed") === "false";
-    if (document.hidden || paused || pressed || byId("loading").textContent) continue;
+    if (isHeld()) continue;
     await refresh().catch(() => setOutage("The inspector does not answer. Trying again…"));
   }
 }

@@ -56,12 +56,22 @@ export async function inChromium(
   assert.deepEqual(faults, []);
 }
 
+/** Keeps live updates from replacing the elements that `look` measures, as a pressed pointer does. */
+export async function whileStill<T>(page: Page, look: () => Promise<T>): Promise<T> {
+  await page.dispatchEvent("body", "pointerdown");
+  return await look().finally(() => page.dispatchEvent("body", "pointerup"));
+}
+
 /** Checks that axe finds nothing, and that the page is no wider than its window. */
 export async function assertAccessible(page: Page): Promise<void> {
   await page.waitForLoadState();
   await page.evaluate(axe.source);
-  const found = await page.evaluate(`axe.run({ preload: false }).then(({ violations }) =>
-    violations.map(({ id, nodes }) => id + ": " + nodes[0].html))`);
+  const found = await whileStill(
+    page,
+    () =>
+      page.evaluate(`axe.run({ preload: false }).then(({ violations }) =>
+    violations.map(({ id, nodes }) => id + ": " + nodes[0].html))`),
+  );
   assert.deepEqual(found, [], page.url());
   assert.equal(await page.evaluate("document.documentElement.scrollWidth > innerWidth"), false);
 }

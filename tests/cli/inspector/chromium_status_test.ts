@@ -12,7 +12,7 @@ import { absentChromium } from "../../fixtures/brokers/chromium.ts";
 import { test } from "../../fixtures/harness.ts";
 import { Crew } from "../crew.ts";
 import { causeIncidents, CAUSES } from "../incidents.ts";
-import { assertAccessible, inChromium } from "./browser.ts";
+import { assertAccessible, inChromium, whileStill } from "./browser.ts";
 
 const viewport = { width: 1280, height: 800 };
 
@@ -28,7 +28,7 @@ test(
           const status = page.getByRole("row", { name: new RegExp(`^${queue}`) }).locator(".status")
             .first();
           assert.match(await status.innerText(), new RegExp(`${label}\\s+${reason}`));
-          const { y, height } = (await status.boundingBox())!;
+          const { y, height } = (await whileStill(page, () => status.boundingBox()))!;
           assert.ok(y + height <= viewport.height, `${queue} is below the first screen`);
         }
         await assertAccessible(page);

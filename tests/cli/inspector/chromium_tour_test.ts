@@ -94,6 +94,21 @@ test("the keyboard filters, and live numbers leave the focus where it is", async
   });
 }, options);
 
+test("an update that arrives during a click does not swallow it", async () => {
+  const visit = new Visit();
+  await visit.fail(4);
+  await inChromium(visit.bq, async (open) => {
+    const page = await open();
+    await page.getByRole("link", { name: /dead letters of orders/ }).hover();
+    await page.mouse.down();
+    // This stands for a request that was sent before the press. The mark makes the parts differ.
+    await page.evaluate(`for (const link of document.links) link.dataset.old = "";
+      refresh()`);
+    await page.mouse.up();
+    await page.getByRole("heading", { name: "4 dead letters" }).waitFor();
+  });
+}, options);
+
 for (const javaScriptEnabled of [true, false]) {
   test(
     `progress becomes a report by itself, ${javaScriptEnabled ? "with" : "without"} scripts`,

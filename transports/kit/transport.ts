@@ -81,6 +81,7 @@ export type PromiseException =
   | "redisFailover"
   | "redisCrashMarks"
   | "rabbitmqTransientQueue"
+  | "rabbitmqNewQueue"
   | "rabbitmqCrashLoop"
   | "rabbitmqQuorumOrder"
   | "sqsStandardOrder"
@@ -98,6 +99,7 @@ export type PromiseException =
   | "kafkaMixedGroup"
   | "pulsarBatches"
   | "pulsarCrashLoop"
+  | "pulsarNullValue"
   | "pulsarSharedOrder";
 
 /**

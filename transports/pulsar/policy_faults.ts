@@ -28,10 +28,10 @@ export class Policies {
   /** Finds what deletes an existing topic, its subscription or its messages. */
   async deletionFaults(topic: Topic): Promise<Fault[]> {
     type Inactive = { deleteWhileInactive: boolean; inactiveTopicDeleteMode: string };
-    const [retention, inactive, namespace] = await Promise.all([
+    const [retention, inactive, expiry] = await Promise.all([
       this.#admin.retentionFaults(topic, true),
       this.#admin.policy<Inactive>(topic, "inactiveTopicPolicies"),
-      this.#namespace(topic),
+      this.#expiryFaults(topic),
     ]);
     const faults = [...retention];
     if (
@@ -45,19 +45,29 @@ export class Policies {
         cure: "set the mode of its inactive topic policy to delete_when_no_subscriptions",
       });
     }
-    const own = namespace.subscription_expiration_time_minutes;
-    return faults.concat(
-      await this.#judge(
-        own,
-        "subscriptionExpirationTimeMinutes",
-        (minutes) =>
-          Number(minutes) > 0 && {
-            level: "error",
-            message:
-              `the broker deletes a subscription of '${topic.name}' with its messages after ${minutes} min without a consumer`,
-            cure: "set the subscription expiration time of the namespace to 0",
-          },
-      ),
+    return faults.concat(expiry);
+  }
+
+  /** Finds what a worker warns of. It skips what it cannot read. */
+  async workerFaults(topic: Topic): Promise<Fault[]> {
+    const found = await Promise.all([
+      this.#admin.retentionFaults(topic),
+      this.#expiryFaults(topic).catch(() => []),
+    ]);
+    return found.flat().filter(({ unchecked }) => !unchecked);
+  }
+
+  async #expiryFaults(topic: Topic): Promise<Fault[]> {
+    return await this.#judge(
+      (await this.#namespace(topic)).subscription_expiration_time_minutes,
+      "subscriptionExpirationTimeMinutes",
+      (minutes) =>
+        Number(minutes) > 0 && {
+          level: "error",
+          message:
+            `the broker deletes a subscription of '${topic.name}' with its messages after ${minutes} min without a consumer`,
+          cure: "set the subscription expiration time of the namespace to 0",
+        },
     );
   }
 

@@ -33,6 +33,7 @@ import { CONFLICT, connectionError, statusOf } from "./errors.ts";
 import { continued, fromNative, type PulsarReceived, toMessage } from "./message.ts";
 import { type PulsarOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { isShared, pulsarPolicy } from "./policy.ts";
+import { Policies } from "./policy_faults.ts";
 import { Publisher } from "./publisher.ts";
 import { cursorOf } from "./reader.ts";
 import { type Arrival, PulsarSource } from "./subscription.ts";
@@ -233,7 +234,9 @@ async function listen(open: Open, book: Book<Arrival>): Promise<PulsarSource> {
   const source = new PulsarSource(book, { ...open, settledMembers, notes, size, countReady });
   try {
     await source.open();
-    const faults = open.checked.has(book.queue) ? [] : await admin.retentionFaults(topic);
+    const faults = open.checked.has(book.queue)
+      ? []
+      : await new Policies(admin).workerFaults(topic);
     for (const { message } of faults) context.emit({ type: "warning", code: "retention", message });
     open.checked.add(book.queue);
     source.join();

@@ -55,6 +55,8 @@ export class Queues {
   readonly #seen: Map<string, number> = new Map();
   /** Time until which each quorum queue may still be starting, by `Clock.elapsed`. */
   readonly #starting: Map<string, number> = new Map();
+  /** Time when each empty quorum queue was first declared, by `Clock.elapsed`. */
+  readonly #declared: Map<string, number> = new Map();
   /** The delay queue in use, by the plain name of its queue and delay. */
   readonly #targets: Map<string, string> = new Map();
   /** Delay queues that owe a confirmation for too long. */
@@ -123,6 +125,12 @@ export class Queues {
   mayBeStarting(queue: string): boolean {
     const untilMs = this.#starting.get(queue);
     return untilMs !== undefined && this.#clock.elapsed() < untilMs;
+  }
+
+  /** Returns the queues that may be quorum queues which the broker has not yet written to disk. */
+  justDeclared(): string[] {
+    const sinceMs = this.#clock.elapsed() - START_TIMEOUT_MS;
+    return [...this.#declared].filter(([, atMs]) => atMs > sinceMs).map(([queue]) => queue);
   }
 
   /** Notes that a queue took a message. */
@@ -320,6 +328,7 @@ export class Queues {
     // A queue with messages has started, so its refusal means that it is full. Without a type, the broker's default may be quorum.
     if ((args["x-queue-type"] ?? "quorum") === "quorum" && messageCount === 0) {
       this.#mayStartWithin(queue, START_TIMEOUT_MS);
+      if (!this.#declared.has(queue)) this.#declared.set(queue, this.#clock.elapsed());
     }
   }
 

@@ -41,7 +41,24 @@ export class Exceptions {
         "rabbitmqTransientQueue",
         `'${queue}' is not durable, so a restart of the broker ${loss}`,
       );
+    } else if (difference === "x-expires") {
+      this.#warn(
+        "rabbitmqTransientQueue",
+        `'${queue}' has x-expires, so a long pause or stop of its workers deletes it with its ` +
+          "messages: declare it without that argument",
+      );
     }
+  }
+
+  /** The broker confirms the messages of a new quorum queue about a second before the queue itself is on disk. */
+  lostAfterDeclaring(queue: string): void {
+    if (!this.#isFirst(`new ${queue}`)) return;
+    this.#warn(
+      "rabbitmqNewQueue",
+      `the connection was lost just after '${queue}' was declared; if that created a quorum ` +
+        "queue and the broker was killed, check the queue: it may have lost its messages and " +
+        "may no longer answer",
+    );
   }
 
   /**

@@ -180,7 +180,8 @@ async function connect(
 ): Promise<Open> {
   warnOfUnusedKeys(unusedKeysOf(options), context);
   warnOfTwoLogins(options.credentials, options.url, context);
-  const [publishing, receiving] = sidesOf(options, context);
+  const exceptions = new Exceptions(context);
+  const [publishing, receiving] = sidesOf(options, context, exceptions);
   try {
     await firstOf(publishing.broker.open(), signal);
   } catch (error) {
@@ -197,7 +198,7 @@ async function connect(
     copies: new Publisher(setup),
     books,
     sources: new WeakMap(),
-    exceptions: new Exceptions(context),
+    exceptions,
     knownHeaders: new Map(),
     omissions: new Omissions(context),
     turns: new Turns(receiving.broker, context),
@@ -206,7 +207,11 @@ async function connect(
 }
 
 /** Makes both connections, which report to the client as one. The user's own connection serves as both. */
-function sidesOf(options: ResolvedOptions, context: TransportContext): [Side, Side] {
+function sidesOf(
+  options: ResolvedOptions,
+  context: TransportContext,
+  exceptions: Exceptions,
+): [Side, Side] {
   const { clock, random, emit } = context;
   const credentials = watchCredentials(options.credentials, context);
   const down = new Set<BrokerConnection>();
@@ -233,6 +238,7 @@ function sidesOf(options: ResolvedOptions, context: TransportContext): [Side, Si
       changed(up, error) {
         if (!up) {
           down.add(broker);
+          if (error) queues.justDeclared().forEach((queue) => exceptions.lostAfterDeclaring(queue));
           return emit({ type: "disconnected", ...(error ? { error } : {}) });
         }
         wasUp = true;
@@ -244,7 +250,8 @@ function sidesOf(options: ResolvedOptions, context: TransportContext): [Side, Si
         emit({ type: "warning", code: "blocked", message });
       },
     });
-    return { broker, queues: new Queues(broker, options, clock, bound, warn) };
+    const queues = new Queues(broker, options, clock, bound, warn);
+    return { broker, queues };
   };
   const publishing = side();
   return [publishing, options.client === undefined ? side() : publishing];

@@ -6,6 +6,9 @@
  */
 
 import assert from "node:assert/strict";
+import { BabelQueue } from "@bq/core";
+import { fakeClock } from "@bq/core/testing";
+import { rabbitmq } from "@bq/rabbitmq";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { URN } from "../../fixtures/chaos/plan.ts";
@@ -122,5 +125,33 @@ test(
     }),
   { ignore, timeoutMs: TIMEOUT_MS },
 );
+
+test("rabbitmq: a kill just after a quorum queue was declared gives a warning", async () => {
+  const clock = fakeClock();
+  const warnings: string[] = [];
+  let isDown = false;
+  const transport = rabbitmq({ url: broker().url, arguments: { "x-queue-type": "quorum" } });
+  const bq = new BabelQueue(transport, {
+    clock,
+    onEvent(event) {
+      isDown ||= event.type === "disconnected";
+      if (event.type === "warning") warnings.push(`${event.exception}: ${event.message}`);
+    },
+  });
+  try {
+    await bq.publish(URN, {}, { queue: "old" });
+    await clock.advance(10_001);
+    await bq.publish(URN, {}, { queue: "new" });
+    // A queue that the kill has broken would disturb the later tests.
+    await writeDown();
+    await broker().kill();
+    await broker().restart();
+    await eventually(() => isDown);
+    assert.equal(warnings.length, 1);
+    assert.match(warnings[0]!, /^rabbitmqNewQueue: .* just after 'new' was declared/);
+  } finally {
+    await bq.close();
+  }
+}, { ignore, timeoutMs: TIMEOUT_MS });
 
 frozenCloseTest(rabbitmqFixture(ignore, broker), "broker");

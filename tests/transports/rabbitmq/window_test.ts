@@ -386,6 +386,7 @@ for (
   const [settings, loss] of [
     [{ durable: true, autoDelete: true }, /has auto-delete, so a pause or a stop/],
     [{ durable: false }, /is not durable, so a restart/],
+    [{ durable: true, expires: 600_000 }, /has x-expires, so a long pause/],
   ] as const
 ) {
   test(

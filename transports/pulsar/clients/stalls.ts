@@ -18,6 +18,8 @@ import type { Topic } from "../topics.ts";
 const SECOND_LOOK_MS = 250;
 /** A topic that moves has no consumers for a moment, so the second look for a missing one comes later. */
 const MISSING_MS = 1_000;
+/** This many failed requests in a row mean that the statistics cannot be read. */
+const MAX_FAILURES = 3;
 
 /** The consumer, as far as its stalls are concerned. */
 export interface Watched {
@@ -43,6 +45,8 @@ export interface StallSetup {
   arrived(received: PulsarReceived): void;
   /** Called when the broker no longer has the consumer. Absent where the service repairs that itself. */
   readonly missing: (() => void) | undefined;
+  /** Called when the service answers but the statistics cannot be read, so that no stall can be found. */
+  unreadable(error: unknown): void;
 }
 
 /** Watches one consumer. */
@@ -57,6 +61,7 @@ export class StallWatch {
   #resumedAt = -1;
   #partitioned: boolean | undefined;
   #warned = false;
+  #failures = 0;
   #checking: Promise<boolean> | undefined;
 
   constructor(setup: StallSetup) {
@@ -75,10 +80,18 @@ export class StallWatch {
 
   /** Returns true when it has found a stall and acted on it. It never rejects. */
   check(): Promise<boolean> {
-    // A failed request proves nothing; the keep-alive detects a broker that is down.
-    return this.#checking ??= this.#check().catch(() => false).finally(() => {
+    return this.#checking ??= this.#check().catch((error) => this.#failed(error)).finally(() => {
       this.#checking = undefined;
     });
+  }
+
+  /** A failed request proves no stall. A broker that is down answers no ping, and the keep-alive reports it. */
+  #failed(error: unknown): false {
+    const { consumer, unreadable } = this.#setup;
+    if (++this.#failures === MAX_FAILURES && !consumer.closed.aborted) {
+      void consumer.roundTrip().then(() => consumer.closed.aborted || unreadable(error));
+    }
+    return false;
   }
 
   async #check(): Promise<boolean> {
@@ -86,6 +99,7 @@ export class StallWatch {
     const before = consumer.messages;
     if (!this.#waits(before)) return false;
     const first = await this.#stats();
+    this.#failures = 0;
     if (!this.#waits(before) || !this.#looksStalled(first)) return false;
     await clock.sleep(first === undefined ? MISSING_MS : SECOND_LOOK_MS, consumer.closed);
     const second = await this.#stats();

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { type Clock, firstOf, type TransportContext } from "@bq/core/transport";
+import { type Clock, firstOf, messageOf, type TransportContext } from "@bq/core/transport";
 import type { Admin } from "../admin.ts";
 import {
   type Adapter,
@@ -43,6 +43,8 @@ export class WebSocketAdapter implements Adapter {
   readonly #admin: Admin;
   /** Topics that contain batches: their consumers need a receiver queue. */
   readonly #batched: Set<string> = new Set();
+  /** Topics whose statistics were reported as unreadable. */
+  readonly #unwatched: Set<string> = new Set();
 
   constructor(options: ResolvedOptions, context: TransportContext, admin: Admin) {
     this.#options = options;
@@ -97,6 +99,7 @@ export class WebSocketAdapter implements Adapter {
       admin: this.#admin,
       context: this.#context,
       missing: receiverQueueSize === 0 ? () => this.#closedByBatch(topic, dial) : undefined,
+      unreadable: (error) => this.#cannotWatch(topic, error),
     });
     void consumer.stalls.run(this.#options.keepAliveMs / CHECKS_PER_KEEP_ALIVE);
     return consumer;
@@ -120,6 +123,19 @@ export class WebSocketAdapter implements Adapter {
     consumer?.destroy();
     dial.signal.throwIfAborted();
     return undefined;
+  }
+
+  #cannotWatch({ name }: Topic, error: unknown): void {
+    if (this.#unwatched.has(name)) return;
+    this.#unwatched.add(name);
+    this.#context.emit({
+      type: "warning",
+      code: "promiseLimited",
+      exception: "pulsarNullValue",
+      message: `no message of '${name}' arrives, and the worker cannot tell whether the topic is ` +
+        "empty or a message with a null value blocks its consumer; give it access to the admin " +
+        `API ('adminUrl'), or use the native client: ${messageOf(error)}`,
+    });
   }
 
   #closedByBatch(topic: Topic, { lost }: Dial): void {

@@ -5,6 +5,8 @@
  */
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
 import type { PulsarOptions } from "@bq/pulsar";
 import { B0, U } from "../../../contract/vectors.ts";
 import { eventually } from "../../../fixtures/harness.ts";
@@ -65,6 +67,25 @@ it(
   },
   noPython,
 );
+
+it("without statistics, a null value blocks no consumer silently", async (fixture) => {
+  const refusing = createServer((_, response) => void response.writeHead(403).end());
+  await once(refusing.listen(0, "127.0.0.1"), "listening");
+  fixture.onClose(() => new Promise<void>((resolve) => refusing.close(() => resolve())));
+  const adminUrl = `http://127.0.0.1:${(refusing.address() as { port: number }).port}`;
+  await fixture.createSubscription();
+  await publishNullValues(broker().binaryUrl, fixture.queue, 1);
+  const { bq, seen } = fixture.client({ deadLetter: true }, { adminUrl, keepAliveMs: 2_000 });
+  bq.handle(U, () => {});
+  const run = bq.run();
+  await eventually(() => {
+    if ("client" in fixture.address) return assert.equal(seen.of("deadLettered").length, 1);
+    const warning = seen.of("warning").find(({ exception }) => exception === "pulsarNullValue");
+    assert.match(`${warning?.message}`, /null value blocks its consumer.*403/);
+  });
+  await bq.close();
+  await run;
+}, noPython);
 
 /** Returns a function that consumes two messages with one client. */
 function twoAtATime(

@@ -70,6 +70,19 @@ it("a worker warns of a TTL, a quota that evicts, and compaction", async (fixtur
   assert.equal(seen.of("warning").filter(({ code }) => code === "retention").length, 3);
 });
 
+it("a worker warns that its subscription can expire", async (fixture) => {
+  const namespace = `expiry-${crypto.randomUUID()}`;
+  const path = `namespaces/public/${namespace}`;
+  await admin(fixture.place, "PUT", path);
+  await admin(fixture.place, "POST", `${path}/subscriptionExpirationTime`, 5);
+  await eventually(async () => {
+    const { bq, seen } = fixture.client({}, { namespace });
+    await bq.consume({ waitMs: 1 });
+    const warning = seen.of("warning").find(({ code }) => code === "retention");
+    assert.match(`${warning?.message}`, /after 5 min without a consumer/);
+  });
+});
+
 it("a dead-letter queue has its subscription before the first record", async (fixture) => {
   await fixture.send("not json");
   await fixture.client({ deadLetter: true }).bq.consume({ maxMessages: 1, waitMs: 30_000 });

@@ -5,6 +5,7 @@
  */
 
 import { place, SHIPPED, WEB_ONLY, within } from "./folders.ts";
+import { nameOf } from "./names.ts";
 
 const SNAKE_CASE = /^[a-z0-9]+(_[a-z0-9]+)*(\.bench|\.d)?\.[jt]s$/;
 const UNFINISHED = /\b(TODO|FIXME|XXX|HACK)\b/;
@@ -79,10 +80,12 @@ export const portable: Deno.lint.Rule = {
           context.report({ node, message: "Node 22 cannot parse 'using'" });
         }
       },
-      "MemberExpression[property.name=/^(to|from|setFrom)(Base64|Hex)$/]"(node: Deno.lint.Node) {
-        context.report({ node, message: "Node 22 has no base64 and hex on Uint8Array" });
-      },
-      "MemberExpression[object.name='AbortSignal'][property.name='any']"(node: Deno.lint.Node) {
+      MemberExpression(node) {
+        const name = nameOf(node.property);
+        if (/^(to|from|setFrom)(Base64|Hex)$/.test(name)) {
+          context.report({ node, message: "Node 22 has no base64 and hex on Uint8Array" });
+        }
+        if (name !== "any" || nameOf(node.object) !== "AbortSignal") return;
         if (!within(here.folder, SHIPPED)) return;
         const message = "on Node 22 it leaves something on a signal that lives on: firstOf";
         context.report({ node, message });

@@ -6,9 +6,12 @@
  */
 
 import { place, WEB_ONLY, within } from "./folders.ts";
+import { nameOf } from "./names.ts";
 
 const FOLDERS = [...WEB_ONLY, "transports"].filter((folder) => folder !== "features/testing");
 const EXEMPT = "core/clock.ts";
+const SOURCES = ["Date.now", "Math.random", "performance.now", "AbortSignal.timeout"];
+const TIMER = /^set(Timeout|Interval|Immediate)$/;
 const MESSAGE = "time and chance come from core/clock.ts and the transport's context";
 
 /** No clock, timer or random number of its own. */
@@ -18,12 +21,13 @@ export const time: Deno.lint.Rule = {
     if (!within(here.folder, FOLDERS) || here.path === EXEMPT) return {};
     const report = (node: Deno.lint.Node): void => context.report({ node, message: MESSAGE });
     const visitor: Deno.lint.LintVisitor = {
-      "MemberExpression[object.name='Date'][property.name='now']": report,
-      "MemberExpression[object.name='Math'][property.name='random']": report,
-      "MemberExpression[object.name='performance'][property.name='now']": report,
-      "MemberExpression[object.name='AbortSignal'][property.name='timeout']": report,
-      "CallExpression[callee.name=/^set(Timeout|Interval|Immediate)$/]": report,
-      "MemberExpression[property.name=/^set(Timeout|Interval|Immediate)$/]": report,
+      MemberExpression(node) {
+        const name = nameOf(node.property);
+        if (TIMER.test(name) || SOURCES.includes(`${nameOf(node.object)}.${name}`)) report(node);
+      },
+      CallExpression(node) {
+        if (TIMER.test(nameOf(node.callee))) report(node);
+      },
       NewExpression(node) {
         const { callee } = node;
         if (callee.type === "Identifier" && callee.name === "Date" && node.arguments.length === 0) {
@@ -33,7 +37,8 @@ export const time: Deno.lint.Rule = {
     };
     // Its digests and signatures are neither; everything else of it draws chance.
     if (here.folder.startsWith("transports/")) {
-      visitor["Identifier[name='crypto']"] = (node: Deno.lint.Identifier) => {
+      visitor.Identifier = (node: Deno.lint.Identifier) => {
+        if (node.name !== "crypto") return;
         const { parent } = node;
         const subtle = parent.type === "MemberExpression" && parent.object === node &&
           parent.property.type === "Identifier" && parent.property.name === "subtle";

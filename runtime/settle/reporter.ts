@@ -82,8 +82,12 @@ export class Reporter {
         return this.emit(active, { level: "warn", type: "poison", cause: outcome.cause });
       case "gated": {
         const version = describeVersion(outcome.version);
-        const route = gatedRoute(version);
-        return this.emit(active, { level: "warn", type: "gated", version, route });
+        return this.emit(active, {
+          level: "warn",
+          type: "gated",
+          version,
+          route: gatedRoute(version),
+        });
       }
       case "writeFailed":
       case "shutdown":
@@ -158,20 +162,24 @@ export class Reporter {
   }
 
   leaseLost(active: ActiveDelivery, error?: Error): void {
-    this.emit(active, { level: "warn", type: "leaseLost", ...(error ? { error } : {}) });
+    this.emit(active, { level: "warn", type: "leaseLost", ...(error && { error }) });
   }
 
-  /** Warns once for each queue that a suspect runs, and that others must stay beside it at their last delivery. */
+  /** Warns once for each queue that a suspect runs, and of the messages that its crash could dead-letter too. */
   suspect(active: ActiveDelivery, waiting: readonly ActiveDelivery[]): void {
     const { queue } = active.delivery;
-    const text = "this message may have crashed a worker, so it runs alone, as other suspects will";
-    this.#once("suspect", queue, text, active);
+    if (this.#isFirst(`suspect ${queue}`)) {
+      this.warn("suspect", "this message may have crashed a worker, so it runs alone", active);
+      if (!this.#isFirst("suspect")) {
+        const risk = "a crash in another queue can dead-letter this message; " +
+          "use one process for each queue";
+        this.#once("promiseLimited", risk, active, { exception: "sharedProcess" });
+      }
+    }
     if (!waiting.some(({ delivery }) => delivery.deliveriesLeft === 0)) return;
     const risk = `messages of '${queue}' wait at their last delivery and cannot be copied, so ` +
       "a crash now dead-letters them all; set the broker's delivery limit to maxAttempts + 2 or more";
-    this.#once("promiseLimited", `last delivery ${queue}`, risk, active, {
-      exception: "lastDelivery",
-    });
+    this.#once("promiseLimited", risk, active, { exception: "lastDelivery" });
   }
 
   /** Warns once for each queue that a retry has left the order of its key. */
@@ -179,8 +187,8 @@ export class Reporter {
     const { queue } = active.delivery;
     const text =
       `a message of '${queue}' is retried, so later ones of its key can run before it; ` +
-      "only a FIFO group of SQS and a session of Service Bus keep a retry in order";
-    this.#once("promiseLimited", queue, text, active, { exception: "retryOrder" });
+      "only SQS FIFO and Service Bus sessions keep the order";
+    this.#once("promiseLimited", text, active, { exception: "retryOrder" });
   }
 
   writeFailed(active: ActiveDelivery, error: unknown): void {
@@ -194,14 +202,14 @@ export class Reporter {
   delayCut(requestedMs: number, active: ActiveDelivery): void {
     const text =
       `a delay of ${requestedMs} ms was cut to the limit of the broker or retry.maxLocalDelayMs${HINT}`;
-    this.#once("delayCut", active.delivery.queue, text, active);
+    this.#once("delayCut", text, active);
   }
 
   /** A wait in the worker that did not last, because nothing more is received. */
   delayEnded(delayMs: number, { kind }: Settlement, active: ActiveDelivery): void {
     if (kind !== "retry" && kind !== "release") return;
     const text = `a delay of ${delayMs} ms was cut, because the worker stops receiving${HINT}`;
-    this.#once("delayCut", active.delivery.queue, text, active);
+    this.#once("delayCut", text, active);
   }
 
   /** The whole wait of a message, in the worker and at the broker, before it can be delivered again. */
@@ -215,7 +223,7 @@ export class Reporter {
 
   localDelayLimit(limit: number, active: ActiveDelivery): void {
     const text = `${limit} messages are already delayed locally, so a delay was skipped${HINT}`;
-    this.#once("localDelayLimit", active.delivery.queue, text, active);
+    this.#once("localDelayLimit", text, active);
   }
 
   warn(code: WarningCode, message: string, active: ActiveDelivery, more?: Case): void {
@@ -232,22 +240,21 @@ export class Reporter {
   /** Emits the warnings of an examination. Some come once for each URN. */
   examined(active: ActiveDelivery, warnings: readonly ExaminationWarning[]): void {
     for (const { code, message, once } of warnings) {
-      if (once) this.#once(code, active.message.urn, message, active);
-      else this.warn(code, message, active);
+      if (!once || this.#isFirst(`${code} ${active.message.urn}`)) this.warn(code, message, active);
     }
   }
 
-  #once(
-    code: WarningCode,
-    key: string,
-    message: string,
-    active: ActiveDelivery,
-    more?: Case,
-  ): void {
-    const seen = `${code} ${key}`;
-    if (this.#env.warned.has(seen)) return;
-    if (this.#env.warned.size < MAX_MEMORY) this.#env.warned.add(seen);
-    this.warn(code, message, active, more);
+  /** Warns once for each queue, and for each exception to a promise. */
+  #once(code: WarningCode, message: string, active: ActiveDelivery, more?: Case): void {
+    const key = `${more?.exception ?? code} ${active.delivery.queue}`;
+    if (this.#isFirst(key)) this.warn(code, message, active, more);
+  }
+
+  #isFirst(key: string): boolean {
+    const { warned } = this.#env;
+    if (warned.has(key)) return false;
+    if (warned.size < MAX_MEMORY) warned.add(key);
+    return true;
   }
 
   /** Emits an event about a delivery. One of the level `info` is not even made while there is no listener. */

@@ -78,6 +78,7 @@ export type TransportEvent =
 /** A case in which a delivery guarantee does not hold. `docs/promises.md` explains each. */
 export type PromiseException =
   | "retryOrder"
+  | "sharedProcess"
   | "redisFailover"
   | "redisCrashMarks"
   | "rabbitmqTransientQueue"

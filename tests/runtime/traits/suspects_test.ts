@@ -8,7 +8,7 @@
 
 import assert from "node:assert/strict";
 import { bytes } from "../../fixtures/bytes.ts";
-import { envelope } from "../../fixtures/client.ts";
+import { envelope, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
   KAFKA,
@@ -34,6 +34,20 @@ test("Kafka: the worker stays in its group for a suspect", () =>
       alone: [0],
       subscriptions: 1,
     });
+  }));
+
+test("suspects on two queues of one client give a warning, and those of one queue do not", () =>
+  withBroker(REDIS, {}, async ({ bq, broker, clock, seen }) => {
+    bq.handle(URN, () => {});
+    const limits = [];
+    for (const queue of ["orders", "orders", "video", "video"]) {
+      broker.put([SUSPECT]);
+      const consuming = bq.consume({ queue, maxMessages: 1 });
+      await clock.advance(1_000);
+      assert.equal((await consuming).handled, 1);
+      limits.push(seen.of("warning").flatMap(({ exception }) => exception ?? []));
+    }
+    assert.deepEqual(limits, [[], [], ["sharedProcess"], ["sharedProcess"]]);
   }));
 
 test("RabbitMQ: a suspect gets a new consumer with a prefetch of 1", () =>

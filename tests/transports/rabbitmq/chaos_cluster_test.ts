@@ -51,9 +51,20 @@ async function declareOn(
   await admin.close();
 }
 
-/** Waits until the loss of this node leaves every quorum queue a majority. */
-async function dispensable(node: RabbitmqNode): Promise<void> {
-  await eventually(() => node.tool("rabbitmq-queues", "check_if_node_is_quorum_critical"), PATIENT);
+/** Waits until the loss of this node leaves every quorum queue a majority. Only the logs say why a replica stays away. */
+async function dispensable(node: RabbitmqNode, { nodes }: RabbitmqCluster): Promise<void> {
+  try {
+    await eventually(
+      () => node.tool("rabbitmq-queues", "check_if_node_is_quorum_critical"),
+      PATIENT,
+    );
+  } catch (error) {
+    for (const { name, tool } of nodes) {
+      const log = await tool("rabbitmq-diagnostics", "log_tail", "--number", "5000").catch(String);
+      console.log(name, log.match(/.*\[(error|warning)\].*/g)?.slice(0, 200).join("\n"));
+    }
+    throw error;
+  }
 }
 
 // Contract: Q5, Q15.
@@ -92,14 +103,16 @@ it(
     };
 
     await progress();
+    // A replica of the new delay queue that is not yet on disk would not work after the restart.
+    await first.tool("rabbitmqctl", "eval", "[dets:sync(T) || T <- dets:all()].");
     await first.kill();
     await progress();
     await first.start();
-    await dispensable(second);
+    await dispensable(second, cluster);
     await second.freeze();
     await progress().finally(() => second.thaw());
     for (const node of cluster.nodes) {
-      await dispensable(node);
+      await dispensable(node, cluster);
       await node.tool("rabbitmq-upgrade", "drain");
       await progress();
       await node.tool("rabbitmq-upgrade", "revive");
@@ -145,7 +158,7 @@ it(
     await declareOn(second, delayQueueOf(queue, 1_000), delayArguments(queue, 1_000, false));
     const configured = workOn(fixture, first, { arguments: CLASSIC });
     await configured();
-    await dispensable(second);
+    await dispensable(second, cluster);
     await second.kill();
     await configured();
     const admin = await Admin.open(first.url, { keep: true });

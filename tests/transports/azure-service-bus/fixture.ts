@@ -24,6 +24,7 @@ import {
   startPeer,
   type WireMessage,
 } from "./peer/mod.ts";
+import { withSignatures } from "./signatures.ts";
 
 /** The queue, our clients on it, and the view of the peer. */
 export class Fixture extends QueueFixture {
@@ -83,7 +84,8 @@ export async function withFixture(
   work: (fixture: Fixture) => Promise<void>,
   settings?: EntitySettings,
 ): Promise<void> {
-  await (await new Fixture(url, settings).create()).run(work);
+  const fixture = await new Fixture(url, settings).create();
+  await withSignatures(() => fixture.run(work));
 }
 
 /** Starts one peer for a test file. Returns the function that registers a test with a fixture. */

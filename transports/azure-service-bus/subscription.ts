@@ -28,6 +28,7 @@ import type { ReceivedMessage } from "./client.ts";
 import { type BrokerConnection, linkController } from "./connection.ts";
 import { Admission, connectionError, kindOf } from "./errors.ts";
 import { deadLetterOptions, originalOf, toDelivery } from "./message.ts";
+import { Inbox } from "./receivers/inbox.ts";
 import { LinkSource } from "./receivers/links.ts";
 import { SessionSource } from "./receivers/sessions.ts";
 import type { Disposition, LockedMessage, Source } from "./receivers/source.ts";
@@ -80,12 +81,12 @@ export class ServiceBusSource implements KitSource<Unsettled> {
   readonly ordered: boolean;
   readonly #book: Book<Unsettled>;
   readonly #setup: SourceSetup;
-  /** Messages that arrived and wait for `receive`. */
-  readonly #inbox: LockedMessage[] = [];
+  readonly #inbox: Inbox;
   readonly #admission: Admission;
   #source: Source | undefined;
   #failure: unknown;
   #awaitedLimit = false;
+  #stopping: Promise<void> | undefined;
   #wake: (() => void) | undefined;
   /** The local clock is at least this far behind the service: no message arrives before it was enqueued. */
   #behindMs = 0;
@@ -94,6 +95,7 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     this.#book = book;
     this.#setup = setup;
     this.ordered = setup.sessions;
+    this.#inbox = new Inbox(setup.context.clock, book.ended, (until) => this.#leaseMs(until));
     this.#admission = new Admission(setup.context.clock);
   }
 
@@ -121,7 +123,7 @@ export class ServiceBusSource implements KitSource<Unsettled> {
       arrived: (locked) => {
         const enqueuedMs = locked.message.enqueuedTimeUtc?.getTime() || 0;
         this.#behindMs = Math.max(this.#behindMs, enqueuedMs - clock.now());
-        if (snapshot?.admit(locked) ?? true) this.#inbox.push(locked);
+        if (snapshot?.admit(locked) ?? true) this.#inbox.add(locked);
         this.#wake?.();
       },
       failed: (cause) => this.#failed(cause),
@@ -140,7 +142,7 @@ export class ServiceBusSource implements KitSource<Unsettled> {
         await firstOf(this.attach(), stopped);
       }
       await this.#fill(max, snapshot ? SNAPSHOT_TIMEOUT_MS : waitMs);
-      if (snapshot?.left && this.#inbox.length === 0 && !stopped.aborted) {
+      if (snapshot?.left && this.#inbox.isEmpty && !stopped.aborted) {
         const message =
           `this run misses ${snapshot.left} of the messages of '${queue}', because they did not ` +
           "arrive in time; unless another receiver has them, run it again";
@@ -150,18 +152,28 @@ export class ServiceBusSource implements KitSource<Unsettled> {
       this.#failure = undefined;
       if (!stopped.aborted) throw this.#admission.error(`receive from '${queue}'`, error);
     }
-    if (!this.#awaitedLimit && this.#inbox.some(({ message }) => message.deliveryCount)) {
-      this.#awaitedLimit = true;
-      const checked = this.#setup.checked();
-      if (checked) await sleep(this.#setup.context.clock, LIMIT_TIMEOUT_MS, checked);
+    if (this.#inbox.some(({ deliveryCount = 0 }) => deliveryCount > 0)) {
+      await this.#gatherSuspects();
     }
-    return this.#inbox.splice(0, max).map((locked) => {
-      const leaseUntilMs = this.#leaseEnd(locked.lockedUntil);
+    return this.#inbox.take(max).map(({ locked, leaseUntilMs }) => {
       const delivery = toDelivery(queue, locked.message, leaseUntilMs, maxDeliveryCount());
       if (snapshot) withOriginal(delivery, originalOf(queue, locked.message));
       originals.set(delivery, locked.message);
       return this.#book.enter(delivery, { locked, leaseUntilMs, restored: false });
     });
+  }
+
+  /**
+   * After a message in its last two deliveries, waits for those that are on their way. A crash has often brought them
+   * as near to the limit, and the worker can protect only the messages that it has.
+   */
+  async #gatherSuspects(): Promise<void> {
+    const checked = this.#awaitedLimit ? undefined : this.#setup.checked();
+    this.#awaitedLimit = true;
+    if (checked) await sleep(this.#setup.context.clock, LIMIT_TIMEOUT_MS, checked);
+    const limit = this.#setup.maxDeliveryCount() ?? Infinity;
+    const isNear = this.#inbox.some(({ deliveryCount = 0 }) => deliveryCount >= limit - 2);
+    if (isNear && this.#source) await firstOf(this.#source.drain(), this.#book.stopped, () => {});
   }
 
   /** Waits until the inbox has a message. At the time-out it takes the credit back. */
@@ -170,7 +182,7 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     const { stopped } = this.#book;
     const source = this.#source;
     let endMs = clock.elapsed() + Math.max(waitMs, source?.minWaitMs ?? 0);
-    while (this.#inbox.length === 0 && !stopped.aborted && snapshot?.left !== 0) {
+    while (this.#inbox.isEmpty && !stopped.aborted && snapshot?.left !== 0) {
       if (source === undefined || this.#failure !== undefined) throw this.#failure;
       const leftMs = endMs - clock.elapsed();
       if (leftMs <= 0) {
@@ -229,7 +241,8 @@ export class ServiceBusSource implements KitSource<Unsettled> {
 
   async extend(unsettled: Unsettled): Promise<number | null> {
     try {
-      return unsettled.leaseUntilMs = this.#leaseEnd(await unsettled.locked.renew());
+      const leaseMs = this.#leaseMs(await unsettled.locked.renew());
+      return unsettled.leaseUntilMs = this.#setup.context.clock.now() + leaseMs;
     } catch (error) {
       if (kindOf(error) === "lockLost") return null;
       throw connectionError(`renew a lock on '${this.#book.queue}'`, error);
@@ -248,11 +261,20 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     return this.#putBack([locked]);
   }
 
-  /** The drain comes first. With open credit, an abandoned message would arrive here again. */
-  async stop(): Promise<void> {
+  /** The worker stops receiving before it runs a suspect. Until that is done, a crash would count for other messages too. */
+  async runsAlone(): Promise<void> {
+    await this.#stopping;
+  }
+
+  stop(): Promise<void> {
     this.#wake?.();
+    return this.#stopping = this.#emptyInbox();
+  }
+
+  /** The drain comes first. With open credit, an abandoned message would arrive here again. */
+  async #emptyInbox(): Promise<void> {
     await this.#source?.drain();
-    await this.#putBack(this.#inbox.splice(0));
+    await this.#putBack(this.#inbox.take(Infinity).map(({ locked }) => locked));
   }
 
   close(): Promise<void> {
@@ -274,13 +296,16 @@ export class ServiceBusSource implements KitSource<Unsettled> {
    * @param deferMs The wait of a message that was deferred.
    * @returns True when the copy is confirmed, so that the original must be completed.
    */
-  async #copy({ message }: LockedMessage, deferMs?: number): Promise<boolean> {
+  async #copy(locked: LockedMessage, deferMs?: number): Promise<boolean> {
+    const { message } = locked;
     const { copies, maxDeliveryCount, write, warnOnce } = this.#setup;
     const { queue, ended } = this.#book;
     if (!copies) return false;
     const from = toDelivery(queue, message, 0, maxDeliveryCount());
     const mark = markOfCopy(from, deferMs !== undefined, this.#book.options.maxAttempts);
     if (mark === undefined) return false;
+    // Without its lock the original cannot be completed, so its copy would be a duplicate.
+    if (await locked.renew().catch(kindOf) === "lockLost") return false;
     const applicationProperties = { ...message.applicationProperties, [SUSPECT_MARK]: mark };
     const original = { ...message, applicationProperties };
     try {
@@ -306,7 +331,7 @@ export class ServiceBusSource implements KitSource<Unsettled> {
   /** A lock does not survive its link. Contract: A18. */
   #detached(cause: unknown): void {
     this.#source = undefined;
-    this.#inbox.length = 0;
+    this.#inbox.clear();
     this.#failed(cause);
     this.#book.lose(connectionError(`keep a lock on '${this.#book.queue}'`, cause));
   }
@@ -316,8 +341,9 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     this.#wake?.();
   }
 
-  #leaseEnd(lockedUntil: Date | undefined): number {
+  /** Returns the length of a lock that has just been granted. */
+  #leaseMs(lockedUntil: Date | undefined): number {
     const endMs = (lockedUntil?.getTime() ?? 0) - this.#behindMs;
-    return Math.max(endMs, this.#setup.context.clock.now() + MIN_LEASE_MS);
+    return Math.max(endMs - this.#setup.context.clock.now(), MIN_LEASE_MS);
   }
 }

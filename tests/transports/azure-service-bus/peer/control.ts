@@ -32,6 +32,8 @@ export interface EntityState {
   readonly sends: readonly number[];
   /** Number of receivers that have asked for a session. */
   readonly sessionRequests: number;
+  /** Number of requests to renew a lock. */
+  readonly renewals: number;
 }
 
 /** Each method is one call. */
@@ -78,7 +80,8 @@ export class Control {
   }
 
   state(name: string): EntityState {
-    const { messages, locks, consumers, sends, sessionRequests } = this.#namespace.find(name);
+    const entity = this.#namespace.find(name);
+    const { messages, locks, consumers, sends, sessionRequests, renewals } = entity;
     const credit = [...consumers].reduce((sum, consumer) => sum + consumer.credit(), 0);
     return {
       size: messages.size,
@@ -87,6 +90,7 @@ export class Control {
       credit,
       sends,
       sessionRequests,
+      renewals,
     };
   }
 

@@ -92,6 +92,8 @@ export class Entity {
   readonly sends: number[] = [];
   /** Number of receivers that have asked for a session. */
   sessionRequests = 0;
+  /** Number of requests to renew a lock. */
+  renewals = 0;
   readonly #journal: (change: Change) => void;
   readonly #subQueue: Entity | undefined;
   /** Scheduled messages, each with the change that added it. */
@@ -128,11 +130,13 @@ export class Entity {
 
   /** [operations: Message Renew Lock] The lock lasts for the time in the description of the entity. */
   renew(token: string): number {
+    this.renewals++;
     return this.#validLock(token).untilMs = this.#lockEnd();
   }
 
   /** [operations: Session Renew Lock] */
   renewSession(id: string): number {
+    this.renewals++;
     const { session } = [...this.consumers].find((one) => one.session?.id === id) ?? {};
     if (session === undefined) throw sessionLockLost();
     return session.untilMs = this.#lockEnd();

@@ -15,7 +15,9 @@ import { FEATURES, kafkaHarness } from "./harness.ts";
 /** Only the long run restarts the broker; the short run shares one. */
 const own = !IS_SHORT_RUN;
 const ignore = await absentKafka({ own });
-const broker = brokerOfFile(ignore, () => startKafka({ own }));
+/** Kafka's default. With the fixture's 3 s, a broker that is slow for a moment loses the lead of all its partitions. */
+const conf = [["broker.session.timeout.ms", "9000"]] as const;
+const broker = brokerOfFile(ignore, () => startKafka(own ? { own, conf } : {}));
 const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 
 const everything = "Deno" in globalThis || environment("BQ_TEST_KAFKA") === "all";

@@ -101,6 +101,7 @@ export type PromiseException =
   | "pulsarBatches"
   | "pulsarCrashLoop"
   | "pulsarNullValue"
+  | "pulsarRepeats"
   | "pulsarSharedOrder";
 
 /**

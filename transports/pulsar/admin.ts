@@ -64,6 +64,8 @@ interface TopicStats {
 interface SubscriptionStats {
   readonly msgBacklog: number;
   readonly msgDelayed: number;
+  readonly msgInReplay?: number;
+  readonly msgOutCounter: number;
   readonly unackedMessages: number;
   readonly type?: string;
   readonly subscriptionProperties?: Readonly<Record<string, string>>;
@@ -119,6 +121,20 @@ export class Admin {
       permits: Math.max(...found.map((one) => one.availablePermits)),
       blocked: found.some((one) => one.blockedConsumerOnUnackedMsgs),
     };
+  }
+
+  /**
+   * Finds the partitions whose replay queue has messages although every consumer is idle and asks for more.
+   *
+   * @returns A text for each, which changes when it delivers a message.
+   */
+  async stuckParts(topic: Topic, partitioned: boolean, signal: AbortSignal): Promise<string[]> {
+    return (await this.#stats(topic, partitioned, signal)).flatMap((part, index) => {
+      const own = this.#own(part);
+      if (!own?.msgInReplay || own.msgBacklog === 0 || own.unackedMessages > 0) return [];
+      const allAsk = own.consumers.every(({ availablePermits }) => availablePermits > 0);
+      return allAsk && own.consumers.length > 0 ? [`${index} ${own.msgOutCounter}`] : [];
+    });
   }
 
   /** Returns the subscriptions of a topic by name; undefined when there is no such topic. */

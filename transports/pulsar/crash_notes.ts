@@ -12,7 +12,7 @@ import { messageOf, type TransportContext } from "@bq/core/transport";
 import type { Admin, SubscriptionState } from "./admin.ts";
 import { isUnsupported } from "./errors.ts";
 import { isBefore, type Position } from "./ids.ts";
-import type { PulsarReceived } from "./message.ts";
+import { idOf, type PulsarReceived } from "./message.ts";
 import type { Topic } from "./topics.ts";
 
 /** A worker: how many messages it runs at a time and, once it is found dead, when that was. */
@@ -311,9 +311,4 @@ export class CrashNotes {
     }
     this.#deadSeen = dead;
   }
-}
-
-function idOf({ stored }: PulsarReceived): string | undefined {
-  return stored &&
-    [stored.partition, ...stored.position, stored.batch?.index ?? 0].join(":");
 }

@@ -288,3 +288,9 @@ export function pulsarCounting(property: unknown, redeliveryCount: unknown): Cou
   const replaces = Number(property);
   return replaces > MAX_PULSAR_PROPERTY ? counting : { ...counting, replaces };
 }
+
+/** Returns the id of a message as text, where the client tells it. */
+export function idOf({ stored }: PulsarReceived): string | undefined {
+  return stored &&
+    [stored.partition, ...stored.position, stored.batch?.index ?? 0].join(":");
+}

@@ -43,6 +43,7 @@ import {
 } from "./message.ts";
 import { withoutPartition } from "./policy.ts";
 import type { Publisher } from "./publisher.ts";
+import { Repeats } from "./repeats.ts";
 import { queueOfTopic, Topic } from "./topics.ts";
 import { ReceiveWindow } from "./window.ts";
 
@@ -117,6 +118,7 @@ export class PulsarSource implements Source<Arrival> {
   readonly #deadLetterQueues: DeadLetterQueues;
   readonly #addressee: Addressee;
   readonly #batches: Batches;
+  readonly #repeats: Repeats | undefined;
   readonly #finisher: BatchFinisher;
   readonly #afterSettles: (() => void)[] = [];
   /** Messages that are left of a snapshot. The number grows when one of them turns out to be a batch. */
@@ -141,6 +143,7 @@ export class PulsarSource implements Source<Arrival> {
     this.ordered = options.subscriptionType !== "Shared";
     this.#addressee = { topic: withoutPartition(topic.name), subscription: options.subscription };
     this.#batches = new Batches(setup.settledMembers);
+    if (options.subscriptionType === "KeyShared") this.#repeats = new Repeats();
     this.#finisher = new BatchFinisher(
       this.#batches,
       clock,
@@ -312,7 +315,10 @@ export class PulsarSource implements Source<Arrival> {
     if (this.#batches.arrived(received) || isForAnother(received, this.#addressee)) {
       this.#skipped++;
       this.#acknowledge(received);
-    } else this.#window.push(received);
+    } else {
+      if (this.#repeats?.arrived(received)) this.#warnOfRepeat();
+      this.#window.push(received);
+    }
     this.#permit();
     this.#finisher.arrived();
   }
@@ -497,6 +503,15 @@ export class PulsarSource implements Source<Arrival> {
     );
   }
 
+  #warnOfRepeat(): void {
+    this.#warnOnce(
+      "pulsarRepeats",
+      `the broker has sent a message of '${this.#book.queue}' twice, so it runs twice; unless ` +
+        "the topic has moved or its cursor was reset, that is a fault of Key_Shared in Pulsar; " +
+        "make the handler idempotent",
+    );
+  }
+
   #warnOnce(exception: PromiseException, message: string): void {
     const { connections: { context }, warned } = this.#setup;
     const key = `${exception} ${this.#book.queue}`;
@@ -509,6 +524,7 @@ export class PulsarSource implements Source<Arrival> {
   #lost(cause: Error): void {
     this.#notes?.lost();
     this.#batches.clear();
+    this.#repeats?.clear();
     this.#silentAt = -1;
     this.#window.clear();
     this.#book.lose(cause);

@@ -36,6 +36,7 @@ import { isShared, pulsarPolicy } from "./policy.ts";
 import { Policies } from "./policy_faults.ts";
 import { Publisher } from "./publisher.ts";
 import { cursorOf } from "./reader.ts";
+import { watchStuckKeys } from "./stuck_keys.ts";
 import { type Arrival, PulsarSource } from "./subscription.ts";
 import { markStartOf, toolSupport } from "./tool_support.ts";
 import { Topic } from "./topics.ts";
@@ -240,6 +241,7 @@ async function listen(open: Open, book: Book<Arrival>): Promise<PulsarSource> {
     for (const { message } of faults) context.emit({ type: "warning", code: "retention", message });
     open.checked.add(book.queue);
     source.join();
+    if (options.subscriptionType === "KeyShared") void watchStuckKeys(book, topic, open);
     return source;
   } catch (error) {
     await source.close();

@@ -19,5 +19,6 @@ import "./cases/sockets.ts";
 import "./cases/hosts.ts";
 import "./cases/foreign_publishers.ts";
 import "./cases/foreign_messages.ts";
+import "./cases/key_shared_faults.ts";
 import "./cases/interop_python.ts";
 import "./cases/programs.ts";

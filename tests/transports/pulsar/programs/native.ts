@@ -17,6 +17,7 @@ import { eventually, test } from "../../../fixtures/harness.ts";
 import { snapshotOf } from "../../../fixtures/queue_fixture.ts";
 import "../cases/contract.ts";
 import "../cases/foreign_messages.ts";
+import "../cases/key_shared_faults.ts";
 import "../cases/prefetch.ts";
 import "../cases/topic_policies.ts";
 import "../cases/window.ts";

@@ -119,7 +119,7 @@ async function crash(servers: ReplicatedRedis, ledger: Ledger, key: string): Pro
   const { master, replica } = await servers.settled();
   const replicated = new Set(ledger.confirmed);
   assert.equal(await master.ask(["SET", key, "1"], ["WAIT", 1, 30_000]), "1");
-  replica.server.pause();
+  await replica.server.pause();
   await master.ask(["CLIENT", "KILL", "TYPE", "replica"]);
   const cutAt = ledger.next;
   await eventually(() => ledger.next > cutAt + 20);
@@ -133,7 +133,7 @@ async function crash(servers: ReplicatedRedis, ledger: Ledger, key: string): Pro
 /** The master stands still until its replica has taken over. */
 async function freeze(servers: ReplicatedRedis): Promise<void> {
   const { master, replica } = await servers.settled();
-  master.server.pause();
+  await master.server.pause();
   await eventually(() => replica.isMaster(), PATIENT).finally(() => master.server.resume());
 }
 

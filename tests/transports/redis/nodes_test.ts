@@ -137,7 +137,7 @@ run(
       return outcome!.status === "confirmed" ? "confirmed" : `${outcome!.status} ${outcome!.error}`;
     };
     assert.equal(await publish(), "confirmed");
-    replica.server.pause();
+    await replica.server.pause();
     try {
       assert.match(await publish(), /^uncertain .*the master took it, but 0 of the 1 required/);
       const waits = async (): Promise<number> =>
@@ -198,7 +198,7 @@ for (const own of [true, false]) {
     await eventually(() => runs.length === 1);
     await master.ask(["SET", `${cluster.tags.pair}mark`, "1"], ["WAIT", 1, 30_000]);
     // The failover cannot begin before the replica runs again.
-    replica.server.pause();
+    await replica.server.pause();
     await master.server.kill();
     if (own) {
       await seen.waitFor(() => seen.of("disconnected").length === 1);

@@ -102,7 +102,8 @@ export type PromiseException =
   | "pulsarCrashLoop"
   | "pulsarNullValue"
   | "pulsarRepeats"
-  | "pulsarSharedOrder";
+  | "pulsarSharedOrder"
+  | "pulsarStuckKeys";
 
 /**
  * The code of a warning that a transport reports; `transport` is for warnings without their own

@@ -9,6 +9,7 @@
  */
 
 import type { Book } from "@bq/core/transport";
+import { isUnsupported } from "./errors.ts";
 import type { Arrival, SourceSetup } from "./subscription.ts";
 import type { Topic } from "./topics.ts";
 
@@ -22,18 +23,23 @@ const CHECKS_PER_KEEP_ALIVE = 2;
 export async function watchStuckKeys(
   { queue, stopped, options: { recall } }: Book<Arrival>,
   topic: Topic,
-  { admin, connections: { context, options } }: Pick<SourceSetup, "admin" | "connections">,
+  { admin, exceptions, connections: { context, options } }: SourceSetup,
 ): Promise<void> {
   if (recall === undefined) return;
   let partitioned: boolean | undefined;
   const check = async (): Promise<readonly string[]> => {
-    partitioned ??= await admin.partitions(topic, stopped) > 0;
-    return await admin.stuckParts(topic, partitioned, stopped);
+    try {
+      partitioned ??= await admin.partitions(topic, stopped) > 0;
+      return await admin.stuckParts(topic, partitioned, stopped);
+    } catch (error) {
+      if (isUnsupported(error)) exceptions.stuckKeys(error);
+      // A failed request proves no stall.
+      return [];
+    }
   };
   for (let before: readonly string[] = [];;) {
     await context.clock.sleep(options.keepAliveMs / CHECKS_PER_KEEP_ALIVE, stopped);
-    // A failed request proves nothing.
-    const stuck = stopped.aborted ? [] : await check().catch(() => []);
+    const stuck = stopped.aborted ? [] : await check();
     if (stopped.aborted) return;
     if (stuck.some((part) => before.includes(part))) break;
     before = stuck;

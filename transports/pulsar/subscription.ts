@@ -11,9 +11,7 @@ import {
   type Clock,
   type Delivery,
   firstOf,
-  messageOf,
   outgoingRecord,
-  type PromiseException,
   type SettleResult,
   sleep,
   type Source,
@@ -24,11 +22,12 @@ import {
 import type { Admin } from "./admin.ts";
 import { BatchFinisher } from "./batch_finisher.ts";
 import { Batches, type SettledMembers } from "./batches.ts";
-import { type Consumer, REDELIVERY_DELAY_MS } from "./client.ts";
+import type { Consumer } from "./client.ts";
 import type { Connection, Connections } from "./connection.ts";
 import type { CrashNotes } from "./crash_notes.ts";
 import { DeadLetterQueues } from "./dead_letter_queues.ts";
 import { connectionError } from "./errors.ts";
+import type { Exceptions } from "./exceptions.ts";
 import { Flow, OPEN_RECEIVER_QUEUE, receiverQueueOf } from "./flow.ts";
 import { handOver } from "./hand_over.ts";
 import {
@@ -44,6 +43,7 @@ import {
 import { withoutPartition } from "./policy.ts";
 import type { Publisher } from "./publisher.ts";
 import { Repeats } from "./repeats.ts";
+import { Requeues } from "./requeues.ts";
 import { queueOfTopic, Topic } from "./topics.ts";
 import { ReceiveWindow } from "./window.ts";
 
@@ -80,8 +80,7 @@ export interface SourceSetup {
   /** The native message of each delivery, for a publish that continues a delivery. */
   readonly natives: WeakMap<Delivery, PulsarReceived>;
   readonly settledMembers: SettledMembers;
-  /** The subjects that were warned of, each with its queue. */
-  readonly warned: Set<string>;
+  readonly exceptions: Exceptions;
 }
 
 /** A delivered message. */
@@ -109,8 +108,7 @@ export class PulsarSource implements Source<Arrival> {
   readonly #notes: CrashNotes | undefined;
   /** True or false where the receiver queue follows the window: whether it was made for an open one. */
   readonly #hasOpenQueue: boolean | undefined;
-  /** The unstarted messages of this settle call, where they have no order. */
-  readonly #returned: PulsarReceived[] = [];
+  readonly #requeues: Requeues;
   readonly #closing: AbortController = new AbortController();
   #joining: Promise<void> | undefined;
   #handingOver: Promise<void> | undefined;
@@ -120,7 +118,6 @@ export class PulsarSource implements Source<Arrival> {
   readonly #batches: Batches;
   readonly #repeats: Repeats | undefined;
   readonly #finisher: BatchFinisher;
-  readonly #afterSettles: (() => void)[] = [];
   /** Messages that are left of a snapshot. The number grows when one of them turns out to be a batch. */
   #left: number;
   /** Number of messages that have arrived, and of those that were acknowledged without a delivery. */
@@ -173,6 +170,7 @@ export class PulsarSource implements Source<Arrival> {
       (dial) => adapter.openConsumer({ ...options, receiverQueueSize, topic, name, arrived }, dial),
       (cause) => this.#lost(cause),
     );
+    this.#requeues = new Requeues(book, this.#window, this.#connection, connections);
   }
 
   get lookAhead(): number {
@@ -316,7 +314,7 @@ export class PulsarSource implements Source<Arrival> {
       this.#skipped++;
       this.#acknowledge(received);
     } else {
-      if (this.#repeats?.arrived(received)) this.#warnOfRepeat();
+      if (this.#repeats?.arrived(received)) this.#setup.exceptions.repeats();
       this.#window.push(received);
     }
     this.#permit();
@@ -337,7 +335,7 @@ export class PulsarSource implements Source<Arrival> {
   ): SettleResult | Promise<SettleResult> {
     const { delivery, handle: { received } } = entry;
     if (settlement.kind === "return" && settlement.unstarted) {
-      const result = this.#returnUnstarted(received);
+      const result = this.#requeues.unstarted(received);
       if (!this.#notes?.isAlone(received)) return result;
       return this.#noted(this.#notes.unstarted(delivery.crashes!)).then(() => result);
     }
@@ -357,7 +355,7 @@ export class PulsarSource implements Source<Arrival> {
       case "ack":
         return this.#finish(received);
       case "return":
-        return this.#return(received);
+        return this.#requeues.started(received);
       case "retry": {
         const { body, attempts, delayMs } = settlement;
         const copy = toMessage({ body, from, delayMs }, received, attempts);
@@ -383,18 +381,16 @@ export class PulsarSource implements Source<Arrival> {
 
   /** The broker's own dead-letter policy counts returns. */
   deadLetterNatively({ handle }: BookEntry<Arrival>): SettleResult {
-    return this.#return(handle.received);
+    return this.#requeues.started(handle.received);
   }
 
   flush(): void {
-    for (const step of this.#afterSettles.splice(0)) step();
-    if (this.#returned.length > 0) this.#window.putBack(this.#returned.splice(0));
+    this.#requeues.flush();
   }
 
   forget({ received }: Arrival): void {
     if (this.#notes?.isAlone(received)) void this.#notes.clear(received);
-    if (this.ordered) this.#takeBack(received);
-    else if (this.#book.stopped.aborted) this.#returned.push(received);
+    this.#requeues.forgotten(received);
   }
 
   /** When the consumer closes, the broker gives its unacknowledged messages to others. Contract: P20. */
@@ -422,7 +418,7 @@ export class PulsarSource implements Source<Arrival> {
    * meanwhile. That matters to a worker with one handler, or one for each key.
    */
   async #awaitPredecessor(): Promise<void> {
-    const { admin, lastClosed } = this.#setup;
+    const { admin, lastClosed, exceptions } = this.#setup;
     const { queue, ended, options: { ordersKeys, concurrency, batchSize = 1 } } = this.#book;
     const name = lastClosed.get(queue);
     if (name === undefined || this.ordered || !(ordersKeys || concurrency === batchSize)) return;
@@ -436,12 +432,7 @@ export class PulsarSource implements Source<Arrival> {
       }
     };
     await withTimeout(GONE_TIMEOUT_MS, this.#clock, ended, wait).catch((error) => {
-      if (this.#book.stopped.aborted) return;
-      this.#warnOnce(
-        "pulsarSharedOrder",
-        `later messages of '${queue}' can overtake those that the worker has requeued, because ` +
-          `it cannot confirm that its last consumer is gone: ${messageOf(error)}`,
-      );
+      if (!this.#book.stopped.aborted) exceptions.sharedOrder(error);
     });
   }
 
@@ -488,36 +479,10 @@ export class PulsarSource implements Source<Arrival> {
     this.#left--;
     this.#setup.natives.set(delivery, received);
     if (received.batch !== undefined) this.#batches.delivered(received);
-    if (this.ordered && (received.batch?.size ?? 1) > 1) this.#warnOfBatches();
+    if (this.ordered && this.#book.options.keepsOrder && (received.batch?.size ?? 1) > 1) {
+      this.#setup.exceptions.batches();
+    }
     return this.#book.enter(delivery, { received });
-  }
-
-  /** A copy would change the order, so an ordered type cannot finish a batch at a stop. */
-  #warnOfBatches(): void {
-    const { queue, options: { keepsOrder } } = this.#book;
-    if (!keepsOrder) return;
-    this.#warnOnce(
-      "pulsarBatches",
-      `'${queue}' has batches of another publisher: when a worker of an ordered type stops ` +
-        "inside one, the next process handles the whole batch again; publish without batches",
-    );
-  }
-
-  #warnOfRepeat(): void {
-    this.#warnOnce(
-      "pulsarRepeats",
-      `the broker has sent a message of '${this.#book.queue}' twice, so it runs twice; unless ` +
-        "the topic has moved or its cursor was reset, that is a fault of Key_Shared in Pulsar; " +
-        "make the handler idempotent",
-    );
-  }
-
-  #warnOnce(exception: PromiseException, message: string): void {
-    const { connections: { context }, warned } = this.#setup;
-    const key = `${exception} ${this.#book.queue}`;
-    if (warned.has(key)) return;
-    warned.add(key);
-    context.emit({ type: "warning", code: "promiseLimited", exception, message });
   }
 
   /** The broker redelivers the messages of a lost consumer, so their settlements are dropped. */
@@ -546,53 +511,6 @@ export class PulsarSource implements Source<Arrival> {
     this.#window.release(received);
     if (received.batch === undefined || !this.#book.stopped.aborted) return "settled";
     return this.#finisher.finish(this.#connection, "undelivered").then(() => "settled");
-  }
-
-  /** A negative acknowledgement would count. The message waits here for the next receive, or for the close. Contract: P20. */
-  #returnUnstarted(received: PulsarReceived): "settled" {
-    if (!this.ordered) this.#returned.push(received);
-    else {
-      // The later deliveries of its key may be in the same call. They are settled first, and so are not lost.
-      this.#afterSettles.push(() => {
-        if (this.#putBack(received)) this.#window.resume(received.key);
-      });
-    }
-    return "settled";
-  }
-
-  /** Contract: P17. */
-  #return(received: PulsarReceived): "settled" {
-    const consumer = this.#connection.current;
-    if (!this.ordered) {
-      consumer?.negativeAcknowledge(received);
-      return "settled";
-    }
-    // After a negative acknowledgement later messages of the key would pass this one, and on Exclusive and Failover
-    // the broker would also redeliver those of running handlers. So the subscription redelivers it, and counts
-    // that where the broker would.
-    const counted = this.#setup.connections.options.subscriptionType === "KeyShared" ? 1 : 0;
-    this.#takeBack(received, { ...received, redeliveryCount: received.redeliveryCount + counted });
-    void this.#clock.sleep(REDELIVERY_DELAY_MS, this.#book.ended).then(() => {
-      if (this.#connection.current === consumer) this.#window.resume(received.key);
-    });
-    return "settled";
-  }
-
-  /** Puts a message back in its place. The later deliveries of its key must not run before it, so they are lost. */
-  #takeBack(received: PulsarReceived, again?: PulsarReceived): void {
-    const takeBack = (): void => void this.#putBack(received, again);
-    // A worker that stops returns all deliveries of a key in one call. They are settled first, and so are not lost.
-    if (this.#book.stopped.aborted) this.#afterSettles.push(takeBack);
-    else takeBack();
-  }
-
-  /** Returns false when the message has gone back with an earlier one already. */
-  #putBack(received: PulsarReceived, again?: PulsarReceived): boolean {
-    const before = this.#window.length;
-    const later = new Set(this.#window.takeBack(received, again));
-    const cause = new Error("an earlier message of its key was requeued");
-    if (later.size > 0) this.#book.lose(cause, (one) => later.has(one.received));
-    return this.#window.length > before;
   }
 
   /** Writes a retry copy or a record, then acknowledges the original. Contract: G36, P11, P13, P14. */

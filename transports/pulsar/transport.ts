@@ -30,6 +30,7 @@ import { Connections } from "./connection.ts";
 import { CrashNotes } from "./crash_notes.ts";
 import { diagnose } from "./diagnose.ts";
 import { CONFLICT, connectionError, statusOf } from "./errors.ts";
+import { Exceptions } from "./exceptions.ts";
 import { continued, fromNative, type PulsarReceived, toMessage } from "./message.ts";
 import { type PulsarOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { isShared, pulsarPolicy } from "./policy.ts";
@@ -146,6 +147,7 @@ interface Open {
   readonly lastClosed: Map<string, string>;
   /** The queues whose retention was checked. A worker subscribes again after each pause. */
   readonly checked: Set<string>;
+  /** The warnings that were emitted, each with its queue. */
   readonly warned: Set<string>;
   readonly closed: AbortSignal;
 }
@@ -232,7 +234,9 @@ async function listen(open: Open, book: Book<Arrival>): Promise<PulsarSource> {
   open.crashNotes.set(book.queue, notes);
   publisher.subscribes(book.queue);
   const size = book.options.snapshot ? await countReady() : Infinity;
-  const source = new PulsarSource(book, { ...open, settledMembers, notes, size, countReady });
+  const exceptions = new Exceptions(book.queue, context, open.warned);
+  const setup = { ...open, settledMembers, notes, size, countReady, exceptions };
+  const source = new PulsarSource(book, setup);
   try {
     await source.open();
     const faults = open.checked.has(book.queue)
@@ -241,7 +245,7 @@ async function listen(open: Open, book: Book<Arrival>): Promise<PulsarSource> {
     for (const { message } of faults) context.emit({ type: "warning", code: "retention", message });
     open.checked.add(book.queue);
     source.join();
-    if (options.subscriptionType === "KeyShared") void watchStuckKeys(book, topic, open);
+    if (options.subscriptionType === "KeyShared") void watchStuckKeys(book, topic, setup);
     return source;
   } catch (error) {
     await source.close();

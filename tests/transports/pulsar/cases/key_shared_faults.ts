@@ -16,6 +16,21 @@ import { it } from "../shared_broker.ts";
 
 const STUCK = { msgBacklog: 113, msgInReplay: 113 };
 
+/** Starts a server in the place of the admin API, and returns its URL. */
+async function serve(
+  fixture: Fixture,
+  answer: (request: IncomingMessage, response: ServerResponse) => unknown,
+): Promise<string> {
+  const answers: unknown[] = [];
+  const server = createServer((request, response) => answers.push(answer(request, response)));
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  fixture.onClose(async () => {
+    await new Promise((resolve) => server.close(resolve));
+    await Promise.all(answers);
+  });
+  return `http://127.0.0.1:${(server.address() as { port: number }).port}`;
+}
+
 /** Runs a worker that reads changed statistics. `change` gets the number of the reading. */
 async function watching(fixture: Fixture, change: (reading: number) => object) {
   const read = { times: 0, consumers: new Set<string>() };
@@ -27,15 +42,8 @@ async function watching(fixture: Fixture, change: (reading: number) => object) {
     if (own && read.consumers.size < 2) Object.assign(own, change(++read.times));
     response.writeHead(answer.status).end(JSON.stringify(body));
   };
-  const forwards: Promise<void>[] = [];
-  const server = createServer((request, response) => forwards.push(forward(request, response)));
-  await once(server.listen(0, "127.0.0.1"), "listening");
-  fixture.onClose(async () => {
-    await new Promise((resolve) => server.close(resolve));
-    await Promise.all(forwards);
-  });
   const { bq, seen } = fixture.client({ deadLetter: false, prefetch: 2 }, {
-    adminUrl: `http://127.0.0.1:${(server.address() as { port: number }).port}`,
+    adminUrl: await serve(fixture, forward),
     subscriptionType: "KeyShared",
     keepAliveMs: 2_000,
   });
@@ -50,6 +58,29 @@ it("a worker subscribes again when the broker holds messages back", async (fixtu
   await fixture.send(B0, { key: "one" });
   await seen.waitFor("handled");
   assert.deepEqual([warnings().length, seen.of("disconnected")], [1, []]);
+});
+
+it("a worker that may not read the statistics warns once that it would miss a stop", async (fixture) => {
+  let refusals = 0;
+  const adminUrl = await serve(fixture, (_, response) => {
+    refusals++;
+    response.writeHead(403).end();
+  });
+  const { bq, seen } = fixture.client({ deadLetter: false, prefetch: 2 }, {
+    adminUrl,
+    subscriptionType: "KeyShared",
+    keepAliveMs: 2_000,
+  });
+  void bq.handle(U, () => {}).run();
+  const warnings = () =>
+    seen.of("warning").filter(({ exception }) => exception === "pulsarStuckKeys");
+  await eventually(() => warnings().length > 0);
+  const before = refusals;
+  await eventually(() => refusals > before + 3);
+  await fixture.send(B0, { key: "one" });
+  await seen.waitFor("handled");
+  assert.equal(warnings().length, 1);
+  assert.match(warnings()[0]!.message, /until the next publish.*403/);
 });
 
 const HEALTHY: Record<string, (reading: number) => object> = {

@@ -1,0 +1,63 @@
+/**
+ * Warns of the cases in which a Pulsar subscription cannot keep a promise.
+ *
+ * @module
+ */
+
+import { messageOf, type PromiseException, type TransportContext } from "@bq/core/transport";
+
+/** The warnings of one queue. Each is emitted once, however often the worker subscribes. */
+export class Exceptions {
+  readonly #queue: string;
+  readonly #context: TransportContext;
+  readonly #warned: Set<string>;
+
+  /** @param warned The warnings that the transport has emitted, each with its queue. */
+  constructor(queue: string, context: TransportContext, warned: Set<string>) {
+    this.#queue = queue;
+    this.#context = context;
+    this.#warned = warned;
+  }
+
+  /** A copy would change the order, so an ordered type cannot finish a batch at a stop. */
+  batches(): void {
+    this.#warn(
+      "pulsarBatches",
+      `'${this.#queue}' has batches of another publisher: when a worker of an ordered type stops ` +
+        "inside one, the next process handles the whole batch again; publish without batches",
+    );
+  }
+
+  repeats(): void {
+    this.#warn(
+      "pulsarRepeats",
+      `the broker has sent a message of '${this.#queue}' twice, so it runs twice; unless ` +
+        "the topic has moved or its cursor was reset, that is a fault of Key_Shared in Pulsar; " +
+        "make the handler idempotent",
+    );
+  }
+
+  sharedOrder(error: unknown): void {
+    this.#warn(
+      "pulsarSharedOrder",
+      `later messages of '${this.#queue}' can overtake those that the worker has requeued, ` +
+        `because it cannot confirm that its last consumer is gone: ${messageOf(error)}`,
+    );
+  }
+
+  stuckKeys(error: unknown): void {
+    this.#warn(
+      "pulsarStuckKeys",
+      `messages of '${this.#queue}' can wait unnoticed until the next publish, because Pulsar ` +
+        "4.0 sometimes stops delivering on Key_Shared, and the worker cannot read the statistics " +
+        `that show it: ${messageOf(error)}`,
+    );
+  }
+
+  #warn(exception: PromiseException, message: string): void {
+    const key = `${exception} ${this.#queue}`;
+    if (this.#warned.has(key)) return;
+    this.#warned.add(key);
+    this.#context.emit({ type: "warning", code: "promiseLimited", exception, message });
+  }
+}

@@ -47,6 +47,11 @@ export interface PulsarReceived {
   readonly batch?: BatchMember | undefined;
 }
 
+/** A delivered message. */
+export interface Arrival {
+  readonly received: PulsarReceived;
+}
+
 const JOB = "bq-job";
 const SCHEMA_VERSION = "bq-schema-version";
 const ATTEMPTS = "bq-attempts";

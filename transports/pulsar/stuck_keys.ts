@@ -10,7 +10,8 @@
 
 import type { Book } from "@bq/core/transport";
 import { isUnsupported } from "./errors.ts";
-import type { Arrival, SourceSetup } from "./subscription.ts";
+import type { Arrival } from "./message.ts";
+import type { SourceSetup } from "./subscription.ts";
 import type { Topic } from "./topics.ts";
 
 /** Checks within one `keepAliveMs`. */

@@ -33,6 +33,7 @@ import { handOver } from "./hand_over.ts";
 import {
   addressed,
   type Addressee,
+  type Arrival,
   isForAnother,
   originalOf,
   type PulsarOutgoing,
@@ -81,11 +82,6 @@ export interface SourceSetup {
   readonly natives: WeakMap<Delivery, PulsarReceived>;
   readonly settledMembers: SettledMembers;
   readonly exceptions: Exceptions;
-}
-
-/** A delivered message. */
-export interface Arrival {
-  readonly received: PulsarReceived;
 }
 
 /** The source of one queue. It survives reconnects. */

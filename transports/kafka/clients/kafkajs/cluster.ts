@@ -46,6 +46,8 @@ export interface KafkajsCluster {
   addMultipleTargetTopics(topics: readonly string[]): Promise<void>;
   metadata(): Promise<Metadata>;
   refreshMetadata(): Promise<void>;
+  /** The nodes that a consumer fetches from. */
+  getNodeIds(): readonly (number | string)[];
   /** The partitions of a topic, as they were loaded. */
   findTopicPartitionMetadata(topic: string): readonly PartitionMetadata[];
   findBroker(which: { readonly nodeId: number | string }): Promise<KafkajsBroker>;
@@ -73,4 +75,13 @@ export function skipLeaderless(cluster: KafkajsCluster): void {
     const absent = topics.filter(({ topic }) => !found.some((one) => one.topic === topic));
     return [...found, ...absent.map(({ topic }) => ({ topic, partitions: [] }))];
   };
+}
+
+/**
+ * Shows a consumer no nodes once `over` aborts, so that it starts no further fetcher. When a node comes or goes, the
+ * client replaces its fetchers, even if it was stopped meanwhile. Those never wait, and block the event loop for ever.
+ */
+export function fetchUntil(cluster: KafkajsCluster, over: AbortSignal): void {
+  const { getNodeIds } = cluster;
+  cluster.getNodeIds = () => over.aborted ? [] : getNodeIds.call(cluster);
 }

@@ -28,7 +28,7 @@ import {
 } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
 import { kafkajsAssigners, type MemberFormats } from "./assigners.ts";
-import { leaderlessOf, type TopicMetadata } from "./cluster.ts";
+import { fetchUntil, leaderlessOf, type TopicMetadata } from "./cluster.ts";
 import type { Session } from "./session.ts";
 import { loadKafkajs, registerCodecs } from "./load.ts";
 
@@ -81,6 +81,7 @@ export class KafkajsMember implements KafkaConsumer {
       },
       refreshed: (topics) => this.#looked(topics),
       skipLeaderless: true,
+      made: (cluster) => fetchUntil(cluster, this.#ended.signal),
     });
     this.#consumer = hooked.consumer({
       metadataMaxAge: METADATA_MAX_AGE_MS,

@@ -29,12 +29,13 @@ import { keepsPublishDelay } from "./own_way.ts";
 import { Presence } from "./presence.ts";
 import { Releaser } from "./releaser.ts";
 import { Retries } from "./retries.ts";
+import { asHandlerOf } from "./running_versions.ts";
 import { Scheduler } from "./schedules/scheduler.ts";
 import type { CompanionStore } from "./store.ts";
 import { CALL_TIMEOUT_MS, StoreCalls } from "./store_calls.ts";
 import { withCompanion } from "./subscription.ts";
 import { TimerWriter } from "./timer_writer.ts";
-import { outdating } from "./versions.ts";
+import { outdating, spareIdOf } from "./versions.ts";
 import {
   isTimerCursor,
   MAX_CHEAP_COUNT,
@@ -60,6 +61,7 @@ export class Link implements CompanionLink {
   readonly calls: StoreCalls;
   readonly decide: CompanionLink["decide"];
   readonly waitingPolicyOf: CompanionLink["waitingPolicyOf"];
+  readonly asHandlerOf: CompanionLink["asHandlerOf"] = asHandlerOf;
   readonly environment: Environment;
   readonly scheduler: Scheduler;
   readonly #writer: TimerWriter;
@@ -121,11 +123,15 @@ export class Link implements CompanionLink {
     await this.#writer.idle();
     const [timerId, version] = [this.names.timerOf(id), this.#writer.nextVersion()];
     return await this.calls.call("cancel a timer", async (store, over) => {
-      if (!await store.cancel(timerId, over)) return false;
+      const [hadMain, hadSpare] = await Promise.all(
+        [timerId, spareIdOf(timerId)].map((one) => store.cancel(one, over)),
+      );
+      if (!hadMain && !hadSpare) return false;
       // An earlier version may be running, and fail. A full store refuses this, and has cancelled all the same.
       await store.change(outdating(timerId, version), Math.floor(this.host.clock.now()), over)
         .catch(() => {});
-      return true;
+      // A timer that is still there is on its way to the broker.
+      return hadMain || (await store.find?.([timerId], over))?.[0] === undefined;
     }, signal);
   }
 

@@ -13,7 +13,7 @@ import { releasesOf } from "./schedules/record.ts";
 import type { CounterChange, StoredTimer, TimerVersion } from "./store.ts";
 import type { StoreCalls } from "./store_calls.ts";
 import { decodeTimer, MAX_POSTPONED_MS, PARKED_AT_MS, type Timer } from "./timer.ts";
-import { outdatedAmong, outdating } from "./versions.ts";
+import { outdatedAmong, outdating, retryReplaced } from "./versions.ts";
 
 /** The longest wait between two claims, in milliseconds. A timer of another process is seen so late at most. */
 const POLL_MS = 250;
@@ -252,6 +252,7 @@ export class Releaser {
       (store, signal) => outdatedAmong(store, retries, this.#host.clock.now(), signal),
     ).catch(() => new Set<Timer>());
     for (const { stored, timer } of due) if (outdated.has(timer)) this.withdraw(stored);
+    for (const retry of outdated) this.#host.emit(retryReplaced(retry));
     return due.filter(({ timer }) => !outdated.has(timer));
   }
 

@@ -12,7 +12,7 @@ import type { Link } from "./link.ts";
 import { isTick } from "./schedules/record.ts";
 import type { StoredTimer } from "./store.ts";
 import { decodeTimer, encodeTimer, PARKED_AT_MS, type Timer } from "./timer.ts";
-import { identityOf, outdatedAmong, outdating } from "./versions.ts";
+import { hasMessageId, identityOf, outdatedAmong, outdating } from "./versions.ts";
 import type { WaitingTimer } from "./waiting_timers.ts";
 
 /** A timer with its record in the store. */
@@ -78,7 +78,7 @@ function listedOf(record: StoredTimer, target: string): ListedTimer {
     ...(marks?.copyFor && { copyFor: marks.copyFor }),
     state: "delayed",
     dueAtMs: timer?.dueAtMs ?? record.dueAtMs,
-    cancelable: record.id !== record.version && !isTick(record),
+    cancelable: hasMessageId(record),
     ...(isParked && { parked: timer ? "too large for the broker" : "unreadable" }),
   };
 }

@@ -11,10 +11,12 @@ import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import type { PublishOutcome } from "../../transports/kit/transport.ts";
 import type { Names } from "./names.ts";
 import type { Releaser } from "./releaser.ts";
+import { runningVersionOf } from "./running_versions.ts";
 import type { StoredTimer } from "./store.ts";
 import { isUncertain, type StoreCalls } from "./store_calls.ts";
 import { DUE_MEMBER, encodeTimer, PARKED_AT_MS, type Timer } from "./timer.ts";
-import { identityOf, putRetries, withMeta, withOwnId } from "./versions.ts";
+import { placesOf, putFromHandlers, putNew, type VersionWrite } from "./version_writes.ts";
+import { identityOf, retryReplaced, successorOf, withMeta } from "./versions.ts";
 
 /** The most timers and bytes of one call. A larger timer travels alone. */
 const MAX_TIMERS = 500;
@@ -26,10 +28,8 @@ const LONG_DELAY_MS = 60_000;
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
 
 /** A timer on its way to the store. */
-interface Write {
-  readonly timer: StoredTimer;
-  /** True for the retry of a cancelable message. */
-  readonly isRetry: boolean;
+interface Write extends VersionWrite {
+  readonly put: typeof putNew;
   readonly signal: AbortSignal | undefined;
   readonly end: (outcome: PublishOutcome) => void;
 }
@@ -88,6 +88,7 @@ export class TimerWriter {
     message: Timer["message"],
     atMs: number,
     { cancelId, isCopy, isNew }: WriteOptions,
+    parent?: string,
   ): StoredTimer {
     const version = this.nextId();
     const dueAtMs = Math.min(Math.ceil(atMs), PARKED_AT_MS - 1);
@@ -95,7 +96,7 @@ export class TimerWriter {
     const fresh = (isCopy || cancelId !== undefined) && { writeId: version };
     const published = cancelId === undefined
       ? undefined
-      : { id: cancelId, version: this.nextVersion() };
+      : { id: cancelId, version: parent ? successorOf(parent, version) : this.nextVersion() };
     const identity = isCopy ? identityOf(message.body) : published;
     const id = identity ? this.#names.timerOf(identity.id) : version;
     let { body } = message;
@@ -127,19 +128,20 @@ export class TimerWriter {
     atMs: number,
     options: WriteOptions,
   ): Promise<PublishOutcome> {
-    const { isCopy, signal } = options;
+    const { cancelId, isCopy, signal } = options;
+    const parent = cancelId && runningVersionOf(cancelId);
     return new Promise((resolve) => {
-      const timer = this.timerOf(queue, message, atMs, options);
+      const timer = this.timerOf(queue, message, atMs, options, parent);
       const isRetry = isCopy === true && timer.id !== timer.version;
       const end = (outcome: PublishOutcome): void => {
         // The original goes on in the broker's own way, so its copy must not come as well.
         if (isCopy && outcome.status === "uncertain") {
-          this.#releaser.withdraw(timer);
-          if (isRetry) this.#releaser.withdraw(withOwnId(timer));
+          for (const one of isRetry ? placesOf(timer) : [timer]) this.#releaser.withdraw(one);
         }
         resolve(outcome);
       };
-      this.#waiting.push({ timer, isRetry, signal, end });
+      const put = isRetry || parent ? putFromHandlers : putNew;
+      this.#waiting.push({ timer, parent, put, signal, end });
       this.#writing ??= this.#writeAll();
     });
   }
@@ -153,7 +155,7 @@ export class TimerWriter {
     // The other timers of this moment come first.
     await undefined;
     while (this.#waiting.length > 0) {
-      const kinds = Map.groupBy(this.#nextBatch(), ({ isRetry }) => isRetry);
+      const kinds = Map.groupBy(this.#nextBatch(), ({ put }) => put);
       await Promise.all([...kinds.values()].map((batch) => this.#writeBatch(batch)));
     }
     this.#writing = undefined;
@@ -175,15 +177,13 @@ export class TimerWriter {
   }
 
   async #writeBatch(batch: readonly Write[]): Promise<void> {
-    const timers = batch.map(({ timer }) => timer);
+    const nowMs = Math.floor(this.#host.clock.now());
+    const replaced = (retry: Timer): void => this.#host.emit(retryReplaced(retry));
     const sinceMs = this.#host.clock.elapsed();
     try {
       await this.#calls.call(
         "store a timer",
-        (store, signal) =>
-          batch[0]!.isRetry
-            ? putRetries(store, timers, this.#host.clock.now(), signal)
-            : store.put([...new Map(timers.map((timer) => [timer.id, timer])).values()], signal),
+        (store, signal) => batch[0]!.put(batch, { store, nowMs, signal, replaced }),
       );
     } catch (thrown) {
       const error = asError(thrown);
@@ -197,7 +197,7 @@ export class TimerWriter {
       }
       return;
     }
-    for (const timer of timers) this.#releaser.stored(timer);
+    for (const { timer } of batch) this.#releaser.stored(timer);
     for (const { end } of batch) end(CONFIRMED);
   }
 }

@@ -4,16 +4,25 @@
  * The retry waits under the id of its message, so both remove it. But they may also come while the handler still
  * runs. So a counter holds the rank of the last release or cancel of each id, and a retry of a lower rank is dropped.
  *
+ * A version that the handler itself publishes is the next run of a job, not a correction. It keeps the rank, so the
+ * retry stays, under a spare id.
+ *
  * @module
  */
 
+import { projectionOf } from "../../core/projection.ts";
 import { decodeWindow, encodeUtf8 } from "../../core/text.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import { VERSION_MEMBER, versionIn } from "../../internal/util/message_version.ts";
+import type { BabelQueueEvent } from "../../runtime/api/events.ts";
 import { messageId } from "../../runtime/api/publish_options.ts";
 import { hashOf } from "./hash.ts";
-import type { CompanionStore, CounterChange, StoredTimer, TimerSwap } from "./store.ts";
-import { decodeTimer, type Timer } from "./timer.ts";
+import { isTick } from "./schedules/record.ts";
+import type { CompanionStore, CounterChange, StoredTimer } from "./store.ts";
+import type { Timer } from "./timer.ts";
+
+/** The start of a spare id. */
+const SPARE = "retry ";
 
 /** What follows the last member of `meta` in a new message. */
 const TAIL = '},"attempts":0}';
@@ -50,70 +59,51 @@ export async function outdatedAmong(
   nowMs: number,
   signal: AbortSignal,
 ): Promise<Set<Timer>> {
+  if (retries.length === 0) return new Set();
   const reads = retries.map(({ retryOf }) => ({ key: keyOf(retryOf!), by: 0 }));
   const ranks = await store.change(reads, Math.floor(nowMs), signal);
   return new Set(retries.filter(({ messageVersion }, at) => ranks[at]! > rankOf(messageVersion!)));
 }
 
-/** Stores the retries of cancelable messages, except the outdated ones. */
-export async function putRetries(
-  store: CompanionStore,
-  timers: readonly StoredTimer[],
-  nowMs: number,
-  signal: AbortSignal,
-): Promise<void> {
-  if (!store.swap || !store.find) return await store.put(timers.map(withOwnId), signal);
-  const left = new Map(timers.map((timer) => [timer, decodeTimer(timer.data)]));
-  while (left.size > 0) {
-    signal.throwIfAborted();
-    const round = new Map([...left.keys()].map((timer) => [timer.id, timer]));
-    // A release writes its counter and then removes its timer, so in this order one of the two is seen.
-    const found = await store.find([...round.keys()], signal);
-    const outdated = await outdatedAmong(store, [...left.values()], nowMs, signal);
-    const swaps = new Map<StoredTimer, TimerSwap>();
-    for (const [at, timer] of [...round.values()].entries()) {
-      const retry = left.get(timer)!;
-      const swap = swapOf(timer, retry, found[at], outdated.has(retry));
-      if (swap) swaps.set(timer, swap);
-      else left.delete(timer);
-    }
-    const made = swaps.size > 0 ? await store.swap([...swaps.values()], signal) : [];
-    for (const [at, timer] of [...swaps.keys()].entries()) if (made[at]) left.delete(timer);
-  }
+/** Returns the warning about a retry that will not run. */
+export function retryReplaced({ queue, message: { body } }: Timer): BabelQueueEvent {
+  const { urn = "", attempts } = projectionOf(body) ?? {};
+  const subject = {
+    queue,
+    urn,
+    messageId: identityOf(body)?.id ?? "",
+    attempt: (attempts ?? 0) + 1,
+  };
+  const message = `the retry of '${subject.messageId}' was removed, ` +
+    "because the message was cancelled or published in a newer version";
+  return { level: "warn", type: "warning", code: "retryReplaced", message, subject };
 }
 
-/** Returns the timer under an id that nothing else takes. Only the counter can then outdate it. */
-export function withOwnId(timer: StoredTimer): StoredTimer {
-  return { ...timer, id: timer.version };
+/** Returns the id under which a retry waits while another timer has the id of its message. */
+export function spareIdOf(id: string): string {
+  return SPARE + hashOf(id);
 }
 
-/** Returns the write of a retry, or undefined when it is dropped. `holder` is the timer that has its id. */
-function swapOf(
-  timer: StoredTimer,
-  retry: Timer,
-  holder: Omit<StoredTimer, "dueAtMs"> | undefined,
-  isOutdated: boolean,
-): TimerSwap | undefined {
-  if (isOutdated && holder === undefined) return undefined;
-  const inPlace = { expected: holder ?? null, timers: [timer] };
-  if (holder === undefined) return inPlace;
-  const held = orUndefined(() => decodeTimer(holder.data));
-  // A quick handler fails before the timer that has brought its message is removed. Any other publish is newer.
-  if (held?.retryOf === undefined) {
-    return held?.messageVersion === retry.messageVersion ? inPlace : undefined;
-  }
-  if (isOutdated) return undefined;
-  // Each group or subscription that has failed needs a retry of its own.
-  const replaces = holder.queue === timer.queue &&
-    held.message.timer?.copyFor === retry.message.timer?.copyFor &&
-    rankOf(held.messageVersion!) <= rankOf(retry.messageVersion!);
-  return replaces ? inPlace : { expected: null, timers: [withOwnId(timer)] };
+/** Returns true for a timer that waits under the id of its message. */
+export function hasMessageId(timer: StoredTimer): boolean {
+  return timer.id !== timer.version && !timer.id.startsWith(SPARE) && !isTick(timer);
+}
+
+/** Returns a version for the message that the handler of `parent` publishes under the same id. */
+export function successorOf(parent: string, unique: string): string {
+  return `${originOf(parent)}_${unique.slice(-20)}`;
+}
+
+/** Returns the first version of a series in which each handler has published the next. */
+export function originOf(version: string): string {
+  return /^\d+-[^_]{0,16}/.exec(version)?.[0] ?? version;
 }
 
 function keyOf(id: string): string {
   return `version ${hashOf(id)}`;
 }
 
-function rankOf(version: string): number {
+/** Returns the number by which versions are ordered. */
+export function rankOf(version: string): number {
   return parseInt(version, 10);
 }

@@ -10,10 +10,10 @@ import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import { NO_HEADERS } from "../../transports/kit/rules.ts";
 import type { Peeked } from "../../transports/kit/transport.ts";
 import type { Names } from "./names.ts";
-import { isTick } from "./schedules/record.ts";
 import type { StoredTimer, TimerCount } from "./store.ts";
 import type { StoreCalls } from "./store_calls.ts";
 import { decodeTimer, MAX_POSTPONED_MS, PARKED_AT_MS } from "./timer.ts";
+import { hasMessageId } from "./versions.ts";
 
 /** A message that waits in the companion. */
 export interface WaitingTimer extends Peeked {
@@ -134,7 +134,7 @@ export async function hasParkedTimers(source: TimerSource, queue: string): Promi
 
 /** One that cannot be read shows all its bytes. */
 function waitingTimerOf(stored: StoredTimer, part: number): WaitingTimer {
-  const { id, version, dueAtMs, data } = stored;
+  const { id, dueAtMs, data } = stored;
   const timer = orUndefined(() => decodeTimer(data));
   const { body = data, headers = NO_HEADERS, key } = timer?.message ?? {};
   const isParked = dueAtMs === PARKED_AT_MS && timer?.dueAtMs !== dueAtMs;
@@ -144,7 +144,7 @@ function waitingTimerOf(stored: StoredTimer, part: number): WaitingTimer {
     ...(key !== undefined && { key }),
     state: "delayed",
     dueAtMs: timer?.dueAtMs ?? dueAtMs,
-    cancelable: id !== version && !isTick(stored),
+    cancelable: hasMessageId(stored),
     cursor: `timer:${part}:${dueAtMs}:${id}`,
     ...(isParked && { parked: timer ? "too large for the broker" : "unreadable" }),
   };

@@ -24,6 +24,8 @@ export interface BatchMember {
 
 /** The handler slots, as a batch sees them. */
 export interface BatchOwner {
+  /** Runs a call as the handler of several messages. */
+  together(contexts: readonly MessageContext[], work: () => Promise<void>): Promise<void>;
   /** Returns true when a failure of this member is not retried. */
   isLastAttempt(member: BatchMember): boolean;
   /** Ends the time-out of a member that waits for a run of its own. The result begins it anew. */
@@ -123,7 +125,10 @@ export class BatchCall {
       const arrivals = this.#takeInOrder();
       this.#hasCalled ||= arrivals.length > 0;
       if (arrivals.length === 1) await this.#runAlone(arrivals[0]!);
-      else if (arrivals.length > 1) await within(ROOT, () => this.#runTogether(arrivals));
+      else if (arrivals.length > 1) {
+        const contexts = arrivals.map(({ ctx }) => ctx);
+        await this.#owner.together(contexts, () => within(ROOT, () => this.#runTogether(arrivals)));
+      }
     });
     this.#calling = false;
     this.#callWhenComplete();

@@ -82,6 +82,8 @@ export interface CompanionLink {
   ): Promise<readonly PublishOutcome[]>;
   /** Removes a timer, and says whether that came in time. */
   cancel(messageId: string, signal: AbortSignal | undefined): Promise<boolean>;
+  /** Runs the handler of the messages with these values of `meta`, so that its own publishes are known as such. */
+  asHandlerOf<T>(metas: readonly unknown[], work: () => Promise<T>): Promise<T>;
   /** Decides by a policy that can delay, where the broker's own way does not keep the time. */
   decide(
     active: ActiveDelivery,

@@ -12,6 +12,7 @@ import { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { Backlog } from "../flow/backlog.ts";
 import { BatchCall, type BatchOwner } from "../delivery/batch_call.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
+import type { HandlerContext } from "../api/context.ts";
 import { type Outcome, thrownOutcome } from "../delivery/decide.ts";
 import {
   DEPENDENCY_RELEASE_DELAY_MS,
@@ -112,7 +113,10 @@ export class HandlerSlots implements BatchOwner {
       active.startedAtMs,
       next.route.timeoutMs ?? options.handlerTimeoutMs,
     );
-    const run = (): Promise<void> => runHandler(runner, active, next);
+    // The `meta` of a canonical body has no field of the companion.
+    const link = next.body.canonical ? undefined : this.#env.companion?.link;
+    const handle = (): Promise<void> => runHandler(runner, active, next);
+    const run = link ? (): Promise<void> => link.asHandlerOf([next.body.meta], handle) : handle;
     const { runs } = active;
     const isLate = (): boolean => active.state !== "running" || active.runs !== runs;
     (active.placement.suspect ? this.#announce(active).then(run) : promiseOf(run)).then(
@@ -131,6 +135,11 @@ export class HandlerSlots implements BatchOwner {
       const error = new HandlerTimeoutError(active.message.urn, timeoutMs);
       this.cutOff(active, { kind: "failed", error }, error);
     });
+  }
+
+  together(contexts: readonly HandlerContext[], work: () => Promise<void>): Promise<void> {
+    const link = this.#env.companion?.link;
+    return link?.asHandlerOf(contexts.map(({ envelope }) => envelope.meta), work) ?? work();
   }
 
   isLastAttempt({ message }: ActiveDelivery): boolean {

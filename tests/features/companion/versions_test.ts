@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import type { BabelQueue } from "@bq/core";
 import { idempotent, InMemoryStore, wrap } from "@bq/core/idempotency";
 import { test } from "../../fixtures/harness.ts";
-import { BROKERS, SECOND, start, URN, withFixture } from "./fixture.ts";
+import { BROKERS, SECOND, start, URN, warningsOf, withFixture } from "./fixture.ts";
 
 const ID = "index-42";
 const edit = (bq: BabelQueue, version: number, delayMs = 0): Promise<string> =>
@@ -127,4 +127,80 @@ test("idempotency runs each version once, without headers and whatever its attem
     await bq.publish(URN, {}, { messageId: "plain", delayMs: 100 });
     await clock.advance(SECOND);
     assert.ok(await marks.seen("plain"));
+  }));
+
+const DAY = 20 * SECOND;
+const INTERVENTIONS: Record<string, { act(bq: BabelQueue): unknown; done: number[] }> = {
+  "nothing happens": { act() {}, done: [1, 2] },
+  "the job is cancelled": { act: async (bq) => assert.ok(await bq.cancel(ID)), done: [] },
+  "other code publishes a version": { act: (bq) => edit(bq, 7, DAY), done: [7] },
+};
+
+for (const [what, { act, done: wanted }] of Object.entries(INTERVENTIONS)) {
+  for (const [when, atMs] of [["it runs", SECOND], ["its retry waits", 3 * SECOND]] as const) {
+    test(`a job stores its next run and fails, and ${what} while ${when}`, () =>
+      withFixture(BROKERS.kafka, async ({ clock, client }) => {
+        const { bq, seen } = client({ retry: { baseMs: 5 * SECOND } });
+        const [producer, done] = [client().bq, [] as unknown[]];
+        bq.handle(URN, async ({ version }, { attempt }) => {
+          if (version === 1) await edit(producer, 2, DAY);
+          await clock.sleep(2 * SECOND);
+          if (version === 1 && attempt === 1) throw new Error("busy");
+          done.push(version);
+        });
+        await edit(bq, 1);
+        await start(bq, clock);
+        await clock.advance(atMs);
+        await act(bq);
+        await clock.advance(2 * SECOND);
+        const { timers } = await bq.size();
+        await clock.advance(2 * DAY);
+        const isReplaced = wanted.length === 1 || (wanted.length === 0 && when === "it runs");
+        assert.deepEqual({ done, timers, warnings: warningsOf(seen) }, {
+          done: wanted,
+          timers: wanted.length,
+          warnings: isReplaced ? ["retryReplaced"] : [],
+        });
+      }));
+  }
+}
+
+for (const workMs of [0, 1_500]) {
+  test(`a job of ${workMs} ms that recurs faster than it is retried keeps every retry`, () =>
+    withFixture(BROKERS.redis, async ({ clock, client }) => {
+      const { bq, seen } = client({ retry: { baseMs: 10 * SECOND } });
+      const done: number[] = [];
+      bq.handle<{ version: number }>(URN, async ({ version }, { attempt }) => {
+        if (attempt > 1) return void done.push(version);
+        await clock.sleep(100);
+        if (version < 5) await edit(bq, version + 1, SECOND);
+        await clock.sleep(workMs);
+        throw new Error("busy");
+      });
+      await edit(bq, 1);
+      await start(bq, clock);
+      await clock.advance(2 * DAY);
+      assert.deepEqual({ done: done.sort(), warnings: warningsOf(seen) }, {
+        done: [1, 2, 3, 4, 5],
+        warnings: [],
+      });
+    }));
+}
+
+test("a batch handler that stores the next runs keeps the retries of its items", () =>
+  withFixture(BROKERS.redis, async ({ clock, client }) => {
+    const [{ bq }, done] = [client({ retry: { baseMs: SECOND } }), [] as string[]];
+    const plan = (messageId: string, delayMs: number) =>
+      bq.publish(URN, {}, { messageId, delayMs, cancelable: true });
+    bq.handleBatch(URN, async (items) => {
+      for (const { ctx, fail } of items) {
+        await plan(ctx.messageId, DAY);
+        if (ctx.attempt === 1) fail();
+        else done.push(ctx.messageId);
+      }
+    }, { maxSize: 2, maxWaitMs: SECOND });
+    await Promise.all([plan("a", 0), plan("b", 0)]);
+    await start(bq, clock);
+    await clock.advance(5 * SECOND);
+    assert.deepEqual(done.sort(), ["a", "b"]);
   }));

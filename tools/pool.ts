@@ -19,25 +19,29 @@ const IDLE_SHARE = 0.08;
  * Runs every job, in their order.
  *
  * @param fixed The number of jobs at a time, in place of the measured one.
+ * @param isReady While it returns false for a job, later jobs go first.
  */
 export async function runAll<Job>(
   jobs: readonly Job[],
   run: (job: Job) => Promise<void>,
   fixed?: number,
+  isReady: (job: Job) => boolean = () => true,
 ): Promise<void> {
   const waiting = [...jobs];
   const { promise, resolve, reject } = Promise.withResolvers<void>();
   let running = 0;
   let limit = fixed ?? MIN_JOBS;
   const fill = (): void => {
-    while (running < limit && waiting.length > 0) {
+    while (running < limit) {
+      const next = waiting.findIndex(isReady);
+      if (next === -1) break;
       running++;
-      run(waiting.shift()!).then(() => {
+      run(waiting.splice(next, 1)[0]!).then(() => {
         running--;
         fill();
       }, reject);
     }
-    if (running === 0) resolve();
+    if (running === 0 && waiting.length === 0) resolve();
   };
   let before = cpuTimes();
   const timer = setInterval(() => {

@@ -34,7 +34,7 @@ const LAUNCHERS: ReadonlyMap<string, () => Promise<RunningBroker>> = new Map([
 ]);
 
 /** Returns the names of the brokers that a test file may use. */
-function brokersOf(file: string): string[] {
+export function brokersOf(file: string): string[] {
   const names = [...LAUNCHERS.keys()];
   if (file.endsWith("/conformance_test.ts")) return names;
   return names.filter((name) =>

@@ -7,6 +7,7 @@
  * - `deno task test bun node22`: every test of these runners.
  * - `deno task test deno -- tests/core`: these files and folders.
  *
+ * It installs the servers that those files need, unless `BQ_TEST_INSTALL` is 0.
  * The output of each file stays in `.out/tests/`. `BQ_TEST_JOBS` fixes the number of processes.
  *
  * @module
@@ -18,11 +19,15 @@ import { filesIn } from "./files.ts";
 import { runAll } from "./pool.ts";
 import { Progress } from "./progress.ts";
 import { type Runner, RUNNERS, TEST_FILES } from "./runners.ts";
+import { Installation } from "./servers.ts";
 import { SharedBrokers } from "./shared_brokers.ts";
 import { deno, root, run } from "./shell.ts";
 
 const FLAGS: readonly string[] = ["--short", "--all", "--fresh"];
 const PROGRESS_FILE = `${root}.out/long-run.json`;
+const IN_COMPOSE = /needs (redis|rabbitmq|Kafka 4\S*|artemis|pulsar|elasticmq):/;
+const WITH_DOCKER =
+  "docker compose up --wait && env $(cat tests/fixtures/brokers/compose.env) npm test";
 
 const isShort = Deno.args.length === 0 || Deno.args.includes("--short");
 
@@ -38,7 +43,9 @@ interface Job {
 const separator = Deno.args.includes("--") ? Deno.args.indexOf("--") : Deno.args.length;
 const names = Deno.args.slice(0, separator).filter((name) => !FLAGS.includes(name));
 const paths = Deno.args.slice(separator + 1).map((path) => path.replace(/^\.\/|\/$/g, ""));
-if (names.length === 0 && paths.length > 0) names.push("deno");
+/** Without a runner's name, each of the given files runs once: on Deno, or on Node if it drives a browser. */
+const runsOnce = names.length === 0 && paths.length > 0;
+if (runsOnce) names.push("deno", "node22");
 
 const unknown = names.find((name) => !RUNNERS.some((runner) => runner.name === name));
 if (unknown !== undefined) {
@@ -47,9 +54,10 @@ if (unknown !== undefined) {
 }
 
 const all = RUNNERS.filter(({ name }) => names.length === 0 || names.includes(name))
-  .flatMap((runner) => filesOf(runner).map((file) => ({ runner, file })));
+  .flatMap((runner) => filesOf(runner).map((file) => ({ runner, file })))
+  .filter(fitsRunner);
 if (all.length === 0) {
-  console.error(`Cannot run '${paths.join(" ")}': there is no test file`);
+  console.error(`Cannot run '${paths.join(" ")}': there is no test file for ${names.join(", ")}`);
   Deno.exit(2);
 }
 
@@ -68,16 +76,35 @@ if (results.length > 0) {
 }
 
 const skips = new Set<string>();
-const brokers = new SharedBrokers(jobs.map(({ file }) => file));
-await runAll(slowestFirst(jobs), async (job) => {
-  results.push({ ...job, ...await brokers.serve(job.file, (env) => runJob(job, env)) });
-  if (results.length % 50 === 0) console.log(`${results.length} of ${all.length} files`);
-}, Number(Deno.env.get("BQ_TEST_JOBS")) || undefined);
+const files = jobs.map(({ file }) => file);
+const installation = new Installation(
+  Deno.env.get("BQ_TEST_INSTALL") === "0" ? [] : files,
+  isShort,
+);
+// No test file tries again what the installer could not do.
+Deno.env.set("BQ_TEST_INSTALL", "0");
+const brokers = new SharedBrokers(files);
+await runAll(
+  slowestFirst(jobs),
+  async (job) => {
+    results.push({ ...job, ...await brokers.serve(job.file, (env) => runJob(job, env)) });
+    if (results.length % 50 === 0) console.log(`${results.length} of ${all.length} files`);
+  },
+  Number(Deno.env.get("BQ_TEST_JOBS")) || undefined,
+  ({ file }) => installation.isReady(file),
+);
 
 for (const [name, own] of Map.groupBy(results, ({ runner }) => runner.name)) {
-  console.log(`${name.padEnd(8)} ${summary(own)}, ${sum(own, "skipped")} skipped`);
+  console.log(`${name.padEnd(8)} ${summary(own)}`);
 }
-for (const skip of skips) console.log(skip);
+const node = platformPath("node22");
+if (node !== null && node === platformPath("node24")) {
+  console.log(`${node} stood in for Node 22 and Node 24, which npm installs on Linux x64 only`);
+}
+for (const skip of [...skips].sort()) console.log(skip);
+if ([...skips].some((skip) => IN_COMPOSE.test(skip))) {
+  console.log(`Docker can serve the brokers too: ${WITH_DOCKER}`);
+}
 for (const { runner, file } of results.filter(({ failed }) => failed > 0)) {
   console.log(`failed: deno task test ${isShort ? "--short " : ""}${runner.name} -- ${file}`);
 }
@@ -94,6 +121,11 @@ function filesOf(runner: Runner): readonly string[] {
         !isShort || TEST_FILES.get(file)?.level !== "long"
       )
   );
+}
+
+function fitsRunner({ runner, file }: Job): boolean {
+  if (TEST_FILES.get(file)?.browser) return runner.platform.startsWith("node");
+  return !runsOnce || runner.name === "deno";
 }
 
 async function readProgress(): Promise<Progress | undefined> {
@@ -129,7 +161,7 @@ function slowestFirst(jobs: readonly Job[]): Job[] {
 async function runJob({ runner, file }: Job, env: Record<string, string>): Promise<Counts> {
   const program = platformPath(runner.platform);
   if (program === null) {
-    skips.add(`skipped, needs ${runner.platform}: 'npm ci' installs it on Linux`);
+    skips.add(`skipped, needs ${runner.platform}: run 'npm ci' with Node 22.18 or newer`);
     return { passed: 0, failed: Deno.env.get("BQ_REQUIRE_BROKERS") === "1" ? 1 : 0, skipped: 1 };
   }
   const { code, output, seconds } = await run(program, runner.args(file, isShort), {
@@ -161,13 +193,13 @@ function sum(counts: readonly Counts[], name: keyof Counts): number {
 }
 
 function summary(counts: readonly Counts[]): string {
-  return `${sum(counts, "passed")} passed, ${sum(counts, "failed")} failed`;
+  return (["passed", "failed", "skipped"] as const).map((name) => `${sum(counts, name)} ${name}`)
+    .join(", ");
 }
 
 /** A clone that has only Deno gets the other platforms by npm's own program, run by Deno. */
 async function installPlatforms(): Promise<void> {
-  const missing = ["bun", "node22", "node24"] as const;
-  if (Deno.build.os !== "linux" || !missing.some((name) => platformPath(name) === null)) return;
+  if (Deno.build.target !== "x86_64-unknown-linux-gnu" || platformPath("bun") !== null) return;
   console.log("installing the platforms that the tests need into node_modules …");
   const npm = ["run", "--no-lock", "-A", "npm:npm@11", "ci", "--ignore-scripts", "--no-fund"];
   const { code, output } = await deno([...npm, "--workspaces", "--include-workspace-root"]);

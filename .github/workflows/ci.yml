@@ -43,9 +43,7 @@ jobs:
         if: env.IS_LONG == 'true'
         env:
           BQ_REQUIRE_BROKERS: "1"
-        run: |
-          node_modules/.bin/deno run -A tests/fixtures/brokers/install.ts rabbitmq3
-          npm run test:all
+        run: npm run test:all
       - name: Keep the output of the tests
         if: failure()
         uses: actions/upload-artifact@v4
@@ -54,9 +52,21 @@ jobs:
           path: .out/tests/
           include-hidden-files: true
 
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: denoland/setup-deno@v2
+        with:
+          deno-version: v2.9.x
+      - run: deno test
+
   publish:
     if: github.event_name == 'push' && github.ref_type == 'tag'
-    needs: checks
+    needs: [checks, macos]
     runs-on: ubuntu-latest
     timeout-minutes: 15
     permissions:

@@ -6,9 +6,12 @@
  */
 
 import { absentRedis, brokerOfFile, startRedis } from "../fixtures/brokers/mod.ts";
+import { absentPlatforms } from "../fixtures/harness.ts";
 import { processTests } from "./processes.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 
-for (const platform of ["bun", "node22", "node24"] as const) processTests(platform, broker, ignore);
+for (const platform of ["bun", "node22", "node24"] as const) {
+  processTests(platform, broker, ignore || absentPlatforms(platform));
+}

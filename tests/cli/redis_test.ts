@@ -9,7 +9,7 @@ import { transportFromUrl } from "@bq/redis";
 import assert from "node:assert/strict";
 import { createServer, type Socket } from "node:net";
 import { absentRedis, brokerOfFile, startRedis } from "../fixtures/brokers/mod.ts";
-import { test } from "../fixtures/harness.ts";
+import { absentPlatforms, test } from "../fixtures/harness.ts";
 import { bq, ended, programOn, Running, valuesIn } from "./command.ts";
 import { night } from "./night.ts";
 import { pageAt, processTests } from "./processes.ts";
@@ -57,7 +57,7 @@ test("--help loads no broker's client, and no server", async () => {
   const { stderr } = ended(await new Running([...hooked, "--help"]).ended);
   assert.match(stderr, /commander/);
   assert.doesNotMatch(stderr, /transports\/(?!kit|memory)|hono|ioredis|log-update/);
-});
+}, { ignore: absentPlatforms("node24") });
 
 test("completion prints a script, which the hidden command serves", async () => {
   const run = async (...args: string[]) =>

@@ -9,4 +9,4 @@
 import { absentArtemis, startArtemis } from "../fixtures/brokers/mod.ts";
 import { ledgerTests } from "./suite.ts";
 
-await ledgerTests("artemis", await absentArtemis(), (own) => startArtemis({ own }));
+await ledgerTests("artemis", await absentArtemis({ own: true }), (own) => startArtemis({ own }));

@@ -10,7 +10,7 @@ import { absentKafka, startKafka, startProxy } from "../fixtures/brokers/mod.ts"
 import { freePort } from "../fixtures/brokers/port.ts";
 import { ledgerTests } from "./suite.ts";
 
-await ledgerTests("kafka", await absentKafka(), async (own) => {
+await ledgerTests("kafka", await absentKafka({ own: true }), async (own) => {
   if (!own) return await startKafka();
   const port = await freePort();
   const proxy = await startProxy(port);

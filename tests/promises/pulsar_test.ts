@@ -9,4 +9,4 @@
 import { absentPulsar, startPulsar } from "../fixtures/brokers/mod.ts";
 import { ledgerTests } from "./suite.ts";
 
-await ledgerTests("pulsar", await absentPulsar(), (own) => startPulsar({ own }));
+await ledgerTests("pulsar", await absentPulsar({ own: true }), (own) => startPulsar({ own }));

@@ -10,7 +10,7 @@ import { absentRabbitmq, startRabbitmq } from "../fixtures/brokers/mod.ts";
 import { QUORUM_HOST } from "./set_ups.ts";
 import { ledgerTests } from "./suite.ts";
 
-await ledgerTests("rabbitmq", await absentRabbitmq(), async (own) => {
+await ledgerTests("rabbitmq", await absentRabbitmq({ own: true }), async (own) => {
   if (!own) return await startRabbitmq();
   // The broker looks for a consumer time-out at each tick, by default once a minute.
   const broker = await startRabbitmq({ vm: "-rabbit channel_tick_interval 500" });

@@ -9,4 +9,8 @@
 import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
 import { ledgerTests } from "./suite.ts";
 
-await ledgerTests("redis", await absentRedis(), (own) => startRedis({ persistent: own }));
+await ledgerTests(
+  "redis",
+  await absentRedis({ own: true }),
+  (own) => startRedis({ persistent: own }),
+);

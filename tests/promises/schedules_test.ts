@@ -20,7 +20,7 @@ import { freshQueue } from "../fixtures/queue_fixture.ts";
 import { PERMISSIONS } from "./workers.ts";
 
 const PROGRAM = fileURLToPath(new URL("programs/scheduler.ts", import.meta.url));
-const ignore = await absentRedis();
+const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis());
 const store = brokerOfFile(ignore, () => startRedis({ own: true, persistent: true }));
 

@@ -32,7 +32,7 @@ export async function ledgerTests(
   isAbsent: boolean,
   start: (own: boolean) => Promise<LedgerBroker>,
 ): Promise<void> {
-  const ignore = isAbsent || await absentRedis();
+  const ignore = isAbsent || await absentRedis({ own: true });
   const broker = brokerOfFile(ignore, () => start(!IS_SHORT_RUN));
   const store = brokerOfFile(ignore, () => startRedis());
   const trials = IS_SHORT_RUN ? shortTrials() : [...trialsOf(SEED), ...companionTrialsOf(SEED)];

@@ -100,7 +100,7 @@ for (
   }, { ...OPTIONS, ignore });
 }
 
-const ignore = await brokers.absentKafka();
+const ignore = await brokers.absentKafka({ own: true });
 const proxied = brokers.brokerOfFile(ignore, async () => {
   const port = await freePort();
   const proxy = await brokers.startProxy(port);

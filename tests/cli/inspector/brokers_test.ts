@@ -38,7 +38,7 @@ test("on Redis a message is redriven, and the page follows an outage", async () 
     await visit.bq.close();
     await broker.stop();
   }
-}, { ignore: await absentRedis(), sanitize: false });
+}, { ignore: await absentRedis({ own: true }), sanitize: false });
 
 test("on RabbitMQ the page asks before it looks, and redrives what it showed", async () => {
   const broker = await startRabbitmq({ own: true });
@@ -60,4 +60,4 @@ test("on RabbitMQ the page asks before it looks, and redrives what it showed", a
     await visit.bq.close();
     await broker.stop();
   }
-}, { ignore: await absentRabbitmq(), sanitize: false });
+}, { ignore: await absentRabbitmq({ own: true }), sanitize: false });

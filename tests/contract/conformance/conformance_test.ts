@@ -1,6 +1,5 @@
 /**
- * Runs the project's own vectors always, and the public suite where it is at hand: in the folder that
- * `BQ_CONFORMANCE_DIR` names, else in `../shared/conformance` beside the repository.
+ * Runs the project's own vectors always, and the public suite where it is at hand or pip can fetch it.
  * Contract: C86, K63, P21, S33, X20.
  *
  * @module

@@ -3,7 +3,6 @@
  *
  * @module
  * @level long
- * @portable long
  */
 
 import assert from "node:assert/strict";
@@ -24,11 +23,9 @@ import { mostWithin, openStore, startsOf } from "./fixture.ts";
 const URN = "urn:babel:orders:created";
 const OUT = new URL("../../../.out/", import.meta.url).pathname;
 
-// The workers run on Deno whatever the tests run on, so one platform is enough.
-const deno = "Deno" in globalThis;
-const noRedis = !deno || await absentRedis({ own: true });
-const noPostgres = !deno || await absentSql("postgres", { own: true });
-const noMariadb = !deno || await absentSql("mariadb", { own: true });
+const noRedis = await absentRedis({ own: true });
+const noPostgres = await absentSql("postgres", { own: true });
+const noMariadb = await absentSql("mariadb", { own: true });
 const redisServer = brokerOfFile(noRedis, () => startRedis({ own: true }));
 const postgresServer = brokerOfFile(noPostgres, () => startSql("postgres", { own: true }));
 const mariadbServer = brokerOfFile(noMariadb, () => startSql("mariadb", { own: true }));

@@ -21,7 +21,7 @@ import {
 } from "../findings.ts";
 import { withPeer } from "./harness.ts";
 
-const ignore = await absentArtemis();
+const ignore = await absentArtemis({ own: true });
 const broker = brokerOfFile(ignore, () => startArtemis({ own: true }));
 
 function manage(operation: string, ...parameters: unknown[]): Promise<unknown> {

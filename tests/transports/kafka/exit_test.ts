@@ -15,7 +15,7 @@ import { type Platform, platformPath, test } from "../../fixtures/harness.ts";
 import { fresh } from "./fixture.ts";
 import process from "node:process";
 
-const ignore = await absentKafka();
+const ignore = await absentKafka({ own: true });
 const broker = brokerOfFile(ignore, () => startKafka({ own: true }));
 const program = fileURLToPath(new URL("programs/exit.ts", import.meta.url));
 const root = fileURLToPath(new URL("../../..", import.meta.url));

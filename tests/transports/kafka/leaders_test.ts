@@ -27,7 +27,7 @@ import { eventually, test } from "../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "./group_fixture.ts";
 import { fresh, kafkaOf } from "./fixture.ts";
 
-const ignore = await absentKafka();
+const ignore = await absentKafka({ own: true });
 const pair = brokerOfFile<KafkaPair>(ignore, () => startKafkaPair());
 
 const clients: Readonly<Record<string, () => KafkaOptions>> = {

@@ -22,7 +22,7 @@ import { eventually, test } from "../../fixtures/harness.ts";
 import { fresh } from "./fixture.ts";
 import { withGroupFixture } from "./group_fixture.ts";
 
-const ignore = await absentKafka();
+const ignore = await absentKafka({ own: true });
 const trio = brokerOfFile<KafkaTrio>(ignore, () => startKafkaTrio());
 const LONG = { timeoutMs: 240_000 };
 const PARTITIONS = 6;

@@ -25,7 +25,7 @@ import {
   withTransports,
 } from "../findings.ts";
 
-const ignore = await absentKafka();
+const ignore = await absentKafka({ own: true });
 const conf = [
   ["log.retention.check.interval.ms", "1000"],
   ["log.initial.task.delay.ms", "1000"],

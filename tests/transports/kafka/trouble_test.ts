@@ -25,7 +25,7 @@ import { eventually, test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";
 import { contextOf } from "./fixture.ts";
 
-const ignore = await absentKafka();
+const ignore = await absentKafka({ own: true });
 const broker = brokerOfFile(ignore, () => startKafka({ sasl: true }));
 
 test("a broker that is not there makes open() reject, and it may be called again", async () => {

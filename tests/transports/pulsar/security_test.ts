@@ -27,7 +27,7 @@ import {
 } from "../../fixtures/brokers/mod.ts";
 import { pulsarAddon } from "../../fixtures/brokers/pulsar_addon.ts";
 import { bytes } from "../../fixtures/bytes.ts";
-import { eventually, test } from "../../fixtures/harness.ts";
+import { absentPlatforms, eventually, test } from "../../fixtures/harness.ts";
 import { absentWorkerd, startWorkerd } from "../../fixtures/workerd_program.ts";
 import { type Fixture, withFixture } from "./fixture.ts";
 import { runProgram } from "./harness.ts";
@@ -237,20 +237,24 @@ for (
 }
 
 for (const platform of ["deno", "bun", "node22", "node24"] as const) {
-  it(`${platform}: half a megabyte travels over TLS, and a refused handshake has its status`, async ({ queue }) => {
-    const folder = fileURLToPath(new URL("../../../.out/pulsar-tls/", import.meta.url));
-    mkdirSync(folder, { recursive: true });
-    writeFileSync(folder + queue, certificates.ca);
-    const args = [
-      tlsUrl(),
-      queue,
-      broker().token("admin"),
-      broker().token("guest"),
-      certificates.ca,
-    ];
-    const env = platform.startsWith("node") ? { NODE_EXTRA_CA_CERTS: folder + queue } : {};
-    assert.match(await runProgram(platform, "tls.ts", args, env), /^524288\n.*answered 403: /);
-  });
+  it(
+    `${platform}: half a megabyte travels over TLS, and a refused handshake has its status`,
+    async ({ queue }) => {
+      const folder = fileURLToPath(new URL("../../../.out/pulsar-tls/", import.meta.url));
+      mkdirSync(folder, { recursive: true });
+      writeFileSync(folder + queue, certificates.ca);
+      const args = [
+        tlsUrl(),
+        queue,
+        broker().token("admin"),
+        broker().token("guest"),
+        certificates.ca,
+      ];
+      const env = platform.startsWith("node") ? { NODE_EXTRA_CA_CERTS: folder + queue } : {};
+      assert.match(await runProgram(platform, "tls.ts", args, env), /^524288\n.*answered 403: /);
+    },
+    absentPlatforms(platform),
+  );
 }
 
 it("an unknown certificate authority is an error that names the certificate", async (fixture) => {

@@ -14,7 +14,7 @@ import { U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, headersOf, ONE_MESSAGE, withFixture } from "./fixture.ts";
 
-const ignore = await absentRabbitmq();
+const ignore = await absentRabbitmq({ own: true });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore, timeoutMs: 240_000 });

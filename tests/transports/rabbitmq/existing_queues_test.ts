@@ -18,7 +18,7 @@ import { B0, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { bodyOf, type Fixture, withFixture } from "./fixture.ts";
 
-const ignore = await absentRabbitmq();
+const ignore = await absentRabbitmq({ own: true });
 /** A delay queue offers a message to a full queue again after a second, not after three minutes. */
 const VM = "-rabbit dead_letter_worker_publisher_confirm_timeout 1000";
 const broker = brokerOfFile(ignore, () => startRabbitmq({ vm: VM, own: true }));

@@ -18,7 +18,7 @@ import {
 } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 
-const ignore = await absentRabbitmq();
+const ignore = await absentRabbitmq({ own: true });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 const URN = "urn:babel:orders:created";
 

@@ -21,7 +21,7 @@ import { context } from "../../fixtures/context.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { bodyOf, type Fixture, headersOf, withFixture } from "./fixture.ts";
 
-const ignore = await absentRabbitmq();
+const ignore = await absentRabbitmq({ own: true });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore });

@@ -22,7 +22,7 @@ import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, ONE_MESSAGE, withFixture } from "./fixture.ts";
 import { runningMs } from "../../fixtures/timers.ts";
 
-const ignore = await absentRabbitmq();
+const ignore = await absentRabbitmq({ own: true });
 /** The broker looks for timed-out deliveries every 300 ms. */
 const VM = "-rabbit channel_tick_interval 300";
 const broker = brokerOfFile(ignore, () => startRabbitmq({ vm: VM }));

@@ -7,11 +7,11 @@
 
 import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
-import { test } from "../../fixtures/harness.ts";
+import { absentPlatforms, test } from "../../fixtures/harness.ts";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { outputOfServices } from "../../fixtures/service.ts";
 
-const ignore = await absentRedis();
+const ignore = await absentRedis() || absentPlatforms("bun", "node24");
 const broker = brokerOfFile(ignore, () => startRedis());
 const cwd = new URL("../../../examples/cron/", import.meta.url).pathname;
 const DENO = ["run", "--allow-net=127.0.0.1", "--allow-read", "--ignore-env"];

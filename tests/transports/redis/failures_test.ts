@@ -17,7 +17,7 @@ import { B0, B1 } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
 import { Fixture, randomBytes } from "./fixture.ts";
 
-const ignore = await absentRedis();
+const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 const LAYOUTS = ["legacy", "zset"] as const;
 type Layout = typeof LAYOUTS[number];

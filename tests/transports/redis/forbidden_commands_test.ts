@@ -12,7 +12,7 @@ import { systemClock } from "@bq/core/codec";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 
-const ignore = await absentRedis();
+const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 
 const URN = "urn:babel:orders:created";

@@ -17,7 +17,7 @@ import { counter } from "./counters.ts";
 import { randomBytes } from "./fixture.ts";
 import { type ClientKind, clientOf } from "./harness.ts";
 
-const ignore = await absentRedis();
+const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 const FOREVER_MS = 600_000;
 

@@ -20,7 +20,7 @@ import {
 } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 
-const ignore = await absentRedis();
+const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 const cluster = brokerOfFile(ignore, () => startRedis({ own: true, cluster: true }));
 const URN = "urn:babel:orders:created";

@@ -14,7 +14,7 @@ import { test } from "../../fixtures/harness.ts";
 import { checkServer } from "../../../transports/redis/server_checks.ts";
 import { confirm, seeFault, seeLoss, withTransports } from "../findings.ts";
 
-const ignore = await absentRedis();
+const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 
 async function run(...command: [string, ...string[]]): Promise<void> {

@@ -18,7 +18,7 @@ import { eventually, test } from "../../fixtures/harness.ts";
 import { randomBytes } from "./fixture.ts";
 import { counter } from "./counters.ts";
 
-const ignore = await absentRedis();
+const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 const URN = "urn:babel:orders:created";
 const DOCS = readFileSync(new URL("../../../docs/redis.md", import.meta.url), "utf8");

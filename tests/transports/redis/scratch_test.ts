@@ -12,7 +12,7 @@ import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixture
 import { eventually, test } from "../../fixtures/harness.ts";
 import { Fixture, type FixtureOptions } from "./fixture.ts";
 
-const ignore = await absentRedis();
+const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ persistent: true }));
 const LARGE = "x".repeat(20_000);
 const job = (attempts: number): string =>

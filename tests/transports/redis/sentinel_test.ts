@@ -23,7 +23,7 @@ import { randomBytes } from "./fixture.ts";
 import { assertWakes } from "./wakes.ts";
 
 const URN = "urn:babel:orders:created";
-const ignore = await absentRedis();
+const ignore = await absentRedis({ own: true });
 let sentinel: RunningSentinel | undefined;
 if (!ignore) {
   aroundFile(

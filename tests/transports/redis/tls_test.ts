@@ -31,7 +31,7 @@ import { quickFeatures, redisHarness } from "./harness.ts";
 
 const URN = "urn:babel:orders:created";
 let certificates: Certificates = { ca: "", cert: "", key: "" };
-const ignore = await absentRedis() || await absent("openssl", async () => {
+const ignore = await absentRedis({ own: true }) || await absent("openssl", async () => {
   certificates = await makeCertificates();
 });
 const broker = brokerOfFile(ignore, () => startRedis({ tls: certificates }));

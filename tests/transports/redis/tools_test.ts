@@ -14,7 +14,7 @@ import { bytes, latinText } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { assertFaults, faultsOf, MINUTE_AHEAD, type Open, withTransports } from "../findings.ts";
 
-const ignore = await absentRedis();
+const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 const NO_AOF = /^warning persistence: .*appendonly yes/;
 

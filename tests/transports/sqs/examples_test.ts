@@ -99,7 +99,17 @@ async function serve(platform: "deno" | "bun" | "workerd", env: Record<string, s
   const variables = Object.entries(env).map((entry) => entry.join("="));
   const server = await Server.start({
     name: `Hono on ${platform}`,
-    command: (port) => ["env", "-C", ROOT, ...variables, platformPath(platform)!, ...start(port)],
+    command: (
+      port,
+    ) => [
+      "sh",
+      "-c",
+      'cd "$0" && exec env "$@"',
+      ROOT,
+      ...variables,
+      platformPath(platform)!,
+      ...start(port),
+    ],
     answers: (port) => post(`http://127.0.0.1:${port}/orders`, "").then(() => true, () => false),
   });
   return { url: `http://127.0.0.1:${server.port}`, ...owned(server) };

@@ -8,7 +8,7 @@ import assert from "node:assert/strict";
 import { absent, startProxy } from "../../../fixtures/brokers/mod.ts";
 import { pulsarAddon } from "../../../fixtures/brokers/pulsar_addon.ts";
 import { exampleTests } from "../../../fixtures/examples.ts";
-import { child, IS_SHORT_RUN, test } from "../../../fixtures/harness.ts";
+import { absentPlatforms, child, IS_SHORT_RUN, test } from "../../../fixtures/harness.ts";
 import { freshQueue } from "../../../fixtures/queue_fixture.ts";
 import { runProgram } from "../harness.ts";
 import { broker, ignore, it } from "../shared_broker.ts";
@@ -23,18 +23,22 @@ exampleTests({
   prints: [/order 1042, attempt 2/, /reminded of order 1042/],
 });
 
-it("a process exits after close() on every platform, although the broker is silent", async (fixture) => {
-  const proxy = await startProxy(broker().port);
-  fixture.onClose(() => proxy.close());
-  const platforms = ["deno", "bun", "node22", "node24"] as const;
-  const url = `ws://127.0.0.1:${proxy.port}`;
-  const exits = Promise.all(
-    platforms.map((platform) => runProgram(platform, "silent.ts", [url, fixture.queue])),
-  );
-  await fixture.holds(fixture.queue, platforms.length);
-  proxy.stall();
-  assert.deepEqual(await exits, platforms.map(() => "closed"));
-});
+it(
+  "a process exits after close() on every platform, although the broker is silent",
+  async (fixture) => {
+    const proxy = await startProxy(broker().port);
+    fixture.onClose(() => proxy.close());
+    const platforms = ["deno", "bun", "node22", "node24"] as const;
+    const url = `ws://127.0.0.1:${proxy.port}`;
+    const exits = Promise.all(
+      platforms.map((platform) => runProgram(platform, "silent.ts", [url, fixture.queue])),
+    );
+    await fixture.holds(fixture.queue, platforms.length);
+    proxy.stall();
+    assert.deepEqual(await exits, platforms.map(() => "closed"));
+  },
+  absentPlatforms("bun", "node22", "node24"),
+);
 
 it("Deno without --allow-net gets a fatal error that names the flag", async () => {
   const { stderr } = await child("deno", [

@@ -15,6 +15,7 @@ import { nextChunk } from "./files.ts";
 import type { Io } from "./io.ts";
 import { labelForm } from "./label.ts";
 import { Output } from "./output.ts";
+import { isSameBroker } from "./same_broker.ts";
 import { secretsOf } from "./secrets.ts";
 
 /** The options that every command has. */
@@ -42,6 +43,8 @@ export class Session {
   warnsOfCompanion = false;
   /** True when nobody has named a companion, and the broker's own server stands in. */
   guessesCompanion = false;
+  /** True when the companion of the config or the environment seems to belong to another broker. */
+  skipsCompanion = false;
   /** True for a command whose answer depends on the group or the subscription. */
   readsAsGroup = false;
   /** The label of the broker, once there is a client. */
@@ -166,17 +169,26 @@ export class Session {
     throw new UsageError("Cannot find the broker: pass --url, set BQ_URL, or write bq.config.ts");
   }
 
-  /** A label and a companion belong to the broker beside them, so that another URL never runs with them. */
-  #fits(config: Config): { readonly fitsConfig: boolean; readonly fitsEnv: boolean } {
+  /** Returns true when a URL or a transport, as the environment or the config gives it, leads to the broker in use. */
+  async #isInUse(named: string | Config["transport"], used: Transport): Promise<boolean> {
+    const url = this.options.url ?? this.io.env["BQ_URL"];
+    if (!named || !url || named === url) return true;
+    try {
+      if (typeof named === "string") return isSameBroker(await transportOf(named), used);
+      return isSameBroker(typeof named === "function" ? await named() : named, used);
+    } catch {
+      // A broker that this run does not use may lack its package or its settings.
+      return false;
+    }
+  }
+
+  /** A label belongs to the URL beside it, so that another URL never runs with it. */
+  #label(config: Config): string | undefined {
     const ofEnv = this.io.env["BQ_URL"];
     const url = this.options.url ?? (ofEnv || config.url);
     const hasOwnBroker = config.url !== undefined || config.transport !== undefined;
     const fitsConfig = hasOwnBroker ? url === config.url : this.options.url === undefined;
-    return { fitsConfig, fitsEnv: !ofEnv || url === ofEnv };
-  }
-
-  #label(config: Config): string | undefined {
-    const { fitsConfig, fitsEnv } = this.#fits(config);
+    const fitsEnv = !ofEnv || url === ofEnv;
     const label = this.io.env["BQ_LABEL"];
     const given = this.options.label ??
       ((fitsEnv && label) || (fitsConfig ? config.label : undefined));
@@ -196,13 +208,15 @@ export class Session {
     return transport;
   }
 
+  /** A companion belongs to the broker beside it. That of a config without a broker belongs to `BQ_URL`. */
   async #companion(
     config: Config,
     transport: Transport,
   ): Promise<BabelQueueOptions["companion"]> {
-    const { fitsConfig, fitsEnv } = this.#fits(config);
+    const urlOfEnv = this.io.env["BQ_URL"];
     const [ofEnv, configured] = [this.io.env["BQ_COMPANION"], config.options?.companion];
-    const url = this.options.companion ?? ((fitsEnv && ofEnv) || undefined);
+    const url = this.options.companion ??
+      (ofEnv && await this.#isInUse(urlOfEnv, transport) ? ofEnv : undefined);
     if (url !== undefined) {
       for (const secret of secretsOf(url)) this.out.secrets.add(secret);
       this.#opened = await companionOf(url, this.io.cwd);
@@ -211,10 +225,11 @@ export class Session {
     }
     const hasOwn = transport.forCompanion?.ownCompanion !== undefined;
     // `true` names no store: it means the server of whichever broker is used.
-    if (configured !== undefined && (fitsConfig || (configured === true && hasOwn))) {
-      return configured;
-    }
+    if (configured === true && hasOwn) return true;
+    const ofConfig = config.url ?? config.transport ?? urlOfEnv;
+    if (configured !== undefined && await this.#isInUse(ofConfig, transport)) return configured;
     if (ofEnv || configured) {
+      this.skipsCompanion = true;
       const which = ofEnv ? "BQ_COMPANION" : "The config's companion";
       this.out.problem(
         "warning",

@@ -128,6 +128,15 @@ async function change(
     out.note(`The change is stored; 'bq workers' shows which workers have applied it.${own}`);
   }
   session.exitCode = exitCodeOfReport(queue, report);
+  // One broker can have two host names, and its workers then read the companion that was skipped.
+  const reachesNobody = workers.length === 0 && (action === "pause" || !changed);
+  if (session.skipsCompanion && reachesNobody && session.exitCode === EXIT.done) {
+    out.problem(
+      "error",
+      `Cannot confirm the ${action}: no worker reports to the broker's own server. Pass --companion with the workers' companion.`,
+    );
+    session.exitCode = EXIT.partly;
+  }
 }
 
 function nameOf({ name, queue }: FoundWorker): string {

@@ -7,6 +7,7 @@
 
 import { memory } from "@bq/core";
 import { parseFilter, planDropTimers, planSendTimers } from "@bq/core/operations";
+import { rabbitmq } from "@bq/rabbitmq";
 import assert from "node:assert/strict";
 import { PARKED_AT_MS } from "../../features/companion/timer.ts";
 import { bq, ended, folderWithConfig, valuesIn } from "./command.ts";
@@ -191,6 +192,31 @@ crewTest("a companion belongs to the URL that it was configured with", async (cr
       await bq([...list, "--url", other], { env: { BQ_URL: own, BQ_COMPANION: "sqlite:own.db" } }),
     ]
   ) assert.match(ended(ran, 2).stderr, /belongs to another URL[^]*without the companion/);
+});
+
+crewTest("a companion applies to its broker under any login, and to no other", async (crew) => {
+  const own = "amqp://127.0.0.1:1/own";
+  const codes = {
+    "amqp://ops:made-up@127.0.0.1:1/own": 0,
+    "amqp://localhost:1,localhost:2/own": 0,
+    "amqp://127.0.0.1:2/own": 2,
+    "amqp://127.0.0.1:1/other": 2,
+    "kafka://127.0.0.1:1": 2,
+  };
+  const list = async (url: string, config: object, env: Record<string, string> = {}) => {
+    const options = env["BQ_COMPANION"] ? {} : { companion: crew.companion("tool") };
+    const cwd = folderWithConfig({ ...config, options });
+    return await bq(["timers", "list", ...url ? ["--url", url] : []], { cwd, env });
+  };
+  for (const [url, code] of Object.entries(codes)) {
+    ended(await list("", { url: own }, { BQ_URL: url }), code);
+    ended(await list(url, { transport: () => rabbitmq(own) }), code);
+    ended(await list(url, {}, { BQ_URL: own }), code);
+    ended(await list(url, {}));
+    const { stderr } = await list(url, {}, { BQ_URL: own, BQ_COMPANION: "sqlite:own.db" });
+    assert.equal(stderr.includes("belongs to another URL"), code !== 0);
+  }
+  ended(await list("kafka://127.0.0.1:1?group=a", { url: "kafka://127.0.0.1:1?group=b" }));
 });
 
 crewTest("the command and the page show a schedule with its next time", async (crew) => {

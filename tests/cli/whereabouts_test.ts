@@ -97,6 +97,14 @@ test("a pause and a resume name their broker and their companion", async () => {
   }
 }, { ignore });
 
+test("a pause that leaves out a companion and reaches no worker does not exit with 0", async () => {
+  const env = { BQ_URL: "redis://127.0.0.1:1", BQ_COMPANION: "redis://127.0.0.1:1" };
+  const args = [`q-${crypto.randomUUID()}`, "--yes", "--url", broker().url];
+  assert.match(ended(await bq(["pause", ...args], { env }), 3).stderr, /Cannot confirm the pause/);
+  ended(await bq(["resume", ...args], { env }));
+  ended(await bq(["resume", ...args], { env }), 3);
+}, { ignore });
+
 test("a look in the wrong layout names the right one, and a redrive there is refused", async () => {
   const { url } = broker();
   const queue = `q-${crypto.randomUUID()}`;

@@ -7,8 +7,9 @@ groups:
         annotations:
           summary: Messages of {{ $labels.queue }} were dead-lettered or dropped
 
+      # Without the Manage right, a count on Service Bus ends at 1,001, so it cannot grow.
       - alert: QueueFallsBehind
-        expr: max by (queue) (bq_queue_depth{state="ready"} > 1000 and deriv(bq_queue_depth{state="ready"}[10m]) > 0)
+        expr: max by (queue) (bq_queue_depth{state="ready"} > 1000 and deriv(bq_queue_depth{state="ready"}[10m]) > 0 or bq_queue_depth{state="ready"} == 1001)
         for: 15m
         annotations:
           summary: The backlog of {{ $labels.queue }} is large and grows

@@ -113,6 +113,22 @@ tests:
           - labels: '{alertname="QueueFallsBehind",queue="orders"}'
             value: 1
 
+  - name: a backlog on Service Bus is larger than its count
+    interval: 1m
+    input_series:
+      - series: bq_ok{instance="a"}
+        values: 1x30
+      - series: bq_in_flight{instance="a",queue="orders"}
+        values: 1x30
+      - series: bq_queue_depth{instance="a",queue="orders",state="ready"}
+        values: 1001x30
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="QueueFallsBehind",queue="orders"}'
+            value: 1
+
   - name: no worker ever connects
     interval: 1m
     input_series:

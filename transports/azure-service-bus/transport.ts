@@ -73,8 +73,8 @@ export interface ServiceBusTransport extends Transport {
   /**
    * Counts the messages of an entity by peeking at all of them. A peek shows no locks, so
    * `inFlight` counts only the deliveries of this transport. The deliveries of other workers count
-   * as `ready`. With `cheap`, it asks the management interface, or peeks at only the first
-   * messages.
+   * as `ready`. With `cheap`, it asks the management interface, or else counts a backlog every two
+   * minutes, up to 1,001 ready messages.
    */
   size(queue: string, options?: SizeOptions | number): Promise<QueueSize>;
 }

@@ -13,7 +13,7 @@ import { B0, ID, U } from "../../contract/vectors.ts";
 import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { eventually } from "../../fixtures/harness.ts";
 import { numbered, peerTests } from "./fixture.ts";
-import { assertScrapeCost, scrape, withCountingProxy } from "../../fixtures/scrapes.ts";
+import { scrape, withCountingProxy } from "../../fixtures/scrapes.ts";
 
 const test = peerTests();
 
@@ -172,12 +172,30 @@ test("with Manage, a scrape reads two descriptions and no message", (fixture) =>
     await bq.close();
   }));
 
-test("without Manage, a scrape peeks at 25 messages at most, and warns", (fixture) =>
+test("without Manage, a scrape reports the last count of a backlog, and warns", (fixture) =>
   withCountingProxy(fixture.url, REQUESTS, async (url, count) => {
     await fixture.call("policy", "worker", { key: "key", rights: ["Listen", "Send"] });
     const credentials = { username: "worker", password: "key" };
-    const { bq, seen } = fixture.client({}, { url, credentials });
-    await assertScrapeCost(bq, fixture.queue, { count, requests: 2, maxDepth: 25 });
+    let aheadMs = 0;
+    const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + aheadMs };
+    const { bq, seen } = fixture.client({ clock }, { url, credentials });
+    const depth = async () => (await scrape(bq, fixture.queue))["ready"];
+    await bq.publishMany(numbered(10));
+    assert.equal(await depth(), 10);
+    await bq.publishMany(numbered(590));
+    assert.equal(await depth(), 600);
+    await bq.publishMany(numbered(100));
+    const before = count();
+    assert.deepEqual({ depth: await depth(), requests: count() - before }, {
+      depth: 600,
+      requests: 2,
+    });
+    aheadMs += 120_000;
+    assert.equal(await depth(), 600, "a scrape does not wait for the next count");
+    await eventually(async () => await depth() === 700);
+    await bq.publishMany(numbered(400));
+    aheadMs += 600_000;
+    assert.equal(await depth(), 1_001, "an old count is not reported");
     assert.match(seen.of("warning").find(({ code }) => code === "depthLimited")!.message, /Manage/);
     await bq.close();
   }));

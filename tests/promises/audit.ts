@@ -9,7 +9,7 @@ import { type Costs, costsOf, runningAtKills } from "./costs.ts";
 import type { Ledger } from "./ledger.ts";
 import { backlogOf, bookingOf, isDelayed, traceIdOf, type WorkerPlan } from "./plan.ts";
 import { countsCrashes, type SetUp } from "./set_ups.ts";
-import { killsFromOutside, STORE_KILL, type Trial } from "./trial.ts";
+import { COMPANION, killsFromOutside, STORE_KILL, type Trial } from "./trial.ts";
 
 /** What is known at the end of a trial. */
 export interface Books {
@@ -95,6 +95,9 @@ function lookGuilty(ledger: Ledger): number[] {
   return alone.filter((n, at) => alone.indexOf(n) < at);
 }
 
+/** The timers of one release, which arrive twice when their worker dies during it. See docs/companion.md. */
+const TIMERS_PER_RELEASE = 50;
+
 /** A kill excuses the repeat of a message that the killed worker had handled, for as many as it held. */
 function nothingTwice(books: Books): Findings {
   if (lostConnection(books)) return {};
@@ -114,12 +117,24 @@ function nothingTwice(books: Books): Findings {
     (setUp.requeuesCopies === true && killed.length > 2);
   // A message chooses its own moment to kill, so the ledger cannot wait for the commit before.
   const isBounded = !(setUp.commitsLater && trial.event === "a killer");
+  // Any worker can handle the timers of a release that a kill has cut short, also one that holds few and dies later.
+  const isTimer = (n: number): boolean =>
+    isDelayed(n, trial) || (trial.feature === COMPANION && retried.includes(n));
+  const releasedAgain = bySurvivors.filter(isTimer);
+  const unexcused: number[] = [];
+  for (const number of isBounded ? killed : []) {
+    const own = serialsOf(repeated.filter(({ worker }) => worker === number))
+      .sort((a, b) => Number(isTimer(a)) - Number(isTimer(b)));
+    for (const n of own.slice(ledger.heldBy(number))) {
+      const isExcused = isTimer(n) && releasedAgain.length < killed.length * TIMERS_PER_RELEASE &&
+        releasedAgain.filter((other) => other === n).length < killed.length;
+      (isExcused ? releasedAgain : unexcused).push(n);
+    }
+  }
   return {
     "repeated": [...Map.groupBy(bySurvivors, (n) => n)]
       .flatMap(([n, all]) => all.slice(hasCopies(n) ? killed.length : 0)),
-    "repeated after a kill": (isBounded ? killed : []).flatMap((number) =>
-      serialsOf(repeated.filter(({ worker }) => worker === number)).slice(ledger.heldBy(number))
-    ),
+    "repeated after a kill": unexcused,
     "would run again": Array.from({ length: left }, () => "?"),
   };
 }

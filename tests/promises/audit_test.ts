@@ -112,6 +112,19 @@ test("each kill excuses one more run of a message that had a copy for its retry"
   assert.deepEqual(retried().oneByOne([7, 7, 7]).findings(), { repeated: [7] });
 });
 
+// With the companion, the serials 4, 14, 24 and so on are timers.
+test("a kill excuses one more run of 50 timers, beyond what their worker held", () => {
+  const repeating = (serials: number[]) =>
+    new Script({ feature: "the companion" })
+      .together(serials).kill({ held: 1 }).together([...new Set(serials)]).findings();
+  assert.deepEqual(repeating([4, 14, 0]), {});
+  assert.deepEqual(repeating([4, 0, 1]), { "repeated after a kill": [1] });
+  assert.deepEqual(repeating([0, 4, 4]), { "repeated after a kill": [4] });
+  assert.deepEqual(repeating([0, ...upTo(51).map((n) => 10 * n + 4)]), {
+    "repeated after a kill": [504],
+  });
+});
+
 test("on a quorum queue, the third kill may have met the copy of any message", () => {
   const killed = (times: number) => {
     const script = new Script({ setUp: "rabbitmq quorum" });

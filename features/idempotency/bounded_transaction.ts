@@ -5,15 +5,20 @@
  */
 
 import { systemClock } from "../../core/clock.ts";
-import type { SqlExecutor, SqlRunner, SqlTransaction } from "../../internal/sql/executor.ts";
+import {
+  isCopying,
+  type SqlExecutor,
+  type SqlRunner,
+  type SqlTransaction,
+} from "../../internal/sql/executor.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
 
 /** A shorter silence may be a busy event loop, in milliseconds. */
 const MIN_IDLE_MS = 10_000;
 
-/** Finds a limit of up to half an hour that the operator has set. Heartbeats would defeat it. */
-const OWN_LIMIT = "SELECT 1 AS one FROM pg_settings WHERE CASE WHEN name = " +
-  "'idle_in_transaction_session_timeout' THEN setting::int BETWEEN 1 AND 1800000 END";
+/** A limit of the operator applies up to this length, in milliseconds. Heartbeats would defeat it. */
+const MAX_OWN_LIMIT_MS = 1_800_000;
+const UNIT_MS: Readonly<Record<string, number>> = { ms: 1, s: 1_000, min: 60_000 };
 
 const isBounded: WeakMap<object, boolean> = new WeakMap();
 
@@ -25,7 +30,7 @@ export async function boundedTransaction<Client>(
   work: (tx: SqlTransaction<Client>) => Promise<void>,
 ): Promise<void> {
   if (db.dialect === "postgres" && !isBounded.has(db)) {
-    isBounded.set(db, (await db.query(OWN_LIMIT)).length > 0);
+    isBounded.set(db, await hasOwnLimit(db));
   }
   if (db.dialect === "sqlite" || isBounded.get(db)) return await db.transaction(work, { signal });
   const idleTimeoutMs = Math.max(MIN_IDLE_MS, leaseMs);
@@ -36,11 +41,22 @@ export async function boundedTransaction<Client>(
   }, { signal, idleTimeoutMs });
 }
 
-async function beat(tx: SqlRunner, intervalMs: number, ended: AbortSignal): Promise<void> {
+/** Reads the limit with SHOW, which needs no grant. */
+async function hasOwnLimit(db: SqlRunner): Promise<boolean> {
+  const [row = {}] = await db.query("SHOW idle_in_transaction_session_timeout");
+  const [, amount, unit = "ms"] = /^(\d+)(ms|s|min)?$/.exec(String(Object.values(row)[0])) ?? [];
+  const limitMs = Number(amount) * UNIT_MS[unit]!;
+  return limitMs > 0 && limitMs <= MAX_OWN_LIMIT_MS;
+}
+
+async function beat(tx: SqlTransaction, intervalMs: number, ended: AbortSignal): Promise<void> {
+  // PostgreSQL accepts an empty statement even in a failed savepoint, and takes no snapshot for it.
+  const heartbeat = tx.dialect === "postgres" ? "/* heartbeat */" : "SELECT 1";
   for (;;) {
     await sleep(systemClock, intervalMs, ended);
     if (ended.aborted) return;
+    if (isCopying(tx.client)) continue;
     // The next statement of the work meets the same failure.
-    await tx.query("SELECT 1").catch(() => {});
+    await tx.query(heartbeat).catch(() => {});
   }
 }

@@ -163,3 +163,5 @@ export async function runMigration(migrate: () => Promise<void>): Promise<void> 
     }
   }
 }
+
+export { isCopying } from "./postgres_copy.ts";

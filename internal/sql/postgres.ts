@@ -74,6 +74,7 @@ export function postgresExecutor<Client extends PostgresClient>(
             if (mayHavePooler(client)) await limited;
             return await work(scoped);
           }),
+        Boolean(idleTimeoutMs),
       );
     },
   };

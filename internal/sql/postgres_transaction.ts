@@ -7,6 +7,7 @@
  */
 
 import { codeOf, orUndefined } from "../../core/thrown.ts";
+import { type Copies, copiesOf, followCopy, liftLimitForReading } from "./postgres_copy.ts";
 import type { TransactionScope } from "./transaction_scope.ts";
 
 /** A query of the client. It is lazy: `handler` sends it when it is awaited. One of `Bun.sql` has none. */
@@ -31,11 +32,13 @@ const LOST =
  * @param scope The scope of the transaction.
  * @param begin `begin` of the client.
  * @param work Gets the guarded transaction of the client, and runs in the scope.
+ * @param isLimited True if the work sets an idle limit.
  */
 export async function inPostgresTransaction<Tx extends object, T>(
   scope: TransactionScope,
   begin: (callback: (tx: Tx) => Promise<void>) => Promise<unknown>,
   work: (tx: Tx) => Promise<T>,
+  isLimited: boolean,
 ): Promise<T> {
   const running = new Set<Query>();
   let working: Promise<T> | undefined;
@@ -43,7 +46,7 @@ export async function inPostgresTransaction<Tx extends object, T>(
   try {
     await begin(async (tx) => {
       try {
-        await (working = work(guarded(tx, scope, running)));
+        await (working = work(guarded(tx, scope, running, { streams: new Map(), isLimited })));
       } catch (error) {
         if (scope.lost) return await never();
         failed = true;
@@ -62,7 +65,12 @@ export async function inPostgresTransaction<Tx extends object, T>(
 }
 
 /** The same transaction, whose queries are refused after the end of the scope. */
-function guarded<Tx extends object>(tx: Tx, scope: TransactionScope, running: Set<Query>): Tx {
+function guarded<Tx extends object>(
+  tx: Tx,
+  scope: TransactionScope,
+  running: Set<Query>,
+  copies: Copies,
+): Tx {
   const track = (query: Query): void => {
     running.add(query);
     // The query's own `then` would send it, and it may be only a fragment of another.
@@ -77,12 +85,14 @@ function guarded<Tx extends object>(tx: Tx, scope: TransactionScope, running: Se
     const { refusal } = scope;
     if (refusal !== undefined) return query.reject(refusal);
     track(query);
+    followCopy(copies, query);
     handler(query);
   };
   const watched = (made: unknown): unknown => {
     const query = made as Query | undefined;
     if (typeof query?.handler === "function") {
       query.handler = new Proxy(query.handler, { apply: send });
+      if (copies.isLimited) liftLimitForReading(query, client);
     } else if (made instanceof Promise) {
       scope.check();
       track(query!);
@@ -95,7 +105,7 @@ function guarded<Tx extends object>(tx: Tx, scope: TransactionScope, running: Se
       scope.check();
       const inside = (work: Callable) => async (inner: object): Promise<unknown> => {
         try {
-          const result = work(guarded(inner, scope, running));
+          const result = work(guarded(inner, scope, running, copies));
           return await (Array.isArray(result) ? Promise.all(result) : result);
         } finally {
           if (scope.refusal !== undefined) {
@@ -107,7 +117,7 @@ function guarded<Tx extends object>(tx: Tx, scope: TransactionScope, running: Se
       const given = args.map((arg) => typeof arg === "function" ? inside(arg as Callable) : arg);
       (open(...given) as Promise<unknown>).then(resolve, reject);
     });
-  return new Proxy(tx, {
+  const client: Tx = new Proxy(tx, {
     apply: (target, _this, args) => watched((target as Callable)(...args)),
     get(target, name): unknown {
       const member = Reflect.get(target, name) as Callable;
@@ -125,6 +135,8 @@ function guarded<Tx extends object>(tx: Tx, scope: TransactionScope, running: Se
       }
     },
   });
+  copiesOf.set(client, copies);
+  return client;
 }
 
 function endsConnection(error: unknown): boolean {

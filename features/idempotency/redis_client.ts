@@ -38,16 +38,16 @@ export function numberOf(reply: unknown): number {
  */
 export function commandOf(client: unknown): RedisCommand {
   if (typeof client === "function") return client as RedisCommand;
-  const { call, callBuffer, sendCommand, send, connect, masters, isClosed } =
-    (client ?? {}) as Record<
-      string,
-      unknown
-    >;
+  const { call, callBuffer, sendCommand, send, connect, masters } = (client ?? {}) as Record<
+    string,
+    unknown
+  >;
   if (typeof callBuffer === "function" && typeof call === "function") {
     return async (args) => await call.call(client, ...args);
   }
   if (typeof call === "function") return async (args, key) => await call.call(client, args, key);
-  if (typeof sendCommand === "function" && isClosed !== undefined) {
+  // On a pool of `@db/redis`, reading `isClosed` throws.
+  if (typeof sendCommand === "function" && "isClosed" in Object(client)) {
     return async ([command, ...args]) => await sendCommand.call(client, command, args);
   }
   if (typeof sendCommand === "function") {

@@ -149,3 +149,26 @@ test("Bun.redis: a store works again after an outage in which the client gave up
   assert.equal(await store.seen("after"), true);
   client.close();
 }, onBun);
+
+test(
+  "@db/redis: a pool, whose isClosed throws, serves the transport and a store",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      const single = new DenoRedisShape(broker().port);
+      fixture.onClose(() => single.close());
+      const client = {
+        get isClosed(): boolean {
+          throw new Error("a pool has no single connection");
+        },
+        close(): void {},
+        sendCommand: single.sendCommand.bind(single),
+      };
+      const { bq } = fixture.clientOn(redis({ client }));
+      const store = redisStore(client);
+      bq.handle(URN, () => store.remember("pooled"));
+      await Promise.all(Array.from({ length: 20 }, () => bq.publish(URN, {})));
+      const { handled } = await bq.consume({ maxMessages: 20 });
+      assert.deepEqual({ handled, seen: await store.seen("pooled") }, { handled: 20, seen: true });
+    }),
+  { ignore },
+);

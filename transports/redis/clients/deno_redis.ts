@@ -26,6 +26,15 @@ export interface DenoRedisLike {
   readonly isClosed?: boolean;
 }
 
+/** A pooled client has no single connection, so its `isClosed` throws. */
+function isClosed(client: DenoRedisLike): boolean {
+  try {
+    return client.isClosed === true;
+  } catch {
+    return false;
+  }
+}
+
 /**
  * Adapts a client of `@db/redis`. The client reconnects by itself, inside the command that failed. It repeats that
  * command until it succeeds, also after an error reply, and its other commands wait.
@@ -37,11 +46,11 @@ export function denoRedisClient(client: DenoRedisLike): RedisClient {
   return {
     get ended(): boolean {
       // `isClosed` alone does not show the end: it is also true during a reconnect.
-      return ended &&= client.isClosed === true;
+      return ended &&= isClosed(client);
     },
     get connected(): boolean {
       // Only a command finds out if a closed client has ended, so one must be pending.
-      interrupted ||= pending > 0 && client.isClosed === true;
+      interrupted ||= pending > 0 && isClosed(client);
       return !interrupted && !this.ended;
     },
     async call(given, _key, source): Promise<RedisReply> {
@@ -55,7 +64,7 @@ export function denoRedisClient(client: DenoRedisLike): RedisClient {
         const text = messageOf(cause);
         // The text of an error reply is the protocol's whole line, with its minus sign.
         if (text.startsWith("-")) throw new Error(text.slice(1).trimEnd(), { cause });
-        ended = client.isClosed === true;
+        ended = isClosed(client);
         // The client's EOFError has no text.
         throw (cause as Error).message ? cause : new Error("the connection is closed", { cause });
       } finally {

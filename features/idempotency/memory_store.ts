@@ -7,6 +7,7 @@
 import { type Clock, systemClock } from "../../core/clock.ts";
 import { checkOptions, integer, refuseOption } from "../../internal/util/option_checks.ts";
 import type { ClaimingStore, ClaimResult } from "./store.ts";
+import { EXACT, idOfVersion, versionedStores } from "./versions.ts";
 
 /** Options of {@linkcode InMemoryStore}. */
 export interface InMemoryStoreOptions {
@@ -59,6 +60,8 @@ const MAX_PASSED = 100;
 // Contract: C207.
 export class InMemoryStore implements ClaimingStore {
   readonly #entries: Map<string, Entry> = new Map();
+  /** The keys of the versions of each cancelable message. */
+  readonly #versions: Map<string, Set<string>> = new Map();
   readonly #maxIds: number;
   readonly #clock: Clock;
 
@@ -79,6 +82,7 @@ export class InMemoryStore implements ClaimingStore {
     });
     this.#maxIds = maxIds;
     this.#clock = clock;
+    versionedStores.add(this);
   }
 
   /** Number of stored ids. */
@@ -87,9 +91,12 @@ export class InMemoryStore implements ClaimingStore {
   }
 
   /** {@inheritDoc Store.seen} */
-  seen(id: string): boolean {
-    const entry = this.#live(id);
-    return entry !== undefined && entry.token === undefined;
+  seen(id: string): boolean;
+  seen(id: string, scope?: unknown): boolean {
+    return (scope === EXACT ? [id] : this.#keysOf(id)).some((key) => {
+      const entry = this.#live(key);
+      return entry !== undefined && entry.token === undefined;
+    });
   }
 
   /** {@inheritDoc Store.remember} */
@@ -99,7 +106,7 @@ export class InMemoryStore implements ClaimingStore {
 
   /** {@inheritDoc Store.forget} */
   forget(id: string): void {
-    this.#entries.delete(id);
+    for (const key of this.#keysOf(id)) this.#delete(key);
   }
 
   /** {@inheritDoc ClaimingStore.claim} */
@@ -122,21 +129,36 @@ export class InMemoryStore implements ClaimingStore {
 
   /** {@inheritDoc ClaimingStore.release} */
   release(id: string, token: string): void {
-    if (this.#entries.get(id)?.token === token) this.#entries.delete(id);
+    if (this.#entries.get(id)?.token === token) this.#delete(id);
   }
 
   #live(id: string): Entry | undefined {
     const entry = this.#entries.get(id);
     if (entry === undefined || entry.untilMs > this.#clock.elapsed()) return entry;
-    this.#entries.delete(id);
+    this.#delete(id);
     return undefined;
   }
 
   #keep(id: string, entry: Entry): void {
     // The order of the map is that of the last write, so the oldest stand in front.
-    this.#entries.delete(id);
+    this.#delete(id);
     if (this.#entries.size >= this.#maxIds) this.#forgetOldest();
     this.#entries.set(id, entry);
+    const owner = idOfVersion(id);
+    if (owner === undefined) return;
+    this.#versions.set(owner, (this.#versions.get(owner) ?? new Set<string>()).add(id));
+  }
+
+  #keysOf(id: string): string[] {
+    return [id, ...this.#versions.get(id) ?? []];
+  }
+
+  #delete(key: string): void {
+    this.#entries.delete(key);
+    const owner = idOfVersion(key);
+    if (owner === undefined) return;
+    const keys = this.#versions.get(owner);
+    if (keys?.delete(key) && keys.size === 0) this.#versions.delete(owner);
   }
 
   /** A live claim is given up only when there is nothing but claims. */
@@ -146,9 +168,9 @@ export class InMemoryStore implements ClaimingStore {
     let passed = 0;
     for (const [id, { token, untilMs }] of this.#entries) {
       oldest ??= id;
-      if (token === undefined || untilMs <= nowMs) return void this.#entries.delete(id);
+      if (token === undefined || untilMs <= nowMs) return void this.#delete(id);
       if (++passed === MAX_PASSED) break;
     }
-    if (oldest !== undefined) this.#entries.delete(oldest);
+    if (oldest !== undefined) this.#delete(oldest);
   }
 }

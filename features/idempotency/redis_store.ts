@@ -7,6 +7,7 @@
 import { checkOptions, namePart } from "../../internal/util/option_checks.ts";
 import { commandOf, numberOf, type RedisStoreClient } from "./redis_client.ts";
 import { type ClaimingStore, type ClaimResult, storedId } from "./store.ts";
+import { EXACT, idOfVersion, versionedStores } from "./versions.ts";
 
 /** Options of {@linkcode redisStore}. */
 export interface RedisStoreOptions {
@@ -46,6 +47,21 @@ const RELEASE_SCRIPT = `
 if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end
 return redis.call('DEL', KEYS[1])`;
 
+/** After an id, it names the list of its handled versions. Finding them without one would scan the database. */
+const VERSIONS = "@versions";
+const MAX_VERSIONS = 100;
+
+/** KEYS 1 the list; ARGV 1 a version, 2 the ttl of its mark in ms, or 0. The list outlives its marks. Gives 1. */
+const LIST_SCRIPT = `
+local versions = {ARGV[1]}
+for version in string.gmatch(redis.call('GET', KEYS[1]) or '', '%S+') do
+  if version ~= ARGV[1] and #versions < ${MAX_VERSIONS} then table.insert(versions, version) end
+end
+local left, ttl = redis.call('PTTL', KEYS[1]), tonumber(ARGV[2])
+redis.call('SET', KEYS[1], table.concat(versions, ' '))
+if ttl > 0 and left ~= -1 then redis.call('PEXPIRE', KEYS[1], math.max(left, ttl)) end
+return 1`;
+
 /**
  * Keeps handled ids in Redis, one key each. A mark has the format of the Go SDK: `bq:idemp:<id>`
  * holds `1`. A claim holds a token instead, so keep the store to one service and one SDK.
@@ -75,16 +91,36 @@ export function redisStore(
     const key = await keyOf(id);
     return numberOf(await send(["EVAL", script, "1", key, ...args], key));
   };
-  return {
-    seen: async (id) => await run(SEEN_SCRIPT, id) === 1,
+  const versionsOf = async (id: string): Promise<string[]> => {
+    const key = await keyOf(id + VERSIONS);
+    const list = await send(["GET", key], key) ?? "";
+    const text = list instanceof Uint8Array ? new TextDecoder().decode(list) : String(list);
+    return text.split(" ").map((version) => `${id}@${version}`).filter((one) =>
+      idOfVersion(one) === id
+    );
+  };
+  const store: ClaimingStore = {
+    async seen(id, scope?: unknown) {
+      if (await run(SEEN_SCRIPT, id) === 1) return true;
+      if (scope === EXACT) return false;
+      for (const one of await versionsOf(id)) if (await run(SEEN_SCRIPT, one) === 1) return true;
+      return false;
+    },
     async remember(id, ttlMs = 0) {
       const key = await keyOf(id);
       const expiry = ttlMs > 0 ? ["PX", wholeMs(ttlMs)] : [];
       await send(["SET", key, "1", ...expiry], key);
+      const owner = idOfVersion(id);
+      if (owner === undefined) return;
+      await run(LIST_SCRIPT, owner + VERSIONS, id.slice(owner.length + 1), expiry[1] ?? "0");
     },
     async forget(id) {
-      const key = await keyOf(id);
-      await send(["DEL", key], key);
+      const versions = await versionsOf(id);
+      // One at a time, because the keys of a cluster lie on different nodes.
+      for (const one of versions.length > 0 ? [id, ...versions, id + VERSIONS] : [id]) {
+        const key = await keyOf(one);
+        await send(["DEL", key], key);
+      }
     },
     async claim(id, token, leaseMs): Promise<ClaimResult> {
       const left = await run(CLAIM_SCRIPT, id, CLAIM + token, wholeMs(leaseMs));
@@ -95,6 +131,8 @@ export function redisStore(
       await run(EXTEND_SCRIPT, id, CLAIM + token, wholeMs(leaseMs)) === 1,
     release: async (id, token) => void await run(RELEASE_SCRIPT, id, CLAIM + token),
   };
+  versionedStores.add(store);
+  return store;
 }
 
 function wholeMs(ms: number): string {

@@ -13,6 +13,7 @@ import {
   tableOf,
   unreadable,
 } from "../../internal/sql/store_table.ts";
+import { isOfTheMessage } from "./message_faults.ts";
 import { migrate } from "./sql_migration.ts";
 import {
   LEASE_PREFIX,
@@ -22,6 +23,7 @@ import {
   statementsOf,
 } from "./sql_text.ts";
 import { type ClaimingStore, type ClaimResult, type MaybePromise, storedId } from "./store.ts";
+import { EXACT, idOfVersion, versionedStores } from "./versions.ts";
 
 /** Options of {@linkcode sqlStore}. */
 export interface SqlStoreOptions {
@@ -125,14 +127,18 @@ class TableStore<Client> implements SqlStore<Client> {
     this.executor = executor;
     this.#name = name;
     this.#sql = statementsOf(name, executor.dialect);
+    versionedStores.add(this);
   }
 
   async migrate(): Promise<void> {
     await migrate(this.executor, this.#name);
   }
 
-  async seen(id: string): Promise<boolean> {
-    return (await this.executor.query(this.#sql.seen, [await keyOf(id)])).length > 0;
+  async seen(id: string, scope?: unknown): Promise<boolean> {
+    if ((await this.executor.query(this.#sql.seen, [await keyOf(id)])).length > 0) return true;
+    if (scope === EXACT) return false;
+    for (const key of await this.#versionsOf(id)) if (await this.seen(key, EXACT)) return true;
+    return false;
   }
 
   async remember(id: string, ttlMs: number = 0): Promise<void> {
@@ -142,7 +148,23 @@ class TableStore<Client> implements SqlStore<Client> {
   }
 
   async forget(id: string): Promise<void> {
-    await this.executor.execute(this.#sql.forget, [await keyOf(id)]);
+    for (const key of [await keyOf(id), ...await this.#versionsOf(id)]) {
+      await this.executor.execute(this.#sql.forget, [key]);
+    }
+  }
+
+  /** Returns the keys of the versions of a cancelable message. */
+  async #versionsOf(id: string): Promise<string[]> {
+    const stored = await keyOf(id);
+    // A version starts with a digit. Unlike LIKE, a range uses the primary key under any collation.
+    const rows = await storeRows(this.executor, this.#sql.between, [`${stored}@`, `${stored}@a`])
+      // A column that cannot hold such a key has no versions.
+      .catch((error) => isOfTheMessage(error) ? [] : Promise.reject(error));
+    return rows
+      .map(({ message_id: key }) =>
+        key instanceof Uint8Array ? new TextDecoder().decode(key) : String(key)
+      )
+      .filter((key) => idOfVersion(key) === id);
   }
 
   async claim(id: string, token: string, leaseMs: number): Promise<ClaimResult> {

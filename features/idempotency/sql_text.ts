@@ -65,6 +65,8 @@ export interface Statements {
   readonly release: string;
   /** Values: id. */
   readonly forget: string;
+  /** Gives `message_id` of the rows between two ids. */
+  readonly between: string;
   /** Gives `message_id` of at most {@linkcode PURGE_ROWS} rows that are over. */
   readonly expired: string;
   /** Deletes those of some rows that have expired. Values: `count` ids. */
@@ -109,6 +111,7 @@ export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
     extendBeside: insert(ahead, "?") + overwrite(dialect),
     release: `DELETE FROM ${table} WHERE message_id IN (?, ?) AND claimed_by = ?${limit(2)}`,
     forget: `DELETE FROM ${table} WHERE message_id = ?`,
+    between: `SELECT message_id FROM ${table} WHERE message_id > ? AND message_id < ?`,
     expired: `SELECT message_id FROM ${table} c WHERE expires_at <= ${now} ` +
       `AND COALESCE(${leaseEnd}, c.expires_at) <= ${now} ORDER BY expires_at LIMIT ${PURGE_ROWS}`,
     deleteExpired: (count) =>

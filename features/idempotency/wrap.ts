@@ -9,6 +9,7 @@ import { outage } from "../../runtime/delivery/outage.ts";
 import { isOfTheMessage } from "./message_faults.ts";
 import { checkStore } from "./options.ts";
 import { isUsableId, keyOfMessage, type Store } from "./store.ts";
+import { isMarked } from "./versions.ts";
 
 /** Options of {@linkcode wrap}. */
 export interface WrapOptions {
@@ -64,7 +65,7 @@ export function wrap<E extends { readonly meta?: unknown }, R>(
     if (!isUsableId(id)) return await handler(envelope);
     const key = keyOfMessage(id, envelope.meta);
     try {
-      if (await store.seen(key)) return undefined;
+      if (await isMarked(store, key)) return undefined;
     } catch (error) {
       if (!isOfTheMessage(error)) outage(error, `ask the idempotency store for message '${id}'`);
       throw error;

@@ -424,6 +424,7 @@ test("redisStore() writes the key and the value of the Go SDK", async () => {
   assert.deepEqual(commands, [
     ["SET", "bq:idemp:m", "1"],
     ["SET", "bq:idemp:m", "1", "PX", "500"],
+    ["GET", "bq:idemp:m@versions"],
     ["DEL", "bq:idemp:m"],
   ]);
 });

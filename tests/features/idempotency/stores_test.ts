@@ -8,7 +8,7 @@
 
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
-import type { ClaimingStore } from "../../../features/idempotency/mod.ts";
+import { type ClaimingStore, wrap } from "../../../features/idempotency/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { storesOfFile } from "./stores.ts";
 
@@ -47,6 +47,38 @@ for (const { name, ignore, open } of await storesOfFile()) {
         await close();
       }
     }, { ignore });
+
+  on("seen and forget cover the versions of an id, and nothing else", async (store) => {
+    const others = ["a@1", "a1@1-x", "A@1-x", "a@1-x@2-y", "a@shop.example"];
+    for (const key of others) await store.remember(key);
+    await store.claim("a@1-x", "token", LONG_MS);
+    const whileClaimed = await store.seen("a");
+    await store.remember("a@1-x");
+    await store.remember("a@99-y", LONG_MS);
+    const whenMarked = await store.seen("a");
+    await store.forget("a");
+    assert.deepEqual({ whileClaimed, whenMarked, whenForgotten: await store.seen("a") }, {
+      whileClaimed: false,
+      whenMarked: true,
+      whenForgotten: false,
+    });
+    for (const key of ["a@1-x", "a@99-y"]) {
+      assert.deepEqual(await store.claim(key, "again", LONG_MS), { kind: "claimed" });
+    }
+    for (const key of others) assert.equal(await store.seen(key), true, key);
+  });
+
+  on("a version is found after a later one has expired", async (store) => {
+    await store.remember("a@1-x", LONG_MS);
+    await store.remember("a@2-x", 1);
+    await eventually(async () => !await store.seen("a@2-x"));
+    assert.equal(await store.seen("a"), true);
+  });
+
+  on("a message without a version is no duplicate of a version", async (store) => {
+    await store.remember("a@1-x");
+    assert.equal(await wrap(store, () => "ran")({ meta: { id: "a" } }), "ran");
+  });
 
   on("of fifty claims at a time one wins, and the others hear how long it lasts", async (store) => {
     const results = await Promise.all(

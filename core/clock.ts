@@ -59,6 +59,21 @@ export function timersAreFake(): boolean {
   return setTimeout !== setTimeoutAtLoad || "clock" in setTimeout;
 }
 
+/** Ends the wait for a timer of 0 ms, in case the timers were fake already when this module was loaded. */
+const MAX_PROBE_TURNS = 2_000;
+
+/** Returns true if a replaced `setTimeout` still fires by itself, as under a spy or a tracer. */
+export async function timersRun(): Promise<boolean> {
+  if ("clock" in setTimeout) return false;
+  let [hasFired, isOverdue] = [false, false];
+  // Timers of the same length fire in the order in which they were set.
+  const probe = setTimeout(() => hasFired = true, 0);
+  setTimeoutAtLoad(() => isOverdue = true, 0);
+  for (let turns = 0; !isOverdue && turns < MAX_PROBE_TURNS; turns++) await messageTurn();
+  clearTimeout(probe);
+  return hasFired;
+}
+
 /** Resolves in a later turn of the event loop without a timer: no test runner fakes a message port. */
 function messageTurn(): Promise<void> {
   if (typeof MessageChannel === "undefined") return timer(0);

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { systemClock, timersAreFake } from "../../core/clock.ts";
+import { systemClock, timersAreFake, timersRun } from "../../core/clock.ts";
 import type { BabelQueue, ConsumeResult } from "../../runtime/mod.ts";
 
 /** Options of {@linkcode drain}. */
@@ -89,7 +89,8 @@ async function consumeNow(bq: BabelQueue, options: DrainOptions): Promise<Consum
   consuming.then(end, end);
   while (true) {
     await systemClock.sleep(0);
+    const timePasses = !hasEnded && internals.clock === systemClock && await timersRun();
     if (hasEnded) return await consuming;
-    internals.endIfWaiting(options.queue ?? internals.queue);
+    if (!timePasses) internals.endIfWaiting(options.queue ?? internals.queue);
   }
 }

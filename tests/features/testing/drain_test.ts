@@ -114,3 +114,25 @@ test("drain() and a fake clock work while a test runner fakes the timers", async
     Object.assign(globalThis, real);
   }
 });
+
+for (
+  const { timers, replacement, handled } of [
+    { timers: "are only watched", replacement: new Proxy(setTimeout, {}), handled: 4 },
+    { timers: "never fire", replacement: () => 0, handled: 2 },
+  ]
+) {
+  test(`drain() handles ${handled} of 4 rate-limited messages when the timers ${timers}`, async () => {
+    const real = setTimeout;
+    Reflect.set(globalThis, "setTimeout", replacement);
+    try {
+      const rateLimit = { max: 2, perMs: handled === 4 ? 200 : 3_600_000 };
+      const bq = new BabelQueue(memory(), { rateLimit, deadLetter: true });
+      bq.handle(URN, () => {});
+      for (let n = 0; n < 4; n++) await bq.publish(URN, { n });
+      assert.equal((await drain(bq)).handled, handled);
+      await bq.close();
+    } finally {
+      globalThis.setTimeout = real;
+    }
+  });
+}

@@ -40,7 +40,7 @@ import type { ClientInternals } from "./api/internals.ts";
 import { type Inspection, peekAt, sizeOf, sizeOnBroker } from "./inspect.ts";
 import type { MessageDefinition } from "./api/message.ts";
 import { type BabelQueueOptions, type ResolvedOptions, resolveOptions } from "./api/options.ts";
-import { type Middleware, type Plugin, pluginOf } from "./api/plugin.ts";
+import { attachPlugin, type Middleware, type Plugin, pluginOf } from "./api/plugin.ts";
 import type {
   PublishItem,
   PublishOptions,
@@ -390,11 +390,11 @@ export class BabelQueue implements AsyncDisposable {
    * @returns This client.
    * @throws {BabelQueueError} `invalid_option` when it is neither.
    */
-  use(plugin: Plugin | Middleware): this {
+  use(plugin: Plugin | Middleware | Omit<Plugin, "attach">): this {
     const added = pluginOf(
       typeof plugin === "function" ? warningOfData(plugin, this.internals.emit) : plugin,
     );
-    added.attach?.({ transport: this.transport.name, emit: this.internals.emit });
+    attachPlugin(added, { transport: this.transport.name, emit: this.internals.emit });
     // A message that is already running keeps the plug-ins that it started with.
     addPlugin(this.#runner, added, this.internals);
     if (added.event) this.#hub.observe((event) => added.event!(event));

@@ -173,7 +173,13 @@ class Admin implements CompanionAdmin {
     return this.#link.names.of(queue);
   }
 
-  async minutes(queue: string, lastMinutes: number = Infinity): Promise<readonly MinuteCount[]> {
+  async minutes(
+    queue: string,
+    lastMinutes: number = Infinity,
+    mapped?: unknown,
+  ): Promise<readonly MinuteCount[]> {
+    // `queues.map(admin.minutes, admin)` passes an index and the array.
+    if (Array.isArray(mapped)) lastMinutes = Infinity;
     const name = this.fullNameOf(queue);
     const sinceMs = this.#nowMs - Math.min(KEPT_MS, lastMinutes * 60_000);
     return await this.#link.calls.call(

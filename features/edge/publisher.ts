@@ -17,7 +17,7 @@ import { sleep } from "../../internal/util/time_outs.ts";
 import { EventHub } from "../../runtime/api/events.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { BabelQueueOptions } from "../../runtime/api/options.ts";
-import { type Plugin, pluginOf } from "../../runtime/api/plugin.ts";
+import { attachPlugin, type Plugin, pluginOf } from "../../runtime/api/plugin.ts";
 import type {
   PublishItem,
   PublishOptions,
@@ -134,7 +134,7 @@ export class BabelPublisher implements AsyncDisposable {
     if (!added.check && !added.publish && !added.event) {
       refuseOption("plugin", added.name, "one with 'check', 'publish' or 'event'");
     }
-    added.attach?.({ transport: this.#transportName, emit: (event) => this.#hub.emit(event) });
+    attachPlugin(added, { transport: this.#transportName, emit: (event) => this.#hub.emit(event) });
     if (added.event) this.#hub.observe((event) => added.event!(event));
     this.#publisher.use(added);
     return this;

@@ -23,7 +23,7 @@ import type { Outgoing, PublishOutcome } from "../../transports/kit/transport.ts
 import { isCutLine, type Line, readLine } from "./lines.ts";
 import { clientOf } from "./client_of.ts";
 import { Examined, type FoundMessage } from "./message.ts";
-import { type Advance, applyOnce, maxCount, type Plan, SAMPLE_SIZE, tally } from "./plan.ts";
+import { type Advance, applyOnce, maxCount, type QueuePlan, SAMPLE_SIZE, tally } from "./plan.ts";
 import { Review } from "./review.ts";
 
 /** Options of {@linkcode planImport}. */
@@ -85,7 +85,7 @@ export async function planImport(
   bq: BabelQueue,
   lines: () => AsyncIterable<string> | Iterable<string>,
   options: ImportOptions = {},
-): Promise<Plan> {
+): Promise<QueuePlan> {
   const checked = checkOptions(options, CHECKS);
   callable("lines", lines);
   const { transport: { name, capabilities }, internals: { limits } } = clientOf(bq);

@@ -53,7 +53,7 @@ export {
   planPause,
   planResume,
 } from "./pauses.ts";
-export type { ApplyOptions, Plan, Progress, Report } from "./plan.ts";
+export type { ApplyOptions, Plan, Progress, QueuePlan, Report } from "./plan.ts";
 export type { QueueState, QueueStatus } from "./queue_status.ts";
 export { exportMessages, search, type SearchOptions } from "./search.ts";
 export { type CountOptions, type QueueStats, stats, type StatsOptions } from "./stats.ts";

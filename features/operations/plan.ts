@@ -67,6 +67,12 @@ export interface Plan {
   apply(options?: ApplyOptions): Promise<Report>;
 }
 
+/** A plan that is not made for timers alone, so its action is never `now`. */
+export interface QueuePlan extends Plan {
+  /** The kind of operation. */
+  readonly action: "redrive" | "drop" | "edit" | "import";
+}
+
 /** Options of {@linkcode Plan.apply}. */
 export interface ApplyOptions {
   /**

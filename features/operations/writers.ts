@@ -29,7 +29,7 @@ import { exportLine } from "./lines.ts";
 import { clientOf } from "./client_of.ts";
 import { type Look, LOOK_CHECKS, lookCost, scan } from "./look.ts";
 import { Examined, type FoundMessage } from "./message.ts";
-import { applyOnce, maxCount, type Plan, SAMPLE_SIZE, tally, type Write } from "./plan.ts";
+import { applyOnce, maxCount, type QueuePlan, SAMPLE_SIZE, tally, type Write } from "./plan.ts";
 import { Review } from "./review.ts";
 import { remainingTimers } from "./timers.ts";
 
@@ -99,7 +99,7 @@ type Choice = string | { readonly item: RedriveItem; readonly body: Uint8Array }
 
 /** One kind of writer. */
 interface Writer {
-  readonly action: Plan["action"];
+  readonly action: QueuePlan["action"];
   readonly selection: Selection;
   readonly rules?: ResolvedOptions;
   readonly keep?: DropOptions["keep"];
@@ -134,7 +134,7 @@ export async function planRedrive(
   bq: BabelQueue,
   queue: string,
   options: PlanRedriveOptions = {},
-): Promise<Plan> {
+): Promise<QueuePlan> {
   const checked = checkOptions(options, MOVE_CHECKS);
   return await planOf(bq, queue, checked, mover(bq, queue, checked));
 }
@@ -153,7 +153,7 @@ export async function planDrop(
   bq: BabelQueue,
   queue: string,
   options: DropOptions = {},
-): Promise<Plan> {
+): Promise<QueuePlan> {
   const checked = checkOptions(options, { ...CHECKS, keep: callable });
   const selection = selectionOf(checked.where, clientOf(bq).internals.clock.now());
   const { keep } = checked;
@@ -176,7 +176,11 @@ export async function planDrop(
  * @throws {BabelQueueError} `invalid_data` when `change` or `check` fails for one message; the
  *   error identifies the message.
  */
-export async function planEdit(bq: BabelQueue, queue: string, options: EditOptions): Promise<Plan> {
+export async function planEdit(
+  bq: BabelQueue,
+  queue: string,
+  options: EditOptions,
+): Promise<QueuePlan> {
   const checked = checkOptions(options, { ...MOVE_CHECKS, change: callable, check: callable });
   callable("change", checked.change);
   const redrive = mover(bq, queue, checked);
@@ -242,7 +246,7 @@ async function planOf(
   { where, signal, receive, onUnseen, onUnsure, refs, max = refs?.length ?? Infinity }:
     WriterOptions,
   writer: Writer,
-): Promise<Plan> {
+): Promise<QueuePlan> {
   const { action, selection } = writer;
   const skipped = new Map<string, number>();
   const targets = new Map<string, number>();

@@ -135,7 +135,7 @@ export type Middleware = NonNullable<Plugin["handle"]>;
  */
 export function pluginOf(given: Plugin | Middleware): Plugin {
   if (typeof given === "function") return { name: given.name || "function", handle: given };
-  const { name, check, publish, handle, replay, subscription, event, active, attach } =
+  const { name, check, publish, handle, replay, subscription, event, active } =
     (given ?? {}) as Partial<
       Plugin
     >;
@@ -143,7 +143,7 @@ export function pluginOf(given: Plugin | Middleware): Plugin {
     side !== undefined
   );
   const works = sides.length > 0 &&
-    [...sides, active ?? pluginOf, attach ?? pluginOf].every(isFunction);
+    [...sides, active ?? pluginOf].every(isFunction);
   if (typeof name === "string" && name !== "" && works) return given;
   throw new BabelQueueError(
     "invalid_option",
@@ -227,4 +227,33 @@ export function runLayers<Context, Changed, Result>(
 function quiet<T>(promise: Promise<T>): Promise<T> {
   promise.catch(() => {});
   return promise;
+}
+
+/**
+ * Calls the hook `attach`. A plug-in may use that name for a member of its own: a field, or a method that fails
+ * because it asks its argument for something that a client does not have.
+ */
+export function attachPlugin(
+  plugin: Plugin,
+  client: Parameters<NonNullable<Plugin["attach"]>>[0],
+): void {
+  if (typeof plugin.attach !== "function") return;
+  let missing: string | undefined;
+  const watched = new Proxy(client, {
+    get(target, name): unknown {
+      if (!(name in target)) missing = String(name);
+      return Reflect.get(target, name);
+    },
+  });
+  const failed = (error: unknown): void => {
+    if (missing === undefined || !(error instanceof TypeError)) throw error;
+    const message = `use() calls 'attach' of the plug-in '${plugin.name}' with a client, ` +
+      `which has no '${missing}': rename the method if it is not that hook`;
+    console.warn(`BabelQueue: ${message}`);
+  };
+  try {
+    Promise.resolve(plugin.attach(watched)).catch(failed);
+  } catch (error) {
+    failed(error);
+  }
 }

@@ -183,3 +183,20 @@ test("a pattern of many stars ends on a long value that nearly matches", () => {
   assert.equal(selectionOf(`data.s:${"*a".repeat(500)}*b`, 0).matches(long), false);
   assert.equal(selectionOf(`data.s:${"*a".repeat(500)}`, 0).matches(long), true);
 });
+
+test("the parts of a wildcard match in order, and never share a character", () => {
+  const wordsOf = (letters: string[], max: number): string[] =>
+    max === 0
+      ? []
+      : ["", ...wordsOf(letters, max - 1)].flatMap((start) => letters.map((one) => start + one));
+  const texts = wordsOf(["a", "b"], 4);
+  const messages = texts.map((text) => examined(message("a", { data: JSON.stringify({ text }) })));
+  for (const pattern of wordsOf(["a", "b", "*"], 5)) {
+    const selection = selectionOf(`data.text:${pattern}`, NOW_MS);
+    const model = new RegExp(`^${pattern.replaceAll("*", ".*")}$`);
+    assert.deepEqual(
+      { pattern, matches: texts.filter((_, at) => selection.matches(messages[at]!)) },
+      { pattern, matches: texts.filter((text) => model.test(text)) },
+    );
+  }
+});

@@ -108,6 +108,25 @@ for (const layout of LAYOUTS) {
     assert.deepEqual(crashesOf(await afterCrash(fixture)), [undefined]);
   });
 
+  for (const settlement of [{ kind: "release", delayMs: 0 }, { kind: "return" }] as const) {
+    for (const ranAlone of [false, true]) {
+      live(
+        `a ${settlement.kind} keeps the count of a suspect, ran alone: ${ranAlone}`,
+        async (fixture) => {
+          await publish(fixture, 1);
+          await fixture.reserveOne();
+          await afterCrash(fixture);
+          await (await fixture.subscription()).runsAlone!((await afterCrash(fixture))[0]!);
+          const [suspect] = await afterCrash(fixture);
+          if (ranAlone) await (await fixture.subscription()).runsAlone!(suspect!);
+          await settle(fixture, [suspect!], settlement);
+          assert.equal((await fixture.reserveOne()).crashes, 2);
+          assert.deepEqual(crashesOf(await afterCrash(fixture)), [2]);
+        },
+      );
+    }
+  }
+
   live("a message that is handled after one crash leaves no mark", async (fixture) => {
     await publish(fixture, 2);
     await fixture.reserve(2);
@@ -211,3 +230,16 @@ onZset("nothing is prefetched, and one crash makes a suspect", 1, async (subscri
   await subscription.runsAlone!(suspect);
   assert.deepEqual(countsOf(await next()), { attempts: 2, crashes: 2 });
 });
+
+onZset(
+  "a return keeps the count of a suspect at its last attempt",
+  2,
+  async (subscription, next) => {
+    await next();
+    await next();
+    const delivery = await next();
+    await subscription.runsAlone!(delivery);
+    await Promise.all(subscription.settle([{ delivery, settlement: UNSTARTED }]));
+    assert.deepEqual(countsOf(await next()), { attempts: 1, crashes: 1 });
+  },
+);

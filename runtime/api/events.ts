@@ -289,7 +289,6 @@ export type WarningCode =
   | "tooLarge"
   | "suspect"
   | "dataReplaced"
-  | "attachSkipped"
   | "notPortable"
   | "traceIdHashed"
   | "outboxLateWrite"

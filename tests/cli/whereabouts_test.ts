@@ -15,7 +15,7 @@ import { test } from "../fixtures/harness.ts";
 import { bq, ended, folderWithConfig, valuesIn } from "./command.ts";
 import { ORDER, orders, Shop } from "./shop.ts";
 
-const ignore = await absentRedis();
+const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis());
 
 const PLACES: Readonly<Record<string, string>> = {

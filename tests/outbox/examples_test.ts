@@ -7,7 +7,13 @@
 
 import assert from "node:assert/strict";
 import { absentSql, brokerOfFile, startSql } from "../fixtures/brokers/mod.ts";
-import { child, type Platform, test, testedPlatforms } from "../fixtures/harness.ts";
+import {
+  absentPlatforms,
+  child,
+  type Platform,
+  test,
+  testedPlatforms,
+} from "../fixtures/harness.ts";
 
 const ignore = await absentSql("postgres");
 const database = brokerOfFile(ignore, () => startSql("postgres"));
@@ -29,6 +35,6 @@ for (const builder of ["kysely", "drizzle"]) {
         database().url,
       ]);
       assert.deepEqual([code, stdout], [0, "published: 1\nhandled: order 1\n"], stderr);
-    }, { ignore });
+    }, { ignore: ignore || absentPlatforms(platform) });
   }
 }

@@ -18,11 +18,11 @@ import { resolveOptions } from "../../../transports/kafka/options.ts";
 import { SilenceWatch } from "../../../transports/kafka/silence.ts";
 import { U } from "../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka, startProxy } from "../../fixtures/brokers/mod.ts";
-import { child, eventually, test } from "../../fixtures/harness.ts";
+import { absentPlatforms, child, eventually, test } from "../../fixtures/harness.ts";
 import { contextOf, fresh } from "./fixture.ts";
 import { withGroupFixture } from "./group_fixture.ts";
 
-const ignore = await absentKafka();
+const ignore = await absentKafka() || absentPlatforms("node24");
 const broker = brokerOfFile(ignore, () => startKafka());
 
 test(

@@ -15,7 +15,7 @@ import { test } from "../../fixtures/harness.ts";
 import { Fixture } from "./fixture.ts";
 import { LAYOUTS } from "./scenario.ts";
 
-const ignore = await absentRedis();
+const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 const UNSTARTED: Settlement = { kind: "return", unstarted: true };
 

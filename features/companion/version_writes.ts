@@ -53,12 +53,15 @@ export async function putNew(writes: readonly VersionWrite[], call: VersionCall)
   });
   await store.put(timers, signal);
   const retries = found.flat().filter(isRetry);
-  if (retries.length === 0) return;
   const changes = cancelable.flatMap(({ id, data }, at) =>
-    found[at]!.some(isRetry) ? outdating(id, decodeTimer(data).messageVersion!) : []
+    found[at]!.some(isFromHandler) ? outdating(id, decodeTimer(data).messageVersion!) : []
   );
+  if (changes.length === 0) return;
   // The new timers are stored, whatever becomes of these calls.
-  await Promise.allSettled([store.change(changes, nowMs, signal), store.remove(retries, signal)]);
+  await Promise.allSettled([
+    store.change(changes, nowMs, signal),
+    retries.length > 0 && store.remove(retries, signal),
+  ]);
   for (const { held } of retries) call.replaced(held!);
 }
 
@@ -156,6 +159,12 @@ async function holdersOf(
 
 function isRetry(holder: Holder | undefined): holder is Holder {
   return holder?.held?.retryOf !== undefined;
+}
+
+/** Beside a retry or a handler's own version, further retries may wait under ids of their own. */
+function isFromHandler(holder: Holder | undefined): boolean {
+  const version = holder?.held?.messageVersion ?? "";
+  return isRetry(holder) || originOf(version) !== version;
 }
 
 /** Returns the timer under an id that nothing else takes. Only the counter can then outdate it. */

@@ -204,3 +204,24 @@ test("a batch handler that stores the next runs keeps the retries of its items",
     await clock.advance(5 * SECOND);
     assert.deepEqual(done.sort(), ["a", "b"]);
   }));
+
+test("a version from other code removes a job's second retry after its first has run", () =>
+  withFixture(BROKERS.redis, async ({ clock, client }) => {
+    const { bq, seen } = client({ retry: { baseMs: 10 * SECOND } });
+    const retried: number[] = [];
+    bq.handle<{ version: number }>(URN, async ({ version }, { attempt }) => {
+      if (attempt > 1) return void retried.push(version);
+      await edit(bq, version + 1, version === 1 ? 6 * SECOND : 3 * DAY);
+      throw new Error("busy");
+    });
+    await edit(bq, 1);
+    await start(bq, clock);
+    await clock.advance(13 * SECOND);
+    assert.deepEqual(retried, [1]);
+    await edit(bq, 7, 3 * DAY);
+    await clock.advance(DAY);
+    assert.deepEqual({ retried, warnings: warningsOf(seen) }, {
+      retried: [1],
+      warnings: ["retryReplaced"],
+    });
+  }));

@@ -204,6 +204,7 @@ test("sqlStore() refuses a value that is not an executor, and tables that are no
 test("sqlStore() uses the table of the Go SDK by default", async () => {
   const statements: string[] = [];
   const execute = (statement: string) => Promise.resolve(statements.push(statement));
-  await sqlStore({ dialect: "postgres", transaction() {}, execute } as never).forget("m");
+  const query = () => Promise.resolve([]);
+  await sqlStore({ dialect: "postgres", transaction() {}, query, execute } as never).forget("m");
   assert.match(statements.join(), /^DELETE FROM "?babelqueue_idempotency"? /);
 });

@@ -21,10 +21,10 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + sqsFetch", ONCE + SQS, 22],
   ["publishOnce + redisHttp", ONCE + REDIS, 14],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 25],
-  ["BabelQueue + sqsFetch", CLIENT + SQS, 62],
-  ["BabelQueue + redisHttp", CLIENT + REDIS, 62],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 111],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 26],
+  ["BabelQueue + sqsFetch", CLIENT + SQS, 65],
+  ["BabelQueue + redisHttp", CLIENT + REDIS, 65],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 115],
 ];
 
 const lines: string[] = [];

@@ -11,6 +11,7 @@ import type { Choices } from "./choices.ts";
 import type { CompanionSlot } from "./companion_link.ts";
 import type { EventHub } from "../api/events.ts";
 import type { HandlerRunner } from "./handler.ts";
+import type { Mode } from "./mode.ts";
 import type { ResolvedOptions } from "../api/options.ts";
 import type { Router } from "../api/router.ts";
 import type { WorkerOptions } from "../api/run_options.ts";
@@ -33,6 +34,7 @@ export interface ClientEnvironment {
 /** The same with the options, choices and deadlines of one worker. */
 export interface DeliveryEnvironment extends ClientEnvironment, WorkerOptions {
   readonly choices: Choices;
+  readonly mode: Mode;
   readonly deadlines: Deadlines;
   /** Lets the worker settle, start and receive at the end of this tick. */
   wake(): void;

@@ -29,14 +29,13 @@ export interface Gathering {
 export class Prefetch {
   /** The longest recent run of a handler, in milliseconds. */
   slowestMs = 0;
-  /** True when the worker has prefetched since the last review that found nothing waiting. */
-  wasOpen = false;
   /** The number of messages that may wait for a handler slot. */
   count: number;
   readonly #concurrency: number;
   /** The bound of the measured number; 0 where nothing is measured. */
   readonly #max: number;
   #runMs: number | undefined;
+  #wasOpen = false;
   #receiveMs = 0;
   #bytes = 0;
   /** The number of runs for which the prefetch stays closed. */
@@ -56,6 +55,21 @@ export class Prefetch {
     this.#concurrency = concurrency;
     this.#max = fixed === undefined ? max : 0;
     this.count = max > 0 ? Math.max(0, (fixed ?? 0) - concurrency) : 0;
+  }
+
+  /** True when the worker has prefetched since the last review that found nothing waiting. */
+  get wasOpen(): boolean {
+    return this.#wasOpen;
+  }
+
+  /** Notes that the worker asks for messages. */
+  asked(): void {
+    this.#wasOpen ||= this.count > 0;
+  }
+
+  /** Notes a review that has found no prefetch waiting, or has found it to be excess. */
+  reviewed(): void {
+    this.#wasOpen = false;
   }
 
   /** Returns the number of single messages that may come. The gate may allow fewer. */

@@ -25,7 +25,7 @@ const MAX_LOCALLY_DELAYED = 1_000;
 /** The delivery manager, as its settler sees it. */
 export interface SettlerOwner {
   /** The number of messages that the worker may receive. */
-  readonly free: number;
+  readonly window: { readonly free: number };
   /** True when each answer to a settle must wake the worker. */
   readonly watchesSettles: boolean;
   /** The delivery is gone: it is settled, lost or given up. */
@@ -181,12 +181,12 @@ export class Settler implements SettleListener {
 
   /** As {@linkcode SettleListener.settleAnswered}. */
   settleAnswered({ active, settlement, cause }: Settling, result: SettleResult): void {
-    const free = this.#owner.free;
+    const free = this.#owner.window.free;
     this.settling--;
     this.loops.settled(active.message.messageId, settlement, cause);
     this.#report.answered(active, settlement, cause, result);
     this.#owner.leave(active);
-    if (this.#owner.watchesSettles || this.#owner.free > free) this.#env.wake();
+    if (this.#owner.watchesSettles || this.#owner.window.free > free) this.#env.wake();
   }
 
   /** As {@linkcode SettleListener.settleFailed}. */

@@ -12,6 +12,7 @@ import { cutByTier, type Decision, type Outcome } from "../delivery/decide.ts";
 import { decideDelivery } from "../settle/decide_delivery.ts";
 import { DependencyBackOff } from "../flow/dependency_back_off.ts";
 import { Prefetch } from "../flow/prefetch.ts";
+import { Window } from "../flow/window.ts";
 import { Isolation } from "../isolation/isolation.ts";
 import { mayBeSuspect } from "../isolation/verdict.ts";
 import type { StallReason } from "../api/events.ts";
@@ -66,7 +67,7 @@ export interface DeliveryManagerOwner {
 
 /**
  * Moves each delivery from the {@linkcode Backlog} to the {@linkcode HandlerSlots}, and from there to the
- * {@linkcode Settler}, unless it is lost or given back on the way. It counts them for the window.
+ * {@linkcode Settler}, unless it is lost or given back on the way.
  */
 export class DeliveryManager implements SettlerOwner {
   readonly counts: Counts;
@@ -74,6 +75,7 @@ export class DeliveryManager implements SettlerOwner {
   readonly isolation: Isolation<ActiveDelivery>;
   readonly backlog: Backlog;
   readonly settler: Settler;
+  readonly window: Window;
   readonly #env: DeliveryEnvironment;
   readonly #gate: Gate;
   readonly #owner: DeliveryManagerOwner;
@@ -117,63 +119,40 @@ export class DeliveryManager implements SettlerOwner {
       leaseLost: (active) => this.#leaseLost(active),
     });
     this.settler = new Settler(env, this.#report, this);
-  }
-
-  /** The number of messages that fill all handler slots. */
-  get capacity(): number {
-    const { flow, router, queue } = this.#env;
-    return flow.concurrency * router.batchSize(queue);
+    this.window = new Window(env, {
+      active: this.#active,
+      slots: this.#slots,
+      backOff: this.#backOff,
+      settler: this.settler,
+      isolation: this.isolation,
+      backlog: this.backlog,
+      prefetch: this.prefetch,
+      gate,
+    });
   }
 
   get watchesSettles(): boolean {
     return this.#owner.watchesSettles || this.isolation.isNarrow;
   }
 
-  /** Number of messages that the worker may receive now. */
-  get free(): number {
-    if (this.settler.full) return 0;
-    // Each active delivery ends in a settle, so the number of those without an answer is bounded too.
-    const maxSettling = this.#env.options.prefetch ?? this.capacity + this.prefetch.count;
-    return this.#wanted(Math.max(0, this.settler.settling - maxSettling));
-  }
-
-  /** The size of the window: the messages that the worker has and does not settle yet, and those that it wants. */
-  get size(): number {
-    return this.#active.size - this.settler.settling + this.#wanted(0);
-  }
-
-  #wanted(less: number): number {
-    const { router, queue } = this.#env;
-    const { backlog, prefetch, freeSlots } = this;
-    const batchSize = router.batchSize(queue);
-    const startable = batchSize > 1
-      ? prefetch.roomWithBatches(freeSlots, batchSize, router.hasPlain(queue), backlog.gathering)
-      : prefetch.room(freeSlots, backlog.bytes);
-    // So many may wait for their key or a limit without taking the place of another.
-    const maxBlocked = backlog.blocked &&
-      Math.max(backlog.maxBlocked, this.#slots.source.lookAhead ?? 0);
-    const fitting = startable - Math.max(0, backlog.blocked - maxBlocked);
-    // A crash would count for all but those that wait for their settle.
-    const exposed = this.#active.size - this.settler.delayedLocally;
-    const room = (this.isolation.isNarrow ? Math.min(fitting, 1 - exposed) : fitting) - less;
-    return Math.max(0, this.#gate.idle ? room : Math.min(room, this.#allowed));
-  }
-
-  /** Handler slots that nothing uses or waits for. It is negative while messages wait for one. */
-  get freeSlots(): number {
-    return this.#env.flow.concurrency - this.#slots.busy - this.backlog.readyRuns -
-      this.#backOff.waiting;
-  }
-
-  /** Number of messages that the gate allows beside those that are about to start. */
-  get #allowed(): number {
-    return this.#gate.allowance - this.backlog.size + this.backlog.blocked -
-      this.#backOff.waiting + this.isolation.ready.length;
-  }
-
   /** The number of deliveries that wait: for a slot, a key, a batch, the gate or a dependency. */
   get waiting(): number {
     return this.backlog.size + this.#backOff.waiting;
+  }
+
+  /** The number of settles without an answer. */
+  get settling(): number {
+    return this.settler.settling;
+  }
+
+  /** The longest wait of a delivery for a rate limit, in milliseconds. */
+  get limitWaitMs(): number {
+    return this.backlog.limited.longestWaitMs;
+  }
+
+  /** True while a delivery waits for a failed dependency. */
+  get isBackingOff(): boolean {
+    return this.#backOff.active;
   }
 
   /** True when no delivery is active. */
@@ -288,7 +267,7 @@ export class DeliveryManager implements SettlerOwner {
   /** Starts ready deliveries while handler slots are free. */
   startReady(): void {
     const nothingComes = this.settler.ended || this.isolation.isNarrow ||
-      (!this.#gate.idle && this.#allowed <= 0);
+      (!this.#gate.idle && this.window.allowed <= 0);
     if (nothingComes) this.backlog.closeBatches();
     this.backlog.startReady();
   }
@@ -408,7 +387,7 @@ export class DeliveryManager implements SettlerOwner {
   }
 
   #mayCopy(active: ActiveDelivery): boolean {
-    return !this.#env.pushed && !this.#slots.isOrdered(active);
+    return !this.#env.mode.senderRetries && !this.#slots.isOrdered(active);
   }
 
   leave(active: ActiveDelivery): void {

@@ -230,7 +230,7 @@ export class HandlerSlots implements BatchOwner {
 
   #metRetryAfter(active: ActiveDelivery, deferral: Deferral): void {
     const keeps = this.#returnHarms(active) || active.turnedAway + 1 < MAX_RETRY_AFTERS;
-    const defers = !keeps && !this.#env.pushed &&
+    const defers = !keeps && !this.#env.mode.senderRetries &&
       this.#env.choices.turnedAway === "defer";
     this.#turnAway(active, defers ? deferral : { kind: "paused", error: deferral.error }, keeps);
   }
@@ -257,7 +257,7 @@ export class HandlerSlots implements BatchOwner {
     active.call?.runsAgain(active, outcome.error);
     active.turnedAway++;
     this.end(active);
-    if (!keeps || this.#env.pushed || active.lost) {
+    if (!keeps || !this.#env.mode.keepsMessages || active.lost) {
       return this.#parts.conclude(active, outcome);
     }
     this.#parts.backOff.remove(active);
@@ -279,8 +279,7 @@ export class HandlerSlots implements BatchOwner {
   /** True when a retry would leave the order of its key. A FIFO group and a session wait for theirs. */
   retryReorders(active: ActiveDelivery): boolean {
     const { delivery, placement } = active;
-    // The caller of pushed work makes the retry, and the later messages of its key go back with it.
-    const keepsPlace = this.#env.pushed ||
+    const keepsPlace = this.#env.mode.senderRetries ||
       (this.#env.choices.retryKeepsOrder && this.source.ordered);
     return !keepsPlace && (placement.key ?? delivery.key) != null && this.isOrdered(active);
   }

@@ -93,15 +93,13 @@ export class Receivers {
 
   /** Returns the number of unsettled messages that the current receiver should have. */
   windowSize(): number {
-    const { prefetch } = this.#env.options;
-    const { isNarrow, ready: suspects } = this.#manager.isolation;
-    if (prefetch !== undefined) return isNarrow ? 1 : prefetch + suspects.length;
-    let { size } = this.#manager;
-    if (!this.hasEnded) return size;
+    const manager = this.#manager;
+    if (!this.hasEnded) return manager.window.ofSubscription(0);
+    let elsewhere = 0;
     for (const one of this.#all.keys()) {
-      if (one !== this.current) size -= this.#manager.deliveriesOf(one.subscription).length;
+      if (one !== this.current) elsewhere += manager.deliveriesOf(one.subscription).length;
     }
-    return size;
+    return manager.window.ofSubscription(elsewhere);
   }
 
   /** Subscribes, with back-off, until it succeeds or the receiver is ended. */
@@ -114,36 +112,24 @@ export class Receivers {
 
   /** Opens receives for the room that the worker has. The messages that it has `taken` count towards `maxMessages`. */
   fill(taken: number): void {
-    const { choices, options, maxMessages = Infinity } = this.#env;
-    const manager = this.#manager;
+    const { maxMessages = Infinity } = this.#env;
+    const { window, prefetch, settler } = this.#manager;
     const receiver = this.current;
     const subscription = receiver?.subscribing === false ? receiver.subscription : undefined;
     if (receiver === undefined || subscription === undefined) return;
-    const { count } = manager.prefetch;
-    manager.prefetch.wasOpen ||= count > 0;
+    prefetch.asked();
     if (receiver.resizes && !receiver.receiving.aborted) {
       const size = this.windowSize();
-      const beyondSlots = options.prefetch ? 0 : size - manager.capacity;
-      receiver.grow(size, Math.max(0, beyondSlots >> 1));
+      receiver.grow(size, window.spare(size));
     }
     while (
       !receiver.receiving.aborted && receiver.backOffs === 0 &&
       receiver.receives < subscription.maxConcurrentReceives
     ) {
-      const free = Math.min(manager.free, maxMessages - taken) - receiver.promised;
-      // While no handler slot waits for it, a receive is worth its request only when it is well filled.
-      const isAhead = count > 0 && manager.freeSlots <= receiver.promised;
-      const worth = count * choices.refillShare;
-      // Handlers end in bursts. A receive for the first few would keep the others waiting for a second round trip.
-      const round = Math.min(manager.capacity, choices.maxPrefetch);
-      const filled = subscription.receiveBatchSize ?? Math.max(round, count / 4);
-      const least = isAhead ? Math.min(filled, worth) : 1;
-      if (free < least || free <= 0) break;
-      manager.settler.send();
-      // The room is shared among the receives that are not open, so that none takes all of it.
-      const share = Math.ceil(free / (subscription.maxConcurrentReceives - receiver.receives));
-      const max = subscription.receiveBatchSize ?? Math.max(share, Math.ceil(least));
-      this.#receive(receiver, Math.min(free, max));
+      const max = window.nextReceive(subscription, receiver, maxMessages - taken);
+      if (max === 0) break;
+      settler.send();
+      this.#receive(receiver, max);
     }
   }
 
@@ -194,22 +180,23 @@ export class Receivers {
     receiver?.stop();
   }
 
-  /**
-   * Closes the ended receivers that have no delivery left.
-   *
-   * @returns True when a new one may begin. Running handlers do not delay that, unless the broker could give it their
-   * ordering unit.
-   */
-  closeEnded(): boolean {
-    let mayBegin = this.current === undefined;
+  /** True when a new receiver may begin. Running handlers do not delay that, unless the broker could give it their ordering unit. */
+  get mayBegin(): boolean {
+    return this.current === undefined && [...this.#all.keys()].every(({ subscription }) => {
+      const active = this.#manager.deliveriesOf(subscription);
+      return active.length > 0 && active.every((one) => one.orderingUnit === undefined);
+    });
+  }
+
+  /** Closes the ended receivers that have no delivery left. */
+  closeEnded(): void {
     for (const [receiver, closing] of this.#all) {
-      if (receiver === this.current) continue;
-      const active = this.#manager.deliveriesOf(receiver.subscription);
-      mayBegin &&= active.length > 0 && active.every((one) => one.orderingUnit === undefined);
-      if (closing || receiver.subscribing || receiver.receives + active.length > 0) continue;
+      if (receiver === this.current || closing || receiver.subscribing) continue;
+      if (receiver.receives + this.#manager.deliveriesOf(receiver.subscription).length > 0) {
+        continue;
+      }
       this.#all.set(receiver, this.#close(receiver, CLOSE_TIMEOUT_MS));
     }
-    return mayBegin;
   }
 
   /** Closes every subscription, each within `ms` milliseconds. */
@@ -240,7 +227,7 @@ export class Receivers {
     let used = true;
     const work = async (): Promise<void> => {
       const source = await transport.subscribe(queue, {
-        ...subscribeOptionsOf(this.#env, manager.capacity + manager.backlog.lookAhead),
+        ...subscribeOptionsOf(this.#env, manager.window.capacity + manager.backlog.lookAhead),
         window,
         receiving,
         lost: (delivery, cause) => manager.lost(delivery, cause),

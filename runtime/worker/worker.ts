@@ -1,5 +1,5 @@
 /**
- * Receives from one queue and ends gracefully. `worker_state.ts` has the table of its states.
+ * Receives from one queue and ends gracefully. `worker_state.ts` has its states, and `next_step.ts` its decisions.
  *
  * @module
  */
@@ -11,6 +11,7 @@ import type { ReportedQueueHealth } from "../api/health.ts";
 import type { WorkerOptions } from "../api/run_options.ts";
 import { type Choices, choicesOf } from "../delivery/choices.ts";
 import type { CompanionWorker } from "../delivery/companion_link.ts";
+import { type Mode, modeOf } from "../delivery/mode.ts";
 import type { Gate } from "../flow/gate.ts";
 import { DeliveryManager, type DeliveryManagerOwner } from "./delivery_manager.ts";
 import type { Receiver } from "./receiver.ts";
@@ -18,13 +19,16 @@ import { Receivers, type ReceiversEnvironment } from "./receivers.ts";
 import { earlierOf, type ShutdownPlan } from "./shutdown.ts";
 import { StallWatch, type StallWatchEnvironment } from "./stall_watch.ts";
 import {
-  isEnding,
-  moved,
-  type RequeueCause,
-  requeuing,
-  rests,
-  type WorkerState,
-} from "./worker_state.ts";
+  awaitsReceive,
+  hasTakenEnough,
+  isSteady,
+  MAX_DEPENDENCY_WAIT_MS,
+  nextStep,
+  requeueCause,
+  type Situation,
+  unsubscribesFor,
+} from "./next_step.ts";
+import { isEnding, rests, stateAfter, type Step, type WorkerState } from "./worker_state.ts";
 import type { ClientEnvironment } from "../delivery/environment.ts";
 import type { StallReason } from "../api/events.ts";
 
@@ -46,9 +50,6 @@ const REVIEW_INTERVAL_MS = 1_000;
 /** Prefetch that has waited so long is excess, in milliseconds. While the worker prefetches or isolates, reviews come as often. */
 const SURPLUS_AFTER_MS = 250;
 
-/** Time for which a worker that must end with its queue waits for a failed dependency, in milliseconds. */
-const MAX_DEPENDENCY_WAIT_MS = 30_000;
-
 /** The parts that a worker shares with its client. */
 export type WorkerEnvironment =
   & ClientEnvironment
@@ -63,23 +64,18 @@ export class Worker implements DeliveryManagerOwner {
   readonly #env: WorkerEnvironment;
   readonly #options: WorkerOptions;
   readonly #choices: Choices;
+  readonly #mode: Mode;
   readonly #gate: Gate;
   readonly #deadlines: Deadlines;
   readonly #manager: DeliveryManager;
   readonly #receivers: Receivers;
   readonly #stalls: StallWatch;
-  readonly #startedAtMs: number;
   readonly #yield: EventLoopYield;
   readonly #ended: PromiseWithResolvers<void> = Promise.withResolvers();
   #gateTimer: Deadline | undefined;
-  /** The plan of the stop, once one was asked for, and its deadlines. */
-  #plan: ShutdownPlan | undefined;
+  /** The deadlines of the stop. */
   #planned: Deadline[] = [];
-  /** From this time on, a worker that stops gives back what waits. */
-  #drainsUntilMs = Infinity;
-  /** The number of messages that were received and not given back. */
-  #taken = 0;
-  #state: WorkerState = { is: "starting" };
+  readonly #now: { -readonly [Field in keyof Situation]: Situation[Field] };
   /** True while the event loop must turn before the next start. */
   #yields = false;
   /** True while the end of this tick is planned. */
@@ -91,13 +87,13 @@ export class Worker implements DeliveryManagerOwner {
     this.#gate = gate;
     this.#options = options;
     const choices = this.#choices = choicesOf(env.transport.policy);
+    const mode = this.#mode = modeOf(options);
     // A fatal error may come before anybody waits.
     this.#ended.promise.catch(() => {});
     const deadlines = this.#deadlines = new Deadlines(env.clock);
-    const shared = { ...env, ...options, deadlines, choices, wake: () => this.#wake() };
+    const shared = { ...env, ...options, deadlines, choices, mode, wake: () => this.#wake() };
     this.#manager = new DeliveryManager(shared, gate, this);
     this.#stalls = new StallWatch(shared);
-    this.#startedAtMs = env.clock.elapsed();
     this.#yield = new EventLoopYield(env.clock);
     this.#receivers = new Receivers(shared, this.#manager, {
       received: (...answer) => this.#take(...answer),
@@ -105,6 +101,21 @@ export class Worker implements DeliveryManagerOwner {
       changed: () => this.#pump(),
       fatal: () => this.#onFatal?.(),
     });
+    this.#now = {
+      state: { is: "starting" },
+      taken: 0,
+      startedAtMs: env.clock.elapsed(),
+      plan: undefined,
+      drainsUntilMs: Infinity,
+      env: shared,
+      gate,
+      receivers: this.#receivers,
+      load: this.#manager,
+    };
+  }
+
+  get #state(): WorkerState {
+    return this.#now.state;
   }
 
   /** The queue it works on. */
@@ -114,7 +125,7 @@ export class Worker implements DeliveryManagerOwner {
 
   /** True for a worker of `consume`. */
   get endsWithQueue(): boolean {
-    return this.#options.untilEmpty === true;
+    return this.#mode.endsWithQueue;
   }
 
   /** Counts of the outcomes so far. */
@@ -131,8 +142,7 @@ export class Worker implements DeliveryManagerOwner {
    */
   async run(onFatal: () => void): Promise<void> {
     this.#onFatal = onFatal;
-    const { flow, pushed = false } = this.#options;
-    const leave = this.#gate.join(flow, pushed, () => this.#wake());
+    const leave = this.#gate.join(this.#options.flow, this.#mode.isGuest, () => this.#wake());
     const { companion, clock } = this.#env;
     const seen: CompanionWorker | undefined = companion && {
       options: this.#options,
@@ -144,19 +154,22 @@ export class Worker implements DeliveryManagerOwner {
     // Without a link the subscription fails, and reports the cause.
     const joined = companion?.ready.then((link) => link.join(seen!), () => {});
     try {
-      if (!pushed) this.#planReview();
+      if (this.#mode.keepsMessages) this.#planReview();
       this.#pump();
       await this.#ended.promise;
     } finally {
-      this.#state = { is: "stopped" };
+      this.#apply("end");
       leave();
       this.#yield.close();
       this.#manager.close();
-      await this.#receivers.closeAll(this.#plan ? Infinity : CLOSE_TIMEOUT_MS);
+      await this.#receivers.closeAll(this.#now.plan ? Infinity : CLOSE_TIMEOUT_MS);
       this.#deadlines.close();
       if (companion) {
         await joined;
-        await companion.link?.leave(seen!, (this.#plan?.endsAtMs ?? Infinity) - clock.elapsed());
+        await companion.link?.leave(
+          seen!,
+          (this.#now.plan?.endsAtMs ?? Infinity) - clock.elapsed(),
+        );
       }
     }
   }
@@ -168,15 +181,14 @@ export class Worker implements DeliveryManagerOwner {
    */
   stop(asked: ShutdownPlan): void {
     const nowMs = this.#env.clock.elapsed();
-    const plan = this.#plan = earlierOf(asked, this.#plan);
+    const plan = this.#now.plan = earlierOf(asked, this.#now.plan);
     for (const deadline of this.#planned) this.#deadlines.remove(deadline);
     const giveBack = (): void => this.#manager.giveBackAll();
     this.#planned = [
       this.#deadlines.at(plan.handlersUntilMs, giveBack),
       this.#deadlines.at(plan.endsAtMs, () => this.#overrun()),
     ];
-    const drainMs = this.#choices.atStop === "run" ? (plan.handlersUntilMs - nowMs) / 2 : 0;
-    this.#stopReceiving(nowMs + drainMs);
+    this.#apply("stopByPlan");
     if (plan.handlersUntilMs <= nowMs) giveBack();
     this.#finishIfDone();
   }
@@ -188,7 +200,7 @@ export class Worker implements DeliveryManagerOwner {
     const isAtWork = inFlight > manager.waiting || settling > 0 || this.isReceiving;
     const waits = this.#gate.waitMs < Infinity || manager.backlog.limited.size > 0 || backingOff ||
       delayedLocally > 0;
-    if (this.endsWithQueue && waits && !isAtWork) this.#stopReceiving(-Infinity);
+    if (this.endsWithQueue && waits && !isAtWork) this.#apply("stopNow");
   }
 
   /** The reason why it does not receive; undefined when it does, or stops. */
@@ -220,7 +232,7 @@ export class Worker implements DeliveryManagerOwner {
       state: isEnding(this.#state) ? "stopping" : state,
       ...(paused && { paused }),
       ...(stall && { stalled: stall }),
-      window: this.#manager.size,
+      window: this.#manager.window.size,
       lastPollAtMs,
       lastError: limits?.failure?.error ?? lastError,
       ...counts,
@@ -229,7 +241,9 @@ export class Worker implements DeliveryManagerOwner {
 
   /** As {@linkcode DeliveryManagerOwner.isAboutToRequeue}. */
   get isAboutToRequeue(): boolean {
-    return this.#state.is === "stopping" && this.#state.awaitsReceive === true;
+    if (this.#state.is !== "stopping") return false;
+    const nowMs = this.#env.clock.elapsed();
+    return requeueCause(this.#now, nowMs) === "shutdown" && awaitsReceive(this.#now, nowMs);
   }
 
   /** As {@linkcode DeliveryManagerOwner.isReceiving}. */
@@ -242,123 +256,70 @@ export class Worker implements DeliveryManagerOwner {
     return isEnding(this.#state) || this.#receivers.hasEnded;
   }
 
-  /**
-   * Follows the gate. A wait of the gate keeps what is in hand. Only a manual pause, or a wait beyond the broker's
-   * time-out, ends the receiver and gives back what waits.
-   *
-   * @returns False while messages wait to be given back, so that none of them may start.
-   */
-  #steer(): boolean {
-    const [gate, receivers] = [this.#gate, this.#receivers];
+  /** Takes the steps that are due. */
+  #steer(): void {
+    if (this.#state.is === "stopped") return;
     if (this.#manager.isolation.isActive) this.#isolate(false);
-    if (gate.idle && this.#state.is === "receiving" && !receivers.hasEnded) return true;
-    gate.refresh();
-    if (this.#hasWaitedEnough()) this.#stopReceiving(-Infinity);
-    if (gate.paused === "manual" && this.#choices.pause === "unsubscribe") {
-      this.#unsubscribe("paused");
+    if (isSteady(this.#now)) return;
+    this.#gate.refresh();
+    const nowMs = this.#env.clock.elapsed();
+    for (let step = nextStep(this.#now, nowMs); step; step = nextStep(this.#now, nowMs, step)) {
+      this.#apply(step);
     }
-    const waitsTooLong = gate.waitMs < Infinity && gate.waitMs > this.#choices.maxWaitMs;
-    if (waitsTooLong && receivers.current !== undefined) this.#requeue("paused");
-    const hasGivenBack = this.#giveBackWaiting();
-    if (!receivers.isReceiving) this.#state = requeuing(this.#state, undefined);
-    this.#stopAtMaxMessages();
-    const mayBegin = receivers.closeEnded() && !isEnding(this.#state) && !gate.closed &&
-      !waitsTooLong;
-    if (mayBegin && this.#mayReceiveAgain()) {
-      this.#state = moved(this.#state, "receiving");
-      receivers.begin();
-    }
-    if (waitsTooLong && receivers.current === undefined) {
-      this.#state = moved(this.#state, "resting");
-    }
-    return hasGivenBack;
   }
 
-  /** True when a worker that must end with its queue should not wait for the gate any longer. */
-  #hasWaitedEnough(): boolean {
-    const isStopping = isEnding(this.#state);
-    const { untilEmpty, pushed } = this.#options;
-    const { closed, paused, waitMs, troubledSinceMs } = this.#gate;
-    const { clock, options: { retry } } = this.#env;
-    if (closed && (pushed || isStopping)) return true;
-    // A limit holds back the next receive, or what has arrived.
-    const toReceiveMs = isStopping || waitMs === Infinity ? 0 : waitMs;
-    const { longestWaitMs } = this.#manager.backlog.limited;
-    if (pushed && Math.max(toReceiveMs, longestWaitMs) > retry.maxLocalDelayMs) return true;
-    const sinceMs = pushed ? troubledSinceMs : Math.max(troubledSinceMs, this.#startedAtMs);
-    const gaveUp = !this.#gate.probing && clock.elapsed() - sinceMs >= MAX_DEPENDENCY_WAIT_MS;
-    return untilEmpty === true && (paused === "manual" || gaveUp);
+  /** Takes one step. Only here does the state change. */
+  #apply(step: Step): void {
+    const now = this.#now;
+    const nowMs = this.#env.clock.elapsed();
+    const wasEnding = isEnding(now.state);
+    now.state = stateAfter(now.state, step);
+    switch (step) {
+      case "subscribe":
+        return this.#receivers.begin();
+      case "pause":
+      case "rest":
+        return this.#receivers.end();
+      case "closeEnded":
+        return this.#receivers.closeEnded();
+      case "requeueForPause":
+      case "requeueSurplus":
+        if (unsubscribesFor(now, now.state.requeue ?? "paused")) this.#apply("rest");
+        return;
+      case "requeueWaiting": {
+        const cause = requeueCause(now, nowMs);
+        if (cause && !awaitsReceive(now, nowMs)) now.taken -= this.#manager.giveBackWaiting(cause);
+        return;
+      }
+      case "stopNow":
+        return this.#stopReceiving(-Infinity, wasEnding);
+      case "stopAfterWaiting":
+        return this.#stopReceiving(Infinity, wasEnding);
+      case "stopByPlan": {
+        const drainMs = this.#choices.atStop === "run"
+          ? (now.plan!.handlersUntilMs - nowMs) / 2
+          : 0;
+        return this.#stopReceiving(nowMs + drainMs, wasEnding);
+      }
+    }
   }
 
   /** @param isLast True when nothing but suspects is left for a `consume`. */
   #isolate(isLast: boolean): void {
-    const { isolation, freeSlots } = this.#manager;
+    const { isolation, window: { freeSlots } } = this.#manager;
     const isBusy = freeSlots < this.#options.flow.concurrency;
-    const hurries = isLast || this.#options.pushed || isEnding(this.#state);
+    const hurries = isLast || !this.#mode.keepsMessages || isEnding(this.#state);
     const nowMs = this.#env.clock.elapsed();
-    if (isolation.steer(nowMs, isBusy, !this.#gate.mayStart, hurries)) this.#requeue("surplus");
-  }
-
-  /** What goes back to its place must be there before the next receive, or later messages would pass it. */
-  #mayReceiveAgain(): boolean {
-    const manager = this.#manager;
-    const { is } = this.#state;
-    if (is === "requeuing" || (is === "resting" && manager.free === 0)) return false;
-    const { resubscribe } = this.#choices;
-    const isSingle = this.#options.flow.concurrency === 1;
-    if (resubscribe === "afterClose" && isSingle && this.#receivers.hasEnded) return false;
-    return resubscribe === "atOnce" || (!this.isReceiving && manager.settler.settling === 0);
-  }
-
-  /** Gives back what waits, and lets the broker take back what it has pushed. A new receiver follows. */
-  #requeue(cause: RequeueCause): void {
-    this.#state = requeuing(this.#state, cause);
-    if (this.#choices.pause === "stopPolling" || this.#awaitsPolls(cause)) return;
-    this.#unsubscribe("resting");
-  }
-
-  #unsubscribe(next: "paused" | "resting"): void {
-    this.#state = moved(this.#state, next);
-    this.#receivers.end();
-  }
-
-  /** The polls of an ended receiver would take messages only to give them back. */
-  #awaitsPolls(cause: RequeueCause): boolean {
-    return cause === "surplus" && this.#choices.isolationAwaitsPolls;
+    if (isolation.steer(nowMs, isBusy, !this.#gate.mayStart, hurries)) {
+      this.#apply("requeueSurplus");
+    }
   }
 
   /** As `SubscribeOptions.recall`. */
   #recall(): void {
-    if (this.#choices.pause === "unsubscribe") this.#requeue("surplus");
-    else this.#taken -= this.#manager.giveBackWaiting("paused");
+    if (this.#choices.pause === "unsubscribe") this.#apply("requeueSurplus");
+    else this.#now.taken -= this.#manager.giveBackWaiting("paused");
     this.#wake();
-  }
-
-  /** Returns false when that has to wait for an open receive, whose messages belong behind these. */
-  #giveBackWaiting(): boolean {
-    const paused = this.#gate.paused === "manual" ? "paused" : undefined;
-    const cause = isEnding(this.#state) && this.#hasDrained()
-      ? "shutdown"
-      : paused ?? this.#state.requeue;
-    const follows = cause !== undefined &&
-      (this.#choices.requeueAwaitsReceives || this.#awaitsPolls(cause));
-    const waits = follows && this.isReceiving &&
-      this.#env.clock.elapsed() < (this.#plan?.handlersUntilMs ?? Infinity);
-    if (this.#state.is === "stopping") {
-      this.#state = { ...this.#state, awaitsReceive: waits && cause === "shutdown" };
-    }
-    if (cause !== undefined && !waits) this.#taken -= this.#manager.giveBackWaiting(cause);
-    return !waits;
-  }
-
-  /** True when a worker that stops starts nothing more. It starts no handler that the deadline may cut off. */
-  #hasDrained(): boolean {
-    const manager = this.#manager;
-    const nowMs = this.#env.clock.elapsed();
-    if (this.#plan === undefined) return nowMs >= this.#drainsUntilMs;
-    const lastStartMs = this.#plan.handlersUntilMs - 2 * manager.prefetch.slowestMs;
-    const untilMs = Math.min(this.#drainsUntilMs, lastStartMs);
-    return nowMs + manager.backlog.limited.longestWaitMs >= untilMs || manager.load().backingOff;
   }
 
   /**
@@ -374,7 +335,7 @@ export class Worker implements DeliveryManagerOwner {
   /** As {@linkcode DeliveryManagerOwner.dependencyFailed}. */
   dependencyFailed(error: Error, forMs: number): void {
     this.#receivers.lastError = error;
-    if (this.#options.untilEmpty && forMs >= MAX_DEPENDENCY_WAIT_MS) this.#stopReceiving(-Infinity);
+    if (this.#mode.endsWithQueue && forMs >= MAX_DEPENDENCY_WAIT_MS) this.#apply("stopNow");
     // A late receive can have brought a delivery that waits for the slot.
     this.#wake();
   }
@@ -385,6 +346,9 @@ export class Worker implements DeliveryManagerOwner {
     const { settler } = manager;
     // Quick handlers work off half of the prefetch first, so that one request carries many settlements.
     for (let unsent = 0; settler.unsent > unsent && this.#startsAhead();) {
+      this.#steer();
+      this.#yieldIfOverdue();
+      if (!this.#mayStart()) break;
       unsent = settler.unsent;
       manager.startReady();
       for (let turn = 0; turn < QUICK_HANDLER_TURNS && settler.unsent === unsent; turn++) {
@@ -393,37 +357,42 @@ export class Worker implements DeliveryManagerOwner {
     }
     this.#woken = false;
     // A broker must know of a pause before it gets messages back, or it would push them again.
-    if (this.#state.is !== "stopped") this.#steer();
+    this.#steer();
     settler.send();
     this.#pump();
   }
 
   #startsAhead(): boolean {
     const { settler: { unsent }, waiting, prefetch } = this.#manager;
-    return 2 * unsent < prefetch.count && waiting > 0 && this.#state.is !== "stopped" &&
-      this.#mayStart();
+    return 2 * unsent < prefetch.count && waiting > 0 && this.#state.is !== "stopped";
+  }
+
+  #mayStart(): boolean {
+    return !this.#yields &&
+      (isSteady(this.#now) || !awaitsReceive(this.#now, this.#env.clock.elapsed()));
   }
 
   /** Handlers that compute would run the whole prefetch in promise jobs, while no lease is extended. */
-  #mayStart(): boolean {
-    if (!this.#steer() || this.#yields) return false;
-    const turned = this.#manager.prefetch.wasOpen && this.#manager.waiting > 0 &&
+  #yieldIfOverdue(): void {
+    const turned = this.#mayStart() && this.#manager.prefetch.wasOpen &&
+      this.#manager.waiting > 0 &&
       this.#yield.ifOverdue();
-    if (!turned) return true;
+    if (!turned) return;
     this.#yields = true;
     void turned.then(() => {
       this.#yields = false;
       this.#pump();
     });
-    return false;
   }
 
   /** Starts the ready deliveries, and receives for the room that is left. */
   #pump(): void {
     if (this.#state.is === "stopped") return;
+    this.#steer();
+    this.#yieldIfOverdue();
     if (this.#mayStart()) this.#manager.startReady();
-    this.#stopAtMaxMessages();
-    if (this.#state.requeue === undefined) this.#receivers.fill(this.#taken);
+    if (hasTakenEnough(this.#now)) this.#apply("stopAfterWaiting");
+    if (this.#state.requeue === undefined) this.#receivers.fill(this.#now.taken);
     if (!this.#gate.idle) {
       this.#deadlines.remove(this.#gateTimer);
       this.#gateTimer = this.#deadlines.add(this.#gate.waitMs, () => this.#pump());
@@ -446,40 +415,28 @@ export class Worker implements DeliveryManagerOwner {
     }
     manager.prefetch.received(ms);
     manager.admit(deliveries, subscription, isCurrent);
-    this.#taken += deliveries.length;
+    this.#now.taken += deliveries.length;
     if (manager.isolation.isActive) this.#isolate(false);
-    this.#stopAtMaxMessages();
+    if (hasTakenEnough(this.#now)) this.#apply("stopAfterWaiting");
   }
 
   /** Ends a `consume`, unless what is in hand may still bring something onto the queue. */
   #foundEmpty({ receives }: Receiver): void {
     const manager = this.#manager;
-    if (manager.backlog.probeAgain() || !this.#options.untilEmpty || this.#gate.closed) return;
+    if (manager.backlog.probeAgain() || !this.#mode.endsWithQueue || this.#gate.closed) return;
     if (manager.isolation.ready.length > 0) return this.#isolate(true);
-    if (manager.prefetch.foundEmpty(receives) && manager.freeSlots > 0) {
-      this.#stopReceiving(Infinity);
-    }
-  }
-
-  #stopAtMaxMessages(): void {
-    const { maxMessages = Infinity } = this.#options;
-    if (this.#taken < maxMessages || this.#state.requeue !== undefined) return;
-    // Suspects that wait will be requeued, and then count no more.
-    if (this.#manager.isolation.ready.length > 0) return;
-    // The prefetch may still become an excess or a stall, and a worker that stops looks for neither.
-    if (!this.#manager.prefetch.wasOpen || this.#manager.freeSlots >= 0) {
-      this.#stopReceiving(Infinity);
+    if (manager.prefetch.foundEmpty(receives) && manager.window.freeSlots > 0) {
+      this.#apply("stopAfterWaiting");
     }
   }
 
   /** @param drainsUntilMs Until when it starts what waits, by `Clock.elapsed`. */
-  #stopReceiving(drainsUntilMs: number): void {
-    if (drainsUntilMs >= this.#drainsUntilMs && isEnding(this.#state)) return;
-    this.#drainsUntilMs = drainsUntilMs;
-    if (!isEnding(this.#state)) this.#state = { is: "stopping", requeue: this.#state.requeue };
+  #stopReceiving(drainsUntilMs: number, wasEnding: boolean): void {
+    if (drainsUntilMs >= this.#now.drainsUntilMs && wasEnding) return;
+    this.#now.drainsUntilMs = drainsUntilMs;
     if (Number.isFinite(drainsUntilMs)) this.#deadlines.at(drainsUntilMs, () => this.#pump());
     this.#receivers.current?.stop();
-    this.#giveBackWaiting();
+    this.#apply("requeueWaiting");
     this.#manager.settler.endLocalDelays();
     this.#stalls.end();
     this.#wake();
@@ -512,10 +469,10 @@ export class Worker implements DeliveryManagerOwner {
       receiver?.resizes ? receivers.receivedAtMs : Infinity,
     );
     const surplus = this.#surplus(nowMs);
-    if (nowMs - sinceMs >= this.#choices.maxWaitMs) this.#requeue("paused");
+    if (nowMs - sinceMs >= this.#choices.maxWaitMs) this.#apply("requeueForPause");
     else if (surplus > 0) {
       manager.prefetch.close(surplus);
-      this.#requeue("surplus");
+      this.#apply("requeueSurplus");
     } else if (receiver?.resizes) receiver.shrink(receivers.windowSize(), nowMs);
     if (this.#state.requeue !== undefined || !this.#gate.idle || manager.isolation.isActive) {
       this.#pump();
@@ -538,13 +495,11 @@ export class Worker implements DeliveryManagerOwner {
 
   /** Returns the number of messages that were taken for handlers which have turned slow. */
   #surplus(nowMs: number): number {
-    const { prefetch, backlog, waiting } = this.#manager;
+    const { prefetch, backlog, waiting, window } = this.#manager;
     const { awaitingSlot } = backlog;
-    // Others wait for a slot too: those whose key has become free, and a few that came in place of a batch's kind.
-    const expected = prefetch.wasOpen ? 0 : this.#options.flow.concurrency + backlog.lookAhead;
-    const isSurplus = awaitingSlot.length > expected && this.#gate.mayStart &&
+    const isSurplus = awaitingSlot.length > window.maxAwaitingSlot && this.#gate.mayStart &&
       nowMs - awaitingSlot[0]!.arrivedAtMs >= SURPLUS_AFTER_MS;
-    if (isSurplus || awaitingSlot.length === 0) prefetch.wasOpen = false;
+    if (isSurplus || awaitingSlot.length === 0) prefetch.reviewed();
     const goesBack = this.#choices.excessPrefetch === "requeue" &&
       this.#env.options.prefetch === undefined;
     return isSurplus && goesBack ? waiting : 0;
@@ -568,7 +523,7 @@ export class Worker implements DeliveryManagerOwner {
     this.#receivers.hardEnd.abort();
     if (this.#state.is === "stopped") return;
     const { inFlight, delayedLocally, settling } = this.#manager.load().counts;
-    this.#state = { is: "stopped" };
+    this.#apply("end");
     this.#env.hub.emit({
       level: "error",
       type: "shutdownTimedOut",

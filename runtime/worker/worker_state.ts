@@ -27,12 +27,53 @@ type Steady = "starting" | "receiving" | "paused" | "resting";
 export type WorkerState =
   | { readonly is: Steady | "stopped"; readonly requeue?: undefined }
   | { readonly is: "requeuing"; readonly requeue: RequeueCause; readonly next: Steady }
-  | {
-    readonly is: "stopping";
-    readonly requeue?: RequeueCause | undefined;
-    /** True while its last requeue waits for an open receive. No handler starts meanwhile. */
-    readonly awaitsReceive?: boolean;
-  };
+  | { readonly is: "stopping"; readonly requeue?: RequeueCause | undefined };
+
+/** What a worker does besides receiving and starting messages. */
+export type Step =
+  | "subscribe"
+  /** It ends its subscription: for a manual pause, or until it has room. */
+  | "pause"
+  | "rest"
+  /** It closes the ended subscriptions that have no delivery left. */
+  | "closeEnded"
+  /** It begins a requeue, which takes what waits in each round, and ends when the open receives have answered. */
+  | "requeueForPause"
+  | "requeueSurplus"
+  | "requeueWaiting"
+  | "endRequeue"
+  /** It receives no more. What waits is requeued at once, runs first, or runs as far as the plan of a stop allows. */
+  | "stopNow"
+  | "stopAfterWaiting"
+  | "stopByPlan"
+  | "end";
+
+/** Returns the state after a step. */
+export function stateAfter(state: WorkerState, step: Step): WorkerState {
+  switch (step) {
+    case "subscribe":
+      return moved(state, "receiving");
+    case "pause":
+      return moved(state, "paused");
+    case "rest":
+      return moved(state, "resting");
+    case "requeueForPause":
+      return requeuing(state, "paused");
+    case "requeueSurplus":
+      return requeuing(state, "surplus");
+    case "endRequeue":
+      return requeuing(state, undefined);
+    case "stopNow":
+    case "stopAfterWaiting":
+    case "stopByPlan":
+      return isEnding(state) ? state : { is: "stopping", requeue: state.requeue };
+    case "end":
+      return { is: "stopped" };
+    case "closeEnded":
+    case "requeueWaiting":
+      return state;
+  }
+}
 
 /** Returns the state after the worker has begun or ended a subscription. A pause does not end a rest. */
 export function moved(state: WorkerState, to: Exclude<Steady, "starting">): WorkerState {

@@ -6,7 +6,7 @@
  */
 
 import type { TraitMutant } from "../../simulation/with_fault.ts";
-import { CHOICE_MUTANTS } from "./mutants/choices.ts";
+import { CHOICE_MUTANTS, FLIPPED_CHOICES } from "./mutants/choices.ts";
 import { CLIENT_MUTANTS } from "./mutants/client.ts";
 import { DELIVERY_MUTANTS } from "./mutants/delivery.ts";
 import { FLOW_MUTANTS } from "./mutants/flow.ts";
@@ -16,6 +16,7 @@ import { WORKER_MUTANTS } from "./mutants/worker.ts";
 /** Faults that the unit tests have to find. `deno task mutants` runs the test file that each of them names. */
 export const TRAIT_MUTANTS: readonly TraitMutant[] = [
   ...CHOICE_MUTANTS,
+  ...FLIPPED_CHOICES,
   ...WORKER_MUTANTS,
   ...FLOW_MUTANTS,
   ...SETTLE_MUTANTS,

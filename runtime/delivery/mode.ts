@@ -1,0 +1,43 @@
+/**
+ * Says once how `run`, `consume` and pushed messages differ for a worker.
+ *
+ * @module
+ */
+
+import type { WorkerOptions } from "../api/run_options.ts";
+
+/** How a worker behaves for the call that it serves. */
+export interface Mode {
+  /** True when it ends at an empty queue, at a manual pause, and after a long outage of a dependency. */
+  readonly endsWithQueue: boolean;
+  /** True when messages may wait in it, and are reviewed meanwhile. The sender of pushed messages waits for an answer. */
+  readonly keepsMessages: boolean;
+  /** True when it keeps to the limits of the queue's other workers, and counts an outage that began before it. */
+  readonly isGuest: boolean;
+  /** True when the sender makes each retry, so that the later messages of a key go back with a failed one. */
+  readonly senderRetries: boolean;
+}
+
+const RUN: Mode = {
+  endsWithQueue: false,
+  keepsMessages: true,
+  isGuest: false,
+  senderRetries: false,
+};
+const CONSUME: Mode = {
+  endsWithQueue: true,
+  keepsMessages: true,
+  isGuest: false,
+  senderRetries: false,
+};
+const PUSHED: Mode = {
+  endsWithQueue: true,
+  keepsMessages: false,
+  isGuest: true,
+  senderRetries: true,
+};
+
+/** Returns the mode of a worker. */
+export function modeOf({ pushed, untilEmpty }: WorkerOptions): Mode {
+  return pushed ? PUSHED : untilEmpty ? CONSUME : RUN;
+}

@@ -1,0 +1,139 @@
+/**
+ * Computes from a worker's counters how many messages it may receive. Nothing here has an effect.
+ *
+ * @module
+ */
+
+import type { Subscription } from "../../transports/kit/transport.ts";
+import type { DeliveryEnvironment } from "../delivery/environment.ts";
+import type { Backlog } from "./backlog.ts";
+import type { Gate } from "./gate.ts";
+import type { Prefetch } from "./prefetch.ts";
+
+/** The counters of a worker. They are read in place, so that the path of a message allocates no snapshot. */
+export interface Counters {
+  readonly active: { readonly size: number };
+  readonly slots: { readonly busy: number; readonly source: Pick<Subscription, "lookAhead"> };
+  readonly backOff: { readonly waiting: number };
+  readonly settler: {
+    readonly settling: number;
+    readonly delayedLocally: number;
+    readonly full: boolean;
+  };
+  readonly isolation: { readonly isNarrow: boolean; readonly ready: readonly unknown[] };
+  readonly backlog: Pick<
+    Backlog,
+    "size" | "bytes" | "blocked" | "maxBlocked" | "readyRuns" | "gathering" | "lookAhead"
+  >;
+  readonly prefetch: Pick<Prefetch, "count" | "wasOpen" | "room" | "roomWithBatches">;
+  readonly gate: Pick<Gate, "idle" | "allowance">;
+}
+
+/** The open receives of a subscription, and the messages that they ask for. */
+export interface OpenReceives {
+  readonly receives: number;
+  readonly promised: number;
+}
+
+/** The window of one worker: the messages that it has and does not settle yet, and those that it wants. */
+export class Window {
+  readonly #env: DeliveryEnvironment;
+  readonly #counters: Counters;
+
+  constructor(env: DeliveryEnvironment, counters: Counters) {
+    this.#env = env;
+    this.#counters = counters;
+  }
+
+  /** The number of messages that fill all handler slots. */
+  get capacity(): number {
+    const { flow, router, queue } = this.#env;
+    return flow.concurrency * router.batchSize(queue);
+  }
+
+  /** Handler slots that nothing uses or waits for. It is negative while messages wait for one. */
+  get freeSlots(): number {
+    const { slots, backlog, backOff } = this.#counters;
+    return this.#env.flow.concurrency - slots.busy - backlog.readyRuns - backOff.waiting;
+  }
+
+  /** The number of messages that the gate allows beside those that are about to start. */
+  get allowed(): number {
+    const { gate, backlog, backOff, isolation } = this.#counters;
+    return gate.allowance - backlog.size + backlog.blocked - backOff.waiting +
+      isolation.ready.length;
+  }
+
+  /** The number of messages that the worker may receive now. */
+  get free(): number {
+    const { settler, prefetch } = this.#counters;
+    if (settler.full) return 0;
+    // Each active delivery ends in a settle, so the number of those without an answer is bounded too.
+    const maxSettling = this.#env.options.prefetch ?? this.capacity + prefetch.count;
+    return this.#wanted(Math.max(0, settler.settling - maxSettling));
+  }
+
+  /** The size of the window. */
+  get size(): number {
+    const { active, settler } = this.#counters;
+    return active.size - settler.settling + this.#wanted(0);
+  }
+
+  /**
+   * The number of messages that may wait long for a slot without being excess prefetch: those whose key has become
+   * free, and a few that came in place of a batch's kind.
+   */
+  get maxAwaitingSlot(): number {
+    const { prefetch, backlog } = this.#counters;
+    return prefetch.wasOpen ? 0 : this.#env.flow.concurrency + backlog.lookAhead;
+  }
+
+  /** Returns the window of a subscription, while `elsewhere` deliveries belong to ended ones. */
+  ofSubscription(elsewhere: number): number {
+    const { prefetch } = this.#env.options;
+    const { isNarrow, ready: suspects } = this.#counters.isolation;
+    if (prefetch !== undefined) return isNarrow ? 1 : prefetch + suspects.length;
+    return this.size - elsewhere;
+  }
+
+  /** Returns what a broker may push beyond a window of `size`, so that a growing one is not set for each message. */
+  spare(size: number): number {
+    return this.#env.options.prefetch ? 0 : Math.max(0, (size - this.capacity) >> 1);
+  }
+
+  /** Returns the number of messages for the next receive, or 0 for none. `left` is the rest of `maxMessages`. */
+  nextReceive(subscription: Subscription, receiver: OpenReceives, left: number): number {
+    const { choices } = this.#env;
+    const { count } = this.#counters.prefetch;
+    const free = Math.min(this.free, left) - receiver.promised;
+    // While no handler slot waits for it, a receive is worth its request only when it is well filled.
+    const isAhead = count > 0 && this.freeSlots <= receiver.promised;
+    const worth = count * choices.refillShare;
+    // Handlers end in bursts. A receive for the first few would keep the others waiting for a second round trip.
+    const round = Math.min(this.capacity, choices.maxPrefetch);
+    const filled = subscription.receiveBatchSize ?? Math.max(round, count / 4);
+    const least = isAhead ? Math.min(filled, worth) : 1;
+    if (free < least || free <= 0) return 0;
+    // The room is shared among the receives that are not open, so that none takes all of it.
+    const share = Math.ceil(free / (subscription.maxConcurrentReceives - receiver.receives));
+    const max = subscription.receiveBatchSize ?? Math.max(share, Math.ceil(least));
+    return Math.min(free, max);
+  }
+
+  #wanted(less: number): number {
+    const { router, queue } = this.#env;
+    const { active, backlog, prefetch, slots, settler, isolation, gate } = this.#counters;
+    const { freeSlots } = this;
+    const batchSize = router.batchSize(queue);
+    const startable = batchSize > 1
+      ? prefetch.roomWithBatches(freeSlots, batchSize, router.hasPlain(queue), backlog.gathering)
+      : prefetch.room(freeSlots, backlog.bytes);
+    // So many may wait for their key or a limit without taking the place of another.
+    const maxBlocked = backlog.blocked && Math.max(backlog.maxBlocked, slots.source.lookAhead ?? 0);
+    const fitting = startable - Math.max(0, backlog.blocked - maxBlocked);
+    // A crash would count for all but those that wait for their settle.
+    const exposed = active.size - settler.delayedLocally;
+    const room = (isolation.isNarrow ? Math.min(fitting, 1 - exposed) : fitting) - less;
+    return Math.max(0, gate.idle ? room : Math.min(room, this.allowed));
+  }
+}

@@ -106,3 +106,11 @@ export function turn(): Promise<void> {
   if (setImmediate === undefined || timersAreFake()) return systemClock.sleep(0);
   return new Promise((resolve) => void setImmediate(() => resolve()));
 }
+
+/** On Deno only a timer that is not due yet lets the event loop read its sockets; `setImmediate` does not. */
+const IO_TURN_MS = 3;
+
+/** Resolves when sockets, timers and signals have had a turn. It does not wait for a faked timer. */
+export async function ioTurn(): Promise<void> {
+  await systemClock.sleep(!timersAreFake() || await timersRun() ? IO_TURN_MS : 0);
+}

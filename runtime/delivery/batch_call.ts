@@ -24,6 +24,8 @@ export interface BatchMember {
 
 /** The handler slots, as a batch sees them. */
 export interface BatchOwner {
+  /** Returns the wait for a turn of the event loop, if other handlers have used up the time. It suspends the time-out. */
+  turnFor(member: BatchMember): Promise<void> | undefined;
   /** Runs a call as the handler of several messages. */
   together(contexts: readonly MessageContext[], work: () => Promise<void>): Promise<void>;
   /** Returns true when a failure of this member is not retried. */
@@ -197,6 +199,10 @@ export class BatchCall {
     }));
     let signal: AbortSignal | undefined;
     try {
+      let turn: Promise<void> | undefined;
+      for (const { member } of arrivals) turn = this.#owner.turnFor(member) ?? turn;
+      if (turn) await turn;
+      if (turn && arrivals.every(({ member }) => member.aborted)) throw arrivals[0]!.member.aborted;
       await this.#route.handler(items, {
         get signal(): AbortSignal {
           return signal ??= lastOf(arrivals.map(({ ctx }) => ctx.signal));

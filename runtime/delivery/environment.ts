@@ -15,6 +15,7 @@ import type { Mode } from "./mode.ts";
 import type { ResolvedOptions } from "../api/options.ts";
 import type { Router } from "../api/router.ts";
 import type { WorkerOptions } from "../api/run_options.ts";
+import type { TimeSlice } from "./time_slice.ts";
 
 /** The parts of its client that a worker uses for a delivery. */
 export interface ClientEnvironment {
@@ -26,6 +27,7 @@ export interface ClientEnvironment {
   readonly hub: EventHub;
   readonly router: Router;
   readonly runner: HandlerRunner;
+  readonly slice: TimeSlice;
   readonly companion?: CompanionSlot | undefined;
   /** Warnings that were emitted and are emitted once only. */
   readonly warned: Set<string>;

@@ -5,6 +5,7 @@
  */
 
 import type { ActiveDelivery } from "./active_delivery.ts";
+import type { BatchOwner } from "./batch_call.ts";
 import { type ContextParts, type Handler, MessageContext } from "../api/context.ts";
 import { type Dispatch, envelopeFor } from "./examine.ts";
 import type { ClientInternals } from "../api/internals.ts";
@@ -78,6 +79,7 @@ export function runHandler(
   runner: HandlerRunner,
   active: ActiveDelivery,
   { route, body }: Dispatch,
+  slots: Pick<BatchOwner, "turnFor">,
 ): Promise<void> {
   const { definition, handler } = route;
   const { checks, replayChecks } = runner;
@@ -101,6 +103,9 @@ export function runHandler(
   const run = async (at: MessageContext): Promise<void> => {
     for (const check of checks) await check(at.urn, at.data);
     const data: unknown = definition === undefined ? at.data : await validate(definition, at.data);
+    // A plug-in, a schema or a rate limit may let all its messages go on in the same turn.
+    const turn = call ? undefined : slots.turnFor(active);
+    if (turn) await turn;
     // A schema or a plug-in took too long: the message is settled or lost already.
     if (runAbort.reason) throw runAbort.reason;
     await (call ? call.join(active, data, at) : (handler as Handler<unknown>)(data, at));

@@ -33,6 +33,8 @@ export interface BacklogOwner {
   slots(): number;
   /** False while the gate is closed, or the deliveries that wait are about to be requeued. */
   mayStart(): boolean;
+  /** Asks for the time of one start. After false, the owner calls `startReady` again when the event loop has turned. */
+  claimTime(): boolean;
   /** True when nothing settles or is on its way to the worker, so that a suspect may start. */
   isQuiet(): boolean;
   /** Starts one delivery, or the deliveries of a batch in one slot. */
@@ -190,6 +192,7 @@ export class Backlog {
     if (this.#turnedAway.size > 0) this.#followGate();
     if (this.#isolation.excludesOthers) return this.#startAlone();
     while (this.#ready.length > 0 && owner.slots() > this.#asking && owner.mayStart()) {
+      if (!owner.claimTime()) return;
       const next = this.#ready.shift()!;
       if (!(next instanceof ActiveDelivery)) {
         if (this.#open.get(next.route) === next) this.#open.delete(next.route);

@@ -61,6 +61,8 @@ export interface DeliveryManagerOwner {
   readonly isAboutToRequeue: boolean;
   /** True when it must be woken after each settle, because it waits to close a subscription. */
   readonly watchesSettles: boolean;
+  /** The event loop has had its turn, so that handlers may start again. */
+  turned(): void;
   /** A dependency has failed for a delivery, first `forMs` milliseconds ago. The owner may stop receiving. */
   dependencyFailed(error: Error, forMs: number): void;
 }
@@ -76,6 +78,8 @@ export class DeliveryManager implements SettlerOwner {
   readonly backlog: Backlog;
   readonly settler: Settler;
   readonly window: Window;
+  /** True while the event loop must turn before the next start. */
+  yields = false;
   readonly #env: DeliveryEnvironment;
   readonly #gate: Gate;
   readonly #owner: DeliveryManagerOwner;
@@ -103,6 +107,7 @@ export class DeliveryManager implements SettlerOwner {
       isolation: this.isolation,
       slots: () => flow.concurrency - this.#slots.busy - this.#backOff.waiting,
       mayStart: () => gate.mayStart && !owner.isAboutToRequeue,
+      claimTime: () => this.#claimTime(),
       isQuiet: () =>
         this.#slots.busy < flow.concurrency && this.settler.settling === 0 && !owner.isReceiving,
       start: (run, batch) => this.#slots.start(run, batch),
@@ -270,6 +275,17 @@ export class DeliveryManager implements SettlerOwner {
       (!this.#gate.idle && this.window.allowed <= 0);
     if (nothingComes) this.backlog.closeBatches();
     this.backlog.startReady();
+  }
+
+  /** As `BacklogOwner.claimTime`. */
+  #claimTime(): boolean {
+    const turn = this.yields ? undefined : this.#env.slice.claim();
+    this.yields ||= turn !== undefined;
+    void turn?.then(() => {
+      this.yields = false;
+      this.#owner.turned();
+    });
+    return !this.yields;
   }
 
   /**

@@ -115,7 +115,7 @@ export class HandlerSlots implements BatchOwner {
     );
     // The `meta` of a canonical body has no field of the companion.
     const link = next.body.canonical ? undefined : this.#env.companion?.link;
-    const handle = (): Promise<void> => runHandler(runner, active, next);
+    const handle = (): Promise<void> => runHandler(runner, active, next, this);
     const run = link ? (): Promise<void> => link.asHandlerOf([next.body.meta], handle) : handle;
     const { runs } = active;
     const isLate = (): boolean => active.state !== "running" || active.runs !== runs;
@@ -142,6 +142,12 @@ export class HandlerSlots implements BatchOwner {
     return link?.asHandlerOf(contexts.map(({ envelope }) => envelope.meta), work) ?? work();
   }
 
+  turnFor(active: ActiveDelivery): Promise<void> | undefined {
+    const turn = this.#env.slice.claim();
+    void turn?.then(this.suspendTimeout(active));
+    return turn;
+  }
+
   isLastAttempt({ message }: ActiveDelivery): boolean {
     return message.reconciled + 1 >= (message.maxAttempts ?? this.#env.options.maxAttempts);
   }
@@ -151,7 +157,8 @@ export class HandlerSlots implements BatchOwner {
     this.#env.deadlines.remove(timeout);
     return () => {
       if (timeout === undefined || active.timeout !== timeout) return;
-      this.#beginTimeout(active, this.#env.clock.elapsed(), Math.round(timeout.atMs - startedAtMs));
+      active.startedAtMs = this.#env.clock.elapsed();
+      this.#beginTimeout(active, active.startedAtMs, Math.round(timeout.atMs - startedAtMs));
     };
   }
 

@@ -5,7 +5,6 @@
  */
 
 import { type Deadline, Deadlines } from "../../internal/util/deadlines.ts";
-import { EventLoopYield } from "../../internal/util/event_loop_yield.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { ReportedQueueHealth } from "../api/health.ts";
 import type { WorkerOptions } from "../api/run_options.ts";
@@ -70,14 +69,11 @@ export class Worker implements DeliveryManagerOwner {
   readonly #manager: DeliveryManager;
   readonly #receivers: Receivers;
   readonly #stalls: StallWatch;
-  readonly #yield: EventLoopYield;
   readonly #ended: PromiseWithResolvers<void> = Promise.withResolvers();
   #gateTimer: Deadline | undefined;
   /** The deadlines of the stop. */
   #planned: Deadline[] = [];
   readonly #now: { -readonly [Field in keyof Situation]: Situation[Field] };
-  /** True while the event loop must turn before the next start. */
-  #yields = false;
   /** True while the end of this tick is planned. */
   #woken = false;
   #onFatal: (() => void) | undefined;
@@ -94,7 +90,6 @@ export class Worker implements DeliveryManagerOwner {
     const shared = { ...env, ...options, deadlines, choices, mode, wake: () => this.#wake() };
     this.#manager = new DeliveryManager(shared, gate, this);
     this.#stalls = new StallWatch(shared);
-    this.#yield = new EventLoopYield(env.clock);
     this.#receivers = new Receivers(shared, this.#manager, {
       received: (...answer) => this.#take(...answer),
       recall: () => this.#recall(),
@@ -142,6 +137,7 @@ export class Worker implements DeliveryManagerOwner {
    */
   async run(onFatal: () => void): Promise<void> {
     this.#onFatal = onFatal;
+    this.#env.slice.join();
     const leave = this.#gate.join(this.#options.flow, this.#mode.isGuest, () => this.#wake());
     const { companion, clock } = this.#env;
     const seen: CompanionWorker | undefined = companion && {
@@ -160,10 +156,10 @@ export class Worker implements DeliveryManagerOwner {
     } finally {
       this.#apply("end");
       leave();
-      this.#yield.close();
       this.#manager.close();
       await this.#receivers.closeAll(this.#now.plan ? Infinity : CLOSE_TIMEOUT_MS);
       this.#deadlines.close();
+      await this.#env.slice.leave();
       if (companion) {
         await joined;
         await companion.link?.leave(
@@ -197,7 +193,8 @@ export class Worker implements DeliveryManagerOwner {
   endIfWaiting(): void {
     const manager = this.#manager;
     const { counts: { inFlight, settling, delayedLocally }, backingOff } = manager.load();
-    const isAtWork = inFlight > manager.waiting || settling > 0 || this.isReceiving;
+    const isAtWork = inFlight > manager.waiting || settling > 0 || this.isReceiving ||
+      manager.yields;
     const waits = this.#gate.waitMs < Infinity || manager.backlog.limited.size > 0 || backingOff ||
       delayedLocally > 0;
     if (this.endsWithQueue && waits && !isAtWork) this.#apply("stopNow");
@@ -332,6 +329,11 @@ export class Worker implements DeliveryManagerOwner {
     void this.#endTick();
   }
 
+  /** As {@linkcode DeliveryManagerOwner.turned}. */
+  turned(): void {
+    this.#pump();
+  }
+
   /** As {@linkcode DeliveryManagerOwner.dependencyFailed}. */
   dependencyFailed(error: Error, forMs: number): void {
     this.#receivers.lastError = error;
@@ -347,7 +349,6 @@ export class Worker implements DeliveryManagerOwner {
     // Quick handlers work off half of the prefetch first, so that one request carries many settlements.
     for (let unsent = 0; settler.unsent > unsent && this.#startsAhead();) {
       this.#steer();
-      this.#yieldIfOverdue();
       if (!this.#mayStart()) break;
       unsent = settler.unsent;
       manager.startReady();
@@ -368,31 +369,19 @@ export class Worker implements DeliveryManagerOwner {
   }
 
   #mayStart(): boolean {
-    return !this.#yields &&
+    return !this.#manager.yields &&
       (isSteady(this.#now) || !awaitsReceive(this.#now, this.#env.clock.elapsed()));
-  }
-
-  /** Handlers that compute would run the whole prefetch in promise jobs, while no lease is extended. */
-  #yieldIfOverdue(): void {
-    const turned = this.#mayStart() && this.#manager.prefetch.wasOpen &&
-      this.#manager.waiting > 0 &&
-      this.#yield.ifOverdue();
-    if (!turned) return;
-    this.#yields = true;
-    void turned.then(() => {
-      this.#yields = false;
-      this.#pump();
-    });
   }
 
   /** Starts the ready deliveries, and receives for the room that is left. */
   #pump(): void {
     if (this.#state.is === "stopped") return;
     this.#steer();
-    this.#yieldIfOverdue();
     if (this.#mayStart()) this.#manager.startReady();
     if (hasTakenEnough(this.#now)) this.#apply("stopAfterWaiting");
-    if (this.#state.requeue === undefined) this.#receivers.fill(this.#now.taken);
+    if (this.#state.requeue === undefined && !this.#manager.yields) {
+      this.#receivers.fill(this.#now.taken);
+    }
     if (!this.#gate.idle) {
       this.#deadlines.remove(this.#gateTimer);
       this.#gateTimer = this.#deadlines.add(this.#gate.waitMs, () => this.#pump());
@@ -424,6 +413,7 @@ export class Worker implements DeliveryManagerOwner {
   #foundEmpty({ receives }: Receiver): void {
     const manager = this.#manager;
     if (manager.backlog.probeAgain() || !this.#mode.endsWithQueue || this.#gate.closed) return;
+    if (manager.yields) return;
     if (manager.isolation.ready.length > 0) return this.#isolate(true);
     if (manager.prefetch.foundEmpty(receives) && manager.window.freeSlots > 0) {
       this.#apply("stopAfterWaiting");

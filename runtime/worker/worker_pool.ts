@@ -7,6 +7,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
+import { TimeSlice } from "../delivery/time_slice.ts";
 import { Gates } from "../flow/gate.ts";
 import type { ReportedQueueHealth } from "../api/health.ts";
 import type { ClientInternals } from "../api/internals.ts";
@@ -32,8 +33,8 @@ export class WorkerPool {
   #closed = false;
 
   /** @param deadLetterSet True when the user has decided for or against dead letters. */
-  constructor(env: WorkerEnvironment, deadLetterSet: boolean) {
-    this.#env = env;
+  constructor(env: Omit<WorkerEnvironment, "slice">, deadLetterSet: boolean) {
+    this.#env = { ...env, slice: new TimeSlice(env.clock) };
     this.#deadLetterSet = deadLetterSet;
     this.gates = new Gates({ clock: env.clock, hub: env.hub, random: env.options.random });
   }

@@ -15,6 +15,7 @@ import type { Mode } from "./mode.ts";
 import type { ResolvedOptions } from "../api/options.ts";
 import type { Router } from "../api/router.ts";
 import type { WorkerOptions } from "../api/run_options.ts";
+import type { ClientIsolation } from "../isolation/client_isolation.ts";
 import type { TimeSlice } from "./time_slice.ts";
 
 /** The parts of its client that a worker uses for a delivery. */
@@ -28,6 +29,7 @@ export interface ClientEnvironment {
   readonly router: Router;
   readonly runner: HandlerRunner;
   readonly slice: TimeSlice;
+  readonly isolation: ClientIsolation;
   readonly companion?: CompanionSlot | undefined;
   /** Warnings that were emitted and are emitted once only. */
   readonly warned: Set<string>;

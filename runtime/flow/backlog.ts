@@ -71,6 +71,8 @@ export class Backlog {
   readonly #owner: BacklogOwner;
   readonly #units: readonly OrderingUnits[];
   readonly #ready: (ActiveDelivery | Batch)[] = [];
+  /** The suspects that have their turn, and wait for a handler slot. */
+  readonly #group: ActiveDelivery[] = [];
   /** The batch of each handler that takes further members. */
   readonly #open: Map<BatchRoute, Batch> = new Map();
   readonly #isolation: Isolation<ActiveDelivery>;
@@ -100,7 +102,7 @@ export class Backlog {
 
   /** The number of handler slots that ready deliveries and batches wait for. */
   get readyRuns(): number {
-    return this.#ready.length + this.#asking;
+    return this.#ready.length + this.#group.length + this.#asking;
   }
 
   /** The number of deliveries that may be blocked. A failed probe makes room for a message of another unit. */
@@ -188,12 +190,23 @@ export class Backlog {
 
   /** Starts what is ready, while handler slots are free and the gate allows it. */
   startReady(): void {
-    const [gate, owner] = [this.#gate, this.#owner];
+    const owner = this.#owner;
     if (this.#turnedAway.size > 0) this.#followGate();
-    if (this.#isolation.excludesOthers) return this.#startAlone();
-    while (this.#ready.length > 0 && owner.slots() > this.#asking && owner.mayStart()) {
+    if (!this.#isolation.excludesOthers) this.#startFrom(this.#ready);
+    if (this.#group.length === 0 && !this.#isolation.isNarrow) return;
+    // A group starts once nothing else happens in the worker. If a limit refuses all of it, the next one does.
+    this.#startFrom(this.#group);
+    if (this.#asking > 0 || !owner.mayStart() || !owner.isQuiet()) return;
+    const group = this.#isolation.take(this.#env.clock.elapsed());
+    this.#group.push(...group);
+    if (group.length > 0) this.startReady();
+  }
+
+  #startFrom(line: (ActiveDelivery | Batch)[]): void {
+    const [gate, owner] = [this.#gate, this.#owner];
+    while (line.length > 0 && owner.slots() > this.#asking && owner.mayStart()) {
       if (!owner.claimTime()) return;
-      const next = this.#ready.shift()!;
+      const next = line.shift()!;
       if (!(next instanceof ActiveDelivery)) {
         if (this.#open.get(next.route) === next) this.#open.delete(next.route);
         this.#pass(next.members, next);
@@ -203,17 +216,6 @@ export class Backlog {
         owner.start(next);
       }
     }
-    if (this.#isolation.isNarrow) this.#startAlone();
-  }
-
-  /** Starts a ready suspect, once nothing else happens in the worker. */
-  #startAlone(): void {
-    if (this.#asking > 0 || !this.#owner.mayStart() || !this.#owner.isQuiet()) return;
-    const suspect = this.#isolation.take(this.#env.clock.elapsed());
-    if (suspect === undefined) return;
-    this.#pass([suspect]);
-    // A limit may have refused it, and then the next one starts.
-    this.startReady();
   }
 
   /** Those that were turned away go first when the gate opens. As a probe they go last: one of them may be broken. */
@@ -312,8 +314,10 @@ export class Backlog {
     if (active.state === "rateLimited") this.limited.remove(active);
     if (active.state === "awaitingGate") this.#turnedAway.delete(active);
     if (active.state !== "ready") this.blocked--;
-    else if (active.placement.suspect) drop(this.#isolation.ready, active);
-    else if (batch === undefined) drop(this.#ready, active);
+    else if (active.placement.suspect) {
+      drop(this.#isolation.ready, active);
+      drop(this.#group, active);
+    } else if (batch === undefined) drop(this.#ready, active);
     else {
       batch.members = batch.members.filter((member) => member !== active);
       if (batch.members.length === 0) {
@@ -344,7 +348,7 @@ export class Backlog {
     const route = active.placement.batchRoute;
     let batch = route && this.#open.get(route);
     if (!this.#mayRun(active, batch)) return this.#queue(active);
-    if (active.placement.suspect) return void this.#isolation.ready.push(active);
+    if (active.placement.suspect) return this.#isolation.add(active, this.#env.clock.elapsed());
     if (route === undefined) return void ready.push(active);
     if (batch === undefined) {
       const made: Batch = batch = { route, members: [], deadline: undefined };

@@ -20,7 +20,11 @@ export interface Counters {
     readonly delayedLocally: number;
     readonly full: boolean;
   };
-  readonly isolation: { readonly isNarrow: boolean; readonly ready: readonly unknown[] };
+  readonly isolation: {
+    readonly isNarrow: boolean;
+    readonly isPostponed: boolean;
+    readonly ready: readonly unknown[];
+  };
   readonly backlog: Pick<
     Backlog,
     "size" | "bytes" | "blocked" | "maxBlocked" | "readyRuns" | "gathering" | "lookAhead"
@@ -123,6 +127,7 @@ export class Window {
   #wanted(less: number): number {
     const { router, queue } = this.#env;
     const { active, backlog, prefetch, slots, settler, isolation, gate } = this.#counters;
+    if (isolation.isPostponed) return 0;
     const { freeSlots } = this;
     const batchSize = router.batchSize(queue);
     const startable = batchSize > 1

@@ -1,24 +1,32 @@
 /**
- * Runs the suspects of one worker alone, in turns that take about a tenth of its time. It has no timer.
+ * Runs the suspects of one worker apart from other messages, in turns. It has no timer.
  *
  * Between two turns, suspects wait without a handler slot and other messages pass them. In a turn the worker lets its
- * handlers end, requeues what waits, and then takes one message at a time for as long as suspects come.
+ * handlers end, requeues what waits, and runs a group of suspects. The first group is one message, and each success
+ * doubles the next. Only the crash of a group of one counts against a message.
  *
  * @module
  */
 
 import type { Delivery } from "../../transports/kit/transport.ts";
+import type { ClientIsolation, Member } from "./client_isolation.ts";
 import type { Suspicion } from "./verdict.ts";
 
-/** The share of its time that a busy worker spends on turns. */
+/** The share of its time that a busy worker spends waiting for handlers in vain. */
 const SHARE = 0.1;
-/** A turn starts further suspects for at least this long. All times are milliseconds. */
-const TURN_MS = 1_000;
+/** A turn waits for handlers that have run for this long, at least. All times are milliseconds. */
+const DRAIN_MS = 2_000;
+/** After its group, a turn takes single suspects until it has lasted this long, because each turn costs a requeue. */
+const TURN_MS = 250;
 /** A worker that has had nothing else to do for this long needs no budget. */
 const IDLE_MS = 200;
 /** Suspects that have waited this long are overdue. A handler that has run for a share of that is a long job. */
 const MAX_WAIT_MS = 300_000;
 const LONG_JOB_MS = SHARE * MAX_WAIT_MS;
+/** A suspect with fewer deliveries left does not wait in the worker, where each crash would use one. */
+const SAFE_DELIVERIES = 5;
+/** The most suspects that a worker remembers. */
+const MAX_MET = 20_000;
 
 /** The fields of an active delivery that isolation reads. */
 export interface Candidate {
@@ -40,6 +48,15 @@ export interface IsolationOwner<Active> {
   readonly requeuesAll: boolean;
   /** True when other workers get requeued messages at once, although handlers still run here. */
   readonly sharesSuspects: boolean;
+  /** True when the process is meant to live on, unlike one that calls `consume`. */
+  readonly livesOn: boolean;
+  wake(): void;
+}
+
+/** A time, and the number of suspects that had started by then. */
+interface Meeting {
+  readonly atMs: number;
+  readonly started: number;
 }
 
 interface Turn {
@@ -47,61 +64,131 @@ interface Turn {
   sinceMs: number;
   /** The time after which no further suspect starts. It is set when the first one does. */
   untilMs: number;
-  /** `draining` until the handlers have ended, `cleared` once the worker was told to requeue. */
-  phase: "draining" | "cleared";
+  /** The worker was told to requeue: not yet, while handlers still ran, or after their end. */
+  phase: "draining" | "shared" | "cleared";
 }
 
 /** Times are those of `Clock.elapsed`. */
-export class Isolation<Active extends Candidate> {
+export class Isolation<Active extends Candidate> implements Member {
   /** The suspects that wait for nothing but their turn. */
   readonly ready: Active[] = [];
   /** The time since which a suspect waits and none has started. */
   stalledSinceMs: number = Infinity;
+  /** True while the worker has requeued a suspect that must neither run nor wait here, and receives nothing. */
+  isPostponed = false;
+  readonly running: () => Active[];
+  readonly wake: () => void;
   readonly #owner: IsolationOwner<Active>;
+  readonly #client: ClientIsolation;
   #turn: Turn | undefined;
-  #alone: Active | undefined;
+  /** The suspects that were started last. */
+  #group: readonly Active[] = [];
+  /** The number of suspects that were started. Only a process that survives a group starts another. */
+  #started = 0;
+  /** The first arrival of each suspect, by its id. */
+  readonly #met: Map<string, Meeting> = new Map();
+  #turnEndedAtMs = -Infinity;
   /** The time since which the worker keeps meeting suspects, and the last time that it had one. */
   #metSinceMs = 0;
   #metAtMs = -Infinity;
   #busyAtMs = -Infinity;
   #restsUntilMs = -Infinity;
 
-  constructor(owner: IsolationOwner<Active>) {
+  constructor(owner: IsolationOwner<Active>, client: ClientIsolation) {
     this.#owner = owner;
+    this.#client = client;
+    this.running = owner.running;
+    this.wake = owner.wake;
+    client.members.add(this);
   }
 
-  /** True during a turn, when the worker may have one message only. */
+  /** Leaves the client, at the end of the worker. */
+  close(): void {
+    this.#client.members.delete(this);
+    this.#client.turnEnded(this);
+  }
+
+  /** True when the worker may receive one message at most. */
   get isNarrow(): boolean {
-    return this.#turn !== undefined;
+    return this.#turn !== undefined || this.isPostponed;
   }
 
   /** True while the worker must call {@linkcode Isolation.steer}. */
   get isActive(): boolean {
-    return this.#turn !== undefined || this.ready.length > 0;
+    return this.isNarrow || this.ready.length > 0;
   }
 
-  /** True when no other message may start: a suspect runs, or the crash of any other would dead-letter one. */
+  /** True when a suspect waits, although a few more crashes of any message would dead-letter it. */
+  get hasExposed(): boolean {
+    return this.ready.some(isExposed);
+  }
+
+  /** True when no other message may start: suspects run, or the crash of any other would dead-letter one. */
   get excludesOthers(): boolean {
-    return this.isNarrow &&
-      (this.#isRunning || this.ready.some(({ delivery }) => delivery.deliveriesLeft === 0));
+    if (this.#turn === undefined) return this.#client.holds(this);
+    return this.#isRunning || this.ready.some(({ delivery }) => delivery.deliveriesLeft === 0);
   }
 
-  /** True from the start of a suspect until the broker has answered its settle, or it waits again. */
+  /** As {@linkcode Member.mayConvict}. */
+  get mayConvict(): boolean {
+    return convicts(this.#isRunning ? this.#group : this.#nextGroup);
+  }
+
+  /** True when a crash in another queue of this client would count against the suspects that run. */
+  get sharesProcess(): boolean {
+    const client = this.#client;
+    return client.turns.size > 1 ||
+      (convicts(this.#group) && client.runningBeside(this).length > 0);
+  }
+
+  /** True when the suspect that runs is the only one, so that a crash counts against it. */
+  get runsAlone(): boolean {
+    return this.#group.length === 1;
+  }
+
+  /** True from the start of a group until the broker has answered its settles, or its members wait again. */
   get #isRunning(): boolean {
-    const state = this.#alone?.state;
-    // It is `ready` and not in the list while the store of a rate limit is asked.
-    return state === "running" || state === "deciding" || state === "settling" ||
-      (state === "ready" && !this.ready.includes(this.#alone!));
+    // One that is `ready` and not in the list waits for a slot, or for the store of a rate limit.
+    return this.#group.some((one) =>
+      one.state === "running" || one.state === "deciding" || one.state === "settling" ||
+      (one.state === "ready" && !this.ready.includes(one))
+    );
   }
 
-  get #next(): Active | undefined {
-    return this.ready.filter(isUrgent).sort(byUrgency)[0] ?? this.ready[0];
+  /**
+   * A suspect runs beside as many others as have started since its arrival. So groups double, and the members of one
+   * that has crashed begin at one again, even where they return only when their leases end.
+   */
+  get #nextGroup(): Active[] {
+    const urgent = this.ready.filter(isUrgent).sort(byUrgency)[0];
+    if (urgent !== undefined) return [urgent];
+    let [size, most] = [0, Infinity];
+    for (const { message, delivery } of this.ready) {
+      const since = this.#started - (this.#met.get(message.messageId)?.started ?? this.#started);
+      // One that has crashed alone stays alone.
+      most = Math.min(most, delivery.crashes === 1 ? 1 + since : 1);
+      if (size >= most) break;
+      size++;
+    }
+    return this.ready.slice(0, size);
+  }
+
+  /** Adds a suspect that waits for its turn. Its earlier wait counts, although another worker may have had it since. */
+  add(suspect: Active, nowMs: number): void {
+    const { messageId } = suspect.message;
+    const meeting = this.#met.get(messageId) ?? { atMs: nowMs, started: this.#started };
+    if (this.#met.size >= MAX_MET) this.#met.clear();
+    this.#met.set(messageId, meeting);
+    if (nowMs - this.#metAtMs > LONG_JOB_MS) this.#metSinceMs = this.stalledSinceMs = nowMs;
+    this.#metAtMs = nowMs;
+    this.#metSinceMs = Math.min(this.#metSinceMs, meeting.atMs);
+    this.ready.push(suspect);
   }
 
   /** Notes a message that has arrived. The first healthy one after the suspects ends a turn. */
   arrived(nowMs: number): void {
     this.#busyAtMs = nowMs;
-    if (this.isNarrow && this.ready.length === 0 && !this.#isRunning) this.#endTurn(nowMs);
+    if (this.#turn && this.ready.length === 0 && !this.#isRunning) this.#endTurn(nowMs);
   }
 
   /**
@@ -114,36 +201,72 @@ export class Isolation<Active extends Candidate> {
    */
   steer(nowMs: number, isBusy: boolean, isHeld: boolean, hurries: boolean): boolean {
     if (isBusy || isHeld) this.#busyAtMs = nowMs;
-    if (nowMs - this.#metAtMs > LONG_JOB_MS) this.#metSinceMs = this.stalledSinceMs = nowMs;
     this.#metAtMs = nowMs;
-    const next = this.#next;
-    const cannotWait = next !== undefined && (hurries || isUrgent(next));
+    const next = this.#nextGroup;
+    const wasPostponed = this.isPostponed;
+    this.isPostponed = !hurries && this.#postpones(next, nowMs);
+    if (this.isPostponed) {
+      if (this.#turn) this.#endTurn(nowMs);
+      return !wasPostponed;
+    }
+    const cannotWait = next.length > 0 && (hurries || this.hasExposed);
     const begins = this.#turn === undefined;
-    const isDue = nowMs >= this.#restsUntilMs || nowMs - this.#busyAtMs >= IDLE_MS;
-    if (begins && !isDue && !cannotWait) return false;
+    if (begins && !this.#mayBegin(nowMs, hurries)) return false;
     const turn = this.#turn ??= { sinceMs: nowMs, untilMs: Infinity, phase: "draining" };
+    this.#client.turns.add(this);
     if (isHeld && turn.untilMs === Infinity) turn.sinceMs = nowMs;
     if (this.#isRunning && turn.untilMs < Infinity) {
-      const alone = this.#alone!;
-      if (!cannotWait && mayOverlap(alone) && isLongJob(alone, nowMs)) this.#endTurn(nowMs);
-    } else if (next === undefined || (nowMs >= turn.untilMs && !cannotWait)) {
+      const hasLongJob = this.#group.some((one) => isLongJob(one, nowMs));
+      if (!cannotWait && !convicts(this.#group) && hasLongJob) this.#endTurn(nowMs);
+    } else if (next.length === 0 || (nowMs >= turn.untilMs && !cannotWait)) {
       // Beside a long job, the worker has no room for a further suspect, so the rest of the turn would be idle.
       const isIdle = isBusy && nowMs - this.stalledSinceMs >= TURN_MS;
       if (nowMs >= turn.untilMs || turn.untilMs === Infinity || isIdle) this.#endTurn(nowMs);
-    } else if (this.#blockers(next, nowMs).length > 0) {
-      if (begins) return this.#owner.sharesSuspects && this.ready.length > 1;
-      if (!cannotWait && this.#drainsTooLong(turn, nowMs)) this.#endTurn(nowMs, TURN_MS);
-    } else if (turn.phase === "draining") {
+    } else if (this.#isBlocked(next, nowMs)) {
+      const shares = this.hasExposed || (begins && this.#owner.sharesSuspects);
+      if (shares && turn.phase === "draining" && this.ready.length > next.length) {
+        turn.phase = "shared";
+        return true;
+      }
+      if (!cannotWait && this.#drainsTooLong(turn, nowMs)) this.#endTurn(nowMs, true);
+    } else if (turn.phase !== "cleared") {
       turn.phase = "cleared";
       return true;
     }
     return false;
   }
 
-  /** Returns the running deliveries that must end before a suspect starts. An overdue one does not wait for long jobs. */
-  #blockers(suspect: Active, nowMs: number): Active[] {
-    const overlaps = this.#isOverdue(nowMs) && mayOverlap(suspect);
-    return this.#owner.running().filter((one) => !(overlaps && isLongJob(one, nowMs)));
+  /**
+   * A new process may be a release that always dies, so it convicts no message. And one queue has a turn at a time.
+   * A suspect whose wait would count goes back to the broker meanwhile, where that is harmless.
+   */
+  #postpones(next: readonly Active[], nowMs: number): boolean {
+    const { requeuesAll, mayCopy, livesOn } = this.#owner;
+    if (this.#isRunning || !(requeuesAll || this.ready.every(mayCopy))) return false;
+    // On SQS each new process would replace a poison message with a fresh copy.
+    const isYoung = requeuesAll && livesOn && nowMs < this.#client.youngUntilMs;
+    const isTaken = this.#turn === undefined && this.#client.turns.size > 0;
+    if (this.isPostponed) return isYoung || isTaken;
+    return (isYoung && convicts(next)) || (isTaken && this.hasExposed);
+  }
+
+  /** An exposed suspect that could not be postponed does not wait for another queue, whose crashes would count for it. */
+  #mayBegin(nowMs: number, hurries: boolean): boolean {
+    if (this.ready.length === 0) return false;
+    if (this.#client.turns.size > 0) return this.hasExposed;
+    if (hurries || this.ready.some(isUrgent)) return true;
+    // The short wait lets a group arrive.
+    if (this.hasExposed && nowMs - this.#turnEndedAtMs >= IDLE_MS) return true;
+    return nowMs >= this.#restsUntilMs || nowMs - this.#busyAtMs >= IDLE_MS;
+  }
+
+  /** Returns true while handlers run that must end first. An overdue group does not wait for long jobs, unless it may convict. */
+  #isBlocked(group: readonly Active[], nowMs: number): boolean {
+    const overlaps = this.#isOverdue(nowMs) && !convicts(group);
+    if (this.running().some((one) => !(overlaps && isLongJob(one, nowMs)))) return true;
+    // A long job of one queue must not halt all the others.
+    return convicts(group) &&
+      this.#client.runningBeside(this).some((one) => !isLongJob(one, nowMs));
   }
 
   #isOverdue(nowMs: number): boolean {
@@ -153,21 +276,25 @@ export class Isolation<Active extends Candidate> {
   /** The longer suspects have waited, the longer the handlers for which a turn waits. */
   #drainsTooLong({ sinceMs }: Turn, nowMs: number): boolean {
     if (nowMs - sinceMs < IDLE_MS || this.#isOverdue(nowMs)) return false;
-    const allowedMs = Math.max(TURN_MS, Math.min(LONG_JOB_MS, SHARE * (nowMs - this.#metSinceMs)));
+    const allowedMs = Math.max(DRAIN_MS, Math.min(LONG_JOB_MS, SHARE * (nowMs - this.#metSinceMs)));
     return this.#owner.running().some(({ startedAtMs }) => nowMs - startedAtMs >= allowedMs);
   }
 
-  #endTurn(nowMs: number, leastMs: number = 0): void {
-    const spentMs = Math.max(leastMs, nowMs - this.#turn!.sinceMs);
-    this.#restsUntilMs = nowMs + Math.min(MAX_WAIT_MS, spentMs / SHARE - spentMs);
+  /** Other messages then get as much time as the turn has taken, and much more if it was in vain. */
+  #endTurn(nowMs: number, wasInVain: boolean = false): void {
+    const spentMs = nowMs - this.#turn!.sinceMs;
+    const restMs = wasInVain ? Math.max(DRAIN_MS / 2, spentMs) * (1 / SHARE - 1) : spentMs;
+    this.#restsUntilMs = nowMs + Math.min(MAX_WAIT_MS, restMs);
     this.#busyAtMs = nowMs;
     this.#turn = undefined;
+    this.#turnEndedAtMs = nowMs;
+    this.#client.turnEnded(this);
   }
 
-  /** Returns those of the waiting deliveries that a requeue takes. The next suspect stays in the worker. */
+  /** Returns those of the waiting deliveries that a requeue takes. The next group stays in the worker. */
   toRequeue(waiting: readonly Active[]): Active[] {
-    const next = this.#next;
-    const others = waiting.filter((one) => one !== next);
+    const staying = new Set(this.isPostponed ? [] : this.#nextGroup);
+    const others = waiting.filter((one) => !staying.has(one));
     if (this.#owner.requeuesAll) {
       const first = this.isNarrow ? waiting.find(({ placement }) => placement.suspect) : undefined;
       return others.filter(({ arrival }) => arrival >= (first?.arrival ?? 0));
@@ -179,16 +306,19 @@ export class Isolation<Active extends Candidate> {
     );
   }
 
-  /** Takes the suspect that may start now, once nothing settles or is on its way to the worker. */
-  take(nowMs: number): Active | undefined {
-    const [turn, next] = [this.#turn, this.#next];
-    if (turn?.phase !== "cleared" || next === undefined || this.#isRunning) return undefined;
-    if (this.#blockers(next, nowMs).length > 0) return undefined;
-    // A long wait for the handlers is worth more than one suspect.
+  /** Takes the group that may start now, once nothing settles or is on its way to the worker. */
+  take(nowMs: number): readonly Active[] {
+    const turn = this.#turn;
+    if (turn?.phase !== "cleared" || this.#isRunning) return [];
+    const group = this.#nextGroup;
+    if (group.length === 0 || this.#isBlocked(group, nowMs)) return [];
+    // A long wait for the handlers is worth more than one group.
     turn.untilMs = Math.min(turn.untilMs, nowMs + Math.max(TURN_MS, nowMs - turn.sinceMs));
     this.stalledSinceMs = nowMs;
-    this.ready.splice(this.ready.indexOf(next), 1);
-    return this.#alone = next;
+    this.ready.splice(this.ready.indexOf(group[0]!), group.length);
+    this.#started += group.length;
+    for (const { message } of group) this.#met.delete(message.messageId);
+    return this.#group = group;
   }
 }
 
@@ -196,11 +326,19 @@ function isUrgent({ placement }: Candidate): boolean {
   return placement.suspect === "urgent";
 }
 
-function mayOverlap({ placement }: Candidate): boolean {
-  return placement.suspect === "suspect";
+function isExposed(suspect: Candidate): boolean {
+  return isUrgent(suspect) || (suspect.delivery.deliveriesLeft ?? Infinity) < SAFE_DELIVERIES;
 }
 
-function isLongJob({ state, startedAtMs }: Candidate, nowMs: number): boolean {
+/** Returns true when a crash during the run of this group could dead-letter a message. */
+function convicts(group: readonly Candidate[]): boolean {
+  return group.length === 1 && group[0]!.placement.suspect !== "suspect";
+}
+
+function isLongJob(
+  { state, startedAtMs }: Pick<Candidate, "state" | "startedAtMs">,
+  nowMs: number,
+): boolean {
   return state === "running" && nowMs - startedAtMs >= LONG_JOB_MS;
 }
 

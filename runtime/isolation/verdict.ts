@@ -60,7 +60,8 @@ export function crashVerdict(
   if ((counted > maxAttempts && !isShared) || crashesLeft <= 0) return "cause";
   // SQS and Service Bus count a retry as they count a crash. The last two deliveries suffice to find the cause.
   const mayBeRetry = crashCount === "none" && crashes === 0;
-  const isNearLimit = deliveriesLeft <= 1 && earlier >= (mayBeRetry ? maxAttempts : 1);
+  const isNearLimit = deliveriesLeft <= 1 &&
+    (earlier >= (mayBeRetry ? maxAttempts : 1) || (crashes > 0 && crashCount === "beside"));
   if (isNearLimit || (counted === maxAttempts && !isShared)) return "urgent";
   if (crashes === 0) return "clear";
   return crashesLeft === 1 || counted >= maxAttempts ? "lastChance" : "suspect";

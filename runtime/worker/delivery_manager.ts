@@ -99,7 +99,9 @@ export class DeliveryManager implements SettlerOwner {
       mayCopy: (one) => this.#mayCopy(one) && !env.staysInPlace(env.queue),
       requeuesAll: choices.isolation === "requeueAll",
       sharesSuspects: choices.excessPrefetch === "requeue" && choices.resubscribe !== "afterClose",
-    });
+      livesOn: !env.mode.endsWithQueue,
+      wake: env.wake,
+    }, env.isolation);
     this.prefetch = new Prefetch(flow.concurrency, choices.maxPrefetch, env.options.prefetch);
     this.#report = new Reporter(env);
     this.counts = this.#report.counts;
@@ -198,7 +200,8 @@ export class DeliveryManager implements SettlerOwner {
     if (this.settler.full) return "writeFailed";
     if (this.#slots.busy >= this.#env.flow.concurrency) return "handlersBusy";
     if (backlog.limited.size > 0 || this.#gate.allowance === 0) return "rateLimit";
-    if (this.isolation.isNarrow && !this.idle) return "suspect";
+    const { isNarrow, isPostponed, excludesOthers } = this.isolation;
+    if ((isNarrow && !this.idle) || isPostponed || excludesOthers) return "suspect";
     if (backlog.blocked > 0) return "blocked";
     return backlog.gathering.gathered > 0 ? "batch" : undefined;
   }
@@ -349,6 +352,7 @@ export class DeliveryManager implements SettlerOwner {
   /** Forgets everything; the broker delivers what is still active again when its lease ends. */
   close(): void {
     this.settler.ended = true;
+    this.isolation.close();
     for (const active of this.#active.values()) this.backlog.remove(active);
     for (const active of [...this.#active.values()]) {
       if (active.state === "running") this.#slots.end(active);

@@ -119,7 +119,8 @@ export class HandlerSlots implements BatchOwner {
     const run = link ? (): Promise<void> => link.asHandlerOf([next.body.meta], handle) : handle;
     const { runs } = active;
     const isLate = (): boolean => active.state !== "running" || active.runs !== runs;
-    (active.placement.suspect ? this.#announce(active).then(run) : promiseOf(run)).then(
+    const isAlone = active.placement.suspect && this.#parts.isolation.runsAlone;
+    (isAlone ? this.#announce(active).then(run) : promiseOf(run)).then(
       () => isLate() ? this.#lateResult(active) : this.#finish(active, { kind: "handled" }),
       (thrown) => {
         if (isLate()) return this.#lateResult(active);
@@ -199,7 +200,7 @@ export class HandlerSlots implements BatchOwner {
       active.examined = undefined;
       active.message = message;
       if (active.runs === 0) this.#report.examined(active, warnings);
-      if (active.placement.suspect) this.#report.suspect(active, this.#parts.isolation.ready);
+      if (active.placement.suspect) this.#report.suspect(active, this.#parts.isolation);
       return next;
     } catch (error) {
       // Nothing in there throws; if it does all the same the message must not be lost with it.

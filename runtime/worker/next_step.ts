@@ -76,7 +76,8 @@ export function requeueCause(now: Situation, nowMs: number): RequeueCause | unde
 export function awaitsReceive(now: Situation, nowMs: number): boolean {
   const cause = requeueCause(now, nowMs);
   const follows = cause !== undefined &&
-    (now.env.choices.requeueAwaitsReceives || awaitsPolls(now, cause));
+    (now.env.choices.requeueAwaitsReceives ||
+      (awaitsPolls(now, cause) && !now.load.isolation.hasExposed));
   return follows && now.receivers.isReceiving && nowMs < (now.plan?.handlersUntilMs ?? Infinity);
 }
 

@@ -8,6 +8,7 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
 import { TimeSlice } from "../delivery/time_slice.ts";
+import { ClientIsolation } from "../isolation/client_isolation.ts";
 import { Gates } from "../flow/gate.ts";
 import type { ReportedQueueHealth } from "../api/health.ts";
 import type { ClientInternals } from "../api/internals.ts";
@@ -33,8 +34,9 @@ export class WorkerPool {
   #closed = false;
 
   /** @param deadLetterSet True when the user has decided for or against dead letters. */
-  constructor(env: Omit<WorkerEnvironment, "slice">, deadLetterSet: boolean) {
-    this.#env = { ...env, slice: new TimeSlice(env.clock) };
+  constructor(env: Omit<WorkerEnvironment, "slice" | "isolation">, deadLetterSet: boolean) {
+    const isolation = new ClientIsolation(env.clock.elapsed());
+    this.#env = { ...env, isolation, slice: new TimeSlice(env.clock) };
     this.#deadLetterSet = deadLetterSet;
     this.gates = new Gates({ clock: env.clock, hub: env.hub, random: env.options.random });
   }
@@ -148,7 +150,9 @@ export class WorkerPool {
       backOff: (ms, signal) => sleep(clock, ms, signal),
       connects: 0,
     };
-    const env = { ...this.#env, transport, connection, companion: undefined };
+    // The sender waits for an answer, so pushed messages do not wait for the suspects of others.
+    const isolation = new ClientIsolation(clock.elapsed());
+    const env = { ...this.#env, transport, connection, isolation, companion: undefined };
     const ends = { waitMs: 0, untilEmpty: true, pushed: true, maxMessages };
     const worker = new Worker(env, { queue, flow, ...ends }, this.gates.of(queue));
     this.#pushWorkers.add(worker);

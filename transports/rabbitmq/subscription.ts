@@ -269,12 +269,14 @@ export class RabbitmqSource implements Source<Arrived> {
     const counted: Delivery = { ...plain, redelivered: true, deliveriesLeft };
     if (count < suspect) return counted;
     const delivery = { ...counted, crashes: 1 };
-    if (count < last) return delivery;
     if (deadLetterQueue !== undefined) {
+      if (count < last) {
+        return { ...delivery, deliveriesLeft: Math.min(deliveriesLeft, last - 1 - count) };
+      }
       const floor = Math.max(count, maxAttempts);
       return { ...delivery, crashes: floor, counting: { ...delivery.counting, floor } };
     }
-    if (limit === Infinity) return delivery;
+    if (count < last || limit === Infinity) return delivery;
     const { messageId = "" } = message.properties;
     const text = `message '${messageId}' of '${queue}' was delivered ${count} times and never ` +
       "settled; at its delivery limit a quorum queue deletes it, unless it has a dead-letter " +

@@ -79,7 +79,7 @@ export const KINDS: Readonly<Record<string, Kind>> = {
       if (count >= QUORUM.last) return { crashes: count, counting: { floor: count } };
       return {
         deliveriesLeft: QUORUM.limit - marks.count,
-        ...(count >= QUORUM.suspect && { crashes: 1 }),
+        ...(count >= QUORUM.suspect && { crashes: 1, deliveriesLeft: QUORUM.last - 1 - count }),
       };
     },
     requeue(marks) {

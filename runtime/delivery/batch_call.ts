@@ -61,6 +61,8 @@ export class BatchCall {
   #neutral: Context = presentContext();
   #calling = false;
   #hasCalled = false;
+  /** True when all arrivals must follow a member that is still in a plug-in, so that only that member can bring a call. */
+  #awaitsMember = false;
   #stragglers: Deadline | undefined;
 
   constructor(
@@ -85,6 +87,7 @@ export class BatchCall {
       context: presentContext(),
       result,
     });
+    this.#awaitsMember = false;
     this.#callWhenComplete();
     return result.promise;
   }
@@ -102,6 +105,7 @@ export class BatchCall {
     // A stop cuts off all members in one tick, and the reason of an abort is set after this call.
     void Promise.resolve().then(() => {
       arrival?.result.reject(active.aborted);
+      this.#awaitsMember = false;
       this.#callWhenComplete();
     });
     if (this.#members.size === 0) this.#deadlines.remove(this.#stragglers);
@@ -109,7 +113,7 @@ export class BatchCall {
   }
 
   #callWhenComplete(): void {
-    if (this.#calling || this.#arrivals.size === 0) return;
+    if (this.#calling || this.#awaitsMember || this.#arrivals.size === 0) return;
     if (this.#arrivals.size === this.#members.size) return void this.#call();
     // A plug-in may keep a message until the others have ended, for instance for want of a connection.
     // Once that has happened, a long wait before each further call would use up the time-out of the rest.
@@ -125,6 +129,7 @@ export class BatchCall {
     await this.#neutral(async () => {
       this.#neutral = presentContext();
       const arrivals = this.#takeInOrder();
+      this.#awaitsMember = arrivals.length === 0;
       this.#hasCalled ||= arrivals.length > 0;
       if (arrivals.length === 1) await this.#runAlone(arrivals[0]!);
       else if (arrivals.length > 1) {

@@ -105,6 +105,11 @@ export class Backlog {
     return this.#ready.length + this.#group.length + this.#asking;
   }
 
+  /** True while the store of a rate limit is asked for a start. */
+  get isAsking(): boolean {
+    return this.#asking > 0;
+  }
+
   /** The number of deliveries that may be blocked. A failed probe makes room for a message of another unit. */
   get maxBlocked(): number {
     return this.#turnedAway.size > 0 ? Math.max(this.lookAhead, LOOK_AHEAD) : this.lookAhead;

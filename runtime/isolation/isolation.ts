@@ -50,6 +50,8 @@ export interface IsolationOwner<Active> {
   readonly sharesSuspects: boolean;
   /** True when the process is meant to live on, unlike one that calls `consume`. */
   readonly livesOn: boolean;
+  /** A crash in another queue of the client could dead-letter this suspect. */
+  sharesProcess(suspect: Active): void;
   wake(): void;
 }
 
@@ -134,13 +136,6 @@ export class Isolation<Active extends Candidate> implements Member {
     return convicts(this.#isRunning ? this.#group : this.#nextGroup);
   }
 
-  /** True when a crash in another queue of this client would count against the suspects that run. */
-  get sharesProcess(): boolean {
-    const client = this.#client;
-    return client.turns.size > 1 ||
-      (convicts(this.#group) && client.runningBeside(this).length > 0);
-  }
-
   /** True when the suspect that runs is the only one, so that a crash counts against it. */
   get runsAlone(): boolean {
     return this.#group.length === 1;
@@ -214,6 +209,7 @@ export class Isolation<Active extends Candidate> implements Member {
     if (begins && !this.#mayBegin(nowMs, hurries)) return false;
     const turn = this.#turn ??= { sinceMs: nowMs, untilMs: Infinity, phase: "draining" };
     this.#client.turns.add(this);
+    if (begins && this.#client.turns.size > 1) this.#owner.sharesProcess(next[0]!);
     if (isHeld && turn.untilMs === Infinity) turn.sinceMs = nowMs;
     if (this.#isRunning && turn.untilMs < Infinity) {
       const hasLongJob = this.#group.some((one) => isLongJob(one, nowMs));
@@ -317,8 +313,11 @@ export class Isolation<Active extends Candidate> implements Member {
     this.stalledSinceMs = nowMs;
     this.ready.splice(this.ready.indexOf(group[0]!), group.length);
     this.#started += group.length;
-    for (const { message } of group) this.#met.delete(message.messageId);
-    return this.#group = group;
+    this.#group = group;
+    if (convicts(group) && this.#client.runningBeside(this).length > 0) {
+      this.#owner.sharesProcess(group[0]!);
+    }
+    return group;
   }
 }
 

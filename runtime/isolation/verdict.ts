@@ -1,6 +1,6 @@
 /**
  * Finds the messages that kill their worker. A crash marks all that were in that worker, so a marked message is only
- * a suspect. It runs alone, and is the cause when the worker dies then too.
+ * a suspect. It is the cause when workers die while it runs alone.
  *
  * @module
  */
@@ -60,6 +60,7 @@ export function crashVerdict(
   if ((counted > maxAttempts && !isShared) || crashesLeft <= 0) return "cause";
   // SQS and Service Bus count a retry as they count a crash. The last two deliveries suffice to find the cause.
   const mayBeRetry = crashCount === "none" && crashes === 0;
+  // A quorum queue's count is not in `counting`, so there the mark of a suspect shows the earlier deliveries.
   const isNearLimit = deliveriesLeft <= 1 &&
     (earlier >= (mayBeRetry ? maxAttempts : 1) || (crashes > 0 && crashCount === "beside"));
   if (isNearLimit || (counted === maxAttempts && !isShared)) return "urgent";

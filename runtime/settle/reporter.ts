@@ -13,7 +13,6 @@ import type { BabelQueueEvent, DropReason, EventSubject, WarningCode } from "../
 import type { ExaminationWarning } from "../delivery/examine.ts";
 import { brokerWaitMs } from "../api/retry.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
-import type { Isolation } from "../isolation/isolation.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
 /** Names the case of a `promiseLimited`. */
@@ -167,21 +166,26 @@ export class Reporter {
   }
 
   /** Warns once for each queue that a suspect runs, and of the messages that its crash could dead-letter too. */
-  suspect(active: ActiveDelivery, isolation: Isolation<ActiveDelivery>): void {
+  suspect(active: ActiveDelivery, waiting: readonly ActiveDelivery[]): void {
     const { queue } = active.delivery;
-    const { ready: waiting, sharesProcess } = isolation;
     if (this.#isFirst(`suspect ${queue}`)) {
-      this.warn("suspect", "this message may have crashed a worker, so it runs alone", active);
-    }
-    if (sharesProcess) {
-      const risk = "a crash in another queue can dead-letter this message; " +
-        "use one process for each queue";
-      this.#once("promiseLimited", risk, active, { exception: "sharedProcess" });
+      this.warn(
+        "suspect",
+        "this message may have crashed a worker, so it runs alone or with other suspects",
+        active,
+      );
     }
     if (!waiting.some(({ delivery }) => delivery.deliveriesLeft === 0)) return;
     const risk = `messages of '${queue}' wait at their last delivery and cannot be copied, so ` +
       "a crash now dead-letters them all; set the broker's delivery limit to maxAttempts + 2 or more";
     this.#once("promiseLimited", risk, active, { exception: "lastDelivery" });
+  }
+
+  /** Warns once for each queue that its suspect cannot have the process to itself. */
+  sharesProcess(active: ActiveDelivery): void {
+    const risk = "a crash in another queue can dead-letter this message; " +
+      "use one process for each queue";
+    this.#once("promiseLimited", risk, active, { exception: "sharedProcess" });
   }
 
   /** Warns once for each queue that a retry has left the order of its key. */

@@ -100,6 +100,8 @@ export class DeliveryManager implements SettlerOwner {
       requeuesAll: choices.isolation === "requeueAll",
       sharesSuspects: choices.excessPrefetch === "requeue" && choices.resubscribe !== "afterClose",
       livesOn: !env.mode.endsWithQueue,
+      // A listener may stop the worker, which must not happen in the middle of a decision.
+      sharesProcess: (one) => queueMicrotask(() => this.#report.sharesProcess(one)),
       wake: env.wake,
     }, env.isolation);
     this.prefetch = new Prefetch(flow.concurrency, choices.maxPrefetch, env.options.prefetch);

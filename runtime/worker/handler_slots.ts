@@ -200,7 +200,7 @@ export class HandlerSlots implements BatchOwner {
       active.examined = undefined;
       active.message = message;
       if (active.runs === 0) this.#report.examined(active, warnings);
-      if (active.placement.suspect) this.#report.suspect(active, this.#parts.isolation);
+      if (active.placement.suspect) this.#report.suspect(active, this.#parts.isolation.ready);
       return next;
     } catch (error) {
       // Nothing in there throws; if it does all the same the message must not be lost with it.

@@ -32,7 +32,7 @@ export interface Situation {
   readonly receivers: Pick<Receivers, "current" | "isReceiving" | "hasEnded" | "mayBegin">;
   readonly load: Pick<
     DeliveryManager,
-    "window" | "prefetch" | "isolation" | "settling" | "limitWaitMs" | "isBackingOff"
+    "backlog" | "window" | "prefetch" | "isolation" | "settling" | "limitWaitMs" | "isBackingOff"
   >;
 }
 
@@ -100,8 +100,9 @@ function awaitsPolls({ env }: Situation, cause: RequeueCause): boolean {
   return cause === "surplus" && env.choices.isolationAwaitsPolls;
 }
 
-function waitsTooLong({ gate: { waitMs }, env }: Situation): boolean {
-  return waitMs < Infinity && waitMs > env.choices.maxWaitMs;
+/** The message that has just taken the last start of a shared limit must still begin, or none ever would. */
+function waitsTooLong({ gate: { waitMs }, env, load }: Situation): boolean {
+  return waitMs < Infinity && waitMs > env.choices.maxWaitMs && !load.backlog.isAsking;
 }
 
 /** Returns true when a worker that must end should not wait for the gate any longer. */

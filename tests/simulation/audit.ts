@@ -80,6 +80,13 @@ function asksForMessages(process: Process, health: QueueHealth): void {
   const givesBack = subscriptions.at(-1)?.options.receiving.aborted &&
     (settling > 0 || subscriptions.some(isBusy));
   if (givesBack || (isNarrow && inFlight + settling > 0)) return;
+  // A suspect is postponed in a new client, and while another queue has a turn.
+  const hasRequeued = subscriptions.at(-1)?.receives.size === 0;
+  const isYoung = simulated.time.nowMs < process.bornAtMs + 5_000 + 250;
+  const hasOther = process.transport.subscriptions.some((one) =>
+    one.queue !== queue && one.delivered.some(({ isMarked }) => isMarked)
+  );
+  if (isNarrow && hasRequeued && (isYoung || hasOther)) return;
   const free = Math.min(concurrency, concurrency + prefetch - settling) - inFlight;
   // It may wait for the event loop to turn first.
   if (free <= 0 || clock.yielding) return;

@@ -139,6 +139,14 @@ export class Delivered {
     return crashes > 0 || this.#counted === this.#maxAttempts || (!isRetry && deliveriesLeft <= 1);
   }
 
+  /** True for a suspect that may run in a group: it has never crashed alone, and the transport was not told that it runs so. */
+  get mayJoin(): boolean {
+    return this.isSuspect && this.delivery.crashes === 1 && !this.isAnnounced;
+  }
+
+  /** True once the worker has called `runsAlone` for it. */
+  isAnnounced = false;
+
   /** True for a suspect that one more crash cannot dead-letter, so that a long job may run beside it. */
   get mayOverlap(): boolean {
     const { crashes = 0 } = this.delivery;

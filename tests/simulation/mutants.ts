@@ -324,7 +324,7 @@ export const MUTANTS: readonly SimulationMutant[] = [
   {
     name: "runs one handler too many",
     file: backlog,
-    symbol: "Backlog.startReady",
+    symbol: "Backlog.#startFrom",
     text: `> this.#asking`,
     instead: `>= this.#asking`,
     seed: 22,
@@ -436,7 +436,7 @@ export const MUTANTS: readonly SimulationMutant[] = [
   {
     name: "runs a suspect beside other messages",
     file: "runtime/isolation/isolation.ts",
-    symbol: "Isolation.#blockers",
+    symbol: "Isolation.#isBlocked",
     text: `!(overlaps && isLongJob(one, nowMs))`,
     instead: `false`,
     seed: 25,

@@ -35,6 +35,7 @@ export interface Run {
 /** One process: a client over its own connection, under its own clock. It can be killed. */
 export class Process implements Host {
   readonly name: string;
+  readonly bornAtMs: number;
   readonly simulated: SimulatedBroker;
   readonly options: BabelQueueOptions;
   readonly concurrency: number;
@@ -69,6 +70,7 @@ export class Process implements Host {
   ) {
     this.name = name;
     this.simulated = simulated;
+    this.bornAtMs = simulated.time.nowMs;
     this.options = options;
     this.concurrency = options.concurrency as number;
     this.flow = controlsFlow ? new FlowControl(this) : undefined;

@@ -232,8 +232,11 @@ export class Rules {
     const beside = subscription.ofItsWorker.flatMap((one) => one.delivered)
       .find((other) => {
         if (other === delivered || !other.atWork(nowMs)) return false;
+        if (other.mayJoin && delivered.mayJoin) return false;
         const isLongJob = nowMs - other.handler!.startedAtMs >= 30_000;
-        return [other, delivered].some((one) => one.isSuspect && !(isLongJob && one.mayOverlap));
+        return [other, delivered].some((one) =>
+          one.isSuspect && !(isLongJob && (one.mayOverlap || one.mayJoin))
+        );
       });
     if (beside) this.broken("a suspect runs alone", `${delivered} beside ${beside}`);
     delivered.handler = call;

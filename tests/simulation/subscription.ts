@@ -28,6 +28,8 @@ const MIN_BACK_OFF_MS = 50;
 export class SimSubscription implements Subscription, Owner {
   readonly maxConcurrentReceives: number;
   readonly extend?: (delivery: Delivery) => Promise<number | null>;
+  readonly runsAlone = (delivery: Delivery): Promise<void> =>
+    Promise.resolve(void (this.find(delivery)!.isAnnounced = true));
   readonly resize?: (window: number) => void;
   readonly cumulative: boolean | undefined;
   readonly lookAhead: number | undefined;

@@ -66,3 +66,21 @@ test("RabbitMQ: a batch stops gathering before the time-out", () =>
       { n: 0, settlement: { kind: "ack" }, atMs: 0.9 * MAX_HOLD_MS },
     ]);
   }));
+
+test("RabbitMQ: the message that uses up a shared limit of a day runs", () => {
+  let left = 1;
+  const store = {
+    take(_: string, { count }: { count: number }) {
+      const taken = Math.min(count, left);
+      left -= taken;
+      return Promise.resolve({ taken, left, waitMs: left > 0 ? 0 : 86_400_000 });
+    },
+    pause: () => Promise.resolve(),
+  };
+  const rateLimit = { max: 1, perMs: 86_400_000, store };
+  return withBroker(RABBITMQ, { rateLimit }, async ({ broker, start, started }) => {
+    broker.put(2);
+    await start(() => {});
+    assert.deepEqual(started, [0]);
+  });
+});

@@ -1,5 +1,5 @@
 /**
- * Crash isolation takes a small share of a busy worker's time, and halts no worker that runs long jobs.
+ * Crash isolation takes at most half of a busy worker's time, and halts no worker that runs long jobs.
  *
  * @module
  * @level unit
@@ -15,26 +15,24 @@ const MINUTE = 60_000;
 const suspects = (count: number, crashes = 1) => Array(count).fill({ crashes });
 
 for (const [name, traits] of Object.entries({ REDIS, RABBITMQ, PULSAR, KAFKA_BY_KEY })) {
-  test(`${name}: 200 suspects cost the messages behind them about a tenth of the time`, () =>
+  test(`${name}: 200 suspects run in groups, and leave half of the time to the messages behind them`, () =>
     withBroker(traits, { concurrency: 5 }, async ({ broker, clock, start, started }) => {
       broker.put(suspects(200));
       broker.put(1_000);
-      const beside = new Set<number>();
-      await start((n) => {
-        if (n < 200) beside.add(broker.unsettled - 1);
-        return clock.sleep(200);
+      const [running, beside] = [new Set<number>(), [] as number[]];
+      await start(async (n) => {
+        beside.push(...[...running].filter((other) => other < 200 !== n < 200));
+        running.add(n);
+        await clock.sleep(200);
+        running.delete(n);
       });
       await clock.advance(30_000);
       // Five handlers have room for 750 in that time.
       const healthy = started.filter((n) => n >= 200).length;
-      assert.ok(healthy >= 640, `${healthy} healthy messages`);
-      assert.ok(broker.alone.length >= 10, `${broker.alone.length} suspects`);
-      // With nothing else to do there is no budget, or the rest would take six minutes.
-      await clock.advance(80_000);
-      assert.deepEqual(
-        { alone: broker.alone.length, runs: started.length, beside: [...beside] },
-        { alone: 200, runs: 1_200, beside: [0] },
-      );
+      assert.ok(healthy >= 375, `${healthy} healthy messages`);
+      // Without any suspect, the 1,200 would take 48 s.
+      await clock.advance(30_000);
+      assert.deepEqual({ runs: started.length, beside }, { runs: 1_200, beside: [] });
     }));
 }
 
@@ -148,7 +146,6 @@ test("the wait for a 429 does not lengthen the turn that follows it", () =>
       await clock.sleep(200);
       if (started.length === 1) throw new RateLimitError(MINUTE);
     });
-    await clock.advance(MINUTE + 30_000);
-    const healthy = started.filter((n) => n > 400).length;
-    assert.ok(healthy >= 640, `${healthy} healthy messages`);
+    await clock.advance(MINUTE + 1_000);
+    assert.ok(started.some((n) => n > 400), `only suspects have run: ${started}`);
   }));

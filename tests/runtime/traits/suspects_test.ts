@@ -36,18 +36,60 @@ test("Kafka: the worker stays in its group for a suspect", () =>
     });
   }));
 
-test("suspects on two queues of one client give a warning, and those of one queue do not", () =>
-  withBroker(REDIS, {}, async ({ bq, broker, clock, seen }) => {
-    bq.handle(URN, () => {});
-    const limits = [];
-    for (const queue of ["orders", "orders", "video", "video"]) {
-      broker.put([SUSPECT]);
-      const consuming = bq.consume({ queue, maxMessages: 1 });
-      await clock.advance(1_000);
-      assert.equal((await consuming).handled, 1);
-      limits.push(seen.of("warning").flatMap(({ exception }) => exception ?? []));
-    }
-    assert.deepEqual(limits, [[], [], ["sharedProcess"], ["sharedProcess"]]);
+const TWO_QUEUES = [
+  ["Redis: the suspects of two queues take turns", REDIS, SUSPECT, SUSPECT, false],
+  [
+    "Redis: no other queue starts a message during a last chance",
+    REDIS,
+    { crashes: 2 },
+    HEALTHY,
+    false,
+  ],
+  [
+    "SQS FIFO: a suspect near the limit that must wait for another queue is a warning",
+    SQS_FIFO,
+    { earlier: 8 },
+    { earlier: 8 },
+    true,
+  ],
+] as const;
+
+for (const [name, traits, first, second, warns] of TWO_QUEUES) {
+  test(name, () =>
+    withBroker(traits, {}, async ({ bq, broker, clock, seen }) => {
+      const startsMs: number[] = [];
+      bq.handle(URN, () => (startsMs.push(clock.elapsed()), clock.sleep(1_000)));
+      for (const [queue, message] of [["orders", first], ["video", second]] as const) {
+        broker.put([message]);
+        void bq.consume({ queue, maxMessages: 1 });
+        await clock.advance(100);
+      }
+      await clock.advance(5_000);
+      assert.deepEqual({
+        handled: seen.of("handled").length,
+        overlaps: startsMs[1]! - startsMs[0]! < 1_000,
+        exceptions: seen.of("warning").flatMap(({ exception }) => exception ?? []),
+      }, { handled: 2, overlaps: false, exceptions: warns ? ["sharedProcess"] : [] });
+    }));
+}
+
+test("a client requeues a suspect at its last chance until it is five seconds old", () =>
+  withBroker(REDIS, {}, async ({ broker, clock, start, started }) => {
+    broker.put([{ crashes: 2 }]);
+    await start(() => {});
+    await clock.advance(4_999);
+    assert.deepEqual({ started, unsettled: broker.unsettled }, { started: [], unsettled: 0 });
+    await clock.advance(500);
+    assert.deepEqual({ started, alone: broker.alone }, { started: [0], alone: [0] });
+  }));
+
+test("SQS: suspects near the limit wait neither for running handlers nor for long polls before they are copied", () =>
+  withBroker(SQS_BUSY, { concurrency: 40 }, async ({ broker, clock, start }) => {
+    broker.put(1);
+    await start(() => clock.sleep(10_000));
+    broker.put(Array(3).fill({ earlier: 8 }));
+    await clock.advance(0);
+    assert.deepEqual(broker.requeued.slice(0, 2), [2, 3]);
   }));
 
 test("RabbitMQ: a suspect gets a new consumer with a prefetch of 1", () =>
@@ -66,7 +108,8 @@ test("Redis: the worker keeps a suspect, and requeues the messages behind it", (
   }));
 
 test("Redis: on a sorted set, a body whose count has reached maxAttempts runs alone", () =>
-  withBroker(REDIS_ZSET, { maxAttempts: 3 }, async ({ broker, start }) => {
+  withBroker(REDIS_ZSET, { maxAttempts: 3 }, async ({ broker, clock, start }) => {
+    await clock.advance(5_000);
     broker.put(["2", "3"].map((attempts) => ({ body: bytes(envelope({ attempts })) })));
     await start(() => {});
     assert.deepEqual(broker.alone, [1]);

@@ -46,21 +46,25 @@ export async function* timerPages(
 ): AsyncGenerator<readonly ListedTimer[]> {
   // SQLite answers at once, so a long read would block signals and time-outs.
   const turns = new EventLoopYield(host.clock);
-  for (const target of names.servedBy(queue)) {
-    for (let after: StoredTimer | undefined;;) {
-      await turns.ifOverdue();
-      const page = await calls.call(
-        "read timers",
-        (store, signal) => store.list(names.of(target), { max: PAGE, after }, signal),
-      );
-      if (page.length === 0) break;
-      const batch: ListedTimer[] = [];
-      for (after of page) {
-        const timer = listedOf(after, target);
-        if (takes(timer) && batch.push(timer) === max) break;
+  try {
+    for (const target of names.servedBy(queue)) {
+      for (let after: StoredTimer | undefined;;) {
+        await turns.ifOverdue();
+        const page = await calls.call(
+          "read timers",
+          (store, signal) => store.list(names.of(target), { max: PAGE, after }, signal),
+        );
+        if (page.length === 0) break;
+        const batch: ListedTimer[] = [];
+        for (after of page) {
+          const timer = listedOf(after, target);
+          if (takes(timer) && batch.push(timer) === max) break;
+        }
+        yield batch;
       }
-      yield batch;
     }
+  } finally {
+    turns.close();
   }
 }
 

@@ -129,10 +129,14 @@ export async function* examinedTimers(
   };
   // SQLite answers at once, so a long search would block its own signal.
   const turns = new EventLoopYield(clock);
-  for await (const timer of (await companionAdmin(bq)).timers(queue, range)) {
-    await turns.ifOverdue();
-    signal?.throwIfAborted();
-    yield new Examined(queue, timer, limits);
+  try {
+    for await (const timer of (await companionAdmin(bq)).timers(queue, range)) {
+      await turns.ifOverdue();
+      signal?.throwIfAborted();
+      yield new Examined(queue, timer, limits);
+    }
+  } finally {
+    turns.close();
   }
 }
 

@@ -18,6 +18,7 @@ export interface Counters {
   readonly settler: {
     readonly settling: number;
     readonly delayedLocally: number;
+    readonly blocked: { readonly settling: number };
     readonly full: boolean;
   };
   readonly isolation: {
@@ -73,14 +74,15 @@ export class Window {
     const { settler, prefetch } = this.#counters;
     if (settler.full) return 0;
     // Each active delivery ends in a settle, so the number of those without an answer is bounded too.
+    // Blocked writes have a bound of their own.
     const maxSettling = this.#env.options.prefetch ?? this.capacity + prefetch.count;
-    return this.#wanted(Math.max(0, settler.settling - maxSettling));
+    return this.#wanted(Math.max(0, settler.settling - maxSettling - settler.blocked.settling));
   }
 
-  /** The size of the window. */
+  /** The size of the window. It grows by the blocked writes, which a broker that pushes still counts. */
   get size(): number {
     const { active, settler } = this.#counters;
-    return active.size - settler.settling + this.#wanted(0);
+    return active.size - settler.settling + settler.blocked.settling + this.#wanted(0);
   }
 
   /**

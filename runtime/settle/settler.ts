@@ -12,6 +12,7 @@ import { promiseOf } from "../../internal/util/time_outs.ts";
 import type { Settlement, SettleResult } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts";
 import type { Decision, TimedSettlement } from "../delivery/decide.ts";
+import { BlockedWrites } from "./blocked_writes.ts";
 import { decideDelivery } from "./decide_delivery.ts";
 import type { Reporter } from "./reporter.ts";
 import { ReturnLoops } from "./return_loops.ts";
@@ -57,6 +58,8 @@ export class Settler implements SettleListener {
   #lastWriteError: Error | undefined;
   /** The messages that come back again and again without being counted. */
   readonly loops: ReturnLoops;
+  /** The deliveries whose write is overdue or has failed. */
+  readonly blocked: BlockedWrites;
   /** Settlements of this tick, in the order in which they were decided. */
   #unsent: Settling[] = [];
 
@@ -64,6 +67,7 @@ export class Settler implements SettleListener {
     this.#env = env;
     this.#report = report;
     this.#owner = owner;
+    this.blocked = new BlockedWrites(env);
     this.loops = new ReturnLoops(env.clock);
   }
 
@@ -82,9 +86,9 @@ export class Settler implements SettleListener {
     return this.#delayedLocally.size;
   }
 
-  /** True when so many writes have failed that nothing more may be received. */
+  /** True when so many writes are blocked that nothing more may be received. */
   get full(): boolean {
-    return this.#failedWrites.size >= MAX_LOCALLY_DELAYED;
+    return this.blocked.full;
   }
 
   /** Cuts every local delay short, and allows no further one. */
@@ -109,6 +113,7 @@ export class Settler implements SettleListener {
   /** Forgets a delivery that is about to be gone. */
   forget(active: ActiveDelivery): void {
     if (this.#failedWrites.size > 0) this.#failedWrites.delete(active);
+    this.blocked.forget(active);
     if (active.state !== "delayedLocally") return;
     this.#env.deadlines.remove(this.#delayedLocally.get(active)?.end);
     this.#delayedLocally.delete(active);
@@ -151,6 +156,7 @@ export class Settler implements SettleListener {
   #settle(active: ActiveDelivery, settlement: Settlement, cause: SettleCause): void {
     active.moveTo("settling");
     this.settling++;
+    this.blocked.began(active, settlement);
     this.#unsent.push({ active, delivery: active.delivery, settlement, cause });
     this.#env.wake();
   }
@@ -174,6 +180,7 @@ export class Settler implements SettleListener {
     // After the end of its lease another worker may have the message: a settle could hit that delivery.
     for (const { active } of expired) {
       this.settling--;
+      this.blocked.ended(active);
       this.#owner.leave(active);
       this.#report.leaseLost(active);
     }
@@ -183,6 +190,7 @@ export class Settler implements SettleListener {
   settleAnswered({ active, settlement, cause }: Settling, result: SettleResult): void {
     const free = this.#owner.window.free;
     this.settling--;
+    this.blocked.ended(active);
     this.loops.settled(active.message.messageId, settlement, cause);
     this.#report.answered(active, settlement, cause, result);
     this.#owner.leave(active);
@@ -193,6 +201,7 @@ export class Settler implements SettleListener {
   settleFailed(settling: Settling, error: unknown): void {
     const { active, cause } = settling;
     this.settling--;
+    this.blocked.ended(active);
     if (codeOf(error) === "settle_write_failed" && cause !== "writeFailed") {
       const { instead } = settling.settlement as TimedSettlement;
       if (instead || !this.#writeLess(settling, error)) this.#writeFailed(settling, error, instead);
@@ -235,6 +244,7 @@ export class Settler implements SettleListener {
     const nowMs = this.#env.clock.elapsed();
     const writes = this.#failedWrites.get(active) ?? { failures: 0, sinceMs: nowMs };
     this.#failedWrites.set(active, writes);
+    this.blocked.add(active);
     this.#lastWriteError = asError(error);
     const failed = { settlement, failures: ++writes.failures, forMs: nowMs - writes.sinceMs };
     // A worker that stops has no time to try again.

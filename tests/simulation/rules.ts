@@ -13,6 +13,9 @@ import type { Host } from "./simulated_broker.ts";
 /** After this time without an answer the worker may count on none, in milliseconds. */
 const TIMEOUT_MS = 30_000;
 
+/** A write that has waited so long is blocked, in milliseconds. */
+const BLOCKED_AFTER_MS = 100;
+
 /** Checks every call of the worker to the transport or to a handler. */
 export class Rules {
   readonly #host: Host;
@@ -134,12 +137,18 @@ export class Rules {
     // A pause returns all that waits at once, and so does the end of the look-ahead.
     if (this.#host.flow || lookAheadOf(this.#host) > 0) return call;
     const { concurrency, options: { prefetch = concurrency } } = this.#host;
-    const open = subscription.delivered.filter(({ settles, surplus }) =>
-      !surplus &&
-      settles.some(({ answer, atMs, prompt }) =>
-        prompt && answer === "none" && simulated.time.nowMs < atMs + TIMEOUT_MS
-      )
-    ).length;
+    // Blocked writes have a bound of their own, which no history is long enough to reach.
+    const isBlocked = ({ settlement, atMs, answer }: SettleCall): boolean =>
+      writeFailed.kind === "again" &&
+      ["retry", "release", "deadLetter"].includes(settlement.kind) &&
+      (answer === "write failed" || simulated.time.nowMs >= atMs + BLOCKED_AFTER_MS);
+    const open =
+      subscription.delivered.filter(({ settles, surplus }) =>
+        !surplus && !settles.some(isBlocked) &&
+        settles.some(({ answer, atMs, prompt }) =>
+          prompt && answer === "none" && simulated.time.nowMs < atMs + TIMEOUT_MS
+        )
+      ).length;
     if (open > concurrency + prefetch) {
       this.broken("settles ≤ concurrency + prefetch", `${open} of ${concurrency + prefetch}`);
     }

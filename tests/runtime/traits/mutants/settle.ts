@@ -88,4 +88,12 @@ export const SETTLE_MUTANTS: readonly TraitMutant[] = [
     instead: `if (false)`,
     killedBy: "tests/runtime/settle/too_large_test.ts",
   },
+  {
+    name: "a blocked write keeps its place in the window",
+    file: "runtime/settle/blocked_writes.ts",
+    symbol: "BlockedWrites.began",
+    text: `transport.policy.writeFailed.kind !== "again"`,
+    instead: `true`,
+    killedBy: "tests/runtime/settle/blocked_writes_test.ts",
+  },
 ];

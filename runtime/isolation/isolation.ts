@@ -48,6 +48,8 @@ export interface IsolationOwner<Active> {
   readonly requeuesAll: boolean;
   /** True when other workers get requeued messages at once, although handlers still run here. */
   readonly sharesSuspects: boolean;
+  /** True on the Redis layout `zset`. */
+  readonly crashUsesAttempt: boolean;
   /** True when the process is meant to live on, unlike one that calls `consume`. */
   readonly livesOn: boolean;
   /** A crash in another queue of the client could dead-letter this suspect. */
@@ -198,18 +200,23 @@ export class Isolation<Active extends Candidate> implements Member {
     if (isBusy || isHeld) this.#busyAtMs = nowMs;
     this.#metAtMs = nowMs;
     const next = this.#nextGroup;
+    // A new process may be a release that always dies. On SQS the wait would count as much as the run.
+    const isYoung = !hurries && this.#owner.livesOn && this.#owner.requeuesAll &&
+      nowMs < this.#client.youngUntilMs;
+    const isEarly = isYoung && !this.#isRunning && (this.isPostponed || convicts(next));
     const wasPostponed = this.isPostponed;
-    this.isPostponed = !hurries && this.#postpones(next, nowMs);
-    if (this.isPostponed) {
+    this.isPostponed = !hurries && (isEarly || this.#awaitsOtherQueue) &&
+      (wasPostponed || this.#mayPostpone);
+    if (this.isPostponed || isEarly) {
       if (this.#turn) this.#endTurn(nowMs);
-      return !wasPostponed;
+      return this.isPostponed && !wasPostponed;
     }
     const cannotWait = next.length > 0 && (hurries || this.hasExposed);
     const begins = this.#turn === undefined;
     if (begins && !this.#mayBegin(nowMs, hurries)) return false;
+    if (this.#awaitsOtherQueue) this.#owner.sharesProcess(next[0]!);
     const turn = this.#turn ??= { sinceMs: nowMs, untilMs: Infinity, phase: "draining" };
-    this.#client.turns.add(this);
-    if (begins && this.#client.turns.size > 1) this.#owner.sharesProcess(next[0]!);
+    this.#claimClient(nowMs);
     if (isHeld && turn.untilMs === Infinity) turn.sinceMs = nowMs;
     if (this.#isRunning && turn.untilMs < Infinity) {
       const hasLongJob = this.#group.some((one) => isLongJob(one, nowMs));
@@ -232,24 +239,29 @@ export class Isolation<Active extends Candidate> implements Member {
     return false;
   }
 
-  /**
-   * A new process may be a release that always dies, so it convicts no message. And one queue has a turn at a time.
-   * A suspect whose wait would count goes back to the broker meanwhile, where that is harmless.
-   */
-  #postpones(next: readonly Active[], nowMs: number): boolean {
-    const { requeuesAll, mayCopy, livesOn } = this.#owner;
-    if (this.#isRunning || !(requeuesAll || this.ready.every(mayCopy))) return false;
-    // On SQS each new process would replace a poison message with a fresh copy.
-    const isYoung = requeuesAll && livesOn && nowMs < this.#client.youngUntilMs;
-    const isTaken = this.#turn === undefined && this.#client.turns.size > 0;
-    if (this.isPostponed) return isYoung || isTaken;
-    return (isYoung && convicts(next)) || (isTaken && this.hasExposed);
+  get #awaitsOtherQueue(): boolean {
+    return this.#turn === undefined && this.#client.turns.size > 0;
+  }
+
+  /** True when suspects whose wait would count can go back instead. A copy counts from 0, so poison gets only one. */
+  get #mayPostpone(): boolean {
+    const { requeuesAll, mayCopy, crashUsesAttempt } = this.#owner;
+    return (this.hasExposed || (crashUsesAttempt && this.mayConvict)) &&
+      (requeuesAll || this.ready.every((one) => mayCopy(one) && !one.delivery.isCopy));
+  }
+
+  /** Tells the other queues of this turn, unless a long job would then halt them all. */
+  #claimClient(nowMs: number): void {
+    const longJob = this.running().find((one) => isLongJob(one, nowMs));
+    if (longJob === undefined || !this.mayConvict) return void this.#client.turns.add(this);
+    this.#client.turnEnded(this);
+    if (this.#isRunning && this.#client.members.size > 1) this.#owner.sharesProcess(longJob);
   }
 
   /** An exposed suspect that could not be postponed does not wait for another queue, whose crashes would count for it. */
   #mayBegin(nowMs: number, hurries: boolean): boolean {
     if (this.ready.length === 0) return false;
-    if (this.#client.turns.size > 0) return this.hasExposed;
+    if (this.#awaitsOtherQueue) return this.hasExposed;
     if (hurries || this.ready.some(isUrgent)) return true;
     // The short wait lets a group arrive.
     if (this.hasExposed && nowMs - this.#turnEndedAtMs >= IDLE_MS) return true;

@@ -99,6 +99,7 @@ export class DeliveryManager implements SettlerOwner {
       mayCopy: (one) => this.#mayCopy(one) && !env.staysInPlace(env.queue),
       requeuesAll: choices.isolation === "requeueAll",
       sharesSuspects: choices.excessPrefetch === "requeue" && choices.resubscribe !== "afterClose",
+      crashUsesAttempt: choices.crashCount === "body",
       livesOn: !env.mode.endsWithQueue,
       // A listener may stop the worker, which must not happen in the middle of a decision.
       sharesProcess: (one) => queueMicrotask(() => this.#report.sharesProcess(one)),

@@ -109,6 +109,7 @@ for (const [traits, requeued] of [[REDIS, [2, 3]], [PULSAR, []], [KAFKA_BY_KEY, 
 for (const [crashes, runs] of [[1, [0, 1]], [2, [0]]] as const) {
   test(`a suspect that is a long job has the worker to itself only at its last chance: ${crashes} crashes`, () =>
     withBroker(REDIS, PATIENT, async ({ broker, clock, start, started }) => {
+      await clock.advance(5_000);
       broker.put([{ crashes }, {}]);
       await start((n) => clock.sleep(n === 0 ? 10 * MINUTE : 10));
       await clock.advance(29_000);

@@ -37,6 +37,10 @@ test("Kafka: the worker stays in its group for a suspect", () =>
   }));
 
 const TWO_QUEUES = [
+  ["SQS: a copy is not postponed, which would start its count again", SQS, { earlier: 8 }, {
+    earlier: 8,
+    isCopy: true,
+  }, true],
   ["Redis: the suspects of two queues take turns", REDIS, SUSPECT, SUSPECT, false],
   [
     "Redis: no other queue starts a message during a last chance",
@@ -73,14 +77,42 @@ for (const [name, traits, first, second, warns] of TWO_QUEUES) {
     }));
 }
 
-test("a client requeues a suspect at its last chance until it is five seconds old", () =>
-  withBroker(REDIS, {}, async ({ broker, clock, start, started }) => {
-    broker.put([{ crashes: 2 }]);
-    await start(() => {});
-    await clock.advance(4_999);
-    assert.deepEqual({ started, unsettled: broker.unsettled }, { started: [], unsettled: 0 });
-    await clock.advance(500);
-    assert.deepEqual({ started, alone: broker.alone }, { started: [0], alone: [0] });
+for (
+  const [name, traits, suspect, meanwhile] of [
+    ["Redis: other messages pass", REDIS, { crashes: 2 }, { started: [1], unsettled: 1 }],
+    ["RabbitMQ: the worker requeues", RABBITMQ, { crashes: 1, deliveriesLeft: 0 }, {
+      started: [],
+      unsettled: 0,
+    }],
+  ] as const
+) {
+  test(`${name} a suspect at its last chance until the client is five seconds old`, () =>
+    withBroker(traits, {}, async ({ broker, clock, start, started }) => {
+      broker.put([suspect, HEALTHY]);
+      await start(() => {});
+      await clock.advance(4_999);
+      assert.deepEqual({ started, unsettled: broker.unsettled }, meanwhile);
+      await clock.advance(500);
+      assert.deepEqual({ started: started.toSorted(), alone: broker.alone }, {
+        started: [0, 1],
+        alone: [0],
+      });
+    }));
+}
+
+test("a last chance that is a long job holds the other queues for 30 s, and is then a warning", () =>
+  withBroker(REDIS, {}, async ({ bq, broker, clock, seen }) => {
+    bq.handle(URN, ({ n }) => clock.sleep(n === 0 ? 40_000 : 1));
+    for (const [queue, message] of [["video", { crashes: 2 }], ["orders", HEALTHY]] as const) {
+      broker.put([message]);
+      void bq.run({ queues: [queue] });
+      await clock.advance(6_000);
+    }
+    await clock.advance(25_000);
+    assert.deepEqual({
+      handled: seen.of("handled").map(({ queue }) => queue),
+      exceptions: seen.of("warning").flatMap(({ exception }) => exception ?? []),
+    }, { handled: ["orders"], exceptions: ["sharedProcess"] });
   }));
 
 test("SQS: suspects near the limit wait neither for running handlers nor for long polls before they are copied", () =>

@@ -166,7 +166,9 @@ test("a consume without a wait runs its own retries, also beside several open re
 test("handlers that compute let timers run between the messages of the look-ahead", async () => {
   const { transport } = distant(FAR);
   let computedMs = 0;
-  const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + computedMs };
+  const { elapsed } = systemClock;
+  // A clock of the user that follows the real time.
+  const clock = { ...systemClock, elapsed: () => elapsed() + computedMs };
   const bq = new BabelQueue(transport, { clock, onEvent() {} });
   await bq.publishMany(upTo(2_000).map((n) => ({ message: URN, data: { n } })));
   let [inARow, most] = [0, 0];
@@ -176,7 +178,8 @@ test("handlers that compute let timers run between the messages of the look-ahea
     if (inARow++ === 0) setTimeout(() => inARow = 0);
     most = Math.max(most, inARow);
   });
-  const { handled } = await bq.consume({ waitMs: 0 });
+  systemClock.elapsed = clock.elapsed;
+  const { handled } = await bq.consume({ waitMs: 0 }).finally(() => systemClock.elapsed = elapsed);
   await bq.close();
   await systemClock.sleep(0);
   assert.ok(handled === 2_000 && most <= 3, `${handled} handled, ${most} in a row`);

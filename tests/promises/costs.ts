@@ -13,7 +13,7 @@ const ALONE_BY_CHANCE = { count: 10, share: 0.1 };
 
 /** The messages or clients that each check has found. */
 export type Costs = Record<
-  "ran alone" | "hoarded" | "publisher cut off" | "worker cut off",
+  "ran alone" | "hoarded" | "starved" | "publisher cut off" | "worker cut off",
   readonly unknown[]
 >;
 
@@ -32,6 +32,7 @@ export function costsOf(books: Books): Costs {
   return {
     "ran alone": ranAlone(books),
     hoarded,
+    starved: books.ledger.of("starved").map(({ forMs }) => `for ${forMs} ms`),
     "publisher cut off": cutOff.filter((client) => client === "publisher"),
     "worker cut off": cutOff.filter((client) => client === "worker"),
   };

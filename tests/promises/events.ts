@@ -225,6 +225,8 @@ export const PLAY: Readonly<Record<Trial["event"], (stage: Stage) => Promise<voi
     stage.workers.unblock();
     await go(stage);
   },
+  // These handlers never await, so they pass the gate.
+  "handlers that compute": ({ publishMore }) => publishMore(),
   async "a silent drop"(stage) {
     const { ledger, proxy } = stage;
     const publish = await stage.connectPublisher();

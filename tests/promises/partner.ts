@@ -17,6 +17,8 @@ const RETRY_AFTER_MS = 1_500;
 const OVERLAP_MS = 30;
 /** Before the gate, every hundredth job blocks the event loop for this time, in milliseconds. */
 const COMPUTE_MS = 1_500;
+/** A handler that computes takes this long, so that 200 in a row outlast two short leases, in milliseconds. */
+const BUSY_MS = 50;
 /** A worker that has lost its ledger stops blocking after this time, in milliseconds. */
 const MAX_BLOCK_MS = 300_000;
 
@@ -27,6 +29,8 @@ function block(ms: number): void {
 export class Partner {
   /** Gives the trace of the active span, where tracing is on. */
   spanTraceId: () => string | undefined = () => undefined;
+  /** The time that handlers which compute were meant to take so far. A slow machine does not raise it. */
+  busyMs: number = 0;
   readonly #plan: WorkerPlan;
   readonly #write: (entry: Entry) => void;
   readonly #gate = Promise.withResolvers<void>();
@@ -60,7 +64,11 @@ export class Partner {
     }
     const late = serials.find((n) => n >= gateAt);
     const blocks = trial.event === "a blocked event loop" && !this.#isOpen;
-    if (late !== undefined) {
+    if (late !== undefined && trial.event === "handlers that compute") {
+      write({ is: "atGate", n: late });
+      block(BUSY_MS);
+      this.busyMs += BUSY_MS;
+    } else if (late !== undefined) {
       write({ is: "atGate", n: late });
       if (blocks) this.#blockUntilGo();
       await this.#gate.promise;

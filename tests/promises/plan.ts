@@ -58,7 +58,9 @@ export type Entry =
   /** Handlers wait at the gate, and no further one starts. */
   | { is: "full" }
   /** The process did not get the CPU for a good part of a lease. */
-  | { is: "frozen" };
+  | { is: "frozen" }
+  /** Handlers have computed for a good part of a lease, and no timer has fired between them. */
+  | { is: "starved"; forMs: number };
 
 /** The time after which a broker takes back what is not settled, in the trials that need a short one. */
 export const SHORT_LEASE_MS = 4_000;
@@ -73,6 +75,7 @@ const WAITS_FOR_LEASE: readonly Trial["event"][] = [
   "a long wait",
   "a restart of the broker",
   "a silent drop",
+  "handlers that compute",
 ];
 
 /** Returns the lease of a trial. It is short where the trial waits for its end, or beyond it. */

@@ -12,12 +12,13 @@ type Place = Pick<WorkerPlan, "trial" | "url" | "queue">;
 
 const credentials = { accessKeyId: "test", secretAccessKey: "test" };
 
-/** The interval of heartbeats where a trial waits until the transport misses them, in milliseconds. */
+/** The interval of heartbeats where a trial waits until one side would miss them, in milliseconds. */
 const HEARTBEAT_MS = 2_000;
 
 export async function transportOf(place: Place): Promise<Transport> {
   const { trial, url } = place;
   const isDropped = trial.event === "a silent drop";
+  const beatsOften = isDropped || trial.event === "handlers that compute";
   switch (trial.setUp) {
     case "redis legacy":
     case "redis zset": {
@@ -28,7 +29,7 @@ export async function transportOf(place: Place): Promise<Transport> {
     case "rabbitmq quorum": {
       const transport = (await import("@bq/rabbitmq")).rabbitmq(
         url,
-        isDropped ? { heartbeatMs: HEARTBEAT_MS } : {},
+        beatsOften ? { heartbeatMs: HEARTBEAT_MS } : {},
       );
       return trial.event === "a long wait" ? withShortHold(transport) : transport;
     }
@@ -38,14 +39,14 @@ export async function transportOf(place: Place): Promise<Transport> {
     case "artemis":
       return (await import("@bq/artemis")).artemis(
         url,
-        isDropped ? { idleTimeoutMs: HEARTBEAT_MS } : {},
+        beatsOften ? { idleTimeoutMs: HEARTBEAT_MS } : {},
       );
     case "pulsar shared":
     case "pulsar key": {
       const subscriptionType = trial.setUp === "pulsar key" ? "KeyShared" : "Shared";
       return (await import("@bq/pulsar")).pulsar(url, {
         subscriptionType,
-        ...(isDropped && { keepAliveMs: HEARTBEAT_MS }),
+        ...(beatsOften && { keepAliveMs: HEARTBEAT_MS }),
       });
     }
     case "sqs standard":

@@ -56,7 +56,13 @@ export const HANDLERS = [1, 10, 200] as const;
 
 export type SetUpName = typeof SET_UPS[number];
 export type Feature = typeof FEATURES[number];
-type CostEvent = "a kill" | "three kills" | "a long job" | "a blocked event loop" | "a silent drop";
+type CostEvent =
+  | "a kill"
+  | "three kills"
+  | "a long job"
+  | "a blocked event loop"
+  | "a silent drop"
+  | "handlers that compute";
 type Handlers = typeof HANDLERS[number];
 
 /** The features and numbers of handlers that an event is played with. */
@@ -74,6 +80,8 @@ export const COST_EVENTS: Readonly<Record<CostEvent, Range>> = {
   "a long job": { features: ["plain", "the breaker", "retries with delays"], handlers: [1, 10] },
   "a blocked event loop": { features: ["plain", "the breaker"], handlers: [1] },
   "a silent drop": { features: FEATURES, handlers: HANDLERS },
+  // With few handlers, most workers soon wait for their broker, which gives the event loop a turn.
+  "handlers that compute": { features: ["plain"], handlers: [200] },
 };
 
 /** One queue with its workers, to which one thing happens. */

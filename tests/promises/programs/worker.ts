@@ -96,10 +96,13 @@ plan.commands.forEach(obey);
 const commands = createInterface({ input: process.stdin });
 commands.on("line", (line) => obey(line as Command));
 
-let tickMs = Date.now();
+let tick = { atMs: Date.now(), busyMs: 0 };
 const pulse = setInterval(() => {
-  if (Date.now() - tickMs > leaseMsOf(trial) / 4) write({ is: "frozen" });
-  tickMs = Date.now();
+  // The work of its own handlers excuses no repeat.
+  const busyMs = partner.busyMs - tick.busyMs;
+  if (Date.now() - tick.atMs - busyMs > leaseMsOf(trial) / 4) write({ is: "frozen" });
+  if (busyMs > leaseMsOf(trial) / 4) write({ is: "starved", forMs: busyMs });
+  tick = { atMs: Date.now(), busyMs: partner.busyMs };
   noteStallChange();
   if (pulsesAtGate !== undefined && ++pulsesAtGate === PULSES_UNTIL_FULL) write({ is: "full" });
 }, 100);

@@ -69,7 +69,7 @@ export class CrashNotes {
   #lookedAtMs = -Infinity;
   #lostAtMs = -Infinity;
   #syncing: Promise<void> = Promise.resolve();
-  /** The write that will list what is inherited now. */
+  /** The write that will list what is inherited or cleared now. A group of suspects shares one. */
   #listing: Promise<void> | undefined;
   #isRefused = false;
   /** True when the last look has shown a consumer of another transport. */
@@ -170,7 +170,7 @@ export class CrashNotes {
     if (this.#alone === id) this.#alone = undefined;
     this.#suspects.delete(id);
     this.#changes.set(id, undefined);
-    return this.#sync();
+    return this.#listing ??= this.#sync();
   }
 
   #sync(isLast: boolean = false): Promise<void> {

@@ -125,8 +125,8 @@ for (
     await group.client(queue).bq.publishMany(messages(..."abcdefghijklmnopqrst"));
     let crashes = 0;
     for (let isDead = true; isDead; crashes += Number(isDead)) {
-      // Up to two crashes before each record is noted, one that makes suspects, and two alone.
-      assert.ok(crashes <= 5, "the loop goes on");
+      // Up to two crashes before each record is noted, one that makes five suspects, two in groups, and two alone.
+      assert.ok(crashes <= 7, "the loop goes on");
       isDead = false;
       // The broker hears nothing more of a dead worker.
       const mortal = watched(CLIENTS[name]!(), (offsets) => isDead ? [] : offsets);

@@ -32,10 +32,16 @@ for (const layout of LAYOUTS) {
     async (scenario) => {
       await scenario.publish(0, 12);
       const options = { concurrency: 8, handlerMs: 20, dieOn: 2, maxAttempts: 2 };
-      // Two crashes make suspects, and two more show the cause.
-      for (let deaths = 0; deaths < 4; deaths++) await (await scenario.worker(options)).ended;
-      const last = await scenario.worker(options);
-      await scenario.drained();
+      const waits: Promise<boolean>[] = [];
+      let last = await scenario.worker(options);
+      for (let deaths = 1;; deaths++) {
+        waits.push(scenario.drained().then(() => false));
+        if (!await Promise.race([last.ended.then(() => true), waits.at(-1)])) break;
+        // Two crashes make eight suspects, up to three end a group, and two more show the cause.
+        assert.ok(deaths <= 7, "the loop goes on");
+        last = await scenario.worker(options);
+      }
+      await Promise.allSettled(waits);
       assert.equal((await last.stop()).code, 0);
       const { lost, dead } = await scenario.outcome();
       assert.deepEqual({ lost, dead }, { lost: [], dead: [2] });

@@ -46,7 +46,8 @@ for (const type of ["Shared", "KeyShared"]) {
     );
     let [said, crashes] = ["", 0];
     for (let isDead = true; isDead; crashes += Number(isDead)) {
-      assert.ok(crashes <= 5, "the loop goes on");
+      // Up to three crashes make five suspects, two end a group, and two show the cause.
+      assert.ok(crashes <= 7, "the loop goes on");
       const args = ["run", "-A", "--no-check", PROGRAM, fixture.place.url, fixture.queue, type];
       const child = spawn(platformPath("deno")!, args, { stdio: ["pipe", "pipe", "inherit"] });
       child.stdin.on("error", () => {});

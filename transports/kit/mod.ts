@@ -32,6 +32,10 @@ export {
   recordHeaders,
   sanitizeHeaders,
 } from "../../core/headers.ts";
+export { toHex, unicodeEscape } from "../../core/hex.ts";
+export { Once } from "../../core/once.ts";
+export { BoundedMap } from "../../internal/util/bounded_map.ts";
+export { Waiters } from "../../internal/util/waiters.ts";
 export { signHmac } from "../../core/hmac.ts";
 export { hasTooManyValues } from "../../core/limits.ts";
 export { escapedParts, joinParts } from "../../core/pieces.ts";

@@ -1,0 +1,25 @@
+/**
+ * Writes bytes and characters in hexadecimal.
+ *
+ * @module
+ */
+
+/**
+ * Returns two lower-case digits for each byte.
+ *
+ * @internal
+ */
+export function toHex(bytes: Uint8Array | ArrayBuffer): string {
+  let hex = "";
+  for (const byte of new Uint8Array(bytes)) hex += byte.toString(16).padStart(2, "0");
+  return hex;
+}
+
+/**
+ * Returns the JSON escape of one UTF-16 code unit, such as `\u00e9`.
+ *
+ * @internal
+ */
+export function unicodeEscape(unit: string): string {
+  return `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`;
+}

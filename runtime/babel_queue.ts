@@ -489,7 +489,7 @@ export class BabelQueue implements AsyncDisposable {
   /**
    * Stops the workers and disconnects, within `shutdownTimeoutMs` of the first request to stop.
    * After the signal of `run` or a `stop()`, it has only the remaining time. Further calls wait for
-   * the first.
+   * the first. Publishes that were already called get up to five seconds to finish.
    */
   close(): Promise<void> {
     this.#closing ??= this.#close();
@@ -533,7 +533,9 @@ export class BabelQueue implements AsyncDisposable {
 
   async #close(): Promise<void> {
     const { clock } = this.#options;
-    const endsAtMs = await this.#pool.close();
+    const { endsAtMs, handlersUntilMs } = await this.#pool.close();
+    const finishing = this.#publisher.finish(handlersUntilMs - clock.elapsed());
+    if (finishing) await finishing;
     const abort = new AbortController();
     const leftMs = Math.max(0, endsAtMs - clock.elapsed());
     const disconnecting = this.#connection.close(abort.signal, leftMs);

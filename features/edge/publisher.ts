@@ -140,7 +140,7 @@ export class BabelPublisher implements AsyncDisposable {
     return this;
   }
 
-  /** Disconnects, within `shutdownTimeoutMs`. Further calls wait for the first. */
+  /** Gives the publishes under way up to five seconds, and disconnects, within `shutdownTimeoutMs`. Further calls wait for the first. */
   close(): Promise<void> {
     return this.#closing ??= this.#close();
   }
@@ -151,7 +151,10 @@ export class BabelPublisher implements AsyncDisposable {
   }
 
   async #close(): Promise<void> {
-    const ms = this.#shutdownTimeoutMs;
+    const endsAtMs = systemClock.elapsed() + this.#shutdownTimeoutMs;
+    const finishing = this.#publisher.finish(this.#shutdownTimeoutMs);
+    if (finishing) await finishing;
+    const ms = Math.max(0, endsAtMs - systemClock.elapsed());
     const abort = new AbortController();
     const closing = this.#connection.close(abort.signal, ms);
     const inTime = await sleep(systemClock, ms, closing);

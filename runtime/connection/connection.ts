@@ -50,6 +50,8 @@ export class Connection {
   readonly #waits: Set<AbortController> = new Set();
   /** The end of each back-off; the next `connected` aborts them. */
   readonly #backOffs: Set<AbortController> = new Set();
+  /** Resolved at the next loss, or failed attempt to connect. */
+  #nextDown: PromiseWithResolvers<void> | undefined;
   #opening: Promise<void> | null = null;
   /** The error of the last attempt or loss; a wait that ends during the next attempt reports it. */
   #lastRefusal: Error | undefined;
@@ -74,6 +76,11 @@ export class Connection {
     if (this.up || this.closed || !(this.opened || this.#lastRefusal)) return undefined;
     const why = this.#lastRefusal === undefined ? "" : `: ${this.#lastRefusal.message}`;
     return `the connection to '${this.#transport.name}' is down${why}`;
+  }
+
+  /** Resolves when the broker is known to be down. It is for the close of the client, and resolves once. */
+  get down(): Promise<void> {
+    return this.trouble ? Promise.resolve() : (this.#nextDown ??= Promise.withResolvers()).promise;
   }
 
   /** True when `close` was called. */
@@ -144,6 +151,7 @@ export class Connection {
       const final = finalError(last, doing) ?? programError(doing, last);
       if (final !== undefined) throw final;
       if (!signal.aborted) {
+        this.#nextDown?.resolve();
         this.#hub.emit({ level: "warn", type: "disconnected", error: last });
         await this.backOff(backOffMs(failures, this.#random()), waitEnds);
       }
@@ -216,7 +224,7 @@ export class Connection {
     if (up) {
       this.connects++;
       for (const backOff of this.#backOffs) backOff.abort();
-    }
+    } else this.#nextDown?.resolve();
     this.#lastRefusal = event.type === "connected" ? undefined : event.error;
     this.#hub.emit(
       event.type === "connected" ? { level: "info", type: "connected" } : {
@@ -228,8 +236,8 @@ export class Connection {
   }
 
   /** @throws {BabelQueueError} `closed` once `close` was called. */
-  refuseClosed(): void {
-    if (this.closed) {
+  refuseClosed(isClosed: boolean = this.closed): void {
+    if (isClosed) {
       throw new BabelQueueError(
         "closed",
         `Cannot use the connection to '${this.#transport.name}': it is closed`,

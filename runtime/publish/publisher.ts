@@ -13,7 +13,7 @@ import { asError, codeOf } from "../../core/thrown.ts";
 import { checkOptions, plainName, refuseOption, text } from "../../internal/util/option_checks.ts";
 import { delayRefusal, refuseDelays } from "../../transports/kit/rules.ts";
 import type { Deadlines } from "../../internal/util/deadlines.ts";
-import { promiseOf } from "../../internal/util/time_outs.ts";
+import { promiseOf, sleep } from "../../internal/util/time_outs.ts";
 import type { Outgoing, PublishOutcome, Transport } from "../../transports/kit/transport.ts";
 import type { Connection } from "../connection/connection.ts";
 import type { CompanionSlot, Publishable } from "../delivery/companion_link.ts";
@@ -54,6 +54,9 @@ const ITEM_CHECKS = { ...PUBLISH_CHECKS, message: anything, data: anything };
 
 const DEFAULT_TIMEOUT_MS = 30_000;
 
+/** The longest wait of a close for the publishes under way, in milliseconds. */
+const MAX_FINISH_MS = 5_000;
+
 type Write = (message: EncodedMessage) => Promise<void>;
 
 /** The parts of its client that a publisher uses. */
@@ -73,6 +76,8 @@ export class Publisher {
   readonly #memo: EncodeMemo = new EncodeMemo();
   /** The end of the wait of each publish under way. */
   readonly #underWay: Set<PublishWait> = new Set();
+  /** Set by `finish`, and resolved when the last of them has ended. */
+  #finished: PromiseWithResolvers<void> | undefined;
   /** Replaced as a whole when one is added. */
   #plugins: readonly PublishPlugin[] = [];
   /** Replaced as a whole when one is added. */
@@ -257,6 +262,23 @@ export class Publisher {
     return results;
   }
 
+  /**
+   * Refuses further publishes, and waits for those under way, unless the broker is known to be down.
+   *
+   * @param leftMs The time of the close. Half of it is kept for disconnecting.
+   * @returns Undefined when there is nothing to wait for.
+   */
+  finish(leftMs: number): Promise<unknown> | undefined {
+    const { clock, connection } = this.#env;
+    const { promise } = this.#finished = Promise.withResolvers<void>();
+    if (this.#underWay.size === 0 || leftMs <= 0) return undefined;
+    return sleep(
+      clock,
+      Math.min(MAX_FINISH_MS, leftMs / 2),
+      Promise.race([promise, connection.down]),
+    );
+  }
+
   /** Ends every publish under way; what was sent and is not confirmed stays uncertain. */
   close(): void {
     for (const wait of this.#underWay) wait.close();
@@ -412,7 +434,7 @@ export class Publisher {
 
   /** Begins the time of a whole publish, preparation included. */
   #begin({ timeoutMs = DEFAULT_TIMEOUT_MS, signal }: SendOptions): PublishWait {
-    this.#env.connection.refuseClosed();
+    this.#env.connection.refuseClosed(this.#finished !== undefined);
     const wait = new PublishWait(this.#env.clock, this.#env.deadlines, timeoutMs, signal);
     this.#underWay.add(wait);
     return wait;
@@ -421,6 +443,7 @@ export class Publisher {
   #end(wait: PublishWait): void {
     this.#underWay.delete(wait);
     wait.end();
+    if (this.#underWay.size === 0) this.#finished?.resolve();
   }
 }
 

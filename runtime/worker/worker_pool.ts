@@ -173,19 +173,19 @@ export class WorkerPool {
   /**
    * Ends the work of all, within `shutdownTimeoutMs` of the first request to stop.
    *
-   * @returns When the time for it ends, in milliseconds of `Clock.elapsed`.
+   * @returns The plan of the stop.
    */
-  async stop(): Promise<number> {
-    const { endsAtMs } = this.#stop(
+  async stop(): Promise<ShutdownPlan> {
+    const plan = this.#stop(
       [...this.#workers.values(), ...this.#pushWorkers],
       this.#env.options.shutdownTimeoutMs,
     );
     await Promise.allSettled(this.#runs);
-    return endsAtMs;
+    return plan;
   }
 
   /** As `stop`, and no work begins after it. */
-  close(): Promise<number> {
+  close(): Promise<ShutdownPlan> {
     this.#closed = true;
     return this.stop();
   }

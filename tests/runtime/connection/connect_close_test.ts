@@ -33,7 +33,8 @@ test("close() ends every wait for the connection, even for an open that ignores 
       ]);
       await clock.advance(0);
       const closing = bq.close();
-      await clock.advance(0);
+      // The publish gets half of the time.
+      await clock.advance(900);
       assert.equal(signal?.aborted, true);
       await waiting;
       await ended(closing, clock);

@@ -188,7 +188,7 @@ test("a publish whose signal is aborted takes no longer for it than its time-out
   });
 });
 
-test("close() ends a publish that hangs: it is uncertain", async () => {
+test("close() ends a publish that hangs for five seconds: it is uncertain", async () => {
   const transport = new ScriptedTransport({ publish: () => never() });
   await withClient({ transport }, async ({ bq, clock }) => {
     const outcome = assert.rejects(bq.publish(URN, {}), {
@@ -197,9 +197,8 @@ test("close() ends a publish that hangs: it is uncertain", async () => {
         "Cannot confirm a publish to 'shop': the client was closed meanwhile, since the publish was not awaited",
     });
     await clock.advance(0);
-    await bq.close();
+    await Promise.all([bq.close(), clock.advance(5_000)]);
     await outcome;
-    assert.equal(clock.now(), NOW_MS);
   });
 });
 
@@ -212,7 +211,7 @@ test("a publish that the transport confirms while it closes is confirmed", async
   await withClient({ transport }, async ({ bq, clock }) => {
     const publishing = bq.publish(URN, {});
     await clock.advance(0);
-    await bq.close();
+    await Promise.all([bq.close(), clock.advance(5_000)]);
     assert.match(await publishing, /-/);
   });
 });

@@ -120,9 +120,10 @@ export class Link implements CompanionLink {
   async cancel(id: string, signal: AbortSignal | undefined): Promise<boolean> {
     messageId("messageId", id);
     // The publish of this message may not have been awaited.
-    await this.#writer.idle();
+    await firstOf(this.#writer.written(id), signal, () => {});
     const [timerId, version] = [this.names.timerOf(id), this.#writer.nextVersion()];
     return await this.calls.call("cancel a timer", async (store, over) => {
+      signal?.throwIfAborted();
       const [hadMain, hadSpare] = await Promise.all(
         [timerId, spareIdOf(timerId)].map((one) => store.cancel(one, over)),
       );

@@ -118,6 +118,8 @@ export class Releaser {
   async left(): Promise<void> {
     this.#woken.abort(null);
     await this.idle();
+    const served = this.#served();
+    for (const name of this.refusals.keys()) if (!served.has(name)) this.refusals.delete(name);
     await this.#remove();
   }
 

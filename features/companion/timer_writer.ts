@@ -57,6 +57,8 @@ export class TimerWriter {
   #serial = 0;
   #rank = 0;
   #waiting: Write[] = [];
+  /** The last write of each cancelable message that has no outcome yet, by `meta.id`. */
+  readonly #open: Map<string, Promise<unknown>> = new Map();
   #writing: Promise<void> | undefined;
 
   constructor(
@@ -130,7 +132,7 @@ export class TimerWriter {
   ): Promise<PublishOutcome> {
     const { cancelId, isCopy, signal } = options;
     const parent = cancelId && runningVersionOf(cancelId);
-    return new Promise((resolve) => {
+    const written = new Promise<PublishOutcome>((resolve) => {
       const timer = this.timerOf(queue, message, atMs, options, parent);
       const isRetry = isCopy === true && timer.id !== timer.version;
       const end = (outcome: PublishOutcome): void => {
@@ -144,9 +146,21 @@ export class TimerWriter {
       this.#waiting.push({ timer, parent, put, signal, end });
       this.#writing ??= this.#writeAll();
     });
+    if (cancelId !== undefined) {
+      const open: Promise<unknown> = Promise.allSettled([this.#open.get(cancelId), written]).then(
+        () => this.#open.get(cancelId) === open && this.#open.delete(cancelId),
+      );
+      this.#open.set(cancelId, open);
+    }
+    return written;
   }
 
-  /** Resolves when the timers that were given so far have their outcome. */
+  /** Resolves when the publishes of one cancelable message so far have their outcome. */
+  async written(messageId: string): Promise<void> {
+    await this.#open.get(messageId);
+  }
+
+  /** Resolves when no timer is being written. Only a client that writes no more may wait for that. */
   async idle(): Promise<void> {
     await this.#writing;
   }

@@ -27,10 +27,19 @@ const SPARE = "retry ";
 /** What follows the last member of `meta` in a new message. */
 const TAIL = '},"attempts":0}';
 
-/** Returns the body of a new message with a further member of `meta`. */
+/** Returns the body of a new message with a field of `meta` set. A handler may have passed on its own value of it. */
 export function withMeta(body: Uint8Array, name: string, value: string | number): Uint8Array {
-  const head = decodeWindow(body).slice(0, -TAIL.length);
+  const head = withoutMeta(decodeWindow(body).slice(0, -TAIL.length), name);
   return encodeUtf8(`${head},"${name}":${JSON.stringify(value)}${TAIL}`);
+}
+
+/** A field is one of `meta` itself if the text behind it is the rest of an object. */
+function withoutMeta(head: string, name: string): string {
+  for (const { 0: field, index } of head.matchAll(new RegExp(`,"${name}":("[\\w-]*"|\\d+)`, "g"))) {
+    const rest = head.slice(index + field.length);
+    if (orUndefined(() => JSON.parse(`{"":0${rest}}`))) return head.slice(0, index) + rest;
+  }
+  return head;
 }
 
 /** Returns `meta.id` and the version of a cancelable message, and undefined for any other. */

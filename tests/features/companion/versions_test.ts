@@ -225,3 +225,43 @@ test("a version from other code removes a job's second retry after its first has
       warnings: ["retryReplaced"],
     });
   }));
+
+test("cancel waits for the publish of its own message only, and not beyond its signal", () =>
+  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+    const [{ bq }, put] = [client(), store.put.bind(store)];
+    await edit(bq, 1, DAY);
+    store.put = (...given) => clock.sleep(SECOND).then(() => put(...given));
+    void bq.publish(URN, {}, { messageId: "other", delayMs: DAY, cancelable: true });
+    await clock.advance(0);
+    assert.equal(await bq.cancel(ID), true);
+    await assert.rejects(bq.cancel("other", { signal: AbortSignal.abort() }), /Cannot cancel/);
+    const [isCancelled] = await Promise.all([bq.cancel("other"), clock.advance(SECOND)]);
+    assert.equal(isCancelled, true);
+  }));
+
+test("a publish that passes on a handler's meta has each of the companion's fields once", () =>
+  withFixture(BROKERS.redis, async ({ clock, client }) => {
+    const { bq } = client();
+    const old = { a: 1, bq_due_at: 5, bq_version: "5-old" };
+    await bq.publish(URN, old, { meta: { ...old, old }, delayMs: 9 * DAY, cancelable: true });
+    const [timer] = await Array.fromAsync(bq.peek());
+    const text = new TextDecoder().decode(timer!.body);
+    const { data, meta } = JSON.parse(text);
+    assert.equal(JSON.stringify(JSON.parse(text)), text);
+    assert.deepEqual({ data, nested: meta.old, due: meta.bq_due_at }, {
+      data: old,
+      nested: old,
+      due: clock.now() + 9 * DAY,
+    });
+  }));
+
+test("a failed release is no error of the client once its queue is not served", () =>
+  withFixture(BROKERS.redis, async ({ clock, client }) => {
+    const publish = () => Promise.reject(new Error("refused"));
+    const { bq } = client({}, (transport) => Object.assign(transport, { publish }));
+    await edit(bq, 1);
+    await start(bq, clock);
+    assert.match(String(bq.health().companion?.error), /refused/);
+    await bq.stop();
+    assert.equal(bq.health().companion?.error, null);
+  }));

@@ -66,3 +66,30 @@ export function framesOf(error: unknown): string {
   const stack = orUndefined(() => (error as Error).stack!.replace(messageOf(error), "")) ?? "";
   return (stack.match(/\n\s+at .*/g) ?? []).join("").slice(0, MAX_FRAMES).toWellFormed();
 }
+
+/** The most causes and parts that are shown of one error, and the most characters of each. */
+const MAX_CAUSES = 8;
+const MAX_CAUSE_LENGTH = 500;
+
+/** Returns the first parts of an `AggregateError`, and undefined for anything else. */
+export function partsOf(error: unknown): unknown[] | undefined {
+  return orUndefined(() =>
+    error instanceof AggregateError ? Array.from(error.errors.slice(0, MAX_CAUSES)) : undefined
+  );
+}
+
+/** Returns the chain of an error's causes and the parts of an `AggregateError`, each behind a line break. */
+export function causesOf(error: unknown): string {
+  const found = new Set([error]);
+  let text = "";
+  for (const one of found) {
+    for (const cause of [orUndefined(() => (one as Error).cause), ...partsOf(one) ?? []]) {
+      if (cause === undefined || cause === null || found.has(cause)) continue;
+      if (found.size > MAX_CAUSES) return `${text}\n    Caused by: more errors`;
+      found.add(cause);
+      const line = `${isA(cause, Error) ? `${typeNameOf(cause)}: ` : ""}${messageOf(cause)}`;
+      text += `\n    Caused by: ${line.slice(0, MAX_CAUSE_LENGTH).toWellFormed()}`;
+    }
+  }
+  return text;
+}

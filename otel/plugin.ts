@@ -62,6 +62,17 @@ export interface OtelOptions extends ShapeOptions {
 /** Maximum number of trace ids that one plug-in warns of. */
 const MAX_HASHED_IDS = 1_024;
 
+/** An unknown option is only a warning, because earlier releases accepted it. */
+const OPTIONS: readonly string[] = [
+  "contract",
+  "system",
+  "consumerGroup",
+  "tracer",
+  "meter",
+  "relation",
+  "detail",
+] satisfies (keyof OtelOptions)[];
+
 /**
  * Traces and measures a client with OpenTelemetry. You install the API and a provider. The plug-in
  * finds the provider that is registered with `@opentelemetry/api`, including Deno's own
@@ -117,6 +128,10 @@ export function otel(options: OtelOptions = {}): Plugin {
     attach(client): void {
       shape.addTransport(client.transport);
       emit = client.emit;
+      for (const name of Object.keys(options).filter((name) => !OPTIONS.includes(name))) {
+        const message = `otel() has no option '${name}'; it has ${OPTIONS.join(", ")}`;
+        emit({ level: "warn", type: "warning", code: "optionIgnored", message });
+      }
     },
     active: () => own || isRegistered(),
     publish: async (message, next) => {

@@ -30,7 +30,7 @@ const CODE = new RegExp(
 );
 
 /** The start of a stack trace. Its frames differ between releases, and the cause does not. */
-const FRAMES = /\n\s+at \S/;
+const FRAMES = /\n\s+at \S|\n {4}Caused by: /;
 
 /** Replaces numbers by `<n>`, ids by `<id>` and mail addresses by `<email>`, and joins the lines. A status stays. */
 export function foldError(error: string): string {

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { messageOf, orUndefined } from "../../core/thrown.ts";
+import { causesOf, messageOf, orUndefined } from "../../core/thrown.ts";
 import type { BabelQueueEvent, ReportedHealth } from "../../runtime/mod.ts";
 
 /** The member of `workerData` that marks a thread of `runThreads`, and names its module. */
@@ -69,7 +69,7 @@ export function sentError(thrown: unknown): SentError {
   return {
     name: text(name) ?? "Error",
     message: messageOf(thrown),
-    stack: text(stack),
+    stack: text(stack)?.concat(causesOf(thrown)),
     code: text(code),
     fatal: fatal === true,
   };

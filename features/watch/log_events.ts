@@ -5,6 +5,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
+import { causesOf } from "../../core/thrown.ts";
 import { outlineOfError } from "../../runtime/api/event_json.ts";
 import { type BabelQueueEvent, describeEvent } from "../../runtime/api/events.ts";
 import { checkOptions, oneOf } from "../../internal/util/option_checks.ts";
@@ -65,20 +66,29 @@ export function logEvents(
   return (event) => {
     const level = ROUTINE.includes(event.type) ? "debug" : event.level;
     if (LEVELS.indexOf(level) < LEVELS.indexOf(lowest)) return;
-    logger[level](...argumentsOf(describeEvent(event), fieldsOf(event)) as never[]);
+    logger[level](...argumentsOf(describeEvent(event), fieldsOf(event), event) as never[]);
   };
 }
 
 type Fields = Readonly<Record<string, unknown>>;
 
 /** Loggers agree on the names of their methods, and differ in the arguments. */
-function callingConvention(logger: object): (line: string, fields: Fields) => unknown[] {
+function callingConvention(
+  logger: object,
+): (line: string, fields: Fields, event: BabelQueueEvent) => unknown[] {
   if (Symbol.for("pino.serializers") in logger) return (line, fields) => [fields, line];
   // LogTape reads `{name}` in a message as a placeholder.
   if ("getChild" in logger) return (line, fields) => [line.replace(/[{}]/g, "$&$&"), fields];
   // The console has no fields, and reads `%c` in its first argument as a format.
   if ("groupCollapsed" in logger) {
-    return (line, { error }) => ["%s", [line, Object(error).stack].filter(Boolean).join("\n")];
+    return (
+      line,
+      { error },
+      event,
+    ) => [
+      "%s",
+      [line, Object(error).stack].filter(Boolean).join("\n") + causesOf(Object(event).error),
+    ];
   }
   return (line, fields) => [line, fields];
 }

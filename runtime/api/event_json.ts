@@ -4,7 +4,7 @@
  * @module
  */
 
-import { isA, messageOf, orUndefined } from "../../core/thrown.ts";
+import { isA, messageOf, orUndefined, partsOf } from "../../core/thrown.ts";
 
 /** A chain of causes may be a cycle. */
 const MAX_CAUSES = 4;
@@ -32,12 +32,14 @@ function outlineOf(error: unknown, causes: number): unknown {
   if (!isA(error, Error)) return error === undefined ? error : messageOf(error);
   return orUndefined(() => {
     const { name, message, code, stack, cause } = error as Error & { code?: unknown };
+    const parts = causes > 1 ? partsOf(error) : undefined;
     return {
       name,
       message,
       code: typeof code === "number" ? code : outlineOf(code, 0),
       stack,
       cause: causes > 0 ? outlineOf(cause, causes - 1) : undefined,
+      ...(parts && { errors: parts.map((part) => outlineOf(part, 1)) }),
     };
   });
 }

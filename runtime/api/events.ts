@@ -4,7 +4,7 @@
  * @module
  */
 
-import { orUndefined } from "../../core/thrown.ts";
+import { causesOf, orUndefined } from "../../core/thrown.ts";
 import type {
   DeadLetterReason,
   PromiseException,
@@ -289,6 +289,7 @@ export type WarningCode =
   | "tooLarge"
   | "suspect"
   | "dataReplaced"
+  | "optionIgnored"
   | "notPortable"
   | "traceIdHashed"
   | "outboxLateWrite"
@@ -365,7 +366,8 @@ export class EventHub {
 function print(event: BabelQueueEvent): void {
   const line = describeEvent(event);
   const stack = event.type === "failed" ? stackOf(event.error) : undefined;
-  console.warn(stack === undefined ? line : `${line}\n${stack}`);
+  const causes = "error" in event ? causesOf(event.error) : "";
+  console.warn((stack === undefined ? line : `${line}\n${stack}`) + causes);
 }
 
 function stackOf(error: unknown): string | undefined {

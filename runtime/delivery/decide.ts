@@ -11,7 +11,7 @@ import { deadLetterBlock } from "../../core/dead_letter.ts";
 import { describeVersion } from "../../core/version_gate.ts";
 import { poisonBlock, poisonRecord } from "../../core/poison.ts";
 import { type Edit, reemit } from "../../core/splice.ts";
-import { codeOf, framesOf, orUndefined } from "../../core/thrown.ts";
+import { causesOf, codeOf, framesOf, orUndefined } from "../../core/thrown.ts";
 import type { OffRoute, RetryDelay, SettlementPolicy } from "../../transports/kit/policy.ts";
 import { isDelayRefusal } from "../../transports/kit/rules.ts";
 import type { DeadLetterReason, Settlement } from "../../transports/kit/transport.ts";
@@ -315,7 +315,9 @@ function exhausted(
     failedAtMs: of.subject.nowMs,
   });
   const withStack = of.options.deadLetterStack && plain.error !== null;
-  const block = withStack ? { ...plain, error: plain.error + framesOf(error) } : plain;
+  const block = withStack
+    ? { ...plain, error: plain.error + framesOf(error) + causesOf(error) }
+    : plain;
   if (recordsOn(of)) {
     return record(
       of,

@@ -29,6 +29,6 @@ export function exitCodeOf(error: unknown): number {
   const code = codeOf(error);
   if (error instanceof UsageError || code === "invalid_option") return EXIT.usage;
   // A missing package is reported as a failed connection, but the broker was never asked.
-  const unreachable = code === "connection" && !(error as Error).message.startsWith("Cannot load");
+  const unreachable = code === "connection" && !("missingPackage" in Object(error));
   return unreachable ? EXIT.unreachable : EXIT.failed;
 }

@@ -187,7 +187,7 @@ function withoutAbsence(plan: Plan): Plan {
   return {
     ...plan,
     consumers: Object.fromEntries(consumers),
-    warnings: plan.warnings.filter((warning) => !warning.startsWith("No worker is seen")),
+    warnings: plan.warnings.filter((warning) => !plan.noWorkerWarnings?.includes(warning)),
   };
 }
 

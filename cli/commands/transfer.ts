@@ -6,7 +6,7 @@
 
 import type { BabelQueue } from "@bq/core";
 import { exportMessages, type ImportOptions, type Plan, planImport } from "@bq/core/operations";
-import { messageOf, readJsonFile } from "@bq/core/transport";
+import { readJsonFile } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { count, examples } from "../arguments.ts";
 import { mayLook } from "../consent.ts";
@@ -100,7 +100,7 @@ async function planOf(
   try {
     return await planImport(bq, lines, { ...options, signal: io.signal });
   } catch (cause) {
-    const [, why] = /^Cannot import line \d+: (.*)/s.exec(messageOf(cause)) ?? [];
+    const why: string | undefined = Object(cause).lineProblem;
     if (why === undefined) throw cause;
     const place = `${inLine > 1 ? `value ${inLine} of ` : ""}line ${lastLine}`;
     const refuse = (why: string): never => {

@@ -171,7 +171,8 @@ async function* messagesOf(
 ): AsyncGenerator<Addressed> {
   let [number, lastLine] = [0, 0];
   const refuse = (why: string): never => {
-    throw new BabelQueueError("invalid_envelope", `Cannot import line ${number}: ${why}`);
+    const error = new BabelQueueError("invalid_envelope", `Cannot import line ${number}: ${why}`);
+    throw Object.defineProperty(error, "lineProblem", { value: why });
   };
   for await (const raw of lines()) {
     signal?.throwIfAborted();

@@ -36,6 +36,8 @@ export interface Plan {
   readonly skipped: Readonly<Record<string, number>>;
   /** The messages of `count`, by target queue. */
   readonly targets: Readonly<Record<string, number>>;
+  /** Those of `warnings` which say that a target has no worker. */
+  readonly noWorkerWarnings?: readonly string[];
   /** The broker that it acts on. */
   readonly location: Location;
   /**

@@ -16,7 +16,10 @@ import { statuses } from "./status.ts";
 import { MAX_SURVEYED, Survey, whyEmpty } from "./survey.ts";
 
 /** The members of a plan that a review gives. */
-export type Reviewed = Pick<Plan, "location" | "warnings" | "consumers" | "statuses" | "groups">;
+export type Reviewed = Pick<
+  Plan,
+  "location" | "warnings" | "noWorkerWarnings" | "consumers" | "statuses" | "groups"
+>;
 
 /** The plan that is reviewed. */
 export interface ReviewOptions {
@@ -34,6 +37,7 @@ export class Review {
   readonly #options: ReviewOptions;
   readonly #groups: ReaderGroups | undefined;
   /** For each target, the groups that will read it; undefined stands for all. */
+  readonly #noWorkerWarnings: string[] = [];
   readonly #targets: Map<string, Set<string | undefined>> = new Map();
   /** The queues that the messages came from. */
   readonly #homes: Set<string> = new Set();
@@ -145,6 +149,7 @@ export class Review {
     return {
       location: first === undefined ? locationOf(bq) : await locate(bq, first),
       warnings: [...new Set(warnings)],
+      noWorkerWarnings: this.#noWorkerWarnings,
       consumers: Object.fromEntries(consumers),
       statuses: Object.fromEntries(rows.map(({ queue, status }) => [queue, status])),
       groups: Object.fromEntries(this.#byGroup),
@@ -172,6 +177,7 @@ export class Review {
         ? await survey.hintFor(target)
         : ` If that ${noun} is gone, no other will handle its messages: send them to every group instead.`;
       warnings.push(`No worker is seen on '${target}'${within} now.${fate}`);
+      this.#noWorkerWarnings.push(warnings.at(-1)!);
     }
     return sum;
   }

@@ -34,7 +34,11 @@ export async function importClient<Module>(
     return withMembers(await load());
   } catch (cause) {
     const why = reasonOf(cause, name, version === undefined ? name : `${name}@${version}`);
-    throw new ConnectionError(`Cannot load the client '${name}': ${why}`, { fatal: true, cause });
+    const error = new ConnectionError(`Cannot load the client '${name}': ${why}`, {
+      fatal: true,
+      cause,
+    });
+    throw Object.defineProperty(error, "missingPackage", { value: name });
   }
 }
 

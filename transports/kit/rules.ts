@@ -20,15 +20,16 @@ export const NO_HEADERS: HeaderCarrier = /* @__PURE__ */ Object.freeze(Object.cr
  * @param closed True if it is closed; else it is open already.
  */
 export function cannotOpen(transport: string, closed: boolean): BabelQueueError {
-  return new BabelQueueError(
+  const error = new BabelQueueError(
     closed ? "closed" : "invalid_option",
     `Cannot open the ${transport} transport: it is ${closed ? "closed" : "open already"}`,
   );
+  return Object.defineProperty(error, "isOpenAlready", { value: !closed });
 }
 
 /** Returns true for the error of {@linkcode cannotOpen} about a transport that is open. */
 export function isOpenAlready(error: unknown): boolean {
-  return error instanceof BabelQueueError && error.message.includes("it is open already");
+  return Object(error).isOpenAlready === true;
 }
 
 /**
@@ -91,7 +92,7 @@ export function refuseDelays(
   throw delayRefusal(queue, reason, longestMs === 0 && explain ? "" : COMPANION_HINT);
 }
 
-const COMPANION_HINT = "; a client with the option 'companion' keeps any delay";
+const COMPANION_HINT = "; a BabelQueue with the option 'companion' keeps any delay";
 
 /** The error of a publish that needs a companion. */
 export function delayRefusal(

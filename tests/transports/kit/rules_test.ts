@@ -59,7 +59,7 @@ test("a delay is refused from the first one on that the broker cannot make", () 
     return "";
   };
   assert.equal(refused({ kind: "none" }, 0), "");
-  const cure = "a client with the option 'companion' keeps any delay";
+  const cure = "a BabelQueue with the option 'companion' keeps any delay";
   const none = (why: string): string =>
     `Cannot publish to 'shop': ${why}; the delay is 7 ms; ${cure}`;
   const plain = "the transport as configured cannot delay a message";

@@ -13,6 +13,7 @@ import {
   firstOf,
   importClient,
   rethrow,
+  sleep,
   SupervisedConnection,
   tlsFailure,
   withTimeout,
@@ -21,11 +22,11 @@ import type { RabbitConnection } from "./client.ts";
 import { connectionError, isRefusedLogin } from "./errors.ts";
 import {
   cut,
-  cutWhenSilent,
   isClosedByOwner,
   isForeignProtocol,
   isGone,
   isRefusedVhost,
+  watchHeartbeats,
 } from "./internals.ts";
 import { loginOf, type Node, type ResolvedOptions, targetOf } from "./options.ts";
 import { refusalOf } from "./refusal_probe.ts";
@@ -34,6 +35,8 @@ import { refusalOf } from "./refusal_probe.ts";
 const MAX_RECONNECT_DELAY_MS = 5_000;
 /** Longest wait for the broker's answer to a close, in milliseconds. */
 const CLOSE_TIMEOUT_MS = 2_000;
+/** The same for a probe. */
+const PROBE_TIMEOUT_MS = 5_000;
 
 /** Options of a {@linkcode BrokerConnection}. */
 export interface BrokerConnectionOptions {
@@ -64,6 +67,8 @@ export interface BrokerConnectionOptions {
 
 /** One connection, with the reason of its loss. */
 export class BrokerConnection {
+  /** Returns true once after the process has stood still for so long that the connection may be dead. */
+  hasThawed: () => boolean = () => false;
   readonly #options: BrokerConnectionOptions;
   readonly #supervised: SupervisedConnection<RabbitConnection>;
   /** Lost connections whose sockets are still to be destroyed. */
@@ -154,6 +159,18 @@ export class BrokerConnection {
     }
   }
 
+  /** Resolves when the connection has answered, or has been dropped. */
+  async probe(): Promise<void> {
+    const { connection } = this;
+    if (connection === undefined) return;
+    let isOver = false;
+    const asked = connection.createChannel().then((channel) => channel.close());
+    await sleep(this.#options.clock, PROBE_TIMEOUT_MS, asked.finally(() => isOver = true));
+    if (isOver || this.blocked !== undefined || connection !== this.connection) return;
+    this.#supervised.drop(new Error("no answer after the process had stood still"));
+    await asked.catch(() => {});
+  }
+
   /** Disconnects; at the latest when `signal` is aborted, without the broker's answer. */
   async close(signal: AbortSignal | undefined): Promise<void> {
     const connection = this.#closing = this.#supervised.current;
@@ -173,7 +190,7 @@ export class BrokerConnection {
   async #dial(signal: AbortSignal, lost: (cause: Error) => void): Promise<RabbitConnection> {
     try {
       const connection = await this.#options.dial(signal);
-      void cutWhenSilent(connection);
+      this.hasThawed = watchHeartbeats(connection);
       this.#listen(connection, (error) => {
         this.#lostConnections.add(connection);
         lost(error ?? this.#lastError ?? new Error("the connection was closed"));

@@ -31,15 +31,28 @@ export function cut(connection: RabbitConnection): void {
   else stream.destroy(new Error("the connection was destroyed"));
 }
 
-/** Destroys a socket that is silent for two heartbeat intervals. The client alone can take three to notice that. */
-export async function cutWhenSilent(connection: RabbitConnection): Promise<void> {
+/**
+ * Destroys a socket that is silent for two heartbeat intervals. The client alone can take three to notice that.
+ *
+ * @returns A function that tells if the process has stood still for an interval since its last call.
+ */
+export function watchHeartbeats(connection: RabbitConnection): () => boolean {
   const { stream, heartbeat } = innerOf(connection);
-  if (!heartbeat || !stream?.bytesRead) return;
+  if (!heartbeat || !stream?.bytesRead) return () => false;
   const closed = new AbortController();
   stream.once?.("close", () => closed.abort());
-  if (await untilSilent(systemClock, 2_000 * heartbeat, () => stream.bytesRead!, closed.signal)) {
-    stream.destroy?.(new Error("Heartbeat timeout"));
-  }
+  // The time of day runs on while a machine sleeps.
+  let awakeAtMs = systemClock.now();
+  const hasStoodStill = (): boolean => systemClock.now() - awakeAtMs > 1_000 * heartbeat;
+  void untilSilent(systemClock, 2_000 * heartbeat, () => {
+    if (!hasStoodStill()) awakeAtMs = systemClock.now();
+    return stream.bytesRead!;
+  }, closed.signal).then((silent) => silent && stream.destroy?.(new Error("Heartbeat timeout")));
+  return () => {
+    const answer = hasStoodStill();
+    if (answer) awakeAtMs = systemClock.now();
+    return answer;
+  };
 }
 
 /** Returns the broker's version, or undefined where the connection does not show it. */

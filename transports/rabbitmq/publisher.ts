@@ -135,6 +135,7 @@ export class Publisher {
     for (let entry = this.#head(); entry !== undefined; entry = this.#head()) {
       if (entry.ended) this.#next++;
       else if (broker.blocked !== undefined || this.#isFull(entry)) await this.#change();
+      else if (broker.hasThawed()) await broker.probe();
       else if (this.#channel === undefined || !queues.ready(entry.message.place)) {
         await this.#prepare(entry);
       } else {

@@ -52,6 +52,8 @@ const LEAVE_TIMEOUT_MS = 2_000;
 const ROLE_INTERVAL_MS = 2_500;
 /** Interval of the check of a user's client that has no events, in milliseconds. */
 const STATE_INTERVAL_MS = 250;
+/** Time without a reply after which a publish first probes the connection, in milliseconds. */
+const STALE_MS = 10_000;
 
 /** Time for which a server that has accepted the login may refuse it, in milliseconds. */
 const REFUSAL_TIMEOUT_MS = 30_000;
@@ -96,6 +98,9 @@ export class BrokerConnection {
   /** True from the event `disconnected` to the event `connected`. */
   #reportedDown = false;
   #interruptions = 0;
+  /** When the last answered command was sent. This is the time of day, which runs on while a machine sleeps. */
+  #provenAtMs = 0;
+  #probe: Promise<unknown> | undefined;
 
   /** @param closed Aborted when the transport closes. It ends the regular checks. */
   constructor(source: ClientSource, context: Omit<TransportContext, "bytes">, closed: AbortSignal) {
@@ -145,6 +150,7 @@ export class BrokerConnection {
   /** Dials for the first time. After a failure the caller closes this connection. */
   async open(signal: AbortSignal): Promise<void> {
     await firstOf(this.#supervised.open(), signal);
+    this.#provenAtMs = this.#context.clock.now();
     this.#supervised.watch((event) => event && this.#changed(event));
     this.#stopListening = this.#source.user?.onConnection?.((up, error) =>
       this.#userClientChanged(up, error)
@@ -235,7 +241,9 @@ export class BrokerConnection {
     this.#due++;
     this.#watchdog?.sent(args);
     if (this.#mustPoll) void this.#pollUserClient();
+    const sentAtMs = this.#context.clock.now();
     reply.then((value) => {
+      this.#provenAtMs = sentAtMs;
       this.#answered(args);
       caller.resolve(value);
     }, (error) => {
@@ -303,9 +311,16 @@ export class BrokerConnection {
 
   /** Sends a publish, and resolves when the replicas of `minReplicas` have it. */
   store(command: Command): Promise<RedisReply> {
-    return "script" in command
-      ? this.call(commandOf(command), command.keys[0], command.script, true)
-      : this.call(command.command, command.key, undefined, true);
+    const [args, key, script] = "script" in command
+      ? [commandOf(command), command.keys[0], command.script]
+      : [command.command, command.key];
+    // The connection of a frozen process may be dead, and a publish on it would be uncertain.
+    if (this.#probe === undefined && this.#context.clock.now() - this.#provenAtMs > STALE_MS) {
+      this.#probe = this.call(["ECHO", "role"], key).catch(() => {});
+      void this.#probe.then(() => this.#probe = undefined);
+    }
+    const send = (): Promise<RedisReply> => this.call(args, key, script, true);
+    return this.#probe?.then(send) ?? send();
   }
 
   /** Returns the reason why no command can be sent. */
@@ -391,6 +406,8 @@ export class BrokerConnection {
     const { user } = this.#source;
     if (user === undefined) this.#supervised.drop(cause);
     else (user.reconnect ?? user.redial)?.call(user, cause);
+    // The poll of a client without events could miss a quick reconnect.
+    if (user?.connected === false && !user.onConnection && this.#due > 0) this.#report(cause);
   }
 
   async #awaitUserClient(client: RedisClient, signal: AbortSignal): Promise<RedisClient> {

@@ -14,6 +14,8 @@ const CHECKS_PER_TIMEOUT = 4;
 const CHECK_INTERVAL_MS = REPLY_TIMEOUT_MS / CHECKS_PER_TIMEOUT;
 /** A socket does not show how much of a command has arrived, so a command gets one more check for so many bytes. */
 const BYTES_PER_CHECK = 100_000;
+/** For this long a time-out doubles the next one, where a large reply looks like silence. In milliseconds. */
+const PATIENCE_MS = 600_000;
 
 /**
  * Detects a frozen server or network: commands are pending and no byte arrives. It checks at
@@ -26,6 +28,7 @@ export class ReplyWatchdog {
   readonly #bytesRead: () => number | undefined;
   /** The additional checks of each large pending command, oldest first. */
   readonly #large: Map<readonly RedisArgument[], number> = new Map();
+  #timeouts: number[] = [];
   #due = 0;
   #answers = 0;
   #watching = false;
@@ -72,10 +75,14 @@ export class ReplyWatchdog {
       await this.#clock.sleep(CHECK_INTERVAL_MS, signal);
       const isQuiet = answers === this.#answers && bytes === this.#bytesRead();
       quiet = isQuiet && this.#due > 0 ? quiet + 1 : 0;
+      const nowMs = this.#clock.elapsed();
+      this.#timeouts = this.#timeouts.filter((atMs) => nowMs - atMs < PATIENCE_MS);
       // Redis answers in order, so later commands cannot delay the next reply.
-      const checks = CHECKS_PER_TIMEOUT + (this.#large.values().next().value ?? 0);
+      const checks = CHECKS_PER_TIMEOUT * 2 ** this.#timeouts.length +
+        (this.#large.values().next().value ?? 0);
       if (quiet < checks || signal.aborted) continue;
       quiet = 0;
+      if (bytes === undefined) this.#timeouts.push(nowMs);
       const why = `no answer within ${checks * CHECK_INTERVAL_MS} ms`;
       this.#silent(new ConnectionError(`Cannot reach Redis: ${why}`));
     }

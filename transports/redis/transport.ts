@@ -21,7 +21,7 @@ import {
 } from "@bq/core/transport";
 import { assertOneSlot, requeueUnexpiring, ServerChecks, sizeOf, snapshotSize } from "./admin.ts";
 import { Browser } from "./browser.ts";
-import { adapted } from "./clients/adapt.ts";
+import { adapted, isClient, type RedisClientLike } from "./clients/adapt.ts";
 import { connect } from "./connect.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { diagnose } from "./diagnose.ts";
@@ -77,8 +77,8 @@ export interface RedisTransport extends Transport {
  * The query of the URL also takes `layout`,
  * `processing_suffix`, `min_replicas`, and `cluster=1` when the host is a node of a cluster.
  *
- * @param options A URL, or {@linkcode RedisOptions}.
- * @param more More options, when `options` is a URL. They override its query. A number is ignored,
+ * @param options A URL, your own client, or {@linkcode RedisOptions}.
+ * @param more More options, when `options` is a URL or a client. They override a query. A number is ignored,
  *   so that `map` can call this function.
  * @returns The transport for {@linkcode BabelQueue}.
  * @throws {BabelQueueError} `invalid_option` for an invalid option; also for a client that cannot
@@ -95,10 +95,13 @@ export interface RedisTransport extends Transport {
  * ```
  */
 export function redis(
-  options: string | RedisOptions = {},
+  options: string | RedisClientLike | RedisOptions = {},
   more?: Omit<RedisOptions, "url"> | number,
 ): RedisTransport {
-  const resolved = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more)));
+  const all = isClient(options)
+    ? { ...Object(more), client: options }
+    : urlAndOptions(options, more);
+  const resolved = resolveOptions(withOptionsOfUrl(all));
   const given = resolved.client === undefined ? undefined : adapted(resolved.client);
   let bytes: TransportContext["bytes"];
   const zset = zsetLayout(resolved);

@@ -45,6 +45,11 @@ export class DenoRedisShape {
     await this.#connection?.close();
   }
 
+  async connect(): Promise<void> {
+    this.#connection = await RespClient.connect(this.#port);
+    this.isClosed = this.#closedByUser = false;
+  }
+
   async #run(command: Value[]): Promise<Answer> {
     if (this.isClosed) throw new Error("Bad resource ID");
     try {

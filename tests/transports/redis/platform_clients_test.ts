@@ -9,8 +9,9 @@
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import { redisStore } from "@bq/core/idempotency";
+import { recorder } from "@bq/core/testing";
 import { redis, redisCompanion } from "@bq/redis";
-import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
+import { absentRedis, brokerOfFile, startProxy, startRedis } from "../../fixtures/brokers/mod.ts";
 import { bunRedis, IS_BUN } from "../../fixtures/bun_clients.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { QueueFixture } from "../../fixtures/queue_fixture.ts";
@@ -35,7 +36,7 @@ for (const [name, open, options] of CLIENTS) {
       new QueueFixture().run(async (fixture) => {
         const client = open();
         fixture.onClose(() => client.close());
-        const { bq } = fixture.clientOn(redis({ client }));
+        const { bq } = fixture.clientOn(redis(client));
         let handled = 0;
         bq.handle(URN, () => void handled++);
         const running = bq.run();
@@ -64,7 +65,7 @@ for (const layout of ["legacy", "zset"] as const) {
     `Bun.redis, ${layout}: a peek and a dead letter have every byte of a body`,
     () =>
       new QueueFixture().run(async (fixture) => {
-        const transport = redis({ client: bunRedis(broker().url), layout });
+        const transport = redis(bunRedis(broker().url), { layout });
         const { bq } = fixture.clientOn(transport);
         bq.handle(URN, () => {});
         await bq.connect();
@@ -169,6 +170,32 @@ test(
       await Promise.all(Array.from({ length: 20 }, () => bq.publish(URN, {})));
       const { handled } = await bq.consume({ maxMessages: 20 });
       assert.deepEqual({ handled, seen: await store.seen("pooled") }, { handled: 20, seen: true });
+    }),
+  { ignore },
+);
+
+test(
+  "the platform's client: a worker reports a silent connection, and replaces it",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      const proxy = await startProxy(broker().port);
+      const client = IS_BUN
+        ? bunRedis(`redis://127.0.0.1:${proxy.port}`)
+        : new DenoRedisShape(proxy.port);
+      fixture.onClose(() => proxy.close());
+      fixture.onClose(() => client.close());
+      const seen = recorder();
+      const { bq } = fixture.clientOn(redis(client), { onEvent: seen });
+      const { bq: publisher } = fixture.clientOn(redis(broker().url));
+      const running = bq.handle(URN, () => {}).run();
+      await bq.connect();
+      proxy.stall();
+      proxy.resumeNew();
+      await eventually(() => seen.of("disconnected").length > 0, { timeoutMs: 40_000 });
+      await publisher.publish(URN, {});
+      await eventually(() => seen.of("handled").length === 1 && bq.health().connected);
+      await bq.close();
+      await running;
     }),
   { ignore },
 );

@@ -125,3 +125,39 @@ test("a transport reconnects to a silent server and loses nothing", async () => 
     await proxy.close();
   }
 }, { ignore });
+
+test("a client that shows no progress gets twice the time after a time-out, for ten minutes", async () => {
+  const { clock, step } = stepped();
+  const limits: number[] = [];
+  let nowMs = 0;
+  const silent = ({ message }: Error) => limits.push(Number(/\d+/.exec(message)));
+  new ReplyWatchdog({ ...clock, elapsed: () => nowMs }, AbortSignal.any([]), silent).sent();
+  while (limits.length < 3) await step();
+  nowMs = 600_000;
+  while (limits.length < 4) await step();
+  assert.deepEqual(limits, [10_000, 20_000, 40_000, 10_000]);
+});
+
+test(
+  "the first publishes after a freeze are confirmed once, although the connection has died",
+  async () => {
+    const proxy = await startProxy(broker().port);
+    const queue = freshQueue();
+    const transport = redis(`redis://127.0.0.1:${proxy.port}`);
+    let frozenMs = 0;
+    const clock: Clock = { ...systemClock, now: () => systemClock.now() + frozenMs };
+    await transport.open({ clock, random: () => 0, bytes: randomBytes, emit: () => {} });
+    try {
+      proxy.stall();
+      proxy.resumeNew();
+      frozenMs = 600_000;
+      const outcomes = await transport.publish(queue, [{ body: latin("1") }, { body: latin("2") }]);
+      assert.deepEqual(outcomes, [{ status: "confirmed" }, { status: "confirmed" }]);
+      assert.equal((await transport.size(queue)).ready, 2);
+    } finally {
+      await transport.close();
+      await proxy.close();
+    }
+  },
+  { ignore },
+);

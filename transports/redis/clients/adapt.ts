@@ -45,6 +45,13 @@ export function adapted(client: unknown): AdaptedClient {
   refuse("it has neither callBuffer(), sendCommand() nor call()");
 }
 
+/** Tells a client from a URL and from options. */
+export function isClient(value: unknown): value is RedisClientLike {
+  return ["call", "callBuffer", "sendCommand", "send"].some((method) =>
+    typeof Object(value)[method] === "function"
+  );
+}
+
 function refuse(why: string): never {
   throw new BabelQueueError("invalid_option", `Cannot use option 'client': ${why}`);
 }

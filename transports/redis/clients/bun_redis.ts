@@ -17,10 +17,15 @@ import { isAnswer, UnsentError } from "../errors.ts";
 
 declare const Bun: { SHA1: { hash(text: string, encoding: "hex"): string } };
 
+/** More than the protocol adds to a word of a command. */
+const FRAME_BYTES = 20;
+
 /** The part of a `Bun.RedisClient` that the transport uses. It is structural, so it needs none of Bun's types. */
 export interface BunRedisLike {
   /** True when a command would be sent now. */
   readonly connected: boolean;
+  /** The bytes of an incomplete reply, plus those that wait to be written. */
+  readonly bufferedAmount?: number;
   /** Sends a command. Its arguments may be bytes, but the strings of its reply are text. */
   send(command: string, args: never[]): Promise<unknown>;
   /** Makes a client with the same address and options. */
@@ -53,11 +58,21 @@ export class BunClients implements OwnClients {
 class BunClient implements OwnClient {
   readonly #client: BunRedisLike;
   #listener: ConnectionListener | undefined;
+  /** The most that Bun's buffers can hold, unless bytes have arrived since the last look. */
+  #explained = 0;
+  #bytesRead = 0;
   /** The option `minReplicas` is refused beside a client. */
   readonly store: OwnClient["store"] = this.call;
 
   constructor(client: BunRedisLike) {
     this.#client = client;
+  }
+
+  get bytesRead(): number {
+    const buffered = this.#client.bufferedAmount ?? 0;
+    this.#bytesRead += Math.max(0, buffered - this.#explained);
+    this.#explained = buffered;
+    return this.#bytesRead;
   }
 
   async connect(): Promise<void> {
@@ -73,6 +88,7 @@ class BunClient implements OwnClient {
   async call(args: readonly RedisArgument[], _key?: string, source?: string): Promise<RedisReply> {
     const scripted = asScript(args, source);
     const [command, ...rest] = scripted ?? args;
+    for (const word of scripted ?? args) this.#explained += Buffer.byteLength(word) + FRAME_BYTES;
     try {
       if (!this.#client.connected) throw new UnsentError("the connection is closed");
       const reply = await this.#client.send(command as string, rest as never[]);

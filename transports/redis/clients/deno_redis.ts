@@ -18,20 +18,20 @@ export interface DenoRedisLike {
     args: RedisArgument[],
     options: { returnUint8Arrays: true },
   ): Promise<unknown>;
-  /**
-   * Disconnects. The transport uses this method only to recognise the client, and never calls it.
-   */
+  /** Disconnects. The transport calls it only before `connect`, to replace a broken connection. */
   close(): void;
+  /** Connects again. */
+  connect?(): Promise<unknown>;
   /** True after `close()`, while the client reconnects, and after it gave up reconnecting. */
   readonly isClosed?: boolean;
 }
 
 /** A pooled client has no single connection, so its `isClosed` throws. */
-function isClosed(client: DenoRedisLike): boolean {
+function isClosed(client: DenoRedisLike, ifPooled: boolean = false): boolean {
   try {
     return client.isClosed === true;
   } catch {
-    return false;
+    return ifPooled;
   }
 }
 
@@ -43,7 +43,16 @@ export function denoRedisClient(client: DenoRedisLike): RedisClient {
   let ended = false;
   let pending = 0;
   let interrupted = false;
+  let reconnecting = false;
+  function reconnect(): void {
+    // A pool cannot be opened again.
+    if (isClosed(client, true)) return;
+    reconnecting = true;
+    client.close();
+    void client.connect!().catch(() => ended = true).then(() => reconnecting = false);
+  }
   return {
+    ...client.connect && { reconnect },
     get ended(): boolean {
       // `isClosed` alone does not show the end: it is also true during a reconnect.
       return ended &&= isClosed(client);
@@ -51,7 +60,7 @@ export function denoRedisClient(client: DenoRedisLike): RedisClient {
     get connected(): boolean {
       // Only a command finds out if a closed client has ended, so one must be pending.
       interrupted ||= pending > 0 && isClosed(client);
-      return !interrupted && !this.ended;
+      return !reconnecting && !interrupted && !this.ended;
     },
     async call(given, _key, source): Promise<RedisReply> {
       // After a restart of Redis, a repeated `EVALSHA` would get `NOSCRIPT` for ever.
@@ -64,7 +73,7 @@ export function denoRedisClient(client: DenoRedisLike): RedisClient {
         const text = messageOf(cause);
         // The text of an error reply is the protocol's whole line, with its minus sign.
         if (text.startsWith("-")) throw new Error(text.slice(1).trimEnd(), { cause });
-        ended = isClosed(client);
+        ended = !reconnecting && isClosed(client);
         // The client's EOFError has no text.
         throw (cause as Error).message ? cause : new Error("the connection is closed", { cause });
       } finally {

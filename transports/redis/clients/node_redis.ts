@@ -51,12 +51,14 @@ const BYTES: NodeRedisCommandOptions = Object.freeze({
 
 /**
  * Adapts a client or a cluster of node-redis, version 5 or newer. You own the client: the transport
- * does not close it. It must have an `error` listener of its own, as its documentation says.
+ * does not close it.
  *
  * @param client The result of `createClient` or `createCluster`.
  * @returns The adapted client.
  */
 export function nodeRedisClient(client: NodeRedisLike): RedisClient {
+  // A companion listens only from its first use, and an error without a listener ends the process.
+  if (client.isOpen && Object(client).listenerCount?.("error") === 0) client.on("error", () => {});
   return new NodeRedis(client);
 }
 

@@ -13,7 +13,7 @@ import {
   urlAndOptions,
   withUrlKeys,
 } from "@bq/core/transport";
-import { adapted, type RedisClientLike } from "../clients/adapt.ts";
+import { adapted, isClient, type RedisClientLike } from "../clients/adapt.ts";
 import { type RedisOptions, type ResolvedOptions, resolveOptions } from "../options.ts";
 import { withOptionsOfUrl } from "../url_keys.ts";
 import { KEY_PREFIX } from "./keys.ts";
@@ -112,10 +112,4 @@ export function storeOf(
 /** Makes the companion of `companion: true`, on the server of a transport. */
 export function ownCompanion(options: ResolvedOptions): Companion {
   return defineCompanion(new RedisCompanionStore(options, KEY_PREFIX, false));
-}
-
-function isClient(value: unknown): value is RedisClientLike {
-  return ["call", "callBuffer", "sendCommand", "send"].some((method) =>
-    typeof Object(value)[method] === "function"
-  );
 }

@@ -29,6 +29,8 @@ interface Shape {
   readonly execute?: unknown;
   readonly unsafe?: unknown;
   readonly prepare?: unknown;
+  readonly select?: unknown;
+  readonly selectFrom?: unknown;
   readonly listen?: unknown;
   readonly connect?: unknown;
   readonly totalCount?: unknown;
@@ -57,8 +59,18 @@ export function runnerOf(dialect: SqlDialect, given: unknown): SqlRunner {
   throw new BabelQueueError(
     "invalid_option",
     `Cannot use the transaction or client for the outbox: it is not a client of ${dialect}, ` +
-      "a transaction of one, or a runner",
+      "a transaction of one, or a runner" + adviceFor(shape, dialect),
   );
+}
+
+/** Names the runner for a query builder. */
+function adviceFor({ select, selectFrom }: Shape, dialect: SqlDialect): string {
+  const args = dialect === "postgres" ? "tx, sql" : `tx, sql, "${dialect}"`;
+  if (selectFrom) return `; for Kysely, pass kyselyRunner(${args}) of '@bq/core/sql'`;
+  if (!select) return "";
+  return dialect === "sqlite"
+    ? "; for Drizzle, pass the database's '$client'"
+    : `; for Drizzle, pass drizzleRunner(${args}) of '@bq/core/sql'`;
 }
 
 function shapeOf(given: unknown): Shape {

@@ -6,6 +6,7 @@
 
 import { BabelQueueError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
+import { surviveErrors } from "../../internal/util/client_errors.ts";
 
 /** Sends one Redis command. Use it to adapt any other client. */
 export type RedisCommand = (args: readonly string[], key: string) => Promise<unknown>;
@@ -51,6 +52,7 @@ export function commandOf(client: unknown): RedisCommand {
     return async ([command, ...args]) => await sendCommand.call(client, command, args);
   }
   if (typeof sendCommand === "function") {
+    surviveErrors(client);
     // A cluster wants to know where the command goes.
     return masters === undefined
       ? async (args) => await sendCommand.call(client, [...args])

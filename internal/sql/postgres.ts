@@ -4,6 +4,7 @@
  * @module
  */
 
+import { surviveErrors } from "../util/client_errors.ts";
 import { refuseClient, type SqlExecutor, type SqlRow, type SqlRunner } from "./executor.ts";
 import { numbered } from "./placeholders.ts";
 import { mayHavePooler, unpipelined } from "./postgres_pooler.ts";
@@ -183,6 +184,11 @@ export function pgExecutor<Connection extends PgPooled>(
   };
 }
 
+/** A pool of `pg` emits `error` when the server closes an idle connection. Other clients are left as they are. */
+export function guardPgPool(client: unknown): void {
+  if (typeof Object(client).totalCount === "number") surviveErrors(client);
+}
+
 function idleLimit(ms: number): string {
   return `SET LOCAL idle_in_transaction_session_timeout = ${Math.min(Math.ceil(ms), 2 ** 31 - 1)}`;
 }
@@ -202,6 +208,7 @@ function cancelStatement(pool: PgConnection, client: PgPooled): void {
  * @returns The runner.
  */
 export function pgRunner(client: PgConnection): SqlRunner {
+  guardPgPool(client);
   return {
     dialect: "postgres",
     query: async (sql, values = []) =>

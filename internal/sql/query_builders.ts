@@ -13,6 +13,7 @@ import {
 } from "./executor.ts";
 import { mysqlRows } from "./mysql.ts";
 import { splitAtPlaceholders } from "./placeholders.ts";
+import { guardPgPool } from "./postgres.ts";
 
 /** The template tag `sql` of a query builder. */
 export type SqlTag<Query> = (parts: TemplateStringsArray, ...values: SqlValue[]) => Query;
@@ -81,6 +82,7 @@ export function drizzleRunner<Query>(
       "on SQLite pass its '$client' to the store",
     );
   }
+  guardPgPool(Object(db).$client);
   return {
     dialect,
     query: async (text, values) => {

@@ -5,6 +5,7 @@
  */
 
 import type { Clock } from "../core/clock.ts";
+import { BoundedMap } from "../internal/util/bounded_map.ts";
 import { orderingUnitOf } from "./rows.ts";
 import type {
   LeasingOutboxStore,
@@ -26,7 +27,7 @@ export class ContractStore implements LeasingOutboxStore {
   readonly #store: OutboxStore;
   readonly #clock: Clock;
   /** Due time of claimed and failing rows, in milliseconds of `Clock.elapsed`; never, when parked. */
-  readonly #due: Map<string, number> = new Map();
+  readonly #due: Map<string, number> = new BoundedMap(MAX_FAILING);
   /** Number of rows in the last fetch that were not due. */
   #waiting = 0;
   /** Fetches without an answer: the end of their lease, and the rows that were marked since their start. */
@@ -93,7 +94,6 @@ export class ContractStore implements LeasingOutboxStore {
   async failed(_token: string, failures: readonly OutboxFailure[]): Promise<void> {
     for (const { id, error, counted, retryInMs } of failures) {
       if (counted) await this.#store.markFailed(id, error);
-      if (this.#due.size >= MAX_FAILING) this.#due.delete(this.#due.keys().next().value!);
       this.#due.set(id, retryInMs === null ? Infinity : this.#clock.elapsed() + retryInMs);
     }
   }

@@ -7,6 +7,7 @@
 import { EnvelopeCodec } from "../core/codec.ts";
 import type { Envelope } from "../core/envelope.ts";
 import { BabelQueueError } from "../core/errors.ts";
+import { Once } from "../core/once.ts";
 import { orUndefined } from "../core/thrown.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
 import type { MessageDefinition } from "../runtime/api/message.ts";
@@ -35,7 +36,7 @@ import type { OutboxDetails, OutboxReservation, OutboxWriterStore } from "./stor
 export class Outbox {
   readonly #bq: BabelQueue;
   readonly #store: OutboxWriterStore;
-  #warned = false;
+  readonly #warned: Once = new Once();
 
   /**
    * Creates an outbox; nothing is opened, and the client need not be connected.
@@ -97,8 +98,7 @@ export class Outbox {
   }
 
   #warnOfLateWrite(): void {
-    if (this.#warned) return;
-    this.#warned = true;
+    if (!this.#warned.first()) return;
     this.#bq.internals.emit({
       level: "warn",
       type: "warning",

@@ -8,6 +8,7 @@
  * @module
  */
 
+import { toHex } from "../core/hex.ts";
 import { encodeUtf8 } from "../core/text.ts";
 import type { SqlDialect } from "../internal/sql/mod.ts";
 
@@ -38,7 +39,7 @@ const inList = (ids: readonly string[]): string => `id IN (${idList(ids)})`;
 
 /** Hexadecimal digits need no escaping, which would depend on settings of the server. */
 function hex(value: string): string {
-  return Array.from(encodeUtf8(value), (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return toHex(encodeUtf8(value));
 }
 
 /** The dialects. */

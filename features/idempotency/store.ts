@@ -5,6 +5,7 @@
  */
 
 import { isBlank } from "../../core/blank.ts";
+import { toHex } from "../../core/hex.ts";
 import { versionIn } from "../../internal/util/message_version.ts";
 
 /** A value, or a promise of it. */
@@ -104,6 +105,5 @@ export async function storedId(id: string, maxBytes: number): Promise<string> {
   }
   const units = Uint16Array.from({ length: id.length }, (_, index) => id.charCodeAt(index));
   const digest = await crypto.subtle.digest("SHA-256", units);
-  const hex = Array.from(new Uint8Array(digest), (byte) => byte.toString(16).padStart(2, "0"));
-  return `sha256:${hex.join("")}`;
+  return `sha256:${toHex(digest)}`;
 }

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { toHex } from "../../core/hex.ts";
 import { encodeUtf8 } from "../../core/text.ts";
 import { text } from "../../internal/util/option_checks.ts";
 
@@ -34,6 +35,5 @@ export async function uuidFor(name: string): Promise<string> {
   const bytes = new Uint8Array(await crypto.subtle.digest("SHA-1", input), 0, 16);
   bytes[6] = bytes[6]! & 0x0f | 0x50;
   bytes[8] = bytes[8]! & 0x3f | 0x80;
-  const hex = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
-  return hex.replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
+  return toHex(bytes).replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
 }

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { type Clock, ConnectionError } from "@bq/core/transport";
+import { type Clock, ConnectionError, Once } from "@bq/core/transport";
 import type { RabbitChannel } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { DelayQueueChoice, type QueueCalls } from "./delay_queues.ts";
@@ -62,7 +62,7 @@ export class Queues {
   /** Delay queues that owe a confirmation for too long. */
   readonly #silent: Set<string> = new Set();
   /** Work queues whose risky delay queue was reported. */
-  readonly #warned: Set<string> = new Set();
+  readonly #warned: Once = new Once();
   /** The answers of `differenceOf`. The broker logs each refusal, so a queue is asked once. */
   readonly #differences: Map<string, string | undefined> = new Map();
   readonly #refusals: Map<string, { answer: ReturnType<Queues["describe"]>; untilMs: number }> =
@@ -355,9 +355,7 @@ export class Queues {
     };
     const { name, risk } = await new DelayQueueChoice(calls, this.#options, queue, delayMs).make();
     this.#targets.set(delayQueueOf(queue, delayMs), name);
-    if (risk === undefined || this.#warned.has(queue)) return;
-    this.#warned.add(queue);
-    this.#warn(risk);
+    if (risk !== undefined && this.#warned.first(queue)) this.#warn(risk);
   }
 
   async #exchange(queue: string, exchange: string): Promise<void> {

@@ -11,6 +11,7 @@ import {
   type Delivery,
   firstOf,
   isTooLargeError,
+  Once,
   type PublishOutcome,
   type SettleResult,
   sleep,
@@ -105,8 +106,7 @@ export class RabbitmqSource implements Source<Arrived> {
   #hasReceived = false;
   /** True when the last message is one that a quorum queue had got back. */
   #getsReturned = false;
-  #warnedOfRefusal = false;
-  #warnedOfLocalDelay = false;
+  readonly #warned: Once = new Once();
 
   /**
    * @param maxDeliveries The size of a snapshot.
@@ -388,16 +388,14 @@ export class RabbitmqSource implements Source<Arrived> {
   }
 
   #warnOfLocalDelay(error: NoDelayError): void {
-    if (this.#warnedOfLocalDelay) return;
-    this.#warnedOfLocalDelay = true;
+    if (!this.#warned.first("delayFallback")) return;
     const message = `retries of '${this.#book.queue}' wait in the worker, for at most ` +
       `${MAX_LOCAL_DELAY_MS} ms: ${error.message}`;
     this.#setup.context.emit({ type: "warning", code: "delayFallback", message });
   }
 
   #warnOnce(error: Error): void {
-    if (this.#warnedOfRefusal) return;
-    this.#warnedOfRefusal = true;
+    if (!this.#warned.first("returnRefused")) return;
     const message = `a message of '${this.#book.queue}' cannot be requeued as a copy, which ` +
       `would avoid raising its delivery count; the worker tries again: ${error.message}`;
     this.#setup.context.emit({ type: "warning", code: "returnRefused", message });

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { BabelQueueError, sleep, type TransportContext } from "@bq/core/transport";
+import { BabelQueueError, Once, sleep, type TransportContext } from "@bq/core/transport";
 import type { RabbitChannel } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { codeOf, connectionError } from "./errors.ts";
@@ -24,7 +24,7 @@ export class Turns {
   readonly #context: TransportContext;
   /** The number of operations that share each turn. One of them may run inside the loop of another. */
   readonly #users: Map<string, number> = new Map();
-  readonly #warned: Set<string> = new Set();
+  readonly #warned: Once = new Once();
 
   constructor(broker: BrokerConnection, context: TransportContext) {
     this.#broker = broker;
@@ -82,8 +82,7 @@ export class Turns {
   }
 
   #warn(queue: string, why: string): false {
-    if (this.#warned.has(queue)) return false;
-    this.#warned.add(queue);
+    if (!this.#warned.first(queue)) return false;
     const message = `'${queue}' cannot be locked against other operators, because ${why}; if ` +
       "another one works on it at the same time, this run can miss messages without noticing it";
     this.#context.emit({ type: "warning", code: "transport", message });

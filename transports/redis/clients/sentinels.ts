@@ -7,7 +7,14 @@
  * @module
  */
 
-import { firstOf, messageOf, sleep, type TransportContext, withTimeout } from "@bq/core/transport";
+import {
+  firstOf,
+  messageOf,
+  Once,
+  sleep,
+  type TransportContext,
+  withTimeout,
+} from "@bq/core/transport";
 import { type RedisReply, replyText } from "../client.ts";
 import { isAnswer, SentinelError } from "../errors.ts";
 import { firstAnswer } from "./first_answer.ts";
@@ -62,7 +69,7 @@ export class Sentinels {
   /** The master of the main connection. */
   #used: { readonly address: Address; leave(cause: Error): void } | undefined;
   #polling = false;
-  #warned = false;
+  readonly #warned: Once = new Once();
 
   constructor(setup: SentinelsSetup) {
     this.#setup = setup;
@@ -215,8 +222,7 @@ export class Sentinels {
   }
 
   #warn(sentinel: Address, error: unknown): void {
-    if (this.#warned) return;
-    this.#warned = true;
+    if (!this.#warned.first()) return;
     this.#setup.context.emit({
       type: "warning",
       code: "setting",

@@ -1,10 +1,12 @@
 /**
  * Chooses the Kafka partition of a record, and finds those without a leader. A key selects the same partition as
- * in the Java client. Records without a key go to each partition in turn.
+ * in the Java client. Records without a key go to each partition in turn, from a random one, because a
+ * short-lived process may publish only once.
  *
  * @module
  */
 
+import { systemRandom } from "@bq/core/transport";
 import type { TopicPartition } from "./client.ts";
 
 const SEED = 0x9747b28c;
@@ -48,7 +50,7 @@ export class Partitioner {
   ): number {
     if (key !== null) return (murmur2(key) & 0x7fffffff) % count;
     for (let tries = 1;; tries++) {
-      const turn = this.#turns.get(topic) ?? 0;
+      const turn = this.#turns.get(topic) ?? Math.floor(systemRandom() * count);
       this.#turns.set(topic, turn + 1);
       const partition = turn % count;
       if (tries >= count || led === undefined || led(partition)) return partition;

@@ -101,9 +101,14 @@ test("a key goes where the Java clients put it", () => {
 test("a record without a key goes to each partition in turn, an empty key always to the same", () => {
   const partitioner = new Partitioner();
   const turns = Array.from({ length: 4 }, () => partitioner.pick("t", null, 3));
-  assert.deepEqual(turns, [0, 1, 2, 0]);
+  assert.deepEqual(turns, [0, 1, 2, 3].map((step) => (turns[0]! + step) % 3));
   const empty = new Set(
     Array.from({ length: 4 }, () => partitioner.pick("t", new Uint8Array(), 3)),
   );
   assert.equal(empty.size, 1);
+});
+
+test("publishers that each send one record without a key use every partition", () => {
+  const firsts = Array.from({ length: 200 }, () => new Partitioner().pick("t", null, 3));
+  assert.deepEqual(new Set(firsts), new Set([0, 1, 2]));
 });

@@ -14,7 +14,6 @@ import {
   type QueueSize,
   refuseOption,
   systemClock,
-  urlAndOptions,
 } from "@bq/core/transport";
 import type {
   KafkaClient,
@@ -34,7 +33,6 @@ import {
   type TopicSize,
 } from "./options.ts";
 import { retryTopic } from "./tiers/choose_tier.ts";
-import { withOptionsOfUrl } from "./url_keys.ts";
 
 /**
  * Where the partitions of a topic end that hold something a group has not read.
@@ -133,6 +131,9 @@ export interface TopicFinding {
   readonly message: string;
 }
 
+/** A problem with a topic, whose `message` leaves out the cure. */
+export type TopicFault = TopicFinding & { readonly cure: string };
+
 /** Waits on a tier come on top of the longest time that the re-injector may be down. */
 const RETENTION_MS = 7 * 86_400_000;
 
@@ -174,7 +175,7 @@ export function topicsFor(queue: string, options: TopicOptions = {}): NewTopic[]
 
 /** Connects, creates the missing topics of queues, and disconnects. */
 export async function createTopics(
-  options: string | KafkaOptions,
+  options: KafkaOptions,
   queues: readonly string[],
   size: TopicSize = {},
 ): Promise<void> {
@@ -184,12 +185,12 @@ export async function createTopics(
 
 /** Checks options and names, connects, and disconnects after the work. */
 function withClient<T>(
-  options: string | KafkaOptions,
+  options: KafkaOptions,
   queues: readonly string[],
   more: TopicSize & { readonly deadLetter?: boolean },
   work: (client: KafkaClient, queues: readonly string[], names: TopicOptions) => Promise<T>,
 ): Promise<T> {
-  const broker = resolveOptions(withOptionsOfUrl(urlAndOptions(options, undefined)));
+  const broker = resolveOptions(options);
   const names = { retryTiersMs: broker.tiersMs, prefix: broker.prefix };
   if (!Array.isArray(queues)) refuseOption("queues", queues, "a list of names of queues");
   for (const queue of queues) topicsFor(queue, names);
@@ -220,7 +221,7 @@ export async function createMissing(
 
 /** Connects, checks the topics of queues, and disconnects. */
 export async function checkTopics(
-  options: string | KafkaOptions,
+  options: KafkaOptions,
   queues: readonly string[],
   needs: { readonly deadLetter?: boolean } = {},
 ): Promise<TopicFinding[]> {
@@ -229,11 +230,18 @@ export async function checkTopics(
 }
 
 /** The work of {@linkcode checkTopics}, on a client that stays open. */
-export async function findFaults(
+export async function findFaults(...args: Parameters<typeof faultsOf>): Promise<TopicFinding[]> {
+  return (await faultsOf(...args)).map(({ cure, ...found }) =>
+    found.code === "missing" ? found : { ...found, message: `${found.message}; ${cure}` }
+  );
+}
+
+/** Finds what is wrong with the topics of queues. */
+export async function faultsOf(
   client: KafkaClient,
   queues: readonly string[],
   options: TopicOptions & { readonly deadLetter?: boolean },
-): Promise<TopicFinding[]> {
+): Promise<TopicFault[]> {
   const { retryTiersMs = [], deadLetter = true, prefix = "" } = options;
   const wanted = queues.flatMap((queue) => topicsFor(queue, options))
     .filter(({ topic }) => deadLetter || !topic.endsWith(".dlq"))
@@ -263,50 +271,56 @@ export async function findFaults(
 }
 
 /** The fault of a topic that does not exist. */
-export function missingTopic(topic: string): TopicFinding {
-  return { topic, code: "missing", message: `the topic '${topic}' does not exist` };
+export function missingTopic(topic: string): TopicFault {
+  const cure = "create it, for instance with createTopics() of @bq/kafka";
+  return { topic, code: "missing", message: `the topic '${topic}' does not exist`, cure };
 }
 
 /** Finds a policy that compacts a topic. */
-export function compactions(topic: string, configs: ReadonlyMap<string, string>): TopicFinding[] {
+export function compactions(topic: string, configs: ReadonlyMap<string, string>): TopicFault[] {
   const cleanup = configs.get("cleanup.policy") ?? "delete";
   if (!cleanup.includes("compact")) return [];
   const message =
     `the topic '${topic}' is compacted (cleanup.policy=${cleanup}): of the messages ` +
-    "with one key only the last stays, and one without a key is refused; set cleanup.policy=delete";
-  return [{ topic, code: "compact", message }];
+    "with one key only the last stays, and one without a key is refused";
+  return [{ topic, code: "compact", message, cure: "set cleanup.policy=delete" }];
 }
 
 /** A message that is published again long after it was made would be deleted as soon as it is written. */
-function outdated(topic: string, configs: ReadonlyMap<string, string>): TopicFinding[] {
+function outdated(topic: string, configs: ReadonlyMap<string, string>): TopicFault[] {
   const retentionMs = Number(configs.get("retention.ms") ?? -1);
   if (configs.get("message.timestamp.type") !== "CreateTime" || retentionMs < 0) return [];
   const message =
     `the topic '${topic}' uses the producer's timestamp, which is when the message was created, ` +
     `and keeps records for ${retentionMs} ms: an older message that is published again is ` +
-    "confirmed and then deleted; set message.timestamp.type=LogAppendTime";
-  return [{ topic, code: "createTime", message }];
+    "confirmed and then deleted";
+  return [{ topic, code: "createTime", message, cure: "set message.timestamp.type=LogAppendTime" }];
 }
 
 function findings(
   topic: string,
   configs: ReadonlyMap<string, string>,
   largestMs: number,
-): TopicFinding[] {
-  const found: TopicFinding[] = [];
+): TopicFault[] {
+  const found: TopicFault[] = [];
   const timestamps = configs.get("message.timestamp.type");
   if (timestamps !== undefined && timestamps !== "LogAppendTime") {
     const message =
       `the topic '${topic}' keeps the timestamps of the producer: a delay that counts from an ` +
-      "old timestamp ends at once; set message.timestamp.type=LogAppendTime";
-    found.push({ topic, code: "createTime", message });
+      "old timestamp ends at once";
+    found.push({
+      topic,
+      code: "createTime",
+      message,
+      cure: "set message.timestamp.type=LogAppendTime",
+    });
   }
   const retentionMs = Number(configs.get("retention.ms") ?? -1);
   if (retentionMs >= 0 && retentionMs <= largestMs) {
     const message =
       `the topic '${topic}' keeps records for ${retentionMs} ms, which is no longer than the ` +
-      `largest tier of ${largestMs} ms; raise retention.ms`;
-    found.push({ topic, code: "retention", message });
+      `largest tier of ${largestMs} ms`;
+    found.push({ topic, code: "retention", message, cure: "raise retention.ms" });
   }
   return found;
 }

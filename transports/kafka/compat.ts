@@ -4,11 +4,11 @@
  * @module
  */
 
-import { refuseOption, respellOptions } from "@bq/core/transport";
+import { refuseOption, respellOptions, urlAndOptions, withUrlKeys } from "@bq/core/transport";
 import * as admin from "./admin.ts";
 import type { TopicFinding } from "./admin.ts";
 import type { KafkaClient } from "./client.ts";
-import type { KafkaOptions, TopicOptions, TopicSize } from "./options.ts";
+import { type KafkaOptions, type TopicOptions, type TopicSize, URL_KEYS } from "./options.ts";
 
 export {
   /** @deprecated The transport chooses the tier itself. */
@@ -31,8 +31,12 @@ export interface ConnectionOptions {
   readonly [option: string]: unknown;
 }
 
-/** Returns the options in their current spelling. */
-export function currentOptions<Options extends string | KafkaOptions>(given: Options): Options {
+/** Returns the arguments of any entry point as one object: with what the URL names, and in the current spelling. */
+export function currentOptions<Options extends KafkaOptions>(
+  first: string | Options,
+  more?: Omit<Options, "url"> | number,
+): Options {
+  const given = withUrlKeys<KafkaOptions>(urlAndOptions(first, more), URL_KEYS, ["ssl"]) as Options;
   const { client, connection, url } = Object(given) as KafkaOptions;
   const current = respellOptions(given, {
     connection(name, value) {

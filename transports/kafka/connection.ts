@@ -1,22 +1,16 @@
 /**
  * The connection to a Kafka cluster, on the kit's supervised connection. A client keeps a socket to each
  * broker and replaces a broken one by itself. So a dial is a probe through the client, and a loss
- * destroys nothing: the other brokers may still work. Without a ready client, this file makes one of
- * kafkajs, with its sockets and logins.
+ * destroys nothing: the other brokers may still work.
  *
  * @module
  */
 
 import {
-  askCredentials,
   BabelQueueError,
   ConnectionError,
-  type Credentials,
-  type CredentialsOption,
   firstOf,
-  messageOf,
   type SignalOptions,
-  sleep,
   SupervisedConnection,
   systemClock,
   systemRandom,
@@ -24,16 +18,12 @@ import {
   warnOfTwoLogins,
   withTimeout,
 } from "@bq/core/transport";
-import { Buffer } from "node:buffer";
-import { connect as connectPlain, isIP, type Socket } from "node:net";
-import { connect as connectTls } from "node:tls";
-import { CLIENT_ID, type KafkaClient, type KafkajsLike, REQUEST_TIMEOUT_MS } from "./client.ts";
+import type { KafkaClient } from "./client.ts";
 import { kafkajsClient } from "./clients/kafkajs/client.ts";
-import { aroundLogins } from "./clients/kafkajs/internals.ts";
-import { loadKafkajs } from "./clients/kafkajs/load.ts";
+import { ownClient } from "./clients/kafkajs/own_client.ts";
+import type { KafkajsLike } from "./clients/kafkajs/types.ts";
 import { connectionError } from "./errors.ts";
-import type { ResolvedBroker, SaslMechanism } from "./options.ts";
-import { SilenceWatch } from "./silence.ts";
+import type { ResolvedBroker } from "./options.ts";
 
 /**
  * Finds out what kind of client it was given and adapts it.
@@ -181,292 +171,4 @@ export async function withConnection<T>(
       (signal) => connection.close({ signal }),
     );
   }
-}
-
-/** Longest time for a connection, in milliseconds. */
-const CONNECT_TIMEOUT_MS = 5_000;
-/** Silence after which a connection is probed, in milliseconds. */
-const KEEP_ALIVE_MS = 60_000;
-/** Wait of a socket that was ended for the other end, in milliseconds. */
-const LINGER_MS = 1_000;
-/** Time-out of a call of `credentials`, in milliseconds. */
-const CREDENTIALS_TIMEOUT_MS = 5_000;
-/** kafkajs' level for no log at all: what matters comes as an error or an event. */
-const NO_LOG = 0;
-
-/** The options with which kafkajs asks for a socket. */
-interface SocketOptions {
-  readonly host: string;
-  readonly port: number;
-  readonly ssl?: object | false | null;
-  onConnect(): void;
-}
-
-/** Makes a client of kafkajs, not yet connected. */
-async function ownClient(
-  { clientOptions, credentials, saslMechanism }: ResolvedBroker,
-): Promise<KafkaClient> {
-  const kafkajs = await loadKafkajs();
-  const { brokers, requestTimeout, socketFactory } = clientOptions;
-  // A time-out that the user has chosen is the only one.
-  const sockets = new Sockets(socketFactory as typeof open | undefined, !requestTimeout);
-  const sasl = credentials === undefined
-    ? clientOptions.sasl
-    : new Login(saslMechanism, credentials);
-  const kafka = new kafkajs.Kafka({
-    clientId: CLIENT_ID,
-    connectionTimeout: CONNECT_TIMEOUT_MS,
-    requestTimeout: REQUEST_TIMEOUT_MS,
-    logLevel: NO_LOG,
-    ...clientOptions,
-    brokers: Array.isArray(brokers) ? () => sockets.fromAnswering(brokers) : brokers,
-    sasl,
-    socketFactory: sockets.open,
-  } as never);
-  const client = kafkajsClient(kafka as unknown as KafkajsLike);
-  const connect = client.connect.bind(client);
-  client.connect = async (): Promise<void> => {
-    // kafkajs retries every failure for ten seconds. A mistake in the options ends the wait at once.
-    const mistake = Promise.withResolvers<never>();
-    let diagnosis: Promise<void> | undefined;
-    const unwatch = sockets.watch((peer, error) => {
-      diagnosis ??= diagnose(sockets, peer, error, sasl !== undefined);
-      diagnosis.catch(mistake.reject);
-    });
-    try {
-      await Promise.race([connect(), mistake.promise]);
-    } catch (error) {
-      await diagnosis;
-      throw error;
-    } finally {
-      unwatch();
-    }
-  };
-  const close = client.close.bind(client);
-  client.close = async (options = {}): Promise<void> => {
-    try {
-      await close(options);
-    } finally {
-      sockets.destroy();
-    }
-  };
-  return client;
-}
-
-/** The option `sasl` of kafkajs, with fresh credentials for each login. */
-class Login {
-  readonly mechanism: SaslMechanism;
-  username: string | undefined;
-  password: string | undefined;
-  readonly oauthBearerProvider = (): { value: string | undefined } => ({ value: this.password });
-  readonly #credentials: CredentialsOption;
-  #wasAccepted = false;
-
-  constructor(mechanism: SaslMechanism, credentials: CredentialsOption) {
-    this.mechanism = mechanism;
-    this.#credentials = credentials;
-    aroundLogins(this, (authenticate) => this.#logIn(authenticate));
-  }
-
-  async #logIn(authenticate: () => Promise<void>): Promise<void> {
-    let unavailable: unknown;
-    try {
-      ({ username: this.username, password: this.password } = await this.#ask());
-    } catch (error) {
-      if (!this.#wasAccepted) throw error;
-      // The broker waits in the middle of the login, and the last credentials may still be valid.
-      unavailable = error;
-    }
-    try {
-      await authenticate();
-      this.#wasAccepted = true;
-    } catch (error) {
-      if (!this.#wasAccepted || typeof this.#credentials !== "function") throw error;
-      // The next answer may be accepted. After an error of this name kafkajs opens a new socket.
-      const retry = { name: "KafkaJSConnectionError", retriable: true };
-      throw Object.assign(new Error(messageOf(unavailable ?? error)), retry);
-    }
-  }
-
-  #ask(): Promise<Credentials> {
-    const late = (): Error =>
-      new ConnectionError(
-        `Cannot connect: 'credentials' gave no answer within ${CREDENTIALS_TIMEOUT_MS} ms`,
-      );
-    const ask = (over: AbortSignal) => askCredentials(this.#credentials, over);
-    return withTimeout(CREDENTIALS_TIMEOUT_MS, systemClock, undefined, ask, late);
-  }
-}
-
-/** Hears that a socket failed, or that its peer ended it. */
-type SocketWatcher = (peer: SocketOptions, error?: Error) => void;
-
-/**
- * Every socket of a client. A request that meets a broken connection reconnects, even after its consumer
- * was disconnected. That socket and its timers would keep the process alive.
- */
-class Sockets {
-  readonly #open: Set<Socket> = new Set();
-  readonly #watchers: Set<SocketWatcher> = new Set();
-  readonly #factory: typeof open;
-  readonly #over: AbortController = new AbortController();
-  readonly #silence: SilenceWatch | undefined;
-  /** The address that was the last to answer on a new socket. */
-  #answering = "";
-  readonly open = (options: SocketOptions): Socket => {
-    const socket = this.#dial(options);
-    this.#silence?.add(socket, (onConnect) => this.#dial({ ...options, onConnect }));
-    const ended = (error?: Error): void => {
-      if (this.#over.signal.aborted) return;
-      for (const watcher of this.#watchers) watcher(options, error);
-    };
-    socket.once("data", () => this.#answering = `${options.host}:${options.port}`);
-    return socket.once("error", ended).once("end", ended);
-  };
-
-  constructor(factory: typeof open | undefined, watchesSilence: boolean) {
-    this.#factory = factory ?? open;
-    if (watchesSilence) this.#silence = new SilenceWatch(systemClock, this.#over.signal);
-  }
-
-  /**
-   * Turns a list of brokers so that it begins with one that answers. Each producer, consumer and admin client of
-   * kafkajs begins with the first, and would wait for a silent one again.
-   */
-  fromAnswering(brokers: readonly string[]): string[] {
-    const first = Math.max(0, brokers.indexOf(this.#answering));
-    return [...brokers.slice(first), ...brokers.slice(0, first)];
-  }
-
-  /** Calls the watcher until the returned function is called. */
-  watch(watcher: SocketWatcher): () => void {
-    this.#watchers.add(watcher);
-    return () => void this.#watchers.delete(watcher);
-  }
-
-  destroy(): void {
-    this.#over.abort();
-    for (const socket of this.#open) socket.destroy(closed());
-  }
-
-  #dial(options: SocketOptions): Socket {
-    const socket = this.#factory(options);
-    // A retry after the close fails at once.
-    if (this.#over.signal.aborted) socket.destroy(closed());
-    this.#open.add(socket);
-    return socket.once("close", () => this.#open.delete(socket));
-  }
-}
-
-/** kafkajs cleans up a socket only after an error. */
-function closed(): Error {
-  return new Error("the client is closed");
-}
-
-function open({ host, port, ssl, onConnect }: SocketOptions): Socket {
-  // The name of a server is sent with TLS, an address is not.
-  const name = isIP(host) ? {} : { servername: host };
-  // Without TLS the client says so in more than one way.
-  const socket = ssl
-    ? connectTls({ host, port, ...name, ...ssl }, onConnect)
-    : connectPlain({ host, port }, onConnect);
-  socket.setKeepAlive(true, KEEP_ALIVE_MS);
-  // The client disconnects from a broker that is away again and again. Each time it lets go of a socket
-  // that has ended, which then takes one more listener for a connection; no leak to be warned of.
-  socket.setMaxListeners(0);
-  destroyAfterEnd(socket);
-  return socket;
-}
-
-/** The client only ends its half: a broker that does not answer would keep the other for good. */
-function destroyAfterEnd(socket: Socket): void {
-  socket.once("finish", () => {
-    const gone = new AbortController();
-    socket.once("close", () => gone.abort());
-    if (socket.closed) gone.abort();
-    void systemClock.sleep(LINGER_MS, gone.signal).then(() => socket.destroy());
-  });
-}
-
-/** Time-out of one diagnostic request, in milliseconds. */
-const DIAGNOSIS_TIMEOUT_MS = 3_000;
-const REQUEST_ID = 7;
-/** A SaslHandshake request, version 1, for the mechanism `?`. It holds no secret. */
-const HANDSHAKE = Uint8Array.from([
-  ...[0, 0, 0, 15, 0, 17, 0, 1, 0, 0, 0, REQUEST_ID, 0, 2, 0x62, 0x71, 0, 1, 0x3f],
-]);
-/** The answer to that request from a port that wants a login. */
-const UNSUPPORTED_SASL_MECHANISM = 33;
-/** The first two bytes of a TLS alert. */
-const TLS_ALERT = 0x1503;
-
-/**
- * Finds out why a socket ended. A broker closes without a reason when TLS or a login is missing, and when
- * it gets TLS on a plain port.
- *
- * @throws {ConnectionError} `fatal` when the options do not fit the port.
- */
-async function diagnose(
-  sockets: Sockets,
-  peer: SocketOptions,
-  error: Error | undefined,
-  hasLogin: boolean,
-): Promise<void> {
-  const doing = `connect to Kafka at ${peer.host}:${peer.port}`;
-  const failure = error && connectionError(doing, error);
-  if (failure?.fatal) throw failure;
-  const refuse = (why: string): never => {
-    throw new ConnectionError(`Cannot connect to Kafka: ${peer.host}:${peer.port} ${why}`, {
-      fatal: true,
-    });
-  };
-  const plain = await handshake(sockets, { ...peer, ssl: null });
-  if (peer.ssl && isAnswer(plain)) {
-    refuse("does not speak TLS; leave out 'ssl', or use the broker's TLS port");
-  }
-  if (!peer.ssl && isAlert(plain)) {
-    refuse("wants TLS; add '?ssl=true' to the URL, or set 'clientOptions.ssl'");
-  }
-  if (hasLogin) return;
-  const answer = peer.ssl ? await handshake(sockets, peer) : plain;
-  if (!isAnswer(answer) || answer.readInt16BE(8) !== UNSUPPORTED_SASL_MECHANISM) return;
-  const offered = mechanismsOf(answer).join(", ");
-  refuse(
-    `wants a login (${offered}), and none is set; give user and password in the URL, ` +
-      "kafka://user:password@host:9092, or as 'credentials'",
-  );
-}
-
-/** Sends the request on a socket of its own, and returns the bytes that arrive in time. */
-async function handshake(sockets: Sockets, peer: SocketOptions): Promise<Buffer> {
-  let answer = Buffer.alloc(0);
-  const { promise: ended, resolve: end } = Promise.withResolvers<unknown>();
-  const socket: Socket = sockets.open({ ...peer, onConnect: () => void socket.write(HANDSHAKE) });
-  socket.on("error", end).on("close", end).on("data", (chunk: Uint8Array) => {
-    answer = Buffer.concat([answer, chunk]);
-    if (isAnswer(answer) || isAlert(answer)) socket.destroy();
-  });
-  await sleep(systemClock, DIAGNOSIS_TIMEOUT_MS, ended);
-  socket.destroy();
-  return answer;
-}
-
-/** A whole answer has its size, the id of the request, an error code and a list of mechanisms. */
-function isAnswer(bytes: Buffer): boolean {
-  return bytes.length >= 14 && bytes.length === 4 + bytes.readInt32BE(0) &&
-    bytes.readInt32BE(4) === REQUEST_ID;
-}
-
-function isAlert(bytes: Buffer): boolean {
-  return bytes.length >= 2 && bytes.readUInt16BE(0) === TLS_ALERT;
-}
-
-function mechanismsOf(answer: Buffer): string[] {
-  const mechanisms: string[] = [];
-  for (let at = 14; at + 2 <= answer.length;) {
-    const end = at + 2 + answer.readUInt16BE(at);
-    mechanisms.push(answer.toString("utf8", at + 2, end));
-    at = end;
-  }
-  return mechanisms;
 }

@@ -11,14 +11,12 @@ import {
   notChecked,
   runCheck,
 } from "@bq/core/transport";
-import { compactions, findFaults, missingTopic, sizeOf, type TopicFinding } from "./admin.ts";
+import { compactions, faultsOf, missingTopic, sizeOf, type TopicFault } from "./admin.ts";
 import type { KafkaClient } from "./client.ts";
 import { topicOf } from "./message.ts";
 import type { ResolvedOptions } from "./options.ts";
 import { retentionFaults } from "./retention.ts";
 import { retryTopic } from "./tiers/choose_tier.ts";
-
-const CREATE = "create it, for instance with createTopics() of @bq/kafka";
 
 /** Checks the topics of each queue, and that its offsets can be read. */
 export async function diagnose(
@@ -80,7 +78,7 @@ async function topicFaults(
   queue: string,
 ): Promise<Fault[] | string> {
   const work = topicOf(prefix, queue);
-  const found = await findFaults(client, [queue], { retryTiersMs, prefix, deadLetter: false });
+  const found = await faultsOf(client, [queue], { retryTiersMs, prefix, deadLetter: false });
   const existing = [work, ...retryTiersMs.map((_, index) => retryTopic(work, index + 1))]
     .filter((topic) => !found.some((one) => one.topic === topic && one.code === "missing"));
   const configs = existing.length === 0 ? undefined : await client.configs(existing);
@@ -96,12 +94,8 @@ async function topicFaults(
   return `the topics of '${queue}' exist, and '${work}' keeps a message for ${days} days, read or not`;
 }
 
-/** The message of a topic's fault ends with its cure. */
-function faultOf({ code, message }: TopicFinding): Fault {
-  if (code === "missing") return { level: "error", message, cure: CREATE };
-  const end = message.lastIndexOf("; ");
-  const level = code === "createTime" ? "warning" : "error";
-  return { level, message: message.slice(0, end), cure: message.slice(end + 2) };
+function faultOf({ code, message, cure }: TopicFault): Fault {
+  return { level: code === "createTime" ? "warning" : "error", message, cure };
 }
 
 async function unknownTier(client: KafkaClient, topic: string): Promise<Fault[]> {

@@ -13,30 +13,12 @@ import {
 } from "@bq/core/transport";
 import type { OutgoingRecord, TopicPartition } from "./client.ts";
 
-/** Answers of the broker after which nothing of a batch was written to the partition that they are about. */
-const REFUSED: ReadonlySet<string> = new Set([
-  "MESSAGE_TOO_LARGE",
-  "RECORD_LIST_TOO_LARGE",
-  "INVALID_TOPIC_EXCEPTION",
-  "INVALID_RECORD",
-  "INVALID_TIMESTAMP",
-  "UNKNOWN_TOPIC_OR_PARTITION",
-  "TOPIC_AUTHORIZATION_FAILED",
-  "CLUSTER_AUTHORIZATION_FAILED",
-  "POLICY_VIOLATION",
-  "UNSUPPORTED_FOR_MESSAGE_FORMAT",
-]);
-
-/** The numbers of those answers in the protocol, and of NOT_ENOUGH_REPLICAS. */
-const REFUSED_CODES: ReadonlySet<number> = new Set([3, 10, 17, 18, 19, 29, 31, 32, 43, 44, 87]);
-
 /** Refusals of a record that is too large. */
 const TOO_LARGE: ReadonlySet<string> = new Set(["MESSAGE_TOO_LARGE", "RECORD_LIST_TOO_LARGE"]);
 
 /** Refusals that one record of a batch may be the cause of; any other is about the topic, and meets all. */
 const ABOUT_A_RECORD: ReadonlySet<string> = new Set([
-  "MESSAGE_TOO_LARGE",
-  "RECORD_LIST_TOO_LARGE",
+  ...TOO_LARGE,
   "INVALID_RECORD",
   "INVALID_TIMESTAMP",
 ]);
@@ -48,6 +30,20 @@ const NOT_AUTHORIZED: ReadonlySet<string> = new Set([
   "CLUSTER_AUTHORIZATION_FAILED",
 ]);
 
+/** Answers of the broker after which nothing of a batch was written to the partition that they are about. */
+const REFUSED: ReadonlySet<string> = new Set([
+  ...ABOUT_A_RECORD,
+  "INVALID_TOPIC_EXCEPTION",
+  "UNKNOWN_TOPIC_OR_PARTITION",
+  "TOPIC_AUTHORIZATION_FAILED",
+  "CLUSTER_AUTHORIZATION_FAILED",
+  "POLICY_VIOLATION",
+  "UNSUPPORTED_FOR_MESSAGE_FORMAT",
+]);
+
+/** The numbers of those answers in the protocol, and of NOT_ENOUGH_REPLICAS. */
+const REFUSED_CODES: ReadonlySet<number> = new Set([3, 10, 17, 18, 19, 29, 31, 32, 43, 44, 87]);
+
 /** Answers to a fetch of what a partition does not hold. */
 const OUT_OF_RANGE: ReadonlySet<string> = new Set(["OFFSET_OUT_OF_RANGE"]);
 
@@ -56,9 +52,7 @@ const FATAL: ReadonlySet<string> = new Set([
   "SASL_AUTHENTICATION_FAILED",
   "UNSUPPORTED_SASL_MECHANISM",
   "ILLEGAL_SASL_STATE",
-  "GROUP_AUTHORIZATION_FAILED",
-  "TOPIC_AUTHORIZATION_FAILED",
-  "CLUSTER_AUTHORIZATION_FAILED",
+  ...NOT_AUTHORIZED,
   "INVALID_GROUP_ID",
   "INVALID_SESSION_TIMEOUT",
   "SECURITY_DISABLED",

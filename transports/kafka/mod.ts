@@ -44,14 +44,6 @@ export type {
   KafkaClient,
   KafkaClientOptions,
   KafkaConsumer,
-  KafkajsAdmin,
-  KafkajsBatchPayload,
-  KafkajsConsumer,
-  KafkajsLike,
-  KafkajsMessage,
-  KafkajsOffsets,
-  KafkajsProducer,
-  KafkajsRecord,
   KafkaReader,
   NewTopic,
   OutgoingRecord,
@@ -64,6 +56,16 @@ export type {
   TopicPartition,
   WriteOptions,
 } from "./client.ts";
+export type {
+  KafkajsAdmin,
+  KafkajsBatchPayload,
+  KafkajsConsumer,
+  KafkajsLike,
+  KafkajsMessage,
+  KafkajsOffsets,
+  KafkajsProducer,
+  KafkajsRecord,
+} from "./clients/kafkajs/types.ts";
 export type { Compression } from "./records/codecs.ts";
 export { kafkajsClient, type KafkajsOptions } from "./clients/kafkajs/client.ts";
 export { platformaticClient, type PlatformaticOptions } from "./clients/platformatic/client.ts";

@@ -22,8 +22,10 @@ import {
   readSwitch,
   refuseOption,
   text,
+  type UrlKeys,
 } from "@bq/core/transport";
-import type { KafkaClient, KafkaClientOptions, KafkajsLike, WriteOptions } from "./client.ts";
+import type { KafkaClient, KafkaClientOptions, WriteOptions } from "./client.ts";
+import type { KafkajsLike } from "./clients/kafkajs/types.ts";
 import { type Compression, COMPRESSIONS, HAS_ZSTD } from "./records/codecs.ts";
 import { checkTiers } from "./tiers/choose_tier.ts";
 
@@ -197,7 +199,8 @@ export interface ResolvedBroker extends Required<GroupOptions> {
   readonly prefix: string;
   readonly tiersMs: readonly number[];
   readonly reinjectGroupId: string;
-  readonly compression: Compression | undefined;
+  /** Options of every write. */
+  readonly writeOptions: WriteOptions;
 }
 
 /** Options with every default filled in. */
@@ -217,6 +220,15 @@ const compression: OptionCheck = (name, value) => {
 };
 const object: OptionCheck = (name, value) => {
   if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
+};
+
+/** The options that a URL can name, beside `ssl`. */
+export const URL_KEYS: UrlKeys<KafkaOptions> = {
+  sasl: (mechanism) => ({ saslMechanism: mechanism as "plain" }),
+  group: (groupId) => ({ groupId }),
+  prefix: (prefix) => ({ prefix }),
+  tiers: (list) => ({ retryTiersMs: list.split(",").map((ms) => Number(ms || NaN)) }),
+  reinject_group: (reinjectGroupId) => ({ reinjectGroupId }),
 };
 
 /** One check for each option. */
@@ -244,12 +256,9 @@ export const CHECKS: Record<Exclude<keyof KafkaOptions, "connection">, OptionChe
 /**
  * Checks the options and fills in the defaults.
  *
- * @param given A URL, or options.
- * @returns Every option, set.
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
  */
-export function resolveOptions(given: string | KafkaOptions): ResolvedOptions {
-  if (typeof given === "string") return resolveOptions({ url: given });
+export function resolveOptions(given: KafkaOptions): ResolvedOptions {
   // A client may have no member of its own, and would then pass as the default options.
   if ("consumer" in Object(given)) {
     refuseOption("options", given, "a URL or options; give a client as { client }");
@@ -310,7 +319,7 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
     prefix: options.prefix ?? "",
     tiersMs: Object.freeze([...options.retryTiersMs ?? []]),
     reinjectGroupId: options.reinjectGroupId ?? "babelqueue-retry-reinject",
-    compression: options.compression,
+    writeOptions: options.compression === undefined ? {} : { compression: options.compression },
     sessionTimeoutMs,
     heartbeatIntervalMs,
     rebalanceTimeoutMs: options.rebalanceTimeoutMs ?? 60_000,
@@ -342,11 +351,6 @@ function credentialsOf(
   return login;
 }
 
-/** Options of every write. */
-export function writeOptions({ compression }: ResolvedBroker): WriteOptions {
-  return compression === undefined ? {} : { compression };
-}
-
 /** The brokers, TLS and the login of a URL. */
 function readUrl(text: string): KafkaClientOptions & { readonly login?: Credentials } {
   const { username, password = "", hosts, path = "", query } = readBrokerUrl(text, {
@@ -361,8 +365,7 @@ function readUrl(text: string): KafkaClientOptions & { readonly login?: Credenti
         "without a path; the queue is an option of BabelQueue",
     );
   }
-  for (const [name, value] of query) {
-    if (name !== "ssl") refuseOption(`url ${name}`, value, "left out; the URL may only say 'ssl'");
+  for (const [, value] of query) {
     if (readSwitch(value) === undefined) {
       refuseOption("url ssl", value, "one of 1, true, yes, on, 0, false, no, off");
     }

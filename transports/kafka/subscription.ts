@@ -10,12 +10,14 @@ import {
   type BookEntry,
   type Delivery,
   firstOf,
+  type Once,
   type PromiseException,
   type SettleResult,
   type Source,
   type SourceSettlement,
   systemClock,
   type TransportContext,
+  Waiters,
   withOriginal,
 } from "@bq/core/transport";
 import { setImmediate as nextTurn } from "node:timers/promises";
@@ -29,7 +31,6 @@ import { Membership } from "./groups/membership.ts";
 import { NoteKeeper } from "./groups/note_keeper.ts";
 import type { ReceivedBatch, ReceivedBatchState } from "./groups/partition_state.ts";
 import type { ReceivedRecords } from "./groups/received.ts";
-import { Waits } from "./groups/waits.ts";
 import {
   deadLetterRecord,
   firstHeader,
@@ -78,7 +79,7 @@ export interface SourceSetup {
   /** Names this transport in the notes of its commits. */
   readonly holder: string;
   /** The warnings `promiseLimited` that were emitted. */
-  readonly warned: Set<string>;
+  readonly warned: Once;
 }
 
 type Writing = Extract<SourceSettlement, { kind: "retry" | "deadLetter" }>;
@@ -99,7 +100,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
   readonly #membership: Membership;
   /** Absent for any other subscriber than a worker: each of its settles sends its own commit. */
   readonly #committer: Committer | undefined;
-  readonly #waits: Waits;
+  readonly #waits: Waiters;
   /** Most records of a partition that are delivered and not committed. */
   readonly #windowSize: number;
   /** Where each partition ends for a snapshot. */
@@ -139,7 +140,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     this.#book = book;
     this.#setup = setup;
     this.#reader = { topic, groupId: options.groupId };
-    this.#waits = new Waits(clock);
+    this.#waits = new Waiters(clock);
     const membership = this.#membership = new Membership({
       doing: `receive from '${queue}'`,
       ahead: true,
@@ -290,9 +291,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
 
   readonly #warnOnce = (exception: PromiseException, message: string): void => {
     const { context, warned } = this.#setup;
-    if (warned.has(message)) return;
+    if (!warned.first(message)) return;
     context.emit({ type: "warning", code: "promiseLimited", exception, message });
-    warned.add(message);
   };
 
   /** Looks for other SDKs after a join, because they ignore the notes of commits. It never rejects. */

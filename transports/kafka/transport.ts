@@ -11,15 +11,16 @@ import {
   defineTransport,
   type Driver,
   firstOf,
+  Once,
   type Outgoing,
   type Peeked,
   type PeekOptions,
   type PublishOutcome,
   type QueueSize,
   type SizeOptions,
+  toHex,
   type Transport,
   type TransportContext,
-  urlAndOptions,
   watchCredentials,
 } from "@bq/core/transport";
 import { currentOptions } from "./compat.ts";
@@ -30,12 +31,7 @@ import { diagnose } from "./diagnose.ts";
 import { connectionError, isUnsent, whenReady } from "./errors.ts";
 import type { ReceivedBatch } from "./groups/partition_state.ts";
 import { publishRecord, relatedTopic, topicOf } from "./message.ts";
-import {
-  type KafkaOptions,
-  type ResolvedOptions,
-  resolveOptions,
-  writeOptions,
-} from "./options.ts";
+import { type KafkaOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { peekAt, positionOf } from "./peek.ts";
 import { kafkaPolicy } from "./policy.ts";
 import { Publisher } from "./publisher.ts";
@@ -45,7 +41,6 @@ import { retryTopic, workTopicOf } from "./tiers/choose_tier.ts";
 import { markOf } from "./tiers/copy_for.ts";
 import { Reinjections } from "./tiers/reinjector.ts";
 import { toolSupport } from "./tool_support.ts";
-import { withOptionsOfUrl } from "./url_keys.ts";
 
 /** The transport made by {@linkcode kafka}: it can count its queues and check their topics. */
 export interface KafkaTransport extends Transport {
@@ -103,7 +98,7 @@ export function kafka(
   options: string | KafkaOptions = {},
   more?: Omit<KafkaOptions, "url"> | number,
 ): KafkaTransport {
-  const named = currentOptions(withOptionsOfUrl(urlAndOptions(options, more)));
+  const named = currentOptions(options, more);
   const resolved = resolveOptions(named);
   const { client, prefix, tiersMs } = resolved;
   const canPeek = client === undefined || adapted(client).reader !== undefined;
@@ -153,7 +148,7 @@ export function kafka(
 /** The parts of an open transport. */
 interface Open extends SourceSetup {
   /** The queues whose topics were checked. */
-  readonly checked: Set<string>;
+  readonly checked: Once;
 }
 
 function capabilitiesOf(tiersMs: readonly number[], peek: boolean): Capabilities {
@@ -188,7 +183,7 @@ async function connect(
     void connection.close({ signal: AbortSignal.abort() }).catch(() => {});
     throw error;
   }
-  const publisher = new Publisher(connection.client, context.clock, writeOptions(options));
+  const publisher = new Publisher(connection.client, context.clock, options.writeOptions);
   const reinjections = options.tiersMs.length > 0
     ? new Reinjections({ broker: options, connection, publisher, context }, options.reinject)
     : undefined;
@@ -199,9 +194,9 @@ async function connect(
     publisher,
     reinjections,
     sources: new Set(),
-    holder: context.bytes(6).reduce((text, byte) => text + byte.toString(16), ""),
-    warned: new Set(),
-    checked: new Set(),
+    holder: toHex(context.bytes(6)),
+    warned: new Once(),
+    checked: new Once(),
   };
 }
 
@@ -248,8 +243,7 @@ async function listen(open: Open, book: Book<ReceivedBatch>): Promise<KafkaSourc
 /** Says once what is wrong with the topics of a queue that is worked on. Contract: K45. */
 async function warnOfFaults(open: Open, queue: string): Promise<void> {
   const { options: { tiersMs: retryTiersMs, prefix }, connection, context, checked } = open;
-  if (checked.has(queue)) return;
-  checked.add(queue);
+  if (!checked.first(queue)) return;
   const needs = { retryTiersMs, prefix, deadLetter: false };
   // A worker without the right to read settings still works.
   const findings = await findFaults(connection.client, [queue], needs).catch(() => []);

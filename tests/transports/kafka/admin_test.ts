@@ -13,7 +13,7 @@ import { type Clock, sleep, systemClock } from "@bq/core/transport";
 import { context } from "../../fixtures/context.ts";
 import { awaitTopics } from "../../../transports/kafka/admin.ts";
 import { AdminPool } from "../../../transports/kafka/clients/kafkajs/admin.ts";
-import type { KafkajsAdmin, KafkajsLike } from "../../../transports/kafka/client.ts";
+import type { KafkajsAdmin, KafkajsLike } from "../../../transports/kafka/clients/kafkajs/types.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";

@@ -8,14 +8,14 @@
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
 import { fakeClock } from "@bq/core/testing";
-import { DroppedSockets } from "../../../transports/kafka/clients/kafkajs/dropped_sockets.ts";
+import { Sockets } from "../../../transports/kafka/clients/kafkajs/sockets.ts";
 import { test } from "../../fixtures/harness.ts";
 
 /** The request on `asked` times out after 25 s. Returns the sockets that are closed then. */
 async function closedAfter(receives: { before?: string; afterTimeOut?: string }) {
   const clock = fakeClock();
   const closed: string[] = [];
-  const watch = new DroppedSockets(clock, AbortSignal.any([]), () => closed.push("reported"));
+  const watch = new Sockets(clock);
   const ports = { asked: 1, idle: 1, busy: 1, otherNode: 2 };
   const sockets = new Map(
     Object.entries(ports).map(([name, remotePort]) => [
@@ -23,11 +23,11 @@ async function closedAfter(receives: { before?: string; afterTimeOut?: string })
       Object.assign(new EventEmitter(), { remotePort, destroy: () => closed.push(name) }),
     ]),
   );
-  for (const socket of sockets.values()) watch.add(socket as never);
+  for (const socket of sockets.values()) watch.connected(socket as never);
   const sentAtMs = clock.now();
   await clock.advance(25_000);
   sockets.get(receives.before ?? "")?.emit("data");
-  void watch.timedOut(sockets.get("asked") as never, sentAtMs);
+  void watch.timedOut(sockets.get("asked") as never, sentAtMs, () => closed.push("reported"));
   sockets.get(receives.afterTimeOut ?? "")?.emit("data");
   await clock.advance(1_000);
   return closed;

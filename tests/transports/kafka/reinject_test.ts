@@ -286,6 +286,14 @@ test(
   { ignore },
 );
 
+test("a re-injector reads the options in its URL", () => {
+  const make = (query: string) =>
+    new RetryReinjector({ queues: ["a"], url: `kafka://127.0.0.1:1?${query}` });
+  assert.doesNotThrow(() => make("tiers=1000,5000&group=g&reinject_group=r&prefix=p.&ssl=true"));
+  assert.throws(() => make("tiers=5000,1000"), /retryTiersMs/);
+  assert.throws(() => make("tiers=1000&grup=g"), /grup/);
+});
+
 test("a re-injector without tiers or queues is refused", () => {
   const retryTiersMs = [1];
   assert.throws(() => new RetryReinjector({ queues: [], retryTiersMs }), BabelQueueError);

@@ -15,7 +15,7 @@ import { kafka, platformaticClient } from "@bq/kafka";
 import { Consumer, Producer } from "@platformatic/kafka";
 import { BrokerConnection } from "../../../transports/kafka/connection.ts";
 import { resolveOptions } from "../../../transports/kafka/options.ts";
-import { SilenceWatch } from "../../../transports/kafka/silence.ts";
+import { Sockets } from "../../../transports/kafka/clients/kafkajs/sockets.ts";
 import { U } from "../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka, startProxy } from "../../fixtures/brokers/mod.ts";
 import { absentPlatforms, child, eventually, test } from "../../fixtures/harness.ts";
@@ -53,14 +53,12 @@ test("a node that answers on no socket is given up after ten steps of a second",
   const server = createServer((socket) => socket.on("error", () => {}).resume());
   await once(server.listen(0, "127.0.0.1"), "listening");
   const { port } = server.address() as { port: number };
-  const dial = (onConnect: () => void): Socket => connect({ host: "127.0.0.1", port }, onConnect);
-  const over = new AbortController();
   const clock: Clock = { ...systemClock, sleep: (_, signal) => systemClock.sleep(1, signal) };
-  const socket = dial(() => {});
-  new SilenceWatch(clock, over.signal).add(socket, dial);
+  const sockets = new Sockets(clock);
+  const socket = sockets.open({ host: "127.0.0.1", port, onConnect() {} });
   socket.write("request");
   const [error] = await once(socket, "error");
-  over.abort();
+  sockets.destroy();
   await once(server.close(), "close");
   assert.equal(error.message, "the broker was silent for 10000 ms");
 });
@@ -115,7 +113,10 @@ test(
 );
 
 test("a back-off of the re-injector ends when the connection is up again", async () => {
-  const connection = await BrokerConnection.create(resolveOptions(broker().url), contextOf());
+  const connection = await BrokerConnection.create(
+    resolveOptions({ url: broker().url }),
+    contextOf(),
+  );
   try {
     await connection.open();
     const signal = AbortSignal.any([]);

@@ -395,7 +395,9 @@ export class ReceivedRecords {
     if (position === undefined || first === undefined || first.offset >= position) return;
     const place = `partition ${partition} of '${topic}'`;
     this.#lose([state], `it starts again at offset ${first.offset}`);
-    if (state.tenure?.isRead) state.tenure = Object.assign(new Tenure(), { isRead: true });
+    if (state.tenure?.isRead) {
+      state.tenure = Object.assign(new Tenure(this.#window?.maxAttempts), { isRead: true });
+    }
     state.position = undefined;
     state.settled = undefined;
     state.room = undefined;

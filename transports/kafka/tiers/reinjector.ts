@@ -31,13 +31,7 @@ import { connectionError, textOf } from "../errors.ts";
 import { Membership } from "../groups/membership.ts";
 import type { ReceivedBatch } from "../groups/partition_state.ts";
 import { forwardRecord, relatedTopic, topicOf } from "../message.ts";
-import {
-  CHECKS,
-  type KafkaOptions,
-  resolveBroker,
-  type ResolvedBroker,
-  writeOptions,
-} from "../options.ts";
+import { CHECKS, type KafkaOptions, resolveBroker, type ResolvedBroker } from "../options.ts";
 import { MAX_BATCH_BYTES, Publisher, sizeOf } from "../publisher.ts";
 import { dueMs, retryTopic } from "./choose_tier.ts";
 
@@ -152,7 +146,7 @@ export class RetryReinjector {
       }
     };
     await withConnection(broker, async (connection, context) => {
-      const publisher = new Publisher(connection.client, clock, writeOptions(broker));
+      const publisher = new Publisher(connection.client, clock, broker.writeOptions);
       try {
         await new Reinjection({ broker, queues, connection, publisher, context }).run(signal);
       } finally {

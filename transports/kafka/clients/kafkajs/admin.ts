@@ -5,7 +5,8 @@
  */
 
 import { type Clock, closedError, firstOf, systemClock, withTimeout } from "@bq/core/transport";
-import type { KafkajsAdmin, KafkajsLike } from "../../client.ts";
+import type { PartitionCommit } from "../../client.ts";
+import type { KafkajsAdmin, KafkajsLike } from "./types.ts";
 import { isUnknownTopic, NotYetError } from "../../errors.ts";
 
 /**
@@ -23,7 +24,7 @@ const TIMEOUT_MS = 1_000;
  */
 export class AdminPool {
   #kafka: KafkajsLike;
-  #retry: Record<string, unknown>;
+  #retry: Record<string, unknown> = RETRY;
   readonly #clock: Clock;
   /** Those with a question, and when its end is dealt with. */
   readonly #busy: Map<KafkajsAdmin, Promise<void>> = new Map();
@@ -31,19 +32,9 @@ export class AdminPool {
   #idle: KafkajsAdmin | undefined;
   #closed = false;
 
-  /**
-   * @param kafka The `Kafka`.
-   * @param clock The clock.
-   * @param retry Their retry options.
-   */
-  constructor(
-    kafka: KafkajsLike,
-    clock: Clock = systemClock,
-    retry: Record<string, unknown> = RETRY,
-  ) {
+  constructor(kafka: KafkajsLike, clock: Clock = systemClock) {
     this.#kafka = kafka;
     this.#clock = clock;
-    this.#retry = retry;
   }
 
   /** Sends a request on an idle admin client, or on a new one. */
@@ -148,4 +139,16 @@ export async function partitionsOf(
     // As a cause, the TypeError would count as an error of the program.
     throw new NotYetError(`Cannot look for the topic '${topic}': no broker answers`);
   }
+}
+
+/** Reads the commits of a group on a topic. */
+export async function commitsOf(
+  admin: KafkajsAdmin,
+  groupId: string,
+  topic: string,
+): Promise<PartitionCommit[]> {
+  const [found] = await admin.fetchOffsets({ groupId, topics: [topic] });
+  return (found?.partitions ?? [])
+    .map((one) => ({ ...one, topic, offset: BigInt(one.offset), metadata: one.metadata ?? "" }))
+    .filter(({ offset }) => offset >= 0n);
 }

@@ -5,7 +5,7 @@
  */
 
 import { Buffer } from "node:buffer";
-import type { KafkajsAssigner } from "../../client.ts";
+import type { KafkajsAssigner } from "./types.ts";
 import { ASSIGNORS, topicsOf } from "../../groups/assignment.ts";
 import type { KafkajsCluster } from "./cluster.ts";
 

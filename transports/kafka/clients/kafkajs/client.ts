@@ -10,9 +10,6 @@ import type {
   ConsumerSetup,
   KafkaClient,
   KafkaConsumer,
-  KafkajsLike,
-  KafkajsMessage,
-  KafkajsProducer,
   KafkaReader,
   NewTopic,
   OutgoingRecord,
@@ -21,6 +18,7 @@ import type {
   RangeOptions,
   WriteOptions,
 } from "../../client.ts";
+import type { KafkajsLike, KafkajsMessage, KafkajsProducer } from "./types.ts";
 import {
   InDoubtError,
   isRefused,
@@ -31,7 +29,7 @@ import {
 } from "../../errors.ts";
 import { LEADERLESS, Partitioner } from "../../partitions.ts";
 import { COMPRESSIONS } from "../../records/codecs.ts";
-import { AdminPool, partitionsOf, RETRY } from "./admin.ts";
+import { AdminPool, commitsOf, partitionsOf, RETRY } from "./admin.ts";
 import type { PartitionMetadata } from "./cluster.ts";
 import { KafkajsMember } from "./consumer.ts";
 import {
@@ -46,6 +44,7 @@ import { loadKafkajs, registerCodecs } from "./load.ts";
 import { byTopic, unanswered, type Written } from "./produce.ts";
 import { kafkajsReader } from "./reader.ts";
 import { Session } from "./session.ts";
+import { diagnosing, type OwnSetup } from "./wrong_port.ts";
 
 /** The client's number for records as they are. */
 const NO_COMPRESSION = 0;
@@ -87,7 +86,8 @@ interface Writer {
   retired: boolean;
 }
 
-class Kafkajs implements KafkaClient {
+/** The adapter. */
+export class Kafkajs implements KafkaClient {
   readonly #kafka: KafkajsLike;
   /** Opens a reader without a group, where the client is built as expected. */
   readonly reader?: () => Promise<KafkaReader>;
@@ -98,6 +98,7 @@ class Kafkajs implements KafkaClient {
   /** Cluster of the last producer. */
   #made: InnerCluster | undefined;
   readonly #idempotent: boolean;
+  readonly #own: OwnSetup | undefined;
   readonly #partitioner: Partitioner = new Partitioner();
   readonly #admins: AdminPool;
   readonly #closing: Set<Promise<void>> = new Set();
@@ -112,7 +113,8 @@ class Kafkajs implements KafkaClient {
   /** The partitions of the topic that was written to last, as known. */
   #placed: Placed = { partitions: [], leaderless: new Set() };
 
-  constructor(kafka: KafkajsLike, idempotent: boolean) {
+  constructor(kafka: KafkajsLike, idempotent: boolean, own?: OwnSetup) {
+    this.#own = own;
     this.#kafka = kafka;
     this.#idempotent = idempotent;
     this.#admins = new AdminPool(kafka);
@@ -126,8 +128,10 @@ class Kafkajs implements KafkaClient {
     if (this.#session.over) this.#begin();
     this.#admins.open();
     // A new connection shows that a broker answers now. The first write starts the producer, which needs rights.
-    if (hasInternals(this.#kafka)) await this.#onCluster({}, (one) => one.refreshMetadata());
-    else await this.#admins.askFresh(async (admin) => await admin.describeCluster?.());
+    const answered = hasInternals(this.#kafka)
+      ? this.#onCluster({}, (one) => one.refreshMetadata())
+      : this.#admins.askFresh(async (admin) => void await admin.describeCluster?.());
+    await (this.#own ? diagnosing(this.#own, answered) : answered);
   }
 
   onSilence(listener: (cause: Error) => void): () => void {
@@ -149,7 +153,7 @@ class Kafkajs implements KafkaClient {
   #begin(): void {
     const session = this.#session = new Session((cause) => {
       for (const listener of this.#silenceListeners) listener(cause);
-    });
+    }, this.#own?.sockets);
     this.#publisher = session.kafka(this.#kafka, {
       made: (cluster) => this.#made = cluster,
       mayBeStored: (message) => this.#inDoubt.add(message),
@@ -228,30 +232,14 @@ class Kafkajs implements KafkaClient {
     });
   }
 
-  committed(groupId: string, topic: string): Promise<ReadonlyMap<number, bigint>> {
-    return this.#admins.ask(async (admin) => {
-      const [found] = await admin.fetchOffsets({ groupId, topics: [topic] });
-      return new Map(
-        (found?.partitions ?? [])
-          .map(({ partition, offset }) => [partition, BigInt(offset)] as const)
-          .filter(([, offset]) => offset >= 0n),
-      );
-    });
+  async committed(groupId: string, topic: string): Promise<ReadonlyMap<number, bigint>> {
+    const commits = await this.#admins.ask((admin) => commitsOf(admin, groupId, topic));
+    return new Map(commits.map(({ partition, offset }) => [partition, offset]));
   }
 
   commits(groupId: string, topic: string): Promise<readonly PartitionCommit[]> {
     // The topic may have got more partitions.
-    return this.#admins.askFresh(async (admin) => {
-      const [found] = await admin.fetchOffsets({ groupId, topics: [topic] });
-      return (found?.partitions ?? [])
-        .map(({ partition, offset, metadata }) => ({
-          topic,
-          partition,
-          offset: BigInt(offset),
-          metadata: metadata ?? "",
-        }))
-        .filter(({ offset }) => offset >= 0n);
-    });
+    return this.#admins.askFresh((admin) => commitsOf(admin, groupId, topic));
   }
 
   members(groupId: string): Promise<readonly (readonly string[])[]> {

@@ -60,28 +60,3 @@ export function leaderlessOf({ partitionMetadata }: TopicMetadata): number[] {
   return partitionMetadata.filter(({ leader }) => leader === LEADERLESS)
     .map(({ partitionId }) => partitionId).sort((a, b) => a - b);
 }
-
-/** Leaves out the offsets of partitions without a leader. By itself the client fails for all of them. */
-export function skipLeaderless(cluster: KafkajsCluster): void {
-  const find = cluster.findLeaderForPartitions.bind(cluster);
-  cluster.findLeaderForPartitions = (topic, partitions) => {
-    const { [`${LEADERLESS}`]: _, ...led } = find(topic, partitions);
-    return led;
-  };
-  const offsets = cluster.fetchTopicsOffset.bind(cluster);
-  cluster.fetchTopicsOffset = async (topics) => {
-    const found = await offsets(topics);
-    // A topic that is led nowhere is not in the answer, which the client does not expect.
-    const absent = topics.filter(({ topic }) => !found.some((one) => one.topic === topic));
-    return [...found, ...absent.map(({ topic }) => ({ topic, partitions: [] }))];
-  };
-}
-
-/**
- * Shows a consumer no nodes once `over` aborts, so that it starts no further fetcher. When a node comes or goes, the
- * client replaces its fetchers, even if it was stopped meanwhile. Those never wait, and block the event loop for ever.
- */
-export function fetchUntil(cluster: KafkajsCluster, over: AbortSignal): void {
-  const { getNodeIds } = cluster;
-  cluster.getNodeIds = () => over.aborted ? [] : getNodeIds.call(cluster);
-}

@@ -9,16 +9,18 @@ import type {
   ConsumerSetup,
   IncomingRecord,
   KafkaConsumer,
-  KafkajsBatchPayload,
-  KafkajsConsumer as Consumer,
-  KafkajsLike,
-  KafkajsOffsets,
-  KafkajsRecord,
   PartitionCommit,
   PartitionOffset,
   RecordHeaders,
   TopicPartition,
 } from "../../client.ts";
+import type {
+  KafkajsBatchPayload,
+  KafkajsConsumer as Consumer,
+  KafkajsLike,
+  KafkajsOffsets,
+  KafkajsRecord,
+} from "./types.ts";
 import { keyOf, partitionOf } from "../../partitions.ts";
 import {
   BatchReader,
@@ -28,7 +30,8 @@ import {
 } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
 import { kafkajsAssigners, type MemberFormats } from "./assigners.ts";
-import { fetchUntil, leaderlessOf, type TopicMetadata } from "./cluster.ts";
+import { leaderlessOf, type TopicMetadata } from "./cluster.ts";
+import { fetchUntil } from "./internals.ts";
 import type { Session } from "./session.ts";
 import { loadKafkajs, registerCodecs } from "./load.ts";
 

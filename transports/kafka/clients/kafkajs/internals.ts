@@ -9,14 +9,10 @@
 import { firstOf, systemClock } from "@bq/core/transport";
 import type { Buffer } from "node:buffer";
 import type { Socket } from "node:net";
-import type {
-  IncomingRecord,
-  KafkajsLike,
-  KafkajsMessage,
-  PartitionOffset,
-  ReadRecords,
-} from "../../client.ts";
+import type { IncomingRecord, PartitionOffset, ReadRecords } from "../../client.ts";
+import type { KafkajsLike, KafkajsMessage } from "./types.ts";
 import { isNotAuthorized, isRefusedCode } from "../../errors.ts";
+import { LEADERLESS } from "../../partitions.ts";
 import { type RawRecords, splitFetch } from "../../records/batches.ts";
 import {
   type KafkajsBroker,
@@ -24,10 +20,9 @@ import {
   leaderlessOf,
   type Metadata,
   type PartitionMetadata,
-  skipLeaderless,
   type TopicMetadata,
 } from "./cluster.ts";
-import type { DroppedSockets } from "./dropped_sockets.ts";
+import { ClosedError } from "./sockets.ts";
 
 /** The warning about a client for which {@linkcode hasInternals} is false. */
 export const UNTESTED: string =
@@ -161,8 +156,10 @@ export interface ClusterHooks {
   mayBeStored?(message: KafkajsMessage): void;
   /** Every request to join a group waits for it. */
   readonly joining?: (() => Promise<void>) | undefined;
-  /** Hears of each socket, and of each request that times out. */
-  readonly sockets?: DroppedSockets;
+  /** A socket has connected. */
+  connected?(socket: Socket): void;
+  /** A request on a socket has timed out. */
+  timedOut?(socket: Socket, sentAtMs: number): void;
   /** It was made. */
   made?(cluster: InnerCluster): void;
 }
@@ -258,6 +255,31 @@ function prepared(cluster: InnerCluster, hooks: ClusterHooks): InnerCluster {
   return cluster;
 }
 
+/** Leaves out the offsets of partitions without a leader. By itself the client fails for all of them. */
+function skipLeaderless(cluster: KafkajsCluster): void {
+  const find = cluster.findLeaderForPartitions.bind(cluster);
+  cluster.findLeaderForPartitions = (topic, partitions) => {
+    const { [`${LEADERLESS}`]: _, ...led } = find(topic, partitions);
+    return led;
+  };
+  const offsets = cluster.fetchTopicsOffset.bind(cluster);
+  cluster.fetchTopicsOffset = async (topics) => {
+    const found = await offsets(topics);
+    // A topic that is led nowhere is not in the answer, which the client does not expect.
+    const absent = topics.filter(({ topic }) => !found.some((one) => one.topic === topic));
+    return [...found, ...absent.map(({ topic }) => ({ topic, partitions: [] }))];
+  };
+}
+
+/**
+ * Shows a consumer no nodes once `over` aborts, so that it starts no further fetcher. When a node comes or goes, the
+ * client replaces its fetchers, even if it was stopped meanwhile. Those never wait, and block the event loop for ever.
+ */
+export function fetchUntil(cluster: KafkajsCluster, over: AbortSignal): void {
+  const { getNodeIds } = cluster;
+  cluster.getNodeIds = () => over.aborted ? [] : getNodeIds.call(cluster);
+}
+
 /** By itself the client swallows the refusal of a group, and says only that it finds no coordinator. */
 function keepRefusals({ brokerPool }: InnerCluster): void {
   const withBroker = brokerPool.withBroker?.bind(brokerPool);
@@ -276,7 +298,7 @@ function keepRefusals({ brokerPool }: InnerCluster): void {
  * By itself a connection sets a timer with a negative delay after its first answer, and that one sets the next: a
  * thousand a second, and a warning of the platform. It also looks for time-outs ten times a second.
  */
-function replaceTimers(connection: Connection, { sockets }: ClusterHooks): void {
+function replaceTimers(connection: Connection, hooks: ClusterHooks): void {
   const queue = connection.requestQueue;
   const schedule = queue?.scheduleCheckPendingRequests;
   if (queue === undefined || schedule === undefined) return;
@@ -295,8 +317,8 @@ function replaceTimers(connection: Connection, { sockets }: ClusterHooks): void 
     checking = new AbortController();
     // The client calls this once for each socket, when it has connected.
     const socket = connection.socket!;
-    sockets?.add(socket);
-    void checkTimeouts(queue, checking.signal, (sentAtMs) => sockets?.timedOut(socket, sentAtMs));
+    hooks.connected?.(socket);
+    void checkTimeouts(queue, checking.signal, (sentAtMs) => hooks.timedOut?.(socket, sentAtMs));
   };
 }
 
@@ -321,13 +343,19 @@ async function checkTimeouts(
   }
 }
 
+/** Returns a view of a broker for one call, whose request is encoded and parsed in another way. */
+function speaking(broker: Broker, change: (protocol: Protocol) => Protocol): Broker {
+  const value: Lookup = (apiKey, definition) => (options) =>
+    change(broker.lookupRequest(apiKey, definition)(options));
+  return Object.create(broker, { lookupRequest: { value } });
+}
+
 /** The client reports only the last try of a write, and of its answer only the first partition with an error. */
 function watchWrites(broker: Broker, mayBeStored: (message: KafkajsMessage) => void): void {
   const { produce } = broker;
   broker.produce = async (request) => {
     let answer: ProduceAnswer | undefined;
-    const lookupRequest: Lookup = (apiKey, definition) => (options) => {
-      const protocol = broker.lookupRequest(apiKey, definition)(options);
+    const noting = (protocol: Protocol): Protocol => {
       const parse = (data: Metadata): Promise<Metadata> => {
         answer = data as unknown as ProduceAnswer;
         return protocol.response.parse(data);
@@ -335,10 +363,7 @@ function watchWrites(broker: Broker, mayBeStored: (message: KafkajsMessage) => v
       return { ...protocol, response: { ...protocol.response, parse } };
     };
     try {
-      return await produce.call(
-        Object.create(broker, { lookupRequest: { value: lookupRequest } }),
-        request,
-      );
+      return await produce.call(speaking(broker, noting), request);
     } catch (error) {
       const answered = answer?.topics[0]?.partitions ?? [];
       for (const { partition, messages } of request.topicData[0]?.partitions ?? []) {
@@ -354,15 +379,8 @@ function watchWrites(broker: Broker, mayBeStored: (message: KafkajsMessage) => v
 function tolerateLeaderless(broker: Broker, { allTopics }: ClusterHooks): void {
   const { metadata } = broker;
   broker.metadata = (topics = []) => {
-    const lookupRequest: Lookup = (apiKey, definition) => (options) =>
-      tolerant(
-        broker.lookupRequest(apiKey, definition)(options),
-        topics.length === 0 && !allTopics,
-      );
-    return metadata.call(
-      Object.create(broker, { lookupRequest: { value: lookupRequest } }),
-      topics,
-    );
+    const asksForNone = topics.length === 0 && !allTopics;
+    return metadata.call(speaking(broker, (one) => tolerant(one, asksForNone)), topics);
   };
 }
 
@@ -462,15 +480,6 @@ export function carriedBy(answer: unknown): ReadRecords | undefined {
   return message?.carried && { records: message.carried, next: BigInt(message.offset) + 1n };
 }
 
-/** The error of a call that is under way at the end. */
-class ClosedError extends Error {
-  readonly retriable: boolean = false;
-
-  constructor() {
-    super("the client is closed");
-  }
-}
-
 /** Replaces the retries of a cluster, and of the clients on it. */
 export function setRetries(
   cluster: InnerCluster,
@@ -481,8 +490,17 @@ export function setRetries(
   cluster.retrier = cluster.brokerPool.retrier = retrier;
 }
 
-/** Lets a cluster connect only until `over` aborts. */
-export function connectUntil({ brokerPool }: InnerCluster, over: AbortSignal): void {
+/** Lets a cluster connect only until `over` aborts, and keeps it in `open` while it is connected. */
+export function connectUntil(cluster: InnerCluster, over: AbortSignal, open: Set<object>): void {
+  const { brokerPool, connect, disconnect } = cluster;
+  cluster.connect = () => {
+    open.add(cluster);
+    return connect.call(cluster);
+  };
+  cluster.disconnect = async () => {
+    await disconnect.call(cluster);
+    open.delete(cluster);
+  };
   const { createBroker } = brokerPool;
   brokerPool.createBroker = (options) => {
     if (over.aborted) throw new ClosedError();
@@ -509,7 +527,6 @@ function destroyBroker({ connectionPool }: Broker): void {
   for (const connection of connectionPool?.pool ?? []) {
     // A client on it would connect again, and wait for a broker that does not answer.
     connection.connect = () => Promise.reject(new ClosedError());
-    // kafkajs cleans up a socket only after an error.
     connection.socket?.destroy(new ClosedError());
   }
 }

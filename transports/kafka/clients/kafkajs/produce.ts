@@ -5,7 +5,8 @@
  */
 
 import { Buffer } from "node:buffer";
-import type { KafkajsMessage, OutgoingRecord, RecordHeaders } from "../../client.ts";
+import type { OutgoingRecord, RecordHeaders } from "../../client.ts";
+import type { KafkajsMessage } from "./types.ts";
 import { NoLeaderError } from "../../errors.ts";
 
 const EMPTY = new Uint8Array(0);

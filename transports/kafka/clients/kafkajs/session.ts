@@ -5,8 +5,7 @@
  */
 
 import { systemClock } from "@bq/core/transport";
-import type { KafkajsLike } from "../../client.ts";
-import { DroppedSockets } from "./dropped_sockets.ts";
+import type { KafkajsLike } from "./types.ts";
 import {
   type ClusterHooks,
   connectUntil,
@@ -17,6 +16,7 @@ import {
   userRetry,
   withClusters,
 } from "./internals.ts";
+import { Sockets } from "./sockets.ts";
 
 /** Retry options of the client; waits are short, since nothing can cancel one under way. */
 interface RetryOptions {
@@ -47,11 +47,13 @@ const OF_THE_PROGRAM: ReadonlySet<string> = new Set([
 export class Session {
   readonly #over: AbortController = new AbortController();
   readonly #open: Set<InnerCluster> = new Set();
-  readonly #sockets: DroppedSockets;
+  readonly #sockets: Sockets;
+  readonly #dropped: (cause: Error) => void;
 
   /** @param dropped Called when a connection has fallen silent. */
-  constructor(dropped: (cause: Error) => void) {
-    this.#sockets = new DroppedSockets(systemClock, this.#over.signal, dropped);
+  constructor(dropped: (cause: Error) => void, sockets: Sockets = new Sockets(systemClock)) {
+    this.#sockets = sockets;
+    this.#dropped = dropped;
   }
 
   /** Aborted when it ends. */
@@ -84,11 +86,11 @@ export class Session {
     const options = { ...RETRY, ...userRetry(kafka) };
     return withClusters(kafka, {
       ...hooks,
-      sockets: this.#sockets,
+      connected: (socket) => this.#sockets.connected(socket),
+      timedOut: (socket, sentAtMs) => void this.#sockets.timedOut(socket, sentAtMs, this.#dropped),
       made: (cluster) => {
         setRetries(cluster, this.retry(options), (work) => this.#tried(work, options));
-        connectUntil(cluster, this.#over.signal);
-        this.#follow(cluster);
+        connectUntil(cluster, this.#over.signal, this.#open);
         hooks.made?.(cluster);
       },
     });
@@ -98,18 +100,7 @@ export class Session {
   end(): void {
     this.#over.abort();
     for (const cluster of this.#open) destroy(cluster);
-  }
-
-  #follow(cluster: InnerCluster): void {
-    const { connect, disconnect } = cluster;
-    cluster.connect = () => {
-      this.#open.add(cluster);
-      return connect.call(cluster);
-    };
-    cluster.disconnect = async () => {
-      await disconnect.call(cluster);
-      this.#open.delete(cluster);
-    };
+    this.#sockets.destroy();
   }
 
   /** Retries as kafkajs does, and ends the wait when the session ends. */

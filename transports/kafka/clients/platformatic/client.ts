@@ -12,7 +12,7 @@ import {
   type TlsOptions,
   withTimeout,
 } from "@bq/core/transport";
-import type { Admin, Producer } from "@platformatic/kafka";
+import type { Admin, ClusterMetadata, Producer } from "@platformatic/kafka";
 import { Buffer } from "node:buffer";
 import type {
   ConsumerSetup,
@@ -43,7 +43,6 @@ import {
   load,
   platformaticReader,
   watchWrites,
-  withLeaderless,
   writtenPlaces,
 } from "./internals.ts";
 
@@ -208,8 +207,7 @@ class Platformatic implements KafkaClient {
     if (this.#closed) throw closedError("read from Kafka", "the client is closed");
     const module = await load();
     const options = { ...this.#common(), groupId: READER_GROUP, retries: 1 };
-    const consumer = withLeaderless(module, new module.Consumer(options as never));
-    this.#clients.add(consumer);
+    const consumer = this.#clients.add(module, new module.Consumer(options as never));
     fetchRaw(consumer, module);
     return await platformaticReader(consumer, async () => {
       await consumer.close(true).catch(() => {});
@@ -361,13 +359,13 @@ class Platformatic implements KafkaClient {
     watchWrites(module, producer, (place) => {
       for (const places of this.#inDoubt) places.add(keyOf(place));
     });
-    return this.#clients.add(withLeaderless(module, producer));
+    return this.#clients.add(module, producer);
   }
 
   async #administrating(): Promise<Admin> {
     if (this.#closed) throw closedError("ask Kafka", "the client is closed");
     return await (this.#admin ??= load().then((module) =>
-      this.#clients.add(withLeaderless(module, new module.Admin(this.#common() as never)))
+      this.#clients.add(module, new module.Admin(this.#common() as never))
     ));
   }
 
@@ -378,17 +376,6 @@ class Platformatic implements KafkaClient {
     });
     this.#closing.add(ended);
   }
-}
-
-/** The client's metadata of topics. */
-interface ClusterMetadata {
-  readonly topics: ReadonlyMap<
-    string,
-    {
-      readonly partitionsCount: number;
-      readonly partitions: readonly { readonly leader: number }[];
-    }
-  >;
 }
 
 /** The messages for the client, and the records that have no leader. */

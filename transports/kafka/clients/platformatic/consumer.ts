@@ -5,7 +5,7 @@
  */
 
 import { sleep, withTimeout } from "@bq/core/transport";
-import type { Consumer } from "@platformatic/kafka";
+import type { ClusterMetadata as Metadata, Consumer } from "@platformatic/kafka";
 import { Buffer } from "node:buffer";
 import type {
   ConsumerSetup,
@@ -25,7 +25,6 @@ import {
   destroy,
   fetchRaw,
   load,
-  withLeaderless,
 } from "./internals.ts";
 
 /** Wait before what failed is tried again, in milliseconds. */
@@ -103,12 +102,10 @@ export class PlatformaticMember implements KafkaConsumer {
     const { groupId, topics } = this.#setup;
     // The client's own way to try again would commit as whatever member it is by then.
     const options = { ...this.#common, groupId, retries: 0 };
-    const member: Consumer = withLeaderless(module, new module.Consumer(options as never));
-    this.#member = this.#clients.add(member);
+    const member: Consumer = this.#clients.add(module, new module.Consumer(options as never));
+    this.#member = member;
     this.#commit = commitsMetadata(module, member);
-    this.#fetcher = this.#clients.add(
-      withLeaderless(module, new module.Consumer(options as never)),
-    );
+    this.#fetcher = this.#clients.add(module, new module.Consumer(options as never));
     fetchRaw(this.#fetcher, module);
     member.on("consumer:group:join" as never, ((event: JoinEvent) => this.#joined(event)) as never);
     member.on("error" as never, (() => void this.#rejoin()) as never);
@@ -353,7 +350,7 @@ export class PlatformaticMember implements KafkaConsumer {
   async #fetchFrom(
     node: number,
     places: readonly Place[],
-    metadata: { readonly topics: ReadonlyMap<string, { readonly id: string }> },
+    metadata: Metadata,
   ): Promise<(() => void)[]> {
     const { maxWaitMs, maxBytesPerPartition } = this.#setup;
     const paused = [...this.#places.values()].some(({ full }) => full);
@@ -408,14 +405,6 @@ export class PlatformaticMember implements KafkaConsumer {
   }
 }
 
-/** A broker's metadata of topics. */
-interface Metadata {
-  readonly topics: ReadonlyMap<
-    string,
-    { readonly id: string; readonly partitions: readonly { readonly leader: number }[] }
-  >;
-}
-
 function isLocated({ offset }: Place): boolean {
   return offset !== undefined && offset !== EARLIEST;
 }
@@ -433,7 +422,7 @@ function assign(
   _own: string,
   members: Members,
   _topics: unknown,
-  metadata: { readonly topics: ReadonlyMap<string, { readonly partitionsCount: number }> },
+  metadata: Metadata,
 ): unknown {
   const wanted = [...members].map(([memberId, { topics = [] }]) => ({ memberId, topics }));
   const counts = new Map(

@@ -64,12 +64,26 @@ interface Connection {
   ): unknown;
 }
 
-interface Api {
-  (connection: Connection, ...args: unknown[]): unknown;
-  readonly version: number;
-}
+type Callback = (error: unknown, answer?: unknown) => void;
+/** A request of the protocol. Its last argument is a {@linkcode Callback}. */
+type Api = (connection: Connection, ...args: unknown[]) => unknown;
+type Find = (name: string, done: (error: unknown, api?: Api & { version: number }) => void) => void;
 
-type Find = (name: string, done: (error: Error | null, api: Api) => void) => void;
+/** Replaces the request that a client looks up by `name`. */
+function wrapRequest(
+  { kGetApi }: PlatformaticModule,
+  client: object,
+  name: string,
+  wrap: (api: Api) => Api,
+): void {
+  const own = client as Record<symbol, Find>;
+  const find = own[kGetApi]!.bind(client);
+  own[kGetApi] = (asked, done) =>
+    find(asked, (error, api) => {
+      if (error || asked !== name) return done(error, api);
+      done(error, Object.assign(wrap(api!), { version: api!.version }));
+    });
+}
 
 interface Answer {
   readonly responses: {
@@ -77,29 +91,13 @@ interface Answer {
   }[];
 }
 
-/**
- * Lets a consumer deliver the bytes of records, as {@linkcode RawRecords} in `records`.
- *
- * @param consumer The consumer.
- * @param module The client.
- */
+/** Lets a consumer deliver the bytes of records, as {@linkcode RawRecords} in `records`. */
 export function fetchRaw(consumer: Consumer, module: PlatformaticModule): void {
-  const finding = consumer as unknown as Record<symbol, Find>;
-  const find = finding[module.kGetApi]!;
-  finding[module.kGetApi] = (name, done) =>
-    find.call(consumer, name, (error, api) => {
-      if (error !== null || name !== "Fetch") return done(error, api);
-      done(null, raw(api, module));
-    });
-}
-
-function raw(api: Api, module: PlatformaticModule): Api {
-  const wrapped = (connection: Connection, ...args: unknown[]): unknown =>
-    api({
-      send: (apiKey, apiVersion, create, parse, ...rest) =>
-        connection.send(apiKey, apiVersion, create, parseRaw(parse, module), ...rest),
-    }, ...args);
-  return Object.assign(wrapped, { version: api.version });
+  wrapRequest(module, consumer, "Fetch", (api) => (connection, ...args) => {
+    const send: Connection["send"] = (apiKey, apiVersion, create, parse, ...rest) =>
+      connection.send(apiKey, apiVersion, create, parseRaw(parse, module), ...rest);
+    return api({ send }, ...args);
+  });
 }
 
 function parseRaw(parse: Parse, { Reader }: PlatformaticModule): Parse {
@@ -168,14 +166,6 @@ export async function platformaticReader(
   };
 }
 
-type Callback = (error: unknown, answer?: unknown) => void;
-
-/** A call of the protocol, as the client looks it up by its name. */
-interface MetadataApi {
-  (connection: unknown, ...args: unknown[]): void;
-  readonly version: number;
-}
-
 /** Answers about one partition that say who leads it, or that no broker does. */
 const ABOUT_A_LEADER: ReadonlySet<unknown> = new Set([
   "LEADER_NOT_AVAILABLE",
@@ -184,35 +174,16 @@ const ABOUT_A_LEADER: ReadonlySet<unknown> = new Set([
 ]);
 const OF_A_PARTITION = /^\/topics\/\d+\/partitions\/\d+$/;
 
-/**
- * Makes a client take an answer in which partitions have no leader; its metadata then says -1 for them.
- *
- * @param module The client's module.
- * @param client A client that it made.
- * @returns The same.
- */
-export function withLeaderless<C extends object>(module: PlatformaticModule, client: C): C {
-  const { kGetApi } = module;
-  const own = client as { [kGetApi]: (name: string, callback: Callback) => void };
-  const given = own[kGetApi]!.bind(client);
-  own[kGetApi] = (name, callback) => {
-    if (name !== "Metadata") return given(name, callback);
-    given(name, (error, api) => callback(error, error ? undefined : tolerant(api as MetadataApi)));
-  };
-  return client;
-}
-
-function tolerant(api: MetadataApi): MetadataApi {
-  const ask = (connection: unknown, ...args: unknown[]): void => {
+/** Makes a client take an answer in which partitions have no leader; its metadata then says -1 for them. */
+function tolerateLeaderless(module: PlatformaticModule, client: object): void {
+  wrapRequest(module, client, "Metadata", (api) => (connection, ...args) => {
     const callback = args.pop() as Callback;
-    const answered: Callback = (error, answer) => {
+    api(connection, ...args, (error: unknown, answer: unknown) => {
       const usable = leaderlessAnswer(error);
       if (usable === undefined) callback(error, answer);
       else callback(null, usable);
-    };
-    api(connection, ...args, answered);
-  };
-  return Object.assign(ask, { version: api.version });
+    });
+  });
 }
 
 /** The answer inside an error that is only about partitions without a leader. */
@@ -242,26 +213,17 @@ type CommitTopics = readonly {
 }[];
 
 /** Returns the commit of a consumer that writes metadata. The client's own always writes none. */
-export function commitsMetadata({ kGetApi }: PlatformaticModule, consumer: Consumer): Commit {
-  const own = consumer as unknown as Record<symbol, (name: string, callback: Callback) => void>;
-  const given = own[kGetApi]!.bind(consumer);
+export function commitsMetadata(module: PlatformaticModule, consumer: Consumer): Commit {
   const latest = new Map<string, PartitionCommit>();
-  const noting = (api: MetadataApi): MetadataApi => {
-    const commit = (connection: unknown, ...args: unknown[]): void => {
-      for (const { name: topic, partitions } of args.find(Array.isArray) as CommitTopics) {
-        for (const one of partitions) {
-          const { offset, metadata } = latest.get(keyOf({ topic, partition: one.partitionIndex }))!;
-          if (offset === one.committedOffset) one.committedMetadata = metadata || null;
-        }
+  wrapRequest(module, consumer, "OffsetCommit", (api) => (connection, ...args) => {
+    for (const { name: topic, partitions } of args.find(Array.isArray) as CommitTopics) {
+      for (const one of partitions) {
+        const { offset, metadata } = latest.get(keyOf({ topic, partition: one.partitionIndex }))!;
+        if (offset === one.committedOffset) one.committedMetadata = metadata || null;
       }
-      api(connection, ...args);
-    };
-    return Object.assign(commit, { version: api.version });
-  };
-  own[kGetApi] = (name, callback) => {
-    if (name !== "OffsetCommit") return given(name, callback);
-    given(name, (error, api) => callback(error, error ? undefined : noting(api as MetadataApi)));
-  };
+    }
+    api(connection, ...args);
+  });
   return async (offsets) => {
     for (const one of offsets) latest.set(keyOf(one), one);
     await consumer.commit({
@@ -277,6 +239,7 @@ export function commitsMetadata({ kGetApi }: PlatformaticModule, consumer: Consu
 
 /** A broker's answer to a write, inside the error that the client makes of it. */
 interface ProduceError {
+  readonly produced?: { readonly offsets?: readonly TopicPartition[] };
   readonly response?: {
     readonly responses: readonly {
       readonly name: string;
@@ -293,40 +256,27 @@ interface ProduceError {
  * try, and has one error for all partitions.
  */
 export function watchWrites(
-  { kGetApi }: PlatformaticModule,
+  module: PlatformaticModule,
   producer: object,
   mayBeStored: (place: TopicPartition) => void,
 ): void {
-  const own = producer as Record<symbol, (name: string, callback: Callback) => void>;
-  const given = own[kGetApi]!.bind(producer);
-  const watched = (api: MetadataApi): MetadataApi => {
-    const write = (connection: unknown, ...args: unknown[]): void => {
-      const callback = args.pop() as Callback;
-      const [_acks, _timeout, messages] = args as [unknown, unknown, readonly TopicPartition[]];
-      api(connection, ...args, (error: ProduceError | null, answer: unknown) => {
-        for (const place of error ? messages : []) {
-          const code = error!.response?.responses.find(({ name }) => name === place.topic)
-            ?.partitionResponses.find(({ index }) => index === place.partition)?.errorCode;
-          if (!isRefusedCode(code)) mayBeStored(place);
-        }
-        callback(error, answer);
-      });
-    };
-    return Object.assign(write, { version: api.version });
-  };
-  own[kGetApi] = (name, callback) => {
-    if (name !== "Produce") return given(name, callback);
-    given(name, (error, api) => callback(error, error ? undefined : watched(api as MetadataApi)));
-  };
+  wrapRequest(module, producer, "Produce", (api) => (connection, ...args) => {
+    const callback = args.pop() as Callback;
+    const [_acks, _timeout, messages] = args as [unknown, unknown, readonly TopicPartition[]];
+    api(connection, ...args, (error: ProduceError | null, answer: unknown) => {
+      for (const place of error ? messages : []) {
+        const code = error!.response?.responses.find(({ name }) => name === place.topic)
+          ?.partitionResponses.find(({ index }) => index === place.partition)?.errorCode;
+        if (!isRefusedCode(code)) mayBeStored(place);
+      }
+      callback(error, answer);
+    });
+  });
 }
 
 /** The partitions of a batch that were written although others were not. */
 export function writtenPlaces(error: unknown): ReadonlySet<string> {
-  const { produced } = error as {
-    readonly produced?: {
-      readonly offsets?: readonly { readonly topic: string; readonly partition: number }[];
-    };
-  };
+  const { produced } = error as ProduceError;
   return new Set((produced?.offsets ?? []).map(keyOf));
 }
 
@@ -349,8 +299,9 @@ export class Clients {
   readonly #open: Set<Endable> = new Set();
   readonly #hosts: HostOrder = new HostOrder();
 
-  /** Adds a new client. */
-  add<C extends Endable & HostChooser>(client: C): C {
+  /** Adds a new client, with the hooks that each one needs. */
+  add<C extends Endable & HostChooser>(module: PlatformaticModule, client: C): C {
+    tolerateLeaderless(module, client);
     this.#hosts.watch(client);
     this.#open.add(client);
     return client;

@@ -52,6 +52,37 @@ jobs:
           path: .out/tests/
           include-hidden-files: true
 
+  # The Kafka transport uses undocumented members of its clients, and a fresh install gets their newest versions.
+  newest-kafka-clients:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    container:
+      image: node:22-bookworm
+      options: --init
+    timeout-minutes: 40
+    env:
+      BQ_REQUIRE_BROKERS: "1"
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Install pip
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          apt-get update
+          apt-get install --yes --no-install-recommends python3-pip python3-venv
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: npm ci --no-audit --no-fund
+      - name: Take the newest version in each range
+        run: |
+          rm deno.lock
+          npx deno install
+          grep kafka deno.lock
+      - run: npx deno task test deno -- tests/transports/kafka
+
   macos:
     runs-on: macos-latest
     timeout-minutes: 20

@@ -32,6 +32,7 @@ const MAX_THROTTLES = 10;
 /**
  * Peeks at the messages of an entity, in the order of their sequence numbers.
  *
+ * @param repeated Called when the peek ends because the service has answered with an earlier page.
  * @throws {ConnectionError} `fatal` when the entity is missing or the login may not read it.
  */
 export async function* browse(
@@ -39,8 +40,10 @@ export async function* browse(
   entity: string,
   max: number = Infinity,
   from: bigint = 0n,
+  repeated?: () => void,
 ): AsyncGenerator<ReceivedMessage> {
   assertEntity(entity);
+  const asked = new Set([from]);
   for (let next = from, left = max, throttles = 0; left > 0;) {
     let page: ReceivedMessage[];
     try {
@@ -57,8 +60,10 @@ export async function* browse(
       continue;
     }
     if (page.length === 0) return;
-    yield* page;
     next = sequenceOf(page.at(-1)!) + 1n;
+    if (asked.has(next)) return repeated?.();
+    asked.add(next);
+    yield* page;
     left -= page.length;
     throttles = 0;
   }
@@ -138,6 +143,13 @@ export async function* listQueues(
   }
 }
 
+/** Microsoft's emulator serves AMQP on the standard port, and its management API on port 5300. */
+export function managementUrl(endpoint: string, emulator: boolean, entity: string): string {
+  const url = new URL(endpoint);
+  if (emulator && ["", "5672"].includes(url.port)) url.port = "5300";
+  return httpUrl({ host: url.host, emulator }, entity);
+}
+
 /** Returns the Atom description of an entity, and the time of the service in Unix milliseconds. */
 export function describe(
   { client, ended }: Connection,
@@ -147,7 +159,7 @@ export function describe(
 ): Promise<{ readonly text: string; readonly dateMs: number }> {
   return withTimeout(DESCRIPTION_TIMEOUT_MS, clock, ended, async (signal) => {
     const { endpoint, emulator, tokens } = namespaceOfClient(client);
-    const url = httpUrl({ host: new URL(endpoint).host, emulator }, entity);
+    const url = managementUrl(endpoint, emulator, entity);
     const headers = {
       authorization: await firstOf(authorization(tokens, url), signal),
     };

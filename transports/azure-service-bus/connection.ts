@@ -9,6 +9,7 @@ import {
   ConnectionError,
   importClient,
   rethrow,
+  sleep,
   SupervisedConnection,
   systemClock,
   type TransportContext,
@@ -33,6 +34,9 @@ export const ANSWER_TIMEOUT_MS = 20_000;
 
 /** Silence after which the transport asks the service for a sign of life, in milliseconds. */
 const PING_AFTER_MS = 15_000;
+
+/** Longest wait for the login probe, in milliseconds. Without an answer, the first link shows a wrong key. */
+const PROBE_TIMEOUT_MS = 3_000;
 
 /** One AMQP connection. */
 export interface Connection {
@@ -80,7 +84,7 @@ export async function brokerConnection(
       try {
         const pulse = namespace && pulseOf(client);
         await connect(client, ending.signal, lost);
-        if (namespace !== undefined) await probeLogin(client, namespace);
+        if (namespace !== undefined) await probeLogin(client, namespace, context);
         if (pulse) void watchPulse(pulse, ending.signal, lost);
       } catch (error) {
         destroy();
@@ -156,14 +160,19 @@ async function clientFactory(
 }
 
 /** Gets a token, and presents it if it is from a key. The entities of other logins are not known here. */
-async function probeLogin(client: SdkClient, { entityPath, login }: Namespace): Promise<void> {
+async function probeLogin(
+  client: SdkClient,
+  { entityPath, login }: Namespace,
+  { clock }: TransportContext,
+): Promise<void> {
   const { endpoint, tokens } = namespaceOfClient(client);
   const audience = endpoint + entityPath;
   const token = await authorization(tokens, audience);
   if (!("key" in login)) return;
-  try {
-    await presentSignature(client, audience, token);
-  } catch (error) {
-    if (kindOf(error) !== "notFound") throw connectionError(`log in to ${audience}`, error);
+  let refusal: unknown;
+  const answered = presentSignature(client, audience, token).catch((error) => refusal = error);
+  await sleep(clock, PROBE_TIMEOUT_MS, answered);
+  if (refusal !== undefined && kindOf(refusal) !== "notFound") {
+    throw connectionError(`log in to ${audience}`, refusal);
   }
 }

@@ -49,6 +49,12 @@ export function withBuffer(message: NativeMessage | Error): NativeMessage | Erro
   return { ...message, body: Buffer.from(buffer, byteOffset, length) };
 }
 
+/**
+ * A link that was idle for this many milliseconds is attached again before it sends. The process may have been
+ * frozen, and a message that is written to a dead connection would be uncertain.
+ */
+const MAX_IDLE_MS = 120_000;
+
 /** An attached sender. */
 interface SenderLink {
   readonly connection: Connection;
@@ -71,6 +77,7 @@ export class Publisher {
   /** Messages whose batch the service refused. */
   readonly #alone: WeakSet<Pending> = new WeakSet();
   #link: SenderLink | undefined;
+  #usedAtMs = 0;
   #attaching: Promise<SenderLink> | undefined;
 
   constructor(queue: string, connection: BrokerConnection, context: TransportContext) {
@@ -191,6 +198,9 @@ export class Publisher {
   }
 
   async #attachOnce(): Promise<SenderLink> {
+    const nowMs = this.#context.clock.now();
+    if (nowMs - this.#usedAtMs >= MAX_IDLE_MS) this.#link?.ending.abort();
+    this.#usedAtMs = nowMs;
     if (this.#link?.ending.signal.aborted === false) return this.#link;
     const connection = await this.#connection.open();
     connection.ended.throwIfAborted();

@@ -10,6 +10,7 @@ import {
   type Delivery,
   type Driver,
   firstOf,
+  Once,
   type OpenOptions,
   type Outgoing,
   type Peeked,
@@ -180,7 +181,7 @@ class OpenBus {
   readonly #checks: Map<string, Promise<void>> = new Map();
   readonly #maxDeliveryCounts: Map<string, number> = new Map();
   /** The warnings that were given. A worker subscribes again after each pause. */
-  readonly #warned: Set<string> = new Set();
+  readonly #warned: Once = new Once();
 
   constructor(
     options: ResolvedOptions,
@@ -317,8 +318,7 @@ class OpenBus {
     message: string,
     exception?: PromiseException,
   ): void {
-    if (this.#warned.has(`${exception ?? code} ${queue}`)) return;
-    this.#warned.add(`${exception ?? code} ${queue}`);
+    if (!this.#warned.first(`${exception ?? code} ${queue}`)) return;
     this.context.emit({ type: "warning", code, message, ...(exception && { exception }) });
   }
 
@@ -332,11 +332,15 @@ class OpenBus {
 
   /** Peeks, and warns of partitions: the service does not show them in the order of their numbers. */
   async *#browse(queue: string, max?: number, from?: bigint): AsyncGenerator<ReceivedMessage> {
-    const warning =
-      `'${queue}' is partitioned, so counting, browsing or redriving can miss messages; repeat a ` +
-      "redrive until it finds none";
-    for await (const message of browse(this, queue, max, from)) {
-      if (partitionOf(sequenceOf(message)) > 0n) this.#warnOnce(queue, "transport", warning);
+    const warn = (why: string): void =>
+      this.#warnOnce(
+        queue,
+        "transport",
+        `${why}, so counting, browsing or redriving can miss messages; repeat a redrive until it finds none`,
+      );
+    const repeated = (): void => warn(`the service repeats a page of '${queue}'`);
+    for await (const message of browse(this, queue, max, from, repeated)) {
+      if (partitionOf(sequenceOf(message)) > 0n) warn(`'${queue}' is partitioned`);
       yield message;
     }
   }

@@ -5,6 +5,7 @@
  * @module
  */
 
+import { unicodeEscape } from "@bq/core/transport";
 import type { NativeMessage } from "../client.ts";
 
 /** The limit of the standard tier. The REST interface does not announce a larger one. */
@@ -59,7 +60,7 @@ function singleRequest(message: NativeMessage): SendRequest | undefined {
   const headers: Record<string, string> = {
     "content-type": "application/json",
     brokerproperties: JSON.stringify(brokerProperties(message))
-      .replace(/[^ -~]/g, (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`),
+      .replace(/[^ -~]/g, unicodeEscape),
   };
   for (const [name, value] of Object.entries(message.applicationProperties ?? {})) {
     if (!HEADER_NAME.test(name) || !HEADER_VALUE.test(String(value))) return undefined;

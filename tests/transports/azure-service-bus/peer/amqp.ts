@@ -142,6 +142,11 @@ export class AmqpConnection {
   /** [guide: AMQP management] The response has the id of the request, and uses the link of `reply-to`. */
   #request(node: string, { message, delivery, session }: EventContext): void {
     delivery!.accept();
+    // The token of the policy `unanswered` gets a reply only for an entity.
+    if (
+      node === "$cbs" && String(message!.body).includes("skn=unanswered") &&
+      pathOf(String(message!.application_properties?.["name"])) === ""
+    ) return;
     let [status, body, error]: [number, unknown, ServiceError?] = [202, null];
     try {
       if (node === "$cbs") this.#putToken(message!);

@@ -25,6 +25,8 @@ export interface EntitySettings {
   readonly throttle?: number;
   /** Number of further settlements that are throttled. */
   readonly throttleSettles?: number;
+  /** True begins every peek at the first message. */
+  readonly repeatsPeeks?: boolean;
   /** True leaves every drain without an answer. */
   readonly lateDrains?: boolean;
   /** A message, as base64, that is on its way to the client when the next drain arrives. */

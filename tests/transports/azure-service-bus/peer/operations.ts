@@ -38,7 +38,9 @@ export function operate(namespace: Namespace, entity: Entity, request: Message):
     case "com.microsoft:peek-message": {
       namespace.throttle(entity);
       const messages = entity.messages.values()
-        .filter(({ sequence }) => sequence >= body["from-sequence-number"])
+        .filter(({ sequence }) =>
+          entity.settings.repeatsPeeks || sequence >= body["from-sequence-number"]
+        )
         .take(Math.min(body["message-count"], MAX_PEEKED))
         .map((stored) => ({ message: rhea.message.encode(annotated(stored)) })).toArray();
       return [messages.length > 0 ? 200 : 204, { messages }];

@@ -141,6 +141,7 @@ export interface RheaConnection extends AmqpConnection {
   readonly offered_capabilities?: string | readonly string[] | null;
   readonly properties?: AmqpMap | null;
   readonly options?: { readonly host?: string };
+  readonly idle_time_out?: number | null;
   readonly container: Codec;
   create_session(bufferSize?: { incoming?: number; outgoing?: number }): AmqpSession;
   close(): void;

@@ -199,6 +199,11 @@ export class BrokerConnection {
     return this.#current?.properties?.["product"];
   }
 
+  /** The silence after which the broker may close the connection, in milliseconds. */
+  get idleTimeoutMs(): number {
+    return this.#current?.idle_time_out || Infinity;
+  }
+
   /** Why there is no connection. */
   get lost(): ConnectionError {
     return this.#lost ?? new ConnectionError("Cannot reach the broker: no connection");

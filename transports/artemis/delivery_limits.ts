@@ -4,7 +4,7 @@
  * @module
  */
 
-import { sleep, type TransportContext } from "@bq/core/transport";
+import { Once, sleep, type TransportContext } from "@bq/core/transport";
 import type { BrokerConnection } from "./connection.ts";
 import { deliveryLimitOf } from "./diagnose.ts";
 
@@ -17,7 +17,7 @@ export class DeliveryLimits {
   readonly #context: TransportContext;
   readonly #limits: Map<string, number> = new Map();
   /** The queues whose large messages were warned of. */
-  readonly #withLarge: Set<string> = new Set();
+  readonly #withLarge: Once = new Once();
 
   constructor(connection: BrokerConnection, context: TransportContext) {
     this.#connection = connection;
@@ -38,8 +38,7 @@ export class DeliveryLimits {
 
   /** Warns once for each queue that no limit holds for a message of this size. */
   warnOfLarge(queue: string, bytes: number): void {
-    if (this.#withLarge.has(queue)) return;
-    this.#withLarge.add(queue);
+    if (!this.#withLarge.first(queue)) return;
     this.#context.emit({
       type: "warning",
       code: "promiseLimited",

@@ -6,6 +6,7 @@
 
 import {
   type BatchLimits,
+  type Clock,
   ConnectionError,
   failedOutcome,
   messageOf,
@@ -21,6 +22,12 @@ import { creditLimitOf } from "./internals.ts";
 
 /** Most messages that are sent and not confirmed. */
 const MAX_WINDOW = 2_000;
+
+/**
+ * A link that was idle for this many milliseconds is attached again before it sends. The process may have been
+ * frozen, and a message that is written to a dead connection would be uncertain.
+ */
+const MAX_IDLE_MS = 30_000;
 
 /** The window hands over every message at once, because the broker's credit says when it leaves. */
 export const BATCH_LIMITS: BatchLimits = { maxItems: Infinity, maxOpen: Infinity };
@@ -55,13 +62,16 @@ export class Publisher {
   readonly #unwatch: () => void;
   readonly #pending: Map<AmqpDelivery, Entry> = new Map();
   readonly #waiting: Set<Entry> = new Set();
+  readonly #clock: Clock;
   #attached: OpenLink | undefined;
+  #usedAtMs = 0;
 
   /**
    * @param address Name of the queue.
    * @param connection The connection.
    */
-  constructor(address: string, connection: BrokerConnection) {
+  constructor(address: string, connection: BrokerConnection, clock: Clock) {
+    this.#clock = clock;
     this.#address = address;
     this.#connection = connection;
     this.#unwatch = connection.watch({
@@ -84,6 +94,10 @@ export class Publisher {
 
   /** Sends a batch of the window, behind the earlier ones. */
   async send(batch: readonly Entry[], ended: Promise<void>): Promise<void> {
+    const nowMs = this.#clock.now();
+    const limitMs = Math.min(this.#connection.idleTimeoutMs, MAX_IDLE_MS);
+    if (this.idle && nowMs - this.#usedAtMs >= limitMs) this.#detach();
+    this.#usedAtMs = nowMs;
     for (const entry of batch) this.#waiting.add(entry);
     this.#flush();
     await ended;
@@ -94,6 +108,10 @@ export class Publisher {
   /** Ends the link. Its messages have their outcomes already. */
   close(): void {
     this.#unwatch();
+    this.#detach();
+  }
+
+  #detach(): void {
     this.#attached?.session.close();
     this.#attached = undefined;
   }

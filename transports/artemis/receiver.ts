@@ -4,7 +4,7 @@
  * @module
  */
 
-import { type Clock, type ConnectionError, type Delivery, firstOf } from "@bq/core/transport";
+import { BoundedMap, type ConnectionError, firstOf } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
 import type { AmqpDelivery, AmqpReceiver, AmqpSession, Terminus } from "./client.ts";
@@ -258,99 +258,6 @@ export class Receiver {
   }
 }
 
-/** A receive that waits. */
-export interface Waiter {
-  readonly max: number;
-  /** When its time is over, by `Clock.elapsed`. */
-  readonly untilMs: number;
-  answer(deliveries: readonly Delivery[]): void;
-  fail(error: Error): void;
-}
-
-/**
- * The receives that wait, the oldest first. One sleep serves them all: with a timer for each, timers
- * would be most of the work on a busy queue.
- */
-export class Waiters {
-  readonly #clock: Clock;
-  readonly #expired: () => void;
-  readonly #ended: AbortController = new AbortController();
-  #waiters: Waiter[] = [];
-  #asleep: AbortController | undefined;
-  #wakesMs = Infinity;
-
-  /**
-   * @param clock The clock.
-   * @param expired Called when the time of some is over, before they are answered.
-   */
-  constructor(clock: Clock, expired: () => void) {
-    this.#clock = clock;
-    this.#expired = expired;
-  }
-
-  /** The sum of the messages that receives wait for. */
-  get wanted(): number {
-    return this.#waiters.reduce((sum, { max }) => sum + max, 0);
-  }
-
-  /** Waits for up to `max` messages until that time, or without an end. */
-  add(max: number, untilMs: number): { waiter: Waiter; came: Promise<readonly Delivery[]> } {
-    const { promise, resolve, reject } = Promise.withResolvers<readonly Delivery[]>();
-    const waiter: Waiter = { max, untilMs, answer: resolve, fail: reject };
-    this.#waiters.push(waiter);
-    if (untilMs < this.#wakesMs) void this.#sleep(untilMs);
-    return { waiter, came: promise };
-  }
-
-  /** Takes the oldest away, to be answered. */
-  next(): Waiter | undefined {
-    return this.#waiters.shift();
-  }
-
-  /** Answers one with nothing, if it still waits. */
-  withdraw(waiter: Waiter): void {
-    const at = this.#waiters.indexOf(waiter);
-    if (at < 0) return;
-    this.#waiters.splice(at, 1);
-    waiter.answer([]);
-  }
-
-  /** Answers all with nothing, or fails them. */
-  answerAll(error?: Error): void {
-    const waiters = this.#waiters;
-    this.#waiters = [];
-    for (const { answer, fail } of waiters) {
-      if (error === undefined) answer([]);
-      else fail(error);
-    }
-  }
-
-  /** Ends the sleep, and answers all with nothing. */
-  end(): void {
-    this.#ended.abort();
-    this.#asleep?.abort();
-    this.answerAll();
-  }
-
-  /** Sleeps until the earliest end; who was answered before that costs nothing. */
-  async #sleep(untilMs: number): Promise<void> {
-    this.#asleep?.abort();
-    const awake = new AbortController();
-    this.#asleep = awake;
-    this.#wakesMs = untilMs;
-    await this.#clock.sleep(untilMs - this.#clock.elapsed(), awake.signal);
-    if (this.#asleep !== awake || this.#ended.signal.aborted) return;
-    this.#asleep = undefined;
-    this.#wakesMs = Infinity;
-    const nowMs = this.#clock.elapsed();
-    const over = this.#waiters.filter((waiter) => waiter.untilMs <= nowMs);
-    if (over.length > 0) this.#expired();
-    for (const waiter of over) this.withdraw(waiter);
-    const next = Math.min(...this.#waiters.map((waiter) => waiter.untilMs));
-    if (next < Infinity && next < this.#wakesMs) void this.#sleep(next);
-  }
-}
-
 /**
  * Size of a whole message from which the broker's count is not relied on, in bytes. Artemis' own limit,
  * `amqpMinLargeMessageSize`, is 102,400 by default, and it may add to a message before it looks.
@@ -375,7 +282,7 @@ interface Failed {
  * subscriptions of a transport. Artemis counts no delivery of a large message: each says 0. Contract: X12.
  */
 export class Uncounted {
-  readonly #failed: Map<string, Failed> = new Map();
+  readonly #failed: Map<string, Failed> = new BoundedMap(MAX_REMEMBERED);
   #countedBelow = LARGE_BYTES;
 
   /** Returns true when the broker counts failed deliveries of this message. */
@@ -392,15 +299,7 @@ export class Uncounted {
    * @param link The link that it came on.
    */
   failed(queue: string, received: Received, count: number, link: object): void {
-    const key = keyOf(queue, received);
-    this.#failed.delete(key);
-    if (this.#failed.size >= MAX_REMEMBERED) {
-      for (const oldest of this.#failed.keys()) {
-        this.#failed.delete(oldest);
-        break;
-      }
-    }
-    this.#failed.set(key, { digest: digestOf(received), count, link });
+    this.#failed.set(keyOf(queue, received), { digest: digestOf(received), count, link });
   }
 
   /**

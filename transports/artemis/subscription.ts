@@ -20,6 +20,7 @@ import {
   type Source,
   type SourceSettlement,
   type TransportContext,
+  Waiters,
   withOriginal,
 } from "@bq/core/transport";
 import { assertAddress } from "./admin.ts";
@@ -40,8 +41,6 @@ import {
   type ReceiverListener,
   released,
   type Uncounted,
-  type Waiter,
-  Waiters,
 } from "./receiver.ts";
 import type { Received } from "./wire/decode.ts";
 
@@ -82,7 +81,7 @@ export class ArtemisSource implements Source<Arrival> {
   readonly #book: Book<Arrival>;
   readonly #setup: SourceSetup;
   readonly #listener: ReceiverListener;
-  readonly #waiters: Waiters;
+  readonly #waiters: Waiters<Delivery>;
   readonly #order: AnswerOrder = new AnswerOrder();
   /** What has arrived and is not handed out. */
   #window: Arrival[] = [];
@@ -101,7 +100,7 @@ export class ArtemisSource implements Source<Arrival> {
     this.#book = book;
     this.#setup = setup;
     this.#left = this.maxDeliveries = maxDeliveries;
-    this.#waiters = new Waiters(setup.context.clock, () => this.#deliver());
+    this.#waiters = new Waiters(setup.context.clock, (max) => this.#take(max));
     this.#listener = {
       arrived: (arrival) => this.#arrived(arrival),
       gone: (receiver, error) => this.#gone(receiver, error),
@@ -118,20 +117,17 @@ export class ArtemisSource implements Source<Arrival> {
   }
 
   async #receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    const { connection, context: { clock } } = this.#setup;
+    const { connection } = this.#setup;
     const { queue, options, stopped } = this.#book;
     if (this.#window.length > 0) return this.#take(max);
     if (!connection.up) throw connectionError(`receive from '${queue}'`, connection.lost);
     const receiver = await this.#link();
     if (stopped.aborted) return [];
     const atOnce = waitMs <= 0 || options.snapshot;
-    const { waiter, came } = this.#waiters.add(
-      max,
-      atOnce ? Infinity : clock.elapsed() + waitMs,
-    );
+    const came = this.#waiters.wait(atOnce ? Infinity : waitMs, max);
     // An empty answer ends a snapshot, so it waits for a slow broker as long as the caller allows.
     const drainMs = Math.max(DRAIN_TIMEOUT_MS, waitMs);
-    if (atOnce) void this.#askForAll(receiver, drainMs).then(() => this.#withdraw(waiter));
+    if (atOnce) void this.#askForAll(receiver, drainMs).then(() => this.#withdraw(came));
     else this.#deliver();
     return await came;
   }
@@ -208,7 +204,7 @@ export class ArtemisSource implements Source<Arrival> {
   }
 
   stop(): void {
-    this.#waiters.end();
+    this.#waiters.clear();
     if (this.#receiver !== undefined) this.#lastDrain = this.#drained(this.#receiver);
     for (const arrival of this.#window.splice(0)) this.giveBack(arrival);
   }
@@ -254,7 +250,7 @@ export class ArtemisSource implements Source<Arrival> {
   #retire(receiver: Receiver): void {
     this.#receiver = undefined;
     this.#retired.add(receiver);
-    void this.#link().then(() => this.#ask(), (error) => this.#waiters.answerAll(asError(error)));
+    void this.#link().then(() => this.#ask(), (error) => this.#waiters.clear(asError(error)));
   }
 
   #arrived(arrival: Arrival): void {
@@ -285,11 +281,8 @@ export class ArtemisSource implements Source<Arrival> {
   }
 
   #deliver(): void {
-    while (this.#window.length > 0) {
-      const waiter = this.#waiters.next();
-      if (waiter === undefined) return;
-      waiter.answer(this.#take(waiter.max));
-    }
+    this.#waiters.dispatch();
+    if (this.#window.length > 0) return;
     // A receive that still waits may have less credit than its share now, and no other one asks for it.
     this.#ask();
   }
@@ -322,9 +315,9 @@ export class ArtemisSource implements Source<Arrival> {
   }
 
   /** The time of a receive is over; credit that was drained with it is missing to the others. */
-  #withdraw(waiter: Waiter): void {
+  #withdraw(came: Promise<readonly Delivery[]>): void {
     this.#deliver();
-    this.#waiters.withdraw(waiter);
+    this.#waiters.withdraw(came);
     this.#ask();
   }
 
@@ -347,7 +340,7 @@ export class ArtemisSource implements Source<Arrival> {
     this.#window = this.#window.filter((arrival) => arrival.receiver !== receiver);
     this.#book.lose(error, (arrival) => arrival.receiver === receiver);
     if (active) {
-      this.#waiters.answerAll(connectionError(`receive from '${this.#book.queue}'`, error));
+      this.#waiters.clear(connectionError(`receive from '${this.#book.queue}'`, error));
     }
   }
 

@@ -213,7 +213,7 @@ function partsOf(
     send(queue, batch, ended) {
       if (!senders.has(queue)) {
         dropIdle(senders);
-        senders.set(queue, new Publisher(queue, connection));
+        senders.set(queue, new Publisher(queue, connection, context.clock));
       }
       return senders.get(queue)!.send(batch, ended);
     },

@@ -7,6 +7,7 @@
 import {
   type Clock,
   type Fault,
+  Once,
   type Peeked,
   type QueueSize,
   withTimeout,
@@ -86,7 +87,7 @@ export class Admin {
   readonly #closing: AbortSignal;
   readonly #warn: (message: string) => void;
   /** The topics whose count was reported as too low. */
-  readonly #undercounted: Set<string> = new Set();
+  readonly #undercounted: Once = new Once();
 
   constructor(
     options: ResolvedOptions,
@@ -349,8 +350,7 @@ export class Admin {
   }
 
   #warnOfBatches({ name }: Topic): void {
-    if (this.#undercounted.has(name)) return;
-    this.#undercounted.add(name);
+    if (!this.#undercounted.first(name)) return;
     this.#warn(
       `'${name}' may have more messages than its count, as the broker counts a batch as one`,
     );

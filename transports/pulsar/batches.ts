@@ -5,10 +5,11 @@
  * @module
  */
 
+import { BoundedMap } from "@bq/core/transport";
 import type { PulsarReceived } from "./message.ts";
 
 /** Most unfinished batches that are remembered for a queue; the oldest are forgotten. */
-const MAX_REMEMBERED = 1_000;
+export const MAX_BATCHES = 1_000;
 
 /** The indexes of the settled messages of each unfinished batch. It outlives a consumer. */
 export type SettledMembers = Map<string, Set<number>>;
@@ -23,7 +24,7 @@ interface OpenBatch {
 /** The unfinished batches of one subscription. */
 export class Batches {
   readonly #settled: SettledMembers;
-  readonly #open: Map<string, OpenBatch> = new Map();
+  readonly #open: Map<string, OpenBatch> = new BoundedMap(MAX_BATCHES);
   readonly #delivered: WeakSet<PulsarReceived> = new WeakSet();
 
   constructor(settled: SettledMembers) {
@@ -58,7 +59,6 @@ export class Batches {
     this.#open.set(entry, batch);
     batch.awaited = size - index - 1;
     batch.unacknowledged.set(index, received);
-    this.#trim(this.#open);
     return this.#settled.get(entry)?.has(index) ?? false;
   }
 
@@ -74,7 +74,6 @@ export class Batches {
       return;
     }
     this.#settled.set(entry, (this.#settled.get(entry) ?? new Set<number>()).add(index));
-    this.#trim(this.#settled);
   }
 
   /** Stops waiting for messages. A broker that acknowledges by index leaves the settled ones out. */
@@ -89,9 +88,5 @@ export class Batches {
 
   get #begun(): readonly OpenBatch[] {
     return [...this.#open].filter(([entry]) => this.#settled.has(entry)).map(([, batch]) => batch);
-  }
-
-  #trim(batches: Map<string, unknown>): void {
-    if (batches.size > MAX_REMEMBERED) batches.delete(batches.keys().next().value!);
   }
 }

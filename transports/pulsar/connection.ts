@@ -6,6 +6,7 @@
  */
 
 import {
+  BoundedMap,
   type ConnectionError,
   firstOf,
   Refusals,
@@ -59,7 +60,7 @@ export class Connections {
   /** Refusals by action. They outlive a connection, because a failed subscribe closes its own. */
   readonly #refusals: Refusals;
   /** Actions that have worked. */
-  readonly #worked: Set<string> = new Set();
+  readonly #worked: Map<string, true> = new BoundedMap(MAX_ACTIONS);
   #connected = true;
 
   constructor(adapter: Adapter, options: ResolvedOptions, context: TransportContext) {
@@ -122,11 +123,7 @@ export class Connections {
       emit: (event) => {
         if (event.code === "up") {
           this.#refusals.forget(doing);
-          this.#worked.delete(doing);
-          this.#worked.add(doing);
-          if (this.#worked.size > MAX_ACTIONS) {
-            this.#worked.delete(this.#worked.keys().next().value!);
-          }
+          this.#worked.set(doing, true);
           this.#report();
         } else if (event.code === "lost") {
           if (!closing) this.#report(connectionError(doing, event.error));

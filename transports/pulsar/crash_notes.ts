@@ -8,7 +8,7 @@
  * @module
  */
 
-import { messageOf, type TransportContext } from "@bq/core/transport";
+import { messageOf, Once, toHex, type TransportContext } from "@bq/core/transport";
 import type { Admin, SubscriptionState } from "./admin.ts";
 import { isUnsupported } from "./errors.ts";
 import { isBefore, type Position } from "./ids.ts";
@@ -40,6 +40,8 @@ const SUSPECTS_FOR_MS = 86_400_000;
 /** A write replaces all properties. Beside other workers it is checked after its own time and this many milliseconds. */
 const CHECK_AFTER_MS = 30;
 const MAX_WRITES = 4;
+/** A failed write is repeated at the first message that arrives this many milliseconds later. */
+const RETRY_AFTER_MS = 10_000;
 
 /** The notes of one transport on one queue. They outlive a subscription. No method rejects. */
 export class CrashNotes {
@@ -71,7 +73,9 @@ export class CrashNotes {
   #syncing: Promise<void> = Promise.resolve();
   /** The write that will list what is inherited or cleared now. A group of suspects shares one. */
   #listing: Promise<void> | undefined;
-  #isRefused = false;
+  /** When a failed write is due again. */
+  #retryAtMs = Infinity;
+  readonly #warned: Once = new Once();
   /** True when the last look has shown a consumer of another transport. */
   #hasCompany = false;
   /** The consumers at the last look. */
@@ -81,7 +85,7 @@ export class CrashNotes {
     this.#admin = admin;
     this.#topic = topic;
     this.#context = context;
-    this.#self = `bq-${context.bytes(6).reduce((hex, byte) => hex + byte.toString(16), "")}`;
+    this.#self = `bq-${toHex(context.bytes(6))}`;
   }
 
   /** Returns a new name of a worker. The names of its consumers must begin with it. */
@@ -113,6 +117,10 @@ export class CrashNotes {
   /** Looks for dead workers when a message comes behind a later one. It must wait for the returned promise. */
   arrived({ stored }: PulsarReceived): Promise<void> | undefined {
     if (stored === undefined) return undefined;
+    // No message waits for an admin API that may still be down.
+    if (this.#retryAtMs < Infinity && this.#context.clock.elapsed() >= this.#retryAtMs) {
+      void this.#sync();
+    }
     const latest = this.#latest.get(stored.partition);
     if (latest === undefined || !isBefore(stored.position, latest)) {
       return void this.#latest.set(stored.partition, stored.position);
@@ -174,10 +182,10 @@ export class CrashNotes {
   }
 
   #sync(isLast: boolean = false): Promise<void> {
+    this.#retryAtMs = Infinity;
     return this.#syncing = this.#syncing.then(() => this.#write(isLast)).catch((error) => {
-      // After any other failure the next write makes up for this one.
-      if (!isUnsupported(error)) return;
-      this.#isRefused = true;
+      this.#retryAtMs = this.#context.clock.elapsed() + RETRY_AFTER_MS;
+      if (!isUnsupported(error) || !this.#warned.first()) return;
       const message =
         `a message of '${this.#topic.name}' that crashes its worker is redelivered without a ` +
         "limit, because the worker cannot store crash counts in the properties of the " +
@@ -194,7 +202,6 @@ export class CrashNotes {
   async #write(isLast: boolean): Promise<void> {
     const { clock, random } = this.#context;
     this.#listing = undefined;
-    if (this.#isRefused) return;
     const changes = new Map(this.#changes);
     const home = this.#home ??= await this.#admin.firstPart(this.#topic);
     // Between its `leave` and its `left`, another worker that goes has most likely stopped with this one.
@@ -202,7 +209,12 @@ export class CrashNotes {
     for (let writes = 0; writes < MAX_WRITES; writes++) {
       const sinceMs = clock.elapsed();
       const state = await this.#admin.subscriptionState(home);
-      if (state === undefined) return;
+      if (state === undefined) {
+        // A topic that is missing for a moment shows no partitions either.
+        this.#home = undefined;
+        this.#retryAtMs = clock.elapsed() + RETRY_AFTER_MS;
+        return;
+      }
       // A worker that has gone during the last write may have removed its name just before it.
       const gone = seen.filter((name) => !state.consumers.includes(name));
       const properties = this.#revised(state, changes, gone);

@@ -4,16 +4,21 @@
  * @module
  */
 
-import { messageOf, type PromiseException, type TransportContext } from "@bq/core/transport";
+import {
+  messageOf,
+  type Once,
+  type PromiseException,
+  type TransportContext,
+} from "@bq/core/transport";
 
 /** The warnings of one queue. Each is emitted once, however often the worker subscribes. */
 export class Exceptions {
   readonly #queue: string;
   readonly #context: TransportContext;
-  readonly #warned: Set<string>;
+  readonly #warned: Once;
 
   /** @param warned The warnings that the transport has emitted, each with its queue. */
-  constructor(queue: string, context: TransportContext, warned: Set<string>) {
+  constructor(queue: string, context: TransportContext, warned: Once) {
     this.#queue = queue;
     this.#context = context;
     this.#warned = warned;
@@ -55,9 +60,7 @@ export class Exceptions {
   }
 
   #warn(exception: PromiseException, message: string): void {
-    const key = `${exception} ${this.#queue}`;
-    if (this.#warned.has(key)) return;
-    this.#warned.add(key);
+    if (!this.#warned.first(`${exception} ${this.#queue}`)) return;
     this.#context.emit({ type: "warning", code: "promiseLimited", exception, message });
   }
 }

@@ -7,6 +7,7 @@
 import {
   BabelQueueError,
   type BatchLimits,
+  BoundedMap,
   type ConnectionError,
   failedOutcome,
   firstOf,
@@ -61,7 +62,7 @@ export class Publisher {
   readonly #closing: Set<Promise<void>> = new Set();
   readonly #admin: Admin;
   /** The check of each queue for a subscription. */
-  readonly #checks: Map<string, Promise<void>> = new Map();
+  readonly #checks: Map<string, Promise<void>> = new BoundedMap(MAX_CHECKED);
   /** Aborted at the end of `close`, which waits a moment for the checks. */
   readonly #checking: AbortController = new AbortController();
   readonly #window: PublishWindow<Written>;
@@ -87,7 +88,7 @@ export class Publisher {
 
   /** Notes that this transport creates the subscription of a queue, so that no publish warns of its absence. */
   subscribes(queue: string): void {
-    if (!this.#checks.has(queue)) this.#remember(queue, Promise.resolve());
+    if (!this.#checks.has(queue)) this.#checks.set(queue, Promise.resolve());
   }
 
   /** Publishes in order. When `signal` is aborted, sent messages are uncertain and the others fail. */
@@ -131,12 +132,7 @@ export class Publisher {
     const check = this.#admin.keepsNothing(topic, this.#checking.signal).then((discards) => {
       if (discards) context.emit({ type: "warning", code: "noSubscription", message });
     }, () => {});
-    this.#remember(queue, check);
-  }
-
-  #remember(queue: string, check: Promise<void>): void {
     this.#checks.set(queue, check);
-    if (this.#checks.size > MAX_CHECKED) this.#checks.delete(this.#checks.keys().next().value!);
   }
 
   #add(queue: string): TopicPublisher {

@@ -243,7 +243,7 @@ export class PulsarSource implements Source<Arrival> {
           "has them, run it again";
         this.#setup.connections.context.emit({ type: "warning", code: "transport", message });
       }
-      this.#window.answerAll();
+      this.#window.waiters.clear();
     }
   }
 
@@ -269,7 +269,7 @@ export class PulsarSource implements Source<Arrival> {
     const goesOn = (): boolean => !stopped.aborted && clock.elapsed() < untilMs;
     for (let ms = waitMs;; ms = Math.min(ms, 4 * MIN_WAIT_MS)) {
       const skipped = this.#skipped;
-      const arrival = this.#window.wait(max, ms);
+      const arrival = this.#window.waiters.wait(ms, max);
       this.#permit();
       const deliveries = await arrival;
       if (deliveries.length > 0 || !goesOn()) return deliveries;
@@ -393,7 +393,7 @@ export class PulsarSource implements Source<Arrival> {
   giveBack(): void {}
 
   stop(): void {
-    this.#window.answerAll();
+    this.#window.waiters.clear();
     const { keepsOrder, ordersKeys } = this.#book.options;
     if (keepsOrder && !this.ordered && !ordersKeys) this.#handingOver = this.#handOver();
   }
@@ -489,7 +489,7 @@ export class PulsarSource implements Source<Arrival> {
     this.#silentAt = -1;
     this.#window.clear();
     this.#book.lose(cause);
-    this.#window.answerAll(connectionError(this.#doing, cause));
+    this.#window.waiters.clear(connectionError(this.#doing, cause));
   }
 
   #own(copy: PulsarOutgoing): PulsarOutgoing {

@@ -6,12 +6,14 @@
 
 import {
   type Book,
+  BoundedMap,
   type Capabilities,
   defineTransport,
   type Delivery,
   type Driver,
   type DriverAdmin,
   firstOf,
+  Once,
   type Peeked,
   type PeekOptions,
   type QueueSize,
@@ -22,7 +24,7 @@ import {
   urlAndOptions,
 } from "@bq/core/transport";
 import { Admin } from "./admin.ts";
-import type { SettledMembers } from "./batches.ts";
+import { MAX_BATCHES, type SettledMembers } from "./batches.ts";
 import { KEEPS_PROCESS, loadClient, type OwnClient } from "./clients/load.ts";
 import { NativeAdapter } from "./clients/native.ts";
 import { WebSocketAdapter } from "./clients/websocket.ts";
@@ -148,7 +150,7 @@ interface Open {
   /** The queues whose retention was checked. A worker subscribes again after each pause. */
   readonly checked: Set<string>;
   /** The warnings that were emitted, each with its queue. */
-  readonly warned: Set<string>;
+  readonly warned: Once;
   readonly closed: AbortSignal;
 }
 
@@ -212,7 +214,7 @@ async function connect(
     crashNotes: new Map(),
     lastClosed: new Map(),
     checked: new Set(),
-    warned: new Set(),
+    warned: new Once(),
   };
 }
 
@@ -228,7 +230,7 @@ async function listen(open: Open, book: Book<Arrival>): Promise<PulsarSource> {
   const { connections: { options, context }, publisher, admin } = open;
   const topic = Topic.of(book.queue, options);
   const countReady = async (): Promise<number> => (await admin.size(topic)).ready;
-  const settledMembers = open.settledMembers.get(book.queue) ?? new Map();
+  const settledMembers = open.settledMembers.get(book.queue) ?? new BoundedMap(MAX_BATCHES);
   open.settledMembers.set(book.queue, settledMembers);
   const notes = open.crashNotes.get(book.queue) ?? new CrashNotes(admin, topic, context);
   open.crashNotes.set(book.queue, notes);

@@ -4,16 +4,8 @@
  * @module
  */
 
-import type { Clock, Delivery } from "@bq/core/transport";
+import { type Clock, type Delivery, Waiters } from "@bq/core/transport";
 import type { PulsarReceived } from "./message.ts";
-
-/** A receive that waits. */
-interface Waiter {
-  readonly max: number;
-  readonly untilMs: number;
-  answer(deliveries: readonly Delivery[]): void;
-  fail(error: Error): void;
-}
 
 /**
  * Who keeps the order of a key. With `window` a key has at most one unsettled delivery, and with `subscriber` any
@@ -23,7 +15,8 @@ export type OrderKeeper = "nobody" | "window" | "subscriber";
 
 /** Messages that wait for a receive, in order. All messages without a key are one ordering unit. */
 export class ReceiveWindow {
-  readonly #clock: Clock;
+  /** The receives that wait. */
+  readonly waiters: Waiters<Delivery>;
   readonly #keeper: OrderKeeper;
   readonly #deliver: (received: PulsarReceived) => Delivery;
   /** The unsettled messages of each key, the oldest first. */
@@ -31,15 +24,12 @@ export class ReceiveWindow {
   /** Keys whose messages were taken back, and are not delivered yet. */
   readonly #paused: Set<string | undefined> = new Set();
   #messages: PulsarReceived[] = [];
-  #waiters: Waiter[] = [];
   /** The number of reasons for which nothing is delivered. */
   #holds = 0;
-  /** One timer serves all waiters, because most of them are answered within a millisecond. */
-  #timer: { readonly atMs: number; readonly stop: AbortController } | undefined;
 
   /** @param deliver Makes the delivery of a message, at the moment when it leaves the window. */
   constructor(clock: Clock, keeper: OrderKeeper, deliver: (received: PulsarReceived) => Delivery) {
-    this.#clock = clock;
+    this.waiters = new Waiters(clock, (max) => this.take(max));
     this.#keeper = keeper;
     this.#deliver = deliver;
   }
@@ -56,13 +46,13 @@ export class ReceiveWindow {
 
   /** Number of messages that the receives wait for. */
   get wanted(): number {
-    return this.#waiters.reduce((sum, { max }) => sum + max, 0);
+    return this.waiters.wanted;
   }
 
   /** Adds a message. */
   push(received: PulsarReceived): void {
     this.#messages.push(received);
-    if (this.#isFree(received.key)) this.#dispatch();
+    if (this.#isFree(received.key)) this.waiters.dispatch();
   }
 
   /**
@@ -83,7 +73,7 @@ export class ReceiveWindow {
   /** Puts delivered messages that have no order back, in front of the others. */
   putBack(messages: readonly PulsarReceived[]): void {
     this.#messages = [...messages, ...this.#messages];
-    this.#dispatch();
+    this.waiters.dispatch();
   }
 
   /** Forgets waiting messages. Returns those that were still here. */
@@ -99,20 +89,20 @@ export class ReceiveWindow {
     this.#holds++;
     void until.then(() => {
       this.#holds--;
-      this.#dispatch();
+      this.waiters.dispatch();
     });
   }
 
   /** Delivers the messages of a paused key again. */
   resume(key: string | undefined): void {
-    if (this.#paused.delete(key)) this.#dispatch();
+    if (this.#paused.delete(key)) this.waiters.dispatch();
   }
 
   /** Forgets a settled message. */
   release(received: PulsarReceived): void {
     if (this.#keeper === "nobody") return;
     this.#remove(received, 1);
-    if (this.#keeper === "window") this.#dispatch();
+    if (this.#keeper === "window") this.waiters.dispatch();
   }
 
   /** Delivers up to `max` messages whose keys are free. */
@@ -129,25 +119,6 @@ export class ReceiveWindow {
       return false;
     });
     return taken;
-  }
-
-  /** Waits for up to `max` messages, at most `ms` milliseconds for the first. */
-  wait(max: number, ms: number): Promise<readonly Delivery[]> {
-    return new Promise((answer, fail) => {
-      const untilMs = this.#clock.elapsed() + ms;
-      this.#waiters.push({ max, untilMs, answer, fail });
-      this.#wakeAt(untilMs);
-    });
-  }
-
-  /** Ends every waiting receive: with nothing, or with an error. */
-  answerAll(error?: Error): void {
-    this.#timer?.stop.abort();
-    this.#timer = undefined;
-    for (const waiter of this.#waiters.splice(0)) {
-      if (error === undefined) waiter.answer([]);
-      else waiter.fail(error);
-    }
   }
 
   /** Forgets the messages, and which keys are busy. */
@@ -168,30 +139,5 @@ export class ReceiveWindow {
     const removed = at < 0 ? [] : line.splice(at, count);
     if (line.length === 0) this.#unsettled.delete(first.key);
     return removed;
-  }
-
-  #wakeAt(atMs: number): void {
-    if (this.#timer !== undefined && this.#timer.atMs <= atMs) return;
-    this.#timer?.stop.abort();
-    const timer = this.#timer = { atMs, stop: new AbortController() };
-    const ms = Math.max(0, atMs - this.#clock.elapsed());
-    void this.#clock.sleep(ms, timer.stop.signal).then(() => {
-      if (this.#timer !== timer) return;
-      this.#timer = undefined;
-      for (const waiter of this.#waiters.splice(0)) {
-        if (waiter.untilMs <= atMs) waiter.answer([]);
-        else this.#waiters.push(waiter);
-      }
-      for (const { untilMs } of this.#waiters) this.#wakeAt(untilMs);
-    });
-  }
-
-  /** Answers the waiting receives, the oldest first. */
-  #dispatch(): void {
-    while (this.#waiters.length > 0) {
-      const deliveries = this.take(this.#waiters[0]!.max);
-      if (deliveries.length === 0) return;
-      this.#waiters.shift()!.answer(deliveries);
-    }
   }
 }

@@ -9,7 +9,7 @@
  * @module
  */
 
-import type { TransportContext } from "@bq/core/transport";
+import { Once, type TransportContext } from "@bq/core/transport";
 import type { Admin, ConsumerStats } from "../admin.ts";
 import type { PulsarReceived } from "../message.ts";
 import type { Topic } from "../topics.ts";
@@ -60,7 +60,7 @@ export class StallWatch {
   /** The number of sent messages at the last resume. */
   #resumedAt = -1;
   #partitioned: boolean | undefined;
-  #warned = false;
+  readonly #warned: Once = new Once();
   #failures = 0;
   #checking: Promise<boolean> | undefined;
 
@@ -158,8 +158,7 @@ export class StallWatch {
       this.#found.add(received.id);
       return arrived(received);
     }
-    if (this.#warned) return;
-    this.#warned = true;
+    if (!this.#warned.first()) return;
     const message = `the WebSocket service cannot deliver a message of '${topic.name}', probably ` +
       "one with a null value; the worker skips it, but it stays in the backlog and delays each " +
       "new consumer. To remove it, run a worker with a pulsar:// URL or the option 'client', or " +

@@ -4,7 +4,14 @@
  * @module
  */
 
-import { type Clock, firstOf, messageOf, type TransportContext } from "@bq/core/transport";
+import {
+  type Clock,
+  firstOf,
+  messageOf,
+  Once,
+  toHex,
+  type TransportContext,
+} from "@bq/core/transport";
 import type { Admin } from "../admin.ts";
 import {
   type Adapter,
@@ -44,7 +51,7 @@ export class WebSocketAdapter implements Adapter {
   /** Topics that contain batches: their consumers need a receiver queue. */
   readonly #batched: Set<string> = new Set();
   /** Topics whose statistics were reported as unreadable. */
-  readonly #unwatched: Set<string> = new Set();
+  readonly #unwatched: Once = new Once();
 
   constructor(options: ResolvedOptions, context: TransportContext, admin: Admin) {
     this.#options = options;
@@ -87,7 +94,7 @@ export class WebSocketAdapter implements Adapter {
 
   async #open(setup: ConsumerSetup, dial: Dial): Promise<WebSocketConsumer> {
     const { clock, bytes } = this.#context;
-    const name = bytes(8).reduce((hex, byte) => hex + byte.toString(16), setup.name ?? "bq-");
+    const name = (setup.name ?? "bq-") + toHex(bytes(8));
     const consumer = new WebSocketConsumer(name, setup, clock);
     await consumer.open(this.#options, dial);
     void consumer.keepAlive(this.#options.keepAliveMs, dial.lost);
@@ -126,8 +133,7 @@ export class WebSocketAdapter implements Adapter {
   }
 
   #cannotWatch({ name }: Topic, error: unknown): void {
-    if (this.#unwatched.has(name)) return;
-    this.#unwatched.add(name);
+    if (!this.#unwatched.first(name)) return;
     this.#context.emit({
       type: "warning",
       code: "promiseLimited",

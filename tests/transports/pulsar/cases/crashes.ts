@@ -12,6 +12,7 @@ import { fileURLToPath } from "node:url";
 import { systemClock } from "@bq/core/codec";
 import type { Delivery, Subscription } from "@bq/core/transport";
 import { U } from "../../../contract/vectors.ts";
+import { withFront } from "../../../fixtures/front.ts";
 import { eventually, platformPath } from "../../../fixtures/harness.ts";
 import type { Fixture } from "../fixture.ts";
 import { admin, topicPath } from "../peer.ts";
@@ -168,3 +169,39 @@ it("a worker without the HTTP interface warns once of crashes and of the order, 
   assert.match(limits[0]!.message, /is redelivered without a limit/);
   assert.match(limits[1]!.message, /can overtake those that the worker has requeued.*403/);
 });
+
+for (const status of [401, 404]) {
+  it(`a worker enters its name when the admin API stops answering ${status}`, async (fixture) => {
+    const refusing = createServer((_, response) =>
+      response.writeHead(status, { connection: "close" }).end()
+    );
+    await once(refusing.listen(0, "127.0.0.1"), "listening");
+    const port = Number(new URL(fixture.place.url).port);
+    await withFront(port, async (front) => {
+      let skippedMs = 0;
+      const clock = { ...PATIENT_CLOCK, elapsed: () => systemClock.elapsed() + skippedMs };
+      const transport = await fixture.transport({ adminUrl: `http://127.0.0.1:${front.port}` }, {
+        clock,
+      });
+      front.to = (refusing.address() as { port: number }).port;
+      const subscription = await transport.subscribe(fixture.queue, {
+        keepsOrder: true,
+        prefetch: 1,
+        concurrency: 1,
+        deadLetterQueue: fixture.dead,
+        receiving: new AbortController().signal,
+        lost: () => {},
+      });
+      await subscription.receive(1, 0);
+      assert.deepEqual(await propertiesOf(fixture), {});
+      front.to = port;
+      skippedMs = 10_000;
+      await fixture.client().bq.publish(U, {});
+      await subscription.receive(1, 30_000);
+      await eventually(async () =>
+        assert.match(Object.keys(await propertiesOf(fixture)).join(), /^bq-worker\./)
+      );
+      await subscription.close();
+    }).finally(() => refusing.close());
+  });
+}

@@ -95,3 +95,17 @@ it("names that no persistent topic can have are refused before the call", async 
   assert.equal(outcome?.status, "confirmed");
   assert.equal((await fixture.take()).length, 1);
 });
+
+it("publishers that each send one message without a key use several partitions", async (fixture) => {
+  await admin(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
+  for (let n = 0; n < 20; n++) {
+    const { bq } = fixture.client();
+    await bq.publish(U, { n });
+    await bq.close();
+  }
+  const transport = await fixture.transport();
+  for (const index of [0, 1, 2]) {
+    assert.ok((await transport.size(`${fixture.queue}-partition-${index}`)).ready < 20);
+  }
+  assert.equal((await transport.size(fixture.queue)).ready, 20);
+});

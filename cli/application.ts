@@ -4,6 +4,7 @@
  * @module
  */
 
+import { Once } from "@bq/core/transport";
 import {
   type HandlerContext,
   InvalidPayloadError,
@@ -147,14 +148,13 @@ export async function revealOf(session: Session, reveal: boolean | undefined): P
       "the config has no 'cipher', so --reveal shows data as it is stored",
     );
   }
-  const warned = new Set<string>();
+  const warned = new Once();
   return async ({ urn, data }) => {
     try {
       return data && await application.decrypt(urn, data);
     } catch (error) {
       const { message } = error as Error;
-      if (!warned.has(message)) session.out.problem("warning", message);
-      warned.add(message);
+      if (warned.first(message)) session.out.problem("warning", message);
       session.exitCode = EXIT.partly;
       return maskEncrypted(data);
     }

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { unicodeEscape } from "@bq/core/transport";
 import stringWidth from "string-width";
 
 /** C0, DEL, C1, the marks that turn the direction of text, and the line breaks of Unicode. */
@@ -11,7 +12,7 @@ const CONTROLS = /[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu;
 const SHORT: Readonly<Record<string, string>> = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
 
 function escaped(control: string): string {
-  return SHORT[control] ?? `\\u${control.charCodeAt(0).toString(16).padStart(4, "0")}`;
+  return SHORT[control] ?? unicodeEscape(control);
 }
 
 /** The text on one line, with each control character as its JSON escape. A line of JSON keeps its value. */

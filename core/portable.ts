@@ -4,6 +4,8 @@
  * @module
  */
 
+import { Once } from "./once.ts";
+
 /** The nesting that the .NET SDK reads, the envelope counted as 1. */
 export const PORTABLE_NESTING = 64;
 
@@ -19,10 +21,9 @@ export type NotPortable = (fault: Fault, urn: string) => void;
 
 /** Returns a function that warns of the first message with each fault. */
 export function warnOnceEach(warn: (message: string) => void): NotPortable {
-  const warned = new Set<string>();
+  const warned = new Once();
   return (fault, urn) => {
-    if (warned.has(fault)) return;
-    warned.add(fault);
+    if (!warned.first(fault)) return;
     warn(`a message '${urn}' ${FAULTS[fault]}; the .NET SDK cannot read it`);
   };
 }

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { Once } from "../core/once.ts";
 import { BabelQueueError, DependencyError } from "../core/errors.ts";
 import type { JsonObject } from "../core/envelope.ts";
 import { DEFAULT_LIMITS } from "../core/limits.ts";
@@ -108,15 +109,14 @@ export function gdpr(
   });
   const watched = new WatchedCipher(cipher);
   const known = new WeakMap<MarkedSchema, Marks>();
-  const warned = new Set<string>();
-  const isFirst = (key: string): boolean => !warned.has(key) && Boolean(warned.add(key));
+  const warned = new Once();
 
   const marksOf = async (urn: string): Promise<Marks | undefined> => {
     const schema = await lookUp(schemas, urn);
     if (schema === undefined) return undefined;
     if (!known.has(schema)) known.set(schema, new Marks(schema));
     const marks = known.get(schema)!;
-    if ((marks.root || marks.faults.length > 0) && isFirst(`schema ${urn}`)) {
+    if ((marks.root || marks.faults.length > 0) && warned.first(`schema ${urn}`)) {
       for (const { text } of marks.faults) onWarning(`In the schema of '${urn}', ${text}`);
       for (const mark of foreignMarks(marks.graph)) onWarning(warningOf(urn, mark));
     }
@@ -127,7 +127,7 @@ export function gdpr(
     const { queue, urn, messageId, attempt } = ctx;
     const subject = { queue, urn, messageId, attempt };
     if (clear.length > 0) {
-      const level = isFirst(`clear ${urn}`) ? "warn" : "info";
+      const level = warned.first(`clear ${urn}`) ? "warn" : "info";
       ctx.emit({
         level,
         type: "clearAccepted",
@@ -136,7 +136,7 @@ export function gdpr(
         ...subject,
       });
     }
-    if (rounded && isFirst(`rounded ${urn}`)) {
+    if (rounded && warned.first(`rounded ${urn}`)) {
       const message = "an encrypted field holds integers beyond 2^53, which are rounded; " +
         "the handler option 'bigint' keeps them exact";
       ctx.emit({ level: "warn", type: "warning", code: "inexactIntegers", message, subject });

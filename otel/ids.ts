@@ -4,6 +4,8 @@
  * @module
  */
 
+import { toHex } from "../core/hex.ts";
+
 const ZERO_TRACE = "0".repeat(32);
 const ZERO_SPAN = "0".repeat(16);
 
@@ -66,5 +68,5 @@ export async function spanIdOf(traceId: string): Promise<string> {
 
 async function sha256(text: string): Promise<string> {
   const hash = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(text));
-  return Array.from(new Uint8Array(hash), (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return toHex(hash);
 }

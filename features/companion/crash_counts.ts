@@ -8,6 +8,7 @@
  * @module
  */
 
+import { toHex } from "../../core/hex.ts";
 import type { Clock } from "../../core/clock.ts";
 import type { Delivery, Settlement } from "../../transports/kit/transport.ts";
 import type { CounterChange } from "./store.ts";
@@ -117,6 +118,6 @@ export class CrashCounts {
     bytes.set(name);
     bytes.set(body, name.length);
     const hash = new Uint8Array(await crypto.subtle.digest("SHA-256", bytes), 0, 16);
-    return Array.from(hash, (byte) => byte.toString(16).padStart(2, "0")).join("");
+    return toHex(hash);
   }
 }

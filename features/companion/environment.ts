@@ -6,6 +6,7 @@
  * @module
  */
 
+import { Once } from "../../core/once.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import { withTimeout } from "../../internal/util/time_outs.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
@@ -36,7 +37,7 @@ export class Environment {
   readonly #store: CompanionStore;
   readonly #host: CompanionHost;
   readonly #scope: string;
-  readonly #warned: Set<string> = new Set();
+  readonly #warned: Once = new Once();
   readonly #closed: AbortController = new AbortController();
   #nextAtMs = -Infinity;
   /** The check under way. It never rejects. */
@@ -84,8 +85,7 @@ export class Environment {
       await this.#store.report(report, signal);
     }
     for (const { check: code, message, cure } of await this.diagnose(signal)) {
-      if (this.#warned.has(code)) continue;
-      this.#warned.add(code);
+      if (!this.#warned.first(code)) continue;
       emit({ level: "warn", type: "warning", code, message: `${message} ${cure}` });
     }
   }

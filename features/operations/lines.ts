@@ -5,6 +5,7 @@
  * @module
  */
 
+import { unicodeEscape } from "../../core/hex.ts";
 import { fromBase64, toBase64Text } from "../../core/base64.ts";
 import { isObject } from "../../core/fold.ts";
 import { sanitizeHeaders } from "../../core/headers.ts";
@@ -53,7 +54,7 @@ export function exportLine(message: Examined, transport: string): string {
   // JSON allows these in a text, but a terminal obeys them, and some readers take them for line breaks.
   return line.replace(
     /[\x7f-\x9f\u2028\u2029]/g,
-    (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`,
+    unicodeEscape,
   );
 }
 

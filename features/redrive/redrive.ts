@@ -4,6 +4,7 @@
  * @module
  */
 
+import { Once } from "../../core/once.ts";
 import { messageOf } from "../../core/thrown.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import { firstOf } from "../../internal/util/time_outs.ts";
@@ -129,13 +130,12 @@ async function takeTurn(
 /** Makes a function that warns once for each other group whose dead letters the run moves. */
 function groupWatch(source: Source): (delivery: Delivery, target: string) => void {
   const groups = source.transport.forTools?.groups;
-  const warned = new Set<string>();
+  const warned = new Once();
   return ({ copyFor }, target) => {
     if (groups === undefined || !copyFor?.startsWith(groups.markStartOf(target))) return;
     const { noun, own } = groups;
     const group = copyFor.slice(groups.markStartOf(target).length);
-    if (group === own || warned.has(group)) return;
-    warned.add(group);
+    if (group === own || !warned.first(group)) return;
     source.warn(
       `this run reads '${source.queue}' as the ${noun} '${own}', and moves messages that failed in '${group}'; ` +
         `each ${noun} has its own position there, so a redrive as '${group}' runs them too`,

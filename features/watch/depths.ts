@@ -4,6 +4,7 @@
  * @module
  */
 
+import { Once } from "../../core/once.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { CompanionLink } from "../../runtime/delivery/companion_link.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
@@ -26,7 +27,7 @@ interface Counting {
 /** Counts queues, one round at a time. A count that the broker cannot tell has no sample, so that it never reads as empty. */
 export class Depths {
   readonly #bq: BabelQueue;
-  readonly #warned: Set<string> = new Set();
+  readonly #warned: Once = new Once();
   #last: Counting | undefined;
 
   constructor(bq: BabelQueue) {
@@ -45,8 +46,7 @@ export class Depths {
 
   async #size(queue: string): Promise<QueueSize> {
     const size = await this.#bq.size(queue, { gaps: true, cheap: true });
-    if (size.limitation !== undefined && !this.#warned.has(size.limitation)) {
-      this.#warned.add(size.limitation);
+    if (size.limitation !== undefined && this.#warned.first(size.limitation)) {
       const message = `bq_queue_depth is not exact: ${size.limitation}`;
       this.#bq.internals.emit({ level: "warn", type: "warning", code: "depthLimited", message });
     }

@@ -5,6 +5,8 @@
  * @module
  */
 
+import { unicodeEscape } from "../../core/hex.ts";
+
 /** A space, an invisible character or a quote at an end, or a control character anywhere. */
 const SLIP = /^[\s\u200b-\u200f\u2060"'`‘’“”]|\p{Cc}|[\s\u200b-\u200f\u2060"'`‘’“”]$/u;
 const QUOTE = /["'`‘’“”]/;
@@ -63,10 +65,7 @@ function trim(text: string): string {
 export function visible(text: string): string {
   return text.replace(
     /[^\S ]|[\p{Cc}\u200b-\u200f\u2060]/gu,
-    (found) =>
-      found < " "
-        ? JSON.stringify(found).slice(1, -1)
-        : `\\u${found.charCodeAt(0).toString(16).padStart(4, "0")}`,
+    (found) => found < " " ? JSON.stringify(found).slice(1, -1) : unicodeEscape(found),
   );
 }
 

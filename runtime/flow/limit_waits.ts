@@ -4,6 +4,7 @@
  * @module
  */
 
+import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { Deadline } from "../../internal/util/deadlines.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
@@ -30,7 +31,7 @@ export class LimitWaits {
   readonly #lotOf: Map<ActiveDelivery, Lot> = new Map();
   readonly #sinceMs: WeakMap<ActiveDelivery, number> = new WeakMap();
   /** For each name, the time at which the last message that was given back has its turn. */
-  readonly #turns: Map<string, number> = new Map();
+  readonly #turns: Map<string, number> = new BoundedMap(MAX_TURNS);
 
   /** @param tryAgain Takes the deliveries of a name at the end of their wait. */
   constructor(env: DeliveryEnvironment, tryAgain: (deliveries: ActiveDelivery[]) => void) {
@@ -72,9 +73,7 @@ export class LimitWaits {
       nowMs + untilTurnMs,
       (this.#turns.get(name) ?? -Infinity) + perMs / max,
     );
-    this.#turns.delete(name);
     this.#turns.set(name, turnMs);
-    if (this.#turns.size > MAX_TURNS) this.#turns.delete(this.#turns.keys().next().value!);
     return turnMs - nowMs;
   }
 

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { Clock } from "../../core/clock.ts";
 import { ConnectionError } from "../../core/errors.ts";
 import { asError } from "../../core/thrown.ts";
@@ -48,7 +49,8 @@ export class SharedLimit {
   readonly #store: RateLimitStore;
   readonly #env: SharedLimitEnvironment;
   readonly #requests: Map<string, Request[]> = new Map();
-  readonly #known: Map<string, { readonly left: number; readonly freeAtMs: number }> = new Map();
+  readonly #known: Map<string, { readonly left: number; readonly freeAtMs: number }> =
+    new BoundedMap(MAX_REMEMBERED);
   #answered = false;
   #failures = 0;
   #retryAtMs = -Infinity;
@@ -129,9 +131,7 @@ export class SharedLimit {
       this.#answered = true;
       this.#failures = 0;
       this.failure = undefined;
-      this.#known.delete(name);
       this.#known.set(name, { left, freeAtMs: clock.elapsed() + (left > 0 ? 0 : waitMs) });
-      if (this.#known.size > MAX_REMEMBERED) this.#known.delete(this.#known.keys().next().value!);
       return taken;
     } catch (error) {
       if (!ended.aborted) this.#failed(error);

@@ -5,6 +5,7 @@
  * @module
  */
 
+import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { Clock } from "../../core/clock.ts";
 
 /** A refusal that does not repeat within this time is forgotten, in milliseconds. */
@@ -19,7 +20,8 @@ const MAX_ACTIONS = 1_000;
 export class Refusals {
   readonly #clock: Clock;
   readonly #timeoutMs: number;
-  readonly #refused: Map<string, { readonly firstMs: number; readonly lastMs: number }> = new Map();
+  readonly #refused: Map<string, { readonly firstMs: number; readonly lastMs: number }> =
+    new BoundedMap(MAX_ACTIONS);
 
   /**
    * Starts without a refusal.
@@ -38,8 +40,6 @@ export class Refusals {
     const before = this.#refused.get(action);
     const lasts = before !== undefined && nowMs - before.lastMs <= MAX_AGE_MS;
     const firstMs = lasts ? before.firstMs : nowMs;
-    this.#refused.delete(action);
-    if (this.#refused.size >= MAX_ACTIONS) this.#refused.delete(this.#refused.keys().next().value!);
     this.#refused.set(action, { firstMs, lastMs: nowMs });
     return nowMs - firstMs >= this.#timeoutMs;
   }

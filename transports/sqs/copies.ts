@@ -8,6 +8,7 @@ import {
   type Delivery,
   markOfCopy,
   messageOf,
+  Once,
   type PromiseException,
   SUSPECT_MARK,
 } from "@bq/core/transport";
@@ -20,7 +21,7 @@ import type { Publisher } from "./publisher.ts";
 export class Copies {
   readonly #connection: BrokerConnection;
   readonly #publisher: Publisher;
-  readonly #warned: Set<string> = new Set();
+  readonly #warned: Once = new Once();
 
   constructor(connection: BrokerConnection, publisher: Publisher) {
     this.#connection = connection;
@@ -99,8 +100,7 @@ export class Copies {
     queue: string,
     exception?: PromiseException,
   ): void {
-    if (this.#warned.has(`${code} ${queue}`)) return;
-    this.#warned.add(`${code} ${queue}`);
+    if (!this.#warned.first(`${code} ${queue}`)) return;
     this.#connection.context.emit({
       type: "warning",
       code,

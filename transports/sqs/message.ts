@@ -20,6 +20,7 @@ import {
   readMark,
   SUSPECT_MARK,
   tooLargeOutcome,
+  unicodeEscape,
 } from "@bq/core/transport";
 import type { Attribute, ReceivedMessage } from "./client.ts";
 
@@ -101,7 +102,7 @@ export function textOf(queue: string, body: Uint8Array): string {
  */
 export function escapedRecord(record: Uint8Array): Uint8Array {
   const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(record);
-  const escaped = text.replace(/[\ufffe\uffff]/g, (one) => `\\u${one.charCodeAt(0).toString(16)}`);
+  const escaped = text.replace(/[\ufffe\uffff]/g, unicodeEscape);
   return escaped === text ? record : utf8.encode(escaped);
 }
 

@@ -11,6 +11,7 @@ import {
   failedOutcome,
   firstOf,
   messageOf,
+  Once,
   projectionOf,
   type PublishOutcome,
   refuseDelays,
@@ -39,8 +40,7 @@ export class Publisher {
   readonly #options: ResolvedOptions;
   readonly #connection: Requests;
   readonly #batches: Map<string, Batches<"SendMessageBatch">> = new Map();
-  #warnedOfHeaders = false;
-  #warnedOfKey = false;
+  readonly #warned: Once = new Once();
   /** True once the server has refused a group on a standard queue, as emulators without fair queues do. */
   #refusesTenants = false;
 
@@ -148,8 +148,7 @@ export class Publisher {
     const MessageGroupId = tenantOf(message);
     if (MessageGroupId === undefined) return {};
     if (MessageGroupId !== null && !this.#refusesTenants) return { MessageGroupId };
-    if (this.#warnedOfKey) return {};
-    this.#warnedOfKey = true;
+    if (!this.#warned.first("key")) return {};
     const why = MessageGroupId === null
       ? "a message group is 1 to 128 letters, digits and punctuation of ASCII"
       : "this server accepts no message group on a standard queue";
@@ -163,8 +162,7 @@ export class Publisher {
 
   /** Warns once, because the same headers usually come with every message. Contract: S9. */
   #warnOfHeaders(queue: string, names: readonly string[]): void {
-    if (this.#warnedOfHeaders) return;
-    this.#warnedOfHeaders = true;
+    if (!this.#warned.first("headers")) return;
     this.#connection.context.emit({
       type: "warning",
       code: "headersDropped",

@@ -11,6 +11,7 @@ import {
   type Delivery,
   firstOf,
   messageOf,
+  Once,
   outgoingRecord,
   type SettleResult,
   type Source,
@@ -91,7 +92,7 @@ export class SqsSource implements Source<Receipt> {
   /** The latest end of each open poll, by `Clock.elapsed`. */
   readonly #polls: Set<{ readonly endMs: number }> = new Set();
   readonly #subscribedAtMs: number;
-  #warnedOfCount = false;
+  readonly #warned: Once = new Once();
   #hasReceived = false;
   #refusedSinceMs: number | undefined;
 
@@ -301,8 +302,7 @@ export class SqsSource implements Source<Receipt> {
   #deliver(receipt: Receipt): Delivery {
     const { queue } = this.#book;
     const delivery = this.#deliveryOf(receipt);
-    if (receipt.native.Attributes?.[RECEIVE_COUNT] === undefined && !this.#warnedOfCount) {
-      this.#warnedOfCount = true;
+    if (receipt.native.Attributes?.[RECEIVE_COUNT] === undefined && this.#warned.first()) {
       const message = `messages of '${queue}' have no ${RECEIVE_COUNT}: their attempts do not ` +
         "advance, so a failing message is retried without end";
       this.#context.emit({ type: "warning", code: "noReceiveCount", message });

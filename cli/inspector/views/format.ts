@@ -4,6 +4,7 @@
  * @module
  */
 
+import { unicodeEscape } from "@bq/core/transport";
 import { html } from "hono/html";
 import type { HtmlEscapedString } from "hono/utils/html";
 import { redact } from "../../secrets.ts";
@@ -25,7 +26,7 @@ const NUMBERS = new Intl.NumberFormat("en");
 /** Foreign text, cut to a length, with hidden characters spelled out. */
 export function shown(text: string, max: number = 200): string {
   const cut = text.length > max ? `${text.slice(0, max).toWellFormed()}…` : text;
-  return cut.replace(HIDDEN, (one) => `\\u${one.charCodeAt(0).toString(16).padStart(4, "0")}`);
+  return cut.replace(HIDDEN, unicodeEscape);
 }
 
 /** A count; a dash where the broker does not tell. */

@@ -4,6 +4,8 @@
  * @module
  */
 
+import { unicodeEscape } from "../../../core/hex.ts";
+
 /** The part of a message that a term tests; `text` is the whole body, for a bare word. */
 export type FilterField =
   | "urn"
@@ -134,9 +136,10 @@ export function numberOf(text: string): number | bigint | undefined {
 /** Writes a value so that the parser reads it back, and a terminal shows all of it. */
 export function quoted(value: string): string {
   if (/^[\w.:/@-]+$/.test(value)) return value;
-  const escape = (unit: string): string => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`;
   // A filter is pasted between the single quotes of a shell.
   const hidden = /['\p{Cc}\p{Cf}\p{Cs}\p{Zl}\p{Zp}]/gu;
   const text = value.replace(/["\\]/g, "\\$&");
-  return `"${text.replace(hidden, (character) => character.split("").map(escape).join(""))}"`;
+  return `"${
+    text.replace(hidden, (character) => character.split("").map(unicodeEscape).join(""))
+  }"`;
 }

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { signHmac } from "@bq/core/transport";
+import { signHmac, toHex } from "@bq/core/transport";
 import type { AwsCredentials } from "../credentials.ts";
 
 /** A request without its signature. */
@@ -60,19 +60,15 @@ export async function signed(
     ...lines.map(([name, value]) => `${name}:${value}`),
     "",
     names,
-    hex(await crypto.subtle.digest("SHA-256", body)),
+    toHex(await crypto.subtle.digest("SHA-256", body)),
   ].join("\n");
   const place = `${date}/${region}/${service}/aws4_request`;
-  const digest = hex(await crypto.subtle.digest("SHA-256", utf8.encode(canonical)));
+  const digest = toHex(await crypto.subtle.digest("SHA-256", utf8.encode(canonical)));
   let key = utf8.encode(`AWS4${secretAccessKey}`);
   for (const part of place.split("/")) key = await signHmac(key, utf8.encode(part));
   const toSign = utf8.encode([ALGORITHM, time, place, digest].join("\n"));
-  const signature = hex(await signHmac(key, toSign));
+  const signature = toHex(await signHmac(key, toSign));
   const authorization =
     `${ALGORITHM} Credential=${accessKeyId}/${place}, SignedHeaders=${names}, Signature=${signature}`;
   return { ...sent, authorization };
-}
-
-function hex(bytes: ArrayBuffer | Uint8Array): string {
-  return Array.from(new Uint8Array(bytes), (byte) => byte.toString(16).padStart(2, "0")).join("");
 }

@@ -8,6 +8,7 @@ import {
   checkOptions,
   integer,
   messageOf,
+  Once,
   plainName,
   refuseOption,
   SUSPECT_MARK,
@@ -81,14 +82,13 @@ export function sqsLambda(
   if (typeof bq?.internals?.consumeFrom !== "function") refuseOption("bq", bq, "a BabelQueue");
   const given = checkOptions(options, { queue: plainName, concurrency: integer(1) });
   const { clock, emit, maxAttempts } = bq.internals;
-  const warned = new Set<string>();
+  const warned = new Once();
   const warnOnce = (
     code: "delayCut" | "promiseLimited" | "returnRefused",
     message: string,
     more?: { exception: "lambdaCrash" },
   ): void => {
-    if (!warned.has(code)) emit({ level: "warn", type: "warning", code, message, ...more });
-    warned.add(code);
+    if (warned.first(code)) emit({ level: "warn", type: "warning", code, message, ...more });
   };
 
   /** Returns the records whose copies are written. */

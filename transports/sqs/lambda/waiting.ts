@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { TransportContext } from "@bq/core/transport";
+import { toHex, type TransportContext } from "@bq/core/transport";
 import { maxReceiveCountOf, readAttributes } from "../admin.ts";
 import { isFifo } from "../fifo.ts";
 import { toDelivery } from "../message.ts";
@@ -89,6 +89,6 @@ export class WaitingRecords {
 /** Returns the X-Ray header of a new trace: the time in seconds and 96 random bits, both in hexadecimal. */
 function newTraceHeader(context: TransportContext): string {
   const time = Math.floor(context.clock.now() / 1_000).toString(16).padStart(8, "0");
-  const id = Array.from(context.bytes(12), (byte) => byte.toString(16).padStart(2, "0")).join("");
+  const id = toHex(context.bytes(12));
   return `Root=1-${time}-${id}`;
 }

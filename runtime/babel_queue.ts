@@ -533,8 +533,10 @@ export class BabelQueue implements AsyncDisposable {
 
   async #close(): Promise<void> {
     const { clock } = this.#options;
+    // An earlier abort is part of the plan, for as long as that shutdown lasts.
+    const force = this.#pool.forceSignal?.aborted ? undefined : this.#pool.forceSignal;
     const { endsAtMs, handlersUntilMs } = await this.#pool.close();
-    const finishing = this.#publisher.finish(handlersUntilMs - clock.elapsed());
+    const finishing = this.#publisher.finish(handlersUntilMs - clock.elapsed(), force);
     if (finishing) await finishing;
     const abort = new AbortController();
     const leftMs = Math.max(0, endsAtMs - clock.elapsed());

@@ -13,7 +13,7 @@ import { asError, codeOf } from "../../core/thrown.ts";
 import { checkOptions, plainName, refuseOption, text } from "../../internal/util/option_checks.ts";
 import { delayRefusal, refuseDelays } from "../../transports/kit/rules.ts";
 import type { Deadlines } from "../../internal/util/deadlines.ts";
-import { promiseOf, sleep } from "../../internal/util/time_outs.ts";
+import { firstOf, promiseOf, sleep } from "../../internal/util/time_outs.ts";
 import type { Outgoing, PublishOutcome, Transport } from "../../transports/kit/transport.ts";
 import type { Connection } from "../connection/connection.ts";
 import type { CompanionSlot, Publishable } from "../delivery/companion_link.ts";
@@ -266,16 +266,17 @@ export class Publisher {
    * Refuses further publishes, and waits for those under way, unless the broker is known to be down.
    *
    * @param leftMs The time of the close. Half of it is kept for disconnecting.
+   * @param force Ends the wait.
    * @returns Undefined when there is nothing to wait for.
    */
-  finish(leftMs: number): Promise<unknown> | undefined {
+  finish(leftMs: number, force?: AbortSignal): Promise<unknown> | undefined {
     const { clock, connection } = this.#env;
     const { promise } = this.#finished = Promise.withResolvers<void>();
     if (this.#underWay.size === 0 || leftMs <= 0) return undefined;
     return sleep(
       clock,
       Math.min(MAX_FINISH_MS, leftMs / 2),
-      Promise.race([promise, connection.down]),
+      firstOf(Promise.race([promise, connection.down]), force, () => {}),
     );
   }
 

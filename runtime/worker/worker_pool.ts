@@ -20,6 +20,8 @@ import type { WarningCode } from "../api/events.ts";
 
 /** The workers of one client: at most one a queue, started and stopped together. */
 export class WorkerPool {
+  /** The last one given to `run`. It outlives the run, to force the close that follows. */
+  forceSignal: AbortSignal | undefined;
   /** The gate of each queue. It keeps a pause from one run to the next. */
   readonly gates: Gates;
   readonly #env: WorkerEnvironment;
@@ -114,6 +116,7 @@ export class WorkerPool {
     const { hub, options, clock } = this.#env;
     const stop = (): void => void this.#stop(workers, options.shutdownTimeoutMs);
     const force = (): void => void this.#stop(workers, 0);
+    if (forceSignal) this.forceSignal = forceSignal;
     signal?.addEventListener("abort", stop, { once: true });
     forceSignal?.addEventListener("abort", force, { once: true });
     const queues = workers.map((worker) => worker.queue);

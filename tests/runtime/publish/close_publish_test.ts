@@ -57,3 +57,23 @@ for (
     assert.equal(endedAtMs, wantedMs);
   });
 }
+
+for (const isBusy of [true, false]) {
+  test(`a forced stop during the close() of ${isBusy ? "a busy" : "an idle"} worker ends a publish at once`, async () => {
+    const [clock, force] = [fakeClock(), new AbortController()];
+    const bq = new BabelQueue(memory(), { clock, onEvent() {} });
+    bq.handle(URN, () => clock.sleep(isBusy ? 20_000 : 0));
+    await bq.publish(URN, {});
+    const running = bq.run({ forceSignal: force.signal });
+    await clock.advance(100);
+    bq.use({ name: "hangs", publish: () => new Promise(() => {}) });
+    const [endedAtMs] = await Promise.all([
+      bq.publish(URN, {}).catch(() => clock.elapsed()),
+      bq.close(),
+      running,
+      clock.sleep(100).then(() => force.abort()),
+      clock.advance(30_000),
+    ]);
+    assert.equal(endedAtMs, 200);
+  });
+}

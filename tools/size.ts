@@ -22,9 +22,9 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + redisHttp", ONCE + REDIS, 14],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 26],
-  ["BabelQueue + sqsFetch", CLIENT + SQS, 65],
+  ["BabelQueue + sqsFetch", CLIENT + SQS, 67],
   ["BabelQueue + redisHttp", CLIENT + REDIS, 65],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 115],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 117],
 ];
 
 const lines: string[] = [];

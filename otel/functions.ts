@@ -132,15 +132,21 @@ export function recordFailure(shape: Shape, span: Span, error: unknown): void {
 }
 
 /**
- * Runs a call in a span, records its error and always ends the span. A deferral is not an error.
+ * Runs a call in a span, records its error and ends the span. A deferral is not an error.
  * Contract: C240.
  *
  * @param shape The names.
  * @param span The span.
  * @param run The call.
+ * @param of A publish. If it stays unsent, the span is not ended, so that it is never exported.
  * @returns The result of the call.
  */
-export async function spanning<T>(shape: Shape, span: Span, run: () => Promise<T>): Promise<T> {
+export async function spanning<T>(
+  shape: Shape,
+  span: Span,
+  run: () => Promise<T>,
+  of?: { readonly unsent?: boolean },
+): Promise<T> {
   try {
     return await run();
   } catch (error) {
@@ -148,6 +154,6 @@ export async function spanning<T>(shape: Shape, span: Span, run: () => Promise<T
     else recordFailure(shape, span, error);
     throw error;
   } finally {
-    span.end();
+    if (!of?.unsent) span.end();
   }
 }

@@ -107,7 +107,7 @@ export function instrumentsOf(meter: Meter, shape: Shape): Instruments {
       const attributes = shape.labels("send", { urn, queue, destination: queue });
       try {
         const id = await send();
-        sent.add(1, attributes);
+        if (!message.unsent) sent.add(1, attributes);
         return id;
       } catch (error) {
         sent.add(1, { ...attributes, "error.type": typeOf(error) });

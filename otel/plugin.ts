@@ -194,7 +194,7 @@ async function traced(
     const sentId = await within(context, () => next({ headers, ...changed }));
     shape.addIds(span, { sentId });
     return sentId;
-  });
+  }, message);
 }
 
 /** Contract: C239, C249–C251. */

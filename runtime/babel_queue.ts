@@ -163,8 +163,8 @@ export class BabelQueue implements AsyncDisposable {
       consumeFrom: (source, given) => this.#pool.consumeFrom(source, given),
       endIfWaiting: (name) => this.#pool.endIfWaiting(name),
       sendEncoded: this.#publisher.sendEncoded.bind(this.#publisher),
-      publishInto: (write, message, data, given) =>
-        this.#publisher.publish(message, data, given, write),
+      publishInto: (write, message, data, given, createdAtMs) =>
+        this.#publisher.publish(message, data, given, write, createdAtMs),
     };
     this.#pool = new WorkerPool({
       transport: companion === undefined ? consuming : {
@@ -290,7 +290,7 @@ export class BabelQueue implements AsyncDisposable {
    * @param rule `{ everyMs }`, or a `Cron` of the library `croner`.
    * @param message The URN, or a definition.
    * @param data The payload of each tick.
-   * @param options Queue, key, headers and meta.
+   * @param options Queue, key, headers, meta and `overlap`.
    * @throws {BabelQueueError} as `publish`; `unsupported` without the option `companion`.
    */
   async schedule<Input = object>(

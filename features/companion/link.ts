@@ -6,6 +6,7 @@
 
 import { BabelQueueError } from "../../core/errors.ts";
 import { asError, codeOf, orUndefined } from "../../core/thrown.ts";
+import { tickIn } from "../../internal/util/tick_meta.ts";
 import { firstOf, sleep } from "../../internal/util/time_outs.ts";
 import { messageId } from "../../runtime/api/publish_options.ts";
 import type {
@@ -30,6 +31,8 @@ import { Presence } from "./presence.ts";
 import { Releaser } from "./releaser.ts";
 import { Retries } from "./retries.ts";
 import { asHandlerOf } from "./running_versions.ts";
+import { LastRuns } from "./schedules/last_run.ts";
+import { SharedCalls } from "./schedules/shared_calls.ts";
 import { Scheduler } from "./schedules/scheduler.ts";
 import type { CompanionStore } from "./store.ts";
 import { CALL_TIMEOUT_MS, StoreCalls } from "./store_calls.ts";
@@ -64,6 +67,8 @@ export class Link implements CompanionLink {
   readonly asHandlerOf: CompanionLink["asHandlerOf"] = asHandlerOf;
   readonly environment: Environment;
   readonly scheduler: Scheduler;
+  readonly shared: SharedCalls;
+  readonly #lastRuns: LastRuns;
   readonly #writer: TimerWriter;
   readonly #retries: Retries;
   readonly #releaser: Releaser;
@@ -90,7 +95,9 @@ export class Link implements CompanionLink {
     this.#releaser = new Releaser(calls, host, () => this.#served());
     this.#writer = new TimerWriter(calls, names, host, this.#releaser);
     const retries = this.#retries = new Retries(host, calls, this.#writer);
-    this.scheduler = new Scheduler(calls, host, names, this.#writer);
+    const shared = this.shared = new SharedCalls(calls, () => Math.floor(host.clock.now()));
+    this.scheduler = new Scheduler({ calls, shared, host, names, writer: this.#writer });
+    this.#lastRuns = new LastRuns(shared, host, names, () => this.#writer.nextId());
     this.#presence = new Presence(calls, host, names, name);
     this.decide = retries.decide.bind(retries);
     this.waitingPolicyOf = retries.waitingPolicyOf.bind(retries);
@@ -134,6 +141,15 @@ export class Link implements CompanionLink {
       // A timer that is still there is on its way to the broker.
       return hadMain || (await store.find?.([timerId], over))?.[0] === undefined;
     }, signal);
+  }
+
+  run(
+    ...[active, meta, handle]: Parameters<CompanionLink["run"]>
+  ): ReturnType<CompanionLink["run"]> {
+    const tick = tickIn(meta);
+    return tick?.overlap && this.calls.swaps
+      ? this.#lastRuns.run(active, tick, handle)
+      : asHandlerOf([meta], handle);
   }
 
   overdueMs(queue: string): Promise<number> {

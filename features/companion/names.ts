@@ -30,6 +30,11 @@ export class Names {
     return `schedules ${this.scope}`;
   }
 
+  /** The same for the last run of each schedule whose ticks do not overlap. */
+  get runs(): string {
+    return `runs ${this.scope}`;
+  }
+
   /** Returns the full name of a queue. */
   of(queue: string): string {
     const own = this.#support.fullNameOf?.(queue);

@@ -11,6 +11,7 @@ import type { BabelQueueEvent } from "./events.ts";
 import { keyOfDelivery } from "./keys.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions } from "./publish_options.ts";
+import { tickIn } from "../../internal/util/tick_meta.ts";
 import { activeContext, ROOT, within } from "../../internal/util/trace_context.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 
@@ -52,6 +53,8 @@ export interface HandlerContext {
    * returned.
    */
   readonly key?: string | Uint8Array | undefined;
+  /** For the tick of a schedule: the name of that schedule, and the time of the tick in Unix milliseconds. */
+  readonly schedule?: { readonly name: string; readonly atMs: number } | undefined;
   /** True when the message is a replay. */
   // Contract: C199.
   readonly replay: boolean;
@@ -161,6 +164,10 @@ export class MessageContext implements HandlerContext {
   get key(): HandlerContext["key"] {
     const { taken, delivery } = this.#parts;
     return taken ? taken.key : keyOfDelivery(delivery);
+  }
+  get schedule(): HandlerContext["schedule"] {
+    const tick = tickIn(this.envelope.meta);
+    return tick && { name: tick.name, atMs: tick.atMs };
   }
   get replay(): boolean {
     return isReplay(this.#parts.headers);

@@ -118,6 +118,8 @@ export type BabelQueueEvent =
     | { readonly type: "disconnected"; readonly error?: Error }
     /** A handler returned; the message is acknowledged next. */
     | ({ readonly type: "handled"; readonly durationMs: number } & EventSubject)
+    /** A tick of a schedule with `overlap: "skip"` came due before the last run ended; it is acknowledged next. */
+    | ({ readonly type: "tickSkipped" } & EventSubject)
     /** A handler threw, or timed out; another event reports the settlement. */
     | (
       & { readonly type: "failed"; readonly error: unknown; readonly durationMs: number }
@@ -285,6 +287,7 @@ export type WarningCode =
   | "companionDown"
   | "timerFailed"
   | "retryReplaced"
+  | "scheduleConflict"
   | "localDelayLimit"
   | "tooLarge"
   | "suspect"

@@ -81,18 +81,20 @@ export interface ClientInternals {
    * Publishes to another target than the broker. Schema, plug-ins and codec apply, and `write`
    * replaces the transport.
    *
-   * @param write Called once, with the message after all plug-ins.
+   * @param write Called once, with the message after all plug-ins. It answers `unsent` if it has stored nothing.
    * @param message The URN, or a definition.
    * @param data The payload.
    * @param options As for `publish`.
+   * @param createdAtMs `meta.created_at`, if that is not the present time.
    * @returns `meta.id`.
    * @throws what `publish` throws before it sends, and what `write` throws.
    */
   publishInto(
-    write: (message: EncodedMessage) => Promise<void>,
+    write: (message: EncodedMessage) => Promise<void | "unsent">,
     message: string | MessageDefinition<unknown, unknown>,
     data: unknown,
     options?: PublishOptions,
+    createdAtMs?: number,
   ): Promise<string>;
   /**
    * Sends messages that were encoded before, byte for byte and without plug-ins, in the order given within a

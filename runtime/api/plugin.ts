@@ -31,6 +31,8 @@ export interface PublishContext {
   readonly key: string | Uint8Array | null | undefined;
   /** Wait before the first delivery, in milliseconds. */
   readonly delayMs: number;
+  /** True after `next()` for the tick of a schedule that another instance has stored. It is neither a send nor an error. */
+  readonly unsent?: boolean;
   /** Aborted when the publish has timed out or was cancelled, so that nothing more may be sent. */
   readonly signal: AbortSignal;
 }

@@ -128,8 +128,16 @@ export type ScheduleRule =
   | { readonly everyMs: number }
   | { nextRun(after: Date): Date | null | undefined };
 
-/** Options of `schedule`, as for `publish`. */
-export type ScheduleOptions = Pick<MessageOptions, "queue" | "key" | "headers" | "meta">;
+/** Options of `schedule`. All but `overlap` are as for `publish`. */
+export type ScheduleOptions = Pick<MessageOptions, "queue" | "key" | "headers" | "meta"> & {
+  /**
+   * With `skip`, one tick runs at a time in all workers that have the companion, and a tick that came due before the
+   * last run ended is acknowledged without a run.
+   *
+   * @default {"allow"}
+   */
+  readonly overlap?: "allow" | "skip";
+};
 
 type Checks<Options> = { readonly [Name in keyof Required<Options>]: OptionCheck };
 

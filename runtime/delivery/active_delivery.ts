@@ -97,6 +97,8 @@ export class ActiveDelivery {
   lease: LeaseKeeper | undefined;
   /** True when the lease was lost, even if too late to stop a settle. */
   lost = false;
+  /** True for the tick of a schedule that is acknowledged without a run. */
+  isSkipped = false;
   /** The facts of the message, once it was examined. */
   message: MessageFacts = UNREAD;
   /** The result of an examination at its arrival, until its handler starts. */

@@ -64,6 +64,9 @@ export interface DeclaredSchedule {
   readonly options: ScheduleOptions;
 }
 
+/** The result of a tick that has not run. A plug-in can return any other value. */
+export const SKIPPED: unique symbol = /* @__PURE__ */ Symbol.for("bq.skipped");
+
 /** The companion of one client. */
 export interface CompanionLink {
   readonly scheduler: {
@@ -84,6 +87,12 @@ export interface CompanionLink {
   cancel(messageId: string, signal: AbortSignal | undefined): Promise<boolean>;
   /** Runs the handler of the messages with these values of `meta`, so that its own publishes are known as such. */
   asHandlerOf<T>(metas: readonly unknown[], work: () => Promise<T>): Promise<T>;
+  /** The same for one message. The tick of a schedule may have to wait for another, or be skipped. */
+  run(
+    active: ActiveDelivery,
+    meta: unknown,
+    handle: () => Promise<void>,
+  ): Promise<void | typeof SKIPPED>;
   /** Decides by a policy that can delay, where the broker's own way does not keep the time. */
   decide(
     active: ActiveDelivery,

@@ -52,6 +52,8 @@ export interface Encoded extends Prepared {
   /** `meta.created_at`. */
   readonly createdAtMs: number;
   readonly options: MessageOptions;
+  /** As {@linkcode PublishContext.unsent}. */
+  isUnsent?: boolean;
 }
 
 const NO_HEADERS: Readonly<Record<string, string>> = Object.freeze(Object.create(null));
@@ -100,6 +102,9 @@ export class PublishMessage implements PublishContext {
   }
   get delayMs(): number {
     return this.#changed.delayMs ?? this.#encoded.outgoing.delayMs ?? 0;
+  }
+  get unsent(): boolean {
+    return this.#encoded.isUnsent === true;
   }
   get data(): JsonObject {
     return this.#changed.data ?? (this.#own.data ??= payloadOf(this.#encoded));

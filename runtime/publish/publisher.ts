@@ -57,7 +57,7 @@ const DEFAULT_TIMEOUT_MS = 30_000;
 /** The longest wait of a close for the publishes under way, in milliseconds. */
 const MAX_FINISH_MS = 5_000;
 
-type Write = (message: EncodedMessage) => Promise<void>;
+type Write = (message: EncodedMessage) => Promise<void | "unsent">;
 
 /** The parts of its client that a publisher uses. */
 export interface PublisherEnvironment {
@@ -108,8 +108,10 @@ export class Publisher {
     data: unknown,
     given: PublishOptions = {},
     write?: Write,
+    createdAtMs?: number,
   ): Promise<string> {
-    const options = checkOptions(given, PUBLISH_CHECKS);
+    const checked = checkOptions(given, PUBLISH_CHECKS);
+    const options = createdAtMs === undefined ? checked : { ...checked, createdAtMs };
     if (write && options.cancelable) {
       refuseOption("cancelable", true, "false for a message that is stored first, as in an outbox");
     }
@@ -223,7 +225,8 @@ export class Publisher {
       plugins,
       encoded.map((one) => new PublishMessage(one, wait.calledOff)),
       (message) => message.ready(this.#outgoing.bind(this), this.#notPortable),
-      (ready) => sending = write ? written(ready[0]!, write) : this.#sendChecked(ready, wait),
+      (ready) =>
+        sending = write ? written(ready[0]!, encoded[0]!, write) : this.#sendChecked(ready, wait),
     );
     const late = (): Promise<readonly PublishResult[]> =>
       sending ?? Promise.reject(wait.notSent(encoded[0]?.queue ?? this.#env.queue));
@@ -351,8 +354,13 @@ export class Publisher {
     return await encoded;
   }
 
-  #encode(urn: string, data: unknown, queue: string, options: MessageOptions): Encoded {
-    const createdAtMs = this.#env.clock.now();
+  #encode(
+    urn: string,
+    data: unknown,
+    queue: string,
+    options: MessageOptions & { readonly createdAtMs?: number },
+  ): Encoded {
+    const { createdAtMs = this.#env.clock.now() } = options;
     const { body, id, traceId } = encodeNew(urn, data as object, {
       queue,
       nowMs: createdAtMs,
@@ -448,8 +456,12 @@ export class Publisher {
   }
 }
 
-async function written({ queue, id, outgoing }: Prepared, write: Write): Promise<PublishResult[]> {
-  await write({ queue, id, ...outgoing });
+async function written(
+  { queue, id, outgoing }: Prepared,
+  encoded: Encoded,
+  write: Write,
+): Promise<PublishResult[]> {
+  encoded.isUnsent = await write({ queue, id, ...outgoing }) === "unsent";
   return [{ id, status: "confirmed" }];
 }
 

@@ -13,6 +13,7 @@ import type { Backlog } from "../flow/backlog.ts";
 import { BatchCall, type BatchOwner } from "../delivery/batch_call.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
 import type { HandlerContext } from "../api/context.ts";
+import { SKIPPED } from "../delivery/companion_link.ts";
 import { type Outcome, thrownOutcome } from "../delivery/decide.ts";
 import {
   DEPENDENCY_RELEASE_DELAY_MS,
@@ -116,12 +117,18 @@ export class HandlerSlots implements BatchOwner {
     // The `meta` of a canonical body has no field of the companion.
     const link = next.body.canonical ? undefined : this.#env.companion?.link;
     const handle = (): Promise<void> => runHandler(runner, active, next, this);
-    const run = link ? (): Promise<void> => link.asHandlerOf([next.body.meta], handle) : handle;
+    const run: () => Promise<unknown> = link
+      ? () => link.run(active, next.body.meta, handle)
+      : handle;
     const { runs } = active;
     const isLate = (): boolean => active.state !== "running" || active.runs !== runs;
     const isAlone = active.placement.suspect && this.#parts.isolation.runsAlone;
     (isAlone ? this.#announce(active).then(run) : promiseOf(run)).then(
-      () => isLate() ? this.#lateResult(active) : this.#finish(active, { kind: "handled" }),
+      (result) => {
+        if (isLate()) return this.#lateResult(active);
+        active.isSkipped = result === SKIPPED;
+        this.#finish(active, { kind: "handled" }, !active.isSkipped);
+      },
       (thrown) => {
         if (isLate()) return this.#lateResult(active);
         const error = forWorker(thrown);

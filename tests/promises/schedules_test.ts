@@ -57,8 +57,8 @@ test("the promises hold: a schedule, with three kills and a kill of the store", 
     await moreTicks();
     await bq.unschedule("ledger");
     // The record numbers its ticks. The last one races with the end of the schedule.
-    const { calls, names } = await bq.internals.companion as Link;
-    const { serial, nextAtMs } = (await readRecord(calls, names, "ledger"))!.record;
+    const { shared, names } = await bq.internals.companion as Link;
+    const { serial, nextAtMs } = (await readRecord(shared, names, "ledger"))!.record;
     const ran = () => new Set(ids.filter((id) => id !== tickId("ledger", nextAtMs!))).size;
     await until(() => ran() >= serial - 1);
     assert.equal(ran(), serial - 1);

@@ -10,6 +10,7 @@ import { hashOf } from "../hash.ts";
 import type { Names } from "../names.ts";
 import type { CounterChange, StoredTimer, TimerVersion } from "../store.ts";
 import type { StoreCalls } from "../store_calls.ts";
+import type { Found, SharedCalls } from "./shared_calls.ts";
 
 /** A recurring schedule. */
 export interface Schedule {
@@ -21,6 +22,12 @@ export interface Schedule {
   readonly urn: string;
   /** Its next tick, in Unix milliseconds; null when its rule has none. A past time shows that no instance runs it. */
   readonly nextAtMs: number | null;
+  /** The tick before that one, where it is known. */
+  readonly lastAtMs?: number | undefined;
+  /** Its rule as text, or null for one that cannot be shown. It is absent while release 0.5.0 keeps the schedule. */
+  readonly rule?: string | null | undefined;
+  /** Its option `overlap`. */
+  readonly overlap?: "skip" | undefined;
 }
 
 /** The JSON of a record. Times are Unix milliseconds. */
@@ -37,6 +44,8 @@ export interface ScheduleRecord extends Schedule {
   /** The time of the declaration that the record follows, and when an instance last agreed with it. */
   readonly declaredAtMs: number;
   readonly seenAtMs: number;
+  /** The last write of an instance that has met a different declaration, whose instances may still run. */
+  readonly contestedAtMs?: number | undefined;
   /** Set by `unschedule`. The record stays for a day, so that running instances can tell that from lost data. */
   readonly ended?: true;
 }
@@ -79,41 +88,37 @@ export function encodeRecord(names: Names, record: ScheduleRecord, version: stri
   return { id: `${queue} ${record.name}\n`, version, queue, dueAtMs: 0, data };
 }
 
-/** Reads the record of one name. No name has a line feed, so its id is the first behind the bare name. */
+/** Reads the record of one name. */
 export async function readRecord(
-  calls: StoreCalls,
-  names: Names,
+  calls: SharedCalls,
+  { schedules }: Names,
   name: string,
 ): Promise<Stored | undefined> {
-  const page = await readPage(calls, names, `${names.schedules} ${name}`, 1);
-  return page.flatMap(decodeRecord).find(({ record }) => record.name === name);
+  const found = await calls.read(schedules, `${schedules} ${name}\n`);
+  return found && decodeRecord(found)[0];
 }
 
 /** Reads all records, by name. */
-export async function readRecords(calls: StoreCalls, names: Names): Promise<Stored[]> {
+export async function readRecords(calls: StoreCalls, { schedules }: Names): Promise<Stored[]> {
+  return (await readAll(calls, schedules)).flatMap(decodeRecord);
+}
+
+/** Reads the records that are kept under the name of a queue. */
+export async function readAll(calls: StoreCalls, queue: string): Promise<StoredTimer[]> {
   const all: StoredTimer[] = [];
   for (let isFull = true; isFull;) {
-    const page = await readPage(calls, names, all.at(-1)?.id ?? names.schedules, PAGE);
+    const range = { max: PAGE, after: { dueAtMs: 0, id: all.at(-1)?.id ?? queue } };
+    const page = await calls.call(
+      "read schedules",
+      (store, signal) => store.list(queue, range, signal),
+    );
     all.push(...page);
     isFull = page.length === PAGE;
   }
-  return all.flatMap(decodeRecord);
+  return all;
 }
 
-function readPage(
-  calls: StoreCalls,
-  names: Names,
-  id: string,
-  max: number,
-): Promise<readonly StoredTimer[]> {
-  const range = { max, after: { dueAtMs: 0, id } };
-  return calls.call(
-    "read schedules",
-    (store, signal) => store.list(names.schedules, range, signal),
-  );
-}
-
-function decodeRecord({ id, version, queue, data }: StoredTimer): Stored[] {
+function decodeRecord({ id, version, queue, data }: Found): Stored[] {
   const record = orUndefined(() => JSON.parse(new TextDecoder().decode(data)) as ScheduleRecord);
   return record?.v === 1 ? [{ record, as: { id, version, queue } }] : [];
 }

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { orUndefined } from "../../../core/thrown.ts";
 import { checkOptions, integer, refuseOption } from "../../../internal/util/option_checks.ts";
 import type { ScheduleRule } from "../../../runtime/api/publish_options.ts";
 
@@ -39,4 +40,29 @@ export function nextTickOf(rule: ScheduleRule): NextTick {
     const after = new Date(afterMs).toISOString();
     return refuseOption("rule.nextRun()", next, `null, or a Date after ${after}`);
   };
+}
+
+/** What a `Cron` of `croner` has beside `nextRun`. */
+interface Cron {
+  getPattern?(): unknown;
+  readonly options?: {
+    readonly timezone?: unknown;
+    readonly maxRuns?: unknown;
+    readonly paused?: unknown;
+  };
+}
+
+/** Returns a rule as text for operators, or null. */
+export function textOf(rule: ScheduleRule): string | null {
+  const { everyMs, options } = rule as Cron & { everyMs?: number };
+  if (everyMs !== undefined) return `every ${everyMs / 1_000} s`;
+  const pattern = orUndefined(() => (rule as Cron).getPattern?.());
+  if (typeof pattern !== "string") return null;
+  return typeof options?.timezone === "string" ? `${pattern} ${options.timezone}` : pattern;
+}
+
+/** Returns the options of a `Cron` that only the timer of `croner` applies. */
+export function ignoredOptionsOf(rule: ScheduleRule): string[] {
+  const { maxRuns, paused } = (rule as Cron).options ?? {};
+  return [...Number.isFinite(maxRuns) ? ["maxRuns"] : [], ...paused ? ["paused"] : []];
 }

@@ -244,3 +244,99 @@ test("schedule() names what is wrong, and stores nothing", async () => {
   await assert.rejects(older.schedule("a", every, URN, {}), /no method 'swap'/);
   await Promise.all([bq.close(), bare.close(), older.close()]);
 });
+
+scheduleTest(
+  "a tick is as old as its time, and names its schedule to its own handler only",
+  async ({ client, clock, declare, until }) => {
+    const [{ bq }, seen] = [client(), [] as unknown[]];
+    bq.handle(URN, async (_, { schedule, envelope: { meta }, publish }) => {
+      seen.push({ schedule, createdAtMs: meta.created_at });
+      const own = Object.entries(meta).filter(([name]) => name.startsWith("bq_"));
+      if (schedule) await publish(URN, {}, { meta: Object.fromEntries(own) });
+    });
+    await Promise.all([start(bq, clock), declare(10)]);
+    await until(10);
+    const atMs = clock.now();
+    assert.deepEqual(seen, [{ schedule: { name: "report", atMs }, createdAtMs: atMs }, {
+      schedule: undefined,
+      createdAtMs: atMs,
+    }]);
+  },
+);
+
+scheduleTest(
+  "1,000 schedules share their calls, write nothing while idle, and warn once of an outage",
+  async (instances) => {
+    const { client, calls, until } = instances;
+    const { bq, seen } = client();
+    await Promise.all(
+      Array.from(
+        { length: 1_000 },
+        (_, n) => bq.schedule(`${n}`, { everyMs: 100 * SECOND }, URN, {}),
+      ),
+    );
+    await until(1);
+    calls.length = 0;
+    await until(99);
+    assert.deepEqual([...new Set(calls)], ["find"]);
+    await until(100);
+    assert.ok(calls.length <= 40, `${calls.length} calls`);
+    assert.equal((await bq.size()).timers, 2_000);
+    instances.fault = () => Promise.reject(new Error("down"));
+    await until(130);
+    assert.deepEqual(warningsOf(seen), ["companionDown", "timerFailed"]);
+  },
+);
+
+scheduleTest(
+  "two weeks of a daily schedule take under 1,000 calls",
+  async ({ declare, calls, until }) => {
+    const bq = await declare(86_400);
+    await until(14 * 86_400);
+    assert.ok(calls.length < 1_000, `${calls.length} calls`);
+    assert.equal((await bq.size()).timers, 15);
+  },
+);
+
+scheduleTest("schedule() waits 30 s for its store", async (instances) => {
+  const { declare, until } = instances;
+  instances.fault = () => Promise.reject(new Error("starting"));
+  await Promise.all([assert.rejects(declare(100), /starting/), until(30)]);
+  const declaring = declare(100);
+  await until(55);
+  instances.fault = undefined;
+  await until(56);
+  assert.equal((await (await declaring).size()).timers, 1);
+});
+
+scheduleTest(
+  "a disagreement is a warning after a deploy's time, or at once for another service",
+  async ({ client, declare, until, worker, ran }) => {
+    const [old, foreign, every] = [client(), client({ queue: "billing" }), {
+      everyMs: 30 * SECOND,
+    }];
+    await old.bq.schedule("report", every, URN, { release: "old" });
+    await declare(3_600, "new");
+    await until(600);
+    assert.deepEqual(warningsOf(old.seen), []);
+    await until(1_000);
+    await worker();
+    await foreign.bq.schedule("report", every, "urn:babel:billing:clean", {});
+    assert.deepEqual({ old: warningsOf(old.seen), foreign: warningsOf(foreign.seen), ran }, {
+      old: ["scheduleConflict"],
+      foreign: ["scheduleConflict"],
+      ran: [],
+    });
+  },
+);
+
+scheduleTest("maxRuns and paused of a Cron are warnings", async ({ client }) => {
+  const { bq, seen } = client();
+  for (const options of [{}, { maxRuns: 2 }, { paused: true }]) {
+    await bq.schedule("report", new Cron("0 3 * * *", options), URN, {});
+  }
+  assert.deepEqual(seen.of("warning").map(({ message }) => message.split(" ")[0]), [
+    "'maxRuns'",
+    "'paused'",
+  ]);
+});

@@ -1,0 +1,173 @@
+/**
+ * Runs the ticks of a schedule with `overlap: "skip"` one at a time, in all workers. The store has a record of the
+ * last run for each such schedule and group of consumers, kept as a timer of a queue that no worker serves.
+ *
+ * @module
+ */
+
+import { systemRandom } from "../../../core/clock.ts";
+import { BabelQueueError, DeferError, DependencyError } from "../../../core/errors.ts";
+import { messageOf, orUndefined } from "../../../core/thrown.ts";
+import type { Tick } from "../../../internal/util/tick_meta.ts";
+import { firstOf, promiseOf, sleep } from "../../../internal/util/time_outs.ts";
+import {
+  type CompanionHost,
+  type CompanionLink,
+  SKIPPED,
+} from "../../../runtime/delivery/companion_link.ts";
+import { hashOf } from "../hash.ts";
+import type { Names } from "../names.ts";
+import type { SharedCalls } from "./shared_calls.ts";
+
+/** A killed worker blocks its schedule for this long at most. All times are milliseconds. */
+const LEASE_MS = 30_000;
+const RENEW_MS = 5_000;
+/** A tick that waits comes again after a tenth of the other run's time so far, and at least after about this. */
+const MIN_WAIT_MS = 900;
+/** The most ticks that a record remembers as unfinished. */
+const MAX_UNFINISHED = 1_000;
+
+/** The JSON of a record. Times are Unix milliseconds. */
+interface LastRun {
+  readonly v: 1;
+  /** The lease of the tick that runs. */
+  readonly lease?:
+    | { readonly token: string; readonly sinceMs: number; readonly untilMs: number }
+    | undefined;
+  readonly endedAtMs: number;
+  /** The times of the ticks that have started and not succeeded. Their retry, redelivery or redrive is not skipped. */
+  readonly unfinished: readonly number[];
+}
+
+const NEVER_RAN: LastRun = { v: 1, endedAtMs: 0, unfinished: [] };
+
+type Active = Parameters<CompanionLink["run"]>[0];
+
+/** The runs of one client. */
+export class LastRuns {
+  readonly #calls: SharedCalls;
+  readonly #host: CompanionHost;
+  readonly #names: Names;
+  readonly #nextId: () => string;
+  readonly #tokens: WeakMap<Active, string> = new WeakMap();
+
+  constructor(calls: SharedCalls, host: CompanionHost, names: Names, nextId: () => string) {
+    this.#calls = calls;
+    this.#host = host;
+    this.#names = names;
+    this.#nextId = nextId;
+  }
+
+  /**
+   * Runs a tick under the lease of its schedule, or skips it.
+   *
+   * @throws {DeferError} when it must wait for another tick.
+   * @throws {DependencyError} while the store is down.
+   */
+  async run(
+    active: Active,
+    tick: Tick,
+    handle: () => Promise<void>,
+  ): Promise<void | typeof SKIPPED> {
+    const { runAbort, delivery: { queue } } = active;
+    const group = this.#host.transport.forCompanion?.copyFor?.(queue) ?? "";
+    const id = `${this.#names.runs} ${tick.name}\n${hashOf(`${queue}\n${group}`)}\n`;
+    // A write whose answer was lost may have made the lease, and this delivery then finds its own.
+    const token = this.#tokens.get(active) ?? this.#nextId();
+    this.#tokens.set(active, token);
+    if (!await this.#begin(id, token, tick, active.subject().attempt)) return SKIPPED;
+    const ended = new AbortController();
+    const renewing = this.#renew(id, token, runAbort, ended.signal);
+    const [result] = await Promise.allSettled([promiseOf(handle)]);
+    ended.abort(null);
+    await renewing;
+    const isDone = result.status === "fulfilled" && runAbort.reason === undefined;
+    // If the store is down, the lease ends by itself.
+    await this.#change(id, (last, nowMs) => ({
+      ...last,
+      lease: last.lease?.token === token ? undefined : last.lease,
+      endedAtMs: Math.max(last.endedAtMs, nowMs),
+      unfinished: last.unfinished.filter((atMs) => !isDone || atMs !== tick.atMs),
+    })).catch(() => {});
+    if (result.status === "rejected") throw result.reason;
+  }
+
+  /** Takes the lease. Returns false for a tick that is skipped. */
+  #begin(
+    id: string,
+    token: string,
+    { name, atMs, overlap }: Tick,
+    attempt: number,
+  ): Promise<boolean> {
+    return this.#change(id, (last, nowMs) => {
+      const { lease, endedAtMs, unfinished } = last;
+      const isTaken = lease !== undefined && lease.token !== token && lease.untilMs > nowMs;
+      const maySkip = overlap === "skip" && attempt === 1 && !unfinished.includes(atMs);
+      if (maySkip && (isTaken || atMs < endedAtMs)) return undefined;
+      if (isTaken) throw deferral(name, nowMs - lease.sinceMs);
+      return {
+        ...last,
+        lease: { token, sinceMs: nowMs, untilMs: nowMs + LEASE_MS },
+        unfinished: [...new Set([...unfinished, atMs])].slice(-MAX_UNFINISHED),
+      };
+    });
+  }
+
+  /** A handler that was abandoned, as at its time-out, keeps the lease only until that expires. */
+  async #renew(
+    id: string,
+    token: string,
+    runAbort: Active["runAbort"],
+    ended: AbortSignal,
+  ): Promise<void> {
+    const { signal, end } = firstOf([ended, runAbort.signal()]);
+    while (true) {
+      await sleep(this.#host.clock, RENEW_MS, signal);
+      if (signal.aborted) return end();
+      const isOurs = await this.#change(id, (last, nowMs) => {
+        // The store may have lost its data.
+        const { lease = { token, sinceMs: nowMs } } = last;
+        return lease.token === token
+          ? { ...last, lease: { ...lease, untilMs: nowMs + LEASE_MS } }
+          : undefined;
+      }).catch(() => true);
+      if (isOurs) continue;
+      runAbort.abort(
+        new BabelQueueError("lease_lost", "Lost the lease of the schedule: another tick runs"),
+      );
+    }
+  }
+
+  /** Edits a record until no other worker comes between. Returns false when `edit` gives none. */
+  async #change(
+    id: string,
+    edit: (last: LastRun, nowMs: number) => LastRun | undefined,
+  ): Promise<boolean> {
+    const queue = this.#names.runs;
+    while (true) {
+      const found = await this.#calls.read(queue, id).catch(storeFailed);
+      const last = found &&
+        orUndefined(() => JSON.parse(new TextDecoder().decode(found.data)) as LastRun);
+      const next = edit(last?.v === 1 ? last : NEVER_RAN, Math.floor(this.#host.clock.now()));
+      if (next === undefined) return false;
+      const data = new TextEncoder().encode(JSON.stringify(next));
+      const timers = [{ id, version: this.#nextId(), queue, dueAtMs: 0, data }];
+      if (await this.#calls.swap({ expected: found ?? null, timers }).catch(storeFailed)) {
+        return true;
+      }
+    }
+  }
+}
+
+/** The jitter keeps a waiting tick from always coming just after a new one. */
+function deferral(name: string, hasRunMs: number): Error {
+  const waitMs = Math.min(LEASE_MS, Math.max(MIN_WAIT_MS, hasRunMs / 10)) * (1 + systemRandom()) /
+    2;
+  const error = new DeferError(Math.ceil(waitMs), `another tick of '${name}' runs`);
+  // The worker of that tick may have died, and a copy of this one would hide the crash.
+  return Object.defineProperty(error, "awaitsClaim", { value: true });
+}
+
+function storeFailed(cause: unknown): never {
+  throw new DependencyError(messageOf(cause), { cause });
+}

@@ -87,9 +87,16 @@ export function causesOf(error: unknown): string {
       if (cause === undefined || cause === null || found.has(cause)) continue;
       if (found.size > MAX_CAUSES) return `${text}\n    Caused by: more errors`;
       found.add(cause);
-      const line = `${isA(cause, Error) ? `${typeNameOf(cause)}: ` : ""}${messageOf(cause)}`;
+      const line = isA(cause, Error) ? `${typeNameOf(cause)}: ${messageOf(cause)}` : textOf(cause);
       text += `\n    Caused by: ${line.slice(0, MAX_CAUSE_LENGTH).toWellFormed()}`;
     }
   }
   return text;
+}
+
+/** Of an object such as a `Response` only these fields are shown, because the others may hold secrets. */
+function textOf(cause: unknown): string {
+  const json = isObject(cause) &&
+    orUndefined(() => JSON.stringify(cause, ["message", "code", "status"]));
+  return json && json !== "{}" ? json : messageOf(cause);
 }

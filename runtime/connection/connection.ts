@@ -235,9 +235,9 @@ export class Connection {
     );
   }
 
-  /** @throws {BabelQueueError} `closed` once `close` was called. */
-  refuseClosed(isClosed: boolean = this.closed): void {
-    if (isClosed) {
+  /** @throws {BabelQueueError} `closed` once `close` was called, or is about to be. */
+  refuseClosed(isAboutTo: boolean = false): void {
+    if (this.closed || isAboutTo) {
       throw new BabelQueueError(
         "closed",
         `Cannot use the connection to '${this.#transport.name}': it is closed`,

@@ -76,8 +76,8 @@ export class Publisher {
   readonly #memo: EncodeMemo = new EncodeMemo();
   /** The end of the wait of each publish under way. */
   readonly #underWay: Set<PublishWait> = new Set();
-  /** Set by `finish`, and resolved when the last of them has ended. */
-  #finished: PromiseWithResolvers<void> | undefined;
+  /** Those for which `finish` waits. Later ones do not count, or a busy publisher would never let it end. */
+  #finishing: { readonly awaited: Set<PublishWait>; resolve(): void } | undefined;
   /** Replaced as a whole when one is added. */
   #plugins: readonly PublishPlugin[] = [];
   /** Replaced as a whole when one is added. */
@@ -266,7 +266,7 @@ export class Publisher {
   }
 
   /**
-   * Refuses further publishes, and waits for those under way, unless the broker is known to be down.
+   * Waits for the publishes under way, unless the broker is known to be down. Their plug-ins may still publish.
    *
    * @param leftMs The time of the close. Half of it is kept for disconnecting.
    * @param force Ends the wait.
@@ -274,7 +274,8 @@ export class Publisher {
    */
   finish(leftMs: number, force?: AbortSignal): Promise<unknown> | undefined {
     const { clock, connection } = this.#env;
-    const { promise } = this.#finished = Promise.withResolvers<void>();
+    const { promise, resolve } = Promise.withResolvers<void>();
+    this.#finishing = { awaited: new Set(this.#underWay), resolve };
     if (this.#underWay.size === 0 || leftMs <= 0) return undefined;
     return sleep(
       clock,
@@ -443,7 +444,7 @@ export class Publisher {
 
   /** Begins the time of a whole publish, preparation included. */
   #begin({ timeoutMs = DEFAULT_TIMEOUT_MS, signal }: SendOptions): PublishWait {
-    this.#env.connection.refuseClosed(this.#finished !== undefined);
+    this.#env.connection.refuseClosed(this.#finishing?.awaited.size === 0);
     const wait = new PublishWait(this.#env.clock, this.#env.deadlines, timeoutMs, signal);
     this.#underWay.add(wait);
     return wait;
@@ -452,7 +453,8 @@ export class Publisher {
   #end(wait: PublishWait): void {
     this.#underWay.delete(wait);
     wait.end();
-    if (this.#underWay.size === 0) this.#finished?.resolve();
+    const finishing = this.#finishing;
+    if (finishing?.awaited.delete(wait) && finishing.awaited.size === 0) finishing.resolve();
   }
 }
 

@@ -58,6 +58,10 @@ test("causes are bounded, may form a cycle, and are redacted like the message", 
   const cycle = new Error("outer");
   cycle.cause = new Error("inner", { cause: cycle });
   assert.equal(causesOf(cycle).trim(), "Caused by: Error: inner");
+  assert.equal(
+    causesOf({ cause: { status: 503, token: "secret" } }).trim(),
+    'Caused by: {"status":503}',
+  );
   const many = Array.from({ length: 100 }, () => fetchFailed("x".repeat(9_000)));
   assert.ok(causesOf(new AggregateError(many)).length < 5_000);
   assert.match(

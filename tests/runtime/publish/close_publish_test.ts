@@ -18,19 +18,21 @@ for (const Client of [BabelQueue, BabelPublisher]) {
   test(`${Client.name}.close() lets a publish connect and pass its plug-ins, and refuses a later one`, async () => {
     const store = new MemoryStore();
     const client = new Client(memory({ store }));
-    let later: Promise<unknown> | undefined;
     client.use({
       name: "slow",
-      async publish(_, next) {
+      async publish({ data }, next) {
         await systemClock.sleep(0);
-        later = client.publish(URN, {}).catch(({ code }) => code);
+        if (!data.isAudit) await client.publish(URN, { isAudit: true });
         return await next();
       },
     });
-    await Promise.all([client.publish(URN, {}), client.close()]);
+    const later = client.publish(URN, {}).then(() => client.publish(URN, {})).catch(({ code }) =>
+      code
+    );
+    await client.close();
     const reader = new BabelQueue(memory({ store }));
     assert.deepEqual({ ready: (await reader.size()).ready, later: await later }, {
-      ready: 1,
+      ready: 2,
       later: "closed",
     });
     await reader.close();

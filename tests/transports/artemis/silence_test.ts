@@ -72,9 +72,9 @@ test("closing while connecting to a silent peer takes no time of its own", async
     const bq = new BabelQueue(artemis(`artemis://127.0.0.1:${front.port}`), {
       shutdownTimeoutMs: 30_000,
     });
-    const publish = bq.publish(U, {}, { queue: "q" }).then(() => null, (error) => error);
+    const connecting = bq.connect().then(() => null, (error) => error);
     await eventually(() => front.came === 1);
     assert.ok(await runningMs(() => bq.close()) < 8_000, "the attempt was waited for");
-    assert.equal((await publish)?.code, "closed");
+    assert.equal((await connecting)?.code, "closed");
   });
 });

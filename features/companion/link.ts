@@ -25,6 +25,7 @@ import type {
 } from "../../transports/kit/transport.ts";
 import { CrashCounts } from "./crash_counts.ts";
 import { Environment } from "./environment.ts";
+import { LateSchedules } from "./late_schedules.ts";
 import { Names } from "./names.ts";
 import { keepsPublishDelay } from "./own_way.ts";
 import { Presence } from "./presence.ts";
@@ -65,6 +66,7 @@ export class Link implements CompanionLink {
   readonly decide: CompanionLink["decide"];
   readonly waitingPolicyOf: CompanionLink["waitingPolicyOf"];
   readonly asHandlerOf: CompanionLink["asHandlerOf"] = asHandlerOf;
+  readonly lateSchedules: CompanionLink["lateSchedules"];
   readonly environment: Environment;
   readonly scheduler: Scheduler;
   readonly shared: SharedCalls;
@@ -97,6 +99,8 @@ export class Link implements CompanionLink {
     const retries = this.#retries = new Retries(host, calls, this.#writer);
     const shared = this.shared = new SharedCalls(calls, () => Math.floor(host.clock.now()));
     this.scheduler = new Scheduler({ calls, shared, host, names, writer: this.#writer });
+    const late = new LateSchedules(calls, names, host.clock);
+    this.lateSchedules = (queue) => late.of(queue);
     this.#lastRuns = new LastRuns(shared, host, names, () => this.#writer.nextId());
     this.#presence = new Presence(calls, host, names, name);
     this.decide = retries.decide.bind(retries);

@@ -134,8 +134,8 @@ function findingsOf(stats: QueueWithStatus): Finding[] {
       "Group them by cause, fix the cause, then redrive or drop them.",
     );
   }
-  for (const { state, label, reason, cure } of [status, ...further]) {
-    if (cure) warn(CHECKS[state] ?? "status", `${label}. ${reason}`, cure);
+  for (const { state, condition, label, reason, cure } of [status, ...further]) {
+    if (cure) warn(condition ?? CHECKS[state] ?? "status", `${label}. ${reason}`, cure);
   }
   if (deadLetters === null && !error) {
     findings.push({

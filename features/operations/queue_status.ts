@@ -20,6 +20,8 @@ export type QueueState =
 export interface QueueStatus {
   /** The state, for programs. */
   readonly state: QueueState;
+  /** A problem beside the state. The label, the reason and the cure then describe this problem. */
+  readonly condition?: "scheduleLate";
   /** The state in words, such as `workers stalled`. */
   readonly label: string;
   /** The reason, in plain sentences. */

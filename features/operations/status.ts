@@ -7,6 +7,7 @@
 import { asError } from "../../core/thrown.ts";
 import type { StallReason } from "../../runtime/api/events.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
+import type { LateSchedule } from "../../runtime/delivery/companion_link.ts";
 import { companionAdmin, linkOf } from "../companion/admin.ts";
 import type { Pause } from "../companion/mod.ts";
 import { MAX_POSTPONED_MS } from "../companion/timer.ts";
@@ -29,6 +30,7 @@ interface Facts {
   /** Undefined without a companion, and while it is down. */
   readonly work: QueueWork | undefined;
   readonly overdueMs: number;
+  readonly late?: readonly LateSchedule[];
   readonly nowMs: number;
 }
 
@@ -102,14 +104,16 @@ async function factsOf(
   const byFullName = new Map(found.queues.map((work) => [admin.fullNameOf(work.queue), work]));
   return await Promise.all(rows.map(async (counts) => {
     const { queue, nextDueAtMs = Infinity } = counts;
+    const late = await link.lateSchedules(queue);
     const overdueMs = nextDueAtMs <= nowMs + MAX_POSTPONED_MS ? await link.overdueMs(queue) : 0;
-    return { counts, work: byFullName.get(admin.fullNameOf(queue)), overdueMs, nowMs };
+    return { counts, work: byFullName.get(admin.fullNameOf(queue)), overdueMs, late, nowMs };
   }));
 }
 
 function withStatus(facts: Facts): QueueWithStatus {
-  const [status = ordinary(facts), ...further] = [paused, absent, stalled, overdue, behind]
-    .flatMap((rule) => rule(facts) ?? []);
+  const found = [paused, absent, stalled, overdue, behind].flatMap((rule) => rule(facts) ?? []);
+  const first = found[0] ?? ordinary(facts);
+  const [status = first, ...further] = found.concat(scheduleLate(facts, first.state) ?? []);
   return { ...facts.counts, status, further };
 }
 
@@ -193,6 +197,20 @@ function behind({ counts, work }: Facts): QueueStatus | undefined {
   );
 }
 
+function scheduleLate({ late }: Facts, state: QueueState): QueueStatus | undefined {
+  if (!late?.length) return undefined;
+  const which = late.length === 1
+    ? `The schedule '${late[0]!.name}' is`
+    : `${counted(late.length, "schedule")} (${namesOf(late)}) are up to`;
+  return {
+    state,
+    condition: "scheduleLate",
+    label: "schedule late",
+    reason: `${which} ${ageText(late[0]!.lateMs)} late: no instance has stored the next tick.`,
+    cure: "Declare each schedule in a process that stays up, or end it with 'bq schedules remove'.",
+  };
+}
+
 /** The status of a queue that shows no trouble. */
 function ordinary({ counts, work }: Facts): QueueStatus {
   const { ready, inFlight, unknown, error, missing, timersError } = counts;
@@ -215,7 +233,7 @@ function ordinary({ counts, work }: Facts): QueueStatus {
     : statusOf("unknown", unseen);
 }
 
-function namesOf(some: readonly FoundWorker[]): string {
+function namesOf(some: readonly Pick<FoundWorker, "name">[]): string {
   const names = some.slice(0, 3).map(({ name }) => name).join(", ");
   return some.length > 3 ? `${names} and ${some.length - 3} more` : names;
 }

@@ -58,8 +58,8 @@ export function untilAborted<T>(answer: Promise<T>, signal: AbortSignal | undefi
 
 /**
  * Counts queues as `stats` does, and adds the time of the next timer. Without `queues`, it also
- * includes queues that the broker does not list because they have nothing but timers, a worker or a
- * pause.
+ * includes queues that the broker does not list because they have nothing but timers, a worker, a
+ * pause or a late schedule.
  *
  * @param bq The client. Without a companion, the result is that of `stats`.
  * @param options The queues.
@@ -170,19 +170,20 @@ export async function remainingTimers(
     ["Matching timers may remain: the companion could not be searched to its end."];
 }
 
-/** Returns the queues that have timers, and those that have a worker or a pause. */
+/** Returns the queues that have timers, and those that have a worker, a pause or a late schedule. */
 export async function companionQueues(
   bq: BabelQueue,
 ): Promise<{ timed: readonly string[]; used: readonly string[] }> {
   const admin = await companionAdmin(bq);
-  const [timed, workers, silent, pauses] = await Promise.all([
+  const [timed, workers, silent, pauses, late] = await Promise.all([
     admin.queues(),
     admin.workers(),
     admin.silentWorkers(),
     admin.pauses(),
+    linkOf(bq).then((link) => link.lateSchedules()),
   ]);
-  const users = [...[...workers, ...silent].flatMap(({ queues }) => queues), ...pauses];
-  return { timed, used: users.flatMap(({ queue }) => queue ?? []) };
+  const users = [...[...workers, ...silent].flatMap(({ queues }) => queues), ...pauses, ...late];
+  return { timed, used: [...new Set(users.flatMap(({ queue }) => queue ?? []))] };
 }
 
 async function withUnlisted(

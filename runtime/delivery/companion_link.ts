@@ -111,6 +111,8 @@ export interface CompanionLink {
   size(queue: string, size: QueueSize, isCheap?: boolean): Promise<QueueSize>;
   /** Returns the age of the oldest overdue timer of a queue, or 0. */
   overdueMs(queue: string): Promise<number>;
+  /** Returns the late schedules of a queue and of its topic or address, or of all queues. The worst is first. */
+  lateSchedules(queue?: string): Promise<readonly LateSchedule[]>;
   /** Shows the timers of a queue behind the broker's messages. */
   peek(
     queue: string,
@@ -119,6 +121,14 @@ export interface CompanionLink {
   ): AsyncIterable<Peeked>;
   /** Leaves the store, at the latest when `signal` aborts. The last client closes it. */
   close(signal: AbortSignal): Promise<void>;
+}
+
+/** A schedule that has stopped. */
+export interface LateSchedule {
+  readonly name: string;
+  readonly queue: string;
+  /** The time from its last stored tick to the reading, in milliseconds. */
+  readonly lateMs: number;
 }
 
 /** Holds the link. That of `companion: true` is loaded when it is asked for, and so comes later. */

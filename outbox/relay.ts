@@ -11,6 +11,7 @@ import type { BabelQueue } from "../runtime/babel_queue.ts";
 import type { ClientInternals } from "../runtime/api/internals.ts";
 import { abortSignal, checkOptions, integer } from "../internal/util/option_checks.ts";
 import { backOffMs, sleep } from "../internal/util/time_outs.ts";
+import { outsideTrace } from "../internal/util/trace_context.ts";
 import { type Batch, BatchPublisher, type Outcome } from "./batch.ts";
 import { ContractStore } from "./contract_store.ts";
 import {
@@ -144,9 +145,11 @@ export class OutboxRelay {
     const stop = this.#stop = relayStop(this.#client, given);
     this.#claimProblem = "the database has not answered yet";
     const waker = new Waker(this.#client.clock);
-    const beside = [this.#listen(waker, stop.stopping), this.#watch(stop.stopping)];
+    const beside = outsideTrace(
+      () => [this.#listen(waker, stop.stopping), this.#watch(stop.stopping)],
+    );
     try {
-      await this.#timer.during(this.#work(waker, stop));
+      await outsideTrace(() => this.#timer.during(this.#work(waker, stop)));
     } finally {
       await stop.end(Promise.all(beside));
       this.#stop = undefined;

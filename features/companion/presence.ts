@@ -6,6 +6,7 @@
 
 import { uuid } from "../../core/uuid.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
+import { outsideTrace } from "../../internal/util/trace_context.ts";
 import type { CompanionHost, CompanionWorker } from "../../runtime/delivery/companion_link.ts";
 import type { Names } from "./names.ts";
 import { KEPT_MS, type WorkerReport } from "./store.ts";
@@ -64,7 +65,7 @@ export class Presence {
     if (this.#members.size === 1) {
       this.#sinceMs = this.#host.clock.now();
       this.#stop = new AbortController();
-      void this.#run(this.#stop.signal);
+      void outsideTrace(() => this.#run(this.#stop.signal));
     }
     const reported = this.#report();
     if (!this.#calls.isDown) return reported;

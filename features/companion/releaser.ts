@@ -6,6 +6,7 @@
 
 import { asError } from "../../core/thrown.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
+import { outsideTrace } from "../../internal/util/trace_context.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import { isTooLargeError } from "../../transports/kit/rules.ts";
 import { publishDue } from "./publish_due.ts";
@@ -87,7 +88,7 @@ export class Releaser {
   /** Claims now, and goes on while there is a queue to serve. */
   start(): void {
     this.#woken.abort(null);
-    this.#loop ??= this.#run();
+    this.#loop ??= outsideTrace(() => this.#run());
   }
 
   /** Notes a timer of this process, which may be due before the next claim. */

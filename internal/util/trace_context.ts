@@ -96,6 +96,17 @@ export function within<T>(context: Context, run: () => T): T {
   return manager === undefined ? run() : manager.with(context, run);
 }
 
+/**
+ * Starts work that outlives the call under way, without the span and baggage of that call. Other values stay, such as
+ * the one that suppresses tracing.
+ */
+export function outsideTrace<T>(run: () => T): T {
+  const context = activeContext()
+    .deleteValue(Symbol.for("OpenTelemetry Context Key SPAN"))
+    .deleteValue(Symbol.for("OpenTelemetry Baggage Key"));
+  return within(context, run);
+}
+
 /** Adds the headers that the registered propagators write, such as `baggage`. */
 export function inject(context: Context, carrier: Record<string, string>): void {
   registry().propagation?.inject(context, carrier, setter);

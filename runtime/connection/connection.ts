@@ -14,6 +14,7 @@ import {
   sleep,
   withTimeout,
 } from "../../internal/util/time_outs.ts";
+import { outsideTrace } from "../../internal/util/trace_context.ts";
 import { EventLoopYield } from "../../internal/util/event_loop_yield.ts";
 import type { Transport, TransportEvent } from "../../transports/kit/transport.ts";
 import type { EventHub } from "../api/events.ts";
@@ -173,7 +174,8 @@ export class Connection {
   }
 
   #openOnce(): Promise<void> {
-    this.#opening ??= this.#open()
+    // The sockets and timers of a transport, and so its reconnects, keep the context in which it opens.
+    this.#opening ??= outsideTrace(() => this.#open())
       .catch((error) => {
         this.#lastRefusal = asError(error);
         throw error;

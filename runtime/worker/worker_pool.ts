@@ -7,6 +7,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
+import { outsideTrace } from "../../internal/util/trace_context.ts";
 import { TimeSlice } from "../delivery/time_slice.ts";
 import { ClientIsolation } from "../isolation/client_isolation.ts";
 import { Gates } from "../flow/gate.ts";
@@ -121,7 +122,9 @@ export class WorkerPool {
     forceSignal?.addEventListener("abort", force, { once: true });
     const queues = workers.map((worker) => worker.queue);
     hub.emit({ level: "info", type: "started", queues });
-    const runs = workers.map((worker) => worker.run(stop));
+    const runs = workers.map((worker) =>
+      worker.endsWithQueue ? worker.run(stop) : outsideTrace(() => worker.run(stop))
+    );
     const ended = Promise.allSettled(runs);
     this.#runs.add(ended);
     if (signal?.aborted) stop();

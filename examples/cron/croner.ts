@@ -17,7 +17,8 @@ const { stop, force, dispose } = shutdownSignal();
 
 const bq = new BabelQueue(redis(url), { queue, deadLetter: true, companion: true });
 bq.handle(REPORT, (_, { messageId }) => console.log(`sent the report ${messageId}`));
-await bq.schedule(queue, new Cron("* * * * * *", { timezone: "Europe/Berlin" }), REPORT, {});
+const everySecond = new Cron("* * * * * *", { timezone: "Europe/Berlin" });
+await bq.schedule(queue, everySecond, REPORT, {}, { overlap: "skip" });
 console.log("declared the schedule");
 
 await bq.run({ signal: stop, forceSignal: force });

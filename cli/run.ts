@@ -14,6 +14,7 @@ import { addDlqWrite } from "./commands/dlq_write.ts";
 import { addLook } from "./commands/look.ts";
 import { addPauses } from "./commands/pauses.ts";
 import { addPublish } from "./commands/publish.ts";
+import { addSchedules } from "./commands/schedules.ts";
 import { addServe } from "./commands/serve.ts";
 import { addTimers } from "./commands/timers.ts";
 import { addTrace } from "./commands/trace.ts";
@@ -90,7 +91,7 @@ function programOf(session: Session): CommandUnknownOpts {
     );
   program.hook("preAction", (_, command) => {
     session.options = program.opts();
-    session.readsAsGroup = command.parent?.name() !== "timers" &&
+    session.readsAsGroup = !["timers", "schedules"].includes(command.parent?.name() ?? "") &&
       !["publish", "workers", "pause", "resume"].includes(
         command.name(),
       );
@@ -107,6 +108,7 @@ function programOf(session: Session): CommandUnknownOpts {
   addTransfer(program, session);
   addWorkers(program, session);
   addTimers(program, session);
+  addSchedules(program, session);
   addPauses(program, session);
   addContracts(program, session);
   addChecks(program, session);

@@ -77,3 +77,7 @@ export function targetStatus({ statuses }: Plan, target: string): string {
   if (!Object.hasOwn(statuses, target)) return "unknown. It was not counted.";
   return `${statuses[target]!.label}. ${statuses[target]!.reason}`;
 }
+
+/** The effect of removing a schedule. */
+export const SCHEDULE_REMOVAL =
+  "This drops its next tick and ends it in all instances, until one declares it again, as at a restart.";

@@ -82,6 +82,13 @@ export async function drop(
   await write(session, options, { ...writer, details, keep }).finally(() => keep?.close());
 }
 
+/** Throws when a change needs a yes that nobody can give. */
+export function checkCanAsk(session: Session, { yes, dryRun }: WriterOptions): void {
+  if (!yes && !dryRun && !canAsk(session)) {
+    throw new UsageError("Cannot ask without a terminal: pass --yes, or --dry-run to see the plan");
+  }
+}
+
 /** Runs a writer, and sets the exit code. */
 export async function write(
   session: Session,
@@ -90,9 +97,7 @@ export async function write(
 ): Promise<void> {
   const { out, io: { signal } } = session;
   const { yes, dryRun, rate } = options;
-  if (!yes && !dryRun && !canAsk(session)) {
-    throw new UsageError("Cannot ask without a terminal: pass --yes, or --dry-run to see the plan");
-  }
+  checkCanAsk(session, options);
   const { keep } = writer;
   const bq = await (writer.client?.() ?? session.client());
   const made = await writer.plan(bq, keep && ((lines) => keep.add(lines)));

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { companionAdmin, type Schedule } from "@bq/core/companion";
+import { companionAdmin } from "@bq/core/companion";
 import {
   exportTimers,
   type FoundTimer,
@@ -19,20 +19,13 @@ import { COLUMNS, printList } from "../messages.ts";
 import type { Column } from "../output.ts";
 import { maxOption, revealOption, selectionOf, whereOption } from "../selection.ts";
 import type { Session } from "../session.ts";
-import { counted, due, utc } from "../words.ts";
+import { counted } from "../words.ts";
 import { drop, dryRunOption, keepOption, rateOption, write, yesOption } from "../writer.ts";
 import { TERMINAL_ROWS } from "./dlq_look.ts";
+import { SCHEDULES } from "./schedules.ts";
 import { exportTo } from "./transfer.ts";
 
 const QUEUE: Column<{ readonly queue: string }> = { title: "QUEUE", cell: ({ queue }) => queue };
-
-const SCHEDULES: readonly Column<Schedule>[] = [
-  QUEUE,
-  { title: "SCHEDULE", cell: ({ name }) => name, whole: true },
-  { title: "URN", cell: ({ urn }) => urn },
-  { title: "NEXT", cell: ({ nextAtMs }) => due(nextAtMs), right: true, whole: true },
-  { title: "AT", cell: ({ nextAtMs }) => utc(nextAtMs) },
-];
 
 /** Adds the commands. */
 export function addTimers(program: CommandUnknownOpts, session: Session): void {

@@ -147,7 +147,9 @@ export class Site {
   async schedules(
     queues: readonly string[] | undefined = this.options.queues,
   ): Promise<Schedule[]> {
-    const all = hasCompanion(this.bq) ? await (await companionAdmin(this.bq)).schedules() : [];
+    const all = hasCompanion(this.bq)
+      ? await (await companionAdmin(this.bq)).schedules({ details: true })
+      : [];
     return all.filter(({ queue }) => queues?.includes(queue) ?? true);
   }
 

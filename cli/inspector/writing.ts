@@ -5,12 +5,15 @@
  */
 
 import { BabelQueueError, type JsonObject } from "@bq/core";
+import type { Schedule } from "@bq/core/companion";
 import {
+  locationOf,
   type Plan,
   planDrop,
   planDropTimers,
   planEdit,
   planRedrive,
+  planRunSchedule,
   planSendTimers,
 } from "@bq/core/operations";
 import type { Context, Hono, MiddlewareHandler } from "hono";
@@ -22,6 +25,7 @@ import type { Place, Site } from "./site.ts";
 import { fatesOf } from "./trial.ts";
 import { editableText, editPage } from "./views/edit.ts";
 import { jobPage } from "./views/job.ts";
+import { removalPage } from "./views/schedules.ts";
 
 /** The guard of every route that leads to a change. */
 export function writableOn(site: Site): MiddlewareHandler {
@@ -80,7 +84,13 @@ export function addWriting(app: Hono, site: Site): void {
     };
     let plan: Plan;
     try {
-      if (placeOf(c, site).timers) {
+      if (c.req.query("schedule") !== undefined) {
+        if (action !== "now") {
+          throw new HTTPException(400, { message: "Cannot plan: the action must be now." });
+        }
+        const { name } = await scheduleOf(c, site);
+        plan = await planRunSchedule(site.bq, name, { signal: making.signal });
+      } else if (placeOf(c, site).timers) {
         if (action !== "now" && action !== "drop") {
           throw new HTTPException(400, { message: "Cannot plan: the action must be now or drop." });
         }
@@ -137,6 +147,15 @@ export function addWriting(app: Hono, site: Site): void {
     return c.redirect(site.link("job", { id: job.id }), 303);
   });
 
+  app.get("/unschedule", writable, async (c) => {
+    return c.html(removalPage(site, await scheduleOf(c, site), locationOf(site.bq)));
+  });
+
+  app.post("/unschedule", writable, async (c) => {
+    await site.bq.unschedule((await scheduleOf(c, site)).name);
+    return c.redirect(site.link(""), 303);
+  });
+
   app.post("/stop", writable, (c) => {
     const job = site.jobs.get(c.req.query("id") ?? "");
     if (job.progress !== undefined) job.stop.abort();
@@ -150,6 +169,14 @@ function selectionOf(c: Context, site: Site): { queue: string; where: string; re
   // An empty `ref` must not widen one message to all.
   if (ref !== undefined) only(ref);
   return { queue: placeOf(c, site).queue, where, ref: ref ?? "" };
+}
+
+/** The schedule that a request means, among those of the queues that this inspector may open. */
+async function scheduleOf(c: Context, site: Site): Promise<Schedule> {
+  const name = c.req.query("schedule") ?? "";
+  const found = (await site.schedules()).find((one) => one.name === name);
+  if (found) return found;
+  throw new HTTPException(404, { message: `Cannot find the schedule '${name}'.` });
 }
 
 /** The rows that were checked. None must not mean all. */

@@ -35,6 +35,12 @@ groups:
         annotations:
           summary: Timers of {{ $labels.queue }} are overdue
 
+      # No running instance declares it. 'bq doctor' gives its name.
+      - alert: ScheduleLate
+        expr: max by (queue) (max_over_time(bq_schedule_late_seconds[5m])) > 300
+        annotations:
+          summary: A schedule of {{ $labels.queue }} has stopped
+
       - alert: NoWorkerWorks
         expr: max(bq_ok) == 0 or absent(bq_ok)
         for: 5m

@@ -81,6 +81,28 @@ tests:
         eval_time: 20m
         exp_samples: []
 
+  - name: a schedule is late
+    interval: 1m
+    input_series:
+      - series: bq_ok{instance="a"}
+        values: 1x30
+      - series: bq_in_flight{instance="a",queue="orders"}
+        values: 1x30
+      - series: bq_schedule_late_seconds{instance="a",queue="orders"}
+        values: 0+60x10 0x20
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - labels: '{alertname="ScheduleLate",queue="orders"}'
+            value: 1
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+
   - name: a message is dead-lettered
     interval: 1m
     input_series:

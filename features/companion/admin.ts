@@ -10,6 +10,7 @@ import {
   abortSignal,
   callable,
   checkOptions,
+  flag,
   integer,
   plainName,
   refuseOption,
@@ -90,8 +91,8 @@ export interface CompanionAdmin {
   countTimers(queue: string): Promise<TimerCount>;
   /** Reads these timers, the earliest first. */
   timers(queue: string, options?: PeekOptions): AsyncIterable<WaitingTimer>;
-  /** Returns the recurring schedules, by name. */
-  schedules(): Promise<readonly Schedule[]>;
+  /** Returns the recurring schedules, by name. `details` adds `rule`, `lastAtMs` and `overlap`. */
+  schedules(options?: { readonly details?: boolean }): Promise<readonly Schedule[]>;
   /**
    * Checks for store settings that can lose timers, for clock skew, and for two brokers that share
    * the store.
@@ -232,10 +233,17 @@ class Admin implements CompanionAdmin {
     return waitingTimers(this.#link, queue, { max, after });
   }
 
-  async schedules(): Promise<readonly Schedule[]> {
+  async schedules(options?: { readonly details?: boolean }): Promise<readonly Schedule[]> {
+    const { details } = checkOptions(options ?? {}, { details: flag });
     const stored = await readRecords(this.#link.calls, this.#link.names);
     return stored.filter(({ record }) => !record.ended)
-      .map(({ record: { name, queue, urn, nextAtMs } }) => ({ name, queue, urn, nextAtMs }));
+      .map(({ record: { name, queue, urn, nextAtMs, rule, lastAtMs, overlap } }) => ({
+        name,
+        queue,
+        urn,
+        nextAtMs,
+        ...(details && { rule, lastAtMs, overlap }),
+      }));
   }
 
   async runTimers(options: RunTimersOptions = {}): Promise<number> {

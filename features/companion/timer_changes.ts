@@ -4,12 +4,13 @@
  * @module
  */
 
+import { BabelQueueError } from "../../core/errors.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
 import { EventLoopYield } from "../../internal/util/event_loop_yield.ts";
 import type { Outgoing, PublishOutcome } from "../../transports/kit/transport.ts";
 import type { Link } from "./link.ts";
-import { isTick } from "./schedules/record.ts";
+import { isTick, readRecord, readRecords } from "./schedules/record.ts";
 import type { StoredTimer } from "./store.ts";
 import { decodeTimer, encodeTimer, PARKED_AT_MS, type Timer } from "./timer.ts";
 import { hasMessageId, identityOf, outdatedAmong, outdating } from "./versions.ts";
@@ -85,6 +86,29 @@ function listedOf(record: StoredTimer, target: string): ListedTimer {
     cancelable: hasMessageId(record),
     ...(isParked && { parked: timer ? "too large for the broker" : "unreadable" }),
   };
+}
+
+/** Reads the tick of a schedule that waits, or throws `invalid_option`. */
+export async function waitingTick(link: Link, name: string): Promise<ListedTimer> {
+  const refusal = (cause: string): Error =>
+    new BabelQueueError("invalid_option", `Cannot run '${name}': ${cause}`);
+  const { record } = await readRecord(link.shared, link.names, name) ?? {};
+  if (!record || record.ended) throw refusal("there is no such schedule");
+  const { queue, timer, nextAtMs } = record;
+  const found = await link.shared.read(timer.queue, timer.id);
+  if (found) return listedOf({ ...found, dueAtMs: nextAtMs ?? 0 }, queue);
+  // The store has no `find`, or the following tick has taken the place of this one.
+  const head = timer.id.replace(/\d+$/, "");
+  for await (const [tick] of timerPages(link, queue, ({ record }) => record.id.startsWith(head))) {
+    if (tick) return tick;
+  }
+  throw refusal("no tick of it waits to be copied; check that a running instance declares it");
+}
+
+/** Returns the name of each schedule, by the id of the timer of its next tick. */
+export async function scheduleNames({ calls, names }: Link): Promise<ReadonlyMap<string, string>> {
+  const stored = await readRecords(calls, names);
+  return new Map(stored.map(({ record: { timer, name } }) => [timer.id, name]));
 }
 
 /** Returns true when a timer holds a message that can be sent. */

@@ -1,5 +1,5 @@
 /**
- * Changes the `data` of a body in its text, so that every value that stays keeps its bytes.
+ * Changes a body in its text, so that every value that stays keeps its bytes.
  *
  * @module
  */
@@ -68,6 +68,17 @@ export function withData(text: string, data: JsonObject): Uint8Array {
       ...entries[at]!,
       value: revise(entries[at]!.value, parseExactly(json, true)),
     };}
+  return encodeUtf8(`{${joined(entries)}}`);
+}
+
+/** Returns a body in which a merge patch has changed some of the members that it has. */
+export function withPatch(text: string, patch: JsonObject): Uint8Array {
+  const entries = entriesOf(text.trim()).map((entry) => {
+    const { name, value } = entry;
+    if (!Object.hasOwn(patch, name)) return entry;
+    const patched = mergePatch({ [name]: parseExactly(value, true) as JsonValue }, patch);
+    return { ...entry, value: revise(value, patched[name]) };
+  });
   return encodeUtf8(`{${joined(entries)}}`);
 }
 

@@ -69,6 +69,7 @@ export {
 export {
   exportTimers,
   planDropTimers,
+  planRunSchedule,
   planSendTimers,
   type TimerOptions,
 } from "./timer_writers.ts";

@@ -19,16 +19,19 @@ import {
   type ListedTimer,
   sendTimers,
   timerPages,
+  waitingTick,
 } from "../companion/timer_changes.ts";
 import { batchSizeOf, keepRate } from "../redrive/batch.ts";
 import type { Source } from "../redrive/source.ts";
 import { clientOf } from "./client_of.ts";
+import { sendExtraTicks } from "./extra_ticks.ts";
 import { selectionOf } from "./filter/match.ts";
 import { exportLine } from "./lines.ts";
 import { LOOK_CHECKS } from "./look.ts";
 import { digest, Examined, type FoundMessage } from "./message.ts";
 import { applyOnce, maxCount, type Plan, SAMPLE_SIZE, tally, type Write } from "./plan.ts";
 import { Review } from "./review.ts";
+import { untilAborted } from "./timers.ts";
 import type { DropOptions, WriterOptions } from "./writers.ts";
 
 /** Selects timers. `signal` ends the planning or the export. */
@@ -65,7 +68,7 @@ export async function planDropTimers(
 
 /**
  * Plans to send timers to the broker before they are due, or to retry parked timers. It needs no
- * worker.
+ * worker. The tick of a schedule that is not due yet stays, and an extra tick is sent.
  *
  * @param bq A client with a companion.
  * @param queue The queue.
@@ -79,9 +82,46 @@ export async function planSendTimers(
   queue: string,
   options: TimerOptions = {},
 ): Promise<Plan> {
-  const send: Change = async (timers, source) =>
-    await sendTimers(await linkOf(bq), timers, source.publish.bind(source));
+  const send: Change = async (timers, source) => {
+    const nowMs = source.clock.now();
+    const { copied = [], moved } = Object.groupBy(
+      timers,
+      ({ isTick, dueAtMs }) => isTick && dueAtMs > nowMs ? "copied" : "moved",
+    );
+    const errors = moved
+      ? await sendTimers(await linkOf(bq), moved, source.publish.bind(source))
+      : [];
+    return [...errors, ...await sendExtraTicks(bq, copied, source)];
+  };
   return await planOf(bq, queue, checkOptions(options, CHECKS), "now", send);
+}
+
+/**
+ * Plans to send an extra tick of a schedule, with a new id, a new trace and the current time.
+ *
+ * @param bq A client with a companion.
+ * @param name The schedule.
+ * @param options A signal that ends the planning.
+ * @returns The plan. It leaves the next tick in place.
+ * @throws {BabelQueueError} `invalid_option` for a schedule that does not exist or has no waiting tick;
+ *   `unsupported` without a companion; `connection` while the companion is down.
+ */
+export async function planRunSchedule(
+  bq: BabelQueue,
+  name: string,
+  options: Pick<TimerOptions, "signal"> = {},
+): Promise<Plan> {
+  const { signal } = checkOptions(options, { signal: abortSignal });
+  const tick = await untilAborted(waitingTick(await linkOf(clientOf(bq)), name), signal);
+  const send: Change = (ticks, source) => sendExtraTicks(bq, ticks, source);
+  const plan = await planOf(bq, tick.target, { signal }, "now", send, [tick]);
+  // The tick is not read again, because that of a frequent schedule leaves while the operator reads the plan.
+  const apply = applyOnce(bq, tick.target, plan.count, async function* (source, _rate, stop) {
+    if (stop.aborted) return;
+    const errors = await send([tick], source);
+    yield { done: 1 - errors.length, failed: errors.length, errors };
+  });
+  return { ...plan, notes: [`This is an extra tick of '${name}'. Its next tick stays.`], apply };
 }
 
 /**
@@ -141,6 +181,7 @@ async function planOf(
   { where, max = Infinity, signal }: TimerOptions,
   action: "drop" | "now",
   change: Change,
+  timers: AsyncIterable<ListedTimer> | readonly ListedTimer[] = timersOf(bq, queue, signal),
 ): Promise<Plan> {
   const nowMs = clientOf(bq).internals.clock.now();
   const selection = selectionOf(where, nowMs);
@@ -151,7 +192,7 @@ async function planOf(
   const sample: FoundMessage[] = [];
   const notes = new Set<string>();
   let examined = 0;
-  for await (const timer of timersOf(bq, queue, signal)) {
+  for await (const timer of timers) {
     const message = examine(bq, timer);
     examined++;
     if (!selection.matches(message)) continue;
@@ -171,7 +212,9 @@ async function planOf(
     if (timer.target !== queue) {
       notes.add(`Some are timers of '${timer.target}', for all of its subscribers.`);
     }
-    if (timer.isTick) {
+    if (timer.isTick && action === "now" && timer.dueAtMs > nowMs) {
+      notes.add("Some are the next tick of a schedule. That tick stays, and an extra one is sent.");
+    } else if (timer.isTick) {
       notes.add("Some are the next tick of a schedule, which continues with the following tick.");
     }
     if (sample.length < SAMPLE_SIZE) sample.push(message.found());

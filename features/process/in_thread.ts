@@ -107,7 +107,9 @@ export class Parent {
     if (client === undefined) return;
     const asked = is === "size"
       ? client.size(queue, options)
-      : client.internals.companion?.then((link) => (link as CompanionLink).overdueMs(queue));
+      : client.internals.companion?.then((link): unknown =>
+        (link as CompanionLink)[is === "late" ? "lateSchedules" : "overdueMs"](queue)
+      );
     const answer = await Promise.resolve(asked).then(
       (size) => ({ size }),
       (error) => ({ error: sentError(error) }),

@@ -97,8 +97,8 @@ export class Thread {
     }
   }
 
-  /** Lets a client of the thread count a queue, or tell the age of its overdue timers. */
-  size(queue: string, options: object, is: "size" | "overdue" = "size"): Promise<unknown> {
+  /** Lets a client of the thread count a queue, or tell the age of its overdue timers and late schedules. */
+  size(queue: string, options: object, is: "size" | "overdue" | "late" = "size"): Promise<unknown> {
     const [id, question] = [this.#asked++, Promise.withResolvers<unknown>()];
     this.#questions.set(id, question);
     this.#native!.postMessage({ is, id, queue, options });

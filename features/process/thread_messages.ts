@@ -52,7 +52,7 @@ export type FromThread =
 export type ToThread =
   | { readonly is: "stop" | "force" }
   | {
-    readonly is: "size" | "overdue";
+    readonly is: "size" | "overdue" | "late";
     readonly id: number;
     readonly queue: string;
     readonly options: object;

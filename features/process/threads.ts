@@ -227,7 +227,10 @@ function watchedOf(
     internals: {
       clock: systemClock,
       emit: (event: BabelQueueEvent) => warn(event, threads.indexOf(working() ?? threads[0]!) + 1),
-      companion: { overdueMs: (queue: string) => working()?.size(queue, {}, "overdue") },
+      companion: {
+        overdueMs: (queue: string) => working()?.size(queue, {}, "overdue"),
+        lateSchedules: (queue: string) => working()?.size(queue, {}, "late"),
+      },
       // The threads' clients are not there yet when `monitor` checks its options.
       stallAfterMs: 0,
       deadLetterQueueOf: (queue: string) => working()?.report?.deadLetterQueues[queue] ?? "",

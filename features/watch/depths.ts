@@ -1,5 +1,5 @@
 /**
- * Asks the broker for the depth of queues, and the companion for overdue timers, on behalf of a scrape.
+ * Asks the broker for the depth of queues, and the companion for overdue timers and late schedules, on behalf of a scrape.
  *
  * @module
  */
@@ -20,6 +20,7 @@ const TIMEOUT_MS = 3_000;
 interface Counting {
   readonly samples: Sample[];
   readonly overdue: Sample[];
+  readonly late: Sample[];
   readonly done: Promise<unknown>;
   endedAtMs?: number;
 }
@@ -34,9 +35,11 @@ export class Depths {
     this.#bq = bq;
   }
 
-  async samples(queues: readonly string[]): Promise<Pick<Counting, "samples" | "overdue">> {
+  async samples(
+    queues: readonly string[],
+  ): Promise<Pick<Counting, "samples" | "overdue" | "late">> {
     const { clock } = this.#bq.internals;
-    if (queues.length === 0) return { samples: [], overdue: [] };
+    if (queues.length === 0) return { samples: [], overdue: [], late: [] };
     const { endedAtMs = Infinity } = this.#last ?? { endedAtMs: -Infinity };
     if (clock.elapsed() - endedAtMs >= MAX_AGE_MS) this.#last = this.#count(queues);
     const counting = this.#last!;
@@ -63,6 +66,12 @@ export class Depths {
       );
       if (ms !== undefined) overdue.push([{ queue }, ms / 1_000]);
     });
+    const late: Sample[] = [];
+    const schedules = queues.map(async (queue) => {
+      const link = await bq.internals.companion as CompanionLink | undefined;
+      const found = await link?.lateSchedules(queue);
+      if (found) late.push([{ queue }, (found[0]?.lateMs ?? 0) / 1_000]);
+    });
     const counts = (bq.transport.capabilities.size ? queues : []).flatMap((queue) => [
       this.#size(queue).then((size) => {
         for (const state of ["ready", "delayed", "inFlight"] as const) {
@@ -79,10 +88,10 @@ export class Depths {
         samples.push([{ queue, state: "deadLettered" }, ready]);
       }),
     ]);
-    const done = Promise.allSettled([...counts, ...ages]).then(() => {
+    const done = Promise.allSettled([...counts, ...ages, ...schedules]).then(() => {
       counting.endedAtMs = bq.internals.clock.elapsed();
     });
-    const counting: Counting = { samples, overdue, done };
+    const counting: Counting = { samples, overdue, late, done };
     return counting;
   }
 }

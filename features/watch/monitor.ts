@@ -123,6 +123,12 @@ export function monitor(
         "Age of the oldest overdue timer.",
         depth.overdue,
       ) +
+      metricText(
+        "bq_schedule_late_seconds",
+        "gauge",
+        "Longest time for which a schedule has had no next tick.",
+        depth.late,
+      ) +
       metrics.text();
   }
 

@@ -120,6 +120,7 @@ function statusesOf(plan: Plan): Html | undefined {
 
 function planned(site: Site, job: Job, title: string, back: string): Html {
   const { id, plan, queue, where, change, picked } = job;
+  const schedule = plan.timers && job.request.query["schedule"];
   const filter = where === ""
     ? `none: all ${nounOf(plan)}s`
     : html`<code>${shown(where, 1_000)}</code>`;
@@ -128,7 +129,11 @@ function planned(site: Site, job: Job, title: string, back: string): Html {
   const summary = facts([
     ["On", placeText(site, plan.location)],
     ["From", shown(plan.queue)],
-    picked > 0 ? ["Selected", count(picked)] : ["Filter", filter],
+    schedule
+      ? ["Schedule", shown(schedule)]
+      : picked > 0
+      ? ["Selected", count(picked)]
+      : ["Filter", filter],
     ["Examined", count(plan.examined)],
     ["To", tally(plan.targets)],
     ["Only for", tally(plan.groups)],

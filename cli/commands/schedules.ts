@@ -1,0 +1,90 @@
+/**
+ * The commands for recurring schedules: `schedules list`, `run` and `remove`.
+ *
+ * @module
+ */
+
+import { companionAdmin, type Schedule } from "@bq/core/companion";
+import { locationOf, planRunSchedule } from "@bq/core/operations";
+import type { CommandUnknownOpts } from "@commander-js/extra-typings";
+import { examples } from "../arguments.ts";
+import { confirm } from "../consent.ts";
+import { UsageError } from "../exit.ts";
+import type { Column } from "../output.ts";
+import type { Session } from "../session.ts";
+import { placeLine, placeValue } from "../whereabouts.ts";
+import { due, SCHEDULE_REMOVAL, utc } from "../words.ts";
+import { checkCanAsk, dryRunOption, write, type WriterOptions, yesOption } from "../writer.ts";
+
+/** The columns of a schedule and its next tick. */
+export const SCHEDULES: readonly Column<Schedule>[] = [
+  { title: "QUEUE", cell: ({ queue }) => queue },
+  { title: "SCHEDULE", cell: ({ name }) => name, whole: true },
+  { title: "URN", cell: ({ urn }) => urn },
+  { title: "NEXT", cell: ({ nextAtMs }) => due(nextAtMs), right: true, whole: true },
+  { title: "AT", cell: ({ nextAtMs }) => utc(nextAtMs) },
+];
+
+const DETAILS: readonly Column<Schedule>[] = [
+  { title: "LAST", cell: ({ lastAtMs }) => due(lastAtMs), right: true, whole: true },
+  { title: "RULE", cell: ({ rule }) => rule ?? "-" },
+];
+
+/** Adds the commands. */
+export function addSchedules(program: CommandUnknownOpts, session: Session): void {
+  const schedules = program.command("schedules")
+    .description("list, run and remove recurring schedules")
+    .addHelpText("after", examples("bq schedules list", "bq schedules run --help"));
+
+  schedules.command("list")
+    .alias("ls")
+    .description("list schedules, with their rule, last tick and next tick")
+    .argument("[queues...]", "default: all")
+    .addHelpText("after", examples("bq schedules list", "bq schedules list reports"))
+    .action(async (named) => {
+      const admin = await companionAdmin(await session.companionClient("list schedules"));
+      const found = (await admin.schedules({ details: true }))
+        .filter(({ queue }) => named.length === 0 || named.includes(queue));
+      session.out.table([...SCHEDULES, ...DETAILS], found);
+      if (found.length === 0) session.out.note("No schedule was found.");
+    });
+
+  const writer = (name: string, description: string) =>
+    schedules.command(name)
+      .description(description)
+      .argument("<name>", "the schedule, as 'bq schedules list' shows it")
+      .addOption(dryRunOption())
+      .addOption(yesOption())
+      .addHelpText("after", examples(`bq schedules ${name} nightly-report`));
+
+  writer("run", "send an extra tick, and leave the next one in place").action((name, options) =>
+    write(session, options, {
+      client: () => session.companionClient("run a schedule").then(() => session.client()),
+      plan: (bq) => planRunSchedule(bq, name, { signal: session.io.signal }),
+    })
+  );
+
+  writer("remove", "end a schedule in all instances")
+    .action((name, options) => remove(session, name, options));
+}
+
+async function remove(session: Session, name: string, options: WriterOptions): Promise<void> {
+  const { out } = session;
+  const { yes, dryRun = false } = options;
+  checkCanAsk(session, options);
+  const bq = await session.companionClient("remove a schedule");
+  const found = (await (await companionAdmin(bq)).schedules()).find((one) => one.name === name);
+  if (!found) throw new UsageError(`Cannot remove '${name}': there is no such schedule`);
+  const location = locationOf(bq);
+  const print = dryRun && !out.json ? out.line.bind(out) : out.note.bind(out);
+  print({ text: `Plan: remove the schedule '${name}' of '${found.queue}'`, style: "bold" });
+  print(...placeLine(session, location));
+  if (session.companionPlace) print(`  in the companion ${out.redact(session.companionPlace)}`);
+  print(`  ${SCHEDULE_REMOVAL}`);
+  if (!yes && !dryRun) await confirm(session, "Remove it?");
+  session.io.signal.throwIfAborted();
+  const removed = !dryRun && await bq.unschedule(name);
+  if (out.json) out.value({ ...found, ...placeValue(session, location), dryRun, removed });
+  else if (dryRun) out.note("Dry run: nothing was changed.");
+  else out.line(removed ? `Removed '${name}'.` : `'${name}' had been removed meanwhile.`);
+}

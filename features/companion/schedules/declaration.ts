@@ -150,8 +150,9 @@ export class Declaration {
         contestedAtMs,
       });
     }
-    // A tick that release 0.5.0 has stored has an old `created_at`, and does not name its schedule.
-    const isOutdated = this.#isNew && record.rule === undefined && tickMs - nowMs > GRACE_MS;
+    // Another rule may have given the same tick. Release 0.5.0 stores no rule, and a tick with an old `created_at`.
+    const isOutdated = this.#isNew && record.rule !== textOf(this.#given.rule) &&
+      tickMs - nowMs > GRACE_MS;
     if (!agrees || isOutdated) {
       return await this.#storeTick(stored, {
         afterMs: agrees ? afterMs : nowMs,

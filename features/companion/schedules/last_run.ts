@@ -22,6 +22,7 @@ import type { SharedCalls } from "./shared_calls.ts";
 /** A killed worker blocks its schedule for this long at most. All times are milliseconds. */
 const LEASE_MS = 30_000;
 const RENEW_MS = 5_000;
+const BACK_OFF_MS = 1_000;
 /** A tick that waits comes again after a tenth of the other run's time so far, and at least after about this. */
 const MIN_WAIT_MS = 900;
 /** The most ticks that a record remembers as unfinished. */
@@ -75,21 +76,46 @@ export class LastRuns {
     // A write whose answer was lost may have made the lease, and this delivery then finds its own.
     const token = this.#tokens.get(active) ?? this.#nextId();
     this.#tokens.set(active, token);
-    if (!await this.#begin(id, token, tick, active.subject().attempt)) return SKIPPED;
     const ended = new AbortController();
+    const beginning = this.#begin(id, token, tick, active.subject().attempt, ended.signal);
+    if (!await this.#comesInTime(active, beginning)) {
+      ended.abort(null);
+      throw new DependencyError(
+        `Cannot start the tick of '${tick.name}': the companion's store does not answer`,
+      );
+    }
+    if (!await beginning) return SKIPPED;
+    this.#tokens.delete(active);
     const renewing = this.#renew(id, token, runAbort, ended.signal);
     const [result] = await Promise.allSettled([promiseOf(handle)]);
     ended.abort(null);
-    await renewing;
     const isDone = result.status === "fulfilled" && runAbort.reason === undefined;
-    // If the store is down, the lease ends by itself.
-    await this.#change(id, (last, nowMs) => ({
+    const endedAtMs = Math.floor(this.#host.clock.now());
+    const end = (last: LastRun): LastRun => ({
       ...last,
       lease: last.lease?.token === token ? undefined : last.lease,
-      endedAtMs: Math.max(last.endedAtMs, nowMs),
+      endedAtMs: Math.max(last.endedAtMs, endedAtMs),
       unfinished: last.unfinished.filter((atMs) => !isDone || atMs !== tick.atMs),
-    })).catch(() => {});
+    });
+    const ending = renewing.then(() => this.#change(id, end));
+    void ending.catch(() => this.#endLater(id, end));
+    await this.#comesInTime(active, ending);
     if (result.status === "rejected") throw result.reason;
+  }
+
+  /** Waits for half of the time that the handler has left, so that a silent store is no time-out of the handler. */
+  #comesInTime({ timeout }: Active, answer: Promise<unknown>): Promise<boolean> {
+    const { clock } = this.#host;
+    return sleep(clock, Math.max(0, (timeout?.atMs ?? Infinity) - clock.elapsed()) / 2, answer);
+  }
+
+  /** Ticks are skipped while the lease stands, so this tries until it has expired by itself. */
+  async #endLater(id: string, end: (last: LastRun) => LastRun): Promise<void> {
+    const { clock, closing } = this.#host;
+    for (const untilMs = clock.elapsed() + LEASE_MS; clock.elapsed() < untilMs;) {
+      await sleep(clock, BACK_OFF_MS, closing);
+      if (closing.aborted || await this.#change(id, end).catch(() => false)) return;
+    }
   }
 
   /** Takes the lease. Returns false for a tick that is skipped. */
@@ -98,8 +124,10 @@ export class LastRuns {
     token: string,
     { name, atMs, overlap }: Tick,
     attempt: number,
+    ended: AbortSignal,
   ): Promise<boolean> {
     return this.#change(id, (last, nowMs) => {
+      if (ended.aborted) return undefined;
       const { lease, endedAtMs, unfinished } = last;
       const isTaken = lease !== undefined && lease.token !== token && lease.untilMs > nowMs;
       const maySkip = overlap === "skip" && attempt === 1 && !unfinished.includes(atMs);

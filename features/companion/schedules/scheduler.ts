@@ -32,6 +32,8 @@ export class Scheduler {
   /** The failed reviews in a row, and the causes that have been a warning since there was none. */
   readonly #failures: Map<Declaration, number> = new Map();
   readonly #warned: Set<string> = new Set();
+  /** The end of the latest call that is under way for each name. */
+  readonly #turns: Map<string, Promise<unknown>> = new Map();
   #sweptAtMs = -Infinity;
 
   constructor(parts: ScheduleParts) {
@@ -49,19 +51,40 @@ export class Scheduler {
         `'${option}' of a Cron has no effect on the schedule '${name}'; end it with unschedule()`;
       this.#parts.host.emit({ level: "warn", type: "warning", code: "optionIgnored", message });
     }
-    const atMs = await within(ROOT, () => this.#firstReview(declared));
-    this.#end(name);
-    this.#declared.set(name, declared);
-    this.#plan(declared, atMs);
+    const untilMs = this.#parts.host.clock.elapsed() + START_TIMEOUT_MS;
+    await this.#inTurn(name, async () => {
+      const atMs = await within(ROOT, () => this.#firstReview(declared, untilMs));
+      this.#end(name);
+      this.#declared.set(name, declared);
+      this.#plan(declared, atMs);
+    });
   }
 
   /** Ends a schedule in every instance. Returns false when there was none. */
   async unschedule(name: string): Promise<boolean> {
     this.#check(name);
+    return await this.#inTurn(name, () => this.#unschedule(name));
+  }
+
+  /** Calls for one name take effect in their order, also when the first has to wait for the store. */
+  #inTurn<T>(name: string, work: () => Promise<T>): Promise<T> {
+    const turn: Promise<T> = (this.#turns.get(name)?.then(work, work) ?? work()).finally(() => {
+      if (this.#turns.get(name) === turn) this.#turns.delete(name);
+    });
+    this.#turns.set(name, turn);
+    return turn;
+  }
+
+  async #unschedule(name: string): Promise<boolean> {
     const { shared, names, host: { clock } } = this.#parts;
     for (;;) {
       const stored = await readRecord(shared, names, name);
-      if (stored === undefined) return false;
+      if (stored === undefined) {
+        // The store may have lost the record, and the next review would write it again.
+        const wasDeclared = this.#declared.has(name);
+        this.#end(name);
+        return wasDeclared;
+      }
       const { record } = stored;
       const declaredAtMs = Math.max(Math.floor(clock.now()), record.declaredAtMs + 1);
       if (!await writeRecord(this.#parts, stored, { ...record, declaredAtMs, ended: true })) {
@@ -100,9 +123,8 @@ export class Scheduler {
     else if (this.#declared.get(declared.name) === declared) this.#end(declared.name);
   }
 
-  async #firstReview(declared: Declaration): Promise<number> {
+  async #firstReview(declared: Declaration, untilMs: number): Promise<number> {
     const { clock, closing } = this.#parts.host;
-    const untilMs = clock.elapsed() + START_TIMEOUT_MS;
     while (true) {
       try {
         return await declared.review();

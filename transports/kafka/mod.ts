@@ -67,6 +67,6 @@ export type {
   KafkajsRecord,
 } from "./clients/kafkajs/types.ts";
 export type { Compression } from "./records/codecs.ts";
-export { kafkajsClient, type KafkajsOptions } from "./clients/kafkajs/client.ts";
+export { kafkajsClient, type KafkajsOptions } from "./clients/kafkajs/given_client.ts";
 export { platformaticClient, type PlatformaticOptions } from "./clients/platformatic/client.ts";
 export { kafkaPolicy, type KafkaPolicyOptions } from "./policy.ts";

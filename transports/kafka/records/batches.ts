@@ -2,7 +2,7 @@
  * Reads the record batches in the answer to a fetch: checks them, decompresses them, and leaves out aborted
  * transactions.
  *
- * The clients have readers of their own. With that of kafkajs, "worker, empty handlers" of bench/kafka.bench.ts
+ * The clients have readers of their own. With that of kafkajs, "worker, empty handlers" of bench/kafka/kafka.bench.ts
  * falls from 83,000 to 54,000 messages a second. It also checks no checksum, so a damaged record would be handled
  * and committed. Both clients can deliver records of aborted transactions, and fail a whole fetch for one
  * unreadable batch.

@@ -53,29 +53,6 @@ const TOPIC = 2;
 /** A cluster asks for the partitions of its topics again every 30 s, and new ones are used from then on. */
 const CLUSTER = { allowAutoTopicCreation: false, metadataMaxAge: 30_000 };
 
-/** Options of {@linkcode kafkajsClient}. */
-export interface KafkajsOptions {
-  /**
-   * Uses an idempotent producer, so that the broker drops a batch that is sent twice.
-   *
-   * @default {true}
-   */
-  readonly idempotent?: boolean;
-}
-
-/**
- * Adapts a `Kafka` of `kafkajs`. The transport closes the producers and consumers that it creates
- * from it. A header without a value is written with an empty value, because kafkajs cannot write a
- * null header.
- *
- * @param kafka The `Kafka`.
- * @param options Options of its producer.
- * @returns The value for the option `client`.
- */
-export function kafkajsClient(kafka: KafkajsLike, options: KafkajsOptions = {}): KafkaClient {
-  return new Kafkajs(kafka, options.idempotent ?? true);
-}
-
 /** A producer, and how many batches are under way on it. */
 interface Writer {
   readonly producer: KafkajsProducer;

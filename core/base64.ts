@@ -19,7 +19,7 @@ export function toBase64(bytes: Uint8Array): Uint8Array<ArrayBuffer> {
 
 /** Returns a piece of the bytes, as the string that `btoa` takes. */
 function pieceAt(bytes: Uint8Array, at: number): string {
-  // A spread is several times slower on Node: the publish line of bench/pulsar.bench.ts.
+  // A spread is several times slower on Node: the publish line of bench/pulsar/pulsar.bench.ts.
   return Reflect.apply(String.fromCharCode, null, bytes.subarray(at, at + PIECE_BYTES));
 }
 

@@ -9,7 +9,7 @@ import { firstOf, sleep } from "../internal/util/time_outs.ts";
 
 /**
  * Minimum interval between two notifications of a store, in milliseconds: commits with a NOTIFY wait for
- * each other (bench/outbox.bench.ts). A relay that found rows polls again after this time, then less often.
+ * each other (bench/outbox/outbox.bench.ts). A relay that found rows polls again after this time, then less often.
  */
 export const WAKE_INTERVAL_MS = 10;
 

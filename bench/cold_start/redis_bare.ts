@@ -6,7 +6,7 @@
 
 import process from "node:process";
 import { Redis } from "ioredis";
-import { bareMessage } from "../bare_message.ts";
+import { bareMessage } from "../support/bare_message.ts";
 
 const { text } = bareMessage("urn:babel:orders:created", { order_id: 1042 });
 await new Redis(Number(process.argv[2]), "127.0.0.1").rpush("orders", text);

@@ -6,7 +6,7 @@
 
 import process from "node:process";
 import { SendMessageCommand, SQSClient } from "@aws-sdk/client-sqs";
-import { bareMessage } from "../bare_message.ts";
+import { bareMessage } from "../support/bare_message.ts";
 
 const endpoint = `http://127.0.0.1:${process.argv[2]}`;
 const credentials = { accessKeyId: "test", secretAccessKey: "test" };

@@ -88,7 +88,7 @@ export function postgresExecutor<Client extends PostgresClient>(
  * @returns The runner.
  */
 export function postgresRunner(tx: PostgresConnection): SqlRunner {
-  // Preparing saves a round trip and a plan (bench/outbox.bench.ts). `prepare: false` of the client wins.
+  // Preparing saves a round trip and a plan (bench/outbox/outbox.bench.ts). `prepare: false` of the client wins.
   const run = (sql: string, values: readonly unknown[]): Promise<PostgresRows> =>
     unpipelined(
       tx,

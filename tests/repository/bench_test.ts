@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { chartOf, headlinesOf, imageOf } from "../../bench/headlines.ts";
+import { chartOf, headlinesOf, imageOf } from "../../bench/chart/headlines.ts";
 import { child, test } from "../fixtures/harness.ts";
 
 test("deno bench needs no permission, prints the documented rows and names the other benches", async () => {

@@ -78,7 +78,10 @@ test("the long run repeats a file only when something that it may read has chang
   const readAll = ["tests/page_test.ts", "tests/repository/c_test.ts", "documentation"];
   assert.deepEqual(repeatedAfter({}), []);
   assert.deepEqual(repeatedAfter({ "README.md": "new" }), readAll);
-  assert.deepEqual(repeatedAfter({ "bench/load.ts": "", "docs/headlines.svg": "" }), readAll);
+  assert.deepEqual(
+    repeatedAfter({ "bench/support/load.ts": "", "docs/headlines.svg": "" }),
+    readAll,
+  );
   assert.deepEqual(repeatedAfter({ "tests/a/a_test.ts": "new" }), [
     "tests/a/a_test.ts",
     ...readAll,

@@ -107,7 +107,7 @@ export function withoutDecoding(session: AmqpSession): void {
 
 /**
  * Joins the frames of one round of rhea into one write, because rhea makes a system call for each frame. It pays in
- * "publish, 100 unconfirmed / rhea" of bench/artemis.bench.ts. Without the field, each frame is written alone.
+ * "publish, 100 unconfirmed / rhea" of bench/artemis/artemis.bench.ts. Without the field, each frame is written alone.
  */
 export function joinWrites(connection: RheaConnection, socket: () => Socket | undefined): void {
   const inner = connection as InnerConnection;

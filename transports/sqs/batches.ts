@@ -74,7 +74,7 @@ export class Batches<Action extends BatchAction> {
   add(entry: Entry<Action>): Promise<void> {
     return new Promise((resolve) => {
       this.#waiting.push({ entry, resolve });
-      // "worker, 10 handlers" of bench/sqs.bench.ts deletes 1,000 messages in about 100 requests with this
+      // "worker, 10 handlers" of bench/sqs/sqs.bench.ts deletes 1,000 messages in about 100 requests with this
       // wait, and in about 210 without it.
       queueMicrotask(() => this.#flush());
     });

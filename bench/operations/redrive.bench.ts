@@ -1,0 +1,38 @@
+/**
+ * Measures the peak memory of a process that redrives 1,000,000 dead letters on Redis.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import process from "node:process";
+import { fileURLToPath } from "node:url";
+import { annotate, EnvelopeCodec } from "@bq/core/codec";
+import { startRedis } from "../../tests/fixtures/brokers/redis.ts";
+import { RespClient } from "../../tests/fixtures/brokers/resp.ts";
+import { dataOf, URN } from "../support/load.ts";
+import { platform, report } from "../support/measure.ts";
+
+const RECORDS = 1_000_000;
+const PROGRAM = fileURLToPath(new URL("./redrive_program.ts", import.meta.url));
+const FILL =
+  "for i = 1, ARGV[1] do redis.call('RPUSH', KEYS[1], ARGV[2] .. ARGV[4] + i .. ARGV[3]) end";
+
+const broker = await startRedis({ own: true });
+const server = await RespClient.connect(broker.port);
+const message = EnvelopeCodec.make(URN, dataOf(0), { queue: "orders" });
+const record = EnvelopeCodec.encode(annotate(message, "failed", "orders"));
+
+console.log(`Redrive on ${platform}`);
+for (let first = 0; first < RECORDS; first += 50_000) {
+  const parts = record.split(message.meta.id);
+  await server.text("EVAL", FILL, "1", "orders.dlq", "50000", ...parts, String(first));
+}
+const before = platform === "deno" ? ["run", "-A"] : [];
+const peak = execFileSync(process.execPath, [...before, PROGRAM, broker.url], { encoding: "utf8" });
+assert.equal(Number(await server.text("LLEN", "orders")), RECORDS);
+report("peak MB, 10^6 dead letters", Number(peak) / 1e6);
+
+await server.close();
+await broker.stop();

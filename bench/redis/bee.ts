@@ -1,0 +1,54 @@
+/**
+ * The same work with bee-queue, with its default options.
+ *
+ * @module
+ */
+
+import Queue from "bee-queue";
+import { countdown, dataOf, inFlight, pages, type Peer, pickUp } from "../support/load.ts";
+
+const DATA: object = dataOf(0);
+
+/** Runs the work on a fresh queue, and removes the queue. */
+async function withQueue(port: number, work: (queue: Queue) => Promise<number>): Promise<number> {
+  const queue = new Queue(`bee-${crypto.randomUUID()}`, { redis: { host: "127.0.0.1", port } });
+  await queue.ready();
+  const result = await work(queue);
+  await queue.destroy();
+  await queue.close();
+  return result;
+}
+
+/** bee-queue; messages a second. */
+export const beeQueue: Peer = (load) =>
+  withQueue(load.port, async (queue) => {
+    const data = dataOf(load.pad);
+    for (const length of pages(load)) {
+      await queue.saveAll(Array.from({ length }, () => queue.createJob(data)));
+    }
+    const { done, tick } = countdown(load.count);
+    const start = performance.now();
+    queue.process(load.concurrency, () => Promise.resolve(tick()));
+    await done;
+    return load.count / (performance.now() - start) * 1_000;
+  });
+
+/** Returns the messages per second with 50 calls of `save` in flight. */
+export function publishBee(port: number, count: number): Promise<number> {
+  return withQueue(
+    port,
+    async (queue) => count / await inFlight(count, 50, () => queue.createJob(DATA).save()) * 1_000,
+  );
+}
+
+/** From the call of `save` to the handler, on an idle worker; the median, in milliseconds. */
+export function pickUpBee(port: number, times: number): Promise<number> {
+  return withQueue(port, (queue) => {
+    let entered: () => void = () => {};
+    queue.process(() => Promise.resolve(entered()));
+    return pickUp(times, (handled) => {
+      entered = handled;
+      return queue.createJob(DATA).save();
+    });
+  });
+}

@@ -8,6 +8,7 @@ import { Buffer } from "node:buffer";
 import { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { bareData, bareMessage } from "../support/bare_message.ts";
+import { URN } from "../support/load.ts";
 import { createTopics, kafka, type KafkaOptions } from "@bq/kafka";
 import kafkajs from "kafkajs";
 
@@ -19,6 +20,8 @@ export interface KafkaLoad {
   /** Messages that are published at a time. */
   readonly batch: number;
   readonly partitions: number;
+  /** Gives each partition the same number of messages, whatever their keys. */
+  readonly evenly?: boolean;
 }
 
 /** A filled topic, of which a round handles `count` messages. */
@@ -28,7 +31,6 @@ export interface Backlog extends KafkaLoad {
   readonly handlerMs: number;
 }
 
-const URN = "urn:babel:bench:kafka";
 const DATA = { pad: "" };
 
 const KEYS = 1_000;
@@ -107,7 +109,10 @@ async function fill(on: KafkaLoad, topic: string): Promise<number> {
   const send = (first: number, length: number): Promise<unknown> =>
     producer.send({
       topic,
-      messages: Array.from({ length }, (_, n) => messageOf(`${(first + n) % KEYS}`)),
+      messages: Array.from({ length }, (_, n) => ({
+        ...messageOf(`${(first + n) % KEYS}`),
+        ...(on.evenly && { partition: (first + n) % on.partitions }),
+      })),
     });
   await send(0, 1);
   const rate = await rateOf(on.count, async () => {

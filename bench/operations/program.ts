@@ -1,5 +1,5 @@
 /**
- * The programs of bench/operations/operations.bench.ts: `bare`, `groups` or `redrive`, on the Redis of the second argument.
+ * The programs of `operations.bench.ts`: `bare`, `groups` or `redrive`, on the Redis of the second argument.
  *
  * @module
  */

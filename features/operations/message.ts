@@ -82,7 +82,7 @@ export type Stored = Omit<Peeked, "state"> & {
 /** The latest time that a `Date` can hold, in Unix milliseconds. */
 const MAX_TIME_MS = 8.64e15;
 
-/** A stored message. It is parsed once, and validated only on request: the groups line of bench/operations/operations.bench.ts. */
+/** A stored message. It is parsed once, and validated only on request: the groups line of bench/operations. */
 export class Examined {
   readonly queue: string;
   readonly stored: Stored;

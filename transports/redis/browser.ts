@@ -16,7 +16,7 @@ import { Trail } from "./trail.ts";
 
 /** Number of messages in the first page of a peek. */
 const PEEK_PAGE = 16;
-/** Pages double while they have fewer bytes: Redis walks the list for each one (bench/operations/operations.bench.ts). */
+/** Pages double while they have fewer bytes: Redis walks the list for each one (bench/operations). */
 const PEEK_PAGE_BYTES = 262_144;
 /** Limits of one call that removes, so that other clients do not wait long. */
 const REMOVE_BATCH = 1_000;
@@ -54,7 +54,7 @@ class Existing {
   }
 }
 
-/** Keeps the place on the message itself, unseen. A WeakMap slows the groups line of bench/operations/operations.bench.ts. */
+/** Keeps the place on the message itself, unseen. A WeakMap slows the groups line of bench/operations. */
 class Placed extends Existing {
   readonly #place: Place;
 

@@ -1,6 +1,6 @@
 /**
  * Encodes the usual Artemis message; rhea encodes all others. rhea first makes an object of each value. With this
- * file, "publish, 100 unconfirmed" of bench/artemis/artemis.bench.ts is 1.23 times as fast on Deno, and 1.21 on Bun and Node.
+ * file, "publish, 100 unconfirmed" of bench/artemis is 1.23 times as fast on Deno, and 1.21 on Bun and Node.
  *
  * @module
  */

@@ -2,7 +2,7 @@
  * Finds body, delivery count and properties in the bytes of a message, and decodes nothing else.
  *
  * It stands beside the decoder of rhea for two reasons. A poison record needs the bytes of a text that is
- * not UTF-8, and rhea replaces them. And with it, "worker, 50 handlers" of bench/artemis/artemis.bench.ts is 1.43 times as
+ * not UTF-8, and rhea replaces them. And with it, "worker, 50 handlers" of bench/artemis is 1.43 times as
  * fast on Deno, and 1.32 on Bun.
  *
  * @module

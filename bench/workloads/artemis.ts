@@ -1,0 +1,50 @@
+/**
+ * Artemis, beside rhea.
+ *
+ * @module
+ */
+
+import { artemis } from "@bq/artemis";
+import type rhea from "rhea";
+import { startArtemis } from "../../tests/fixtures/brokers/mod.ts";
+import { connect, disconnect } from "../../tests/transports/artemis/peer.ts";
+import { onQueue } from "../artemis/bare.ts";
+import { bareData } from "../support/bare_message.ts";
+import { atDistance } from "../support/distance.ts";
+import { type Contest, filled, limited, PREFETCH, workOff } from "./contest.ts";
+
+/** Starts the broker. */
+export async function start(): Promise<Contest> {
+  const broker = await startArtemis();
+  const proxy = await atDistance(broker.port);
+  const url = (port: number): string => `artemis://127.0.0.1:${port}`;
+  return {
+    ours: (round) =>
+      onQueue(broker.port, async (queue) => {
+        await filled(artemis(url(broker.port)), round.count, queue);
+        await workOff(artemis(url(proxy.port)), queue, round);
+      }),
+    usual: (round) =>
+      onQueue(broker.port, async (queue) => {
+        await filled(artemis(url(broker.port)), round.count, queue);
+        const connection = await connect(proxy.port);
+        const handle = limited(round);
+        const receiver = connection.open_receiver({
+          source: { address: queue, capabilities: ["queue"] },
+          autoaccept: false,
+          credit_window: 0,
+        });
+        receiver.add_credit(PREFETCH);
+        receiver.on("message", async ({ message, delivery }: rhea.EventContext) => {
+          bareData(message!.body);
+          await handle();
+          delivery!.accept();
+          receiver.add_credit(1);
+        });
+        await round.done;
+        await new Promise((resolve) => receiver.on("receiver_close", resolve).close());
+        await disconnect(connection);
+      }),
+    stop: () => proxy.stop().then(() => broker.stop()),
+  };
+}

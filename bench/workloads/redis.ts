@@ -1,0 +1,42 @@
+/**
+ * Redis, beside a BullMQ that removes its completed jobs.
+ *
+ * @module
+ */
+
+import { redis } from "@bq/redis";
+import { Queue, Worker } from "bullmq";
+import { startRedis } from "../../tests/fixtures/brokers/mod.ts";
+import { items } from "../support/broker_ours.ts";
+import { atDistance } from "../support/distance.ts";
+import { type Contest, filled, workOff } from "./contest.ts";
+
+/** Starts the broker. */
+export async function start(): Promise<Contest> {
+  const broker = await startRedis();
+  const proxy = await atDistance(broker.port);
+  const host = "127.0.0.1";
+  return {
+    async ours(round) {
+      const queue = await filled(redis(broker.url), round.count);
+      await workOff(redis(`redis://${host}:${proxy.port}`), queue, round);
+    },
+    async usual({ count, handlers, handle, done }) {
+      const queue = new Queue(crypto.randomUUID(), {
+        connection: { host, port: broker.port },
+        defaultJobOptions: { removeOnComplete: true },
+      });
+      for (const page of items(count, 500)) {
+        await queue.addBulk(page.map(({ message, data }) => ({ name: message, data })));
+      }
+      const worker = new Worker(queue.name, handle, {
+        connection: { host, port: proxy.port, maxRetriesPerRequest: null },
+        concurrency: handlers,
+      });
+      await done;
+      await worker.close();
+      await queue.close();
+    },
+    stop: () => proxy.stop().then(() => broker.stop()),
+  };
+}

@@ -9,6 +9,7 @@ import { fromBase64, toBase64Text } from "../core/base64.ts";
 import { DecryptError, InvalidKeySizeError, MalformedCiphertextError } from "../core/errors.ts";
 import { readKey } from "../internal/util/key_text.ts";
 import { unwrapLines } from "../internal/util/typed_text.ts";
+import { Waves } from "./waves.ts";
 
 /** Encrypts and decrypts single values. */
 // Contract: C259.
@@ -53,6 +54,7 @@ const KEY_BYTES: readonly number[] = [16, 24, 32];
 // Contract: C272.
 export class AesGcmCipher implements Cipher {
   readonly #material: Uint8Array<ArrayBuffer> | CryptoKey;
+  readonly #waves: Waves = new Waves();
   #imported: Promise<CryptoKey> | undefined;
   /** The key once it is imported: each await that is spared counts, for there is one a field. */
   #key: CryptoKey | undefined;
@@ -73,7 +75,9 @@ export class AesGcmCipher implements Cipher {
   async encrypt(plaintext: Uint8Array<ArrayBuffer>): Promise<string> {
     const iv = crypto.getRandomValues(new Uint8Array(NONCE_BYTES));
     const key = this.#key ?? await this.#import();
-    const sealed = await crypto.subtle.encrypt({ name: "AES-GCM", iv }, key, plaintext);
+    const sealed = await this.#waves.join(
+      crypto.subtle.encrypt({ name: "AES-GCM", iv }, key, plaintext),
+    );
     const bytes = new Uint8Array(NONCE_BYTES + sealed.byteLength);
     bytes.set(iv);
     bytes.set(new Uint8Array(sealed), NONCE_BYTES);
@@ -103,7 +107,8 @@ export class AesGcmCipher implements Cipher {
     try {
       const iv = bytes.subarray(0, NONCE_BYTES);
       const sealed = bytes.subarray(NONCE_BYTES);
-      return new Uint8Array(await crypto.subtle.decrypt({ name: "AES-GCM", iv }, key, sealed));
+      const opening = crypto.subtle.decrypt({ name: "AES-GCM", iv }, key, sealed);
+      return new Uint8Array(await this.#waves.join(opening));
     } catch (cause) {
       // A clear token or hash. The chance that a ciphertext has only these digits is below 10^-18.
       if (/^[0-9a-f]+$/i.test(ciphertext)) {

@@ -81,6 +81,7 @@ export class Place {
   /** The place of a member; undefined when no mark is there or below it. */
   member(name: string): Place | undefined {
     const named = this.#named.get(name);
+    if (named === undefined && this.#members.length === 0) return undefined;
     const rules = this.#members.map(([, covers]) => covers(name));
     // The names of a record share their places, so that data does not grow this map.
     return this.#kept(named ? `.${name}` : rules.join(), () => {

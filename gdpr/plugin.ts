@@ -6,7 +6,6 @@
 
 import { Once } from "../core/once.ts";
 import { BabelQueueError, DependencyError } from "../core/errors.ts";
-import type { JsonObject } from "../core/envelope.ts";
 import { DEFAULT_LIMITS } from "../core/limits.ts";
 import { type HandlerContext, MessageContext } from "../runtime/api/context.ts";
 import type { MessageDefinition } from "../runtime/api/message.ts";
@@ -19,6 +18,7 @@ import { providerOf } from "../features/schema/standard.ts";
 import { REFERENCES } from "../features/schema/subschemas.ts";
 import { callable, checkOptions, flag } from "../internal/util/option_checks.ts";
 import type { Cipher } from "./cipher.ts";
+import { copyOf } from "./copy.ts";
 import { cleanerOf } from "./delivery_errors.ts";
 import { WatchedCipher } from "./key_service.ts";
 import { type MarkedSchema, pathOf, refuseFaults } from "./marks.ts";
@@ -156,7 +156,7 @@ export function gdpr(
     if (marks?.root === undefined || !isObject(ctx.data)) return await next();
     const own = ctx instanceof MessageContext ? ctx : undefined;
     // The envelope's own data stays as it came.
-    const data = structuredClone(ctx.data);
+    const data = copyOf(ctx.data);
     const limits = own?.limits ?? DEFAULT_LIMITS;
     const opened = await open(data, marks, watched, limits, { acceptClear, bigint: own?.bigint });
     if (opened.values.length > 0) {
@@ -171,7 +171,7 @@ export function gdpr(
     const marks = await marksOf(message.urn);
     if (marks !== undefined) refuseFaults(marks.faults, `publish '${message.urn}'`);
     if (marks?.root === undefined) return await next();
-    const data = structuredClone(message.data) as JsonObject;
+    const data = copyOf(message.data);
     await seal(data, marks, watched);
     return await next({ data });
   };

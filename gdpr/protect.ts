@@ -243,7 +243,7 @@ async function replaceAll(
       failures.push(error);
     }
   };
-  await Promise.all(Array.from({ length: Math.min(values.length, MAX_IN_FLIGHT) }, work));
+  await Promise.all(values.slice(0, MAX_IN_FLIGHT).map(work));
   // During an outage, another member's failure proves nothing.
   if (failures.length > 0) {
     throw failures.find((error) => codeOf(error) === "dependency") ?? failures[0];

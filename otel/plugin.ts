@@ -7,7 +7,7 @@
 
 import { systemClock } from "../core/clock.ts";
 import { SCHEMA_VERSION } from "../core/contract.ts";
-import type { HandlerContext } from "../runtime/api/context.ts";
+import { type HandlerContext, MessageContext } from "../runtime/api/context.ts";
 import type { ClientInternals } from "../runtime/api/internals.ts";
 import type { Plugin, PublishChange, PublishContext } from "../runtime/api/plugin.ts";
 import {
@@ -107,8 +107,9 @@ export function otel(options: OtelOptions = {}): Plugin {
   let instruments: Instruments | undefined;
   /** A provider may be registered after the plug-in was made. */
   const measure = (): Instruments | undefined => {
+    if (instruments !== undefined) return instruments;
     const meter = options.meter ?? registeredMeter(schemaUrl);
-    return instruments ??= meter === undefined ? undefined : instrumentsOf(meter, shape);
+    return instruments = meter === undefined ? undefined : instrumentsOf(meter, shape);
   };
   let emit: ClientInternals["emit"] | undefined;
   const hashed = new Set<string>();
@@ -146,7 +147,12 @@ export function otel(options: OtelOptions = {}): Plugin {
       if (tracer !== undefined) warnIfHashed(ctx);
       // A time-out ends the span and the measurement, though the handler may never end.
       let running: Promise<void> | undefined;
-      const run = () => firstOf(running = next(), ctx.signal);
+      const run = (): Promise<void> => {
+        running = next();
+        return ctx instanceof MessageContext
+          ? ctx.untilAborted(running)
+          : firstOf(running, ctx.signal);
+      };
       const work = tracer === undefined
         ? run
         : () => handled(shape, tracer, relation, ctx, run, spans);
@@ -210,8 +216,10 @@ async function handled(
   const traceId = ctx.traceIdIsNew ? "" : ctx.traceId;
   // Not the active context: that is the one of the code that called run().
   const base = withoutSpan(extract(ROOT, headers));
+  const { destination, version } = factsOfMeta(meta);
   const facts = {
-    ...factsOfMeta(meta),
+    destination,
+    version,
     urn,
     queue,
     id,

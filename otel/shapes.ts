@@ -209,8 +209,8 @@ export class Shape {
 
   /** Sets the attributes of a producer span for ids that became known after its start. */
   addIds(span: Span, ids: Partial<Record<Source, string>>): void {
-    for (const [name, source] of Object.entries(this.table.send)) {
-      const id = ids[source];
+    for (const name in this.table.send) {
+      const id = ids[this.table.send[name]!];
       if (id !== undefined) span.setAttribute(name, id);
     }
   }

@@ -12,6 +12,7 @@ import { keyOfDelivery } from "./keys.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions } from "./publish_options.ts";
 import { tickIn } from "../../internal/util/tick_meta.ts";
+import { promiseOf } from "../../internal/util/time_outs.ts";
 import { activeContext, ROOT, within } from "../../internal/util/trace_context.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 
@@ -120,8 +121,8 @@ export interface ContextParts {
   readonly cleaners: ErrorCleaner[];
   /** Runs a publish or an effect in the trace of this message, where its handler runs outside of it. */
   readonly inTrace?: <T>(run: () => T) => T;
-  /** Returns the signal; called on first use, since most handlers never look. */
-  readonly signal: () => AbortSignal;
+  /** The abort of this run. Its signal is made on first use, since most handlers never look. */
+  readonly abort: { signal(): AbortSignal; race<T>(work: Promise<T>): Promise<T> };
   /** The client's publish. */
   readonly publish: (
     message: string | MessageDefinition<unknown, unknown>,
@@ -173,7 +174,7 @@ export class MessageContext implements HandlerContext {
     return isReplay(this.#parts.headers);
   }
   get signal(): AbortSignal {
-    return this.#parts.signal();
+    return this.#parts.abort.signal();
   }
   get envelope(): Envelope {
     return this.#envelope ??= this.#parts.readEnvelope();
@@ -202,6 +203,11 @@ export class MessageContext implements HandlerContext {
     this.#parts.emit(event);
   }
 
+  /** Waits for work, or rejects when `signal` is aborted, for a plug-in. */
+  untilAborted<T>(work: Promise<T>): Promise<T> {
+    return this.#parts.abort.race(work);
+  }
+
   /** From now on, an error of a schema, the handler or a plug-in passes `clean` before anything else sees it. */
   cleanErrors(clean: ErrorCleaner): void {
     this.#parts.cleaners.push(clean);
@@ -211,7 +217,7 @@ export class MessageContext implements HandlerContext {
   cleaning<T>(step: () => T): T | Promise<T> {
     const { cleaners } = this.#parts;
     if (cleaners.length === 0) return step();
-    return new Promise<T>((resolve) => resolve(step())).catch((thrown) => {
+    return promiseOf(() => Promise.resolve(step())).catch((thrown) => {
       throw cleaners.reduce<unknown>((error, clean) => clean(error), thrown);
     });
   }

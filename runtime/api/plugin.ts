@@ -210,8 +210,10 @@ export function runLayers<Context, Changed, Result>(
           return quiet(Promise.reject(misused));
         }
         open = true;
-        inner = step(index + 1, at, handed).finally(() => open = false);
-        return quiet(inner) as Promise<Result>;
+        inner = step(index + 1, at, handed);
+        const close = (): boolean => open = false;
+        inner.then(close, close);
+        return inner as Promise<Result>;
       });
     } finally {
       // From here on the message is on its way back, and nothing inside may see it any more.

@@ -64,6 +64,7 @@ const UNPLACED: Placement = {};
 /** The abort of one run. It makes its signal on first use, because most handlers never ask and a signal is costly. */
 export class RunAbort {
   #controller: AbortController | undefined;
+  #waits: ((reason: Error) => void)[] | undefined;
   /** The reason of the first abort. */
   reason: Error | undefined;
 
@@ -76,8 +77,18 @@ export class RunAbort {
     return this.#controller.signal;
   }
 
+  /** Waits for work, or rejects at the abort. It spares the cost of a signal and its listener. */
+  race<T>(work: Promise<T>): Promise<T> {
+    return new Promise((resolve, reject) => {
+      work.then(resolve, reject);
+      if (this.reason) reject(this.reason);
+      else (this.#waits ??= []).push(reject);
+    });
+  }
+
   abort(reason: Error): void {
     this.reason ??= reason;
+    for (const end of this.#waits ?? []) end(this.reason);
     this.#controller?.abort(this.reason);
   }
 }

@@ -97,7 +97,7 @@ export function runHandler(
     limits: runner.limits,
     emit: runner.emit,
     cleaners: [],
-    signal: () => runAbort.signal(),
+    abort: runAbort,
     publish: runner.publish,
   });
   const run = async (at: MessageContext): Promise<void> => {

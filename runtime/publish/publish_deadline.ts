@@ -7,7 +7,7 @@
 import type { Clock } from "../../core/clock.ts";
 import { BabelQueueError, PublishUncertainError } from "../../core/errors.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
-import { firstOf, promiseOf } from "../../internal/util/time_outs.ts";
+import { promiseOf } from "../../internal/util/time_outs.ts";
 
 /**
  * The part of the time-out in which the transport may report the result of an aborted publish; at
@@ -29,6 +29,8 @@ export class PublishWait {
   readonly #timeoutMs: number;
   readonly #signal: AbortSignal | undefined;
   readonly #calledOff: AbortController = new AbortController();
+  /** Called at the abort. A listener on the signal would cost each publish far more. */
+  readonly #onAbort: (() => void)[] = [];
   /** The end of the waits for an answer. */
   readonly #answers: (() => void)[] = [];
   /** One at a time, since nearly every publish ends before the first. */
@@ -58,14 +60,19 @@ export class PublishWait {
     return this.#calledOff.signal;
   }
 
+  /** Calls back when the publish is aborted, or at once if it is already. */
+  whenCalledOff(call: () => void): void {
+    if (this.calledOff.aborted) call();
+    else this.#onAbort.push(call);
+  }
+
   /** Runs the work before the sending, at most until the publish is aborted. */
   before<T>(call: () => Promise<T>, queue: string): Promise<T> {
-    const notSent = (): never => {
-      throw this.notSent(queue);
-    };
-    // An abort wins over a result that is ready too, so that nothing is sent after it.
-    return firstOf(promiseOf(call), this.calledOff, notSent)
-      .then((result) => this.calledOff.aborted ? notSent() : result);
+    return new Promise((resolve, reject) => {
+      promiseOf(call).then(resolve, reject);
+      // An abort wins over a result that is ready too, so that nothing is sent after it.
+      this.whenCalledOff(() => reject(this.notSent(queue)));
+    });
   }
 
   /** Runs the sending, at most until the end of the time-out. */
@@ -91,7 +98,7 @@ export class PublishWait {
   /** Ends the wait because the client closes. */
   close(): void {
     this.#closed = true;
-    this.#calledOff.abort();
+    this.#abort();
     this.#giveUp();
   }
 
@@ -99,6 +106,11 @@ export class PublishWait {
   end(): void {
     this.#deadlines.remove(this.#next);
     this.#signal?.removeEventListener("abort", this.#callOff);
+  }
+
+  #abort(): void {
+    for (const call of this.#onAbort.splice(0)) call();
+    this.#calledOff.abort();
   }
 
   #giveUp(): void {
@@ -114,7 +126,7 @@ export class PublishWait {
 
   /** The transport has a second at most, and no longer than the publish, to report the result. */
   #callOff = (): void => {
-    this.#calledOff.abort();
+    this.#abort();
     this.#deadlines.remove(this.#next);
     const answerByMs = this.#clock.elapsed() + MAX_ANSWER_MS;
     const endsAtMs = this.#sinceMs + this.#timeoutMs;

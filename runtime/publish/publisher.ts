@@ -232,9 +232,7 @@ export class Publisher {
       sending ?? Promise.reject(wait.notSent(encoded[0]?.queue ?? this.#env.queue));
     return new Promise((resolve, reject) => {
       whole.then(resolve, reject);
-      const calledOff = (): void => void late().then(resolve, reject);
-      if (wait.calledOff.aborted) calledOff();
-      else wait.calledOff.addEventListener("abort", calledOff, { once: true });
+      wait.whenCalledOff(() => void late().then(resolve, reject));
     });
   }
 

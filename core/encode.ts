@@ -119,8 +119,8 @@ function escaped(value: string): string {
   return JSON.stringify(value).slice(1, -1);
 }
 
-/** Up to the trace id. */
-function headOf(urn: string): string {
+/** The text of a new message up to its trace id. */
+export function headOf(urn: string): string {
   return `{"job":${JSON.stringify(jobOf(urn))},"trace_id":"`;
 }
 

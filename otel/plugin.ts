@@ -20,7 +20,7 @@ import {
   withSpan,
 } from "./api.ts";
 import { keepsTraceId, spanning } from "./functions.ts";
-import { traceIdOf, uuidOf } from "./ids.ts";
+import { digitsOf, traceIdOf, uuidOf } from "./ids.ts";
 import { type Instruments, instrumentsOf } from "./metrics.ts";
 import { factsOfMeta, oneOf, Shape, type ShapeOptions } from "./shapes.ts";
 import { ProcessSpans, spanned } from "./subscription.ts";
@@ -193,7 +193,8 @@ async function traced(
   inject(context, headers);
   injectTraceparent(headers, place);
   // An id that maps to this trace already is kept as it is spelled.
-  const isKept = keepsTraceId(shape, traceId) || await traceIdOf(traceId) === place.traceId;
+  const isKept = keepsTraceId(shape, traceId) ||
+    (digitsOf(traceId) ?? await traceIdOf(traceId)) === place.traceId;
   const changed = isKept ? {} : { traceId: uuidOf(place.traceId) };
   shape.addIds(span, changed);
   return await spanning(shape, span, async () => {

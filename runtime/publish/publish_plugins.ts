@@ -6,10 +6,11 @@
  */
 
 import { trimAscii } from "../../core/blank.ts";
-import { encodeNew } from "../../core/encode.ts";
+import { encodeNew, headOf } from "../../core/encode.ts";
 import type { JsonObject } from "../../core/envelope.ts";
 import { BabelQueueError, type PublishResult } from "../../core/errors.ts";
 import { validateBody } from "../../core/reading.ts";
+import { encodeUtf8 } from "../../core/text.ts";
 import { asError, codeOf, messageOf } from "../../core/thrown.ts";
 import { checkOptions } from "../../internal/util/option_checks.ts";
 import {
@@ -132,16 +133,15 @@ export class PublishMessage implements PublishContext {
     const { data } = this.#own;
     const changed = data !== undefined ||
       BODY.some((name) => (this.#changed as Record<string, unknown>)[name] !== undefined);
-    const body = changed
-      ? encodeNew(urn, this.data, {
-        queue,
-        nowMs: createdAtMs,
-        traceId,
-        meta,
-        messageId: id,
-        notPortable,
-      }).body
-      : first.body;
+    const kept = changed ? undefined : withTraceId(this.#encoded, traceId);
+    const body = kept ?? encodeNew(urn, this.data, {
+      queue,
+      nowMs: createdAtMs,
+      traceId,
+      meta,
+      messageId: id,
+      notPortable,
+    }).body;
     const options = {
       delayMs,
       ...(headers === NO_HEADERS ? {} : { headers }),
@@ -165,6 +165,21 @@ function payloadOf({ outgoing }: Encoded): JsonObject {
   return validateBody(outgoing.body, { bigint: true }).data as JsonObject;
 }
 
+/** A trace id that JSON writes as it is, with the length of a UUID. */
+const PLAIN_ID = /^[0-9a-f-]{36}$/;
+
+/**
+ * The body with a trace id; undefined when it must be encoded again. Tracing replaces the UUID of nearly every
+ * message, which needs no look at the data.
+ */
+function withTraceId({ outgoing, urn, traceId }: Encoded, next: string): Uint8Array | undefined {
+  if (next === traceId) return outgoing.body;
+  if (!PLAIN_ID.test(traceId) || !PLAIN_ID.test(next)) return undefined;
+  const body = outgoing.body.slice();
+  body.set(encodeUtf8(headOf(urn) + next));
+  return body;
+}
+
 /** Shows a payload to every check, as it was encoded. */
 export async function checkPayload(
   checks: readonly PayloadCheck[],
@@ -174,8 +189,8 @@ export async function checkPayload(
   for (const check of checks) await check(trimAscii(encoded.urn), data);
 }
 
-/** The members of a change that stand in the body. */
-const BODY: readonly (keyof PublishChange)[] = ["data", "traceId", "meta", "queue"];
+/** The members of a change that stand in the body, beside the trace id. */
+const BODY: readonly (keyof PublishChange)[] = ["data", "meta", "queue"];
 
 /**
  * Publishes messages through plug-ins.

@@ -316,3 +316,21 @@ test("publishRaw passes no plug-in", async () => {
     assert.deepEqual(await bodiesOn(bq), ["raw"]);
   });
 });
+
+test("publish: a plug-in that changes the trace id changes nothing else", async () => {
+  const uuid = crypto.randomUUID();
+  for (const given of [uuid, "order-42", "é".repeat(36)]) {
+    for (const traceId of [given, crypto.randomUUID(), "abc", '"'.repeat(36)]) {
+      await withClient({}, async ({ bq }) => {
+        bq.use({ name: "trace", publish: (_, next) => next({ traceId }) });
+        const job = `urn:babel:café:"${uuid}"`;
+        const id = await bq.publish(` ${job} `, { uuid }, { traceId: given });
+        const { meta, ...rest } = JSON.parse((await bodiesOn(bq))[0]!);
+        assert.deepEqual(
+          { ...rest, id: meta.id },
+          { job, trace_id: traceId, data: { uuid }, attempts: 0, id },
+        );
+      });
+    }
+  }
+});

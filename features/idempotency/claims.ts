@@ -8,7 +8,6 @@ import { BabelQueueError, DeferError, DependencyError } from "../../core/errors.
 import { codeOf, messageOf, orUndefined } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
 import { deliveryOf, type HandlerContext } from "../../runtime/api/context.ts";
-import { sleep } from "../../internal/util/time_outs.ts";
 import { isOfTheMessage } from "./message_faults.ts";
 import type { ResolvedIdempotentOptions } from "./options.ts";
 import {
@@ -96,15 +95,15 @@ export async function claimed(
   };
   const release = (): Promise<boolean> => reportingErrors(() => store.release(id, claim.token));
   if (delivery) claims.set(delivery, claim);
-  const ended = new AbortController();
-  void keep(claim, options, ctx, ended.signal);
+  const ended = Promise.withResolvers<void>();
+  void keep(claim, options, ctx, ended.promise);
   try {
     await work(claim);
   } catch (error) {
     if (!await release()) releaseLater(claim, delivery ?? ctx);
     throw error;
   } finally {
-    ended.abort();
+    ended.resolve();
     if (delivery) claims.delete(delivery);
   }
   // The effect has happened, so the message must not fail any more.
@@ -143,9 +142,9 @@ function releaseLater({ store, token }: Claim, delivery: object): void {
 /** Waits for an answer of the store, at most `storeTimeoutMs`. */
 async function inTime<T>(
   answer: MaybePromise<T>,
-  { storeTimeoutMs, clock }: ResolvedIdempotentOptions,
+  { storeTimeoutMs, wait }: ResolvedIdempotentOptions,
 ): Promise<T> {
-  if (answer instanceof Promise && !await sleep(clock, storeTimeoutMs, answer)) {
+  if (answer instanceof Promise && !await wait(storeTimeoutMs, answer)) {
     throw new DependencyError(`no answer within storeTimeoutMs, which is ${storeTimeoutMs}`);
   }
   return await answer;
@@ -156,15 +155,14 @@ async function keep(
   claim: Claim,
   options: ResolvedIdempotentOptions,
   ctx: HandlerContext,
-  ended: AbortSignal,
+  ended: Promise<void>,
 ): Promise<void> {
   const { store, id, token } = claim;
-  const { leaseMs, clock } = options;
+  const { leaseMs, wait } = options;
   const extend = async (): Promise<boolean> =>
     await inTime(claim.extendBeside?.(leaseMs) ?? store.extend(id, token, leaseMs), options);
   for (;;) {
-    await clock.sleep(leaseMs / 3, ended);
-    if (ended.aborted || ctx.signal.aborted) return;
+    if (await wait(leaseMs / 3, ended) || ctx.signal.aborted) return;
     // The store may answer again before the lease is over.
     claim.extending = extend().catch(() => true);
     if (!await claim.extending) return;

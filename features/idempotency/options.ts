@@ -13,6 +13,7 @@ import {
   type OptionCheck,
   refuseOption,
 } from "../../internal/util/option_checks.ts";
+import { type Wait, waitsOn } from "./waits.ts";
 
 /** Options of {@linkcode idempotent} and {@linkcode withTransaction}. */
 export interface IdempotentOptions {
@@ -68,7 +69,9 @@ export interface IdempotentOptions {
 }
 
 /** The options with their defaults. */
-export type ResolvedIdempotentOptions = Required<IdempotentOptions>;
+export type ResolvedIdempotentOptions = Required<Omit<IdempotentOptions, "clock">> & {
+  readonly wait: Wait;
+};
 
 /** 100 years, which every store can add to now. */
 const MAX_MS = 3_155_760_000_000;
@@ -90,7 +93,7 @@ function between(min: number): OptionCheck {
  * @throws {BabelQueueError} `invalid_option` for one that is unknown or out of bounds.
  */
 export function resolveOptions(options: IdempotentOptions): ResolvedIdempotentOptions {
-  const given = checkOptions(options, {
+  const { clock = systemClock, ...given } = checkOptions(options, {
     ttlMs: between(0),
     leaseMs: between(MIN_LEASE_MS),
     deferMs: between(1),
@@ -110,7 +113,7 @@ export function resolveOptions(options: IdempotentOptions): ResolvedIdempotentOp
     storeTimeoutMs: 10_000,
     onDuplicate: () => {},
     onStoreError: warn,
-    clock: systemClock,
+    wait: waitsOn(clock),
     ...given,
   };
 }

@@ -32,6 +32,14 @@ export function numberOf(reply: unknown): number {
   );
 }
 
+/** Returns true for a cluster, and for a client that is told the key and so may choose a server by it. */
+export function routesByKey(client: RedisStoreClient): boolean {
+  const { call, callBuffer, isCluster, masters } = client as Record<string, unknown>;
+  // A function has `call` too.
+  return (call !== undefined && callBuffer === undefined) || isCluster === true ||
+    masters !== undefined;
+}
+
 /**
  * Returns the function that sends a command over a client.
  *

@@ -5,7 +5,8 @@
  */
 
 import { checkOptions, namePart } from "../../internal/util/option_checks.ts";
-import { commandOf, numberOf, type RedisStoreClient } from "./redis_client.ts";
+import { CLAIM, CLAIM_SCRIPT, RedisBatches } from "./redis_batches.ts";
+import { commandOf, numberOf, type RedisStoreClient, routesByKey } from "./redis_client.ts";
 import { type ClaimingStore, type ClaimResult, storedId } from "./store.ts";
 import { EXACT, idOfVersion, versionedStores } from "./versions.ts";
 
@@ -20,16 +21,8 @@ export interface RedisStoreOptions {
 }
 
 const PREFIX = "bq:idemp:";
-/** In front of a token, so that a claim is no mark: those are `1`. */
-const CLAIM = "claim:";
 /** An id that is longer is written as its digest; Redis takes 512 MB. */
 const MAX_ID_BYTES = 65_536;
-
-/** KEYS 1 the id; ARGV 1 the claim, 2 its lease in ms. Gives -2 won, -1 done, else the ms that another claim has left. */
-const CLAIM_SCRIPT = `
-if redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) then return -2 end
-if string.sub(redis.call('GET', KEYS[1]), 1, ${CLAIM.length}) ~= '${CLAIM}' then return -1 end
-return math.max(0, redis.call('PTTL', KEYS[1]))`;
 
 /** KEYS 1 the id. Gives 1 for a mark, else 0. */
 const SEEN_SCRIPT = `
@@ -86,6 +79,7 @@ export function redisStore(
 ): ClaimingStore {
   const send = commandOf(client);
   const { prefix = PREFIX } = checkOptions(options, { prefix: namePart });
+  const batches = routesByKey(client) ? undefined : new RedisBatches(send);
   const keyOf = async (id: string): Promise<string> => prefix + await storedId(id, MAX_ID_BYTES);
   const run = async (script: string, id: string, ...args: string[]): Promise<number> => {
     const key = await keyOf(id);
@@ -109,7 +103,11 @@ export function redisStore(
     async remember(id, ttlMs = 0) {
       const key = await keyOf(id);
       const expiry = ttlMs > 0 ? ["PX", wholeMs(ttlMs)] : [];
-      await send(["SET", key, "1", ...expiry], key);
+      const ms = ttlMs > 0 ? ttlMs : null;
+      if (!batches?.add || await batches.add({ key, token: null, ms }) === undefined) {
+        await send(["SET", key, "1", ...expiry], key);
+        await batches?.noteMark(key);
+      }
       const owner = idOfVersion(id);
       if (owner === undefined) return;
       await run(LIST_SCRIPT, owner + VERSIONS, id.slice(owner.length + 1), expiry[1] ?? "0");
@@ -123,7 +121,9 @@ export function redisStore(
       }
     },
     async claim(id, token, leaseMs): Promise<ClaimResult> {
-      const left = await run(CLAIM_SCRIPT, id, CLAIM + token, wholeMs(leaseMs));
+      const left =
+        (batches?.add && await batches.add({ key: await keyOf(id), token, ms: leaseMs })) ??
+          await run(CLAIM_SCRIPT, id, CLAIM + token, wholeMs(leaseMs));
       if (left === -2) return { kind: "claimed" };
       return left === -1 ? { kind: "done" } : { kind: "inProgress", forMs: left };
     },

@@ -5,7 +5,12 @@
  */
 
 import { systemClock } from "../../core/clock.ts";
-import type { SqlExecutor, SqlTransaction, SqlValue } from "../../internal/sql/executor.ts";
+import {
+  isBuiltIn,
+  type SqlExecutor,
+  type SqlTransaction,
+  type SqlValue,
+} from "../../internal/sql/executor.ts";
 import { storeRows } from "../../internal/sql/names.ts";
 import {
   againAfterConflict,
@@ -14,6 +19,7 @@ import {
   unreadable,
 } from "../../internal/sql/store_table.ts";
 import { isOfTheMessage } from "./message_faults.ts";
+import { keyIn, SqlBatches } from "./sql_batches.ts";
 import { migrate } from "./sql_migration.ts";
 import {
   LEASE_PREFIX,
@@ -122,11 +128,14 @@ class TableStore<Client> implements SqlStore<Client> {
   readonly executor: SqlExecutor<Client>;
   readonly #sql: Statements;
   readonly #name: TableName;
+  readonly #batches: SqlBatches | undefined;
 
   constructor(executor: SqlExecutor<Client>, name: TableName) {
     this.executor = executor;
     this.#name = name;
     this.#sql = statementsOf(name, executor.dialect);
+    // An executor of the user may choose its database by the context of each call.
+    this.#batches = isBuiltIn(executor) ? new SqlBatches(executor, this.#sql) : undefined;
     versionedStores.add(this);
   }
 
@@ -143,7 +152,9 @@ class TableStore<Client> implements SqlStore<Client> {
 
   async remember(id: string, ttlMs: number = 0): Promise<void> {
     const ttl = ttlMs > 0;
-    const values = ttl ? [await keyOf(id), ttlMs] : [await keyOf(id)];
+    const key = await keyOf(id);
+    if (await this.#batches?.mark({ key, token: null, ms: ttl ? ttlMs : null })) return;
+    const values = ttl ? [key, ttlMs] : [key];
     await againAfterConflict(() => this.executor.execute(this.#sql.remember(ttl), values));
   }
 
@@ -160,15 +171,12 @@ class TableStore<Client> implements SqlStore<Client> {
     const rows = await storeRows(this.executor, this.#sql.between, [`${stored}@`, `${stored}@a`])
       // A column that cannot hold such a key has no versions.
       .catch((error) => isOfTheMessage(error) ? [] : Promise.reject(error));
-    return rows
-      .map(({ message_id: key }) =>
-        key instanceof Uint8Array ? new TextDecoder().decode(key) : String(key)
-      )
-      .filter((key) => idOfVersion(key) === id);
+    return rows.map(keyIn).filter((key) => idOfVersion(key) === id);
   }
 
   async claim(id: string, token: string, leaseMs: number): Promise<ClaimResult> {
     const key = await keyOf(id);
+    if (await this.#batches?.claim({ key, token, ms: leaseMs })) return { kind: "claimed" };
     for (let tries = 1;; tries++) {
       const changed = await againAfterConflict(() =>
         this.executor.execute(this.#sql.claim, [key, leaseMs, token])

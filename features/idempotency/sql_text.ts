@@ -49,6 +49,12 @@ const TIMES: Readonly<Record<SqlDialect, Times>> = {
 export interface Statements {
   /** Writes a claim where the id has no row. Values: id, lease, token. */
   readonly claim: string;
+  /** Values: id, ms and token of each row. PostgreSQL takes one JSON array, and gives the new rows as `owners` does. */
+  claimMany(count: number): string;
+  /** Values: as for `claimMany`. */
+  rememberMany(count: number): string;
+  /** Values: `count` ids. Gives `message_id` and `claimed_by`. */
+  owners(count: number): string;
   /** Values: id. Gives `claimed_by`, `left_ms` (null = for ever) and `lease_ms` of the row beside a claim. */
   readonly look: string;
   /** Values: id. */
@@ -85,8 +91,14 @@ export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
   const mysql = dialect === "mysql";
   const table = quotedName(dialect, name.table, name.schema);
   const expiry = (ttl: boolean): string => ttl ? ahead : "NULL";
-  const insert = (expires: string, claimedBy: string): string =>
-    `INSERT INTO ${table} (message_id, created_at, expires_at, claimed_by) VALUES (?, ${now}, ${expires}, ${claimedBy})`;
+  const into = `INSERT INTO ${table} (message_id, created_at, expires_at, claimed_by)`;
+  const insert = (expires: string, claimedBy: string, count: number = 1): string =>
+    `${into} VALUES ${Array(count).fill(`(?, ${now}, ${expires}, ${claimedBy})`).join(", ")}`;
+  const insertJson = `${into} SELECT w.key, ${now}, ${ahead.replace("?", "w.ms")}, w.token ` +
+    "FROM json_to_recordset(CAST(CAST(? AS text) AS json)) AS w(key text, ms float8, token text)";
+  const keep = mysql
+    ? " ON DUPLICATE KEY UPDATE claimed_by = claimed_by"
+    : " ON CONFLICT (message_id) DO NOTHING";
   const leaseId = mysql
     ? `CONCAT('${LEASE_PREFIX}', c.claimed_by)`
     : `'${LEASE_PREFIX}' || c.claimed_by`;
@@ -95,10 +107,17 @@ export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
   // With a LIMIT, `sql_safe_updates` allows a statement for which MySQL scans a small table.
   const limit = (rows: number): string => mysql ? ` LIMIT ${rows}` : "";
   return {
-    claim: insert(ahead, "?") +
-      (mysql
-        ? " ON DUPLICATE KEY UPDATE claimed_by = claimed_by"
-        : " ON CONFLICT (message_id) DO NOTHING"),
+    claim: insert(ahead, "?") + keep,
+    claimMany: (count) =>
+      dialect === "postgres"
+        ? `${insertJson} WHERE (SELECT 1 FROM ${table} c WHERE c.message_id = w.key) IS NULL` +
+          `${keep} RETURNING message_id, claimed_by`
+        : insert(ahead, "?", count) + keep,
+    rememberMany: (count) =>
+      (dialect === "postgres" ? insertJson : insert(ahead, "?", count)) + overwrite(dialect),
+    owners: (count) =>
+      `SELECT message_id, claimed_by FROM ${table} ` +
+      `WHERE message_id IN (${Array(count).fill("?").join(", ")})`,
     look: `SELECT claimed_by, ${left("c.expires_at")} AS left_ms, ${left(leaseEnd)} AS lease_ms ` +
       `FROM ${table} c WHERE message_id = ?`,
     seen: `SELECT 1 AS found FROM ${table} ` +

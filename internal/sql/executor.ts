@@ -89,6 +89,19 @@ export interface SqlExecutor<Client = unknown> extends SqlRunner {
   ): Promise<T>;
 }
 
+const builtIns: WeakSet<SqlRunner> = new WeakSet();
+
+/** Notes an executor as one of this library, and returns it. */
+export function builtIn<Client>(executor: SqlExecutor<Client>): SqlExecutor<Client> {
+  builtIns.add(executor);
+  return executor;
+}
+
+/** Returns false for an executor that the user wrote or wrapped. */
+export function isBuiltIn(executor: SqlRunner): boolean {
+  return builtIns.has(executor);
+}
+
 /**
  * Refuses a client that is not of the kind that was meant.
  *

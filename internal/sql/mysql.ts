@@ -6,6 +6,7 @@
 
 import { codeOf } from "../../core/thrown.ts";
 import {
+  builtIn,
   refuseClient,
   type SqlExecutor,
   type SqlRow,
@@ -63,7 +64,7 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
   if (callbacks || typeof pool?.getConnection !== "function") {
     refuseClient("pool of 'mysql2/promise'", "pass the result of createPool()");
   }
-  return {
+  return builtIn({
     ...mysqlRunner(pool),
     async transaction(work, { signal, idleTimeoutMs = 0 } = {}) {
       const client = await pool.getConnection();
@@ -94,7 +95,7 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
         else client.release();
       }
     },
-  };
+  });
 }
 
 /**

@@ -5,7 +5,13 @@
  */
 
 import { surviveErrors } from "../util/client_errors.ts";
-import { refuseClient, type SqlExecutor, type SqlRow, type SqlRunner } from "./executor.ts";
+import {
+  builtIn,
+  refuseClient,
+  type SqlExecutor,
+  type SqlRow,
+  type SqlRunner,
+} from "./executor.ts";
 import { numbered } from "./placeholders.ts";
 import { mayHavePooler, unpipelined } from "./postgres_pooler.ts";
 import { inPostgresTransaction } from "./postgres_transaction.ts";
@@ -60,7 +66,7 @@ export function postgresExecutor<Client extends PostgresClient>(
   if (adapter !== "postgres") {
     refuseClient("client of PostgreSQL", `this Bun.SQL is for ${adapter}`);
   }
-  return {
+  return builtIn({
     ...postgresRunner(client),
     transaction(work, { signal, idleTimeoutMs } = {}) {
       const scope = new TransactionScope(signal);
@@ -78,7 +84,7 @@ export function postgresExecutor<Client extends PostgresClient>(
         Boolean(idleTimeoutMs),
       );
     },
-  };
+  });
 }
 
 /**
@@ -154,7 +160,7 @@ export function pgExecutor<Connection extends PgPooled>(
 ): SqlExecutor<Connection> {
   const pooled = typeof pool?.connect === "function" && typeof pool.totalCount === "number";
   if (!pooled) refuseClient("pool of 'pg'", "pass the result of new pg.Pool()");
-  return {
+  return builtIn({
     ...pgRunner(pool),
     async transaction(work, { signal, idleTimeoutMs } = {}) {
       const client = await pool.connect();
@@ -181,7 +187,7 @@ export function pgExecutor<Connection extends PgPooled>(
         if (!broken) client.removeListener("error", lost);
       }
     },
-  };
+  });
 }
 
 /** A pool of `pg` emits `error` when the server closes an idle connection. Other clients are left as they are. */

@@ -5,6 +5,7 @@
  */
 
 import {
+  builtIn,
   refuseClient,
   rollBackQuietly,
   type SqlExecutor,
@@ -62,7 +63,7 @@ export function sqliteExecutor<Database extends SqliteDatabase>(
     );
   }
   const inside = sqliteRunner(database);
-  return {
+  return builtIn({
     dialect: "sqlite",
     query: (sql, values) => alone(database, () => inside.query(sql, values)),
     execute: (sql, values) => alone(database, () => inside.execute(sql, values)),
@@ -81,7 +82,7 @@ export function sqliteExecutor<Database extends SqliteDatabase>(
           throw error;
         }
       }),
-  };
+  });
 }
 
 /**

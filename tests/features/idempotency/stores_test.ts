@@ -167,4 +167,31 @@ for (const { name, ignore, open } of await storesOfFile()) {
     assert.equal(results.filter(({ kind }) => kind === "claimed").length, 50);
     await Promise.all(ids.map((id, n) => n % 2 ? store.remember(id) : store.release(id, `t${n}`)));
   });
+
+  on("claims and marks at the same time each keep their own id, time and result", async (store) => {
+    // Enough marks for every store to begin its batches.
+    await Promise.all(Array.from({ length: 70 }, (_, n) => store.remember(`first-${n}`)));
+    const kindsOf = (ids: readonly string[], token: string) =>
+      Promise.all(ids.map(async (id) => (await store.claim(id, token, LONG_MS)).kind));
+    assert.deepEqual(new Set(await kindsOf(ODD_IDS, "t")), new Set(["claimed"]));
+    await Promise.all([
+      store.remember("kept"),
+      store.remember("long", 3e12),
+      store.remember("over", 1.5),
+    ]);
+    await eventually(async () => !await store.seen("over"));
+    const [over, kept, fresh, long, busy] = await kindsOf(
+      ["over", "kept", "fresh", "long", "a"],
+      "u",
+    );
+    assert.deepEqual({ over, kept, fresh, long, busy }, {
+      over: "claimed",
+      kept: "done",
+      fresh: "claimed",
+      long: "done",
+      busy: "inProgress",
+    });
+    await Promise.all(ODD_IDS.map((id) => store.remember(id)));
+    assert.deepEqual(new Set(await kindsOf(ODD_IDS, "u")), new Set(["done"]));
+  });
 }

@@ -1,0 +1,89 @@
+/**
+ * Many claims and marks in one script, where one Redis server has all keys.
+ *
+ * @module
+ */
+
+import { messageOf } from "../../core/thrown.ts";
+import { type Batched, batched, type Write } from "./batches.ts";
+import { numberOf, type RedisCommand } from "./redis_client.ts";
+
+/** In front of a token, so that a claim is no mark: those are `1`. */
+export const CLAIM = "claim:";
+
+/** KEYS 1 the id; ARGV 1 the claim, 2 its lease in ms. Gives -2 won, -1 done, else the ms that another claim has left. */
+export const CLAIM_SCRIPT: string = `
+if redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) then return -2 end
+if string.sub(redis.call('GET', KEYS[1]), 1, ${CLAIM.length}) ~= '${CLAIM}' then return -1 end
+return math.max(0, redis.call('PTTL', KEYS[1]))`;
+
+const FAILED = -3;
+
+/** KEYS the ids; ARGV for each its value, and its ms or ''. Gives for each what a claim gives, or FAILED. */
+const BATCH_SCRIPT = `
+local function claim(KEYS, ARGV) ${CLAIM_SCRIPT} end
+local function write(key, value, ms)
+  if value ~= '1' then return claim({key}, {value, ms}) end
+  if ms == '' then redis.call('SET', key, value) else redis.call('SET', key, value, 'PX', ms) end
+  return -1
+end
+local results = {}
+for n, key in ipairs(KEYS) do
+  local ok, result = pcall(write, key, ARGV[2 * n - 1], ARGV[2 * n])
+  results[n] = ok and result or ${FAILED}
+end
+return results`;
+
+/** KEYS ids. Gives 1 when this server has them all, else 0. */
+const PROBE_SCRIPT = `
+for _, key in ipairs(KEYS) do if not redis.call('GET', key) then return 0 end end
+return 1`;
+const PROBE_KEYS = 32;
+/** Marks between two probes. One also fails at an outage, or when a mark has expired. */
+const PROBE_PAUSE = 1_000;
+
+/**
+ * A proxy may spread keys over servers, and still send a script to the server of its first key. So batches begin
+ * only after one script has found many marks that were written one by one.
+ */
+export class RedisBatches {
+  /** Undefined while the keys may lie on several servers. */
+  add: Batched<number | undefined> | undefined;
+  readonly #send: RedisCommand;
+  readonly #marked: Set<string> = new Set();
+  #pause = 0;
+
+  constructor(send: RedisCommand) {
+    this.#send = send;
+  }
+
+  /** Notes a mark that was written alone. It never rejects. */
+  async noteMark(key: string): Promise<void> {
+    if (this.add || this.#pause-- > 0 || this.#marked.add(key).size < PROBE_KEYS) return;
+    const keys = [...this.#marked];
+    this.#marked.clear();
+    this.#pause = PROBE_PAUSE;
+    const found = await this.#run(PROBE_SCRIPT, keys, []).then(numberOf).catch(() => 0);
+    if (found === 1) this.add = batched((writes) => this.#write(writes));
+  }
+
+  async #write(writes: readonly Write[]): Promise<(number | undefined)[]> {
+    const args = writes.flatMap(({ token, ms }) => [
+      token === null ? "1" : CLAIM + token,
+      ms === null ? "" : String(Math.ceil(ms)),
+    ]);
+    try {
+      const replies = await this.#run(BATCH_SCRIPT, writes.map(({ key }) => key), args);
+      return (replies as unknown[]).map(numberOf).map((one) => one === FAILED ? undefined : one);
+    } catch (error) {
+      // Redis gives these before the script runs, and a single key can be the cause.
+      if (!/CROSSSLOT|TRYAGAIN|NOPERM/.test(messageOf(error))) throw error;
+      this.add = undefined;
+      return [];
+    }
+  }
+
+  #run(script: string, keys: readonly string[], args: readonly string[]): Promise<unknown> {
+    return this.#send(["EVAL", script, String(keys.length), ...keys, ...args], keys[0]!);
+  }
+}

@@ -1,0 +1,179 @@
+/**
+ * Tests that messages share the calls of a store and a timer, but not their failures.
+ *
+ * @module
+ * @level short
+ * @portable long
+ */
+
+import assert from "node:assert/strict";
+import { Cluster, Redis } from "ioredis";
+import { systemClock } from "@bq/core/codec";
+import {
+  type ClaimingStore,
+  redisStore,
+  type SqlStore,
+  sqlStore,
+} from "../../../features/idempotency/mod.ts";
+import { isOfTheMessage } from "../../../features/idempotency/message_faults.ts";
+import { waitsOn } from "../../../features/idempotency/waits.ts";
+import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
+import { clientsOfFile, tableName } from "../../fixtures/databases.ts";
+import { test } from "../../fixtures/harness.ts";
+
+const LONG_MS = 60_000;
+const idsOf = (name: string): string[] => Array.from({ length: 50 }, (_, n) => name + n);
+const markAll = (store: ClaimingStore, ids: string[]) =>
+  Promise.all(ids.map((id) => store.remember(id)));
+
+/** Claims ids at once, and counts the outcomes. */
+async function claimAll(store: ClaimingStore, ids: string[]): Promise<Record<string, number>> {
+  const counts: Record<string, number> = {};
+  for (const one of await Promise.allSettled(ids.map((id) => store.claim(id, "t", LONG_MS)))) {
+    const kind = "value" in one ? one.value.kind : isOfTheMessage(one.reason) ? "badId" : "failed";
+    counts[kind] = (counts[kind] ?? 0) + 1;
+  }
+  return counts;
+}
+
+const ignore = await absentRedis();
+const server = brokerOfFile(ignore, () => startRedis({ own: true }));
+
+test(
+  "redisStore() sends one script with its usual permissions, and a bad id fails alone",
+  async () => {
+    const client = new Redis(server().url);
+    try {
+      await client.rpush("ok:list", "x");
+      await client.call(
+        "ACL",
+        ..."SETUSER narrow on >secret ~ok:[a-z]* +eval +set +get +pttl".split(" "),
+      );
+      await client.auth("narrow", "secret");
+      let calls = 0;
+      const call = (name: string, ...args: string[]) => (calls++, client.call(name, ...args));
+      const counted = { call, callBuffer: call };
+      const store = redisStore(counted, { prefix: "ok:" });
+      await markAll(store, idsOf("first"));
+      calls = 0;
+      const [counts] = await Promise.all([claimAll(store, idsOf("a")), store.remember("m")]);
+      assert.deepEqual({
+        counts,
+        calls,
+        mark: await client.get("ok:m"),
+        claim: await client.get("ok:a0"),
+      }, { counts: { claimed: 50 }, calls: 1, mark: "1", claim: "claim:t" });
+      assert.deepEqual(await claimAll(store, ["b", "list", "c"]), { claimed: 2, badId: 1 });
+      assert.deepEqual(await claimAll(store, ["d", "Denied", "e"]), { claimed: 2, failed: 1 });
+    } finally {
+      await client.quit();
+    }
+  },
+  { ignore },
+);
+
+test(
+  "redisStore() keeps each key in its place behind a proxy that routes by the first key",
+  async () => {
+    const shards = [1, 2].map((db) => new Redis(server().port, "127.0.0.1", { db }));
+    const call = (name: string, ...args: string[]) =>
+      shards[Number(args[name === "EVAL" ? 2 : 0]!.at(-1)) % 2]!.call(name, ...args);
+    const proxy = { call, callBuffer: call };
+    try {
+      const store = redisStore(proxy);
+      await markAll(store, idsOf("a"));
+      assert.deepEqual(await claimAll(store, idsOf("a")), { done: 50 });
+    } finally {
+      for (const shard of shards) await shard.quit();
+    }
+  },
+  { ignore },
+);
+
+const cluster = brokerOfFile(ignore, () => startRedis({ cluster: true }));
+
+test("redisStore() claims and marks many ids at once on a cluster", async () => {
+  const client = new Cluster([cluster().url]);
+  try {
+    const store = redisStore(client, { prefix: `${tableName()}:` });
+    await markAll(store, idsOf("a"));
+    assert.deepEqual(await claimAll(store, [...idsOf("a"), ...idsOf("b")]), {
+      done: 50,
+      claimed: 50,
+    });
+  } finally {
+    await client.quit();
+  }
+}, { ignore });
+
+for (const { name, ignore, open } of await clientsOfFile()) {
+  const on = (behaviour: string, body: (store: SqlStore, table: string) => Promise<void>): void =>
+    test(`sqlStore() over ${name} ${behaviour}`, async () => {
+      const { executor, close } = await open();
+      const table = tableName();
+      try {
+        const store = sqlStore(executor, { table });
+        await store.migrate();
+        await body(store, table);
+        await executor.execute(`DROP TABLE ${table}`);
+      } finally {
+        await close();
+      }
+    }, { ignore });
+
+  on(
+    "writes fifty claims at once, and fifty marks, except over a wrapped executor",
+    async (store, table) => {
+      let writes = 0;
+      for (const method of ["query", "execute"] as const) {
+        const run = store.executor[method];
+        Reflect.set(store.executor, method, (sql: string, values: string[]) => {
+          if (sql.startsWith("INSERT")) writes++;
+          return run(sql, values);
+        });
+      }
+      const counts = await claimAll(store, idsOf("a"));
+      await markAll(store, idsOf("a"));
+      assert.deepEqual({ counts, writes }, { counts: { claimed: 50 }, writes: 2 });
+      await markAll(sqlStore({ ...store.executor }, { table }), idsOf("b"));
+      assert.equal(writes, 52);
+    },
+  );
+
+  // SQLite has neither lengths nor locks on rows.
+  if (name.includes("sqlite")) continue;
+  on("fails only the id that its table cannot hold", async (store, table) => {
+    const change = store.executor.dialect === "mysql"
+      ? "MODIFY message_id"
+      : "ALTER message_id TYPE";
+    await store.executor.execute(`ALTER TABLE ${table} ${change} VARCHAR(36)`);
+    assert.deepEqual(await claimAll(store, ["a", "x".repeat(37), "z"]), { claimed: 2, badId: 1 });
+  });
+
+  on("claims the other ids while a transaction has locked one", async (store) => {
+    await store.claim("locked", "owner", LONG_MS);
+    const { waiting } = await store.executor.transaction(async (tx) => {
+      await store.complete(tx, "locked", "owner", 0);
+      const waiting = claimAll(store, ["locked"]);
+      assert.deepEqual(await claimAll(store, ["a", "z"]), { claimed: 2 });
+      return { waiting };
+    });
+    assert.deepEqual(await waiting, { done: 1 });
+  });
+}
+
+test("fifty waits share one timer, which ends with the last of them", async () => {
+  const timers: (AbortSignal | undefined)[] = [];
+  const wait = waitsOn({
+    ...systemClock,
+    sleep: (ms, signal) => (timers.push(signal), systemClock.sleep(ms, signal)),
+  });
+  const answer = Promise.withResolvers<void>();
+  const waits = idsOf("a").map(() => wait(LONG_MS, answer.promise));
+  answer.resolve();
+  await Promise.all(waits);
+  assert.deepEqual({ timers: timers.length, ended: timers[0]?.aborted }, {
+    timers: 1,
+    ended: true,
+  });
+});

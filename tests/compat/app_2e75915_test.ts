@@ -27,7 +27,6 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
-import { tmpdir } from "node:os";
 import process from "node:process";
 import { DatabaseSync } from "node:sqlite";
 import { Readable } from "node:stream";
@@ -71,7 +70,7 @@ let server: RunningBroker, dir: string;
 const db = (number: number) => `redis://${new URL(server.url).host}/${number}`;
 aroundFile(async () => {
   if (noRedis) return;
-  server = await startRedis({ own: true }), dir = mkdtempSync(`${tmpdir()}/bq-`);
+  server = await startRedis({ own: true }), dir = mkdtempSync(`${process.cwd()}/.out/bq-`);
   // The first use loads the client of Redis, which can take long on a busy machine.
   await app({ companion: true }, (bq) => until(() => bq.cancel("none").then(() => true, () => false), 30_000), redis(db(0)));
 }, async () => {

@@ -64,7 +64,7 @@ export class SqlBatches {
   #valuesOf(writes: readonly Write[]): SqlValue[] {
     // All workers lock rows in the same order, so that two batches do not wait for each other.
     const sorted = writes.toSorted((a, b) => a.key < b.key ? -1 : 1);
-    if (this.#db.dialect === "postgres") return [JSON.stringify(sorted)];
+    if (this.#db.dialect === "postgres") return [sorted.length, JSON.stringify(sorted)];
     return padded(sorted).flatMap(({ key, ms, token }) => [key, ms, token]);
   }
 }

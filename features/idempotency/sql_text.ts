@@ -49,7 +49,7 @@ const TIMES: Readonly<Record<SqlDialect, Times>> = {
 export interface Statements {
   /** Writes a claim where the id has no row. Values: id, lease, token. */
   readonly claim: string;
-  /** Values: id, ms and token of each row. PostgreSQL takes one JSON array, and gives the new rows as `owners` does. */
+  /** Values: id, ms and token of each row. PostgreSQL takes the count and a JSON array, and gives the new rows as `owners` does. */
   claimMany(count: number): string;
   /** Values: as for `claimMany`. */
   rememberMany(count: number): string;
@@ -94,8 +94,14 @@ export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
   const into = `INSERT INTO ${table} (message_id, created_at, expires_at, claimed_by)`;
   const insert = (expires: string, claimedBy: string, count: number = 1): string =>
     `${into} VALUES ${Array(count).fill(`(?, ${now}, ${expires}, ${claimedBy})`).join(", ")}`;
+  // A series of unknown length looks costly, so PostgreSQL plans each call. A plan that it kept from a small table
+  // would scan the grown one for every id.
   const insertJson = `${into} SELECT w.key, ${now}, ${ahead.replace("?", "w.ms")}, w.token ` +
-    "FROM json_to_recordset(CAST(CAST(? AS text) AS json)) AS w(key text, ms float8, token text)";
+    "FROM generate_series(0, CAST(? AS integer) - 1) AS n, " +
+    "jsonb_to_record(CAST(CAST(? AS text) AS jsonb) -> n) AS w(key text, ms float8, token text)";
+  // The id in the type of its column: the index of a `char(36)` does not serve a `text`.
+  const typedKey = "(SELECT message_id FROM " +
+    `json_populate_record(CAST(NULL AS ${table}), json_build_object('message_id', w.key)))`;
   const keep = mysql
     ? " ON DUPLICATE KEY UPDATE claimed_by = claimed_by"
     : " ON CONFLICT (message_id) DO NOTHING";
@@ -110,8 +116,8 @@ export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
     claim: insert(ahead, "?") + keep,
     claimMany: (count) =>
       dialect === "postgres"
-        ? `${insertJson} WHERE (SELECT 1 FROM ${table} c WHERE c.message_id = w.key) IS NULL` +
-          `${keep} RETURNING message_id, claimed_by`
+        ? `${insertJson} WHERE (SELECT 1 FROM ${table} c WHERE c.message_id = ${typedKey}) IS NULL` +
+          `${keep} RETURNING CAST(message_id AS text), claimed_by`
         : insert(ahead, "?", count) + keep,
     rememberMany: (count) =>
       (dialect === "postgres" ? insertJson : insert(ahead, "?", count)) + overwrite(dialect),

@@ -4,18 +4,17 @@
  * @module
  */
 
-import { type Clock, systemClock } from "../../core/clock.ts";
+import type { Clock } from "../../core/clock.ts";
 import { Deadlines } from "../../internal/util/deadlines.ts";
+import { sleep } from "../../internal/util/time_outs.ts";
 
 /** Waits for a promise, at most `ms` milliseconds. Gives true when it settled in time, and never rejects. */
 export type Wait = (ms: number, until: Promise<unknown>) => Promise<boolean>;
 
 /** Returns the function that waits on a clock. */
-export function waitsOn(given: Clock): Wait {
+export function waitsOn(clock: Clock): Wait {
   // The option demands only `sleep`.
-  const clock = typeof given.elapsed === "function"
-    ? given
-    : { ...systemClock, sleep: given.sleep.bind(given) };
+  if (typeof clock.elapsed !== "function") return (ms, until) => sleep(clock, ms, until);
   let deadlines = new Deadlines(clock);
   let waiting = 0;
   return async (ms, until) => {

@@ -17,6 +17,7 @@ import {
 } from "../../../features/idempotency/mod.ts";
 import { isOfTheMessage } from "../../../features/idempotency/message_faults.ts";
 import { waitsOn } from "../../../features/idempotency/waits.ts";
+import { builtIn } from "../../../internal/sql/executor.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { clientsOfFile, tableName } from "../../fixtures/databases.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -160,7 +161,42 @@ for (const { name, ignore, open } of await clientsOfFile()) {
     });
     assert.deepEqual(await waiting, { done: 1 });
   });
+
+  if (name.includes("mysql")) continue;
+  for (const type of ["text", "char(36)"]) {
+    on(`claims without scanning a table of ${type} ids that has grown`, async (store, table) => {
+      if (store.executor.dialect !== "postgres") return;
+      await store.executor.execute(`ALTER TABLE ${table} ALTER message_id TYPE ${type}`);
+      await store.remember("first");
+      await store.executor.execute(`ANALYZE ${table}`);
+      // One connection keeps the plans, and counts the scans.
+      await store.executor.transaction(async (tx) => {
+        const inside = sqlStore(builtIn({ ...store.executor, ...tx }), { table });
+        const scans = () =>
+          tx.query("SELECT seq_scan FROM pg_stat_xact_user_tables WHERE relname = ?", [table]);
+        for (let n = 0; n < 10; n++) await claimAll(inside, [`x${n}`, `y${n}`]);
+        await tx.execute(
+          `INSERT INTO ${table} (message_id, created_at) SELECT n, now() FROM generate_series(1, 20000) n`,
+        );
+        const before = await scans();
+        const counts = await claimAll(inside, idsOf("a"));
+        assert.deepEqual({ counts, scans: await scans() }, {
+          counts: { claimed: 50 },
+          scans: before,
+        });
+      });
+    });
+  }
 }
+
+test("a clock that has only sleep() decides when a wait is over", async () => {
+  const slept: number[] = [];
+  const wait = waitsOn(
+    { sleep: (ms) => (slept.push(ms), systemClock.sleep(0)) } as typeof systemClock,
+  );
+  const isInTime = await wait(2_000, new Promise(() => {}));
+  assert.deepEqual({ isInTime, slept }, { isInTime: false, slept: [2_000] });
+});
 
 test("fifty waits share one timer, which ends with the last of them", async () => {
   const timers: (AbortSignal | undefined)[] = [];

@@ -15,11 +15,7 @@ const OTHER_TYPE: ReadonlySet<unknown> = new Set(["42804", "42883"]);
 /** The batches of one table. A write that does not give true is sent again alone, which does no harm. */
 export class SqlBatches {
   readonly claim: Batched<boolean> = this.#batched((writes) => this.#claim(writes));
-  readonly mark: Batched<boolean> = this.#batched(async (writes) => {
-    const rows = padded(writes).length;
-    await this.#db.execute(this.#sql.rememberMany(rows), this.#valuesOf(writes));
-    return writes.map(() => true);
-  });
+  readonly mark: Batched<boolean> = this.#batched((writes) => this.#mark(writes));
   readonly #db: SqlRunner;
   readonly #sql: Statements;
   #hasOtherType = false;
@@ -54,6 +50,26 @@ export class SqlBatches {
       owners = await this.#owners(this.#sql.owners(keys.length), keys);
     }
     return writes.map(({ key, token }) => owners.get(key) === token);
+  }
+
+  /** Leaves out the rows that a transaction has locked, for the same reason. SQLite has no such locks. */
+  async #mark(writes: readonly Write[]): Promise<boolean[]> {
+    if (this.#db.dialect === "postgres") {
+      const marked = await this.#owners(
+        this.#sql.rememberMany(writes.length),
+        this.#valuesOf(writes),
+      );
+      return writes.map(({ key }) => marked.has(key));
+    }
+    const keys = padded(writes).map(({ key }) => key);
+    const unlocked = this.#db.dialect === "mysql"
+      ? await this.#owners(`${this.#sql.owners(keys.length)} FOR UPDATE SKIP LOCKED`, keys)
+      : new Set(keys);
+    const free = writes.filter(({ key }) => unlocked.has(key));
+    if (free.length > 0) {
+      await this.#db.execute(this.#sql.rememberMany(padded(free).length), this.#valuesOf(free));
+    }
+    return writes.map(({ key }) => unlocked.has(key));
   }
 
   async #owners(sql: string, values: readonly SqlValue[]): Promise<Map<string, unknown>> {

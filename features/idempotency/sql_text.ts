@@ -51,7 +51,7 @@ export interface Statements {
   readonly claim: string;
   /** Values: id, ms and token of each row. PostgreSQL takes the count and a JSON array, and gives the new rows as `owners` does. */
   claimMany(count: number): string;
-  /** Values: as for `claimMany`. */
+  /** Values: as for `claimMany`. PostgreSQL writes and gives only the rows that it can lock at once. */
   rememberMany(count: number): string;
   /** Values: `count` ids. Gives `message_id` and `claimed_by`. */
   owners(count: number): string;
@@ -120,7 +120,10 @@ export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
           `${keep} RETURNING CAST(message_id AS text), claimed_by`
         : insert(ahead, "?", count) + keep,
     rememberMany: (count) =>
-      (dialect === "postgres" ? insertJson : insert(ahead, "?", count)) + overwrite(dialect),
+      dialect === "postgres"
+        ? `${insertJson} WHERE (SELECT 1 FROM ${table} c WHERE c.message_id = ${typedKey} FOR UPDATE SKIP LOCKED) = 1` +
+          `${overwrite(dialect)} RETURNING CAST(message_id AS text), claimed_by`
+        : insert(ahead, "?", count) + overwrite(dialect),
     owners: (count) =>
       `SELECT message_id, claimed_by FROM ${table} ` +
       `WHERE message_id IN (${Array(count).fill("?").join(", ")})`,

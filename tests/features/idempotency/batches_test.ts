@@ -162,6 +162,18 @@ for (const { name, ignore, open } of await clientsOfFile()) {
     assert.deepEqual(await waiting, { done: 1 });
   });
 
+  on("marks the other ids while a transaction has locked one", async (store) => {
+    for (const id of ["a", "locked", "z"]) await store.claim(id, "owner", LONG_MS);
+    const { waiting } = await store.executor.transaction(async (tx) => {
+      await store.complete(tx, "locked", "owner", 0);
+      const waiting = markAll(store, ["locked"]);
+      await markAll(store, ["a", "z", "unclaimed"]);
+      return { waiting };
+    });
+    await waiting;
+    assert.deepEqual(await claimAll(store, ["a", "locked", "z", "unclaimed"]), { done: 4 });
+  });
+
   if (name.includes("mysql")) continue;
   for (const type of ["text", "char(36)"]) {
     on(`claims without scanning a table of ${type} ids that has grown`, async (store, table) => {

@@ -1,5 +1,5 @@
 /**
- * Draws the chart of the README from the figures in `docs/contributing/benchmarks.md`: `deno task chart`.
+ * Draws the chart of the README from the figures in `docs/benchmarks.md`: `deno task chart`.
  *
  * @module
  */
@@ -7,7 +7,7 @@
 import { readFileSync, writeFileSync } from "node:fs";
 import { chartOf, headlinesOf, imageOf } from "./headlines.ts";
 
-const headlines = headlinesOf(readFileSync("docs/contributing/benchmarks.md", "utf8"));
+const headlines = headlinesOf(readFileSync("docs/benchmarks.md", "utf8"));
 writeFileSync("docs/headlines.svg", chartOf(headlines));
 const readme = readFileSync("README.md", "utf8");
 writeFileSync(

@@ -1,78 +1,86 @@
 /**
- * The five headline figures of the README, and their chart. Both come from the tables of `docs/contributing/benchmarks.md`.
+ * The chart of the README: one workload on every broker, from the table in `docs/benchmarks.md`.
  *
  * @module
  */
 
-/** The label of each headline, and the title of its row. */
-const ROWS: readonly (readonly [label: string, title: string])[] = [
-  ["Redis, 1 handler, beside BullMQ", "legacy, 1 handler, 2 ms away / BullMQ, 0.3 KB"],
-  ["Redis, 50 handlers, beside BullMQ", "legacy, 50 handlers, 2 ms away / BullMQ, 0.3 KB"],
-  ["RabbitMQ, 50 handlers, beside amqplib", "worker, 50 handlers, 2 ms away / amqplib"],
-  ["Kafka, 50 handlers, beside kafkajs", "worker, empty handlers / kafkajs eachMessage, 2 ms away"],
-  [
-    "SQS, 50 handlers, beside loops on the SDK",
-    "worker, 50 handlers, 2 ms away / SDK loops of ten",
-  ],
-];
+/** The title of the column that is drawn. Each of its cells is "Deno / Bun". */
+const COLUMN = "50 handlers wait 5 ms";
 
-/** A headline: how many times as fast this library is, on Deno. */
+/** A row of the table: how many times as fast as the usual client this library is. */
 export interface Headline {
-  readonly label: string;
-  readonly ratio: number;
+  readonly broker: string;
+  readonly beside: string;
+  readonly deno: number;
+  readonly bun: number;
 }
 
-/** Reads the headlines from the text of `docs/contributing/benchmarks.md`. */
+/** Reads the headlines from the text of `docs/benchmarks.md`. */
 export function headlinesOf(page: string): Headline[] {
-  const rows = page.split("\n").map((line) => line.split("|").map((cell) => cell.trim()));
-  return ROWS.map(([label, title]) => {
-    const cells = rows.find((row) => row.includes(title));
-    const ratio = Number(cells?.[cells.indexOf(title) + 1]);
-    if (!(ratio > 0)) throw new Error(`Cannot draw '${label}': no figure in a row '${title}'`);
-    return { label, ratio };
+  const table = page.split("\n\n").find((block) => block.includes(`| ${COLUMN} `));
+  if (table === undefined) throw new Error(`Cannot draw the chart: no column '${COLUMN}'`);
+  const [titles = [], , ...rows] = table.trim().split("\n").map(cellsOf);
+  return rows.map((cells) => {
+    const [broker = "", beside = ""] = cells;
+    const [deno, bun] = cells[titles.indexOf(COLUMN)]?.split("/").map(Number) ?? [];
+    if (!deno || !bun) throw new Error(`Cannot draw '${broker}': its cell lacks a figure`);
+    return { broker, beside, deno, bun };
   });
+}
+
+function cellsOf(line: string): string[] {
+  return line.split("|").slice(1).map((cell) => cell.trim());
 }
 
 /** The image of the README, whose text has the figures. */
 export function imageOf(headlines: readonly Headline[]): string {
-  return `![${
-    headlines.map(({ label, ratio }) => `${label}: ${times(ratio)}`).join("; ")
-  }](docs/headlines.svg)`;
+  const texts = headlines.map(({ broker, beside, deno, bun }) =>
+    `${broker}, beside ${beside}: ${times(deno)} on Deno, ${times(bun)} on Bun`
+  );
+  return `![${texts.join("; ")}](docs/headlines.svg)`;
 }
 
-const ROW = 28;
-/** The position of "as fast", and the length of a doubling. */
-const [AXIS, DOUBLING] = [340, 45];
+/** In pixels: the corner where the bars begin, the height of a broker, and the longest bar. */
+const [LEFT, TOP, ROW, LONGEST] = [200, 46, 42, 420];
+const [DENO, BUN, GREY] = ["#2f81f7", "#d29922", "#59636e"];
 
-/** Draws bars on a logarithmic scale: to the right for faster, to the left for slower. */
+/** Draws two bars for each broker, from zero, and a line at the speed of the usual client. */
 export function chartOf(headlines: readonly Headline[]): string {
-  const height = ROW * headlines.length + 12;
-  const bars = headlines.map(({ label, ratio }, at) => {
-    const length = Math.round(Math.log2(ratio) * DOUBLING);
-    const y = 8 + ROW * at;
-    const fill = ratio >= 1 ? "#2f81f7" : "#d29922";
-    return `<text x="12" y="${y + 15}">${label}</text>` +
-      `<rect x="${AXIS + Math.min(0, length)}" y="${y + 2}" width="${
-        Math.abs(length)
-      }" height="18" fill="${fill}"/>` +
-      `<text x="${AXIS + Math.max(0, length) + 6}" y="${y + 15}" font-weight="600">${
-        times(ratio)
-      }</text>`;
+  const scale = LONGEST / Math.max(1, ...headlines.flatMap(({ deno, bun }) => [deno, bun]));
+  const even = LEFT + Math.round(scale);
+  const bottom = TOP + ROW * headlines.length;
+  const bar = (ratio: number, y: number, fill: string): string => {
+    const length = Math.round(ratio * scale);
+    return box(LEFT, y, length, fill) +
+      text(Math.max(even, LEFT + length) + 6, y + 11, times(ratio));
+  };
+  const rows = headlines.map(({ broker, beside, deno, bun }, at) => {
+    const y = TOP + ROW * at;
+    return text(12, y + 12, broker, ` font-size="14"`) +
+      text(12, y + 28, `beside ${beside}`, ` fill="${GREY}"`) +
+      bar(deno, y, DENO) + bar(bun, y + 16, BUN);
   });
+  const size = `width="700" height="${bottom + 24}"`;
   return [
-    `<svg xmlns="http://www.w3.org/2000/svg" width="700" height="${
-      height + 22
-    }" font-family="system-ui, sans-serif" font-size="14" fill="#1f2328">`,
+    `<svg xmlns="http://www.w3.org/2000/svg" ${size} font-family="system-ui, sans-serif" font-size="12" fill="#1f2328">`,
     `<rect width="100%" height="100%" rx="6" fill="#f6f8fa"/>`,
-    ...bars,
-    `<path d="M${AXIS} 6V${height}" stroke="#59636e"/>`,
-    `<text x="${AXIS}" y="${
-      height + 14
-    }" text-anchor="middle" font-size="12">as fast (logarithmic scale)</text>`,
+    text(12, 25, `${COLUMN}, with the broker 2 ms away`, ` font-size="14" font-weight="600"`),
+    box(560, 13, 14, DENO) + text(580, 25, "Deno") + box(628, 13, 14, BUN) + text(648, 25, "Bun"),
+    ...rows,
+    `<path d="M${even} ${TOP - 6}V${bottom - 4}" stroke="${GREY}"/>`,
+    text(even, bottom + 12, "as fast as the usual client", ` text-anchor="middle"`),
     "</svg>\n",
   ].join("\n");
 }
 
+function box(x: number, y: number, width: number, fill: string): string {
+  return `<rect x="${x}" y="${y}" width="${width}" height="14" fill="${fill}"/>`;
+}
+
+function text(x: number, y: number, content: string, attributes: string = ""): string {
+  return `<text x="${x}" y="${y}"${attributes}>${content}</text>`;
+}
+
 function times(ratio: number): string {
-  return `${ratio.toPrecision(2)} ×`;
+  return `${ratio.toFixed(2)} ×`;
 }

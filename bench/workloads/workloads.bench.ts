@@ -69,8 +69,8 @@ for (const name of names) {
   }
   const contest = await (await load()).start();
   try {
-    // This round warms up.
-    await pairOf(contest, WORKLOADS[0]!, 0);
+    // These rounds warm up.
+    for (const turn of [0, 1]) await pairOf(contest, WORKLOADS[0]!, turn);
     for (const workload of WORKLOADS) if (!await cell(name, contest, workload)) allFair = false;
   } finally {
     await contest.stop();

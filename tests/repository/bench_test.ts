@@ -25,9 +25,9 @@ test("deno bench needs no permission, prints the documented rows and names the o
   assert.deepEqual(stdout.match(titles), codec.match(titles));
 });
 
-test("the README and its chart have the figures of docs/contributing/benchmarks.md", () => {
+test("the README and its chart have the figures of docs/benchmarks.md", () => {
   const read = (path: string) => readFileSync(new URL(`../../${path}`, import.meta.url), "utf8");
-  const headlines = headlinesOf(read("docs/contributing/benchmarks.md"));
+  const headlines = headlinesOf(read("docs/benchmarks.md"));
   assert.equal(read("docs/headlines.svg"), chartOf(headlines), "run 'deno task chart'");
   assert.ok(read("README.md").includes(imageOf(headlines)), "run 'deno task chart'");
 });

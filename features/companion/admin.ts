@@ -136,24 +136,13 @@ class Admin implements CompanionAdmin {
   }
 
   workers(): Promise<readonly WorkerRow[]> {
-    return this.#rowsAt(this.#nowMs);
+    return rowsAt(this.#link, this.#nowMs);
   }
 
   async silentWorkers(): Promise<readonly WorkerRow[]> {
     const nowMs = this.#nowMs;
-    const rows = await this.#rowsAt(nowMs - SILENT_MS);
+    const rows = await rowsAt(this.#link, nowMs - SILENT_MS);
     return rows.filter(({ seenAtMs }) => seenAtMs + ROW_LIFE_MS <= nowMs);
-  }
-
-  async #rowsAt(atMs: number): Promise<readonly WorkerRow[]> {
-    const { calls, names } = this.#link;
-    const rows = await calls.call(
-      "list the workers",
-      (store, signal) => store.workers(atMs, signal),
-    );
-    return rows.flatMap((row) => orUndefined(() => JSON.parse(row) as WorkerRow) ?? [])
-      .filter(({ v, scope }) => v === 1 && scope === names.scope)
-      .sort((a, b) => a.name.localeCompare(b.name) || a.sinceMs - b.sinceMs);
   }
 
   async diagnose(): Promise<readonly Finding[]> {
@@ -321,4 +310,15 @@ class Admin implements CompanionAdmin {
     }
     return found;
   }
+}
+
+/** Returns the rows of the workers that were alive at a time in Unix milliseconds, or later. */
+export async function rowsAt({ calls, names }: Link, atMs: number): Promise<readonly WorkerRow[]> {
+  const rows = await calls.call(
+    "list the workers",
+    (store, signal) => store.workers(atMs, signal),
+  );
+  return rows.flatMap((row) => orUndefined(() => JSON.parse(row) as WorkerRow) ?? [])
+    .filter(({ v, scope }) => v === 1 && scope === names.scope)
+    .sort((a, b) => a.name.localeCompare(b.name) || a.sinceMs - b.sinceMs);
 }

@@ -29,6 +29,7 @@ import { LateSchedules } from "./late_schedules.ts";
 import { Names } from "./names.ts";
 import { keepsPublishDelay } from "./own_way.ts";
 import { Presence } from "./presence.ts";
+import { RecentRuns } from "./recent_runs.ts";
 import { Releaser } from "./releaser.ts";
 import { Retries } from "./retries.ts";
 import { asHandlerOf } from "./running_versions.ts";
@@ -54,6 +55,7 @@ const MIN_LEAVE_MS = 500;
 /** What is known of a worker that has joined. */
 interface Joined {
   readonly worker: CompanionWorker;
+  readonly runs: RecentRuns;
   /** Resolves when the worker knows whether an operator has paused its queue. */
   readonly knowsPause: Promise<void>;
 }
@@ -160,11 +162,21 @@ export class Link implements CompanionLink {
     return overdueMsOf(this, queue);
   }
 
+  ran(
+    active: Parameters<CompanionLink["ran"]>[0],
+    queue: string,
+    hasFailed: boolean,
+    nowMs: number,
+  ): void {
+    this.#workers.get(queue)?.runs.add(active, hasFailed, nowMs);
+  }
+
   join(worker: CompanionWorker): void {
     const { queue } = worker.options;
     // The subscription reports a name that the transport refuses.
     if (orUndefined(() => this.names.of(queue)) === undefined) return;
-    this.#workers.set(queue, { worker, knowsPause: this.#presence.join(worker) });
+    const runs = new RecentRuns();
+    this.#workers.set(queue, { worker, runs, knowsPause: this.#presence.join(worker, runs) });
     this.#releaser.start();
   }
 

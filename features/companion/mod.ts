@@ -39,7 +39,7 @@ export {
   type SqlCompanionOptions,
   type SqlCompanionTables,
 } from "./sql_companion.ts";
-export type { RunningMessage, WorkerQueue, WorkerRow } from "./worker_row.ts";
+export type { RecentWork, RunningMessage, WorkerQueue, WorkerRow } from "./worker_row.ts";
 export {
   type ClaimedTimers,
   type CompanionStore,

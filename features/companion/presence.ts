@@ -9,9 +9,10 @@ import { sleep } from "../../internal/util/time_outs.ts";
 import { outsideTrace } from "../../internal/util/trace_context.ts";
 import type { CompanionHost, CompanionWorker } from "../../runtime/delivery/companion_link.ts";
 import type { Names } from "./names.ts";
+import type { RecentRuns } from "./recent_runs.ts";
 import { KEPT_MS, type WorkerReport } from "./store.ts";
 import type { StoreCalls } from "./store_calls.ts";
-import { ROW_LIFE_MS, SILENT_MS, type WorkerQueue, type WorkerRow } from "./worker_row.ts";
+import { ROW_LIFE_MS, type WorkerQueue, type WorkerRow } from "./worker_row.ts";
 
 /** The time between two rows, in milliseconds. */
 const INTERVAL_MS = 2_000;
@@ -27,6 +28,7 @@ type Count = WorkerReport["counts"][number];
 /** A worker, and what was counted of it so far. */
 interface Member {
   readonly fullName: string;
+  readonly runs: RecentRuns;
   handled: number;
   failed: number;
 }
@@ -56,9 +58,10 @@ export class Presence {
   }
 
   /** Adds a worker. Resolves when it knows its pause, or the store has failed. */
-  join(worker: CompanionWorker): Promise<void> {
+  join(worker: CompanionWorker, runs: RecentRuns): Promise<void> {
     this.#members.set(worker, {
       fullName: this.#names.of(worker.options.queue),
+      runs,
       handled: 0,
       failed: 0,
     });
@@ -105,7 +108,8 @@ export class Presence {
     this.#counts = new Map();
     const row = this.#members.size === 0 ? null : JSON.stringify(this.#row(nowMs));
     const untilMs = nowMs + ROW_LIFE_MS;
-    const report = { id: this.#id, row, nowMs: nowMs - SILENT_MS, untilMs, counts };
+    // The last row of a dead worker stays for a day, because the messages that it ran may stay in flight.
+    const report = { id: this.#id, row, nowMs: nowMs - KEPT_MS, untilMs, counts };
     try {
       this.#paused = new Set(
         await this.#calls.call("report a worker", (store, signal) => store.report(report, signal)),
@@ -152,14 +156,15 @@ export class Presence {
       scope: this.#names.scope,
       sinceMs: this.#sinceMs,
       seenAtMs: nowMs,
-      queues: [...this.#members].map(([worker, { fullName }]) => this.#queueOf(worker, fullName)),
+      queues: [...this.#members].map(([worker, member]) => this.#queueOf(worker, member)),
     };
   }
 
-  #queueOf(worker: CompanionWorker, fullName: string): WorkerQueue {
+  #queueOf(worker: CompanionWorker, { fullName, runs }: Member): WorkerQueue {
     const { clock, transport } = this.#host;
     const { queue, state, paused, stalled } = worker.health();
     const { options: { flow: { concurrency } }, counts: { handled, failed } } = worker;
+    const { stallAfterMs, hasStallLimit } = worker.client;
     const group = transport.forCompanion?.copyFor?.(queue);
     const all = [...worker.deliveries()].filter(({ state }) => state === "running");
     const oldest = all.sort((a, b) => a.startedAtMs - b.startedAtMs).slice(0, MAX_RUNNING);
@@ -186,6 +191,7 @@ export class Presence {
       running,
       handled,
       failed,
+      recent: { ...runs.report(all, stallAfterMs, clock.elapsed(), clock.now()), hasStallLimit },
     };
   }
 }

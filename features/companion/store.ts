@@ -81,7 +81,7 @@ export interface WorkerReport {
   readonly id: string;
   /** Its row. Null removes the row. */
   readonly row: string | null;
-  /** A time shortly before the report. The store may forget rows that had expired by then, and minutes that are over a day older. */
+  /** A time up to a day before the report. The store may forget rows that had expired by then, and minutes that are over a day older. */
   readonly nowMs: number;
   /** The time at which the row expires. */
   readonly untilMs: number;

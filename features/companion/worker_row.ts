@@ -10,6 +10,23 @@ import type { QueueHealth } from "../../runtime/mod.ts";
 export const ROW_LIFE_MS = 10_000;
 export const SILENT_MS = 300_000;
 
+/** A handler counts as hung when it takes this many times as long as any of its URN that has finished. */
+export const OVERRUN = 2;
+
+/** What a worker knows from the handlers that have finished. */
+export interface RecentWork {
+  /** The URNs that fail most, with their failures. Each failure counts half after a minute. */
+  readonly failures: readonly (readonly [urn: string, weight: number])[];
+  /** The URNs with the longest successful runs, if those took ten seconds or more. */
+  readonly longestMs: readonly (readonly [urn: string, ms: number])[];
+  /** The handler slots whose run has taken `stallAfterMs`, and much longer than is usual. */
+  readonly hung: number;
+  /** The time that the last first attempt had waited since its publish or its due time, in milliseconds. */
+  readonly waitedMs?: number | undefined;
+  /** True when the program has set `stallAfterMs`. */
+  readonly hasStallLimit?: boolean | undefined;
+}
+
 /** A message whose handler is running. */
 export interface RunningMessage {
   /** Its URN. */
@@ -40,6 +57,8 @@ export interface WorkerQueue extends Pick<QueueHealth, "queue" | "state" | "paus
   readonly handled: number;
   /** Handlers that have thrown since the start. */
   readonly failed: number;
+  /** Absent in the row of an older worker. */
+  readonly recent?: RecentWork;
 }
 
 /** The report of one consuming client. */

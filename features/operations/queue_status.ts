@@ -21,7 +21,9 @@ export interface QueueStatus {
   /** The state, for programs. */
   readonly state: QueueState;
   /** A problem beside the state. The label, the reason and the cure then describe this problem. */
-  readonly condition?: "scheduleLate";
+  readonly condition?: "failing" | "scheduleLate";
+  /** True for the pause of an operator or of the program itself, which is no outage. */
+  readonly planned?: true;
   /** The state in words, such as `workers stalled`. */
   readonly label: string;
   /** The reason, in plain sentences. */

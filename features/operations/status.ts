@@ -8,13 +8,22 @@ import { asError } from "../../core/thrown.ts";
 import type { StallReason } from "../../runtime/api/events.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { LateSchedule } from "../../runtime/delivery/companion_link.ts";
-import { companionAdmin, linkOf } from "../companion/admin.ts";
-import type { Pause } from "../companion/mod.ts";
+import { companionAdmin, linkOf, rowsAt } from "../companion/admin.ts";
+import { KEPT_MS, type Pause } from "../companion/mod.ts";
 import { MAX_POSTPONED_MS } from "../companion/timer.ts";
 import type { QueueState, QueueStatus } from "./queue_status.ts";
+import {
+  attemptsOf,
+  mostFailing,
+  perMinuteOf,
+  RECENT_MINUTES,
+  runsLongJobs,
+  sampledAgeMs,
+  usualMs,
+} from "./recent.ts";
 import type { CountOptions } from "./stats.ts";
 import { hasCompanion, statsWithTimers, type TimedQueueStats, untilAborted } from "./timers.ts";
-import { type FoundWorker, type QueueWork, workers } from "./workers.ts";
+import { type FoundWorker, type QueueWork, workers, workersIn } from "./workers.ts";
 
 /** The counts of a queue, with its status. */
 export interface QueueWithStatus extends TimedQueueStats {
@@ -22,6 +31,8 @@ export interface QueueWithStatus extends TimedQueueStats {
   readonly status: QueueStatus;
   /** The other states that need an operator, such as overdue timers during a pause. */
   readonly further: readonly QueueStatus[];
+  /** The handlers that returned and threw a minute, as a mean of the last one to two minutes. It needs a companion. */
+  readonly perMinute?: { readonly handled: number; readonly failed: number };
 }
 
 /** All that is known of a queue. */
@@ -29,16 +40,26 @@ interface Facts {
   readonly counts: TimedQueueStats;
   /** Undefined without a companion, and while it is down. */
   readonly work: QueueWork | undefined;
+  /** The workers of the last day that died inside a handler, where messages are still in flight. */
+  readonly dead?: readonly FoundWorker[];
   readonly overdueMs: number;
   readonly late?: readonly LateSchedule[];
   readonly nowMs: number;
 }
 
-/** A ready message of this age, in milliseconds, is a backlog; of the second age, if no handler is free. */
+/** A ready message of this age, in milliseconds, is a backlog; of the second age, if the workers cannot take all at once. */
 const BACKLOG_MS = 900_000;
 const BUSY_BACKLOG_MS = 60_000;
+/** Fewer ready messages than this, or than the workers have slots, may be retries that have just come back. */
+const MIN_BACKLOG = 10;
+/** A queue fails from this share of failed attempts, and this number of them. Without any success, half as many suffice. */
+const FAILING_SHARE = 0.25;
+const MIN_FAILURES = 10;
 /** A timer that is this late is overdue, in milliseconds. After a crash one may be 15 s late. */
 const OVERDUE_MS = 60_000;
+
+const STALL_CURE =
+  "'bq workers' shows what they run. Read their logs, and give handlers a time-out.";
 
 const LABELS: Readonly<Record<QueueState, string>> = {
   paused: "paused",
@@ -100,21 +121,45 @@ async function factsOf(
   nowMs: number,
 ): Promise<Facts[]> {
   const [admin, link] = [await companionAdmin(bq), await linkOf(bq)];
-  const found = await workers(bq, { queues: rows.map(({ queue }) => queue), lastMinutes: 0 });
+  const found = await workers(bq, {
+    queues: rows.map(({ queue }) => queue),
+    lastMinutes: RECENT_MINUTES,
+  });
   const byFullName = new Map(found.queues.map((work) => [admin.fullNameOf(work.queue), work]));
+  let ofLastDay: Promise<FoundWorker[]> | undefined;
   return await Promise.all(rows.map(async (counts) => {
     const { queue, nextDueAtMs = Infinity } = counts;
     const late = await link.lateSchedules(queue);
     const overdueMs = nextDueAtMs <= nowMs + MAX_POSTPONED_MS ? await link.overdueMs(queue) : 0;
-    return { counts, work: byFullName.get(admin.fullNameOf(queue)), overdueMs, late, nowMs };
+    const fullName = admin.fullNameOf(queue);
+    const work = byFullName.get(fullName);
+    const isOrphaned = counts.inFlight > 0 && work?.workers.length === 0;
+    const gone = isOrphaned
+      ? await (ofLastDay ??= rowsAt(link, Math.floor(nowMs) - KEPT_MS).then(workersIn))
+      : [];
+    const dead = gone.filter((one) => one.fullName === fullName && one.runningCount > 0);
+    return { counts, work, dead, overdueMs, late, nowMs };
   }));
 }
 
 function withStatus(facts: Facts): QueueWithStatus {
-  const found = [paused, absent, stalled, overdue, behind].flatMap((rule) => rule(facts) ?? []);
-  const first = found[0] ?? ordinary(facts);
-  const [status = first, ...further] = found.concat(scheduleLate(facts, first.state) ?? []);
-  return { ...facts.counts, status, further };
+  const { counts, work, nowMs } = facts;
+  const causes = [paused(facts), absent(facts), stalled(facts) ?? hung(facts)].flatMap((one) =>
+    one ?? []
+  );
+  const effects = [overdue(facts), behind(facts, causes.length > 0)].flatMap((one) => one ?? []);
+  const first = causes[0] ?? effects[0] ?? ordinary(facts);
+  const [status = first, ...further] = causes.concat(
+    failing(facts, first.state) ?? [],
+    effects,
+    scheduleLate(facts, first.state) ?? [],
+  );
+  return {
+    ...counts,
+    status,
+    further,
+    ...(work && { perMinute: perMinuteOf(work.minutes, nowMs) }),
+  };
 }
 
 function statusOf(state: QueueState, reason: string, cure?: string): QueueStatus {
@@ -124,12 +169,15 @@ function statusOf(state: QueueState, reason: string, cure?: string): QueueStatus
 function paused({ work, nowMs }: Facts): QueueStatus | undefined {
   if (work?.pause) {
     const cure = `End the pause with 'bq resume ${work.pause.queue ?? "--all"}'.`;
-    return statusOf("paused", pauseReason(work.pause, nowMs), cure);
+    return { ...statusOf("paused", pauseReason(work.pause, nowMs), cure), planned: true };
   }
   const own = work?.workers[0]?.paused;
   if (own === undefined || !work!.workers.every((worker) => worker.paused)) return undefined;
   const reason = `Every worker has paused, because ${OBSTACLES[own]}.`;
-  return statusOf("paused", reason, "Read the logs of the workers.");
+  const status = statusOf("paused", reason, "Read the logs of the workers.");
+  return work!.workers.every((one) => one.paused === "manual")
+    ? { ...status, planned: true }
+    : status;
 }
 
 function pauseReason({ queue, by, sinceMs, reason }: Pause, nowMs: number): string {
@@ -138,13 +186,16 @@ function pauseReason({ queue, by, sinceMs, reason }: Pause, nowMs: number): stri
   return `${by ?? "An operator"} paused ${what} ${when}${reason ? `: ${reason}` : "."}`;
 }
 
-function absent({ counts: { ready, inFlight }, work, nowMs }: Facts): QueueStatus | undefined {
+function absent(
+  { counts: { ready, inFlight }, work, dead = [], nowMs }: Facts,
+): QueueStatus | undefined {
   if (work === undefined || work.workers.length > 0) return undefined;
-  if (work.silent !== undefined) {
-    const forMs = nowMs - Math.max(...work.silent.map(({ seenAtMs }) => seenAtMs));
+  const silent = work.silent ?? dead;
+  if (silent.length > 0) {
+    const forMs = nowMs - Math.max(...silent.map(({ seenAtMs }) => seenAtMs));
     return statusOf(
       "silent",
-      `No worker has reported for ${ageText(forMs)}: ${namesOf(work.silent)}.`,
+      `No worker has reported for ${ageText(forMs)}: ${namesOf(silent)}.`,
       "Check whether they were killed, block their event loop, or cannot reach the companion.",
     );
   }
@@ -158,10 +209,12 @@ function absent({ counts: { ready, inFlight }, work, nowMs }: Facts): QueueStatu
 }
 
 function stalled({ work, nowMs }: Facts): QueueStatus | undefined {
-  // The user has asked for these two waits.
-  const stuck = work?.workers.filter(({ stalled }) =>
-    stalled && stalled.reason !== "manual" && stalled.reason !== "batch"
-  );
+  const stuck = work?.workers.filter((one) => {
+    const reason = one.stalled?.reason;
+    if (reason === "handlersBusy" || reason === "blocked") return !runsLongJobs(one, work.workers);
+    // The user has asked for these two waits.
+    return reason !== undefined && reason !== "manual" && reason !== "batch";
+  });
   if (!stuck?.length) return undefined;
   const { reason, sinceMs } = stuck[0]!.stalled!;
   const share = `${stuck.length} of ${counted(work!.workers.length, "worker")}`;
@@ -170,8 +223,41 @@ function stalled({ work, nowMs }: Facts): QueueStatus | undefined {
     `Stalled for ${ageText(nowMs - sinceMs)} in ${share} (${namesOf(stuck)}): ${
       OBSTACLES[reason]
     }.`,
-    "'bq workers' shows what they run. Read their logs, and give handlers a time-out.",
+    STALL_CURE,
   );
+}
+
+/** Most handlers hang, while the others still start messages, so that no worker reports a stall. */
+function hung({ work }: Facts): QueueStatus | undefined {
+  const live = work?.workers ?? [];
+  // Before any handler has finished, a long job cannot be told from a hung one.
+  const stuck = live.filter((one) =>
+    one.recent?.hung && one.handled > 0 && !runsLongJobs(one, live)
+  );
+  const [count, slots] = [stuck.reduce((sum, { recent }) => sum + recent!.hung, 0), slotsOf(live)];
+  if (2 * count <= slots) return undefined;
+  const reason = `${count} of ${counted(slots, "handler")} seem to hang (${namesOf(stuck)}): ` +
+    "they run far longer than any that has finished.";
+  return statusOf("stalled", reason, STALL_CURE);
+}
+
+function failing({ work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
+  const { handled, failed } = attemptsOf(work?.minutes ?? [], nowMs);
+  const share = failed / (handled + failed);
+  if (failed < (handled > 0 ? MIN_FAILURES : MIN_FAILURES / 2) || share < FAILING_SHARE) {
+    return undefined;
+  }
+  const urn = mostFailing(work!.workers);
+  return {
+    state,
+    condition: "failing",
+    label: "failing",
+    reason: `${Math.floor(100 * share)} % of the last ${
+      counted(handled + failed, "attempt")
+    } failed${urn ? `, most of them for '${urn}'` : ""}.`,
+    cure:
+      "Read the errors in the workers' logs, or with 'bq dlq groups'. 'bq pause' saves the attempts meanwhile.",
+  };
 }
 
 function overdue({ overdueMs }: Facts): QueueStatus | undefined {
@@ -183,15 +269,26 @@ function overdue({ overdueMs }: Facts): QueueStatus | undefined {
   );
 }
 
-function behind({ counts, work }: Facts): QueueStatus | undefined {
+function behind({ counts, work }: Facts, hasCause: boolean): QueueStatus | undefined {
   const { ready, inFlight, oldestAgeMs } = counts;
   const live = work?.workers ?? [];
-  const isBusy = live.length > 0 && live.every((one) => one.runningCount >= one.concurrency);
-  if (oldestAgeMs === null || oldestAgeMs < (isBusy ? BUSY_BACKLOG_MS : BACKLOG_MS)) return;
+  const isLong = ready >= Math.max(MIN_BACKLOG, slotsOf(live));
+  const isBusy = live.length > 0 &&
+    (isLong || live.every((one) => one.runningCount >= one.concurrency));
+  const ageMs = oldestAgeMs ?? (isLong ? sampledAgeMs(live) : null);
+  // A message may have to wait for the end of one long job.
+  const urns = new Set(live.flatMap(({ running }) => running.map(({ urn }) => urn)));
+  const busyMs = Math.max(
+    BUSY_BACKLOG_MS,
+    ...isLong ? [] : [...urns].map((urn) => usualMs(live, urn)),
+  );
+  if (ageMs === null || ageMs < Math.min(BACKLOG_MS, isBusy ? busyMs : Infinity)) return undefined;
   return statusOf(
     "fallingBehind",
-    `${waitingText(ready)}, and the first is ${ageText(oldestAgeMs)} old.`,
-    isBusy || inFlight > 0
+    `${waitingText(ready)}, and the first is ${ageText(ageMs)} old.`,
+    hasCause
+      ? "Mend the other problem of this queue first."
+      : isBusy || inFlight > 0
       ? "Add workers, or raise their concurrency."
       : "Check that a worker runs on it. If one does, add workers or raise their concurrency.",
   );
@@ -231,6 +328,10 @@ function ordinary({ counts, work }: Facts): QueueStatus {
   return isEmpty && !unknown?.includes("ready")
     ? statusOf("idle", `No message waits. ${unseen}`)
     : statusOf("unknown", unseen);
+}
+
+function slotsOf(some: readonly FoundWorker[]): number {
+  return some.reduce((sum, { concurrency }) => sum + concurrency, 0);
 }
 
 function namesOf(some: readonly Pick<FoundWorker, "name">[]): string {

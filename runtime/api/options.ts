@@ -252,6 +252,8 @@ export interface ResolvedOptions extends Flow {
   readonly limits: Required<BodyLimits>;
   readonly handlerTimeoutMs: number;
   readonly stallAfterMs: number;
+  /** True when that is not the default, but the choice of the program. */
+  readonly hasStallLimit?: true;
   readonly pollTimeoutMs: number;
   readonly onEvent: ((event: BabelQueueEvent) => void) | undefined;
   readonly clock: Clock;
@@ -386,6 +388,7 @@ export function resolveOptions(options: BabelQueueOptions = {}): ResolvedOptions
     ...flowOf({ concurrency, rateLimit, circuitBreaker } as FlowOptions, FREE_FLOW),
     ...deadLetterOf(deadLetter),
     ...(typeof deadLetter === "object" && deadLetter.stack && { deadLetterStack: true }),
+    ...(given.stallAfterMs !== undefined && { hasStallLimit: true as const }),
     ...deprecated,
     retry: { ...DEFAULTS.retry, ...retryOf(given.retry ?? {}) },
     limits: limitsOf(given.limits, DEFAULT_LIMITS),

@@ -24,7 +24,7 @@ import type { QueueHealth } from "../api/health.ts";
 import type { ClientInternals } from "../api/internals.ts";
 import type { MessageDefinition } from "../api/message.ts";
 import type { ScheduleOptions, ScheduleRule } from "../api/publish_options.ts";
-import type { Companion } from "../api/options.ts";
+import type { Companion, ResolvedOptions } from "../api/options.ts";
 import type { ConsumeResult, WorkerOptions } from "../api/run_options.ts";
 import type { ActiveDelivery } from "./active_delivery.ts";
 import type { Decision, Outcome } from "./decide.ts";
@@ -45,6 +45,7 @@ export interface CompanionHost {
 /** A worker, as the companion sees it. */
 export interface CompanionWorker {
   readonly options: WorkerOptions;
+  readonly client: Pick<ResolvedOptions, "stallAfterMs" | "hasStallLimit">;
   readonly counts: ConsumeResult;
   health(): QueueHealth;
   deliveries(): Iterable<ActiveDelivery>;
@@ -93,6 +94,8 @@ export interface CompanionLink {
     meta: unknown,
     handle: () => Promise<void>,
   ): Promise<void | typeof SKIPPED>;
+  /** Notes for the row of a worker that a handler has returned or thrown, at a time of `Clock.elapsed`. */
+  ran(active: ActiveDelivery, queue: string, hasFailed: boolean, nowMs: number): void;
   /** Decides by a policy that can delay, where the broker's own way does not keep the time. */
   decide(
     active: ActiveDelivery,

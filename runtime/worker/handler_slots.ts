@@ -231,7 +231,15 @@ export class HandlerSlots implements BatchOwner {
   #finish(active: ActiveDelivery, outcome: Outcome, ran: boolean = true): void {
     // The gate emits events, and a listener may stop the worker.
     active.moveTo("deciding");
-    if (ran) this.#parts.prefetch.ran(this.#env.clock.elapsed() - active.startedAtMs);
+    if (ran) {
+      const { clock, companion, queue } = this.#env;
+      const nowMs = clock.elapsed();
+      const { kind } = outcome;
+      this.#parts.prefetch.ran(nowMs - active.startedAtMs);
+      if (kind === "handled" || kind === "failed") {
+        companion?.link?.ran(active, queue, kind === "failed", nowMs);
+      }
+    }
     if (outcome.kind === "deferred" && this.#gate.pausesFor(outcome.error)) {
       this.#metRetryAfter(active, outcome);
     } else if (ran && this.#gate.judge(active, outcome)) {

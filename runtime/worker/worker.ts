@@ -142,6 +142,7 @@ export class Worker implements DeliveryManagerOwner {
     const { companion, clock } = this.#env;
     const seen: CompanionWorker | undefined = companion && {
       options: this.#options,
+      client: this.#env.options,
       counts: this.counts,
       health: () => this.health(),
       deliveries: () => this.#manager.deliveries(),

@@ -147,6 +147,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "timer_changes.ts",
     "timer.ts",
     "waiting_timers.ts",
+    "worker_row.ts",
   ],
   "features/redrive": ["batch.ts", "options.ts", "plan.ts", "source.ts"],
   "features/idempotency": ["redis_client.ts", "store.ts"],

@@ -1,0 +1,80 @@
+/**
+ * What the finished handlers of one worker add to its row, so that a status need not judge by one instant.
+ *
+ * @module
+ */
+
+import { decodeWindow } from "../../core/text.ts";
+import { orUndefined } from "../../core/thrown.ts";
+import type { CompanionLink } from "../../runtime/delivery/companion_link.ts";
+import { DUE_MEMBER } from "./timer.ts";
+import { OVERRUN, type RecentWork } from "./worker_row.ts";
+
+type Active = Parameters<CompanionLink["ran"]>[0];
+
+/** The most URNs that are remembered, and the most that a list of the row names. */
+const MAX_URNS = 1_000;
+const MAX_NAMED = 10;
+/** A failure counts half after this many milliseconds. */
+const HALF_LIFE_MS = 60_000;
+/** Shorter runs explain no stall, so the row leaves them out. */
+const MIN_LONG_MS = 10_000;
+
+/** Times are milliseconds of `Clock.elapsed`. */
+export class RecentRuns {
+  readonly #byUrn: Map<string, { longestMs: number; failures: number }> = new Map();
+  /** The last first attempt. It is read only at a report, because a handler must not pay for that. */
+  #sample: Active | undefined;
+  #waitedMs: number | undefined;
+  #reportedAtMs = Infinity;
+
+  /** Notes the end of a handler. */
+  add(active: Active, hasFailed: boolean, nowMs: number): void {
+    const { urn, reconciled } = active.message;
+    if (reconciled === 0) this.#sample = active;
+    let runs = this.#byUrn.get(urn);
+    if (runs === undefined) {
+      if (this.#byUrn.size >= MAX_URNS) return;
+      this.#byUrn.set(urn, runs = { longestMs: 0, failures: 0 });
+    }
+    if (hasFailed) runs.failures++;
+    else runs.longestMs = Math.max(runs.longestMs, nowMs - active.startedAtMs);
+  }
+
+  /** Returns the fields of the row. `unixMs` is the same moment as `nowMs`. */
+  report(
+    running: readonly Active[],
+    stallAfterMs: number,
+    nowMs: number,
+    unixMs: number,
+  ): RecentWork {
+    const fading = 0.5 ** (Math.max(0, nowMs - this.#reportedAtMs) / HALF_LIFE_MS);
+    this.#reportedAtMs = nowMs;
+    for (const runs of this.#byUrn.values()) runs.failures *= fading;
+    if (this.#sample) this.#waitedMs = waitOf(this.#sample, unixMs - nowMs);
+    this.#sample = undefined;
+    const hung = running.filter(({ message, startedAtMs }) =>
+      nowMs - startedAtMs >=
+        Math.max(stallAfterMs, OVERRUN * (this.#byUrn.get(message.urn)?.longestMs ?? 0))
+    );
+    return {
+      failures: this.#highest("failures", 2 ** -20),
+      longestMs: this.#highest("longestMs", MIN_LONG_MS),
+      // The messages of a batch share a slot.
+      hung: new Set(hung.map((one) => one.call ?? one)).size,
+      waitedMs: this.#waitedMs,
+    };
+  }
+
+  #highest(field: "failures" | "longestMs", least: number): [string, number][] {
+    return [...this.#byUrn].filter(([, runs]) => runs[field] >= least)
+      .sort(([, a], [, b]) => b[field] - a[field]).slice(0, MAX_NAMED)
+      .map(([urn, runs]) => [urn.slice(0, 200), +runs[field].toPrecision(3)]);
+  }
+}
+
+function waitOf({ delivery, startedAtMs }: Active, offsetMs: number): number | undefined {
+  const meta = orUndefined(() => JSON.parse(decodeWindow(delivery.body)).meta);
+  const sinceMs: unknown = meta?.[DUE_MEMBER] ?? meta?.created_at;
+  return typeof sinceMs === "number" ? Math.round(startedAtMs + offsetMs - sinceMs) : undefined;
+}

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { durationOf, instantOf } from "@bq/core/operations";
+import { durationOf, momentOf } from "@bq/core/operations";
 import { InvalidArgumentError } from "@commander-js/extra-typings";
 
 /** A whole number of 1 or more. */
@@ -28,7 +28,7 @@ export function durationMs(text: string): number {
 
 /** A time with its zone. */
 export function instant(text: string): Date {
-  const atMs = instantOf(text);
+  const atMs = momentOf(text.trim(), Date.now());
   if (atMs !== undefined) return new Date(atMs);
   throw new InvalidArgumentError(
     "It must be a time with its zone, such as 2030-01-31T09:00Z or 2030-01-31T09:00+01:00.",

@@ -4,9 +4,9 @@
  * @module
  */
 
-import type { JsonObject } from "@bq/core";
+import type { BabelQueueOptions, JsonObject } from "@bq/core";
 import { mergePatch } from "@bq/core/operations";
-import { readJsonFile } from "@bq/core/transport";
+import { hasTooManyValues, readJsonFile } from "@bq/core/transport";
 import { UsageError } from "./exit.ts";
 import { readText, refusal } from "./files.ts";
 import type { Io } from "./io.ts";
@@ -22,15 +22,24 @@ function parseExactly(text: string): unknown {
 }
 
 /** A JSON object: the text itself, `@file`, or `-` for standard input. */
-export async function objectOf(io: Io, given: string, what: string): Promise<JsonObject> {
+export async function objectOf(
+  io: Io,
+  given: string,
+  what: string,
+  { maxBytes = 2 ** 26, ...limits }: BabelQueueOptions["limits"] = {},
+): Promise<JsonObject> {
   const path = given === "-" ? given : given.startsWith("@") ? given.slice(1) : undefined;
   const refuse = path !== undefined ? refusal(path) : (why: string): never => {
     throw new UsageError(`Cannot read ${what}: ${why}; to read a file, write @file`);
   };
-  const text = path === undefined ? given : await readText(io, path);
+  const text = path === undefined ? given : await readText(io, path, maxBytes);
+  if (hasTooManyValues(new TextEncoder().encode(text), limits)) {
+    refuse("it has more JSON values than a worker reads, which is limits.maxValues");
+  }
   const value = readJsonFile(text, refuse);
   if (!isContainer(value) || Array.isArray(value)) refuse("it must be a JSON object");
-  return parseExactly(text) as JsonObject;
+  // A reviver takes many times the memory.
+  return (/\d{16}/.test(text) ? parseExactly(text) : value) as JsonObject;
 }
 
 /** Splits `name=value`. */

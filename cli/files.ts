@@ -97,14 +97,26 @@ export async function rereadable(
   return { path: join(folder, "input"), remove };
 }
 
-/** The bytes of a file. */
-export async function readBytes(io: Io, path: string): Promise<Uint8Array> {
-  return Buffer.concat(await Array.fromAsync(chunksOf(io, path)));
+/** The bytes of a file. It stops reading one that is too large for a message. */
+export async function readBytes(
+  io: Io,
+  path: string,
+  maxBytes: number = Infinity,
+): Promise<Uint8Array> {
+  const chunks: Uint8Array[] = [];
+  let length = 0;
+  for await (const chunk of chunksOf(io, path)) {
+    if ((length += chunk.length) > maxBytes) {
+      refusal(path)(`it has more than ${maxBytes} bytes, which is limits.maxBytes`);
+    }
+    chunks.push(chunk);
+  }
+  return Buffer.concat(chunks);
 }
 
 /** The text of a file in UTF-8 or UTF-16, without its byte order mark. */
-export async function readText(io: Io, path: string): Promise<string> {
-  return readTextFile(await readBytes(io, path), refusal(path));
+export async function readText(io: Io, path: string, maxBytes?: number): Promise<string> {
+  return readTextFile(await readBytes(io, path, maxBytes), refusal(path));
 }
 
 /** The value of a JSON file. An error names line and column. */

@@ -9,6 +9,9 @@ import { LINE_START } from "./export_file.ts";
 import { chunksOf, refusal } from "./files.ts";
 import type { Io } from "./io.ts";
 
+/** A shorter value is left to its reader, which knows whether the limits apply to it. */
+const MAX_UNCHECKED = 2 ** 20;
+
 /** The text of one value. It need not be valid: a broken line does not take its neighbours with it. */
 export interface FileValue {
   /** The line on which it begins, from 1. */
@@ -16,11 +19,18 @@ export interface FileValue {
   readonly text: string;
 }
 
+/** The limits of a message. */
+interface Limits {
+  readonly maxValues: number;
+  readonly maxBytes: number;
+}
+
 /** The values of a file in UTF-8 or UTF-16. `name` is the file's name in errors. */
 export async function* valuesOf(
   io: Io,
   path: string,
   name: string = path,
+  { maxValues, maxBytes }: Limits = { maxValues: Infinity, maxBytes: Infinity },
 ): AsyncGenerator<FileValue> {
   const refuse = refusal(name);
   const splitter = new Splitter();
@@ -35,7 +45,14 @@ export async function* valuesOf(
     } catch {
       text = cutText(bytes) ?? refuse(`line ${line} is not UTF-8; save the file as UTF-8`);
     }
-    yield* splitter.read(text, line);
+    for (const value of splitter.read(text, line)) yield value;
+    // The lines of one value are kept until it ends.
+    const { openLine, openCommas, openLength } = splitter;
+    if (openLength > MAX_UNCHECKED && (openCommas > maxValues || openLength > maxBytes)) {
+      refuse(
+        `the value that begins in line ${openLine} exceeds limits.maxValues (${maxValues}) or limits.maxBytes (${maxBytes})`,
+      );
+    }
   }
   yield* splitter.end();
   if (splitter.arrayLine > 0) {
@@ -104,7 +121,10 @@ class Splitter {
   /** The line of the open array around the values; 0 without one. */
   arrayLine = 0;
   #depth = 0;
-  #line = 0;
+  /** The first line of the open value, and its commas and characters so far. */
+  openLine = 0;
+  openCommas = 0;
+  openLength = 0;
   #pieces: string[] = [];
 
   *read(text: string, line: number): Generator<FileValue> {
@@ -119,12 +139,13 @@ class Splitter {
         else if (char === '"') inString = false;
       } else if (this.#depth > 0) {
         if (char === '"') inString = true;
+        else if (char === ",") this.openCommas++;
         else if (char === "{" || char === "[") this.#depth++;
         else if ((char === "}" || char === "]") && --this.#depth === 0) {
           this.#pieces.push(text.slice(start, at + 1));
           yield* this.end();
         }
-      } else if (char === "{") [start, this.#depth, this.#line] = [at, 1, line];
+      } else if (char === "{") [start, this.#depth, this.openLine] = [at, 1, line];
       else if (char === "[" && this.arrayLine === 0) this.arrayLine = line;
       else if (char === "]" && this.arrayLine > 0) this.arrayLine = 0;
       else if (!/[\s,]/.test(char)) {
@@ -133,13 +154,16 @@ class Splitter {
         return yield { line, text: rest };
       }
     }
-    if (this.#depth > 0) this.#pieces.push(text.slice(start));
+    if (this.#depth > 0) {
+      this.#pieces.push(text.slice(start));
+      this.openLength += text.length - start;
+    }
     // No string of JSON goes on in the next line.
     if (inString) yield* this.end();
   }
 
   *end(): Generator<FileValue> {
-    if (this.#pieces.length > 0) yield { line: this.#line, text: this.#pieces.join("\n") };
-    [this.#pieces, this.#depth] = [[], 0];
+    if (this.#pieces.length > 0) yield { line: this.openLine, text: this.#pieces.join("\n") };
+    [this.#pieces, this.#depth, this.openCommas, this.openLength] = [[], 0, 0, 0];
   }
 }

@@ -88,12 +88,13 @@ export function measure(
 }
 
 /**
- * Returns true when a body has more values than a worker parses by default.
+ * Returns true when a body has more values than a worker parses by default, or than `maxValues`.
  *
  * @internal Exported for the packages of this library.
  */
-export function hasTooManyValues(body: Uint8Array): boolean {
-  return excessOf(body, { ...DEFAULT_LIMITS, maxBytes: Infinity }) !== null;
+export function hasTooManyValues(body: Uint8Array, limits?: BodyLimits): boolean {
+  const maxValues = limits?.maxValues ?? DEFAULT_LIMITS.maxValues;
+  return excessOf(body, { ...DEFAULT_LIMITS, maxValues, maxBytes: Infinity }) !== null;
 }
 
 function closingQuote(body: Uint8Array, at: number): number {

@@ -61,6 +61,13 @@ const STATS: readonly Column<Row>[] = [
   { title: "DEAD-LETTER QUEUE", cell: ({ deadLetterQueue }) => deadLetterQueue },
 ];
 
+/** Added when handlers have ended in the last minutes. */
+const ATTEMPTS: readonly Column<Row>[] = (["handled", "failed"] as const).map((key) => ({
+  title: `${key.toUpperCase()}/MIN`,
+  cell: ({ perMinute }) => perMinute ? number(Math.ceil(perMinute[key])) : UNKNOWN,
+  right: true,
+}));
+
 /** Added when a queue has timers, or may have. */
 const TIMERS: readonly Column<Row>[] = [
   {
@@ -200,7 +207,11 @@ async function countQueues(
   const errors = all.flatMap(({ error }) => error ?? []);
   const print: StatsRound["print"] = (shown, more) => {
     const hasTimers = all.some(({ timers = 0 }) => timers !== 0);
-    out.table([...STATS, ...(hasTimers ? TIMERS : []), ...more], shown);
+    const hasAttempts = all.some(({ perMinute }) => perMinute?.handled || perMinute?.failed);
+    out.table(
+      [...STATS, ...(hasTimers ? TIMERS : []), ...(hasAttempts ? ATTEMPTS : []), ...more],
+      shown,
+    );
     for (const { queue, status, further } of out.json ? [] : all) {
       for (const one of status.cure ? [status, ...further] : []) {
         out.line(`${queue}: `, ...statusParts(one));

@@ -41,7 +41,7 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       if (at && at.getTime() < Date.now()) {
         out.problem("warning", "the time of --at has passed, so the message is due at once");
       }
-      const data = await objectOf(io, given, "the data");
+      const data = await objectOf(io, given, "the data", (await session.config()).options?.limits);
       const headers = Object.fromEntries((header ?? []).map((one) => pairOf(one, "--header")));
       const application = await applicationOf(session);
       await application.check(urn, data);

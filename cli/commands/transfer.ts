@@ -6,7 +6,7 @@
 
 import type { BabelQueue } from "@bq/core";
 import { exportMessages, type ImportOptions, type Plan, planImport } from "@bq/core/operations";
-import { readJsonFile } from "@bq/core/transport";
+import { hasTooManyValues, readJsonFile } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { count, examples } from "../arguments.ts";
 import { mayLook } from "../consent.ts";
@@ -92,7 +92,7 @@ async function planOf(
 ): Promise<Plan> {
   let [lastLine, inLine, lastText] = [0, 0, ""];
   async function* lines(): AsyncGenerator<string> {
-    for await (const { line, text } of valuesOf(io, path, name)) {
+    for await (const { line, text } of valuesOf(io, path, name, bq.internals.limits)) {
       [lastLine, inLine, lastText] = [line, line === lastLine ? inLine + 1 : 1, text];
       yield text.replace(/\r?\n/g, " ");
     }
@@ -106,6 +106,7 @@ async function planOf(
     const refuse = (why: string): never => {
       throw new Error(`Cannot import ${place}: ${why}. Nothing was sent.`, { cause });
     };
+    if (hasTooManyValues(new TextEncoder().encode(lastText))) refuse(why);
     // The kit names the fault of a syntax error. It counts lines from the start of the value.
     readJsonFile(
       lastText,

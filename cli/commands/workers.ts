@@ -103,8 +103,8 @@ async function statusesOf(
 }
 
 /** The label of a status, and its reason. */
-export function statusParts({ label, reason, cure }: QueueStatus): [Part, Part] {
-  return [cure ? { text: label, style: "yellow" } : label, `. ${reason}`];
+export function statusParts({ label, reason, cure, planned }: QueueStatus): [Part, Part] {
+  return [cure && !planned ? { text: label, style: "yellow" } : label, `. ${reason}`];
 }
 
 /** `paused for 3m: deploy`. */

@@ -7,6 +7,15 @@ groups:
         annotations:
           summary: Messages of {{ $labels.queue }} were dead-lettered or dropped
 
+      # A few retries are no incident: a quarter of the attempts must fail, and ten at least.
+      - alert: QueueFailing
+        expr: |
+          sum by (queue) (increase(bq_deliveries_total{outcome="failed"}[5m])) >= 10
+            >= 0.25 * sum by (queue) (increase(bq_deliveries_total{outcome=~"handled|failed"}[5m]))
+        for: 5m
+        annotations:
+          summary: The handlers of {{ $labels.queue }} fail
+
       # Without the Manage right, a count on Service Bus ends at 1,001, so it cannot grow.
       - alert: QueueFallsBehind
         expr: max by (queue) (bq_queue_depth{state="ready"} > 1000 and deriv(bq_queue_depth{state="ready"}[10m]) > 0 or bq_queue_depth{state="ready"} == 1001)

@@ -187,3 +187,23 @@ tests:
       - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: []
+
+  - name: a queue whose handlers fail raises an alert, and a few retries do not
+    interval: 1m
+    input_series:
+      - series: bq_ok{instance="a"}
+        values: 1x30
+      - series: bq_deliveries_total{queue="mail",outcome="failed"}
+        values: 0+20x30
+      - series: bq_deliveries_total{queue="orders",outcome="failed"}
+        values: 0+20x30
+      - series: bq_deliveries_total{queue="orders",outcome="handled"}
+        values: 0+1000x30
+      - series: bq_deliveries_total{queue="quiet",outcome="failed"}
+        values: 0+1x30
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - labels: '{alertname="QueueFailing",queue="mail"}'
+            value: 1

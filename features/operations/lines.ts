@@ -9,7 +9,7 @@ import { unicodeEscape } from "../../core/hex.ts";
 import { fromBase64, toBase64Text } from "../../core/base64.ts";
 import { isObject } from "../../core/fold.ts";
 import { sanitizeHeaders } from "../../core/headers.ts";
-import type { BodyLimits } from "../../core/limits.ts";
+import { type BodyLimits, DEFAULT_LIMITS, hasTooManyValues } from "../../core/limits.ts";
 import { decodeUtf8, encodeUtf8 } from "../../core/text.ts";
 import { messageOf } from "../../core/thrown.ts";
 import { checkEnvelope } from "./check.ts";
@@ -68,6 +68,11 @@ export function readLine(
   limits: Required<BodyLimits>,
   refuse: (why: string) => never,
 ): Line {
+  // Parsing takes many times the memory of the text. An exported body is one string, and counts as one value.
+  const maxValues = Math.max(limits.maxValues, DEFAULT_LIMITS.maxValues);
+  if (text.length > maxValues && hasTooManyValues(encodeUtf8(text), { maxValues })) {
+    refuse(`it has more than ${maxValues} values, which exceeds limits.maxValues`);
+  }
   let line: unknown;
   try {
     line = JSON.parse(text);

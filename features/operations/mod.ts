@@ -27,7 +27,7 @@ export { diagnose } from "./diagnose.ts";
 export { mergePatch } from "./edit_data.ts";
 export { FilterError } from "./filter/error.ts";
 export type { Filter, FilterField, FilterOperator, FilterTerm, Where } from "./filter/fields.ts";
-export { durationOf, instantOf } from "./filter/fields.ts";
+export { durationOf, instantOf, momentOf } from "./filter/fields.ts";
 export { parseFilter } from "./filter/parse.ts";
 export {
   findMessages,

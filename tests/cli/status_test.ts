@@ -162,3 +162,29 @@ crewTest(
     assert.deepEqual(spans, Array(50).fill(1));
   },
 );
+
+crewTest(
+  "a failing queue comes before a planned pause, in another colour, and with its rates",
+  async (crew) => {
+    const client = crew.client();
+    const admin = await companionAdmin(client);
+    await admin.pause("alpha");
+    await client.publish(ORDER, {}, { delayMs: DAY_MS, cancelable: true });
+    const nowMs = Date.now();
+    const counts = [{
+      queue: admin.fullNameOf("orders"),
+      minuteMs: nowMs - nowMs % 60_000,
+      handled: 0,
+      failed: 90,
+    }];
+    await crew.store.report({ id: "gone", row: null, nowMs, untilMs: nowMs, counts });
+    assert.match(
+      await pageOf(client, "/"),
+      /chip warn">failing.*0 handled and \d\d failed a minute.*chip ready">paused/s,
+    );
+    assert.match(
+      ended(await crew.bq("stats")).stdout,
+      /HANDLED\/MIN +FAILED\/MIN.*orders .* failing .* 0 +\d\d\n/s,
+    );
+  },
+);

@@ -104,8 +104,10 @@ export function overviewPage(
 ): Html {
   const mending = rows.filter(({ deadLetters }) => deadLetters).length;
   const summary = counted(rows.length, "queue") + (mending ? `, ${mending} with dead letters` : "");
-  const rank = ({ status, deadLetters }: QueueWithStatus): number =>
-    status.cure ? 0 : deadLetters ? 1 : 2;
+  const rank = ({ status, further, error, deadLetters }: QueueWithStatus): number => {
+    const isInTrouble = error || [status, ...further].some(({ cure, planned }) => cure && !planned);
+    return isInTrouble ? 0 : status.planned ? 1 : deadLetters ? 2 : 3;
+  };
   const sorted = rows.toSorted((a, b) => rank(a) - rank(b));
   const { items, pager } = paged(sorted, page, (page) => site.link("", { page }));
   const table = html`
@@ -159,14 +161,21 @@ export function pause(): Html {
 }
 
 /** A status with its reason. */
-export function statusLine({ state, label, reason, cure }: QueueStatus): Html {
-  const tone = cure ? "warn" : state === "working" && "inFlight";
+export function statusLine({ state, label, reason, cure, planned }: QueueStatus): Html {
+  const tone = planned ? "ready" : cure ? "warn" : state === "working" && "inFlight";
   return html`
     <p
       class="status"><span class="chip ${tone}">${label}</span> <span class="quiet">${shown(
         reason,
       )}</span></p>
   `;
+}
+
+function ratesLine({ handled, failed }: NonNullable<QueueWithStatus["perMinute"]>): Html | false {
+  const text = `${count(Math.ceil(handled))} handled and ${
+    count(Math.ceil(failed))
+  } failed a minute`;
+  return handled + failed > 0 && html`<p class="status quiet">${text}</p>`;
 }
 
 function queueRow(site: Site, row: QueueWithStatus): Html {
@@ -183,6 +192,7 @@ function queueRow(site: Site, row: QueueWithStatus): Html {
       <th scope="row">
         <a class="title" href="${site.link("messages", { queue })}">${shown(queue)}</a>
         ${[row.status, ...row.further].map(statusLine)}
+        ${row.perMinute && ratesLine(row.perMinute)}
         ${error && html`<p class="failure">${errorText(error, 300)}</p>`}
       </th>
       <td class="depth">${chart(site.depthsOf(queue))}</td>

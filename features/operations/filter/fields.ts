@@ -85,10 +85,14 @@ export const ALIASES: ReadonlyMap<string, FilterField> = new Map<string, FilterF
   ["headers", "header"],
 ]);
 
+const INSTANT =
+  /^(\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(?:Z|UTC|([+-]\d\d)(?::?(\d\d))?))?$/;
+
 const UNIT_MS: Readonly<Record<string, number>> = {
   ms: 1,
   s: 1_000,
   m: 60_000,
+  min: 60_000,
   h: 3_600_000,
   d: 86_400_000,
   w: 604_800_000,
@@ -97,16 +101,16 @@ const UNIT_MS: Readonly<Record<string, number>> = {
 /**
  * Reads a duration as a filter does.
  *
- * @param text For instance `90s` or `1h30m`.
+ * @param text For instance `90s`, `1h30m` or `1 h 30 min`.
  * @returns Milliseconds; undefined if the text is not valid.
  */
 export function durationOf(text: string): number | undefined {
-  const part = /(\d{1,15}(?:\.\d{1,15})?)(ms|[smhdw])/y;
+  const part = /(\d{1,15}(?:,\d{3}(?= d))?(?:\.\d{1,15})?) ?(ms|min|[smhdw])(?: +(?=\d))?/y;
   let total = 0;
   do {
     const match = part.exec(text);
     if (match === null) return undefined;
-    total += Number(match[1]) * UNIT_MS[match[2]!]!;
+    total += Number(match[1]!.replace(",", "")) * UNIT_MS[match[2]!]!;
   } while (part.lastIndex < text.length);
   return total;
 }
@@ -115,15 +119,30 @@ export function durationOf(text: string): number | undefined {
  * Reads a time as a filter does. A time of day needs its zone, because the operator's zone often
  * differs from the server's.
  *
- * @param text For instance `2030-01-31T09:00+01:00`, or `2030-01-31` for the start of that day in UTC.
+ * @param text For instance `2030-01-31T09:00+01:00`, `2030-01-31 09:00:00 UTC`, the form of psql, or `2030-01-31` for the start of that day in UTC.
  * @returns Unix milliseconds; undefined if the text is not valid.
  */
 export function instantOf(text: string): number | undefined {
-  const [, day] = /^(\d{4}-\d\d-\d\d)(T\d\d:\d\d(:\d\d(\.\d+)?)?(Z|[+-]\d\d:\d\d))?$/.exec(text) ??
-    [];
+  const [, day, time = "00:00", hours = "+00", minutes = "00"] = INSTANT.exec(text) ?? [];
   // `Date` takes 31 February for a day in March.
   if (day === undefined || !new Date(day).toJSON()?.startsWith(day)) return undefined;
-  return Number.isNaN(Date.parse(text)) ? undefined : Date.parse(text);
+  const atMs = Date.parse(`${day}T${time}${hours}:${minutes}`);
+  return Number.isNaN(atMs) ? undefined : atMs;
+}
+
+/**
+ * Reads any time that the command or the inspector prints.
+ *
+ * @param text What {@linkcode instantOf} reads, `in 3h`, `5 min ago` or `just now`.
+ * @param nowMs The current time, in Unix milliseconds.
+ * @returns Unix milliseconds; undefined if the text is not valid.
+ */
+export function momentOf(text: string, nowMs: number): number | undefined {
+  if (text === "just now") return nowMs;
+  const [, ahead, past] = /^(?:in (.+)|(.+) ago)$/.exec(text) ?? [];
+  const ms = durationOf(ahead ?? past ?? "");
+  if (ms === undefined) return instantOf(text.replace(/ \(\w+ ago\)$/, ""));
+  return ahead ? nowMs + ms : nowMs - ms;
 }
 
 /** Reads a number in the syntax of JSON, a long integer as a `bigint`; undefined for another text. */

@@ -12,7 +12,7 @@ import {
   durationOf,
   type FilterField,
   type FilterTerm,
-  instantOf,
+  momentOf,
   numberOf,
   quoted,
   type Where,
@@ -191,9 +191,9 @@ function testOf({ field, operator }: FilterTerm, wanted: string, nowMs: number):
     return (value) => textOf(value).toLowerCase().includes(part);
   }
   const number = field === "due"
-    ? instantOf(wanted) ?? nowMs + durationOf(wanted)!
+    ? momentOf(wanted, nowMs) ?? nowMs + durationOf(wanted)!
     : field === "age"
-    ? durationOf(wanted)
+    ? durationOf(wanted) ?? nowMs - momentOf(wanted, nowMs)!
     : numberOf(wanted);
   if (operator !== ":" && operator !== "=") {
     return (value) => {

@@ -14,7 +14,7 @@ import {
   type FilterField,
   type FilterOperator,
   type FilterTerm,
-  instantOf,
+  momentOf,
   numberOf,
 } from "./fields.ts";
 
@@ -24,6 +24,10 @@ interface Token {
   readonly start: number;
   readonly end: number;
 }
+
+/** A duration or a time goes on over spaces, as in `1h 30m`. As bare words, its further parts would match nothing. */
+const TIME =
+  /(?:in |just )?\S*(?: +(?:(?:[\d.]+ ?(?:ms|min|[smhdw]))+|(?<=\d )(?:ms|min|[smhdw])|\d\d:\d\d\S*|(?<=:[\d.]+ )(?:UTC|[+-][\d:]+)|ago|\(\w+ ago\))(?!\S))*/y;
 
 const STATES: readonly string[] = ["ready", "delayed", "inFlight", "parked"];
 /** The quotes that close each opening one. A chat or a text editor turns straight quotes into curly ones. */
@@ -91,7 +95,7 @@ class Parser {
     }
     const field = this.#field(name, operator, path);
     const plain = operator.value.replace(/^[!=](?=.)/, "") as FilterOperator;
-    const values = this.#values(plain);
+    const values = this.#values(plain, field === "age" || field === "due" ? TIME : undefined);
     const names = path.map(({ value }) => value);
     const term = {
       negated: negated !== operator.value.startsWith("!"),
@@ -152,10 +156,13 @@ class Parser {
     return field;
   }
 
-  #values(operator: FilterOperator): Token[] {
+  #values(
+    operator: FilterOperator,
+    pattern: RegExp = operator === ":" ? /[^\s,]*/y : /\S*/y,
+  ): Token[] {
     const values: Token[] = [];
     do {
-      const value = this.#quoted() ?? this.#take(operator === ":" ? /[^\s,]*/y : /\S*/y);
+      const value = this.#quoted() ?? this.#take(pattern);
       if (value.start === value.end) {
         this.#fail(value, 'a value must follow without a space; "" is the empty one');
       }
@@ -172,15 +179,15 @@ class Parser {
     const compares = /[<>]/.test(operator);
     if (field === "age") {
       if (!compares) this.#fail(sign, "'age' takes > or <, as in age>1h");
-      if (durationOf(value) !== undefined) return;
+      if ((durationOf(value) ?? momentOf(value, 0)) !== undefined) return;
       this.#fail(token, `'${value}' is not a duration; write 30s, 15m, 1h30m, 2d or 1w`);
     }
     if (field === "due") {
       if (!compares) this.#fail(sign, "'due' takes > or <, as in due<1h");
-      if ((durationOf(value) ?? instantOf(value)) !== undefined) return;
+      if ((durationOf(value) ?? momentOf(value, 0)) !== undefined) return;
       this.#fail(
         token,
-        `'${value}' is not a duration or time; write 15m, 2d, 2030-01-31 or 2030-01-31T09:00Z`,
+        `'${value}' is not a duration or time; write 15m, 2d, 2030-01-31 or, with its zone, 2030-01-31T09:00Z`,
       );
     }
     if (compares && !["attempts", "data", "meta", "header"].includes(field)) {

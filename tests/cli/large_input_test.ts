@@ -1,0 +1,45 @@
+/**
+ * Input past the limits is refused before it fills a small heap.
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { rmSync } from "node:fs";
+import { child, test } from "../fixtures/harness.ts";
+import { folderWith } from "./command.ts";
+
+const CONFIG = `import { memory } from "${import.meta.resolve("@bq/core")}";
+export default { transport: memory() };`;
+const values = (between: string) => `[${`{},${between}`.repeat(6_000_000)}{}]`;
+const FILES: Record<string, () => string> = {
+  "one line": () => `{"data":${values("")}}`,
+  "many lines": () => `{"data":${values("\n")}}`,
+  "nested arrays": () => `[${values("")}]`,
+};
+
+for (const [name, text] of Object.entries(FILES)) {
+  test(`import and publish refuse six million values in ${name}`, async () => {
+    const folder = folderWith({ "big.json": text(), "bq.config.js": CONFIG });
+    const bq = [
+      "run",
+      "-A",
+      "--v8-flags=--max-old-space-size=256",
+      "cli/bin.ts",
+      `--config=${folder}/bq.config.js`,
+    ];
+    for (
+      const command of [["import", `${folder}/big.json`, "-y"], [
+        "publish",
+        "urn:babel:a:b",
+        `@${folder}/big.json`,
+      ]]
+    ) {
+      const { code, stderr } = await child("deno", [...bq, ...command]);
+      assert.match(stderr, /limits\.maxValues/);
+      assert.equal(code, 1);
+    }
+    rmSync(folder, { recursive: true });
+  });
+}

@@ -1,0 +1,52 @@
+/**
+ * Times can be pasted as they are printed.
+ *
+ * @module
+ * @level short
+ */
+
+import { momentOf, parseFilter } from "@bq/core/operations";
+import assert from "node:assert/strict";
+import { instant } from "../../cli/arguments.ts";
+import * as page from "../../cli/inspector/views/format.ts";
+import * as command from "../../cli/words.ts";
+import { test } from "../fixtures/harness.ts";
+
+const AT_MS = Date.parse("2030-01-31T09:00Z");
+const valuesOf = (filter: string) => parseFilter(filter).terms.flatMap(({ values }) => values);
+
+test("--at and filters read each time of the command, the page and psql", () => {
+  for (
+    const text of [
+      command.utc(AT_MS),
+      command.moment(AT_MS),
+      page.date(AT_MS),
+      "2030-01-31 10:00:00+01",
+      "2030-01-31 14:30:00.000123+05:30",
+      "2030-01-31 04:00:00 -0500",
+    ]
+  ) {
+    assert.equal(instant(text).getTime(), AT_MS, text);
+    assert.deepEqual(valuesOf(`due<${text} 1042 age>"${text}"`), [text, "1042", text]);
+  }
+  for (const ms of [5_000, 300_000, 3 * 3_600_000, 1_200 * 86_400_000]) {
+    for (const text of [command.duration(ms), page.duration(ms)]) {
+      assert.deepEqual({ ahead: momentOf(`in ${text}`, 0), past: momentOf(`${text} ago`, 0) }, {
+        ahead: ms,
+        past: -ms,
+      });
+      assert.deepEqual(valuesOf(`due<in ${text} age>${text} ago age<${text} -500`), [
+        `in ${text}`,
+        `${text} ago`,
+        text,
+        "500",
+      ]);
+    }
+  }
+});
+
+test("a filter reads a duration with a space, and names a missing zone", () => {
+  assert.deepEqual(valuesOf("due<1h 30m timeout"), ["1h 30m", "timeout"]);
+  assert.equal(momentOf("in 1h 30m", 0), 5_400_000);
+  assert.throws(() => parseFilter("due<2030-01-31 09:00"), /with its zone/);
+});

@@ -22,7 +22,7 @@ export interface QueueStatus {
   readonly state: QueueState;
   /** A problem beside the state. The label, the reason and the cure then describe this problem. */
   readonly condition?: "failing" | "scheduleLate";
-  /** True for the pause of an operator or of the program itself, which is no outage. */
+  /** True for the pause of an operator or of the program itself, and for its backlog. Neither is an outage. */
   readonly planned?: true;
   /** The state in words, such as `workers stalled`. */
   readonly label: string;

@@ -147,7 +147,7 @@ function withStatus(facts: Facts): QueueWithStatus {
   const causes = [paused(facts), absent(facts), stalled(facts) ?? hung(facts)].flatMap((one) =>
     one ?? []
   );
-  const effects = [overdue(facts), behind(facts, causes.length > 0)].flatMap((one) => one ?? []);
+  const effects = [overdue(facts), behind(facts, causes)].flatMap((one) => one ?? []);
   const first = causes[0] ?? effects[0] ?? ordinary(facts);
   const [status = first, ...further] = causes.concat(
     failing(facts, first.state) ?? [],
@@ -269,11 +269,12 @@ function overdue({ overdueMs }: Facts): QueueStatus | undefined {
   );
 }
 
-function behind({ counts, work }: Facts, hasCause: boolean): QueueStatus | undefined {
+function behind({ counts, work }: Facts, causes: readonly QueueStatus[]): QueueStatus | undefined {
   const { ready, inFlight, oldestAgeMs } = counts;
   const live = work?.workers ?? [];
   const isLong = ready >= Math.max(MIN_BACKLOG, slotsOf(live));
-  const isBusy = live.length > 0 &&
+  const isPlanned = causes.some(({ planned }) => planned);
+  const isBusy = !isPlanned && live.length > 0 &&
     (isLong || live.every((one) => one.runningCount >= one.concurrency));
   const ageMs = oldestAgeMs ?? (isLong ? sampledAgeMs(live) : null);
   // A message may have to wait for the end of one long job.
@@ -283,15 +284,18 @@ function behind({ counts, work }: Facts, hasCause: boolean): QueueStatus | undef
     ...isLong ? [] : [...urns].map((urn) => usualMs(live, urn)),
   );
   if (ageMs === null || ageMs < Math.min(BACKLOG_MS, isBusy ? busyMs : Infinity)) return undefined;
-  return statusOf(
+  const status = statusOf(
     "fallingBehind",
     `${waitingText(ready)}, and the first is ${ageText(ageMs)} old.`,
-    hasCause
+    isPlanned
+      ? "End the pause when you can."
+      : causes.length > 0
       ? "Mend the other problem of this queue first."
       : isBusy || inFlight > 0
       ? "Add workers, or raise their concurrency."
       : "Check that a worker runs on it. If one does, add workers or raise their concurrency.",
   );
+  return isPlanned ? { ...status, planned: true } : status;
 }
 
 function scheduleLate({ late }: Facts, state: QueueState): QueueStatus | undefined {

@@ -188,3 +188,20 @@ crewTest(
     );
   },
 );
+
+crewTest("no page shows a planned pause or its backlog as an outage", async (crew) => {
+  const client = crew.client();
+  await (await companionAdmin(client)).pause("orders");
+  const earlier = crew.client("earlier", {
+    clock: { ...systemClock, now: () => Date.now() - DAY_MS },
+  });
+  await earlier.publish(ORDER, {}, { queue: "orders" });
+  await crew.worker("one");
+  await eventually(async () => (await workers(client)).queues[0]?.workers[0]?.paused === "manual");
+  const chipsOn = async (path: string) =>
+    (await pageOf(client, path)).match(/(?<=chip )\w+">(paused|falling behind)/g);
+  assert.deepEqual({ first: await chipsOn("/"), workers: await chipsOn("/workers") }, {
+    first: ['ready">paused', 'ready">falling behind'],
+    workers: ['ready">paused', 'ready">paused'],
+  });
+});

@@ -115,7 +115,7 @@ function workCard(site: Site, { span }: WorkersView, work: QueueWork): Html {
       <div class="toolbar">
         <div class="meta">
           <h2><a class="title" href="${site.link("messages", { queue })}">${shown(queue)}</a></h2>
-          ${pause && html`<span class="chip warn">paused</span>`}
+          ${pause && html`<span class="chip ready">paused</span>`}
           ${own && html`<span class="quiet">${since(site, own)}</span>`}
         </div>
         ${pauseLink(site, queue, own !== null)}
@@ -144,7 +144,8 @@ function workerRow(site: Site, worker: FoundWorker, isPaused: boolean, isSilent 
   const text = isSilent
     ? `silent for ${duration(site.now() - worker.seenAtMs)}`
     : workerState(worker);
-  const tone = state === "working" && !stalled && !isSilent ? "inFlight" : "warn";
+  const liveTone = state === "working" && !stalled ? "inFlight" : "warn";
+  const tone = isSilent ? "warn" : paused === "manual" ? "ready" : liveTone;
   return html`
     <tr>
       <th scope="row">

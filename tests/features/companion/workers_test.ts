@@ -32,6 +32,7 @@ test("a row says what runs since when, and holds no payload", () =>
     await clock.advance(2 * SECOND);
     const [row, ...others] = await admin.workers();
     assert.deepEqual([others, row!.queues], [[], [{
+      recent: { failures: [[URN, 0.977]], hung: 0, longestMs: [], waitedMs: 0 },
       queue: "default",
       fullName: admin.fullNameOf("default"),
       state: "working",

@@ -212,3 +212,8 @@ test("a failing queue keeps its state, has its rates, and is a warning of doctor
       level: "warning",
     });
   }));
+
+test("the messages that wait during a short pause are no backlog", async () => {
+  const shown = await play(SYSTEMS["an operator has paused"]!, 14);
+  assert.doesNotMatch(shown.join(), /falling behind/);
+});

@@ -11,6 +11,7 @@ import type { Io } from "./io.ts";
 
 /** A shorter value is left to its reader, which knows whether the limits apply to it. */
 const MAX_UNCHECKED = 2 ** 20;
+const MAX_UNCHECKED_LINE = 2 ** 26;
 
 /** The text of one value. It need not be valid: a broken line does not take its neighbours with it. */
 export interface FileValue {
@@ -39,6 +40,9 @@ export async function* valuesOf(
   for await (const bytes of linesOf(asUtf8(chunksOf(io, path), refuse))) {
     io.signal.throwIfAborted();
     line++;
+    if (bytes.length > Math.max(maxBytes, MAX_UNCHECKED_LINE) && !mayExceedLimits(bytes)) {
+      refuse(`line ${line} exceeds limits.maxBytes (${maxBytes})`);
+    }
     let text: string;
     try {
       text = decoder.decode(bytes);
@@ -47,8 +51,8 @@ export async function* valuesOf(
     }
     for (const value of splitter.read(text, line)) yield value;
     // The lines of one value are kept until it ends.
-    const { openLine, openCommas, openLength } = splitter;
-    if (openLength > MAX_UNCHECKED && (openCommas > maxValues || openLength > maxBytes)) {
+    const { openLine, openValues, openLength } = splitter;
+    if (openLength > MAX_UNCHECKED && (openValues > maxValues || openLength > maxBytes)) {
       refuse(
         `the value that begins in line ${openLine} exceeds limits.maxValues (${maxValues}) or limits.maxBytes (${maxBytes})`,
       );
@@ -58,6 +62,12 @@ export async function* valuesOf(
   if (splitter.arrayLine > 0) {
     refuse(`the array that begins in line ${splitter.arrayLine} is not closed`);
   }
+}
+
+/** An array holds many messages, and an export may hold one that was too large for its worker. */
+function mayExceedLimits(line: Uint8Array): boolean {
+  const start = new TextDecoder().decode(line.subarray(0, 100)).trimStart();
+  return start.startsWith("[") || start.startsWith(LINE_START);
 }
 
 /** The text of an export line that ends in the middle of a character. */
@@ -123,9 +133,14 @@ class Splitter {
   #depth = 0;
   /** The first line of the open value, and its commas and characters so far. */
   openLine = 0;
-  openCommas = 0;
+  #commas = 0;
   openLength = 0;
   #pieces: string[] = [];
+
+  /** The open value holds at least so many. */
+  get openValues(): number {
+    return this.#commas + this.#depth;
+  }
 
   *read(text: string, line: number): Generator<FileValue> {
     // An object at the margin, where the open one expects none, follows a line that was cut.
@@ -139,7 +154,7 @@ class Splitter {
         else if (char === '"') inString = false;
       } else if (this.#depth > 0) {
         if (char === '"') inString = true;
-        else if (char === ",") this.openCommas++;
+        else if (char === ",") this.#commas++;
         else if (char === "{" || char === "[") this.#depth++;
         else if ((char === "}" || char === "]") && --this.#depth === 0) {
           this.#pieces.push(text.slice(start, at + 1));
@@ -164,6 +179,6 @@ class Splitter {
 
   *end(): Generator<FileValue> {
     if (this.#pieces.length > 0) yield { line: this.openLine, text: this.#pieces.join("\n") };
-    [this.#pieces, this.#depth, this.openCommas, this.openLength] = [[], 0, 0, 0];
+    [this.#pieces, this.#depth, this.#commas, this.openLength] = [[], 0, 0, 0];
   }
 }

@@ -17,10 +17,12 @@ const FILES: Record<string, () => string> = {
   "one line": () => `{"data":${values("")}}`,
   "many lines": () => `{"data":${values("\n")}}`,
   "nested arrays": () => `[${values("")}]`,
+  "arrays that never close": () => `{"data":${`${"[".repeat(100)}\n`.repeat(60_000)}`,
+  "one string": () => `{"data":"${"0123456789".repeat(30_000_000)}"}`,
 };
 
 for (const [name, text] of Object.entries(FILES)) {
-  test(`import and publish refuse six million values in ${name}`, async () => {
+  test(`import and publish refuse too much data in ${name}`, async () => {
     const folder = folderWith({ "big.json": text(), "bq.config.js": CONFIG });
     const bq = [
       "run",
@@ -37,7 +39,7 @@ for (const [name, text] of Object.entries(FILES)) {
       ]]
     ) {
       const { code, stderr } = await child("deno", [...bq, ...command]);
-      assert.match(stderr, /limits\.maxValues/);
+      assert.match(stderr, name === "one string" ? /limits\.maxBytes/ : /limits\.maxValues/);
       assert.equal(code, 1);
     }
     rmSync(folder, { recursive: true });

@@ -50,3 +50,19 @@ test("a filter reads a duration with a space, and names a missing zone", () => {
   assert.equal(momentOf("in 1h 30m", 0), 5_400_000);
   assert.throws(() => parseFilter("due<2030-01-31 09:00"), /with its zone/);
 });
+
+test("the units that a status spells out are read", () => {
+  const times = { "1 second": 1e3, "1h 30 minutes": 54e5, "2 hours": 72e5, "3 days": 2592e5 };
+  for (const [text, ms] of Object.entries(times)) {
+    assert.deepEqual(valuesOf(`due<${text} age>${text} ago`), [text, `${text} ago`]);
+    assert.equal(momentOf(`${text} ago`, 0), -ms);
+  }
+});
+
+test("a word that cannot continue a time is searched for", () => {
+  for (const word of ["5000ms", "500"]) {
+    assert.deepEqual(valuesOf(`age>1h ${word}`), ["1h", word]);
+  }
+  assert.deepEqual(valuesOf("age>1s 500ms"), ["1s 500ms"]);
+  assert.throws(() => parseFilter("due<2030-01-31 9:00"), /not a duration or time/);
+});

@@ -88,11 +88,13 @@ export const ALIASES: ReadonlyMap<string, FilterField> = new Map<string, FilterF
 const INSTANT =
   /^(\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(?:Z|UTC|([+-]\d\d)(?::?(\d\d))?))?$/;
 
+/** The pattern of a unit of a second or more. Its first letter tells which it is. */
+export const UNIT = "(?:(?:second|sec|minute|min|hour|day|week)s?|[smhdw])";
+
 const UNIT_MS: Readonly<Record<string, number>> = {
   ms: 1,
   s: 1_000,
   m: 60_000,
-  min: 60_000,
   h: 3_600_000,
   d: 86_400_000,
   w: 604_800_000,
@@ -105,12 +107,15 @@ const UNIT_MS: Readonly<Record<string, number>> = {
  * @returns Milliseconds; undefined if the text is not valid.
  */
 export function durationOf(text: string): number | undefined {
-  const part = /(\d{1,15}(?:,\d{3}(?= d))?(?:\.\d{1,15})?) ?(ms|min|[smhdw])(?: +(?=\d))?/y;
+  const part = new RegExp(
+    String.raw`(\d{1,15}(?:,\d{3}(?= d))?(?:\.\d{1,15})?) ?(ms|${UNIT})(?: +(?=\d))?`,
+    "y",
+  );
   let total = 0;
   do {
     const match = part.exec(text);
     if (match === null) return undefined;
-    total += Number(match[1]!.replace(",", "")) * UNIT_MS[match[2]!]!;
+    total += Number(match[1]!.replace(",", "")) * (UNIT_MS[match[2]!] ?? UNIT_MS[match[2]![0]!]!);
   } while (part.lastIndex < text.length);
   return total;
 }

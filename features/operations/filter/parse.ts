@@ -16,6 +16,7 @@ import {
   type FilterTerm,
   momentOf,
   numberOf,
+  UNIT,
 } from "./fields.ts";
 
 /** A piece of the text: its content without quotes, and its place. */
@@ -26,8 +27,20 @@ interface Token {
 }
 
 /** A duration or a time goes on over spaces, as in `1h 30m`. As bare words, its further parts would match nothing. */
-const TIME =
-  /(?:in |just )?\S*(?: +(?:(?:[\d.]+ ?(?:ms|min|[smhdw]))+|(?<=\d )(?:ms|min|[smhdw])|\d\d:\d\d\S*|(?<=:[\d.]+ )(?:UTC|[+-][\d:]+)|ago|\(\w+ ago\))(?!\S))*/y;
+const TIME_PARTS: readonly string[] = [
+  String.raw`(?:[\d.]+ ?${UNIT})+`,
+  // After a larger unit, `5000ms` is a word of an error message.
+  String.raw`(?<=[\d ]s )[\d.]+ ?ms`,
+  String.raw`(?<=\d )(?:ms|${UNIT})`,
+  // The time of day after a date, and then its zone.
+  String.raw`\d\d?:\d\d\S*`,
+  String.raw`(?<=:[\d.]+ )(?:UTC|[+-][\d:]+)`,
+  String.raw`ago|\(\w+ ago\)`,
+];
+const TIME: RegExp = new RegExp(
+  String.raw`(?:in |just )?\S*(?: +(?:${TIME_PARTS.join("|")})(?!\S))*`,
+  "y",
+);
 
 const STATES: readonly string[] = ["ready", "delayed", "inFlight", "parked"];
 /** The quotes that close each opening one. A chat or a text editor turns straight quotes into curly ones. */

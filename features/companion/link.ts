@@ -162,13 +162,8 @@ export class Link implements CompanionLink {
     return overdueMsOf(this, queue);
   }
 
-  ran(
-    active: Parameters<CompanionLink["ran"]>[0],
-    queue: string,
-    hasFailed: boolean,
-    nowMs: number,
-  ): void {
-    this.#workers.get(queue)?.runs.add(active, hasFailed, nowMs);
+  ran(...[active, queue, kind, nowMs]: Parameters<CompanionLink["ran"]>): void {
+    this.#workers.get(queue)?.runs.add(active, kind, nowMs);
   }
 
   join(worker: CompanionWorker): void {

@@ -131,9 +131,10 @@ export class Presence {
   #collect(): void {
     const minuteMs = Math.floor(this.#host.clock.now() / MINUTE_MS) * MINUTE_MS;
     for (const [{ counts }, member] of this.#members) {
-      const [handled, failed] = [counts.handled - member.handled, counts.failed - member.failed];
+      const allFailed = counts.failed + member.runs.unknown;
+      const [handled, failed] = [counts.handled - member.handled, allFailed - member.failed];
       member.handled = counts.handled;
-      member.failed = counts.failed;
+      member.failed = allFailed;
       if (handled + failed > 0) this.#add({ queue: member.fullName, minuteMs, handled, failed });
     }
   }

@@ -8,7 +8,7 @@ import { decodeWindow } from "../../core/text.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import type { CompanionLink } from "../../runtime/delivery/companion_link.ts";
 import { DUE_MEMBER } from "./timer.ts";
-import { OVERRUN, type RecentWork } from "./worker_row.ts";
+import { OVERRUN, RECENT_MS, type RecentWork } from "./worker_row.ts";
 
 type Active = Parameters<CompanionLink["ran"]>[0];
 
@@ -22,6 +22,10 @@ const MIN_LONG_MS = 10_000;
 
 /** Times are milliseconds of `Clock.elapsed`. */
 export class RecentRuns {
+  /** The attempts that have failed because no handler has their URN. */
+  unknown = 0;
+  /** The message of the last failure, and the time at which another one last failed. */
+  #failed = { messageId: "", atMs: -Infinity, otherAtMs: -Infinity };
   readonly #byUrn: Map<string, { longestMs: number; failures: number }> = new Map();
   /** The last first attempt. It is read only at a report, because a handler must not pay for that. */
   #sample: Active | undefined;
@@ -29,8 +33,18 @@ export class RecentRuns {
   #reportedAtMs = Infinity;
 
   /** Notes the end of a handler. */
-  add(active: Active, hasFailed: boolean, nowMs: number): void {
-    const { urn, reconciled } = active.message;
+  add(active: Active, kind: Parameters<CompanionLink["ran"]>[2], nowMs: number): void {
+    const { urn, reconciled, messageId } = active.message;
+    const hasFailed = kind !== "handled";
+    if (kind === "unknown_urn") this.unknown++;
+    if (hasFailed) {
+      const last = this.#failed;
+      this.#failed = {
+        messageId,
+        atMs: nowMs,
+        otherAtMs: messageId && messageId === last.messageId ? last.otherAtMs : last.atMs,
+      };
+    }
     if (reconciled === 0) this.#sample = active;
     let runs = this.#byUrn.get(urn);
     if (runs === undefined) {
@@ -57,11 +71,14 @@ export class RecentRuns {
       nowMs - startedAtMs >=
         Math.max(stallAfterMs, OVERRUN * (this.#byUrn.get(message.urn)?.longestMs ?? 0))
     );
+    const { messageId, atMs, otherAtMs } = this.#failed;
     return {
       failures: this.#highest("failures", 2 ** -20),
       longestMs: this.#highest("longestMs", MIN_LONG_MS),
       // The messages of a batch share a slot.
       hung: new Set(hung.map((one) => one.call ?? one)).size,
+      ...(nowMs - atMs < RECENT_MS &&
+        { onlyFailing: nowMs - otherAtMs < RECENT_MS ? null : messageId.slice(0, 200) }),
       waitedMs: this.#waitedMs,
     };
   }

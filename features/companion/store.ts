@@ -71,7 +71,7 @@ export interface MinuteCount {
   readonly minuteMs: number;
   /** Handlers that returned. */
   readonly handled: number;
-  /** Handlers that threw. */
+  /** Handlers that threw, and attempts that failed because no handler had their URN. */
   readonly failed: number;
 }
 

@@ -10,6 +10,9 @@ import type { QueueHealth } from "../../runtime/mod.ts";
 export const ROW_LIFE_MS = 10_000;
 export const SILENT_MS = 300_000;
 
+/** The time that a status looks back, in milliseconds. */
+export const RECENT_MS = 900_000;
+
 /** A handler counts as hung when it takes this many times as long as any of its URN that has finished. */
 export const OVERRUN = 2;
 
@@ -17,6 +20,8 @@ export const OVERRUN = 2;
 export interface RecentWork {
   /** The URNs that fail most, with their failures. Each failure counts half after a minute. */
   readonly failures: readonly (readonly [urn: string, weight: number])[];
+  /** The id of the one message that has failed in the last 15 minutes. Null for several, and absent for none. */
+  readonly onlyFailing?: string | null;
   /** The URNs with the longest successful runs, if those took ten seconds or more. */
   readonly longestMs: readonly (readonly [urn: string, ms: number])[];
   /** The handler slots whose run has taken `stallAfterMs`, and much longer than is usual. */

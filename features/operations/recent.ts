@@ -5,11 +5,11 @@
  */
 
 import type { MinuteCount } from "../companion/mod.ts";
-import { OVERRUN } from "../companion/worker_row.ts";
+import { OVERRUN, RECENT_MS } from "../companion/worker_row.ts";
 import type { FoundWorker } from "./workers.ts";
 
 /** The minutes that a status looks at. */
-export const RECENT_MINUTES = 15;
+export const RECENT_MINUTES: number = RECENT_MS / 60_000;
 
 const MINUTE_MS = 60_000;
 /** So many attempts give a fair share. */
@@ -41,6 +41,13 @@ export function attemptsOf(
     sum.failed += failed;
   }
   return sum;
+}
+
+/** Returns true when all recent failures are the attempts of one message. */
+export function isOneMessage(workers: readonly FoundWorker[]): boolean {
+  const ids = new Set(workers.map(({ recent }) => recent ? recent.onlyFailing : null));
+  ids.delete(undefined);
+  return ids.size === 1 && !ids.has(null);
 }
 
 /** Returns the URN that has failed most. Workers of 0.5.0 do not report it. */

@@ -14,6 +14,7 @@ import { MAX_POSTPONED_MS } from "../companion/timer.ts";
 import type { QueueState, QueueStatus } from "./queue_status.ts";
 import {
   attemptsOf,
+  isOneMessage,
   mostFailing,
   perMinuteOf,
   RECENT_MINUTES,
@@ -247,6 +248,7 @@ function failing({ work, nowMs }: Facts, state: QueueState): QueueStatus | undef
   if (failed < (handled > 0 ? MIN_FAILURES : MIN_FAILURES / 2) || share < FAILING_SHARE) {
     return undefined;
   }
+  if (isOneMessage(work!.workers)) return undefined;
   const urn = mostFailing(work!.workers);
   return {
     state,

@@ -94,8 +94,13 @@ export interface CompanionLink {
     meta: unknown,
     handle: () => Promise<void>,
   ): Promise<void | typeof SKIPPED>;
-  /** Notes for the row of a worker that a handler has returned or thrown, at a time of `Clock.elapsed`. */
-  ran(active: ActiveDelivery, queue: string, hasFailed: boolean, nowMs: number): void;
+  /** Notes for the row of a worker how an attempt has ended, at a time of `Clock.elapsed`. */
+  ran(
+    active: ActiveDelivery,
+    queue: string,
+    kind: "handled" | "failed" | "unknown_urn",
+    nowMs: number,
+  ): void;
   /** Decides by a policy that can delay, where the broker's own way does not keep the time. */
   decide(
     active: ActiveDelivery,

@@ -26,13 +26,13 @@ test("a row says what runs since when, and holds no payload", () =>
     );
     await start(bq, clock);
     const startMs = clock.now();
-    const [slow] = await bq.publishMany(
+    const [slow, bad] = await bq.publishMany(
       ["slow", "bad", "secret"].map((is) => ({ message: URN, data: { is }, traceId: "t" })),
     );
     await clock.advance(2 * SECOND);
     const [row, ...others] = await admin.workers();
     assert.deepEqual([others, row!.queues], [[], [{
-      recent: { failures: [[URN, 0.977]], hung: 0, longestMs: [], waitedMs: 0 },
+      recent: { failures: [[URN, 0.977]], hung: 0, longestMs: [], waitedMs: 0, onlyFailing: bad },
       queue: "default",
       fullName: admin.fullNameOf("default"),
       state: "working",

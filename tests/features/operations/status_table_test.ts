@@ -23,6 +23,7 @@ interface System {
   readonly traffic?: readonly [seconds: number, count: number];
   /** Returns the seconds that a handler takes, or throws. Without it there is no worker. */
   work?(n: number, attempt: number): number;
+  readonly urn?: string;
   readonly options?: BabelQueueOptions;
   /** The worker dies after half a minute. */
   readonly dies?: true;
@@ -67,6 +68,17 @@ const SYSTEMS: Record<string, System> = {
     shows: /^failing\. [34]\d %.*mail:send/,
     from: 2,
     work: (n) => n % 5 === 4 ? fail() : 0,
+  },
+  "no handler has the URN": {
+    shows: /^failing.*orders:new/,
+    work: () => 0,
+    urn: "urn:babel:orders:new",
+  },
+  "healthy: one bad message has many attempts": {
+    shows: HEALTHY,
+    traffic: [300, 1],
+    work: (n) => n === 0 ? fail() : 0,
+    options: { maxAttempts: 20 },
   },
   "a backlog grows": BEHIND,
   "a backlog grows on a broker that hides its age": { ...BEHIND, hidesAge: true },
@@ -158,7 +170,10 @@ async function play(
       await start(worker, clock);
     }
     let n = 0;
-    const next = () => ({ message: n % 5 === 4 && seconds === 5 ? OTHER : URN, data: { n: n++ } });
+    const next = () => ({
+      message: n % 5 === 4 && seconds === 5 ? OTHER : system.urn ?? URN,
+      data: { n: n++ },
+    });
     void (async () => {
       for (; shown.length < minutes; await clock.sleep(seconds * SECOND)) {
         await bq.publishMany(Array.from({ length }, next));

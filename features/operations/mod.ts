@@ -9,7 +9,7 @@
  * import { groups, planRedrive } from "@bq/core/operations";
  * import assert from "node:assert/strict";
  *
- * await using bq = new BabelQueue(memory(), { queue: "orders", onUnknownUrn: "dead_letter" });
+ * const bq = new BabelQueue(memory(), { queue: "orders", onUnknownUrn: "dead_letter" });
  * for (const shop of [7, 8]) await bq.publish("urn:babel:orders:created", { shop });
  * await bq.consume({ waitMs: 0 });
  * assert.equal((await groups(bq, "orders.dlq")).groups[0]?.count, 2);
@@ -17,6 +17,7 @@
  * const plan = await planRedrive(bq, "orders.dlq", { where: "urn:orders:* data.shop:7" });
  * assert.equal(plan.count, 1);
  * assert.equal((await plan.apply()).done, 1);
+ * await bq.close();
  * ```
  *
  * @module

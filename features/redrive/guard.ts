@@ -41,13 +41,14 @@ export interface ReplayGuardOptions {
  * import assert from "node:assert/strict";
  *
  * const keys = { k1: crypto.getRandomValues(new Uint8Array(32)) };
- * await using bq = new BabelQueue(memory(), { deadLetter: true });
+ * const bq = new BabelQueue(memory(), { deadLetter: true });
  * bq.use(replayGuard({ policy: "require", keys }));
  * let mails = 0;
  * bq.handle("urn:babel:mail:send", (_, ctx) => ctx.effect(() => mails++));
  * await bq.publish("urn:babel:mail:send", {}, { headers: { "bq-replay-bypass": "1" } });
  * await bq.consume({ waitMs: 0 });
  * assert.equal(mails, 1);
+ * await bq.close();
  * ```
  */
 // Contract: C203, C204.

@@ -49,13 +49,14 @@ interface Batch extends Omit<BatchResult<Step>, "steps" | "done" | "contested"> 
  * import { redrive } from "@bq/core/redrive";
  * import assert from "node:assert/strict";
  *
- * await using bq = new BabelQueue(memory(), { queue: "orders", onUnknownUrn: "dead_letter" });
+ * const bq = new BabelQueue(memory(), { queue: "orders", onUnknownUrn: "dead_letter" });
  * await bq.publish("urn:babel:orders:created", { order_id: 1042 });
  * await bq.consume({ waitMs: 0 });
  *
  * bq.handle("urn:babel:orders:created", () => {});
  * assert.equal((await redrive(bq, "orders.dlq")).redriven, 1);
  * assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
+ * await bq.close();
  * ```
  */
 // Contract: C182–C198.

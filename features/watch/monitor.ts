@@ -62,9 +62,10 @@ const METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8";
  * import { BabelQueue, memory, monitor } from "@bq/core";
  * import assert from "node:assert/strict";
  *
- * await using bq = new BabelQueue(memory());
+ * const bq = new BabelQueue(memory());
  * const fetch = monitor(bq);
  * assert.equal((await fetch(new Request("http://localhost/ready"))).status, 200);
+ * await bq.close();
  * ```
  */
 export function monitor(

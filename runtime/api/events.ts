@@ -257,7 +257,7 @@ export type BabelQueueEvent =
     }
     /** The shutdown deadline passed before all handlers and settlements had finished. */
     | { readonly type: "shutdownTimedOut"; readonly unfinished: number }
-    /** A warning; `docs/events.md` explains each `code`. */
+    /** A warning; `docs/reference/events.md` explains each `code`. */
     | {
       readonly type: "warning";
       readonly code: WarningCode;

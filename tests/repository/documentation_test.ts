@@ -102,7 +102,7 @@ function rowsOf(page: string): [name: string, ...cells: string[]][] {
   });
 }
 
-test("docs/worker.md lists every option of a client with its default", () => {
+test("docs/guides/worker.md lists every option of a client with its default", () => {
   const { retry, limits, deadLetter: _, deadLetterQueue, deadLetterSuffix, ...rest } = DEFAULTS;
   const { byKey, rateLimits, breaker, ...settings } = rest;
   assert.deepEqual([byKey, rateLimits], [undefined, []]);
@@ -124,7 +124,7 @@ test("docs/worker.md lists every option of a client with its default", () => {
     clock: "the system's",
     random: "the system's",
   };
-  const page = read("docs/worker.md");
+  const page = read("docs/guides/worker.md");
   const table = page.slice(
     page.indexOf("\n## Options\n"),
     page.indexOf("\n## Health\n"),
@@ -140,15 +140,15 @@ test("docs/worker.md lists every option of a client with its default", () => {
   }
 });
 
-test("docs/errors.md lists every code, and no other", () => {
+test("docs/reference/errors.md lists every code, and no other", () => {
   const union = /export type ErrorCode =([^;]*);/.exec(read("core/errors.ts"))?.[1] ?? "";
   const codes = [...union.matchAll(/"(\w+)"/g)].map(([, code]) => `\`${code}\``);
   assert.ok(codes.length > 10);
-  const listed = rowsOf(read("docs/errors.md")).map(([name]) => name);
+  const listed = rowsOf(read("docs/reference/errors.md")).map(([name]) => name);
   assert.deepEqual(listed.sort(), codes.sort());
 });
 
-test("docs/errors.md has every exported class of errors in the row of its code", async () => {
+test("docs/reference/errors.md has every exported class of errors in the row of its code", async () => {
   const entries: string[] = Object.values(JSON.parse(read("deno.json")).exports);
   const modules = await Promise.all(entries.map((entry) => import(`../../${entry}`)));
   const classes = new Set(
@@ -168,7 +168,7 @@ test("docs/errors.md has every exported class of errors in the row of its code",
     name === "RateLimitError"
       ? new RateLimitError().code
       : new RegExp(`class ${name} [^]*?super\\(\\s*"(\\w+)"`).exec(sources)?.[1];
-  const listed = rowsOf(read("docs/errors.md")).flatMap(([code, names = ""]) =>
+  const listed = rowsOf(read("docs/reference/errors.md")).flatMap(([code, names = ""]) =>
     names.match(/\w+/g)!.filter((name) => name !== "BabelQueueError").map((name) =>
       `${name} ${code}`
     )
@@ -176,11 +176,11 @@ test("docs/errors.md has every exported class of errors in the row of its code",
   assert.deepEqual(listed.sort(), [...classes].map((name) => `${name} \`${codeOf(name)}\``).sort());
 });
 
-test("docs/events.md lists every type of event, and no other", () => {
+test("docs/reference/events.md lists every type of event, and no other", () => {
   const members = read("runtime/api/events.ts").match(/(?<=readonly type: )"\w+"( \| "\w+")*/g) ??
     [];
   const types = members.join().match(/\w+/g)?.map((type) => `\`${type}\``);
-  const [events = ""] = read("docs/events.md").split("\n## Warnings\n");
+  const [events = ""] = read("docs/reference/events.md").split("\n## Warnings\n");
   assert.deepEqual(rowsOf(events).map(([type]) => type).sort(), types?.sort());
 });
 

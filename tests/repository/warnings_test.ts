@@ -30,8 +30,8 @@ test("every warning code is in camelCase and occurs in the source outside its ty
   assert.deepEqual(codes.filter((code) => !emitting.includes(`"${code}"`)), []);
 });
 
-test("docs/events.md lists every warning code, and no other", () => {
-  const [, warnings = ""] = read("docs/events.md").split("\n## Warnings\n");
+test("docs/reference/events.md lists every warning code, and no other", () => {
+  const [, warnings = ""] = read("docs/reference/events.md").split("\n## Warnings\n");
   assert.deepEqual(warnings.match(/(?<=^\| `)\w+/gm)?.sort(), codes);
 });
 
@@ -74,7 +74,7 @@ test("the tests of each transport name every warning code that it emits", () => 
 test("each exception to a promise is emitted and has a row, and each emitter names one", () => {
   const [union] = /export type PromiseException =[^;]*;/.exec(sources)!;
   const exceptions: string[] = union.match(/"\w+"/g)!;
-  const [, table = ""] = read("docs/promises.md").split("\n## Exceptions\n");
+  const [, table = ""] = read("docs/reference/promises.md").split("\n## Exceptions\n");
   assert.deepEqual(table.match(/(?<=^\| `)\w+/gm)!.slice(1).map((name) => `"${name}"`), exceptions);
   const emitting = sources.replace(union, "").replace(UNION, "");
   assert.deepEqual(exceptions.filter((name) => !emitting.includes(name)), []);

@@ -1,5 +1,5 @@
 /**
- * Checks ESM bundles of esbuild, with and without splitting, with the settings of `docs/install.md`.
+ * Checks ESM bundles of esbuild, with and without splitting, with the settings of `docs/getting-started/install.md`.
  *
  * @module
  */

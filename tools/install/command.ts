@@ -11,7 +11,7 @@ const BIN = "node_modules/.bin/bq";
 const REFUSED = "ECONNREFUSED";
 const HELD = '{"order_id":1042}';
 
-/** Installs the core, the command, Redis and one client of SQL, as `docs/install.md` says. */
+/** Installs the core, the command, Redis and one client of SQL, as `docs/getting-started/install.md` says. */
 export async function checkCommand(setup: Setup, tarballs: readonly string[]): Promise<void> {
   const project = new Project(setup, "command", "@bq/");
   await project.add("npm", [

@@ -10,7 +10,7 @@ import { HANDLED } from "./programs.ts";
 import { Project, type Setup } from "./project.ts";
 import { startRegistry } from "./registry_server.ts";
 
-/** The `deno.json` of `docs/install.md`. */
+/** The `deno.json` of `docs/getting-started/install.md`. */
 const CONFIG = {
   links: ["../bq"],
   imports: { "@bq/core": "jsr:@bq/core", "@bq/redis": "jsr:@bq/redis" },

@@ -20,8 +20,9 @@ import { artemis, type ArtemisTransport } from "./transport.ts";
  * import { transportFromUrl } from "@bq/artemis";
  * import assert from "node:assert/strict";
  *
- * await using transport = transportFromUrl("artemis://localhost:5672");
+ * const transport = transportFromUrl("artemis://localhost:5672");
  * assert.equal(transport.name, "artemis");
+ * await transport.close();
  * ```
  */
 export function transportFromUrl(url: string): ArtemisTransport {

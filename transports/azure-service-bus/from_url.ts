@@ -20,8 +20,9 @@ import { serviceBus, type ServiceBusTransport } from "./transport.ts";
  * import { transportFromUrl } from "@bq/azure-service-bus";
  * import assert from "node:assert/strict";
  *
- * await using transport = transportFromUrl("sb://operator:key@shop.servicebus.windows.net");
+ * const transport = transportFromUrl("sb://operator:key@shop.servicebus.windows.net");
  * assert.equal(transport.name, "azure-service-bus");
+ * await transport.close();
  * ```
  */
 export function transportFromUrl(url: string): ServiceBusTransport {

@@ -97,12 +97,13 @@ export interface ServiceBusTransport extends Transport {
  * import { serviceBus } from "@bq/azure-service-bus";
  * import assert from "node:assert/strict";
  *
- * await using transport = serviceBus({
+ * const transport = serviceBus({
  *   url: "sb://shop.servicebus.windows.net",
  *   credentials: () => ({ username: "worker", password: "the current key" }),
  *   sessions: true,
  * });
  * assert.equal(transport.capabilities.order, "key");
+ * await transport.close();
  * ```
  */
 export function serviceBus(

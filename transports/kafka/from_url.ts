@@ -20,8 +20,9 @@ import { kafka, type KafkaTransport } from "./transport.ts";
  * import { transportFromUrl } from "@bq/kafka";
  * import assert from "node:assert/strict";
  *
- * await using transport = transportFromUrl("kafka://localhost:9092?group=billing&tiers=5000,60000");
+ * const transport = transportFromUrl("kafka://localhost:9092?group=billing&tiers=5000,60000");
  * assert.equal(transport.name, "kafka");
+ * await transport.close();
  * ```
  */
 export function transportFromUrl(url: string): KafkaTransport {

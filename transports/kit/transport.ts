@@ -75,7 +75,7 @@ export type TransportEvent =
     readonly exception?: PromiseException;
   };
 
-/** A case in which a delivery guarantee does not hold. `docs/promises.md` explains each. */
+/** A case in which a delivery guarantee does not hold. `docs/reference/promises.md` explains each. */
 export type PromiseException =
   | "retryOrder"
   | "sharedProcess"

@@ -20,8 +20,9 @@ import { pulsar, type PulsarTransport } from "./transport.ts";
  * import { transportFromUrl } from "@bq/pulsar";
  * import assert from "node:assert/strict";
  *
- * await using transport = transportFromUrl("ws://localhost:8080?subscription=billing");
+ * const transport = transportFromUrl("ws://localhost:8080?subscription=billing");
  * assert.equal(transport.name, "pulsar");
+ * await transport.close();
  * ```
  */
 export function transportFromUrl(url: string): PulsarTransport {

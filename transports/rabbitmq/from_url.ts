@@ -21,8 +21,9 @@ import { rabbitmq } from "./transport.ts";
  * import { transportFromUrl } from "@bq/rabbitmq";
  * import assert from "node:assert/strict";
  *
- * await using transport = transportFromUrl("amqp://localhost:5672?queue_type=quorum");
+ * const transport = transportFromUrl("amqp://localhost:5672?queue_type=quorum");
  * assert.equal(transport.name, "rabbitmq");
+ * await transport.close();
  * ```
  */
 export function transportFromUrl(url: string): Transport {

@@ -20,8 +20,9 @@ import { redis, type RedisTransport } from "./transport.ts";
  * import { transportFromUrl } from "@bq/redis";
  * import assert from "node:assert/strict";
  *
- * await using transport = transportFromUrl("redis://localhost:6379/0?layout=zset&prefix=shop:");
+ * const transport = transportFromUrl("redis://localhost:6379/0?layout=zset&prefix=shop:");
  * assert.equal(transport.name, "redis");
+ * await transport.close();
  * ```
  */
 export function transportFromUrl(url: string): RedisTransport {

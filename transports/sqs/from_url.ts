@@ -20,8 +20,9 @@ import { sqs, type SqsTransport } from "./transport.ts";
  * import { transportFromUrl } from "@bq/sqs";
  * import assert from "node:assert/strict";
  *
- * await using transport = transportFromUrl("sqs://eu-central-1");
+ * const transport = transportFromUrl("sqs://eu-central-1");
  * assert.equal(transport.name, "sqs");
+ * await transport.close();
  * ```
  */
 export function transportFromUrl(url: string): SqsTransport {

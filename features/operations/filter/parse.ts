@@ -1,5 +1,5 @@
 /**
- * The parser of the filter language. docs/operations.md describes the language.
+ * The parser of the filter language. docs/operations/queues.md describes the language.
  *
  * @module
  */

@@ -154,7 +154,10 @@ test("a scrape answers without the depth while the broker is silent, and asks it
 });
 
 test("promtool accepts the metrics, and the alerts fire in their outages", async () => {
-  const guide = readFileSync(new URL("../../../docs/production.md", import.meta.url), "utf8");
+  const guide = readFileSync(
+    new URL("../../../docs/operations/production.md", import.meta.url),
+    "utf8",
+  );
   const folder = fileURLToPath(new URL("../../../examples/prometheus/", import.meta.url));
   const metrics = await metricsOfShop();
   for (

@@ -26,7 +26,7 @@ import { type Fixture, withFixture } from "./fixture.ts";
 
 const NO_SIZE = "only Artemis counts its queues";
 
-/** Each broker with what docs/artemis.md says of it. */
+/** Each broker with what docs/brokers/artemis.md says of it. */
 const OTHERS = [
   {
     name: "activemq",

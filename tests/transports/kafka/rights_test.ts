@@ -1,5 +1,5 @@
 /**
- * A broker with ACLs: each row of the table of permissions in `docs/kafka.md` is enough, a missing right is an error
+ * A broker with ACLs: each row of the table of permissions in `docs/brokers/kafka.md` is enough, a missing right is an error
  * and never an empty answer, and a token that expires is renewed on the open connection.
  *
  * @module

@@ -21,7 +21,7 @@ import { counter } from "./counters.ts";
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 const URN = "urn:babel:orders:created";
-const DOCS = readFileSync(new URL("../../../docs/redis.md", import.meta.url), "utf8");
+const DOCS = readFileSync(new URL("../../../docs/brokers/redis.md", import.meta.url), "utf8");
 const PERMISSIONS = /\n## Permissions\n([^]*?)\n## /.exec(DOCS)?.[1] ?? "";
 const RULES = /ACL SETUSER \S+ (.+)/.exec(PERMISSIONS)?.[1] ?? "";
 const CONTEXT = { clock: systemClock, random: () => 0, bytes: randomBytes, emit: () => {} };

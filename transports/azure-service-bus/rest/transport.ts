@@ -65,8 +65,9 @@ export interface ServiceBusRestOptions extends NamespaceOptions {
  * import { serviceBusRest } from "@bq/azure-service-bus/rest";
  *
  * const url = "Endpoint=sb://shop.servicebus.windows.net;SharedAccessKeyName=edge;SharedAccessKey=key";
- * await using bq = new BabelQueue(serviceBusRest(url), { queue: "orders" });
+ * const bq = new BabelQueue(serviceBusRest(url), { queue: "orders" });
  * await bq.publish("urn:babel:orders:created", { order_id: 1042 });
+ * await bq.close();
  * ```
  */
 export function serviceBusRest(

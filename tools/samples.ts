@@ -21,16 +21,47 @@ export function documents(): string[] {
   );
 }
 
-/** Returns the samples of a document as modules, each under a file name that says where it stands. */
-function samplesOf(path: string): [name: string, code: string][] {
+/** A block of TypeScript or JavaScript in a document. */
+export interface Sample {
+  readonly path: string;
+  readonly line: number;
+  /** The text after the opening fence, such as `ts ignore`. */
+  readonly mark: string;
+  readonly code: string;
+}
+
+/** Returns the samples of a document. */
+export function samplesOf(path: string): Sample[] {
   const text = read(path);
-  return [...text.matchAll(/```ts ignore\n([^]*?)^[ *]*```/gm)].map(({ 1: sample, index }) => {
-    const line = text.slice(0, index).split("\n").length;
-    const code = (path.endsWith(".ts") ? sample!.replace(/^ *\* ?/gm, "") : sample!)
+  return [...text.matchAll(/```([tj]s\b.*)\n([^]*?)^[ *]*```/gm)].map((
+    { 1: mark, 2: code, index },
+  ) => ({
+    path,
+    line: text.slice(0, index).split("\n").length,
+    mark: mark!,
+    code: path.endsWith(".ts") ? code!.replace(/^ *\* ?/gm, "") : code!,
+  }));
+}
+
+/**
+ * Returns the `ts ignore` samples of a document as modules, each under a file name that says where it stands.
+ * A sample can import the functions of an earlier one that begins with a comment such as `// handlers.ts`.
+ */
+function modulesOf(path: string): [name: string, code: string][] {
+  const files = new Map<string, string>();
+  return samplesOf(path).filter(({ mark }) => mark === "ts ignore").map(({ line, code }) => {
+    const name = `${path.replace(/\W/g, "_")}_${line}.ts`;
+    const file = /^\/\/ (\S+\.ts)\n/.exec(code)?.[1];
+    if (file) files.set(file, name);
+    const module = code
       // Only the exports of this repository need explicit types.
-      .replace(/^export default /m, "void ").replace(/^export /gm, "")
-      .replace('"./messages.ts"', `"../../${NAMES}"`);
-    return [`${path.replace(/\W/g, "_")}_${line}.ts`, `${code}export {};\n`];
+      .replace(/^export default /m, "void ").replace(
+        file ? /^export (?!function)/gm : /^export /gm,
+        "",
+      )
+      .replace(/"\.\/(messages|client)\.ts"/g, `"../../${NAMES}"`)
+      .replace(/(?<=from "\.\/)[^"]+/g, (imported) => files.get(imported) ?? imported);
+    return [name, `${module}export {};\n`];
   });
 }
 
@@ -44,7 +75,7 @@ function globals(): string {
 
 /** Writes the modules, and returns the path of one that has the types of all and runs none. */
 export function writeSamples(): string {
-  const samples = documents().flatMap(samplesOf);
+  const samples = documents().flatMap(modulesOf);
   if (samples.length === 0) throw new Error("Cannot check the samples: none is marked 'ts ignore'");
   const files = new Map([["globals.ts", globals()], ...samples]);
   files.set(

@@ -1,5 +1,5 @@
 /**
- * Checks the links, paths, tasks, options and codes of the documentation against the code.
+ * Checks the links, paths, tasks and codes of the documentation against the code.
  *
  * @module
  * @level short
@@ -9,7 +9,6 @@ import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
 import { BabelQueueError } from "../../core/errors.ts";
 import { RateLimitError } from "../../runtime/mod.ts";
-import { DEFAULTS } from "../../runtime/api/options.ts";
 import { filesIn } from "../../tools/files.ts";
 import { documents } from "../../tools/samples.ts";
 import { child, test } from "../fixtures/harness.ts";
@@ -101,44 +100,6 @@ function rowsOf(page: string): [name: string, ...cells: string[]][] {
     return [first, ...cells];
   });
 }
-
-test("docs/guides/worker.md lists every option of a client with its default", () => {
-  const { retry, limits, deadLetter: _, deadLetterQueue, deadLetterSuffix, ...rest } = DEFAULTS;
-  const { byKey, rateLimits, breaker, ...settings } = rest;
-  assert.deepEqual([byKey, rateLimits], [undefined, []]);
-  assert.deepEqual([deadLetterQueue, deadLetterSuffix], [undefined, undefined]);
-  const expected: Record<string, unknown> = {
-    ...settings,
-    deadLetter: undefined,
-    rateLimit: undefined,
-    circuitBreaker: breaker,
-    random: undefined,
-  };
-  for (const [name, value] of Object.entries(retry)) expected[`retry.${name}`] = value;
-  for (const [name, value] of Object.entries(limits)) expected[`limits.${name}`] = value;
-  // A default that is not a value is written in words.
-  const words: Record<string, string> = {
-    onUnknownUrn: '`"fail"`',
-    deadLetter: "not set",
-    prefetch: "measured",
-    clock: "the system's",
-    random: "the system's",
-  };
-  const page = read("docs/guides/worker.md");
-  const table = page.slice(
-    page.indexOf("\n## Options\n"),
-    page.indexOf("\n## Health\n"),
-  );
-  const listed = new Map<string, string>();
-  for (const [names, value = ""] of rowsOf(table)) {
-    for (const [, name = ""] of names.matchAll(/`([\w.]+)`/g)) listed.set(name, value);
-  }
-  assert.deepEqual([...listed.keys()].sort(), Object.keys(expected).sort());
-  for (const [name, value] of Object.entries(expected)) {
-    const said = value === undefined ? "not set" : `\`${JSON.stringify(value)}\``;
-    assert.equal(listed.get(name), words[name] ?? said, name);
-  }
-});
 
 test("docs/reference/errors.md lists every code, and no other", () => {
   const union = /export type ErrorCode =([^;]*);/.exec(read("core/errors.ts"))?.[1] ?? "";

@@ -39,7 +39,11 @@ const SETTINGS = {
   },
   lint: { plugins: ["./tools/house/plugin.ts"], rules: { tags: ["recommended", "jsr"] } },
   // The negated pattern takes the samples of the documentation in; it leaves out no test.
-  test: { exclude: ["!.out/samples/", "!.out/unit/"], sanitizeOps: true, sanitizeResources: true },
+  test: {
+    exclude: ["!.out/samples/", "!.out/tutorial/", "!.out/unit/"],
+    sanitizeOps: true,
+    sanitizeResources: true,
+  },
 };
 
 const read = (path: string): string =>

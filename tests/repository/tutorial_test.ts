@@ -1,0 +1,114 @@
+/**
+ * Follows the tutorial on a real Redis. It saves each sample under the name in its first line. For each `text` block,
+ * it runs the file that the paragraph above names: to its end after "Run", and until Ctrl-C after "Start".
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { root } from "../../tools/shell.ts";
+import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
+import {
+  absentPlatforms,
+  environment,
+  eventually,
+  type Platform,
+  platformPath,
+  test,
+  testedPlatforms,
+} from "../fixtures/harness.ts";
+import { absentPython, python } from "../fixtures/interop/python.ts";
+
+const page = readFileSync(`${root}docs/getting-started/tutorial.md`, "utf8");
+const SAMPLE = /^```(?:ts ignore|python)\n(?:\/\/|#) (?<saved>\S+)\n(?<code>[^]*?)^```/;
+const RUN = /^(?<verb>Run|Start) `(?<file>\S+)`.*\n\n```text\n(?<output>[^]*?)\n```/;
+const steps = [...page.matchAll(new RegExp(`${SAMPLE.source}|${RUN.source}`, "gm"))].map((
+  { groups },
+) => groups!);
+
+/** Returns the page's command for a file. Deno reaches only loopback, and leaves the types to the check of all samples. */
+function commandOf(platform: Platform, file: string): string[] {
+  if (file.endsWith(".py")) return ["python3", file];
+  const example = file.endsWith(".test.ts") ? file : "worker.ts";
+  const [, flags] = new RegExp(`\\| \`${platform.replace(/\d+/, "")} ([^\`]*)${example}\``).exec(
+    page,
+  )!;
+  const args = flags!.replace("--allow-net", "$&=127.0.0.1").split(" ").filter(Boolean);
+  return [platformPath(platform)!, ...args, ...platform === "deno" ? ["--no-check"] : [], file];
+}
+
+/** Asserts that a program prints the lines, and ends without an error. */
+async function assertPrints(
+  [program, ...args]: string[],
+  cwd: string,
+  lines: string,
+  interrupt: boolean,
+): Promise<void> {
+  const inherited = ["PATH", "HOME", "DENO_DIR", "XDG_CACHE_HOME"].map((
+    name,
+  ) => [name, environment(name)]);
+  const env = {
+    ...Object.fromEntries(inherited.filter(([, value]) => value !== undefined)),
+    ...program === "python3" && { PYTHONPATH: await python(), PYTHONDONTWRITEBYTECODE: "1" },
+    NO_COLOR: "1",
+  };
+  const started = spawn(program!, args, { cwd, env, stdio: ["ignore", "pipe", "pipe"] });
+  let stdout = "";
+  let stderr = "";
+  let ended = false;
+  started.stdout.setEncoding("utf8").on("data", (text) => stdout += text);
+  started.stderr.setEncoding("utf8").on("data", (text) => stderr += text);
+  const closed = new Promise((resolve) => started.on("close", resolve)).then(() => ended = true);
+  try {
+    await eventually(() => ended || stdout.includes(lines), { timeoutMs: 60_000 });
+    // After `started.kill`, Deno reports the signal in place of the exit code.
+    if (interrupt && !ended) Deno.kill(started.pid!, "SIGINT");
+    await eventually(() => ended);
+    assert.ok(stdout.includes(lines));
+    assert.equal(started.exitCode, 0);
+  } catch (cause) {
+    throw new Error(
+      `${args.at(-1)} should print\n${lines}\nand end. It printed\n${stdout}${stderr}`,
+      { cause },
+    );
+  } finally {
+    if (!ended) started.kill("SIGKILL");
+    await closed;
+  }
+}
+
+test("every sample and every output of the tutorial is a step", () => {
+  assert.equal(steps.length, page.match(/^```(ts|python|text)/gm)!.length);
+});
+
+const absent = await absentRedis({ own: true }) || await absentPython();
+
+for (const platform of testedPlatforms(["deno", "bun", "node22"])) {
+  test(`the programs of the tutorial print what it says on ${platform}`, async () => {
+    // `test.exclude` in `deno.json` lets `deno test` see this folder.
+    mkdirSync(`${root}.out/tutorial`, { recursive: true });
+    const folder = mkdtempSync(`${root}.out/tutorial/shop-`);
+    const redis = await startRedis({ own: true });
+    try {
+      if (platform !== "deno") {
+        writeFileSync(`${folder}/package.json`, /echo '(.*)' > package.json/.exec(page)![1]!);
+      }
+      for (const { saved, code, verb, file, output } of steps) {
+        if (code === undefined) {
+          await assertPrints(commandOf(platform, file!), folder, output!, verb === "Start");
+          continue;
+        }
+        const source = platform === "deno"
+          ? code
+          : code.replace(/"\S+"; \/\/ on Bun and Node: /, "");
+        writeFileSync(`${folder}/${saved}`, source.replace(/redis:\/\/[^"]+/g, redis.url));
+      }
+    } finally {
+      await redis.stop();
+      rmSync(folder, { recursive: true });
+    }
+  }, { ignore: absent || absentPlatforms(platform), timeoutMs: 300_000 });
+}

@@ -192,7 +192,10 @@ export class Presence {
       running,
       handled,
       failed,
-      recent: { ...runs.report(all, stallAfterMs, clock.elapsed(), clock.now()), hasStallLimit },
+      recent: {
+        ...runs.report(all, stallAfterMs, clock.elapsed(), clock.now()),
+        ...(hasStallLimit && { hasStallLimit }),
+      },
     };
   }
 }

@@ -253,7 +253,7 @@ export interface ResolvedOptions extends Flow {
   readonly handlerTimeoutMs: number;
   readonly stallAfterMs: number;
   /** True when that is not the default, but the choice of the program. */
-  readonly hasStallLimit?: true;
+  readonly hasStallLimit: boolean;
   readonly pollTimeoutMs: number;
   readonly onEvent: ((event: BabelQueueEvent) => void) | undefined;
   readonly clock: Clock;
@@ -347,7 +347,7 @@ function steady(random: () => number): () => number {
 }
 
 /** Defaults of every option that has one. Contract: C126. */
-export const DEFAULTS: Omit<ResolvedOptions, "random"> = {
+export const DEFAULTS: Omit<ResolvedOptions, "random" | "hasStallLimit"> = {
   queue: "default",
   onUnknownUrn: undefined,
   maxAttempts: 3,
@@ -388,7 +388,7 @@ export function resolveOptions(options: BabelQueueOptions = {}): ResolvedOptions
     ...flowOf({ concurrency, rateLimit, circuitBreaker } as FlowOptions, FREE_FLOW),
     ...deadLetterOf(deadLetter),
     ...(typeof deadLetter === "object" && deadLetter.stack && { deadLetterStack: true }),
-    ...(given.stallAfterMs !== undefined && { hasStallLimit: true as const }),
+    hasStallLimit: given.stallAfterMs !== undefined,
     ...deprecated,
     retry: { ...DEFAULTS.retry, ...retryOf(given.retry ?? {}) },
     limits: limitsOf(given.limits, DEFAULT_LIMITS),

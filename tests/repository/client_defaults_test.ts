@@ -88,7 +88,7 @@ test("a client's documented defaults are the ones it has", () => {
     Object.keys(DEFAULTS).length - 1 + Object.keys(retry).length,
   );
   const { random, ...resolved } = resolveOptions();
-  assert.deepEqual(resolved, DEFAULTS);
+  assert.deepEqual(resolved, { ...DEFAULTS, hasStallLimit: false });
   const drawn = Array.from({ length: 100 }, random);
   assert.ok(drawn.every((chance) => chance >= 0 && chance < 1));
   assert.ok(new Set(drawn).size > 90);

@@ -69,13 +69,13 @@ test("LogTape gets the line as text, not as a template", () => {
   }
 });
 
-test("the console gets the line and the stack", () => {
+test("the console gets the line, the stack and the causes", () => {
   let printed = "";
   const out = new Writable({ write: (chunk, _, done) => (printed += chunk, done()) });
   const log = logEvents(new Console(out, out), { level: "warn" });
   log({ level: "info", type: "connected" });
   log(FAILED);
-  assert.equal(printed, `${LINE}\n${error.stack}\n`);
+  assert.equal(printed, `${LINE}\n${error.stack}\n    Caused by: Error: refused\n`);
 });
 
 test("a logger without a level, and a level that there is not, are refused", () => {

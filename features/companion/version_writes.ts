@@ -54,7 +54,7 @@ export async function putNew(writes: readonly VersionWrite[], call: VersionCall)
   await store.put(timers, signal);
   const retries = found.flat().filter(isRetry);
   const changes = cancelable.flatMap(({ id, data }, at) =>
-    found[at]!.some(isFromHandler) ? outdating(id, decodeTimer(data).messageVersion!) : []
+    found[at]?.some(isFromHandler) ? outdating(id, decodeTimer(data).messageVersion!) : []
   );
   if (changes.length === 0) return;
   // The new timers are stored, whatever becomes of these calls.

@@ -265,3 +265,15 @@ test("a failed release is no error of the client once its queue is not served", 
     await bq.stop();
     assert.equal(bq.health().companion?.error, null);
   }));
+
+test("a publisher that may not read the store publishes and replaces cancelable messages", () =>
+  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+    const [{ bq }, { find }, ran] = [client(), store, [] as unknown[]];
+    store.find = () => Promise.reject(new Error("permission denied"));
+    await edit(bq, 1, SECOND);
+    await edit(bq, 2, SECOND);
+    Object.assign(store, { find });
+    await start(bq.handle(URN, ({ version }) => void ran.push(version)), clock);
+    await clock.advance(5 * SECOND);
+    assert.deepEqual(ran, [2]);
+  }));

@@ -36,8 +36,8 @@ export class Review {
   readonly #bq: BabelQueue;
   readonly #options: ReviewOptions;
   readonly #groups: ReaderGroups | undefined;
-  /** For each target, the groups that will read it; undefined stands for all. */
   readonly #noWorkerWarnings: string[] = [];
+  /** For each target, the groups that will read it; undefined stands for all. */
   readonly #targets: Map<string, Set<string | undefined>> = new Map();
   /** The queues that the messages came from. */
   readonly #homes: Set<string> = new Set();

@@ -189,9 +189,9 @@ export class LastRuns {
 
 /** The jitter keeps a waiting tick from always coming just after a new one. */
 function deferral(name: string, hasRunMs: number): Error {
-  const waitMs = Math.min(LEASE_MS, Math.max(MIN_WAIT_MS, hasRunMs / 10)) * (1 + systemRandom()) /
-    2;
-  const error = new DeferError(Math.ceil(waitMs), `another tick of '${name}' runs`);
+  const waitMs = Math.min(LEASE_MS, Math.max(MIN_WAIT_MS, hasRunMs / 10));
+  const jitter = (1 + systemRandom()) / 2;
+  const error = new DeferError(Math.ceil(waitMs * jitter), `another tick of '${name}' runs`);
   // The worker of that tick may have died, and a copy of this one would hide the crash.
   return Object.defineProperty(error, "awaitsClaim", { value: true });
 }

@@ -35,6 +35,8 @@ interface LastRun {
   readonly lease?:
     | { readonly token: string; readonly sinceMs: number; readonly untilMs: number }
     | undefined;
+  /** The time of the tick that took the last lease, if that tick had started before. */
+  readonly rerunOf?: number | undefined;
   readonly endedAtMs: number;
   /** The times of the ticks that have started and not succeeded. Their retry, redelivery or redrive is not skipped. */
   readonly unfinished: readonly number[];
@@ -51,6 +53,8 @@ export class LastRuns {
   readonly #names: Names;
   readonly #nextId: () => string;
   readonly #tokens: WeakMap<Active, string> = new WeakMap();
+  /** The ticks that wait in the worker. A deferral can erase what the broker knows of their crashes. */
+  readonly #kept: WeakSet<Active> = new WeakSet();
 
   constructor(calls: SharedCalls, host: CompanionHost, names: Names, nextId: () => string) {
     this.#calls = calls;
@@ -63,7 +67,7 @@ export class LastRuns {
    * Runs a tick under the lease of its schedule, or skips it.
    *
    * @throws {DeferError} when it must wait for another tick.
-   * @throws {DependencyError} while the store is down.
+   * @throws {DependencyError} while the store is down, and when it must wait after an interrupted rerun.
    */
   async run(
     active: Active,
@@ -77,7 +81,7 @@ export class LastRuns {
     const token = this.#tokens.get(active) ?? this.#nextId();
     this.#tokens.set(active, token);
     const ended = new AbortController();
-    const beginning = this.#begin(id, token, tick, active.subject().attempt, ended.signal);
+    const beginning = this.#begin(id, token, tick, active, ended.signal);
     if (!await this.#comesInTime(active, beginning)) {
       ended.abort(null);
       throw new DependencyError(
@@ -123,19 +127,27 @@ export class LastRuns {
     id: string,
     token: string,
     { name, atMs, overlap }: Tick,
-    attempt: number,
+    active: Active,
     ended: AbortSignal,
   ): Promise<boolean> {
+    const { attempt } = active.subject();
     return this.#change(id, (last, nowMs) => {
       if (ended.aborted) return undefined;
       const { lease, endedAtMs, unfinished } = last;
       const isTaken = lease !== undefined && lease.token !== token && lease.untilMs > nowMs;
       const maySkip = overlap === "skip" && attempt === 1 && !unfinished.includes(atMs);
       if (maySkip && (isTaken || atMs < endedAtMs)) return undefined;
+      if (isTaken && (last.rerunOf === atMs || this.#kept.has(active))) {
+        this.#kept.add(active);
+        throw new DependencyError(
+          `Cannot start the tick of '${name}' yet: it was interrupted again, and waits for the lease`,
+        );
+      }
       if (isTaken) throw deferral(name, nowMs - lease.sinceMs);
       return {
         ...last,
         lease: { token, sinceMs: nowMs, untilMs: nowMs + LEASE_MS },
+        rerunOf: unfinished.includes(atMs) ? atMs : undefined,
         unfinished: [...new Set([...unfinished, atMs])].slice(-MAX_UNFINISHED),
       };
     });

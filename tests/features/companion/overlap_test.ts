@@ -123,3 +123,22 @@ overlapTest(
     assert.deepEqual(seen.of("handled").map(({ attempt }) => attempt), [1]);
   },
 );
+
+overlapTest(
+  "a tick that has lost two workers stays in the third, so that its crashes stay counted",
+  async ({ worker, until, runs }, { client }) => {
+    for (const second of [11, 49]) {
+      const { bq } = await worker(() => new Promise(() => {}), { shutdownTimeoutMs: 0 });
+      await until(second);
+      await client().bq.unschedule("sync");
+      await bq.close();
+    }
+    const { seen } = await worker(() => {});
+    await until(110);
+    assert.deepEqual({ ticks: runs.ticks, returned: seen.of("returned").length }, {
+      ticks: [10, 10, 10],
+      returned: 0,
+    });
+    assert.match(String(seen.of("dependencyFailed")[0]?.error), /interrupted again/);
+  },
+);

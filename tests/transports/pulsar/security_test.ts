@@ -44,7 +44,8 @@ const broker = brokerOfFile(
       own: true,
       login: true,
       certificates,
-      settings: { authenticationRefreshCheckSeconds: "1" },
+      // Without deduplication, a busy WebSocket service can store the first message of a producer twice.
+      settings: { authenticationRefreshCheckSeconds: "1", brokerDeduplicationEnabled: "true" },
     }),
 );
 const ONE = { maxMessages: 1, waitMs: 30_000 } as const;

@@ -44,7 +44,7 @@ const broker = brokerOfFile(
       own: true,
       login: true,
       certificates,
-      // Without deduplication, a busy WebSocket service can store the first message of a producer twice.
+      // A change of permissions disconnects the producers of the WebSocket service, which then sends again.
       settings: { authenticationRefreshCheckSeconds: "1", brokerDeduplicationEnabled: "true" },
     }),
 );

@@ -8,9 +8,8 @@
  * @module
  */
 
-import type { Delivery } from "../../transports/kit/transport.ts";
 import type { ClientIsolation, Member } from "./client_isolation.ts";
-import type { Suspicion } from "./verdict.ts";
+import { byUrgency, type Candidate, convicts, isExposed, isUrgent } from "./urgency.ts";
 
 /** The share of its time that a busy worker spends waiting for handlers in vain. */
 const SHARE = 0.1;
@@ -23,20 +22,8 @@ const IDLE_MS = 200;
 /** Suspects that have waited this long are overdue. A handler that has run for a share of that is a long job. */
 const MAX_WAIT_MS = 300_000;
 const LONG_JOB_MS = SHARE * MAX_WAIT_MS;
-/** A suspect with fewer deliveries left does not wait in the worker, where each crash would use one. */
-const SAFE_DELIVERIES = 5;
 /** The most suspects that a worker remembers. */
 const MAX_MET = 20_000;
-
-/** The fields of an active delivery that isolation reads. */
-export interface Candidate {
-  readonly delivery: Delivery;
-  readonly arrival: number;
-  readonly state: string;
-  readonly startedAtMs: number;
-  readonly message: { readonly messageId: string };
-  readonly placement: { readonly suspect?: Suspicion | undefined };
-}
 
 /** The worker, as isolation sees it. */
 export interface IsolationOwner<Active> {
@@ -85,6 +72,9 @@ export class Isolation<Active extends Candidate> implements Member {
   readonly #owner: IsolationOwner<Active>;
   readonly #client: ClientIsolation;
   #turn: Turn | undefined;
+  #hasLongJob = false;
+  /** True while its urgent suspects share one order with those of the other queues. */
+  #keepsOrder = false;
   /** The suspects that were started last. */
   #group: readonly Active[] = [];
   /** The number of suspects that were started. Only a process that survives a group starts another. */
@@ -133,8 +123,12 @@ export class Isolation<Active extends Candidate> implements Member {
     return this.#isRunning || this.ready.some(({ delivery }) => delivery.deliveriesLeft === 0);
   }
 
-  /** As {@linkcode Member.mayConvict}. */
-  get mayConvict(): boolean {
+  /** As {@linkcode Member.haltsOthers}. */
+  get haltsOthers(): boolean {
+    return !this.#hasLongJob && this.#mayConvict;
+  }
+
+  get #mayConvict(): boolean {
     return convicts(this.#isRunning ? this.#group : this.#nextGroup);
   }
 
@@ -199,6 +193,7 @@ export class Isolation<Active extends Candidate> implements Member {
   steer(nowMs: number, isBusy: boolean, isHeld: boolean, hurries: boolean): boolean {
     if (isBusy || isHeld) this.#busyAtMs = nowMs;
     this.#metAtMs = nowMs;
+    this.#keepsOrder = !hurries && !isHeld && !this.#owner.requeuesAll;
     const next = this.#nextGroup;
     // A new process may be a release that always dies. On SQS the wait would count as much as the run.
     const isYoung = !hurries && this.#owner.livesOn && this.#owner.requeuesAll &&
@@ -216,7 +211,8 @@ export class Isolation<Active extends Candidate> implements Member {
     if (begins && !this.#mayBegin(nowMs, hurries)) return false;
     if (this.#awaitsOtherQueue) this.#owner.sharesProcess(next[0]!);
     const turn = this.#turn ??= { sinceMs: nowMs, untilMs: Infinity, phase: "draining" };
-    this.#claimClient(nowMs);
+    this.#client.turns.add(this);
+    this.#noteLongJob(nowMs);
     if (isHeld && turn.untilMs === Infinity) turn.sinceMs = nowMs;
     if (this.#isRunning && turn.untilMs < Infinity) {
       const hasLongJob = this.#group.some((one) => isLongJob(one, nowMs));
@@ -239,23 +235,24 @@ export class Isolation<Active extends Candidate> implements Member {
     return false;
   }
 
+  /** A suspect that is a long job outlasts its turn, and may still be the one that crashes. */
   get #awaitsOtherQueue(): boolean {
-    return this.#turn === undefined && this.#client.turns.size > 0;
+    if (this.#turn !== undefined) return false;
+    return this.#client.turns.size > 0 ||
+      ((this.#mayConvict || this.hasExposed) && this.#client.runsSuspectBeside(this));
   }
 
-  /** True when suspects whose wait would count can go back instead. A copy counts from 0, so poison gets only one. */
+  /** Beside a long job, the other queues go on with all but their suspects. */
+  #noteLongJob(nowMs: number): void {
+    const hadOne = this.#hasLongJob;
+    this.#hasLongJob = this.running().some((one) => isLongJob(one, nowMs));
+    if (this.#hasLongJob && !hadOne) this.#client.wakeOthers(this);
+  }
+
+  /** True when suspects whose wait would count can go back instead. */
   get #mayPostpone(): boolean {
-    const { requeuesAll, mayCopy, crashUsesAttempt } = this.#owner;
-    return (this.hasExposed || (crashUsesAttempt && this.mayConvict)) &&
-      (requeuesAll || this.ready.every((one) => mayCopy(one) && !one.delivery.isCopy));
-  }
-
-  /** Tells the other queues of this turn, unless a long job would then halt them all. */
-  #claimClient(nowMs: number): void {
-    const longJob = this.running().find((one) => isLongJob(one, nowMs));
-    if (longJob === undefined || !this.mayConvict) return void this.#client.turns.add(this);
-    this.#client.turnEnded(this);
-    if (this.#isRunning && this.#client.members.size > 1) this.#owner.sharesProcess(longJob);
+    const { requeuesAll, crashUsesAttempt } = this.#owner;
+    return requeuesAll && (this.hasExposed || (crashUsesAttempt && this.#mayConvict));
   }
 
   /** An exposed suspect that could not be postponed does not wait for another queue, whose crashes would count for it. */
@@ -272,9 +269,28 @@ export class Isolation<Active extends Candidate> implements Member {
   #isBlocked(group: readonly Active[], nowMs: number): boolean {
     const overlaps = this.#isOverdue(nowMs) && !convicts(group);
     if (this.running().some((one) => !(overlaps && isLongJob(one, nowMs)))) return true;
+    if (this.#yields(group[0]!, nowMs)) return true;
     // A long job of one queue must not halt all the others.
     return convicts(group) &&
-      this.#client.runningBeside(this).some((one) => !isLongJob(one, nowMs));
+      this.#client.runningBeside(this).some((one) =>
+        one.placement.suspect || !isLongJob(one, nowMs)
+      );
+  }
+
+  /** Where each wait uses a delivery, `byUrgency` orders the suspects of all queues. A short wait lets them arrive. */
+  #yields(suspect: Active, nowMs: number): boolean {
+    const others = this.#keepsOrder ? this.#client.othersThan(this) : [];
+    if (others.length === 0 || !isUrgent(suspect)) return false;
+    return nowMs - this.#turn!.sinceMs < IDLE_MS ||
+      others.some((one) => one.goesBefore(suspect, nowMs));
+  }
+
+  /** As {@linkcode Member.goesBefore}. */
+  goesBefore(suspect: Candidate, nowMs: number): boolean {
+    if (this.#turn === undefined) return nowMs - this.#turnEndedAtMs < IDLE_MS;
+    if (!this.#keepsOrder || this.#hasLongJob) return false;
+    return this.ready.length === 0 ||
+      this.ready.some((one) => isUrgent(one) && byUrgency(one, suspect) < 0);
   }
 
   #isOverdue(nowMs: number): boolean {
@@ -326,41 +342,13 @@ export class Isolation<Active extends Candidate> implements Member {
     this.ready.splice(this.ready.indexOf(group[0]!), group.length);
     this.#started += group.length;
     this.#group = group;
-    if (convicts(group) && this.#client.runningBeside(this).length > 0) {
-      this.#owner.sharesProcess(group[0]!);
-    }
     return group;
   }
 }
 
-function isUrgent({ placement }: Candidate): boolean {
-  return placement.suspect === "urgent";
-}
-
-function isExposed(suspect: Candidate): boolean {
-  return isUrgent(suspect) || (suspect.delivery.deliveriesLeft ?? Infinity) < SAFE_DELIVERIES;
-}
-
-/** Returns true when a crash during the run of this group could dead-letter a message. */
-function convicts(group: readonly Candidate[]): boolean {
-  return group.length === 1 && group[0]!.placement.suspect !== "suspect";
-}
-
 function isLongJob(
-  { state, startedAtMs }: Pick<Candidate, "state" | "startedAtMs">,
+  { state, startedAtMs }: Candidate,
   nowMs: number,
 ): boolean {
   return state === "running" && nowMs - startedAtMs >= LONG_JOB_MS;
-}
-
-/**
- * Suspects that cannot be requeued run by ascending id at their last delivery but one. A crash then leaves only higher
- * ids beside its cause. At the last delivery they run by descending id, so the cause comes after all of them.
- */
-function byUrgency(a: Candidate, b: Candidate): number {
-  const [left, other] = [a, b].map(({ delivery }) => Math.min(2, delivery.deliveriesLeft ?? 2));
-  if (left !== other || left === 2 || a.message.messageId === b.message.messageId) {
-    return left! - other!;
-  }
-  return (a.message.messageId < b.message.messageId) === (left === 1) ? -1 : 1;
 }

@@ -37,10 +37,13 @@ test("Kafka: the worker stays in its group for a suspect", () =>
   }));
 
 const TWO_QUEUES = [
-  ["SQS: a copy is not postponed, which would start its count again", SQS, { earlier: 8 }, {
-    earlier: 8,
-    isCopy: true,
-  }, true],
+  [
+    "SQS: a suspect waits for another queue, because a copy would count from 0",
+    SQS,
+    { earlier: 8 },
+    { earlier: 8 },
+    true,
+  ],
   ["Redis: the suspects of two queues take turns", REDIS, SUSPECT, SUSPECT, false],
   [
     "Redis: no other queue starts a message during a last chance",
@@ -100,19 +103,24 @@ for (
     }));
 }
 
-test("a last chance that is a long job holds the other queues for 30 s, and is then a warning", () =>
+test("a last chance that is a long job holds the other queues for 30 s, and their suspects to its end", () =>
   withBroker(REDIS, {}, async ({ bq, broker, clock, seen }) => {
     bq.handle(URN, ({ n }) => clock.sleep(n === 0 ? 40_000 : 1));
-    for (const [queue, message] of [["video", { crashes: 2 }], ["orders", HEALTHY]] as const) {
+    for (
+      const [queue, message] of [["video", { crashes: 2 }], ["orders", HEALTHY], [
+        "mails",
+        SUSPECT,
+      ]] as const
+    ) {
       broker.put([message]);
       void bq.run({ queues: [queue] });
       await clock.advance(6_000);
     }
-    await clock.advance(25_000);
+    await clock.advance(30_000);
     assert.deepEqual({
       handled: seen.of("handled").map(({ queue }) => queue),
       exceptions: seen.of("warning").flatMap(({ exception }) => exception ?? []),
-    }, { handled: ["orders"], exceptions: ["sharedProcess"] });
+    }, { handled: ["orders", "video", "mails"], exceptions: [] });
   }));
 
 test("SQS: suspects near the limit wait neither for running handlers nor for long polls before they are copied", () =>

@@ -28,7 +28,7 @@ export interface Row {
 const MAX_SECONDS = 1_000;
 
 /** Starts pods, and replaces each a second after its end. */
-function supervise(
+export function supervise(
   fleet: Fleet,
   pods: number,
   { queues = ["default"], consumes = false } = {},

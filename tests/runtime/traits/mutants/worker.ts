@@ -474,7 +474,7 @@ export const WORKER_MUTANTS: readonly TraitMutant[] = [
   },
   {
     name: "SQS: runs the suspects of a FIFO queue in the same order twice",
-    file: "runtime/isolation/isolation.ts",
+    file: "runtime/isolation/urgency.ts",
     symbol: "byUrgency",
     text: `left === 1`,
     instead: `true`,

@@ -158,6 +158,10 @@ export class Link implements CompanionLink {
       : asHandlerOf([meta], handle);
   }
 
+  removalOf(body: Uint8Array): Promise<unknown> | undefined {
+    return this.#releaser.unremoved.waitOf(body);
+  }
+
   overdueMs(queue: string): Promise<number> {
     return overdueMsOf(this, queue);
   }

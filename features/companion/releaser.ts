@@ -14,6 +14,7 @@ import { releasesOf } from "./schedules/record.ts";
 import type { CounterChange, StoredTimer, TimerVersion } from "./store.ts";
 import type { StoreCalls } from "./store_calls.ts";
 import { decodeTimer, MAX_POSTPONED_MS, PARKED_AT_MS, type Timer } from "./timer.ts";
+import { Unremoved } from "./unremoved.ts";
 import { outdatedAmong, outdating, retryReplaced } from "./versions.ts";
 
 /** The longest wait between two claims, in milliseconds. A timer of another process is seen so late at most. */
@@ -59,6 +60,7 @@ export class Releaser {
   readonly fed: Set<string> = new Set();
   /** For each queue whose last release has left a timer behind, the cause. */
   readonly refusals: Map<string, Error> = new Map();
+  readonly unremoved: Unremoved;
   readonly #calls: StoreCalls;
   readonly #host: CompanionHost;
   readonly #served: () => ReadonlyMap<string, string>;
@@ -83,6 +85,7 @@ export class Releaser {
     this.#calls = calls;
     this.#host = host;
     this.#served = served;
+    this.unremoved = new Unremoved(host.clock);
   }
 
   /** Claims now, and goes on while there is a queue to serve. */
@@ -220,6 +223,7 @@ export class Releaser {
     // Timers whose lease has ended share one time in the store.
     const due = (await this.#current(read)).sort((a, b) => a.timer.dueAtMs - b.timer.dueAtMs);
     const messages = due.map(({ timer }) => timer.message);
+    const removed = this.unremoved.add(messages);
     const { outcomes, isOutage } = await publishDue(this.#host, queue, messages, untilMs);
     const lastTaken = outcomes.findLastIndex(({ status }) => status === "confirmed");
     const [refused, unsent]: [Due[], Due[]] = [[], []];
@@ -235,6 +239,7 @@ export class Releaser {
       }
     }
     await this.#remove();
+    removed();
     if (unfit.size > 0) await this.#park(queue, unfit);
     if (error === undefined) return void this.refusals.delete(name);
     this.refusals.set(name, error);

@@ -123,7 +123,8 @@ export class HandlerSlots implements BatchOwner {
     const { runs } = active;
     const isLate = (): boolean => active.state !== "running" || active.runs !== runs;
     const isAlone = active.placement.suspect && this.#parts.isolation.runsAlone;
-    (isAlone ? this.#announce(active).then(run) : promiseOf(run)).then(
+    const before = isAlone ? this.#announce(active) : this.#timerRemoved(active);
+    (before?.then(run) ?? promiseOf(run)).then(
       (result) => {
         if (isLate()) return this.#lateResult(active);
         active.isSkipped = result === SKIPPED;
@@ -176,6 +177,16 @@ export class HandlerSlots implements BatchOwner {
     const source = this.sources.get(active.subscription);
     await promiseOf(async () => await source?.runsAlone?.(active.delivery)).catch(() => {});
     if (runAbort.reason) throw runAbort.reason;
+  }
+
+  /** The wait comes before the plug-ins, which could take the connections that the removal needs. */
+  #timerRemoved(active: ActiveDelivery): Promise<void> | undefined {
+    const removal = this.#env.companion?.link?.removalOf(active.delivery.body);
+    if (removal === undefined) return undefined;
+    const { runAbort } = active;
+    return removal.then(this.suspendTimeout(active)).then(() => {
+      if (runAbort.reason) throw runAbort.reason;
+    });
   }
 
   /** Uses no attempt: the delivery waits in the worker, or is released where the broker limits that time. */

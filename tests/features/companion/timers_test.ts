@@ -181,6 +181,30 @@ test("the timers of a process that died with its claim come after the lease", ()
     assert.equal(seen.of("handled").length, 1);
   }));
 
+for (const [removalMs, waitMs] of [[300, 300], [3 * SECOND, SECOND]] as const) {
+  for (const kind of ["handle", "handleBatch"] as const) {
+    test(`${kind}: when the removal of its timer takes ${removalMs} ms, a message waits ${waitMs}, and no other does`, () =>
+      withFixture(BROKERS.rabbitmq, async ({ clock, client, store }) => {
+        const remove = store.remove.bind(store);
+        store.remove = (...given) => clock.sleep(removalMs).then(() => remove(...given));
+        const { bq, seen } = client({ concurrency: 5, handlerTimeoutMs: 100 });
+        const runs: unknown[] = [];
+        const note = (data: object) => void runs.push({ ...data, atMs: clock.elapsed() });
+        if (kind === "handle") bq.handle(URN, note);
+        else bq.handleBatch(URN, ([item]) => note(item!.data), { maxSize: 1 });
+        await bq.publish(URN, { name: "timed" }, { delayMs: SECOND });
+        await start(bq, clock);
+        await clock.advance(SECOND + 50);
+        await bq.publish(URN, { name: "plain" });
+        await clock.advance(30 * SECOND);
+        assert.deepEqual({ runs, retried: seen.of("retried") }, {
+          runs: [{ name: "plain", atMs: SECOND + 50 }, { name: "timed", atMs: SECOND + waitMs }],
+          retried: [],
+        });
+      }));
+  }
+}
+
 test("`at` names the time, also without a companion", () =>
   withFixture(BROKERS.artemis, async ({ clock, client }) => {
     const { bq } = client({ companion: false });

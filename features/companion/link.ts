@@ -158,8 +158,8 @@ export class Link implements CompanionLink {
       : asHandlerOf([meta], handle);
   }
 
-  removalOf(body: Uint8Array): Promise<unknown> | undefined {
-    return this.#releaser.unremoved.waitOf(body);
+  removalOf(run: Parameters<CompanionLink["removalOf"]>[0]): Promise<unknown> | undefined {
+    return this.#releaser.unremoved.waitOf(run);
   }
 
   overdueMs(queue: string): Promise<number> {

@@ -7,6 +7,7 @@
 
 import type { Clock } from "../../core/clock.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
+import type { ActiveDelivery } from "../../runtime/delivery/active_delivery.ts";
 
 /** The longest wait for one claim, in milliseconds, so that a store which hangs stops no handler. */
 const MAX_WAIT_MS = 1_000;
@@ -16,8 +17,6 @@ const decoder = new TextDecoder();
 interface Claim {
   readonly bodies: ReadonlySet<string>;
   readonly removed: Promise<void>;
-  /** The one wait that its messages share. */
-  wait?: Promise<unknown>;
 }
 
 /** The claims between their publish and their removal. */
@@ -40,11 +39,12 @@ export class Unremoved {
     };
   }
 
-  /** Returns the wait of a message, or undefined when it may start at once. */
-  waitOf(body: Uint8Array): Promise<unknown> | undefined {
+  /** Returns the wait of a delivery or a batch, or undefined when it may start at once. */
+  waitOf(run: ActiveDelivery | readonly ActiveDelivery[]): Promise<unknown> | undefined {
     if (this.#claims.size === 0) return undefined;
-    const text = decoder.decode(body);
-    const claim = [...this.#claims].find(({ bodies }) => bodies.has(text));
-    return claim && (claim.wait ??= sleep(this.#clock, MAX_WAIT_MS, claim.removed));
+    const texts = [run].flat().map(({ delivery }) => decoder.decode(delivery.body));
+    const claim = [...this.#claims].find(({ bodies }) => texts.some((text) => bodies.has(text)));
+    return claim &&
+      sleep(this.#clock, MAX_WAIT_MS, claim.removed).then(() => this.#claims.delete(claim));
   }
 }

@@ -94,8 +94,8 @@ export interface CompanionLink {
     meta: unknown,
     handle: () => Promise<void>,
   ): Promise<void | typeof SKIPPED>;
-  /** Returns a short wait, if this client has released the message and has yet to remove its timer. It never rejects. */
-  removalOf(body: Uint8Array): Promise<unknown> | undefined;
+  /** Returns a short wait, if this client has released one of these messages and has yet to remove its timer. It never rejects. */
+  removalOf(run: ActiveDelivery | readonly ActiveDelivery[]): Promise<unknown> | undefined;
   /** Notes for the row of a worker how an attempt has ended, at a time of `Clock.elapsed`. */
   ran(
     active: ActiveDelivery,

@@ -33,8 +33,8 @@ export interface BacklogOwner {
   slots(): number;
   /** False while the gate is closed, or the deliveries that wait are about to be requeued. */
   mayStart(): boolean;
-  /** Asks for the time of one start. After false, the owner calls `startReady` again when the event loop has turned. */
-  claimTime(): boolean;
+  /** Asks for the time of one start. After false, the owner calls `startReady` again when the wait is over. */
+  claimTime(run: ActiveDelivery | readonly ActiveDelivery[]): boolean;
   /** True when nothing settles or is on its way to the worker, so that a suspect may start. */
   isQuiet(): boolean;
   /** Starts one delivery, or the deliveries of a batch in one slot. */
@@ -210,8 +210,9 @@ export class Backlog {
   #startFrom(line: (ActiveDelivery | Batch)[]): void {
     const [gate, owner] = [this.#gate, this.#owner];
     while (line.length > 0 && owner.slots() > this.#asking && owner.mayStart()) {
-      if (!owner.claimTime()) return;
-      const next = line.shift()!;
+      const next = line[0]!;
+      if (!owner.claimTime(next instanceof ActiveDelivery ? next : next.members)) return;
+      line.shift();
       if (!(next instanceof ActiveDelivery)) {
         if (this.#open.get(next.route) === next) this.#open.delete(next.route);
         this.#pass(next.members, next);

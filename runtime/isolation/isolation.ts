@@ -77,6 +77,8 @@ export class Isolation<Active extends Candidate> implements Member {
   #keepsOrder = false;
   /** The suspects that were started last. */
   #group: readonly Active[] = [];
+  /** A crash counts against these until they are settled. Like one that has crashed alone, they join no group. */
+  readonly #ranAlone: WeakSet<Active> = new WeakSet();
   /** The number of suspects that were started. Only a process that survives a group starts another. */
   #started = 0;
   /** The first arrival of each suspect, by its id. */
@@ -154,10 +156,11 @@ export class Isolation<Active extends Candidate> implements Member {
     const urgent = this.ready.filter(isUrgent).sort(byUrgency)[0];
     if (urgent !== undefined) return [urgent];
     let [size, most] = [0, Infinity];
-    for (const { message, delivery } of this.ready) {
+    for (const one of this.ready) {
+      const { message, delivery } = one;
       const since = this.#started - (this.#met.get(message.messageId)?.started ?? this.#started);
-      // One that has crashed alone stays alone.
-      most = Math.min(most, delivery.crashes === 1 ? 1 + since : 1);
+      const mayShare = delivery.crashes === 1 && !this.#ranAlone.has(one);
+      most = Math.min(most, mayShare ? 1 + Math.max(0, since) : 1);
       if (size >= most) break;
       size++;
     }
@@ -174,6 +177,13 @@ export class Isolation<Active extends Candidate> implements Member {
     this.#metAtMs = nowMs;
     this.#metSinceMs = Math.min(this.#metSinceMs, meeting.atMs);
     this.ready.push(suspect);
+  }
+
+  /** Notes a suspect whose dependency has failed. It may not have reached its handler, so no group grows by it. */
+  provedNothing(): void {
+    this.#started--;
+    // The next group needs a requeue first, or its crash would count for this one.
+    if (this.#turn) this.#turn.phase = "draining";
   }
 
   /** Notes a message that has arrived. The first healthy one after the suspects ends a turn. */
@@ -245,7 +255,8 @@ export class Isolation<Active extends Candidate> implements Member {
   /** Beside a long job, the other queues go on with all but their suspects. */
   #noteLongJob(nowMs: number): void {
     const hadOne = this.#hasLongJob;
-    this.#hasLongJob = this.running().some((one) => isLongJob(one, nowMs));
+    const suspects = this.#client.runningBeside(this).filter((one) => one.placement.suspect);
+    this.#hasLongJob = [...this.running(), ...suspects].some((one) => isLongJob(one, nowMs));
     if (this.#hasLongJob && !hadOne) this.#client.wakeOthers(this);
   }
 
@@ -342,6 +353,7 @@ export class Isolation<Active extends Candidate> implements Member {
     this.ready.splice(this.ready.indexOf(group[0]!), group.length);
     this.#started += group.length;
     this.#group = group;
+    if (this.runsAlone) this.#ranAlone.add(group[0]!);
     return group;
   }
 }

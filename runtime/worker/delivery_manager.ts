@@ -78,7 +78,7 @@ export class DeliveryManager implements SettlerOwner {
   readonly backlog: Backlog;
   readonly settler: Settler;
   readonly window: Window;
-  /** True while the event loop must turn before the next start. */
+  /** True while the event loop must turn, or a timer be removed, before the next start. */
   yields = false;
   readonly #env: DeliveryEnvironment;
   readonly #gate: Gate;
@@ -112,7 +112,7 @@ export class DeliveryManager implements SettlerOwner {
       isolation: this.isolation,
       slots: () => flow.concurrency - this.#slots.busy - this.#backOff.waiting,
       mayStart: () => gate.mayStart && !owner.isAboutToRequeue,
-      claimTime: () => this.#claimTime(),
+      claimTime: (run) => this.#claimTime(run),
       isQuiet: () =>
         this.#slots.busy < flow.concurrency && this.settler.settling === 0 && !owner.isReceiving,
       start: (run, batch) => this.#slots.start(run, batch),
@@ -283,9 +283,10 @@ export class DeliveryManager implements SettlerOwner {
     this.backlog.startReady();
   }
 
-  /** As `BacklogOwner.claimTime`. */
-  #claimTime(): boolean {
-    const turn = this.yields ? undefined : this.#env.slice.claim();
+  /** As `BacklogOwner.claimTime`. A start waits for the removal of its timer, and for a turn of the event loop. */
+  #claimTime(run: ActiveDelivery | readonly ActiveDelivery[]): boolean {
+    const { companion, slice } = this.#env;
+    const turn = this.yields ? undefined : companion?.link?.removalOf(run) ?? slice.claim();
     this.yields ||= turn !== undefined;
     void turn?.then(() => {
       this.yields = false;
@@ -303,8 +304,12 @@ export class DeliveryManager implements SettlerOwner {
     if (this.waiting === 0) return 0;
     // On a cumulative subscription, one that a started delivery has passed would bring that one back too.
     const after = cause === "shutdown" && this.#gate.closed ? 0 : this.#slots.latestStarted;
+    // The crash of one suspect must not count for another that waits for its dependency.
+    const isolates = this.isolation.isNarrow && this.#env.choices.isolation === "requeueAll";
+    const leavesBackOff = ({ placement, arrival }: ActiveDelivery): boolean =>
+      cause !== "surplus" || (isolates && placement.suspect !== undefined && arrival >= after);
     const waiting = [...this.#active.values()].filter((one) =>
-      one.waits ? one.arrival > after : cause !== "surplus" && one.state === "awaitingDependency"
+      one.waits ? one.arrival > after : one.state === "awaitingDependency" && leavesBackOff(one)
     );
     return this.#giveBack(cause === "surplus" ? this.isolation.toRequeue(waiting) : waiting, cause);
   }

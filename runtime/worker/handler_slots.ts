@@ -123,8 +123,7 @@ export class HandlerSlots implements BatchOwner {
     const { runs } = active;
     const isLate = (): boolean => active.state !== "running" || active.runs !== runs;
     const isAlone = active.placement.suspect && this.#parts.isolation.runsAlone;
-    const before = isAlone ? this.#announce(active) : this.#timerRemoved(active);
-    (before?.then(run) ?? promiseOf(run)).then(
+    (isAlone ? this.#announce(active).then(run) : promiseOf(run)).then(
       (result) => {
         if (isLate()) return this.#lateResult(active);
         active.isSkipped = result === SKIPPED;
@@ -179,16 +178,6 @@ export class HandlerSlots implements BatchOwner {
     if (runAbort.reason) throw runAbort.reason;
   }
 
-  /** The wait comes before the plug-ins, which could take the connections that the removal needs. */
-  #timerRemoved(active: ActiveDelivery): Promise<void> | undefined {
-    const removal = this.#env.companion?.link?.removalOf(active.delivery.body);
-    if (removal === undefined) return undefined;
-    const { runAbort } = active;
-    return removal.then(this.suspendTimeout(active)).then(() => {
-      if (runAbort.reason) throw runAbort.reason;
-    });
-  }
-
   /** Uses no attempt: the delivery waits in the worker, or is released where the broker limits that time. */
   #dependencyFailed(active: ActiveDelivery, error: Error): void {
     const forMs = this.#parts.backOff.failingForMs(active);
@@ -201,6 +190,7 @@ export class HandlerSlots implements BatchOwner {
     } else {
       this.end(active);
       active.moveTo("awaitingDependency");
+      if (active.placement.suspect) this.#parts.isolation.provedNothing();
       this.#parts.prefetch.close(1);
       backOffMs = this.#parts.backOff.add(active);
     }

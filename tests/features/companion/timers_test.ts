@@ -183,11 +183,15 @@ test("the timers of a process that died with its claim come after the lease", ()
 
 for (const [removalMs, waitMs] of [[300, 300], [3 * SECOND, SECOND]] as const) {
   for (const kind of ["handle", "handleBatch"] as const) {
-    test(`${kind}: when the removal of its timer takes ${removalMs} ms, a message waits ${waitMs}, and no other does`, () =>
+    test(`${kind}: when the removal of its timer takes ${removalMs} ms, a message waits ${waitMs}, before its rate limit`, () =>
       withFixture(BROKERS.rabbitmq, async ({ clock, client, store }) => {
         const remove = store.remove.bind(store);
         store.remove = (...given) => clock.sleep(removalMs).then(() => remove(...given));
-        const { bq, seen } = client({ concurrency: 5, handlerTimeoutMs: 100 });
+        const { bq, seen } = client({
+          concurrency: 5,
+          handlerTimeoutMs: 100,
+          rateLimit: { max: 1, perMs: SECOND },
+        });
         const runs: unknown[] = [];
         const note = (data: object) => void runs.push({ ...data, atMs: clock.elapsed() });
         if (kind === "handle") bq.handle(URN, note);
@@ -198,7 +202,10 @@ for (const [removalMs, waitMs] of [[300, 300], [3 * SECOND, SECOND]] as const) {
         await bq.publish(URN, { name: "plain" });
         await clock.advance(30 * SECOND);
         assert.deepEqual({ runs, retried: seen.of("retried") }, {
-          runs: [{ name: "plain", atMs: SECOND + 50 }, { name: "timed", atMs: SECOND + waitMs }],
+          runs: [{ name: "timed", atMs: SECOND + waitMs }, {
+            name: "plain",
+            atMs: 2 * SECOND + waitMs,
+          }],
           retried: [],
         });
       }));

@@ -7,6 +7,7 @@
  */
 
 import assert from "node:assert/strict";
+import { DependencyError } from "@bq/core";
 import { bytes } from "../../fixtures/bytes.ts";
 import { envelope, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -255,4 +256,17 @@ test("Redis: with dead-lettering off, crashes alone drop no message", () =>
     broker.put([{ crashes: 4 }]);
     await start(() => {});
     assert.deepEqual({ started, alone: broker.alone }, { started: [0], alone: [0] });
+  }));
+
+test("a suspect whose dependency fails is requeued before the next one runs, and no group grows by it", () =>
+  withBroker(REDIS, { concurrency: 5 }, async ({ broker, clock, start }) => {
+    const unsettled: number[] = [];
+    broker.put(Array(4).fill(SUSPECT));
+    await start(() => {
+      unsettled.push(broker.unsettled);
+      throw new DependencyError("the database is down");
+    });
+    await clock.advance(10_000);
+    assert.deepEqual(new Set(unsettled), new Set([1]));
+    assert.ok(unsettled.length <= 100, `${unsettled.length} runs`);
   }));

@@ -134,7 +134,10 @@ export class LastRuns {
     return this.#change(id, (last, nowMs) => {
       if (ended.aborted) return undefined;
       const { lease, endedAtMs, unfinished } = last;
-      const isTaken = lease !== undefined && lease.token !== token && lease.untilMs > nowMs;
+      // The tick that waits in a handler slot goes first when its old lease ends.
+      const graceMs = (last.rerunOf ?? atMs) === atMs ? 0 : LEASE_MS;
+      const isTaken = lease !== undefined && lease.token !== token &&
+        lease.untilMs + graceMs > nowMs;
       const maySkip = overlap === "skip" && attempt === 1 && !unfinished.includes(atMs);
       if (maySkip && (isTaken || atMs < endedAtMs)) return undefined;
       if (isTaken && (last.rerunOf === atMs || this.#kept.has(active))) {

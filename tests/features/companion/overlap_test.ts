@@ -142,3 +142,19 @@ overlapTest(
     assert.match(String(seen.of("dependencyFailed")[0]?.error), /interrupted again/);
   },
 );
+
+overlapTest(
+  "new ticks leave the lease to the tick that stays",
+  async ({ worker, until, runs }, { client, clock }) => {
+    for (const second of [11, 49]) {
+      const { bq } = await worker(() => new Promise(() => {}), { shutdownTimeoutMs: 0 });
+      await until(second);
+      await client().bq.unschedule("sync");
+      await bq.close();
+    }
+    await client().bq.schedule("sync", { everyMs: SECOND }, URN, {}, { overlap: "skip" });
+    await worker(() => clock.sleep(50 * SECOND), { random: () => 0.5 });
+    await until(110);
+    assert.deepEqual(runs.ticks, [10, 10, 10]);
+  },
+);

@@ -7,6 +7,7 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
+import { idempotent, InMemoryStore } from "@bq/core/idempotency";
 import { test } from "../../fixtures/harness.ts";
 import { KINDS } from "./evidence.ts";
 import { Fleet } from "./fleet.ts";
@@ -60,13 +61,54 @@ for (const [broker, kind] of Object.entries(KINDS)) {
           else fleet.publish(2, workMs, { queue });
         }
         supervise(fleet, 1, { queues: QUEUES });
-        const { clock, jobs } = fleet;
-        while (jobs.some(({ end }) => !end) && clock.elapsed() < 1e6) await clock.advance(5_000);
-        assert.deepEqual({ ends: jobs.map(({ end }) => end?.as), crashes: fleet.crashes }, {
-          ends: jobs.map(({ isPoison }) => isPoison ? "dead" : "handled"),
-          crashes: before("poison alone", broker).crashes,
-        });
+        await endsWithOnlyPoisonDead(fleet);
+        assert.equal(fleet.crashes, before("poison alone", broker).crashes);
       }
     });
   }
+
+  test(`${broker}: poison is found although its dead claims defer it and its neighbours`, async () => {
+    for (const jitter of [0.1, 0.5, 0.9]) {
+      const fleet = new Fleet(kind);
+      fleet.random = () => jitter;
+      const store = new InMemoryStore({ clock: fleet.clock });
+      fleet.equip = (bq, clock) => bq.use(idempotent(store, { clock }));
+      fleet.publish(8, 800);
+      fleet.publish(1, 400, { isPoison: true });
+      fleet.publish(11, 800);
+      supervise(fleet, 1);
+      await endsWithOnlyPoisonDead(fleet);
+      // The first deferral forgets one crash, and a copy counts from 0 as in the table.
+      const most = before("poison alone", broker).crashes + 1 + (kind.maxDeliveries ?? 0) +
+        Math.ceil(Math.log2(20));
+      assert.ok(fleet.crashes <= most, `${fleet.crashes} crashes`);
+    }
+  });
+
+  test(`${broker}: a long suspect, and one that waits for it, do not halt a third queue`, async () => {
+    const fleet = new Fleet(kind);
+    const { clock } = fleet;
+    fleet.publish(1, 200_000, { queue: "videos" });
+    fleet.publish(1, 20_000, { queue: "mails" });
+    for (let left = kind.maxDeliveries ?? 5; left > 2; left--) {
+      const { bq, kill } = fleet.pod();
+      void bq.run({ queues: QUEUES });
+      await clock.advance(8_000);
+      kill();
+      await clock.advance(5_000);
+    }
+    supervise(fleet, 1, { queues: QUEUES });
+    await clock.advance(60_000);
+    const [fresh] = fleet.publish(1, 10);
+    await clock.advance(1_000);
+    assert.equal(fresh!.end?.as, "handled");
+  });
+}
+
+async function endsWithOnlyPoisonDead({ clock, jobs }: Fleet): Promise<void> {
+  while (jobs.some(({ end }) => !end) && clock.elapsed() < 2e6) await clock.advance(5_000);
+  assert.deepEqual(
+    jobs.map(({ end }) => end?.as),
+    jobs.map(({ isPoison }) => isPoison ? "dead" : "handled"),
+  );
 }

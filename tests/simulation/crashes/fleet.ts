@@ -38,6 +38,10 @@ export class Fleet {
   readonly clock: FakeClock = fakeClock();
   readonly jobs: Job[] = [];
   crashes = 0;
+  /** The jitter of each back-off. */
+  random = (): number => 0.5;
+  /** Adds plug-ins to each new process. */
+  equip?: (bq: BabelQueue, clock: Clock) => void;
   readonly #kind: Kind;
   #open: Job[] = [];
   #positions = 0;
@@ -112,15 +116,19 @@ export class Fleet {
     };
     const bq = new BabelQueue(transport, {
       clock,
+      random: this.random,
       concurrency: 200,
       deadLetter: true,
       onEvent() {},
     });
+    this.equip?.(bq, clock);
     bq.handle(URN, async ({ n }) => {
       const job = this.jobs[Number(n)]!;
       job.startedAtMs ??= clock.elapsed();
       await clock.sleep(job.workMs);
-      if (job.isPoison) kill();
+      if (!job.isPoison) return;
+      kill();
+      await never();
     });
     return { bq, kill, died: died.promise };
   }
@@ -142,7 +150,14 @@ export class Fleet {
       const job = held.get(delivery)!;
       held.delete(delivery);
       job.isTaken = false;
-      if (settlement.kind !== "return") {
+      if (settlement.kind === "release" || settlement.kind === "retry") {
+        // At worst a deferral makes a copy that knows of no crash.
+        Object.assign(job, { isTaken: true, count: 0, crashes: 0, alone: 0, carried: undefined });
+        void this.clock.sleep(5_000).then(() => {
+          job.isTaken = false;
+          this.#changed();
+        });
+      } else if (settlement.kind !== "return") {
         this.#end(job, settlement.kind === "ack" ? "handled" : "dead");
       } else if (kind.requeue?.(job, delivery)) job.position = this.#positions++;
     };

@@ -153,6 +153,8 @@ export class Isolation<Active extends Candidate> implements Member {
    * that has crashed begin at one again, even where they return only when their leases end.
    */
   get #nextGroup(): Active[] {
+    // The crash of another would count against the one that has run alone.
+    if (this.runsAlone && this.#group[0]!.state === "awaitingDependency") return [];
     const urgent = this.ready.filter(isUrgent).sort(byUrgency)[0];
     if (urgent !== undefined) return [urgent];
     let [size, most] = [0, Infinity];
@@ -176,13 +178,14 @@ export class Isolation<Active extends Candidate> implements Member {
     if (nowMs - this.#metAtMs > LONG_JOB_MS) this.#metSinceMs = this.stalledSinceMs = nowMs;
     this.#metAtMs = nowMs;
     this.#metSinceMs = Math.min(this.#metSinceMs, meeting.atMs);
-    this.ready.push(suspect);
+    if (this.#ranAlone.has(suspect)) this.ready.unshift(suspect);
+    else this.ready.push(suspect);
   }
 
   /** Notes a suspect whose dependency has failed. It may not have reached its handler, so no group grows by it. */
   provedNothing(): void {
     this.#started--;
-    // The next group needs a requeue first, or its crash would count for this one.
+    // Others may arrive before it runs again.
     if (this.#turn) this.#turn.phase = "draining";
   }
 
@@ -268,7 +271,7 @@ export class Isolation<Active extends Candidate> implements Member {
 
   /** An exposed suspect that could not be postponed does not wait for another queue, whose crashes would count for it. */
   #mayBegin(nowMs: number, hurries: boolean): boolean {
-    if (this.ready.length === 0) return false;
+    if (this.#nextGroup.length === 0) return false;
     if (this.#awaitsOtherQueue) return this.hasExposed;
     if (hurries || this.ready.some(isUrgent)) return true;
     // The short wait lets a group arrive.
@@ -358,9 +361,6 @@ export class Isolation<Active extends Candidate> implements Member {
   }
 }
 
-function isLongJob(
-  { state, startedAtMs }: Candidate,
-  nowMs: number,
-): boolean {
+function isLongJob({ state, startedAtMs }: Candidate, nowMs: number): boolean {
   return state === "running" && nowMs - startedAtMs >= LONG_JOB_MS;
 }

@@ -304,12 +304,8 @@ export class DeliveryManager implements SettlerOwner {
     if (this.waiting === 0) return 0;
     // On a cumulative subscription, one that a started delivery has passed would bring that one back too.
     const after = cause === "shutdown" && this.#gate.closed ? 0 : this.#slots.latestStarted;
-    // The crash of one suspect must not count for another that waits for its dependency.
-    const isolates = this.isolation.isNarrow && this.#env.choices.isolation === "requeueAll";
-    const leavesBackOff = ({ placement, arrival }: ActiveDelivery): boolean =>
-      cause !== "surplus" || (isolates && placement.suspect !== undefined && arrival >= after);
     const waiting = [...this.#active.values()].filter((one) =>
-      one.waits ? one.arrival > after : one.state === "awaitingDependency" && leavesBackOff(one)
+      one.waits ? one.arrival > after : cause !== "surplus" && one.state === "awaitingDependency"
     );
     return this.#giveBack(cause === "surplus" ? this.isolation.toRequeue(waiting) : waiting, cause);
   }

@@ -258,15 +258,15 @@ test("Redis: with dead-lettering off, crashes alone drop no message", () =>
     assert.deepEqual({ started, alone: broker.alone }, { started: [0], alone: [0] });
   }));
 
-test("a suspect whose dependency fails is requeued before the next one runs, and no group grows by it", () =>
-  withBroker(REDIS, { concurrency: 5 }, async ({ broker, clock, start }) => {
-    const unsettled: number[] = [];
+test("while the dependency of a suspect fails, it backs off, the other suspects wait, and healthy messages run", () =>
+  withBroker(REDIS, { concurrency: 5 }, async ({ broker, clock, start, started }) => {
     broker.put(Array(4).fill(SUSPECT));
     await start(() => {
-      unsettled.push(broker.unsettled);
-      throw new DependencyError("the database is down");
+      if (started.at(-1) !== 4) throw new DependencyError("the database is down");
     });
     await clock.advance(10_000);
-    assert.deepEqual(new Set(unsettled), new Set([1]));
-    assert.ok(unsettled.length <= 100, `${unsettled.length} runs`);
+    broker.put([HEALTHY]);
+    await clock.advance(10_000);
+    assert.deepEqual(new Set(started), new Set([0, 4]));
+    assert.ok(started.length <= 12, `${started.length} runs`);
   }));

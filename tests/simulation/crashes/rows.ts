@@ -31,7 +31,7 @@ const MAX_SECONDS = 1_000;
 export function supervise(
   fleet: Fleet,
   pods: number,
-  { queues = ["default"], consumes = false } = {},
+  { queues = ["default"], consumes = false }: { queues?: string[]; consumes?: boolean } = {},
 ): void {
   Array.from({ length: pods }, async () => {
     while (true) {

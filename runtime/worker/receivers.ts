@@ -135,7 +135,10 @@ export class Receivers {
 
   /** Opens one receive. */
   #receive(receiver: Receiver, max: number): void {
-    const { queue, waitMs, clock, deadlines } = this.#env;
+    const { queue, clock, deadlines, choices } = this.#env;
+    // A suspect waits for the open polls of such a worker, and must start before the broker's time-out.
+    const longestMs = choices.pause === "stopPolling" ? choices.maxWaitMs / 2 : Infinity;
+    const waitMs = Math.min(this.#env.waitMs, longestMs);
     receiver.receives++;
     receiver.promised += max;
     let outstanding = true;

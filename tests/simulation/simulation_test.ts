@@ -33,6 +33,10 @@ for (const [kind, seeds] of [["plain", SEEDS], ["flow", Math.ceil(SEEDS * 0.3)]]
   }
 }
 
+test("a suspect starts although the poll time is longer than a message may wait", async () => {
+  for (const seed of [1828, 2252]) await expectGreen(seed, "flow");
+});
+
 test("a seed always gives the same simulated history", async () => {
   for (let seed = 1; seed <= 20; seed++) {
     const kind = seed % 4 === 0 ? "flow" : "plain";

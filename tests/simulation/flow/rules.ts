@@ -140,6 +140,8 @@ export function checkRest(
   }
   // Limits, suspects and a return that waits for a receive are further reasons to wait.
   if (state !== "working" || limits.length > 0 || recent.some((one) => one.isSuspect)) return;
+  // The last try of another queue's suspect has the client to itself.
+  if (process.transport.subscriptions.flatMap(activeOf).some((one) => one.isSuspect)) return;
   if (
     subscription.ofItsWorker.some((one) => one.options.receiving.aborted && one.receives.size > 0)
   ) return;

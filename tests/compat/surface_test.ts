@@ -44,7 +44,9 @@ function codeOf(line: string, index: number): string {
 test(
   "every name and member of each release exists, and the check finds one that does not",
   async () => {
-    const released = ["8c402c9", "93a73a3", "7558745", "71321f0", "2e75915"].flatMap((release) =>
+    const released = ["8c402c9", "93a73a3", "7558745", "71321f0", "2e75915", "bde973d"].flatMap((
+      release,
+    ) =>
       readFileSync(new URL(`surface_${release}.txt`, import.meta.url), "utf8").trim().split("\n")
     );
     const invented = ["@bq/core NoSuchName", "@bq/core BabelQueue.noSuchMember"];

@@ -6,6 +6,7 @@
 
 import { turn } from "../../core/clock.ts";
 import { outsideTrace } from "../../internal/util/trace_context.ts";
+import { isWorkerd } from "../../internal/util/workerd.ts";
 
 /** A claim, or a mark. */
 export interface Write {
@@ -22,8 +23,14 @@ export type Batched<Result> = (write: Write) => Promise<Result | undefined>;
 /** Bounds the time for which one call holds a server, or its locks. */
 const MAX_WRITES = 64;
 
-/** @param send Sends two or more writes with distinct keys, and gives their results in order. */
+/**
+ * A batch is sent in the async context of its first write, and on workerd in that write's request, which may end first.
+ *
+ * @param hasOnePlace Returns true while the context of a call cannot change where it goes.
+ * @param send Sends two or more writes with distinct keys, and gives their results in order.
+ */
 export function batched<Result>(
+  hasOnePlace: () => boolean,
   send: (writes: readonly Write[]) => Promise<readonly Result[]>,
 ): Batched<Result> {
   let open: { writes: Map<string, Write>; results: Promise<readonly Result[]> } | undefined;
@@ -33,6 +40,7 @@ export function batched<Result>(
     return writes.size === 1 ? [] : await outsideTrace(() => send([...writes.values()]));
   };
   return (write) => {
+    if (isWorkerd() || !hasOnePlace()) return Promise.resolve(undefined);
     if (open === undefined || open.writes.size === MAX_WRITES) {
       const writes = new Map<string, Write>();
       open = { writes, results: sendSoon(writes) };

@@ -50,21 +50,24 @@ export class RedisBatches {
   /** Undefined while the keys may lie on several servers. */
   add: Batched<number | undefined> | undefined;
   readonly #send: RedisCommand;
+  readonly #hasOneServer: () => boolean;
   readonly #marked: Set<string> = new Set();
   #pause = 0;
 
-  constructor(send: RedisCommand) {
+  constructor(send: RedisCommand, hasOneServer: () => boolean) {
     this.#send = send;
+    this.#hasOneServer = hasOneServer;
   }
 
   /** Notes a mark that was written alone. It never rejects. */
   async noteMark(key: string): Promise<void> {
-    if (this.add || this.#pause-- > 0 || this.#marked.add(key).size < PROBE_KEYS) return;
+    if (this.add || !this.#hasOneServer()) return;
+    if (this.#pause-- > 0 || this.#marked.add(key).size < PROBE_KEYS) return;
     const keys = [...this.#marked];
     this.#marked.clear();
     this.#pause = PROBE_PAUSE;
     const found = await this.#run(PROBE_SCRIPT, keys, []).then(numberOf).catch(() => 0);
-    if (found === 1) this.add = batched((writes) => this.#write(writes));
+    if (found === 1) this.add = batched(this.#hasOneServer, (writes) => this.#write(writes));
   }
 
   async #write(writes: readonly Write[]): Promise<(number | undefined)[]> {

@@ -7,6 +7,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 import { surviveErrors } from "../../internal/util/client_errors.ts";
+import { type ClientKind, isPlainClient } from "../../internal/util/plain_client.ts";
 
 /** Sends one Redis command. Use it to adapt any other client. */
 export type RedisCommand = (args: readonly string[], key: string) => Promise<unknown>;
@@ -21,6 +22,11 @@ export type RedisStoreClient =
   /** The `RedisClient` of Bun. */
   | { send(command: string, args: string[]): Promise<unknown> };
 
+type Methods = Record<
+  "call" | "sendCommand" | "send" | "connect",
+  (...args: unknown[]) => Promise<unknown>
+>;
+
 /** Some clients give integers as text or as bigints when their options say so. */
 export function numberOf(reply: unknown): number {
   const value = reply instanceof Uint8Array ? new TextDecoder().decode(reply) : reply;
@@ -32,12 +38,21 @@ export function numberOf(reply: unknown): number {
   );
 }
 
-/** Returns true for a cluster, and for a client that is told the key and so may choose a server by it. */
-export function routesByKey(client: RedisStoreClient): boolean {
-  const { call, callBuffer, isCluster, masters } = client as Record<string, unknown>;
-  // A function has `call` too.
-  return (call !== undefined && callBuffer === undefined) || isCluster === true ||
-    masters !== undefined;
+/** The clients of one server. A cluster has none of these signs. */
+const SINGLE_SERVER: ClientKind = {
+  methods: ["call", "sendCommand", "send"],
+  signs: [
+    "silentEmit", // ioredis and iovalkey
+    "_executeMulti", // node-redis
+    "idleClients", // a pool of node-redis
+    "execStatusReply", // @db/redis
+    "bufferedAmount", // Bun
+  ],
+};
+
+/** Returns false for a cluster, a function and a wrapper, which may choose a server by the key or by the caller. */
+export function hasOneServer(client: RedisStoreClient): boolean {
+  return isPlainClient(client, SINGLE_SERVER);
 }
 
 /**
@@ -51,32 +66,34 @@ export function commandOf(client: unknown): RedisCommand {
     string,
     unknown
   >;
+  // Each command looks its method up, because a proxy may answer with that of the current tenant's client.
+  const methods = client as Methods;
   if (typeof callBuffer === "function" && typeof call === "function") {
-    return async (args) => await call.call(client, ...args);
+    return async (args) => await methods.call(...args);
   }
-  if (typeof call === "function") return async (args, key) => await call.call(client, args, key);
+  if (typeof call === "function") return async (args, key) => await methods.call(args, key);
   // On a pool of `@db/redis`, reading `isClosed` throws.
   if (typeof sendCommand === "function" && "isClosed" in Object(client)) {
-    return async ([command, ...args]) => await sendCommand.call(client, command, args);
+    return async ([command, ...args]) => await methods.sendCommand(command, args);
   }
   if (typeof sendCommand === "function") {
     surviveErrors(client);
     // A cluster wants to know where the command goes.
     return masters === undefined
-      ? async (args) => await sendCommand.call(client, [...args])
-      : async (args, key) => await sendCommand.call(client, key, false, [...args]);
+      ? async (args) => await methods.sendCommand([...args])
+      : async (args, key) => await methods.sendCommand(key, false, [...args]);
   }
   if (typeof send === "function") {
     return async ([command, ...args]) => {
       try {
-        return await send.call(client, command, args);
+        return await methods.send(command, args);
       } catch (error) {
         // After a long outage Bun stops reconnecting, and refuses every command until `connect()`.
         if (messageOf(error) !== "Connection has failed" || typeof connect !== "function") {
           throw error;
         }
-        await connect.call(client);
-        return await send.call(client, command, args);
+        await methods.connect();
+        return await methods.send(command, args);
       }
     };
   }

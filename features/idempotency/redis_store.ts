@@ -6,7 +6,7 @@
 
 import { checkOptions, namePart } from "../../internal/util/option_checks.ts";
 import { CLAIM, CLAIM_SCRIPT, RedisBatches } from "./redis_batches.ts";
-import { commandOf, numberOf, type RedisStoreClient, routesByKey } from "./redis_client.ts";
+import { commandOf, hasOneServer, numberOf, type RedisStoreClient } from "./redis_client.ts";
 import { type ClaimingStore, type ClaimResult, storedId } from "./store.ts";
 import { EXACT, idOfVersion, versionedStores } from "./versions.ts";
 
@@ -79,7 +79,7 @@ export function redisStore(
 ): ClaimingStore {
   const send = commandOf(client);
   const { prefix = PREFIX } = checkOptions(options, { prefix: namePart });
-  const batches = routesByKey(client) ? undefined : new RedisBatches(send);
+  const batches = new RedisBatches(send, () => hasOneServer(client));
   const keyOf = async (id: string): Promise<string> => prefix + await storedId(id, MAX_ID_BYTES);
   const run = async (script: string, id: string, ...args: string[]): Promise<number> => {
     const key = await keyOf(id);
@@ -104,9 +104,9 @@ export function redisStore(
       const key = await keyOf(id);
       const expiry = ttlMs > 0 ? ["PX", wholeMs(ttlMs)] : [];
       const ms = ttlMs > 0 ? ttlMs : null;
-      if (!batches?.add || await batches.add({ key, token: null, ms }) === undefined) {
+      if (!batches.add || await batches.add({ key, token: null, ms }) === undefined) {
         await send(["SET", key, "1", ...expiry], key);
-        await batches?.noteMark(key);
+        await batches.noteMark(key);
       }
       const owner = idOfVersion(id);
       if (owner === undefined) return;
@@ -122,7 +122,7 @@ export function redisStore(
     },
     async claim(id, token, leaseMs): Promise<ClaimResult> {
       const left =
-        (batches?.add && await batches.add({ key: await keyOf(id), token, ms: leaseMs })) ??
+        (batches.add && await batches.add({ key: await keyOf(id), token, ms: leaseMs })) ??
           await run(CLAIM_SCRIPT, id, CLAIM + token, wholeMs(leaseMs));
       if (left === -2) return { kind: "claimed" };
       return left === -1 ? { kind: "done" } : { kind: "inProgress", forMs: left };

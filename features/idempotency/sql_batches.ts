@@ -4,7 +4,12 @@
  * @module
  */
 
-import { sqlCodeOf, type SqlRunner, type SqlValue } from "../../internal/sql/executor.ts";
+import {
+  hasOneDatabase,
+  sqlCodeOf,
+  type SqlRunner,
+  type SqlValue,
+} from "../../internal/sql/executor.ts";
 import { storeRows } from "../../internal/sql/names.ts";
 import { type Batched, batched, type Write } from "./batches.ts";
 import type { Statements } from "./sql_text.ts";
@@ -26,7 +31,7 @@ export class SqlBatches {
   }
 
   #batched(send: (writes: readonly Write[]) => Promise<boolean[]>): Batched<boolean> {
-    return batched(async (writes) => {
+    return batched(() => hasOneDatabase(this.#db), async (writes) => {
       try {
         return this.#hasOtherType ? [] : await send(writes);
       } catch (error) {

@@ -5,12 +5,7 @@
  */
 
 import { systemClock } from "../../core/clock.ts";
-import {
-  isBuiltIn,
-  type SqlExecutor,
-  type SqlTransaction,
-  type SqlValue,
-} from "../../internal/sql/executor.ts";
+import type { SqlExecutor, SqlTransaction, SqlValue } from "../../internal/sql/executor.ts";
 import { storeRows } from "../../internal/sql/names.ts";
 import {
   againAfterConflict,
@@ -128,14 +123,13 @@ class TableStore<Client> implements SqlStore<Client> {
   readonly executor: SqlExecutor<Client>;
   readonly #sql: Statements;
   readonly #name: TableName;
-  readonly #batches: SqlBatches | undefined;
+  readonly #batches: SqlBatches;
 
   constructor(executor: SqlExecutor<Client>, name: TableName) {
     this.executor = executor;
     this.#name = name;
     this.#sql = statementsOf(name, executor.dialect);
-    // An executor of the user may choose its database by the context of each call.
-    this.#batches = isBuiltIn(executor) ? new SqlBatches(executor, this.#sql) : undefined;
+    this.#batches = new SqlBatches(executor, this.#sql);
     versionedStores.add(this);
   }
 
@@ -153,7 +147,7 @@ class TableStore<Client> implements SqlStore<Client> {
   async remember(id: string, ttlMs: number = 0): Promise<void> {
     const ttl = ttlMs > 0;
     const key = await keyOf(id);
-    if (await this.#batches?.mark({ key, token: null, ms: ttl ? ttlMs : null })) return;
+    if (await this.#batches.mark({ key, token: null, ms: ttl ? ttlMs : null })) return;
     const values = ttl ? [key, ttlMs] : [key];
     await againAfterConflict(() => this.executor.execute(this.#sql.remember(ttl), values));
   }
@@ -176,7 +170,7 @@ class TableStore<Client> implements SqlStore<Client> {
 
   async claim(id: string, token: string, leaseMs: number): Promise<ClaimResult> {
     const key = await keyOf(id);
-    if (await this.#batches?.claim({ key, token, ms: leaseMs })) return { kind: "claimed" };
+    if (await this.#batches.claim({ key, token, ms: leaseMs })) return { kind: "claimed" };
     for (let tries = 1;; tries++) {
       const changed = await againAfterConflict(() =>
         this.executor.execute(this.#sql.claim, [key, leaseMs, token])

@@ -89,17 +89,25 @@ export interface SqlExecutor<Client = unknown> extends SqlRunner {
   ): Promise<T>;
 }
 
-const builtIns: WeakSet<SqlRunner> = new WeakSet();
+const builtIns: WeakMap<SqlRunner, () => boolean> = new WeakMap();
 
-/** Notes an executor as one of this library, and returns it. */
-export function builtIn<Client>(executor: SqlExecutor<Client>): SqlExecutor<Client> {
-  builtIns.add(executor);
+/**
+ * Notes an executor as one of this library, and returns it.
+ *
+ * @param isPlain Returns true while its client is as the client's library made it.
+ * @param executor The executor.
+ */
+export function builtIn<Client>(
+  isPlain: () => boolean,
+  executor: SqlExecutor<Client>,
+): SqlExecutor<Client> {
+  builtIns.set(executor, isPlain);
   return executor;
 }
 
-/** Returns false for an executor that the user wrote or wrapped. */
-export function isBuiltIn(executor: SqlRunner): boolean {
-  return builtIns.has(executor);
+/** Returns false if the user wrote or wrapped an executor or its client: each call may then go to another database. */
+export function hasOneDatabase(executor: SqlRunner): boolean {
+  return builtIns.get(executor)?.() ?? false;
 }
 
 /**

@@ -5,6 +5,7 @@
  */
 
 import { codeOf } from "../../core/thrown.ts";
+import { type ClientKind, isPlainClient } from "../util/plain_client.ts";
 import {
   builtIn,
   refuseClient,
@@ -14,6 +15,8 @@ import {
   type SqlValue,
 } from "./executor.ts";
 import { TransactionScope } from "./transaction_scope.ts";
+
+const POOL: ClientKind = { methods: ["query", "execute"], signs: ["releaseConnection"] };
 
 /**
  * The required methods of a connection of `mysql2/promise`; structural, so that no version of it is
@@ -64,7 +67,10 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
   if (callbacks || typeof pool?.getConnection !== "function") {
     refuseClient("pool of 'mysql2/promise'", "pass the result of createPool()");
   }
-  return builtIn({
+  // A listener of `acquire` can choose the database for each statement.
+  const isPlain = (): boolean =>
+    isPlainClient(pool, POOL) && Object(pool).listenerCount?.("acquire") === 0;
+  return builtIn(isPlain, {
     ...mysqlRunner(pool),
     async transaction(work, { signal, idleTimeoutMs = 0 } = {}) {
       const client = await pool.getConnection();

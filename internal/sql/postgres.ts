@@ -5,6 +5,7 @@
  */
 
 import { surviveErrors } from "../util/client_errors.ts";
+import { type ClientKind, isPlainClient } from "../util/plain_client.ts";
 import {
   builtIn,
   refuseClient,
@@ -16,6 +17,9 @@ import { numbered } from "./placeholders.ts";
 import { mayHavePooler, unpipelined } from "./postgres_pooler.ts";
 import { inPostgresTransaction } from "./postgres_transaction.ts";
 import { TransactionScope } from "./transaction_scope.ts";
+
+const POSTGRES: ClientKind = { methods: ["unsafe"], signs: ["file"] };
+const PG_POOL: ClientKind = { methods: ["query", "connect"], signs: ["_pulseQueue"] };
 
 /** The rows that `postgres` returns, with the number of affected rows. */
 export interface PostgresRows extends ArrayLike<unknown> {
@@ -66,7 +70,7 @@ export function postgresExecutor<Client extends PostgresClient>(
   if (adapter !== "postgres") {
     refuseClient("client of PostgreSQL", `this Bun.SQL is for ${adapter}`);
   }
-  return builtIn({
+  return builtIn(() => isPlainClient(client, POSTGRES), {
     ...postgresRunner(client),
     transaction(work, { signal, idleTimeoutMs } = {}) {
       const scope = new TransactionScope(signal);
@@ -160,7 +164,10 @@ export function pgExecutor<Connection extends PgPooled>(
 ): SqlExecutor<Connection> {
   const pooled = typeof pool?.connect === "function" && typeof pool.totalCount === "number";
   if (!pooled) refuseClient("pool of 'pg'", "pass the result of new pg.Pool()");
-  return builtIn({
+  // A listener of `acquire` can set the schema or the role for each statement.
+  const isPlain = (): boolean =>
+    isPlainClient(pool, PG_POOL) && Object(pool).listenerCount("acquire") === 0;
+  return builtIn(isPlain, {
     ...pgRunner(pool),
     async transaction(work, { signal, idleTimeoutMs } = {}) {
       const client = await pool.connect();

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { type ClientKind, isPlainClient } from "../util/plain_client.ts";
 import {
   builtIn,
   refuseClient,
@@ -16,6 +17,8 @@ import {
 import { alone } from "./alone.ts";
 import { inTransaction, whenUnlocked } from "./sqlite_busy.ts";
 import { TransactionScope } from "./transaction_scope.ts";
+
+const DATABASE: ClientKind = { methods: ["prepare"], signs: ["loadExtension"] };
 
 /** The values for SQLite; it has no booleans. */
 export type SqliteValue = string | number | bigint | null | Uint8Array;
@@ -63,7 +66,7 @@ export function sqliteExecutor<Database extends SqliteDatabase>(
     );
   }
   const inside = sqliteRunner(database);
-  return builtIn({
+  return builtIn(() => isPlainClient(database, DATABASE), {
     dialect: "sqlite",
     query: (sql, values) => alone(database, () => inside.query(sql, values)),
     execute: (sql, values) => alone(database, () => inside.execute(sql, values)),

@@ -52,9 +52,9 @@ test(
       );
       await client.auth("narrow", "secret");
       let calls = 0;
-      const call = (name: string, ...args: string[]) => (calls++, client.call(name, ...args));
-      const counted = { call, callBuffer: call };
-      const store = redisStore(counted, { prefix: "ok:" });
+      const write = client.stream.write.bind(client.stream);
+      client.stream.write = (command: string) => (calls++, write(command));
+      const store = redisStore(client, { prefix: "ok:" });
       await markAll(store, idsOf("first"));
       calls = 0;
       const [counts] = await Promise.all([claimAll(store, idsOf("a")), store.remember("m")]);
@@ -79,7 +79,8 @@ test(
     const shards = [1, 2].map((db) => new Redis(server().port, "127.0.0.1", { db }));
     const call = (name: string, ...args: string[]) =>
       shards[Number(args[name === "EVAL" ? 2 : 0]!.at(-1)) % 2]!.call(name, ...args);
-    const proxy = { call, callBuffer: call };
+    // The store takes it for a client of ioredis, which knows nothing of the proxy behind it.
+    const proxy = { call, callBuffer: call, silentEmit() {} };
     try {
       const store = redisStore(proxy);
       await markAll(store, idsOf("a"));
@@ -183,7 +184,7 @@ for (const { name, ignore, open } of await clientsOfFile()) {
       await store.executor.execute(`ANALYZE ${table}`);
       // One connection keeps the plans, and counts the scans.
       await store.executor.transaction(async (tx) => {
-        const inside = sqlStore(builtIn({ ...store.executor, ...tx }), { table });
+        const inside = sqlStore(builtIn(() => true, { ...store.executor, ...tx }), { table });
         const scans = () =>
           tx.query("SELECT seq_scan FROM pg_stat_xact_user_tables WHERE relname = ?", [table]);
         for (let n = 0; n < 10; n++) await claimAll(inside, [`x${n}`, `y${n}`]);

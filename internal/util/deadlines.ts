@@ -6,6 +6,7 @@
 
 import type { Clock } from "../../core/clock.ts";
 import { sleep } from "./time_outs.ts";
+import { isWorkerd } from "./workerd.ts";
 
 /**
  * Maximum sleep at a time, in milliseconds. A sleep is not cut when the last deadline is removed,
@@ -28,6 +29,8 @@ class Entry implements Deadline {
   readonly run: () => void;
   previous: Entry = this;
   next: Entry = this;
+  /** Ends its own sleep, where it has one. */
+  sleep: AbortController | undefined;
 
   constructor(atMs: number, run: () => void) {
     this.atMs = atMs;
@@ -40,11 +43,15 @@ class Entry implements Deadline {
  * back or forward changes none of them. A message adds two or three (time-out, lease, settle) and
  * nearly always removes them again before they are due; a timer each would cost more than the rest of
  * the worker.
+ *
+ * On workerd a timer ends with its request, so each deadline has its own there. It stays outside of the ring, which
+ * would keep the deadlines of cancelled requests for ever.
  */
 export class Deadlines {
   readonly #clock: Clock;
   /** A `Set` would hash each entry twice. Bench line: `zset, 1 handler`, which gains 11 % on Bun. */
   readonly #ring: Entry = new Entry(Infinity, () => {});
+  readonly #sharesTimer: boolean = !isWorkerd();
   #wakeAtMs = Infinity;
   #closed = false;
   #sleep: AbortController | null = null;
@@ -72,6 +79,7 @@ export class Deadlines {
     // A single NaN would make the least of all deadlines NaN, and nothing would come due any more.
     const entry = new Entry(Number.isNaN(atMs) ? this.#clock.elapsed() : atMs, run);
     if (this.#closed) return entry;
+    if (!this.#sharesTimer) return this.#armAlone(entry);
     entry.next = this.#ring;
     entry.previous = this.#ring.previous;
     entry.previous.next = entry.next.previous = entry;
@@ -82,6 +90,7 @@ export class Deadlines {
   /** Removes a deadline; one that is gone already is no error. */
   remove(entry: Deadline | undefined): void {
     if (!(entry instanceof Entry)) return;
+    entry.sleep?.abort();
     entry.previous.next = entry.next;
     entry.next.previous = entry.previous;
     entry.previous = entry.next = entry;
@@ -99,6 +108,15 @@ export class Deadlines {
     const entries: Entry[] = [];
     for (let entry = this.#ring.next; entry !== this.#ring; entry = entry.next) entries.push(entry);
     return entries;
+  }
+
+  #armAlone(entry: Entry): Entry {
+    const { signal } = entry.sleep = new AbortController();
+    const ms = Math.max(0, Math.ceil(entry.atMs - this.#clock.elapsed()));
+    sleep(this.#clock, ms, signal).then(() => {
+      if (!signal.aborted && !this.#closed) entry.run();
+    });
+    return entry;
   }
 
   #disarm(): void {

@@ -18,6 +18,7 @@ const CONFIG = `using Workerd = import "/workerd/workerd.capnp";
 const config :Workerd.Config = ( services = [ (name = "main", worker = .main) ] );
 const main :Workerd.Worker = (
   modules = [ (name = "worker", esModule = embed "worker.js") ],
+  bindings = [ (name = "self", service = "main") ],
   compatibilityDate = "2026-01-01"
 );
 `;
@@ -41,6 +42,14 @@ async function run(name: string): Promise<string> {
 test("the bundled core publishes and handles inside workerd", async () => {
   assert.doesNotMatch(await run("workerd"), /from "node:|require\(/);
 }, { ignore });
+
+test(
+  "claims are extended and publishes time out on workerd after another request has ended",
+  async () => {
+    await run("workerd_requests");
+  },
+  { ignore },
+);
 
 test("the transport suite passes for memory inside workerd", async () => {
   await run("workerd_suite");

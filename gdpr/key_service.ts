@@ -20,19 +20,30 @@ const UNREACHABLE =
 const MAX_CAUSES = 8;
 
 /** A cipher whose outages cost a message no attempt. */
-export class WatchedCipher implements Cipher {
+export class WatchedCipher {
   readonly #cipher: Cipher;
   /** The last ciphertext that was read. With it, a worker that may only decrypt can try its cipher. */
   #known: string | undefined;
-  /** The members of a message fail together, and share one trial. */
-  #trial: Promise<boolean> | undefined;
 
   constructor(cipher: Cipher) {
     this.#cipher = cipher;
   }
 
+  /**
+   * Returns the cipher for one message. Its members fail together, and share one trial. Another message needs its own,
+   * because the cipher may choose its key by the async context.
+   */
+  forMessage(): Cipher {
+    let trial: Promise<boolean> | undefined;
+    const works = (): Promise<boolean> => trial ??= this.#works().finally(() => trial = undefined);
+    return {
+      encrypt: (plaintext) => this.#encrypt(plaintext),
+      decrypt: (ciphertext) => this.#decrypt(ciphertext, works),
+    };
+  }
+
   /** Rejects with the cipher's own error, without the clear value, and notes an outage. */
-  async encrypt(plaintext: Uint8Array<ArrayBuffer>): Promise<string> {
+  async #encrypt(plaintext: Uint8Array<ArrayBuffer>): Promise<string> {
     try {
       return await this.#cipher.encrypt(plaintext);
     } catch (thrown) {
@@ -45,7 +56,7 @@ export class WatchedCipher implements Cipher {
   }
 
   /** Rejects with a `DependencyError` during an outage. */
-  async decrypt(ciphertext: string): Promise<Uint8Array> {
+  async #decrypt(ciphertext: string, works: () => Promise<boolean>): Promise<Uint8Array> {
     for (let first = true;; first = false) {
       try {
         const plaintext = await this.#cipher.decrypt(ciphertext);
@@ -53,7 +64,7 @@ export class WatchedCipher implements Cipher {
         return plaintext;
       } catch (error) {
         if (codeOf(error) === "decrypt_failed" || isInstruction(error)) throw error;
-        if (isUnreachable(error) || (first && !await this.#works())) {
+        if (isUnreachable(error) || (first && !await works())) {
           throw forWorker(outage(error, DOING));
         }
         // The service may have come back between the error and the trial, so the value gets a second try.
@@ -62,12 +73,10 @@ export class WatchedCipher implements Cipher {
     }
   }
 
-  #works(): Promise<boolean> {
+  async #works(): Promise<boolean> {
     const [cipher, known] = [this.#cipher, this.#known];
-    const trial = async (): Promise<boolean> =>
-      (known !== undefined && await succeeds(() => cipher.decrypt(known))) ||
+    return (known !== undefined && await succeeds(() => cipher.decrypt(known))) ||
       await succeeds(async () => await cipher.decrypt(await cipher.encrypt(probe())));
-    return this.#trial ??= trial().finally(() => this.#trial = undefined);
   }
 }
 

@@ -158,7 +158,10 @@ export function gdpr(
     // The envelope's own data stays as it came.
     const data = copyOf(ctx.data);
     const limits = own?.limits ?? DEFAULT_LIMITS;
-    const opened = await open(data, marks, watched, limits, { acceptClear, bigint: own?.bigint });
+    const opened = await open(data, marks, watched.forMessage(), limits, {
+      acceptClear,
+      bigint: own?.bigint,
+    });
     if (opened.values.length > 0) {
       if (own !== undefined) report(own, opened);
       // `bq` decrypts without a delivery, and has errors to clean too.
@@ -172,7 +175,7 @@ export function gdpr(
     if (marks !== undefined) refuseFaults(marks.faults, `publish '${message.urn}'`);
     if (marks?.root === undefined) return await next();
     const data = copyOf(message.data);
-    await seal(data, marks, watched);
+    await seal(data, marks, watched.forMessage());
     return await next({ data });
   };
 

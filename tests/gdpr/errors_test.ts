@@ -8,6 +8,7 @@
  */
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import {
   BabelQueue,
   defineMessage,
@@ -212,6 +213,26 @@ test("a value that a working key service refuses is the message's fault", async 
   assert.deepEqual(await codesOf(lenient, [BAD, "Ada"]), ["decrypt_failed", "handled"]);
   const reader = gdpr({ schemas, cipher: { ...cipher, encrypt: throwing(new Error("denied")) } });
   assert.deepEqual(await codesOf(reader, [await good(), BAD]), ["handled", "decrypt_failed"]);
+});
+
+test("the key service of one tenant says nothing about that of another", async () => {
+  const tenant = new AsyncLocalStorage<Cipher>();
+  const [working, sealed] = [services(), services()];
+  sealed.state.error = new Error("sealed");
+  const cipher: Cipher = {
+    encrypt: (plaintext) => tenant.getStore()!.encrypt(plaintext),
+    decrypt: (text) => Promise.resolve(tenant.getStore()!).then((own) => own.decrypt(text)),
+  };
+  const plugin = gdpr({ schemas, cipher });
+  // This failure is at once, so that its trial is the first and still runs when the other tenant fails.
+  const refusing: Cipher = {
+    ...working.cipher,
+    decrypt: (text) => text === BAD ? Promise.reject(new Error("invalid")) : aes.decrypt(text),
+  };
+  const [badValue, outage] = await Promise.all(
+    [refusing, sealed.cipher].map((own) => tenant.run(own, () => codesOf(plugin, [BAD]))),
+  );
+  assert.deepEqual({ badValue, outage }, { badValue: ["decrypt_failed"], outage: ["dependency"] });
 });
 
 test("a network error is an outage, also while the cipher reads other values from its cache", async () => {

@@ -19,12 +19,13 @@ const LATE_MS = 60_000;
 /** A reading is used again for this long for each full hundred of records: five minutes for 10,000. */
 const REUSE_MS = 3_000;
 
-/** One reading of the records serves all queues. */
+/** One reading of the records serves all queues, if their callers are known to reach the same store. */
 export class LateSchedules {
   readonly #calls: StoreCalls;
   readonly #names: Names;
   readonly #clock: Clock;
   #reading: Promise<Late> | undefined;
+  #place: object | undefined;
   #untilMs = -Infinity;
 
   constructor(calls: StoreCalls, names: Names, clock: Clock) {
@@ -34,7 +35,10 @@ export class LateSchedules {
   }
 
   async of(queue: string | undefined): Promise<LateSchedule[]> {
-    if (this.#clock.elapsed() >= this.#untilMs) this.#reading = this.#read();
+    const { place } = this.#calls;
+    const isShared = place !== undefined && place === this.#place;
+    if (!isShared || this.#clock.elapsed() >= this.#untilMs) this.#reading = this.#read();
+    this.#place = place;
     const late = await this.#reading!;
     const found = queue === undefined
       ? [...late.values()]

@@ -99,7 +99,7 @@ export class Link implements CompanionLink {
     this.#releaser = new Releaser(calls, host, () => this.#served());
     this.#writer = new TimerWriter(calls, names, host, this.#releaser);
     const retries = this.#retries = new Retries(host, calls, this.#writer);
-    const shared = this.shared = new SharedCalls(calls, () => Math.floor(host.clock.now()));
+    const shared = this.shared = new SharedCalls(calls, host.clock);
     this.scheduler = new Scheduler({ calls, shared, host, names, writer: this.#writer });
     const late = new LateSchedules(calls, names, host.clock);
     this.lateSchedules = (queue) => late.of(queue);
@@ -279,6 +279,7 @@ export class Link implements CompanionLink {
         ? this.#writer.write(queue, message, dueAtMs, {
           cancelId,
           isNew: message.canonical,
+          caller: messages,
           signal,
         }).then(
           asPublishOutcome,

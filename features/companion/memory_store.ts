@@ -33,6 +33,11 @@ export class MemoryCompanionStore implements CompanionStore {
   readonly #pauses: Map<string, string> = new Map();
   readonly #counters: Map<string, number> = new Map();
 
+  /** The store itself. */
+  get place(): object {
+    return this;
+  }
+
   put(timers: readonly StoredTimer[]): Promise<void> {
     for (const timer of timers) this.#set({ ...timer, data: new Uint8Array(timer.data) });
     return Promise.resolve();

@@ -32,6 +32,7 @@ export { type CompanionOptions, defineCompanion, memoryCompanion } from "./compa
 export { MemoryCompanionStore } from "./memory_store.ts";
 export type { Schedule } from "./schedules/record.ts";
 export { processName } from "./process_name.ts";
+export { type ClientKind, isPlainClient } from "../../internal/util/plain_client.ts";
 export {
   type SqlCompanion,
   sqlCompanion,

@@ -4,12 +4,15 @@
  * @module
  */
 
+import { orUndefined } from "../../core/thrown.ts";
 import { versionIn } from "../../internal/util/message_version.ts";
+import { promiseOf } from "../../internal/util/time_outs.ts";
 
 /** The part of `AsyncLocalStorage` that is used. It holds the version of each running message by its id. */
 interface Storage {
   run<T>(versions: ReadonlyMap<unknown, string>, work: () => T): T;
   getStore(): ReadonlyMap<unknown, string> | undefined;
+  disable(): void;
 }
 
 interface Platform {
@@ -19,11 +22,13 @@ interface Platform {
 }
 
 /**
- * All clients share it, because a handler may publish through another client. It is made for the first cancelable
- * message, because on Node 22 it slows every promise.
+ * All clients share it, because a handler may publish through another client. It is enabled only while the handler
+ * of a cancelable message runs, because on Node 22 it slows every promise of the process.
  */
 // deno-lint-ignore house/purity -- only the key of the platform's context; its values belong to each handler
 let storage: Storage | undefined;
+// deno-lint-ignore house/purity -- the number of handlers that need that key
+let running = 0;
 
 /** Runs the handler of the messages that have these values of `meta`. */
 export function asHandlerOf<T>(metas: readonly unknown[], work: () => Promise<T>): Promise<T> {
@@ -31,8 +36,13 @@ export function asHandlerOf<T>(metas: readonly unknown[], work: () => Promise<T>
   const versions = new Map<unknown, string>(
     metas.filter(versionIn).map((meta) => [Object(meta).id, versionIn(meta)!]),
   );
-  // A timer or a socket that the handler has opened keeps its context.
-  return storage.run(versions, work).finally(() => versions.clear());
+  running++;
+  return storage.run(versions, () => promiseOf(work)).finally(() => {
+    // A timer or a socket that the handler has opened keeps its context.
+    versions.clear();
+    // The next `run` enables it again. On workerd, `disable` throws.
+    if (--running === 0) orUndefined(() => storage!.disable());
+  });
 }
 
 /** Returns the version of a cancelable message, if the caller is its handler. */

@@ -7,9 +7,11 @@
 import { systemClock, systemRandom } from "../../core/clock.ts";
 import { ConnectionError, PublishUncertainError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
-import type { SqlExecutor, SqlRunner } from "../../internal/sql/executor.ts";
+import { hasOneDatabase, type SqlExecutor, type SqlRunner } from "../../internal/sql/executor.ts";
 import { isConflict, type TableName } from "../../internal/sql/store_table.ts";
 import { firstOf, sleep } from "../../internal/util/time_outs.ts";
+import { isWorkerd } from "../../internal/util/workerd.ts";
+import { isMissingTable } from "./sql_faults.ts";
 import { makeTables } from "./sql_tables.ts";
 import { CALL_TIMEOUT_MS } from "./store_calls.ts";
 
@@ -26,6 +28,7 @@ const BUSY = /database is locked|cannot start a transaction within a transaction
 export class SqlCalls {
   readonly #db: SqlExecutor;
   readonly #name: TableName;
+  readonly #migrates: boolean;
   #hasTables: boolean;
   #making: Promise<void> | undefined;
 
@@ -33,6 +36,7 @@ export class SqlCalls {
   constructor(db: SqlExecutor, name: TableName, migrates: boolean) {
     this.#db = db;
     this.#name = name;
+    this.#migrates = migrates;
     this.#hasTables = !migrates;
   }
 
@@ -66,11 +70,18 @@ export class SqlCalls {
 
   async #run<T>(signal: AbortSignal, attempt: () => Promise<T>): Promise<T> {
     signal.throwIfAborted();
+    let lacksTables = false;
     for (let tries = 1;; tries++) {
       try {
-        if (!this.#hasTables) await this.#makeTables(signal);
+        if (lacksTables) await this.#within(makeTables(this.#db, this.#name), signal);
+        else if (!this.#hasTables) await this.#makeTables(signal);
         return await attempt();
       } catch (error) {
+        // A pool that routes by tenant has several databases, and only that of the first call has got the tables.
+        if (!lacksTables && this.#migrates && !hasOneDatabase(this.#db) && isMissingTable(error)) {
+          lacksTables = true;
+          continue;
+        }
         if (!passes(error)) throw error;
         await sleep(systemClock, systemRandom() * Math.min(2 ** tries, MAX_BACK_OFF_MS), signal);
         if (signal.aborted) throw error;
@@ -80,6 +91,8 @@ export class SqlCalls {
 
   async #makeTables(signal: AbortSignal): Promise<void> {
     try {
+      // On workerd, the work of another request may end with that request.
+      if (isWorkerd()) this.#making = undefined;
       await this.#within(this.#making ??= makeTables(this.#db, this.#name), signal);
       this.#hasTables = true;
     } finally {

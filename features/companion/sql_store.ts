@@ -4,7 +4,12 @@
  * @module
  */
 
-import type { SqlExecutor, SqlRow, SqlValue } from "../../internal/sql/executor.ts";
+import {
+  hasOneDatabase,
+  type SqlExecutor,
+  type SqlRow,
+  type SqlValue,
+} from "../../internal/sql/executor.ts";
 import { storeRows } from "../../internal/sql/names.ts";
 import type { TableName } from "../../internal/sql/store_table.ts";
 import { processName } from "./process_name.ts";
@@ -37,6 +42,7 @@ const SECONDS: Readonly<Record<string, string>> = {
 export class SqlCompanionStore extends SqlTimers implements CompanionStore {
   readonly name: string;
   readonly processName: string | undefined = processName();
+  readonly #db: SqlExecutor;
   readonly #calls: SqlCalls;
   readonly #workers: Rows;
   readonly #minutes: Rows;
@@ -52,11 +58,16 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
     super(calls, rowsOf("timers"));
     this.name = TITLES[db.dialect];
     this.#seconds = SECONDS[db.dialect];
+    this.#db = db;
     this.#calls = calls;
     this.#workers = rowsOf("workers");
     this.#minutes = rowsOf("minutes");
     this.#pauses = rowsOf("pauses");
     this.#counters = rowsOf("counters");
+  }
+
+  get place(): object | undefined {
+    return hasOneDatabase(this.#db) ? this : undefined;
   }
 
   async report(report: WorkerReport, signal: AbortSignal): Promise<readonly string[]> {

@@ -128,6 +128,11 @@ export interface CompanionStore {
    */
   readonly processName?: string | undefined;
   /**
+   * Stands for the server that a call made now would reach, for instance the store itself. Only the requests of one
+   * place share a call. Leave it out if the async context of the caller may choose the server.
+   */
+  readonly place?: object | undefined;
+  /**
    * Stores timers with different ids. Each replaces the timer with the same id, on any queue.
    *
    * @throws {PublishUncertainError} when they may have been stored. After any other error none was.

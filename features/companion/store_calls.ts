@@ -4,9 +4,11 @@
  * @module
  */
 
+import type { Clock } from "../../core/clock.ts";
 import { ConnectionError, PublishUncertainError } from "../../core/errors.ts";
 import { asError, codeOf } from "../../core/thrown.ts";
-import { promiseOf, withTimeout } from "../../internal/util/time_outs.ts";
+import { promiseOf, sleep, withTimeout } from "../../internal/util/time_outs.ts";
+import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import type { CompanionStore } from "./store.ts";
 
@@ -46,6 +48,11 @@ export class StoreCalls {
   /** True when the store has `swap`. One that was written for 0.4.0 lacks it. */
   get swaps(): boolean {
     return this.#store.swap !== undefined;
+  }
+
+  /** Where a call made now goes, if that is known. On workerd, requests share nothing, because one may end first. */
+  get place(): object | undefined {
+    return isWorkerd() ? undefined : this.#store.place;
   }
 
   /** Refuses all further calls, each of which would connect the store again. */
@@ -106,6 +113,13 @@ export class StoreCalls {
       "fails, and retries fall back to the broker";
     this.#host.emit({ level: "warn", type: "warning", code: "companionDown", message });
   }
+}
+
+/** Waits for the call of another caller, which never rejects. On workerd that call may have ended with its request. */
+export function afterOtherCall(call: Promise<unknown> | undefined, clock: Clock): Promise<unknown> {
+  return call && isWorkerd()
+    ? sleep(clock, CALL_TIMEOUT_MS + ANSWER_MS, call)
+    : Promise.resolve(call);
 }
 
 /** Returns true when the write that has failed with this error of {@linkcode StoreCalls.call} may have been made. */

@@ -4,23 +4,20 @@
  * @module
  */
 
-import { asError } from "../../core/thrown.ts";
+import { asError, codeOf } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
 import { VERSION_MEMBER } from "../../internal/util/message_version.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import type { PublishOutcome } from "../../transports/kit/transport.ts";
+import { CallLine } from "./call_line.ts";
 import type { Names } from "./names.ts";
 import type { Releaser } from "./releaser.ts";
 import { runningVersionOf } from "./running_versions.ts";
 import type { StoredTimer } from "./store.ts";
-import { isUncertain, type StoreCalls } from "./store_calls.ts";
+import { afterOtherCall, isUncertain, type StoreCalls } from "./store_calls.ts";
 import { DUE_MEMBER, encodeTimer, PARKED_AT_MS, type Timer } from "./timer.ts";
 import { placesOf, putFromHandlers, putNew, type VersionWrite } from "./version_writes.ts";
 import { identityOf, retryReplaced, successorOf, withMeta } from "./versions.ts";
-
-/** The most timers and bytes of one call. A larger timer travels alone. */
-const MAX_TIMERS = 500;
-const MAX_BYTES = 1_048_576;
 
 /** From this delay on, in milliseconds, a message notes its due time. A shorter one cannot look like a backlog. */
 const LONG_DELAY_MS = 60_000;
@@ -31,7 +28,6 @@ const CONFIRMED: PublishOutcome = { status: "confirmed" };
 interface Write extends VersionWrite {
   readonly put: typeof putNew;
   readonly signal: AbortSignal | undefined;
-  readonly end: (outcome: PublishOutcome) => void;
 }
 
 /** How a timer is stored. */
@@ -42,11 +38,13 @@ export interface WriteOptions {
   readonly isCopy?: boolean;
   /** True for a body that this client has just encoded. A raw body is never changed. */
   readonly isNew?: boolean | undefined;
+  /** The same for all timers of one publish. */
+  readonly caller?: object;
   /** After its abort the timer is not sent any more. */
   readonly signal?: AbortSignal;
 }
 
-/** Writes one batch at a time, so that the last publish of an id wins. */
+/** Writes the timers of one id in their order, so that its last publish wins. */
 export class TimerWriter {
   readonly #calls: StoreCalls;
   readonly #names: Names;
@@ -56,10 +54,10 @@ export class TimerWriter {
   readonly #unique: string = uuid().replaceAll("-", "").slice(-16);
   #serial = 0;
   #rank = 0;
-  #waiting: Write[] = [];
+  readonly #line: CallLine<Write, PublishOutcome>;
   /** The last write of each cancelable message that has no outcome yet, by `meta.id`. */
   readonly #open: Map<string, Promise<unknown>> = new Map();
-  #writing: Promise<void> | undefined;
+  readonly #writing: Set<Promise<unknown>> = new Set();
 
   constructor(
     calls: StoreCalls,
@@ -71,6 +69,13 @@ export class TimerWriter {
     this.#names = names;
     this.#host = host;
     this.#releaser = releaser;
+    this.#line = new CallLine(calls, host.clock, {
+      call: (writes) => this.#writeAll(writes),
+      errorIn: (outcome) =>
+        outcome.status !== "confirmed" && codeOf(outcome.error) === "connection"
+          ? outcome.error
+          : undefined,
+    });
   }
 
   /** Returns a text that is unique, and sorts behind the earlier ones. Timers of one time leave in that order. */
@@ -130,24 +135,10 @@ export class TimerWriter {
     atMs: number,
     options: WriteOptions,
   ): Promise<PublishOutcome> {
-    const { cancelId, isCopy, signal } = options;
-    const parent = cancelId && runningVersionOf(cancelId);
-    const written = new Promise<PublishOutcome>((resolve) => {
-      const timer = this.timerOf(queue, message, atMs, options, parent);
-      const isRetry = isCopy === true && timer.id !== timer.version;
-      const end = (outcome: PublishOutcome): void => {
-        // The original goes on in the broker's own way, so its copy must not come as well.
-        if (isCopy && outcome.status === "uncertain") {
-          for (const one of isRetry ? placesOf(timer) : [timer]) this.#releaser.withdraw(one);
-        }
-        resolve(outcome);
-      };
-      const put = isRetry || parent ? putFromHandlers : putNew;
-      this.#waiting.push({ timer, parent, put, signal, end });
-      this.#writing ??= this.#writeAll();
-    });
+    const { cancelId } = options;
+    const written = this.#write(queue, message, atMs, options);
     if (cancelId !== undefined) {
-      const open: Promise<unknown> = Promise.allSettled([this.#open.get(cancelId), written]).then(
+      const open: Promise<unknown> = Promise.allSettled([this.written(cancelId), written]).then(
         () => this.#open.get(cancelId) === open && this.#open.delete(cancelId),
       );
       this.#open.set(cancelId, open);
@@ -157,43 +148,61 @@ export class TimerWriter {
 
   /** Resolves when the publishes of one cancelable message so far have their outcome. */
   async written(messageId: string): Promise<void> {
-    await this.#open.get(messageId);
+    await afterOtherCall(this.#open.get(messageId), this.#host.clock);
   }
 
   /** Resolves when no timer is being written. Only a client that writes no more may wait for that. */
   async idle(): Promise<void> {
-    await this.#writing;
+    await Promise.allSettled(this.#writing);
   }
 
-  async #writeAll(): Promise<void> {
-    // The other timers of this moment come first.
-    await undefined;
-    while (this.#waiting.length > 0) {
-      const kinds = Map.groupBy(this.#nextBatch(), ({ put }) => put);
-      await Promise.all([...kinds.values()].map((batch) => this.#writeBatch(batch)));
-    }
-    this.#writing = undefined;
-  }
-
-  #nextBatch(): Write[] {
-    let [count, bytes] = [0, 0];
-    for (const { timer } of this.#waiting) {
-      bytes += timer.data.length;
-      if (count === MAX_TIMERS || (count > 0 && bytes > MAX_BYTES)) break;
-      count++;
-    }
-    return this.#waiting.splice(0, count).filter(({ signal, end }) => {
-      if (signal?.aborted) {
-        end({ status: "failed", error: new Error("the wait for the companion was ended") });
-      }
-      return !signal?.aborted;
+  async #write(
+    queue: string,
+    message: Timer["message"],
+    atMs: number,
+    options: WriteOptions,
+  ): Promise<PublishOutcome> {
+    const { cancelId, isCopy, signal } = options;
+    const parent = cancelId && runningVersionOf(cancelId);
+    const timer = this.timerOf(queue, message, atMs, options, parent);
+    const { id, version, data } = timer;
+    const isRetry = isCopy === true && id !== version;
+    const put = isRetry || parent ? putFromHandlers : putNew;
+    const caller = id === version ? options.caller : undefined;
+    const asked = this.#line.ask({ timer, parent, put, signal }, {
+      id,
+      bytes: data.length,
+      caller,
     });
+    this.#writing.add(asked);
+    const outcome = await asked.catch(notSent);
+    this.#writing.delete(asked);
+    // The original goes on in the broker's own way, so its copy must not come as well.
+    if (isCopy && outcome.status === "uncertain") {
+      for (const one of isRetry ? placesOf(timer) : [timer]) this.#releaser.withdraw(one);
+    }
+    return outcome;
   }
 
-  async #writeBatch(batch: readonly Write[]): Promise<void> {
+  /** It never rejects. */
+  async #writeAll(writes: readonly Write[]): Promise<PublishOutcome[]> {
+    const kinds = writes.map(({ put, signal }) => signal?.aborted ? undefined : put);
+    const outcomes = new Map<Write["put"] | undefined, PublishOutcome>();
+    await Promise.all([...new Set(kinds)].map(async (put) => {
+      const batch = writes.filter((_, at) => kinds[at] === put);
+      outcomes.set(
+        put,
+        put
+          ? await this.#writeBatch(batch)
+          : notSent(new Error("the wait for the companion was ended")),
+      );
+    }));
+    return kinds.map((put) => outcomes.get(put)!);
+  }
+
+  async #writeBatch(batch: readonly Write[]): Promise<PublishOutcome> {
     const nowMs = Math.floor(this.#host.clock.now());
     const replaced = (retry: Timer): void => this.#host.emit(retryReplaced(retry));
-    const sinceMs = this.#host.clock.elapsed();
     try {
       await this.#calls.call(
         "store a timer",
@@ -201,17 +210,13 @@ export class TimerWriter {
       );
     } catch (thrown) {
       const error = asError(thrown);
-      for (const { end } of batch) {
-        end({ status: isUncertain(error) ? "uncertain" : "failed", error });
-      }
-      // Each further batch would wait as long.
-      const isSilent = this.#host.clock.elapsed() - sinceMs >= 1_000;
-      if (isSilent) {
-        for (const { end } of this.#waiting.splice(0)) end({ status: "failed", error });
-      }
-      return;
+      return { status: isUncertain(error) ? "uncertain" : "failed", error };
     }
     for (const { timer } of batch) this.#releaser.stored(timer);
-    for (const { end } of batch) end(CONFIRMED);
+    return CONFIRMED;
   }
+}
+
+function notSent(error: unknown): PublishOutcome {
+  return { status: "failed", error: asError(error) };
 }

@@ -46,16 +46,20 @@ export async function putNew(writes: readonly VersionWrite[], call: VersionCall)
   const timers = [...new Map(writes.map(({ timer }) => [timer.id, timer])).values()];
   const cancelable = store.find ? timers.filter(({ id, version }) => id !== version) : [];
   if (cancelable.length === 0) return await store.put(timers, signal);
-  // A publisher needs no permission to read.
-  const found = await holdersOf(cancelable, call).catch((error) => {
-    if (signal.aborted) throw error;
-    return [];
-  });
+  // The read is sent first and not awaited, so that both take one round trip. A publisher needs no permission to read.
+  const reading = holdersOf(cancelable, call).catch(() => []);
   await store.put(timers, signal);
-  const retries = found.flat().filter(isRetry);
-  const changes = cancelable.flatMap(({ id, data }, at) =>
-    found[at]?.some(isFromHandler) ? outdating(id, decodeTimer(data).messageVersion!) : []
-  );
+  const found = await reading;
+  const retries: Holder[] = [];
+  const changes = cancelable.flatMap(({ id, data }, at) => {
+    const version = decodeTimer(data).messageVersion!;
+    const holders: readonly (Holder | undefined)[] = found[at] ?? [];
+    // In a pool, the write can overtake the read. What it has replaced is then unknown.
+    const earlier = holders.filter((one) => originOf(one?.held?.messageVersion ?? "") !== version);
+    retries.push(...earlier.filter(isRetry));
+    const mayHaveRetries = earlier.length < holders.length || earlier.some(isFromHandler);
+    return mayHaveRetries ? outdating(id, version) : [];
+  });
   if (changes.length === 0) return;
   // The new timers are stored, whatever becomes of these calls.
   await Promise.allSettled([
@@ -148,12 +152,13 @@ async function holdersOf(
   { store, signal }: VersionCall,
 ): Promise<Holders[]> {
   const ids = timers.flatMap(({ id }) => [id, spareIdOf(id)]);
-  const found: (Holder | undefined)[] = [];
-  for (let at = 0; at < ids.length; at += MAX_FOUND) {
-    for (const one of await store.find!(ids.slice(at, at + MAX_FOUND), signal)) {
-      found.push(one && { ...one, held: orUndefined(() => decodeTimer(one.data)) });
-    }
-  }
+  const reads = Array.from(
+    { length: Math.ceil(ids.length / MAX_FOUND) },
+    (_, at) => store.find!(ids.slice(at * MAX_FOUND, (at + 1) * MAX_FOUND), signal),
+  );
+  const found = (await Promise.all(reads)).flat().map((one) =>
+    one && { ...one, held: orUndefined(() => decodeTimer(one.data)) }
+  );
   return timers.map((_, at) => [found[2 * at], found[2 * at + 1]]);
 }
 

@@ -30,11 +30,11 @@ export async function sendExtraTicks(
     const tick = tickIn(orUndefined(() => JSON.parse(text).meta));
     // A tick that release 0.5.0 has stored does not name its schedule.
     const name = tick?.name ?? (names ??= await scheduleNames(await linkOf(bq))).get(record.id);
-    const id = uuid();
+    const [id, nowMs] = [uuid(), Math.floor(source.clock.now())];
     const meta = {
       id,
-      created_at: Math.floor(source.clock.now()),
-      [DUE_MEMBER]: null,
+      created_at: nowMs,
+      [DUE_MEMBER]: nowMs,
       ...(name !== undefined && tickMeta(name, id, tick?.overlap && "wait")),
     };
     const { traceparent: _parent, tracestate: _state, ...headers } = stored;

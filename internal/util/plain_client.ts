@@ -4,7 +4,11 @@
  * @module
  */
 
-/** How to recognise the clients of some libraries. */
+/**
+ * How to recognise the clients of some libraries.
+ *
+ * @internal Exported for the packages of this library.
+ */
 export interface ClientKind {
   /** The methods that a call passes on its way to the server. */
   readonly methods: readonly string[];
@@ -21,6 +25,8 @@ interface Platform {
 /**
  * Returns true if all calls of a client are known to go to the same place. That is not known of a proxy, of an
  * object with the same methods, or of a client on which a subclass or an assignment has replaced one of them.
+ *
+ * @internal Exported for the packages of this library.
  */
 export function isPlainClient(client: object, { methods, signs }: ClientKind): boolean {
   const types = (globalThis as Platform).process?.getBuiltinModule?.("node:util")?.types;

@@ -54,3 +54,7 @@ test(
 test("the transport suite passes for memory inside workerd", async () => {
   await run("workerd_suite");
 }, { ignore });
+
+test("a timer is stored on workerd after another request has ended during its write", async () => {
+  await run("workerd_timers");
+}, { ignore });

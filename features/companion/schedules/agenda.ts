@@ -11,13 +11,19 @@ import { ROOT, within } from "../../../internal/util/trace_context.ts";
 /** The most items that are worked on at a time. Their calls of the store travel together. */
 const MAX_AT_WORK = 250;
 
-/** It has a timer only while it has an item, and works outside the trace of its callers. */
+/** An item's time in Unix milliseconds, and its work, which resolves when it has ended. */
+interface Plan {
+  readonly atMs: number;
+  start(): Promise<void>;
+}
+
+/** It has a timer only while it has an item. Each item is worked on in the async context that added it, without its trace. */
 export class Agenda<Item> {
   readonly #clock: Clock;
   readonly #work: (item: Item) => Promise<void>;
-  /** The time of each item that is not due yet, in Unix milliseconds. */
-  readonly #planned: Map<Item, number> = new Map();
-  readonly #due: Set<Item> = new Set();
+  /** The items that are not due yet. */
+  readonly #planned: Map<Item, Plan> = new Map();
+  readonly #due: Map<Item, Plan> = new Map();
   #atWork = 0;
   #sleep: { readonly untilMs: number; readonly end: AbortController } | undefined;
 
@@ -28,7 +34,14 @@ export class Agenda<Item> {
   }
 
   add(item: Item, atMs: number): void {
-    this.#planned.set(item, atMs);
+    // A callback of a promise runs in the context that registered it, whoever resolves the promise.
+    const { promise: started, resolve } = Promise.withResolvers<void>();
+    const worked = started.then(() => within(ROOT, () => this.#work(item)));
+    const start = (): Promise<void> => {
+      resolve();
+      return worked;
+    };
+    this.#planned.set(item, { atMs, start });
     if (this.#sleep === undefined) void within(ROOT, () => this.#run());
     else if (atMs < this.#sleep.untilMs) this.#sleep.end.abort(null);
   }
@@ -42,12 +55,12 @@ export class Agenda<Item> {
   async #run(): Promise<void> {
     while (this.#planned.size > 0) {
       let untilMs = Infinity;
-      for (const atMs of this.#planned.values()) untilMs = Math.min(untilMs, atMs);
+      for (const { atMs } of this.#planned.values()) untilMs = Math.min(untilMs, atMs);
       const { end } = this.#sleep = { untilMs, end: new AbortController() };
       await sleep(this.#clock, Math.ceil(untilMs - this.#clock.now()), end.signal);
       const nowMs = this.#clock.now();
-      for (const [item, atMs] of this.#planned) {
-        if (atMs <= nowMs && this.#planned.delete(item)) this.#due.add(item);
+      for (const [item, plan] of this.#planned) {
+        if (plan.atMs <= nowMs && this.#planned.delete(item)) this.#due.set(item, plan);
       }
       while (this.#due.size > 0 && this.#atWork < MAX_AT_WORK) void this.#workOff();
     }
@@ -56,9 +69,9 @@ export class Agenda<Item> {
 
   async #workOff(): Promise<void> {
     this.#atWork++;
-    for (const item of this.#due) {
+    for (const [item, { start }] of this.#due) {
       this.#due.delete(item);
-      await this.#work(item);
+      await start();
     }
     this.#atWork--;
   }

@@ -17,7 +17,9 @@ import { hashOf } from "../hash.ts";
 import type { Names } from "../names.ts";
 import { KEPT_MS, type StoredTimer, type TimerVersion } from "../store.ts";
 import type { StoreCalls } from "../store_calls.ts";
+import { DUE_MEMBER } from "../timer.ts";
 import type { TimerWriter } from "../timer_writer.ts";
+import { withMeta } from "../versions.ts";
 import {
   encodeRecord,
   readRecord,
@@ -216,7 +218,8 @@ export class Declaration {
     const id = `${releaseKey(names, name)}#${fields.serial}`;
     let written: ScheduleRecord | undefined;
     const write: Parameters<ClientInternals["publishInto"]>[0] = async ({ queue, ...encoded }) => {
-      const tick = { ...writer.timerOf(queue, encoded, nextAtMs ?? 0, {}), id };
+      const body = withMeta(encoded.body, DUE_MEMBER, nextAtMs ?? 0);
+      const tick = { ...writer.timerOf(queue, { ...encoded, body }, nextAtMs ?? 0, {}), id };
       const record: ScheduleRecord = {
         v: 1,
         name,

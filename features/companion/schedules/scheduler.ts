@@ -10,8 +10,10 @@ import { refuseOption } from "../../../internal/util/option_checks.ts";
 import { isScheduleName } from "../../../internal/util/tick_meta.ts";
 import { sleep } from "../../../internal/util/time_outs.ts";
 import { ROOT, within } from "../../../internal/util/trace_context.ts";
+import { isWorkerd } from "../../../internal/util/workerd.ts";
 import type { ClientInternals } from "../../../runtime/api/internals.ts";
 import type { DeclaredSchedule } from "../../../runtime/delivery/companion_link.ts";
+import { isLastingFault } from "../sql_faults.ts";
 import { KEPT_MS } from "../store.ts";
 import { Agenda } from "./agenda.ts";
 import { Declaration, removeTimers, type ScheduleParts, writeRecord } from "./declaration.ts";
@@ -27,7 +29,8 @@ const MAX_BACK_OFF_MS = 4_000;
 /** The schedules of one client. */
 export class Scheduler {
   readonly #parts: ScheduleParts;
-  readonly #agenda: Agenda<Declaration>;
+  /** All declarations share one, except on workerd, where a timer ends with the request that has set it. */
+  readonly #agendas: WeakMap<object, Agenda<Declaration>> = new WeakMap();
   readonly #declared: Map<string, Declaration> = new Map();
   /** The failed reviews in a row, and the causes that have been a warning since there was none. */
   readonly #failures: Map<Declaration, number> = new Map();
@@ -38,7 +41,6 @@ export class Scheduler {
 
   constructor(parts: ScheduleParts) {
     this.#parts = parts;
-    this.#agenda = new Agenda(parts.host.clock, (declared) => this.#review(declared));
   }
 
   /** Resolves when the store has the next tick. A declaration that fails leaves the earlier one in place. */
@@ -115,12 +117,21 @@ export class Scheduler {
     declared.hasEnded = true;
     this.#declared.delete(name);
     this.#failures.delete(declared);
-    this.#agenda.remove(declared);
+    this.#agendaOf(declared).remove(declared);
+  }
+
+  #agendaOf(declared: Declaration): Agenda<Declaration> {
+    const key = isWorkerd() ? declared : this;
+    if (!this.#agendas.has(key)) {
+      this.#agendas.set(key, new Agenda(this.#parts.host.clock, (due) => this.#review(due)));
+    }
+    return this.#agendas.get(key)!;
   }
 
   #plan(declared: Declaration, atMs: number): void {
-    if (!declared.hasEnded && !this.#parts.host.closing.aborted) this.#agenda.add(declared, atMs);
-    else if (this.#declared.get(declared.name) === declared) this.#end(declared.name);
+    if (!declared.hasEnded && !this.#parts.host.closing.aborted) {
+      this.#agendaOf(declared).add(declared, atMs);
+    } else if (this.#declared.get(declared.name) === declared) this.#end(declared.name);
   }
 
   async #firstReview(declared: Declaration, untilMs: number): Promise<number> {
@@ -129,7 +140,8 @@ export class Scheduler {
       try {
         return await declared.review();
       } catch (error) {
-        const mayPass = codeOf(error) === "connection" && !Object(error).cause?.fatal;
+        const { cause } = Object(error);
+        const mayPass = codeOf(error) === "connection" && !cause?.fatal && !isLastingFault(cause);
         if (!mayPass || closing.aborted || clock.elapsed() >= untilMs) throw error;
         await sleep(clock, BACK_OFF_MS, closing);
       }

@@ -6,8 +6,13 @@
  * @portable long
  */
 
-import type { BabelQueue } from "@bq/core";
+import { BabelQueue, memory } from "@bq/core";
+import { sqlCompanion } from "@bq/core/companion";
+import { planRunSchedule } from "@bq/core/operations";
+import { sqliteExecutor } from "@bq/core/sql";
+import { fakeClock } from "@bq/core/testing";
 import assert from "node:assert/strict";
+import { DatabaseSync } from "node:sqlite";
 import type { Link } from "../../../features/companion/link.ts";
 import { readRecords } from "../../../features/companion/schedules/record.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -115,4 +120,45 @@ outageTest("a store that is silent before a run uses no attempt", async (fixture
   fixture.fault = undefined;
   await until(190);
   assert.deepEqual(seen.of("handled").map(({ attempt }) => attempt), [1]);
+});
+
+test("schedule() does not wait for tables that are missing", async () => {
+  const companion = sqlCompanion(sqliteExecutor(new DatabaseSync(":memory:")), { migrate: false });
+  const bq = new BabelQueue(memory(), { companion, clock: fakeClock(), onEvent() {} });
+  await assert.rejects(bq.schedule("sync", every(100), URN, {}), /no such table/);
+  await bq.close();
+});
+
+for (
+  const [code, waitedMs] of Object.entries({
+    "42P01": 0,
+    "42501": 0,
+    "28P01": 0,
+    "ER_NO_SUCH_TABLE": 0,
+    "57P03": 30 * SECOND,
+    "ECONNREFUSED": 30 * SECOND,
+  })
+) {
+  outageTest(`schedule() waits ${waitedMs} ms after the error ${code}`, async (fixture, until) => {
+    const [{ bq }, { clock }] = [fixture.client(), fixture];
+    const sinceMs = clock.now();
+    fixture.fault = () => Promise.reject(Object.assign(new Error("refused"), { code }));
+    const endedAtMs = bq.schedule("sync", every(100), URN, {}).catch(() => clock.now());
+    await until(40);
+    assert.equal(await endedAtMs, sinceMs + waitedMs);
+  });
+}
+
+outageTest("every tick has its time in meta.bq_due_at", async ({ client, clock }, until) => {
+  const [{ bq }, zeroMs, seconds] = [client(), clock.now(), [] as number[]];
+  bq.handle(URN, (_, { envelope }) => {
+    seconds.push((Number(envelope.meta["bq_due_at"]) - zeroMs) / SECOND);
+  });
+  await until(90);
+  await bq.schedule("sync", every(100), URN, {});
+  await start(bq, clock);
+  await until(250);
+  await (await planRunSchedule(bq, "sync")).apply();
+  await until(260);
+  assert.deepEqual(seconds, [100, 200, 250]);
 });

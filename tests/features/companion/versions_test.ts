@@ -277,3 +277,35 @@ test("a publisher that may not read the store publishes and replaces cancelable 
     await clock.advance(5 * SECOND);
     assert.deepEqual(ran, [2]);
   }));
+
+test("a cancelable publish takes one round trip", () =>
+  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+    const [{ bq }, put, find] = [client(), store.put.bind(store), store.find!.bind(store)];
+    store.put = (...given) => clock.sleep(SECOND).then(() => put(...given));
+    store.find = (...given) => clock.sleep(SECOND).then(() => find(...given));
+    for (const version of [1, 2]) {
+      const sinceMs = clock.now();
+      const endedAtMs = edit(bq, version, DAY).then(() => clock.now());
+      await clock.advance(5 * SECOND);
+      assert.equal(await endedAtMs - sinceMs, SECOND);
+    }
+  }));
+
+test("a newer version ends every retry also when its write overtakes its read", () =>
+  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+    const { bq } = client({ retry: { baseMs: 10 * SECOND } });
+    const retried: number[] = [];
+    bq.handle<{ version: number }>(URN, async ({ version }, { attempt }) => {
+      if (attempt > 1) return void retried.push(version);
+      if (version < 3) await edit(bq, version + 1, SECOND);
+      throw new Error("busy");
+    });
+    await edit(bq, 1);
+    await start(bq, clock);
+    await clock.advance(4 * SECOND);
+    assert.equal((await bq.size()).timers, 3);
+    const find = store.find!.bind(store);
+    store.find = (...given) => clock.sleep(1).then(() => find(...given));
+    await Promise.all([edit(bq, 7, 100 * SECOND), clock.advance(60 * SECOND)]);
+    assert.deepEqual({ retried, timers: (await bq.size()).timers }, { retried: [], timers: 1 });
+  }));

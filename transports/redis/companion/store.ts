@@ -7,8 +7,10 @@
 import type { Finding } from "@bq/core/transport";
 import {
   type ClaimedTimers,
+  type ClientKind,
   type CompanionStore,
   type CounterChange,
+  isPlainClient,
   KEPT_MS,
   type MinuteCount,
   processName,
@@ -37,6 +39,17 @@ import { Session } from "./session.ts";
 /** The life of minutes, counters and rows after their last write, in milliseconds. */
 const LIFE_MS = `${KEPT_MS + 60_000}`;
 
+/** The clients of the libraries. A cluster also has one place, because all keys of a companion have one hash tag. */
+const CLIENTS: ClientKind = {
+  methods: ["callBuffer", "sendCommand", "send"],
+  signs: [
+    ...["silentEmit", "refreshSlotsCache"], // ioredis and iovalkey
+    ...["_executeMulti", "idleClients", "getSlotMaster"], // node-redis
+    "execStatusReply", // @db/redis
+    "bufferedAmount", // Bun
+  ],
+};
+
 /** Keeps a companion under one key prefix. */
 export class RedisCompanionStore implements CompanionStore {
   readonly name = "Redis";
@@ -52,6 +65,11 @@ export class RedisCompanionStore implements CompanionStore {
     this.#options = options;
     this.#keys = companionKeys(keyPrefix);
     this.#warns = warns;
+  }
+
+  get place(): object | undefined {
+    const { client } = this.#options;
+    return client === undefined || isPlainClient(client, CLIENTS) ? this : undefined;
   }
 
   onWarning(listener: (warning: StoreWarning) => void): () => void {

@@ -18,6 +18,7 @@ const ARGUMENTS: Readonly<Record<string, string>> = {
   BatcherOptions: "<object>",
   Book: "<object>",
   BookEntry: "<object>",
+  BoundedMap: "<string, object>",
   Driver: "<object, object>",
   DriverAdmin: "<object>",
   OpenOptions: "<object>",

@@ -24,7 +24,7 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 27],
   ["BabelQueue + sqsFetch", CLIENT + SQS, 67],
   ["BabelQueue + redisHttp", CLIENT + REDIS, 65],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 122],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 123],
 ];
 
 const lines: string[] = [];

@@ -60,12 +60,13 @@ export class CrashCounts {
     }
   }
 
-  /** Makes a crash from now on count against this message. It never rejects. */
-  async runsAlone(delivery: Delivery): Promise<void> {
+  /** Makes a crash from now on count against this message, or ends that. It never rejects. */
+  async runsAlone(delivery: Delivery, isAlone: boolean): Promise<void> {
     const counted = this.#counted.get(delivery);
-    if (counted === undefined || counted.added > 0) return;
-    counted.added = counted.found === 0 ? 2 : 1;
-    await this.#change([{ key: counted.key, by: counted.added }]);
+    if (counted === undefined || this.isAlone(delivery) === isAlone) return;
+    const before = counted.added;
+    counted.added = !isAlone ? 0 : counted.found === 0 ? 2 : 1;
+    await this.#change([{ key: counted.key, by: counted.added - before }]);
   }
 
   /** Returns true from `runsAlone` until the end of the delivery. */

@@ -7,9 +7,10 @@
 import { SettleWriteError } from "../../core/errors.ts";
 import { projectionOf } from "../../core/projection.ts";
 import { reemit } from "../../core/splice.ts";
-import { asError } from "../../core/thrown.ts";
+import { asError, isA } from "../../core/thrown.ts";
 import { withTimeout } from "../../internal/util/time_outs.ts";
 import { brokerWaitMs } from "../../runtime/api/retry.ts";
+import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import type { CompanionHost, CompanionLink } from "../../runtime/delivery/companion_link.ts";
 import type { Decision, Outcome, TimedSettlement } from "../../runtime/delivery/decide.ts";
 import type { CompanionSupport } from "../../transports/kit/companion_support.ts";
@@ -163,9 +164,9 @@ export class Retries {
       if (delayMs === 0) return false;
       // It has only waited for a limit, which must not use up the broker's deliveries.
       if (runs === 0 && returnCounts) return this.waitingPolicyOf(delivery) !== undefined;
-      // The idempotency plug-in defers a message whose worker has died, and a copy would not show that crash.
+      // A `consume` cannot wait for the claim of a dead worker, and a copy would not show that crash.
       const mayBeMarked = crashes > 0 || (floor > 0 && (returnCounts || brokerCount === "beside"));
-      if (mayBeMarked && Object(outcome.error).awaitsClaim === true) return false;
+      if (mayBeMarked && isA(outcome.error, ClaimedError)) return false;
     }
     // The broker counts an earlier copy from 0, so its own retry would not raise the count.
     if (returnCounts && settlement.kind === "retry" && settlement.attempts > floor + 1) return true;

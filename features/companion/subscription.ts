@@ -88,9 +88,9 @@ export function withCompanion(
   const own: Partial<Subscription> = {
     receive,
     settle,
-    async runsAlone(delivery): Promise<void> {
-      await source.runsAlone?.(delivery);
-      await crashes?.runsAlone(delivery);
+    async runsAlone(delivery, isAlone = true): Promise<void> {
+      await source.runsAlone?.(delivery, isAlone);
+      await crashes?.runsAlone(delivery, isAlone);
     },
     close: (options) => promiseOf(() => source.close(options)).finally(() => crashes?.close()),
   };

@@ -4,11 +4,11 @@
  * @module
  */
 
-import { BabelQueueError, DeferError, DependencyError } from "../../core/errors.ts";
+import { BabelQueueError, DependencyError } from "../../core/errors.ts";
 import { codeOf, messageOf, orUndefined } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
 import { deliveryOf, type HandlerContext } from "../../runtime/api/context.ts";
-import { mustStay } from "./dead_claims.ts";
+import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import { isOfTheMessage } from "./message_faults.ts";
 import type { ResolvedIdempotentOptions } from "./options.ts";
 import {
@@ -59,8 +59,8 @@ export function claimOf(ctx: HandlerContext, store: ClaimingStore): Claim | unde
  * @param options Times and hooks.
  * @param ctx The message.
  * @param work What to do; it is given the claim, or nothing when the message has no usable id.
- * @throws {DeferError} while another delivery of the message is at work.
- * @throws {DependencyError} when the store does not answer the claim, or a second worker may have died with it.
+ * @throws {ClaimedError} while another delivery of the message is at work.
+ * @throws {DependencyError} when the store does not answer the claim.
  * @throws what `work` throws.
  */
 export async function claimed(
@@ -77,19 +77,9 @@ export async function claimed(
   const result = await take(claim, options, delivery ?? ctx);
   if (result.kind === "done") return void orUndefined(() => onDuplicate(ctx));
   if (result.kind === "inProgress") {
-    const stays = delivery && inTime(mustStay(claim, result.forMs, delivery), options);
-    if (await stays?.catch(() => false)) {
-      throw new DependencyError(
-        `Cannot handle message '${id}' yet: it waits for a claim whose worker may have died`,
-      );
-    }
     const delayMs = Math.max(1, Math.min(Math.ceil(result.forMs), deferMs));
-    const error = new DeferError(
-      delayMs,
-      `Cannot handle message '${id}' now: another delivery has it`,
-    );
-    // That delivery may have died. A companion then leaves the message to the broker, which knows of the crash.
-    throw Object.defineProperty(error, "awaitsClaim", { value: true });
+    const why = `Cannot handle message '${id}' now: another delivery has it`;
+    throw new ClaimedError(delayMs, Math.max(leaseMs, result.forMs), why);
   }
   const reportingErrors = async (ask: () => unknown): Promise<boolean> => {
     try {

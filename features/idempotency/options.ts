@@ -33,7 +33,7 @@ export interface IdempotentOptions {
    */
   readonly leaseMs?: number;
   /**
-   * Maximum wait before a message that another delivery has claimed is tried again, in
+   * Maximum wait before a message that another delivery has claimed asks again, in
    * milliseconds.
    *
    * @default {5000}

@@ -22,9 +22,9 @@ export const CLAIMING: readonly string[] = [
 /**
  * Handles each message once, by its `meta.id`, and a cancelable one once in each version. The
  * message is claimed before the handler and marked after it; a failure releases it for the next
- * attempt. A duplicate is acknowledged without the handler. While another worker has the claim, a
- * delivery is deferred: it is redelivered after a wait, without using an attempt where the broker
- * allows that. A message without a usable id is handled. When the store does not answer the claim,
+ * attempt. A duplicate is acknowledged without the handler. While another delivery has the claim, a
+ * message waits in its worker, without a handler slot and without using an attempt.
+ * A message without a usable id is handled. When the store does not answer the claim,
  * the worker backs off and uses no attempt.
  *
  * The handler's effect and the mark are two writes, so a worker that dies between them leaves a

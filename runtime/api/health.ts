@@ -28,7 +28,7 @@ export interface QueueHealth {
   readonly lastError: Error | null;
   /** Messages whose handler runs, or that wait for a free handler, their key, their batch, a rate limit or a failed dependency. */
   readonly inFlight: number;
-  /** Messages that the worker delays locally before a retry. */
+  /** Messages that the worker delays locally before a retry, or that wait for another delivery's claim. */
   readonly delayedLocally: number;
   /** Settlements that the broker has not confirmed yet. */
   readonly settling: number;

@@ -8,7 +8,7 @@
  * queued              waits behind one of its unit or key       ready
  * rateLimited         waits for its turn under a rate limit     ready
  * running             is in its plug-ins or its handler         awaitingDependency
- * awaitingDependency  waits for a dependency that has failed    ready
+ * awaitingDependency  waits for a failed dependency or a claim  ready
  * awaitingGate        met a 429, or has failed as a probe       ready
  * deciding            has its outcome                           settling, delayedLocally, awaitingGate
  * delayedLocally      waits in the worker before its settle     settling
@@ -119,7 +119,9 @@ export class ActiveDelivery {
   call: BatchCall | undefined;
   /** The number of times that its handler has started. */
   runs = 0;
-  /** The number of those runs that met a 429 or were a failed probe. */
+  /** True when its present run has passed the plug-ins and the schema. */
+  reachedHandler = false;
+  /** The number of runs that met a 429 or were a failed probe. */
   turnedAway = 0;
   /** Start of the handler, in milliseconds of `Clock.elapsed`. */
   startedAtMs = 0;
@@ -129,6 +131,8 @@ export class ActiveDelivery {
   // Written by the Backlog.
   /** The batch in which it waits. */
   batch: object | undefined;
+  /** The end of its last wait for a dependency or a claim, in milliseconds of `Clock.elapsed`. */
+  backAtMs: number | undefined;
 
   // Written by the Settler.
   /** The local delay that has passed, in milliseconds. */

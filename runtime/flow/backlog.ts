@@ -143,7 +143,10 @@ export class Backlog {
 
   /** Adds deliveries that run again. They are still in their units, and go before the others. */
   addAgain(deliveries: ActiveDelivery[]): void {
-    for (const active of deliveries) this.#enter(active, "ready");
+    for (const active of deliveries) {
+      this.#enter(active, "ready");
+      active.backAtMs = this.#env.clock.elapsed();
+    }
     this.#placeFirst(deliveries);
   }
 

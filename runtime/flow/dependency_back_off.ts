@@ -1,5 +1,5 @@
 /**
- * The deliveries of one worker that wait for a failed dependency of a plug-in or a handler.
+ * The deliveries of one worker that wait for a failed dependency of a plug-in or a handler, or for another delivery.
  *
  * @module
  */
@@ -12,9 +12,14 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
 /** Delay of a message that is released because its worker may not keep it any longer, in milliseconds. */
 export const DEPENDENCY_RELEASE_DELAY_MS = 10_000;
 
+/** The bounds of the time that a handler must run again before its dependency counts as back, in milliseconds. */
+const MIN_PROOF_MS = 2_000;
+const MAX_PROOF_MS = 30_000;
+
 /**
- * Keeps deliveries unsettled between their runs, because some brokers count every return. They share one
- * back-off, so an outage makes one event for each round and not one for each message.
+ * Keeps deliveries unsettled between their runs, because some brokers count every return. Those of an outage share one
+ * back-off, so that it makes one event for each round, and they keep their handler slots. One that waits for a claim
+ * has a time of its own, and no slot.
  */
 export class DependencyBackOff {
   readonly #env: DeliveryEnvironment;
@@ -22,6 +27,10 @@ export class DependencyBackOff {
   /** The first failure of each delivery that has no other outcome yet, by `Clock.elapsed`. */
   readonly #sinceMs: Map<ActiveDelivery, number> = new Map();
   readonly #waiting: Set<ActiveDelivery> = new Set();
+  readonly #claimed: Map<ActiveDelivery, Deadline> = new Map();
+  /** The time that a handler must outlast. It is 0 while only plug-ins have failed. */
+  #proofMs = 0;
+  #recoversAtMs = Infinity;
   #rounds = 0;
   #timer: Deadline | undefined;
 
@@ -36,9 +45,35 @@ export class DependencyBackOff {
     return this.#waiting.size;
   }
 
-  /** True while a delivery waits or runs again. */
+  /** Number of deliveries that wait for the claim of another. */
+  get claimed(): number {
+    return this.#claimed.size;
+  }
+
+  /** True from a failure until a new run has got further than the failed ones, or the last of them has ended. */
   get active(): boolean {
-    return this.#sinceMs.size > 0;
+    return this.#sinceMs.size > 0 &&
+      (this.#waiting.size > 0 || this.#env.clock.elapsed() < this.#recoversAtMs);
+  }
+
+  isClaimed(active: ActiveDelivery): boolean {
+    return this.#claimed.has(active);
+  }
+
+  /** Notes that the handler of a delivery is called. */
+  handlerStarts(active: ActiveDelivery): void {
+    if (this.#sinceMs.size === 0 || !this.#sinceMs.has(active)) return;
+    this.#recoversAtMs = Math.min(this.#recoversAtMs, this.#env.clock.elapsed() + this.#proofMs);
+  }
+
+  /** Keeps a delivery for `delayMs` milliseconds, because another has its claim. */
+  addClaimed(active: ActiveDelivery, delayMs: number): void {
+    this.remove(active);
+    const runAgain = (): void => {
+      this.#claimed.delete(active);
+      this.#runAgain([active]);
+    };
+    this.#claimed.set(active, this.#env.deadlines.add(delayMs, runAgain));
   }
 
   /** Time since the first failure of a delivery, in milliseconds; 0 at the first. */
@@ -56,6 +91,11 @@ export class DependencyBackOff {
     const { clock, deadlines, options } = this.#env;
     if (!this.#sinceMs.has(active)) this.#sinceMs.set(active, clock.elapsed());
     this.#waiting.add(active);
+    this.#recoversAtMs = Infinity;
+    if (active.reachedHandler) {
+      const proofMs = MIN_PROOF_MS + 2 * (clock.elapsed() - active.startedAtMs);
+      this.#proofMs = Math.min(MAX_PROOF_MS, Math.max(this.#proofMs, proofMs));
+    }
     if (this.#timer !== undefined) return undefined;
     const waitMs = backOffMs(++this.#rounds, options.random());
     this.#timer = deadlines.add(waitMs, () => this.#runAgain(this.#takeAll()));
@@ -73,10 +113,14 @@ export class DependencyBackOff {
 
   /** Forgets a delivery that has another outcome, or is lost. After the last one the back-off starts short again. */
   remove(active: ActiveDelivery): void {
-    if (!this.active || !this.#sinceMs.delete(active)) return;
+    if (this.#claimed.size > 0) {
+      this.#env.deadlines.remove(this.#claimed.get(active));
+      this.#claimed.delete(active);
+    }
+    if (this.#sinceMs.size === 0 || !this.#sinceMs.delete(active)) return;
     this.#waiting.delete(active);
-    if (this.active) return;
+    if (this.#sinceMs.size > 0) return;
     this.#takeAll();
-    this.#rounds = 0;
+    this.#rounds = this.#proofMs = 0;
   }
 }

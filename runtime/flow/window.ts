@@ -14,7 +14,7 @@ import type { Prefetch } from "./prefetch.ts";
 export interface Counters {
   readonly active: { readonly size: number };
   readonly slots: { readonly busy: number; readonly source: Pick<Subscription, "lookAhead"> };
-  readonly backOff: { readonly waiting: number };
+  readonly backOff: { readonly waiting: number; readonly claimed: number };
   readonly settler: {
     readonly settling: number;
     readonly delayedLocally: number;
@@ -97,8 +97,8 @@ export class Window {
   /** Returns the window of a subscription, while `elsewhere` deliveries belong to ended ones. */
   ofSubscription(elsewhere: number): number {
     const { prefetch } = this.#env.options;
-    const { isNarrow, ready: suspects } = this.#counters.isolation;
-    if (prefetch !== undefined) return isNarrow ? 1 : prefetch + suspects.length;
+    const { isolation: { isNarrow, ready: suspects }, backOff } = this.#counters;
+    if (prefetch !== undefined) return isNarrow ? 1 : prefetch + suspects.length + backOff.claimed;
     return this.size - elsewhere;
   }
 

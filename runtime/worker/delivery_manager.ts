@@ -183,7 +183,7 @@ export class DeliveryManager implements SettlerOwner {
     return {
       counts: {
         inFlight: slots.running + this.waiting,
-        delayedLocally: settler.delayedLocally,
+        delayedLocally: settler.delayedLocally + this.#backOff.claimed,
         settling: settler.settling,
         lateResults: slots.lateResults,
       },
@@ -301,7 +301,7 @@ export class DeliveryManager implements SettlerOwner {
    * @returns Their number.
    */
   giveBackWaiting(cause: RequeueCause): number {
-    if (this.waiting === 0) return 0;
+    if (this.waiting + this.#backOff.claimed === 0) return 0;
     // On a cumulative subscription, one that a started delivery has passed would bring that one back too.
     const after = cause === "shutdown" && this.#gate.closed ? 0 : this.#slots.latestStarted;
     const waiting = [...this.#active.values()].filter((one) =>
@@ -314,7 +314,9 @@ export class DeliveryManager implements SettlerOwner {
     for (const active of deliveries) {
       // A listener of an earlier one may have stopped the worker.
       const waits = active.waits || active.state === "awaitingDependency";
-      if (waits) this.#conclude(active, { kind, unstarted: true });
+      // At a stop, Pulsar's `leave` is a warning, but the wait for a claim is no fault.
+      const isSurplus = kind === "shutdown" && this.#backOff.isClaimed(active);
+      if (waits) this.#conclude(active, { kind: isSurplus ? "surplus" : kind, unstarted: true });
     }
     return deliveries.length;
   }

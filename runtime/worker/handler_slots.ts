@@ -5,7 +5,7 @@
  */
 
 import { DeferError, HandlerTimeoutError } from "../../core/errors.ts";
-import { asError, codeOf, messageOf } from "../../core/thrown.ts";
+import { asError, codeOf, isA, messageOf } from "../../core/thrown.ts";
 import { promiseOf } from "../../internal/util/time_outs.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
 import { ActiveDelivery } from "../delivery/active_delivery.ts";
@@ -13,6 +13,7 @@ import type { Backlog } from "../flow/backlog.ts";
 import { BatchCall, type BatchOwner } from "../delivery/batch_call.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
 import type { HandlerContext } from "../api/context.ts";
+import { ClaimedError } from "../delivery/claimed_error.ts";
 import { SKIPPED } from "../delivery/companion_link.ts";
 import { type Outcome, thrownOutcome } from "../delivery/decide.ts";
 import {
@@ -31,6 +32,11 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
 /** A message without an order that has met so many 429 goes to the end of its queue, so that others get a turn. */
 const MAX_RETRY_AFTERS = 3;
 
+/** So many deliveries may wait for a claim, beside one for each slot, which a dead worker may have left. */
+const MAX_CLAIMED = 1_000;
+/** The longest wait for a claim where a deferral would use an attempt or break an order, in milliseconds. */
+const MAX_CLAIM_WAIT_MS = 3_600_000;
+
 /** The parts of its worker that the slots use. */
 export interface HandlerSlotsParts {
   readonly prefetch: Prefetch;
@@ -47,8 +53,8 @@ type Failure = Extract<Outcome, { kind: "failed" }>;
 type Deferral = Extract<Outcome, { kind: "deferred" }>;
 
 /**
- * A slot is free as soon as its delivery has an outcome. After a `DependencyError`, a 429 or a failed probe the
- * delivery keeps its place in the worker, and runs again.
+ * A slot is free as soon as its delivery has an outcome. After a `DependencyError`, a `ClaimedError`, a 429 or a failed
+ * probe the delivery keeps its place in the worker, and runs again.
  */
 export class HandlerSlots implements BatchOwner {
   /** Deliveries at work, and the slots that they use. Those of a batch share one. */
@@ -87,6 +93,7 @@ export class HandlerSlots implements BatchOwner {
   #beginRun(active: ActiveDelivery): ActiveDelivery {
     active.moveTo("running");
     active.call = undefined;
+    active.reachedHandler = false;
     this.running++;
     this.#gate.started(active);
     return active;
@@ -133,7 +140,9 @@ export class HandlerSlots implements BatchOwner {
         if (isLate()) return this.#lateResult(active);
         const error = forWorker(thrown);
         if (codeOf(error) === "dependency") this.#dependencyFailed(active, asError(error));
-        else this.#finish(active, thrownOutcome(error));
+        else if (isA(error, ClaimedError) && this.#mayWait(active, error)) {
+          this.#waitForClaim(active, error);
+        } else this.#finish(active, thrownOutcome(error));
       },
     );
   }
@@ -151,6 +160,8 @@ export class HandlerSlots implements BatchOwner {
   }
 
   turnFor(active: ActiveDelivery): Promise<void> | undefined {
+    active.reachedHandler = true;
+    this.#parts.backOff.handlerStarts(active);
     const turn = this.#env.slice.claim();
     void turn?.then(this.suspendTimeout(active));
     return turn;
@@ -173,9 +184,44 @@ export class HandlerSlots implements BatchOwner {
   /** Tells the transport that a suspect runs alone. Without its note the message still runs. */
   async #announce(active: ActiveDelivery): Promise<void> {
     const { runAbort } = active;
-    const source = this.sources.get(active.subscription);
-    await promiseOf(async () => await source?.runsAlone?.(active.delivery)).catch(() => {});
+    await this.#noteAlone(active, true);
     if (runAbort.reason) throw runAbort.reason;
+  }
+
+  async #noteAlone(active: ActiveDelivery, isAlone: boolean): Promise<void> {
+    const source = this.sources.get(active.subscription);
+    await promiseOf(async () => await source?.runsAlone?.(active.delivery, isAlone))
+      .catch(() => {});
+  }
+
+  /** A claim that outlasts two leases has a living owner, so a deferral then hides no crash. */
+  #mayWait(active: ActiveDelivery, { leaseMs }: ClaimedError): boolean {
+    const { choices, clock, flow, mode } = this.#env;
+    if (mode.endsWithQueue || this.#parts.backOff.claimed >= MAX_CLAIMED + flow.concurrency) {
+      return false;
+    }
+    const deferralHarms = choices.turnedAway === "keep" || this.retryReorders(active);
+    // The other suspects wait for this one.
+    const wantedMs = deferralHarms && !active.placement.suspect ? MAX_CLAIM_WAIT_MS : 0;
+    const maxMs = Math.min(choices.maxWaitMs, Math.max(wantedMs, 2 * leaseMs));
+    return clock.elapsed() - active.arrivedAtMs < maxMs;
+  }
+
+  #waitForClaim(active: ActiveDelivery, error: ClaimedError): void {
+    active.call?.runsAgain(active, error);
+    this.#setAside(active);
+    // A crash while it waits must not count against it.
+    if (active.placement.suspect) void this.#noteAlone(active, false);
+    this.#parts.backOff.addClaimed(active, error.delayMs);
+    this.#report.outcome(active, { kind: "deferred", error });
+    this.#env.wake();
+  }
+
+  /** Ends a run that has no outcome. */
+  #setAside(active: ActiveDelivery): void {
+    this.end(active);
+    active.moveTo("awaitingDependency");
+    if (active.placement.suspect) this.#parts.isolation.provedNothing();
   }
 
   /** Uses no attempt: the delivery waits in the worker, or is released where the broker limits that time. */
@@ -188,9 +234,7 @@ export class HandlerSlots implements BatchOwner {
       const deferral = new DeferError(backOffMs, error.message, { cause: error });
       this.#finish(active, { kind: "deferred", error: deferral });
     } else {
-      this.end(active);
-      active.moveTo("awaitingDependency");
-      if (active.placement.suspect) this.#parts.isolation.provedNothing();
+      this.#setAside(active);
       this.#parts.prefetch.close(1);
       backOffMs = this.#parts.backOff.add(active);
     }

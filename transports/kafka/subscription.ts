@@ -251,9 +251,14 @@ export class KafkaSource implements Source<ReceivedBatch> {
   }
 
   /** Notes in a commit which record it is, so that a crash counts for this one alone. */
-  async runsAlone({ delivery, handle }: BookEntry<ReceivedBatch>): Promise<void> {
+  async runsAlone(
+    { delivery, handle }: BookEntry<ReceivedBatch>,
+    isAlone: boolean = true,
+  ): Promise<void> {
     if (delivery.crashes === undefined) return;
-    (handle as ReceivedBatchState).state.tenure?.runsAlone(handle.records[0]!.offset);
+    const { tenure } = (handle as ReceivedBatchState).state;
+    if (isAlone) tenure?.runsAlone(handle.records[0]!.offset);
+    else tenure?.survived(handle.records[0]!.offset, false);
     await this.committed();
   }
 

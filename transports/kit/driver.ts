@@ -184,7 +184,7 @@ export interface Source<Handle> {
   /** As in a `Subscription`. The first size is `book.options.window`. */
   resize?(window: number): void;
   /** As in a `Subscription`. */
-  runsAlone?(entry: BookEntry<Handle>): Promise<void>;
+  runsAlone?(entry: BookEntry<Handle>, isAlone?: boolean): Promise<void>;
   /** The size of a snapshot. The transport asks for no more deliveries than these. */
   readonly maxDeliveries?: number | undefined;
   /**

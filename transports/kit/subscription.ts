@@ -88,9 +88,9 @@ export class ShellSubscription<Handle> implements Subscription {
     return this.#source.fixedWindow;
   }
 
-  async runsAlone(delivery: Delivery): Promise<void> {
+  async runsAlone(delivery: Delivery, isAlone: boolean = true): Promise<void> {
     const entry = this.#entryOf(delivery);
-    if (entry !== undefined) await this.#source.runsAlone?.(entry);
+    if (entry !== undefined) await this.#source.runsAlone?.(entry, isAlone);
   }
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {

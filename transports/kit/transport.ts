@@ -436,9 +436,10 @@ export interface Subscription {
   resize?(window: number): void;
   /**
    * Called before a suspect runs alone; its handler starts when this has ended. A transport that
-   * has no other evidence of a crash records here which message is running.
+   * has no other evidence of a crash records here which message is running. A call with
+   * `isAlone` false takes that back, because the suspect has to wait instead.
    */
-  runsAlone?(delivery: Delivery): Promise<void>;
+  runsAlone?(delivery: Delivery, isAlone?: boolean): Promise<void>;
   /**
    * Takes up to `max` messages, waiting up to `waitMs` milliseconds for the first; 0 = do not wait.
    * Resolves with `[]` on time-out and, when receiving stops, with what it has already taken.

@@ -201,8 +201,14 @@ export class PulsarSource implements Source<Arrival> {
     if (hoards || starves) recall?.();
   }
 
-  async runsAlone({ delivery: { crashes }, handle }: BookEntry<Arrival>): Promise<void> {
-    if (crashes !== undefined) await this.#noted(this.#notes!.runsAlone(handle.received, crashes));
+  async runsAlone(
+    { delivery: { crashes }, handle }: BookEntry<Arrival>,
+    isAlone: boolean = true,
+  ): Promise<void> {
+    if (crashes === undefined) return;
+    const notes = this.#notes!;
+    if (isAlone) await this.#noted(notes.runsAlone(handle.received, crashes));
+    else if (notes.isAlone(handle.received)) await this.#noted(notes.unstarted(crashes));
   }
 
   receive(max: number, waitMs: number): Promise<readonly Delivery[]> {

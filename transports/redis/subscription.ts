@@ -178,10 +178,13 @@ export class RedisSource implements Source<Lease> {
     return marks === undefined ? settled : this.#clearMarks(settled, marks, settlement);
   }
 
-  async runsAlone({ handle: { reserved: { marks } } }: BookEntry<Lease>): Promise<void> {
+  async runsAlone(
+    { handle: { reserved: { marks } } }: BookEntry<Lease>,
+    isAlone: boolean = true,
+  ): Promise<void> {
     if (marks === undefined) return;
-    this.#ranAlone.add(marks);
-    await this.#markAlone(marks, true);
+    this.#ranAlone[isAlone ? "add" : "delete"](marks);
+    await this.#markAlone(marks, isAlone);
   }
 
   /** A snapshot keeps its deliveries, because its queue may have no worker that recovers what `close` does not give back. */

@@ -6,15 +6,17 @@
  */
 
 import { systemRandom } from "../../../core/clock.ts";
-import { BabelQueueError, DeferError, DependencyError } from "../../../core/errors.ts";
-import { messageOf, orUndefined } from "../../../core/thrown.ts";
+import { BabelQueueError, DependencyError } from "../../../core/errors.ts";
+import { codeOf, messageOf, orUndefined } from "../../../core/thrown.ts";
 import type { Tick } from "../../../internal/util/tick_meta.ts";
 import { firstOf, promiseOf, sleep } from "../../../internal/util/time_outs.ts";
+import { ClaimedError } from "../../../runtime/delivery/claimed_error.ts";
 import {
   type CompanionHost,
   type CompanionLink,
   SKIPPED,
 } from "../../../runtime/delivery/companion_link.ts";
+import { forWorker } from "../../../runtime/delivery/outage.ts";
 import { hashOf } from "../hash.ts";
 import type { Names } from "../names.ts";
 import type { SharedCalls } from "./shared_calls.ts";
@@ -53,8 +55,6 @@ export class LastRuns {
   readonly #names: Names;
   readonly #nextId: () => string;
   readonly #tokens: WeakMap<Active, string> = new WeakMap();
-  /** The ticks that wait in the worker. A deferral can erase what the broker knows of their crashes. */
-  readonly #kept: WeakSet<Active> = new WeakSet();
 
   constructor(calls: SharedCalls, host: CompanionHost, names: Names, nextId: () => string) {
     this.#calls = calls;
@@ -66,8 +66,8 @@ export class LastRuns {
   /**
    * Runs a tick under the lease of its schedule, or skips it.
    *
-   * @throws {DeferError} when it must wait for another tick.
-   * @throws {DependencyError} while the store is down, and when it must wait after an interrupted rerun.
+   * @throws {ClaimedError} when it must wait for another tick.
+   * @throws {DependencyError} while the store is down.
    */
   async run(
     active: Active,
@@ -95,12 +95,19 @@ export class LastRuns {
     ended.abort(null);
     const isDone = result.status === "fulfilled" && runAbort.reason === undefined;
     const endedAtMs = Math.floor(this.#host.clock.now());
-    const end = (last: LastRun): LastRun => ({
-      ...last,
-      lease: last.lease?.token === token ? undefined : last.lease,
-      endedAtMs: Math.max(last.endedAtMs, endedAtMs),
-      unfinished: last.unfinished.filter((atMs) => !isDone || atMs !== tick.atMs),
-    });
+    // An outage stops each new tick in the same way. If they counted as started, they would all run after it.
+    const metOutage = result.status === "rejected" &&
+      codeOf(forWorker(result.reason)) === "dependency";
+    const end = (last: LastRun): LastRun => {
+      const isOurs = last.lease?.token === token;
+      const isOver = isDone || (metOutage && isOurs && last.rerunOf === undefined);
+      return {
+        ...last,
+        lease: isOurs ? undefined : last.lease,
+        endedAtMs: metOutage ? last.endedAtMs : Math.max(last.endedAtMs, endedAtMs),
+        unfinished: last.unfinished.filter((atMs) => !isOver || atMs !== tick.atMs),
+      };
+    };
     const ending = renewing.then(() => this.#change(id, end));
     void ending.catch(() => this.#endLater(id, end));
     await this.#comesInTime(active, ending);
@@ -134,18 +141,12 @@ export class LastRuns {
     return this.#change(id, (last, nowMs) => {
       if (ended.aborted) return undefined;
       const { lease, endedAtMs, unfinished } = last;
-      // The tick that waits in a handler slot goes first when its old lease ends.
+      // A tick that was interrupted twice goes first when its old lease ends, so that new ones cannot starve it.
       const graceMs = (last.rerunOf ?? atMs) === atMs ? 0 : LEASE_MS;
       const isTaken = lease !== undefined && lease.token !== token &&
         lease.untilMs + graceMs > nowMs;
       const maySkip = overlap === "skip" && attempt === 1 && !unfinished.includes(atMs);
       if (maySkip && (isTaken || atMs < endedAtMs)) return undefined;
-      if (isTaken && (last.rerunOf === atMs || this.#kept.has(active))) {
-        this.#kept.add(active);
-        throw new DependencyError(
-          `Cannot start the tick of '${name}' yet: it was interrupted again, and waits for the lease`,
-        );
-      }
       if (isTaken) throw deferral(name, nowMs - lease.sinceMs);
       return {
         ...last,
@@ -206,9 +207,7 @@ export class LastRuns {
 function deferral(name: string, hasRunMs: number): Error {
   const waitMs = Math.min(LEASE_MS, Math.max(MIN_WAIT_MS, hasRunMs / 10));
   const jitter = (1 + systemRandom()) / 2;
-  const error = new DeferError(Math.ceil(waitMs * jitter), `another tick of '${name}' runs`);
-  // The worker of that tick may have died, and a copy of this one would hide the crash.
-  return Object.defineProperty(error, "awaitsClaim", { value: true });
+  return new ClaimedError(Math.ceil(waitMs * jitter), LEASE_MS, `another tick of '${name}' runs`);
 }
 
 function storeFailed(cause: unknown): never {

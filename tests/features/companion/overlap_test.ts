@@ -6,7 +6,7 @@
  * @portable long
  */
 
-import { type BabelQueueOptions, NonRetriableError } from "@bq/core";
+import { type BabelQueueOptions, DependencyError, NonRetriableError } from "@bq/core";
 import { planRedrive } from "@bq/core/operations";
 import assert from "node:assert/strict";
 import { test } from "../../fixtures/harness.ts";
@@ -135,11 +135,10 @@ overlapTest(
     }
     const { seen } = await worker(() => {});
     await until(110);
-    assert.deepEqual({ ticks: runs.ticks, returned: seen.of("returned").length }, {
-      ticks: [10, 10, 10],
-      returned: 0,
-    });
-    assert.match(String(seen.of("dependencyFailed")[0]?.error), /interrupted again/);
+    const others = seen.events.filter(({ type, level }) =>
+      level !== "info" || ["returned", "released", "retried"].includes(type)
+    );
+    assert.deepEqual({ ticks: runs.ticks, others }, { ticks: [10, 10, 10], others: [] });
   },
 );
 
@@ -158,3 +157,15 @@ overlapTest(
     assert.deepEqual(runs.ticks, [10, 10, 10]);
   },
 );
+
+overlapTest("one tick of an outage runs after it", async ({ worker, until, runs }) => {
+  const { bq } = await worker(() => {}, { random: () => 0 });
+  let isDown = true;
+  bq.use((_, next) => isDown ? Promise.reject(new DependencyError("store down")) : next());
+  await until(125);
+  const { inFlight } = bq.health().queues[0]!;
+  isDown = false;
+  await until(165);
+  assert.ok(inFlight <= 4, `${inFlight} ticks waited, more than come in one back-off`);
+  assert.equal(runs.ticks.filter((tick) => tick < 125).length, 1);
+});

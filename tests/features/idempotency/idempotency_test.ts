@@ -428,34 +428,3 @@ test("redisStore() writes the key and the value of the Go SDK", async () => {
     ["DEL", "bq:idemp:m"],
   ]);
 });
-
-test("a message is deferred for its first dead claim, and stays in the worker for the second", () =>
-  withPlugin({}, async ({ bq, clock, seen, store, runs }) => {
-    await store.claim(ID, "first", 60_000);
-    await bq.publishRaw("shop", bytes(B));
-    void bq.run();
-    await clock.advance(59_000);
-    const deferrals = seen.of("deferred").length;
-    assert.deepEqual({ deferrals, stayed: seen.of("dependencyFailed") }, {
-      deferrals: 12,
-      stayed: [],
-    });
-    await store.release(ID, "first");
-    await store.claim(ID, "second", 60_000);
-    await clock.advance(100_000);
-    assert.deepEqual({ deferrals: seen.of("deferred").length, runs }, { deferrals, runs: [1] });
-  }));
-
-test("the duplicate of a long job stays in the worker only until it has seen the claim extended", () =>
-  withPlugin({ handler: (clock) => clock.sleep(280_000) }, async ({ bq, clock, seen, runs }) => {
-    for (const body of [B, B]) await bq.publishRaw("shop", bytes(body));
-    void bq.run();
-    await clock.advance(100_000);
-    const stayed = seen.of("dependencyFailed").length;
-    await clock.advance(200_000);
-    assert.deepEqual({
-      stayed: seen.of("dependencyFailed").length,
-      handled: seen.of("handled").length,
-      runs,
-    }, { stayed, handled: 2, runs: [1] });
-  }));

@@ -149,3 +149,48 @@ test("the sender of a pushed message is asked at once to try later, at any attem
     assert.deepEqual([seen.of("dependencyFailed").length, seen.of("failed").length], [2, 0]);
   });
 });
+
+test("a worker is ready again when the job that met the outage reaches its handler", async () => {
+  await withClient({}, async ({ bq, clock }) => {
+    let isDown = true;
+    bq.use(async (_, next) => {
+      if (!isDown) return await next();
+      await clock.sleep(10_000);
+      throw new DependencyError("no answer");
+    });
+    bq.handle(URN, () => clock.sleep(100_000));
+    await bq.publish(URN, {});
+    void bq.run();
+    await clock.advance(10_000);
+    for (let second = 0; second < 40; second++) {
+      assert.equal(bq.health().ok, false, `after ${second} s of the outage`);
+      await clock.advance(1_000);
+    }
+    isDown = false;
+    await clock.advance(11_000);
+    assert.deepEqual(bq.health().reasons, []);
+    await clock.advance(100_000);
+  });
+});
+
+test("after a handler's own outage, a worker is ready when a run has outlasted the failed ones", async () => {
+  await withClient({}, async ({ bq, clock }) => {
+    let isDown = true;
+    bq.handle(URN, async () => {
+      await clock.sleep(3_000);
+      if (isDown) throw new DependencyError("no answer");
+      await clock.sleep(100_000);
+    });
+    await bq.publish(URN, {});
+    void bq.run();
+    await clock.advance(3_000);
+    for (let step = 0; step < 40; step++) {
+      assert.equal(bq.health().ok, false, `after ${step} steps of the outage`);
+      await clock.advance(250);
+    }
+    isDown = false;
+    await clock.advance(10_000);
+    assert.deepEqual(bq.health().reasons, []);
+    await clock.advance(100_000);
+  });
+});

@@ -67,7 +67,7 @@ for (const [broker, kind] of Object.entries(KINDS)) {
     });
   }
 
-  test(`${broker}: poison is found although its dead claims defer it and its neighbours`, async () => {
+  test(`${broker}: poison is found although it and its neighbours wait for their dead claims`, async () => {
     for (const jitter of [0.1, 0.5, 0.9]) {
       const fleet = new Fleet(kind);
       fleet.random = () => jitter;
@@ -78,12 +78,32 @@ for (const [broker, kind] of Object.entries(KINDS)) {
       fleet.publish(11, 800);
       supervise(fleet, 1);
       await endsWithOnlyPoisonDead(fleet);
-      // The first deferral forgets one crash, and a copy counts from 0 as in the table.
-      const most = before("poison alone", broker).crashes + 1 + (kind.maxDeliveries ?? 0) +
+      // A copy counts from 0, as in the table.
+      const most = before("poison alone", broker).crashes + (kind.maxDeliveries ?? 0) +
         Math.ceil(Math.log2(20));
       assert.ok(fleet.crashes <= most, `${fleet.crashes} crashes`);
     }
   });
+
+  // The other brokers count a crash for each message in the worker.
+  if (["redis", "zset", "pulsar", "kafka"].includes(broker)) {
+    test(`${broker}: kills do not convict a suspect that only waits for a claim`, async () => {
+      const fleet = new Fleet(kind);
+      const { clock } = fleet;
+      const store = new InMemoryStore({ clock });
+      fleet.equip = (bq, clock) => bq.use(idempotent(store, { clock, leaseMs: 200_000 }));
+      fleet.publish(1, 10_000);
+      for (let kills = 0; kills < 10; kills++) {
+        const { bq, kill } = fleet.pod();
+        void bq.run();
+        await clock.advance(8_000);
+        kill();
+        await clock.advance(5_000);
+      }
+      supervise(fleet, 1);
+      await endsWithOnlyPoisonDead(fleet);
+    });
+  }
 
   test(`${broker}: a long suspect, and one that waits for it, do not halt a third queue`, async () => {
     const fleet = new Fleet(kind);

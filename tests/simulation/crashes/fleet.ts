@@ -171,7 +171,8 @@ export class Fleet {
       maxConcurrentReceives: 1,
       ...kind.subscription,
       ...(kind.pushes && { resize() {} }),
-      runsAlone: (delivery) => Promise.resolve(void alone.add(delivery)),
+      runsAlone: (delivery, isAlone) =>
+        Promise.resolve(void alone[isAlone ? "add" : "delete"](delivery)),
       receive: async (max, waitMs) => {
         const untilMs = clock.elapsed() + waitMs;
         await clock.sleep(1);

@@ -323,8 +323,8 @@ export const WORKER_MUTANTS: readonly TraitMutant[] = [
   {
     name: "does not tell the transport which suspect runs alone",
     file: "runtime/worker/handler_slots.ts",
-    symbol: "HandlerSlots.#announce",
-    text: `source?.runsAlone?.(active.delivery)`,
+    symbol: "HandlerSlots.#noteAlone",
+    text: `source?.runsAlone?.(active.delivery, isAlone)`,
     instead: `undefined`,
     killedBy: "tests/runtime/flow/alone_test.ts",
   },

@@ -1,0 +1,168 @@
+/**
+ * Tests the wait of a delivery for the claim of another, with the traits of each broker.
+ *
+ * @module
+ * @level unit
+ * @portable long
+ */
+
+import type { BabelQueueOptions } from "@bq/core";
+import { idempotent, InMemoryStore } from "@bq/core/idempotency";
+import assert from "node:assert/strict";
+import { bytes } from "../../fixtures/bytes.ts";
+import { envelope, META } from "../../fixtures/client.ts";
+import { test } from "../../fixtures/harness.ts";
+import * as traits from "../traits/brokers.ts";
+import { type BrokerFixture, withBroker } from "../traits/fixture.ts";
+import type { Given, Traits } from "../traits/simulated_broker.ts";
+
+const [LEASE_MS, MINUTE] = [60_000, 60_000];
+
+interface Setup extends BrokerFixture {
+  /** Puts the message `n` on the queue. Another delivery has its claim for `claimedMs`. */
+  put(n: number, claimedMs?: number, fields?: Given): void;
+  /** Extends the claim of a message for some minutes, as a living worker does. */
+  keep(n: number, minutes: number): Promise<void>;
+  kinds(): string[];
+}
+
+function withClaims(
+  broker: Traits,
+  options: BabelQueueOptions,
+  work: (setup: Setup) => Promise<void>,
+) {
+  return withBroker(broker, options, (fixture) => {
+    const { bq, clock, broker } = fixture;
+    const store = new InMemoryStore({ clock });
+    bq.use(idempotent(store, { clock }));
+    return work({
+      ...fixture,
+      put(n, claimedMs, fields) {
+        if (claimedMs) store.claim(`id-${n}`, "other", claimedMs);
+        const meta = JSON.stringify({ ...JSON.parse(META), id: `id-${n}` });
+        broker.put([{ body: bytes(envelope({ data: `{"n":${n}}`, meta })), ...fields }]);
+      },
+      async keep(n, minutes) {
+        for (let left = 3 * minutes; left > 0; left--) {
+          await clock.advance(MINUTE / 3);
+          store.extend(`id-${n}`, "other", LEASE_MS);
+        }
+      },
+      kinds: () => broker.settled.map(({ settlement }) => settlement.kind),
+    });
+  });
+}
+
+for (const [name, broker] of Object.entries(traits)) {
+  for (const prefetch of [undefined, 2]) {
+    test(`${name}, prefetch ${prefetch}: dead claims take no slot, no attempt and no readiness`, () => {
+      const options = {
+        concurrency: 2,
+        retry: { maxLocalDelayMs: 0 },
+        ...(prefetch && { prefetch }),
+      };
+      return withClaims(
+        broker,
+        options,
+        async ({ bq, clock, seen, start, started, put, kinds, broker }) => {
+          for (let n = 0; n < 5; n++) put(n, LEASE_MS);
+          await start(() => {});
+          await clock.advance(LEASE_MS - 2_000);
+          put(5);
+          await clock.advance(0);
+          const { ok, queues: [queue] } = bq.health();
+          assert.deepEqual(
+            {
+              started,
+              ok,
+              waiting: queue!.delayedLocally,
+              hasRoom: (broker.sizes.at(-1) ?? 7) >= 7,
+            },
+            { started: [5], ok: true, waiting: 5, hasRoom: true },
+          );
+          await clock.advance(2_000);
+          assert.deepEqual({
+            attempts: seen.of("handled").map(({ attempt }) => attempt),
+            settled: kinds(),
+            aboveInfo: seen.events.filter((event) =>
+              event.level !== "info" && "messageId" in event
+            ),
+          }, { attempts: Array(6).fill(1), settled: Array(6).fill("ack"), aboveInfo: [] });
+        },
+      );
+    });
+  }
+}
+
+test("a claim that lives on defers its duplicate after two leases", () =>
+  withClaims(traits.PULSAR, {}, async ({ start, put, keep, broker }) => {
+    put(0, LEASE_MS);
+    await start(() => {});
+    await keep(0, 3);
+    assert.deepEqual(broker.settled.map(({ atMs }) => atMs), [2 * LEASE_MS]);
+  }));
+
+test("where a deferral uses an attempt, the duplicate waits for a job of 20 minutes", () =>
+  withClaims(traits.SQS, {}, async ({ start, put, keep, kinds }) => {
+    put(0, LEASE_MS);
+    await start(() => {});
+    await keep(0, 20);
+    assert.deepEqual(kinds(), []);
+  }));
+
+test("a waiting message keeps its place in its key, until RabbitMQ would time out", () => {
+  const concurrency = { max: 5, perKey: 1, key: () => "one" };
+  return withClaims(
+    traits.RABBITMQ,
+    { concurrency },
+    async ({ start, put, keep, started, broker }) => {
+      put(0, LEASE_MS);
+      await start(() => {});
+      await keep(0, 10);
+      put(1);
+      await keep(0, 4);
+      assert.deepEqual({ started, settled: broker.settled }, { started: [], settled: [] });
+      await keep(0, 2);
+      assert.equal(broker.settled[0]?.atMs, 15 * MINUTE);
+    },
+  );
+});
+
+test("a thousand deliveries and one for each slot may wait, and further ones are deferred", () =>
+  withClaims(traits.PULSAR, { concurrency: 10 }, async ({ bq, clock, start, put, kinds }) => {
+    for (let n = 0; n < 1_015; n++) put(n, LEASE_MS);
+    await start(() => {});
+    await clock.advance(1_000);
+    assert.deepEqual({ waiting: bq.health().queues[0]!.delayedLocally, deferred: kinds().length }, {
+      waiting: 1_010,
+      deferred: 5,
+    });
+  }));
+
+test("a pause and a stop requeue a waiting delivery unchanged", () =>
+  withClaims(traits.REDIS, {}, async ({ bq, clock, start, put, broker, warnings }) => {
+    put(0, LEASE_MS);
+    await start(() => {});
+    bq.pause();
+    await clock.advance(0);
+    bq.resume();
+    await clock.advance(0);
+    await bq.close();
+    assert.deepEqual({
+      settled: broker.settled.map(({ settlement }) => settlement),
+      warnings: warnings(),
+    }, {
+      settled: Array(2).fill({ kind: "return", unstarted: true }),
+      warnings: [],
+    });
+  }));
+
+test("a delivery whose slot a long job has taken meanwhile is requeued for other workers", () =>
+  withClaims(traits.REDIS, { concurrency: 1 }, async ({ clock, start, put, broker }) => {
+    put(0, LEASE_MS);
+    put(1);
+    await start(() => clock.sleep(MINUTE));
+    await clock.advance(20_000);
+    assert.deepEqual(broker.requeued, [0]);
+    await clock.advance(2 * MINUTE);
+  }));

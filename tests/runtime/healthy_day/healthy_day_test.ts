@@ -1,0 +1,190 @@
+/**
+ * What the safeguards cost when nothing is wrong, for the traits of each broker.
+ *
+ * @module
+ * @level unit
+ */
+
+import type { BabelQueue } from "@bq/core";
+import assert from "node:assert/strict";
+import { artemisPolicy } from "../../../transports/artemis/policy.ts";
+import { test } from "../../fixtures/harness.ts";
+import * as traits from "../traits/brokers.ts";
+import type { Traits } from "../traits/simulated_broker.ts";
+import { MINUTE, SECOND, Service, WORK } from "./service.ts";
+
+const BROKERS: Record<string, Traits> = {
+  "Redis": traits.REDIS,
+  "Redis zset": traits.REDIS_ZSET,
+  "RabbitMQ": traits.RABBITMQ,
+  "SQS": traits.SQS,
+  "Service Bus": traits.SERVICE_BUS,
+  "Pulsar": traits.PULSAR,
+  "Kafka": traits.KAFKA_BY_KEY,
+  "Artemis": { policy: artemisPolicy() },
+};
+const TENANTS = ["north", "south"];
+/** A running instance stores the next tick, so every instance declares the schedules. */
+const TICK_MS = 2 * MINUTE;
+
+const DELIVERED = { "broker.publish": 1, "broker.receive": 1, "broker.settle": 1 };
+const HANDLED = { ...DELIVERED, "idempotency.claim": 1, "idempotency.remember": 1 };
+const RELEASED = { ...HANDLED, "companion.change": 1, "companion.remove": 1 };
+
+/** The calls of each operation, beside those of an idle worker. A change that raises one costs every user. */
+const CALLS = {
+  message: HANDLED,
+  duplicate: { ...DELIVERED, "idempotency.claim": 1 },
+  longJob: { ...HANDLED, "broker.extend": 2, "idempotency.extend": 2 },
+  waitingDuplicate: {
+    "broker.publish": 2,
+    "broker.receive": 2,
+    "broker.settle": 2,
+    "idempotency.claim": 4,
+    "idempotency.remember": 1,
+  },
+  debounce: { ...RELEASED, "companion.find": 2, "companion.put": 2 },
+  tick: { ...RELEASED, "companion.find": 6, "companion.swap": 4 },
+};
+
+async function withService(broker: Traits, work: (service: Service) => Promise<void>) {
+  const service = new Service(broker);
+  try {
+    await work(service);
+  } finally {
+    await service.close();
+  }
+}
+
+for (const [name, broker] of Object.entries(BROKERS)) {
+  test(`${name}: a healthy day has no warning, no unready worker and no idle slot`, () =>
+    withService(broker, async (service) => {
+      const { clock, tenant, runs } = service;
+      const web = service.client();
+      const dueAtMs = new Map<string, number>();
+      const publish = (
+        name: string,
+        workMs: number,
+        options: Parameters<BabelQueue["publish"]>[2] = {},
+      ) =>
+        Promise.all(TENANTS.map((one) =>
+          tenant.run(one, () => {
+            const own = `${one}-${name}`;
+            if (options.cancelable || !dueAtMs.has(own)) {
+              dueAtMs.set(own, clock.elapsed() + (options.delayMs ?? 0));
+            }
+            return web.publish(WORK, service.data(own, workMs), { ...options, messageId: own });
+          })
+        ));
+      const workers: BabelQueue[] = [];
+      const deploy = async () => {
+        const bq = service.client();
+        for (const one of TENANTS) {
+          await tenant.run(
+            one,
+            () =>
+              bq.schedule(
+                one,
+                { everyMs: TICK_MS },
+                WORK,
+                service.data(`tick ${one}`, 3 * MINUTE),
+                {
+                  overlap: "skip",
+                },
+              ),
+          );
+        }
+        void bq.run();
+        await clock.advance(0);
+        if (workers.push(bq) > 2) void workers.shift()!.close();
+      };
+      const happenings: Record<number, () => Promise<unknown>> = {
+        0: () => publish("export", 20 * MINUTE),
+        1: () => publish("export", 20 * MINUTE),
+        2: () => publish("report", 90 * SECOND),
+        3: () => publish("report", 90 * SECOND),
+        10: () => publish("index", 5, { delayMs: 30 * SECOND, cancelable: true }),
+        11: () => publish("index", 5, { delayMs: 30 * SECOND, cancelable: true }),
+        25: deploy,
+        26: deploy,
+      };
+      await deploy();
+      await deploy();
+      const unready = new Set<string>();
+      for (let step = 0; step < 66; step++) {
+        await happenings[step]?.();
+        await publish(`mail-${step}`, step % 5 === 0 ? 2 * SECOND : 5);
+        await clock.advance(20 * SECOND);
+        for (const bq of workers) bq.health().reasons.forEach((reason) => unready.add(reason));
+      }
+
+      const [ticks, messages] = [true, false].map((isTick) =>
+        runs.filter(({ name }) => name.startsWith("tick") === isTick)
+      );
+      const { ready, inFlight } = await web.size();
+      assert.deepEqual({
+        aboveInfo: service.aboveInfo,
+        unready: [...unready],
+        crossed: service.crossed,
+        ran: messages!.map(({ name }) => name).sort(),
+        late: messages!.filter(({ name, atMs }) =>
+          atMs - dueAtMs.get(name)! > (name.endsWith("index") ? SECOND : 0)
+        ),
+        laterAttempts: runs.filter(({ attempt }) => attempt > 1),
+        ticks: ticks!.map(({ atMs }) => Math.floor(atMs / MINUTE)),
+        left: { ready, inFlight },
+      }, {
+        aboveInfo: [],
+        unready: [],
+        crossed: [],
+        ran: [...dueAtMs.keys()].sort(),
+        late: [],
+        laterAttempts: [],
+        ticks: [2, 6, 10, 14, 18, 22].flatMap((minute) => [minute, minute]),
+        left: { ready: 0, inFlight: 2 },
+      });
+    }));
+
+  test(`${name}: each operation of a healthy day makes a fixed number of calls`, () =>
+    withService(broker, (service) =>
+      service.tenant.run("north", async () => {
+        const { clock } = service;
+        const bq = service.client();
+        void bq.run();
+        await clock.advance(MINUTE + 10 * SECOND);
+        /** Returns the calls of an operation, without those that an idle worker makes in the same time. */
+        const callsOf = async (operation: () => Promise<unknown>) => {
+          const measure = async (work?: () => Promise<unknown>) => {
+            service.calls = {};
+            await work?.();
+            await clock.advance(MINUTE);
+            return service.calls;
+          };
+          const [idle, busy] = [await measure(), await measure(operation)];
+          const more = Object.entries(busy).map((
+            [call, count],
+          ) => [call, count - (idle[call] ?? 0)]);
+          return Object.fromEntries(more.filter(([, count]) => count !== 0));
+        };
+        const publish = (workMs: number, options = {}) =>
+          bq.publish(WORK, service.data("work", workMs), options);
+        const debounce = { messageId: "index", delayMs: 5 * SECOND, cancelable: true };
+        const found = {
+          message: await callsOf(() => publish(5, { messageId: "once" })),
+          duplicate: await callsOf(() => publish(5, { messageId: "once" })),
+          longJob: await callsOf(() => publish(44 * SECOND)),
+          waitingDuplicate: await callsOf(async () => {
+            for (let n = 0; n < 2; n++) await publish(7 * SECOND, { messageId: "twice" });
+          }),
+          debounce: await callsOf(async () => {
+            for (let n = 0; n < 2; n++) await publish(5, debounce);
+          }),
+          tick: await callsOf(async () => {
+            await bq.schedule("sync", { everyMs: MINUTE }, WORK, service.data("tick", 5), {
+              overlap: "skip",
+            });
+          }),
+        };
+        assert.deepEqual(found, CALLS);
+      })));
+}

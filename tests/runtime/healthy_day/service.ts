@@ -1,0 +1,187 @@
+/**
+ * A service with two tenants, the production settings and the recommended plug-ins, on the fake clock.
+ * It counts each call of the broker and the stores, and notes each value that has crossed tenants.
+ *
+ * @module
+ */
+
+import { BabelQueue, type BabelQueueEvent, memory, MemoryStore } from "@bq/core";
+import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
+import { gdpr } from "@bq/core/gdpr";
+import { type ClaimingStore, idempotent, InMemoryStore } from "@bq/core/idempotency";
+import { otel } from "@bq/core/otel";
+import { mapProvider } from "@bq/core/schema";
+import { type FakeClock, fakeClock } from "@bq/core/testing";
+import type { Delivery, Subscription, Transport } from "@bq/core/transport";
+import { AsyncLocalStorage } from "node:async_hooks";
+import { bytes, text } from "../../fixtures/bytes.ts";
+import type { Traits } from "../traits/simulated_broker.ts";
+
+export const WORK = "urn:babel:shop:work";
+export const SECOND = 1_000;
+export const MINUTE = 60_000;
+
+/** The start of a handler. */
+export interface Run {
+  readonly name: string;
+  readonly attempt: number;
+  readonly atMs: number;
+}
+
+const SCHEMAS = mapProvider({
+  [WORK]: { type: "object", properties: { email: { type: "string", "x-gdpr-sensitive": true } } },
+});
+
+/** WebCrypto answers in real time, which the fake clock would outrun. */
+const CIPHER = {
+  encrypt: (clear: Uint8Array) => btoa(text(clear).padEnd(40)),
+  decrypt: (sealed: string) => bytes(atob(sealed).trimEnd()),
+};
+
+const TRACER = {
+  startSpan() {
+    const traceId = crypto.randomUUID().replaceAll("-", "");
+    const spanContext = () => ({ traceId, spanId: traceId.slice(16), traceFlags: 1 });
+    return { spanContext, setAttribute() {}, recordException() {}, setStatus() {}, end() {} };
+  },
+};
+
+export class Service {
+  readonly clock: FakeClock = fakeClock(Date.UTC(2026, 0, 5));
+  readonly tenant: AsyncLocalStorage<string> = new AsyncLocalStorage();
+  readonly runs: Run[] = [];
+  readonly aboveInfo: BabelQueueEvent[] = [];
+  readonly crossed: string[] = [];
+  calls: Record<string, number> = {};
+  readonly #traits: Traits;
+  readonly #queues = new MemoryStore();
+  readonly #timers = this.#counting("companion", new MemoryCompanionStore());
+  readonly #marks = new Map<unknown, InMemoryStore>();
+  readonly #deliveries = new Map<string, number>();
+  readonly #clients: BabelQueue[] = [];
+
+  constructor(traits: Traits) {
+    this.#traits = traits;
+  }
+
+  /** Makes one process of the service. */
+  client(): BabelQueue {
+    const { clock, tenant } = this;
+    const bq = new BabelQueue(this.#transport(), {
+      clock,
+      companion: defineCompanion(this.#timers),
+      deadLetter: true,
+      maxAttempts: 8,
+      retry: { baseMs: 2_000, multiplier: 2, maxMs: 30_000 },
+      onUnknownUrn: "release",
+      unknownUrnReleaseDelayMs: 30_000,
+      handlerTimeoutMs: 25 * MINUTE,
+      shutdownTimeoutMs: 25 * MINUTE,
+      concurrency: 10,
+      onEvent: (event) => void (event.level !== "info" && this.aboveInfo.push(event)),
+    });
+    bq.use({
+      name: "tenant",
+      publish: ({ headers }, next) => next({ headers: { ...headers, tenant: tenant.getStore()! } }),
+      handle: (ctx, next) => tenant.run(ctx.headers.tenant!, next),
+    });
+    bq.use(otel({ tracer: TRACER }));
+    bq.use(idempotent(this.#counting("idempotency", this.#marksOfTenant()), { clock }));
+    bq.use(gdpr({ schemas: SCHEMAS, cipher: CIPHER }));
+    bq.handle(WORK, (data, ctx) => this.work(data, ctx));
+    this.#clients.push(bq);
+    return bq;
+  }
+
+  /** The payload of the present tenant. */
+  data(name: string, workMs: number): object {
+    return { name, workMs, email: `owner@${this.tenant.getStore()}.example` };
+  }
+
+  async work(
+    { name, workMs, email }: Record<string, unknown>,
+    ctx: { attempt: number },
+  ): Promise<void> {
+    const { clock, tenant } = this;
+    this.runs.push({ name: String(name), attempt: ctx.attempt, atMs: clock.elapsed() });
+    await clock.sleep(Number(workMs));
+    if (email !== `owner@${tenant.getStore()}.example`) {
+      this.crossed.push(`${name} of ${email} ran for ${tenant.getStore()}`);
+    }
+  }
+
+  async close(): Promise<void> {
+    let isClosed = false;
+    const closing = Promise.all(this.#clients.map((bq) => bq.close()))
+      .finally(() => isClosed = true);
+    while (!isClosed) await this.clock.advance(MINUTE);
+    await closing;
+  }
+
+  /** Each tenant has a database of its own. A key that meets two of them has crossed. */
+  #marksOfTenant(): ClaimingStore {
+    const route = (method: keyof ClaimingStore) => (key: string, ...rest: unknown[]) => {
+      const name = this.tenant.getStore();
+      const store = this.#marks.get(name) ?? new InMemoryStore({ clock: this.clock });
+      this.#marks.set(name, store);
+      if (name === undefined || (this.#owners.get(key) ?? name) !== name) {
+        this.crossed.push(`${method} of ${key} went to ${name}`);
+      }
+      this.#owners.set(key, name);
+      return Reflect.apply(store[method], store, [key, ...rest]);
+    };
+    const methods = ["seen", "remember", "forget", "claim", "extend", "release"] as const;
+    return Object.fromEntries(methods.map((one) => [one, route(one)])) as never;
+  }
+  readonly #owners = new Map<string, unknown>();
+
+  /** Queues in memory, with the policy and the subscriptions of the real transport. */
+  #transport(): Transport {
+    const { policy, capabilities = memory().capabilities, subscription } = this.#traits;
+    const inner = memory({ store: this.#queues, like: { policy, capabilities } as Transport });
+    const subscribe: Transport["subscribe"] = async (queue, options) => {
+      const source = await inner.subscribe(queue, options);
+      const methods: Subscription = {
+        maxConcurrentReceives: 1,
+        ...subscription,
+        receive: async (max, waitMs) => (await source.receive(max, waitMs)).map(this.#delivered),
+        settle: (batch) =>
+          source.settle(
+            batch.map((one) =>
+              one.settlement.kind === "leave" ? { ...one, settlement: { kind: "return" } } : one
+            ),
+          ),
+        extend: (delivery) => source.extend!(delivery),
+        close: (options) => source.close(options),
+      };
+      return this.#counting("broker", methods);
+    };
+    return this.#counting("broker", { ...inner, policy, subscribe });
+  }
+
+  /** Counts a delivery, where the broker does. */
+  readonly #delivered = (delivery: Delivery): Delivery => {
+    const { maxDeliveries } = this.#traits;
+    if (maxDeliveries === undefined) return delivery;
+    const floor = this.#deliveries.get(text(delivery.body)) ?? 0;
+    this.#deliveries.set(text(delivery.body), floor + 1);
+    return Object.assign(delivery, {
+      counting: { floor },
+      deliveriesLeft: maxDeliveries - 1 - floor,
+    });
+  };
+
+  #counting<T extends object>(part: string, target: T): T {
+    return new Proxy(target, {
+      get: (_, name) => {
+        const member = Reflect.get(target, name);
+        if (typeof member !== "function") return member;
+        return (...given: unknown[]) => {
+          const call = `${part}.${String(name)}`;
+          this.calls[call] = (this.calls[call] ?? 0) + 1;
+          return Reflect.apply(member, target, given);
+        };
+      },
+    });
+  }
+}

@@ -310,13 +310,13 @@ export class DeliveryManager implements SettlerOwner {
     return this.#giveBack(cause === "surplus" ? this.isolation.toRequeue(waiting) : waiting, cause);
   }
 
-  #giveBack(deliveries: readonly ActiveDelivery[], kind: RequeueCause): number {
+  #giveBack(deliveries: readonly ActiveDelivery[], cause: RequeueCause): number {
     for (const active of deliveries) {
       // A listener of an earlier one may have stopped the worker.
       const waits = active.waits || active.state === "awaitingDependency";
       // At a stop, Pulsar's `leave` is a warning, but the wait for a claim is no fault.
-      const isSurplus = kind === "shutdown" && this.#backOff.isClaimed(active);
-      if (waits) this.#conclude(active, { kind: isSurplus ? "surplus" : kind, unstarted: true });
+      const kind = cause === "shutdown" && this.#backOff.isClaimed(active) ? "surplus" : cause;
+      if (waits) this.#conclude(active, { kind, unstarted: true });
     }
     return deliveries.length;
   }

@@ -164,6 +164,7 @@ overlapTest("one tick of an outage runs after it", async ({ worker, until, runs 
   bq.use((_, next) => isDown ? Promise.reject(new DependencyError("store down")) : next());
   await until(125);
   const { inFlight } = bq.health().queues[0]!;
+  await bq.unschedule("sync");
   isDown = false;
   await until(165);
   assert.ok(inFlight <= 4, `${inFlight} ticks waited, more than come in one back-off`);

@@ -9,7 +9,7 @@ import { BabelQueueError, DependencyError } from "../core/errors.ts";
 import { DEFAULT_LIMITS } from "../core/limits.ts";
 import { type HandlerContext, MessageContext } from "../runtime/api/context.ts";
 import type { MessageDefinition } from "../runtime/api/message.ts";
-import type { Plugin } from "../runtime/api/plugin.ts";
+import { ownMiddleware, type Plugin } from "../runtime/api/plugin.ts";
 import { isObject } from "../features/schema/json_schema.ts";
 import { type ForeignMark, foreignMarks } from "../features/schema/mark_faults.ts";
 import { forWorker } from "../runtime/delivery/outage.ts";
@@ -182,10 +182,11 @@ export function gdpr(
   return {
     name: "gdpr",
     ...(encrypt && { publish }),
-    handle: (ctx, next) =>
+    handle: ownMiddleware((ctx, next) =>
       handle(ctx, next).catch((error) => {
         throw forWorker(error);
-      }),
+      })
+    ),
   };
 }
 

@@ -9,7 +9,12 @@ import { systemClock } from "../core/clock.ts";
 import { SCHEMA_VERSION } from "../core/contract.ts";
 import { type HandlerContext, MessageContext } from "../runtime/api/context.ts";
 import type { ClientInternals } from "../runtime/api/internals.ts";
-import type { Plugin, PublishChange, PublishContext } from "../runtime/api/plugin.ts";
+import {
+  ownMiddleware,
+  type Plugin,
+  type PublishChange,
+  type PublishContext,
+} from "../runtime/api/plugin.ts";
 import {
   isRegistered,
   type Meter,
@@ -141,7 +146,7 @@ export function otel(options: OtelOptions = {}): Plugin {
       const measured = measure();
       return measured === undefined ? await send() : await measured.sending(message, send);
     },
-    handle: async (ctx, next) => {
+    handle: ownMiddleware(async (ctx, next) => {
       const tracer = tracerNow();
       const measured = measure();
       if (tracer !== undefined) warnIfHashed(ctx);
@@ -163,7 +168,7 @@ export function otel(options: OtelOptions = {}): Plugin {
         // The outer plug-ins still get the handler's own result.
         await running;
       }
-    },
+    }),
     ...(spans && {
       subscription: (inner, queue) => spanned(shape, inner, queue, spans, tracerNow),
     }),

@@ -7,7 +7,8 @@
 import { BabelQueueError, DependencyError } from "../../core/errors.ts";
 import { codeOf, messageOf, orUndefined } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
-import { deliveryOf, type HandlerContext } from "../../runtime/api/context.ts";
+import { deliveryOf, type HandlerContext, MessageContext } from "../../runtime/api/context.ts";
+import type { Middleware } from "../../runtime/api/plugin.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import { isOfTheMessage } from "./message_faults.ts";
 import type { ResolvedIdempotentOptions } from "./options.ts";
@@ -59,6 +60,7 @@ export function claimOf(ctx: HandlerContext, store: ClaimingStore): Claim | unde
  * @param options Times and hooks.
  * @param ctx The message.
  * @param work What to do; it is given the claim, or nothing when the message has no usable id.
+ * @param middleware The caller, if the message may leave its handler slot while its mark is written.
  * @throws {ClaimedError} while another delivery of the message is at work.
  * @throws {DependencyError} when the store does not answer the claim.
  * @throws what `work` throws.
@@ -68,12 +70,15 @@ export async function claimed(
   options: ResolvedIdempotentOptions,
   ctx: HandlerContext,
   work: (claim?: Claim) => Promise<void>,
+  middleware?: Middleware,
 ): Promise<void> {
   if (!isUsableId(ctx.messageId)) return await work();
   const id = keyOfMessage(ctx.messageId, ctx.envelope?.meta);
   const { ttlMs, leaseMs, deferMs, onDuplicate, onStoreError } = options;
   const claim: Claim = { store, id, token: uuid(), ttlMs, leaseMs, marked: false };
   const delivery = deliveryOf(ctx);
+  // The next message in that slot may be a duplicate, whose claim must not overtake the mark.
+  if (options.marking.has(id)) await options.marking.get(id);
   const result = await take(claim, options, delivery ?? ctx);
   if (result.kind === "done") return void orUndefined(() => onDuplicate(ctx));
   if (result.kind === "inProgress") {
@@ -104,7 +109,13 @@ export async function claimed(
     if (delivery) claims.delete(delivery);
   }
   // The effect has happened, so the message must not fail any more.
-  if (!claim.marked) await reportingErrors(() => store.remember(id, ttlMs));
+  if (!claim.marked) {
+    const marking = reportingErrors(() => store.remember(id, ttlMs));
+    options.marking.set(id, marking);
+    if (middleware && ctx instanceof MessageContext) ctx.leaveSlot(middleware);
+    await marking;
+    options.marking.delete(id);
+  }
   // The mark stays; this deletes what the extensions wrote beside it.
   if (claim.extendBeside && await claim.extending) await release();
 }

@@ -71,6 +71,8 @@ export interface IdempotentOptions {
 /** The options with their defaults. */
 export type ResolvedIdempotentOptions = Required<Omit<IdempotentOptions, "clock">> & {
   readonly wait: Wait;
+  /** The marks that are being written, by id. */
+  readonly marking: Map<string, Promise<unknown>>;
 };
 
 /** 100 years, which every store can add to now. */
@@ -114,6 +116,7 @@ export function resolveOptions(options: IdempotentOptions): ResolvedIdempotentOp
     onDuplicate: () => {},
     onStoreError: warn,
     wait: waitsOn(clock),
+    marking: new Map(),
     ...given,
   };
 }

@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { Plugin } from "../../runtime/api/plugin.ts";
+import { type Middleware, ownMiddleware, type Plugin } from "../../runtime/api/plugin.ts";
 import { claimed } from "./claims.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
 import type { ClaimingStore } from "./store.ts";
@@ -60,8 +60,8 @@ export const CLAIMING: readonly string[] = [
 export function idempotent(store: ClaimingStore, options: IdempotentOptions = {}): Plugin {
   checkStore(store, CLAIMING);
   const resolved = resolveOptions(options);
-  return {
-    name: "idempotency",
-    handle: (ctx, next) => claimed(store, resolved, ctx, () => next()),
-  };
+  const handle: Middleware = ownMiddleware((ctx, next) =>
+    claimed(store, resolved, ctx, () => next(), handle)
+  );
+  return { name: "idempotency", handle };
 }

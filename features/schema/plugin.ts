@@ -7,7 +7,7 @@
 import { InvalidPayloadError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
-import type { Plugin } from "../../runtime/api/plugin.ts";
+import { ownMiddleware, type Plugin } from "../../runtime/api/plugin.ts";
 import { callable, checkOptions } from "../../internal/util/option_checks.ts";
 import { Checker } from "./check.ts";
 import type { JsonSchema } from "./json_schema.ts";
@@ -73,9 +73,10 @@ export function schema(
       const violation = await checker.check(urn, data);
       if (violation !== null) throw new InvalidPayloadError(urn, violation);
     },
-    handle: (_ctx, next) =>
+    handle: ownMiddleware((_ctx, next) =>
       next().catch((error) => {
         throw forWorker(error);
-      }),
+      })
+    ),
   };
 }

@@ -123,6 +123,8 @@ export interface ContextParts {
   readonly inTrace?: <T>(run: () => T) => T;
   /** The abort of this run. Its signal is made on first use, since most handlers never look. */
   readonly abort: { signal(): AbortSignal; race<T>(work: Promise<T>): Promise<T> };
+  /** As {@linkcode MessageContext.leaveSlot}. */
+  readonly leaveSlot?: ((from: unknown) => void) | undefined;
   /** The client's publish. */
   readonly publish: (
     message: string | MessageDefinition<unknown, unknown>,
@@ -206,6 +208,16 @@ export class MessageContext implements HandlerContext {
   /** Waits for work, or rejects when `signal` is aborted, for a plug-in. */
   untilAborted<T>(work: Promise<T>): Promise<T> {
     return this.#parts.abort.race(work);
+  }
+
+  /**
+   * Frees the handler slot of a message that only waits for a last write, for a plug-in. The acknowledgement still
+   * follows that write. The slot stays in use where code of the user is around the caller.
+   *
+   * @param from The middleware that calls.
+   */
+  leaveSlot(from: unknown): void {
+    this.#parts.leaveSlot?.(from);
   }
 
   /** From now on, an error of a schema, the handler or a plug-in passes `clean` before anything else sees it. */

@@ -227,6 +227,18 @@ export function runLayers<Context, Changed, Result>(
   return step(0, context, []);
 }
 
+const OWN: unique symbol = /* @__PURE__ */ Symbol();
+
+/** Marks a middleware of this library, which does not mind more than `concurrency` messages at a time. */
+export function ownMiddleware(handle: Middleware): Middleware {
+  return Object.assign(handle, { [OWN]: true });
+}
+
+/** Returns true for a result of {@linkcode ownMiddleware}. A wrapper around one is the user's. */
+export function isOwnMiddleware(handle: Middleware): boolean {
+  return OWN in handle;
+}
+
 /** A rejection that has no listener must not end the process. */
 function quiet<T>(promise: Promise<T>): Promise<T> {
   promise.catch(() => {});

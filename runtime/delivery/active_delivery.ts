@@ -119,6 +119,8 @@ export class ActiveDelivery {
   call: BatchCall | undefined;
   /** The number of times that its handler has started. */
   runs = 0;
+  /** True when its present run has left its slot, and only waits for a last write. */
+  isFinishing = false;
   /** True when its present run has passed the plug-ins and the schema. */
   reachedHandler = false;
   /** The number of runs that met a 429 or were a failed probe. */

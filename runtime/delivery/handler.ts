@@ -12,6 +12,7 @@ import type { ClientInternals } from "../api/internals.ts";
 import { validate } from "../api/message.ts";
 import {
   activeOf,
+  isOwnMiddleware,
   type Middleware,
   type PayloadCheck,
   type Plugin,
@@ -19,10 +20,17 @@ import {
 } from "../api/plugin.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
 
+/** A plug-in around the handlers. */
+interface HandlerLayer extends Pick<Plugin, "active"> {
+  readonly handle: Middleware;
+  /** The middleware as it was given, if it and all those outside it are this library's. */
+  readonly own: Middleware | undefined;
+}
+
 /** The settings that every handler of a client runs with. */
 export interface HandlerRunner {
   /** The plug-ins around every handler. Replaced as a whole when one is added. */
-  layers: readonly (Pick<Plugin, "active"> & { readonly handle: Middleware })[];
+  layers: readonly HandlerLayer[];
   /** The plug-ins that check every payload behind those. Replaced as a whole when one is added. */
   checks: readonly PayloadCheck[];
   /** The plug-ins around every subscription, the first one outermost. Replaced as a whole when one is added. */
@@ -44,7 +52,12 @@ export interface HandlerRunner {
 export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientInternals): void {
   const { active, check, handle, replay, subscription } = plugin;
   if (handle) {
-    const layer = { handle: handle.bind(plugin), ...(active && { active: active.bind(plugin) }) };
+    const isOwn = isOwnMiddleware(handle) && runner.layers.every(({ own }) => own);
+    const layer = {
+      handle: handle.bind(plugin),
+      own: isOwn ? handle : undefined,
+      ...(active && { active: active.bind(plugin) }),
+    };
     runner.layers = [...runner.layers, layer];
   }
   if (check) runner.checks = [...runner.checks, check.bind(plugin)];
@@ -73,6 +86,7 @@ export function insidePlugins(
 /**
  * Runs the handler of one message inside the plug-ins, on validated data.
  *
+ * @param leaveSlot Frees the handler slot of the message.
  * @throws whatever the schema, a plug-in or the handler throws.
  */
 export function runHandler(
@@ -80,10 +94,12 @@ export function runHandler(
   active: ActiveDelivery,
   { route, body }: Dispatch,
   slots: Pick<BatchOwner, "turnFor">,
+  leaveSlot: (() => void) | undefined,
 ): Promise<void> {
   const { definition, handler } = route;
   const { checks, replayChecks } = runner;
   const { message, call, runAbort } = active;
+  const layers = activeOf(runner.layers);
   const ctx = new MessageContext({
     message,
     delivery: active.delivery,
@@ -99,6 +115,9 @@ export function runHandler(
     cleaners: [],
     abort: runAbort,
     publish: runner.publish,
+    leaveSlot: leaveSlot && ((from) => {
+      if (layers.some(({ own }) => own === from)) leaveSlot();
+    }),
   });
   const run = async (at: MessageContext): Promise<void> => {
     for (const check of checks) await check(at.urn, at.data);
@@ -110,7 +129,6 @@ export function runHandler(
     if (runAbort.reason) throw runAbort.reason;
     await (call ? call.join(active, data, at) : (handler as Handler<unknown>)(data, at));
   };
-  const layers = activeOf(runner.layers);
   if (replayChecks.length === 0 || !ctx.replay) return runInside(layers, ctx, run);
   return Promise.all(replayChecks.map(async (check) => await check(ctx))).then((answers) =>
     runInside(layers, answers.every(Boolean) ? ctx : ctx.withoutReplay(), run)

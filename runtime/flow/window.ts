@@ -13,7 +13,11 @@ import type { Prefetch } from "./prefetch.ts";
 /** The counters of a worker. They are read in place, so that the path of a message allocates no snapshot. */
 export interface Counters {
   readonly active: { readonly size: number };
-  readonly slots: { readonly busy: number; readonly source: Pick<Subscription, "lookAhead"> };
+  readonly slots: {
+    readonly busy: number;
+    readonly finishing: number;
+    readonly source: Pick<Subscription, "lookAhead">;
+  };
   readonly backOff: { readonly waiting: number; readonly claimed: number };
   readonly settler: {
     readonly settling: number;
@@ -127,7 +131,7 @@ export class Window {
   }
 
   #wanted(less: number): number {
-    const { router, queue } = this.#env;
+    const { router, queue, options } = this.#env;
     const { active, backlog, prefetch, slots, settler, isolation, gate } = this.#counters;
     if (isolation.isPostponed) return 0;
     const { freeSlots } = this;
@@ -137,7 +141,9 @@ export class Window {
       : prefetch.room(freeSlots, backlog.bytes);
     // So many may wait for their key or a limit without taking the place of another.
     const maxBlocked = backlog.blocked && Math.max(backlog.maxBlocked, slots.source.lookAhead ?? 0);
-    const fitting = startable - Math.max(0, backlog.blocked - maxBlocked);
+    // The option `prefetch` bounds the messages in the worker, also those that have left their slot.
+    const finishing = options.prefetch === undefined ? 0 : slots.finishing;
+    const fitting = startable - finishing - Math.max(0, backlog.blocked - maxBlocked);
     // A crash would count for all but those that wait for their settle.
     const exposed = active.size - settler.delayedLocally;
     const room = (isolation.isNarrow ? Math.min(fitting, 1 - exposed) : fitting) - less;

@@ -32,6 +32,9 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
 /** A message without an order that has met so many 429 goes to the end of its queue, so that others get a turn. */
 const MAX_RETRY_AFTERS = 3;
 
+/** For each slot, so many deliveries may have left it and wait for a last write. */
+const MAX_FINISHING = 2;
+
 /** So many deliveries may wait for a claim, beside one for each slot, which a dead worker may have left. */
 const MAX_CLAIMED = 1_000;
 /** The longest wait for a claim where a deferral would use an attempt or break an order, in milliseconds. */
@@ -60,6 +63,8 @@ export class HandlerSlots implements BatchOwner {
   /** Deliveries at work, and the slots that they use. Those of a batch share one. */
   running = 0;
   busy = 0;
+  /** Those of the deliveries at work that have left their slot. */
+  finishing = 0;
   /** The number of messages that have started for the first time, probes aside. */
   starts = 0;
   lateResults = 0;
@@ -123,7 +128,8 @@ export class HandlerSlots implements BatchOwner {
     );
     // The `meta` of a canonical body has no field of the companion.
     const link = next.body.canonical ? undefined : this.#env.companion?.link;
-    const handle = (): Promise<void> => runHandler(runner, active, next, this);
+    const leaveSlot = runner.layers[0]?.own && this.#exitOf(active);
+    const handle = (): Promise<void> => runHandler(runner, active, next, this, leaveSlot);
     const run: () => Promise<unknown> = link
       ? () => link.run(active, next.body.meta, handle)
       : handle;
@@ -145,6 +151,29 @@ export class HandlerSlots implements BatchOwner {
         } else this.#finish(active, thrownOutcome(error));
       },
     );
+  }
+
+  /** Returns the call that frees a slot. The next handler must not start in the async context of that caller. */
+  #exitOf(active: ActiveDelivery): () => void {
+    const { runs } = active;
+    const { promise, resolve } = Promise.withResolvers<void>();
+    void promise.then(() =>
+      active.state === "running" && active.runs === runs && this.#leaveSlot(active)
+    );
+    return resolve;
+  }
+
+  /** A batch shares its slot, a suspect and a probe run alone, and a cumulative subscription settles in order. */
+  #leaveSlot(active: ActiveDelivery): void {
+    const { clock, flow } = this.#env;
+    const keepsSlot = active.call || active.placement.suspect || this.#gate.paused ||
+      this.source.cumulative || this.finishing >= MAX_FINISHING * flow.concurrency;
+    if (keepsSlot) return;
+    active.isFinishing = true;
+    this.finishing++;
+    this.busy--;
+    this.#parts.prefetch.ran(clock.elapsed() - active.startedAtMs);
+    this.#env.wake();
   }
 
   #beginTimeout(active: ActiveDelivery, fromMs: number, timeoutMs: number): void {
@@ -279,7 +308,7 @@ export class HandlerSlots implements BatchOwner {
     const { clock, companion, queue, options: { onUnknownUrn } } = this.#env;
     const nowMs = clock.elapsed();
     const { kind } = outcome;
-    if (ran) this.#parts.prefetch.ran(nowMs - active.startedAtMs);
+    if (ran && !active.isFinishing) this.#parts.prefetch.ran(nowMs - active.startedAtMs);
     // With these two strategies, a program expects unknown URNs.
     const isUnknown = kind === "unknown_urn" && onUnknownUrn !== "release" &&
       onUnknownUrn !== "delete";
@@ -356,7 +385,9 @@ export class HandlerSlots implements BatchOwner {
   /** Frees the handler slot, unless others of its batch still use it. */
   end(active: ActiveDelivery): void {
     this.running--;
-    if (active.call?.leave(active) ?? true) this.busy--;
+    if (active.isFinishing) this.finishing--;
+    else if (active.call?.leave(active) ?? true) this.busy--;
+    active.isFinishing = false;
     this.#gate.ended(active);
     this.#env.deadlines.remove(active.timeout);
     // Its closure would keep the parsed data in memory until the settle is answered.

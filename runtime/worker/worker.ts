@@ -4,6 +4,7 @@
  * @module
  */
 
+import { systemClock, timersAreFake, turn } from "../../core/clock.ts";
 import { type Deadline, Deadlines } from "../../internal/util/deadlines.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { ReportedQueueHealth } from "../api/health.ts";
@@ -39,6 +40,9 @@ const COLLECTING_TURNS = 2;
 
 /** Promise jobs that the handler of a prefetched message has to end, before the settlements leave without its own. */
 const QUICK_HANDLER_TURNS = 12;
+
+/** A turn of the event loop that lasts longer has handlers that compute, and no settle waits for its end. In milliseconds. */
+const MAX_PUT_OFF_MS = 10;
 
 /** Time-out of the close of a subscription when nothing else bounds it, in milliseconds. */
 const CLOSE_TIMEOUT_MS = 1_000;
@@ -79,6 +83,8 @@ export class Worker implements DeliveryManagerOwner {
   readonly #now: { -readonly [Field in keyof Situation]: Situation[Field] };
   /** True while the end of this tick is planned. */
   #woken = false;
+  /** The time since which the settles wait for the end of the event loop's turn. */
+  #putOffAtMs: number | undefined;
   #onFatal: (() => void) | undefined;
 
   constructor(env: WorkerEnvironment, options: WorkerOptions, gate: Gate) {
@@ -347,7 +353,7 @@ export class Worker implements DeliveryManagerOwner {
   }
 
   async #endTick(): Promise<void> {
-    for (let turn = 0; turn < COLLECTING_TURNS; turn++) await undefined;
+    for (let job = 0; job < COLLECTING_TURNS; job++) await undefined;
     const manager = this.#manager;
     const { settler } = manager;
     // Quick handlers work off half of the prefetch first, so that one request carries many settlements.
@@ -356,15 +362,45 @@ export class Worker implements DeliveryManagerOwner {
       if (!this.#mayStart()) break;
       unsent = settler.unsent;
       manager.startReady();
-      for (let turn = 0; turn < QUICK_HANDLER_TURNS && settler.unsent === unsent; turn++) {
+      for (let job = 0; job < QUICK_HANDLER_TURNS && settler.unsent === unsent; job++) {
         await undefined;
       }
     }
     this.#woken = false;
+    if (!this.#putsOff()) this.#settleAndPump();
+  }
+
+  #settleAndPump(): void {
     // A broker must know of a pause before it gets messages back, or it would push them again.
     this.#steer();
-    settler.send();
+    this.#manager.settler.send();
     this.#pump();
+  }
+
+  /**
+   * Handlers that wait for I/O end one callback after another, so a tick collects only one of them. While prefetched
+   * messages keep the slots busy, those start at once, and the settles and the receive wait for the end of the event
+   * loop's turn. Bench line: `50 handlers wait 5 ms`.
+   *
+   * @returns True when they wait.
+   */
+  #putsOff(): boolean {
+    const manager = this.#manager;
+    const { clock } = this.#env;
+    const mayWait = this.#startsAhead() && manager.window.freeSlots < 0 && isSteady(this.#now) &&
+      !manager.yields &&
+      !manager.isolation.isActive && clock === systemClock && !timersAreFake();
+    if (!mayWait) return false;
+    const nowMs = clock.elapsed();
+    if (this.#putOffAtMs === undefined) {
+      this.#putOffAtMs = nowMs;
+      void turn().then(() => {
+        this.#putOffAtMs = undefined;
+        this.#settleAndPump();
+      });
+    } else if (nowMs - this.#putOffAtMs >= MAX_PUT_OFF_MS) return false;
+    manager.startReady();
+    return true;
   }
 
   #startsAhead(): boolean {

@@ -67,8 +67,8 @@ export const MUTANTS: readonly SimulationMutant[] = [
   {
     name: "does not send the settlements of a tick",
     file: worker,
-    symbol: "Worker.#endTick",
-    text: `settler.send();`,
+    symbol: "Worker.#settleAndPump",
+    text: `this.#manager.settler.send();`,
     instead: ``,
     seed: 1,
   },

@@ -1,0 +1,94 @@
+/**
+ * Tests that handlers which end one callback after another share their settle and their receive.
+ * It needs the real clock, because a worker on a fake one waits for no turn of the event loop.
+ *
+ * @module
+ * @level unit
+ * @portable long
+ */
+
+import { BabelQueue } from "@bq/core";
+import assert from "node:assert/strict";
+import { setImmediate } from "node:timers";
+import { URN } from "../../fixtures/client.ts";
+import { test } from "../../fixtures/harness.ts";
+import { REDIS } from "../traits/brokers.ts";
+import { SimulatedBroker } from "../traits/simulated_broker.ts";
+
+const turn = () => new Promise((resolve) => setImmediate(resolve));
+
+interface Setup {
+  readonly bq: BabelQueue;
+  /** The ends of the handlers that have started. */
+  readonly ends: (() => void)[];
+  /** The number of deliveries in each call of `settle`. */
+  readonly settles: number[];
+  /** Ends a handler as a callback does: all promise jobs run before the next one. */
+  end(n: number): Promise<void>;
+}
+
+async function withTenAtWork(messages: number, work: (setup: Setup) => Promise<void>) {
+  const broker = new SimulatedBroker(REDIS);
+  const bq = new BabelQueue(broker, { deadLetter: true, concurrency: 10, prefetch: 100 });
+  const [ends, settles] = [[] as (() => void)[], [] as number[]];
+  bq.use({
+    name: "count",
+    subscription: (inner) => ({
+      ...inner,
+      settle: (batch) => (settles.push(batch.length), inner.settle(batch)),
+    }),
+  });
+  bq.handle(URN, () => new Promise<void>((resolve) => ends.push(resolve)));
+  broker.put(messages);
+  const running = bq.run();
+  while (ends.length < 10) await turn();
+  const end = async (n: number) => {
+    ends[n]!();
+    for (let job = 0; job < 200; job++) await undefined;
+  };
+  try {
+    await work({ bq, ends, settles, end });
+  } finally {
+    const closing = bq.close();
+    for (const end of ends) end();
+    await Promise.all([closing, running]);
+  }
+}
+
+test("the next handlers start at once, and the settles of one turn leave together", () =>
+  withTenAtWork(100, async ({ ends, settles, end }) => {
+    // A machine that stalls for some milliseconds ends the wait early.
+    const { now } = performance;
+    const stoppedMs = performance.now();
+    performance.now = () => stoppedMs;
+    try {
+      for (let n = 0; n < 5; n++) await end(n);
+    } finally {
+      performance.now = now;
+    }
+    assert.deepEqual({ started: ends.length, settles }, { started: 15, settles: [] });
+    await turn();
+    assert.deepEqual(settles, [5]);
+  }));
+
+test("without prefetched messages, each one is settled at once", () =>
+  withTenAtWork(10, async ({ settles, end }) => {
+    for (let n = 0; n < 2; n++) await end(n);
+    assert.deepEqual(settles, [1, 1]);
+  }));
+
+test("handlers that compute do not hold back the settles of those that have finished", () =>
+  withTenAtWork(100, async ({ settles, end }) => {
+    await end(0);
+    for (const untilMs = performance.now() + 15; performance.now() < untilMs;);
+    await end(1);
+    assert.deepEqual(settles, [2]);
+  }));
+
+test("a pause does not wait for the end of the turn", () =>
+  withTenAtWork(100, async ({ bq, settles, end }) => {
+    await end(0);
+    bq.pause();
+    await end(1);
+    assert.equal(settles.reduce((sum, count) => sum + count), 2 + 89);
+  }));

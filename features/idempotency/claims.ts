@@ -84,7 +84,7 @@ export async function claimed(
   if (result.kind === "inProgress") {
     const delayMs = Math.max(1, Math.min(Math.ceil(result.forMs), deferMs));
     const why = `Cannot handle message '${id}' now: another delivery has it`;
-    throw new ClaimedError(delayMs, Math.max(leaseMs, result.forMs), why);
+    throw new ClaimedError(delayMs, why, { leaseMs, leftMs: result.forMs });
   }
   const reportingErrors = async (ask: () => unknown): Promise<boolean> => {
     try {

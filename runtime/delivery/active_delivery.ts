@@ -119,6 +119,8 @@ export class ActiveDelivery {
   call: BatchCall | undefined;
   /** The number of times that its handler has started. */
   runs = 0;
+  /** True when its next run does not count under a rate limit, because an earlier one did and reached no handler. */
+  isPrepaid = false;
   /** True when its present run has left its slot, and only waits for a last write. */
   isFinishing = false;
   /** True when its present run has passed the plug-ins and the schema. */
@@ -133,8 +135,6 @@ export class ActiveDelivery {
   // Written by the Backlog.
   /** The batch in which it waits. */
   batch: object | undefined;
-  /** The end of its last wait for a dependency or a claim, in milliseconds of `Clock.elapsed`. */
-  backAtMs: number | undefined;
 
   // Written by the Settler.
   /** The local delay that has passed, in milliseconds. */

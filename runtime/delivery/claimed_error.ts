@@ -13,9 +13,12 @@ import { DeferError } from "../../core/errors.ts";
 export class ClaimedError extends DeferError {
   /** The time for which the claim outlives a dead worker, in milliseconds. */
   readonly leaseMs: number;
+  /** True when the claim lasts beyond the delay, so that the next run will hardly reach its handler. */
+  readonly outlastsDelay: boolean;
 
-  constructor(delayMs: number, leaseMs: number, message: string) {
+  constructor(delayMs: number, message: string, claim: { leaseMs: number; leftMs: number }) {
     super(delayMs, message);
-    this.leaseMs = leaseMs;
+    this.leaseMs = Math.max(claim.leaseMs, claim.leftMs);
+    this.outlastsDelay = claim.leftMs > delayMs;
   }
 }

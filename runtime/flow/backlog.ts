@@ -125,9 +125,11 @@ export class Backlog {
     return { gathered, lacking };
   }
 
-  /** The single deliveries that wait for nothing but a handler slot. */
+  /** The single deliveries that wait for nothing but their first handler slot. */
   get awaitingSlot(): ActiveDelivery[] {
-    return this.#ready.filter((one) => one instanceof ActiveDelivery);
+    return this.#ready.filter((one) => one instanceof ActiveDelivery).filter(({ runs }) =>
+      runs === 0
+    );
   }
 
   /** Adds a delivery that has arrived. */
@@ -143,10 +145,7 @@ export class Backlog {
 
   /** Adds deliveries that run again. They are still in their units, and go before the others. */
   addAgain(deliveries: ActiveDelivery[]): void {
-    for (const active of deliveries) {
-      this.#enter(active, "ready");
-      active.backAtMs = this.#env.clock.elapsed();
-    }
+    for (const active of deliveries) this.#enter(active, "ready");
     this.#placeFirst(deliveries);
   }
 

@@ -16,6 +16,9 @@ export const DEPENDENCY_RELEASE_DELAY_MS = 10_000;
 const MIN_PROOF_MS = 2_000;
 const MAX_PROOF_MS = 30_000;
 
+/** After a wait for a claim, a delivery waits so many milliseconds for a slot. */
+const DISPLACED_MS = 10_000;
+
 /**
  * Keeps deliveries unsettled between their runs, because some brokers count every return. Those of an outage share one
  * back-off, so that it makes one event for each round, and they keep their handler slots. One that waits for a claim
@@ -66,14 +69,21 @@ export class DependencyBackOff {
     this.#recoversAtMs = Math.min(this.#recoversAtMs, this.#env.clock.elapsed() + this.#proofMs);
   }
 
-  /** Keeps a delivery for `delayMs` milliseconds, because another has its claim. */
-  addClaimed(active: ActiveDelivery, delayMs: number): void {
+  /**
+   * Keeps a delivery for `delayMs` milliseconds, because another has its claim.
+   *
+   * @param displaced Called when it has not run again long after that, as when long jobs have taken all slots.
+   */
+  addClaimed(active: ActiveDelivery, delayMs: number, displaced: () => void): void {
+    const { deadlines } = this.#env;
+    const { runs } = active;
     this.remove(active);
     const runAgain = (): void => {
       this.#claimed.delete(active);
       this.#runAgain([active]);
+      deadlines.add(DISPLACED_MS, () => active.runs === runs && displaced());
     };
-    this.#claimed.set(active, this.#env.deadlines.add(delayMs, runAgain));
+    this.#claimed.set(active, deadlines.add(delayMs, runAgain));
   }
 
   /** Time since the first failure of a delivery, in milliseconds; 0 at the first. */
@@ -91,11 +101,13 @@ export class DependencyBackOff {
     const { clock, deadlines, options } = this.#env;
     if (!this.#sinceMs.has(active)) this.#sinceMs.set(active, clock.elapsed());
     this.#waiting.add(active);
-    this.#recoversAtMs = Infinity;
     if (active.reachedHandler) {
       const proofMs = MIN_PROOF_MS + 2 * (clock.elapsed() - active.startedAtMs);
-      this.#proofMs = Math.min(MAX_PROOF_MS, Math.max(this.#proofMs, proofMs));
+      // A recovery that has proved false lifts the bound, so that readiness does not flap.
+      const maxMs = clock.elapsed() >= this.#recoversAtMs ? Infinity : MAX_PROOF_MS;
+      this.#proofMs = Math.max(this.#proofMs, Math.min(maxMs, proofMs));
     }
+    this.#recoversAtMs = Infinity;
     if (this.#timer !== undefined) return undefined;
     const waitMs = backOffMs(++this.#rounds, options.random());
     this.#timer = deadlines.add(waitMs, () => this.#runAgain(this.#takeAll()));
@@ -122,5 +134,6 @@ export class DependencyBackOff {
     if (this.#sinceMs.size > 0) return;
     this.#takeAll();
     this.#rounds = this.#proofMs = 0;
+    this.#recoversAtMs = Infinity;
   }
 }

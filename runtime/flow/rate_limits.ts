@@ -148,7 +148,7 @@ function byName(
   refused?: ReadonlySet<ActiveDelivery>,
 ): Map<string, ActiveDelivery[]> {
   const counting = deliveries.filter((active) =>
-    active.placement.limitKeys !== undefined && !refused?.has(active) &&
+    active.placement.limitKeys !== undefined && !active.isPrepaid && !refused?.has(active) &&
     (!limit.key || active.placement.limitKeys[index] !== undefined)
   );
   return Map.groupBy(

@@ -165,6 +165,11 @@ export class DeliveryManager implements SettlerOwner {
     return this.#backOff.active;
   }
 
+  /** True when deliveries wait, and all of them for a claim. */
+  get awaitsOnlyClaims(): boolean {
+    return this.#backOff.claimed > 0 && this.waiting === 0;
+  }
+
   /** True when no delivery is active. */
   get idle(): boolean {
     return this.#active.size === 0;

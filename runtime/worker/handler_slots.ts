@@ -98,7 +98,7 @@ export class HandlerSlots implements BatchOwner {
   #beginRun(active: ActiveDelivery): ActiveDelivery {
     active.moveTo("running");
     active.call = undefined;
-    active.reachedHandler = false;
+    active.reachedHandler = active.isPrepaid = false;
     this.running++;
     this.#gate.started(active);
     return active;
@@ -229,7 +229,9 @@ export class HandlerSlots implements BatchOwner {
     if (mode.endsWithQueue || this.#parts.backOff.claimed >= MAX_CLAIMED + flow.concurrency) {
       return false;
     }
-    const deferralHarms = choices.turnedAway === "keep" || this.retryReorders(active);
+    // On Kafka the wait would block a whole partition.
+    const deferralHarms = choices.turnedAway === "keep" ||
+      (this.retryReorders(active) && !choices.ordersAll);
     // The other suspects wait for this one.
     const wantedMs = deferralHarms && !active.placement.suspect ? MAX_CLAIM_WAIT_MS : 0;
     const maxMs = Math.min(choices.maxWaitMs, Math.max(wantedMs, 2 * leaseMs));
@@ -241,7 +243,13 @@ export class HandlerSlots implements BatchOwner {
     this.#setAside(active);
     // A crash while it waits must not count against it.
     if (active.placement.suspect) void this.#noteAlone(active, false);
-    this.#parts.backOff.addClaimed(active, error.delayMs);
+    active.isPrepaid = error.outlastsDelay;
+    this.#parts.backOff.addClaimed(active, error.delayMs, () => {
+      // Another worker may have a free slot.
+      const mayGo = active.state === "ready" && !active.placement.suspect &&
+        !this.isOrdered(active);
+      if (mayGo) this.#parts.conclude(active, { kind: "deferred", error });
+    });
     this.#report.outcome(active, { kind: "deferred", error });
     this.#env.wake();
   }

@@ -32,7 +32,14 @@ export interface Situation {
   readonly receivers: Pick<Receivers, "current" | "isReceiving" | "hasEnded" | "mayBegin">;
   readonly load: Pick<
     DeliveryManager,
-    "backlog" | "window" | "prefetch" | "isolation" | "settling" | "limitWaitMs" | "isBackingOff"
+    | "backlog"
+    | "window"
+    | "prefetch"
+    | "isolation"
+    | "settling"
+    | "limitWaitMs"
+    | "isBackingOff"
+    | "awaitsOnlyClaims"
   >;
 }
 
@@ -136,8 +143,10 @@ function maySubscribe(now: Situation): boolean {
 }
 
 /** Returns true when a worker that stops starts nothing more. It starts no handler that the deadline may cut off. */
-function hasDrained({ plan, drainsUntilMs, load }: Situation, nowMs: number): boolean {
+function hasDrained({ plan, drainsUntilMs, load, receivers }: Situation, nowMs: number): boolean {
   if (plan === undefined) return nowMs >= drainsUntilMs;
+  // An open poll would only take the requeued messages again.
+  if (load.awaitsOnlyClaims && !receivers.isReceiving) return true;
   const lastStartMs = plan.handlersUntilMs - 2 * load.prefetch.slowestMs;
   return nowMs + load.limitWaitMs >= Math.min(drainsUntilMs, lastStartMs) || load.isBackingOff;
 }

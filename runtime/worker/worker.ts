@@ -53,9 +53,6 @@ const REVIEW_INTERVAL_MS = 1_000;
 /** Prefetch that has waited so long is excess, in milliseconds. While the worker prefetches or isolates, reviews come as often. */
 const SURPLUS_AFTER_MS = 250;
 
-/** While a delivery waits for a claim, long jobs may take all slots. After so many milliseconds it is excess too. */
-const DISPLACED_AFTER_MS = 10_000;
-
 /** The parts that a worker shares with its client. */
 export type WorkerEnvironment =
   & ClientEnvironment
@@ -527,12 +524,8 @@ export class Worker implements DeliveryManagerOwner {
   #surplus(nowMs: number): number {
     const { prefetch, backlog, waiting, window } = this.#manager;
     const { awaitingSlot } = backlog;
-    const isSurplus = this.#gate.mayStart &&
-      awaitingSlot.some(({ arrivedAtMs, backAtMs }) =>
-        backAtMs === undefined
-          ? awaitingSlot.length > window.maxAwaitingSlot && nowMs - arrivedAtMs >= SURPLUS_AFTER_MS
-          : nowMs - backAtMs >= DISPLACED_AFTER_MS
-      );
+    const isSurplus = awaitingSlot.length > window.maxAwaitingSlot && this.#gate.mayStart &&
+      nowMs - awaitingSlot[0]!.arrivedAtMs >= SURPLUS_AFTER_MS;
     if (isSurplus || awaitingSlot.length === 0) prefetch.reviewed();
     const goesBack = this.#choices.excessPrefetch === "requeue" &&
       this.#env.options.prefetch === undefined;

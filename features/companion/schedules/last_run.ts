@@ -147,7 +147,7 @@ export class LastRuns {
         lease.untilMs + graceMs > nowMs;
       const maySkip = overlap === "skip" && attempt === 1 && !unfinished.includes(atMs);
       if (maySkip && (isTaken || atMs < endedAtMs)) return undefined;
-      if (isTaken) throw deferral(name, nowMs - lease.sinceMs);
+      if (isTaken) throw deferral(name, nowMs - lease.sinceMs, lease.untilMs - nowMs);
       return {
         ...last,
         lease: { token, sinceMs: nowMs, untilMs: nowMs + LEASE_MS },
@@ -204,10 +204,11 @@ export class LastRuns {
 }
 
 /** The jitter keeps a waiting tick from always coming just after a new one. */
-function deferral(name: string, hasRunMs: number): Error {
+function deferral(name: string, hasRunMs: number, leftMs: number): Error {
   const waitMs = Math.min(LEASE_MS, Math.max(MIN_WAIT_MS, hasRunMs / 10));
   const jitter = (1 + systemRandom()) / 2;
-  return new ClaimedError(Math.ceil(waitMs * jitter), LEASE_MS, `another tick of '${name}' runs`);
+  const why = `another tick of '${name}' runs`;
+  return new ClaimedError(Math.ceil(waitMs * jitter), why, { leaseMs: LEASE_MS, leftMs });
 }
 
 function storeFailed(cause: unknown): never {

@@ -157,12 +157,38 @@ test("a pause and a stop requeue a waiting delivery unchanged", () =>
     });
   }));
 
-test("a delivery whose slot a long job has taken meanwhile is requeued for other workers", () =>
-  withClaims(traits.REDIS, { concurrency: 1 }, async ({ clock, start, put, broker }) => {
+for (const [name, broker] of [["Pulsar", traits.PULSAR], ["SQS", traits.SQS]] as const) {
+  test(`${name}: a delivery whose slot a long job has taken goes back for other workers`, () =>
+    withClaims(broker, { concurrency: 1 }, async ({ clock, start, put, broker }) => {
+      put(0, LEASE_MS);
+      put(1);
+      await start(() => clock.sleep(MINUTE));
+      await clock.advance(20_000);
+      assert.deepEqual(broker.settled.map(({ n }) => n), [0]);
+      await clock.advance(2 * MINUTE);
+    }));
+}
+
+test("waiting deliveries do not use up a rate limit, and keep it when their claims end", () => {
+  const options = { concurrency: 10, rateLimit: { max: 1, perMs: 1_000 } };
+  return withClaims(traits.REDIS_ZSET, options, async ({ clock, start, put, started }) => {
+    for (let n = 0; n < 100; n++) put(n, n < 5 ? LEASE_MS : 0);
+    const seconds: number[] = [];
+    await start(() => void seconds.push(Math.floor(clock.elapsed() / 1_000)));
+    await clock.advance(50_000);
+    assert.equal(started.length, 46);
+    await clock.advance(60_000);
+    assert.deepEqual({ started: started.length, seconds: new Set(seconds).size }, {
+      started: 100,
+      seconds: 100,
+    });
+  });
+});
+
+test("SQS: a stop waits for the open poll, and not for a claim", () =>
+  withClaims(traits.SQS, {}, async ({ clock, start, put, bq, broker }) => {
     put(0, LEASE_MS);
-    put(1);
-    await start(() => clock.sleep(MINUTE));
-    await clock.advance(20_000);
-    assert.deepEqual(broker.requeued, [0]);
-    await clock.advance(2 * MINUTE);
+    await start(() => {});
+    await Promise.all([bq.stop(), clock.advance(MINUTE)]);
+    assert.deepEqual(broker.settled.map(({ atMs }) => atMs), [1_000]);
   }));

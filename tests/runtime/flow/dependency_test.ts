@@ -194,3 +194,20 @@ test("after a handler's own outage, a worker is ready when a run has outlasted t
     await clock.advance(100_000);
   });
 });
+
+test("a job that fails after a minute makes its worker ready once, and not in each run", async () => {
+  await withClient({}, async ({ bq, clock }) => {
+    bq.handle(URN, async (_, { signal }) => {
+      await clock.sleep(60_000, signal);
+      throw new DependencyError("no answer");
+    });
+    await bq.publish(URN, {});
+    void bq.run();
+    await clock.advance(121_000);
+    for (let step = 0; step < 30; step++) {
+      assert.equal(bq.health().ok, false, `after ${step} steps`);
+      await clock.advance(10_000);
+    }
+    await Promise.all([bq.stop(), clock.advance(60_000)]);
+  });
+});

@@ -27,6 +27,9 @@ export type ErrorCode =
   | "handler_timeout"
   | "lease_lost"
   | "never_settled"
+  | "job_failed"
+  | "job_cancelled"
+  | "unknown_job"
   | "shutdown"
   | "connection"
   | "closed";

@@ -155,6 +155,9 @@ export class BabelQueue implements AsyncDisposable {
       stallAfterMs,
       queue,
       companion: companion?.ready,
+      companionNow: () => companion?.link,
+      handleInside: (around, message, handler, given) =>
+        this.#addHandler(message, handler, given, false, around),
       random,
       connected: () => connection.up,
       backOff: (ms, signal) => connection.backOff(ms, signal),
@@ -350,9 +353,7 @@ export class BabelQueue implements AsyncDisposable {
       | (Message extends { schema: { untyped: true } } ? CallableFunction : never),
     options: HandleOptions = {},
   ): this {
-    if (this.#closing) throw closedError("add a handler", "the client is closed");
-    this.#router.add(message, handler as Handler<unknown>, options, false);
-    if (options.queue !== undefined) this.#pool.warnOfUnread();
+    this.#addHandler(message, handler as Handler<unknown>, options, false);
     return this;
   }
 
@@ -376,10 +377,14 @@ export class BabelQueue implements AsyncDisposable {
       | (Message extends { schema: { untyped: true } } ? CallableFunction : never),
     options: HandleBatchOptions = {},
   ): this {
-    if (this.#closing) throw closedError("add a handler", "the client is closed");
-    this.#router.add(message, handler as BatchHandler<unknown>, options, true);
-    if (options.queue !== undefined) this.#pool.warnOfUnread();
+    this.#addHandler(message, handler as BatchHandler<unknown>, options, true);
     return this;
+  }
+
+  #addHandler(...route: Parameters<Router["add"]>): void {
+    if (this.#closing) throw closedError("add a handler", "the client is closed");
+    this.#router.add(...route);
+    if (route[2].queue !== undefined) this.#pool.warnOfUnread();
   }
 
   /**

@@ -34,6 +34,7 @@ export function defineCompanion(store: CompanionStore, options: CompanionOptions
   if (typeof store?.claim !== "function") refuseOption("store", store, "a CompanionStore");
   const { name = store.processName } = checkOptions(options, { name: text });
   let clients = 0;
+  const jobListeners: Link["jobListeners"] = new Map();
   return {
     attach(client: object): object {
       clients++;
@@ -44,7 +45,7 @@ export function defineCompanion(store: CompanionStore, options: CompanionOptions
       return new Link(host, store, name, async () => {
         stopListening?.();
         if (--clients === 0) await store.close?.();
-      });
+      }, jobListeners);
     },
   };
 }

@@ -16,6 +16,7 @@ import type {
   Publishable,
 } from "../../runtime/delivery/companion_link.ts";
 import type {
+  Delivery,
   Peeked,
   PeekOptions,
   PublishOutcome,
@@ -72,10 +73,12 @@ export class Link implements CompanionLink {
   readonly environment: Environment;
   readonly scheduler: Scheduler;
   readonly shared: SharedCalls;
+  /** The listeners to the record of each job, by its id in the store. All clients of one companion share them. */
+  readonly jobListeners: Map<string, Set<() => void>>;
   readonly #lastRuns: LastRuns;
-  readonly #writer: TimerWriter;
+  readonly writer: TimerWriter;
   readonly #retries: Retries;
-  readonly #releaser: Releaser;
+  readonly releaser: Releaser;
   readonly #presence: Presence;
   readonly #detach: () => Promise<void>;
   /** By queue. */
@@ -90,31 +93,33 @@ export class Link implements CompanionLink {
     store: CompanionStore,
     name: string | undefined,
     detach: () => Promise<void>,
+    jobListeners: Link["jobListeners"],
   ) {
+    this.jobListeners = jobListeners;
     this.host = host;
     this.#detach = detach;
     const names = this.names = new Names(host.transport);
     this.environment = new Environment(store, host, names.scope);
     const calls = this.calls = new StoreCalls(store, host, () => this.environment.used());
-    this.#releaser = new Releaser(calls, host, () => this.#served());
-    this.#writer = new TimerWriter(calls, names, host, this.#releaser);
-    const retries = this.#retries = new Retries(host, calls, this.#writer);
+    this.releaser = new Releaser(calls, host, () => this.#served());
+    this.writer = new TimerWriter(calls, names, host, this.releaser);
+    const retries = this.#retries = new Retries(host, calls, this.writer);
     const shared = this.shared = new SharedCalls(calls, host.clock);
-    this.scheduler = new Scheduler({ calls, shared, host, names, writer: this.#writer });
+    this.scheduler = new Scheduler({ calls, shared, host, names, writer: this.writer });
     const late = new LateSchedules(calls, names, host.clock);
     this.lateSchedules = (queue) => late.of(queue);
-    this.#lastRuns = new LastRuns(shared, host, names, () => this.#writer.nextId());
+    this.#lastRuns = new LastRuns(shared, host, names, () => this.writer.nextId());
     this.#presence = new Presence(calls, host, names, name);
     this.decide = retries.decide.bind(retries);
     this.waitingPolicyOf = retries.waitingPolicyOf.bind(retries);
   }
 
   get error(): Error | undefined {
-    return this.calls.error ?? this.#releaser.refusals.values().next().value;
+    return this.calls.error ?? this.releaser.refusals.values().next().value;
   }
 
   isStuck(queue: string): boolean {
-    const { refusals } = this.#releaser;
+    const { refusals } = this.releaser;
     return refusals.size > 0 &&
       this.names.servedBy(queue).some((one) => refusals.has(this.names.of(one)));
   }
@@ -133,8 +138,8 @@ export class Link implements CompanionLink {
   async cancel(id: string, signal: AbortSignal | undefined): Promise<boolean> {
     messageId("messageId", id);
     // The publish of this message may not have been awaited.
-    await firstOf(this.#writer.written(id), signal, () => {});
-    const [timerId, version] = [this.names.timerOf(id), this.#writer.nextVersion()];
+    await firstOf(this.writer.written(id), signal, () => {});
+    const [timerId, version] = [this.names.timerOf(id), this.writer.nextVersion()];
     return await this.calls.call("cancel a timer", async (store, over) => {
       signal?.throwIfAborted();
       const [hadMain, hadSpare] = await Promise.all(
@@ -159,7 +164,7 @@ export class Link implements CompanionLink {
   }
 
   removalOf(run: Parameters<CompanionLink["removalOf"]>[0]): Promise<unknown> | undefined {
-    return this.#releaser.unremoved.waitOf(run);
+    return this.releaser.unremoved.waitOf(run);
   }
 
   overdueMs(queue: string): Promise<number> {
@@ -176,12 +181,12 @@ export class Link implements CompanionLink {
     if (orUndefined(() => this.names.of(queue)) === undefined) return;
     const runs = new RecentRuns();
     this.#workers.set(queue, { worker, runs, knowsPause: this.#presence.join(worker, runs) });
-    this.#releaser.start();
+    this.releaser.start();
   }
 
   async leave(worker: CompanionWorker, leftMs: number): Promise<void> {
     if (!this.#workers.delete(worker.options.queue)) return;
-    const left = Promise.all([this.#releaser.left(), this.#presence.leave(worker)]);
+    const left = Promise.all([this.releaser.left(), this.#presence.leave(worker)]);
     const mostMs = this.calls.isDown ? 0 : 2 * CALL_TIMEOUT_MS;
     await sleep(this.host.clock, Math.max(MIN_LEAVE_MS, Math.min(leftMs, mostMs)), left);
   }
@@ -202,9 +207,11 @@ export class Link implements CompanionLink {
     });
     const served = joined?.worker.options.untilEmpty ? this.names.servedBy(queue) : [];
     const due = served.length > 0 && {
-      release: (): Promise<void> => this.#releaser.releaseDue(),
+      release: (): Promise<void> => this.releaser.releaseDue(),
       wereReleased: (): boolean =>
-        served.filter((one) => this.#releaser.fed.delete(this.names.of(one))).length > 0,
+        served.filter((one) => this.releaser.fed.delete(this.names.of(one))).length > 0,
+      removalOf: (deliveries: readonly Delivery[]): Promise<unknown> | undefined =>
+        this.releaser.unremoved.waitOf(deliveries.map((delivery) => ({ delivery }))),
     };
     return withCompanion(source, {
       retries: this.#retries,
@@ -248,7 +255,7 @@ export class Link implements CompanionLink {
   async close(signal: AbortSignal): Promise<void> {
     this.scheduler.close();
     // As a transport does, it ends the publishes that nobody has awaited.
-    await firstOf(Promise.all([this.#writer.idle(), this.#releaser.idle()]), signal, () => {});
+    await firstOf(Promise.all([this.writer.idle(), this.releaser.idle()]), signal, () => {});
     if (!this.calls.isDown) await firstOf(this.environment.checking, signal, () => {});
     this.environment.close();
     this.calls.close();
@@ -276,7 +283,7 @@ export class Link implements CompanionLink {
       at,
     ) =>
       timed[at]
-        ? this.#writer.write(queue, message, dueAtMs, {
+        ? this.writer.write(queue, message, dueAtMs, {
           cancelId,
           isNew: message.canonical,
           caller: messages,

@@ -35,6 +35,11 @@ export class Names {
     return `runs ${this.scope}`;
   }
 
+  /** The same for the records of jobs. */
+  get jobs(): string {
+    return `jobs ${this.scope}`;
+  }
+
   /** Returns the full name of a queue. */
   of(queue: string): string {
     const own = this.#support.fullNameOf?.(queue);

@@ -61,6 +61,8 @@ export class Releaser {
   /** For each queue whose last release has left a timer behind, the cause. */
   readonly refusals: Map<string, Error> = new Map();
   readonly unremoved: Unremoved;
+  /** Called before each claim, so that other work of a worker needs no timer of its own. */
+  onRound: (() => void) | undefined;
   readonly #calls: StoreCalls;
   readonly #host: CompanionHost;
   readonly #served: () => ReadonlyMap<string, string>;
@@ -134,6 +136,7 @@ export class Releaser {
     while (this.#served().size > 0) {
       const { signal } = this.#woken = new AbortController();
       this.#nextAtMs = Infinity;
+      this.onRound?.();
       const waitMs = await this.#claim();
       this.#nextAtMs = clock.now() + waitMs;
       if (waitMs > 0) await sleep(clock, waitMs, signal);

@@ -50,6 +50,11 @@ export class StoreCalls {
     return this.#store.swap !== undefined;
   }
 
+  /** True when the store has `find`. */
+  get finds(): boolean {
+    return this.#store.find !== undefined;
+  }
+
   /** Where a call made now goes, if that is known. On workerd, requests share nothing, because one may end first. */
   get place(): object | undefined {
     return isWorkerd() ? undefined : this.#store.place;

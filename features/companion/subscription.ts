@@ -28,6 +28,8 @@ export interface SubscriptionParts {
     release(): Promise<void>;
     /** Returns true when the queue has got timers since the last call. */
     wereReleased(): boolean;
+    /** Returns the wait for the end of a release that is under way and has brought one of these. */
+    removalOf(deliveries: readonly Delivery[]): Promise<unknown> | undefined;
   } | undefined;
 }
 
@@ -44,6 +46,8 @@ export function withCompanion(
         deliveries = await source.receive(max, Math.max(waitMs, ARRIVAL_MS));
       }
     } else due?.wereReleased();
+    // A message can arrive before its release is confirmed. The next receive must not wait for it again.
+    void due?.removalOf(deliveries)?.then(due.wereReleased);
     if (crashes && deliveries.some(({ redelivered }) => redelivered)) {
       await crashes.arrived(deliveries);
     }

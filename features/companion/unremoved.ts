@@ -7,12 +7,14 @@
 
 import type { Clock } from "../../core/clock.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
-import type { CompanionLink } from "../../runtime/delivery/companion_link.ts";
+import type { Delivery } from "../../transports/kit/transport.ts";
 
 /** The longest wait for one claim, in milliseconds, so that a store which hangs stops no handler. */
 const MAX_WAIT_MS = 1_000;
 
 const decoder = new TextDecoder();
+
+type Arrived = { readonly delivery: Delivery };
 
 interface Claim {
   readonly bodies: ReadonlySet<string>;
@@ -40,7 +42,7 @@ export class Unremoved {
   }
 
   /** Returns the wait of a delivery or a batch, or undefined when it may start at once. */
-  waitOf(run: Parameters<CompanionLink["removalOf"]>[0]): Promise<unknown> | undefined {
+  waitOf(run: Arrived | readonly Arrived[]): Promise<unknown> | undefined {
     if (this.#claims.size === 0) return undefined;
     const texts = [run].flat().map(({ delivery }) => decoder.decode(delivery.body));
     const claim = [...this.#claims].find(({ bodies }) => texts.some((text) => bodies.has(text)));

@@ -6,7 +6,7 @@
 
 import { BabelQueueError } from "../../core/errors.ts";
 import type { JsonObject } from "../../core/envelope.ts";
-import { deliveryOf, type Handler, type HandlerContext } from "../../runtime/api/context.ts";
+import { deliveryOf, type HandlerContext } from "../../runtime/api/context.ts";
 import type { SqlTransaction } from "../../internal/sql/executor.ts";
 import { firstOf, promiseOf } from "../../internal/util/time_outs.ts";
 import { boundedTransaction } from "./bounded_transaction.ts";
@@ -23,9 +23,9 @@ const MAX_LOSSES = 3;
 const losses: WeakMap<object, number> = new WeakMap();
 
 /** Handles one message inside a transaction. What it does through `tx` happens exactly once. */
-export type TransactionHandler<Data = JsonObject, Client = unknown> = (
+export type TransactionHandler<Data = JsonObject, Client = unknown, Context = HandlerContext> = (
   data: Data,
-  ctx: HandlerContext,
+  ctx: Context,
   tx: SqlTransaction<Client>,
 ) => unknown;
 
@@ -42,7 +42,7 @@ export type TransactionHandler<Data = JsonObject, Client = unknown> = (
  * @param store The store.
  * @param handler The handler; `tx.client` is the transaction object of the database client.
  * @param options As for {@linkcode idempotent}; ignored if the plug-in has the claim.
- * @returns The handler for `bq.handle`.
+ * @returns The handler for `bq.handle` or `jobs.handle`. It passes on what `handler` returns.
  * @throws {BabelQueueError} `invalid_option` for something that is not a SQL store, or a wrong
  *   option.
  *
@@ -59,11 +59,15 @@ export type TransactionHandler<Data = JsonObject, Client = unknown> = (
  * }));
  * ```
  */
-export function withTransaction<Data = JsonObject, Client = unknown>(
+export function withTransaction<
+  Data = JsonObject,
+  Client = unknown,
+  Context extends HandlerContext = HandlerContext,
+>(
   store: SqlStore<Client>,
-  handler: TransactionHandler<Data, Client>,
+  handler: TransactionHandler<Data, Client, Context>,
   options: IdempotentOptions = {},
-): Handler<Data> {
+): (data: Data, ctx: Context) => unknown {
   checkStore(store, [...CLAIMING, "complete"]);
   const resolved = resolveOptions(options);
   return async (data, ctx) => {
@@ -71,16 +75,18 @@ export function withTransaction<Data = JsonObject, Client = unknown>(
       const why = "it marks one message; use 'handle', or the plug-in 'idempotent'";
       throw new BabelQueueError("unsupported", `Cannot use 'withTransaction' for a batch: ${why}`);
     }
+    let value: unknown;
     const work = (claim?: Claim): Promise<void> =>
       transact(
         store,
         ctx,
         claim,
         claim?.leaseMs ?? resolved.leaseMs,
-        (tx) => handler(data, ctx, tx),
+        async (tx) => value = await handler(data, ctx, tx),
       );
     const claim = claimOf(ctx, store);
     await (claim === undefined ? claimed(store, resolved, ctx, work) : work(claim));
+    return value;
   };
 }
 

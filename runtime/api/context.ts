@@ -122,9 +122,14 @@ export interface ContextParts {
   /** Runs a publish or an effect in the trace of this message, where its handler runs outside of it. */
   readonly inTrace?: <T>(run: () => T) => T;
   /** The abort of this run. Its signal is made on first use, since most handlers never look. */
-  readonly abort: { signal(): AbortSignal; race<T>(work: Promise<T>): Promise<T> };
-  /** As {@linkcode MessageContext.leaveSlot}. */
-  readonly leaveSlot?: ((from: unknown) => void) | undefined;
+  readonly abort: {
+    readonly reason: Error | undefined;
+    signal(): AbortSignal;
+    race<T>(work: Promise<T>): Promise<T>;
+    abort(reason: Error): void;
+  };
+  /** The handler slot, for a run that has a middleware of this library. */
+  readonly slot?: Pick<MessageContext, "leaveSlot" | "untimed"> | undefined;
   /** The client's publish. */
   readonly publish: (
     message: string | MessageDefinition<unknown, unknown>,
@@ -214,10 +219,20 @@ export class MessageContext implements HandlerContext {
    * Frees the handler slot of a message that only waits for a last write, for a plug-in. The acknowledgement still
    * follows that write. The slot stays in use where code of the user is around the caller.
    *
-   * @param from The middleware that calls.
+   * @param from The middleware that calls; undefined inside all of them.
    */
-  leaveSlot(from: unknown): void {
-    this.#parts.leaveSlot?.(from);
+  leaveSlot(from?: unknown): void {
+    this.#parts.slot?.leaveSlot(from);
+  }
+
+  /** Waits for a store, and does not count that time towards the time-out of the handler. */
+  untimed<T>(work: Promise<T>): Promise<T> {
+    return this.#parts.slot?.untimed(work) ?? work;
+  }
+
+  /** The abort of this run, for a plug-in. Unlike `signal`, it costs nothing. */
+  get runAbort(): ContextParts["abort"] {
+    return this.#parts.abort;
   }
 
   /** From now on, an error of a schema, the handler or a plug-in passes `clean` before anything else sees it. */

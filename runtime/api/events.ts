@@ -297,6 +297,7 @@ export type WarningCode =
   | "traceIdHashed"
   | "outboxLateWrite"
   | "depthLimited"
+  | "hookFailed"
   | TransportWarningCode;
 
 /** Hands events to the callback and to every open iterator, or to `console.warn` when there is neither. */

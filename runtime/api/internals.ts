@@ -8,6 +8,9 @@ import type { Clock } from "../../core/clock.ts";
 import type { PublishResult } from "../../core/errors.ts";
 import type { BodyLimits } from "../../core/limits.ts";
 import type { Outgoing, Transport } from "../../transports/kit/transport.ts";
+import type { Handler } from "./context.ts";
+import type { Middleware } from "./plugin.ts";
+import type { HandleOptions } from "./router.ts";
 import type { BabelQueueEvent } from "./events.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions, SendOptions } from "./publish_options.ts";
@@ -44,6 +47,15 @@ export interface ClientInternals {
   readonly queue: string;
   /** The client's link to its companion, for `@bq/core/companion`; undefined without one. */
   readonly companion: Promise<object> | undefined;
+  /** Returns the same link, unless it is still being loaded. */
+  companionNow?(): object | undefined;
+  /** As `BabelQueue.handle`, inside a middleware of this library that is outside of all plug-ins. */
+  handleInside?(
+    around: Middleware,
+    message: string | MessageDefinition<unknown, unknown>,
+    handler: Handler<unknown>,
+    options: HandleOptions,
+  ): void;
   /** Returns a random number for jitter, at least 0 and below 1. */
   random(): number;
   /** Returns true when the transport is open and has not reported a loss. */
@@ -81,7 +93,8 @@ export interface ClientInternals {
    * Publishes to another target than the broker. Schema, plug-ins and codec apply, and `write`
    * replaces the transport.
    *
-   * @param write Called once, with the message after all plug-ins. It answers `unsent` if it has stored nothing.
+   * @param write Called once, with the message after all plug-ins. It answers `unsent` if it has stored nothing,
+   *   and `send` to have the message published as usual.
    * @param message The URN, or a definition.
    * @param data The payload.
    * @param options As for `publish`.
@@ -90,7 +103,7 @@ export interface ClientInternals {
    * @throws what `publish` throws before it sends, and what `write` throws.
    */
   publishInto(
-    write: (message: EncodedMessage) => Promise<void | "unsent">,
+    write: (message: EncodedMessage) => Promise<void | "unsent" | "send">,
     message: string | MessageDefinition<unknown, unknown>,
     data: unknown,
     options?: PublishOptions,

@@ -7,10 +7,12 @@
 import { isBlank } from "../../core/blank.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import type { BatchHandler, BatchRoute } from "./batch_handler.ts";
-import type { Handler } from "./context.ts";
+import type { Handler, HandlerContext } from "./context.ts";
 import { isDefinition, type MessageDefinition } from "./message.ts";
 import { retryOf, type RetryOptions } from "./options.ts";
+import type { Middleware } from "./plugin.ts";
 import {
+  callable,
   checkOptions,
   duration,
   flag,
@@ -52,6 +54,15 @@ export interface HandleOptions {
    * @default {false}
    */
   readonly bigint?: boolean;
+  /**
+   * Called before a message of this handler is dead-lettered or dropped, whatever the cause, and
+   * awaited for up to 30 s. It runs outside of the plug-ins, so `ctx.data` is the payload as it
+   * arrived: possibly invalid, and still encrypted. If it throws a `DependencyError`, it is called
+   * again. After any other error the worker warns, and ends the message all the same.
+   *
+   * @default {undefined}
+   */
+  readonly onFinalFailure?: (error: unknown, ctx: HandlerContext) => unknown;
 }
 
 /** Options of a batch handler. `timeoutMs` is the time for the whole call. */
@@ -80,6 +91,9 @@ export interface HandlerRoute {
   readonly retry: RetryOptions | undefined;
   readonly timeoutMs: number | undefined;
   readonly bigint: boolean;
+  readonly onFinalFailure: HandleOptions["onFinalFailure"];
+  /** A middleware of this library that is outside of all plug-ins. */
+  readonly around: Middleware | undefined;
   /** Set for a batch handler. */
   readonly batch: BatchRoute | undefined;
 }
@@ -92,6 +106,7 @@ function checksOf(takesBatches: boolean): Record<string, OptionCheck> {
     retry: () => {}, // `retryOf` checks it
     timeoutMs: duration(1),
     bigint: flag,
+    onFinalFailure: callable,
     ...(takesBatches && { maxSize: integer(1), maxWaitMs: duration(0) }),
   };
 }
@@ -160,6 +175,7 @@ export class Router {
     handler: Handler<unknown> | BatchHandler<unknown>,
     given: HandleBatchOptions,
     takesBatches: boolean,
+    around?: Middleware,
   ): void {
     const definition = typeof message === "string" ? undefined : message;
     const urn = typeof message === "string" ? message : message?.urn;
@@ -199,7 +215,19 @@ export class Router {
       : undefined;
     if (batch) this.#batchSizes.set(queue, Math.max(maxSize, this.#batchSizes.get(queue) ?? 1));
     else this.#plainQueues.add(queue);
-    routes.push({ urn, handler, definition, queue, maxAttempts, retry, timeoutMs, bigint, batch });
+    routes.push({
+      urn,
+      handler,
+      definition,
+      queue,
+      maxAttempts,
+      retry,
+      timeoutMs,
+      bigint,
+      onFinalFailure: options.onFinalFailure,
+      around,
+      batch,
+    });
     this.#routes.set(urn, routes);
   }
 

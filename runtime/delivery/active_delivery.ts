@@ -7,10 +7,10 @@
  * ready               waits for a slot, its batch or a store    running, queued, rateLimited
  * queued              waits behind one of its unit or key       ready
  * rateLimited         waits for its turn under a rate limit     ready
- * running             is in its plug-ins or its handler         awaitingDependency
+ * running             is in its plug-ins, handler or hook       awaitingDependency
  * awaitingDependency  waits for a failed dependency or a claim  ready
  * awaitingGate        met a 429, or has failed as a probe       ready
- * deciding            has its outcome                           settling, delayedLocally, awaitingGate
+ * deciding            has its outcome                           settling, delayedLocally, awaitingGate, running (its hook)
  * delayedLocally      waits in the worker before its settle     settling
  * settling            waits for the answer of the broker        settling, deciding (after a failed write)
  * gone                is settled, lost or given up
@@ -26,6 +26,7 @@ import type { BatchRoute } from "../api/batch_handler.ts";
 import type { Outcome } from "./decide.ts";
 import type { EventSubject } from "../api/events.ts";
 import { type Examination, type MessageFacts, UNREAD } from "./examine.ts";
+import type { FinalFailure } from "./final_failure.ts";
 import type { LeaseKeeper } from "./lease.ts";
 import type { Suspicion } from "../isolation/verdict.ts";
 import type { Deadline } from "../../internal/util/deadlines.ts";
@@ -115,6 +116,8 @@ export class ActiveDelivery {
   /** The result of an examination at its arrival, until its handler starts. */
   examined: Examination | undefined;
   placement: Placement = UNPLACED;
+  /** Set once the message has failed for good. Its further runs are calls of `onFinalFailure`. */
+  finalFailure: FinalFailure | undefined;
   /** The call of a batch handler in which it runs. */
   call: BatchCall | undefined;
   /** The number of times that its handler has started. */

@@ -168,7 +168,7 @@ export class BatchCall {
   }
 
   #endsForGood({ member }: Arrival, error: unknown): boolean {
-    if (asksToWait(error)) return false;
+    if (asksToWait(error) || !this.#members.has(member)) return false;
     return codeOf(error) === "non_retriable" || this.#owner.isLastAttempt(member);
   }
 

@@ -236,7 +236,7 @@ function countedOf({ subject }: Case): number {
 function failed(of: Case, reason: "failed" | "unknown_urn", error: unknown): Decision {
   const { subject, policy, options } = of;
   const counted = countedOf(of);
-  if (counted >= options.maxAttempts || isFinal(error)) {
+  if (endsForGood(error, counted, options.maxAttempts)) {
     return exhausted(of, reason, error, counted);
   }
   const requestedMs = delayOf(error, "retry_after") ??
@@ -247,6 +247,11 @@ function failed(of: Case, reason: "failed" | "unknown_urn", error: unknown): Dec
     retryPace(requestedMs, policy.retryDelay, options.retry.maxLocalDelayMs),
     () => edited(of, { attempts: counted }),
   );
+}
+
+/** Returns true when the failure of this attempt is not retried. */
+export function endsForGood(error: unknown, attempt: number, maxAttempts: number): boolean {
+  return attempt >= maxAttempts || isFinal(error);
 }
 
 /** No retry changes what a transport can delay, and each would repeat the effects of the handler. */

@@ -83,24 +83,15 @@ export function insidePlugins(
   return subscriptions.reduceRight((inner, around) => around(inner, queue), subscription);
 }
 
-/**
- * Runs the handler of one message inside the plug-ins, on validated data.
- *
- * @param leaveSlot Frees the handler slot of the message.
- * @throws whatever the schema, a plug-in or the handler throws.
- */
-export function runHandler(
+/** Makes the context of a delivery's present run. */
+export function contextOf(
   runner: HandlerRunner,
   active: ActiveDelivery,
-  { route, body }: Dispatch,
-  slots: Pick<BatchOwner, "turnFor">,
-  leaveSlot: (() => void) | undefined,
-): Promise<void> {
-  const { definition, handler } = route;
-  const { checks, replayChecks } = runner;
-  const { message, call, runAbort } = active;
-  const layers = activeOf(runner.layers);
-  const ctx = new MessageContext({
+  { route, body }: Pick<Dispatch, "route" | "body">,
+  slot?: ContextParts["slot"],
+): MessageContext {
+  const { message } = active;
+  return new MessageContext({
     message,
     delivery: active.delivery,
     taken: active.placement.keyIsTaken ? active.placement : undefined,
@@ -113,12 +104,44 @@ export function runHandler(
     limits: runner.limits,
     emit: runner.emit,
     cleaners: [],
-    abort: runAbort,
+    abort: active.runAbort,
     publish: runner.publish,
-    leaveSlot: leaveSlot && ((from) => {
-      if (layers.some(({ own }) => own === from)) leaveSlot();
-    }),
+    slot,
   });
+}
+
+/**
+ * Runs the handler of one message inside the plug-ins, on validated data.
+ *
+ * @param slot The handler slot, where a middleware of this library may leave it.
+ * @throws whatever the schema, a plug-in or the handler throws.
+ */
+export function runHandler(
+  runner: HandlerRunner,
+  active: ActiveDelivery,
+  dispatch: Dispatch,
+  slots: Pick<BatchOwner, "turnFor">,
+  slot: ContextParts["slot"],
+): Promise<void> {
+  const { definition, handler, around } = dispatch.route;
+  const { checks, replayChecks } = runner;
+  const { call, runAbort } = active;
+  const plugins = activeOf(runner.layers);
+  const layers = around ? [{ handle: around, own: around }, ...plugins] : plugins;
+  const ctx = contextOf(
+    runner,
+    active,
+    dispatch,
+    slot && {
+      untimed: slot.untimed,
+      leaveSlot(from): void {
+        const isOurs = from
+          ? layers.some(({ own }) => own === from)
+          : layers.every(({ own }) => own);
+        if (isOurs) slot.leaveSlot();
+      },
+    },
+  );
   const run = async (at: MessageContext): Promise<void> => {
     for (const check of checks) await check(at.urn, at.data);
     const data: unknown = definition === undefined ? at.data : await validate(definition, at.data);

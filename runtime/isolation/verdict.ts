@@ -68,6 +68,24 @@ export function crashVerdict(
   return crashesLeft === 1 || counted >= maxAttempts ? "lastChance" : "suspect";
 }
 
+/**
+ * Returns true when `onFinalFailure` may run for the `cause` of crashes. The hook may crash too, so it runs only at the
+ * first delivery with that verdict, and not at the last one that the broker allows.
+ */
+export function mayRiskHook(
+  delivery: Delivery,
+  crashCount: CrashCount,
+  reconciled: number,
+  maxAttempts: number,
+): boolean {
+  const { counting: { floor = 0 }, crashes = 0, deliveriesLeft } = delivery;
+  if (deliveriesLeft === 0) return false;
+  // A quorum queue convicts at a count of its own, and leaves one delivery at the first verdict.
+  if (crashCount === "beside" && crashes > 1 && deliveriesLeft !== undefined) return true;
+  const before = { ...delivery, counting: { floor: floor - 1 }, crashes: crashes - 1 };
+  return crashVerdict(before, crashCount, reconciled - 1, maxAttempts, true) !== "cause";
+}
+
 /** The error of the message that caused the crashes. */
 export function neverSettledError(
   messageId: string,

@@ -19,11 +19,11 @@ const ITEM_REFUSALS: readonly ErrorCode[] = [
 ];
 
 /** Adds the index of the item to the message of its refusal. Class, code and fields stay. */
-export function namingItem(index: number): (error: unknown) => never {
+export function namingItem(index: number, list: string = "items"): (error: unknown) => never {
   return (error) => {
     if (isA(error, BabelQueueError) && ITEM_REFUSALS.includes(error.code)) {
       const { message, stack = "" } = error;
-      error.message = `${message} (items[${index}])`;
+      error.message = `${message} (${list}[${index}])`;
       error.stack = stack.replace(message, () => error.message);
     }
     throw error;

@@ -57,7 +57,7 @@ const DEFAULT_TIMEOUT_MS = 30_000;
 /** The longest wait of a close for the publishes under way, in milliseconds. */
 const MAX_FINISH_MS = 5_000;
 
-type Write = (message: EncodedMessage) => Promise<void | "unsent">;
+type Write = (message: EncodedMessage) => Promise<void | "unsent" | "send">;
 
 /** The parts of its client that a publisher uses. */
 export interface PublisherEnvironment {
@@ -226,7 +226,9 @@ export class Publisher {
       encoded.map((one) => new PublishMessage(one, wait.calledOff)),
       (message) => message.ready(this.#outgoing.bind(this), this.#notPortable),
       (ready) =>
-        sending = write ? written(ready[0]!, encoded[0]!, write) : this.#sendChecked(ready, wait),
+        sending = write
+          ? this.#written(ready[0]!, encoded[0]!, write, wait)
+          : this.#sendChecked(ready, wait),
     );
     const late = (): Promise<readonly PublishResult[]> =>
       sending ?? Promise.reject(wait.notSent(encoded[0]?.queue ?? this.#env.queue));
@@ -234,6 +236,19 @@ export class Publisher {
       whole.then(resolve, reject);
       wait.whenCalledOff(() => void late().then(resolve, reject));
     });
+  }
+
+  async #written(
+    prepared: Prepared,
+    encoded: Encoded,
+    write: Write,
+    wait: PublishWait,
+  ): Promise<readonly PublishResult[]> {
+    const { queue, id, outgoing } = prepared;
+    const answer = await write({ queue, id, ...outgoing });
+    if (answer === "send") return await this.#sendChecked([prepared], wait);
+    encoded.isUnsent = answer === "unsent";
+    return [{ id, status: "confirmed" }];
   }
 
   /** As `#sendAll`; the errors are those that a single publish throws. */
@@ -454,15 +469,6 @@ export class Publisher {
     const finishing = this.#finishing;
     if (finishing?.awaited.delete(wait) && finishing.awaited.size === 0) finishing.resolve();
   }
-}
-
-async function written(
-  { queue, id, outgoing }: Prepared,
-  encoded: Encoded,
-  write: Write,
-): Promise<PublishResult[]> {
-  encoded.isUnsent = await write({ queue, id, ...outgoing }) === "unsent";
-  return [{ id, status: "confirmed" }];
 }
 
 /** A copy of its own, of a subclass too whose `slice` shares the memory. */

@@ -198,6 +198,10 @@ export class Reporter {
     this.#once("promiseLimited", text, active, { exception: "retryOrder" });
   }
 
+  hookFailed(active: ActiveDelivery, why: string): void {
+    this.warn("hookFailed", `the message ends without its onFinalFailure: ${why}`, active);
+  }
+
   writeFailed(active: ActiveDelivery, error: unknown): void {
     this.emit(active, { level: "error", type: "writeFailed", error: asError(error) });
   }

@@ -8,11 +8,11 @@ import { DeferError, HandlerTimeoutError } from "../../core/errors.ts";
 import { asError, codeOf, isA, messageOf } from "../../core/thrown.ts";
 import { promiseOf } from "../../internal/util/time_outs.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
-import { ActiveDelivery } from "../delivery/active_delivery.ts";
+import { ActiveDelivery, RunAbort } from "../delivery/active_delivery.ts";
 import type { Backlog } from "../flow/backlog.ts";
 import { BatchCall, type BatchOwner } from "../delivery/batch_call.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
-import type { HandlerContext } from "../api/context.ts";
+import type { ContextParts, HandlerContext } from "../api/context.ts";
 import { ClaimedError } from "../delivery/claimed_error.ts";
 import { SKIPPED } from "../delivery/companion_link.ts";
 import { type Outcome, thrownOutcome } from "../delivery/decide.ts";
@@ -23,6 +23,13 @@ import {
 import type { Prefetch } from "../flow/prefetch.ts";
 import { type Dispatch, examine } from "../delivery/examine.ts";
 import type { Isolation } from "../isolation/isolation.ts";
+import { mayRiskHook } from "../isolation/verdict.ts";
+import {
+  callHook,
+  type FinalFailure,
+  finalFailureOf,
+  HOOK_TIMEOUT_MS,
+} from "../delivery/final_failure.ts";
 import type { Gate } from "../flow/gate.ts";
 import { forWorker } from "../delivery/outage.ts";
 import { runHandler } from "../delivery/handler.ts";
@@ -110,6 +117,7 @@ export class HandlerSlots implements BatchOwner {
     if (this.source.cumulative) {
       this.latestStarted = Math.max(this.latestStarted, active.arrival);
     }
+    if (active.finalFailure) return this.#runHook(active, active.finalFailure);
     active.startedAtMs = this.#env.clock.elapsed();
     const next = this.#examine(active);
     // A listener may have stopped the worker at a warning: then it is returned already.
@@ -128,8 +136,8 @@ export class HandlerSlots implements BatchOwner {
     );
     // The `meta` of a canonical body has no field of the companion.
     const link = next.body.canonical ? undefined : this.#env.companion?.link;
-    const leaveSlot = runner.layers[0]?.own && this.#exitOf(active);
-    const handle = (): Promise<void> => runHandler(runner, active, next, this, leaveSlot);
+    const slot = (next.route.around ?? runner.layers[0]?.own) && this.#slotOf(active);
+    const handle = (): Promise<void> => runHandler(runner, active, next, this, slot);
     const run: () => Promise<unknown> = link
       ? () => link.run(active, next.body.meta, handle)
       : handle;
@@ -153,20 +161,38 @@ export class HandlerSlots implements BatchOwner {
     );
   }
 
-  /** Returns the call that frees a slot. The next handler must not start in the async context of that caller. */
-  #exitOf(active: ActiveDelivery): () => void {
+  /** Returns the slot of a run, as its context sees it. */
+  #slotOf(active: ActiveDelivery): ContextParts["slot"] {
     const { runs } = active;
+    const isCurrent = (): boolean => active.state === "running" && active.runs === runs;
+    // The next handler must not start in the async context of the caller.
     const { promise, resolve } = Promise.withResolvers<void>();
-    void promise.then(() =>
-      active.state === "running" && active.runs === runs && this.#leaveSlot(active)
-    );
-    return resolve;
+    void promise.then(() => isCurrent() && this.#leaveSlot(active));
+    return {
+      leaveSlot: () => resolve(),
+      untimed: (work) => isCurrent() ? work.finally(this.#pauseTimeout(active)) : work,
+    };
+  }
+
+  /** Stops the time-out of a run. The result lets it go on where it was. */
+  #pauseTimeout(active: ActiveDelivery): () => void {
+    const { clock, deadlines } = this.#env;
+    const { timeout } = active;
+    const leftMs = (timeout?.atMs ?? 0) - clock.elapsed();
+    deadlines.remove(timeout);
+    return () => {
+      if (timeout && active.timeout === timeout) {
+        active.timeout = deadlines.add(leftMs, timeout.run);
+      }
+    };
   }
 
   /** A batch shares its slot, a suspect and a probe run alone, and a cumulative subscription settles in order. */
   #leaveSlot(active: ActiveDelivery): void {
-    const { clock, flow } = this.#env;
-    const keepsSlot = active.call || active.placement.suspect || this.#gate.paused ||
+    const { clock, flow, mode } = this.#env;
+    // A `consume` with a free slot would end at an empty queue, although that write may make a message due.
+    const keepsSlot = mode.endsWithQueue || active.call || active.placement.suspect ||
+      this.#gate.paused ||
       this.source.cumulative || this.finishing >= MAX_FINISHING * flow.concurrency;
     if (keepsSlot) return;
     active.isFinishing = true;
@@ -299,8 +325,9 @@ export class HandlerSlots implements BatchOwner {
 
   /** Abandons a running handler; its abort signal fires last, so that a listener sees a consistent state. */
   cutOff(active: ActiveDelivery, outcome: Outcome, reason: Error): void {
+    const { runAbort } = active;
     this.#finish(active, outcome);
-    active.abort(reason);
+    runAbort.abort(reason);
   }
 
   /** The result of a run that was cut off is only counted. */
@@ -327,11 +354,56 @@ export class HandlerSlots implements BatchOwner {
       this.#metRetryAfter(active, outcome);
     } else if (ran && this.#gate.judge(active, outcome)) {
       this.#probeFailed(active, outcome as Failure);
-    } else {
-      this.end(active);
-      this.#parts.conclude(active, outcome);
-    }
+    } else this.#conclude(active, outcome);
     this.#env.wake();
+  }
+
+  /** Ends a run. Where its outcome ends the message, the hook of its handler takes the slot first. */
+  #conclude(active: ActiveDelivery, outcome: Outcome): void {
+    this.end(active);
+    const failure = active.finalFailure = finalFailureOf(active, outcome, this.#env);
+    if (failure === undefined) return this.#parts.conclude(active, outcome);
+    const { delivery, message } = active;
+    const { choices: { crashCount }, options } = this.#env;
+    const maxAttempts = message.maxAttempts ?? options.maxAttempts;
+    if (
+      outcome.kind === "neverSettled" &&
+      !mayRiskHook(delivery, crashCount, message.reconciled, maxAttempts)
+    ) {
+      this.#report.hookFailed(active, "it was left out, because it may have crashed a worker too");
+      return this.#parts.conclude(active, outcome);
+    }
+    active.placement = { ...active.placement, batchRoute: undefined };
+    active.runAbort = new RunAbort();
+    this.busy++;
+    this.#runHook(this.#beginRun(active), failure);
+  }
+
+  /** After a `DependencyError` the delivery waits as usual, and its next run comes here again. */
+  #runHook(active: ActiveDelivery, failure: FinalFailure): void {
+    const { runAbort } = active;
+    const runs = ++active.runs;
+    const ended = (thrown?: { readonly error: unknown }): void => {
+      if (active.state !== "running" || active.runs !== runs) return;
+      const error = forWorker(thrown?.error);
+      active.isPrepaid = true;
+      if (codeOf(error) === "dependency") return this.#dependencyFailed(active, asError(error));
+      active.moveTo("deciding");
+      this.end(active);
+      if (thrown) this.#report.hookFailed(active, messageOf(error));
+      this.#parts.conclude(active, failure.outcome);
+      this.#env.wake();
+    };
+    active.timeout = this.#env.deadlines.add(HOOK_TIMEOUT_MS, () => {
+      const error = new HandlerTimeoutError(active.message.urn, HOOK_TIMEOUT_MS);
+      ended({ error });
+      runAbort.abort(error);
+    });
+    // If the hook crashes the worker too, that must count against this message.
+    const noted = failure.outcome.kind === "neverSettled" ? this.#announce(active) : undefined;
+    Promise.resolve(noted)
+      .then(() => runAbort.reason ? undefined : callHook(active, failure, this.#env))
+      .then(() => ended(), (error) => ended({ error }));
   }
 
   #metRetryAfter(active: ActiveDelivery, deferral: Deferral): void {
@@ -350,8 +422,7 @@ export class HandlerSlots implements BatchOwner {
     if (
       this.isOrdered(active) && active.turnedAway + 1 >= maxProbes && this.#gate.givesUp(active)
     ) {
-      this.end(active);
-      return this.#parts.conclude(active, failure);
+      return this.#conclude(active, failure);
     }
     const why = `the probe of an open circuit failed: ${messageOf(failure.error)}`;
     const error = new DeferError(0, why, { cause: failure.error });

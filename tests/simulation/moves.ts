@@ -18,7 +18,7 @@ export const MOVES: Readonly<Record<ActiveDeliveryState, readonly ActiveDelivery
   running: ["awaitingDependency"],
   awaitingDependency: ["ready"],
   awaitingGate: ["ready"],
-  deciding: ["settling", "delayedLocally", "awaitingGate"],
+  deciding: ["settling", "delayedLocally", "awaitingGate", "running"],
   delayedLocally: ["settling"],
   settling: ["settling", "deciding"],
   gone: [],

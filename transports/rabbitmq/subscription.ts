@@ -274,7 +274,9 @@ export class RabbitmqSource implements Source<Arrived> {
         return { ...delivery, deliveriesLeft: Math.min(deliveriesLeft, last - 1 - count) };
       }
       const floor = Math.max(count, maxAttempts);
-      return { ...delivery, crashes: floor, counting: { ...delivery.counting, floor } };
+      const left = Math.min(deliveriesLeft, count === last ? 1 : 0);
+      const counting = { ...delivery.counting, floor };
+      return { ...delivery, crashes: floor, counting, deliveriesLeft: left };
     }
     if (count < last || limit === Infinity) return delivery;
     const { messageId = "" } = message.properties;

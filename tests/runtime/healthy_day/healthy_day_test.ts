@@ -11,7 +11,7 @@ import { artemisPolicy } from "../../../transports/artemis/policy.ts";
 import { test } from "../../fixtures/harness.ts";
 import * as traits from "../traits/brokers.ts";
 import type { Traits } from "../traits/simulated_broker.ts";
-import { MINUTE, SECOND, Service, WORK } from "./service.ts";
+import { JOB, MINUTE, SECOND, Service, WORK } from "./service.ts";
 
 const BROKERS: Record<string, Traits> = {
   "Redis": traits.REDIS,
@@ -44,6 +44,8 @@ const CALLS = {
     "idempotency.remember": 1,
   },
   debounce: { ...RELEASED, "companion.find": 2, "companion.put": 2 },
+  job: { ...HANDLED, "companion.find": 1, "companion.swap": 2 },
+  followedJob: { ...HANDLED, "companion.find": 20, "companion.swap": 3 },
   tick: { ...RELEASED, "companion.find": 6, "companion.swap": 4 },
 };
 
@@ -76,6 +78,23 @@ for (const [name, broker] of Object.entries(BROKERS)) {
             return web.publish(WORK, service.data(own, workMs), { ...options, messageId: own });
           })
         ));
+      const jobs = service.jobs.get(web)!;
+      const results: Promise<unknown>[] = [];
+      /** Publishes a job of ten minutes that waits for two quick parts, and waits for its result. */
+      const follow = () =>
+        Promise.all(TENANTS.map((one) =>
+          tenant.run(one, async () => {
+            const data = (name: string, workMs: number) => {
+              dueAtMs.set(`${one}-${name}`, clock.elapsed());
+              return service.data(`${one}-${name}`, workMs);
+            };
+            const after = ["a", "b"].map((name) => ({
+              message: JOB,
+              data: data(`${name}-job`, 5),
+            }));
+            results.push(jobs.result(await jobs.publish(JOB, data("job", 10 * MINUTE), { after })));
+          })
+        ));
       const workers: BabelQueue[] = [];
       const deploy = async () => {
         const bq = service.client();
@@ -105,6 +124,7 @@ for (const [name, broker] of Object.entries(BROKERS)) {
         3: () => publish("report", 90 * SECOND),
         10: () => publish("index", 5, { delayMs: 30 * SECOND, cancelable: true }),
         11: () => publish("index", 5, { delayMs: 30 * SECOND, cancelable: true }),
+        20: follow,
         25: deploy,
         26: deploy,
       };
@@ -128,10 +148,11 @@ for (const [name, broker] of Object.entries(BROKERS)) {
         crossed: service.crossed,
         ran: messages!.map(({ name }) => name).sort(),
         late: messages!.filter(({ name, atMs }) =>
-          atMs - dueAtMs.get(name)! > (name.endsWith("index") ? SECOND : 0)
+          atMs - dueAtMs.get(name)! > (/(index|job)$/.test(name) ? SECOND : 0)
         ),
         laterAttempts: runs.filter(({ attempt }) => attempt > 1),
         ticks: ticks!.map(({ atMs }) => Math.floor(atMs / MINUTE)),
+        results: await Promise.all(results),
         left: { ready, inFlight },
       }, {
         aboveInfo: [],
@@ -141,6 +162,7 @@ for (const [name, broker] of Object.entries(BROKERS)) {
         late: [],
         laterAttempts: [],
         ticks: [2, 6, 10, 14, 18, 22].flatMap((minute) => [minute, minute]),
+        results: TENANTS,
         left: { ready: 0, inFlight: 2 },
       });
     }));
@@ -150,6 +172,7 @@ for (const [name, broker] of Object.entries(BROKERS)) {
       service.tenant.run("north", async () => {
         const { clock } = service;
         const bq = service.client();
+        const jobs = service.jobs.get(bq)!;
         void bq.run();
         await clock.advance(MINUTE + 10 * SECOND);
         /** Returns the calls of an operation, without those that an idle worker makes in the same time. */
@@ -179,6 +202,8 @@ for (const [name, broker] of Object.entries(BROKERS)) {
           debounce: await callsOf(async () => {
             for (let n = 0; n < 2; n++) await publish(5, debounce);
           }),
+          job: await callsOf(() => jobs.publish(JOB, service.data("job", 5))),
+          followedJob: await callsOf(() => jobs.publish(JOB, service.data("job", 10 * SECOND))),
           tick: await callsOf(async () => {
             await bq.schedule("sync", { everyMs: MINUTE }, WORK, service.data("tick", 5), {
               overlap: "skip",

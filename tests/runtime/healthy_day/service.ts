@@ -9,6 +9,7 @@ import { BabelQueue, type BabelQueueEvent, memory, MemoryStore } from "@bq/core"
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
 import { gdpr } from "@bq/core/gdpr";
 import { type ClaimingStore, idempotent, InMemoryStore } from "@bq/core/idempotency";
+import { Jobs } from "@bq/core/jobs";
 import { otel } from "@bq/core/otel";
 import { mapProvider } from "@bq/core/schema";
 import { type FakeClock, fakeClock } from "@bq/core/testing";
@@ -18,6 +19,7 @@ import { bytes, text } from "../../fixtures/bytes.ts";
 import type { Traits } from "../traits/simulated_broker.ts";
 
 export const WORK = "urn:babel:shop:work";
+export const JOB = "urn:babel:shop:job";
 export const SECOND = 1_000;
 export const MINUTE = 60_000;
 
@@ -52,13 +54,13 @@ export class Service {
   readonly runs: Run[] = [];
   readonly aboveInfo: BabelQueueEvent[] = [];
   readonly crossed: string[] = [];
+  readonly jobs: Map<BabelQueue, Jobs> = new Map();
   calls: Record<string, number> = {};
   readonly #traits: Traits;
   readonly #queues = new MemoryStore();
   readonly #timers = this.#counting("companion", new MemoryCompanionStore());
   readonly #marks = new Map<unknown, InMemoryStore>();
   readonly #deliveries = new Map<string, number>();
-  readonly #clients: BabelQueue[] = [];
 
   constructor(traits: Traits) {
     this.#traits = traits;
@@ -89,7 +91,13 @@ export class Service {
     bq.use(idempotent(this.#counting("idempotency", this.#marksOfTenant()), { clock }));
     bq.use(gdpr({ schemas: SCHEMAS, cipher: CIPHER }));
     bq.handle(WORK, (data, ctx) => this.work(data, ctx));
-    this.#clients.push(bq);
+    const jobs = new Jobs(bq);
+    jobs.handle(JOB, async (data, ctx) => {
+      ctx.progress("begun");
+      await this.work(data, ctx);
+      return this.tenant.getStore();
+    });
+    this.jobs.set(bq, jobs);
     return bq;
   }
 
@@ -112,7 +120,7 @@ export class Service {
 
   async close(): Promise<void> {
     let isClosed = false;
-    const closing = Promise.all(this.#clients.map((bq) => bq.close()))
+    const closing = Promise.all([...this.jobs.keys()].map((bq) => bq.close()))
       .finally(() => isClosed = true);
     while (!isClosed) await this.clock.advance(MINUTE);
     await closing;

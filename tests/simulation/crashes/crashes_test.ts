@@ -85,6 +85,22 @@ for (const [broker, kind] of Object.entries(KINDS)) {
     }
   });
 
+  // SQS and Service Bus dead-letter such a message themselves.
+  if (!kind.maxDeliveries) {
+    test(`${broker}: a hook that crashes too is called once`, async () => {
+      const fleet = new Fleet(kind);
+      let hooks = 0;
+      fleet.hook = (kill) => (hooks++, kill(), new Promise(() => {}));
+      fleet.publish(1, 400, { isPoison: true });
+      supervise(fleet, 1);
+      await endsWithOnlyPoisonDead(fleet);
+      assert.deepEqual({ hooks, crashes: fleet.crashes }, {
+        hooks: 1,
+        crashes: before("poison alone", broker).crashes + 1,
+      });
+    });
+  }
+
   // The other brokers count a crash for each message in the worker.
   if (["redis", "zset", "pulsar", "kafka"].includes(broker)) {
     test(`${broker}: kills do not convict a suspect that only waits for a claim`, async () => {

@@ -76,7 +76,10 @@ export const KINDS: Readonly<Record<string, Kind>> = {
     ...traits.RABBITMQ,
     evidence(marks) {
       const count = quorumCount(marks);
-      if (count >= QUORUM.last) return { crashes: count, counting: { floor: count } };
+      if (count >= QUORUM.last) {
+        const deliveriesLeft = count === QUORUM.last ? 1 : 0;
+        return { crashes: count, counting: { floor: count }, deliveriesLeft };
+      }
       return {
         deliveriesLeft: QUORUM.limit - marks.count,
         ...(count >= QUORUM.suspect && { crashes: 1, deliveriesLeft: QUORUM.last - 1 - count }),

@@ -42,6 +42,8 @@ export class Fleet {
   random = (): number => 0.5;
   /** Adds plug-ins to each new process. */
   equip?: (bq: BabelQueue, clock: Clock) => void;
+  /** Becomes the handler's `onFinalFailure`. It gets the function that kills its process. */
+  hook?: (kill: () => void) => unknown;
   readonly #kind: Kind;
   #open: Job[] = [];
   #positions = 0;
@@ -129,7 +131,7 @@ export class Fleet {
       if (!job.isPoison) return;
       kill();
       await never();
-    });
+    }, this.hook ? { onFinalFailure: () => this.hook!(kill) } : {});
     return { bq, kill, died: died.promise };
   }
 

@@ -1,0 +1,150 @@
+/**
+ * One run of a job in a worker, and the writes of its record.
+ *
+ * @module
+ */
+
+import { BabelQueueError } from "../../core/errors.ts";
+import type { MessageContext } from "../../runtime/api/context.ts";
+import { type JobRecord, UNFINISHED_MS } from "./record.ts";
+import type { Found, Records } from "./records.ts";
+
+/** A job is stored as `running` once it has lasted so long, and again at this interval. In milliseconds. */
+const RUNNING_AFTER_MS = 200;
+const HEARTBEAT_MS = 30_000;
+
+/** The fields of a record that a run sets. */
+export type Change = Pick<JobRecord, "state" | "result" | "error">;
+
+/** Keeps the record of a job up to date while it runs, and notices a cancel. */
+export class JobRun {
+  /** The record, as this run has last seen it. */
+  found: Found;
+  /** True once this run has written the record. */
+  hasWritten = false;
+  readonly #records: Records;
+  readonly #ctx: MessageContext;
+  readonly #keepMs: number;
+  readonly #hadFailed: boolean;
+  #progress: { readonly value: unknown; isStored: boolean } | undefined;
+  #writing: Promise<unknown> | undefined;
+  #isOver = false;
+
+  constructor(records: Records, ctx: MessageContext, found: Found, keepMs: number) {
+    this.#records = records;
+    this.#ctx = ctx;
+    this.#keepMs = keepMs;
+    this.found = found;
+    this.#hadFailed = found.record?.state === "failed";
+  }
+
+  get isCancelled(): boolean {
+    return this.found.record?.state === "cancelled";
+  }
+
+  get hasNewProgress(): boolean {
+    return this.#progress?.isStored === false;
+  }
+
+  /** True for the first write of a redrive, which alone may leave the state `failed`. */
+  get #revives(): boolean {
+    return this.#hadFailed && !this.hasWritten;
+  }
+
+  progress(value: unknown): void {
+    this.#progress = { value, isStored: false };
+  }
+
+  /** Stores the state and the progress at each beat, and looks for a cancel, until the result is called. */
+  follow(): () => void {
+    const { messageId } = this.#ctx;
+    const stopListening = this.#records.listen(messageId, () => {
+      if (this.#writing === undefined) void this.#look();
+    });
+    void this.#beat();
+    return () => {
+      this.#isOver = true;
+      stopListening();
+    };
+  }
+
+  async #beat(): Promise<void> {
+    const records = this.#records;
+    const { clock, link: { host: { closing } } } = records;
+    let dueAtMs = clock.elapsed() + RUNNING_AFTER_MS;
+    const goesOn = (): boolean => !this.#isOver && !this.#ctx.runAbort.reason && !closing.aborted;
+    for (let beat = await records.nextBeat(); goesOn(); beat = await records.nextBeat()) {
+      // No beat waits for the store, which may be slow or down. The next one tries again.
+      if (this.#writing !== undefined) continue;
+      if (clock.elapsed() >= dueAtMs || this.hasNewProgress) {
+        this.write({ state: "running" }).then(
+          () => dueAtMs = clock.elapsed() + HEARTBEAT_MS,
+          () => {},
+        );
+      } else if (beat % 2 === 0 && this.hasWritten && this.found.record?.state !== "done") {
+        void this.#look();
+      }
+    }
+  }
+
+  async #look(): Promise<void> {
+    const before = this.found;
+    const found = await this.#records.read(this.#ctx.messageId).catch(() => before);
+    if (this.found === before) this.#saw(found);
+  }
+
+  #saw(found: Found): void {
+    this.found = found;
+    if (!this.isCancelled) return;
+    const text = `Cannot go on with job '${this.#ctx.messageId}': it was cancelled`;
+    this.#ctx.runAbort.abort(new BabelQueueError("job_cancelled", text));
+  }
+
+  /** Changes the record after the earlier writes of this run, unless it is final. */
+  write(change: Change): Promise<void> {
+    const written = (this.#writing ?? Promise.resolve()).then(async () => {
+      const progress = this.#progress;
+      const found = await this.#records.change(this.#ctx.messageId, (record) => {
+        const next = this.#changed(record, change);
+        return next && { record: next };
+      }, this.found);
+      if (progress) progress.isStored = true;
+      this.hasWritten = true;
+      this.#saw(found);
+    });
+    const ended = (): void => void (this.#writing === writing && (this.#writing = undefined));
+    const writing: Promise<void> = this.#writing = written.then(ended, ended);
+    return written;
+  }
+
+  #changed(record: JobRecord | undefined, change: Change): JobRecord | undefined {
+    const { attempt } = this.#ctx;
+    const { error: _error, progress: earlier, ...kept } = record ?? {} as Partial<JobRecord>;
+    const { state, group, parentId, expiresAtMs = 0 } = kept;
+    if (state === "done" || state === "cancelled" || (state === "failed" && !this.#revives)) {
+      return undefined;
+    }
+    // The write after a time-out is not awaited, so the next attempt may have overtaken it.
+    if (change.state === "retrying" && !this.#revives && attempt < (kept.attempt ?? 0)) {
+      return undefined;
+    }
+    const updatedAtMs = this.#records.now();
+    // A part must outlive its parent's run, and a parent that is redriven needs its parts.
+    const isShort = parentId === undefined &&
+      (change.state === "done" || (change.state === "failed" && group === undefined));
+    return {
+      ...kept,
+      ...change,
+      attempt,
+      progress: this.#progress
+        ? this.#progress.value
+        : attempt === kept.attempt
+        ? earlier
+        : undefined,
+      updatedAtMs,
+      expiresAtMs: isShort
+        ? updatedAtMs + Math.ceil(this.#keepMs)
+        : Math.max(expiresAtMs, updatedAtMs + UNFINISHED_MS),
+    };
+  }
+}

@@ -1,0 +1,166 @@
+/**
+ * The way of a job through a worker. A plug-in or a schema can end a message before its handler, so there are three parts:
+ *
+ * - `around`, outside of all plug-ins, drops a cancelled job, and stores how an attempt has ended.
+ * - `inside`, around the handler, stores the result, so that it comes before an idempotency mark.
+ * - `failed` is the hook `onFinalFailure`.
+ *
+ * @module
+ */
+
+import { DependencyError } from "../../core/errors.ts";
+import { codeOf, messageOf } from "../../core/thrown.ts";
+import type { MessageContext } from "../../runtime/api/context.ts";
+import { endsForGood } from "../../runtime/delivery/decide.ts";
+import { forWorker } from "../../runtime/delivery/outage.ts";
+import { markDropped } from "./cancelling.ts";
+import type { Groups } from "./groups.ts";
+import { type Change, JobRun } from "./job_run.ts";
+import { errorOf, isFinal, storable } from "./record.ts";
+import type { Records } from "./records.ts";
+import type { JobContext, JobHandler } from "./types.ts";
+
+/** The longest id that fits into the id of a timer. */
+export const MAX_ID_LENGTH = 200;
+
+/** Runs the jobs of one client. */
+export class JobWorker {
+  readonly #records: Records;
+  readonly #groups: Groups;
+  readonly #keepMs: number;
+  /** By the abort of each run, which all of its contexts share. */
+  readonly #runs: WeakMap<object, JobRun> = new WeakMap();
+  /** The end of each delivery whose handler has returned. If its write fails, the next run only repeats that write. */
+  readonly #results: WeakMap<object, Change> = new WeakMap();
+
+  constructor(records: Records, groups: Groups, keepMs: number) {
+    this.#records = records;
+    this.#groups = groups;
+    this.#keepMs = keepMs;
+    records.link.releaser.onRound ??= () => records.sweep();
+  }
+
+  /** @param leaveSlot Frees the handler slot once only writes are left. */
+  async around(
+    ctx: MessageContext,
+    next: () => Promise<void>,
+    maxAttempts: number,
+    leaveSlot: () => void,
+  ): Promise<void> {
+    if (!hasUsableId(ctx)) return await next();
+    const run = await stored(ctx, this.#begin(ctx));
+    if (run.found.record?.state === "failed") await stored(ctx, run.write({ state: "running" }));
+    if (!run.isCancelled) await this.#attempt(ctx, run, next, maxAttempts);
+    leaveSlot();
+    await stored(ctx, this.#end(ctx, run, this.#results.get(ctx.delivery) ?? { state: "done" }));
+  }
+
+  async #begin(ctx: MessageContext): Promise<JobRun> {
+    const found = await this.#records.read(ctx.messageId);
+    const run = new JobRun(this.#records, ctx, found, this.#keepMs);
+    this.#runs.set(ctx.runAbort, run);
+    return run;
+  }
+
+  async #attempt(
+    ctx: MessageContext,
+    run: JobRun,
+    next: () => Promise<void>,
+    maxAttempts: number,
+  ): Promise<void> {
+    const stop = run.follow();
+    const running = next();
+    try {
+      // A handler may never return after its time-out.
+      await ctx.untilAborted(running);
+    } catch (error) {
+      stop();
+      const change = run.isCancelled ? undefined : changeAfter(error, ctx, run, maxAttempts);
+      // The attempt has its outcome, whether or not the record shows it.
+      if (change) await ctx.untimed(run.write(change)).catch(() => {});
+      if (!run.isCancelled) throw error;
+      await running.catch(() => {});
+    } finally {
+      stop();
+    }
+  }
+
+  async inside(handler: JobHandler<unknown>, data: unknown, ctx: MessageContext): Promise<void> {
+    const run = this.#runs.get(ctx.runAbort);
+    let done = this.#results.get(ctx.delivery);
+    if (done === undefined) {
+      const value = await handler(data, this.#contextOf(ctx, run));
+      if (ctx.runAbort.reason) throw ctx.runAbort.reason;
+      done = { state: "done", result: storable(value, "result") };
+      this.#results.set(ctx.delivery, done);
+    }
+    if (run === undefined) return;
+    ctx.leaveSlot();
+    await stored(ctx, run.write(done));
+    // Without an idempotency mark, the id can be used again.
+    if (run.isCancelled) throw ctx.runAbort.reason;
+  }
+
+  async failed(error: unknown, ctx: MessageContext): Promise<void> {
+    if (!hasUsableId(ctx)) return;
+    const run = await stored(ctx, this.#begin(ctx));
+    await stored(ctx, this.#end(ctx, run, { state: "failed", error: errorOf(error) }));
+  }
+
+  /** Stores the final state, if there is none yet, and tells the job that waits for this one. */
+  async #end({ messageId: id }: MessageContext, run: JobRun, change: Change): Promise<void> {
+    if (!isFinal(run.found.record?.state)) await run.write(change);
+    const record = run.found.record!;
+    if (record.parentId !== undefined) await this.#groups.partEnded(record.parentId, id);
+    if (run.isCancelled) await markDropped(this.#records, id, run.found);
+    // If this fails, the parts expire later.
+    else if (record.group && record.state === "done") {
+      await this.#groups.expireParts(record).catch(() => {});
+    }
+  }
+
+  /** It stays a `MessageContext`, which `withTransaction` needs. */
+  #contextOf(ctx: MessageContext, run: JobRun | undefined): JobContext {
+    return Object.assign(ctx, {
+      progress: (value: unknown): void => run?.progress(storable(value, "progress")),
+      parts: async (): Promise<never[]> => {
+        const record = run?.found.record;
+        return record ? await this.#groups.partsOf(record).catch(storeFailed) as never[] : [];
+      },
+    });
+  }
+}
+
+/** A message without such an id runs, and has no record. */
+function hasUsableId({ messageId }: MessageContext): boolean {
+  return messageId !== "" && messageId.length <= MAX_ID_LENGTH;
+}
+
+/** Returns the change of the record after an attempt that threw. The hook stores a final failure. */
+function changeAfter(
+  error: unknown,
+  ctx: MessageContext,
+  run: JobRun,
+  maxAttempts: number,
+): Change | undefined {
+  const { reason } = ctx.runAbort;
+  // After a lost lease or a stop, the job belongs to the next worker.
+  if (reason !== undefined && codeOf(reason) !== "handler_timeout") return undefined;
+  const code = codeOf(forWorker(error));
+  if (code === "deferred" || code === "dependency") {
+    return run.hasWritten ? { state: "waiting" } : undefined;
+  }
+  if (endsForGood(error, ctx.attempt, maxAttempts)) {
+    return run.hasNewProgress ? { state: "running" } : undefined;
+  }
+  return { state: "retrying", error: errorOf(error) };
+}
+
+/** The time of the store is not the handler's, and its failure uses no attempt. */
+function stored<T>(ctx: MessageContext, work: Promise<T>): Promise<T> {
+  return ctx.untimed(work.catch(storeFailed));
+}
+
+function storeFailed(cause: unknown): never {
+  throw new DependencyError(messageOf(cause), { cause });
+}

@@ -1,0 +1,250 @@
+/**
+ * The jobs of a client.
+ *
+ * @module
+ */
+
+import type { JsonObject } from "../../core/envelope.ts";
+import { BabelQueueError } from "../../core/errors.ts";
+import {
+  abortSignal,
+  callable,
+  checkOptions,
+  duration,
+  refuseOption,
+} from "../../internal/util/option_checks.ts";
+import type { HandlerContext, MessageContext } from "../../runtime/api/context.ts";
+import type { ClientInternals } from "../../runtime/api/internals.ts";
+import type { MessageDefinition } from "../../runtime/api/message.ts";
+import type { Middleware } from "../../runtime/api/plugin.ts";
+import type { HandleOptions } from "../../runtime/api/router.ts";
+import type { BabelQueue } from "../../runtime/babel_queue.ts";
+import type { SignalOptions } from "../../transports/kit/transport.ts";
+import type { Link } from "../companion/link.ts";
+import { cancelJob } from "./cancelling.ts";
+import { Groups } from "./groups.ts";
+import { JobWorker, MAX_ID_LENGTH } from "./job_worker.ts";
+import { checkedOptions, JobPublisher } from "./publishing.ts";
+import { statusOf } from "./record.ts";
+import { Records } from "./records.ts";
+import type { JobHandler, JobPublishOptions, JobsOptions, JobStatus } from "./types.ts";
+import { changesOf } from "./watching.ts";
+
+const DEFAULT_KEEP_MS = 3_600_000;
+
+type Message = string | MessageDefinition<unknown, unknown>;
+
+/** The parts that need the companion. That of `companion: true` is loaded after the client is made. */
+interface Parts {
+  readonly records: Records;
+  readonly groups: Groups;
+  readonly publisher: JobPublisher;
+  worker?: JobWorker;
+}
+
+/**
+ * Publishes, runs and follows jobs. A job is an ordinary message with a record in the companion,
+ * so make one of these in publishers and in workers.
+ *
+ * @example Zip an album when its photos are resized
+ * ```ts
+ * import { BabelQueue, memory } from "@bq/core";
+ * import { Jobs } from "@bq/core/jobs";
+ * import assert from "node:assert/strict";
+ *
+ * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+ * const jobs = new Jobs(bq);
+ * jobs.handle("urn:babel:photos:resize", ({ name }) => `small-${name}`);
+ * jobs.handle("urn:babel:albums:zip", async (_, ctx) => (await ctx.parts()).map((part) => part.result));
+ * const after = ["a.jpg", "b.jpg"].map((name) => ({ message: "urn:babel:photos:resize", data: { name } }));
+ * const id = await jobs.publish("urn:babel:albums:zip", {}, { after });
+ * const running = bq.run();
+ * assert.deepEqual(await jobs.result(id), ["small-a.jpg", "small-b.jpg"]);
+ * await bq.close();
+ * await running;
+ * ```
+ */
+export class Jobs {
+  readonly #client: ClientInternals;
+  readonly #keepMs: number;
+  #parts: Parts | undefined;
+
+  /**
+   * Adds jobs to a client.
+   *
+   * @param bq A client with the option `companion`.
+   * @param options The time for which records are kept.
+   * @throws {BabelQueueError} `unsupported` without a companion, or for a store without `swap` or
+   *   `find`; `invalid_option`.
+   */
+  constructor(bq: BabelQueue, options: JobsOptions = {}) {
+    const { keepMs = DEFAULT_KEEP_MS } = checkOptions(options, { keepMs: duration(1) });
+    if (bq?.internals?.handleInside === undefined) refuseOption("bq", bq, "a BabelQueue");
+    this.#client = bq.internals;
+    this.#keepMs = keepMs;
+    if (this.#client.companion === undefined) {
+      const why = "their records are kept there";
+      throw new BabelQueueError(
+        "unsupported",
+        `Cannot follow jobs without the option 'companion': ${why}`,
+      );
+    }
+    const link = this.#client.companionNow?.();
+    if (link !== undefined) this.#partsOf(link);
+  }
+
+  /**
+   * Registers the handler of a job, as `bq.handle` does. What it returns is the job's result. It
+   * also follows a message that was published in any other way, from its first run.
+   *
+   * @param message The URN, or a definition whose schema gives the data's type.
+   * @param handler Gets the data, and a context with `progress` and `parts`.
+   * @param options Those of `bq.handle`.
+   * @returns These jobs.
+   * @throws {BabelQueueError} as `bq.handle`.
+   */
+  handle<Input = JsonObject, Output = Input>(
+    message: string | MessageDefinition<Input, Output>,
+    handler: NoInfer<JobHandler<Output>>,
+    options: HandleOptions = {},
+  ): this {
+    callable("handler", handler);
+    const { maxAttempts = this.#client.maxAttempts, onFinalFailure } = options ?? {};
+    if (onFinalFailure !== undefined) callable("onFinalFailure", onFinalFailure);
+    const own = (ctx: HandlerContext): MessageContext => ctx as MessageContext;
+    const around: Middleware = async (ctx, next) =>
+      await (this.#parts?.worker ?? await this.#worker())
+        .around(own(ctx), next, maxAttempts, () => own(ctx).leaveSlot(around));
+    this.#client.handleInside!(
+      around,
+      message as Message,
+      (data, ctx) => this.#parts!.worker!.inside(handler as JobHandler<unknown>, data, own(ctx)),
+      {
+        ...options,
+        onFinalFailure: async (error, ctx) => {
+          await (await this.#worker()).failed(error, own(ctx));
+          await onFinalFailure?.(error, ctx);
+        },
+      },
+    );
+    // An idle worker removes expired records too. Each call that needs the companion reports its failure.
+    this.#worker().catch(() => {});
+    return this;
+  }
+
+  /**
+   * Publishes a job, as `bq.publish` does, and stores its record.
+   *
+   * With `messageId`, a repeat is safe: it publishes nothing while the job waits, runs or is done,
+   * and completes a job whose parts were not all stored. A job that has failed or was cancelled
+   * starts anew.
+   *
+   * @param message The URN, or a definition whose schema the data must satisfy.
+   * @param data The payload.
+   * @param options Those of `bq.publish`, and the parts that the job waits for.
+   * @returns The id of the job, which is `meta.id` of its message.
+   * @throws {BabelQueueError} as `bq.publish`; `connection` when the companion is down;
+   *   `job_cancelled` for the id of a cancelled job whose message is still on its way.
+   */
+  async publish<Input = object>(
+    message: string | MessageDefinition<Input, unknown>,
+    data: NoInfer<Input>,
+    options: JobPublishOptions = {},
+  ): Promise<string> {
+    const checked = checkedOptions(options);
+    const { publisher } = this.#parts ?? await this.#loaded();
+    return await (checked.after === undefined
+      ? publisher.publishOne(message as Message, data, checked)
+      : publisher.publishGroup(message as Message, data, checked, (id) => this.cancel(id)));
+  }
+
+  /**
+   * Reads the status of a job.
+   *
+   * @param id The id of the job.
+   * @returns Undefined when it has no record, or that has expired.
+   * @throws {ConnectionError} when the companion is down.
+   */
+  async status<Result = unknown>(id: string): Promise<JobStatus<Result> | undefined> {
+    const { records } = await this.#loaded();
+    const { record } = await records.read(checkedId(id));
+    return record && statusOf(id, record) as JobStatus<Result>;
+  }
+
+  /**
+   * Yields the status of a job, and then each change that it sees, until the job has ended. It
+   * waits through an outage of the companion.
+   *
+   * @param id The id of the job.
+   * @param options `signal` ends the iteration, without an error.
+   * @returns The statuses. The last one is final.
+   * @throws {BabelQueueError} `unknown_job` when it has no record; `closed`.
+   */
+  async *watch<Result = unknown>(
+    id: string,
+    options: SignalOptions = {},
+  ): AsyncGenerator<JobStatus<Result>, void> {
+    const { signal } = checkOptions(options, { signal: abortSignal });
+    const { records } = await this.#loaded();
+    yield* changesOf(records, checkedId(id), signal) as AsyncGenerator<JobStatus<Result>, void>;
+  }
+
+  /**
+   * Waits for the end of a job.
+   *
+   * @param id The id of the job.
+   * @param options `signal` ends the wait with its reason. The job goes on.
+   * @returns The value that its handler returned.
+   * @throws {BabelQueueError} `job_failed`, `job_cancelled`, and as `watch`.
+   */
+  async result<Result = unknown>(id: string, options: SignalOptions = {}): Promise<Result> {
+    for await (const { state, result, error } of this.watch<Result>(id, options)) {
+      if (state === "done") return result as Result;
+      const start = `Cannot get the result of job '${id}'`;
+      if (state === "cancelled") {
+        throw new BabelQueueError("job_cancelled", `${start}: it was cancelled`);
+      }
+      if (state === "failed") {
+        throw new BabelQueueError("job_failed", `${start}: it failed: ${error?.message}`, {
+          cause: error,
+        });
+      }
+    }
+    throw options.signal!.reason;
+  }
+
+  /**
+   * Cancels a job and its parts. One that waits never starts, and one that runs has its
+   * `ctx.signal` aborted within a second. Its message is neither retried nor dead-lettered.
+   *
+   * @param id The id of the job.
+   * @returns True if this call has cancelled a job that had not ended. An id without a record gives
+   *   false, and is cancelled all the same, in case its message is on its way.
+   * @throws {ConnectionError} when the companion is down.
+   */
+  async cancel(id: string): Promise<boolean> {
+    const { records, groups } = await this.#loaded();
+    return await cancelJob(records, groups, checkedId(id));
+  }
+
+  async #loaded(): Promise<Parts> {
+    return this.#partsOf((await this.#client.companion)!);
+  }
+
+  async #worker(): Promise<JobWorker> {
+    const parts = await this.#loaded();
+    return parts.worker ??= new JobWorker(parts.records, parts.groups, this.#keepMs);
+  }
+
+  #partsOf(link: object): Parts {
+    if (this.#parts !== undefined) return this.#parts;
+    const records = new Records(link as Link);
+    const publisher = new JobPublisher(this.#client, records);
+    return this.#parts = { records, groups: new Groups(records), publisher };
+  }
+}
+
+function checkedId(id: string): string {
+  if (typeof id === "string" && id !== "" && id.length <= MAX_ID_LENGTH) return id;
+  return refuseOption("id", id, `a string of 1 to ${MAX_ID_LENGTH} characters`);
+}

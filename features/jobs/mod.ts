@@ -1,0 +1,32 @@
+/**
+ * Follows a message as a job: its state, progress and result, a cancel, and a job that waits for
+ * others. It works on every broker, and keeps its records in the client's companion.
+ *
+ * @example Wait for a result
+ * ```ts
+ * import { BabelQueue, memory } from "@bq/core";
+ * import { Jobs } from "@bq/core/jobs";
+ * import assert from "node:assert/strict";
+ *
+ * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+ * const jobs = new Jobs(bq);
+ * jobs.handle("urn:babel:users:export", ({ user }) => ({ url: `/exports/${user}.zip` }));
+ * const id = await jobs.publish("urn:babel:users:export", { user: 7 });
+ * await bq.consume({ waitMs: 0 });
+ * assert.deepEqual(await jobs.result(id), { url: "/exports/7.zip" });
+ * await bq.close();
+ * ```
+ *
+ * @module
+ */
+
+export { Jobs } from "./jobs.ts";
+export type {
+  JobContext,
+  JobHandler,
+  JobPart,
+  JobPublishOptions,
+  JobsOptions,
+  JobState,
+  JobStatus,
+} from "./types.ts";

@@ -1,0 +1,106 @@
+/**
+ * The stored form of a job's record: JSON in a timer of a queue that no worker serves, due when the record expires.
+ *
+ * @module
+ */
+
+import { NonRetriableError } from "../../core/errors.ts";
+import { messageOf, orUndefined, typeNameOf } from "../../core/thrown.ts";
+import type { JobState, JobStatus } from "./types.ts";
+
+/** An unfinished or cancelled record is kept for so many milliseconds after its job is due, so that it outlasts a backlog. */
+export const UNFINISHED_MS: number = 7 * 86_400_000;
+
+const MAX_BYTES = { result: 65_536, progress: 4_096 } as const;
+const MAX_ERROR_LENGTH = 1_000;
+
+/** The parts of a job. */
+export interface Group {
+  /** The start of their ids. It is random, so that a job which starts anew has new parts. */
+  readonly seed: string;
+  readonly total: number;
+  readonly ended: number;
+  /** One bit for each part that has ended, in Base64. */
+  readonly bits: string;
+  /** The time before which the job does not run, whatever its parts do. */
+  readonly notBeforeMs: number;
+}
+
+/** Times are Unix milliseconds. */
+export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
+  readonly expiresAtMs: number;
+  /** The id of the timer in which its message was stored. */
+  readonly timerId?: string | undefined;
+  /** For a cancelled job: true once its message is gone, so that the id may be used again. */
+  readonly isDropped?: true;
+  readonly group?: Group | undefined;
+  /** For a part: the id of the job that waits for it. */
+  readonly parentId?: string | undefined;
+}
+
+export function isFinal(state: JobState | undefined): boolean {
+  return state === "done" || state === "failed" || state === "cancelled";
+}
+
+export function encodeRecord(record: JobRecord): Uint8Array {
+  return new TextEncoder().encode(JSON.stringify({ v: 1, ...record }));
+}
+
+/** Returns undefined for bytes that are no record of this format, because no record may keep a message from running. */
+export function decodeRecord(data: Uint8Array): JobRecord | undefined {
+  const record = orUndefined(() => JSON.parse(new TextDecoder().decode(data)));
+  return record?.v === 1 ? record : undefined;
+}
+
+export function statusOf(id: string, record: JobRecord): JobStatus {
+  const { state, attempt, progress, result, error, group, updatedAtMs } = record;
+  return {
+    id,
+    state,
+    attempt,
+    ...(progress !== undefined && { progress }),
+    ...(result !== undefined && { result }),
+    ...(error && { error }),
+    ...(group && { parts: { total: group.total, ended: group.ended } }),
+    updatedAtMs,
+  };
+}
+
+/** Returns an error as a record keeps it. The plug-ins have removed its personal data already. */
+export function errorOf(thrown: unknown): NonNullable<JobStatus["error"]> {
+  return {
+    name: typeNameOf(thrown),
+    message: messageOf(thrown).slice(0, MAX_ERROR_LENGTH).toWellFormed(),
+  };
+}
+
+/**
+ * Returns a copy of a handler's value, as a reader of the record will get it.
+ *
+ * @throws {NonRetriableError} when it is not JSON, or is too large. Another attempt would end in the same way.
+ */
+export function storable(value: unknown, what: keyof typeof MAX_BYTES): unknown {
+  if (value === undefined) return undefined;
+  let text: string;
+  try {
+    text = JSON.stringify(value, refuseLoss);
+  } catch (cause) {
+    throw new NonRetriableError(`Cannot store the ${what} of a job: ${messageOf(cause)}`, {
+      cause,
+    });
+  }
+  const max = MAX_BYTES[what];
+  const bytes = 3 * text.length > max ? new TextEncoder().encode(text).length : 0;
+  if (bytes <= max) return JSON.parse(text);
+  throw new NonRetriableError(
+    `Cannot store the ${what} of a job: it has ${bytes} bytes, limit ${max}; store it elsewhere, and give a reference`,
+  );
+}
+
+/** `JSON.stringify` would silently write a Map as `{}`, and NaN as null. */
+function refuseLoss(_: string, value: unknown): unknown {
+  const kind = Object.prototype.toString.call(value).slice(8, -1);
+  if (kind === "Number" && !Number.isFinite(value)) throw new TypeError(`${value} is not JSON`);
+  if (/^(Object|Array|String|Number|Boolean|Null|Undefined)$/.test(kind)) return value;
+  throw new TypeError(`a value of the type ${kind} is not JSON`);
+}

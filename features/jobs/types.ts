@@ -1,0 +1,94 @@
+/**
+ * The public types of jobs.
+ *
+ * @module
+ */
+
+import type { JsonObject } from "../../core/envelope.ts";
+import type { HandlerContext } from "../../runtime/api/context.ts";
+import type { MessageDefinition } from "../../runtime/api/message.ts";
+import type { MessageOptions, PublishOptions } from "../../runtime/api/publish_options.ts";
+
+/** The state of a job. The last three are final. */
+export type JobState = "waiting" | "running" | "retrying" | "done" | "failed" | "cancelled";
+
+/** What is known of a job. It is plain JSON, so it can be sent to a browser as it is. */
+export interface JobStatus<Result = unknown> {
+  /** `meta.id` of its message. */
+  readonly id: string;
+  /** Its state. A job that takes less than a quarter of a second never shows `running`. */
+  readonly state: JobState;
+  /** The number of its latest attempt; 0 before the first. */
+  readonly attempt: number;
+  /** The last value that its handler gave to `ctx.progress`. */
+  readonly progress?: unknown;
+  /** The value that its handler returned, once it is `done`. */
+  readonly result?: Result;
+  /** The error of its last attempt, while it is `retrying` and when it has `failed`. */
+  readonly error?: { readonly name: string; readonly message: string };
+  /** For a job with `after`: the number of its parts, and of those that have ended. */
+  readonly parts?: { readonly total: number; readonly ended: number };
+  /**
+   * The time of the last change, in Unix milliseconds. A worker renews it every 30 s while the job
+   * is `running`, so an older one shows a worker that has died.
+   */
+  readonly updatedAtMs: number;
+}
+
+/** The context of a job's handler. Its `signal` is also aborted when the job is cancelled. */
+export interface JobContext extends HandlerContext {
+  /**
+   * Reports progress: any JSON value of up to 4 KiB. It is stored at most four times a second, in
+   * the background.
+   *
+   * @throws {NonRetriableError} for a value that is not JSON, or is too large.
+   */
+  progress(value: unknown): void;
+  /**
+   * Reads the status of each part, in the order of `after`. At the deadline some may not have
+   * ended. A job without parts gets an empty list.
+   */
+  parts<Result = unknown>(): Promise<JobStatus<Result>[]>;
+}
+
+/** Handles one job. What it returns is the job's result: any JSON value of up to 64 KiB. */
+export type JobHandler<Data = JsonObject> = (data: Data, ctx: JobContext) => unknown;
+
+/** Options of {@linkcode Jobs}. */
+export interface JobsOptions {
+  /**
+   * Time for which the record of a job is kept after it is done or has failed, in milliseconds.
+   * The value of the worker counts.
+   *
+   * @default {3600000}
+   */
+  readonly keepMs?: number;
+}
+
+/** One part of a job. Its id is derived from that job. */
+export interface JobPart extends Omit<MessageOptions, "messageId" | "cancelable"> {
+  /** The URN, or the definition. */
+  readonly message:
+    | string
+    | MessageDefinition<never, unknown>
+    | MessageDefinition<unknown, unknown>;
+  /** The data. */
+  readonly data: unknown;
+}
+
+/** Options of {@linkcode Jobs.publish}. */
+export interface JobPublishOptions extends Omit<PublishOptions, "cancelable"> {
+  /**
+   * Up to 20,000 jobs that are published with this one. It runs when all of them have ended, well
+   * or not.
+   *
+   * @default {undefined}
+   */
+  readonly after?: readonly JobPart[];
+  /**
+   * Time after which a job with `after` runs although some parts have not ended, in milliseconds.
+   *
+   * @default {604800000}
+   */
+  readonly deadlineMs?: number;
+}

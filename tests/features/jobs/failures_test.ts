@@ -1,0 +1,173 @@
+/**
+ * Jobs that fail, and jobs whose store does.
+ *
+ * @module
+ * @level unit
+ * @portable long
+ */
+
+import { defineMessage } from "@bq/core";
+import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
+import { idempotent, InMemoryStore } from "@bq/core/idempotency";
+import assert from "node:assert/strict";
+import { z } from "zod";
+import { test } from "../../fixtures/harness.ts";
+import { down, JOB, withJobs } from "./fixture.ts";
+
+const RETRIES = { maxAttempts: 2, retry: { baseMs: 1_000, jitter: "none" } } as const;
+
+test("a failed attempt shows its error, the last one is final, and a redrive runs again", () =>
+  withJobs(RETRIES, async ({ jobs, bq, clock, run }) => {
+    let [isBroken, hooks] = [true, 0];
+    jobs.handle(JOB, () => isBroken ? Promise.reject(new RangeError("disk full")) : "mended", {
+      onFinalFailure: () => hooks++,
+    });
+    const id = await jobs.publish(JOB, {});
+    const watching = Array.fromAsync(jobs.watch(id));
+    await clock.advance(0);
+    await run(1_000);
+    const error = { name: "RangeError", message: "disk full" };
+    assert.deepEqual(
+      (await watching).map(({ state, attempt, error }) => ({ state, attempt, error })),
+      [
+        { state: "waiting", attempt: 0, error: undefined },
+        { state: "retrying", attempt: 1, error },
+        { state: "failed", attempt: 2, error },
+      ],
+    );
+    isBroken = false;
+    await bq.publish(JOB, {}, { messageId: id });
+    await clock.advance(0);
+    assert.deepEqual({ result: await jobs.result(id), hooks }, { result: "mended", hooks: 1 });
+  }));
+
+test("a job whose payload is invalid fails", () =>
+  withJobs({}, async ({ jobs, run }) => {
+    jobs.handle(defineMessage(JOB, z.object({ user: z.number() })), () => {});
+    const id = await jobs.publish(JOB, {});
+    await run();
+    await assert.rejects(jobs.result(id), /it failed: .*user/);
+  }));
+
+test("a handler that returns after its time-out is not done", () =>
+  withJobs(RETRIES, async ({ jobs, clock, run }) => {
+    jobs.handle(JOB, () => clock.sleep(600), { timeoutMs: 100 });
+    const id = await jobs.publish(JOB, {});
+    const states = [];
+    await run(800);
+    states.push((await jobs.status(id))?.state);
+    await clock.advance(2_000);
+    states.push((await jobs.status(id))?.state);
+    assert.deepEqual(states, ["retrying", "failed"]);
+  }));
+
+for (const value of ["x".repeat(65_536), new Map(), 1n, { n: NaN }, () => {}]) {
+  test(`a result that cannot be stored fails its job at once: ${String(value).slice(0, 16)}`, () =>
+    withJobs({}, async ({ jobs, run }) => {
+      jobs.handle(JOB, () => value);
+      const id = await jobs.publish(JOB, {});
+      await run();
+      const { state, attempt, error } = (await jobs.status(id))!;
+      assert.deepEqual({ state, attempt }, { state: "failed", attempt: 1 });
+      assert.match(error!.message, /^Cannot store the result of a job/);
+    }));
+}
+
+test("the error of a job has no personal data", () =>
+  withJobs(RETRIES, async ({ jobs, bq, seen, run }) => {
+    const User = defineMessage(
+      JOB,
+      z.object({ email: z.string().meta({ "x-gdpr-sensitive": true }) }),
+    );
+    bq.use(gdpr({ schemas: [User], cipher: new AesGcmCipher(new Uint8Array(32)) }));
+    jobs.handle(User, ({ email }) => Promise.reject(new Error(`${email} is unknown`)));
+    const id = await jobs.publish(User, { email: "ada@example.com" });
+    await Promise.all([seen.waitFor("retried"), run()]);
+    assert.equal((await jobs.status(id))?.error?.message, "[redacted] is unknown");
+  }));
+
+test("while the store is down, jobs wait without an attempt, and plain handlers go on", () =>
+  withJobs({ concurrency: 2, maxAttempts: 1 }, async (fixture) => {
+    const { jobs, bq, clock, run } = fixture;
+    const ran: string[] = [];
+    jobs.handle(JOB, () => void ran.push("job"), { timeoutMs: 1_000 });
+    bq.handle("urn:babel:mails:send", () => void ran.push("mail"));
+    const id = await jobs.publish(JOB, {});
+    const result = jobs.result(id);
+    await bq.publish("urn:babel:mails:send", {});
+    fixture.fault = (method) => method === "find" ? new Promise(() => {}) : undefined;
+    await run(30_000);
+    fixture.fault = undefined;
+    await clock.advance(30_000);
+    await result;
+    assert.deepEqual(ran, ["mail", "job"]);
+  }));
+
+test("when the result cannot be written, only that write is repeated, and the mark follows it", () =>
+  withJobs({}, async (fixture) => {
+    const { jobs, bq, clock, run, seen } = fixture;
+    const marks = new InMemoryStore({ clock });
+    let runs = 0;
+    bq.use(idempotent(marks, { clock }));
+    jobs.handle(JOB, () => ++runs, { timeoutMs: 1_000 });
+    const id = await jobs.publish(JOB, {});
+    fixture.fault = (method) => method === "swap" ? down() : undefined;
+    await run(20_000);
+    assert.deepEqual({ marked: marks.seen(id), handled: seen.of("handled") }, {
+      marked: false,
+      handled: [],
+    });
+    fixture.fault = undefined;
+    await clock.advance(30_000);
+    assert.deepEqual({ runs, result: await jobs.result(id), marked: marks.seen(id) }, {
+      runs: 1,
+      result: 1,
+      marked: true,
+    });
+  }));
+
+test("a failure is stored before its dead letter, also after an outage", () =>
+  withJobs({ maxAttempts: 1 }, async (fixture) => {
+    const { jobs, clock, run, seen } = fixture;
+    jobs.handle(JOB, () => Promise.reject(new Error("no")));
+    const id = await jobs.publish(JOB, {});
+    fixture.fault = (method) => method === "swap" ? down() : undefined;
+    await run(20_000);
+    assert.deepEqual(seen.of("deadLettered"), []);
+    fixture.fault = undefined;
+    await clock.advance(30_000);
+    assert.deepEqual({
+      state: (await jobs.status(id))?.state,
+      dead: seen.of("deadLettered").length,
+    }, { state: "failed", dead: 1 });
+  }));
+
+test("a job that a plug-in ends is done, and a record that cannot be read stops no job", () =>
+  withJobs({}, async ({ jobs, bq, store, run }) => {
+    bq.use((ctx, next) => ctx.messageId === "skipped" ? undefined : next());
+    jobs.handle(JOB, () => "ran");
+    const broken = { queue: "jobs memory:", version: "1", dueAtMs: 8e15, data: Uint8Array.of(0) };
+    await store.put([{ ...broken, id: "jobs memory: broken" }]);
+    for (const messageId of ["skipped", "broken"]) await bq.publish(JOB, {}, { messageId });
+    await run();
+    assert.deepEqual([await jobs.result("skipped"), await jobs.result("broken")], [
+      undefined,
+      "ran",
+    ]);
+  }));
+
+test("a publish that fails leaves no job that waits for ever", () =>
+  withJobs({}, async (fixture) => {
+    const { jobs, bq, records } = fixture;
+    fixture.fault = down;
+    await assert.rejects(jobs.publish(JOB, {}), { code: "connection" });
+    fixture.fault = undefined;
+    bq.transport.publish = () => Promise.resolve([{ status: "failed", error: new Error("full") }]);
+    await assert.rejects(jobs.publish(JOB, {}, { key: "7", messageId: "a" }), /full/);
+    const { ready, delayed } = await bq.size();
+    assert.deepEqual({ records: await records(), ready, delayed }, {
+      records: 0,
+      ready: 0,
+      delayed: 0,
+    });
+  }));

@@ -41,6 +41,11 @@ export class Application {
     return this.#encryption !== undefined;
   }
 
+  /** Returns the queue that the definition of a URN names. */
+  queueOf(urn: string): string | undefined {
+    return this.#definitions.find((one) => one.urn === urn)?.queue;
+  }
+
   /** Throws unless the definition and every plug-in accept the clear data. */
   async check(urn: string, data: unknown): Promise<void> {
     const definition = this.#definitions.find((one) => one.urn === urn);

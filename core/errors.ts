@@ -54,6 +54,26 @@ export type ErrorCode =
  * ```
  */
 export class BabelQueueError extends Error {
+  /**
+   * The name by which other copies of this library know the class. A bundler does not change it.
+   *
+   * @internal
+   */
+  static readonly bqName: string = "BabelQueueError";
+
+  /**
+   * Lets `instanceof` recognise the errors of another copy of this library, such as a second
+   * bundle. A subclass of the user has no `bqName` of its own, and stays exact.
+   */
+  static override [Symbol.hasInstance](value: unknown): boolean {
+    if (Function.prototype[Symbol.hasInstance].call(this, value)) return true;
+    if (typeof value !== "object" || !Object.hasOwn(this, "bqName")) return false;
+    for (let type = value?.constructor; type; type = Object.getPrototypeOf(type)) {
+      if ((type as { bqName?: unknown }).bqName === this.bqName) return true;
+    }
+    return false;
+  }
+
   /** Kind of failure. */
   readonly code: ErrorCode;
 
@@ -77,6 +97,9 @@ export class BabelQueueError extends Error {
  */
 // Contract: C20, C21, C52.
 export class EnvelopeKeyError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "EnvelopeKeyError";
+
   /** RFC 6901 pointer to the offending field, for instance `/meta/ts`. */
   readonly pointer: string;
 
@@ -95,6 +118,9 @@ export class EnvelopeKeyError extends BabelQueueError {
 
 /** A message's `data` does not satisfy the schema of its URN. */
 export class InvalidPayloadError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "InvalidPayloadError";
+
   /** The URN whose schema was violated. */
   readonly urn: string;
   /** The first violation, as `<path>: <reason>`. */
@@ -121,6 +147,9 @@ export class InvalidPayloadError extends BabelQueueError {
  */
 // Contract: C264.
 export class DecryptError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "DecryptError";
+
   /**
    * Makes the error.
    *
@@ -136,6 +165,9 @@ export class DecryptError extends BabelQueueError {
 /** A text is not a ciphertext: it is not base64, or too short. */
 // Contract: C273.
 export class MalformedCiphertextError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "MalformedCiphertextError";
+
   /**
    * Makes the error.
    *
@@ -150,6 +182,9 @@ export class MalformedCiphertextError extends BabelQueueError {
 /** A key has a length that its cipher does not accept. */
 // Contract: C273.
 export class InvalidKeySizeError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "InvalidKeySizeError";
+
   /**
    * Makes the error.
    *
@@ -163,6 +198,9 @@ export class InvalidKeySizeError extends BabelQueueError {
 
 /** No handler is registered for the URN of a message. */
 export class UnknownUrnError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "UnknownUrnError";
+
   /** The URN without a handler. */
   readonly urn: string;
 
@@ -184,6 +222,9 @@ export class UnknownUrnError extends BabelQueueError {
  * immediately.
  */
 export class NonRetriableError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "NonRetriableError";
+
   /**
    * Makes the error.
    *
@@ -200,6 +241,9 @@ export class NonRetriableError extends BabelQueueError {
  * Throw it from a handler to set the delay before the next attempt. It counts as a failed attempt.
  */
 export class RetryAfterError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "RetryAfterError";
+
   /** The wait before the next attempt, in milliseconds. */
   readonly delayMs: number;
 
@@ -230,6 +274,9 @@ export class RetryAfterError extends BabelQueueError {
  * requeues the message, without using an attempt if the broker allows that.
  */
 export class DeferError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "DeferError";
+
   /** The wait before the next delivery, in milliseconds. */
   readonly delayMs: number;
 
@@ -263,6 +310,9 @@ export class DeferError extends BabelQueueError {
  * message succeeds.
  */
 export class DependencyError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "DependencyError";
+
   /**
    * Makes the error.
    *
@@ -277,6 +327,9 @@ export class DependencyError extends BabelQueueError {
 
 /** The broker may or may not have stored the message: it was sent, and the connection ended or the deadline passed before the confirmation. Publishing again can duplicate it. */
 export class PublishUncertainError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "PublishUncertainError";
+
   /**
    * Makes the error.
    *
@@ -299,6 +352,9 @@ export type PublishResult =
  * Publishing the whole batch again would duplicate the confirmed ones.
  */
 export class PublishManyError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "PublishManyError";
+
   /** One result for each message, in the order given. */
   readonly results: readonly PublishResult[];
 
@@ -327,6 +383,9 @@ export class PublishManyError extends BabelQueueError {
  * acknowledgement. The delivery is still unsettled.
  */
 export class SettleWriteError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "SettleWriteError";
+
   /** True when the message is larger than the broker or the queue allows, so that the same write can never succeed. */
   readonly tooLarge: boolean;
 
@@ -348,6 +407,9 @@ export class SettleWriteError extends BabelQueueError {
  * succeed, for example because the credentials are wrong.
  */
 export class ConnectionError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "ConnectionError";
+
   /** True when a retry cannot succeed. */
   readonly fatal: boolean;
 
@@ -366,6 +428,9 @@ export class ConnectionError extends BabelQueueError {
 
 /** A handler timed out; the delivery counts as failed, and the late result is ignored. */
 export class HandlerTimeoutError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "HandlerTimeoutError";
+
   /**
    * Makes the error.
    *

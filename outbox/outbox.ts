@@ -10,7 +10,7 @@ import { BabelQueueError } from "../core/errors.ts";
 import { Once } from "../core/once.ts";
 import { orUndefined } from "../core/thrown.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
-import type { MessageDefinition } from "../runtime/api/message.ts";
+import { type MessageDefinition, queueOf } from "../runtime/api/message.ts";
 import type { PublishOptions } from "../runtime/api/publish_options.ts";
 import type { OutboxDetails, OutboxReservation, OutboxWriterStore } from "./store.ts";
 
@@ -81,7 +81,7 @@ export class Outbox {
       options,
     );
     // An invalid transaction is refused by `save`, and an invalid option by `publishInto`.
-    if (!saving) reserved = orUndefined(() => this.#reserve(transaction, options));
+    if (!saving) reserved = orUndefined(() => this.#reserve(transaction, message, options));
     if (reserved === undefined) return await published;
     try {
       return await published;
@@ -92,8 +92,12 @@ export class Outbox {
     }
   }
 
-  #reserve(transaction: unknown, options: PublishOptions = {}): OutboxReservation | undefined {
-    const { queue = this.#bq.internals.queue, key } = options;
+  #reserve(
+    transaction: unknown,
+    message: unknown,
+    options: PublishOptions = {},
+  ): OutboxReservation | undefined {
+    const { queue = queueOf(message) ?? this.#bq.internals.queue, key } = options;
     return this.#store.reserveRow?.(transaction, queue, key === undefined ? {} : { key });
   }
 

@@ -38,7 +38,7 @@ import { addPlugin, type HandlerRunner } from "./delivery/handler.ts";
 import type { ReportedHealth } from "./api/health.ts";
 import type { ClientInternals } from "./api/internals.ts";
 import { type Inspection, peekAt, sizeOf, sizeOnBroker } from "./inspect.ts";
-import type { MessageDefinition } from "./api/message.ts";
+import { type MessageDefinition, queueOf } from "./api/message.ts";
 import { type BabelQueueOptions, type ResolvedOptions, resolveOptions } from "./api/options.ts";
 import { attachPlugin, type Middleware, type Plugin, pluginOf } from "./api/plugin.ts";
 import type {
@@ -182,6 +182,7 @@ export class BabelQueue implements AsyncDisposable {
       connection,
       warned: new Set(),
       staysInPlace: (name) => transport.forCompanion?.staysInPlace?.(name) === true,
+      sourceOf: (name) => transport.forCompanion?.sourceOf?.(name),
       countWaiting: async (name) => (await sizeOnBroker(this.#inspection, name)).ready,
       runner: this.#runner,
     }, deadLetterSet);
@@ -303,7 +304,9 @@ export class BabelQueue implements AsyncDisposable {
     data: NoInfer<Input>,
     options: ScheduleOptions = {},
   ): Promise<void> {
-    const declared = { name, rule, message, data, options } as DeclaredSchedule;
+    const queue = options?.queue ?? queueOf(message);
+    const given = queue === undefined ? options : { ...options, queue };
+    const declared = { name, rule, message, data, options: given } as DeclaredSchedule;
     await (await this.#link("schedule")).scheduler.schedule(declared, this.internals);
   }
 
@@ -384,7 +387,7 @@ export class BabelQueue implements AsyncDisposable {
   #addHandler(...route: Parameters<Router["add"]>): void {
     if (this.#closing) throw closedError("add a handler", "the client is closed");
     this.#router.add(...route);
-    if (route[2].queue !== undefined) this.#pool.warnOfUnread();
+    if ((route[2].queue ?? queueOf(route[0])) !== undefined) this.#pool.warnOfUnread();
   }
 
   /**

@@ -53,7 +53,7 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       }
       const bq = await session.client();
       for (const plugin of application.plugins) bq.use(plugin);
-      const { queue = bq.internals.queue } = options;
+      const { queue = application.queueOf(urn) ?? bq.internals.queue } = options;
       if (header && !bq.transport.capabilities.headers) {
         out.problem("warning", "this broker does not support headers, so the message has none");
       }

@@ -68,6 +68,9 @@ export interface RedriveResult extends RedriveCounts {
  */
 // Contract: C188, C195.
 export class RedriveError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "RedriveError";
+
   /** The result up to the failure. */
   readonly result: RedriveResult;
 

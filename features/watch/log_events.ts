@@ -96,5 +96,9 @@ function callingConvention(
 /** `level` and `message` are the logger's own fields, and the line has both. */
 function fieldsOf(event: BabelQueueEvent): Fields {
   const { level: _level, message: _message, ...fields } = event as Fields & BabelQueueEvent;
-  return "error" in event ? { ...fields, error: outlineOfError(event.error) } : fields;
+  if (!("error" in event)) return fields;
+  const error = outlineOfError(event.error);
+  // The error of a deferral only says why a message waits.
+  const isWait = event.type === "deferred" && typeof error === "object";
+  return { ...fields, error: isWait ? { ...error, stack: undefined } : error };
 }

@@ -11,6 +11,22 @@ import { isObject } from "../../core/fold.ts";
 /** Checks one option's value; throws `invalid_option`. */
 export type OptionCheck = (name: string, value: unknown) => void;
 
+/** What takes the place of the options that users of BullMQ write from habit. */
+const OF_BULLMQ: Readonly<Record<string, string>> = {
+  delay: "'delayMs' of a publish",
+  attempts: "'maxAttempts' of the handler or the client",
+  backoff: "'retry' of the handler or the client",
+  jobId: "'messageId' of a publish",
+  deduplication: "'messageId' of a publish",
+  priority: "a queue of its own",
+  repeat: "schedule()",
+  limiter: "'rateLimit'",
+  connection: "a transport, such as redis(url)",
+  lockDuration: "'retryAfterMs' of redis()",
+  removeOnComplete: "nothing, or 'keepMs' of Jobs",
+  removeOnFail: "'deadLetter' of the client",
+};
+
 const MAX = Number.MAX_SAFE_INTEGER;
 
 /**
@@ -144,11 +160,14 @@ export function checkOptions<Options>(
   }
   for (const name of Object.keys(options)) {
     if (!Object.hasOwn(checks, name)) {
+      const ours = Object.hasOwn(OF_BULLMQ, name)
+        ? `; for BullMQ's '${name}', use ${OF_BULLMQ[name]}`
+        : "";
       throw new BabelQueueError(
         "invalid_option",
         `Cannot set option '${prefix}${name}': the options here are ${
           Object.keys(checks).join(", ")
-        }`,
+        }${ours}`,
       );
     }
   }

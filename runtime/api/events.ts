@@ -298,6 +298,7 @@ export type WarningCode =
   | "outboxLateWrite"
   | "depthLimited"
   | "hookFailed"
+  | "keyMissing"
   | TransportWarningCode;
 
 /** Hands events to the callback and to every open iterator, or to `console.warn` when there is neither. */

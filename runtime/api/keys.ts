@@ -7,7 +7,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { decodeUtf8 } from "../../core/text.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
-import type { KeyedMessage, KeyOf } from "./flow_options.ts";
+import type { KeyedMessage } from "./flow_options.ts";
 
 /** The key that a message was published with. Bytes become text where they are UTF-8. */
 export function keyOfDelivery({ key }: Delivery): string | Uint8Array | undefined {
@@ -15,17 +15,16 @@ export function keyOfDelivery({ key }: Delivery): string | Uint8Array | undefine
 }
 
 /**
- * Returns the key that a function of the user takes from a message, as text.
+ * Returns the key that a function of the user has taken from a message, as text.
  *
  * @param option The name of the option, for the error.
- * @throws what the function throws, and `invalid_option` when it returns no key.
+ * @throws {BabelQueueError} `invalid_option` for a value that is not a key.
  */
 export function keyTakenBy(
-  keyOf: KeyOf,
+  key: unknown,
   message: KeyedMessage,
   option: string,
 ): string | undefined {
-  const key = keyOf(message);
   if (key === undefined || key === null) return undefined;
   if (key instanceof Uint8Array) return decodeUtf8(key) ?? key.join();
   if (typeof key !== "object" && typeof key !== "function") return String(key);

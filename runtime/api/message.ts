@@ -7,6 +7,7 @@
 import { isBlank, trimAscii } from "../../core/blank.ts";
 import { BabelQueueError, InvalidPayloadError } from "../../core/errors.ts";
 import type { JsonObject } from "../../core/envelope.ts";
+import { checkOptions, plainName } from "../../internal/util/option_checks.ts";
 
 /** One violation that a Standard Schema reports. */
 export interface StandardIssue {
@@ -40,6 +41,8 @@ export interface MessageDefinition<Input = JsonObject, Output = Input> {
   readonly urn: string;
   /** The schema. */
   readonly schema: StandardSchema<Input, Output>;
+  /** The queue to which it is published, unless a call names another. */
+  readonly queue?: string | undefined;
 }
 
 /**
@@ -48,6 +51,8 @@ export interface MessageDefinition<Input = JsonObject, Output = Input> {
  *
  * @param urn The URN; not blank, and without white space at its ends, which publishing would trim.
  * @param schema Any Standard Schema.
+ * @param options `queue`: where every publish sends it, unless the call names another queue. Its
+ *   handler still runs on any queue.
  * @returns The definition, for `publish` and `handle`.
  * @throws {BabelQueueError} `invalid_option` when the URN is blank or padded, or the schema is not
  *   a Standard Schema.
@@ -74,6 +79,7 @@ export interface MessageDefinition<Input = JsonObject, Output = Input> {
 export function defineMessage<Input, Output>(
   urn: string,
   schema: StandardSchema<Input, Output>,
+  options: { readonly queue?: string } = {},
 ): MessageDefinition<Input, Output> {
   if (typeof urn !== "string" || isBlank(urn)) {
     throw new BabelQueueError("invalid_option", `Cannot define a message: its URN is blank`);
@@ -90,7 +96,13 @@ export function defineMessage<Input, Output>(
       `Cannot define message '${urn}': the schema is not a Standard Schema`,
     );
   }
-  return Object.freeze({ urn, schema });
+  return Object.freeze({ urn, schema, ...checkOptions(options, { queue: plainName }) });
+}
+
+/** Returns the queue that a definition names. */
+export function queueOf(message: unknown): string | undefined {
+  const queue = (message as Partial<MessageDefinition> | undefined)?.queue;
+  return typeof queue === "string" ? queue : undefined;
 }
 
 function isSchema(schema: unknown): boolean {

@@ -37,7 +37,7 @@ export interface MessageOptions {
   /**
    * Queue to publish to.
    *
-   * @default {the client's queue}
+   * @default {the queue of the definition, or else the client's}
    */
   readonly queue?: string;
   /**

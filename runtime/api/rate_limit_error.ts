@@ -6,6 +6,7 @@
 
 import { systemClock } from "../../core/clock.ts";
 import { DeferError } from "../../core/errors.ts";
+import { flag } from "../../internal/util/option_checks.ts";
 
 /** The pause after a 429 without a usable `Retry-After`, in milliseconds. */
 const DEFAULT_PAUSE_MS = 1_000;
@@ -17,7 +18,7 @@ const MIN_UNIX_SECONDS = 1e9;
 /**
  * Throw it from a handler when an external service asks you to wait, for example with HTTP status
  * 429. The whole queue pauses for that time. The message waits in the worker, keeps its position,
- * and uses no attempt.
+ * and uses no attempt. With `keyOnly`, only the messages of its key wait.
  *
  * @example Obey a partner's Retry-After
  * ```ts
@@ -30,11 +31,16 @@ const MIN_UNIX_SECONDS = 1e9;
  * ```
  */
 export class RateLimitError extends DeferError {
+  /** @internal */
+  static override readonly bqName: string = "RateLimitError";
+
   /**
    * Distinguishes it from other errors with the code `deferred`, even across copies of this
    * library.
    */
   readonly pausesQueue = true;
+  /** True when the pause concerns only the key of the message. */
+  declare readonly keyOnly?: true;
 
   /**
    * Makes the error.
@@ -43,18 +49,22 @@ export class RateLimitError extends DeferError {
    *   date or a Unix time. A header pauses for at most a day, and for a second if it cannot be
    *   parsed. A number of 10^12 or more, which would be 31 years, is read like a header with a Unix
    *   time in milliseconds.
-   * @param message The reason for the pause.
-   * @param options `cause`: the underlying error.
+   * @param message The reason for the pause. The options may take its place.
+   * @param options `cause`: the underlying error. `keyOnly`: true pauses only the key that the
+   *   queue's `rateLimit` gives this message.
    * @throws {BabelQueueError} `invalid_option` for a number that is negative or not finite.
    */
   constructor(
     retryAfter?: number | string | null,
-    message: string = "too many requests",
-    options?: ErrorOptions,
+    message?: string | ErrorOptions & { readonly keyOnly?: boolean },
+    options?: ErrorOptions & { readonly keyOnly?: boolean },
   ) {
+    const [text, given] = typeof message === "object" ? [undefined, message] : [message, options];
     const isWait = typeof retryAfter === "number" && !isUnixMs(retryAfter);
-    super(isWait ? retryAfter : delayOf(`${retryAfter ?? ""}`), message, options);
+    super(isWait ? retryAfter : delayOf(`${retryAfter ?? ""}`), text ?? "too many requests", given);
     this.name = "RateLimitError";
+    if (given?.keyOnly !== undefined) flag("keyOnly", given.keyOnly);
+    if (given?.keyOnly) this.keyOnly = true;
   }
 }
 

@@ -8,7 +8,7 @@ import { isBlank } from "../../core/blank.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import type { BatchHandler, BatchRoute } from "./batch_handler.ts";
 import type { Handler, HandlerContext } from "./context.ts";
-import { isDefinition, type MessageDefinition } from "./message.ts";
+import { isDefinition, type MessageDefinition, queueOf } from "./message.ts";
 import { retryOf, type RetryOptions } from "./options.ts";
 import type { Middleware } from "./plugin.ts";
 import {
@@ -138,6 +138,14 @@ export class Router {
     return [...this.#plainQueues, ...this.#batchSizes.keys()].filter((queue) =>
       queue !== undefined
     );
+  }
+
+  /** The handlers of all queues whose definition names one. */
+  get definedQueues(): { urn: string; queue: string }[] {
+    return [...this.#routes.values()].flat().flatMap(({ urn, definition, queue: bound }) => {
+      const queue = queueOf(definition);
+      return queue === undefined || bound !== undefined ? [] : { urn, queue };
+    });
   }
 
   /** True when there is a batch handler. */

@@ -11,6 +11,9 @@ import { DeferError } from "../../core/errors.ts";
  * and a deferral would make a copy that knows of no crash. So where it can, the worker keeps the delivery unsettled.
  */
 export class ClaimedError extends DeferError {
+  /** @internal */
+  static override readonly bqName: string = "ClaimedError";
+
   /** The time for which the claim outlives a dead worker, in milliseconds. */
   readonly leaseMs: number;
   /** True when the claim lasts beyond the delay, so that the next run will hardly reach its handler. */

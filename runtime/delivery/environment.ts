@@ -23,6 +23,8 @@ export interface ClientEnvironment {
   readonly transport: Pick<Transport, "policy" | "subscribe">;
   /** Returns true for a queue on which no copy may replace a message. */
   staysInPlace(queue: string): boolean;
+  /** Returns the topic or address that feeds a queue, if it has one. */
+  sourceOf?(queue: string): string | undefined;
   readonly options: ResolvedOptions;
   readonly clock: Clock;
   readonly hub: EventHub;

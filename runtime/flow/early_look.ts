@@ -8,7 +8,8 @@ import type { JsonObject } from "../../core/envelope.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { Placement } from "../delivery/active_delivery.ts";
 import { type Examination, type ExaminationRules, examine, UNREAD } from "../delivery/examine.ts";
-import { keyOfDelivery, keyTakenBy } from "../api/keys.ts";
+import { keyOfDelivery } from "../api/keys.ts";
+import type { KeyWatch } from "./key_watch.ts";
 import type { Flow, KeyedMessage } from "../api/flow_options.ts";
 
 /** The result of {@linkcode lookEarly}. */
@@ -22,6 +23,7 @@ export function lookEarly(
   delivery: Delivery,
   rules: ExaminationRules,
   byKey: Flow["byKey"],
+  keys: KeyWatch,
   rateLimits: Flow["rateLimits"] = [],
 ): EarlyLook {
   let message = UNREAD;
@@ -41,8 +43,8 @@ export function lookEarly(
       headers: Object.freeze(delivery.headers),
       key: keyOfDelivery(delivery),
     };
-    const limitKeys = rateLimits.map(({ key }) => key && keyTakenBy(key, keyed, "rateLimit.key"));
-    const key = byKey && keyTakenBy(byKey.key ?? ownKey, keyed, "concurrency.key");
+    const limitKeys = rateLimits.map(({ key }) => key && keys.take(key, keyed, "rateLimit.key"));
+    const key = byKey && keys.take(byKey.key ?? ownKey, keyed, "concurrency.key");
     const keyIsTaken = byKey?.key !== undefined;
     return { examined, placement: { key, keyIsTaken, limitKeys, batchRoute, suspect } };
   } catch (error) {
@@ -51,5 +53,5 @@ export function lookEarly(
 }
 
 function ownKey({ key }: KeyedMessage): unknown {
-  return key;
+  return key ?? null;
 }

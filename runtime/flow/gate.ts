@@ -13,6 +13,7 @@ import type { Outcome } from "../delivery/decide.ts";
 import type { EventHub, PauseReason } from "../api/events.ts";
 import { Breaker } from "./breaker.ts";
 import type { Flow } from "../api/flow_options.ts";
+import { KeyWatch } from "./key_watch.ts";
 import { RateLimits } from "./rate_limits.ts";
 import { SlidingWindows } from "./sliding_window.ts";
 
@@ -38,6 +39,7 @@ export class Gate {
   /** True when nothing restrains the queue. A worker then asks nothing more. */
   idle = true;
   limits: RateLimits | undefined;
+  readonly keys: KeyWatch;
   readonly #queue: string;
   readonly #env: GateEnvironment;
   readonly #listeners: Set<() => void> = new Set();
@@ -52,6 +54,13 @@ export class Gate {
   constructor(queue: string, env: GateEnvironment) {
     this.#queue = queue;
     this.#env = env;
+    this.keys = new KeyWatch((why) => {
+      const message = `on '${queue}', ${why}`;
+      // A listener may stop the worker, which must not happen while it admits a delivery.
+      queueMicrotask(() =>
+        env.hub.emit({ level: "warn", type: "warning", code: "keyMissing", message })
+      );
+    });
   }
 
   /** True when nothing may be received or started, not even a probe. */
@@ -201,9 +210,8 @@ export class Gate {
 
   /** Pauses the queue if a handler's error asks for it, and returns true then. */
   pausesFor(error: unknown): boolean {
-    const { pausesQueue, delayMs } = orUndefined(() => ({ ...Object(error) })) ?? {};
-    if (pausesQueue !== true || !(delayMs >= 0 && delayMs < Infinity)) return false;
-    const forMs = Math.max(delayMs, MIN_PAUSE_MS);
+    const forMs = retryAfterOf(error)?.forMs;
+    if (forMs === undefined) return false;
     const wasPaused = this.#untilMs > this.#env.clock.elapsed();
     // All items of a batch come with one error, and the stores need to hear of it once.
     if (wasPaused && error === this.#lastRetryAfter) return true;
@@ -234,6 +242,13 @@ export class Gate {
   #notify(): void {
     for (const changed of this.#listeners) changed();
   }
+}
+
+/** Returns the pause that a `RateLimitError` asks for, also one of another copy of this library. */
+export function retryAfterOf(error: unknown): { forMs: number; keyOnly: boolean } | undefined {
+  const { pausesQueue, delayMs, keyOnly } = orUndefined(() => ({ ...Object(error) })) ?? {};
+  if (pausesQueue !== true || !(delayMs >= 0 && delayMs < Infinity)) return undefined;
+  return { forMs: Math.max(delayMs, MIN_PAUSE_MS), keyOnly: keyOnly === true };
 }
 
 /** Has a gate for each queue that was worked on or paused. */

@@ -84,6 +84,7 @@ export class RateLimits {
   /** Returns the deliveries for which the limits of this process have room. It counts nothing. */
   fit(deliveries: readonly ActiveDelivery[], refuse: Refuse): readonly ActiveDelivery[] {
     const refused = new Set<ActiveDelivery>();
+    if (this.#windows.hasPauses) this.#refusePaused(deliveries, refused, refuse);
     for (const counter of this.#local) {
       const { limit } = counter;
       for (const [name, group] of byName(counter, deliveries, refused)) {
@@ -134,6 +135,42 @@ export class RateLimits {
   /** Pauses the other processes that share a limit of the whole queue. */
   pause(forMs: number): void {
     for (const { limit, name, store } of this.#shared) if (!limit.key) store.pause(name, forMs);
+  }
+
+  /**
+   * Pauses the keys of a delivery, here and in the processes that share their limits.
+   *
+   * @returns False when no limit has a key for it.
+   */
+  pauseKeysOf({ placement: { limitKeys } }: ActiveDelivery, forMs: number): boolean {
+    const untilMs = this.#env.clock.elapsed() + forMs;
+    const keyed = this.#keyed.filter(({ index }) => limitKeys?.[index] !== undefined);
+    for (const { name, index, store } of keyed) {
+      const full = `${name}/${limitKeys![index]}`;
+      this.#windows.pause(full, untilMs);
+      store?.pause(full, Math.ceil(forMs));
+    }
+    return keyed.length > 0;
+  }
+
+  get #keyed(): (Counter & { readonly store?: SharedLimit })[] {
+    return [...this.#local, ...this.#shared].filter(({ limit }) => limit.key);
+  }
+
+  #refusePaused(
+    deliveries: readonly ActiveDelivery[],
+    refused: Set<ActiveDelivery>,
+    refuse: Refuse,
+  ): void {
+    for (const counter of this.#keyed) {
+      for (const [name, group] of byName(counter, deliveries, refused)) {
+        const waitMs = this.#windows.pausedMs(name, this.#env.clock.elapsed());
+        for (const active of waitMs > 0 ? group : []) {
+          refused.add(active);
+          refuse(active, { limit: counter.limit, name, waitMs });
+        }
+      }
+    }
   }
 
   #take({ max, perMs }: RateLimitOptions, name: string, count: number): RateLimitGrant {

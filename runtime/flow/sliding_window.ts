@@ -4,10 +4,14 @@
  * @module
  */
 
+import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { RateLimitGrant, RateLimitRequest } from "../api/rate_limit_store.ts";
 
 /** A window has at most about this many entries. A larger limit counts each start a thousandth of its span longer. */
 const MAX_ENTRIES = 1_000;
+
+/** The most keys that are paused at a time. A forgotten one meets its next 429 sooner. */
+const MAX_PAUSES = 10_000;
 
 /** The starts that still count under one name, the oldest first. */
 interface Window {
@@ -18,7 +22,26 @@ interface Window {
 /** The sliding windows of a client, by name. No span of `perMs` ever has more than `max` starts. */
 export class SlidingWindows {
   readonly #windows: Map<string, Window> = new Map();
+  /** The end of the pause of each name. */
+  readonly #pauses: Map<string, number> = new BoundedMap(MAX_PAUSES);
   #sweepAtSize = MAX_ENTRIES;
+
+  /** Pauses a name until a time. It never shortens a pause. */
+  pause(name: string, untilMs: number): void {
+    this.#pauses.set(name, Math.max(untilMs, this.#pauses.get(name) ?? untilMs));
+  }
+
+  /** Returns the time for which a name is still paused, or 0. */
+  pausedMs(name: string, nowMs: number): number {
+    const leftMs = (this.#pauses.get(name) ?? nowMs) - nowMs;
+    if (leftMs < 0) this.#pauses.delete(name);
+    return Math.max(0, leftMs);
+  }
+
+  /** True while a name may be paused. */
+  get hasPauses(): boolean {
+    return this.#pauses.size > 0;
+  }
 
   /** As a store's `take`, at the time `nowMs`. */
   take(name: string, { count, max, perMs }: RateLimitRequest, nowMs: number): RateLimitGrant {

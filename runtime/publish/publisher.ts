@@ -19,7 +19,7 @@ import type { Connection } from "../connection/connection.ts";
 import type { CompanionSlot, Publishable } from "../delivery/companion_link.ts";
 import type { EventHub } from "../api/events.ts";
 import type { EncodedMessage } from "../api/internals.ts";
-import { isDefinition, type MessageDefinition, validate } from "../api/message.ts";
+import { isDefinition, type MessageDefinition, queueOf, validate } from "../api/message.ts";
 import { activeOf, type PayloadCheck, type Plugin } from "../api/plugin.ts";
 import { PublishWait } from "./publish_deadline.ts";
 import {
@@ -328,7 +328,7 @@ export class Publisher {
     options: MessageOptions,
     wait: PublishWait,
   ): Encoded | Promise<Encoded> {
-    const queue = options.queue ?? this.#env.queue;
+    const queue = options.queue ?? queueOf(message) ?? this.#env.queue;
     if (typeof message === "string" && this.#checks.length === 0) {
       return this.#encode(message, data, queue, options);
     }

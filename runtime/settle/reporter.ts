@@ -198,6 +198,13 @@ export class Reporter {
     this.#once("promiseLimited", text, active, { exception: "retryOrder" });
   }
 
+  /** Warns once for each queue that a 429 for one key has paused all of it. */
+  pausesQueueForKey(active: ActiveDelivery): void {
+    const text = `a RateLimitError with 'keyOnly' pauses all of '${active.delivery.queue}', ` +
+      "because no 'rateLimit' has a key for this message";
+    this.#once("keyMissing", text, active);
+  }
+
   hookFailed(active: ActiveDelivery, why: string): void {
     this.warn("hookFailed", `the message ends without its onFinalFailure: ${why}`, active);
   }

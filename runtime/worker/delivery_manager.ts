@@ -260,7 +260,13 @@ export class DeliveryManager implements SettlerOwner {
       // The limits are those of the gate, because pushed work keeps to the options of a run beside it.
       const limits = this.#gate.limits?.options;
       if (byKey || limits || router.hasBatches || mayBeSuspect(delivery, choices.crashCount)) {
-        const { examined, placement } = lookEarly(delivery, this.#env, byKey, limits);
+        const { examined, placement } = lookEarly(
+          delivery,
+          this.#env,
+          byKey,
+          this.#gate.keys,
+          limits,
+        );
         active.examined = examined;
         active.message = examined.message;
         active.placement = placement;

@@ -30,7 +30,7 @@ import {
   finalFailureOf,
   HOOK_TIMEOUT_MS,
 } from "../delivery/final_failure.ts";
-import type { Gate } from "../flow/gate.ts";
+import { type Gate, retryAfterOf } from "../flow/gate.ts";
 import { forWorker } from "../delivery/outage.ts";
 import { runHandler } from "../delivery/handler.ts";
 import type { Reporter } from "../settle/reporter.ts";
@@ -156,7 +156,8 @@ export class HandlerSlots implements BatchOwner {
         if (codeOf(error) === "dependency") this.#dependencyFailed(active, asError(error));
         else if (isA(error, ClaimedError) && this.#mayWait(active, error)) {
           this.#waitForClaim(active, error);
-        } else this.#finish(active, thrownOutcome(error));
+        } else if (this.#pausesKey(active, error)) this.#waitForKey(active, error);
+        else this.#finish(active, thrownOutcome(error));
       },
     );
   }
@@ -278,6 +279,29 @@ export class HandlerSlots implements BatchOwner {
     });
     this.#report.outcome(active, { kind: "deferred", error });
     this.#env.wake();
+  }
+
+  /** Pauses the key of a message, if its error is a 429 for that key alone. Returns true then. */
+  #pausesKey(active: ActiveDelivery, error: unknown): boolean {
+    const pause = retryAfterOf(error);
+    if (!pause?.keyOnly) return false;
+    if (this.#gate.limits?.pauseKeysOf(active, pause.forMs)) return true;
+    this.#report.pausesQueueForKey(active);
+    // A listener may have stopped the worker.
+    return active.state !== "running";
+  }
+
+  /** The delivery meets its limit again, and so waits where any message of that key does. */
+  #waitForKey(active: ActiveDelivery, error: unknown): void {
+    if (active.state !== "running") return;
+    const outcome = { kind: "deferred", error } as const;
+    active.call?.runsAgain(active, error);
+    active.turnedAway++;
+    this.#setAside(active);
+    this.#parts.backOff.remove(active);
+    if (!this.#env.mode.keepsMessages) return this.#parts.conclude(active, outcome);
+    this.#parts.backlog.addAgain([active]);
+    this.#report.outcome(active, outcome);
   }
 
   /** Ends a run that has no outcome. */

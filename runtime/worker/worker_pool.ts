@@ -96,6 +96,12 @@ export class WorkerPool {
           `a handler is bound to '${queue}', which run() does not read: add it to 'queues'`;
         if (!this.#workers.has(queue)) this.#warn("unreadQueue", message, true);
       }
+      const read = [...this.#workers.keys()].flatMap((one) => [one, this.#env.sourceOf?.(one)]);
+      for (const { urn, queue } of router.definedQueues) {
+        const message =
+          `'${urn}' is published to '${queue}', which run() does not read: add it to 'queues'`;
+        if (!read.includes(queue)) this.#warn("unreadQueue", message, true);
+      }
     });
   }
 

@@ -219,9 +219,9 @@ export const MUTANTS: readonly SimulationMutant[] = [
   {
     name: "retries once more than allowed",
     file: "runtime/delivery/decide.ts",
-    symbol: "failed",
-    text: `if (counted >= options.maxAttempts || isFinal(`,
-    instead: `if (counted > options.maxAttempts || isFinal(`,
+    symbol: "endsForGood",
+    text: `attempt >= maxAttempts`,
+    instead: `attempt > maxAttempts`,
     seed: 6,
   },
   {

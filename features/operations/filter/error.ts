@@ -12,6 +12,9 @@ import { visible } from "../../../internal/util/typed_text.ts";
  * error in `text`.
  */
 export class FilterError extends BabelQueueError {
+  /** @internal */
+  static override readonly bqName: string = "FilterError";
+
   /** The whole filter. */
   readonly text: string;
   /** Index of the first wrong character, from 0. It is the length of `text` when something is missing at the end. */

@@ -150,7 +150,9 @@ test("an unknown option is refused with the names that there are", async () => {
   }
   assert.throws(
     () => bq.handle(URN, () => {}, loose({ retries: 1 })),
-    unknown(/'retries': the options here are queue, maxAttempts, retry, timeoutMs, bigint$/),
+    unknown(
+      /'retries': the options here are queue, maxAttempts, retry, timeoutMs, bigint, onFinalFailure$/,
+    ),
   );
   await assert.rejects(
     bq.run(loose({ topic: "shop" })),
@@ -394,4 +396,15 @@ test("a random() that throws or is outside 0 to 1 counts as 0", () => {
   };
   assert.equal(resolveOptions({ random: broken }).random(), 0);
   assert.equal(resolveOptions({ random: () => 0.25 }).random(), 0.25);
+});
+
+test("an option of BullMQ gets an error that names ours", async () => {
+  const bq = new BabelQueue(memory());
+  const ours = { delay: "delayMs", attempts: "maxAttempts", backoff: "retry", jobId: "messageId" };
+  for (const [theirs, name] of Object.entries(ours)) {
+    const hint = new RegExp(`for BullMQ's '${theirs}', use '${name}'`);
+    await assert.rejects(bq.publish("urn:babel:mails:send", {}, { [theirs]: 1 }), hint);
+    assert.throws(() => bq.handle("urn:babel:mails:send", () => {}, { [theirs]: 1 }), hint);
+  }
+  await bq.close();
 });

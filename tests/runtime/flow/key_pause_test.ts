@@ -1,0 +1,126 @@
+/**
+ * Tests a 429 that concerns one key, and key functions that find no key.
+ *
+ * @module
+ * @level unit
+ * @portable long
+ */
+
+import { type BabelQueueOptions, logEvents, RateLimitError } from "@bq/core";
+import type { RateLimitStore } from "@bq/core/rate-limit";
+import assert from "node:assert/strict";
+import { URN, withClient } from "../../fixtures/client.ts";
+import { test } from "../../fixtures/harness.ts";
+import * as traits from "../traits/brokers.ts";
+import { withBroker } from "../traits/fixture.ts";
+
+/** Even numbers belong to one shop, and odd ones to another. */
+const LIMIT = {
+  max: 100,
+  perMs: 1_000,
+  key: ({ data }: { data: { n?: unknown } }) => Number(data.n) % 2,
+};
+const refuse = () => Promise.reject(new RateLimitError(10_000, { keyOnly: true }));
+
+for (const [name, broker] of Object.entries(traits)) {
+  test(`${name}: a 429 for one key lets the other keys go on, and uses no attempt`, () =>
+    withBroker(
+      broker,
+      { rateLimit: LIMIT, maxAttempts: 1 },
+      async ({ broker, clock, start, started, seen }) => {
+        broker.put(6);
+        await start((n) => n === 0 && clock.elapsed() === 0 ? refuse() : undefined);
+        await clock.advance(9_999);
+        assert.deepEqual(started, [0, 1, 3, 5]);
+        await clock.advance(1);
+        assert.deepEqual({
+          later: started.slice(4),
+          handled: seen.of("handled").length,
+          paused: seen.of("paused"),
+        }, {
+          later: [0, 2, 4],
+          handled: 6,
+          paused: [],
+        });
+      },
+    ));
+}
+
+test("the pause of a key reaches the store of its limit, and holds here without the store's help", () => {
+  const paused: unknown[] = [];
+  const store: RateLimitStore = {
+    take: (_, { count }) => Promise.resolve({ taken: count, left: 100, waitMs: 0 }),
+    pause: (name, forMs) => Promise.resolve(void paused.push({ name, forMs })),
+  };
+  const rateLimit = [{ ...LIMIT, store }, { max: 500, perMs: 2_000, store }];
+  return withBroker(traits.REDIS, { rateLimit }, async ({ broker, clock, start, started }) => {
+    broker.put(4);
+    await start((n) => n === 0 ? refuse() : undefined);
+    await clock.advance(5_000);
+    assert.deepEqual({ started, paused }, {
+      started: [0, 1, 3],
+      paused: [{ name: "shop/1000/0", forMs: 10_000 }],
+    });
+  });
+});
+
+test("without a limit that has a key, the queue pauses, and the worker says why once", () =>
+  withBroker(traits.REDIS, {}, async ({ broker, clock, start, started, warnings }) => {
+    broker.put(2);
+    await start(refuse);
+    await clock.advance(15_000);
+    assert.deepEqual({ started, warnings: warnings() }, {
+      started: [0, 0],
+      warnings: ["keyMissing"],
+    });
+  }));
+
+const KEYS = {
+  "always undefined": [() => undefined, ["keyMissing"]],
+  "always null": [() => null, []],
+  "undefined after one key": [
+    ({ data }: { data: { n?: unknown } }) => data.n === 0 ? "a" : undefined,
+    [],
+  ],
+} as const;
+
+for (const [name, [key, expected]] of Object.entries(KEYS)) {
+  const options: BabelQueueOptions[] = [
+    { rateLimit: { max: 5, perMs: 1_000, key } },
+    { concurrency: { max: 5, perKey: 2, key } },
+  ];
+  for (const one of options) {
+    test(`${Object.keys(one)}: a key that is ${name} gives ${expected.length} warnings`, () =>
+      withBroker(traits.REDIS, one, async ({ broker, start, warnings, clock }) => {
+        broker.put(250);
+        await start(() => {});
+        await clock.advance(1_000);
+        assert.deepEqual(warnings(), expected);
+      }));
+  }
+}
+
+test("the wait for a limit is logged without a stack", () => {
+  const lines: string[] = [];
+  const write = (...parts: unknown[]) => void lines.push(JSON.stringify(parts));
+  const logger = { debug: write, info: write, warn: write, error: write };
+  const [plain, asConsole] = [
+    logEvents(logger),
+    logEvents(Object.assign({ groupCollapsed() {} }, logger)),
+  ];
+  const rateLimit = { ...LIMIT, max: 1, perMs: 60_000 };
+  return withClient({ rateLimit, deadLetter: true }, async ({ bq, clock, seen }) => {
+    bq.handle(URN, () => {});
+    for (const n of [0, 2]) await bq.publish(URN, { n });
+    void bq.run();
+    await clock.advance(0);
+    for (const log of [plain, asConsole]) log(seen.of("deferred")[0]!);
+    assert.deepEqual(
+      lines.map((line) => [line.includes("waiting for a limit"), / at /.test(line)]),
+      [
+        [true, false],
+        [true, false],
+      ],
+    );
+  });
+});

@@ -51,7 +51,9 @@ async function markCancelled(
       if (isFinal(record?.state)) return undefined;
       const updatedAtMs = records.now();
       const expiresAtMs = Math.max(record?.expiresAtMs ?? 0, updatedAtMs + UNFINISHED_MS);
-      return { record: { attempt: 0, ...record, state: "cancelled", updatedAtMs, expiresAtMs } };
+      // Such an id has probably no message, so a publish may use it at once.
+      const known = record ?? { attempt: 0, isDropped: true as const };
+      return { record: { ...known, state: "cancelled", updatedAtMs, expiresAtMs } };
     },
     undefined,
     caller,

@@ -118,7 +118,7 @@ export class JobRun {
   }
 
   #changed(record: JobRecord | undefined, change: Change): JobRecord | undefined {
-    const { attempt } = this.#ctx;
+    const { attempt, queue } = this.#ctx;
     const { error: _error, progress: earlier, ...kept } = record ?? {} as Partial<JobRecord>;
     const { state, group, parentId, expiresAtMs = 0 } = kept;
     if (state === "done" || state === "cancelled" || (state === "failed" && !this.#revives)) {
@@ -136,6 +136,7 @@ export class JobRun {
       ...kept,
       ...change,
       attempt,
+      queue,
       progress: this.#progress
         ? this.#progress.value
         : attempt === kept.attempt

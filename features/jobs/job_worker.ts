@@ -8,20 +8,16 @@
  * @module
  */
 
-import { DependencyError } from "../../core/errors.ts";
 import { codeOf, messageOf } from "../../core/thrown.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { endsForGood } from "../../runtime/delivery/decide.ts";
-import { forWorker } from "../../runtime/delivery/outage.ts";
+import { forWorker, PartialOutageError } from "../../runtime/delivery/outage.ts";
 import { markDropped } from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
 import { type Change, JobRun } from "./job_run.ts";
-import { errorOf, isFinal, storable } from "./record.ts";
+import { errorOf, isFinal, MAX_ID_LENGTH, storable } from "./record.ts";
 import type { Records } from "./records.ts";
 import type { JobContext, JobHandler } from "./types.ts";
-
-/** The longest id that fits into the id of a timer. */
-export const MAX_ID_LENGTH = 200;
 
 /** Runs the jobs of one client. */
 export class JobWorker {
@@ -32,6 +28,10 @@ export class JobWorker {
   readonly #runs: WeakMap<object, JobRun> = new WeakMap();
   /** The end of each delivery whose handler has returned. If its write fails, the next run only repeats that write. */
   readonly #results: WeakMap<object, Change> = new WeakMap();
+  /** The deliveries whose failure is stored. The user's hook may run again when the id is another job's. */
+  readonly #failed: WeakSet<object> = new WeakSet();
+  /** True when the last read of a record has failed. */
+  #hasFailed = false;
 
   constructor(records: Records, groups: Groups, keepMs: number) {
     this.#records = records;
@@ -56,7 +56,14 @@ export class JobWorker {
   }
 
   async #begin(ctx: MessageContext): Promise<JobRun> {
-    const found = await this.#records.read(ctx.messageId);
+    const { calls } = this.#records.link;
+    // A silent store would keep each job in its slot until the time-out. The claims of timers notice its return.
+    if (this.#hasFailed && calls.isDown) throw calls.error;
+    const found = await this.#records.read(ctx.messageId).catch((error) => {
+      this.#hasFailed = true;
+      throw error;
+    });
+    this.#hasFailed = false;
     const run = new JobRun(this.#records, ctx, found, this.#keepMs);
     this.#runs.set(ctx.runAbort, run);
     return run;
@@ -102,9 +109,10 @@ export class JobWorker {
   }
 
   async failed(error: unknown, ctx: MessageContext): Promise<void> {
-    if (!hasUsableId(ctx)) return;
+    if (!hasUsableId(ctx) || this.#failed.has(ctx.delivery)) return;
     const run = await stored(ctx, this.#begin(ctx));
     await stored(ctx, this.#end(ctx, run, { state: "failed", error: errorOf(error) }));
+    this.#failed.add(ctx.delivery);
   }
 
   /** Stores the final state, if there is none yet, and tells the job that waits for this one. */
@@ -121,8 +129,20 @@ export class JobWorker {
 
   /** It stays a `MessageContext`, which `withTransaction` needs. */
   #contextOf(ctx: MessageContext, run: JobRun | undefined): JobContext {
+    let hasWarned = false;
     return Object.assign(ctx, {
-      progress: (value: unknown): void => run?.progress(storable(value, "progress")),
+      // A throw would fail a healthy job, or end the process from a callback.
+      progress(value: unknown): void {
+        try {
+          run?.progress(storable(value, "progress"));
+        } catch (error) {
+          const message = `${messageOf(error)} (job '${ctx.messageId}')`;
+          if (!hasWarned) {
+            ctx.emit({ level: "warn", type: "warning", code: "progressIgnored", message });
+          }
+          hasWarned = true;
+        }
+      },
       parts: async (): Promise<never[]> => {
         const record = run?.found.record;
         return record ? await this.#groups.partsOf(record).catch(storeFailed) as never[] : [];
@@ -162,5 +182,5 @@ function stored<T>(ctx: MessageContext, work: Promise<T>): Promise<T> {
 }
 
 function storeFailed(cause: unknown): never {
-  throw new DependencyError(messageOf(cause), { cause });
+  throw new PartialOutageError(messageOf(cause), { cause });
 }

@@ -95,7 +95,9 @@ export class JobPublisher {
         const isDirect = !isRepeatable || keepsOrder;
         const atMs = isDirect ? dueAtMs + (options.timeoutMs ?? 30_000) + SPARE_MS : dueAtMs;
         const timers = isRepeatable ? [this.#timerOf(ready, atMs, found)] : [];
-        const record = this.#waiting(dueAtMs, { timerId: isDirect ? undefined : timers[0]!.id });
+        const record = this.#waiting(ready, dueAtMs, {
+          timerId: isDirect ? undefined : timers[0]!.id,
+        });
         const written = await records.replace(id, found, { record, timers });
         if (written === undefined) continue;
         if (!isDirect) return;
@@ -146,7 +148,7 @@ export class JobPublisher {
       const parts = await this.#readyParts(after, partIdsOf(group), options);
       const writes = parts.map((part) => {
         const timer = this.#timerOf(part, this.#dueAtMs(part));
-        const record = this.#waiting(timer.dueAtMs, { timerId: timer.id, parentId: id });
+        const record = this.#waiting(part, timer.dueAtMs, { timerId: timer.id, parentId: id });
         // A part's record outlives the run of its parent.
         const lasting = { ...record, expiresAtMs: Math.max(record.expiresAtMs, expiresAtMs) };
         return { id: part.id, record: lasting, timers: [timer] };
@@ -174,7 +176,8 @@ export class JobPublisher {
     const dueAtMs = Math.max(notBeforeMs, total > 0 ? this.#records.now() + deadlineMs : 0);
     const timer = this.#timerOf(ready, dueAtMs, found);
     const group = { ...newGroup(total), notBeforeMs };
-    return { record: this.#waiting(timer.dueAtMs, { timerId: timer.id, group }), timers: [timer] };
+    const record = this.#waiting(ready, timer.dueAtMs, { timerId: timer.id, group });
+    return { record, timers: [timer] };
   }
 
   /** Passes all parts through their schemas and the plug-ins, so that nothing is stored if one is invalid. */
@@ -219,9 +222,9 @@ export class JobPublisher {
     return writer.timerOf(queue, message, atMs, { isNew: true });
   }
 
-  #waiting(dueAtMs: number, more: Partial<JobRecord>): JobRecord {
+  #waiting({ queue }: Ready, dueAtMs: number, more: Partial<JobRecord>): JobRecord {
     const [updatedAtMs, expiresAtMs] = [this.#records.now(), dueAtMs + UNFINISHED_MS];
-    return { state: "waiting", attempt: 0, updatedAtMs, expiresAtMs, ...more };
+    return { state: "waiting", attempt: 0, queue, updatedAtMs, expiresAtMs, ...more };
   }
 
   /** If this fails, a record stays `waiting` until it expires, and a spare timer delivers its message. */

@@ -11,6 +11,9 @@ import type { JobState, JobStatus } from "./types.ts";
 /** An unfinished or cancelled record is kept for so many milliseconds after its job is due, so that it outlasts a backlog. */
 export const UNFINISHED_MS: number = 7 * 86_400_000;
 
+/** The longest id that fits into the id of a timer. */
+export const MAX_ID_LENGTH = 200;
+
 const MAX_BYTES = { result: 65_536, progress: 4_096 } as const;
 const MAX_ERROR_LENGTH = 1_000;
 
@@ -29,6 +32,8 @@ export interface Group {
 /** Times are Unix milliseconds. */
 export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly expiresAtMs: number;
+  /** The queue of its message, by which a tool that is limited to some queues hides it. */
+  readonly queue?: string;
   /** The id of the timer in which its message was stored. */
   readonly timerId?: string | undefined;
   /** For a cancelled job: true once its message is gone, so that the id may be used again. */
@@ -36,6 +41,11 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly group?: Group | undefined;
   /** For a part: the id of the job that waits for it. */
   readonly parentId?: string | undefined;
+}
+
+/** Returns the id of the timer that holds a record. `queue` is that of all records. */
+export function recordIdOf(queue: string, id: string): string {
+  return `${queue} ${id}`;
 }
 
 export function isFinal(state: JobState | undefined): boolean {

@@ -8,10 +8,11 @@ import type { Clock } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
 import { ROOT, within } from "../../internal/util/trace_context.ts";
+import { isWorkerd } from "../../internal/util/workerd.ts";
 import { CallLine } from "../companion/call_line.ts";
 import type { Link } from "../companion/link.ts";
 import type { CompanionStore, StoredTimer, TimerSwap } from "../companion/store.ts";
-import { decodeRecord, encodeRecord, type JobRecord } from "./record.ts";
+import { decodeRecord, encodeRecord, type JobRecord, recordIdOf } from "./record.ts";
 
 /** The interval in which progress is stored, and in which watchers and running jobs may read, in milliseconds. */
 const BEAT_MS = 250;
@@ -153,9 +154,11 @@ export class Records {
    * their requests share a call, and each stays in its own async context.
    */
   nextBeat(): Promise<number> {
+    // On workerd a timer ends with its request.
+    if (isWorkerd()) this.#beat = undefined;
     return this.#beat ??= sleep(this.clock, BEAT_MS, this.link.host.closing).then(() => {
       this.#beat = undefined;
-      return ++this.#beats;
+      return isWorkerd() ? 0 : ++this.#beats;
     });
   }
 
@@ -188,6 +191,6 @@ export class Records {
   }
 
   #idOf(id: string): string {
-    return `${this.#queue} ${id}`;
+    return recordIdOf(this.#queue, id);
   }
 }

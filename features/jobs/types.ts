@@ -39,9 +39,7 @@ export interface JobStatus<Result = unknown> {
 export interface JobContext extends HandlerContext {
   /**
    * Reports progress: any JSON value of up to 4 KiB. It is stored at most four times a second, in
-   * the background.
-   *
-   * @throws {NonRetriableError} for a value that is not JSON, or is too large.
+   * the background. Any other value is left out, with the warning `progressIgnored`.
    */
   progress(value: unknown): void;
   /**

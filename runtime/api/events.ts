@@ -298,6 +298,7 @@ export type WarningCode =
   | "outboxLateWrite"
   | "depthLimited"
   | "hookFailed"
+  | "progressIgnored"
   | "keyMissing"
   | TransportWarningCode;
 

@@ -10,6 +10,9 @@ import { asError, codeOf, messageOf } from "../../core/thrown.ts";
 
 const outages: WeakMap<object, string> = new WeakMap();
 
+/** The failure of a dependency that only some handlers have. Their messages wait without a slot, so that the others go on. */
+export class PartialOutageError extends DependencyError {}
+
 /** Returns true for an error whose code tells the worker what to do with the message. */
 export function isInstruction(error: unknown): boolean {
   const codes: unknown[] = ["dependency", "deferred", "non_retriable", "retry_after"];

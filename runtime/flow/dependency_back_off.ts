@@ -21,7 +21,7 @@ const DISPLACED_MS = 10_000;
 
 /**
  * Keeps deliveries unsettled between their runs, because some brokers count every return. Those of an outage share one
- * back-off, so that it makes one event for each round, and they keep their handler slots. One that waits for a claim
+ * back-off, so that it makes one event for each round, and they usually keep their handler slots. One that waits for a claim
  * has a time of its own, and no slot.
  */
 export class DependencyBackOff {
@@ -30,6 +30,7 @@ export class DependencyBackOff {
   /** The first failure of each delivery that has no other outcome yet, by `Clock.elapsed`. */
   readonly #sinceMs: Map<ActiveDelivery, number> = new Map();
   readonly #waiting: Set<ActiveDelivery> = new Set();
+  readonly #slotless: Set<ActiveDelivery> = new Set();
   readonly #claimed: Map<ActiveDelivery, Deadline> = new Map();
   /** The time that a handler must outlast. It is 0 while only plug-ins have failed. */
   #proofMs = 0;
@@ -46,6 +47,16 @@ export class DependencyBackOff {
   /** Number of deliveries that wait for the end of the back-off. */
   get waiting(): number {
     return this.#waiting.size;
+  }
+
+  /** Number of those that keep their handler slot. */
+  get holding(): number {
+    return this.#waiting.size - this.#slotless.size;
+  }
+
+  /** Number of deliveries that wait without a slot, and outside of the window. */
+  get aside(): number {
+    return this.#slotless.size + this.#claimed.size;
   }
 
   /** Number of deliveries that wait for the claim of another. */
@@ -97,10 +108,11 @@ export class DependencyBackOff {
    *
    * @returns The back-off in milliseconds if this call starts it.
    */
-  add(active: ActiveDelivery): number | undefined {
+  add(active: ActiveDelivery, keepsSlot: boolean): number | undefined {
     const { clock, deadlines, options } = this.#env;
     if (!this.#sinceMs.has(active)) this.#sinceMs.set(active, clock.elapsed());
     this.#waiting.add(active);
+    if (!keepsSlot) this.#slotless.add(active);
     if (active.reachedHandler) {
       const proofMs = MIN_PROOF_MS + 2 * (clock.elapsed() - active.startedAtMs);
       // A recovery that has proved false lifts the bound, so that readiness does not flap.
@@ -120,6 +132,7 @@ export class DependencyBackOff {
     this.#timer = undefined;
     const waiting = [...this.#waiting];
     this.#waiting.clear();
+    this.#slotless.clear();
     return waiting;
   }
 
@@ -131,6 +144,7 @@ export class DependencyBackOff {
     }
     if (this.#sinceMs.size === 0 || !this.#sinceMs.delete(active)) return;
     this.#waiting.delete(active);
+    this.#slotless.delete(active);
     if (this.#sinceMs.size > 0) return;
     this.#takeAll();
     this.#rounds = this.#proofMs = 0;

@@ -18,7 +18,7 @@ export interface Counters {
     readonly finishing: number;
     readonly source: Pick<Subscription, "lookAhead">;
   };
-  readonly backOff: { readonly waiting: number; readonly claimed: number };
+  readonly backOff: { readonly holding: number; readonly aside: number };
   readonly settler: {
     readonly settling: number;
     readonly delayedLocally: number;
@@ -63,13 +63,13 @@ export class Window {
   /** Handler slots that nothing uses or waits for. It is negative while messages wait for one. */
   get freeSlots(): number {
     const { slots, backlog, backOff } = this.#counters;
-    return this.#env.flow.concurrency - slots.busy - backlog.readyRuns - backOff.waiting;
+    return this.#env.flow.concurrency - slots.busy - backlog.readyRuns - backOff.holding;
   }
 
   /** The number of messages that the gate allows beside those that are about to start. */
   get allowed(): number {
     const { gate, backlog, backOff, isolation } = this.#counters;
-    return gate.allowance - backlog.size + backlog.blocked - backOff.waiting +
+    return gate.allowance - backlog.size + backlog.blocked - backOff.holding +
       isolation.ready.length;
   }
 
@@ -102,7 +102,7 @@ export class Window {
   ofSubscription(elsewhere: number): number {
     const { prefetch } = this.#env.options;
     const { isolation: { isNarrow, ready: suspects }, backOff } = this.#counters;
-    if (prefetch !== undefined) return isNarrow ? 1 : prefetch + suspects.length + backOff.claimed;
+    if (prefetch !== undefined) return isNarrow ? 1 : prefetch + suspects.length + backOff.aside;
     return this.size - elsewhere;
   }
 

@@ -110,7 +110,7 @@ export class DeliveryManager implements SettlerOwner {
     this.counts = this.#report.counts;
     this.backlog = new Backlog(env, gate, {
       isolation: this.isolation,
-      slots: () => flow.concurrency - this.#slots.busy - this.#backOff.waiting,
+      slots: () => flow.concurrency - this.#slots.busy - this.#backOff.holding,
       mayStart: () => gate.mayStart && !owner.isAboutToRequeue,
       claimTime: (run) => this.#claimTime(run),
       isQuiet: () =>

@@ -31,7 +31,7 @@ import {
   HOOK_TIMEOUT_MS,
 } from "../delivery/final_failure.ts";
 import { type Gate, retryAfterOf } from "../flow/gate.ts";
-import { forWorker } from "../delivery/outage.ts";
+import { forWorker, PartialOutageError } from "../delivery/outage.ts";
 import { runHandler } from "../delivery/handler.ts";
 import type { Reporter } from "../settle/reporter.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
@@ -42,8 +42,8 @@ const MAX_RETRY_AFTERS = 3;
 /** For each slot, so many deliveries may have left it and wait for a last write. */
 const MAX_FINISHING = 2;
 
-/** So many deliveries may wait for a claim, beside one for each slot, which a dead worker may have left. */
-const MAX_CLAIMED = 1_000;
+/** So many deliveries may wait without a slot, beside one for each slot, which a dead worker may have left. */
+const MAX_ASIDE = 1_000;
 /** The longest wait for a claim where a deferral would use an attempt or break an order, in milliseconds. */
 const MAX_CLAIM_WAIT_MS = 3_600_000;
 
@@ -206,7 +206,9 @@ export class HandlerSlots implements BatchOwner {
   #beginTimeout(active: ActiveDelivery, fromMs: number, timeoutMs: number): void {
     active.timeout = this.#env.deadlines.at(fromMs + timeoutMs, () => {
       const error = new HandlerTimeoutError(active.message.urn, timeoutMs);
-      this.cutOff(active, { kind: "failed", error }, error);
+      // A cancelled job is acknowledged, even if its handler ignores the signal.
+      const isCancelled = codeOf(active.aborted) === "job_cancelled";
+      this.cutOff(active, isCancelled ? { kind: "handled" } : { kind: "failed", error }, error);
     });
   }
 
@@ -250,12 +252,16 @@ export class HandlerSlots implements BatchOwner {
       .catch(() => {});
   }
 
+  /** True when one more delivery may wait without a slot. A worker that ends with its queue has no time for that. */
+  get #hasRoomAside(): boolean {
+    const { flow, mode } = this.#env;
+    return !mode.endsWithQueue && this.#parts.backOff.aside < MAX_ASIDE + flow.concurrency;
+  }
+
   /** A claim that outlasts two leases has a living owner, so a deferral then hides no crash. */
   #mayWait(active: ActiveDelivery, { leaseMs }: ClaimedError): boolean {
-    const { choices, clock, flow, mode } = this.#env;
-    if (mode.endsWithQueue || this.#parts.backOff.claimed >= MAX_CLAIMED + flow.concurrency) {
-      return false;
-    }
+    const { choices, clock } = this.#env;
+    if (!this.#hasRoomAside) return false;
     // On Kafka the wait would block a whole partition.
     const deferralHarms = choices.turnedAway === "keep" ||
       (this.retryReorders(active) && !choices.ordersAll);
@@ -323,7 +329,8 @@ export class HandlerSlots implements BatchOwner {
     } else {
       this.#setAside(active);
       this.#parts.prefetch.close(1);
-      backOffMs = this.#parts.backOff.add(active);
+      const isPartial = isA(error, PartialOutageError) && this.#hasRoomAside;
+      backOffMs = this.#parts.backOff.add(active, !isPartial);
     }
     if (backOffMs !== undefined) {
       this.#report.emit(active, { level: "warn", type: "dependencyFailed", error, backOffMs });

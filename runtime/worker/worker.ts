@@ -44,6 +44,9 @@ const QUICK_HANDLER_TURNS = 12;
 /** A turn of the event loop that lasts longer has handlers that compute, and no settle waits for its end. In milliseconds. */
 const MAX_PUT_OFF_MS = 10;
 
+/** Nothing can be sent while a handler computes. So after a turn this long, no settle waits for a hundred times as long. */
+const LONG_TURN_MS = 75;
+
 /** Time-out of the close of a subscription when nothing else bounds it, in milliseconds. */
 const CLOSE_TIMEOUT_MS = 1_000;
 
@@ -82,6 +85,8 @@ export class Worker implements DeliveryManagerOwner {
   #woken = false;
   /** The time since which the settles wait for the end of the event loop's turn. */
   #putOffAtMs: number | undefined;
+  /** The time until which they do not, because a handler has computed for long. */
+  #computesUntilMs = -Infinity;
   #onFatal: (() => void) | undefined;
 
   constructor(env: WorkerEnvironment, options: WorkerOptions, gate: Gate) {
@@ -389,9 +394,12 @@ export class Worker implements DeliveryManagerOwner {
       !manager.isolation.isActive && clock === systemClock && !timersAreFake();
     if (!mayWait) return false;
     const nowMs = clock.elapsed();
+    if (nowMs < this.#computesUntilMs) return false;
     if (this.#putOffAtMs === undefined) {
       this.#putOffAtMs = nowMs;
       void turn().then(() => {
+        const endMs = clock.elapsed();
+        if (endMs - nowMs >= LONG_TURN_MS) this.#computesUntilMs = endMs + 100 * (endMs - nowMs);
         this.#putOffAtMs = undefined;
         this.#settleAndPump();
       });

@@ -171,3 +171,55 @@ test("a publish that fails leaves no job that waits for ever", () =>
       delayed: 0,
     });
   }));
+
+test("plain messages pass many jobs that wait for a silent store", () =>
+  withJobs({ concurrency: 10 }, async (fixture) => {
+    const { jobs, bq, clock, run } = fixture;
+    const ran = { jobs: 0, mails: 0 };
+    jobs.handle(JOB, () => void ran.jobs++);
+    bq.handle("urn:babel:mails:send", () => void ran.mails++);
+    for (let n = 0; n < 30; n++) await jobs.publish(JOB, {});
+    for (let n = 0; n < 30; n++) await bq.publish("urn:babel:mails:send", {});
+    fixture.fault = () => new Promise(() => {});
+    await run(20_000);
+    assert.deepEqual(ran, { jobs: 0, mails: 30 });
+    fixture.fault = undefined;
+    await clock.advance(40_000);
+    assert.deepEqual(ran, { jobs: 30, mails: 30 });
+  }));
+
+test("progress that cannot be stored is one warning, and the job goes on", () =>
+  withJobs({}, async ({ jobs, run, seen }) => {
+    jobs.handle(JOB, (_, ctx) => [0, 1].map(() => ctx.progress({ share: 0 / 0 })).length);
+    const id = await jobs.publish(JOB, {});
+    await run();
+    assert.deepEqual({
+      result: await jobs.result(id),
+      warnings: seen.of("warning").map(({ code }) => code),
+    }, {
+      result: 2,
+      warnings: ["progressIgnored"],
+    });
+  }));
+
+test("a cancelled job whose handler ignores its signal is acknowledged at its time-out", () =>
+  withJobs({ maxAttempts: 1 }, async ({ jobs, clock, run, seen }) => {
+    jobs.handle(JOB, () => new Promise(() => {}), { timeoutMs: 5_000 });
+    const id = await jobs.publish(JOB, {});
+    await run(1_000);
+    await jobs.cancel(id);
+    await clock.advance(5_000);
+    assert.deepEqual({ acknowledged: seen.of("handled").length, dead: seen.of("deadLettered") }, {
+      acknowledged: 1,
+      dead: [],
+    });
+  }));
+
+test("a cancel of an unknown id does not keep a job from taking that id", () =>
+  withJobs({}, async ({ jobs, run }) => {
+    jobs.handle(JOB, () => "ran");
+    await jobs.cancel("export-7");
+    await jobs.publish(JOB, {}, { messageId: "export-7" });
+    await run(1_000);
+    assert.equal(await jobs.result("export-7"), "ran");
+  }));

@@ -92,3 +92,12 @@ test("a pause does not wait for the end of the turn", () =>
     await end(1);
     assert.equal(settles.reduce((sum, count) => sum + count), 2 + 89);
   }));
+
+test("after a handler has computed for long, no settle waits for the end of a turn", () =>
+  withTenAtWork(100, async ({ settles, end }) => {
+    await end(0);
+    for (const untilMs = performance.now() + 80; performance.now() < untilMs;);
+    await turn();
+    await end(1);
+    assert.deepEqual(settles, [1, 1]);
+  }));

@@ -59,7 +59,7 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
   {
     name: "ignores a Retry-After",
     file: "runtime/flow/gate.ts",
-    symbol: "Gate.pausesFor",
+    symbol: "retryAfterOf",
     text: `pausesQueue !== true`,
     instead: `true`,
     seed: 19,

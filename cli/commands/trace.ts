@@ -10,6 +10,7 @@ import {
   type FindOptions,
   type FindResult,
   type FoundHandler,
+  type FoundJob,
   lookCost,
 } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
@@ -20,7 +21,7 @@ import { EXIT } from "../exit.ts";
 import { COLUMNS, printList } from "../messages.ts";
 import type { Column } from "../output.ts";
 import { withProgress } from "../progress.ts";
-import { gapLines, NOT_FOUND, searchedLines } from "../search_words.ts";
+import { gapLines, jobProgress, NOT_FOUND, searchedLines } from "../search_words.ts";
 import { receiveOption, revealOption } from "../selection.ts";
 import type { Session } from "../session.ts";
 import { explainEmpty } from "../whereabouts.ts";
@@ -33,6 +34,16 @@ const RUNNING: readonly Column<FoundHandler>[] = [
   { title: "RUNNING IN", cell: ({ worker }) => worker },
   { title: "FOR", cell: ({ sinceMs }) => age(sinceMs), right: true },
   { title: "ATTEMPT", cell: ({ attempt }) => number(attempt), right: true },
+];
+
+const JOBS: readonly Column<FoundJob>[] = [
+  { title: "QUEUE", cell: ({ queue }) => queue ?? "" },
+  { title: "JOB", cell: ({ id }) => id, whole: true },
+  { title: "STATE", cell: ({ state }) => state, whole: true },
+  { title: "ATTEMPT", cell: ({ attempt }) => number(attempt), right: true },
+  { title: "UPDATED", cell: ({ updatedAtMs }) => age(updatedAtMs), right: true },
+  { title: "PROGRESS", cell: (job) => jobProgress(job) ?? "" },
+  { title: "ERROR", cell: ({ error }) => error?.message ?? "" },
 ];
 
 /** Adds the command. */
@@ -61,7 +72,9 @@ export function addTrace(program: CommandUnknownOpts, session: Session): void {
         RUNNING,
         result.running.map((one) => ({ ...one, id: one.messageId, state: "running" })),
       );
-      const isEmpty = result.messages.length + result.running.length === 0;
+      const { jobs = [] } = result;
+      out.table(JOBS, jobs);
+      const isEmpty = result.messages.length + result.running.length + jobs.length === 0;
       if (isEmpty) {
         out.note(NOT_FOUND);
         for (const line of searchedLines(result)) out.note(`Searched ${line}`);

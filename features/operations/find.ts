@@ -16,6 +16,7 @@ import {
 } from "../../internal/util/option_checks.ts";
 import { companionAdmin, type RunningMessage } from "../companion/mod.ts";
 import { clientOf } from "./client_of.ts";
+import { type FoundJob, jobsWith } from "./job_records.ts";
 import {
   assertMayLook,
   hiddenDelayedOf,
@@ -25,6 +26,7 @@ import {
   lookCost,
   scan,
 } from "./look.ts";
+import { aside } from "./location.ts";
 import { Examined, type FoundMessage } from "./message.ts";
 import { queueList, type Queues, queuesOf } from "./queues.ts";
 import { examinedTimers, type FoundTimer, hasCompanion, untilAborted } from "./timers.ts";
@@ -65,6 +67,8 @@ export interface FindResult {
   readonly messages: readonly (FoundMessage | FoundTimer)[];
   /** The messages in running handlers. */
   readonly running: readonly FoundHandler[];
+  /** The jobs of `@bq/core/jobs` that have one of the ids, if there are any. */
+  readonly jobs?: readonly FoundJob[];
   /** The places that it has read. */
   readonly searched: readonly SearchedPlace[];
   /** The places that it has not read, or not completely. */
@@ -112,7 +116,7 @@ const CHECKS = {
 
 /**
  * Finds messages by their id or trace id in timers, queues, running handlers and dead-letter queues. A handled
- * message is gone, and one that moves during the search can be missed.
+ * message is gone, and one that moves during the search can be missed. The record of a job outlasts its message.
  *
  * @param bq The client. Timers and handlers need its companion.
  * @param ids A `meta.id` or a `trace_id`, or several.
@@ -136,6 +140,7 @@ export async function findMessages(
   await search.queues("queue");
   await search.handlers();
   await search.queues("deadLetters");
+  await search.jobs([...wanted]);
   return search.result();
 }
 
@@ -178,6 +183,7 @@ class Search {
   readonly #searched: SearchedPlace[] = [];
   readonly #gaps: SearchGap[] = [];
   readonly #visited: Set<string> = new Set();
+  #jobs: readonly FoundJob[] = [];
   #examined = 0;
 
   constructor(bq: BabelQueue, queues: Queues, matches: Match, options: Settings) {
@@ -251,11 +257,20 @@ class Search {
     });
   }
 
+  /** Records are stored as timers, so the gap of those already says when they cannot be read. */
+  async jobs(ids: readonly string[]): Promise<void> {
+    const { queues: named, signal } = this.#options;
+    if (!this.#searched.some(({ kind }) => kind === "timers")) return;
+    const jobs = await aside(this.#bq, signal, () => jobsWith(this.#bq, ids)) ?? [];
+    this.#jobs = jobs.filter(({ queue }) => named?.some((one) => one === queue) ?? true);
+  }
+
   result(): FindResult {
     const timeOf = ({ createdAtMs }: FoundMessage): number => createdAtMs ?? Number.MAX_VALUE;
     return {
       messages: this.#messages.sort((a, b) => timeOf(a) - timeOf(b)),
       running: this.#running,
+      ...(this.#jobs.length > 0 && { jobs: this.#jobs }),
       searched: this.#searched,
       gaps: this.#gaps,
     };

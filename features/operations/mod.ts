@@ -92,3 +92,4 @@ export {
   type WriterOptions,
 } from "./writers.ts";
 export type { Finding } from "../../transports/kit/transport.ts";
+export type { FoundJob } from "./job_records.ts";

@@ -6,6 +6,8 @@
  */
 
 import { BabelQueue, memory, MemoryStore } from "@bq/core";
+import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
+import { Jobs } from "@bq/core/jobs";
 import { findMessages, planPause } from "@bq/core/operations";
 import type { Transport } from "@bq/core/transport";
 import assert from "node:assert/strict";
@@ -52,6 +54,51 @@ crewTest(
     assert.equal(ended(await crew.bq(`trace ${timer} orders`)).stdout, "");
   },
 );
+
+crewTest("the search shows a job's state, progress and error, and not its result", async (crew) => {
+  const bq = crew.client();
+  const jobs = new Jobs(bq).handle(ORDER, ({ fail }, ctx) => {
+    ctx.progress({ rows: "<10>" });
+    if (fail) throw new Error("no stock");
+    return "a secret";
+  });
+  const [done, failed] = [await jobs.publish(ORDER, {}), await jobs.publish(ORDER, { fail: true })];
+  await bq.consume({ waitMs: 0 });
+  const after = [{ message: ORDER, data: {} }];
+  const parent = await jobs.publish(ORDER, {}, { after });
+
+  const printed = async (id: string) => ended(await crew.bq(`trace ${id}`)).stdout;
+  assert.match(await printed(failed), /orders +\S+ +failed +1 .*\{"rows":"<10>"\} +no stock/);
+  assert.match(await printed(parent), /waiting .* 0 of 1 parts ended/);
+  const json = ended(await crew.bq(`trace ${done} --json`));
+  assert.deepEqual(valuesIn(json).map(({ updatedAtMs: _, ...rest }) => rest), [
+    { id: done, queue: "orders", state: "done", attempt: 1, progress: { rows: "<10>" } },
+  ]);
+  assert.doesNotMatch(json.stderr, /No message/);
+
+  const options = { companion: crew.companion("inspector") };
+  const page = await new Visit({}, memory(), options).get(`/trace?id=${failed}`);
+  assert.match(words(page), /Job failed orders attempt 1 .* Progress: .*rows.* Error: no stock/);
+  const limited = new Visit({ queues: ["mail"] }, memory(), options);
+  assert.match(words(await limited.get(`/trace?id=${failed}`)), /Nothing found/);
+});
+
+for (const find of [undefined, () => Promise.reject(new Error("NOPERM"))]) {
+  test(`a store that ${find ? "refuses" : "lacks"} find() is searched as ever`, async () => {
+    const store = Object.assign(new MemoryCompanionStore(), { find });
+    const events: unknown[] = [];
+    const bq = new BabelQueue(memory(), {
+      companion: defineCompanion(store as MemoryCompanionStore),
+      onEvent: (event) => void (event.type === "warning" && events.push(event)),
+    });
+    const id = await bq.publish(ORDER, {});
+    const { messages, jobs, gaps } = await findMessages(bq, id).finally(() => bq.close());
+    assert.deepEqual(
+      { found: messages.length, jobs, gaps, events },
+      { found: 1, jobs: undefined, gaps: [], events: [] },
+    );
+  });
+}
 
 crewTest("an empty search says where it has looked, and where not", async (crew) => {
   await crew.timer(1);

@@ -104,6 +104,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "uuid.ts",
     "version_gate.ts",
   ],
+  "features/jobs": ["record.ts"],
   runtime: [
     "api/context.ts",
     "delivery/claimed_error.ts",

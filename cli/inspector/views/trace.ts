@@ -4,9 +4,9 @@
  * @module
  */
 
-import type { FindResult, FoundHandler, FoundMessage } from "@bq/core/operations";
+import type { FindResult, FoundHandler, FoundJob, FoundMessage } from "@bq/core/operations";
 import { html } from "hono/html";
-import { gapLines, NOT_FOUND, searchedLines } from "../../search_words.ts";
+import { gapLines, jobProgress, NOT_FOUND, searchedLines } from "../../search_words.ts";
 import type { Place, Site } from "../site.ts";
 import { ago, count, counted, due, errorText, type Html, shown } from "./format.ts";
 import { emptyState, facts, type Frame, layout } from "./layout.ts";
@@ -15,6 +15,15 @@ import { isTimer, stateChip, titleOf } from "./queue.ts";
 
 /** The most messages of a trace that are shown. */
 const MAX_STEPS = 200;
+
+const JOB_CHIPS: Readonly<Record<FoundJob["state"], string>> = {
+  waiting: "ready",
+  running: "inFlight",
+  retrying: "warn",
+  done: "inFlight",
+  failed: "bad",
+  cancelled: "",
+};
 
 /** The frame of a search. */
 export function tracePage(site: Site, id: string, content: Html, live?: Frame["live"]): Html {
@@ -50,8 +59,8 @@ export function searchingPage(
 
 /** The messages of a search, the oldest first, and what it has not read. An empty one also says what it has read. */
 export function traceList(site: Site, result: FindResult, current?: FoundMessage): Html {
-  const { messages, running } = result;
-  const total = messages.length + running.length;
+  const { messages, running, jobs = [] } = result;
+  const total = messages.length + running.length + jobs.length;
   const lines = (texts: readonly string[]): Html | undefined =>
     texts.length === 0
       ? undefined
@@ -63,6 +72,7 @@ export function traceList(site: Site, result: FindResult, current?: FoundMessage
     return html`${none}<section class="card">${places}</section>`;
   }
   const steps = [
+    ...jobs.map((job) => jobStep(site, job)),
     ...running.slice(0, MAX_STEPS).map((handler) => handlerStep(site, handler)),
     ...messages.slice(0, MAX_STEPS).map((message) => {
       site.remember(message);
@@ -97,6 +107,24 @@ function messageStep(site: Site, place: Place, message: FoundMessage, current: b
           html`<span>due ${due(message.dueAtMs, site.now())}</span>`}
         ${current && html`<span>this message</span>`}
       </p>
+    </li>
+  `;
+}
+
+function jobStep(site: Site, job: FoundJob): Html {
+  const { state, queue, attempt, updatedAtMs, error } = job;
+  const progress = jobProgress(job);
+  return html`
+    <li class="${state === "failed" && "dead"}">
+      <span class="title">Job</span>
+      <p class="quiet meta">
+        <span class="chip ${JOB_CHIPS[state]}">${state}</span>
+        ${queue && html`<span>${shown(queue)}</span>`}
+        ${attempt > 0 && html`<span>attempt ${count(attempt)}</span>`}
+        <span>updated ${ago(updatedAtMs, site.now())}</span>
+      </p>
+      ${progress && html`<p>Progress: <code>${shown(progress, 1_000)}</code></p>`}
+      ${error && html`<p>${shown(error.name)}: ${errorText(error, 1_000)}</p>`}
     </li>
   `;
 }

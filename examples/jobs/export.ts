@@ -1,0 +1,65 @@
+/**
+ * An export whose page shows its progress through server-sent events. It needs no broker.
+ * Serve it with: deno serve --host 127.0.0.1 examples/jobs/export.ts, and open http://localhost:8000
+ *
+ * @module
+ */
+
+import { BabelQueue, memory } from "@bq/core";
+import { Jobs } from "@bq/core/jobs";
+import { Hono } from "hono";
+import { streamSSE } from "hono/streaming";
+
+const EXPORT = "urn:babel:users:export";
+const PAGE = `<!doctype html>
+<html lang="en">
+<title>Export</title>
+<button>Export</button> <progress max="100" value="0"></progress> <output></output>
+<script>
+  const [button, bar, output] = document.querySelectorAll("button, progress, output");
+  button.onclick = async () => {
+    const { id } = await (await fetch("/exports", { method: "POST" })).json();
+    const events = new EventSource("/exports/" + id);
+    events.onmessage = ({ data }) => {
+      const { state, progress, result, error } = JSON.parse(data);
+      bar.value = progress?.percent ?? 0;
+      output.value = result?.url ?? error?.message ?? state;
+      if (["done", "failed", "cancelled"].includes(state)) events.close();
+    };
+  };
+</script>`;
+
+// In a service, pass redis(url), and run the worker in a process of its own.
+export const bq: BabelQueue = new BabelQueue(memory(), { companion: true, deadLetter: true });
+const jobs = new Jobs(bq);
+
+jobs.handle<{ user: number }>(EXPORT, async ({ user }, ctx) => {
+  for (let percent = 10; percent <= 100; percent += 10) {
+    ctx.signal.throwIfAborted();
+    await new Promise((resolve) => setTimeout(resolve, 150)); // writes some rows
+    ctx.progress({ percent });
+  }
+  return { url: `/files/${user}.csv` };
+});
+void bq.run({ concurrency: 5 });
+
+const app: Hono = new Hono();
+
+app.get("/", (c) => c.html(PAGE));
+
+app.post("/exports", async (c) => c.json({ id: await jobs.publish(EXPORT, { user: 7 }) }, 202));
+
+// Whoever knows an id sees its job, so check here that it belongs to the user.
+app.get("/exports/:id{[0-9a-f-]{36}}", async (c) => {
+  const id = c.req.param("id");
+  if (await jobs.status(id) === undefined) return c.notFound();
+  return streamSSE(c, async (stream) => {
+    const left = new AbortController();
+    stream.onAbort(() => left.abort());
+    for await (const status of jobs.watch(id, { signal: left.signal })) {
+      await stream.writeSSE({ data: JSON.stringify(status) });
+    }
+  });
+});
+
+export default app;

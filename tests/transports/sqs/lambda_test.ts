@@ -87,6 +87,25 @@ test("without dead letters, poison, another version and a last attempt are left 
     assert.deepEqual([failures(await sqsLambda(bq)({ Records })), ran], ["123", [3]]);
   }));
 
+for (const deadLetter of [true, false]) {
+  test(`sqsLambda() awaits onFinalFailure at the last attempt, with deadLetter ${deadLetter}`, () =>
+    withClient({ maxAttempts: 3, deadLetter }, async ({ bq, seen }) => {
+      const heard: unknown[] = [];
+      bq.handle(URN, () => Promise.reject(new Error("no")), {
+        async onFinalFailure(error, { data, attempt }) {
+          await new Promise((resolve) => setTimeout(resolve));
+          const written = seen.of("deadLettered").length;
+          heard.push({ data, attempt, why: (error as Error).message, written });
+        },
+      });
+      const left = failures(await sqsLambda(bq)({ Records: [record(1), record(2, { count: 3 })] }));
+      assert.deepEqual({ left, heard }, {
+        left: deadLetter ? "1" : "12",
+        heard: [{ data: { n: 2 }, attempt: 3, why: "no", written: 0 }],
+      });
+    }));
+}
+
 test("on a FIFO queue a group stops at its first failure, also in a batch, and other groups go on", async () => {
   const Records = [..."aabaab"].map((group, n) => record(n, { queue: "orders.fifo", group }));
   await withClient({ concurrency: 10 }, async ({ bq }) => {

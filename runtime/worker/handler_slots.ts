@@ -5,24 +5,16 @@
  */
 
 import { DeferError, HandlerTimeoutError } from "../../core/errors.ts";
-import { asError, codeOf, isA, messageOf } from "../../core/thrown.ts";
+import { asError, codeOf, messageOf } from "../../core/thrown.ts";
 import { promiseOf } from "../../internal/util/time_outs.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
 import { ActiveDelivery, RunAbort } from "../delivery/active_delivery.ts";
-import type { Backlog } from "../flow/backlog.ts";
 import { BatchCall, type BatchOwner } from "../delivery/batch_call.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
 import type { ContextParts, HandlerContext } from "../api/context.ts";
-import { ClaimedError } from "../delivery/claimed_error.ts";
 import { SKIPPED } from "../delivery/companion_link.ts";
 import { type Outcome, thrownOutcome } from "../delivery/decide.ts";
-import {
-  DEPENDENCY_RELEASE_DELAY_MS,
-  type DependencyBackOff,
-} from "../flow/dependency_back_off.ts";
-import type { Prefetch } from "../flow/prefetch.ts";
 import { type Dispatch, examine } from "../delivery/examine.ts";
-import type { Isolation } from "../isolation/isolation.ts";
 import { mayRiskHook } from "../isolation/verdict.ts";
 import {
   callHook,
@@ -30,10 +22,11 @@ import {
   finalFailureOf,
   HOOK_TIMEOUT_MS,
 } from "../delivery/final_failure.ts";
-import { type Gate, retryAfterOf } from "../flow/gate.ts";
-import { forWorker, PartialOutageError } from "../delivery/outage.ts";
+import type { Gate } from "../flow/gate.ts";
+import { forWorker } from "../delivery/outage.ts";
 import { runHandler } from "../delivery/handler.ts";
 import type { Reporter } from "../settle/reporter.ts";
+import { RunWaits, type RunWaitsParts } from "./run_waits.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
 /** A message without an order that has met so many 429 goes to the end of its queue, so that others get a turn. */
@@ -42,20 +35,8 @@ const MAX_RETRY_AFTERS = 3;
 /** For each slot, so many deliveries may have left it and wait for a last write. */
 const MAX_FINISHING = 2;
 
-/** So many deliveries may wait without a slot, beside one for each slot, which a dead worker may have left. */
-const MAX_ASIDE = 1_000;
-/** The longest wait for a claim where a deferral would use an attempt or break an order, in milliseconds. */
-const MAX_CLAIM_WAIT_MS = 3_600_000;
-
 /** The parts of its worker that the slots use. */
-export interface HandlerSlotsParts {
-  readonly prefetch: Prefetch;
-  readonly isolation: Isolation<ActiveDelivery>;
-  readonly backlog: Backlog;
-  readonly backOff: DependencyBackOff;
-  dependencyFailed(error: Error, forMs: number): void;
-  /** Takes a delivery with its outcome to the settler. */
-  conclude(active: ActiveDelivery, outcome: Outcome): void;
+export interface HandlerSlotsParts extends RunWaitsParts {
   leaseLost(active: ActiveDelivery): void;
 }
 
@@ -85,12 +66,20 @@ export class HandlerSlots implements BatchOwner {
   readonly #parts: HandlerSlotsParts;
   readonly #gate: Gate;
   readonly #report: Reporter;
+  readonly #waits: RunWaits;
 
   constructor(env: DeliveryEnvironment, gate: Gate, report: Reporter, parts: HandlerSlotsParts) {
     this.#env = env;
     this.#parts = parts;
     this.#gate = gate;
     this.#report = report;
+    this.#waits = new RunWaits(env, gate, report, parts, {
+      end: (active) => this.end(active),
+      finish: (active, outcome) => this.#finish(active, outcome),
+      noteAlone: (active, isAlone) => this.#noteAlone(active, isAlone),
+      isOrdered: (active) => this.isOrdered(active),
+      retryReorders: (active) => this.retryReorders(active),
+    });
   }
 
   /** Gives a handler slot to one delivery, or to the deliveries of a batch. */
@@ -153,11 +142,7 @@ export class HandlerSlots implements BatchOwner {
       (thrown) => {
         if (isLate()) return this.#lateResult(active);
         const error = forWorker(thrown);
-        if (codeOf(error) === "dependency") this.#dependencyFailed(active, asError(error));
-        else if (isA(error, ClaimedError) && this.#mayWait(active, error)) {
-          this.#waitForClaim(active, error);
-        } else if (this.#pausesKey(active, error)) this.#waitForKey(active, error);
-        else this.#finish(active, thrownOutcome(error));
+        if (!this.#waits.take(active, error)) this.#finish(active, thrownOutcome(error));
       },
     );
   }
@@ -208,7 +193,8 @@ export class HandlerSlots implements BatchOwner {
       const error = new HandlerTimeoutError(active.message.urn, timeoutMs);
       // A cancelled job is acknowledged, even if its handler ignores the signal.
       const isCancelled = codeOf(active.aborted) === "job_cancelled";
-      this.cutOff(active, isCancelled ? { kind: "handled" } : { kind: "failed", error }, error);
+      if (isCancelled) return this.cutOff(active, { kind: "handled" }, error);
+      this.cutOff(active, { kind: "failed", error }, error);
     });
   }
 
@@ -250,92 +236,6 @@ export class HandlerSlots implements BatchOwner {
     const source = this.sources.get(active.subscription);
     await promiseOf(async () => await source?.runsAlone?.(active.delivery, isAlone))
       .catch(() => {});
-  }
-
-  /** True when one more delivery may wait without a slot. A worker that ends with its queue has no time for that. */
-  get #hasRoomAside(): boolean {
-    const { flow, mode } = this.#env;
-    return !mode.endsWithQueue && this.#parts.backOff.aside < MAX_ASIDE + flow.concurrency;
-  }
-
-  /** A claim that outlasts two leases has a living owner, so a deferral then hides no crash. */
-  #mayWait(active: ActiveDelivery, { leaseMs }: ClaimedError): boolean {
-    const { choices, clock } = this.#env;
-    if (!this.#hasRoomAside) return false;
-    // On Kafka the wait would block a whole partition.
-    const deferralHarms = choices.turnedAway === "keep" ||
-      (this.retryReorders(active) && !choices.ordersAll);
-    // The other suspects wait for this one.
-    const wantedMs = deferralHarms && !active.placement.suspect ? MAX_CLAIM_WAIT_MS : 0;
-    const maxMs = Math.min(choices.maxWaitMs, Math.max(wantedMs, 2 * leaseMs));
-    return clock.elapsed() - active.arrivedAtMs < maxMs;
-  }
-
-  #waitForClaim(active: ActiveDelivery, error: ClaimedError): void {
-    active.call?.runsAgain(active, error);
-    this.#setAside(active);
-    // A crash while it waits must not count against it.
-    if (active.placement.suspect) void this.#noteAlone(active, false);
-    active.isPrepaid = error.outlastsDelay;
-    this.#parts.backOff.addClaimed(active, error.delayMs, () => {
-      // Another worker may have a free slot.
-      const mayGo = active.state === "ready" && !active.placement.suspect &&
-        !this.isOrdered(active);
-      if (mayGo) this.#parts.conclude(active, { kind: "deferred", error });
-    });
-    this.#report.outcome(active, { kind: "deferred", error });
-    this.#env.wake();
-  }
-
-  /** Pauses the key of a message, if its error is a 429 for that key alone. Returns true then. */
-  #pausesKey(active: ActiveDelivery, error: unknown): boolean {
-    const pause = retryAfterOf(error);
-    if (!pause?.keyOnly) return false;
-    if (this.#gate.limits?.pauseKeysOf(active, pause.forMs)) return true;
-    this.#report.pausesQueueForKey(active);
-    // A listener may have stopped the worker.
-    return active.state !== "running";
-  }
-
-  /** The delivery meets its limit again, and so waits where any message of that key does. */
-  #waitForKey(active: ActiveDelivery, error: unknown): void {
-    if (active.state !== "running") return;
-    const outcome = { kind: "deferred", error } as const;
-    active.call?.runsAgain(active, error);
-    active.turnedAway++;
-    this.#setAside(active);
-    this.#parts.backOff.remove(active);
-    if (!this.#env.mode.keepsMessages) return this.#parts.conclude(active, outcome);
-    this.#parts.backlog.addAgain([active]);
-    this.#report.outcome(active, outcome);
-  }
-
-  /** Ends a run that has no outcome. */
-  #setAside(active: ActiveDelivery): void {
-    this.end(active);
-    active.moveTo("awaitingDependency");
-    if (active.placement.suspect) this.#parts.isolation.provedNothing();
-  }
-
-  /** Uses no attempt: the delivery waits in the worker, or is released where the broker limits that time. */
-  #dependencyFailed(active: ActiveDelivery, error: Error): void {
-    const forMs = this.#parts.backOff.failingForMs(active);
-    let backOffMs: number | undefined;
-    active.call?.runsAgain(active, error);
-    if (forMs >= this.#env.choices.maxDependencyWaitMs) {
-      backOffMs = DEPENDENCY_RELEASE_DELAY_MS;
-      const deferral = new DeferError(backOffMs, error.message, { cause: error });
-      this.#finish(active, { kind: "deferred", error: deferral });
-    } else {
-      this.#setAside(active);
-      this.#parts.prefetch.close(1);
-      const isPartial = isA(error, PartialOutageError) && this.#hasRoomAside;
-      backOffMs = this.#parts.backOff.add(active, !isPartial);
-    }
-    if (backOffMs !== undefined) {
-      this.#report.emit(active, { level: "warn", type: "dependencyFailed", error, backOffMs });
-    }
-    this.#parts.dependencyFailed(error, forMs);
   }
 
   /** Examines a delivery, and emits its warnings at its first run. Each run gets fresh data. */
@@ -418,7 +318,9 @@ export class HandlerSlots implements BatchOwner {
       if (active.state !== "running" || active.runs !== runs) return;
       const error = forWorker(thrown?.error);
       active.isPrepaid = true;
-      if (codeOf(error) === "dependency") return this.#dependencyFailed(active, asError(error));
+      if (codeOf(error) === "dependency") {
+        return this.#waits.dependencyFailed(active, asError(error));
+      }
       active.moveTo("deciding");
       this.end(active);
       if (thrown) this.#report.hookFailed(active, messageOf(error));

@@ -1,6 +1,6 @@
 /**
  * Measures what the plug-ins cost a worker and a publisher, with Redis and PostgreSQL at a distance. The arguments
- * `worker`, `publish` and `outbox` choose tables; without any, all are measured.
+ * `worker`, `waiting`, `publish` and `outbox` choose tables; without any, all are measured.
  *
  * @module
  */
@@ -82,6 +82,11 @@ await table("worker", {
   "idempotent on PostgreSQL": () =>
     ourWorker({ ...load, count: Math.ceil(JOBS / 3) }, onPostgres()),
   "typed, and all three": () => ourWorker(load, { ...ALL, ...onRedis() }),
+});
+const waiting: Load = { ...load, count: Math.ceil(JOBS / 2), concurrency: 10, handlerMs: 5 };
+await table("waiting", {
+  "BullMQ": () => bullWorker(waiting),
+  "typed, and all three": () => ourWorker(waiting, { ...ALL, ...onRedis() }),
 });
 await table("publish", {
   "BullMQ": () => bullPublisher(port, JOBS),

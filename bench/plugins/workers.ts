@@ -1,5 +1,5 @@
 /**
- * Workers with empty handlers. Each drains a full queue, and is timed from its first handler to its last.
+ * Workers whose handlers are empty, or wait. Each drains a full queue, and is timed from its first handler to its last.
  *
  * @module
  */
@@ -9,13 +9,15 @@ import { Redis } from "ioredis";
 import { countdown, type Load, pages, URN } from "../support/load.ts";
 import { clientOf, type Figure, ORDER, Order, type Setup, timed } from "./setup.ts";
 
-function timedHandler(count: number): { handler: () => Promise<void>; figure: Promise<Figure> } {
+function timedHandler(
+  { count, handlerMs }: Load,
+): { handler: () => Promise<void>; figure: Promise<Figure> } {
   const [first, all] = [countdown(1), countdown(count)];
   return {
-    handler(): Promise<void> {
+    async handler(): Promise<void> {
       first.tick();
+      if (handlerMs) await new Promise((resolve) => setTimeout(resolve, handlerMs));
       all.tick();
-      return Promise.resolve();
     },
     figure: first.done.then(() => timed(count, () => all.done)),
   };
@@ -23,14 +25,14 @@ function timedHandler(count: number): { handler: () => Promise<void>; figure: Pr
 
 /** Measures our worker. */
 export async function ourWorker(load: Load, setup: Setup): Promise<Figure> {
-  const { port, workerPort = port, count, concurrency } = load;
+  const { port, workerPort = port, concurrency } = load;
   const producer = clientOf(port, setup);
   for (const length of pages(load)) {
     await producer.publishMany(Array.from({ length }, () => ({ message: URN, data: ORDER })));
   }
   await producer.close();
   const bq = clientOf(workerPort, setup);
-  const { handler, figure } = timedHandler(count);
+  const { handler, figure } = timedHandler(load);
   if (setup.typed) bq.handle(Order, handler);
   else bq.handle(URN, handler);
   await Promise.all([bq.run({ concurrency }), figure.then(() => bq.close())]);
@@ -39,7 +41,7 @@ export async function ourWorker(load: Load, setup: Setup): Promise<Figure> {
 
 /** Measures a worker of BullMQ, which removes its completed jobs. */
 export async function bullWorker(load: Load): Promise<Figure> {
-  const { port, workerPort = port, count, concurrency } = load;
+  const { port, workerPort = port, concurrency } = load;
   const near = new Redis(port, "127.0.0.1");
   const queue = new Queue("orders", { connection: near });
   const job = { name: URN, data: ORDER, opts: { removeOnComplete: true } };
@@ -47,7 +49,7 @@ export async function bullWorker(load: Load): Promise<Figure> {
   await queue.close();
   near.disconnect();
   const connection = new Redis(workerPort, "127.0.0.1", { maxRetriesPerRequest: null });
-  const { handler, figure } = timedHandler(count);
+  const { handler, figure } = timedHandler(load);
   const worker = new Worker("orders", handler, { connection, concurrency });
   await figure;
   await worker.close();

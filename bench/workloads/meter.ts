@@ -4,6 +4,7 @@
  * @module
  */
 
+import process from "node:process";
 import { perSecond } from "../support/load.ts";
 
 /** What the handlers of a round do. */
@@ -42,6 +43,10 @@ export interface Reading {
   readonly rate: number;
   /** The most handlers at work together. */
   readonly peak: number;
+  /** The mean number of handlers at work. Too few show a lack of messages; enough at a low rate, late timers. */
+  readonly meanAtWork: number;
+  /** CPU time of this process for a message, in microseconds. */
+  readonly cpuUs: number;
 }
 
 /** Returns a handler, and the reading after its `count` calls. */
@@ -50,15 +55,30 @@ export function meter(
 ): { handle(): Promise<void>; readonly reading: Promise<Reading> } {
   const { promise: reading, resolve } = Promise.withResolvers<Reading>();
   const untimed = Math.ceil(count * UNTIMED);
-  let [handled, busy, peak, startMs, tookMs] = [0, 0, 0, 0, 0];
+  const timed = count - 2 * untimed;
+  let [handled, busy, peak, workMs] = [0, 0, 0, 0];
+  const totals = (): { ms: number; workMs: number; cpuUs: number } => {
+    const { user, system } = process.cpuUsage();
+    return { ms: performance.now(), workMs, cpuUs: user + system };
+  };
+  let [first, last] = [totals(), totals()];
   const handle = async (): Promise<void> => {
     peak = Math.max(peak, ++busy);
+    const startMs = performance.now();
     const waiting = work();
     if (waiting) await waiting;
+    workMs += performance.now() - startMs;
     busy--;
-    if (++handled === untimed) startMs = performance.now();
-    if (handled === count - untimed) tookMs = performance.now() - startMs;
-    if (handled === count) resolve({ rate: perSecond(count - 2 * untimed, tookMs), peak });
+    if (++handled === untimed) first = totals();
+    if (handled === count - untimed) last = totals();
+    if (handled !== count) return;
+    const tookMs = last.ms - first.ms;
+    resolve({
+      rate: perSecond(timed, tookMs),
+      peak,
+      meanAtWork: (last.workMs - first.workMs) / tookMs,
+      cpuUs: (last.cpuUs - first.cpuUs) / timed,
+    });
   };
   return { handle, reading };
 }

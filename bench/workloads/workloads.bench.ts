@@ -1,6 +1,7 @@
 /**
  * Measures handlers that wait or compute, on every broker at a distance, beside the usual client with as many handlers.
- * Arguments choose brokers. It fails if a side has another number of handlers at work than the workload names.
+ * Arguments choose brokers, and `--chart` leaves only the workload of the README's chart. It fails if a side has another
+ * number of handlers at work than the workload names.
  *
  * @module
  */
@@ -52,6 +53,9 @@ async function cell(name: string, contest: Contest, workload: Workload): Promise
   report(`${name}, ${workload.title}`, median(ratios));
   const rounds = ratios.map((ratio) => ratio.toFixed(2)).join(", ");
   console.log(`  ${rates.join(" / ")} a second; ${peaks.join(" / ")} at work; rounds ${rounds}`);
+  const cpu = SIDES.map((side) => Math.round(median(pairs.map((pair) => pair[side].cpuUs))));
+  const used = SIDES.map((side) => median(pairs.map((pair) => pair[side].meanAtWork)).toFixed(1));
+  console.log(`  ${cpu.join(" / ")} µs of CPU a message; ${used.join(" / ")} at work on average`);
   const isFair = peaks.every((peak) => peak === workload.overlap);
   if (!isFair) {
     console.error(`  This does not count: each side must have ${workload.overlap} at work`);
@@ -59,7 +63,9 @@ async function cell(name: string, contest: Contest, workload: Workload): Promise
   return isFair;
 }
 
-const names = process.argv.length > 2 ? process.argv.slice(2) : Object.keys(BROKERS);
+const chosen = process.argv.slice(2).filter((argument) => argument !== "--chart");
+const names = chosen.length > 0 ? chosen : Object.keys(BROKERS);
+const workloads = process.argv.includes("--chart") ? WORKLOADS.slice(0, 1) : WORKLOADS;
 let allFair = true;
 console.log(`Workloads on ${platform}, ${AWAY}, ${ROUNDS} rounds: ours / the usual client`);
 for (const name of names) {
@@ -71,7 +77,7 @@ for (const name of names) {
   try {
     // These rounds warm up.
     for (const turn of [0, 1]) await pairOf(contest, WORKLOADS[0]!, turn);
-    for (const workload of WORKLOADS) if (!await cell(name, contest, workload)) allFair = false;
+    for (const workload of workloads) if (!await cell(name, contest, workload)) allFair = false;
   } finally {
     await contest.stop();
   }

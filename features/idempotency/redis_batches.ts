@@ -42,6 +42,9 @@ const PROBE_KEYS = 32;
 /** Marks between two probes. One also fails at an outage, or when a mark has expired. */
 const PROBE_PAUSE = 1_000;
 
+/** Bench line: `typed, and all three` with 10 handlers that wait. More calls cost CPU time, and gain nothing. */
+const EARLY_CALLS = 2;
+
 /**
  * A proxy may spread keys over servers, and still send a script to the server of its first key. So batches begin
  * only after one script has found many marks that were written one by one.
@@ -67,7 +70,8 @@ export class RedisBatches {
     this.#marked.clear();
     this.#pause = PROBE_PAUSE;
     const found = await this.#run(PROBE_SCRIPT, keys, []).then(numberOf).catch(() => 0);
-    if (found === 1) this.add = batched(this.#hasOneServer, (writes) => this.#write(writes));
+    if (found !== 1) return;
+    this.add = batched(this.#hasOneServer, (writes) => this.#write(writes), EARLY_CALLS);
   }
 
   async #write(writes: readonly Write[]): Promise<(number | undefined)[]> {

@@ -15,6 +15,7 @@ import {
   type SqlStore,
   sqlStore,
 } from "../../../features/idempotency/mod.ts";
+import { batched } from "../../../features/idempotency/batches.ts";
 import { isOfTheMessage } from "../../../features/idempotency/message_faults.ts";
 import { waitsOn } from "../../../features/idempotency/waits.ts";
 import { builtIn } from "../../../internal/sql/executor.ts";
@@ -36,6 +37,25 @@ async function claimAll(store: ClaimingStore, ids: string[]): Promise<Record<str
   }
   return counts;
 }
+
+test("claims leave before the end of the turn only while few calls are under way", async () => {
+  const sent: string[] = [];
+  const answer = Promise.withResolvers<void>();
+  const add = batched(() => true, async (writes) => {
+    sent.push(writes.map(({ key }) => key).join(""));
+    await answer.promise;
+    return writes.map(({ key }) => key);
+  }, 2);
+  const results: Promise<string | undefined>[] = [];
+  for (const [mark, claim] of ["aA", "bB", "cC", "dD"]) {
+    results.push(add({ key: mark!, token: null, ms: 1 }), add({ key: claim!, token: "t", ms: 1 }));
+    for (let job = 0; job < 10; job++) await undefined;
+  }
+  assert.deepEqual(sent, ["aA", "bB"]);
+  answer.resolve();
+  assert.equal((await Promise.all(results)).join(""), "aAbBcCdD");
+  assert.deepEqual(sent, ["aA", "bB", "cCdD"]);
+});
 
 const ignore = await absentRedis();
 const server = brokerOfFile(ignore, () => startRedis({ own: true }));

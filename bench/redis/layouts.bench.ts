@@ -1,0 +1,61 @@
+/**
+ * Measures the CPU time that a message costs the Redis server in each layout, with many messages in flight and with
+ * large bodies.
+ *
+ * @module
+ */
+
+import { BabelQueue } from "@bq/core";
+import { redis } from "@bq/redis";
+import { Redis } from "ioredis";
+import { startRedis } from "../../tests/fixtures/brokers/mod.ts";
+import { countdown, dataOf, median, URN } from "../support/load.ts";
+import { platform, report } from "../support/measure.ts";
+
+const ROUNDS = 3;
+
+/** Handlers wait between one and two times `waitMs`, so they end in another order than they began. */
+const CASES = [
+  { title: "100 handlers, 0.3 KB", concurrency: 100, count: 5_000, pad: 0, waitMs: 5 },
+  { title: "1,000 handlers, 0.3 KB", concurrency: 1_000, count: 5_000, pad: 0, waitMs: 50 },
+  { title: "5,000 handlers, 0.3 KB", concurrency: 5_000, count: 15_000, pad: 0, waitMs: 250 },
+  { title: "10 handlers, 1 MB", concurrency: 10, count: 50, pad: 1_000_000, waitMs: 5 },
+] as const;
+
+const broker = await startRedis({ own: true });
+const observer = new Redis(broker.url);
+
+async function serverUs(): Promise<number> {
+  const times = (await observer.info("cpu")).matchAll(/^used_cpu_(?:sys|user):([\d.]+)/gm);
+  return [...times].reduce((sum, [, seconds]) => sum + Number(seconds) * 1e6, 0);
+}
+
+/** Works a backlog off, and returns the server's microseconds for a message. */
+async function cost(
+  layout: "legacy" | "zset",
+  { concurrency, count, pad, waitMs }: typeof CASES[number],
+): Promise<number> {
+  const queue = crypto.randomUUID();
+  const bq = new BabelQueue(redis({ url: broker.url, layout }), { queue, onEvent() {} });
+  const page = Array(pad > 0 ? 10 : 500).fill({ message: URN, data: dataOf(pad) });
+  for (let sent = 0; sent < count; sent += page.length) await bq.publishMany(page);
+  const { done, tick } = countdown(count);
+  bq.handle(URN, async () => {
+    await new Promise((resolve) => setTimeout(resolve, waitMs * (1 + Math.random())));
+    tick();
+  });
+  const before = await serverUs();
+  await Promise.all([bq.run({ concurrency }), done.then(() => bq.close())]);
+  return (await serverUs() - before) / count;
+}
+
+console.log(`Redis layouts on ${platform}, ${ROUNDS} rounds: µs of the server's CPU a message`);
+for (const one of CASES) {
+  for (const layout of ["legacy", "zset"] as const) {
+    const costs: number[] = [];
+    for (let round = 0; round < ROUNDS; round++) costs.push(await cost(layout, one));
+    report(`${layout}, ${one.title}`, median(costs));
+  }
+}
+observer.disconnect();
+await broker.stop();

@@ -194,6 +194,11 @@ export function ofReconnect(error: ConnectionError): ConnectionError {
   return new ConnectionError(error.message, { cause: error.cause });
 }
 
+/** Returns true when the broker has rejected a message because its address or its disk is full. */
+export function isFull(error: unknown): boolean {
+  return /amqp:resource-limit-exceeded|\bAMQ229102\b/.test(messageOf(error));
+}
+
 /** Returns true when a write failed because of the size of its message. */
 export function isTooLarge(error: unknown): boolean {
   return /amqp:link:message-size-exceeded|\bAMQ149005\b/.test(messageOf(error));

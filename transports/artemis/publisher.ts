@@ -9,6 +9,7 @@ import {
   type Clock,
   ConnectionError,
   failedOutcome,
+  markFull,
   messageOf,
   type PendingPublish,
   type PublishOutcome,
@@ -17,7 +18,7 @@ import {
 } from "@bq/core/transport";
 import type { AmqpContext, AmqpDelivery, AmqpOutgoing, AmqpSender, AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { brokerError, connectionError, isTooLarge } from "./errors.ts";
+import { brokerError, connectionError, isFull, isTooLarge } from "./errors.ts";
 import { creditLimitOf } from "./internals.ts";
 
 /** Most messages that are sent and not confirmed. */
@@ -89,7 +90,7 @@ export class Publisher {
   get obstacle(): Error | undefined {
     if (!this.#connection.up) return this.#connection.lost;
     const blocked = this.#attached?.open && this.#pending.size < MAX_WINDOW;
-    return blocked ? new Error("the broker gives no credit") : undefined;
+    return blocked ? markFull(new Error("the broker gives no credit")) : undefined;
   }
 
   /** Sends a batch of the window, behind the earlier ones. */
@@ -195,7 +196,7 @@ export class Publisher {
 
   #refused(context: AmqpContext, otherwise: string): void {
     const error = brokerError(context.delivery?.remote_state?.error, otherwise);
-    this.#ended(context, failed(this.#doing, error));
+    this.#ended(context, failed(this.#doing, isFull(error) ? markFull(error) : error));
   }
 
   /** The broker ended the link: the next message opens another one. */

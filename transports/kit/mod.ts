@@ -109,6 +109,7 @@ export {
   closedError,
   failedOutcome,
   isTooLargeError,
+  markFull,
   NO_HEADERS,
   notOpen,
   outgoingHeaders,

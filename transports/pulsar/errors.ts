@@ -8,6 +8,7 @@ import {
   BabelQueueError,
   ConnectionError,
   failedOutcome,
+  markFull,
   messageOf,
   permissionError,
   type PublishOutcome,
@@ -71,6 +72,7 @@ export class TopicRefusal extends Error {
   constructor(reason: Reason, options?: ErrorOptions) {
     super(REASONS[reason], options);
     this.holds = reason === "quotaHold" || reason === "producers";
+    if (reason === "quota" || reason === "quotaHold") markFull(this);
   }
 }
 

@@ -8,6 +8,7 @@ import {
   asError,
   ConnectionError,
   failedOutcome,
+  markFull,
   type PendingPublish,
   type PublishOutcome,
   PublishWindow,
@@ -348,7 +349,7 @@ export class Publisher {
     else if (error === null) {
       if (exchange === "") queues.started(target);
       entry.end({ status: "confirmed" });
-    } else if (isRefused) fail(entry, new Error(REFUSED));
+    } else if (isRefused) fail(entry, markFull(new Error(REFUSED)));
     else entry.end(this.#afterClose(entry));
     // A returned message goes first again, and an ended one is skipped.
     if (isFirst) this.#unpark(target);

@@ -9,6 +9,7 @@ import {
   type Clock,
   ConnectionError,
   firstOf,
+  markFull,
   messageOf,
   type Settlement,
   type SettleResult,
@@ -87,9 +88,10 @@ export class Settler {
           );
         }
         book.enter(reserved.delivery, lease);
-        throw new SettleWriteError(
+        const refusal = new SettleWriteError(
           `Cannot requeue a message to '${book.queue}': ${error.message}`,
         );
+        throw errorKindOf(error) === "full" ? markFull(refusal) : refusal;
       }
     });
   }

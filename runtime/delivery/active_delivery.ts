@@ -11,7 +11,7 @@
  * awaitingDependency  waits for a failed dependency or a claim  ready
  * awaitingGate        met a 429, or has failed as a probe       ready
  * deciding            has its outcome                           settling, delayedLocally, awaitingGate, running (its hook)
- * delayedLocally      waits in the worker before its settle     settling
+ * delayedLocally      waits in the worker before its settle     settling, ready (its copy found no room)
  * settling            waits for the answer of the broker        settling, deciding (after a failed write)
  * gone                is settled, lost or given up
  * ```
@@ -142,6 +142,8 @@ export class ActiveDelivery {
   // Written by the Settler.
   /** The local delay that has passed, in milliseconds. */
   waitedMs = 0;
+  /** The count that a copy would have carried, if the broker had had room for it; else 0. */
+  keptAttempts = 0;
 
   #state: ActiveDeliveryState = "arrived";
   /** The abort of its present run. */
@@ -168,6 +170,19 @@ export class ActiveDelivery {
     this.#state = state;
     // A probe that has timed out runs again, and its earlier run stays aborted.
     if (state === "running" && this.aborted) this.runAbort = new RunAbort();
+  }
+
+  /** Prepares the next attempt of a delivery that stays in the worker, after so many earlier ones. */
+  keepAttempts(attempts: number): void {
+    this.keptAttempts = attempts;
+    this.turnedAway = 0;
+    this.learn(this.message);
+  }
+
+  /** Takes the facts of an examination, which knows only the count that came. */
+  learn(message: MessageFacts): void {
+    const reconciled = this.keptAttempts;
+    this.message = reconciled > message.reconciled ? { ...message, reconciled } : message;
   }
 
   /** True while it is in the backlog. */

@@ -40,11 +40,13 @@ export function decideDelivery(
     random: options.random(),
   };
   const own = optionsFor(active.message, options);
+  // A release would copy the count that came, without the attempts that the worker has kept.
+  const carriesCount = outcome.kind === "deferred" && active.keptAttempts > 0;
   const decideBy = (policy: SettlementPolicy): Decision =>
     decide(
       outcome,
       policy.returnCounts ? subject : { ...subject, isNearLimit: false, isCopy: false },
-      policy,
+      carriesCount ? { ...policy, release: "counted" } : policy,
       own,
     );
   return env.companion?.link?.decide(active, outcome, decideBy) ?? decideBy(transport.policy);

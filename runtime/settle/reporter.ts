@@ -244,6 +244,29 @@ export class Reporter {
     this.#once("localDelayLimit", text, active);
   }
 
+  /** Reports a retry or a release that the worker has made itself, after a wait of `delayMs` milliseconds. */
+  runsAgain(subject: EventSubject, { kind }: Settlement, delayMs: number): void {
+    const type = kind === "retry" ? "retried" : "released";
+    this.counts[type]++;
+    this.#env.hub.emit({ level: "info", type, delayMs, ...subject });
+  }
+
+  keepsTooMany(active: ActiveDelivery): void {
+    const { queue } = active.delivery;
+    if (!this.#isFirst(`full ${queue}`)) return;
+    const text = `'${queue}' has no room for retries, and the worker can keep no more of them, ` +
+      "so other messages run late; raise the limit of the queue";
+    this.warn("localDelayLimit", text, active);
+  }
+
+  keptTooLong(active: ActiveDelivery): void {
+    const { queue } = active.delivery;
+    if (!this.#isFirst(`kept ${queue}`)) return;
+    const text = `'${queue}' has no room for a retry, and the broker allows no longer wait in ` +
+      "the worker, so the message is requeued as it came; raise the limit of the queue";
+    this.warn("delayCut", text, active);
+  }
+
   warn(code: WarningCode, message: string, active: ActiveDelivery, more?: Case): void {
     this.#env.hub.emit({
       level: "warn",

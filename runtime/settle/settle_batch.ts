@@ -15,6 +15,8 @@ const SETTLE_TIMEOUT_MS = 30_000;
 export interface Settling extends SettleEntry {
   readonly active: ActiveDelivery;
   readonly cause: SettleCause;
+  /** For a retry or a release: the time of the next run, in milliseconds of `Clock.elapsed`. */
+  readonly dueAtMs?: number | undefined;
 }
 
 /** Gets the answers to settles, each one once. */

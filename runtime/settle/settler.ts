@@ -14,6 +14,7 @@ import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts
 import type { Decision, TimedSettlement } from "../delivery/decide.ts";
 import { BlockedWrites } from "./blocked_writes.ts";
 import { decideDelivery } from "./decide_delivery.ts";
+import { type Wait, waitAfterRefusal, withRestOfDelay } from "./refused_copy.ts";
 import type { Reporter } from "./reporter.ts";
 import { ReturnLoops } from "./return_loops.ts";
 import { settleBatch, type SettleListener, type Settling } from "./settle_batch.ts";
@@ -31,6 +32,8 @@ export interface SettlerOwner {
   readonly watchesSettles: boolean;
   /** The delivery is gone: it is settled, lost or given up. */
   leave(active: ActiveDelivery): void;
+  /** Takes a delivery back for its next run. */
+  runAgain(active: ActiveDelivery): void;
 }
 
 /** A settlement that waits in the worker. */
@@ -41,6 +44,8 @@ interface LocalDelay {
   /** Its start, in milliseconds of `Clock.elapsed`. */
   readonly sinceMs: number;
   readonly end: Deadline;
+  /** Set when the broker has refused the settlement for lack of room. */
+  readonly refused?: Wait;
 }
 
 /** Settles the deliveries of one worker. */
@@ -131,7 +136,7 @@ export class Settler implements SettleListener {
     const mustWait = this.#failedWrites.has(active) || settlement.kind === "return";
     if (this.#delayedLocally.size >= MAX_LOCALLY_DELAYED && !mustWait) {
       this.#report.localDelayLimit(MAX_LOCALLY_DELAYED, active);
-      return this.#settle(active, settlement, cause);
+      return this.#settle(active, settlement, cause, localDelayMs);
     }
     const { clock, deadlines } = this.#env;
     active.moveTo("delayedLocally");
@@ -147,17 +152,62 @@ export class Settler implements SettleListener {
     const { settlement, cause, delayMs, sinceMs, end } = delay;
     this.#delayedLocally.delete(active);
     this.#env.deadlines.remove(end);
+    if (delay.refused) return this.#endRefusedWait(active, delay, delay.refused, cut);
     active.waitedMs = cut ? this.#env.clock.elapsed() - sinceMs : delayMs;
     if (cut) this.#report.delayEnded(delayMs, settlement, active);
     this.#settle(active, settlement, cause);
   }
 
-  /** Settles a delivery together with what else is settled in this tick. */
-  #settle(active: ActiveDelivery, settlement: Settlement, cause: SettleCause): void {
+  /** Keeps a delivery whose copy found no room. It counts as a blocked write until it is gone. */
+  #keep({ active, settlement, cause }: Settling, refused: Wait): void {
+    const { clock, deadlines } = this.#env;
+    const sinceMs = clock.elapsed();
+    const delayMs = refused.untilMs - sinceMs;
+    this.#failedWrites.delete(active);
+    this.blocked.add(active);
+    active.moveTo("delayedLocally");
+    const end = deadlines.at(refused.untilMs, () => this.#endLocalDelay(active, false));
+    this.#delayedLocally.set(active, { settlement, cause, delayMs, sinceMs, end, refused });
+    if (this.blocked.full) this.#report.keepsTooMany(active);
+  }
+
+  /** A worker that stops tries the copy once more, because only that takes the count and the delay along. */
+  #endRefusedWait(active: ActiveDelivery, delay: LocalDelay, wait: Wait, cut: boolean): void {
+    const { settlement, cause, sinceMs } = delay;
+    const nowMs = this.#env.clock.elapsed();
+    active.waitedMs += nowMs - sinceMs;
+    if (cut || wait.next === "copy") {
+      return this.#settle(active, withRestOfDelay(settlement, wait.dueAtMs - nowMs), cause);
+    }
+    if (wait.next === "requeue") {
+      this.#settle(active, { kind: "return" }, "writeFailed");
+      return this.#report.keptTooLong(active);
+    }
+    const [subject, { waitedMs }] = [active.subject(), active];
+    if (settlement.kind === "retry") active.keepAttempts(settlement.attempts);
+    active.waitedMs = 0;
+    this.#owner.runAgain(active);
+    this.#report.runsAgain(subject, settlement, waitedMs);
+  }
+
+  /**
+   * Settles a delivery together with what else is settled in this tick.
+   *
+   * @param skippedMs A local delay that was skipped. It is made up for if the copy finds no room.
+   */
+  #settle(
+    active: ActiveDelivery,
+    settlement: Settlement,
+    cause: SettleCause,
+    skippedMs: number = 0,
+  ): void {
+    const dueAtMs = settlement.kind === "retry" || settlement.kind === "release"
+      ? this.#env.clock.elapsed() + settlement.delayMs + skippedMs
+      : undefined;
     active.moveTo("settling");
     this.settling++;
     this.blocked.began(active, settlement);
-    this.#unsent.push({ active, delivery: active.delivery, settlement, cause });
+    this.#unsent.push({ active, delivery: active.delivery, settlement, cause, dueAtMs });
     this.#env.wake();
   }
 
@@ -227,7 +277,8 @@ export class Settler implements SettleListener {
    *
    * @param instead Follows a write of the companion, which has reported the failure.
    */
-  #writeFailed({ active, settlement, cause }: Settling, error: unknown, instead?: Decision): void {
+  #writeFailed(settling: Settling, error: unknown, instead?: Decision): void {
+    const { active, settlement, cause } = settling;
     if (instead === undefined) this.#report.writeFailed(active, error);
     if (active.lost || active.state === "gone") {
       this.#owner.leave(active);
@@ -239,6 +290,11 @@ export class Settler implements SettleListener {
     if (instead !== undefined) {
       if (instead.requestedMs !== undefined) this.#report.delayCut(instead.requestedMs, active);
       this.schedule(active, instead, cause);
+      return this.#env.wake();
+    }
+    const wait = this.ended ? undefined : waitAfterRefusal(settling, error, this.#env);
+    if (wait !== undefined) {
+      this.#keep(settling, wait);
       return this.#env.wake();
     }
     const nowMs = this.#env.clock.elapsed();

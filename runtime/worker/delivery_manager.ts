@@ -317,7 +317,9 @@ export class DeliveryManager implements SettlerOwner {
     const after = cause === "shutdown" && this.#gate.closed ? 0 : this.#slots.latestStarted;
     const waiting = [...this.#active.values()].filter((one) =>
       one.waits ? one.arrival > after : cause !== "surplus" && one.state === "awaitingDependency"
-    );
+    )
+      // A requeue would lose the attempts that only this worker has counted.
+      .filter((one) => cause !== "surplus" || one.keptAttempts === 0 || one.placement.suspect);
     return this.#giveBack(cause === "surplus" ? this.isolation.toRequeue(waiting) : waiting, cause);
   }
 
@@ -425,6 +427,10 @@ export class DeliveryManager implements SettlerOwner {
 
   #mayCopy(active: ActiveDelivery): boolean {
     return !this.#env.mode.senderRetries && !this.#slots.isOrdered(active);
+  }
+
+  runAgain(active: ActiveDelivery): void {
+    this.backlog.addAgain([active]);
   }
 
   leave(active: ActiveDelivery): void {

@@ -244,7 +244,7 @@ export class HandlerSlots implements BatchOwner {
       const { message, next, warnings } = active.examined ??
         examine(active.delivery, this.#env);
       active.examined = undefined;
-      active.message = message;
+      active.learn(message);
       if (active.runs === 0) this.#report.examined(active, warnings);
       if (active.placement.suspect) this.#report.suspect(active, this.#parts.isolation.ready);
       return next;

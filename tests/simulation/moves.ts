@@ -19,7 +19,7 @@ export const MOVES: Readonly<Record<ActiveDeliveryState, readonly ActiveDelivery
   awaitingDependency: ["ready"],
   awaitingGate: ["ready"],
   deciding: ["settling", "delayedLocally", "awaitingGate", "running"],
-  delayedLocally: ["settling"],
+  delayedLocally: ["settling", "ready"],
   settling: ["settling", "deciding"],
   gone: [],
 };

@@ -169,7 +169,7 @@ export function isTooLargeError(error: unknown): boolean {
  * Marks an error as the broker's refusal of a write for lack of room. When it is the cause of a failed retry, the
  * worker keeps the message and makes the next attempt itself.
  *
- * @param error The refusal. The broker must certainly not have stored the message.
+ * @param error The refusal.
  * @returns The same error.
  */
 export function markFull<Refusal extends Error>(error: Refusal): Refusal {
@@ -182,8 +182,6 @@ const MAX_CAUSES = 8;
 /** Returns true when an error, or one of its causes, has the mark of {@linkcode markFull}. */
 export function isFullError(error: unknown): boolean {
   for (let depth = 0; error !== undefined && depth < MAX_CAUSES; depth++) {
-    // The broker may have this copy, whatever it has refused since.
-    if (codeOf(error) === "publish_uncertain") return false;
     if (Object(error).lacksRoom === true) return true;
     error = Object(error).cause;
   }

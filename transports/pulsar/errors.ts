@@ -123,7 +123,10 @@ const TOO_LARGE =
 /** The outcome of a message that the broker answered with the error `text`. */
 export function publishFailure(doing: string, text: string): PublishOutcome {
   if (TOO_LARGE.test(text)) return tooLargeOutcome(doing, text);
-  return (NOT_STORED.test(text) ? failedOutcome : uncertainOutcome)(doing, new Error(text));
+  const cause = /QuotaExceeded|backlog quota/i.test(text)
+    ? markFull(new Error(text))
+    : new Error(text);
+  return (NOT_STORED.test(text) ? failedOutcome : uncertainOutcome)(doing, cause);
 }
 
 /** The error of an action that this configuration or this role cannot do. */

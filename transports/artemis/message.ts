@@ -24,8 +24,11 @@ import { encoded, type PlainMessage, type Texts } from "./wire/encode.ts";
 const JMS_TYPE = "x-opt-jms-type";
 /** When a scheduled message is due, in Unix milliseconds. Contract: X5. */
 const DELIVERY_TIME = "x-opt-delivery-time";
-/** Annotations of the one delivery, which a copy does not keep. */
-const OF_ONE_DELIVERY = /^x-opt-(delivery-(time|delay)$|ORIG-|ACTUAL-EXPIRY)/;
+/**
+ * Annotations of the one delivery, which a copy does not keep. With its routing type, Artemis would discard a copy
+ * that goes to a queue of the other type.
+ */
+const OF_ONE_DELIVERY = /^x-opt-(delivery-(time|delay)$|routing-type$|ORIG-|ACTUAL-EXPIRY)/;
 
 /** The header that marks a replay, as a JMS property, whose name has no hyphen. Contract: G9. */
 const JMS_REPLAY = "bq_replay_bypass";

@@ -162,9 +162,12 @@ export class Publisher {
 
   #attach(): OpenLink {
     const session = this.#connection.session();
+    const address = this.#address;
     const link = session.attach_sender({
       source: { outcomes: OUTCOMES },
-      target: { address: this.#address, capabilities: ["queue"] },
+      // `address::queue` may be a queue of a multicast address. Artemis confirms and discards what is sent to
+      // it as anycast, so that link names no routing type. Contract: X17.
+      target: address.includes("::") ? { address } : { address, capabilities: ["queue"] },
     });
     const attached: OpenLink = { session, link, open: false, handed: 0 };
     const gone = (): void => this.#gone(attached);

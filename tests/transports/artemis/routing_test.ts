@@ -6,6 +6,8 @@
  */
 
 import assert from "node:assert/strict";
+import { memoryCompanion } from "@bq/core/companion";
+import { redrive } from "@bq/core/redrive";
 import type { RecordedClient } from "../../fixtures/queue_fixture.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
@@ -108,4 +110,65 @@ live("an event names an address that others made multicast, and the remedy", asy
   await came.promise;
   await bq.close();
   await run;
+});
+
+for (const hasCompanion of [false, true]) {
+  const how = hasCompanion ? "with" : "without";
+  live(
+    `a queue of a multicast address gets its retries alone, ${how} a companion`,
+    async (fixture) => {
+      const { peer, queue: address } = fixture;
+      const [billing, mail] = [`billing.${address}`, `mail.${address}`];
+      for (const name of [billing, mail]) {
+        const settings = JSON.stringify({ name, address, "routing-type": "MULTICAST" });
+        await peer.manage("broker", "createQueue", settings);
+      }
+      await peer.send(address, { body: B0 }, ["topic"]);
+      const { bq } = fixture.client({
+        queue: `${address}::${billing}`,
+        retry: { baseMs: 50 },
+        ...(hasCompanion && { companion: memoryCompanion() }),
+      });
+      const handled: string[] = [];
+      bq.handle(U, ({ own }, { attempt }) => {
+        if (attempt === 1) throw new Error("the ledger is down");
+        handled.push(own ? "own" : "of the topic");
+      });
+      const running = bq.run();
+      await bq.publish(U, { own: true });
+      await bq.publish(U, { own: true }, {
+        delayMs: 50,
+        ...(hasCompanion && { cancelable: true }),
+      });
+      await eventually(() => handled.length === 3);
+      await bq.stop();
+      await running;
+      assert.deepEqual({
+        handled: handled.sort(),
+        inMail: await ask(fixture, `queue.${mail}`, "countMessages"),
+        routing: await routingOf(fixture),
+      }, { handled: ["of the topic", "own", "own"], inMail: 1, routing: ["MULTICAST"] });
+    },
+  );
+}
+
+live("a message that was sent as anycast is redriven to a multicast queue", async (fixture) => {
+  const { peer, queue: address, dead } = fixture;
+  const name = `billing.${address}`;
+  const settings = JSON.stringify({ name, address, "routing-type": "MULTICAST" });
+  await peer.manage("broker", "createQueue", settings);
+  await peer.send(dead, { body: B0, message_annotations: { "x-opt-routing-type": 1 } });
+  await redrive(fixture.client().bq, dead, { toQueue: `${address}::${name}` });
+  assert.equal(await ask(fixture, `queue.${name}`, "countMessages"), 1);
+});
+
+live("a dead letter arrives after its queue was deleted", async (fixture) => {
+  const { bq } = fixture.client({ deadLetter: true, maxAttempts: 1 });
+  bq.handle(U, () => Promise.reject(new Error("fails")));
+  for (let round = 0; round < 2; round++) {
+    await bq.publish(U, {});
+    await bq.consume({ maxMessages: 1, waitMs: 10_000 });
+    assert.equal(await ask(fixture, `queue.${fixture.dead}`, "countMessages"), 1);
+    await fixture.peer.manage("broker", "deleteAddress", fixture.dead, true);
+  }
 });

@@ -7,6 +7,7 @@
 
 import type { SqlRow, SqlRunner } from "../internal/sql/mod.ts";
 import { storeRows } from "../internal/sql/names.ts";
+import { MAX_BATCH_BYTES } from "./batch_bytes.ts";
 import { checkRows, indexNames, mysqlIndexes } from "./catalogue.ts";
 import { compareIds, toRecord } from "./columns.ts";
 import type { TableName } from "./schema.ts";
@@ -141,8 +142,8 @@ export class Claims {
     const found = this.#candidates(window, ids, limit, unmarked);
     // As an array the candidates are looked for once; a join could look again, and find others.
     const these = this.#db.dialect === "postgres"
-      ? `= ANY(ARRAY(${found} FOR UPDATE OF o SKIP LOCKED))`
-      : `IN (${found})`;
+      ? `= ANY(ARRAY(${fitting(`${found} FOR UPDATE OF o SKIP LOCKED`)}))`
+      : `IN (${fitting(found)})`;
     return storeRows(
       this.#db,
       (marking === undefined ? "" : `WITH marked_rows AS (${marking} RETURNING id) `) +
@@ -163,7 +164,8 @@ export class Claims {
   ): Promise<readonly SqlRow[]> {
     const { among, text } = this.#dialect;
     for (let tries = 1;; tries++) {
-      const found = await storeRows(this.#db, this.#candidates(window, ids, request.limit, ""));
+      const candidates = this.#candidates(window, ids, request.limit, "");
+      const found = await storeRows(this.#db, fitting(candidates));
       if (found.length === 0) return [];
       const these = among(found.map((row) => String(row["id"])));
       const taken = await this.#db.execute(
@@ -185,11 +187,11 @@ export class Claims {
   }
 
   #columns(withNext: boolean): string {
-    if (!withNext) return columnsOf(this.#dialect);
+    const columns = `${columnsOf(this.#dialect)}, ${this.#dialect.size} AS size`;
+    if (!withNext) return columns;
     const row = this.#name.quotedTable;
     const next = this.#firstOfKey(row, this.#dialect.id, false, ` AND id > ${row}.id`);
-    return `${columnsOf(this.#dialect)}, ` +
-      `CASE WHEN message_key IS NOT NULL THEN ${next} END AS next_id`;
+    return `${columns}, CASE WHEN message_key IS NOT NULL THEN ${next} END AS next_id`;
   }
 
   #window(columns: string, { after, width }: Window, unmarked: string): string {
@@ -199,7 +201,7 @@ export class Claims {
   }
 
   /**
-   * Ids of the rows that may be claimed, the oldest first. A row with a key must be the oldest of its key, claimed
+   * Ids and sizes of the rows that may be claimed, the oldest first. A row with a key must be the oldest of its key, claimed
    * ones included: so one relay has a key at a time, whatever the others see.
    */
   #candidates(window: Window, ids: readonly string[], limit: number, unmarked: string): string {
@@ -218,7 +220,8 @@ export class Claims {
     }[this.#db.dialect];
     const oldest = this.#firstOfKey("o", "id", this.#parkedStopsKey, ` AND id <= o.id${unmarked}`);
     // The window has left the marked rows out already, and each subquery takes time to plan.
-    return `SELECT id FROM ${rows} AND ${this.#due}${ids.length > 0 ? unmarked : ""} ` +
+    return `SELECT id, ${this.#dialect.size} AS size FROM ${rows} ` +
+      `AND ${this.#due}${ids.length > 0 ? unmarked : ""} ` +
       `AND (message_key IS NULL OR id = ${oldest}) ORDER BY id LIMIT ${limit}`;
   }
 
@@ -239,9 +242,16 @@ export class Claims {
   }
 }
 
+/** Ids of the first candidates, up to the one that fills the batch in bytes. */
+function fitting(candidates: string): string {
+  const before = "sum(size) OVER (ORDER BY id ROWS UNBOUNDED PRECEDING) - size";
+  return `SELECT id FROM (SELECT id, ${before} AS bytes_before FROM (${candidates}) sized) summed ` +
+    `WHERE bytes_before < ${MAX_BATCH_BYTES}`;
+}
+
 function toClaimed(row: SqlRow): Claimed {
   const record = toRecord(row);
-  return { id: record.id, nextId: row["next_id"]?.toString(), record };
+  return { id: record.id, nextId: row["next_id"]?.toString(), bytes: Number(row["size"]), record };
 }
 
 /** Names only indexes that exist: a migration tool may have left them out, or named them differently. */

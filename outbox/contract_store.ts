@@ -6,6 +6,7 @@
 
 import type { Clock } from "../core/clock.ts";
 import { BoundedMap } from "../internal/util/bounded_map.ts";
+import { rowsAfter } from "./batch_bytes.ts";
 import { orderingUnitOf } from "./rows.ts";
 import type {
   LeasingOutboxStore,
@@ -30,6 +31,8 @@ export class ContractStore implements LeasingOutboxStore {
   readonly #due: Map<string, number> = new BoundedMap(MAX_FAILING);
   /** Number of rows in the last fetch that were not due. */
   #waiting = 0;
+  /** Most rows of the next claim. Such a store takes only a count, so it follows the size of the last rows. */
+  #maxRows = Infinity;
   /** Fetches without an answer: the end of their lease, and the rows that were marked since their start. */
   readonly #fetches: Set<{ readonly endMs: number; readonly marked: Set<string> }> = new Set();
 
@@ -42,7 +45,8 @@ export class ContractStore implements LeasingOutboxStore {
     return this.#store.save(encoded, queue, details);
   }
 
-  async claim(limit: number, leaseMs: number): Promise<OutboxClaim> {
+  async claim(most: number, leaseMs: number): Promise<OutboxClaim> {
+    const limit = Math.min(most, this.#maxRows);
     // A store may claim the rows that it returns, so ask for more only when it returns rows that wait.
     for (let wanted = limit + this.#waiting;; wanted *= 2) {
       const open = { endMs: this.#clock.elapsed() + leaseMs, marked: new Set<string>() };
@@ -55,6 +59,8 @@ export class ContractStore implements LeasingOutboxStore {
           : fetched.filter(({ id }) => !open.marked.has(id));
         const records = this.#lease(fresh, limit, leaseMs);
         if (records.length > 0 || fetched.length < wanted || wanted >= MAX_WAITING) {
+          const length = records.reduce((sum, { body }) => sum + (body?.length ?? 0), 0);
+          this.#maxRows = rowsAfter(records.length, length);
           return { token: "", records };
         }
       } finally {

@@ -15,7 +15,7 @@ import {
 /** Options of a relay. */
 export interface OutboxRelayOptions {
   /**
-   * Rows that are claimed and published at a time.
+   * Most rows that are claimed and published at a time. A batch also ends with the row that brings it to 4 MiB.
    *
    * @default {100}
    */

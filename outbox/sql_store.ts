@@ -17,6 +17,7 @@ import {
 } from "../internal/util/option_checks.ts";
 import type { SqlDialect, SqlRow, SqlRunner } from "../internal/sql/mod.ts";
 import { storeRows } from "../internal/sql/names.ts";
+import { MAX_BATCH_BYTES } from "./batch_bytes.ts";
 import { Claims } from "./claims.ts";
 import { type Listen, runnerOf } from "./clients.ts";
 import { errorText, toColumns, toRecord } from "./columns.ts";
@@ -32,7 +33,7 @@ import {
   ms,
 } from "./statements.ts";
 import { WAKE_INTERVAL_MS } from "./waker.ts";
-import { Sweep } from "./sweep.ts";
+import { bytesOf, Sweep } from "./sweep.ts";
 import type {
   LeasingOutboxStore,
   OutboxBacklog,
@@ -95,6 +96,8 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   /** Id of the last row that the purge has read. */
   #purgedTo = "0";
   #notifiedAtMs = -Infinity;
+  /** Most candidates of the next claim. MySQL and SQLite read a body to measure it, so large rows lower this. */
+  #maxRows = Infinity;
 
   /**
    * Creates a store; use the function of the database instead.
@@ -228,7 +231,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   /**
-   * Claims pending rows.
+   * Claims pending rows. It takes no further row when their bodies have reached 4 MiB.
    *
    * @param limit Maximum number of rows.
    * @param leaseMs Time for which no other relay may claim them.
@@ -259,9 +262,11 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     const marking = this.#kind === "postgres" && ids.length > 0 ? this.#marking(ids) : undefined;
     if (marking === undefined) await this.published(ids);
     else this.#sweep.ended(ids);
-    const steps = this.#claims.steps({ token, limit, leaseMs, marking });
-    const found = await this.#sweep.next(limit, quick, steps);
+    const rows = Math.min(limit, this.#maxRows);
+    const steps = this.#claims.steps({ token, limit: rows, leaseMs, marking });
+    const found = await this.#sweep.next(rows, quick, steps);
     if (found === undefined) return { token, records: [], more: true };
+    this.#maxRows = bytesOf(found) >= MAX_BATCH_BYTES ? 2 * found.length : Infinity;
     return { token, records: found.map(({ record }) => record) };
   }
 

@@ -24,6 +24,8 @@ export interface Dialect {
   older(column: string, ms: number): string;
   /** An id as a text. */
   readonly id: string;
+  /** Size of the body, in bytes. */
+  readonly size: string;
   /** The condition that a row is one of some ids. */
   among(ids: readonly string[]): string;
   /** Any text as a literal. */
@@ -51,6 +53,7 @@ export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
     age: "(date_part('epoch', statement_timestamp() - created_at) * 1000)::bigint",
     older: (column, ms) => `${column} < statement_timestamp() - INTERVAL '1 millisecond' * ${ms}`,
     id: "id::text",
+    size: "COALESCE(octet_length(body::text), 0)",
     // The subquery saves the planner an estimate for each id.
     among: (ids) => `id = ANY((SELECT '{${idList(ids)}}'::bigint[])::bigint[])`,
     text: (value) =>
@@ -64,6 +67,7 @@ export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
     age: "(TIMESTAMPDIFF(MICROSECOND, created_at, UTC_TIMESTAMP(3)) DIV 1000)",
     older: (column, ms) => `${column} < UTC_TIMESTAMP(3) - INTERVAL ${ms * 1_000} MICROSECOND`,
     id: "CAST(id AS CHAR)",
+    size: "COALESCE(LENGTH(body), 0)",
     among: inList,
     text: (value) => `_utf8mb4 X'${hex(value)}'`,
   },
@@ -73,6 +77,7 @@ export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
     age: "CAST((julianday('now') - julianday(created_at)) * 86400000 AS INTEGER)",
     older: (column, ms) => `julianday(${column}) < julianday('now') - ${ms} / 86400000.0`,
     id: "CAST(id AS TEXT)",
+    size: "COALESCE(length(CAST(body AS BLOB)), 0)",
     among: inList,
     text: (value) => `'${value.replaceAll("'", "''")}'`,
   },

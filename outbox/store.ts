@@ -137,7 +137,7 @@ export interface LeasingOutboxStore extends OutboxWriterStore {
   readonly table: string;
   /**
    * Claims pending rows, the oldest first. Of rows with the same queue and key only the oldest may be claimed,
-   * so that at most one is in flight.
+   * so that at most one is in flight. It should return fewer rows when they are large.
    *
    * @param limit Maximum number of rows.
    * @param leaseMs Time for which no other relay may claim them, in milliseconds by the database's clock.

@@ -8,6 +8,7 @@
  */
 
 import { systemClock } from "../core/clock.ts";
+import { MAX_BATCH_BYTES } from "./batch_bytes.ts";
 import { compareIds } from "./columns.ts";
 
 /** Rows that are looked at for each that is wanted: a batch may be in flight, and one be marked. */
@@ -39,6 +40,8 @@ export interface Found {
   readonly id: string;
   /** Id of the next row with the same queue and key. */
   readonly nextId: string | undefined;
+  /** Size of its body. */
+  readonly bytes: number;
 }
 
 /** The statements of one claim. */
@@ -145,7 +148,7 @@ export class Sweep {
     const found = seen ? [] : await this.#claim(limit, steps, window);
     // A claim beside this one has moved the position.
     if (window.after !== this.#after) return found;
-    const full = found.length === limit;
+    const full = found.length === limit || bytesOf(found) >= MAX_BATCH_BYTES;
     if (end !== undefined) {
       this.#pass(
         full && compareIds(found.at(-1)!.id, end.id) < 0 ? found.at(-1)!.id : end.id,
@@ -174,11 +177,18 @@ export class Sweep {
     for (const [id, dueMs] of this.#freed) if (dueMs <= nowMs && ids.push(id) === limit) break;
     const withNext = this.#withNext;
     const found = await steps.claim(window, ids, withNext);
-    for (const id of ids) this.#freed.delete(id);
+    // The rows behind the one that has filled the batch are still free.
+    const last = bytesOf(found) >= MAX_BATCH_BYTES ? found.at(-1) : undefined;
+    for (const id of ids) if (!last || compareIds(id, last.id) <= 0) this.#freed.delete(id);
     if (this.#successors.size > MAX_REMEMBERED + 2 * limit) this.#successors.clear();
     for (const { id, nextId } of found) {
       if (nextId !== undefined || !withNext) this.#successors.set(id, nextId ?? UNKNOWN);
     }
     return found;
   }
+}
+
+/** Returns the size of the bodies of some rows. */
+export function bytesOf(found: readonly Found[]): number {
+  return found.reduce((sum, { bytes }) => sum + bytes, 0);
 }

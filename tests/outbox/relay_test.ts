@@ -10,8 +10,8 @@ import assert from "node:assert/strict";
 import { systemClock } from "../../core/clock.ts";
 import { BabelQueue, ConnectionError, memory } from "../../mod.ts";
 import type { Transport } from "@bq/core/transport";
-import { OutboxRelay } from "../../outbox/mod.ts";
-import { eventually } from "../fixtures/harness.ts";
+import { InMemoryOutboxStore, OutboxRelay } from "../../outbox/mod.ts";
+import { eventually, test } from "../fixtures/harness.ts";
 import { FAST, on, running } from "./fixture.ts";
 
 on(
@@ -268,3 +268,15 @@ on(
     await assert.rejects(new OutboxRelay(bq, store, FAST).run(), /closed/);
   },
 );
+
+test("asks a store of the contract for fewer rows after large ones", async () => {
+  const [bq, store] = [new BabelQueue(memory()), new InMemoryOutboxStore()];
+  for (const length of [...Array(8).fill(2_200_000), ...Array(8).fill(1)]) {
+    await store.save(JSON.stringify({ text: "x".repeat(length) }), "orders");
+  }
+  const relay = new OutboxRelay(bq, store, { batchSize: 4 });
+  const batches: number[] = [];
+  while (store.pendingCount() > 0) batches.push((await relay.flush()).published);
+  await bq.close();
+  assert.deepEqual(batches, [4, 2, 2, 2, 4, 2]);
+});

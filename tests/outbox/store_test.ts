@@ -25,6 +25,21 @@ for (const database of await clientsOfFile()) {
   const { name } = database;
   const on = testsOver(database);
 
+  on(
+    "ends a batch with the row that fills it in bytes, and keeps the order",
+    async ({ db, store }) => {
+      // Each "é" has two bytes.
+      for (const length of [2_200_000, 1_100_000, 1_100_000, 1, 1, 1]) {
+        await store.save(JSON.stringify({ text: "é".repeat(length) }), "orders", {}, db);
+      }
+      const batches: string[] = [];
+      for (let n = 0; n < 4; n++) {
+        batches.push((await store.claim(100, LEASE_MS)).records.map(({ id }) => id).join(""));
+      }
+      assert.deepEqual(batches, ["1", "23", "456", ""]);
+    },
+  );
+
   // Contract: C223.
   on(
     "publishes what the transaction committed, and nothing of one that was rolled back",

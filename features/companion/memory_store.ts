@@ -104,11 +104,14 @@ export class MemoryCompanionStore implements CompanionStore {
 
   list(
     queue: string,
-    { max, after }: Parameters<CompanionStore["list"]>[1],
+    { max, maxBytes = Infinity, after }: Parameters<CompanionStore["list"]>[1],
   ): Promise<readonly StoredTimer[]> {
     const line = this.#lines.get(queue) ?? [];
     const from = after === undefined ? 0 : indexBehind(line, after);
-    return Promise.resolve(line.slice(from, from + max));
+    let bytes = 0;
+    const fits = ({ data }: StoredTimer): boolean =>
+      (bytes += data.length) - data.length < maxBytes;
+    return Promise.resolve(line.slice(from, from + max).filter(fits));
   }
 
   queues(): Promise<readonly string[]> {

@@ -25,6 +25,13 @@ const MAX_QUEUES = 64;
 /** A place in the order of a queue: `due_at` and `id`. */
 type Position = readonly [dueAtMs: number, id: Uint8Array];
 
+/** The first `max` timers after a position that are due by `untilMs`. */
+interface Range {
+  readonly from: Position | undefined;
+  readonly untilMs: number;
+  readonly max: number;
+}
+
 /** The room that a claim has left. */
 interface Room {
   timers: number;
@@ -144,12 +151,18 @@ export class SqlTimers {
 
   async list(
     queue: string,
-    { max, after }: Parameters<CompanionStore["list"]>[1],
+    { max, maxBytes, after }: Parameters<CompanionStore["list"]>[1],
     signal: AbortSignal,
   ): Promise<readonly StoredTimer[]> {
     const from = after && [after.dueAtMs, bytesOf(after.id)] as const;
     const range = { from, untilMs: Number.MAX_SAFE_INTEGER, max };
-    const rows = await this.#calls.read(signal, (db) => this.#page(db, queue, COLUMNS, range));
+    const rows = await this.#calls.read(
+      signal,
+      (db) =>
+        maxBytes === undefined
+          ? this.#page(db, queue, COLUMNS, range)
+          : this.#fittingPage(db, queue, range, maxBytes),
+    );
     return rows.map(timerOf);
   }
 
@@ -215,14 +228,37 @@ export class SqlTimers {
     db: SqlRunner,
     queue: string,
     columns: string,
-    { from, untilMs, max }: { from: Position | undefined; untilMs: number; max: number },
+    range: Range,
   ): Promise<readonly SqlRow[]> {
+    return await storeRows(db, ...await this.#pageQuery(queue, columns, range));
+  }
+
+  /** Reads them up to the one whose data reaches `maxBytes`. */
+  async #fittingPage(
+    db: SqlRunner,
+    queue: string,
+    range: Range,
+    maxBytes: number,
+  ): Promise<readonly SqlRow[]> {
+    const [page, values] = await this.#pageQuery(queue, "due_at, LENGTH(data) AS size", range);
+    const before = "SUM(size) OVER (ORDER BY due_at, id ROWS UNBOUNDED PRECEDING) - size";
+    const summed = `SELECT id AS page_id, ${before} AS bytes_before FROM (${page}) AS sized`;
+    const sql = `SELECT id, ${COLUMNS} FROM (${summed}) AS summed ` +
+      `JOIN ${this.#rows.name} ON id = page_id WHERE bytes_before < ? ORDER BY due_at, id`;
+    return await storeRows(db, sql, [...values, Math.min(maxBytes, Number.MAX_SAFE_INTEGER)]);
+  }
+
+  async #pageQuery(
+    queue: string,
+    columns: string,
+    { from, untilMs, max }: Range,
+  ): Promise<[sql: string, values: SqlValue[]]> {
     const behind = from ? " AND due_at >= ? AND (due_at > ? OR id > ?)" : "";
     const sql = `SELECT id, ${columns} FROM ${this.#rows.name} ` +
       `WHERE queue_key = ? AND due_at <= ?${behind} ORDER BY due_at, id LIMIT ?`;
     const values: SqlValue[] = [await this.keyOf(queue), untilMs];
     if (from) values.push(from[0], ...from);
-    return await storeRows(db, sql, [...values, Math.min(max, Number.MAX_SAFE_INTEGER)]);
+    return [sql, [...values, Math.min(max, Number.MAX_SAFE_INTEGER)]];
   }
 
   /** Locks timers, and returns the ids of those that still have their version. */

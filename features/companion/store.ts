@@ -170,6 +170,8 @@ export interface CompanionStore {
     queue: string,
     range: {
       readonly max: number;
+      /** The store may take no further timer when their data has reached this size. */
+      readonly maxBytes?: number | undefined;
       readonly after?: Pick<StoredTimer, "dueAtMs" | "id"> | undefined;
     },
     signal: AbortSignal,

@@ -14,7 +14,7 @@ import { isTick, readRecord, readRecords } from "./schedules/record.ts";
 import type { StoredTimer } from "./store.ts";
 import { decodeTimer, encodeTimer, PARKED_AT_MS, type Timer } from "./timer.ts";
 import { hasMessageId, identityOf, outdatedAmong, outdating } from "./versions.ts";
-import type { WaitingTimer } from "./waiting_timers.ts";
+import { PAGE_BYTES, type WaitingTimer } from "./waiting_timers.ts";
 
 /** A timer with its record in the store. */
 export interface ListedTimer extends Omit<WaitingTimer, "cursor"> {
@@ -53,7 +53,8 @@ export async function* timerPages(
         await turns.ifOverdue();
         const page = await calls.call(
           "read timers",
-          (store, signal) => store.list(names.of(target), { max: PAGE, after }, signal),
+          (store, signal) =>
+            store.list(names.of(target), { max: PAGE, maxBytes: PAGE_BYTES, after }, signal),
         );
         if (page.length === 0) break;
         const batch: ListedTimer[] = [];

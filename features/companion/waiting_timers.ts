@@ -36,6 +36,8 @@ interface TimerSource {
 
 /** The most timers of one call. */
 const PAGE = 100;
+/** A call reads no further timer when their data has reached this size. */
+export const PAGE_BYTES = 4_194_304;
 /** The number of a queue's first timers among which the oldest is sought. */
 const HEAD = 10;
 
@@ -63,14 +65,15 @@ export async function* waitingTimers(
   for (const [part, served] of names.servedBy(queue).entries()) {
     if (part < Number(first)) continue;
     for (let hasMore = true; hasMore && left > 0;) {
-      const range = { max: Math.min(left, PAGE), after };
+      const range = { max: Math.min(left, PAGE), maxBytes: PAGE_BYTES, after };
       const page = await calls.call(
         "read timers",
         (store, signal) => store.list(names.of(served), range, signal),
       );
       for (const timer of page) yield waitingTimerOf(timer, part);
       left -= page.length;
-      hasMore = page.length === range.max;
+      const bytes = page.reduce((sum, { data }) => sum + data.length, 0);
+      hasMore = page.length === range.max || bytes >= PAGE_BYTES;
       after = page.at(-1);
     }
     after = undefined;
@@ -111,7 +114,7 @@ export async function overdueMsOf(
         names.servedBy(queue).map(async (one) => {
           const { nextDueAtMs } = await store.count(names.of(one), signal, 1);
           return mayBeDue(nextDueAtMs)
-            ? await store.list(names.of(one), { max: HEAD }, signal)
+            ? await store.list(names.of(one), { max: HEAD, maxBytes: PAGE_BYTES }, signal)
             : [];
         }),
       ),
@@ -123,7 +126,7 @@ export async function overdueMsOf(
 /** Returns true when a queue has a parked timer. */
 export async function hasParkedTimers(source: TimerSource, queue: string): Promise<boolean> {
   const { calls, names } = source;
-  const range = { max: PAGE, after: { dueAtMs: PARKED_AT_MS - 1, id: "~" } };
+  const range = { max: PAGE, maxBytes: PAGE_BYTES, after: { dueAtMs: PARKED_AT_MS - 1, id: "~" } };
   const last = await calls.call(
     "read timers",
     (store, signal) =>

@@ -84,6 +84,17 @@ const CASES: Readonly<Record<string, Case>> = {
     assert.equal(await store.cancel("a", NEVER), false);
   },
 
+  async "a list ends with the timer that reaches its bytes, and always has one"(store) {
+    const data = new Uint8Array(10_000);
+    await store.put(["a", "b", "c", "d"].map((id) => timer(id, { data })), NEVER);
+    const idsOf = async (maxBytes: number, after?: StoredTimer) =>
+      (await store.list("q", { max: 3, maxBytes, after }, NEVER)).map(({ id }) => id).join("");
+    assert.deepEqual(
+      [await idsOf(1), await idsOf(10_001), await idsOf(1e6), await idsOf(20_000, timer("a"))],
+      ["a", "ab", "abc", "bc"],
+    );
+  },
+
   async "a swap writes all its timers or none, by the version of one"(store) {
     await store.put([timer("a"), timer("b"), timer("c"), timer("d")], NEVER);
     const moved = (id: string) => timer(id, { version: "v2", queue: "moved" });

@@ -158,11 +158,11 @@ export class RedisCompanionStore implements CompanionStore {
 
   async list(
     queue: string,
-    { max, after }: Parameters<CompanionStore["list"]>[1],
+    { max, maxBytes = Number.MAX_SAFE_INTEGER, after }: Parameters<CompanionStore["list"]>[1],
     signal: AbortSignal,
   ): Promise<readonly StoredTimer[]> {
     const keys = [this.#keys.timers, this.#keys.due(queue)];
-    const args = [`${max}`, ...(after ? [`${after.dueAtMs}`, after.id] : [])];
+    const args = [`${max}`, `${maxBytes}`, ...(after ? [`${after.dueAtMs}`, after.id] : [])];
     const found = await this.#list({ script: scripts.LIST, keys, args }, signal);
     return groupsOf(found, 3).map(([id, dueAtMs, record]) =>
       timerOf(replyText(id), Number(replyText(dueAtMs)), record)

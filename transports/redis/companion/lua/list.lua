@@ -1,6 +1,6 @@
 -- Reads the timers of a queue that follow a position.
 -- KEYS    1 hash of timers, 2 sorted set of the queue
--- ARGV    most timers, and optionally the time and the id of the position
+-- ARGV    most timers, most bytes, and optionally the time and the id of the position
 -- Returns id, time and record of each timer.
 
 -- Lua compares texts by the server's locale, and a sorted set by bytes.
@@ -15,12 +15,12 @@ local function is_behind(one, other)
 end
 
 local low = 0
-if ARGV[2] then
-  low = redis.call('ZCOUNT', KEYS[2], '-inf', '(' .. ARGV[2])
-  local high = redis.call('ZCOUNT', KEYS[2], '-inf', ARGV[2])
+if ARGV[3] then
+  low = redis.call('ZCOUNT', KEYS[2], '-inf', '(' .. ARGV[3])
+  local high = redis.call('ZCOUNT', KEYS[2], '-inf', ARGV[3])
   while low < high do
     local middle = math.floor((low + high) / 2)
-    if is_behind(redis.call('ZRANGE', KEYS[2], middle, middle)[1], ARGV[3]) then
+    if is_behind(redis.call('ZRANGE', KEYS[2], middle, middle)[1], ARGV[4]) then
       high = middle
     else
       low = middle + 1
@@ -30,12 +30,18 @@ end
 local last = math.min(low + ARGV[1], redis.call('ZCARD', KEYS[2])) - 1
 local found = last < low and {} or redis.call('ZRANGE', KEYS[2], low, last, 'WITHSCORES')
 local reply = {}
+local room = tonumber(ARGV[2])
 for i = 1, #found, 2 do
   local record = redis.call('HGET', KEYS[1], found[i])
   if record then
     reply[#reply + 1] = found[i]
     reply[#reply + 1] = found[i + 1]
     reply[#reply + 1] = record
+    -- Only the data counts, which follows the first line.
+    room = room - (#record - string.find(record, '\n', 1, true))
+    if room <= 0 then
+      break
+    end
   end
 end
 return reply

@@ -299,3 +299,16 @@ test("a drop with a filter that has lost messages since 0.3.0 is a usage error, 
   assert.match(stderr, /now has "the partner answered 503".*'fingerprint'/);
   assert.equal((await shop.bodies("orders.dlq")).length, 2);
 });
+
+test("publish uses the queue of a configured definition, unless the command names one", async () => {
+  const shop = new Shop({
+    definitions: [defineMessage(ORDER, z.object({ shop: z.int() }), { queue: "crm" })],
+  });
+  ended(await shop.bq(["publish", ORDER, '{"shop":1}']));
+  ended(await shop.bq(["publish", ORDER, '{"shop":2}', "--queue", "sandbox"]));
+  ended(await shop.bq(["publish", "urn:babel:shops:closed", '{"shop":3}']));
+  assert.deepEqual(
+    await Promise.all(["crm", "sandbox", "orders"].map((queue) => shop.data(queue))),
+    [[{ shop: 1 }], [{ shop: 2 }], [{ shop: 3 }]],
+  );
+});

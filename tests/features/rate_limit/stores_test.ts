@@ -191,6 +191,46 @@ function everyStore(on: On<Opened>): void {
     }
     assert.equal(runs, 1);
   });
+
+  on(
+    "a RateLimitError with keyOnly pauses its key in another client, and no other key",
+    async ({ store }) => {
+      const limit = { max: 100, perMs: 1_000 };
+      const refused: string[] = [];
+      const watched: RateLimitStore = {
+        async take(name, request) {
+          const grant = await store.take(name, request);
+          if (grant.waitMs > limit.perMs) refused.push(name);
+          return grant;
+        },
+      };
+      const [first, second] = [store, watched].map((store) =>
+        new BabelQueue(memory(), {
+          queue: "shop",
+          rateLimit: { ...limit, key: ({ data }) => data.shop, store },
+          onEvent() {},
+        })
+      ) as [BabelQueue, BabelQueue];
+      const served: unknown[] = [];
+      first.handle(URN, () => Promise.reject(new RateLimitError("3600", { keyOnly: true })));
+      second.handle(URN, ({ shop }) => void served.push(shop));
+      const stop = new AbortController();
+      const running = [first, second].map((bq) => bq.run({ signal: stop.signal }));
+      try {
+        await first.publish(URN, { shop: "north" });
+        await eventually(async () =>
+          (await store.take("shop/1000/north", { ...limit, count: 0 })).waitMs > 0
+        );
+        for (const shop of ["north", "south"]) await second.publish(URN, { shop });
+        await eventually(() => served.length > 0 && refused.length > 0);
+      } finally {
+        stop.abort();
+        await Promise.all(running);
+        await Promise.all([first.close(), second.close()]);
+      }
+      assert.deepEqual({ served, refused }, { served: ["south"], refused: ["shop/1000/north"] });
+    },
+  );
 }
 
 /** Writes a name that soon counts no more, and two that count for an hour. */

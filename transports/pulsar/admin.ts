@@ -66,6 +66,7 @@ interface SubscriptionStats {
   readonly msgBacklog: number;
   readonly msgDelayed: number;
   readonly msgInReplay?: number;
+  readonly nonContiguousDeletedMessagesRanges?: number;
   readonly msgOutCounter: number;
   readonly unackedMessages: number;
   readonly type?: string;
@@ -154,6 +155,15 @@ export class Admin {
       });
     }
     return readers;
+  }
+
+  /** The most ranges of acknowledged messages that lie between unacknowledged ones in one partition. */
+  async acknowledgedRanges(topic: Topic): Promise<number> {
+    const parts = await this.#stats(topic, await this.partitions(topic) > 0, this.#closing);
+    return Math.max(
+      0,
+      ...parts.map((part) => this.#own(part)?.nonContiguousDeletedMessagesRanges ?? 0),
+    );
   }
 
   /** The first partition of a topic, or the topic itself. */

@@ -34,8 +34,11 @@ export interface Encoded {
   readonly length: number;
 }
 
-/** Gets the broker's answer to the message `id`: a confirmation, or the text of an error. */
-export type Answered = (id: number, error?: string) => void;
+/**
+ * Gets the broker's answer to the message `id`: a confirmation, or the text of an error. `isFirst` is true
+ * for the first entry of a ledger, as in a topic that was just created.
+ */
+export type Answered = (id: number, error?: string, isFirst?: boolean) => void;
 
 /** Sends to one topic, in the order of the calls. */
 export interface Producer extends Endpoint {

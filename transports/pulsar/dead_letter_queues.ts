@@ -1,22 +1,37 @@
 /**
- * Gives each dead-letter queue a subscription before its first record. Without one the broker drops the records.
+ * Gives each dead-letter queue a subscription, also after somebody has deleted it. Without one the broker drops the records.
  *
  * @module
  */
 
 import { firstOf } from "@bq/core/transport";
+import type { Admin } from "./admin.ts";
 import type { Connections } from "./connection.ts";
-import { CONFLICT, FORBIDDEN, statusOf } from "./errors.ts";
+import { CONFLICT, FORBIDDEN, isUnsupported, statusOf } from "./errors.ts";
 import { Topic } from "./topics.ts";
+
+/** One look for a subscription. It covers the records that were confirmed before it began. */
+interface Check {
+  hasBegun: boolean;
+  readonly done: Promise<void>;
+}
 
 /** The dead-letter queues of one subscription. */
 export class DeadLetterQueues {
   readonly #connections: Connections;
+  readonly #admin: Admin;
   readonly #ended: AbortSignal;
   /** The creation of the subscription of each queue. */
   readonly #retained: Map<string, Promise<void>> = new Map();
+  /** The latest check of each queue. */
+  readonly #checks: Map<string, Check> = new Map();
+  /** The queues to which the role may not subscribe. */
+  readonly #forbidden: Set<string> = new Set();
+  /** False once the HTTP interface has refused to list subscriptions. */
+  #canList = true;
 
-  constructor(connections: Connections, ended: AbortSignal) {
+  constructor(connections: Connections, admin: Admin, ended: AbortSignal) {
+    this.#admin = admin;
     this.#connections = connections;
     this.#ended = ended;
   }
@@ -29,6 +44,47 @@ export class DeadLetterQueues {
     });
     this.#retained.set(queue, created);
     return created;
+  }
+
+  /**
+   * Makes sure that the subscription keeps a record that was just confirmed. The broker creates a deleted topic
+   * again without one, and tells no producer. Records that wait together share one check.
+   */
+  keepWritten(queue: string): Promise<void> {
+    const last = this.#checks.get(queue);
+    if (last?.hasBegun === false) return last.done;
+    const begin = (): Promise<void> => {
+      check.hasBegun = true;
+      return this.#restore(queue);
+    };
+    const check: Check = { hasBegun: false, done: Promise.resolve(last?.done).then(begin, begin) };
+    this.#checks.set(queue, check);
+    return check.done;
+  }
+
+  async #restore(queue: string): Promise<void> {
+    if (this.#forbidden.has(queue)) return;
+    const exists = await this.#hasSubscription(queue);
+    if (exists) return;
+    await this.#createSubscription(queue);
+    if (exists === undefined) return;
+    const message = `the dead-letter queue '${queue}' or its subscription was deleted; the ` +
+      "worker has created the subscription again";
+    this.#connections.context.emit({ type: "warning", code: "noSubscription", message });
+  }
+
+  /** Undefined when the HTTP interface does not tell. */
+  async #hasSubscription(queue: string): Promise<boolean | undefined> {
+    if (!this.#canList) return undefined;
+    const { options } = this.#connections;
+    try {
+      const names = await this.#admin.subscriptions(Topic.of(queue, options));
+      // A separate WebSocket proxy knows no topic.
+      return names?.includes(options.subscription);
+    } catch (error) {
+      this.#canList = !isUnsupported(error);
+      return undefined;
+    }
   }
 
   async #createSubscription(queue: string): Promise<void> {
@@ -52,6 +108,7 @@ export class DeadLetterQueues {
       // A conflict with another consumer proves that the subscription exists.
       if (statusOf(error) === CONFLICT) return;
       if (statusOf(error) !== FORBIDDEN) throw error;
+      this.#forbidden.add(queue);
       const message = `the role may not subscribe to '${queue}'; the broker drops its dead ` +
         "letters unless it has a subscription or a retention policy";
       context.emit({ type: "warning", code: "retention", message });

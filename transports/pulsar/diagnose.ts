@@ -87,7 +87,10 @@ export async function diagnose(
               ),
             ];
           }
-          const faults = await policies.deletionFaults(work);
+          const faults = [
+            ...await policies.deletionFaults(work),
+            ...await policies.delayFaults(work, options.subscriptionType),
+          ];
           if (await admin.subscriptions(deadLetters) === undefined) return faults;
           return [...faults, ...await policies.deletionFaults(deadLetters)];
         },

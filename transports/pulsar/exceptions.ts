@@ -10,6 +10,7 @@ import {
   type PromiseException,
   type TransportContext,
 } from "@bq/core/transport";
+import type { PulsarSubscriptionType } from "./policy.ts";
 
 /** The warnings of one queue. Each is emitted once, however often the worker subscribes. */
 export class Exceptions {
@@ -33,13 +34,22 @@ export class Exceptions {
     );
   }
 
-  repeats(): void {
+  repeats(type: PulsarSubscriptionType): void {
+    const fault = type === "KeyShared" ? ", and Pulsar 4.0 now and then on Key_Shared" : "";
     this.#warn(
       "pulsarRepeats",
-      `the broker has sent a message of '${this.#queue}' twice, so it runs twice; unless ` +
-        "the topic has moved or its cursor was reset, that is a fault of Key_Shared in Pulsar; " +
-        "make the handler idempotent",
+      `the broker has sent a message of '${this.#queue}' twice, so it runs twice; it does that ` +
+        `when the topic moves or its cursor is reset${fault}; make the handler idempotent`,
     );
+  }
+
+  /** A publisher does not know the type of the subscription, so it cannot refuse the delay. */
+  delayIgnored(type: PulsarSubscriptionType): void {
+    if (!this.#warned.first(`delay ${this.#queue}`)) return;
+    const message = `a message of '${this.#queue}' has a delay, which the broker ignores on a ` +
+      `subscription of type ${type}; use Shared or KeyShared, or give the publisher this ` +
+      "'subscriptionType' and a companion";
+    this.#context.emit({ type: "warning", code: "delayCut", message });
   }
 
   sharedOrder(error: unknown): void {

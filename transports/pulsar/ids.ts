@@ -56,6 +56,14 @@ export function readId(bytes: Uint8Array): MessageId {
   return { partition: field(PARTITION), position, batch, chunked: field(FIRST_CHUNK) > 0n };
 }
 
+/** True for the first entry of a ledger. Every confirmation passes here, so it reads no further. */
+export function isFirstEntry(base64: string): boolean {
+  const bytes = atob(base64);
+  let at = 1;
+  while (bytes.charCodeAt(at) >= 0x80) at++;
+  return bytes.startsWith("\x10\x00", at + 1);
+}
+
 /** Writes the id of an entry, in Base64 as the WebSocket service takes it. */
 export function writeId([ledger, entry]: Position): string {
   const bytes: number[] = [];

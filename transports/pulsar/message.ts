@@ -149,6 +149,11 @@ export function isForAnother({ properties }: PulsarReceived, self: Addressee): b
   return mark !== undefined && mark.startsWith(`${self.topic}/`) && mark !== markOf(self);
 }
 
+/** True for a message that was published with a delay. */
+export function hasDelay({ properties }: PulsarReceived): boolean {
+  return Number(own(properties, DELAY)) > 0;
+}
+
 /**
  * Makes the delivery of a message. It never throws. Contract: P1, P4, P10, P12a.
  *

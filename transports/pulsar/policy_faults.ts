@@ -1,12 +1,16 @@
 /**
- * Finds the policies with which Pulsar deletes a topic or a subscription, or refuses to make one.
+ * Finds the policies with which Pulsar deletes a topic or a subscription, refuses to make one, or mishandles delays.
  *
  * @module
  */
 
 import { type Fault, messageOf, notChecked } from "@bq/core/transport";
 import type { Admin } from "./admin.ts";
+import { isShared, type PulsarSubscriptionType } from "./policy.ts";
 import type { Topic } from "./topics.ts";
+
+/** Only the broker has this setting. */
+const RANGES_SETTING = "managedLedgerMaxUnackedRangesToPersist";
 
 /** The policies of a namespace. Where one is absent, the broker's setting holds. */
 interface NamespacePolicies {
@@ -49,12 +53,52 @@ export class Policies {
   }
 
   /** Finds what a worker warns of. It skips what it cannot read. */
-  async workerFaults(topic: Topic): Promise<Fault[]> {
+  async workerFaults(topic: Topic, type: PulsarSubscriptionType): Promise<Fault[]> {
     const found = await Promise.all([
       this.#admin.retentionFaults(topic),
       this.#expiryFaults(topic).catch(() => []),
+      isShared(type) ? this.#noDelayFaults(topic).catch(() => []) : [],
     ]);
     return found.flat().filter(({ unchecked }) => !unchecked);
+  }
+
+  /** Finds what ends the delays of a transport of this type at once, and what pending delays make the broker repeat. */
+  async delayFaults(topic: Topic, type: PulsarSubscriptionType): Promise<Fault[]> {
+    if (!isShared(type)) return [];
+    const faults = await this.#noDelayFaults(topic);
+    const active = await this.#admin.activeType(topic);
+    if (active === "Failover" || active === "Exclusive") {
+      faults.push({
+        level: "warning",
+        message:
+          `the consumers of '${topic.name}' are of type ${active}, so the broker ignores every delay`,
+        cure:
+          `set 'subscriptionType' to ${active} in publishers and tools too, and delay with a companion`,
+      });
+    }
+    const ranges = await this.#admin.acknowledgedRanges(topic);
+    if (ranges === 0) return faults;
+    return faults.concat(
+      await this.#judge(undefined, RANGES_SETTING, (max) =>
+        ranges > Number(max) && {
+          level: "warning",
+          message:
+            `'${topic.name}' has ${ranges} ranges of acknowledged messages between delayed or ` +
+            `unfinished ones, and the broker stores ${max}; it repeats the others when the topic moves`,
+          cure: `raise the broker's ${RANGES_SETTING}, or keep long delays in a companion`,
+        }),
+    );
+  }
+
+  async #noDelayFaults(topic: Topic): Promise<Fault[]> {
+    const policy = await this.#admin.policy<{ active?: boolean }>(topic, "delayedDelivery");
+    if (policy?.active !== false) return [];
+    return [{
+      level: "warning",
+      message:
+        `delayed delivery is turned off for '${topic.name}', so delayed messages and retries run at once`,
+      cure: "enable delayed delivery for the topic, its namespace or the broker",
+    }];
   }
 
   async #expiryFaults(topic: Topic): Promise<Fault[]> {
@@ -116,7 +160,9 @@ export class Policies {
       const fault = find(String(value));
       return fault === false ? [] : [fault];
     } catch (error) {
-      const cure = "set that policy on the namespace, or run the check as a superuser";
+      const cure = setting === RANGES_SETTING
+        ? "run the check as a superuser"
+        : "set that policy on the namespace, or run the check as a superuser";
       return [notChecked(`the broker's ${setting}; ${messageOf(error)}`, cure)];
     }
   }

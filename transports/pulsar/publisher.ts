@@ -63,6 +63,8 @@ export class Publisher {
   readonly #admin: Admin;
   /** The check of each queue for a subscription. */
   readonly #checks: Map<string, Promise<void>> = new BoundedMap(MAX_CHECKED);
+  /** The queues whose check has found no fault. They are checked again when their topic may be a new one. */
+  readonly #sound: Map<string, true> = new BoundedMap(MAX_CHECKED);
   /** Aborted at the end of `close`, which waits a moment for the checks. */
   readonly #checking: AbortController = new AbortController();
   readonly #window: PublishWindow<Written>;
@@ -131,6 +133,7 @@ export class Publisher {
     const message = `${fault.message}; ${fault.cure}`;
     const check = this.#admin.keepsNothing(topic, this.#checking.signal).then((discards) => {
       if (discards) context.emit({ type: "warning", code: "noSubscription", message });
+      else this.#sound.set(queue, true);
     }, () => {});
     this.#checks.set(queue, check);
   }
@@ -141,6 +144,9 @@ export class Publisher {
     }
     const topic = new TopicPublisher(queue, this.#connections, this.#admin, {
       opened: () => this.#check(queue),
+      beganLedger: () => {
+        if (this.#sound.delete(queue) && this.#checks.delete(queue)) this.#check(queue);
+      },
       expired: () => this.#remove(queue),
     });
     this.#topics.set(queue, topic);
@@ -168,6 +174,8 @@ function outcomeOf(doing: string, cause: unknown, sent: boolean): PublishOutcome
 interface TopicListener {
   /** A producer is open, so the topic exists. */
   opened(): void;
+  /** A message is the first of its ledger. That is the only sign of a topic that was deleted and created again. */
+  beganLedger(): void;
   /** The producer is stale and should be closed. */
   expired(): void;
 }
@@ -200,7 +208,11 @@ class TopicPublisher {
     this.#connection = connections.create(
       this.#doing,
       (dial) =>
-        connections.adapter.openProducer(topic, (id, error) => this.#answered(id, error), dial),
+        connections.adapter.openProducer(
+          topic,
+          (id, error, isFirst) => this.#answered(id, error, isFirst),
+          dial,
+        ),
       (cause) => {
         this.#abandonUnconfirmed(cause);
         this.#flush();
@@ -303,7 +315,8 @@ class TopicPublisher {
     return true;
   }
 
-  #answered(id: number, error: string | undefined): void {
+  #answered(id: number, error: string | undefined, isFirst: boolean = false): void {
+    if (isFirst) this.#listener.beganLedger();
     const pending = this.#unconfirmed.get(id);
     if (pending === undefined) return;
     this.#unconfirmed.delete(id);

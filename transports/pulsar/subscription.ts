@@ -34,6 +34,7 @@ import {
   addressed,
   type Addressee,
   type Arrival,
+  hasDelay,
   isForAnother,
   originalOf,
   type PulsarOutgoing,
@@ -41,7 +42,7 @@ import {
   toDelivery,
   toMessage,
 } from "./message.ts";
-import { withoutPartition } from "./policy.ts";
+import { isShared, withoutPartition } from "./policy.ts";
 import type { Publisher } from "./publisher.ts";
 import { Repeats } from "./repeats.ts";
 import { Requeues } from "./requeues.ts";
@@ -112,7 +113,7 @@ export class PulsarSource implements Source<Arrival> {
   readonly #deadLetterQueues: DeadLetterQueues;
   readonly #addressee: Addressee;
   readonly #batches: Batches;
-  readonly #repeats: Repeats | undefined;
+  readonly #repeats: Repeats = new Repeats();
   readonly #finisher: BatchFinisher;
   /** Messages that are left of a snapshot. The number grows when one of them turns out to be a batch. */
   #left: number;
@@ -136,7 +137,6 @@ export class PulsarSource implements Source<Arrival> {
     this.ordered = options.subscriptionType !== "Shared";
     this.#addressee = { topic: withoutPartition(topic.name), subscription: options.subscription };
     this.#batches = new Batches(setup.settledMembers);
-    if (options.subscriptionType === "KeyShared") this.#repeats = new Repeats();
     this.#finisher = new BatchFinisher(
       this.#batches,
       clock,
@@ -146,7 +146,7 @@ export class PulsarSource implements Source<Arrival> {
         return publisher.publish(queue, copies, signal);
       },
     );
-    this.#deadLetterQueues = new DeadLetterQueues(connections, ended);
+    this.#deadLetterQueues = new DeadLetterQueues(connections, setup.admin, ended);
     this.#doing = `receive from '${queue}'`;
     this.#left = setup.size;
     const keeper = !this.ordered ? "nobody" : keepsOrder ? "subscriber" : "window";
@@ -316,7 +316,11 @@ export class PulsarSource implements Source<Arrival> {
       this.#skipped++;
       this.#acknowledge(received);
     } else {
-      if (this.#repeats?.arrived(received)) this.#setup.exceptions.repeats();
+      const { exceptions, connections: { options: { subscriptionType } } } = this.#setup;
+      if (this.#repeats.arrived(received)) exceptions.repeats(subscriptionType);
+      if (!isShared(subscriptionType) && hasDelay(received)) {
+        exceptions.delayIgnored(subscriptionType);
+      }
       this.#window.push(received);
     }
     this.#permit();
@@ -491,7 +495,7 @@ export class PulsarSource implements Source<Arrival> {
   #lost(cause: Error): void {
     this.#notes?.lost();
     this.#batches.clear();
-    this.#repeats?.clear();
+    this.#repeats.clear();
     this.#silentAt = -1;
     this.#window.clear();
     this.#book.lose(cause);
@@ -523,11 +527,14 @@ export class PulsarSource implements Source<Arrival> {
   ): Promise<SettleResult> {
     const { publisher } = this.#setup;
     const written = await this.#book.write(entry, queue, async (over) => {
-      if (queue !== this.#book.queue) {
-        publisher.subscribes(queue);
-        await firstOf(this.#deadLetterQueues.retain(queue), over);
+      if (queue === this.#book.queue) return await publisher.publish(queue, [message], over);
+      publisher.subscribes(queue);
+      await firstOf(this.#deadLetterQueues.retain(queue), over);
+      const outcomes = await publisher.publish(queue, [message], over);
+      if (outcomes[0]?.status === "confirmed") {
+        await firstOf(this.#deadLetterQueues.keepWritten(queue), over);
       }
-      return await publisher.publish(queue, [message], over);
+      return outcomes;
     });
     // When the consumer was lost meanwhile, the broker redelivers the original beside the copy.
     return written ? this.#finish(entry.handle.received) : "expired";

@@ -243,7 +243,7 @@ async function listen(open: Open, book: Book<Arrival>): Promise<PulsarSource> {
     await source.open();
     const faults = open.checked.has(book.queue)
       ? []
-      : await new Policies(admin).workerFaults(topic);
+      : await new Policies(admin).workerFaults(topic, options.subscriptionType);
     for (const { message } of faults) context.emit({ type: "warning", code: "retention", message });
     open.checked.add(book.queue);
     source.join();

@@ -110,7 +110,10 @@ export class NativeAdapter implements Adapter {
             `MessageTooBig: about ${bytes} bytes, limit ${maxBytes} (policy 'maxMessageSize')`,
           ),
         );
-        sent.then(() => answered(id), (error) => answered(id, messageOf(error)));
+        sent.then(
+          (stored) => answered(id, undefined, FIRST_ENTRY.test(String(stored))),
+          (error) => answered(id, messageOf(error)),
+        );
       },
       close,
       destroy: close,
@@ -131,6 +134,9 @@ export class NativeAdapter implements Adapter {
     return new NativeConsumer(consumer, setup.arrived, lost);
   }
 }
+
+/** The addon writes an id as `(ledger,entry,partition,index)`. */
+const FIRST_ENTRY = /^\(\d+,0,/;
 
 /** Calls `receive` once for each permit. */
 class NativeConsumer implements Consumer {

@@ -23,7 +23,7 @@ import {
   REDELIVERY_DELAY_MS,
 } from "../client.ts";
 import { StatusError } from "../errors.ts";
-import { readId } from "../ids.ts";
+import { isFirstEntry, readId } from "../ids.ts";
 import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import type { Topic } from "../topics.ts";
@@ -73,13 +73,13 @@ export class WebSocketAdapter implements Adapter {
       path: `producer/${topic.path}`,
       // By default the service sends all messages without a key to one partition.
       query: { messageRoutingMode: "RoundRobinPartition" },
-      frame({ result, errorMsg = "", context }): void {
+      frame({ result, errorMsg = "", context, messageId }): void {
         const error = result === "ok" ? undefined : `${result} ${errorMsg}`;
         // An error can overtake confirmations, so the order does not show which message it belongs to.
         if (typeof context !== "string") {
           throw new Error(`an answer identifies no message: ${error}`);
         }
-        answered(Number(context), error);
+        answered(Number(context), error, typeof messageId === "string" && isFirstEntry(messageId));
       },
     });
   }

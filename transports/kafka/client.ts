@@ -85,6 +85,18 @@ export interface ConsumerEvents {
    */
   outOfRange?(partition: TopicPartition): void;
   /**
+   * Called instead of `outOfRange` by a consumer that knows the offset and the range of the log.
+   *
+   * @returns The offset at which the consumer must go on.
+   */
+  outside?(place: PartitionOffset, range: PartitionRange): bigint;
+  /**
+   * Called with the id of a topic after a check of its metadata.
+   *
+   * @returns True when the topic was created again. The consumer must then go on at offset 0 of its partitions.
+   */
+  identified?(topic: string, id: string): boolean;
+  /**
    * Called with records of one partition, in order. `nextOffset` is the next offset to fetch. If
    * there are no records, the offsets before it have nothing to handle, as after an aborted
    * transaction.

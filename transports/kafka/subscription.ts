@@ -161,7 +161,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       }),
       available: () => this.#waits.wake(),
       lost: (cause) => book.lose(cause, ({ lost }) => lost),
-      restarted: (_, message) => context.emit({ type: "warning", code: "topic", message }),
+      logChanged: (message) => context.emit({ type: "warning", code: "topic", message }),
       failed: (error) => {
         connection.lost(error);
         this.#waits.wake();

@@ -25,6 +25,7 @@ import type {
 } from "../client.ts";
 import { connectionError, isMovedOn, isTlsFailure, whenReady } from "../errors.ts";
 import { noLeaderText } from "../partitions.ts";
+import { LogChanges } from "./log_changes.ts";
 import type { ReceivedBatch } from "./partition_state.ts";
 import { type CommitWindow, ReceivedRecords, type ReceivedRecordsEvents } from "./received.ts";
 
@@ -91,6 +92,7 @@ export class Membership {
     },
   });
   readonly #refusals: Refusals;
+  readonly #logs: LogChanges = new LogChanges((message) => this.#setup.logChanged?.(message));
   #wasMember = false;
   /** Resolves when the commits that are under way have ended. */
   #idle: PromiseWithResolvers<void> | undefined;
@@ -222,6 +224,18 @@ export class Membership {
       ...(this.#setup.joining && { joining }),
       assigned: (memberId, partitions) => this.receiving.assigned(memberId, partitions),
       outOfRange: (partition) => this.receiving.outOfRange(partition),
+      outside: (place, range) => {
+        const offset = this.#logs.resume(place, range);
+        this.receiving.moveTo({ ...place, offset });
+        return offset;
+      },
+      identified: (topic, id) => {
+        if (!this.#logs.isNewTopic(topic, id)) return false;
+        for (const { place } of this.receiving.partitions) {
+          if (place.topic === topic) this.receiving.moveTo({ ...place, offset: 0n });
+        }
+        return true;
+      },
       records: (partition, records, next) => {
         this.#refusals.forget(this.#setup.doing);
         this.#setup.received?.(records);

@@ -78,8 +78,8 @@ export interface ReceivedRecordsEvents {
   lost(cause: Error): void;
   /** No record below `offset` is left to handle, so that offset can be committed. */
   passed(passed: ReceivedBatch, offset: bigint): void;
-  /** A partition starts at its beginning, because its topic was deleted and made again. */
-  restarted?(partition: TopicPartition, message: string): void;
+  /** A log has lost records, or its topic was deleted and made again. */
+  logChanged?(message: string): void;
 }
 
 /** The partitions of one member. */
@@ -204,6 +204,14 @@ export class ReceivedRecords {
   outOfRange(place: TopicPartition): void {
     const state = this.#partitions.get(keyOf(place));
     if (state !== undefined) state.outOfRange = true;
+  }
+
+  /** Lets a partition go on at an offset of a log that has changed. That offset is committed like any other. */
+  moveTo(place: PartitionOffset): void {
+    const state = this.#partitions.get(keyOf(place));
+    if (state === undefined) return;
+    if (place.offset < (state.position ?? 0n)) this.#forgetLog(state, place.offset);
+    void this.records(place, [], place.offset);
   }
 
   /** Adds fetched records; returns a promise when the partition is to be paused until it resolves. */
@@ -385,27 +393,27 @@ export class ReceivedRecords {
     this.#closed = true;
   }
 
-  /**
-   * Records below the offset at which the partition goes on are of another log: no commit may follow for
-   * a record of the old one, since it would move the offset of the new one.
-   */
+  /** Records below the offset at which the partition goes on are of another log. */
   #restart(state: PartitionState, records: readonly IncomingRecord[]): void {
     const { topic, partition, position } = state;
     const first = records[0];
     if (position === undefined || first === undefined || first.offset >= position) return;
-    const place = `partition ${partition} of '${topic}'`;
-    this.#lose([state], `it starts again at offset ${first.offset}`);
+    this.#forgetLog(state, first.offset);
+    this.#events.logChanged?.(
+      `partition ${partition} of '${topic}' starts again at offset ${first.offset}, below ` +
+        `${position}: the worker consumes all its records`,
+    );
+  }
+
+  /** No commit may follow for a record of the old log, since it would move the offset of the new one. */
+  #forgetLog(state: PartitionState, offset: bigint): void {
+    this.#lose([state], `it starts again at offset ${offset}`);
     if (state.tenure?.isRead) {
       state.tenure = Object.assign(new Tenure(this.#window?.maxAttempts), { isRead: true });
     }
     state.position = undefined;
     state.settled = undefined;
     state.room = undefined;
-    this.#events.restarted?.(
-      { topic, partition },
-      `${place} starts again at offset ${first.offset}, below ${position}: the worker consumes ` +
-        "all its records",
-    );
   }
 
   /** Reports an idle partition whose position is past its last settled record, as after aborted records. */

@@ -293,7 +293,7 @@ export class Reinjection {
       received: (records) => this.#received(records),
       available: () => this.#start(),
       lost: () => {},
-      restarted: (_, message) => this.#warn(message),
+      logChanged: (message) => this.#warn(message),
       failed: (error) => {
         // A broker that refuses has answered.
         if (!connectionError("serve the retry tiers", error).fatal) connection.lost(error);

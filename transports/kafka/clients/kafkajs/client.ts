@@ -32,12 +32,14 @@ import { COMPRESSIONS } from "../../records/codecs.ts";
 import { AdminPool, commitsOf, partitionsOf, RETRY } from "./admin.ts";
 import type { PartitionMetadata } from "./cluster.ts";
 import { KafkajsMember } from "./consumer.ts";
+import { type GroupMember, NOT_A_CLASSIC_GROUP } from "../../groups/members.ts";
 import {
   type ClusterHooks,
   hasInternals,
   type InnerCluster,
   knownPartitions,
   makeCluster,
+  newProtocolMembers,
   UNTESTED,
 } from "./internals.ts";
 import { loadKafkajs, registerCodecs } from "./load.ts";
@@ -219,23 +221,30 @@ export class Kafkajs implements KafkaClient {
     return this.#admins.askFresh((admin) => commitsOf(admin, groupId, topic));
   }
 
-  members(groupId: string): Promise<readonly (readonly string[])[]> {
-    return this.#admins.ask(async (admin) => {
-      const { MemberMetadata } = (await loadKafkajs()).AssignerProtocol;
-      const { groups = [] } = await admin.describeGroups?.([groupId]) ?? {};
-      return (groups[0]?.members ?? []).map(({ memberMetadata }) =>
-        memberMetadata.length === 0
-          ? []
-          : MemberMetadata.decode(Buffer.from(memberMetadata))!.topics
-      );
-    });
+  async members(groupId: string): Promise<readonly (readonly string[])[]> {
+    return (await this.#describe(groupId)).map(({ topics }) => topics);
   }
 
-  clientIds(groupId: string): Promise<readonly string[]> {
-    return this.#admins.ask(async (admin) => {
-      const { groups = [] } = await admin.describeGroups?.([groupId]) ?? {};
-      return (groups[0]?.members ?? []).flatMap(({ clientId }) => clientId ?? []);
-    });
+  async clientIds(groupId: string): Promise<readonly string[]> {
+    return (await this.#describe(groupId)).flatMap(({ clientId }) => clientId ?? []);
+  }
+
+  async #describe(groupId: string): Promise<readonly GroupMember[]> {
+    const { MemberMetadata } = (await loadKafkajs()).AssignerProtocol;
+    const answer = await this.#admins.ask(async (admin) => await admin.describeGroups?.([groupId]));
+    const { state, members = [] } = answer?.groups[0] ?? {};
+    if (state === NOT_A_CLASSIC_GROUP && hasInternals(this.#kafka)) {
+      return await this.#onCluster({}, async (cluster) => {
+        await cluster.refreshMetadata();
+        return await newProtocolMembers(cluster, groupId);
+      });
+    }
+    return members.map(({ clientId, memberMetadata }) => ({
+      clientId,
+      topics: memberMetadata.length === 0
+        ? []
+        : MemberMetadata.decode(Buffer.from(memberMetadata))!.topics,
+    }));
   }
 
   configs(topics: readonly string[]): Promise<ReadonlyMap<string, ReadonlyMap<string, string>>> {

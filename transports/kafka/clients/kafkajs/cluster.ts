@@ -4,6 +4,7 @@
  * @module
  */
 
+import type { PartitionRange, TopicPartition } from "../../client.ts";
 import { LEADERLESS } from "../../partitions.ts";
 
 /** A partition in a broker's metadata. */
@@ -18,6 +19,8 @@ export interface PartitionMetadata {
 /** A topic in a broker's metadata. */
 export interface TopicMetadata {
   readonly topic: string;
+  /** Absent unless the request was one of `newer_requests.ts`. */
+  readonly topicId?: string;
   readonly partitionMetadata: readonly PartitionMetadata[];
 }
 
@@ -35,7 +38,9 @@ export interface KafkajsBroker {
 
 interface TopicOffsets {
   readonly topic: string;
-  readonly partitions: readonly object[];
+  readonly partitions: readonly { readonly partition: number; readonly offset?: string }[];
+  /** In a request: the first offset instead of the next one. */
+  readonly fromBeginning?: boolean;
 }
 
 /** The connections to the nodes, and their metadata. */
@@ -51,8 +56,23 @@ export interface KafkajsCluster {
   /** The partitions of a topic, as they were loaded. */
   findTopicPartitionMetadata(topic: string): readonly PartitionMetadata[];
   findBroker(which: { readonly nodeId: number | string }): Promise<KafkajsBroker>;
+  findGroupCoordinator(group: { readonly groupId: string }): Promise<KafkajsBroker>;
   findLeaderForPartitions(topic: string, partitions: unknown): Record<string, readonly number[]>;
   fetchTopicsOffset(topics: readonly TopicOffsets[]): Promise<readonly TopicOffsets[]>;
+}
+
+/** The offsets of a partition; undefined while it has no leader. */
+export async function rangeOf(
+  cluster: KafkajsCluster,
+  { topic, partition }: TopicPartition,
+): Promise<PartitionRange | undefined> {
+  const at = async (fromBeginning: boolean): Promise<string | undefined> => {
+    const asked = { topic, partitions: [{ partition }], fromBeginning };
+    return (await cluster.fetchTopicsOffset([asked]))[0]?.partitions[0]?.offset;
+  };
+  const [low, high] = [await at(true), await at(false)];
+  if (low === undefined || high === undefined) return undefined;
+  return { partition, low: BigInt(low), high: BigInt(high) };
 }
 
 /** Numbers of the partitions that no broker leads. */

@@ -30,7 +30,7 @@ import {
 } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
 import { kafkajsAssigners, type MemberFormats } from "./assigners.ts";
-import { leaderlessOf, type TopicMetadata } from "./cluster.ts";
+import { type KafkajsCluster, leaderlessOf, rangeOf, type TopicMetadata } from "./cluster.ts";
 import { fetchUntil } from "./internals.ts";
 import type { Session } from "./session.ts";
 import { loadKafkajs, registerCodecs } from "./load.ts";
@@ -58,6 +58,10 @@ export class KafkajsMember implements KafkaConsumer {
   readonly #closed: AbortSignal;
   /** Which partitions wait for room, by name; this object's own, since the client forgets it or keeps it too long. */
   readonly #full: Map<string, Promise<void>> = new Map();
+  #cluster: KafkajsCluster | undefined;
+  #partitions: readonly TopicPartition[] = [];
+  /** How often a topic was found to be a new one. */
+  #renewals = 0;
   #reader: BatchReader | undefined;
   #formats: MemberFormats | undefined;
   #commit: ((offsets: KafkajsOffsets) => Promise<void>) | undefined;
@@ -77,14 +81,15 @@ export class KafkajsMember implements KafkaConsumer {
     this.#closed = session.ended;
     const hooked = session.kafka(kafka, {
       read: (from, raw) => this.#read(from, raw),
-      fetchFailed: (error) => this.#refused(error),
+      outOfRange: (place) => this.#relocate(place),
+      topicIds: true,
       joining: async () => {
         this.#isJoining = true;
         await setup.events.joining?.();
       },
       refreshed: (topics) => this.#looked(topics),
       skipLeaderless: true,
-      made: (cluster) => fetchUntil(cluster, this.#ended.signal),
+      made: (cluster) => fetchUntil(this.#cluster = cluster, this.#ended.signal),
     });
     this.#consumer = hooked.consumer({
       metadataMaxAge: METADATA_MAX_AGE_MS,
@@ -141,9 +146,8 @@ export class KafkajsMember implements KafkaConsumer {
   }
 
   async commit(offsets: readonly PartitionCommit[]): Promise<void> {
-    if (this.#commit === undefined) throw new Error("nothing was received yet");
     // The client's other way to commit tries again by itself, as whatever member it is by then.
-    const committing = this.#commit({
+    const committing = (this.#commit ?? this.#commitMove)({
       topics: offsets.map(({ topic, partition, offset, metadata }) => ({
         topic,
         partitions: [{ partition, offset: `${offset}`, metadata: metadata || null }],
@@ -156,6 +160,14 @@ export class KafkajsMember implements KafkaConsumer {
       this.#committing.delete(committing);
     }
   }
+
+  /** Before the first batch only the new place in a changed log is committed, and a late commit of it loses nothing. */
+  readonly #commitMove = async ({ topics }: KafkajsOffsets): Promise<void> => {
+    if (!this.#consumer.commitOffsets) throw new Error("nothing was received yet");
+    await this.#consumer.commitOffsets(
+      topics.flatMap(({ topic, partitions }) => partitions.map((one) => ({ topic, ...one }))),
+    );
+  };
 
   async stop(): Promise<void> {
     this.#ended.abort();
@@ -185,9 +197,9 @@ export class KafkajsMember implements KafkaConsumer {
   #joined({ memberId, memberAssignment }: JoinEvent): void {
     this.#isJoining = false;
     if (this.#over) return;
-    const partitions = Object.entries(memberAssignment).flatMap(([topic, numbers]) =>
-      numbers.map((partition): TopicPartition => ({ topic, partition }))
-    );
+    const partitions = this.#partitions = Object.entries(memberAssignment).flatMap((
+      [topic, numbers],
+    ) => numbers.map((partition): TopicPartition => ({ topic, partition })));
     for (const key of this.#full.keys()) this.#consumer.resume([selection(key)]);
     const goOn = this.#setup.events.assigned(memberId, partitions);
     for (const { topic, partition, offset } of goOn) {
@@ -205,7 +217,13 @@ export class KafkajsMember implements KafkaConsumer {
     if (this.#over) return;
     const { events, topics: own } = this.#setup;
     for (const one of topics) {
-      if (own.includes(one.topic)) events.looked?.(one.topic, leaderlessOf(one));
+      if (!own.includes(one.topic)) continue;
+      events.looked?.(one.topic, leaderlessOf(one));
+      if (!events.identified?.(one.topic, one.topicId ?? "")) continue;
+      this.#renewals++;
+      for (const place of this.#partitions) {
+        if (place.topic === one.topic) this.#consumer.seek({ ...place, offset: "0" });
+      }
     }
   }
 
@@ -244,11 +262,16 @@ export class KafkajsMember implements KafkaConsumer {
     return read;
   }
 
-  /** The client starts a partition again by itself when its offset is not in the log, without an event. */
-  #refused(error: Error): void {
-    if (error.name !== "KafkaJSOffsetOutOfRange" || this.#over) return;
-    const { topic, partition } = error as Error & TopicPartition;
-    this.#setup.events.outOfRange?.({ topic, partition });
+  /** Moves a partition whose offset is outside its log. Where it does nothing, the next fetch shows whether it must. */
+  async #relocate(place: PartitionOffset): Promise<void> {
+    const renewals = this.#renewals;
+    const range = await rangeOf(this.#cluster!, place);
+    // The id is read after the range, so that the range of a new topic is never taken for a truncation.
+    await this.#cluster!.refreshMetadata();
+    if (range === undefined || this.#over || renewals !== this.#renewals) return;
+    if (place.offset >= range.low && place.offset <= range.high) return;
+    const offset = this.#setup.events.outside?.(place, range) ?? range.low;
+    this.#consumer.seek({ ...place, offset: `${offset}` });
   }
 
   /** Fetches nothing of a partition until then. */

@@ -12,6 +12,7 @@ import type { Socket } from "node:net";
 import type { IncomingRecord, PartitionOffset, ReadRecords } from "../../client.ts";
 import type { KafkajsLike, KafkajsMessage } from "./types.ts";
 import { isNotAuthorized, isRefusedCode } from "../../errors.ts";
+import { type GroupMember, NO_SUCH_GROUP } from "../../groups/members.ts";
 import { LEADERLESS } from "../../partitions.ts";
 import { type RawRecords, splitFetch } from "../../records/batches.ts";
 import {
@@ -22,6 +23,7 @@ import {
   type PartitionMetadata,
   type TopicMetadata,
 } from "./cluster.ts";
+import { describeConsumerGroup, metadataWithIds, type NewerRequest } from "./newer_requests.ts";
 import { ClosedError } from "./sockets.ts";
 
 /** The warning about a client for which {@linkcode hasInternals} is false. */
@@ -98,6 +100,9 @@ type Lookup = (apiKey: number, definition: unknown) => (request: FetchRequest) =
 
 interface Broker extends KafkajsBroker {
   lookupRequest: Lookup;
+  /** The versions of each request that the node speaks. */
+  readonly versions?: Readonly<Record<number, { minVersion: number; maxVersion: number }>> | null;
+  describeGroups(request: { groupIds: string[] }): Promise<unknown>;
   joinGroup(request: unknown): Promise<unknown>;
   produce(request: ProduceRequest): Promise<unknown>;
   /** Each connect waits for it with a timer. A release ends one wait. */
@@ -150,8 +155,10 @@ export interface ClusterHooks {
   refreshed?(topics: readonly TopicMetadata[]): void;
   /** Reads the fetched batches of a partition in the place of the client. */
   read?(from: PartitionOffset, raw: RawRecords): ReadRecords;
-  /** Sees the error of a fetch before the client does. */
-  fetchFailed?(error: Error): void;
+  /** True when the metadata is to have the ids of its topics, where the broker has them. */
+  readonly topicIds?: boolean;
+  /** Deals with a fetch outside the log in the place of the client, which would start at the beginning. */
+  outOfRange?(place: PartitionOffset): Promise<void>;
   /** Sees each message of a failed write to one topic, unless the node has refused its partition. */
   mayBeStored?(message: KafkajsMessage): void;
   /** Every request to join a group waits for it. */
@@ -376,12 +383,51 @@ function watchWrites(broker: Broker, mayBeStored: (message: KafkajsMessage) => v
 }
 
 /** By itself a broker asks for all topics of the cluster, and fails for any partition without a leader. */
-function tolerateLeaderless(broker: Broker, { allTopics }: ClusterHooks): void {
+function tolerateLeaderless(broker: Broker, { allTopics, topicIds }: ClusterHooks): void {
   const { metadata } = broker;
   broker.metadata = (topics = []) => {
     const asksForNone = topics.length === 0 && !allTopics;
-    return metadata.call(speaking(broker, (one) => tolerant(one, asksForNone)), topics);
+    const newer = topicIds && topics.length > 0 ? metadataWithIds(topics) : undefined;
+    const change = (one: Protocol): Protocol =>
+      tolerant(newer && speaks(broker, newer) ? replaced(one, newer) : one, asksForNone);
+    return metadata.call(speaking(broker, change), topics);
   };
+}
+
+function speaks({ versions }: Broker, { apiKey, apiVersion }: NewerRequest<unknown>): boolean {
+  const known = versions?.[apiKey];
+  return known !== undefined && known.minVersion <= apiVersion && apiVersion <= known.maxVersion;
+}
+
+/** Sends a newer request in the place of one of the client, which still looks for errors in the answer. */
+function replaced({ request, response }: Protocol, newer: NewerRequest<unknown>): Protocol {
+  const { body, decode, ...api } = newer;
+  type Encoder = new () => { writeBuffer(bytes: Buffer): { readonly buffer: Buffer } };
+  // The client accepts only an instance of its own class.
+  const encode = async (): Promise<{ readonly buffer: Buffer }> =>
+    new ((await request.encode()).constructor as Encoder)().writeBuffer(body);
+  return {
+    request: { ...request, ...api, encode },
+    response: { ...response, decode: (answer) => Promise.resolve(decode(answer) as FetchAnswer) },
+  };
+}
+
+/** Returns the members of a group of the protocol of KIP-848; none for any other group. */
+export async function newProtocolMembers(
+  cluster: KafkajsCluster,
+  groupId: string,
+): Promise<readonly GroupMember[]> {
+  const broker = await cluster.findGroupCoordinator({ groupId }) as Broker;
+  const newer = describeConsumerGroup(groupId);
+  if (!speaks(broker, newer)) return [];
+  try {
+    const view = speaking(broker, (one) => replaced(one, newer));
+    const answer = await view.describeGroups({ groupIds: [groupId] });
+    return (answer as ReturnType<typeof newer.decode>).groups[0]?.members ?? [];
+  } catch (error) {
+    if (NO_SUCH_GROUP.has((error as { code?: number }).code)) return [];
+    throw error;
+  }
 }
 
 function tolerant({ request, response }: Protocol, asksForNone: boolean): Protocol {
@@ -406,7 +452,7 @@ function tolerant({ request, response }: Protocol, asksForNone: boolean): Protoc
   return { request: { ...request, encode }, response: { ...response, parse } };
 }
 
-function readFetches(broker: Broker, { read, fetchFailed }: ClusterHooks): void {
+function readFetches(broker: Broker, { read, outOfRange }: ClusterHooks): void {
   const { fetch } = broker;
   let own: Lookup | undefined;
   broker.fetch = (request) => {
@@ -415,9 +461,26 @@ function readFetches(broker: Broker, { read, fetchFailed }: ClusterHooks): void 
       broker.lookupRequest = own = reading(broker.lookupRequest, read!);
     }
     const fetching = fetch.call(broker, request);
-    if (fetchFailed) fetching.catch(fetchFailed);
-    return fetching;
+    if (outOfRange === undefined) return fetching;
+    return fetching.catch(async (error) => {
+      if (error?.name !== "KafkaJSOffsetOutOfRange") throw error;
+      const { topic, partition } = error as PartitionOffset;
+      const offset = askedOffset(request as FetchRequest, topic, partition);
+      if (offset === undefined) throw error;
+      await outOfRange({ topic, partition, offset });
+      return { responses: [] };
+    });
   };
+}
+
+function askedOffset(
+  { topics }: FetchRequest,
+  topic: string,
+  partition: number,
+): bigint | undefined {
+  const asked = topics.find((one) => one.topic === topic)
+    ?.partitions.find((one) => one.partition === partition);
+  return asked && BigInt(asked.fetchOffset);
 }
 
 type Read = NonNullable<ClusterHooks["read"]>;
@@ -463,10 +526,8 @@ function carry(
   for (const { topicName: topic, partitions } of responses) {
     for (const answered of partitions) {
       const raw = raws[index++]!;
-      const asked = request.topics.find((one) => one.topic === topic)
-        ?.partitions.find(({ partition }) => partition === answered.partition);
-      if (asked === undefined || (raw.bytes.length === 0 && !raw.corrupt)) continue;
-      const offset = BigInt(asked.fetchOffset);
+      const offset = askedOffset(request, topic, answered.partition);
+      if (offset === undefined || (raw.bytes.length === 0 && !raw.corrupt)) continue;
       const { records, next } = read({ topic, partition: answered.partition, offset }, raw);
       answered.abortedTransactions = [];
       if (next > offset) answered.messages = [{ offset: `${next - 1n}`, carried: records }];

@@ -90,6 +90,8 @@ export interface KafkajsConsumer {
   }): Promise<void>;
   /** Continues from an offset. */
   seek(place: { topic: string; partition: number; offset: string }): void;
+  /** Commits outside a batch. */
+  commitOffsets?(offsets: { topic: string; partition: number; offset: string }[]): Promise<void>;
   /** Stops fetching from the given partitions. */
   pause(topics: { topic: string; partitions: number[] }[]): void;
   /** Resumes fetching from the given partitions. */
@@ -126,7 +128,9 @@ export interface KafkajsAdmin {
   /** Returns the members of groups. Without it the worker cannot detect another re-injector. */
   describeGroups?(
     groupIds: string[],
-  ): Promise<{ groups: { members: { memberMetadata: Uint8Array; clientId?: string }[] }[] }>;
+  ): Promise<
+    { groups: { state?: string; members: { memberMetadata: Uint8Array; clientId?: string }[] }[] }
+  >;
   /** Returns the settings of topics. */
   describeConfigs(options: {
     includeSynonyms: boolean;

@@ -37,10 +37,12 @@ import {
 } from "../../errors.ts";
 import { keyOf, LEADERLESS, Partitioner } from "../../partitions.ts";
 import { EARLIEST, LATEST, PlatformaticMember } from "./consumer.ts";
+import { type GroupMember, NOT_A_CLASSIC_GROUP } from "../../groups/members.ts";
 import {
   Clients,
   fetchRaw,
   load,
+  newProtocolMembers,
   platformaticReader,
   watchWrites,
   writtenPlaces,
@@ -284,15 +286,19 @@ class Platformatic implements KafkaClient {
   }
 
   async members(groupId: string): Promise<readonly (readonly string[])[]> {
-    const admin = await this.#administrating();
-    const group = (await admin.describeGroups({ groups: [groupId] })).get(groupId);
-    return [...group?.members.values() ?? []].map(({ metadata }) => metadata?.topics ?? []);
+    return (await this.#describe(groupId)).map(({ topics }) => topics);
   }
 
   async clientIds(groupId: string): Promise<readonly string[]> {
+    return (await this.#describe(groupId)).flatMap(({ clientId }) => clientId ?? []);
+  }
+
+  async #describe(groupId: string): Promise<readonly GroupMember[]> {
     const admin = await this.#administrating();
     const group = (await admin.describeGroups({ groups: [groupId] })).get(groupId);
-    return [...group?.members.values() ?? []].flatMap(({ clientId }) => clientId ?? []);
+    if (group?.state === NOT_A_CLASSIC_GROUP) return await newProtocolMembers(admin, groupId);
+    return [...group?.members.values() ?? []]
+      .map(({ clientId, metadata }) => ({ clientId, topics: metadata?.topics ?? [] }));
   }
 
   async configs(

@@ -78,8 +78,8 @@ export class PlatformaticMember implements KafkaConsumer {
   #woken: AbortController | undefined;
   /** Nodes that are asked for records. */
   readonly #asked: Map<number, Promise<void>> = new Map();
-  /** The id and the number of partitions of each topic at the last look. */
-  readonly #seen: Map<string, { readonly id: string; readonly count: number }> = new Map();
+  /** The number of partitions of each topic at the last look. */
+  readonly #seen: Map<string, number> = new Map();
 
   /**
    * @param common Options of the client.
@@ -245,11 +245,9 @@ export class PlatformaticMember implements KafkaConsumer {
       const leaderless = [...partitions.keys()].filter((n) => partitions[n]?.leader === LEADERLESS);
       events.looked?.(topic, leaderless);
       if (partitions.length === 0) continue;
-      const now = { id, count: partitions.length };
-      const before = this.#seen.get(topic) ?? now;
-      this.#seen.set(topic, now);
-      if (now.id !== before.id) this.#recreated(topic);
-      if (now.count > before.count) void this.#grown();
+      if (events.identified?.(topic, id)) this.#recreated(topic);
+      if (partitions.length > (this.#seen.get(topic) ?? Infinity)) void this.#grown();
+      this.#seen.set(topic, partitions.length);
     }
     return metadata;
   }
@@ -259,7 +257,7 @@ export class PlatformaticMember implements KafkaConsumer {
     // The answers that are under way are about the old log.
     this.#generation++;
     for (const place of this.#places.values()) {
-      if (place.topic === topic && place.offset !== undefined) place.offset = EARLIEST;
+      if (place.topic === topic) place.offset = 0n;
     }
   }
 
@@ -271,8 +269,8 @@ export class PlatformaticMember implements KafkaConsumer {
   }
 
   /**
-   * Finds where the partitions begin that are new: at the last commit, else at their first record. What
-   * is not in its partition, or not any more, begins at the first record too.
+   * Finds where the partitions begin that are new: at the last commit, else at their first record. The
+   * membership decides about an offset that is outside its log.
    */
   async #locate(metadata: Metadata): Promise<void> {
     const fresh = [...this.#places.values()].filter((place) =>
@@ -292,12 +290,17 @@ export class PlatformaticMember implements KafkaConsumer {
     for (const place of fresh) {
       const { topic, partition } = place;
       const known = place.offset ?? committed.get(topic)?.[partition] ?? -1n;
-      const first = low.get(topic)?.[partition] ?? 0n;
-      const there = known >= first && known <= (high.get(topic)?.[partition] ?? known);
-      if (!there && place.offset !== undefined) {
-        this.#setup.events.outOfRange?.({ topic, partition });
+      const range = {
+        partition,
+        low: low.get(topic)?.[partition] ?? 0n,
+        high: high.get(topic)?.[partition] ?? known,
+      };
+      if (known < 0n) place.offset = range.low;
+      else if (known >= range.low && known <= range.high) place.offset = known;
+      else {
+        place.offset = this.#setup.events.outside?.({ topic, partition, offset: known }, range) ??
+          range.low;
       }
-      place.offset = there ? known : first;
     }
     this.#unsure = false;
   }
@@ -406,7 +409,7 @@ export class PlatformaticMember implements KafkaConsumer {
 }
 
 function isLocated({ offset }: Place): boolean {
-  return offset !== undefined && offset !== EARLIEST;
+  return offset !== undefined;
 }
 
 /** The node that leads a partition; undefined where none does. */

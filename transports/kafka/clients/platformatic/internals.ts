@@ -7,7 +7,7 @@
  */
 
 import { ConnectionError, importClient, rethrow } from "@bq/core/transport";
-import type { Consumer, Reader } from "@platformatic/kafka";
+import type { Admin, Consumer, Reader } from "@platformatic/kafka";
 import type { Buffer } from "node:buffer";
 import type {
   KafkaReader,
@@ -17,6 +17,7 @@ import type {
   TopicPartition,
 } from "../../client.ts";
 import { isRefusedCode, NoLeaderError } from "../../errors.ts";
+import { type GroupMember, NO_SUCH_GROUP } from "../../groups/members.ts";
 import { keyOf } from "../../partitions.ts";
 import { peekBatches, type RawRecords, splitFetch } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
@@ -119,6 +120,33 @@ function parseRaw(parse: Parse, { Reader }: PlatformaticModule): Parse {
     }
     return parsed;
   };
+}
+
+/** Returns the members of a group of the protocol of KIP-848; none for any other group. */
+export async function newProtocolMembers(
+  admin: Admin,
+  groupId: string,
+): Promise<readonly GroupMember[]> {
+  const { consumerGroupDescribeV0: { api }, kGetConnection } = await load();
+  const apis = await admin.listApis();
+  if (!apis.some(({ apiKey }) => apiKey === api.key)) return [];
+  const [coordinator] = await admin.findCoordinator({ keyType: 0, keys: [groupId] });
+  type Open = Parameters<typeof api.async>[0];
+  const connection = await new Promise<Open>((resolve, reject) => {
+    const done = (error: Error | null, open: Open): void => error ? reject(error) : resolve(open);
+    Reflect.get(admin, kGetConnection).call(admin, coordinator, done);
+  });
+  try {
+    const { groups } = await api.async(connection, [groupId], false);
+    return (groups[0]?.members ?? []).map(({ clientId, subscribedTopicNames, assignment }) => {
+      const assigned = assignment.topicPartitions.map(({ topicName }) => topicName);
+      return { clientId, topics: [...new Set([...subscribedTopicNames, ...assigned])] };
+    });
+  } catch (error) {
+    const { errors = [] } = error as { errors?: { apiCode?: number }[] };
+    if (errors.some(({ apiCode }) => NO_SUCH_GROUP.has(apiCode))) return [];
+    throw error;
+  }
 }
 
 /** Maximum time that a broker waits for records before it answers, in milliseconds. */

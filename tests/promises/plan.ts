@@ -4,6 +4,7 @@
  * @module
  */
 
+import type { JobStatus } from "@bq/core/jobs";
 import { COMPANION, type Trial } from "./trial.ts";
 
 /** Most messages are of the first kind. */
@@ -47,6 +48,8 @@ export type Entry =
   | { is: "begun"; n: number; secret: string; traceId: string; spanTraceId?: string }
   | { is: "done" | "atGate" | "turnedAway" | "failed" | "kills"; n: number }
   | { is: "event"; type: string; text: string; messageId?: string; code?: string }
+  /** A job that has waited for its parts runs, and has read them. */
+  | { is: "parent"; round: number; startedAtMs: number; parts: JobStatus[] }
   | { is: "span"; text: string }
   | { is: "stall"; reason: string; sinceMs: number; health: unknown; metric: string | undefined }
   /** A stall that was reported goes on for another reason. That has no event, and only `health()` shows it. */

@@ -5,11 +5,19 @@
  */
 
 import assert from "node:assert/strict";
-import { absentRedis, brokerOfFile, startRedis } from "../fixtures/brokers/mod.ts";
+import {
+  absentRedis,
+  absentSql,
+  brokerOfFile,
+  startRedis,
+  startSql,
+} from "../fixtures/brokers/mod.ts";
 import { environment, IS_SHORT_RUN, test } from "../fixtures/harness.ts";
+import { playJobs } from "./jobs.ts";
 import { type LedgerBroker, play } from "./play.ts";
 import {
   companionTrialsOf,
+  SET_UPS,
   shortTrials,
   STORE_KILL,
   titleOf,
@@ -54,6 +62,20 @@ export async function ledgerTests(
       },
       { ignore, timeoutMs: TIMEOUT_MS, sanitize: false },
     );
+  }
+  const setUp = SET_UPS.find((one) => one.startsWith(name))!;
+  for (const kind of IS_SHORT_RUN ? [] : ["Redis", "PostgreSQL"]) {
+    const isSql = kind === "PostgreSQL";
+    test(`jobs get their final states: ${setUp}, with kills and restarts of ${kind}`, async () => {
+      const own = isSql
+        ? await startSql("postgres", { own: true })
+        : await startRedis({ own: true, persistent: true });
+      await playJobs(setUp, broker(), own).finally(() => own.stop());
+    }, {
+      ignore: ignore || (isSql && await absentSql("postgres", { own: true })),
+      timeoutMs: TIMEOUT_MS,
+      sanitize: false,
+    });
   }
   // A busy machine can keep the window of one trial closed, but not of all.
   test("some of these trials had an open window", () => {

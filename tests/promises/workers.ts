@@ -38,12 +38,14 @@ interface Worker {
 export class Workers {
   readonly #plan: WorkerPlan;
   readonly #ledger: Ledger;
+  readonly #program: string;
   readonly #commands: Command[] = [];
   readonly #running: Worker[] = [];
   readonly #killed: Set<number> = new Set();
   #over = false;
 
-  constructor(plan: Omit<WorkerPlan, "commands">, ledger: Ledger) {
+  constructor(plan: Omit<WorkerPlan, "commands">, ledger: Ledger, program: string = PROGRAM) {
+    this.#program = program;
     this.#plan = { ...plan, commands: this.#commands };
     this.#ledger = ledger;
   }
@@ -103,7 +105,7 @@ export class Workers {
   #spawn(own: readonly Command[] = []): number {
     const number = this.#ledger.spawned++;
     const plan = { ...this.#plan, commands: [...this.#commands, ...own] };
-    const args = ["run", ...PERMISSIONS, PROGRAM, JSON.stringify(plan)];
+    const args = ["run", ...PERMISSIONS, this.#program, JSON.stringify(plan)];
     const env = childEnvironment({ NO_COLOR: "1", AWS_EC2_METADATA_DISABLED: "true" });
     const child = spawn(platformPath("deno")!, args, { cwd: ROOT, env });
     let stderr = "";

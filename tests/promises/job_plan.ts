@@ -1,0 +1,79 @@
+/**
+ * The jobs of a trial, as its publishers, its workers and its audit know them.
+ *
+ * @module
+ */
+
+import { BabelQueue, type BabelQueueOptions } from "@bq/core";
+import { Jobs } from "@bq/core/jobs";
+import { companionAt } from "./companion_at.ts";
+import { URNS, type WorkerPlan } from "./plan.ts";
+import { transportOf } from "./transports.ts";
+
+export const STEP: string = URNS[0];
+export const PARENT: string = URNS[1];
+
+/** The numbers of parts and of single jobs in a round. */
+export const PARTS = 60;
+export const SINGLES = 20;
+
+/** The data of a job. One that `hangs` runs until it is cancelled. */
+export type Step = { n: number; hangs?: true };
+
+export type JobPlace = Pick<WorkerPlan, "trial" | "url" | "queue" | "storeUrl">;
+
+export interface JobClient {
+  readonly bq: BabelQueue;
+  readonly jobs: Jobs;
+  close(): Promise<void>;
+}
+
+export async function jobClientOf(
+  place: JobPlace,
+  options: BabelQueueOptions = { onEvent() {} },
+): Promise<JobClient> {
+  const { companion, close } = companionAt(place.storeUrl);
+  const bq = new BabelQueue(await transportOf(place), {
+    queue: place.queue,
+    deadLetter: true,
+    companion,
+    ...options,
+  });
+  return { bq, jobs: new Jobs(bq), close: () => bq.close().then(close) };
+}
+
+export function failsForGood(n: number): boolean {
+  return n % 25 === 7;
+}
+
+export function failsOnce(n: number): boolean {
+  return n % 10 === 3;
+}
+
+export function partsOf(round: number): number[] {
+  return Array.from({ length: PARTS }, (_, at) => 1_000 * round + at);
+}
+
+export function singlesOf(round: number): number[] {
+  return Array.from({ length: SINGLES }, (_, at) => 1_000 * round + PARTS + at);
+}
+
+export function singleIdOf(n: number): string {
+  return `single-${n}`;
+}
+
+export function parentIdOf(round: number): string {
+  return `parent-${round}`;
+}
+
+/** Publishes the single jobs of a round, and then its group. It may be repeated. */
+export async function publishRound(jobs: Jobs, round: number, deadlineMs?: number): Promise<void> {
+  await Promise.all(
+    singlesOf(round).map((n) => jobs.publish(STEP, { n }, { messageId: singleIdOf(n) })),
+  );
+  await jobs.publish(PARENT, { round }, {
+    messageId: parentIdOf(round),
+    after: partsOf(round).map((n) => ({ message: STEP, data: { n } })),
+    ...(deadlineMs && { deadlineMs }),
+  });
+}

@@ -1,0 +1,134 @@
+/**
+ * Plays a trial of jobs. In each round a publisher and a worker are killed, and in all but the first the store too.
+ * Every job must get the right final state, and no parent may start before its parts have ended or its deadline has come.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { fileURLToPath } from "node:url";
+import type { Jobs, JobStatus } from "@bq/core/jobs";
+import type { RunningBroker } from "../fixtures/brokers/mod.ts";
+import { childEnvironment } from "../fixtures/brokers/shell.ts";
+import { eventually, platformPath } from "../fixtures/harness.ts";
+import {
+  failsForGood,
+  jobClientOf,
+  type JobPlace,
+  parentIdOf,
+  partsOf,
+  publishRound,
+  singleIdOf,
+  singlesOf,
+  STEP,
+} from "./job_plan.ts";
+import { Ledger } from "./ledger.ts";
+import { SET_UP_BY_NAME } from "./set_ups.ts";
+import { COMPANION, type SetUpName, type Trial } from "./trial.ts";
+import { PERMISSIONS, Workers } from "./workers.ts";
+
+const WORKER = fileURLToPath(new URL("programs/job_worker.ts", import.meta.url));
+const PUBLISHER = fileURLToPath(new URL("programs/job_publisher.ts", import.meta.url));
+
+/** The rounds whose publish is repeated, and the one that nobody completes, so that its parent waits for its deadline. */
+const ROUNDS = [0, 1, 2];
+const ABANDONED = 3;
+const DEADLINE_MS = 3_000;
+/** The serial of the job that is cancelled while it runs. */
+const HANGING = 9_001;
+
+/** Plays the trial on a broker, with a store of its own. It rejects when a check fails. */
+export async function playJobs(
+  setUp: SetUpName,
+  broker: RunningBroker,
+  store: RunningBroker,
+): Promise<void> {
+  const trial: Trial = { setUp, feature: COMPANION, event: "three kills", handlers: 10 };
+  const [{ url }, queue] = [broker, `jobs-${crypto.randomUUID()}`];
+  const place = { trial, url, queue, storeUrl: store.url };
+  const ledger = new Ledger();
+  const goFile = fileURLToPath(new URL(`../../.out/ledger/${queue}`, import.meta.url));
+  const plan = { ...place, directUrl: url, goFile, gateAt: 0, culprit: -1 };
+  const workers = new Workers(plan, ledger, WORKER);
+  const { jobs, close } = await jobClientOf(place);
+  const stateOf = (id: string) => jobs.status(id).then((one) => one?.state, () => undefined);
+  try {
+    await SET_UP_BY_NAME[setUp].create?.(place);
+    await Promise.all([workers.start(), workers.start()]);
+    for (const round of ROUNDS) {
+      await publishAndDie(place, { round, afterMs: 2 * round });
+      await eventually(() => publishRound(jobs, round).then(() => true), { timeoutMs: 30_000 });
+      const begun = () => ledger.of("begun").filter(({ n }) => partsOf(round).includes(n));
+      await ledger.until("parts run", () => begun().length >= 10);
+      await Promise.all([workers.kill(begun().at(-1)!.worker), round > 0 && store.restart()]);
+    }
+    const earliestMs = Date.now() + DEADLINE_MS;
+    await publishAndDie(place, { round: ABANDONED, afterMs: 0, deadlineMs: DEADLINE_MS });
+
+    const hanging = await jobs.publish(STEP, { n: HANGING, hangs: true });
+    await ledger.until("a job hangs", async () => await stateOf(hanging) === "running");
+    assert.equal(await jobs.cancel(hanging), true);
+    await ledger.until("its handler is aborted", () => ledger.of("turnedAway").length > 0);
+
+    const rounds = [...ROUNDS, ABANDONED];
+    for (const id of [...rounds.map(parentIdOf), ...rounds.flatMap(singlesOf).map(singleIdOf)]) {
+      const hasEnded = async () => ["done", "failed"].includes(await stateOf(id) ?? "");
+      await ledger.until(`${id} has ended`, hasEnded);
+    }
+    await workers.stopAll();
+    assert.equal(await stateOf(hanging), "cancelled");
+    await audit(jobs, ledger, earliestMs);
+  } finally {
+    await workers.killAll();
+    await close();
+  }
+}
+
+async function publishAndDie(place: JobPlace, how: object): Promise<void> {
+  const args = ["run", ...PERMISSIONS, PUBLISHER, JSON.stringify({ place, ...how })];
+  const child = spawn(platformPath("deno")!, args, {
+    env: childEnvironment({ AWS_EC2_METADATA_DISABLED: "true" }),
+    stdio: ["ignore", "ignore", "inherit"],
+  });
+  const [, signal] = await once(child, "exit");
+  assert.equal(signal, "SIGKILL");
+}
+
+/** @param earliestMs The deadline of the abandoned round is not before this time. */
+async function audit(jobs: Jobs, ledger: Ledger, earliestMs: number): Promise<void> {
+  const singles = [...ROUNDS, ABANDONED].flatMap(singlesOf);
+  const statuses = await Promise.all(singles.map((n) => jobs.status(singleIdOf(n))));
+  assert.deepEqual(statuses.map((status) => endOf(status!)), singles.map(expectedEndOf));
+
+  const runs = ledger.of("parent");
+  assert.deepEqual(new Set(runs.map(({ round }) => round)), new Set([...ROUNDS, ABANDONED]));
+  for (const { round, startedAtMs, parts } of runs) {
+    if (round === ABANDONED) {
+      assert.ok(startedAtMs >= earliestMs, "a parent has started before its deadline");
+      assert.deepEqual(parts.map(({ state }) => state), partsOf(round).map(() => "waiting"));
+    } else {
+      assert.deepEqual(parts.map(endOf), partsOf(round).map(expectedEndOf));
+      const late = parts.filter(({ updatedAtMs }) => updatedAtMs > startedAtMs);
+      assert.deepEqual(late, [], "parts have ended after the start of their parent");
+    }
+  }
+
+  const all = [...singles, ...ROUNDS.flatMap(partsOf)];
+  const serialsOf = (kind: "done" | "failed") => new Set(ledger.of(kind).map(({ n }) => n));
+  assert.deepEqual({ handled: serialsOf("done"), hooked: serialsOf("failed") }, {
+    handled: new Set(all.filter((n) => !failsForGood(n))),
+    hooked: new Set(all.filter(failsForGood)),
+  });
+}
+
+function endOf({ state, result, error }: JobStatus): object {
+  return { state, result, error: error?.message };
+}
+
+function expectedEndOf(n: number): object {
+  return failsForGood(n)
+    ? { state: "failed", result: undefined, error: `job ${n} is broken` }
+    : { state: "done", result: { n }, error: undefined };
+}

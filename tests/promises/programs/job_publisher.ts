@@ -1,0 +1,17 @@
+/**
+ * Publishes a round of jobs, and is killed once the record of its parent is stored: at once, or while it stores the parts.
+ *
+ * @module
+ */
+
+import process from "node:process";
+import type { Link } from "../../../features/companion/link.ts";
+import { Records } from "../../../features/jobs/records.ts";
+import { jobClientOf, parentIdOf, publishRound } from "../job_plan.ts";
+
+const { place, round, afterMs, deadlineMs } = JSON.parse(process.argv[2]!);
+const { bq, jobs } = await jobClientOf(place);
+const die = (): void => void process.kill(process.pid, "SIGKILL");
+new Records(await bq.internals.companion as Link)
+  .listen(parentIdOf(round), () => afterMs === 0 ? die() : setTimeout(die, afterMs));
+await publishRound(jobs, round, deadlineMs);

@@ -8,6 +8,7 @@ import type { Clock } from "../../core/clock.ts";
 import { SettleWriteError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 import type { Book, BookEntry } from "./driver.ts";
+import { noteCopy } from "./room_checks.ts";
 import { closedError, isTooLargeError } from "./rules.ts";
 import { firstOf, withTimeout } from "../../internal/util/time_outs.ts";
 import type { Delivery, PublishOutcome, SubscribeOptions } from "./transport.ts";
@@ -141,7 +142,10 @@ export class DeliveryBook<Handle> implements Book<Handle> {
   ): Promise<boolean> {
     this.#writing.add(entry);
     try {
-      const [outcome] = await withTimeout(WRITE_TIMEOUT_MS, this.#clock, this.ended, publish);
+      const [outcome] = await withTimeout(WRITE_TIMEOUT_MS, this.#clock, this.ended, (over) => {
+        if (queue === this.queue) noteCopy(over, this.#clock);
+        return publish(over);
+      });
       if (outcome!.status !== "confirmed") throw outcome!.error;
       return this.#writing.delete(entry);
     } catch (cause) {

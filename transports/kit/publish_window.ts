@@ -6,7 +6,8 @@
  */
 
 import { Batcher, type BatchLimits } from "./batcher.ts";
-import { failedOutcome, isTooLargeError, uncertainOutcome } from "./rules.ts";
+import { checkRoom } from "./room_checks.ts";
+import { failedOutcome, isFullError, isTooLargeError, uncertainOutcome } from "./rules.ts";
 import type { PublishOutcome } from "./transport.ts";
 
 const OVERTAKES = "an earlier message of the same call was not confirmed";
@@ -153,7 +154,13 @@ export class PublishWindow<Message> {
       this.#batcherOf(lane).add(pending);
     });
     if (signal?.aborted || this.#options.closed.aborted) cancel();
+    else if (signal) checkRoom(signal, promise, () => this.#isHeldBack(call) && cancel());
     return promise;
+  }
+
+  /** True when nothing of a call is sent, because its queue is full. */
+  #isHeldBack({ queue, pending }: Call<Message>): boolean {
+    return pending.every(({ sent }) => !sent) && isFullError(this.#options.obstacleOf?.(queue));
   }
 
   /** Waits until every message has its outcome. */

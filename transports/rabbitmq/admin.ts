@@ -14,6 +14,7 @@ import {
   codeOf,
   connectionError,
   differingArgument,
+  differingMaxLength,
   isDisabledType,
   isMissingQueue,
 } from "./errors.ts";
@@ -65,6 +66,8 @@ export class Queues {
   readonly #warned: Once = new Once();
   /** The answers of `differenceOf`. The broker logs each refusal, so a queue is asked once. */
   readonly #differences: Map<string, string | undefined> = new Map();
+  /** The limits that those refusals have named. */
+  readonly #maxLengths: Map<string, number | undefined> = new Map();
   readonly #refusals: Map<string, { answer: ReturnType<Queues["describe"]>; untilMs: number }> =
     new Map();
   readonly #warn: (risk: string) => void;
@@ -195,8 +198,19 @@ export class Queues {
       this.#differences.set(queue, undefined);
     } catch (error) {
       if (codeOf(error) === 406) this.#differences.set(queue, differingArgument(error));
+      this.#maxLengths.set(queue, differingMaxLength(error));
     }
     return this.#differences.get(queue);
+  }
+
+  /** Returns the `x-max-length` of a queue, if that was the answer of `differenceOf`. */
+  maxLengthOf(queue: string): number | undefined {
+    return this.#maxLengths.get(queue);
+  }
+
+  /** As `count`, but it rejects when the queue gives no answer within a few seconds. */
+  countInTime(queue: string): Promise<number> {
+    return this.#questions.count(queue);
   }
 
   /** Counts the ready messages of a queue. */

@@ -161,6 +161,13 @@ export function differingArgument(error: unknown): string | undefined {
   return /inequivalent arg '([^']+)'/.exec(asError(error).message)?.[1];
 }
 
+/** The `x-max-length` of a queue, where a declaration was refused because of it. */
+export function differingMaxLength(error: unknown): number | undefined {
+  const said = /inequivalent arg 'x-max-length' .* current is (?:the value )?'(\d+)'/;
+  const limit = said.exec(asError(error).message)?.[1];
+  return limit === undefined ? undefined : Number(limit);
+}
+
 /** The broker's `max_message_size` in bytes, where the error says that a body exceeds it. */
 export function sizeLimitOf(error: Error | undefined): number | undefined {
   const said = /message size \d+ is larger than (?:configured )?max size (\d+)/;

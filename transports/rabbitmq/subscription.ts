@@ -36,6 +36,8 @@ import {
 } from "./delivery_limit.ts";
 import type { Consumer } from "./consumer.ts";
 import type { Exceptions } from "./exceptions.ts";
+import { LengthLimit } from "./length_limit.ts";
+import type { Management } from "./management.ts";
 import {
   copyProperties,
   deliveryOf,
@@ -79,6 +81,7 @@ export interface SourceSetup {
   /** Writes copies and records. */
   readonly copies: Publisher;
   readonly exceptions: Exceptions;
+  readonly management: Management | undefined;
 }
 
 /** A copy or a record that waits for its confirmation. */
@@ -98,6 +101,7 @@ export class RabbitmqSource implements Source<Arrived> {
   readonly #setup: SourceSetup;
   readonly #user: string | undefined;
   readonly #marks: CountMarks;
+  readonly #lengthLimit: LengthLimit;
   readonly #isFixed: boolean;
   /** Ends the wait of the buffer. */
   readonly #bufferGoes: AbortController = new AbortController();
@@ -123,6 +127,12 @@ export class RabbitmqSource implements Source<Arrived> {
     this.maxDeliveries = maxDeliveries;
     this.#isFixed = isFixed;
     this.#user = userOf(options);
+    this.#lengthLimit = new LengthLimit(book.queue, {
+      options,
+      queues: receiving.queues,
+      management: setup.management,
+      clock: context.clock,
+    });
     this.#marks = countMarksOf(options, receiving.broker.connection, book.options.ordersKeys);
     const giveBack = (arrived: Arrived): Promise<unknown> => book.track(this.giveBack(arrived));
     const parts = { book, context, ...receiving, giveBack };
@@ -340,12 +350,17 @@ export class RabbitmqSource implements Source<Arrived> {
     arrived: Arrived,
     over: AbortSignal,
   ): Promise<readonly PublishOutcome[]> {
+    const { queue, delayMs = 0 } = draft.place;
+    // A worker that stops can keep nothing, and a copy that is under way must be waited for.
+    if (delayMs > 0 && !this.#book.stopped.aborted && !this.#openWrites.has(arrived)) {
+      const refusal = await this.#lengthLimit.refusalOf(arrived, delayMs);
+      if (refusal !== undefined && !this.#book.stopped.aborted) throw refusal;
+    }
     const outcome = await this.#writeOnce(draft, arrived, over);
     const undelayable = "error" in outcome && outcome.error.cause instanceof NoDelayError;
     if (!undelayable) return [outcome];
     this.#warnOfLocalDelay(outcome.error.cause as NoDelayError);
     const { clock } = this.#setup.context;
-    const { queue, delayMs = 0 } = draft.place;
     const { signal, end } = firstOf([arrived.consumerChannel.dead, this.#book.stopped]);
     await sleep(clock, Math.min(delayMs, MAX_LOCAL_DELAY_MS), signal).finally(end);
     // The delay may have used up the time of the first write.

@@ -11,6 +11,7 @@ import { fakeClock } from "@bq/core/testing";
 import {
   type BatchLimits,
   failedOutcome,
+  markFull,
   type PendingPublish,
   type PublishOutcome,
   PublishWindow,
@@ -18,6 +19,8 @@ import {
   tooLargeOutcome,
   uncertainOutcome,
 } from "@bq/core/transport";
+import { DeliveryBook } from "../../../transports/kit/book.ts";
+import { isFullError } from "../../../transports/kit/rules.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
@@ -200,4 +203,29 @@ test("a deferred message stays open while the next batch leaves, and drained() w
   first!.end(CONFIRMED);
   await clock.advance(0);
   assert.deepEqual([await statuses(late), drained], ["confirmed", true]);
+});
+
+test("a copy that a full queue holds back fails after a second, and a dead letter waits", async () => {
+  const clock = fakeClock();
+  const closing = new AbortController();
+  const window = new PublishWindow<string>({
+    closed: closing.signal,
+    limits: { maxItems: 3, maxOpen: 2 },
+    send: (_queue, _batch, ended) => ended,
+    obstacleOf: () => markFull(new Error("no credit")),
+  });
+  const options = { prefetch: 1, receiving: closing.signal, lost() {} };
+  const book = new DeliveryBook<null>("orders", options, clock);
+  const failed: [string, boolean][] = [];
+  for (const queue of ["orders", "orders.dlq"]) {
+    const delivery = { queue: "orders", body: new Uint8Array(), headers: {}, counting: {} };
+    book.write({ delivery, handle: null }, queue, (over) => window.publish(queue, ["a"], over))
+      .catch((error) => failed.push([queue, isFullError(error)]));
+  }
+  await clock.advance(999);
+  assert.deepEqual(failed, []);
+  await clock.advance(1);
+  assert.deepEqual(failed, [["orders", true]]);
+  await clock.advance(19_000);
+  assert.equal(failed.length, 2);
 });

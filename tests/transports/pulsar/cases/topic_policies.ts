@@ -7,10 +7,12 @@
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
 import { settleOne } from "@bq/core/testing";
+import { pulsar } from "@bq/pulsar";
 import { B0, U } from "../../../contract/vectors.ts";
 import { bodyText, bytes } from "../../../fixtures/bytes.ts";
 import { context } from "../../../fixtures/context.ts";
 import { eventually } from "../../../fixtures/harness.ts";
+import { assertRetriesInWorker } from "../../full_queue.ts";
 import type { Fixture } from "../fixture.ts";
 import { admin, backlog, nativeText, sendFrame, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
@@ -108,6 +110,19 @@ it("a publish over the backlog quota says so, and succeeds when the quota is lif
   await assert.rejects(bq.publish(U, {}, { timeoutMs: 600_000 }), /backlog quota .* exceeded/);
   await admin(fixture.place, "DELETE", quota);
   await eventually(() => bq.publish(U, {}), { timeoutMs: 60_000 });
+});
+
+it("a message that keeps its topic over the backlog quota gets its attempts in the worker", async (fixture) => {
+  const { queue } = await inNamespace(fixture, {});
+  const filler = fixture.client({ queue }).bq;
+  await filler.publish(U, { text: "x".repeat(3_000) }).finally(() => filler.close());
+  const policy = { limitSize: 1_000, limitTime: -1, policy: "producer_exception" };
+  await admin(fixture.place, "POST", `namespaces/public/${fixture.queue}/backlogQuota`, policy);
+  await eventually(() => {
+    const probe = fixture.client({ queue }).bq;
+    return probe.publish(U, {}).then(() => false, () => true).finally(() => probe.close());
+  });
+  await assertRetriesInWorker(pulsar(fixture.address), queue, /backlog quota/);
 });
 
 it("a new publisher on a terminated topic says so", async (fixture) => {

@@ -1,0 +1,86 @@
+/**
+ * Keeps retries out of the delay queues while their work queue is nearly full. A delay queue takes the copy, but when
+ * the work queue refuses it later, RabbitMQ waits three minutes before each further try.
+ *
+ * @module
+ */
+
+import { type Clock, markFull } from "@bq/core/transport";
+import type { Queues } from "./admin.ts";
+import type { Management } from "./management.ts";
+import type { ResolvedOptions } from "./options.ts";
+
+/** From this share of its limit a queue counts as full, because its length swings with each receive. */
+const FULL_SHARE = 3 / 4;
+
+/** The longest time for which one delivery is kept out, in milliseconds. It is far below the broker's `consumer_timeout`. */
+const MAX_KEPT_MS = 600_000;
+
+/** The times for which a limit and a count are used again, in milliseconds. */
+const LIMIT_AGE_MS = 60_000;
+const COUNT_AGE_MS = 1_000;
+
+/** The sources of a limit and of a count. */
+export interface LengthSources {
+  readonly options: ResolvedOptions;
+  readonly queues: Queues;
+  readonly management: Management | undefined;
+  readonly clock: Clock;
+}
+
+/** The `max-length` of one queue. Without a known limit, it makes no call over AMQP. */
+export class LengthLimit {
+  readonly #queue: string;
+  readonly #clock: Clock;
+  readonly #limit: () => Promise<number>;
+  readonly #count: () => Promise<number>;
+  /** The first refusal of each delivery, by `Clock.elapsed`. */
+  readonly #sinceMs: WeakMap<object, number> = new WeakMap();
+
+  constructor(queue: string, sources: LengthSources) {
+    const { clock, queues } = sources;
+    this.#queue = queue;
+    this.#clock = clock;
+    this.#limit = remembered(LIMIT_AGE_MS, clock, () => limitOf(queue, sources));
+    this.#count = remembered(COUNT_AGE_MS, clock, () => queues.countInTime(queue).catch(() => 0));
+  }
+
+  /** Returns the refusal of a copy that would wait `delayMs` milliseconds, if it had better wait in the worker. */
+  async refusalOf(delivery: object, delayMs: number): Promise<Error | undefined> {
+    const nowMs = this.#clock.elapsed();
+    const sinceMs = this.#sinceMs.get(delivery) ?? nowMs;
+    if (nowMs + delayMs - sinceMs > MAX_KEPT_MS) return undefined;
+    const limit = await this.#limit();
+    if (limit === Infinity) return undefined;
+    const count = await this.#count();
+    if (count < FULL_SHARE * limit) return undefined;
+    this.#sinceMs.set(delivery, sinceMs);
+    return markFull(
+      new Error(`'${this.#queue}' has ${count} messages and a max-length of ${limit}`),
+    );
+  }
+}
+
+/** Returns the lowest known limit. It never rejects. Only the management API shows a policy. */
+async function limitOf(
+  queue: string,
+  { options: { declare }, queues, management }: LengthSources,
+): Promise<number> {
+  const described = await management?.queue(queue).catch(() => undefined);
+  const given = described?.arguments ?? (typeof declare === "object" ? declare.arguments : {});
+  const policy = described?.effective_policy_definition;
+  const limits = [given["x-max-length"], policy?.["max-length"], queues.maxLengthOf(queue)];
+  return Math.min(...limits.filter((limit) => typeof limit === "number").filter((n) => n >= 0));
+}
+
+/** Shares the answer of `ask` for `ageMs` milliseconds. */
+function remembered<T>(ageMs: number, clock: Clock, ask: () => Promise<T>): () => Promise<T> {
+  let last: { readonly answer: Promise<T>; readonly untilMs: number } | undefined;
+  return () => {
+    const nowMs = clock.elapsed();
+    if (last === undefined || nowMs >= last.untilMs) {
+      last = { answer: ask(), untilMs: nowMs + ageMs };
+    }
+    return last.answer;
+  };
+}

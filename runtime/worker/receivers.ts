@@ -68,6 +68,8 @@ export class Receivers {
   /** Failed receives in a row, and the connection on which the last one failed. */
   #failures = 0;
   #failedOnConnect = 0;
+  /** Rises with each failure that counts. Receives that were open together fail as one. */
+  #round = 0;
 
   constructor(env: ReceiversEnvironment, manager: DeliveryManager, owner: ReceiversOwner) {
     this.#env = env;
@@ -141,6 +143,7 @@ export class Receivers {
     const waitMs = Math.min(this.#env.waitMs, longestMs);
     receiver.receives++;
     receiver.promised += max;
+    const round = this.#round;
     let outstanding = true;
     const ended = (): void => {
       if (!outstanding) return;
@@ -152,7 +155,7 @@ export class Receivers {
     const failed = (error: unknown): void => {
       if (!outstanding) return;
       ended();
-      void this.#backOff(receiver, error).then(() => this.#owner.changed());
+      void this.#backOff(receiver, error, round).then(() => this.#owner.changed());
     };
     const sinceMs = clock.elapsed();
     const watchdog = deadlines.at(sinceMs + waitMs + RECEIVE_GRACE_MS, () => {
@@ -215,7 +218,7 @@ export class Receivers {
         await this.#subscribeOnce(receiver);
         this.#failures = 0;
       } catch (error) {
-        if (!receiver.receiving.aborted) await this.#backOff(receiver, error);
+        if (!receiver.receiving.aborted) await this.#backOff(receiver, error, this.#round);
       }
     }
     receiver.subscribing = false;
@@ -255,7 +258,8 @@ export class Receivers {
     );
   }
 
-  async #backOff(receiver: Receiver, error: unknown): Promise<void> {
+  /** @param round The round in which the failed call began. */
+  async #backOff(receiver: Receiver, error: unknown, round: number): Promise<void> {
     const { hub, options, connection, queue } = this.#env;
     const cause = this.lastError = asError(error);
     const doing = `receive from '${queue}'`;
@@ -265,7 +269,11 @@ export class Receivers {
     if (receiver.receiving.aborted) return;
     if (this.#failedOnConnect !== connection.connects) this.#failures = 0;
     this.#failedOnConnect = connection.connects;
-    const waitMs = backOffMs(++this.#failures, options.random());
+    if (round === this.#round || this.#failures === 0) {
+      this.#round++;
+      this.#failures++;
+    }
+    const waitMs = backOffMs(this.#failures, options.random());
     hub.emit({ level: "warn", type: "receiveFailed", queue, error: cause, backOffMs: waitMs });
     receiver.backOffs++;
     await connection.backOff(waitMs, receiver.receiving);

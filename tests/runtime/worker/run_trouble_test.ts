@@ -324,3 +324,18 @@ test("one bad message never stops the loop: every kind of trouble in a row", asy
     await ended(Promise.all([bq.stop(), running]), clock);
   });
 });
+
+test("receives that fail together count as one failure", async () => {
+  const transport = new ScriptedTransport({}, { maxConcurrentReceives: 8 });
+  await withClient({ transport, concurrency: 8, random: () => 0 }, async ({ bq, clock, seen }) => {
+    transport.script.receive = () =>
+      clock.sleep(10).then(() => Promise.reject(new Error("throttled")));
+    const running = bq.handle(URN, () => {}).run();
+    await clock.advance(400);
+    assert.deepEqual(
+      seen.of("receiveFailed").map(({ backOffMs }) => backOffMs),
+      [100, 200, 400].flatMap((waitMs) => Array(8).fill(waitMs)),
+    );
+    await ended(Promise.all([bq.stop(), running]), clock);
+  });
+});

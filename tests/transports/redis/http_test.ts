@@ -11,9 +11,11 @@ import type { Transport } from "@bq/core/transport";
 import { redis } from "@bq/redis";
 import { redisHttp, type RedisHttpOptions } from "@bq/redis/http";
 import { Redis as Upstash } from "@upstash/redis/cloudflare";
+import { HttpConnection } from "../../../transports/redis/http/connection.ts";
 import { B0, B1, B2, U } from "../../contract/vectors.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { bytes } from "../../fixtures/bytes.ts";
+import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
 import { QueueFixture } from "../../fixtures/queue_fixture.ts";
 import { type Bridge, withBridge } from "./http_bridge.ts";
@@ -154,4 +156,23 @@ test("Redis over HTTP: a wrong option is refused, and the error contains no secr
       message,
     });
   }
+});
+
+httpTest("requests that are throttled together share one back-off", async (bridge) => {
+  const clock = fakeClock();
+  const connection = new HttpConnection(
+    { url: bridge.url, credentials: { token: bridge.token } },
+    context({ clock }),
+    new AbortController().signal,
+  );
+  await Promise.all(Array.from({ length: 8 }, () => {
+    bridge.faults.push(new Response("", { status: 429 }));
+    return assert.rejects(
+      connection.store({ key: "shop", command: ["RPUSH", "shop", "1"] }),
+      /429/,
+    );
+  }));
+  assert.equal(connection.up, false);
+  await clock.advance(100);
+  assert.equal(connection.up, true);
 });

@@ -110,9 +110,12 @@ export class HttpConnection implements PublishConnection {
     throw Object.assign(new Error(reply), { name: "ReplyError" });
   }
 
+  /** Requests that fail during a back-off share it. */
   #backOff(reason: string): ConnectionError {
-    const waitMs = backOffMs(++this.#failures, this.#context.random(), MAX_BACK_OFF_MS);
-    this.#downUntilMs = this.#context.clock.elapsed() + waitMs;
+    if (this.up) {
+      const waitMs = backOffMs(++this.#failures, this.#context.random(), MAX_BACK_OFF_MS);
+      this.#downUntilMs = this.#context.clock.elapsed() + waitMs;
+    }
     this.#reason = reason;
     return this.unsent();
   }

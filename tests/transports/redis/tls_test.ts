@@ -7,7 +7,8 @@
  */
 
 import assert from "node:assert/strict";
-import { type AddressInfo, createServer } from "node:net";
+import { type AddressInfo, connect, createServer } from "node:net";
+import { createSecureContext, createServer as createTlsServer } from "node:tls";
 import { BabelQueue } from "@bq/core";
 import { redis, type RedisOptions } from "@bq/redis";
 import { createClient } from "redis";
@@ -191,3 +192,30 @@ test(
     }),
   { ignore: ignore || "Deno" in globalThis },
 );
+
+test("the handshake names the host, or the name in the options", async () => {
+  const names: string[] = [];
+  const { cert, key, ca } = certificates;
+  const front = createTlsServer({
+    cert,
+    key,
+    SNICallback(name, done) {
+      names.push(name);
+      done(null, createSecureContext({ cert, key }));
+    },
+  }, (socket) => {
+    const server = connect(broker().port, "127.0.0.1");
+    socket.on("error", () => server.destroy()).pipe(server);
+    server.on("error", () => socket.destroy()).pipe(socket);
+  });
+  await new Promise<void>((resolve) => front.listen(0, "127.0.0.1", resolve));
+  const url = `rediss://localhost:${(front.address() as AddressInfo).port}`;
+  try {
+    await open({ url, clientOptions: { family: 4, tls: { ca } } });
+    const tls = { servername: "other.example", ca, checkServerIdentity: () => undefined };
+    await open({ url, clientOptions: { family: 4, tls } });
+  } finally {
+    await new Promise((resolve) => front.close(resolve));
+  }
+  assert.deepEqual([...new Set(names)], ["localhost", "other.example"]);
+}, { ignore: ignore || "Deno" in globalThis || "Bun" in globalThis });

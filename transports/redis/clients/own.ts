@@ -223,7 +223,7 @@ class Clients implements OwnClients {
     signal.throwIfAborted();
     this.#closing.signal.throwIfAborted();
     const { Command, Redis } = this.#ioredis;
-    const redis = new Redis({ ...options, ...FIXED } as never);
+    const redis = new Redis({ ...withServerName(options), ...FIXED } as never);
     // Without a listener ioredis prints every error.
     redis.on("error", () => {});
     const call = releasingCall(redis as never, Command as never);
@@ -249,6 +249,18 @@ class Clients implements OwnClients {
       signal.removeEventListener("abort", close);
     }
   }
+}
+
+/** Node sends the name of the host in a TLS handshake (SNI) only when told to, and a shared front chooses by it. */
+function withServerName(options: RedisOptions): object {
+  const { tls, path, sentinels } = options;
+  const { host } = addressOf(options);
+  if (!tls || path || sentinels?.length || isIP(host) !== 0) return options;
+  const given: { servername?: string | undefined; host?: string | undefined; profile?: string } =
+    typeof tls === "string" ? { profile: tls } : { ...tls };
+  // ioredis lets `tls.host` replace the host.
+  if (given.host !== undefined) return options;
+  return { ...options, tls: { ...given, servername: given.servername ?? host } };
 }
 
 function defined(options: object): object {

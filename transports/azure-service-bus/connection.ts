@@ -38,6 +38,9 @@ const PING_AFTER_MS = 15_000;
 /** Longest wait for the login probe, in milliseconds. Without an answer, the first link shows a wrong key. */
 const PROBE_TIMEOUT_MS = 3_000;
 
+/** The condition with which the service closes a connection that is idle, or whose node it upgrades. */
+const FORCED = "amqp:connection:forced";
+
 /** One AMQP connection. */
 export interface Connection {
   readonly client: SdkClient;
@@ -58,15 +61,18 @@ export type BrokerConnection = SupervisedConnection<Connection>;
  * Makes the supervised connection. It does not dial yet.
  *
  * @param hasLocks Returns true while a delivery is unsettled.
+ * @param hasSubscriptions Returns true while a subscription is open.
  */
 export async function brokerConnection(
   options: ResolvedOptions,
   context: TransportContext,
   hasLocks: () => boolean,
+  hasSubscriptions: () => boolean,
 ): Promise<BrokerConnection> {
   const admission = new Admission(context.clock);
   const makeClient = await clientFactory(options, context);
   const namespace = "namespace" in options ? options.namespace : undefined;
+  let isQuiet = false;
   return new SupervisedConnection<Connection>({
     clock: context.clock,
     random: () => context.random(),
@@ -96,8 +102,15 @@ export async function brokerConnection(
     },
     destroy: (connection) => connection.destroy(),
     emit(event) {
-      if (event.code === "up") context.emit({ type: "connected" });
-      if (event.code === "lost") context.emit({ type: "disconnected", error: event.error });
+      const wasQuiet = isQuiet;
+      // Service Bus closes the connection of an idle publisher. That is reported only if the next dial fails.
+      isQuiet = event.code === "lost" && Object(event.error).condition === FORCED &&
+        !hasSubscriptions();
+      if (event.code === "up") {
+        if (!wasQuiet) context.emit({ type: "connected" });
+      } else if (event.code === "lost" ? !isQuiet : wasQuiet) {
+        context.emit({ type: "disconnected", error: event.error });
+      }
     },
   });
 }

@@ -130,7 +130,7 @@ export function serviceBus(
       const hasLocks = (): boolean => [...life.books].some(({ busy }) => busy);
       let connection: BrokerConnection | undefined;
       try {
-        connection = await brokerConnection(resolved, context, hasLocks);
+        connection = await brokerConnection(resolved, context, hasLocks, () => life.books.size > 0);
         life.signal.throwIfAborted();
         await firstOf(connection.open(), life.signal);
         return new OpenBus(resolved, context, connection, life);

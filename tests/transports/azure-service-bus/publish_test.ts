@@ -131,3 +131,19 @@ test("a publish to a wrong target names the reason", async (fixture) => {
   await assert.rejects(bq.publish(U, {}, { queue: "a/../b" }), /a name has only/);
   await assert.rejects(bq.publish(U, {}, { queue: "a/Subscriptions/b" }), /publish to 'a'$/);
 }, { sessions: true });
+
+test("only a worker warns when the service closes its connection", async (fixture) => {
+  const [publisher, worker] = [fixture.client(), fixture.client()];
+  const running = worker.bq.handle(U, () => {}).run();
+  await publisher.bq.publish(U, {});
+  await eventually(() => worker.seen.of("handled").length === 1);
+  await fixture.call("closeConnections");
+  await eventually(() => worker.seen.of("connected").length === 2);
+  await eventually(() => publisher.bq.publish(U, {}));
+  await worker.bq.stop();
+  await running;
+  assert.deepEqual(
+    { publisher: publisher.seen.of("disconnected"), worker: worker.seen.of("disconnected").length },
+    { publisher: [], worker: 1 },
+  );
+});

@@ -190,7 +190,9 @@ export async function checkDeadLetterQueue(
 export function missingDeadLetterQueue(queue: string): Fault {
   const message = `the dead-letter queue '${queue}' does not exist, or these credentials may not ` +
     "see it: no dead letter can be written, and SQS redelivers the message";
-  return { level: "error", message, cure: "create the queue" };
+  const cure = "create the queue, or if it exists, allow sqs:SendMessage and " +
+    "sqs:GetQueueAttributes on it";
+  return { level: "error", message, cure };
 }
 
 /** Lists the queues of the account in the region. */

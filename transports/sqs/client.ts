@@ -137,6 +137,8 @@ export interface ClientInUse {
   readonly renews: boolean;
   /** Returns how far the clock of SQS is ahead, in milliseconds, as far as the client knows. */
   skewMs(): number;
+  /** Returns the address to which the last `GetQueueUrl` went, without a final slash. */
+  endpoint?(): string | undefined;
   /** Destroys the client, unless it is the user's. */
   destroy(): void;
 }
@@ -151,6 +153,14 @@ export interface ClientSetup {
 }
 
 type Handler = (request: unknown) => Promise<unknown>;
+
+/** The target of an HTTP request of the SDK. */
+interface Target {
+  readonly protocol: string;
+  readonly hostname: string;
+  readonly port?: number;
+  readonly path: string;
+}
 
 /** A command of the SDK. */
 interface Command {
@@ -190,6 +200,7 @@ export async function useClient(options: ClientSetup): Promise<ClientInUse> {
     ...clientOptions,
   });
   let hadCredentials = false;
+  let lookedUpAt: Target | undefined;
   const send = async (
     mayRepeat: boolean,
     ...[name, input, signal, progress]: Parameters<Call>
@@ -201,8 +212,9 @@ export async function useClient(options: ClientSetup): Promise<ClientInUse> {
       tries ??= 0;
       if (tries === 0) progress?.preparing();
     });
-    before("deserialize", command, () => {
+    before("deserialize", command, (target) => {
       hadCredentials = true;
+      if (name === "GetQueueUrl") lookedUpAt = target;
       if (tries === 0) progress?.leaving();
       tries!++;
     });
@@ -224,6 +236,7 @@ export async function useClient(options: ClientSetup): Promise<ClientInUse> {
     call: (...request) => send(true, ...request) as never,
     renews: typeof credentials !== "object",
     skewMs: () => Number(Object(client).config?.systemClockOffset) || 0,
+    endpoint: () => lookedUpAt && addressOf(lookedUpAt),
     destroy: () => {
       destroyed.abort();
       if (given === undefined) client.destroy?.();
@@ -231,10 +244,18 @@ export async function useClient(options: ClientSetup): Promise<ClientInUse> {
   };
 }
 
+function addressOf({ protocol, hostname, port, path }: Target): string {
+  return `${protocol}//${hostname}${port ? `:${port}` : ""}${path.replace(/\/$/, "")}`;
+}
+
 /** Runs a function when a command reaches a step of the SDK. `deserialize` begins after the signature. */
-function before(step: "initialize" | "deserialize", command: Command, run: () => void): void {
+function before(
+  step: "initialize" | "deserialize",
+  command: Command,
+  run: (target: Target | undefined) => void,
+): void {
   command.middlewareStack.add((next) => async (request) => {
-    run();
+    run(Object(request).request);
     return await next(request);
   }, { step });
 }

@@ -18,6 +18,7 @@ import {
   errorKindOf,
   isDenied,
   isExpiredToken,
+  isMissingQueue,
   reasonOf,
   StaleTokenError,
   UnsentError,
@@ -49,6 +50,8 @@ export class Requests {
   readonly #client: ClientInUse;
   readonly #prefix: string | undefined;
   readonly #urls: Map<string, Promise<string>> = new Map();
+  /** The start of the URLs in the account of the credentials, once a look-up has shown it. */
+  #ownPrefix: string | undefined;
 
   /** @param prefix The start of every queue URL, where it is known. */
   constructor(
@@ -100,7 +103,7 @@ export class Requests {
    * Returns the URL of a queue. Without a prefix it asks SQS once for each name. Contract: S5.
    *
    * @param account The owner of the queue, where an ARN names it. It replaces the account of the prefix.
-   * @throws {UnsentError} fatal when the queue does not exist, or is given by its URL or ARN.
+   * @throws {UnsentError} fatal when the URL cannot be found, or the queue is given by its URL or ARN.
    */
   async urlOf(queue: string, account?: string): Promise<string> {
     if (/^(https?:\/\/|arn:)/i.test(queue)) {
@@ -115,31 +118,59 @@ export class Requests {
     if (this.#prefix !== undefined) {
       return `${account ? this.#prefix.replace(/\d{12}$/, account) : this.#prefix}/${queue}`;
     }
-    const name = `${account ?? ""}/${queue}`;
-    const input = { QueueName: queue, ...(account && { QueueOwnerAWSAccountId: account }) };
-    const url = this.#urls.get(name) ?? this.call("GetQueueUrl", input).then(
-      ({ QueueUrl }) => QueueUrl,
-      (cause) => {
-        this.#urls.delete(name);
-        const { message, fatal } = connectionError(`find queue '${queue}'`, cause);
-        const refused = errorKindOf(cause) === "refused" && !(cause instanceof StaleTokenError);
-        throw new UnsentError(message, { cause, fatal: fatal || refused });
-      },
-    );
-    this.#urls.set(name, url);
-    return await url;
+    return await this.#lookUp(queue, account).catch((error: UnsentError) => {
+      const url = this.#derive(queue, account, error);
+      this.#urls.set(`${account ?? ""}/${queue}`, Promise.resolve(url));
+      return url;
+    });
   }
 
   /**
    * Returns the URL of the dead-letter queue for a queue of an account: the one in that account, else the one of the
-   * credentials. A prefix names the account itself.
+   * credentials. If neither can be looked up, it is the first. A prefix names the account itself.
    */
   async urlBeside(queue: string, account: string): Promise<string> {
     if (this.#prefix !== undefined) return await this.urlOf(queue);
-    return await this.urlOf(queue, account).catch((error: UnsentError) => {
+    return await this.#lookUp(queue, account).catch((error: UnsentError) => {
       if (!error.fatal) throw error;
-      return this.urlOf(queue);
+      // The derived URL is not kept, because the queue may yet be created in either account.
+      return this.#lookUp(queue).catch((error) => this.#derive(queue, account, error));
     });
+  }
+
+  #lookUp(queue: string, account?: string): Promise<string> {
+    const name = `${account ?? ""}/${queue}`;
+    const input = { QueueName: queue, ...(account && { QueueOwnerAWSAccountId: account }) };
+    const url = this.#urls.get(name) ?? this.call("GetQueueUrl", input).then(
+      ({ QueueUrl }) => {
+        if (!account && QueueUrl?.endsWith(name)) this.#ownPrefix = QueueUrl.slice(0, -name.length);
+        return QueueUrl;
+      },
+      (cause) => {
+        this.#urls.delete(name);
+        const { message, fatal } = connectionError(`find queue '${queue}'`, cause);
+        const refused = errorKindOf(cause) === "refused" && !(cause instanceof StaleTokenError);
+        const cure = isMissingQueue(cause)
+          ? "; if it exists, allow sqs:GetQueueUrl or set 'prefix'"
+          : "";
+        throw new UnsentError(message + cure, { cause, fatal: fatal || refused });
+      },
+    );
+    this.#urls.set(name, url);
+    return url;
+  }
+
+  /**
+   * SQS tells a role without `sqs:GetQueueUrl` that the queue does not exist, although the role may use it. Where
+   * the account is known, so is the URL, and the request itself shows whether the queue is there.
+   *
+   * @throws {UnsentError} the error of the look-up, when it is no refusal or the account is unknown.
+   */
+  #derive(queue: string, account: string | undefined, error: UnsentError): string {
+    const endpoint = this.#client.endpoint?.();
+    const prefix = account ? endpoint && `${endpoint}/${account}` : this.#ownPrefix;
+    if (!prefix || !(isMissingQueue(error.cause) || isDenied(error.cause))) throw error;
+    return `${prefix}/${queue}`;
   }
 }
 

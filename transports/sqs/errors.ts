@@ -31,6 +31,7 @@ const ACTIONS: Readonly<Record<string, string>> = {
   inspect: "GetQueueAttributes",
   create: "CreateQueue",
   change: "ChangeMessageVisibility",
+  delay: "ChangeMessageVisibility",
 };
 
 const EXPIRED_TOKEN = /ExpiredToken|TokenRefresh/;
@@ -101,6 +102,11 @@ export function isDenied(error: unknown): boolean {
 /** Returns true when SQS does not know the queue. */
 export function isMissingQueue(error: unknown): boolean {
   return MISSING_QUEUE.test(nameOf(error));
+}
+
+/** Returns true when SQS itself, and not KMS, refuses the rate of requests. */
+export function isThrottled(error: unknown): boolean {
+  return /Throttl/.test(nameOf(error)) && !/Kms/i.test(nameOf(error));
 }
 
 /** Returns true when SQS refuses the session token because of its age. */

@@ -24,7 +24,7 @@ import { MAX_ENTRIES } from "./batches.ts";
 import type { ReceivedMessage } from "./client.ts";
 import { type BrokerConnection, REFUSAL_TIMEOUT_MS } from "./connection.ts";
 import type { Copies } from "./copies.ts";
-import { connectionError, UnsentError } from "./errors.ts";
+import { connectionError, isThrottled, UnsentError } from "./errors.ts";
 import { originalOf, SOURCE_ARN, toDelivery } from "./message.ts";
 import { MAX_VISIBILITY_MS } from "./policy.ts";
 import type { Publisher } from "./publisher.ts";
@@ -36,6 +36,9 @@ const POLL_INTERVAL_MS = 250;
 /** A snapshot ends when it has skipped this many messages more than it contains. */
 const MAX_EXTRA_SKIPS = 100;
 const SKIP_SECONDS = 900;
+const FIFO_THROTTLED = "each message of a FIFO queue takes one receive, and SQS allows 300 a " +
+  "second unless the queue has high throughput: set its DeduplicationScope to messageGroup and " +
+  "its FifoThroughputLimit to perMessageGroupId";
 const RECEIVE_COUNT = "ApproximateReceiveCount";
 const SYSTEM_ATTRIBUTES = [RECEIVE_COUNT, "MessageGroupId", "SentTimestamp"];
 
@@ -268,6 +271,9 @@ export class SqsSource implements Source<Receipt> {
       if (attempt) this.#unanswered.push(attempt);
       this.maxConcurrentReceives = 1;
       const error = connectionError(`receive from '${queue}'`, cause);
+      if (fifo && isThrottled(cause)) {
+        throw new ConnectionError(`${error.message}; ${FIFO_THROTTLED}`, { cause });
+      }
       // A refused connection has had its time already.
       if (!error.fatal || !this.#hasReceived || cause instanceof UnsentError) throw error;
       const nowMs = this.#context.clock.elapsed();

@@ -313,3 +313,51 @@ for (const [waitMs, waitTimeMs] of [[0, 20_000], [100, 20_000], [0, 0]] as const
     },
   );
 }
+
+faultTest(
+  "a worker writes dead letters to a queue that it may only send to",
+  async (fixture, proxy) => {
+    const { endpoint } = proxy.options;
+    const hide = awsError(400, "QueueDoesNotExist");
+    proxy.fault = (request) => {
+      const { QueueName, QueueUrl } = request.input as { QueueName?: string; QueueUrl?: string };
+      if (
+        !(QueueName ?? QueueUrl)?.endsWith(fixture.dead) || request.action === SEND
+      ) return undefined;
+      return (request.action === "GetQueueUrl" ? hide : deny)(request);
+    };
+    const { bq, seen } = fixture.client(
+      { maxAttempts: 1, deadLetter: true },
+      fixture.own({ endpoint }),
+    );
+    for (let n = 0; n < 2; n++) await fixture.peer.send(fixture.queue, B0);
+    bq.handle(U, () => Promise.reject(new Error("fails")));
+    await bq.consume({ maxMessages: 2, waitMs: 10_000 });
+    assert.deepEqual({
+      dead: await fixture.peer.count(fixture.dead),
+      lookUps: proxy.of("GetQueueUrl").length,
+      warnings: seen.of("warning").filter(({ code }) => code === "noDeadLetterQueue"),
+    }, { dead: [2, 0, 0], lookUps: 2, warnings: [] });
+    await assert.rejects(bq.publish(U, {}, { queue: "missing" }), /does not exist/);
+  },
+);
+
+faultTest("a refused look-up in an unknown account names its cures", async (fixture, proxy) => {
+  proxy.next("GetQueueUrl", awsError(400, "QueueDoesNotExist"));
+  const { bq } = fixture.client({}, fixture.own({ endpoint: proxy.options.endpoint }));
+  await assert.rejects(bq.publish(U, {}), /allow sqs:GetQueueUrl or set 'prefix'/);
+});
+
+faultTest("a throttled FIFO worker names high throughput, and goes on", async (fixture, proxy) => {
+  const { bq, seen } = fixture.client({}, fixture.own(proxy.options));
+  proxy.next("ReceiveMessage", throttle, awsError(400, "KmsThrottled"));
+  await bq.publish(U, {});
+  const running = bq.handle(U, () => {}).run();
+  await eventually(() => seen.of("handled").length === 1);
+  await bq.stop();
+  await running;
+  const named = seen.of("receiveFailed").map(({ error }) =>
+    /FifoThroughputLimit/.test(error.message)
+  );
+  assert.deepEqual(named, [true, false]);
+}, { fifo: true });

@@ -12,7 +12,7 @@ import type { SQSHandler, SQSRecord } from "aws-lambda";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
 import { ended, envelope, URN, withClient } from "../../fixtures/client.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { withFaultProxy } from "./fault_proxy.ts";
+import { awsError, withFaultProxy } from "./fault_proxy.ts";
 import { withFixture } from "./fixture.ts";
 
 const ignore = await absentSqs();
@@ -349,6 +349,41 @@ test(
       assert.equal(published, undefined);
       assert.equal(copies[0], header);
       assert.match(copies[1]!, /^Root=1-[0-9a-f]{8}-[0-9a-f]{24}$/);
+    }),
+  { ignore },
+);
+
+test(
+  "a function that may look up no URL delays its retries and writes its records",
+  () =>
+    withFaultProxy(broker().url, async (fixture, proxy) => {
+      const { endpoint } = proxy.options;
+      const { queue, dead } = fixture;
+      proxy.fault = (request) => {
+        if (request.action === "GetQueueUrl") return awsError(400, "QueueDoesNotExist")(request);
+        // The server has one account.
+        if (request.action === "SendMessageBatch") {
+          return request.forward({ QueueUrl: `${proxy.options.prefix}/${dead}` });
+        }
+        if (request.action !== "ChangeMessageVisibilityBatch") return undefined;
+        return Response.json({ Successful: request.input.Entries.map(({ Id }) => ({ Id })) });
+      };
+      const { bq } = fixture.client(
+        { maxAttempts: 2, deadLetter: true },
+        fixture.own({ endpoint }),
+      );
+      bq.handle(URN, () => Promise.reject(new RetryAfterError(1_000)));
+      const Records = [record(1, { queue }), record(2, { queue, count: 2 })];
+      const failed = failures(await sqsLambda(bq)({ Records }));
+      const urlOf = (action: string): unknown => Object(proxy.of(action)[0]?.input).QueueUrl;
+      assert.deepEqual(
+        { failed, delay: urlOf("ChangeMessageVisibilityBatch"), record: urlOf("SendMessageBatch") },
+        {
+          failed: "1",
+          delay: `${endpoint}/123456789012/${queue}`,
+          record: `${endpoint}/123456789012/${dead}`,
+        },
+      );
     }),
   { ignore },
 );

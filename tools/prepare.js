@@ -2,7 +2,7 @@
 /**
  * npm's `prepare` script. It is JavaScript, because it runs on any Node, before Deno is installed.
  *
- * In the clone that npm makes of a git URL it compiles the package. In a checkout it installs the
+ * In the clone that npm or pnpm makes of a git URL it compiles the package. In a checkout it installs the
  * workspaces, which `.npmrc` leaves out of npm's own install.
  *
  * @module
@@ -18,7 +18,12 @@ const { env } = process;
 const { npm_command: command, npm_execpath: npm } = env;
 
 // npm sets this variable only in its temporary clone, which may be rewritten.
-if (env["_PACOTE_NO_PREPARE_"] !== undefined) {
+const inCloneOfNpm = env["_PACOTE_NO_PREPARE_"] !== undefined;
+// In its own clone pnpm starts npm, because of the lock file, and passes it this setting.
+const inCloneOfPnpm = env["npm_config_user_agent"]?.startsWith("pnpm/") &&
+  npm?.endsWith("npm-cli.js") && env["pnpm_config_strict_dep_builds"] === "false";
+
+if (inCloneOfNpm || inCloneOfPnpm) {
   const { compileInPlace } = await import("./git_form.js");
   compileInPlace();
 } else if (

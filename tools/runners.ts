@@ -134,7 +134,7 @@ export const RUNNERS: readonly Runner[] = [
   {
     name: "task",
     platform: "deno",
-    files: (short) => short ? [] : ["mutants", "registry"],
+    files: (short) => short ? [] : ["mutants", "registry", "installers"],
     args: (task) => ["task", task],
   },
 ];

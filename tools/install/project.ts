@@ -82,6 +82,7 @@ export class Project {
           "install",
           cached ? "--prefer-offline" : "--prefer-online",
           "--no-audit",
+          "--allow-git=root",
           ...specifiers,
         ])
         : this.run(programOf("bun"), ["add", ...cached ? [] : ["--no-cache"], ...specifiers]);

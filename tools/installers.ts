@@ -1,0 +1,78 @@
+/**
+ * Runs the commands of `docs/getting-started/install.md` with the newest npm, pnpm, Bun and Deno, each in an empty
+ * project, and handles a message there. It is a step of the long run.
+ *
+ * @module
+ */
+
+import { dirname } from "node:path";
+import { startRedis } from "../tests/fixtures/brokers/mod.ts";
+import { platformPath } from "../tests/fixtures/harness.ts";
+import { repositoryOfTree } from "./install/git_url.ts";
+import { HANDLED } from "./install/programs.ts";
+import { Project, type Setup } from "./install/project.ts";
+import { report, root } from "./shell.ts";
+
+const INSTALLERS = ["npm", "pnpm", "bun", "deno"];
+
+const page = Deno.readTextFileSync(`${root}docs/getting-started/install.md`);
+const scratch = await Deno.makeTempDir({ prefix: "bq-installers-" });
+const redis = await startRedis();
+const setup: Setup = { scratch, redisUrl: redis.url, problems: [] };
+const bin = `${scratch}/newest/node_modules/.bin`;
+const environment = {
+  PATH: [bin, dirname(platformPath("node24")!), Deno.env.get("PATH")].join(":"),
+};
+try {
+  await Promise.all([installNewest(), repositoryOfTree(`${scratch}/repository.git`)]);
+  await Promise.all([checkNpm(), checkPnpm(), checkBun(), checkDeno()]);
+} finally {
+  await redis.stop();
+  await Deno.remove(scratch, { recursive: true });
+}
+report(setup.problems, "the manual's commands work with the newest npm, pnpm, Bun and Deno");
+
+async function installNewest(): Promise<void> {
+  const project = new Project(setup, "newest", "@bq/", environment);
+  const allowScripts = { pnpm: true, bun: true, deno: true };
+  project.write("package.json", JSON.stringify({ private: true, allowScripts }));
+  await project.expectOf("npm", ["install", ...INSTALLERS.map((name) => `${name}@latest`)], []);
+  for (const name of INSTALLERS) {
+    console.log((await project.expectOf(`${bin}/${name}`, ["--version"], [])).split("\n")[0]);
+  }
+}
+
+/** Makes a project, and runs the page's first command of a program that has a git URL. */
+async function follow(program: string, prefix: string = "@bq/core/"): Promise<Project> {
+  const [line] = new RegExp(`^${program} .*<git URL>.*`, "m").exec(page)!;
+  const args = line.replaceAll("<git URL>", `file://${scratch}/repository.git`).split(" ").slice(1);
+  const project = new Project(setup, program, prefix, environment);
+  await project.expectOf(program, args, []);
+  return project;
+}
+
+async function checkNpm(): Promise<void> {
+  const project = await follow("npm");
+  await project.expect("node24", ["main.ts"], HANDLED);
+  project.write(".npmrc", /Put `(.*?)` into your project's `\.npmrc`/.exec(page)![1]!);
+  await project.expectOf("npm", ["ci"], []);
+  await project.expect("node24", ["main.ts"], HANDLED);
+}
+
+async function checkPnpm(): Promise<void> {
+  await (await follow("pnpm")).expect("node24", ["main.ts"], HANDLED);
+}
+
+async function checkBun(): Promise<void> {
+  await (await follow("bun")).expectOf("bun", ["main.ts"], HANDLED);
+}
+
+async function checkDeno(): Promise<void> {
+  const project = await follow("git", "@bq/");
+  project.makeForDeno(JSON.parse(/^```json\n([^]*?)^```/m.exec(page)![1]!));
+  await project.expectOf(
+    "deno",
+    ["run", "--allow-net=127.0.0.1", "--allow-env", "message.ts"],
+    HANDLED,
+  );
+}

@@ -1,0 +1,109 @@
+/**
+ * Runs the real `drizzle-kit push` beside every table of the library, with the settings of the guide.
+ *
+ * @module
+ * @level long
+ */
+
+import { BabelQueue, memory } from "@bq/core";
+import { sqlCompanion } from "@bq/core/companion";
+import { sqlStore } from "@bq/core/idempotency";
+import { Outbox, OutboxRelay } from "@bq/core/outbox";
+import { sqlRateLimitStore } from "@bq/core/rate-limit";
+import type { SqlExecutor } from "@bq/core/sql";
+import assert from "node:assert/strict";
+import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { root, run } from "../../tools/shell.ts";
+import { absentSql, startSql } from "../fixtures/brokers/mod.ts";
+import { OPEN, openSqlite } from "../fixtures/databases.ts";
+import { child, test } from "../fixtures/harness.ts";
+import { MAKE } from "./sql_fixture.ts";
+
+const PACKAGES = ["drizzle-kit@0.31", "drizzle-orm@0.45", "pg@8", "@libsql/client@0"];
+const PROJECT = `${root}.out/drizzle-kit`;
+/** The first test also waits for the install. */
+const TIMEOUT_MS = 600_000;
+const guide = readFileSync(`${root}docs/guides/outbox.md`, "utf8");
+
+let installing: Promise<void> | undefined;
+
+async function install(): Promise<void> {
+  mkdirSync(PROJECT, { recursive: true });
+  writeFileSync(`${PROJECT}/package.json`, "{}");
+  const flags = ["--ignore-scripts", "--no-audit", "--prefer-offline"];
+  const { code, output } = await run("npm", ["install", ...flags, ...PACKAGES], { cwd: PROJECT });
+  assert.equal(code, 0, output);
+}
+
+/** Pushes a schema that has only the table `users`, with the line of the guide that sets an option. */
+async function push(kind: "pg" | "sqlite", url: string, option: string): Promise<void> {
+  const [setting] = new RegExp(`^${option}: .*`, "m").exec(guide)!;
+  const dialect = kind === "pg" ? "postgresql" : kind;
+  writeFileSync(
+    `${PROJECT}/schema.ts`,
+    `import { integer, ${kind}Table } from "drizzle-orm/${kind}-core";\n` +
+      `export const users = ${kind}Table("users", { id: integer() });`,
+  );
+  writeFileSync(
+    `${PROJECT}/drizzle.config.ts`,
+    `export default { dialect: "${dialect}", schema: "schema.ts", dbCredentials: { url: "${url}" }, ${setting}\n};`,
+  );
+  const args = ["node_modules/drizzle-kit/bin.cjs", "push"];
+  const { stdout, stderr } = await child("node22", args, { cwd: PROJECT, timeoutMs: 120_000 });
+  // It ends with 0 also after an error.
+  assert.match(stdout, /Changes applied/, stdout + stderr);
+}
+
+/** Makes every table, and asserts that a push adds its own, leaves them, and lets the outbox work. */
+async function assertKept(
+  db: SqlExecutor,
+  options: { schema?: string },
+  listing: string,
+  pushing: () => Promise<void>,
+): Promise<void> {
+  const tables = async () => (await db.query(listing)).map(({ name }) => name).sort();
+  const store = MAKE[db.dialect](db, options);
+  await store.migrate();
+  for (const make of [sqlStore, sqlRateLimitStore, sqlCompanion]) await make(db, options).migrate();
+  const ours = await tables();
+  assert.equal(ours.length, 8);
+  await pushing();
+  assert.deepEqual(await tables(), [...ours, "users"]);
+  const bq = new BabelQueue(memory());
+  await db.transaction((tx) => new Outbox(bq, store).publish(tx, "urn:babel:mail:welcome", {}));
+  assert.equal((await new OutboxRelay(bq, store).drain()).published, 1);
+  await bq.close();
+}
+
+test("drizzle-kit push keeps every table on PostgreSQL", async () => {
+  await (installing ??= install());
+  const database = await startSql("postgres", { own: true });
+  const { executor, close } = OPEN.postgres(database.url);
+  try {
+    await executor.execute("CREATE SCHEMA bq");
+    const listing = "SELECT tablename AS name FROM pg_tables WHERE schemaname IN ('public', 'bq')";
+    await assertKept(
+      executor,
+      { schema: "bq" },
+      listing,
+      () => push("pg", database.url, "schemaFilter"),
+    );
+  } finally {
+    await close();
+    await database.stop();
+  }
+}, { ignore: await absentSql("postgres"), timeoutMs: TIMEOUT_MS });
+
+test("drizzle-kit push keeps every table on SQLite", async () => {
+  await (installing ??= install());
+  const file = `${PROJECT}/${crypto.randomUUID()}.db`;
+  const { executor, close } = await openSqlite(file);
+  try {
+    const listing =
+      "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite%'";
+    await assertKept(executor, {}, listing, () => push("sqlite", `file:${file}`, "tablesFilter"));
+  } finally {
+    await close();
+    for (const end of ["", "-wal", "-shm"]) rmSync(file + end, { force: true });
+  }
+}, { timeoutMs: TIMEOUT_MS });

@@ -26,7 +26,7 @@ import type { BatchRoute } from "../api/batch_handler.ts";
 import type { Outcome } from "./decide.ts";
 import type { EventSubject } from "../api/events.ts";
 import { type Examination, type MessageFacts, UNREAD } from "./examine.ts";
-import type { FinalFailure } from "./final_failure.ts";
+import type { HandlerRoute } from "../api/router.ts";
 import type { LeaseKeeper } from "./lease.ts";
 import type { Suspicion } from "../isolation/verdict.ts";
 import type { Deadline } from "../../internal/util/deadlines.ts";
@@ -58,6 +58,12 @@ export interface Placement {
   readonly batchRoute?: BatchRoute | undefined;
   /** Set when it must run alone. It then joins no batch. */
   readonly suspect?: Suspicion | undefined;
+}
+
+/** A failure that ends its message, and the handler whose hook must hear of it. */
+export interface FinalFailure {
+  readonly outcome: Extract<Outcome, { kind: "failed" | "neverSettled" }>;
+  readonly route: HandlerRoute;
 }
 
 const UNPLACED: Placement = {};

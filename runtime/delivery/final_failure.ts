@@ -5,20 +5,13 @@
  */
 
 import { validateBody } from "../../core/reading.ts";
-import type { HandlerRoute } from "../api/router.ts";
-import type { ActiveDelivery } from "./active_delivery.ts";
+import type { ActiveDelivery, FinalFailure } from "./active_delivery.ts";
 import { endsForGood, type Outcome } from "./decide.ts";
 import type { DeliveryEnvironment } from "./environment.ts";
 import { contextOf } from "./handler.ts";
 
 /** Time-out of one call of the hook, in milliseconds. */
 export const HOOK_TIMEOUT_MS = 30_000;
-
-/** A failure that ends its message, and the handler whose hook must hear of it. */
-export interface FinalFailure {
-  readonly outcome: Extract<Outcome, { kind: "failed" | "neverSettled" }>;
-  readonly route: HandlerRoute;
-}
 
 /** Returns undefined unless an outcome ends a message whose handler has the hook. */
 export function finalFailureOf(

@@ -8,7 +8,7 @@ import { DeferError, HandlerTimeoutError } from "../../core/errors.ts";
 import { asError, codeOf, messageOf } from "../../core/thrown.ts";
 import { promiseOf } from "../../internal/util/time_outs.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
-import { ActiveDelivery, RunAbort } from "../delivery/active_delivery.ts";
+import { ActiveDelivery, type FinalFailure, RunAbort } from "../delivery/active_delivery.ts";
 import { BatchCall, type BatchOwner } from "../delivery/batch_call.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
 import type { ContextParts, HandlerContext } from "../api/context.ts";
@@ -16,12 +16,7 @@ import { SKIPPED } from "../delivery/companion_link.ts";
 import { type Outcome, thrownOutcome } from "../delivery/decide.ts";
 import { type Dispatch, examine } from "../delivery/examine.ts";
 import { mayRiskHook } from "../isolation/verdict.ts";
-import {
-  callHook,
-  type FinalFailure,
-  finalFailureOf,
-  HOOK_TIMEOUT_MS,
-} from "../delivery/final_failure.ts";
+import { callHook, finalFailureOf, HOOK_TIMEOUT_MS } from "../delivery/final_failure.ts";
 import type { Gate } from "../flow/gate.ts";
 import { forWorker } from "../delivery/outage.ts";
 import { runHandler } from "../delivery/handler.ts";

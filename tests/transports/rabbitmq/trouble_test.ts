@@ -8,8 +8,9 @@
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import amqp from "amqplib";
-import { ConnectionError } from "@bq/core";
+import { ConnectionError, RetryAfterError } from "@bq/core";
 import type { RabbitmqOptions } from "@bq/rabbitmq";
+import { quorumDelayQueueOf } from "../../../transports/rabbitmq/delays.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import {
   absentRabbitmq,
@@ -209,6 +210,23 @@ both(
       await eventually(async () => await fixture.admin.count(fixture.queue) === 0);
     }),
 );
+
+it("a retry and a dead letter arrive after their queues were deleted", async (fixture) => {
+  const { bq } = fixture.client({ deadLetter: true, maxAttempts: 2 });
+  bq.handle(U, () => Promise.reject(new RetryAfterError(1_000)));
+  const running = bq.run();
+  const dead = `${fixture.queue}.dlq`;
+  for (let round = 0; round < 2; round++) {
+    await bq.publish(U, {});
+    await eventually(async () => await fixture.admin.count(dead).catch(() => 0) === 1);
+    await fixture.admin.delete(dead);
+    const delayQueue = quorumDelayQueueOf(fixture.queue, 1_000);
+    assert.equal(await fixture.admin.count(delayQueue), 0);
+    await fixture.admin.delete(delayQueue);
+  }
+  await bq.stop();
+  await running;
+});
 
 both(
   "a worker whose broker falls silent notices by the heartbeat, and goes on when it answers again",

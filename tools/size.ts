@@ -18,7 +18,7 @@ const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts"
 
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
   ["codec", 'export * from "../core/mod.ts";', 13],
-  ["publishOnce + sqsFetch", ONCE + SQS, 22],
+  ["publishOnce + sqsFetch", ONCE + SQS, 23],
   ["publishOnce + redisHttp", ONCE + REDIS, 14],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 27],

@@ -4,11 +4,11 @@
  * @module
  */
 
+import type { Clock } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import type { JsonObject } from "../../core/envelope.ts";
 import type { HandlerContext } from "./context.ts";
 import type { BabelQueueEvent } from "./events.ts";
-import type { ClientInternals } from "./internals.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
 
 /** A message that is being published. The schema has accepted it, and nothing is sent yet. */
@@ -92,7 +92,7 @@ export interface Plugin {
    */
   replay?(
     ctx: HandlerContext,
-    client: Pick<ClientInternals, "clock" | "emit">,
+    client: { readonly clock: Clock; emit(event: BabelQueueEvent): void },
   ): boolean | Promise<boolean>;
   /**
    * Wraps the subscription of a queue, and so every receive and every settlement. Called once for

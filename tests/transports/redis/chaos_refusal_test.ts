@@ -66,19 +66,17 @@ for (const layout of LAYOUTS) {
     { ignore, timeoutMs: TIMEOUT_MS },
   );
 
-  test(`${layout}: messages that wait while memory is out are all handled afterwards`, async () => {
+  test(`${layout}: a server that is out of memory is drained`, async () => {
     await play({ layout, port: redis().port, retryAfter: 600 }, async (scenario) => {
       await scenario.publish(0, 100);
       await limitMemory(scenario, "1");
       let worker: WorkerProcess;
       try {
         worker = await scenario.worker({ concurrency: 4 });
-        const waiting = worker;
-        await waiting.until(() => waiting.saw(/event BabelQueue receiveFailed: .*OOM/));
+        await scenario.drained();
       } finally {
         await limitMemory(scenario, "0");
       }
-      await scenario.drained();
       assert.equal((await worker.stop()).code, 0);
       const { lost, duplicates } = await scenario.outcome();
       assert.deepEqual({ lost, duplicates }, { lost: [], duplicates: [] });

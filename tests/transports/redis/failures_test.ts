@@ -88,7 +88,7 @@ for (const layout of LAYOUTS) {
   }, { ignore });
 
   test(
-    `a full server refuses publishes, accepts settles, and recovers, ${layout}`,
+    `a full server refuses publishes, and accepts reserves and settles, ${layout}`,
     async () => {
       await withFixture(layout, async (fixture) => {
         await fixture.put({ ready: [B0, B1] });
@@ -98,9 +98,12 @@ for (const layout of LAYOUTS) {
           const [outcome] = await fixture.transport.publish(fixture.queue, [{ body: latin(B0) }]);
           assert.equal(outcome!.status, "failed");
           assert.match((outcome as { error: Error }).error.message, /OOM/);
-          await assert.rejects(fixture.reserve(5), /OOM/);
+          const others = await fixture.reserve(5);
+          assert.equal(others.length, 1);
           const subscription = await fixture.subscription();
-          assert.equal(await settleOne(subscription, delivery, { kind: "return" }), "settled");
+          for (const one of [delivery, ...others]) {
+            assert.equal(await settleOne(subscription, one, { kind: "return" }), "settled");
+          }
         } finally {
           await fixture.server.call("CONFIG", "SET", "maxmemory", "0");
         }

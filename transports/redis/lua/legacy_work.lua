@@ -168,8 +168,6 @@ local function reserve()
   end
 end
 
-local done, problem = pcall(reserve)
-if not done then
-  reply = { settles, failed(problem) or tostring(problem), '' }
-end
+local reservations = deadlines
+--@include parts/reserve.lua
 --@include parts/reply.lua

@@ -145,8 +145,6 @@ local function reserve()
   reply[3] = table.concat(kinds) .. marks_of(counts, jobs, members, true)
 end
 
-local done, problem = pcall(reserve)
-if not done then
-  reply = { settles, failed(problem) or tostring(problem), '' }
-end
+local reservations = reserved
+--@include parts/reserve.lua
 --@include parts/reply.lua

@@ -286,6 +286,10 @@ export class Backlog {
   readonly #refuse = (active: ActiveDelivery, refusal: Refusal): void => {
     if (!active.waits) return;
     this.#detach(active);
+    // The sender of a pushed message waits for its answer, and a function is billed meanwhile.
+    if (refusal.isPause && !this.#env.mode.keepsMessages) {
+      return this.#defer(active, refusal.waitMs);
+    }
     // On the broker it would lose its place in its unit.
     const isOrdered = !hasNoUnit(active) || this.#env.choices.ordersAll;
     const isFull = this.blocked >= this.lookAhead;

@@ -78,12 +78,13 @@ export class LimitWaits {
   }
 
   /** Keeps a delivery until its limit may have room. */
-  add(active: ActiveDelivery, { name, waitMs }: Refusal): void {
+  add(active: ActiveDelivery, { name, waitMs, isPause }: Refusal): void {
     const { clock, deadlines, options: { retry: { maxLocalDelayMs } } } = this.#env;
     if (!this.#sinceMs.has(active)) this.#sinceMs.set(active, clock.elapsed());
     const lot: Lot = this.#lots.get(name) ?? {
       name,
-      waitMs,
+      // A stop does not wait for the end of a pause.
+      waitMs: isPause ? Infinity : waitMs,
       deliveries: new Set(),
       deadline: deadlines.add(
         Math.min(waitMs, Math.max(maxLocalDelayMs, 1_000)),

@@ -17,6 +17,8 @@ export interface Refusal {
   readonly name: string;
   /** The time until the limit grants a start again, in milliseconds. */
   readonly waitMs: number;
+  /** True when a 429 has paused its key. */
+  readonly isPause?: true;
 }
 
 /** Gets each delivery that may not start now. */
@@ -138,19 +140,19 @@ export class RateLimits {
   }
 
   /**
-   * Pauses the keys of a delivery, here and in the processes that share their limits.
+   * Pauses the key of a delivery, here and in the processes that share its limit. Only the first limit that has a key
+   * for it counts, because a second key, such as an endpoint, may be that of all tenants.
    *
    * @returns False when no limit has a key for it.
    */
-  pauseKeysOf({ placement: { limitKeys } }: ActiveDelivery, forMs: number): boolean {
-    const untilMs = this.#env.clock.elapsed() + forMs;
-    const keyed = this.#keyed.filter(({ index }) => limitKeys?.[index] !== undefined);
-    for (const { name, index, store } of keyed) {
-      const full = `${name}/${limitKeys![index]}`;
-      this.#windows.pause(full, untilMs);
-      store?.pause(full, Math.ceil(forMs));
-    }
-    return keyed.length > 0;
+  pauseKeyOf({ placement: { limitKeys = [] } }: ActiveDelivery, forMs: number): boolean {
+    const first = limitKeys.findIndex((key) => key !== undefined);
+    const counter = this.#keyed.find(({ index }) => index === first);
+    if (counter === undefined) return false;
+    const name = `${counter.name}/${limitKeys[first]}`;
+    this.#windows.pause(name, this.#env.clock.elapsed() + forMs);
+    counter.store?.pause(name, Math.ceil(forMs));
+    return true;
   }
 
   get #keyed(): (Counter & { readonly store?: SharedLimit })[] {
@@ -167,7 +169,7 @@ export class RateLimits {
         const waitMs = this.#windows.pausedMs(name, this.#env.clock.elapsed());
         for (const active of waitMs > 0 ? group : []) {
           refused.add(active);
-          refuse(active, { limit: counter.limit, name, waitMs });
+          refuse(active, { limit: counter.limit, name, waitMs, isPause: true });
         }
       }
     }

@@ -266,15 +266,12 @@ export class HandlerSlots implements BatchOwner {
   #finish(active: ActiveDelivery, outcome: Outcome, ran: boolean = true): void {
     // The gate emits events, and a listener may stop the worker.
     active.moveTo("deciding");
-    const { clock, companion, queue, options: { onUnknownUrn } } = this.#env;
+    const { clock, companion, queue } = this.#env;
     const nowMs = clock.elapsed();
     const { kind } = outcome;
     if (ran && !active.isFinishing) this.#parts.prefetch.ran(nowMs - active.startedAtMs);
-    // With these two strategies, a program expects unknown URNs.
-    const isUnknown = kind === "unknown_urn" && onUnknownUrn !== "release" &&
-      onUnknownUrn !== "delete";
-    if (isUnknown || (ran && (kind === "handled" || kind === "failed"))) {
-      companion?.link?.ran(active, queue, kind, nowMs);
+    if (kind === "unknown_urn" || (ran && (kind === "handled" || kind === "failed"))) {
+      companion?.link?.ran(active, queue, outcome, nowMs);
     }
     if (outcome.kind === "deferred" && this.#gate.pausesFor(outcome.error)) {
       this.#metRetryAfter(active, outcome);

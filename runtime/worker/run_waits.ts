@@ -118,7 +118,7 @@ export class RunWaits {
   #pausesKey(active: ActiveDelivery, error: unknown): boolean {
     const pause = retryAfterOf(error);
     if (!pause?.keyOnly) return false;
-    if (this.#gate.limits?.pauseKeysOf(active, pause.forMs)) return true;
+    if (this.#gate.limits?.pauseKeyOf(active, pause.forMs)) return true;
     this.#report.pausesQueueForKey(active);
     // A listener may have stopped the worker.
     return active.state !== "running";

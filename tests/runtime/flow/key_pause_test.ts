@@ -8,8 +8,9 @@
 
 import { type BabelQueueOptions, logEvents, RateLimitError } from "@bq/core";
 import type { RateLimitStore } from "@bq/core/rate-limit";
+import { receiveMessages } from "@bq/core/webhook";
 import assert from "node:assert/strict";
-import { URN, withClient } from "../../fixtures/client.ts";
+import { envelope, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import * as traits from "../traits/brokers.ts";
 import { withBroker } from "../traits/fixture.ts";
@@ -124,3 +125,28 @@ test("the wait for a limit is logged without a stack", () => {
     );
   });
 });
+
+test("a second limit with a key that all tenants share is not paused", () => {
+  const rateLimit = [LIMIT, { max: 100, perMs: 2_000, key: () => "one endpoint" }];
+  return withBroker(traits.REDIS, { rateLimit }, async ({ broker, start, started }) => {
+    broker.put(4);
+    await start((n) => n === 0 ? refuse() : undefined);
+    assert.deepEqual(started, [0, 1, 3]);
+  });
+});
+
+test("pushed messages of a paused key go back at once", () =>
+  withClient({ rateLimit: LIMIT, deadLetter: true }, async ({ bq }) => {
+    const started: unknown[] = [];
+    bq.handle(URN, ({ n }) => (started.push(n), n === 0 ? refuse() : undefined));
+    await receiveMessages(bq, [0, 2, 1].map((n) => ({ body: envelope({ data: `{"n":${n}}` }) })));
+    assert.deepEqual(started, [0, 1]);
+  }));
+
+test("SQS: a stop does not wait for the pause of a key", () =>
+  withBroker(traits.SQS, { rateLimit: LIMIT }, async ({ bq, broker, clock, start, started }) => {
+    broker.put([{ earlier: 1 }]);
+    await start(() => clock.sleep(2_000).then(refuse));
+    await Promise.all([bq.stop(), clock.advance(30_000)]);
+    assert.deepEqual({ started, atMs: broker.settled[0]?.atMs }, { started: [0], atMs: 2_000 });
+  }));

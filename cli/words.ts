@@ -25,6 +25,13 @@ export function duration(ms: number | null | undefined): string {
   return `${Math.floor(Math.max(0, ms) / size)}${unit}`;
 }
 
+/** The time in a handler: `<1 ms`, `40 ms`, `2.5 s`, `12 min`. */
+export function runTime(ms: number | undefined): string {
+  if (ms === undefined) return "-";
+  if (ms < 1_000) return ms < 1 ? "<1 ms" : `${Math.round(ms)} ms`;
+  return ms < 120_000 ? `${+(ms / 1_000).toFixed(1)} s` : `${number(Math.round(ms / 60_000))} min`;
+}
+
 /** The time since a moment. */
 export function age(atMs: number | null | undefined): string {
   return duration(typeof atMs === "number" ? Date.now() - atMs : null);

@@ -5,7 +5,7 @@
  */
 
 import type { BabelQueue } from "@bq/core";
-import { companionAdmin } from "@bq/core/companion";
+import { companionAdmin, type UrnWork } from "@bq/core/companion";
 import {
   hasCompanion,
   type QueueWithStatus,
@@ -20,11 +20,11 @@ import { examples, positive } from "../arguments.ts";
 import { mayLook } from "../consent.ts";
 import { codeOf, EXIT, exitCodeOf, UsageError } from "../exit.ts";
 import { COLUMNS, printList } from "../messages.ts";
-import type { Column, Part } from "../output.ts";
+import type { Column, Output, Part } from "../output.ts";
 import { maxOption, receiveOption, revealOption, selectionOf, whereOption } from "../selection.ts";
 import type { Session } from "../session.ts";
 import { explainEmpty } from "../whereabouts.ts";
-import { counted, due, duration, number } from "../words.ts";
+import { counted, due, duration, moment, number, runTime } from "../words.ts";
 import { type Round, watchStats } from "./stats_watch.ts";
 import { statusParts } from "./workers.ts";
 
@@ -83,6 +83,13 @@ const TIMERS: readonly Column<Row>[] = [
   },
 ];
 
+const URNS: readonly Column<UrnWork>[] = [
+  { title: "URN", cell: ({ urn }) => urn },
+  { title: "HANDLED", cell: ({ handled }) => number(handled), right: true },
+  { title: "FAILED", cell: ({ failed }) => number(failed), right: true },
+  { title: "TYPICAL", cell: ({ typicalMs }) => runTime(typicalMs), right: true },
+];
+
 const PEEK_MAX = 20;
 const WATCH_SECONDS = 2;
 
@@ -92,7 +99,10 @@ export function addLook(program: CommandUnknownOpts, session: Session): void {
 
   program.command("stats")
     .description("show the status of queues, and count their messages, timers and dead letters")
-    .argument("[queues...]", "default: those of the config, or all that the broker lists")
+    .argument(
+      "[queues...]",
+      "also shows their URNs and last errors; default: those of the config, or all that the broker lists",
+    )
     .option("--watch", "refresh continuously, with rates and the time until a queue is empty")
     .option(
       "--every <seconds>",
@@ -185,6 +195,20 @@ async function explainZeros(
   await explainEmpty(session, bq, namesOf(empty), namesOf(empty.filter(({ missing }) => missing)));
 }
 
+/** An error gets lines of its own, because a table would cut it. */
+function printUrns(out: Output, { queue, urns }: Row): void {
+  if (urns === undefined) return;
+  out.line();
+  out.line({ text: queue, style: "bold" }, ", since its workers started:");
+  out.table(URNS, urns);
+  for (const { urn, lastError } of urns) {
+    if (lastError === undefined) continue;
+    const { message, atMs, messageId } = lastError;
+    out.line(`Last error of ${urn}, at ${moment(atMs)}, message ${messageId || "-"}:`);
+    out.line("  ", { text: out.redact(message), style: "red" });
+  }
+}
+
 /** One count of the queues. */
 interface StatsRound extends Round<Row> {
   readonly errors: readonly Error[];
@@ -217,6 +241,7 @@ async function countQueues(
         out.line(`${queue}: `, ...statusParts(one));
       }
     }
+    if (named.length > 0 && !out.json) all.forEach((row) => printUrns(out, row));
     for (const limitation of new Set(all.flatMap((one) => one.limitation ?? []))) {
       if (!out.json) out.note(`The counts of --watch are not exact: ${limitation}.`);
     }

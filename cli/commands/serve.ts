@@ -16,6 +16,8 @@ function port(text: string): number {
   throw new InvalidArgumentError("It must be from 0 to 65535; 0 takes a free port.");
 }
 
+const LOOPBACK = /^(localhost\.?|(::ffff:)?127(\.\d+){1,3}|[0:]*:0*1)$/i;
+
 /** Adds the commands. */
 export function addServe(program: CommandUnknownOpts, session: Session): void {
   program.command("serve")
@@ -30,6 +32,13 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
     .option("--write", "allow redrive, drop, edit and pause")
     .addHelpText("after", examples("bq serve", "bq serve orders mail --write --port 8080"))
     .action(async (named, options) => {
+      if (options.host && !LOOPBACK.test(options.host)) {
+        session.out.problem(
+          "warning",
+          `On ${options.host}, the token and the messages cross the network unencrypted. ` +
+            "Listen on loopback, and reach it through 'ssh -L' or a TLS proxy on this machine.",
+        );
+      }
       const application = await applicationOf(session);
       const check = (urn: string, data: unknown): Promise<void> =>
         application.checkStored(urn, data as JsonObject);

@@ -76,7 +76,8 @@ export function addReading(app: Hono, site: Site): void {
   app.get("/numbers", async (c) => {
     const place = placeOf(c, site);
     const [row] = await site.stats([place.queue]);
-    return c.html(queuePage(site, { place, tab: "list", where: "", row: row! }, raw("")));
+    const minutes = await site.lastHour(row!);
+    return c.html(queuePage(site, { place, tab: "list", where: "", row: row!, minutes }, raw("")));
   });
 
   app.on(both, "/:tab{causes|messages}", async (c) => {
@@ -88,7 +89,14 @@ export function addReading(app: Hono, site: Site): void {
     const where = c.req.query("where")?.trim() ?? "";
     const [row] = await site.stats([place.queue]);
     const newest = tab === "list" && !place.timers && c.req.query("newest") === "true";
-    const view = { place, tab, where, newest, row: row! } as const;
+    const view = {
+      place,
+      tab,
+      where,
+      newest,
+      row: row!,
+      minutes: await site.lastHour(row!),
+    } as const;
     try {
       parseFilter(where);
     } catch (error) {

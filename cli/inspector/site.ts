@@ -5,7 +5,7 @@
  */
 
 import { type BabelQueue, BabelQueueError } from "@bq/core";
-import { companionAdmin, type Schedule } from "@bq/core/companion";
+import { companionAdmin, type MinuteCount, type Schedule } from "@bq/core/companion";
 import {
   type FoundMessage,
   hasCompanion,
@@ -151,6 +151,14 @@ export class Site {
       ? await (await companionAdmin(this.bq)).schedules({ details: true })
       : [];
     return all.filter(({ queue }) => queues?.includes(queue) ?? true);
+  }
+
+  /** The last hour of a queue; undefined without a companion, and while it is down. */
+  async lastHour(
+    { queue, timersError }: QueueWithStatus,
+  ): Promise<readonly MinuteCount[] | undefined> {
+    if (!hasCompanion(this.bq) || timersError) return undefined;
+    return await (await companionAdmin(this.bq)).minutes(queue, 60).catch(() => undefined);
   }
 
   /** The client waits for a broker that is down; a page gives up soon, with the cause. */

@@ -81,7 +81,9 @@ export class Environment {
         settings: Object.fromEntries(settings),
       };
       const [row, nowMs] = [JSON.stringify(own), Math.floor(clock.now())];
-      const report = { id: hashOf(row), row, nowMs, untilMs: nowMs + KEPT_MS, counts: [] };
+      // The store forgets the rows that had expired at the report's time, and those of dead workers must stay.
+      const times = { nowMs: nowMs - KEPT_MS, untilMs: nowMs + KEPT_MS };
+      const report = { id: hashOf(row), row, ...times, counts: [] };
       await this.#store.report(report, signal);
     }
     for (const { check: code, message, cure } of await this.diagnose(signal)) {

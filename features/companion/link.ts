@@ -171,15 +171,15 @@ export class Link implements CompanionLink {
     return overdueMsOf(this, queue);
   }
 
-  ran(...[active, queue, kind, nowMs]: Parameters<CompanionLink["ran"]>): void {
-    this.#workers.get(queue)?.runs.add(active, kind, nowMs);
+  ran(...[active, queue, outcome, nowMs]: Parameters<CompanionLink["ran"]>): void {
+    this.#workers.get(queue)?.runs.add(active, outcome, nowMs);
   }
 
   join(worker: CompanionWorker): void {
     const { queue } = worker.options;
     // The subscription reports a name that the transport refuses.
     if (orUndefined(() => this.names.of(queue)) === undefined) return;
-    const runs = new RecentRuns();
+    const runs = new RecentRuns(worker.client);
     this.#workers.set(queue, { worker, runs, knowsPause: this.#presence.join(worker, runs) });
     this.releaser.start();
   }

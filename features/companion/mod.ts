@@ -40,7 +40,14 @@ export {
   type SqlCompanionOptions,
   type SqlCompanionTables,
 } from "./sql_companion.ts";
-export type { RecentWork, RunningMessage, WorkerQueue, WorkerRow } from "./worker_row.ts";
+export type {
+  RecentWork,
+  ReleasedUrn,
+  RunningMessage,
+  UrnWork,
+  WorkerQueue,
+  WorkerRow,
+} from "./worker_row.ts";
 export {
   type ClaimedTimers,
   type CompanionStore,

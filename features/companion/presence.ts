@@ -165,7 +165,7 @@ export class Presence {
     const { clock, transport } = this.#host;
     const { queue, state, paused, stalled } = worker.health();
     const { options: { flow: { concurrency } }, counts: { handled, failed } } = worker;
-    const { stallAfterMs, hasStallLimit } = worker.client;
+    const { hasStallLimit } = worker.client;
     const group = transport.forCompanion?.copyFor?.(queue);
     const all = [...worker.deliveries()].filter(({ state }) => state === "running");
     const oldest = all.sort((a, b) => a.startedAtMs - b.startedAtMs).slice(0, MAX_RUNNING);
@@ -193,7 +193,7 @@ export class Presence {
       handled,
       failed,
       recent: {
-        ...runs.report(all, stallAfterMs, clock.elapsed(), clock.now()),
+        ...runs.report(all, clock.elapsed(), clock.now()),
         ...(hasStallLimit && { hasStallLimit }),
       },
     };

@@ -5,10 +5,20 @@
  */
 
 import { decodeWindow } from "../../core/text.ts";
-import { orUndefined } from "../../core/thrown.ts";
-import type { CompanionLink } from "../../runtime/delivery/companion_link.ts";
+import { messageOf, orUndefined, typeNameOf } from "../../core/thrown.ts";
+import type { CompanionLink, CompanionWorker } from "../../runtime/delivery/companion_link.ts";
+import { ReleasedUrns } from "./released_urns.ts";
 import { DUE_MEMBER } from "./timer.ts";
-import { OVERRUN, RECENT_MS, type RecentWork } from "./worker_row.ts";
+import {
+  byTrouble,
+  cutText,
+  MAX_ROW_URNS,
+  medianOf,
+  OVERRUN,
+  RECENT_MS,
+  type RecentWork,
+  type UrnWork,
+} from "./worker_row.ts";
 
 type Active = Parameters<CompanionLink["ran"]>[0];
 
@@ -19,6 +29,22 @@ const MAX_NAMED = 10;
 const HALF_LIFE_MS = 60_000;
 /** Shorter runs explain no stall, so the row leaves them out. */
 const MIN_LONG_MS = 10_000;
+/** The typical duration is the median of so many runs. */
+const TIMED_RUNS = 15;
+/** The most characters of an error. */
+const MAX_ERROR = 300;
+
+/** What is known of one URN. */
+interface Runs {
+  longestMs: number;
+  /** The failures, fading with time. */
+  failures: number;
+  handled: number;
+  failed: number;
+  /** The last durations, as a ring. */
+  readonly durationsMs: number[];
+  lastError?: NonNullable<UrnWork["lastError"]>;
+}
 
 /** Times are milliseconds of `Clock.elapsed`. */
 export class RecentRuns {
@@ -26,17 +52,28 @@ export class RecentRuns {
   unknown = 0;
   /** The message of the last failure, and the time at which another one last failed. */
   #failed = { messageId: "", atMs: -Infinity, otherAtMs: -Infinity };
-  readonly #byUrn: Map<string, { longestMs: number; failures: number }> = new Map();
+  readonly #byUrn: Map<string, Runs> = new Map();
+  readonly #released: ReleasedUrns = new ReleasedUrns();
+  readonly #options: CompanionWorker["client"];
   /** The last first attempt. It is read only at a report, because a handler must not pay for that. */
   #sample: Active | undefined;
   #waitedMs: number | undefined;
   #reportedAtMs = Infinity;
 
-  /** Notes the end of a handler. */
-  add(active: Active, kind: Parameters<CompanionLink["ran"]>[2], nowMs: number): void {
+  constructor(options: CompanionWorker["client"]) {
+    this.#options = options;
+  }
+
+  /** Notes the end of an attempt. */
+  add(active: Active, outcome: Parameters<CompanionLink["ran"]>[2], nowMs: number): void {
     const { urn, reconciled, messageId } = active.message;
-    const hasFailed = kind !== "handled";
-    if (kind === "unknown_urn") this.unknown++;
+    const hasFailed = outcome.kind !== "handled";
+    if (outcome.kind === "unknown_urn") {
+      // With these two strategies, a program expects unknown URNs, so they are no failures.
+      if (this.#options.onUnknownUrn === "delete") return;
+      if (this.#options.onUnknownUrn === "release") return this.#released.add(urn, nowMs);
+      this.unknown++;
+    }
     if (hasFailed) {
       const last = this.#failed;
       this.#failed = {
@@ -49,19 +86,33 @@ export class RecentRuns {
     let runs = this.#byUrn.get(urn);
     if (runs === undefined) {
       if (this.#byUrn.size >= MAX_URNS) return;
-      this.#byUrn.set(urn, runs = { longestMs: 0, failures: 0 });
+      runs = { longestMs: 0, failures: 0, handled: 0, failed: 0, durationsMs: [] };
+      this.#byUrn.set(urn, runs);
     }
-    if (hasFailed) runs.failures++;
-    else runs.longestMs = Math.max(runs.longestMs, nowMs - active.startedAtMs);
+    const tookMs = nowMs - active.startedAtMs;
+    if (outcome.kind !== "unknown_urn") {
+      const { durationsMs, handled, failed } = runs;
+      durationsMs[Math.min(durationsMs.length, (handled + failed) % TIMED_RUNS)] = tookMs;
+    }
+    if (hasFailed) {
+      const message = cutText(messageOf(outcome.error) || typeNameOf(outcome.error), MAX_ERROR);
+      runs.lastError = { message, atMs: nowMs, messageId: cutText(messageId) };
+      runs.failures++;
+      runs.failed++;
+    } else {
+      runs.longestMs = Math.max(runs.longestMs, tookMs);
+      runs.handled++;
+    }
   }
 
   /** Returns the fields of the row. `unixMs` is the same moment as `nowMs`. */
   report(
     running: readonly Active[],
-    stallAfterMs: number,
     nowMs: number,
     unixMs: number,
   ): RecentWork {
+    const { stallAfterMs, unknownUrnReleaseDelayMs } = this.#options;
+    const released = this.#released.report(unknownUrnReleaseDelayMs, nowMs, unixMs - nowMs);
     const fading = 0.5 ** (Math.max(0, nowMs - this.#reportedAtMs) / HALF_LIFE_MS);
     this.#reportedAtMs = nowMs;
     for (const runs of this.#byUrn.values()) runs.failures *= fading;
@@ -80,7 +131,21 @@ export class RecentRuns {
       ...(nowMs - atMs < RECENT_MS &&
         { onlyFailing: nowMs - otherAtMs < RECENT_MS ? null : messageId.slice(0, 200) }),
       waitedMs: this.#waitedMs,
+      urns: this.#urns(unixMs - nowMs),
+      ...(released.length > 0 && { released }),
     };
+  }
+
+  #urns(offsetMs: number): UrnWork[] {
+    const all = [...this.#byUrn].map(([urn, runs]) => ({ urn, ...runs })).sort(byTrouble);
+    return all.slice(0, MAX_ROW_URNS).map(({ urn, handled, failed, durationsMs, lastError }) => ({
+      urn: cutText(urn),
+      handled,
+      failed,
+      ...(durationsMs.length > 0 && { typicalMs: +medianOf(durationsMs)!.toPrecision(3) }),
+      ...(lastError &&
+        { lastError: { ...lastError, atMs: Math.round(lastError.atMs + offsetMs) } }),
+    }));
   }
 
   #highest(field: "failures" | "longestMs", least: number): [string, number][] {

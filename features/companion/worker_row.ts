@@ -1,5 +1,5 @@
 /**
- * The row that a process writes about its workers, as JSON. It holds no payload.
+ * The row that a process writes about its workers, as JSON. It holds no payload, but the text of errors, as a dead letter does.
  *
  * @module
  */
@@ -16,6 +16,57 @@ export const RECENT_MS = 900_000;
 /** A handler counts as hung when it takes this many times as long as any of its URN that has finished. */
 export const OVERRUN = 2;
 
+/** The most URNs that a list of the row has. */
+export const MAX_ROW_URNS = 20;
+
+/** The attempts of one URN, since the start of the workers that report them. */
+export interface UrnWork {
+  /** The URN. */
+  readonly urn: string;
+  /** Handlers that have returned. */
+  readonly handled: number;
+  /** Handlers that have thrown, and attempts that have failed because no handler had the URN. */
+  readonly failed: number;
+  /** The median duration of the last 15 runs, in milliseconds; absent when no handler has run. */
+  readonly typicalMs?: number;
+  /** The last failure; absent without one. */
+  readonly lastError?: {
+    /** The first 300 characters of the error's message, redacted as that of a dead letter is. */
+    readonly message: string;
+    /** Its time, in Unix milliseconds. */
+    readonly atMs: number;
+    /** `meta.id` of the message that failed. */
+    readonly messageId: string;
+  };
+}
+
+/** A URN that a worker releases, because it has no handler for it. Times are Unix milliseconds. */
+export interface ReleasedUrn {
+  /** The URN. */
+  readonly urn: string;
+  /** The first release. */
+  readonly sinceMs: number;
+  /** The last release. */
+  readonly atMs: number;
+  /** The time by which some worker gets that message again, if it is still on the queue. */
+  readonly backByMs: number;
+}
+
+/** Orders URNs: the latest failure first, then the busiest. */
+export function byTrouble(a: UrnWork, b: UrnWork): number {
+  return (b.lastError?.atMs ?? -1) - (a.lastError?.atMs ?? -1) || b.handled - a.handled;
+}
+
+/** Returns the middle of some numbers; undefined for none. */
+export function medianOf(values: readonly number[]): number | undefined {
+  return values.toSorted((a, b) => a - b)[values.length >> 1];
+}
+
+/** Cuts a foreign text to the length that a row allows. */
+export function cutText(text: string, max: number = 200): string {
+  return text.slice(0, max).toWellFormed();
+}
+
 /** What a worker knows from the handlers that have finished. */
 export interface RecentWork {
   /** The URNs that fail most, with their failures. Each failure counts half after a minute. */
@@ -30,6 +81,10 @@ export interface RecentWork {
   readonly waitedMs?: number | undefined;
   /** True when the program has set `stallAfterMs`. */
   readonly hasStallLimit?: boolean | undefined;
+  /** At most 20 URNs: the latest failure first, then the busiest. Absent in the row of an older worker. */
+  readonly urns?: readonly UrnWork[];
+  /** The URNs that it has lately released for want of a handler; absent without any. */
+  readonly released?: readonly ReleasedUrn[];
 }
 
 /** A message whose handler is running. */

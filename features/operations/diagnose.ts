@@ -81,7 +81,7 @@ export async function diagnose(
   }
   if (!transport.capabilities.size) return findings;
   const rows = await statuses(bq, { queues: pairs.map(({ queue }) => queue), signal });
-  return [...findings, ...rows.flatMap(findingsOf)];
+  return [...findings, ...rows.flatMap((row) => findingsOf(row, hasCompanion(bq)))];
 }
 
 async function companionFindings(bq: BabelQueue, pairs: readonly Pair[]): Promise<Finding[]> {
@@ -119,7 +119,7 @@ async function connect(bq: BabelQueue, early: AbortSignal | undefined): Promise<
   }
 }
 
-function findingsOf(stats: QueueWithStatus): Finding[] {
+function findingsOf(stats: QueueWithStatus, seesWorkers: boolean): Finding[] {
   const { queue, deadLetterQueue, deadLetters, error, status, further } = stats;
   const findings: Finding[] = [];
   const warn = (check: string, message: string, cure: string): void =>
@@ -150,16 +150,18 @@ function findingsOf(stats: QueueWithStatus): Finding[] {
   // The broker's own checks report a missing queue.
   if (error || stats.missing || status.cure) return findings;
   const message = `${status.label}. ${status.reason}`;
-  if (stats.timersError) {
-    const cure = "Check that the store of the companion runs.";
-    return [...findings, {
-      level: "warning",
-      check: "status",
-      queue,
-      message,
-      cure,
-      unchecked: true,
-    }];
+  const unchecked = (message: string, cure: string): Finding[] => [
+    ...findings,
+    { level: "warning", check: "status", queue, message, cure, unchecked: true },
+  ];
+  if (stats.timersError) return unchecked(message, "Check that the store of the companion runs.");
+  // Only a queue that is known to be empty can be judged without its workers.
+  const mayHoldWork = stats.delayed > 0 || stats.unknown !== undefined;
+  if (status.state === "unknown" || (!seesWorkers && mayHoldWork)) {
+    return unchecked(
+      `Not checked: whether the workers of '${queue}' run, hang or fail. Status: ${message}`,
+      "Give the workers and this tool the same companion, or watch the workers' metrics.",
+    );
   }
   if (findings.length > 0) return findings;
   const counts = `'${queue}' has ${stats.ready} ready messages, and no dead letter was found.`;

@@ -20,7 +20,10 @@ export type QueueState =
 export interface QueueStatus {
   /** The state, for programs. */
   readonly state: QueueState;
-  /** A problem beside the state. The label, the reason and the cure then describe this problem. */
+  /**
+   * A problem beside the state. The label, the reason and the cure then describe this problem. `failing` stands
+   * for handlers that throw, workers that crash again and again, and a URN that no worker handles.
+   */
   readonly condition?: "failing" | "scheduleLate";
   /** True for the pause of an operator or of the program itself, and for its backlog. Neither is an outage. */
   readonly planned?: true;

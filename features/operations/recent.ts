@@ -5,7 +5,7 @@
  */
 
 import type { MinuteCount } from "../companion/mod.ts";
-import { OVERRUN, RECENT_MS } from "../companion/worker_row.ts";
+import { medianOf, OVERRUN, RECENT_MS } from "../companion/worker_row.ts";
 import type { FoundWorker } from "./workers.ts";
 
 /** The minutes that a status looks at. */
@@ -80,6 +80,5 @@ export function runsLongJobs(
 
 /** Returns the age of the backlog by the messages that the workers started last, for a broker that cannot tell it. */
 export function sampledAgeMs(workers: readonly FoundWorker[]): number | null {
-  const waits = workers.flatMap(({ recent }) => recent?.waitedMs ?? []).sort((a, b) => a - b);
-  return waits[waits.length >> 1] ?? null;
+  return medianOf(workers.flatMap(({ recent }) => recent?.waitedMs ?? [])) ?? null;
 }

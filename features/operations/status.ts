@@ -9,8 +9,9 @@ import type { StallReason } from "../../runtime/api/events.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { LateSchedule } from "../../runtime/delivery/companion_link.ts";
 import { companionAdmin, linkOf, rowsAt } from "../companion/admin.ts";
-import { KEPT_MS, type Pause } from "../companion/mod.ts";
+import { KEPT_MS, type Pause, type UrnWork } from "../companion/mod.ts";
 import { MAX_POSTPONED_MS } from "../companion/timer.ts";
+import { CRASH_WINDOW_MS, crashLoopOf } from "./crash_loop.ts";
 import type { QueueState, QueueStatus } from "./queue_status.ts";
 import {
   attemptsOf,
@@ -24,6 +25,7 @@ import {
 } from "./recent.ts";
 import type { CountOptions } from "./stats.ts";
 import { hasCompanion, statsWithTimers, type TimedQueueStats, untilAborted } from "./timers.ts";
+import { unhandledOf, urnsOf } from "./urns.ts";
 import { type FoundWorker, type QueueWork, workers, workersIn } from "./workers.ts";
 
 /** The counts of a queue, with its status. */
@@ -34,6 +36,11 @@ export interface QueueWithStatus extends TimedQueueStats {
   readonly further: readonly QueueStatus[];
   /** The handlers that returned and threw a minute, as a mean of the last one to two minutes. It needs a companion. */
   readonly perMinute?: { readonly handled: number; readonly failed: number };
+  /**
+   * The attempts of each URN since the workers started, the latest failure first; at most 50. It is
+   * absent until a worker reports some to the companion.
+   */
+  readonly urns?: readonly UrnWork[];
 }
 
 /** All that is known of a queue. */
@@ -43,6 +50,8 @@ interface Facts {
   readonly work: QueueWork | undefined;
   /** The workers of the last day that died inside a handler, where messages are still in flight. */
   readonly dead?: readonly FoundWorker[];
+  /** The workers of a crash loop, the latest first. */
+  readonly crashed?: readonly FoundWorker[];
   readonly overdueMs: number;
   readonly late?: readonly LateSchedule[];
   readonly nowMs: number;
@@ -58,6 +67,8 @@ const FAILING_SHARE = 0.25;
 const MIN_FAILURES = 10;
 /** A timer that is this late is overdue, in milliseconds. After a crash one may be 15 s late. */
 const OVERDUE_MS = 60_000;
+/** A URN that is released for this long, in milliseconds, no longer waits for a rolling deploy. */
+const UNHANDLED_MS = 900_000;
 
 const STALL_CURE =
   "'bq workers' shows what they run. Read their logs, and give handlers a time-out.";
@@ -127,6 +138,10 @@ async function factsOf(
     lastMinutes: RECENT_MINUTES,
   });
   const byFullName = new Map(found.queues.map((work) => [admin.fullNameOf(work.queue), work]));
+  const lately = Map.groupBy(
+    workersIn(await rowsAt(link, Math.floor(nowMs) - CRASH_WINDOW_MS)),
+    ({ fullName }) => fullName,
+  );
   let ofLastDay: Promise<FoundWorker[]> | undefined;
   return await Promise.all(rows.map(async (counts) => {
     const { queue, nextDueAtMs = Infinity } = counts;
@@ -139,7 +154,8 @@ async function factsOf(
       ? await (ofLastDay ??= rowsAt(link, Math.floor(nowMs) - KEPT_MS).then(workersIn))
       : [];
     const dead = gone.filter((one) => one.fullName === fullName && one.runningCount > 0);
-    return { counts, work, dead, overdueMs, late, nowMs };
+    const crashed = crashLoopOf(lately.get(fullName) ?? [], nowMs);
+    return { counts, work, dead, crashed, overdueMs, late, nowMs };
   }));
 }
 
@@ -151,15 +167,19 @@ function withStatus(facts: Facts): QueueWithStatus {
   const effects = [overdue(facts), behind(facts, causes)].flatMap((one) => one ?? []);
   const first = causes[0] ?? effects[0] ?? ordinary(facts);
   const [status = first, ...further] = causes.concat(
+    crashing(facts, first.state) ?? [],
     failing(facts, first.state) ?? [],
+    unhandled(facts, first.state) ?? [],
     effects,
     scheduleLate(facts, first.state) ?? [],
   );
+  const urns = urnsOf([...work?.workers ?? [], ...work?.silent ?? []]);
   return {
     ...counts,
     status,
     further,
     ...(work && { perMinute: perMinuteOf(work.minutes, nowMs) }),
+    ...(urns.length > 0 && { urns }),
   };
 }
 
@@ -242,7 +262,7 @@ function hung({ work }: Facts): QueueStatus | undefined {
   return statusOf("stalled", reason, STALL_CURE);
 }
 
-function failing({ work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
+function failing({ counts, work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
   const { handled, failed } = attemptsOf(work?.minutes ?? [], nowMs);
   const share = failed / (handled + failed);
   if (failed < (handled > 0 ? MIN_FAILURES : MIN_FAILURES / 2) || share < FAILING_SHARE) {
@@ -258,7 +278,38 @@ function failing({ work, nowMs }: Facts, state: QueueState): QueueStatus | undef
       counted(handled + failed, "attempt")
     } failed${urn ? `, most of them for '${urn}'` : ""}.`,
     cure:
-      "Read the errors in the workers' logs, or with 'bq dlq groups'. 'bq pause' saves the attempts meanwhile.",
+      `'bq stats ${counts.queue}' shows the last error of each URN. 'bq pause' saves the attempts meanwhile.`,
+  };
+}
+
+function crashing({ crashed = [], nowMs }: Facts, state: QueueState): QueueStatus | undefined {
+  const [last] = crashed;
+  if (last === undefined) return undefined;
+  const urn = last.running[0]?.urn;
+  return {
+    state,
+    condition: "failing",
+    label: "workers crashing",
+    reason: `${counted(crashed.length, "worker")} ended without a clean stop in the last ${
+      ageText(nowMs - crashed.at(-1)!.seenAtMs)
+    }. The last was ${last.name}${urn ? `, which ran '${urn}'` : ""}.`,
+    cure: "Read their last logs and exit codes, and check their memory limit and liveness probe.",
+  };
+}
+
+function unhandled({ work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
+  const [first, ...others] = unhandledOf(work?.workers ?? [], nowMs)
+    .filter(({ forMs }) => forMs >= UNHANDLED_MS);
+  if (first === undefined) return undefined;
+  const more = others.length > 0 ? ` So it is with ${counted(others.length, "other URN")}.` : "";
+  return {
+    state,
+    condition: "failing",
+    label: "no handler",
+    reason: `The workers have released '${first.urn}' for ${
+      ageText(first.forMs)
+    }, because they have no handler for it.${more}`,
+    cure: "Deploy a worker that handles this URN, or correct its spelling in the publisher.",
   };
 }
 
@@ -316,7 +367,7 @@ function scheduleLate({ late }: Facts, state: QueueState): QueueStatus | undefin
 
 /** The status of a queue that shows no trouble. */
 function ordinary({ counts, work }: Facts): QueueStatus {
-  const { ready, inFlight, unknown, error, missing, timersError } = counts;
+  const { ready, delayed, inFlight, unknown, error, missing, timersError } = counts;
   if (error) return statusOf("unknown", "The queue cannot be counted.");
   if (missing) return statusOf("unknown", "This queue does not exist.");
   if (timersError) return statusOf("unknown", "The companion does not answer.");
@@ -331,9 +382,13 @@ function ordinary({ counts, work }: Facts): QueueStatus {
   const unseen = work
     ? "No worker reports to the companion."
     : "Workers are visible only with a companion.";
-  return isEmpty && !unknown?.includes("ready")
-    ? statusOf("idle", `No message waits. ${unseen}`)
-    : statusOf("unknown", unseen);
+  if (!isEmpty || unknown?.includes("ready")) return statusOf("unknown", unseen);
+  const waiting = delayed > 0
+    ? `${waitingText(delayed)} for a retry or a delay.`
+    : unknown?.includes("delayed")
+    ? "No message is ready."
+    : "No message waits.";
+  return statusOf("idle", `${waiting} ${unseen}`);
 }
 
 function slotsOf(some: readonly FoundWorker[]): number {

@@ -45,7 +45,10 @@ export interface CompanionHost {
 /** A worker, as the companion sees it. */
 export interface CompanionWorker {
   readonly options: WorkerOptions;
-  readonly client: Pick<ResolvedOptions, "stallAfterMs" | "hasStallLimit">;
+  readonly client: Pick<
+    ResolvedOptions,
+    "stallAfterMs" | "hasStallLimit" | "onUnknownUrn" | "unknownUrnReleaseDelayMs"
+  >;
   readonly counts: ConsumeResult;
   health(): QueueHealth;
   deliveries(): Iterable<ActiveDelivery>;
@@ -100,7 +103,7 @@ export interface CompanionLink {
   ran(
     active: ActiveDelivery,
     queue: string,
-    kind: "handled" | "failed" | "unknown_urn",
+    outcome: Extract<Outcome, { kind: "handled" | "failed" | "unknown_urn" }>,
     nowMs: number,
   ): void;
   /** Decides by a policy that can delay, where the broker's own way does not keep the time. */

@@ -67,14 +67,21 @@ a.title:hover { color: var(--accent); text-decoration: underline; }
 .queues .dead .chip:hover { text-decoration: underline; }
 .messages thead th + th { width: 120px; }
 .messages thead th:nth-child(2) { width: 160px; }
+.statuses { margin: -8px 0 14px; }
+.activity { display: grid; grid-template-columns: minmax(0, 2fr) minmax(0, 3fr); margin-bottom: 20px; }
+.activity .none { padding: 12px var(--pad); }
+#urns { max-height: 264px; overflow-y: auto; border-left: 1px solid var(--line); font-size: 0.8125rem; }
+.urns thead th + th { width: 100px; }
+.urns.rows :is(th, td) { padding-block: 8px; }
+.urns.rows .number { padding-left: 0; }
 .workers thead th + th { width: 110px; }
 .workers thead th:nth-child(2) { width: 190px; }
 
 .cause { display: flex; align-items: center; gap: 12px 20px; padding: 14px var(--pad); }
 .cause + .cause { border-top: 1px solid var(--line); }
-.share { flex: 0 0 84px; }
+.share { flex: none; width: min-content; min-width: 104px; white-space: nowrap; }
 .share strong { font-size: 1.25rem; font-weight: 600; font-variant-numeric: tabular-nums; }
-.share progress { --bar: #f43f5e; height: 4px; }
+.share progress { --bar: #f43f5e; width: 100%; height: 4px; }
 .what { flex: 1; min-width: 0; }
 .what .meta { margin-top: 4px; font-size: 0.8125rem; }
 
@@ -119,10 +126,14 @@ a.title:hover { color: var(--accent); text-decoration: underline; }
   .queues .dead { grid-area: 1 / 3 / 2 / 5; text-align: right; }
   .queues .dead[data-label]::before { display: inline; margin-right: 4px; }
   .queues .depth { order: 1; grid-column: 1 / -1; }
-  .messages tbody th, .workers tbody th { grid-column: 1 / -1; }
+  .activity { display: block; margin-bottom: 10px; }
+  .activity .minutes svg { height: 40px; }
+  #urns { border-top: 1px solid var(--line); border-left: 0; }
+  .urns.rows :is(th, td) { padding-block: 0; }
+  .urns tbody th, .messages tbody th, .workers tbody th { grid-column: 1 / -1; }
   .messages td:nth-child(2) { grid-column: span 2; }
   .cause { flex-wrap: wrap; align-items: start; column-gap: 14px; }
-  .share { flex-basis: 56px; }
+  .share { min-width: 56px; }
   .cause .actions { flex-basis: 100%; }
   .cause:not(:hover, :focus-within) .button { border-color: var(--line); }
   .toolbar .actions .icon { display: none; }

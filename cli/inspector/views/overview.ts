@@ -167,6 +167,7 @@ export function statusLine({ state, label, reason, cure, planned }: QueueStatus)
     <p
       class="status"><span class="chip ${tone}">${label}</span> <span class="quiet">${shown(
         reason,
+        500,
       )}</span></p>
   `;
 }

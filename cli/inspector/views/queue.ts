@@ -4,16 +4,19 @@
  * @module
  */
 
+import type { MinuteCount } from "@bq/core/companion";
 import {
   type FoundMessage,
   type FoundTimer,
   type Group,
   type GroupsResult,
   hasCompanion,
+  type QueueWithStatus,
   type TimedQueueStats,
 } from "@bq/core/operations";
 import { html } from "hono/html";
 import type { Place, Site } from "../site.ts";
+import { activity, statusList } from "./activity.ts";
 import { dataText } from "./code.ts";
 import { ago, count, counted, due, duration, errorText, type Html, shown, size } from "./format.ts";
 import { actions, emptyState, icon, layout } from "./layout.ts";
@@ -39,7 +42,9 @@ export interface QueueView {
   readonly tab: "causes" | "list";
   readonly where: string;
   readonly newest?: boolean;
-  readonly row: TimedQueueStats;
+  readonly row: QueueWithStatus;
+  /** The last hour; undefined where no companion tells it. */
+  readonly minutes: readonly MinuteCount[] | undefined;
 }
 
 /** The frame around a list. `wrong` says that the content is the fault of the filter. */
@@ -61,8 +66,10 @@ export function queuePage(site: Site, view: QueueView, content: Html, wrong = fa
   `;
   const page = html`
     <div class="heading"><h1>${shown(queue)}</h1>${pause()}</div>
+    ${statusList(row)}
     ${row.error && html`<p class="notice bad">${errorText(row.error, 500)}</p>`}
     <div class="compact">${tiles([row], depth)}</div>
+    ${hasCompanion(site.bq) && activity(site, row, view.minutes)}
     <div id="timers" data-live>${timerNotice(site, row)}</div>
     <nav class="tabs" aria-label="Views of this queue">
       ${link("Messages", site.link("messages", { queue, where }), !dead && !timers)}

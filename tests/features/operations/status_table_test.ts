@@ -5,7 +5,7 @@
  * @level short
  */
 
-import type { BabelQueue, BabelQueueOptions } from "@bq/core";
+import { BabelQueue, type BabelQueueOptions, memory } from "@bq/core";
 import { companionAdmin } from "@bq/core/companion";
 import { diagnose, statuses } from "@bq/core/operations";
 import assert from "node:assert/strict";
@@ -14,6 +14,12 @@ import { BROKERS, HOUR, SECOND, start, URN, withFixture } from "../companion/fix
 
 const HEALTHY = /^(working|idle)\./;
 const OTHER = "urn:babel:mail:send";
+
+interface Scene {
+  wait(seconds: number): Promise<unknown>;
+  /** Starts another worker. The function that it returns ends its reports, as a kill does. */
+  worker(urn: string, options?: BabelQueueOptions): () => void;
+}
 
 interface System {
   /** The label and the reason, from the minute `from` on. */
@@ -29,6 +35,8 @@ interface System {
   readonly dies?: true;
   /** The broker cannot tell the age of its first message, as RabbitMQ and SQS cannot. */
   readonly hidesAge?: true;
+  /** Runs beside the traffic. */
+  meanwhile?(scene: Scene): Promise<unknown>;
   setUp?(bq: BabelQueue): Promise<unknown>;
 }
 
@@ -50,6 +58,26 @@ const LONG_JOBS = {
   options: { concurrency: 2 },
   setUp: (bq: BabelQueue) => bq.publish(URN, {}),
 } as const;
+
+const NEW = "urn:babel:orders:new";
+const RELEASED = {
+  urn: NEW,
+  traffic: [3_600, 3],
+  work: () => 0,
+  options: { onUnknownUrn: "release", unknownUrnReleaseDelayMs: 30 * SECOND },
+} as const;
+
+/** Kills workers, each a minute after its start. */
+function crashes(times: number, atOnce = 1): NonNullable<System["meanwhile"]> {
+  return async ({ wait, worker }) => {
+    for (let n = 0; n < times; n++) {
+      const kills = Array.from({ length: atOnce }, () => worker(URN));
+      await wait(60);
+      for (const kill of kills) kill();
+      await wait(6);
+    }
+  };
+}
 
 const SYSTEMS: Record<string, System> = {
   "every handler throws, and retries wait": {
@@ -73,6 +101,48 @@ const SYSTEMS: Record<string, System> = {
     shows: /^failing.*orders:new/,
     work: () => 0,
     urn: "urn:babel:orders:new",
+  },
+  "a URN without a handler is released for ever": {
+    ...RELEASED,
+    shows: /^no handler\. The workers have released 'urn:babel:orders:new' for \d+ minutes/,
+    from: 16,
+  },
+  "healthy: a URN is released until a deploy ends after ten minutes": {
+    ...RELEASED,
+    shows: HEALTHY,
+    meanwhile: ({ wait, worker }) => wait(600).then(() => worker(NEW)),
+  },
+  "healthy: an old worker releases what a new one handles": {
+    ...RELEASED,
+    shows: /^(?!.*no handler)/,
+    traffic: [20, 5],
+    meanwhile: ({ wait, worker }) => wait(60).then(() => worker(NEW)),
+  },
+  "a worker crashes every minute": {
+    shows: /workers crashing\. \d+ workers ended without a clean stop/,
+    from: 4,
+    traffic: [3_600, 0],
+    meanwhile: crashes(28),
+  },
+  "healthy: five workers are killed at once": {
+    shows: HEALTHY,
+    traffic: [3_600, 0],
+    work: () => 0,
+    meanwhile: crashes(1, 5),
+  },
+  "healthy again after four crashes": {
+    shows: HEALTHY,
+    from: 10,
+    traffic: [3_600, 0],
+    work: () => 0,
+    meanwhile: crashes(4),
+  },
+  "the only worker died, and that of another queue starts": {
+    shows: /^workers silent/,
+    traffic: [3_600, 1],
+    work: () => 60,
+    dies: true,
+    meanwhile: ({ wait, worker }) => wait(120).then(() => worker(URN, { queue: "other" })),
   },
   "healthy: one bad message has many attempts": {
     shows: HEALTHY,
@@ -169,6 +239,21 @@ async function play(
       }
       await start(worker, clock);
     }
+    void system.meanwhile?.({
+      wait: (seconds) => clock.sleep(seconds * SECOND),
+      worker(urn, options) {
+        let isKilled = false;
+        const sleep: typeof clock.sleep = (ms, signal) =>
+          clock.sleep(ms, signal).then(() => isKilled ? over.promise : undefined);
+        const { bq } = client({
+          pollTimeoutMs: 20 * SECOND,
+          clock: { ...clock, sleep },
+          ...options,
+        });
+        if (shown.length < minutes) void bq.handle(urn, () => {}).run();
+        return () => void (isKilled = true);
+      },
+    });
     let n = 0;
     const next = () => ({
       message: n % 5 === 4 && seconds === 5 ? OTHER : system.urn ?? URN,
@@ -227,6 +312,35 @@ test("a failing queue keeps its state, has its rates, and is a warning of doctor
       level: "warning",
     });
   }));
+
+test("doctor warns of a URN that is released for an hour, and not for five minutes", () =>
+  withFixture(BROKERS.redis, async ({ clock, client }) => {
+    const { bq } = client({ ...RELEASED.options, pollTimeoutMs: 20 * SECOND });
+    await bq.publish(NEW, {});
+    await start(bq.handle(URN, () => {}), clock);
+    const warningsAfter = async (minutes: number): Promise<string> => {
+      await clock.advance(minutes * 60 * SECOND);
+      return (await diagnose(bq)).filter(({ level }) => level !== "ok").map((one) => one.message)
+        .join();
+    };
+    assert.equal(await warningsAfter(5), "");
+    assert.match(await warningsAfter(55), /^no handler.*orders:new/);
+  }));
+
+test("without a companion, doctor calls only an empty queue ok, and says what it has not checked", async () => {
+  const bq = new BabelQueue(memory(), { onEvent() {} });
+  await bq.publish(URN, {}, { queue: "ready" });
+  await bq.publish(URN, {}, { queue: "delayed", delayMs: HOUR });
+  const found = await diagnose(bq, { queues: ["empty", "ready", "delayed"] });
+  await bq.close();
+  const [empty, ready, delayed] = found.filter(({ queue }) => queue);
+  assert.deepEqual({ empty: empty!.level, ready: ready!.unchecked, delayed: delayed!.unchecked }, {
+    empty: "ok",
+    ready: true,
+    delayed: true,
+  });
+  assert.match(delayed!.message, /^Not checked: .*hang or fail.* 1 message waits for a retry/);
+});
 
 test("the messages that wait during a short pause are no backlog", async () => {
   const shown = await play(SYSTEMS["an operator has paused"]!, 14);

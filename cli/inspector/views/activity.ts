@@ -1,0 +1,78 @@
+/**
+ * What the workers of one queue do: its status, the last hour, and a row for each URN.
+ *
+ * @module
+ */
+
+import type { MinuteCount, UrnWork } from "@bq/core/companion";
+import type { QueueWithStatus } from "@bq/core/operations";
+import { html } from "hono/html";
+import { redact } from "../../secrets.ts";
+import { runTime } from "../../words.ts";
+import type { Site } from "../site.ts";
+import { ago, count, type Html, shown } from "./format.ts";
+import { minuteChart } from "./minute_chart.ts";
+import { statusLine } from "./overview.ts";
+
+/** Each state of a queue, with the next step that `doctor` prints. */
+export function statusList({ status, further }: QueueWithStatus): Html {
+  const items = [status, ...further].map((one) =>
+    html`${statusLine(one)}${
+      one.cure && html`<p class="status"><strong>Next step:</strong> ${shown(one.cure, 500)}</p>`
+    }`
+  );
+  return html`<div id="status" class="statuses" data-live>${items}</div>`;
+}
+
+/** The chart and the URNs. `minutes` is undefined while the companion is down. */
+export function activity(
+  site: Site,
+  { queue, urns = [] }: QueueWithStatus,
+  minutes: readonly MinuteCount[] | undefined,
+): Html {
+  const chart = minutes
+    ? minuteChart(minutes, "hour", site.now())
+    : html`<p class="none quiet">The last hour is unknown.</p>`;
+  const table = html`
+    <table class="rows urns">
+      <thead>
+        <tr>
+          <th>URN and last error, since the workers started</th>
+          <th class="number">Handled</th>
+          <th class="number">Failed</th>
+          <th class="number">Typical</th>
+        </tr>
+      </thead>
+      <tbody>${urns.map((one) => urnRow(site, queue, one))}</tbody>
+    </table>
+  `;
+  const none = html`<p class="none quiet">No worker reports a finished handler.</p>`;
+  return html`
+    <div class="card activity">
+      <div id="hour" data-live>${chart}</div>
+      <div id="urns" role="region" aria-label="Work by URN" tabindex="0" data-live>
+        ${urns.length > 0 ? table : none}
+      </div>
+    </div>
+  `;
+}
+
+function urnRow(site: Site, queue: string, work: UrnWork): Html {
+  const { urn, handled, failed, typicalMs, lastError: last } = work;
+  const link = last?.messageId &&
+    html`<a href="${site.link("trace", { id: last.messageId, queue })}">${
+      shown(last.messageId)
+    }</a>`;
+  const error = last && html`
+    <p class="failure">${shown(redact(last.message), 500)}</p>
+    <p class="quiet">${ago(last.atMs, site.now())} <code>${link}</code></p>
+  `;
+  return html`
+    <tr>
+      <th scope="row"><code>${shown(urn)}</code>${error}</th>
+      <td class="number" data-label="Handled">${count(handled)}</td>
+      <td class="number" data-label="Failed">${count(failed)}</td>
+      <td class="number" data-label="Typical">${runTime(typicalMs)}</td>
+    </tr>
+  `;
+}

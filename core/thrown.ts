@@ -78,8 +78,8 @@ export function partsOf(error: unknown): unknown[] | undefined {
   );
 }
 
-/** Returns the chain of an error's causes and the parts of an `AggregateError`, each behind a line break. */
-export function causesOf(error: unknown): string {
+/** Returns the chain of an error's causes and the parts of an `AggregateError`, each behind a line break. `show` converts the text of each. */
+export function causesOf(error: unknown, show: (text: string) => string = String): string {
   const found = new Set([error]);
   let text = "";
   for (const one of found) {
@@ -88,7 +88,7 @@ export function causesOf(error: unknown): string {
       if (found.size > MAX_CAUSES) return `${text}\n    Caused by: more errors`;
       found.add(cause);
       const line = isA(cause, Error) ? `${typeNameOf(cause)}: ${messageOf(cause)}` : textOf(cause);
-      text += `\n    Caused by: ${line.slice(0, MAX_CAUSE_LENGTH).toWellFormed()}`;
+      text += `\n    Caused by: ${show(line.slice(0, MAX_CAUSE_LENGTH).toWellFormed())}`;
     }
   }
   return text;

@@ -5,9 +5,8 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { causesOf } from "../../core/thrown.ts";
 import { outlineOfError } from "../../runtime/api/event_json.ts";
-import { type BabelQueueEvent, describeEvent } from "../../runtime/api/events.ts";
+import { type BabelQueueEvent, describeEvent, linesOfError } from "../../runtime/api/events.ts";
 import { checkOptions, oneOf } from "../../internal/util/option_checks.ts";
 
 /** A logger with a method for each level, such as `console`, pino, LogTape or winston. */
@@ -87,7 +86,7 @@ function callingConvention(
       event,
     ) => [
       "%s",
-      [line, Object(error).stack].filter(Boolean).join("\n") + causesOf(Object(event).error),
+      line + linesOfError(Object(event).error, Object(error).stack),
     ];
   }
   return (line, fields) => [line, fields];

@@ -4,7 +4,8 @@
  * @module
  */
 
-import { causesOf, orUndefined } from "../../core/thrown.ts";
+import { unicodeEscape } from "../../core/hex.ts";
+import { causesOf, messageOf, orUndefined } from "../../core/thrown.ts";
 import type {
   DeadLetterReason,
   PromiseException,
@@ -370,15 +371,29 @@ export class EventHub {
 
 /** To the console; what a handler threw comes with its stack. */
 function print(event: BabelQueueEvent): void {
-  const line = describeEvent(event);
-  const stack = event.type === "failed" ? stackOf(event.error) : undefined;
-  const causes = "error" in event ? causesOf(event.error) : "";
-  console.warn((stack === undefined ? line : `${line}\n${stack}`) + causes);
+  const error = "error" in event ? event.error : undefined;
+  const stack = event.type === "failed" ? orUndefined(() => (error as Error).stack) : undefined;
+  console.warn(describeEvent(event) + linesOfError(error, stack));
 }
 
-function stackOf(error: unknown): string | undefined {
-  const stack = orUndefined(() => (error as { stack?: unknown }).stack);
-  return typeof stack === "string" && stack !== "" ? stack : undefined;
+/** Returns an error's stack trace and its causes for the console, each behind a line break. */
+export function linesOfError(error: unknown, stack: unknown): string {
+  const causes = causesOf(error, printable);
+  if (typeof stack !== "string" || stack === "") return causes;
+  const message = messageOf(error);
+  const lines = stack.replace(message, () => printable(message)).split("\n").map(printable);
+  // A stack may hold other text than the message. Indented, none of it can pass for an event.
+  return `\n${lines.join("\n").replace(/\n(?! )/g, "\n    ")}${causes}`;
+}
+
+/** What a terminal acts on: control characters, marks that turn the text, and the line breaks of Unicode. */
+const CONTROLS = /[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu;
+
+function printable(text: string): string {
+  return text.replace(
+    CONTROLS,
+    (one) => one < " " ? JSON.stringify(one).slice(1, -1) : unicodeEscape(one),
+  );
 }
 
 /** Most events an iterator keeps for a reader that does not read; then the oldest go. */
@@ -426,7 +441,7 @@ class EventReader implements AsyncIterableIterator<BabelQueueEvent> {
 }
 
 /**
- * Formats an event as one line for a log.
+ * Formats an event as one line for a log. Line breaks and other control characters are escaped as in JSON.
  *
  * @param event The event.
  * @returns The line.
@@ -436,7 +451,7 @@ export function describeEvent(event: BabelQueueEvent): string {
   const words = Object.entries(rest)
     .filter(([, value]) => value !== undefined && value !== "")
     .map(([name, value]) => `${name}=${describeValue(value)}`);
-  return `BabelQueue ${type}${words.length > 0 ? ": " : ""}${words.join(" ")}`;
+  return `BabelQueue ${type}${words.length > 0 ? ": " : ""}${printable(words.join(" "))}`;
 }
 
 function describeValue(value: unknown): string {

@@ -8,9 +8,10 @@
 import assert from "node:assert/strict";
 import { Console } from "node:console";
 import { Writable } from "node:stream";
-import { type BabelQueueEvent, logEvents } from "@bq/core";
+import { BabelQueue, type BabelQueueEvent, logEvents, memory } from "@bq/core";
 import { configureSync, getLogger, type LogRecord, resetSync } from "@logtape/logtape";
 import { pino } from "pino";
+import { warned } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const SUBJECT = { queue: "shop", urn: "urn:a:b", messageId: "m1", attempt: 1, durationMs: 3 };
@@ -76,6 +77,27 @@ test("the console gets the line, the stack and the causes", () => {
   log({ level: "info", type: "connected" });
   log(FAILED);
   assert.equal(printed, `${LINE}\n${error.stack}\n    Caused by: Error: refused\n`);
+});
+
+test("control characters stay text on the console, and a stack trace keeps its lines", async () => {
+  const text = "a\u001b[2J\u009b\u202e\r\n    at forged\nBabelQueue stopped $&";
+  const shown = String.raw`a\u001b[2J\u009b\u202e\r\n    at forged\nBabelQueue stopped $&`;
+  const error = new Error(text, { cause: new Error(text) });
+  const reworded = Object.assign(new Error(), { stack: "Error: a\u001b\nBabelQueue stopped" });
+  for (const options of [{}, { onEvent: logEvents(console) }]) {
+    const bq = new BabelQueue(memory(), options);
+    const [plain, other] = (await warned(() => {
+      bq.internals.emit({ ...FAILED, error, urn: text });
+      bq.internals.emit({ ...FAILED, error: reworded });
+    })).map((printed) => printed.replace(/^%s /, "").split("\n"));
+    await bq.close();
+    const [line, head, ...frames] = plain!;
+    assert.ok(line!.includes(`error=Error: ${shown} queue=shop urn=${shown} `), line);
+    assert.equal(head, `Error: ${shown}`);
+    assert.equal(frames.pop(), `    Caused by: Error: ${shown}`);
+    assert.match(frames[0]!, /^ {4}at .*log_events_test/);
+    assert.deepEqual(other!.slice(1), ["Error: a\\u001b", "    BabelQueue stopped"]);
+  }
 });
 
 test("a logger without a level, and a level that there is not, are refused", () => {

@@ -16,6 +16,24 @@ groups:
         annotations:
           summary: The handlers of {{ $labels.queue }} fail
 
+      # A worker sees only its own share of the work, so its age can be too high. The second line
+      # checks it: all workers together have taken fewer messages than waited 15 minutes ago.
+      - alert: MessagesWaitTooLong
+        expr: |
+          max by (queue) (bq_backlog_age_seconds) > 900
+            unless max by (queue) (bq_queue_depth{state="ready"} offset 15m) <= sum by (queue) (increase(bq_deliveries_total[15m]))
+            unless on (queue) bq_paused{reason="manual"}
+        for: 5m
+        annotations:
+          summary: Messages of {{ $labels.queue }} have waited for {{ $value | humanizeDuration }}
+
+      # A rolling deploy of up to 20 minutes stays quiet. Keep the 10 minutes above unknownUrnReleaseDelayMs.
+      - alert: UrnHasNoHandler
+        expr: sum by (queue) (increase(bq_deliveries_total{outcome="unknown_urn"}[10m])) > 0
+        for: 30m
+        annotations:
+          summary: Messages of {{ $labels.queue }} find no handler; the log names their URN
+
       # Without the Manage right, a count on Service Bus ends at 1,001, so it cannot grow.
       - alert: QueueFallsBehind
         expr: max by (queue) (bq_queue_depth{state="ready"} > 1000 and deriv(bq_queue_depth{state="ready"}[10m]) > 0 or bq_queue_depth{state="ready"} == 1001)
@@ -30,13 +48,41 @@ groups:
           summary: Messages of {{ $labels.queue }} wait, and a worker starts none
 
       # Dead workers report nothing, so this looks for the queues that had a worker within the last day.
+      # An open breaker makes bq_ok 0 for its whole process, which still lives.
       - alert: QueueHasNoWorker
         expr: |
           group by (queue) (last_over_time(bq_in_flight[1d]))
             unless on (queue) (bq_in_flight and ignoring (queue) bq_ok == 1)
+            unless on (queue) (bq_in_flight and ignoring (queue, reason) (bq_paused{reason="circuitOpen"} and ignoring (queue, reason) bq_connected == 1))
         for: 5m
         annotations:
           summary: No healthy worker serves {{ $labels.queue }}
+
+      # Four restarts in half an hour, of a process or of its threads.
+      - alert: WorkerCrashLoop
+        expr: changes(bq_start_time_seconds[30m]) >= 4 or increase(bq_thread_deaths_total[30m]) >= 4
+        annotations:
+          summary: "{{ $labels.instance }} restarts again and again"
+
+      # Needs monitor(bq, { relays }). The second line finds a job whose relays have all died within the last day.
+      - alert: OutboxRelayDown
+        expr: |
+          group by (job) (bq_outbox_up == 0)
+            or (group by (job) (last_over_time(bq_outbox_up[1d])) unless on (job) bq_outbox_up)
+        for: 5m
+        annotations:
+          summary: An outbox relay of {{ $labels.job }} is dead, or cannot reach its database
+
+      - alert: OutboxFallsBehind
+        expr: max by (table) (bq_outbox_age_seconds) > 300
+        for: 5m
+        annotations:
+          summary: Rows of {{ $labels.table }} have waited for {{ $value | humanizeDuration }}
+
+      - alert: OutboxRowsParked
+        expr: max by (table) (bq_outbox_rows{state="parked"}) > 0
+        annotations:
+          summary: The relay has given up rows of {{ $labels.table }}
 
       # Nobody releases them, or the broker refuses them.
       - alert: TimersOverdue

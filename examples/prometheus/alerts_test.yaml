@@ -207,3 +207,175 @@ tests:
         exp_samples:
           - labels: '{alertname="QueueFailing",queue="mail"}'
             value: 1
+
+  - name: messages wait in a small queue, but not in one that others keep up with, or that is paused
+    interval: 1m
+    input_series:
+      - series: bq_ok{instance="a"}
+        values: 1x70
+      - series: bq_backlog_age_seconds{instance="a",queue="slow"}
+        values: 0+60x70
+      - series: bq_queue_depth{instance="a",queue="slow",state="ready"}
+        values: 100x70
+      - series: bq_deliveries_total{instance="a",queue="slow",outcome="handled"}
+        values: 0+2x70
+      - series: bq_backlog_age_seconds{instance="a",queue="untouched"}
+        values: 0+60x70
+      - series: bq_queue_depth{instance="a",queue="untouched",state="ready"}
+        values: 100x70
+      - series: bq_backlog_age_seconds{instance="a",queue="shared"}
+        values: 0+60x70
+      - series: bq_queue_depth{instance="a",queue="shared",state="ready"}
+        values: 100x70
+      - series: bq_deliveries_total{instance="a",queue="shared",outcome="handled"}
+        values: 0+2x70
+      - series: bq_deliveries_total{instance="b",queue="shared",outcome="handled"}
+        values: 0+200x70
+      - series: bq_backlog_age_seconds{instance="a",queue="paused"}
+        values: 0+60x70
+      - series: bq_queue_depth{instance="a",queue="paused",state="ready"}
+        values: 100x70
+      - series: bq_paused{instance="a",queue="paused",reason="manual"}
+        values: 1x70
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 22m
+        exp_samples:
+          - labels: '{alertname="MessagesWaitTooLong",queue="slow"}'
+            value: 1
+          - labels: '{alertname="MessagesWaitTooLong",queue="untouched"}'
+            value: 1
+
+  - name: a URN is released for ever, and another only during a deploy
+    interval: 1m
+    input_series:
+      - series: bq_ok{instance="a"}
+        values: 1x70
+      - series: bq_deliveries_total{instance="a",queue="orders",outcome="unknown_urn"}
+        values: 0+2x70
+      - series: bq_deliveries_total{instance="a",queue="mail",outcome="unknown_urn"}
+        values: 0+50x15 750x55
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 32m
+        exp_samples:
+          - labels: '{alertname="UrnHasNoHandler",queue="orders"}'
+            value: 1
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 60m
+        exp_samples:
+          - labels: '{alertname="UrnHasNoHandler",queue="orders"}'
+            value: 1
+
+  - name: one relay loses its database, one dies, and one is replaced
+    interval: 1m
+    input_series:
+      - series: bq_ok{instance="a"}
+        values: 1x70
+      - series: bq_outbox_up{job="cut",instance="b"}
+        values: 1x5 0x25
+      - series: bq_outbox_up{job="dead",instance="c"}
+        values: 1x5 stale
+      - series: bq_outbox_up{job="deployed",instance="old"}
+        values: 1x5 stale
+      - series: bq_outbox_up{job="deployed",instance="new"}
+        values: _x8 1x22
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - labels: '{alertname="OutboxRelayDown",job="cut"}'
+            value: 1
+          - labels: '{alertname="OutboxRelayDown",job="dead"}'
+            value: 1
+
+  - name: rows of an outbox wait, and one is parked
+    interval: 1m
+    input_series:
+      - series: bq_ok{instance="a"}
+        values: 1x70
+      - series: bq_outbox_age_seconds{table="late"}
+        values: 0+60x30
+      - series: bq_outbox_age_seconds{table="quick"}
+        values: 2x30
+      - series: bq_outbox_rows{table="quick",state="parked"}
+        values: 0x10 1x20
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - labels: '{alertname="OutboxFallsBehind",table="late"}'
+            value: 1
+          - labels: '{alertname="OutboxRowsParked",table="quick"}'
+            value: 1
+
+  - name: a process and a thread crash again and again, and another process is deployed twice
+    interval: 1m
+    input_series:
+      - series: bq_ok{instance="a"}
+        values: 1x70
+      - series: bq_start_time_seconds{instance="b"}
+        values: 0 0 120 stale 240 240 stale 420 480x60
+      - series: bq_thread_deaths_total{instance="c"}
+        values: 0x3 1+1x6 7x60
+      - series: bq_start_time_seconds{instance="a"}
+        values: 0x3 240x3 480x60
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - labels: '{alertname="WorkerCrashLoop",instance="b"}'
+            value: 1
+          - labels: '{alertname="WorkerCrashLoop",instance="c"}'
+            value: 1
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 45m
+        exp_samples: []
+
+  - name: an open breaker is a stall, and its process counts as a worker until it loses the broker
+    interval: 1m
+    input_series:
+      - series: bq_ok{instance="a"}
+        values: 1x70
+      - series: bq_ok{instance="b"}
+        values: 0x30
+      - series: bq_connected{instance="b"}
+        values: 1x15 0x15
+      - series: bq_in_flight{instance="b",queue="mail"}
+        values: 0x30
+      - series: bq_in_flight{instance="b",queue="orders"}
+        values: 0x30
+      - series: bq_paused{instance="b",queue="mail",reason="circuitOpen"}
+        values: 1x30
+      - series: bq_stalled_seconds{instance="b",queue="mail",reason="circuitOpen"}
+        values: 0+60x30
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - labels: '{alertname="QueueStalled",queue="mail",reason="circuitOpen"}'
+            value: 1
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - labels: '{alertname="QueueStalled",queue="mail",reason="circuitOpen"}'
+            value: 1
+          - labels: '{alertname="QueueHasNoWorker",queue="mail"}'
+            value: 1
+          - labels: '{alertname="QueueHasNoWorker",queue="orders"}'
+            value: 1

@@ -9,6 +9,7 @@ import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { CompanionLink } from "../../runtime/delivery/companion_link.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
 import type { QueueSize } from "../../transports/kit/transport.ts";
+import type { BacklogAge } from "./backlog_age.ts";
 import type { Sample } from "./prometheus.ts";
 
 /** Time for which one count serves every scrape, in milliseconds. */
@@ -19,6 +20,7 @@ const TIMEOUT_MS = 3_000;
 /** The counts of one moment; those that the broker has not answered yet are missing. */
 interface Counting {
   readonly samples: Sample[];
+  readonly ages: Sample[];
   readonly overdue: Sample[];
   readonly late: Sample[];
   readonly done: Promise<unknown>;
@@ -28,18 +30,20 @@ interface Counting {
 /** Counts queues, one round at a time. A count that the broker cannot tell has no sample, so that it never reads as empty. */
 export class Depths {
   readonly #bq: BabelQueue;
+  readonly #ageOf: (queue: string) => BacklogAge;
   readonly #warned: Once = new Once();
   #last: Counting | undefined;
 
-  constructor(bq: BabelQueue) {
+  constructor(bq: BabelQueue, ageOf: (queue: string) => BacklogAge) {
     this.#bq = bq;
+    this.#ageOf = ageOf;
   }
 
   async samples(
     queues: readonly string[],
-  ): Promise<Pick<Counting, "samples" | "overdue" | "late">> {
+  ): Promise<Pick<Counting, "samples" | "ages" | "overdue" | "late">> {
     const { clock } = this.#bq.internals;
-    if (queues.length === 0) return { samples: [], overdue: [], late: [] };
+    if (queues.length === 0) return { samples: [], ages: [], overdue: [], late: [] };
     const { endedAtMs = Infinity } = this.#last ?? { endedAtMs: -Infinity };
     if (clock.elapsed() - endedAtMs >= MAX_AGE_MS) this.#last = this.#count(queues);
     const counting = this.#last!;
@@ -59,8 +63,9 @@ export class Depths {
   #count(queues: readonly string[]): Counting {
     const bq = this.#bq;
     const samples: Sample[] = [];
+    const ages: Sample[] = [];
     const overdue: Sample[] = [];
-    const ages = queues.map(async (queue) => {
+    const timers = queues.map(async (queue) => {
       const ms = await (await bq.internals.companion as CompanionLink | undefined)?.overdueMs(
         queue,
       );
@@ -74,6 +79,9 @@ export class Depths {
     });
     const counts = (bq.transport.capabilities.size ? queues : []).flatMap((queue) => [
       this.#size(queue).then((size) => {
+        if (!size.unknown?.includes("ready")) {
+          ages.push([{ queue }, this.#ageOf(queue).counted(size.ready) / 1_000]);
+        }
         for (const state of ["ready", "delayed", "inFlight"] as const) {
           // While the companion is down, the number of delayed messages is unknown.
           if (state === "delayed" && size.timers === null) continue;
@@ -88,10 +96,10 @@ export class Depths {
         samples.push([{ queue, state: "deadLettered" }, ready]);
       }),
     ]);
-    const done = Promise.allSettled([...counts, ...ages, ...schedules]).then(() => {
+    const done = Promise.allSettled([...counts, ...timers, ...schedules]).then(() => {
       counting.endedAtMs = bq.internals.clock.elapsed();
     });
-    const counting: Counting = { samples, overdue, late, done };
+    const counting: Counting = { samples, ages, overdue, late, done };
     return counting;
   }
 }

@@ -7,6 +7,8 @@
 import type { Clock } from "../../core/clock.ts";
 import type { BabelQueueEvent } from "../../runtime/api/events.ts";
 import type { Plugin } from "../../runtime/api/plugin.ts";
+import { BacklogAge } from "./backlog_age.ts";
+import { OutboxMetrics } from "./outbox_metrics.ts";
 import { Counter, Histogram } from "./prometheus.ts";
 
 /** Most values of the labels `queue` and `urn`; further ones share the value `other`. */
@@ -30,6 +32,12 @@ export class WorkerMetrics implements Plugin {
   readonly #clock: Clock;
   readonly #queues: Set<string> = new Set();
   readonly #urns: Set<string> = new Set();
+  readonly #ages: Map<string, BacklogAge> = new Map();
+  readonly #outbox: OutboxMetrics;
+  readonly #threadDeaths: Counter = new Counter(
+    "bq_thread_deaths_total",
+    "Threads of runThreads that have crashed.",
+  );
   readonly #outcomes: Counter = new Counter("bq_deliveries_total", "Deliveries, by outcome.");
   readonly #settlements: Counter = new Counter(
     "bq_settlements_total",
@@ -52,12 +60,22 @@ export class WorkerMetrics implements Plugin {
 
   constructor(clock: Clock) {
     this.#clock = clock;
+    this.#outbox = new OutboxMetrics(clock);
+    this.#threadDeaths.add({}, 0);
+  }
+
+  /** Returns the age of a queue's backlog. It learns of the queue's deliveries from the first call on. */
+  ageOf(queue: string): BacklogAge {
+    if (!this.#ages.has(queue)) this.#ages.set(queue, new BacklogAge(this.#clock));
+    return this.#ages.get(queue)!;
   }
 
   readonly handle: NonNullable<Plugin["handle"]> = (ctx, next) => {
     const createdAtMs: unknown = ctx.attempt === 1 && ctx.envelope.meta.created_at;
     if (typeof createdAtMs === "number") {
-      const seconds = Math.max(0, this.#clock.now() - createdAtMs) / 1_000;
+      const ageMs = this.#clock.now() - createdAtMs;
+      this.#ages.get(ctx.queue)?.started(ageMs);
+      const seconds = Math.max(0, ageMs) / 1_000;
       this.#queueTime.observe({ queue: bounded(this.#queues, ctx.queue) }, seconds);
     }
     return next();
@@ -65,8 +83,11 @@ export class WorkerMetrics implements Plugin {
 
   readonly event = (event: BabelQueueEvent): void => {
     if (event.type === "started") return event.queues.forEach((queue) => this.#startAtZero(queue));
-    if (!("queue" in event) || "table" in event) return;
+    if (event.type === "threadDied") return this.#threadDeaths.add({});
+    if ("table" in event) return this.#outbox.event(event);
+    if (!("queue" in event)) return;
     const { type } = event;
+    if (OUTCOMES.includes(type) || type === "tickSkipped") this.#ages.get(event.queue)?.delivered();
     const queue = bounded(this.#queues, event.queue);
     if (SETTLEMENTS.includes(type)) this.#settlements.add({ queue, settlement: type });
     else if (PROBLEMS.includes(type)) this.#problems.add({ queue, problem: type });
@@ -82,7 +103,15 @@ export class WorkerMetrics implements Plugin {
   };
 
   text(): string {
-    return [this.#outcomes, this.#settlements, this.#problems, this.#handlerTime, this.#queueTime]
+    return [
+      this.#outcomes,
+      this.#settlements,
+      this.#problems,
+      this.#handlerTime,
+      this.#queueTime,
+      this.#threadDeaths,
+      this.#outbox,
+    ]
       .map((metric) => metric.text()).join("");
   }
 

@@ -80,7 +80,8 @@ export function monitor(
     refuseOption("maxStallMs", maxStallMs, `at least the client's stallAfterMs, ${stallAfterMs}`);
   }
   const metrics = new WorkerMetrics(clock);
-  const depths = new Depths(bq);
+  const depths = new Depths(bq, (queue) => metrics.ageOf(queue));
+  const started: Sample = [{}, clock.now() / 1_000];
   bq.use({ name: metrics.name, handle: metrics.handle, event: metrics.event });
 
   async function scrape(): Promise<string> {
@@ -96,6 +97,7 @@ export function monitor(
     const depth = await depths.samples([...new Set(queues ?? workers.map(({ queue }) => queue))]);
     return metricText("bq_ok", "gauge", "1 while the client is healthy.", [[{}, Number(ok)]]) +
       metricText("bq_connected", "gauge", "1 while it is connected.", [[{}, Number(connected)]]) +
+      metricText("bq_start_time_seconds", "gauge", "Unix time of the start.", [started]) +
       (companion
         ? metricText("bq_companion_up", "gauge", "1 while the companion answers.", [[
           {},
@@ -118,6 +120,12 @@ export function monitor(
       ) +
       metricText("bq_paused", "gauge", "1 while a queue is paused.", pauses) +
       metricText("bq_queue_depth", "gauge", "Messages on the broker, by state.", depth.samples) +
+      metricText(
+        "bq_backlog_age_seconds",
+        "gauge",
+        "Time for which the oldest ready message has been seen to wait.",
+        depth.ages,
+      ) +
       metricText(
         "bq_timer_overdue_seconds",
         "gauge",

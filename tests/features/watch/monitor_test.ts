@@ -186,6 +186,20 @@ test("a paused queue stays ready, and shows in the metrics with its reason", () 
     await running;
   }));
 
+test("an open breaker shows in the series that keep QueueHasNoWorker quiet", () =>
+  withClient({ circuitBreaker: true, maxAttempts: 100 }, async ({ bq, clock }) => {
+    const fetch = monitor(bq);
+    bq.handle(URN, () => Promise.reject(new Error("down")));
+    for (let n = 0; n < 20; n++) await bq.publish(URN, {});
+    void bq.run();
+    await clock.advance(600_000);
+    assert.deepEqual((await ask(fetch, "/metrics"))[1].match(/^bq_(ok|connected|paused).*/gm), [
+      "bq_ok 0",
+      "bq_connected 1",
+      'bq_paused{queue="shop",reason="circuitOpen"} 1',
+    ]);
+  }));
+
 test("scrapes warn once of a limited depth, and give the timers as a lower bound", () => {
   const size = {
     ready: 1,

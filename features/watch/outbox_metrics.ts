@@ -1,0 +1,48 @@
+/**
+ * The metrics of outboxes, from the events of their relays.
+ *
+ * @module
+ */
+
+import type { Clock } from "../../core/clock.ts";
+import type { BabelQueueEvent } from "../../runtime/api/events.ts";
+import { Counter, metricText, type Sample } from "./prometheus.ts";
+
+/** A relay that has stopped counts no more. Its last count is shown for this long, in milliseconds. */
+const COUNT_LIFE_MS = 300_000;
+
+type Backlog = Extract<BabelQueueEvent, { type: "outboxBacklog" }> & { readonly atMs: number };
+
+/** Keeps what the relays of a client report. It asks their databases nothing. */
+export class OutboxMetrics {
+  readonly #clock: Clock;
+  readonly #backlogs: Map<string, Backlog> = new Map();
+  readonly #published: Counter = new Counter(
+    "bq_outbox_published_total",
+    "Rows that a relay has published.",
+  );
+
+  constructor(clock: Clock) {
+    this.#clock = clock;
+  }
+
+  event(event: BabelQueueEvent): void {
+    if (event.type === "outboxPublished") this.#published.add({ table: event.table }, event.count);
+    if (event.type !== "outboxBacklog") return;
+    this.#backlogs.set(event.table, { ...event, atMs: this.#clock.elapsed() });
+    this.#published.add({ table: event.table }, 0);
+  }
+
+  text(): string {
+    const sinceMs = this.#clock.elapsed() - COUNT_LIFE_MS;
+    const backlogs = [...this.#backlogs.values()].filter(({ atMs }) => atMs >= sinceMs);
+    const rows = backlogs.flatMap(({ table, pending, parked }): Sample[] => [
+      [{ table, state: "pending" }, pending],
+      [{ table, state: "parked" }, parked],
+    ]);
+    const ages = backlogs.map(({ table, oldestMs }): Sample => [{ table }, oldestMs / 1_000]);
+    return metricText("bq_outbox_rows", "gauge", "Rows of an outbox, by state.", rows) +
+      metricText("bq_outbox_age_seconds", "gauge", "Age of the oldest pending row.", ages) +
+      this.#published.text();
+  }
+}

@@ -8,7 +8,7 @@ import type { BabelQueue } from "@bq/core";
 import { type Look, lookCost } from "@bq/core/operations";
 import { EXIT, UsageError } from "./exit.ts";
 import type { Session } from "./session.ts";
-import { unseenText, unsureText } from "./words.ts";
+import { counted, unseenText, unsureText } from "./words.ts";
 
 /** The person said no. */
 export class Declined extends Error {
@@ -55,7 +55,19 @@ export async function mayLook(
   const onUnsure = (workers: number): void => {
     session.out.note({ text: unsureText(workers), style: "yellow" });
   };
-  return { receive: cost !== undefined, signal: session.io.signal, onUnseen, onUnsure };
+  const onWholeQueue = wholeQueueNotice(session);
+  const { signal } = session.io;
+  return { receive: cost !== undefined, signal, onUnseen, onUnsure, onWholeQueue };
+}
+
+/** Makes the function that announces a pass through a whole queue. */
+export function wholeQueueNotice({ out }: Session): (count: number, queue: string) => void {
+  return (count, queue) => {
+    const text = `This goes through the whole of '${queue}', and republishes up to ${
+      counted(count)
+    }.`;
+    out.note({ text, style: "yellow" });
+  };
 }
 
 /** The same for a plan, whose own warnings say when it may not be complete. */

@@ -16,7 +16,7 @@ import {
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { revealOf } from "../application.ts";
 import { examples } from "../arguments.ts";
-import { agrees, canAsk } from "../consent.ts";
+import { agrees, canAsk, wholeQueueNotice } from "../consent.ts";
 import { EXIT } from "../exit.ts";
 import { COLUMNS, printList } from "../messages.ts";
 import type { Column } from "../output.ts";
@@ -65,7 +65,8 @@ export function addTrace(program: CommandUnknownOpts, session: Session): void {
       const receive = await mayReceive(session, bq, options.receive);
       const result = await withProgress(session, (show) => {
         const onProgress = (examined: number): void => show(examined);
-        return findMessages(bq, id, { queues, receive, signal, onProgress });
+        const onWholeQueue = wholeQueueNotice(session);
+        return findMessages(bq, id, { queues, receive, signal, onProgress, onWholeQueue });
       });
       await printList(out, COLUMNS.trace, result.messages, reveal);
       out.table(

@@ -13,6 +13,7 @@ import { mayLook } from "../consent.ts";
 import { EXIT } from "../exit.ts";
 import { ExportFile } from "../export_file.ts";
 import { rereadable } from "../files.ts";
+import { heapProblem } from "../heap.ts";
 import { valuesOf } from "../json_values.ts";
 import { type ShowProgress, withProgress } from "../progress.ts";
 import { maxOption, receiveOption, selectionOf, whereOption } from "../selection.ts";
@@ -94,6 +95,8 @@ async function planOf(
   async function* lines(): AsyncGenerator<string> {
     for await (const { line, text } of valuesOf(io, path, name, bq.internals.limits)) {
       [lastLine, inLine, lastText] = [line, line === lastLine ? inLine + 1 : 1, text];
+      const problem = heapProblem(text);
+      if (problem) throw new Error(`Cannot import line ${line}: ${problem}. Nothing was sent.`);
       yield text.replace(/\r?\n/g, " ");
     }
   }
@@ -116,6 +119,8 @@ async function planOf(
         ),
     );
     return refuse(why);
+  } finally {
+    lastText = "";
   }
 }
 

@@ -86,7 +86,7 @@ export interface TraceOptions extends Omit<Look, "where"> {
 }
 
 /** Options of {@linkcode findMessages}. */
-export interface FindOptions extends Pick<TraceOptions, "queues" | "signal"> {
+export interface FindOptions extends Pick<TraceOptions, "queues" | "signal" | "onWholeQueue"> {
   /**
    * On brokers that browse by receiving: true searches all queues, `deadLetters` only the
    * dead-letter queues, and false none.
@@ -112,6 +112,7 @@ const CHECKS = {
   signal: abortSignal,
   receive: receiveScope,
   onProgress: callable,
+  onWholeQueue: callable,
 };
 
 /**
@@ -277,13 +278,14 @@ class Search {
   }
 
   async #scan(kind: PlaceKind, queue: string): Promise<void> {
-    const { signal, onUnseen, onUnsure, onProgress } = this.#options;
+    const { signal, onUnseen, onUnsure, onProgress, onWholeQueue } = this.#options;
     const gap = (reason: SearchGap["reason"], text: string): void =>
       void this.#gaps.push({ kind, queue, reason, text });
     onProgress?.(this.#examined, queue);
     const batches = scan(this.#bq, queue, {
       signal,
       receive: true,
+      onWholeQueue,
       onUnseen(count): unknown {
         gap("held", `a worker or another operator holds about ${count} of the messages`);
         return onUnseen?.(count);

@@ -94,12 +94,18 @@ export async function planImport(
   const review = new Review(bq, { signal: checked.signal });
   const notes = new Set<string>();
   const cuts: Cuts = { open: new Map() };
+  // A function of its own, so that the parsed message is gone before the next one is read.
+  const note = (line: Addressed): void => {
+    const message = new Examined(line.queue, line, limits);
+    review.addLine(message);
+    const isSmall = line.body.length <= MAX_BATCH_BYTES;
+    if (isSmall && sample.length < SAMPLE_SIZE) sample.push(message.found());
+  };
   let count = 0;
   for await (const line of messagesOf(bq, lines, checked, cuts)) {
     count++;
     tally(targets, line.queue);
-    review.addLine(new Examined(line.queue, line, limits));
-    if (sample.length < SAMPLE_SIZE) sample.push(new Examined(line.queue, line, limits).found());
+    note(line);
     if (!capabilities.headers && Object.keys(line.headers).length > 0) {
       notes.add(`'${name}' does not support headers here, so the imported messages lose theirs.`);
     }

@@ -6,6 +6,7 @@
 
 import { BabelQueueError } from "../../core/errors.ts";
 import { batchesOf, leaveAll, MAX_BATCH_SIZE } from "../redrive/batch.ts";
+import type { Few } from "../redrive/head.ts";
 import { Source } from "../redrive/source.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import {
@@ -57,6 +58,13 @@ export interface Look {
    * @default {undefined}
    */
   readonly onUnsure?: ((workers: number) => unknown) | undefined;
+  /**
+   * Called before the operation goes through a whole queue by republishing its messages, with their
+   * number and the queue. A plan also calls it while it is applied.
+   *
+   * @default {undefined}
+   */
+  readonly onWholeQueue?: ((count: number, queue: string) => unknown) | undefined;
 }
 
 /** The checks of {@linkcode Look}. `selectionOf` checks the filter. */
@@ -66,6 +74,7 @@ export const LOOK_CHECKS: Readonly<Record<keyof Look, OptionCheck>> = {
   receive: flag,
   onUnseen: callable,
   onUnsure: callable,
+  onWholeQueue: callable,
 };
 
 /** The part of a queue that a scan reads. */
@@ -73,6 +82,8 @@ export interface Range extends Omit<Look, "where"> {
   /** Maximum number of messages to read. */
   readonly max?: number | undefined;
   readonly after?: string | undefined;
+  /** Set when the reader will likely have enough before the end of the queue. */
+  readonly few?: Few | undefined;
   /** Called when the scan has met fewer messages than there were at its start. Others may have removed them. */
   readonly onShort?: (() => void) | undefined;
 }
@@ -91,7 +102,10 @@ export function lookCost(bq: BabelQueue): string | undefined {
   if (!capabilities.peek) {
     return [
       `On '${name}', browsing receives each message and republishes it to the end of its queue.`,
-      "To keep the order, even a peek at one message cycles through the whole of an ordered queue.",
+      putsBack(bq.transport)
+        ? "A look at the first few dead letters puts them back in place where the broker can. To keep its " +
+          "order, even a peek at one message cycles through the whole of any other queue."
+        : "To keep the order, even a peek at one message cycles through the whole of an ordered queue.",
       "An interruption or a message that arrives meanwhile changes the order, and a crash can leave duplicates.",
       forLooks?.rewriteChanges,
       forLooks?.caution,
@@ -100,6 +114,22 @@ export function lookCost(bq: BabelQueue): string | undefined {
   if (!capabilities.peekReceives) return undefined;
   return `On '${name}', browsing receives the messages and requeues them. Workers do not see them ` +
     "meanwhile, and the broker may count a delivery or change their order.";
+}
+
+/** Returns true when the broker has no peek, but takes received messages back in their place. */
+function putsBack({ capabilities: { peek, size, order }, policy }: Transport): boolean {
+  return !peek && size && order === "queue" && policy.returnsInPlace === true;
+}
+
+/** Returns true for the dead-letter queue of any queue, by its name. */
+export function isDeadLetterQueue({ internals }: BabelQueue, queue: string): boolean {
+  const ending = internals.deadLetterQueueOf("");
+  return internals.deadLetterQueueOf(queue.slice(0, -ending.length)) === queue;
+}
+
+/** Returns true when a pass may hold the first messages of a queue. A return would mark those of a work queue. */
+export function mayHold(bq: BabelQueue, queue: string): boolean {
+  return putsBack(bq.transport) && isDeadLetterQueue(bq, queue);
 }
 
 /** Refuses a look that costs something, unless the user asked for it. */
@@ -176,8 +206,9 @@ export async function* scan(
     if (workers > 0) await onUnsure!(workers);
     const checks = after === undefined && (onShort || (onUnseen && mayMiss(bq.transport)));
     const before = checks ? await countOf(source) : 0;
+    const few = mayHold(bq, queue) ? range.few : undefined;
     let met = 0;
-    for await (const batch of batchesOn(source, max, after, signal)) {
+    for await (const batch of batchesOn(source, { ...range, few }, signal)) {
       met += batch.length;
       yield batch;
     }
@@ -193,16 +224,16 @@ export async function* scan(
 
 async function* batchesOn(
   source: Source,
-  max: number,
-  after: string | undefined,
+  { max = Infinity, after, few, onWholeQueue }: Range,
   stop: AbortSignal,
 ): AsyncGenerator<readonly Stored[]> {
   const { peek, peekReceives, size } = source.transport.capabilities;
   if (peek) return yield* source.peek(peekReceives ? MAX_BATCH_SIZE : LOOK_BATCH_SIZE, max, after);
+  const length = size ? (await source.size()).ready : undefined;
   // A subscription would create a queue that does not exist.
-  if (size && (await source.size()).ready === 0) return;
+  if (length === 0) return;
   const pass = { decide: leaveAll, max, rate: Infinity, inPlace: false, keepsOrder: true, stop };
-  for await (const { steps, errors } of batchesOf(source, pass)) {
+  for await (const { steps, errors } of batchesOf(source, { ...pass, length, few, onWholeQueue })) {
     if (errors.length > 0) throw errors[0];
     yield steps.map(({ delivery }) => delivery);
   }
@@ -216,7 +247,9 @@ export async function* matching(
   range: Range,
 ): AsyncGenerator<Examined> {
   let left = Math.min(range.max ?? Infinity, selection.max);
-  for await (const batch of scan(bq, queue, { ...range, max: selection.all ? left : Infinity })) {
+  const max = selection.all ? left : Infinity;
+  const few = left < Infinity ? { expected: max, mayReorder: true } : undefined;
+  for await (const batch of scan(bq, queue, { ...range, max, few })) {
     for (const stored of batch) {
       range.signal?.throwIfAborted();
       const message = new Examined(queue, stored, bq.internals.limits);

@@ -57,7 +57,7 @@ export interface Plan {
    * plan is empty.
    */
   readonly warnings: readonly string[];
-  /** The first few messages of `count`, as they are now. */
+  /** The first few messages of `count`, as they are now. An import leaves out those over 4 MiB. */
   readonly sample: readonly FoundMessage[];
   /** The side effects on this broker, as sentences. */
   readonly notes: readonly string[];

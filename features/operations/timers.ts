@@ -102,7 +102,7 @@ export async function statsWithTimers(
 export async function* searchTimers(
   bq: BabelQueue,
   queue: string,
-  options: Omit<SearchOptions, "receive" | "onUnseen" | "onUnsure"> = {},
+  options: Omit<SearchOptions, "receive" | "onUnseen" | "onUnsure" | "onWholeQueue"> = {},
 ): AsyncIterable<FoundTimer> {
   const checks = { where: LOOK_CHECKS.where, signal: abortSignal, max: maxCount, after: text };
   const { where, signal, max = Infinity, after } = checkOptions(options, checks);

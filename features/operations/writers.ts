@@ -9,7 +9,8 @@ import type { JsonObject } from "../../core/envelope.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { isObject } from "../../core/fold.ts";
 import { messageOf } from "../../core/thrown.ts";
-import { batchesOf, moveOf, type Step } from "../redrive/batch.ts";
+import { batchesOf, isScattered, moveOf, type Step } from "../redrive/batch.ts";
+import { MAX_HELD } from "../redrive/head.ts";
 import type { RedriveItem, SignedBypassOptions } from "../redrive/mod.ts";
 import { type ResolvedOptions, resolveOptions } from "../redrive/options.ts";
 import { plan } from "../redrive/plan.ts";
@@ -27,7 +28,7 @@ import { withData } from "./edit_data.ts";
 import { type Selection, selectionOf } from "./filter/match.ts";
 import { exportLine } from "./lines.ts";
 import { clientOf } from "./client_of.ts";
-import { type Look, LOOK_CHECKS, lookCost, scan } from "./look.ts";
+import { isDeadLetterQueue, type Look, LOOK_CHECKS, lookCost, mayHold, scan } from "./look.ts";
 import { Examined, type FoundMessage } from "./message.ts";
 import { applyOnce, maxCount, type QueuePlan, SAMPLE_SIZE, tally, type Write } from "./plan.ts";
 import { Review } from "./review.ts";
@@ -243,11 +244,12 @@ async function edited(
 async function planOf(
   bq: BabelQueue,
   queue: string,
-  { where, signal, receive, onUnseen, onUnsure, refs, max = refs?.length ?? Infinity }:
-    WriterOptions,
+  options: WriterOptions,
   writer: Writer,
 ): Promise<QueuePlan> {
+  const { where, signal, receive, onUnseen, onUnsure, onWholeQueue, refs } = options;
   const { action, selection } = writer;
+  const max = Math.min(options.max ?? refs?.length ?? Infinity, selection.max);
   const skipped = new Map<string, number>();
   const targets = new Map<string, number>();
   const sample: FoundMessage[] = [];
@@ -265,7 +267,14 @@ async function planOf(
     review.addUnsure(workers);
     return onUnsure?.(workers);
   };
-  const look = { signal, receive, onUnseen: unseen, onUnsure: unsure };
+  const isAny = selection.all && refs === undefined;
+  // `apply` starts at the head again, so the messages of the plan must not end up behind the others.
+  const few = max > MAX_HELD ? undefined : {
+    expected: isAny ? max : Infinity,
+    mayReorder: false,
+    takesAny: isAny && action === "redrive",
+  };
+  const look = { signal, receive, onUnseen: unseen, onUnsure: unsure, onWholeQueue, few };
   scanning: for await (const batch of scan(bq, queue, look)) {
     for (const stored of batch) {
       const message = new Examined(queue, stored, bq.internals.limits);
@@ -290,13 +299,17 @@ async function planOf(
       extent.waiting = waiting;
       extent.latestMs = Math.max(extent.latestMs, message.atMs ?? -Infinity);
       if (message.deadLetter === null && message.homeQueue === queue) live++;
-      if (extent.count >= Math.min(max, selection.max)) break scanning;
+      if (extent.count >= max) break scanning;
     }
   }
   const { count } = extent;
   const reviewed = await review.result(examined);
   const dropsByFilter = action === "drop" && !selection.all && refs === undefined;
   const timers = dropsByFilter ? await remainingTimers(bq, queue, { where, signal }) : [];
+  // A drop stays in place, because it must also work on a server that is too full for a write.
+  const inPlace = removesInPlace(bq.transport) &&
+    (action === "drop" || refs !== undefined || !isDeadLetterQueue(bq, queue) ||
+      !isScattered(count, extent.waiting - count));
   return {
     action,
     queue,
@@ -307,8 +320,8 @@ async function planOf(
     sample,
     ...reviewed,
     warnings: [...reviewed.warnings, ...selection.warnings, ...timers],
-    notes: count === 0 ? [] : notesOf(bq, writer, live),
-    apply: applyOnce(bq, queue, count, writeOf(bq, writer, extent, refs)),
+    notes: count === 0 ? [] : notesOf(bq, writer, live, inPlace ? undefined : queue),
+    apply: applyOnce(bq, queue, count, writeOf(bq, writer, extent, inPlace, options)),
   };
 }
 
@@ -338,7 +351,8 @@ function writeOf(
   bq: BabelQueue,
   writer: Writer,
   extent: Extent,
-  refs: WriterOptions["refs"],
+  inPlace: boolean,
+  { refs, onWholeQueue }: WriterOptions,
 ): Write {
   const { count, waiting, latestMs, bodies } = extent;
   return async function* (source, rate, stop) {
@@ -347,7 +361,7 @@ function writeOf(
     const isPlanned = (message: Examined): boolean => {
       if (!writer.selection.matches(message)) return false;
       // Equal bodies can differ in their headers, which only the ref tells.
-      if (wanted && removesInPlace(bq.transport) && !wanted(message)) return false;
+      if (wanted && inPlace && !wanted(message)) return false;
       if (bodies === undefined) return (message.atMs ?? -Infinity) <= latestMs;
       const { bodyDigest } = message;
       const copies = bodies.get(bodyDigest) ?? 0;
@@ -376,14 +390,19 @@ function writeOf(
       if (lines.length > 0) await writer.keep!(lines);
       return steps;
     };
-    const inPlace = removesInPlace(bq.transport);
     // Only a peek meets the messages in the same order again. A snapshot bounds a pass that receives.
     const pass = { decide, max: inPlace && !bodies ? waiting : Infinity, rate, inPlace, stop };
     await source.takeTurn();
+    const few = mayHold(bq, source.queue) ? { expected: waiting, mayReorder: true } : undefined;
+    const { peek, size } = bq.transport.capabilities;
+    // Where the broker has a peek, a count can cost as much as the pass.
+    const counts = !inPlace && size && (!peek || removesInPlace(bq.transport));
+    const length = counts && (few || onWholeQueue) ? (await source.size()).ready : undefined;
+    const staying = { keepsOrder: true, few, length, onWholeQueue };
     // Without the bodies, another pass could not tell the rest of the plan from other messages.
     for (let passes = bodies ? MAX_PASSES : 1; passes > 0; passes--) {
       const before = left;
-      for await (const batch of batchesOf(source, { ...pass, keepsOrder: true })) {
+      for await (const batch of batchesOf(source, { ...pass, ...staying })) {
         const { steps, done, errors, contested, unacknowledged } = batch;
         const chosen = steps.filter(({ action }) => action !== undefined).length;
         const failed = errors.length > 0 ? chosen - done.size : 0;
@@ -402,8 +421,16 @@ function secondRun(queue: string): BabelQueueError {
   return new BabelQueueError("lease_lost", `Cannot continue with '${queue}': ${why}`);
 }
 
-/** @param live Number of messages that lie on the queue that they were published to. */
-function notesOf(bq: BabelQueue, { action, rules, keep }: Writer, live: number): string[] {
+/**
+ * @param live Number of messages that lie on the queue that they were published to.
+ * @param received The queue, if `apply` receives from it.
+ */
+function notesOf(
+  bq: BabelQueue,
+  { action, rules, keep }: Writer,
+  live: number,
+  received: string | undefined,
+): string[] {
   const { name, capabilities, forLooks } = bq.transport;
   const notes = [lookCost(bq)];
   if (live > 0) {
@@ -411,7 +438,16 @@ function notesOf(bq: BabelQueue, { action, rules, keep }: Writer, live: number):
       `This is a work queue: ${live} of the plan still wait for a worker, and are not dead letters.`,
     );
   }
-  if (!removesInPlace(bq.transport)) {
+  if (received !== undefined && removesInPlace(bq.transport)) {
+    notes.push(
+      "The plan has too many scattered messages to remove them one by one, so the others are republished to " +
+        "the end of the queue, in their order. An interruption or a new dead letter changes that order.",
+    );
+  } else if (received !== undefined && mayHold(bq, received)) {
+    notes.push(
+      "Messages before those of the plan are put back in place, or else republished to the end of the queue.",
+    );
+  } else if (received !== undefined) {
     notes.push(
       `'${name}' cannot remove a single message. Unless this plan has the first ones, the others ` +
         "are received and republished to the end of the queue, in their order.",

@@ -10,6 +10,7 @@ import { HEADER_REPLAY_BYPASS, isReplay } from "../../core/headers.ts";
 import { resetForRedrive } from "../../core/splice.ts";
 import { firstOf, sleep } from "../../internal/util/time_outs.ts";
 import type { Delivery, Outgoing } from "../../transports/kit/transport.ts";
+import { Head, type Staying } from "./head.ts";
 import type { ResolvedOptions } from "./options.ts";
 import type { RedriveItem } from "./result.ts";
 import { InPlace, type Source } from "./source.ts";
@@ -18,6 +19,9 @@ import { InPlace, type Source } from "./source.ts";
 export const MAX_BATCH_SIZE = 100;
 /** Under a `rate`, the messages of one second are spread over so many batches. */
 const BATCHES_A_SECOND = 10;
+
+/** Each removal in place walks past the messages that stay, so beyond so many a pass receives instead. */
+const MAX_SCATTERED = 4_000;
 
 /** Publishes a record again, reset. */
 export interface Move {
@@ -36,18 +40,16 @@ export interface Step {
 }
 
 /** The settings of a pass. */
-export interface Pass<S extends Step> {
+export interface Pass<S extends Step> extends Staying {
   /** Gives a step for each delivery. When it rejects, the batch stays as it is. */
   decide(deliveries: readonly Delivery[]): Promise<readonly S[]>;
-  /** Maximum number of messages to examine. */
-  readonly max: number;
   /** Maximum number of actions a second. */
   readonly rate: number;
   /** True looks at the messages and removes single ones; false receives all, and restores those that stay. */
   readonly inPlace: boolean;
   /**
    * True keeps the order of the messages that stay. A pass that has restored one at the end of an ordered queue
-   * then restores all the others behind it, also after `max` and when its reader has had enough.
+   * then restores all the others behind it, also after `max` and when its reader has had enough, unless `few` spares it that.
    */
   readonly keepsOrder?: boolean | undefined;
   readonly stop: AbortSignal;
@@ -73,28 +75,42 @@ export async function* batchesOf<S extends Step>(
   source: Source,
   pass: Pass<S>,
 ): AsyncGenerator<BatchResult<S>> {
-  const { max, rate, stop, inPlace, keepsOrder = false } = pass;
+  const { max, rate, stop, inPlace, keepsOrder = false, few } = pass;
   const size = batchSizeOf(rate);
-  const batches = inPlace ? source.inPlace(size, max) : source.batches(size, max, keepsOrder);
-  let [examined, restores, failed] = [0, false, false];
-  for await (const deliveries of batches) {
-    const startMs = source.clock.elapsed();
-    const batch = await moveBatch(source, deliveries, pass);
-    examined += deliveries.length;
-    restores ||= !inPlace && batch.done.size < deliveries.length;
-    failed ||= batch.errors.length > 0;
-    let goesOn = false;
-    try {
-      yield batch;
-      goesOn = examined < max;
-    } finally {
-      const isRotated = restores && !failed && source.isOrdered;
-      if (!goesOn && keepsOrder && isRotated) await restoreAll(source, batches, pass);
+  const head = new Head(source, pass);
+  let [examined, failed] = [0, false];
+  const wanted = (): number => (few?.expected ?? max) - examined;
+  const batches = inPlace
+    ? source.inPlace(size, max)
+    : source.batches(size, max, keepsOrder, wanted);
+  try {
+    for await (const deliveries of batches) {
+      const startMs = source.clock.elapsed();
+      const batch = await moveBatch(source, deliveries, pass, head);
+      examined += deliveries.length - head.passed;
+      failed ||= batch.errors.length > 0;
+      let goesOn = false;
+      try {
+        yield batch;
+        goesOn = examined < max;
+      } finally {
+        if (!goesOn && keepsOrder && !failed && head.needsRest) {
+          examined = Infinity;
+          await restoreAll(source, batches, pass, head);
+        }
+      }
+      if (!goesOn && keepsOrder) return;
+      // The run waits between two batches, when it has no lease.
+      await keepRate(source, rate, batch.done.size, startMs, stop);
     }
-    if (!goesOn && keepsOrder) return;
-    // The run waits between two batches, when it has no lease.
-    await keepRate(source, rate, batch.done.size, startMs, stop);
+  } finally {
+    await head.end();
   }
+}
+
+/** Returns true when removing so many messages in place costs more than going through the queue once. */
+export function isScattered(taken: number, staying: number): boolean {
+  return taken > MAX_SCATTERED && staying > 2 * MAX_SCATTERED;
 }
 
 /** Decides that each delivery stays. */
@@ -106,9 +122,10 @@ async function restoreAll(
   source: Source,
   batches: AsyncIterable<readonly Delivery[]>,
   pass: Pass<Step>,
+  head: Head,
 ): Promise<void> {
   for await (const deliveries of batches) {
-    const { errors } = await moveBatch(source, deliveries, { ...pass, decide: leaveAll });
+    const { errors } = await moveBatch(source, deliveries, { ...pass, decide: leaveAll }, head);
     if (errors.length > 0) throw errors[0];
   }
 }
@@ -142,11 +159,12 @@ export async function moveOf(
   return { to: item.to, body, marker, everyGroup: options.everyGroup };
 }
 
-/** Moves a batch and settles every delivery of it. It never rejects. */
+/** Moves a batch and settles every delivery of it that the head does not hold. It never rejects. */
 async function moveBatch<S extends Step>(
   source: Source,
   deliveries: readonly Delivery[],
   pass: Pass<S>,
+  head: Head,
 ): Promise<BatchResult<S>> {
   const errors: unknown[] = [];
   const written = new Set<Delivery>();
@@ -167,9 +185,12 @@ async function moveBatch<S extends Step>(
     return some.filter((_, at) => results[at] !== "settled");
   };
 
+  const passed = head.came(deliveries);
+  const examined = deliveries.filter((one) => !passed.includes(one));
+  let open = deliveries;
   let steps: readonly S[] = [];
   try {
-    steps = await firstOf(decideBatch(source, deliveries, pass), pass.stop);
+    steps = await firstOf(decideBatch(source, examined, pass), pass.stop);
   } catch (error) {
     errors.push(error);
   }
@@ -182,14 +203,16 @@ async function moveBatch<S extends Step>(
   const dropped = steps.filter(({ action }) => action === "drop").map(({ delivery }) => delivery);
   for (const delivery of dropped) written.add(delivery);
   if (!pass.inPlace) {
-    const staying = steps.filter(({ delivery }) =>
-      !written.has(delivery) && !source.lost.has(delivery)
-    );
-    await write(source.queue, staying.map(restored));
+    const staying = steps.map(({ delivery }) => delivery)
+      .filter((one) => !written.has(one) && !source.lost.has(one));
+    const going = await head.keep(staying, passed).catch((error) => (errors.push(error), []));
+    await write(source.queue, going.map(restored));
+    const earlier = going.filter((one) => !deliveries.includes(one));
+    open = [...earlier, ...deliveries.filter((one) => !head.holds(one))];
   }
-  const unacknowledged = await settle(deliveries.filter((one) => written.has(one)), "ack");
+  const unacknowledged = await settle(open.filter((one) => written.has(one)), "ack");
   // On Kafka a return rewinds the partition. Contract: C195, K56.
-  await settle(deliveries.filter((delivery) => !written.has(delivery)), "return");
+  await settle(open.filter((one) => !written.has(one)), "return");
   const contested = pass.inPlace && errors.length === 0 &&
     unacknowledged.some((delivery) => moved.has(delivery));
   const done = new Set([...moved, ...dropped.filter((one) => !unacknowledged.includes(one))]);
@@ -226,6 +249,6 @@ function redriven({ delivery: from, marker, body, everyGroup }: Move & Step): Ou
   };
 }
 
-function restored({ delivery: from }: Step): Outgoing {
+function restored(from: Delivery): Outgoing {
   return { body: from.body, from, verbatim: true };
 }

@@ -12,6 +12,7 @@ import type { Delivery, Transport } from "../../transports/kit/transport.ts";
 import {
   batchesOf,
   type BatchResult,
+  isScattered,
   MAX_BATCH_SIZE,
   type Move,
   moveOf,
@@ -174,7 +175,7 @@ async function* run(
   // messages, so the skipped ones go to the end. Contract: C186.
   const picks = options.select !== undefined && max === Infinity && removesInPlace(transport);
   for (const inPlace of picks ? [true, false] : [false]) {
-    let restarts = false;
+    let [restarts, taken, met] = [false, 0, 0];
     // A dry run only looks. With `max`, the next real run must meet other messages.
     const pass = { decide, max, rate, stop, inPlace, keepsOrder: dryRun };
     for await (const batch of batchesOf(source, pass)) {
@@ -183,8 +184,10 @@ async function* run(
           ? { ...item, redriven: true, bypassed: (action as Move).marker !== "" }
           : { ...item, skipped: item.skipped ?? "publishFailed" }
       );
-      // Another run takes the same messages. Leases let both share the rest.
-      restarts = batch.contested && !stop.aborted;
+      taken += batch.done.size;
+      met += items.length;
+      // Where another run takes the same messages, leases let both share the rest.
+      restarts = inPlace && (batch.contested || isScattered(taken, met - taken)) && !stop.aborted;
       yield { ...batch, items, restarts };
       if (restarts) break;
     }

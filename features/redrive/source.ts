@@ -201,11 +201,13 @@ export class Source {
    * Yields batches of the messages that wait now, `max` in all. Contract: C185.
    *
    * @param whole True goes on behind `max` on an ordered queue, with a new batch.
+   * @param wanted Returns the number of messages after which the next batch should end, if it is above 0.
    */
   async *batches(
     size: number,
     max: number,
-    whole: boolean = false,
+    whole: boolean,
+    wanted: () => number,
   ): AsyncGenerator<readonly Delivery[]> {
     // The subscription of an earlier pass has reached the end of its snapshot.
     const earlier = this.#subscription;
@@ -228,7 +230,7 @@ export class Source {
     const end = whole && this.isOrdered ? waiting : Math.min(waiting, max);
     for (let taken = 0; taken < end && !this.#stop.aborted;) {
       const startMs = this.clock.elapsed();
-      const count = Math.min(size, end - taken, taken < max ? max - taken : size);
+      const count = Math.min(size, end - taken, wanted() > 0 ? wanted() : size);
       const batch = await this.#call("receive", () => this.#subscription!.receive(count, waitMs));
       if (batch.length === 0) {
         if (this.clock.elapsed() - startMs >= RECEIVE_TIMEOUT_MS) {

@@ -7,6 +7,7 @@
 
 import assert from "node:assert/strict";
 import { rmSync } from "node:fs";
+import { message } from "../features/operations/records.ts";
 import { child, test } from "../fixtures/harness.ts";
 import { folderWith } from "./command.ts";
 
@@ -43,5 +44,20 @@ for (const [name, text] of Object.entries(FILES)) {
       assert.equal(code, 1);
     }
     rmSync(folder, { recursive: true });
+  });
+}
+
+for (
+  const [start, outcome] of [["x", /Imported 1 of 1/], ["€", /line 1: .* larger heap/]] as const
+) {
+  test(`import of 60 MB that begin with ${start} does not run out of a small heap`, async () => {
+    const body = message("a", { data: `{"s":"${start}${"x".repeat(60_000_000)}"}` });
+    const folder = folderWith({ "big.json": body, "bq.config.js": CONFIG });
+    const { code, stdout, stderr } = await child("deno", [
+      ...["run", "-A", "--v8-flags=--max-old-space-size=256", "cli/bin.ts"],
+      ...[`--config=${folder}/bq.config.js`, "import", `${folder}/big.json`, "-y"],
+    ]).finally(() => rmSync(folder, { recursive: true }));
+    assert.match(stdout + stderr, outcome);
+    assert.equal(code, start === "x" ? 0 : 1);
   });
 }

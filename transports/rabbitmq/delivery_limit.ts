@@ -61,6 +61,14 @@ export function countMarksOf(
   return { limit: named < 0 ? Infinity : named, copied, suspect, suspectCopied, last };
 }
 
+/**
+ * Returns how often a look may still put a message of this count back. A look must never cost a message, so it
+ * allows for a limit of one unless the options name another.
+ */
+export function looksLeft(count: number, { copied, limit }: CountMarks): number {
+  return Math.max(0, Math.min(copied > SAFE_COUNT ? copied : 1, limit) - count);
+}
+
 /** Returns true when a message of this count goes back as a copy, which the broker counts from 0. */
 export function isCopied(count: number, marks: CountMarks): boolean {
   return count >= (count < marks.suspect ? marks.copied : marks.suspectCopied);

@@ -33,6 +33,7 @@ import {
   countMarksOf,
   countOf,
   isCopied,
+  looksLeft,
 } from "./delivery_limit.ts";
 import type { Consumer } from "./consumer.ts";
 import type { Exceptions } from "./exceptions.ts";
@@ -162,8 +163,10 @@ export class RabbitmqSource implements Source<Arrived> {
     // The broker has requeued the messages of a channel that has died meanwhile.
     return arrived.filter(({ consumerChannel }) => consumerChannel === this.consumer.current)
       .map((one) => {
-        const delivery = this.#deliveryOf(one.message);
+        let delivery = this.#deliveryOf(one.message);
         if (this.#book.options.snapshot) {
+          const deliveriesLeft = looksLeft(this.#countOf(one.message), this.#marks);
+          delivery = { ...delivery, deliveriesLeft };
           withOriginal(delivery, originalOf(one.message, this.#user));
         }
         return this.#book.enter(delivery, one);

@@ -2,6 +2,7 @@
  * Which arrivals count as repeats.
  *
  * @module
+ * @level short
  */
 
 import assert from "node:assert/strict";

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { SMOKE_SET } from "../tests/fixtures/smoke.ts";
 import type { Platform } from "../tests/fixtures/harness.ts";
 import { filesIn } from "./files.ts";
 import { readTags, type Tags } from "./levels.ts";
@@ -34,18 +35,6 @@ const PERMISSIONS: readonly string[] = [
   // ioredis looks at every variable; to it the others do not exist.
   "--ignore-env",
 ];
-
-/** The cases of the suite that the short run takes for each client on Bun and Node. */
-const SMOKE_SET: string = [
-  "a large body arrives",
-  "a body of any bytes arrives",
-  "publishes at the same time",
-  "headers travel beside the body",
-  "a failing message gets its deliveries",
-  "a dead-letter record says what happened",
-  "stops the worker, settles its active deliveries",
-  "counts what waits",
-].join("|");
 
 /** Stands for the files of the level `unit`: one process runs them all. */
 const UNIT_TESTS = "unit-tests";

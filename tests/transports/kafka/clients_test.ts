@@ -4,13 +4,13 @@
  * @module
  * @level short
  * @portable smoke
- * @slow
  */
 
 import { testTransport } from "@bq/core/testing";
 import { platformaticClient } from "@bq/kafka";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { environment, test } from "../../fixtures/harness.ts";
+import { secondary } from "../../fixtures/smoke.ts";
 import { FEATURES, kafkaHarness } from "./harness.ts";
 
 const ignore = await absentKafka();
@@ -25,7 +25,7 @@ const run = (name: string, fn: () => Promise<void>): void => {
 };
 
 testTransport(
-  run,
+  secondary(run),
   "kafka, @platformatic/kafka",
   () =>
     kafkaHarness({

@@ -4,13 +4,13 @@
  * @module
  * @level short
  * @portable smoke
- * @slow
  */
 
 import { testTransport } from "@bq/core/testing";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { IS_BUN } from "../../fixtures/bun_clients.ts";
 import { environment, test } from "../../fixtures/harness.ts";
+import { secondary } from "../../fixtures/smoke.ts";
 import { type ClientKind, quickFeatures, redisHarness } from "./harness.ts";
 
 type Layout = "legacy" | "zset";
@@ -36,7 +36,7 @@ for (const [client, layout] of Object.entries(CLIENTS) as [ClientKind, Layout][]
     : [layout];
   for (const one of layouts) {
     testTransport(
-      run,
+      secondary(run),
       `redis, ${client}, ${one}`,
       () => redisHarness({ broker: broker(), layout: one, client }),
       quickFeatures(one),
@@ -48,7 +48,7 @@ for (const [client, layout] of Object.entries(CLIENTS) as [ClientKind, Layout][]
 for (const layout of IS_BUN ? ["legacy", "zset"] as const : []) {
   const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
   testTransport(
-    run,
+    secondary(run),
     `redis, Bun.redis, ${layout}`,
     () => redisHarness({ broker: broker(), layout, client: "Bun.redis" }),
     quickFeatures(layout),

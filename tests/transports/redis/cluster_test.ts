@@ -13,6 +13,7 @@ import assert from "node:assert/strict";
 import { createCluster } from "redis";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
+import { secondary } from "../../fixtures/smoke.ts";
 import { clientOf, quickFeatures, redisHarness } from "./harness.ts";
 import { assertWakes } from "./wakes.ts";
 
@@ -22,7 +23,7 @@ const broker = brokerOfFile(ignore, () => startRedis({ cluster: true }));
 for (const [client, layout] of [["own", "zset"], ["node-redis", "legacy"]] as const) {
   const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
   testTransport(
-    run,
+    secondary(run),
     `redis cluster, ${client}, ${layout}`,
     () => redisHarness({ broker: broker(), layout, client, cluster: true }),
     quickFeatures(layout),

@@ -28,6 +28,7 @@ import { NODE_PASSWORD, startRedisCluster } from "../../fixtures/brokers/redis_n
 import { context } from "../../fixtures/context.ts";
 import { withFront } from "../../fixtures/front.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
+import { secondary } from "../../fixtures/smoke.ts";
 import { quickFeatures, redisHarness } from "./harness.ts";
 
 const URN = "urn:babel:orders:created";
@@ -48,7 +49,7 @@ function trusting(): { readonly clientOptions: RedisOptions["clientOptions"] & o
 }
 
 testTransport(
-  run,
+  secondary(run),
   "redis over TLS",
   () =>
     redisHarness({

@@ -9,6 +9,7 @@
 import { testTransport } from "@bq/core/testing";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
+import { secondary } from "../../fixtures/smoke.ts";
 import { quickFeatures, redisHarness } from "./harness.ts";
 import { assertWakes } from "./wakes.ts";
 
@@ -18,7 +19,7 @@ const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ign
 
 for (const layout of ["legacy", "zset"] as const) {
   testTransport(
-    run,
+    secondary(run),
     `valkey, ${layout}`,
     () => redisHarness({ broker: broker(), layout }),
     quickFeatures(layout),

@@ -9,9 +9,10 @@
 
 import assert from "node:assert/strict";
 import { absentChromium } from "../../fixtures/brokers/chromium.ts";
-import { test } from "../../fixtures/harness.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 import { Crew } from "../crew.ts";
 import { causeIncidents, CAUSES } from "../incidents.ts";
+import { ORDER } from "../shop.ts";
 import { assertAccessible, inChromium, whileStill } from "./browser.ts";
 
 const viewport = { width: 1280, height: 800 };
@@ -33,6 +34,18 @@ test(
         }
         await assertAccessible(page);
 
+        const home = page.url();
+        for (const [queue, [label]] of Object.entries(CAUSES)) {
+          await page.goto(new URL(`causes?queue=${queue}`, home).href);
+          assert.match(
+            await page.locator("#status").innerText(),
+            new RegExp(`${label}[^]*Next step`),
+          );
+          assert.ok(await page.getByText("Messages per minute, last hour").isVisible());
+        }
+        await assertAccessible(page);
+        await page.goto(home);
+
         await page.getByRole("link", { name: "Workers", exact: true }).click();
         const link = page.locator(".workers code a").first();
         const id = await link.innerText();
@@ -49,3 +62,27 @@ test(
   },
   { ignore: await absentChromium(), sanitize: false },
 );
+
+test("a large count of a cause stays on one line, also on a phone", async () => {
+  const crew = new Crew();
+  try {
+    const bq = await crew.worker("web-1");
+    await bq.publish(ORDER, { fail: true });
+    await eventually(async () => assert.equal((await bq.size("orders.dlq")).ready, 1));
+    await inChromium(bq, async (open) => {
+      for (const width of [1280, 390]) {
+        const page = await open({ viewport: { width, height: 800 } });
+        await page.goto(new URL("causes?queue=orders", page.url()).href);
+        const lines = await page.evaluate(`(() => {
+          const count = document.querySelector(".share strong");
+          count.textContent = "1,000,000";
+          return count.getClientRects().length;
+        })()`);
+        assert.equal(lines, 1);
+        await assertAccessible(page);
+      }
+    });
+  } finally {
+    await crew.close();
+  }
+}, { ignore: await absentChromium(), sanitize: false });

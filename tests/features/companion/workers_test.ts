@@ -19,7 +19,7 @@ test("a row says what runs since when, and holds no payload", () =>
       URN,
       ({ is }) =>
         is === "bad"
-          ? Promise.reject(new Error("secret"))
+          ? Promise.reject(new Error("no stock"))
           : is === "slow"
           ? clock.sleep(70 * SECOND)
           : undefined,
@@ -32,7 +32,20 @@ test("a row says what runs since when, and holds no payload", () =>
     await clock.advance(2 * SECOND);
     const [row, ...others] = await admin.workers();
     assert.deepEqual([others, row!.queues], [[], [{
-      recent: { failures: [[URN, 0.977]], hung: 0, longestMs: [], waitedMs: 0, onlyFailing: bad },
+      recent: {
+        failures: [[URN, 0.977]],
+        hung: 0,
+        longestMs: [],
+        waitedMs: 0,
+        onlyFailing: bad,
+        urns: [{
+          urn: URN,
+          handled: 1,
+          failed: 1,
+          typicalMs: 0,
+          lastError: { message: "no stock", atMs: startMs, messageId: bad },
+        }],
+      },
       queue: "default",
       fullName: admin.fullNameOf("default"),
       state: "working",

@@ -1,9 +1,18 @@
 /**
- * Counts crashes in the properties of the subscription, because the broker counts none. Other clients ignore them.
+ * Finds the messages that crash their workers. Pulsar redelivers the messages of a dead consumer without counting
+ * that, so the workers keep notes in the properties of the subscription. Other clients ignore them.
  *
- * A worker enters its name while it has a consumer. A name without a consumer is a dead worker, and the broker
- * delivers its messages next. The worker that gets them lists them, and runs them like any others. If it dies too,
- * they become suspects. A suspect gets a count of its own while it runs alone.
+ * A message is found in three steps:
+ *
+ * 1. A worker enters its name (`WORKER`) while it has a consumer. So a name without a consumer is a dead worker.
+ * 2. The broker delivers the messages of a dead worker next. The worker that gets them lists them (`INHERITED`), and
+ *    runs them like any others, because most crashes are not the fault of a message.
+ * 3. If that worker dies too, its list joins the suspects (`SUSPECTS`). Before a suspect runs alone, its count is
+ *    raised (`CRASHES`). A worker that survives the run removes the count, and a crash leaves it.
+ *
+ * The broker can only replace all properties at once, and the last write wins. So one worker may erase the note of
+ * another, or bring back one that was removed. Every change therefore goes through `#sync`, which reads the
+ * properties, works out what they should be, and writes them. Beside other workers, it then reads them again.
  *
  * @module
  */
@@ -15,19 +24,31 @@ import { isBefore, type Position } from "./ids.ts";
 import { idOf, type PulsarReceived } from "./message.ts";
 import type { Topic } from "./topics.ts";
 
-/** A worker: how many messages it runs at a time and, once it is found dead, when that was. */
+/**
+ * Followed by the name of a worker. The value is how many messages it runs at a time and, once it is found dead,
+ * when that was.
+ */
 const WORKER = "bq-worker.";
-/** A transport: the ids of the messages that it has inherited from a dead worker. */
+/** Followed by the name of a transport. The value is the ids of the messages that it has got from a dead worker. */
 const INHERITED = "bq-inherited.";
-/** The time at which the last suspect was added or cleared, and the ids of all. */
+/** The value is the time at which the last suspect was added or cleared, and the ids of all suspects. */
 const SUSPECTS = "bq-suspects";
-/** A message: its crashes, when that was written, and the transport that runs it alone. */
+/**
+ * Followed by the id of a message. The value is its crashes, when that was written, and the transport that runs it
+ * alone.
+ */
 const CRASHES = "bq-crashes.";
-/** The messages of a dead worker go to all others. Each may learn of it for this many milliseconds. */
+/**
+ * The messages of a dead worker are spread over all others, and each must learn of its death. So its name stays for
+ * this many milliseconds after it was found.
+ */
 const DEAD_FOR_MS = 10_000;
 /** A message that arrives this many milliseconds after a dead worker was found is not one of its messages. */
 const INHERIT_FOR_MS = 60_000;
-/** After a lost connection the others may not be back yet, for this many milliseconds. */
+/**
+ * When a broker restarts, living workers lose their consumers too. So for this many milliseconds after it has lost
+ * its own connection, a transport takes nobody for dead.
+ */
 const RECONNECT_MS = 60_000;
 /** Shortest interval between two looks that redelivered messages cause, in milliseconds. */
 const LOOK_INTERVAL_MS = 1_000;
@@ -37,8 +58,12 @@ const MAX_COUNTS = 100;
 const MAX_IDS = 2_000;
 /** A suspect that was acknowledged before the crash never comes. So an unchanged list ends after this many milliseconds. */
 const SUSPECTS_FOR_MS = 86_400_000;
-/** A write replaces all properties. Beside other workers it is checked after its own time and this many milliseconds. */
+/**
+ * Another worker may have read the properties before a write, and undo it with its own. So a write is checked after
+ * as long as it took plus this many milliseconds, or at random up to twice that.
+ */
 const CHECK_AFTER_MS = 30;
+/** Most writes of one sync, while other workers keep undoing them. */
 const MAX_WRITES = 4;
 /** A failed write is repeated at the first message that arrives this many milliseconds later. */
 const RETRY_AFTER_MS = 10_000;
@@ -54,6 +79,7 @@ export class CrashNotes {
   /** The partition that keeps the properties. */
   #home: Topic | undefined;
   #joins = 0;
+  /** The keys of the workers that were dead at the last look, so that each death is acted on once. */
   #deadSeen: ReadonlySet<string> = new Set();
   /** The number of the next messages that count as those of a dead worker, if they arrive before that time. */
   #toInherit = 0;
@@ -63,6 +89,7 @@ export class CrashNotes {
   /** The suspects and the counts at the last look, by id. */
   #suspects: Set<string> = new Set();
   #counts: ReadonlyMap<string, number> = new Map();
+  /** The id of the suspect that runs alone. */
   #alone: string | undefined;
   /** The counts that are not written yet, by id; undefined clears a suspect. */
   readonly #changes: Map<string, string | undefined> = new Map();
@@ -70,6 +97,7 @@ export class CrashNotes {
   readonly #latest: Map<bigint, Position> = new Map();
   #lookedAtMs = -Infinity;
   #lostAtMs = -Infinity;
+  /** The last sync. Each waits for the one before it. */
   #syncing: Promise<void> = Promise.resolve();
   /** The write that will list what is inherited or cleared now. A group of suspects shares one. */
   #listing: Promise<void> | undefined;
@@ -99,25 +127,34 @@ export class CrashNotes {
     return this.#sync();
   }
 
-  /** Removes a worker before its consumer closes. */
+  /**
+   * Removes the name of a worker. A name without a consumer would mean a crash, so this comes before the consumer
+   * closes.
+   */
   leave(name: string): Promise<void> {
     return this.#workers.delete(name) ? this.#sync() : Promise.resolve();
   }
 
-  /** Checks after the close of a consumer that no other worker has written its name back. */
-  left(): Promise<void> {
+  /**
+   * Another worker may have read the properties before `leave`, and written the name back. So where there are
+   * others, the name is removed once more after the consumer has closed.
+   */
+  confirmLeave(): Promise<void> {
     return this.#hasCompany ? this.#sync(true) : Promise.resolve();
   }
 
   /** Notes a lost connection, which is not a crash. */
-  lost(): void {
+  connectionLost(): void {
     this.#lostAtMs = this.#context.clock.elapsed();
   }
 
-  /** Looks for dead workers when a message comes behind a later one. It must wait for the returned promise. */
+  /**
+   * A message that comes behind a later one of its partition is a redelivery, perhaps from a worker that has died.
+   * So it causes a look at the properties, and must wait for the returned promise.
+   */
   arrived({ stored }: PulsarReceived): Promise<void> | undefined {
     if (stored === undefined) return undefined;
-    // No message waits for an admin API that may still be down.
+    // The last write has failed, and the admin API may still be down. So no message waits for the next try.
     if (this.#retryAtMs < Infinity && this.#context.clock.elapsed() >= this.#retryAtMs) {
       void this.#sync();
     }
@@ -131,7 +168,11 @@ export class CrashNotes {
     return this.#sync();
   }
 
-  /** Lists a message if it is taken to be of a dead worker. It must wait for the returned promise. */
+  /**
+   * The broker does not say whose messages it redelivers. So after a death, as many of the next messages as the dead
+   * worker ran at a time are listed as its own. Each may end this worker too, so it must wait for the returned
+   * promise.
+   */
   inherit(received: PulsarReceived): Promise<void> | undefined {
     if (this.#toInherit === 0) return undefined;
     const id = idOf(received);
@@ -142,7 +183,10 @@ export class CrashNotes {
     return this.#listing ??= this.#sync();
   }
 
-  /** Takes a message off this transport's list. That needs no write, because an acknowledged one never comes again. */
+  /**
+   * Takes a settled message off this transport's list. An acknowledged one never comes again, so the stored list may
+   * keep it until the next write.
+   */
   settled(received: PulsarReceived): void {
     if (this.#inherited.size > 0) this.#inherited.delete(idOf(received)!);
   }
@@ -153,7 +197,10 @@ export class CrashNotes {
     return id === undefined ? 0 : this.#counts.get(id) ?? Number(this.#suspects.has(id));
   }
 
-  /** Writes the count that a suspect has if this worker dies now. */
+  /**
+   * A worker that dies can write nothing. So the crash is counted before the suspect runs, and `clear` takes it
+   * back.
+   */
   runsAlone(received: PulsarReceived, crashes: number): Promise<void> {
     const id = this.#alone = idOf(received)!;
     this.#changes.set(id, `${crashes + 1} ${this.#context.clock.now()} ${this.#self}`);
@@ -181,9 +228,15 @@ export class CrashNotes {
     return this.#listing ??= this.#sync();
   }
 
-  #sync(isLast: boolean = false): Promise<void> {
+  /**
+   * Brings the properties up to date, after the syncs that are under way. A failure leaves the changes for the next
+   * one.
+   *
+   * @param isAfterClose True when a consumer of this transport has just closed.
+   */
+  #sync(isAfterClose: boolean = false): Promise<void> {
     this.#retryAtMs = Infinity;
-    return this.#syncing = this.#syncing.then(() => this.#write(isLast)).catch((error) => {
+    return this.#syncing = this.#syncing.then(() => this.#write(isAfterClose)).catch((error) => {
       this.#retryAtMs = this.#context.clock.elapsed() + RETRY_AFTER_MS;
       if (!isUnsupported(error) || !this.#warned.first()) return;
       const message =
@@ -199,23 +252,30 @@ export class CrashNotes {
     });
   }
 
-  async #write(isLast: boolean): Promise<void> {
+  /**
+   * Reads, revises and writes the properties. Beside other workers it repeats that until a read shows nothing to
+   * change.
+   */
+  async #write(isAfterClose: boolean): Promise<void> {
     const { clock, random } = this.#context;
     this.#listing = undefined;
     const changes = new Map(this.#changes);
     const home = this.#home ??= await this.#admin.firstPart(this.#topic);
-    // Between its `leave` and its `left`, another worker that goes has most likely stopped with this one.
-    let seen = isLast ? this.#consumers : [];
+    // Workers often stop together. So one whose consumer has gone since `leave` is taken to have stopped, not
+    // crashed.
+    let seen = isAfterClose ? this.#consumers : [];
     for (let writes = 0; writes < MAX_WRITES; writes++) {
       const sinceMs = clock.elapsed();
       const state = await this.#admin.subscriptionState(home);
       if (state === undefined) {
-        // A topic that is missing for a moment shows no partitions either.
+        // The topic may be missing only for a moment, in which it showed no partitions either. So the partition that
+        // keeps the properties is looked up again.
         this.#home = undefined;
         this.#retryAtMs = clock.elapsed() + RETRY_AFTER_MS;
         return;
       }
-      // A worker that has gone during the last write may have removed its name just before it.
+      // A worker may have removed its name and closed just before the last write, which then brought the name back.
+      // So the names of consumers that have gone since the last read are removed.
       const gone = seen.filter((name) => !state.consumers.includes(name));
       const properties = this.#revised(state, changes, gone);
       seen = this.#consumers = state.consumers;
@@ -240,6 +300,27 @@ export class CrashNotes {
     gone: readonly string[],
   ): Map<string, string> {
     const properties = new Map(Object.entries(state.properties));
+    const runners = this.#reviseCounts(properties, changes);
+    this.#removeNames(properties, gone);
+    if (this.#context.clock.elapsed() - this.#lostAtMs >= RECONNECT_MS) {
+      this.#findDead(properties, state, runners);
+    }
+    this.#reviseSuspects(properties, changes);
+    for (const [name, atATime] of this.#workers) properties.set(WORKER + name, String(atATime));
+    if (this.#workers.size > 0 && this.#inherited.size > 0) {
+      properties.set(INHERITED + this.#self, [...this.#inherited].slice(-MAX_IDS).join(" "));
+    }
+    return properties;
+  }
+
+  /**
+   * Applies the changed counts and learns the others. Returns the transports that are noted as running a suspect
+   * alone.
+   */
+  #reviseCounts(
+    properties: Map<string, string>,
+    changes: ReadonlyMap<string, string | undefined>,
+  ): string[] {
     for (const [id, value] of changes) {
       if (value === undefined) properties.delete(CRASHES + id);
       else properties.set(CRASHES + id, value);
@@ -251,27 +332,26 @@ export class CrashNotes {
       },
     ).sort((a, b) => b.atMs - a.atMs);
     for (const { key } of counts.splice(MAX_COUNTS)) properties.delete(key);
-    // This transport lives, so its own run has been no crash.
+    // A count is raised before the run. This transport still lives, so a run of its own was no crash.
     this.#counts = new Map(
       counts.map((
         { key, count, runner },
       ) => [key.slice(CRASHES.length), runner === this.#self ? count - 1 : count]),
     );
+    return counts.flatMap(({ runner }) => runner ?? []);
+  }
+
+  /**
+   * Removes the names that must not be taken for dead: this transport's own, and those of consumers that have just
+   * closed.
+   */
+  #removeNames(properties: Map<string, string>, gone: readonly string[]): void {
     for (const key of properties.keys()) {
       const hasLeft = gone.some((name) => (WORKER + name).startsWith(key));
       if (key.startsWith(WORKER + this.#self) || (key.startsWith(WORKER) && hasLeft)) {
         properties.delete(key);
       }
     }
-    if (this.#context.clock.elapsed() - this.#lostAtMs >= RECONNECT_MS) {
-      this.#findDead(properties, state, counts.flatMap(({ runner }) => runner ?? []));
-    }
-    this.#reviseSuspects(properties, changes);
-    for (const [name, atATime] of this.#workers) properties.set(WORKER + name, String(atATime));
-    if (this.#workers.size > 0 && this.#inherited.size > 0) {
-      properties.set(INHERITED + this.#self, [...this.#inherited].slice(-MAX_IDS).join(" "));
-    }
-    return properties;
   }
 
   /** Makes suspects of what the dead workers had inherited, and removes the cleared ones. */
@@ -296,7 +376,12 @@ export class CrashNotes {
     else if (ids !== before.join(" ")) properties.set(SUSPECTS, `${nowMs} ${ids}`);
   }
 
-  /** @param runners The transports that run a suspect alone. When one of them dies, it leaves no further suspects. */
+  /**
+   * Marks each name without a consumer as dead, and expects the messages of those that are newly so.
+   *
+   * @param runners The transports that run a suspect alone. The count of that suspect explains such a death, so no
+   * other message is inherited from it.
+   */
   #findDead(
     properties: Map<string, string>,
     { consumers, backlog }: SubscriptionState,
@@ -317,7 +402,7 @@ export class CrashNotes {
       properties.set(key, `${atATime} ${foundAtMs}`);
       dead.add(key);
       if (this.#deadSeen.has(key)) continue;
-      // Workers that die in a row have had the same messages, so their numbers do not add up.
+      // Workers that die in a row have had the same messages. So the largest number counts, not the sum.
       this.#toInherit = Math.min(Math.max(this.#toInherit, atATime), most);
       this.#inheritUntilMs = this.#context.clock.elapsed() + INHERIT_FOR_MS;
     }

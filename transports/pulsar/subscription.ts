@@ -60,7 +60,7 @@ const MAX_OVERTIME_MS = 10_000;
 /** Longest wait of a delivery for the notes of crashes, and of a close before and after its consumer, in milliseconds. */
 const NOTES_TIMEOUT_MS = 2_000;
 const LEAVE_TIMEOUT_MS = 600;
-const LEFT_TIMEOUT_MS = 200;
+const CONFIRM_LEAVE_TIMEOUT_MS = 200;
 /** Longest wait for the broker to drop a closed consumer, and the interval of the looks, in milliseconds. */
 const GONE_TIMEOUT_MS = 5_000;
 const GONE_INTERVAL_MS = 25;
@@ -416,7 +416,7 @@ export class PulsarSource implements Source<Arrival> {
     await this.#finisher.finish(this.#connection, "all");
     await this.#connection.close(this.#book.ended);
     this.#window.clear();
-    if (this.#notes) await this.#noted(this.#notes.left(), LEFT_TIMEOUT_MS);
+    if (this.#notes) await this.#noted(this.#notes.confirmLeave(), CONFIRM_LEAVE_TIMEOUT_MS);
   }
 
   /**
@@ -493,7 +493,7 @@ export class PulsarSource implements Source<Arrival> {
 
   /** The broker redelivers the messages of a lost consumer, so their settlements are dropped. */
   #lost(cause: Error): void {
-    this.#notes?.lost();
+    this.#notes?.connectionLost();
     this.#batches.clear();
     this.#repeats.clear();
     this.#silentAt = -1;

@@ -1,6 +1,16 @@
 /**
- * The records that a member of a group has received and not yet committed. A partition delivers its records in
- * order, by default one at a time. No commit passes an unsettled record. Contract: K11, K14, K61.
+ * The records that a member of a group has received and not yet committed. Contract: K11, K14, K61.
+ *
+ * A record is first `waiting` in its partition (`records`), then `open` while the worker has it (`take`), and then
+ * settled (`done`) or waiting again (`rewind`). A partition delivers its records in order, by default one at a time.
+ *
+ * Kafka keeps one offset for a partition, and the next member goes on from there. So no commit passes an unsettled
+ * record, and where commits are made in the background, a partition gets only a `CommitWindow` ahead of the last
+ * one.
+ *
+ * Kafka does not count crashes either, so a commit carries a note of who holds the partition (`tenure.ts`). A crash
+ * before that note would leave no trace. So a record may have to wait for a commit before it is delivered, and
+ * `#prepareDelivery` asks for that commit. This class sends nothing itself: its owner sends the `dueCommits`.
  *
  * @module
  */
@@ -85,7 +95,7 @@ export interface ReceivedRecordsEvents {
 /** The partitions of one member. */
 export class ReceivedRecords {
   readonly #events: ReceivedRecordsEvents;
-  readonly #ahead: boolean;
+  readonly #readsAhead: boolean;
   readonly #window: CommitWindow | undefined;
   readonly #partitions: Map<string, PartitionState> = new Map();
   /** The partitions, and whose turn it is to deliver, so that none waits for ever. */
@@ -107,7 +117,7 @@ export class ReceivedRecords {
   constructor(events: ReceivedRecordsEvents, ahead: boolean, window?: CommitWindow) {
     this.#window = window;
     this.#events = events;
-    this.#ahead = ahead;
+    this.#readsAhead = ahead;
   }
 
   /** Resolves when the group has been joined the next time, or the membership has ended. */
@@ -137,10 +147,14 @@ export class ReceivedRecords {
     return open.some(({ records }) => records.some((record) => record.offset === offset));
   }
 
-  /** The partitions of this member, from now on. */
+  /**
+   * Takes the partitions that a join has assigned. One that the member had before keeps its records, and the result
+   * says where its fetches go on. The records of a partition that went to another member are lost.
+   */
   assigned(memberId: string, partitions: readonly TopicPartition[]): readonly PartitionOffset[] {
     const before = new Map(this.#partitions);
-    // A member that got a new id was out of the group: others may have gone on from its last commit.
+    // A member that got a new id was out of the group, and others may have gone on from its last commit. So it keeps
+    // nothing.
     const stayed = this.#memberId === memberId;
     this.#memberId = memberId;
     this.#partitions.clear();
@@ -162,7 +176,7 @@ export class ReceivedRecords {
     }
     this.#turns = [...this.#partitions.values()];
     this.#lose(before.values(), "it was assigned to another member of the group");
-    this.#hasJoined();
+    this.#announceJoin();
     if (this.unread.length > 0) notes?.unread();
     return goOn;
   }
@@ -188,19 +202,28 @@ export class ReceivedRecords {
     }
   }
 
-  /** Lets the next commit say that the partitions are given up in order. Nothing is delivered until the next join. */
+  /**
+   * A holder that is left in the note means a crash to the next member. So before the partitions are given up in
+   * order, this lets the next commit remove it. Nothing is delivered until the next join.
+   */
   release(): void {
     this.#released = true;
     for (const { tenure } of this.#turns) tenure?.release();
   }
 
-  /** Delivers the records that wait for a commit which notes them, because commits fail or stall. */
+  /**
+   * While commits fail or stall, the records that wait for their note would wait as long. This lets them go without
+   * it.
+   */
   allowUnnoted(): void {
     for (const { tenure } of this.#turns) tenure?.allow();
     this.#events.available();
   }
 
-  /** The log does not hold the position, so lower offsets are no repeats from before a join. */
+  /**
+   * A fetch has asked for an offset outside the log. Lower offsets that come next are then new records, not repeats
+   * from before a join.
+   */
   outOfRange(place: TopicPartition): void {
     const state = this.#partitions.get(keyOf(place));
     if (state !== undefined) state.outOfRange = true;
@@ -222,7 +245,7 @@ export class ReceivedRecords {
   ): Promise<void> | undefined {
     const state = this.#partitions.get(keyOf(place));
     if (state === undefined || this.#closed) return undefined;
-    if (state.caughtUp || state.outOfRange) this.#restart(state, records);
+    if (state.caughtUp || state.outOfRange) this.#detectNewLog(state, records);
     if (records.length > 0) state.outOfRange = false;
     state.caughtUp = true;
     const known = state.position;
@@ -230,8 +253,8 @@ export class ReceivedRecords {
     if (known === undefined || nextOffset > known) state.position = nextOffset;
     for (const record of state.tenure?.unsettled(fresh) ?? fresh) state.waiting.push(record);
     if (fresh.length > 0) state.limit = fresh.length >> 1;
-    if (fresh.length > 0 && this.#canDeliver(state)) this.#events.available();
-    this.#pass(state);
+    if (fresh.length > 0 && this.#prepareDelivery(state)) this.#events.available();
+    this.#reportPassed(state);
     if (this.#hasRoom(state)) return undefined;
     return (state.room ??= Promise.withResolvers()).promise;
   }
@@ -243,29 +266,33 @@ export class ReceivedRecords {
     return taken;
   }
 
-  /** Takes one record. A suspect goes first, because the worker ends its turn of isolation at any other record. */
+  /**
+   * Takes one record. The worker ends its turn of isolation at the first record that is no suspect, so suspects go
+   * first.
+   */
   next(): ReceivedBatch | undefined {
-    const suspected = this.#maySuspect ? this.#suspected() : undefined;
+    const suspected = this.#maySuspect ? this.#partitionWithSuspect() : undefined;
     if (suspected !== undefined) {
-      return this.#canDeliver(suspected) ? this.#open(suspected) : undefined;
+      return this.#prepareDelivery(suspected) ? this.#open(suspected) : undefined;
     }
     for (let left = this.#turns.length; left > 0; left--) {
       const state = this.#turns[this.#turn = (this.#turn + 1) % this.#turns.length]!;
-      if (this.#canDeliver(state)) return this.#open(state);
+      if (this.#prepareDelivery(state)) return this.#open(state);
     }
     return undefined;
   }
 
   /** Returns a partition whose next record is a suspect that waits for no other record. */
-  #suspected(): PartitionState | undefined {
+  #partitionWithSuspect(): PartitionState | undefined {
     this.#maySuspect = this.#turns.some((state) =>
       state.tenure?.hasSuspectsFrom(lowestUnsettled(state) ?? 0n)
     );
     return this.#turns.find((state) =>
-      this.#hasTurn(state) && state.tenure!.crashesOf(state.waiting[0]!.offset) > 0
+      this.#hasNextInWindow(state) && state.tenure!.crashesOf(state.waiting[0]!.offset) > 0
     );
   }
 
+  /** Moves the next record of a partition from `waiting` to `open`. */
   #open(state: PartitionState): ReceivedBatch {
     const record = state.waiting.shift()!;
     const { place: partition, progress } = state;
@@ -276,7 +303,7 @@ export class ReceivedRecords {
       progress.uncommitted.push(record.offset);
       state.tenure?.delivered(record.offset);
     }
-    this.#makeRoom(state);
+    this.#resumeFetching(state);
     return received;
   }
 
@@ -287,12 +314,13 @@ export class ReceivedRecords {
     while (records.length < max && state.waiting[0] !== undefined && wanted(state.waiting[0])) {
       records.push(state.waiting.shift()!);
     }
-    this.#makeRoom(state);
+    this.#resumeFetching(state);
   }
 
   /**
-   * Where the partition goes on behind the oldest records of what is received. Behind the last one that
-   * came, this is also behind what needs no handling.
+   * Returns the offset to commit once the first `count` records of a batch are settled. Offsets that need no
+   * handling, such as aborted records, may follow the last record that was fetched. The result then lies behind
+   * those too.
    */
   behind(received: ReceivedBatch, count: number): bigint {
     const { state, records } = received as ReceivedBatchState;
@@ -339,6 +367,7 @@ export class ReceivedRecords {
     return this.#turns.flatMap((state) => this.#dueCommit(state) ?? []);
   }
 
+  /** Returns a commit if it would cover further records, or change the note. */
   #dueCommit(state: PartitionState): DueCommit | undefined {
     const { topic, partition, progress, tenure } = state;
     const offset = lowestUnsettled(state);
@@ -355,10 +384,11 @@ export class ReceivedRecords {
     const wrote = (written: string | undefined): void => {
       if (tenure !== undefined) tenure.written = written;
     };
+    // A commit that is given up must not stall the partition. So its records are allowed, as after a success.
     const abandoned = (): void => {
       wrote(text);
       if (note?.holder) tenure!.allow(note.reach);
-      if (this.#canDeliver(state)) this.#events.available();
+      if (this.#prepareDelivery(state)) this.#events.available();
     };
     const succeeded = (): void => {
       const { uncommitted } = progress;
@@ -372,9 +402,9 @@ export class ReceivedRecords {
     return { place, advances, sent: () => wrote(undefined), succeeded, abandoned };
   }
 
-  /** True when `take` would return a record. */
+  /** True when `take` would return a record. Like `take`, it asks for the commit that a record waits for. */
   get hasAvailable(): boolean {
-    for (const state of this.#partitions.values()) if (this.#canDeliver(state)) return true;
+    for (const state of this.#partitions.values()) if (this.#prepareDelivery(state)) return true;
     return false;
   }
 
@@ -385,7 +415,7 @@ export class ReceivedRecords {
     this.#turns = [];
     this.#memberId = undefined;
     this.#lose(states, reason);
-    this.#hasJoined();
+    this.#announceJoin();
   }
 
   /** Stops receiving and delivering. Records in flight can still be settled. */
@@ -393,8 +423,11 @@ export class ReceivedRecords {
     this.#closed = true;
   }
 
-  /** Records below the offset at which the partition goes on are of another log. */
-  #restart(state: PartitionState, records: readonly IncomingRecord[]): void {
+  /**
+   * When a topic is deleted and made again, its offsets start anew. So if records come below the position of their
+   * partition, the old log is forgotten.
+   */
+  #detectNewLog(state: PartitionState, records: readonly IncomingRecord[]): void {
     const { topic, partition, position } = state;
     const first = records[0];
     if (position === undefined || first === undefined || first.offset >= position) return;
@@ -405,7 +438,7 @@ export class ReceivedRecords {
     );
   }
 
-  /** No commit may follow for a record of the old log, since it would move the offset of the new one. */
+  /** The commit of a record of the old log would move the offset of the new one. So all such records are lost. */
   #forgetLog(state: PartitionState, offset: bigint): void {
     this.#lose([state], `it starts again at offset ${offset}`);
     if (state.tenure?.isRead) {
@@ -416,8 +449,11 @@ export class ReceivedRecords {
     state.room = undefined;
   }
 
-  /** Reports an idle partition whose position is past its last settled record, as after aborted records. */
-  #pass(state: PartitionState): void {
+  /**
+   * A fetch may pass offsets that hold nothing to handle, such as aborted records, and no settlement commits those.
+   * So an idle partition whose position is past its last settled record reports that position.
+   */
+  #reportPassed(state: PartitionState): void {
     const { topic, partition, position, settled } = state;
     if (this.#closed || state.open.length > 0 || state.waiting.length > 0) return;
     if (position === undefined || (settled !== undefined && position <= settled)) return;
@@ -436,22 +472,31 @@ export class ReceivedRecords {
     this.#events.passed(passed, position);
   }
 
-  /** Asks for the commit that the next record waits for, if there is one. */
-  #canDeliver(state: PartitionState): boolean {
-    if (!this.#hasTurn(state)) return false;
+  /**
+   * Returns true when the next record of a partition may be delivered now. If it lacks only its note in a commit,
+   * this asks for that commit, whose end calls `available`.
+   */
+  #prepareDelivery(state: PartitionState): boolean {
+    if (!this.#hasNextInWindow(state)) return false;
     const { tenure, waiting } = state;
     if (tenure === undefined || tenure.allows(waiting[0]!.offset)) return true;
     if (!tenure.isRead || this.#released) return false;
+    return this.#requestNote(tenure, waiting);
+  }
+
+  /** Asks for a commit that notes the next records. Returns true when they need not wait for it. */
+  #requestNote(tenure: Tenure, waiting: readonly IncomingRecord[]): boolean {
     const { parallel, notes } = this.#window!;
     const last = waiting[Math.min(waiting.length, parallel ? NOTED_AT_ONCE : 1) - 1]!;
     const isNews = tenure.request(waiting[0]!.offset, last.offset);
-    // Without room for notes there is nothing to wait for.
+    // A broker may take no metadata in a commit. No note can be written then, so the records go without one.
     if (notes!.maxLength === 0) tenure.allow();
     else if (isNews) notes!.requested();
     return notes!.maxLength === 0;
   }
 
-  #hasTurn({ waiting, open, progress }: PartitionState): boolean {
+  /** True when a record waits, and neither a record in flight nor a full commit window holds it back. */
+  #hasNextInWindow({ waiting, open, progress }: PartitionState): boolean {
     const record = waiting[0];
     if (record === undefined || this.#closed) return false;
     const window = this.#window;
@@ -459,12 +504,17 @@ export class ReceivedRecords {
     return !window || progress.uncommitted.length < window.size || !isNew(progress, record);
   }
 
+  /** Lets a partition fetch and deliver again, after something that held it back has ended. */
   #goOn(state: PartitionState): void {
-    this.#makeRoom(state);
+    this.#resumeFetching(state);
     if (state.waiting.length > 0) this.#events.available();
-    else this.#pass(state);
+    else this.#reportPassed(state);
   }
 
+  /**
+   * Drops the records of these partitions. It reports those in flight, and those that were settled but not
+   * committed.
+   */
   #lose(states: Iterable<PartitionState>, reason: string): void {
     for (const state of states) {
       state.room?.resolve();
@@ -480,17 +530,18 @@ export class ReceivedRecords {
     }
   }
 
-  #hasJoined(): void {
+  #announceJoin(): void {
     this.#joined.resolve();
     this.#joined = Promise.withResolvers();
   }
 
+  /** True when few enough records wait for the partition to be fetched again. */
   #hasRoom(state: PartitionState): boolean {
-    if (!this.#ahead && state.open.length > 0) return false;
-    return state.waiting.length <= (this.#ahead ? state.limit : 0);
+    if (!this.#readsAhead && state.open.length > 0) return false;
+    return state.waiting.length <= (this.#readsAhead ? state.limit : 0);
   }
 
-  #makeRoom(state: PartitionState): void {
+  #resumeFetching(state: PartitionState): void {
     if (state.room === undefined || !this.#hasRoom(state)) return;
     state.room.resolve();
     state.room = undefined;

@@ -1,7 +1,31 @@
 /**
- * Every member of kafkajs that its makers do not document. The hooks here let it work beside partitions without
- * a leader, end its retries at a close, wait before a join, rest while idle, and leave the reading of records to `records/`.
- * A client that lacks these members is used as it is, with a warning.
+ * Every use of a member of kafkajs that its makers do not document. The patches are made on the clusters that this
+ * transport creates, so the user's `Kafka` is not changed. A client that lacks these members is used as it is, with
+ * a warning (`hasInternals`).
+ *
+ * Each entry says what kafkajs 2.2.4 does by itself, and names the patch. `withClusters` applies these to every
+ * cluster:
+ *
+ * - It fails for a whole topic when one partition has no leader, and asks for all topics when it needs none:
+ *   `patchMetadata`.
+ * - It keeps metadata without a leader for as long as any other: `refreshLeaderlessSooner`.
+ * - It hides that access to a group was refused: `keepRefusals`.
+ * - It runs timers all the time on an idle connection: `replaceTimers`.
+ * - Its consumers share one map of offsets, and clear each other's: `patchCluster`.
+ *
+ * These are applied where the `ClusterHooks` ask for them:
+ *
+ * - It fails to list any offsets beside a partition without a leader: `skipLeaderless`.
+ * - It checks no checksum of a record, and starts at the beginning after a fetch outside the log: `readFetches`.
+ * - It does not say which messages of a failed write may be stored: `watchWrites`.
+ * - It joins a group without waiting for the transport: `delayJoins`.
+ *
+ * These are called from other files:
+ *
+ * - It goes on retrying, connecting and fetching after a close: `setRetries`, `connectUntil`, `destroy`,
+ *   `fetchUntil`.
+ * - It cannot describe a group of the newer protocol: `newProtocolMembers`.
+ * - It has no hook around a login: `aroundLogins`.
  *
  * @module
  */
@@ -223,26 +247,46 @@ export function knownPartitions(
 /** Returns a `Kafka` whose clusters have hooks. The given one is not changed. */
 export function withClusters(kafka: KafkajsLike, hooks: ClusterHooks): KafkajsLike {
   if (!hasInternals(kafka)) return kafka;
-  const value = (options: object): InnerCluster => prepared(makeCluster(kafka, options), hooks);
+  const value = (options: object): InnerCluster => patchCluster(makeCluster(kafka, options), hooks);
   const hooked = Object.create(kafka, { [symbolOf(kafka, MAKER)!]: { value } });
   checked.set(hooked, true);
   return hooked;
 }
 
-function prepared(cluster: InnerCluster, hooks: ClusterHooks): InnerCluster {
+/** Patches a new cluster, and each broker that it creates later. */
+function patchCluster(cluster: InnerCluster, hooks: ClusterHooks): InnerCluster {
   const { brokerPool } = cluster;
   const { createBroker } = brokerPool;
   brokerPool.createBroker = (options) => {
     const broker = createBroker(options);
-    tolerateLeaderless(broker, hooks);
+    patchMetadata(broker, hooks);
     for (const connection of broker.connectionPool?.pool ?? []) replaceTimers(connection, hooks);
     if (hooks.read) readFetches(broker, hooks);
     if (hooks.mayBeStored) watchWrites(broker, hooks.mayBeStored);
-    const { joining } = hooks;
-    const join = broker.joinGroup.bind(broker);
-    if (joining) broker.joinGroup = (request) => joining().then(() => join(request));
+    if (hooks.joining) delayJoins(broker, hooks.joining);
     return broker;
   };
+  refreshLeaderlessSooner(cluster, hooks);
+  keepRefusals(cluster);
+  // All clusters of a `Kafka` share this map, and at each join a member clears the offsets of its group, also those
+  // of a member on another topic. So each cluster gets its own.
+  cluster.committedOffsetsByGroup = new Map();
+  if (hooks.skipLeaderless) skipLeaderless(cluster);
+  hooks.made?.(cluster);
+  return cluster;
+}
+
+/** Lets each request to join a group wait for `joining`. */
+function delayJoins(broker: Broker, joining: () => Promise<void>): void {
+  const join = broker.joinGroup.bind(broker);
+  broker.joinGroup = (request) => joining().then(() => join(request));
+}
+
+/**
+ * The client would not see a new leader until its metadata expires. So metadata with a partition that has no leader
+ * expires early. Each refresh is also reported to the hook `refreshed`.
+ */
+function refreshLeaderlessSooner({ brokerPool }: InnerCluster, hooks: ClusterHooks): void {
   const refresh = brokerPool.refreshMetadata.bind(brokerPool);
   brokerPool.refreshMetadata = async (topics) => {
     await refresh(topics);
@@ -254,15 +298,9 @@ function prepared(cluster: InnerCluster, hooks: ClusterHooks): InnerCluster {
     }
     hooks.refreshed?.(metadata);
   };
-  keepRefusals(cluster);
-  // At each join a member clears the offsets of its group, also those of a member on another topic.
-  cluster.committedOffsetsByGroup = new Map();
-  if (hooks.skipLeaderless) skipLeaderless(cluster);
-  hooks.made?.(cluster);
-  return cluster;
 }
 
-/** Leaves out the offsets of partitions without a leader. By itself the client fails for all of them. */
+/** When one partition has no leader, the client fails to list the offsets of all. So such partitions are left out. */
 function skipLeaderless(cluster: KafkajsCluster): void {
   const find = cluster.findLeaderForPartitions.bind(cluster);
   cluster.findLeaderForPartitions = (topic, partitions) => {
@@ -279,15 +317,18 @@ function skipLeaderless(cluster: KafkajsCluster): void {
 }
 
 /**
- * Shows a consumer no nodes once `over` aborts, so that it starts no further fetcher. When a node comes or goes, the
- * client replaces its fetchers, even if it was stopped meanwhile. Those never wait, and block the event loop for ever.
+ * When a node comes or goes, the client replaces its fetchers, even if it was stopped meanwhile. Those never wait,
+ * and block the event loop for ever. So once `over` aborts, the consumer is shown no nodes, and starts no fetcher.
  */
 export function fetchUntil(cluster: KafkajsCluster, over: AbortSignal): void {
   const { getNodeIds } = cluster;
   cluster.getNodeIds = () => over.aborted ? [] : getNodeIds.call(cluster);
 }
 
-/** By itself the client swallows the refusal of a group, and says only that it finds no coordinator. */
+/**
+ * When access to a group is refused, the client says only that it finds no coordinator. So the refusal is thrown
+ * instead.
+ */
 function keepRefusals({ brokerPool }: InnerCluster): void {
   const withBroker = brokerPool.withBroker?.bind(brokerPool);
   if (withBroker === undefined) return;
@@ -302,8 +343,9 @@ function keepRefusals({ brokerPool }: InnerCluster): void {
 }
 
 /**
- * By itself a connection sets a timer with a negative delay after its first answer, and that one sets the next: a
- * thousand a second, and a warning of the platform. It also looks for time-outs ten times a second.
+ * After its first answer, a connection sets a timer with a negative delay, and that one sets the next: a thousand a
+ * second, and a warning of the platform. It also looks for time-outs ten times a second. So the first timer is set
+ * only while requests are pending, and `checkTimeouts` takes the place of the second.
  */
 function replaceTimers(connection: Connection, hooks: ClusterHooks): void {
   const queue = connection.requestQueue;
@@ -329,7 +371,10 @@ function replaceTimers(connection: Connection, hooks: ClusterHooks): void {
   };
 }
 
-/** Wakes at the next deadline. No later request has a shorter time-out than that of the connection. */
+/**
+ * Ends the requests that have timed out, and sleeps until the next deadline. A request that is sent meanwhile has at
+ * least the time-out of the connection, so no sleep is longer than that.
+ */
 async function checkTimeouts(
   queue: RequestQueue,
   over: AbortSignal,
@@ -351,13 +396,16 @@ async function checkTimeouts(
 }
 
 /** Returns a view of a broker for one call, whose request is encoded and parsed in another way. */
-function speaking(broker: Broker, change: (protocol: Protocol) => Protocol): Broker {
+function withProtocol(broker: Broker, change: (protocol: Protocol) => Protocol): Broker {
   const value: Lookup = (apiKey, definition) => (options) =>
     change(broker.lookupRequest(apiKey, definition)(options));
   return Object.create(broker, { lookupRequest: { value } });
 }
 
-/** The client reports only the last try of a write, and of its answer only the first partition with an error. */
+/**
+ * Of a failed write, the client reports only the last try, and only the first partition with an error. So the whole
+ * answer to each try is read here, and a message counts as possibly stored unless its partition was refused.
+ */
 function watchWrites(broker: Broker, mayBeStored: (message: KafkajsMessage) => void): void {
   const { produce } = broker;
   broker.produce = async (request) => {
@@ -370,7 +418,7 @@ function watchWrites(broker: Broker, mayBeStored: (message: KafkajsMessage) => v
       return { ...protocol, response: { ...protocol.response, parse } };
     };
     try {
-      return await produce.call(speaking(broker, noting), request);
+      return await produce.call(withProtocol(broker, noting), request);
     } catch (error) {
       const answered = answer?.topics[0]?.partitions ?? [];
       for (const { partition, messages } of request.topicData[0]?.partitions ?? []) {
@@ -382,15 +430,21 @@ function watchWrites(broker: Broker, mayBeStored: (message: KafkajsMessage) => v
   };
 }
 
-/** By itself a broker asks for all topics of the cluster, and fails for any partition without a leader. */
-function tolerateLeaderless(broker: Broker, { allTopics, topicIds }: ClusterHooks): void {
+/**
+ * Without topics, the client asks for the metadata of all, and it fails for any partition without a leader. So its
+ * request and the answer are corrected. For the ids of topics, a newer request is sent if the node speaks it.
+ */
+function patchMetadata(broker: Broker, { allTopics, topicIds }: ClusterHooks): void {
   const { metadata } = broker;
   broker.metadata = (topics = []) => {
     const asksForNone = topics.length === 0 && !allTopics;
     const newer = topicIds && topics.length > 0 ? metadataWithIds(topics) : undefined;
     const change = (one: Protocol): Protocol =>
-      tolerant(newer && speaks(broker, newer) ? replaced(one, newer) : one, asksForNone);
-    return metadata.call(speaking(broker, change), topics);
+      tolerantOfLeaderless(
+        newer && speaks(broker, newer) ? withNewerRequest(one, newer) : one,
+        asksForNone,
+      );
+    return metadata.call(withProtocol(broker, change), topics);
   };
 }
 
@@ -400,7 +454,7 @@ function speaks({ versions }: Broker, { apiKey, apiVersion }: NewerRequest<unkno
 }
 
 /** Sends a newer request in the place of one of the client, which still looks for errors in the answer. */
-function replaced({ request, response }: Protocol, newer: NewerRequest<unknown>): Protocol {
+function withNewerRequest({ request, response }: Protocol, newer: NewerRequest<unknown>): Protocol {
   const { body, decode, ...api } = newer;
   type Encoder = new () => { writeBuffer(bytes: Buffer): { readonly buffer: Buffer } };
   // The client accepts only an instance of its own class.
@@ -421,7 +475,7 @@ export async function newProtocolMembers(
   const newer = describeConsumerGroup(groupId);
   if (!speaks(broker, newer)) return [];
   try {
-    const view = speaking(broker, (one) => replaced(one, newer));
+    const view = withProtocol(broker, (one) => withNewerRequest(one, newer));
     const answer = await view.describeGroups({ groupIds: [groupId] });
     return (answer as ReturnType<typeof newer.decode>).groups[0]?.members ?? [];
   } catch (error) {
@@ -430,7 +484,8 @@ export async function newProtocolMembers(
   }
 }
 
-function tolerant({ request, response }: Protocol, asksForNone: boolean): Protocol {
+/** Hides the errors about leaders in an answer with metadata, so that the client accepts the rest. */
+function tolerantOfLeaderless({ request, response }: Protocol, asksForNone: boolean): Protocol {
   const encode = async (): Promise<{ readonly buffer: Buffer }> => {
     const encoded = await request.encode();
     // The list is first. No list at all asks for every topic of the cluster, an empty one for none.
@@ -452,13 +507,17 @@ function tolerant({ request, response }: Protocol, asksForNone: boolean): Protoc
   return { request: { ...request, encode }, response: { ...response, parse } };
 }
 
+/**
+ * Lets the hook `read` decode the records of each fetch, and the hook `outOfRange` deal with a fetch outside the
+ * log.
+ */
 function readFetches(broker: Broker, { read, outOfRange }: ClusterHooks): void {
   const { fetch } = broker;
   let own: Lookup | undefined;
   broker.fetch = (request) => {
-    // A broker makes a new table of requests with every connection.
+    // A broker makes a new table of requests with every connection, which drops the patch. So each fetch checks it.
     if (broker.lookupRequest !== own) {
-      broker.lookupRequest = own = reading(broker.lookupRequest, read!);
+      broker.lookupRequest = own = withOwnReader(broker.lookupRequest, read!);
     }
     const fetching = fetch.call(broker, request);
     if (outOfRange === undefined) return fetching;
@@ -486,7 +545,7 @@ function askedOffset(
 type Read = NonNullable<ClusterHooks["read"]>;
 
 /** Takes the records out of the answer to a fetch, and lets the client decode the rest. */
-function reading(lookup: Lookup, read: Read): Lookup {
+function withOwnReader(lookup: Lookup, read: Read): Lookup {
   return (apiKey, definition) => {
     const make = lookup(apiKey, definition);
     if (apiKey !== FETCH) return make;
@@ -495,11 +554,11 @@ function reading(lookup: Lookup, read: Read): Lookup {
       const { response, request: { apiVersion } } = protocol;
       const decode = async (answer: Buffer): Promise<FetchAnswer> => {
         const split = splitFetch(apiVersion, answer);
-        if (split === undefined || split.partitions.some(isOld)) {
+        if (split === undefined || split.partitions.some(hasOldFormat)) {
           return await response.decode(answer);
         }
         const decoded = await response.decode(split.rest);
-        carry(request, decoded, split.partitions, read);
+        carryRecords(request, decoded, split.partitions, read);
         return decoded;
       };
       return { ...protocol, response: { ...response, decode } };
@@ -508,15 +567,16 @@ function reading(lookup: Lookup, read: Read): Lookup {
 }
 
 /** The client reads records from before Kafka 0.11 itself. The format of a batch is its byte 16. */
-function isOld({ bytes }: RawRecords): boolean {
+function hasOldFormat({ bytes }: RawRecords): boolean {
   return bytes.length > 16 && bytes.readInt8(16) < 2;
 }
 
 /**
- * Gives the client one message for each partition, which carries all records that were read. It stands at the last
- * offset, so the client keeps its own positions and pauses.
+ * The client keeps its positions and pauses by the messages that it sees, but the records were taken out of its
+ * answer. So it gets one message for each partition, which stands at the last offset and carries all records that
+ * were read.
  */
-function carry(
+function carryRecords(
   request: FetchRequest,
   { responses }: FetchAnswer,
   raws: readonly RawRecords[],

@@ -1,6 +1,19 @@
 /**
  * Stores the versions of cancelable messages and their retries, by the rules of `versions.ts`.
  *
+ * A cancelable message waits under its own id, so that a new version replaces it and a cancel removes it. Its retry
+ * should wait there too. But the id may be taken: by the next version that the handler has published, or by the
+ * retry of another group. So a retry has three places, and takes the first that it can:
+ *
+ * 1. The _main_ id, which is that of the message.
+ * 2. The _spare_ id, which is derived from it. Whoever knows the message can still find the retry there.
+ * 3. Its _own_ id, which nothing else takes. Nobody looks there, so only the counter of `versions.ts` can outdate
+ *    it.
+ *
+ * A publisher simply overwrites the main id (`putNew`). What comes from a handler must not overwrite a newer version
+ * that arrives at the same moment. So `putFromHandlers` reads the first two places, chooses a `Step`, and writes
+ * only if the chosen place is unchanged. Otherwise it reads again.
+ *
  * @module
  */
 
@@ -31,12 +44,14 @@ export interface VersionCall {
 /** A timer in the store, and its content if that is readable. */
 type Holder = Omit<StoredTimer, "dueAtMs"> & { readonly held: Timer | undefined };
 
-/** The timers that have the id of a message, and its spare id. */
+/** The timers that now have the main id and the spare id of a message. */
 type Holders = readonly [main: Holder | undefined, spare: Holder | undefined];
 
-/** A write, and the retry that it costs. Without a swap nothing is written. */
+/** What to do for one write, given its holders. */
 interface Step {
+  /** The write, and the holder that it expects. Without it nothing is written. */
   readonly swap?: TimerSwap;
+  /** The retry that will not run after this step. It may be the one that was to be written. */
   readonly replaces?: Timer | undefined;
 }
 
@@ -46,7 +61,8 @@ export async function putNew(writes: readonly VersionWrite[], call: VersionCall)
   const timers = [...new Map(writes.map(({ timer }) => [timer.id, timer])).values()];
   const cancelable = store.find ? timers.filter(({ id, version }) => id !== version) : [];
   if (cancelable.length === 0) return await store.put(timers, signal);
-  // The read is sent first and not awaited, so that both take one round trip. A publisher needs no permission to read.
+  // The write overwrites a waiting retry, which must be reported. So a read is sent first, and not awaited, so that
+  // both take one round trip. A publisher may lack the permission to read, so the read may fail.
   const reading = holdersOf(cancelable, call).catch(() => []);
   await store.put(timers, signal);
   const found = await reading;
@@ -54,14 +70,15 @@ export async function putNew(writes: readonly VersionWrite[], call: VersionCall)
   const changes = cancelable.flatMap(({ id, data }, at) => {
     const version = decodeTimer(data).messageVersion!;
     const holders: readonly (Holder | undefined)[] = found[at] ?? [];
-    // In a pool, the write can overtake the read. What it has replaced is then unknown.
+    // In a pool of connections, the write can overtake the read, which then finds the new version. What that has
+    // replaced is unknown, so retries are presumed.
     const earlier = holders.filter((one) => originOf(one?.held?.messageVersion ?? "") !== version);
     retries.push(...earlier.filter(isRetry));
     const mayHaveRetries = earlier.length < holders.length || earlier.some(isFromHandler);
     return mayHaveRetries ? outdating(id, version) : [];
   });
   if (changes.length === 0) return;
-  // The new timers are stored, whatever becomes of these calls.
+  // The new timers are stored by now, so a failure of these calls must not fail the publish.
   await Promise.allSettled([
     store.change(changes, nowMs, signal),
     retries.length > 0 && store.remove(retries, signal),
@@ -75,60 +92,71 @@ export async function putFromHandlers(
   call: VersionCall,
 ): Promise<void> {
   const { store, nowMs, signal } = call;
+  // A store without compare-and-swap could let a retry overwrite a newer version. So each retry takes its own id.
   if (!store.swap || !store.find) {
     return await putNew(
       writes.map((one) => one.parent ? one : { timer: withOwnId(one.timer) }),
       call,
     );
   }
-  const left = new Map(writes.map((write) => [write, decodeTimer(write.timer.data)]));
-  while (left.size > 0) {
+  const pending = new Map(writes.map((write) => [write, decodeTimer(write.timer.data)]));
+  while (pending.size > 0) {
     signal.throwIfAborted();
-    const byId = Map.groupBy(left.keys(), ({ timer }) => timer.id);
+    // Two writes of one id would expect the same holder. So a round takes only the first of each id.
+    const byId = Map.groupBy(pending.keys(), ({ timer }) => timer.id);
     const round = [...byId.values()].map(([first]) => first!);
-    // A release writes its counter and then removes its timer, so in this order one of the two is seen.
+    // A newer version may be released meanwhile, which writes its counter and then removes its timer. So the timers
+    // are read before the counters, and one of the two shows it.
     const found = await holdersOf(round.map(({ timer }) => timer), call);
-    const retries = round.flatMap((one) => one.parent ? [] : left.get(one)!);
+    const retries = round.flatMap((one) => one.parent ? [] : pending.get(one)!);
     const outdated = await outdatedAmong(store, retries, nowMs, signal);
     const steps = round.map((one, at) =>
       one.parent
         ? successorStep(one.timer, one.parent, found[at]!, nowMs)
-        : retryStep(one.timer, left.get(one)!, found[at]!, outdated.has(left.get(one)!))
+        : retryStep(one.timer, pending.get(one)!, found[at]!, outdated.has(pending.get(one)!))
     );
     const swaps = steps.flatMap(({ swap }) => swap ?? []);
     const made = (swaps.length > 0 ? await store.swap(swaps, signal) : []).values();
     for (const [at, { swap, replaces }] of steps.entries()) {
+      // Another writer has changed the place since the read. So this write stays for the next round.
       if (swap && !made.next().value) continue;
-      left.delete(round[at]!);
+      pending.delete(round[at]!);
       if (replaces) call.replaced(replaces);
     }
   }
 }
 
-/** Returns a retry under each id that it may have in the store. */
+/** Returns a retry under each id that it may have in the store: the main, the spare and its own. */
 export function placesOf(retry: StoredTimer): StoredTimer[] {
   return [retry, { ...retry, id: spareIdOf(retry.id) }, withOwnId(retry)];
 }
 
-/** A handler's own next version takes the id. A retry of the same origin moves aside. */
+/**
+ * A handler has published the next version of its message, which always takes the main id. A retry that waits there
+ * moves to its own id if it belongs to the same series of versions, and is replaced otherwise.
+ */
 function successorStep(timer: StoredTimer, parent: string, [main]: Holders, nowMs: number): Step {
   const swap = { expected: main ?? null, timers: [timer] };
   if (!isRetry(main)) return { swap };
   const { held, ...stored } = main;
   const { messageVersion, dueAtMs } = held!;
-  // A quick handler runs before the timer that has brought its message is removed.
+  // A quick handler runs before the timer that has brought its message is removed. That retry has had its run, so it
+  // is overwritten without a report.
   if (messageVersion === parent && dueAtMs <= nowMs) return { swap };
   if (originOf(messageVersion!) !== originOf(parent)) return { swap, replaces: held };
   return { swap: { ...swap, timers: [timer, withOwnId({ ...stored, dueAtMs })] } };
 }
 
-/** A retry takes the first of its places that is free, or that holds an earlier retry for the same consumers. */
+/**
+ * A handler has failed. If its message has been cancelled or corrected since, the retry is dropped. Otherwise it
+ * takes the first of its places that is free, or that holds the same or an earlier retry for the same consumers.
+ */
 function retryStep(timer: StoredTimer, retry: Timer, holders: Holders, isOutdated: boolean): Step {
   const version = retry.messageVersion!;
   const [main] = holders;
   if (main !== undefined && main.held?.retryOf === undefined) {
     const waiting = main.held?.messageVersion ?? "";
-    // A quick handler fails before the timer that has brought its message is removed.
+    // A quick handler fails before the timer that has brought its message is removed. So the retry takes its place.
     if (waiting === version) return { swap: { expected: main, timers: [timer] } };
     isOutdated ||= originOf(waiting) !== originOf(version);
   }
@@ -138,7 +166,8 @@ function retryStep(timer: StoredTimer, retry: Timer, holders: Holders, isOutdate
     const swap = { expected: holder ?? null, timers: [places[at]!] };
     if (holder === undefined) return { swap };
     const { held, queue } = holder;
-    // Each group or subscription that has failed needs a retry of its own.
+    // Each group or subscription that has failed needs a retry of its own. So only a retry for the same one is
+    // replaced.
     if (!held?.retryOf || queue !== timer.queue) continue;
     if (held.message.timer?.copyFor !== retry.message.timer?.copyFor) continue;
     if (held.messageVersion === version) return { swap };
@@ -147,6 +176,7 @@ function retryStep(timer: StoredTimer, retry: Timer, holders: Holders, isOutdate
   return { swap: { expected: null, timers: [withOwnId(timer)] } };
 }
 
+/** Reads the main and the spare place of each timer. */
 async function holdersOf(
   timers: readonly StoredTimer[],
   { store, signal }: VersionCall,
@@ -166,7 +196,10 @@ function isRetry(holder: Holder | undefined): holder is Holder {
   return holder?.held?.retryOf !== undefined;
 }
 
-/** Beside a retry or a handler's own version, further retries may wait under ids of their own. */
+/**
+ * True for a retry, or a version that a handler has published. Beside either, further retries may wait under their
+ * own ids.
+ */
 function isFromHandler(holder: Holder | undefined): boolean {
   const version = holder?.held?.messageVersion ?? "";
   return isRetry(holder) || originOf(version) !== version;

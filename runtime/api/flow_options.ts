@@ -56,6 +56,9 @@ export interface ConcurrencyOptions {
    * Maximum number of messages that wait for a busy key, while the worker keeps receiving messages
    * for its free handlers.
    *
+   * Messages that wait only for a free handler are the prefetch. The option `prefetch` sets that,
+   * and `maxLookAhead` of a transport's policy is about that too, not about this option.
+   *
    * @default {100}
    */
   readonly lookAhead?: number;

@@ -8,7 +8,7 @@ import type { Capabilities, SettlementPolicy } from "@bq/core/transport";
 import { asQueueName } from "./entities.ts";
 
 /** The most messages that a worker takes ahead of its handlers. They come with one grant of credit. */
-const MAX_LOOK_AHEAD = 10;
+const MAX_PREFETCH = 10;
 
 /**
  * Returns the settlement policy of Service Bus. A retry abandons the lock and sends no copy,
@@ -37,7 +37,7 @@ export function serviceBusPolicy(
     exhaustedOff: "native",
     writeFailed: Object.freeze({ kind: "return", localDelayMs: 1_000 }),
     returnCounts: true,
-    ...(!sessions && { maxLookAhead: MAX_LOOK_AHEAD }),
+    ...(!sessions && { maxLookAhead: MAX_PREFETCH }),
     shutdown: "return",
     // A return raises the delivery count too, so the count does not prove that a handler ran.
     brokerCount: "none",

@@ -157,6 +157,9 @@ export interface SettlementPolicy {
    * Maximum number of messages that the worker may prefetch, so that handlers do not wait for a
    * round trip. Absent means no prefetch. If a requeue uses an attempt, it is at most the size of
    * one receive.
+   *
+   * Despite its name, it does not limit `lookAhead` of a subscription or of the option
+   * `concurrency`. Those count messages that wait for a busy key, not for a free handler.
    */
   readonly maxLookAhead?: number;
   /**

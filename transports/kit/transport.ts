@@ -413,6 +413,8 @@ export interface Subscription {
    * The number of deliveries that may wait in the worker behind busy ordering units, while it receives for its free
    * handlers. Without it, each of them uses a handler slot. It may change at any time. The worker reads it, and
    * `cumulative`, from the transport, so a plug-in need not pass them on.
+   *
+   * It is not the policy's `maxLookAhead`, which limits the prefetch: messages that wait only for a free handler.
    */
   readonly lookAhead?: number | undefined;
   /**

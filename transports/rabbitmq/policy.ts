@@ -11,7 +11,7 @@ import { delayFor, MAX_DELAY_MS } from "./delays.ts";
 const MAX_UNSETTLED_MS = 900_000;
 
 /** The most messages that a worker takes ahead of its handlers. */
-const MAX_LOOK_AHEAD = 1_000;
+const MAX_PREFETCH = 1_000;
 
 /**
  * Options of {@linkcode rabbitmqPolicy}.
@@ -77,7 +77,7 @@ export function rabbitmqPolicy(
     }),
     maxHoldMs: MAX_UNSETTLED_MS,
     returnsInPlace: true,
-    ...(looksAhead && { maxLookAhead: MAX_LOOK_AHEAD }),
+    ...(looksAhead && { maxLookAhead: MAX_PREFETCH }),
     shutdown: "return",
     brokerCount: "beside",
     missingAttempts: "dispatch",

@@ -21,7 +21,7 @@ export const MAX_VISIBILITY_MS = 43_200_000;
 const MAX_HOLD_MS = MAX_VISIBILITY_MS - 3_600_000;
 
 /** The messages of one receive. */
-const MAX_LOOK_AHEAD = 10;
+const MAX_PREFETCH = 10;
 
 /** 15 minutes. Contract: S4. */
 export const MAX_DELAY_MS = 900_000;
@@ -57,7 +57,7 @@ export function sqsPolicy(): SettlementPolicy {
     maxHoldMs: MAX_HOLD_MS,
     returnCounts: true,
     pollsOutlast: true,
-    maxLookAhead: MAX_LOOK_AHEAD,
+    maxLookAhead: MAX_PREFETCH,
     shutdown: "return",
     // A return and a release raise the receive count too, so the count does not prove that a handler ran.
     // The RedrivePolicy moves a message that kills its workers.

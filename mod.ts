@@ -2,6 +2,18 @@
  * BabelQueue for Deno, Bun, Node and the edge: publish and handle messages that every BabelQueue SDK
  * understands, on the broker you already run.
  *
+ * Most programs need no more than these twenty names:
+ *
+ * - The client: {@linkcode BabelQueue} and {@linkcode BabelQueueOptions}.
+ * - A transport for tests: {@linkcode memory}. Each broker has an entry point of its own.
+ * - Publishing: {@linkcode defineMessage}, {@linkcode PublishOptions} and {@linkcode Envelope}.
+ * - Handling: {@linkcode Handler}, {@linkcode HandlerContext}, {@linkcode HandleOptions} and
+ *   {@linkcode Middleware}.
+ * - Errors that a handler throws: {@linkcode NonRetriableError}, {@linkcode RetryAfterError},
+ *   {@linkcode DeferError}, {@linkcode RateLimitError} and {@linkcode DependencyError}.
+ * - Errors that a program catches: {@linkcode BabelQueueError} and {@linkcode PublishUncertainError}.
+ * - Watching a worker: {@linkcode BabelQueueEvent}, {@linkcode logEvents} and {@linkcode monitor}.
+ *
  * @example Publish and handle
  * ```ts
  * import { BabelQueue, memory } from "@bq/core";

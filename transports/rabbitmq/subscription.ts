@@ -37,6 +37,7 @@ import {
 } from "./delivery_limit.ts";
 import type { Consumer } from "./consumer.ts";
 import type { Exceptions } from "./exceptions.ts";
+import { brokerVersionOf } from "./internals.ts";
 import { LengthLimit } from "./length_limit.ts";
 import type { Management } from "./management.ts";
 import {
@@ -67,6 +68,10 @@ const BUFFER_WAIT_MS = 1_250;
 
 /** Longest back-off before a refused copy is written again, in milliseconds. */
 const MAX_COPY_DELAY_MS = 5_000;
+
+/** After a snapshot, the queue is asked so often, at this interval, whether it has the messages again. */
+const BACK_POLLS = 50;
+const BACK_POLL_MS = 20;
 
 /** A connection, and the queues that are prepared on it. */
 export interface Side {
@@ -108,6 +113,8 @@ export class RabbitmqSource implements Source<Arrived> {
   readonly #bufferGoes: AbortController = new AbortController();
   #bufferGone: Promise<void> | undefined;
   #hasReturns = false;
+  /** The number of messages that go back when the channel closes. */
+  #leftOpen = 0;
   #hasReceived = false;
   /** True when the last message is one that a quorum queue had got back. */
   #getsReturned = false;
@@ -135,8 +142,8 @@ export class RabbitmqSource implements Source<Arrived> {
       clock: context.clock,
     });
     this.#marks = countMarksOf(options, receiving.broker.connection, book.options.ordersKeys);
-    const giveBack = (arrived: Arrived): Promise<unknown> => book.track(this.giveBack(arrived));
-    const parts = { book, context, ...receiving, giveBack };
+    const requeue = (arrived: Arrived): Promise<unknown> => book.track(this.giveBack(arrived));
+    const parts = { book, context, ...receiving, requeue };
     // Only a fetch learns that the queue is empty.
     if (options.receive === "get" || book.options.snapshot) {
       this.consumer = new PullConsumer(parts, options.pollIntervalMs);
@@ -183,6 +190,10 @@ export class RabbitmqSource implements Source<Arrived> {
         consumerChannel.settles.ack(message);
         return "settled";
       case "return":
+        if (this.#returnsByClosing(message)) {
+          this.#leftOpen++;
+          return "settled";
+        }
         this.#hasReturns = true;
         return this.giveBack(entry.handle).then((isBack) => isBack ? "settled" : "expired");
       case "retry": {
@@ -231,7 +242,7 @@ export class RabbitmqSource implements Source<Arrived> {
 
   /** A crash would count for each message that the broker still sees in this worker. */
   async runsAlone({ handle: { consumerChannel } }: BookEntry<Arrived>): Promise<void> {
-    if (this.#book.stopped.aborted) await this.giveBackBuffer();
+    if (this.#book.stopped.aborted) await this.requeueBuffer();
     await consumerChannel.settles.sent();
   }
 
@@ -243,20 +254,35 @@ export class RabbitmqSource implements Source<Arrived> {
       if (waitMs > 0 && consumer.buffered > 0) {
         await sleep(this.#setup.context.clock, waitMs, this.#bufferGoes.signal);
       }
-      await consumer.giveBackBuffer();
+      await consumer.requeueBuffer();
     });
     await consumer.quiet();
   }
 
   /** Resolves, after the end of receiving, when the queue has the buffered messages again. */
-  async giveBackBuffer(): Promise<void> {
+  async requeueBuffer(): Promise<void> {
     this.#bufferGoes.abort();
     await this.#bufferGone;
   }
 
   async close(): Promise<void> {
-    await this.giveBackBuffer();
+    await this.requeueBuffer();
+    const { context: { clock }, receiving: { queues } } = this.#setup;
+    const count = (): Promise<number> => queues.count(this.#book.queue).catch(() => Infinity);
+    const expected = this.#leftOpen > 0 ? await count() + this.#leftOpen : Infinity;
     await this.consumer.current?.close();
+    // A quorum queue requeues a moment later, and the next look must count these messages.
+    for (let polls = BACK_POLLS; expected < Infinity && polls > 0; polls--) {
+      if (await count() >= expected) return;
+      await sleep(clock, BACK_POLL_MS, this.#book.ended);
+    }
+  }
+
+  /** On RabbitMQ 3, a quorum queue without a limit puts a `basic.nack` at its end, but what a closed channel held at its head. */
+  #returnsByClosing(message: RabbitMessage): boolean {
+    return this.#book.options.snapshot === true && this.#marks.limit === Infinity &&
+      looksLeft(this.#countOf(message), this.#marks) > 0 &&
+      brokerVersionOf(this.#setup.receiving.broker.connection)?.startsWith("3.") === true;
   }
 
   /**

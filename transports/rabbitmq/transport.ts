@@ -132,6 +132,7 @@ export function rabbitmq(
   return defineTransport(driver, (use) => ({
     forLooks: {
       rewriteChanges: REWRITE_CHANGES,
+      caution: "A quorum queue of RabbitMQ 3 may shuffle the dead letters that are put back.",
       countHidesInFlight: true as const,
       takeTurn: (queue: string, signal: AbortSignal) =>
         use(`browse '${queue}'`, queue).turns.take(queue, signal),
@@ -286,7 +287,7 @@ async function listen(open: Open, book: Book<Arrived>): Promise<RabbitmqSource> 
   for (const earlier of books) {
     if (earlier.queue !== queue || !earlier.stopped.aborted) continue;
     // Its messages must be back in their place, or later ones would pass them.
-    await sources.get(earlier)?.giveBackBuffer();
+    await sources.get(earlier)?.requeueBuffer();
   }
   const waiting = snapshot ? await countReady(receiving, queue) : undefined;
   const difference = snapshot ? undefined : await receiving.queues.differenceOf(queue);

@@ -14,8 +14,10 @@ import { fill, records } from "../../features/operations/records.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 
-const ignore = await absentRabbitmq();
-const broker = brokerOfFile(ignore, () => startRabbitmq());
+const SERVERS = await Promise.all(([4, 3] as const).map(async (version) => {
+  const ignore = await absentRabbitmq({ version });
+  return { version, ignore, broker: brokerOfFile(ignore, () => startRabbitmq({ version })) };
+}));
 const LENGTH = 1_200;
 const WHOLE = /goes through the whole of .* up to 1,200 messages/;
 const REORDERED = /the order of .* has changed/;
@@ -24,6 +26,7 @@ const ids = (from: number, to: number): string[] =>
   Array.from({ length: to - from }, (_, n) => `m${from + n}`);
 
 interface Scene {
+  readonly version: number;
   /** Runs a command on the queue. */
   run(line: string): Promise<{ readonly ids: unknown[]; readonly stderr: string }>;
   /** Empties the queue, and returns its ids in order. */
@@ -36,38 +39,41 @@ function testOn(
   args: Record<string, unknown>,
   play: (scene: Scene) => Promise<void>,
 ): void {
-  test(`rabbitmq: ${title}`, async () => {
-    const home = crypto.randomUUID();
-    const queue = home + suffix;
-    const connection = await amqp.connect(broker().url);
-    try {
-      const channel = await connection.createChannel();
-      await channel.assertQueue(queue, { durable: true, arguments: args });
-      const bq = new BabelQueue(rabbitmq(broker().url));
-      await fill(bq, queue, records(LENGTH, home)).finally(() => bq.close());
-      await play({
-        async run(line) {
-          const words = line.replace("Q", queue).split(" ");
-          const ran = ended(
-            await command([...words, "--receive", "--json", "--url", broker().url]),
-          );
-          return { ids: valuesIn(ran).map(({ id }) => id), stderr: ran.stderr };
-        },
-        async rest() {
-          const { messageCount } = await channel.checkQueue(queue);
-          const found: string[] = [];
-          await new Promise((done) =>
-            void channel.consume(queue, (message) => {
-              if (found.push(JSON.parse(`${message!.content}`).meta.id) === messageCount) done(0);
-            }, { noAck: true })
-          );
-          return found;
-        },
-      });
-    } finally {
-      await connection.close();
-    }
-  }, { ignore });
+  for (const { version, ignore, broker } of SERVERS) {
+    test(`rabbitmq ${version}: ${title}`, async () => {
+      const home = crypto.randomUUID();
+      const queue = home + suffix;
+      const connection = await amqp.connect(broker().url);
+      try {
+        const channel = await connection.createChannel();
+        await channel.assertQueue(queue, { durable: true, arguments: args });
+        const bq = new BabelQueue(rabbitmq(broker().url));
+        await fill(bq, queue, records(LENGTH, home)).finally(() => bq.close());
+        await play({
+          version,
+          async run(line) {
+            const words = line.replace("Q", queue).split(" ");
+            const ran = ended(
+              await command([...words, "--receive", "--json", "--url", broker().url]),
+            );
+            return { ids: valuesIn(ran).map(({ id }) => id), stderr: ran.stderr };
+          },
+          async rest() {
+            const { messageCount } = await channel.checkQueue(queue);
+            const found: string[] = [];
+            await new Promise((done) =>
+              void channel.consume(queue, (message) => {
+                if (found.push(JSON.parse(`${message!.content}`).meta.id) === messageCount) done(0);
+              }, { noAck: true })
+            );
+            return found;
+          },
+        });
+      } finally {
+        await connection.close();
+      }
+    }, { ignore });
+  }
 }
 
 testOn("a classic queue gets its first dead letters back in place", ".dlq", {}, async (scene) => {
@@ -95,14 +101,18 @@ for (const limit of [undefined, 1]) {
     assert.doesNotMatch(first.stderr, /goes through the whole|has changed/);
     assert.deepEqual((await scene.run("dlq ls Q --max 20")).ids, ids(5, 25));
     const show = await scene.run("dlq show Q");
-    assert.deepEqual(show.ids, ["m5"]);
+    // RabbitMQ 3 shuffles the messages that it takes back.
+    const shuffles = scene.version === 3;
+    assert.ok((shuffles ? ids(5, 25) : ["m5"]).includes(show.ids[0] as string));
     const { stderr } = await scene.run("dlq redrive Q --max 5 --yes");
     assert.doesNotMatch(show.stderr + stderr, /goes through the whole/);
     // Newer brokers do not count a return, so there nothing has to move.
     const rest = REORDERED.test(show.stderr) && REORDERED.test(stderr)
       ? [...ids(30, LENGTH), ...ids(5, 25)]
       : ids(10, LENGTH);
-    assert.deepEqual(await scene.rest(), rest);
+    const found = await scene.rest();
+    if (shuffles) found.push(...found.splice(-20).sort((a, b) => +a.slice(1) - +b.slice(1)));
+    assert.deepEqual(found, rest);
   });
 }
 

@@ -262,8 +262,8 @@ export class Reporter {
   keptTooLong(active: ActiveDelivery): void {
     const { queue } = active.delivery;
     if (!this.#isFirst(`kept ${queue}`)) return;
-    const text = `'${queue}' has no room for a retry, and the broker allows no longer wait in ` +
-      "the worker, so the message is requeued as it came; raise the limit of the queue";
+    const text = `'${queue}' has no room for a retry, and the worker can keep it ` +
+      "no longer, so the message is requeued as it came; raise the limit of the queue";
     this.warn("delayCut", text, active);
   }
 

@@ -6,7 +6,7 @@
  */
 
 import { asError, codeOf } from "../../core/thrown.ts";
-import { isTooLargeError } from "../../transports/kit/rules.ts";
+import { isFullError, isTooLargeError } from "../../transports/kit/rules.ts";
 import type { Deadline } from "../../internal/util/deadlines.ts";
 import { promiseOf } from "../../internal/util/time_outs.ts";
 import type { Settlement, SettleResult } from "../../transports/kit/transport.ts";
@@ -102,8 +102,8 @@ export class Settler implements SettleListener {
     for (const active of [...this.#delayedLocally.keys()]) this.#endLocalDelay(active, true);
   }
 
-  /** Returns a delivery that came after the end of its worker, unless it is `lost` or its lease is over. */
-  giveBackLate(active: ActiveDelivery, lost: Error | undefined): void {
+  /** Requeues a delivery that came after the end of its worker, unless it is `lost` or its lease is over. */
+  requeueLate(active: ActiveDelivery, lost: Error | undefined): void {
     const { delivery, subscription } = active;
     if (lost || (delivery.leaseUntilMs ?? Infinity) <= this.#env.clock.now()) {
       return this.#report.leaseLost(active, lost);
@@ -296,6 +296,9 @@ export class Settler implements SettleListener {
     if (wait !== undefined) {
       this.#keep(settling, wait);
       return this.#env.wake();
+    }
+    if (this.ended && isFullError(error) && settlement.kind === "retry") {
+      this.#report.keptTooLong(active);
     }
     const nowMs = this.#env.clock.elapsed();
     const writes = this.#failedWrites.get(active) ?? { failures: 0, sinceMs: nowMs };

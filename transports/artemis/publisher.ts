@@ -163,6 +163,7 @@ export class Publisher {
   #attach(): OpenLink {
     const session = this.#connection.session();
     const address = this.#address;
+    if (address.includes("::")) ensureQueue(session, address);
     const link = session.attach_sender({
       source: { outcomes: OUTCOMES },
       // `address::queue` may be a queue of a multicast address. Artemis confirms and discards what is sent to
@@ -233,6 +234,20 @@ export class Publisher {
     for (const entry of this.#waiting) entry.end(failed(this.#doing, error));
     this.#waiting.clear();
   }
+}
+
+/**
+ * On an address with both routing types, a link without one creates no missing queue, and Artemis confirms and discards
+ * its messages. So a link that asks for a queue comes first. If the broker refuses it, the next link tells why.
+ */
+function ensureQueue(session: AmqpSession, address: string): void {
+  const link = session.attach_sender({
+    source: { outcomes: OUTCOMES },
+    target: { address, capabilities: ["queue"] },
+  });
+  link.on("sender_open", () => link.close());
+  link.on("sender_error", () => {});
+  link.on("sender_close", () => {});
 }
 
 /** Returns the outcome of a message whose time is over, or whose transport closes. */

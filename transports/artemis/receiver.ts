@@ -268,7 +268,7 @@ const MAX_REMEMBERED = 10_000;
 /** The end of a body holds the ids of the message, in bytes. */
 const TAIL_BYTES = 512;
 
-/** A message that was given back as failed. */
+/** A message that was requeued as failed. */
 interface Failed {
   readonly digest: string;
   /** The delivery count of its next delivery. */
@@ -278,7 +278,7 @@ interface Failed {
 }
 
 /**
- * Remembers what was given back as failed, and sees whether the broker counted it. One for all
+ * Remembers what was requeued as failed, and sees whether the broker counted it. One for all
  * subscriptions of a transport. Artemis counts no delivery of a large message: each says 0. Contract: X12.
  */
 export class Uncounted {
@@ -291,7 +291,7 @@ export class Uncounted {
   }
 
   /**
-   * Remembers a delivery that is given back as failed.
+   * Remembers a delivery that is requeued as failed.
    *
    * @param queue Its queue.
    * @param received The message.

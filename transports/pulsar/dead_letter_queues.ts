@@ -4,11 +4,15 @@
  * @module
  */
 
-import { firstOf } from "@bq/core/transport";
+import { firstOf, sleep } from "@bq/core/transport";
 import type { Admin } from "./admin.ts";
 import type { Connections } from "./connection.ts";
 import { CONFLICT, FORBIDDEN, isUnsupported, statusOf } from "./errors.ts";
 import { Topic } from "./topics.ts";
+
+/** A dead letter waits so long for the HTTP interface, and a silent one is then left alone for a while. In milliseconds. */
+const LIST_TIMEOUT_MS = 1_000;
+const SILENT_MS = 60_000;
 
 /** One look for a subscription. It covers the records that were confirmed before it began. */
 interface Check {
@@ -29,6 +33,8 @@ export class DeadLetterQueues {
   readonly #forbidden: Set<string> = new Set();
   /** False once the HTTP interface has refused to list subscriptions. */
   #canList = true;
+  /** The time until which it is not asked, by `Clock.elapsed`. */
+  #silentUntilMs = -Infinity;
 
   constructor(connections: Connections, admin: Admin, ended: AbortSignal) {
     this.#admin = admin;
@@ -75,10 +81,15 @@ export class DeadLetterQueues {
 
   /** Undefined when the HTTP interface does not tell. */
   async #hasSubscription(queue: string): Promise<boolean | undefined> {
-    if (!this.#canList) return undefined;
-    const { options } = this.#connections;
+    const { options, context: { clock } } = this.#connections;
+    if (!this.#canList || clock.elapsed() < this.#silentUntilMs) return undefined;
     try {
-      const names = await this.#admin.subscriptions(Topic.of(queue, options));
+      const listing = this.#admin.subscriptions(Topic.of(queue, options));
+      if (!await sleep(clock, LIST_TIMEOUT_MS, listing)) {
+        this.#silentUntilMs = clock.elapsed() + SILENT_MS;
+        return undefined;
+      }
+      const names = await listing;
       // A separate WebSocket proxy knows no topic.
       return names?.includes(options.subscription);
     } catch (error) {

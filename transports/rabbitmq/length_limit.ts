@@ -16,6 +16,9 @@ const FULL_SHARE = 3 / 4;
 /** The longest time for which one delivery is kept out, in milliseconds. It is far below the broker's `consumer_timeout`. */
 const MAX_KEPT_MS = 600_000;
 
+/** The most copies that are kept out at a time. More would stop the worker, which is worse than a late retry. */
+const MAX_KEPT = 500;
+
 /** The times for which a limit and a count are used again, in milliseconds. */
 const LIMIT_AGE_MS = 60_000;
 const COUNT_AGE_MS = 1_000;
@@ -34,6 +37,8 @@ export class LengthLimit {
   readonly #clock: Clock;
   readonly #limit: () => Promise<number>;
   readonly #count: () => Promise<number>;
+  /** The deliveries that are kept out, and the time at which each is due, by `Clock.elapsed`. */
+  readonly #kept: Map<object, number> = new Map();
   /** The first refusal of each delivery, by `Clock.elapsed`. */
   readonly #sinceMs: WeakMap<object, number> = new WeakMap();
 
@@ -54,6 +59,9 @@ export class LengthLimit {
     if (limit === Infinity) return undefined;
     const count = await this.#count();
     if (count < FULL_SHARE * limit) return undefined;
+    for (const [one, dueAtMs] of this.#kept) if (dueAtMs <= nowMs) this.#kept.delete(one);
+    if (this.#kept.size >= MAX_KEPT && !this.#kept.has(delivery)) return undefined;
+    this.#kept.set(delivery, nowMs + delayMs);
     this.#sinceMs.set(delivery, sinceMs);
     return markFull(
       new Error(`'${this.#queue}' has ${count} messages and a max-length of ${limit}`),
@@ -61,7 +69,7 @@ export class LengthLimit {
   }
 }
 
-/** Returns the lowest known limit. It never rejects. Only the management API shows a policy. */
+/** Returns the lowest known limit at which the queue may refuse a copy. It never rejects. Only the management API shows a policy. */
 async function limitOf(
   queue: string,
   { options: { declare }, queues, management }: LengthSources,
@@ -69,6 +77,10 @@ async function limitOf(
   const described = await management?.queue(queue).catch(() => undefined);
   const given = described?.arguments ?? (typeof declare === "object" ? declare.arguments : {});
   const policy = described?.effective_policy_definition;
+  // With the default, `drop-head`, the queue takes every copy. A limit that a refusal has named comes without its overflow.
+  const knowsOverflow = described !== undefined || given["x-max-length"] !== undefined;
+  const overflow = String(given["x-overflow"] ?? policy?.["overflow"]);
+  if (knowsOverflow && !overflow.startsWith("reject-publish")) return Infinity;
   const limits = [given["x-max-length"], policy?.["max-length"], queues.maxLengthOf(queue)];
   return Math.min(...limits.filter((limit) => typeof limit === "number").filter((n) => n >= 0));
 }

@@ -146,11 +146,17 @@ for (const hasCompanion of [false, true]) {
       assert.deepEqual({
         handled: handled.sort(),
         inMail: await ask(fixture, `queue.${mail}`, "countMessages"),
-        routing: await routingOf(fixture),
-      }, { handled: ["of the topic", "own", "own"], inMail: 1, routing: ["MULTICAST"] });
+      }, { handled: ["of the topic", "own", "own"], inMail: 1 });
     },
   );
 }
+
+live("a publish creates a missing queue of an address with both routing types", async (fixture) => {
+  const { peer, queue: address } = fixture;
+  await peer.manage("broker", "createAddress", address, "ANYCAST,MULTICAST");
+  await fixture.client().bq.publish(U, {}, { queue: `${address}::new.${address}` });
+  assert.equal(await ask(fixture, `queue.new.${address}`, "countMessages"), 1);
+});
 
 live("a message that was sent as anycast is redriven to a multicast queue", async (fixture) => {
   const { peer, queue: address, dead } = fixture;

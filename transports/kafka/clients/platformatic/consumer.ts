@@ -286,7 +286,9 @@ export class PlatformaticMember implements KafkaConsumer {
     const names = topics.map(({ topic }) => topic);
     const partitions = Object.fromEntries(topics.map((one) => [one.topic, one.partitions]));
     const low = await member.listOffsets({ topics: names, partitions, timestamp: EARLIEST });
-    const high = await member.listOffsets({ topics: names, partitions, timestamp: LATEST });
+    // Read uncommitted: another SDK may have committed an offset behind an open transaction.
+    const latest = { topics: names, partitions, timestamp: LATEST, isolationLevel: 0 };
+    const high = await member.listOffsets(latest);
     for (const place of fresh) {
       const { topic, partition } = place;
       const known = place.offset ?? committed.get(topic)?.[partition] ?? -1n;

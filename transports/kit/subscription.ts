@@ -103,7 +103,7 @@ export class ShellSubscription<Handle> implements Subscription {
     try {
       const deliveries = await this.#book.track(this.#source.receive(wanted, waitMs));
       this.#left -= deliveries.length;
-      // They are in the book, so the close that is under way gives them back.
+      // They are in the book, so the close that is under way requeues them.
       return this.#closed ? [] : deliveries;
     } finally {
       this.#left += reserved;

@@ -43,7 +43,7 @@ export interface Waiter {
  */
 export class MemoryQueue {
   readonly #ready: Fifo<StoredMessage> = new Fifo();
-  /** Given back: ahead of everything that waits, in the order of publishing. */
+  /** Requeued: ahead of everything that waits, in the order of publishing. */
   readonly #returned: Heap<StoredMessage> = new Heap();
   readonly #delayed: Heap<StoredMessage> = new Heap();
   readonly #leased: Heap<StoredMessage> = new Heap();
@@ -136,8 +136,8 @@ export class MemoryQueue {
     message.leasedTo = undefined;
   }
 
-  /** Gives an active message back to the head, unchanged. */
-  giveBack(message: StoredMessage): void {
+  /** Requeues an active message at the head, unchanged. */
+  requeue(message: StoredMessage): void {
     this.remove(message);
     message.rank = message.order;
     this.#returned.push(message);
@@ -233,7 +233,7 @@ export class MemoryQueue {
   /** Lets leases end and delays pass. */
   #advance(nowMs: number): void {
     for (let due = this.#leased.peek(); due && due.rank <= nowMs; due = this.#leased.peek()) {
-      this.giveBack(due);
+      this.requeue(due);
     }
     for (let due = this.#delayed.peek(); due && due.rank <= nowMs; due = this.#delayed.peek()) {
       this.#delayed.remove(due);

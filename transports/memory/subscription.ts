@@ -33,7 +33,7 @@ export interface MemoryConnection {
 
 /** Receives from and settles with one queue of a store. */
 export class MemorySource implements Source<StoredMessage> {
-  /** A message that is given back must not make a snapshot endless. */
+  /** A message that is requeued must not make a snapshot endless. */
   readonly maxDeliveries: number | undefined;
   readonly #connection: MemoryConnection;
   readonly #book: Book<StoredMessage>;
@@ -86,7 +86,7 @@ export class MemorySource implements Source<StoredMessage> {
         queue.putAgain(message, clock.elapsed(), this.#waitOf(how));
         break;
       case "return":
-        queue.giveBack(message);
+        queue.requeue(message);
         break;
       case "deadLetter": {
         const headers = recordHeaders(message.headers);
@@ -107,7 +107,7 @@ export class MemorySource implements Source<StoredMessage> {
   }
 
   giveBack(message: StoredMessage): void {
-    this.#queue.giveBack(message);
+    this.#queue.requeue(message);
   }
 
   extend(message: StoredMessage): number {

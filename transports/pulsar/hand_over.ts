@@ -28,7 +28,7 @@ export interface HandOverSetup {
   replaced(messages: readonly PulsarReceived[]): void;
 }
 
-/** Runs until the consumer closes, or a request fails. It never rejects: the close gives back what is left. */
+/** Runs until the consumer closes, or a request fails. It never rejects: the close requeues what is left. */
 export async function handOver({ clock, closing, ...consumer }: HandOverSetup): Promise<void> {
   try {
     for (let waitMs = INTERVAL_MS;; waitMs = Math.min(2 * waitMs, MAX_INTERVAL_MS)) {

@@ -474,7 +474,7 @@ export class PulsarSource implements Source<Arrival> {
     let delivery = toDelivery(this.#book.queue, received, inUnit);
     const crashes = this.#notes?.crashesOf(received) ?? 0;
     if (crashes > 0) delivery = { ...delivery, crashes };
-    // With a unit, the worker resubscribes only after this consumer has given back the earlier messages of a key.
+    // With a unit, the worker resubscribes only after this consumer has requeued the earlier messages of a key.
     if (!this.ordered && this.#book.options.ordersKeys) {
       delivery = { ...delivery, orderingUnit: `message ${++this.#deliveries}` };
     }

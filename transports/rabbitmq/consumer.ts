@@ -16,8 +16,8 @@ export interface ConsumerSetup {
   readonly context: TransportContext;
   readonly broker: BrokerConnection;
   readonly queues: Queues;
-  /** Returns a message that the worker never received. */
-  giveBack(arrived: Arrived): Promise<unknown>;
+  /** Requeues a message that the worker never received. */
+  requeue(arrived: Arrived): Promise<unknown>;
 }
 
 /** Takes the messages of one queue from the broker. */
@@ -52,14 +52,14 @@ export abstract class Consumer {
   /** Takes up to `max` messages, and waits up to `waitMs` for the first. */
   abstract receive(max: number, waitMs: number): Promise<readonly Arrived[]>;
 
-  /** Tells the broker that receiving has ended. The buffered messages stay until `giveBackBuffer`. */
+  /** Tells the broker that receiving has ended. The buffered messages stay until `requeueBuffer`. */
   stop(): void {
     this.current?.settles.windDown(this.quiet());
   }
 
-  /** Returns the buffered messages, but for the first `kept`. */
-  async giveBackBuffer(kept: number = 0): Promise<void> {
-    await Promise.all(this.buffer.splice(kept).map((arrived) => this.setup.giveBack(arrived)));
+  /** Requeues the buffered messages, but for the first `kept`. */
+  async requeueBuffer(kept: number = 0): Promise<void> {
+    await Promise.all(this.buffer.splice(kept).map((arrived) => this.setup.requeue(arrived)));
   }
 
   /** Resolves, after `stop`, when no further message can arrive. It never rejects. */

@@ -30,7 +30,7 @@ export class PullConsumer extends Consumer {
   }
 
   async receive(max: number, waitMs: number): Promise<readonly Arrived[]> {
-    const { book: { stopped }, context: { clock }, giveBack } = this.setup;
+    const { book: { stopped }, context: { clock }, requeue } = this.setup;
     const endMs = clock.elapsed() + waitMs;
     for (;;) {
       const nowMs = clock.elapsed();
@@ -45,7 +45,7 @@ export class PullConsumer extends Consumer {
       const arrived = await (this.#asked = this.#get(this.current));
       if (arrived !== undefined) {
         if (!stopped.aborted) return await this.#fill(arrived, max);
-        void giveBack(arrived);
+        void requeue(arrived);
       }
       this.#nextPollMs = clock.elapsed() + this.#intervalMs;
       if (clock.elapsed() >= endMs) return [];

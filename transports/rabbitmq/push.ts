@@ -217,7 +217,7 @@ export class PushConsumer extends Consumer {
       if (concurrency === 1 && recall && this.buffer.length > stay) return recall();
       this.#hasReturned ||= this.buffer.length > stay;
       // A copy that its queue refuses must not hold up the next consumer.
-      void this.giveBackBuffer(stay);
+      void this.requeueBuffer(stay);
     });
     await this.#change;
   }

@@ -74,8 +74,8 @@ export class FusedCalls {
     this.#open.clear();
   }
 
-  /** Returns jobs that no receive waits for. Without a lease they would stay reserved for ever. */
-  giveBack(jobs: readonly Reserved[]): Promise<unknown> {
+  /** Requeues jobs that no receive waits for. Without a lease they would stay reserved for ever. */
+  requeue(jobs: readonly Reserved[]): Promise<unknown> {
     return Promise.allSettled(
       jobs.filter(({ delivery }) => !delivery.undecodable)
         .map((job) => this.settle(this.#layout.settle(job, UNSTARTED, this.#clock.now()))),
@@ -104,7 +104,7 @@ export class FusedCalls {
       const turn = jobs.length > 0 ? this.#yield.next(this.#openReserves > 1) : undefined;
       if (turn !== undefined) await turn;
       if (this.#open.has(call)) reserve.resolve(jobs);
-      else void this.giveBack(jobs);
+      else void this.requeue(jobs);
     } catch (error) {
       reject(call, error);
     } finally {

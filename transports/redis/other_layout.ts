@@ -39,12 +39,12 @@ export async function moveMessages(
   for (let jobs = await calls.reserve(PAGE); jobs.length > 0; jobs = await calls.reserve(PAGE)) {
     const copies = jobs.map(({ delivery: { body, headers } }) => ({ body, headers }));
     const outcomes = await publish(queue, copies, undefined).catch(async (error) => {
-      await calls.giveBack(jobs);
+      await calls.requeue(jobs);
       throw error;
     });
     const copied = jobs.filter((_, at) => outcomes[at]!.status === "confirmed");
     await Promise.all([
-      calls.giveBack(jobs.filter((job) => !copied.includes(job))),
+      calls.requeue(jobs.filter((job) => !copied.includes(job))),
       ...copied.map((job) => calls.settle(from.settle(job, { kind: "ack" }, clock.now()))),
     ]);
     for (const outcome of outcomes) if (outcome.status !== "confirmed") throw outcome.error;

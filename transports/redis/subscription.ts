@@ -112,7 +112,7 @@ export class RedisSource implements Source<Lease> {
         reserve: leases && !needsOrder(book.options)
           ? (max, withinMs) => connection.permitted(layout.work(max, [], clock.now(), withinMs))
           : undefined,
-        giveBack: (jobs) => book.track(calls.giveBack(jobs)),
+        requeue: (jobs) => book.track(calls.requeue(jobs)),
       });
     } else if (connection.canBlock) {
       this.#blockingWait = this.#headWait = new HeadWait({
@@ -187,7 +187,7 @@ export class RedisSource implements Source<Lease> {
     await this.#markAlone(marks, isAlone);
   }
 
-  /** A snapshot keeps its deliveries, because its queue may have no worker that recovers what `close` does not give back. */
+  /** A snapshot keeps its deliveries, because its queue may have no worker that recovers what `close` does not requeue. */
   isExpired({ handle }: BookEntry<Lease>): boolean {
     const { book, context: { clock } } = this.#setup;
     return !book.options.snapshot && clock.elapsed() >= handle.untilMs + LATE_MS;

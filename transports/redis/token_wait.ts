@@ -28,8 +28,8 @@ export interface TokenWaitSetup extends BlockingSetup {
    * leases, because a job whose reply is lost would stay reserved for ever, and where the order must hold.
    */
   readonly reserve: ((max: number, withinMs: number) => WorkCall) | undefined;
-  /** Returns jobs to the queue that arrived after the wait ended. */
-  giveBack(jobs: readonly Reserved[]): unknown;
+  /** Requeues jobs that arrived after the wait ended. */
+  requeue(jobs: readonly Reserved[]): unknown;
 }
 
 /**
@@ -97,7 +97,7 @@ export class TokenWait {
     blockMs: number,
     max: number,
   ): Promise<readonly Reserved[]> {
-    const { key, wakeKey, reserve, giveBack } = this.#setup;
+    const { key, wakeKey, reserve, requeue } = this.#setup;
     const woken = callClient(client, ["BLPOP", key, wakeKey, timeoutSeconds(blockMs)], key);
     if (reserve === undefined) {
       await woken;
@@ -110,7 +110,7 @@ export class TokenWait {
     const jobs = reserved.status === "fulfilled" ? jobsOf(call, reserved.value) : [];
     if (this.#blocking.current !== client) {
       // The connection was dropped, so no receive waits for these jobs.
-      if (jobs.length > 0) giveBack(jobs);
+      if (jobs.length > 0) requeue(jobs);
       return [];
     }
     if (jobs.length === 0 && waited.status === "rejected") throw waited.reason;

@@ -209,7 +209,7 @@ export class SqsSource implements Source<Receipt> {
 
   /**
    * Returns the time until the polls of an ended subscription are over, in milliseconds. Each of them would take a
-   * visible message and give it back, which uses one of its receives. A poll that reached SQS late is still open after
+   * visible message and requeue it, which uses one of its receives. A poll that reached SQS late is still open after
    * its expected end, so the time is never 0 while polls are open.
    */
   #pollsLastMs(): number {

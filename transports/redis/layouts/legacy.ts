@@ -142,7 +142,7 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
         lastKeyIsOptional: true,
         args: appendSettles(head, settles),
         reserved(stored, kinds) {
-          pool.giveBack(tokens.slice(stored.length));
+          pool.keepUnused(tokens.slice(stored.length));
           return withMarks(
             kinds,
             () =>
@@ -242,7 +242,7 @@ export class TokenPool {
   }
 
   /** Keeps tokens that the server did not use, so that polls of an empty queue need no new ones. */
-  giveBack(tokens: readonly string[]): void {
+  keepUnused(tokens: readonly string[]): void {
     this.#unused.unshift(...tokens);
   }
 }

@@ -1,5 +1,5 @@
 /**
- * Runs the messages of one queue of an event, and gives back the attempts that a FIFO message lost by waiting.
+ * Runs the messages of one queue of an event, and restores the attempts that a FIFO message lost by waiting.
  *
  * SQS counts a receive also for a message that is reported behind a failed one of its group. A message that is not the
  * first of its group in the event has had no turn yet, so it begins with attempt 1. If it fails, it is retried in this

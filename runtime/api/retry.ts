@@ -13,10 +13,10 @@ import type { RetryDelay } from "../../transports/kit/policy.ts";
  */
 const MAX_DELAY_MS = 3_155_760_000_000;
 
-/** Pause before a release without a delay where the broker would give the message back at once, in milliseconds. */
+/** Pause before a release without a delay where the broker would redeliver the message at once, in milliseconds. */
 const RELEASE_PAUSE_MS = 1_000;
 
-/** When a message is given back: the broker waits `delayMs`, the worker `localDelayMs` before that. */
+/** When a message is requeued: the broker waits `delayMs`, the worker `localDelayMs` before that. */
 export interface Pace {
   /** Wait at the broker, in whole milliseconds. */
   readonly delayMs: number;

@@ -206,7 +206,7 @@ export function decide(
     case "shutdown":
     case "paused":
     case "surplus":
-      return givenBack(policy, outcome.unstarted);
+      return requeued(policy, outcome.unstarted);
   }
 }
 
@@ -220,7 +220,7 @@ export function thrownOutcome(error: unknown): Outcome {
   return { kind: codeOf(error) === "deferred" ? "deferred" : "failed", error };
 }
 
-function givenBack({ shutdown: kind }: SettlementPolicy, unstarted: true | undefined): Decision {
+function requeued({ shutdown: kind }: SettlementPolicy, unstarted: true | undefined): Decision {
   return {
     settlement: kind === "return" && unstarted ? { kind, unstarted } : { kind },
     localDelayMs: 0,
@@ -262,7 +262,7 @@ function isFinal(error: unknown): boolean {
 /** The broker delays the copy of a copy. While it waited in the worker, the crash of another message would mark it. */
 const COPY_DELAY = { kind: "native", maxMs: 900_000 } as const;
 
-/** Given back at any count: nothing was tried. A copy carries the count that came. */
+/** Requeued at any count: nothing was tried. A copy carries the count that came. */
 function deferred(of: Case, error: unknown): Decision {
   const { subject, policy, options } = of;
   const requestedMs = delayOf(error, "deferred") ?? 0;

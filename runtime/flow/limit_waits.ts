@@ -30,7 +30,7 @@ export class LimitWaits {
   readonly #lots: Map<string, Lot> = new Map();
   readonly #lotOf: Map<ActiveDelivery, Lot> = new Map();
   readonly #sinceMs: WeakMap<ActiveDelivery, number> = new WeakMap();
-  /** For each name, the time at which the last message that was given back has its turn. */
+  /** For each name, the time at which the last message that was requeued has its turn. */
   readonly #turns: Map<string, number> = new BoundedMap(MAX_TURNS);
 
   /** @param tryAgain Takes the deliveries of a name at the end of their wait. */

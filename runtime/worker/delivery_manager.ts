@@ -69,7 +69,7 @@ export interface DeliveryManagerOwner {
 
 /**
  * Moves each delivery from the {@linkcode Backlog} to the {@linkcode HandlerSlots}, and from there to the
- * {@linkcode Settler}, unless it is lost or given back on the way.
+ * {@linkcode Settler}, unless it is lost or requeued on the way.
  */
 export class DeliveryManager implements SettlerOwner {
   readonly counts: Counts;
@@ -279,11 +279,11 @@ export class DeliveryManager implements SettlerOwner {
     if (isMeasured && this.#slots.source.fixedWindow) this.prefetch.close(this.backlog.size);
   }
 
-  /** Returns a delivery of a receive that ended after the worker, if it can still be settled. */
-  giveBackLate(delivery: Delivery, subscription: Subscription): void {
+  /** Requeues a delivery of a receive that ended after the worker, if it can still be settled. */
+  requeueLate(delivery: Delivery, subscription: Subscription): void {
     const nowMs = this.#env.clock.elapsed();
     const active = new ActiveDelivery(delivery, subscription, ++this.#arrivals, nowMs);
-    this.settler.giveBackLate(active, this.#lostEarly.get(delivery));
+    this.settler.requeueLate(active, this.#lostEarly.get(delivery));
   }
 
   /** Starts ready deliveries while handler slots are free. */
@@ -307,11 +307,11 @@ export class DeliveryManager implements SettlerOwner {
   }
 
   /**
-   * Gives back the deliveries that wait, in the order of their arrival.
+   * Requeues the deliveries that wait, in the order of their arrival.
    *
    * @returns Their number.
    */
-  giveBackWaiting(cause: RequeueCause): number {
+  requeueWaiting(cause: RequeueCause): number {
     if (this.waiting + this.#backOff.claimed === 0) return 0;
     // On a cumulative subscription, one that a started delivery has passed would bring that one back too.
     const after = cause === "shutdown" && this.#gate.closed ? 0 : this.#slots.latestStarted;
@@ -320,10 +320,10 @@ export class DeliveryManager implements SettlerOwner {
     )
       // A requeue would lose the attempts that only this worker has counted.
       .filter((one) => cause !== "surplus" || one.keptAttempts === 0 || one.placement.suspect);
-    return this.#giveBack(cause === "surplus" ? this.isolation.toRequeue(waiting) : waiting, cause);
+    return this.#requeue(cause === "surplus" ? this.isolation.toRequeue(waiting) : waiting, cause);
   }
 
-  #giveBack(deliveries: readonly ActiveDelivery[], cause: RequeueCause): number {
+  #requeue(deliveries: readonly ActiveDelivery[], cause: RequeueCause): number {
     for (const active of deliveries) {
       // A listener of an earlier one may have stopped the worker.
       const waits = active.waits || active.state === "awaitingDependency";
@@ -334,12 +334,12 @@ export class DeliveryManager implements SettlerOwner {
     return deliveries.length;
   }
 
-  /** Returns what handlers have not finished; their late results are ignored. Contract: C165, C169. */
-  giveBackAll(): void {
+  /** Requeues what handlers have not finished; their late results are ignored. Contract: C165, C169. */
+  requeueAll(): void {
     for (const active of [...this.#active.values()]) {
       if (active.state === "running") this.#slots.cutOff(active, { kind: "shutdown" }, stopped());
     }
-    this.#giveBack([...this.#active.values()], "shutdown");
+    this.#requeue([...this.#active.values()], "shutdown");
     // Not at the end of the tick: the process may end in this one.
     this.settler.send();
   }

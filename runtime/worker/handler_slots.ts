@@ -354,7 +354,7 @@ export class HandlerSlots implements BatchOwner {
     this.#turnAway(active, { kind: "deferred", error }, this.#returnHarms(active));
   }
 
-  /** Keeps a delivery until the gate opens, or else gives it back. */
+  /** Keeps a delivery until the gate opens, or else requeues it. */
   #turnAway(active: ActiveDelivery, outcome: Outcome & { error: unknown }, keeps: boolean): void {
     active.call?.runsAgain(active, outcome.error);
     active.turnedAway++;

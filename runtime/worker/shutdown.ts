@@ -6,7 +6,7 @@
 
 import { BabelQueueError } from "../../core/errors.ts";
 
-/** The most time kept back for giving messages back and disconnecting, in milliseconds. */
+/** The most time kept back for requeuing messages and disconnecting, in milliseconds. */
 const RESERVE_MS = 1_000;
 
 /** The deadlines of a worker that stops, in milliseconds of `Clock.elapsed`. */

@@ -63,7 +63,7 @@ export type WorkerEnvironment =
   & Pick<StallWatchEnvironment, "countWaiting">;
 
 /**
- * Receives from one queue what its window has room for, gives back what it cannot start, and stops gracefully. The
+ * Receives from one queue what its window has room for, requeues what it cannot start, and stops gracefully. The
  * {@linkcode DeliveryManager} processes the deliveries.
  */
 export class Worker implements DeliveryManagerOwner {
@@ -191,13 +191,13 @@ export class Worker implements DeliveryManagerOwner {
     const nowMs = this.#env.clock.elapsed();
     const plan = this.#now.plan = earlierOf(asked, this.#now.plan);
     for (const deadline of this.#planned) this.#deadlines.remove(deadline);
-    const giveBack = (): void => this.#manager.giveBackAll();
+    const requeue = (): void => this.#manager.requeueAll();
     this.#planned = [
-      this.#deadlines.at(plan.handlersUntilMs, giveBack),
+      this.#deadlines.at(plan.handlersUntilMs, requeue),
       this.#deadlines.at(plan.endsAtMs, () => this.#overrun()),
     ];
     this.#apply("stopByPlan");
-    if (plan.handlersUntilMs <= nowMs) giveBack();
+    if (plan.handlersUntilMs <= nowMs) requeue();
     this.#finishIfDone();
   }
 
@@ -297,7 +297,7 @@ export class Worker implements DeliveryManagerOwner {
         return;
       case "requeueWaiting": {
         const cause = requeueCause(now, nowMs);
-        if (cause && !awaitsReceive(now, nowMs)) now.taken -= this.#manager.giveBackWaiting(cause);
+        if (cause && !awaitsReceive(now, nowMs)) now.taken -= this.#manager.requeueWaiting(cause);
         return;
       }
       case "stopNow":
@@ -327,7 +327,7 @@ export class Worker implements DeliveryManagerOwner {
   /** As `SubscribeOptions.recall`. */
   #recall(): void {
     if (this.#choices.pause === "unsubscribe") this.#apply("requeueSurplus");
-    else this.#now.taken -= this.#manager.giveBackWaiting("paused");
+    else this.#now.taken -= this.#manager.requeueWaiting("paused");
     this.#wake();
   }
 
@@ -438,7 +438,7 @@ export class Worker implements DeliveryManagerOwner {
     const manager = this.#manager;
     const subscription = receiver.subscription!;
     if (this.#state.is === "stopped") {
-      for (const delivery of deliveries) manager.giveBackLate(delivery, subscription);
+      for (const delivery of deliveries) manager.requeueLate(delivery, subscription);
       return;
     }
     if (!this.#gate.idle) this.#steer();

@@ -163,7 +163,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Pulsar: requeues at a stop what it should leave",
     file: "runtime/delivery/decide.ts",
-    symbol: "givenBack",
+    symbol: "requeued",
     text: `{ shutdown: kind }: SettlementPolicy, unstarted: true | undefined): Decision {`,
     instead: `_: SettlementPolicy, unstarted: true | undefined): Decision { const kind = "return";`,
     killedBy: "tests/contract/decision_tables_test.ts",
@@ -171,7 +171,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "does not say that a requeued message has not started",
     file: "runtime/delivery/decide.ts",
-    symbol: "givenBack",
+    symbol: "requeued",
     text: `kind === "return"`,
     instead: `false`,
     killedBy: "tests/runtime/traits/pause_test.ts",

@@ -51,7 +51,7 @@ export const SETTLE_MUTANTS: readonly TraitMutant[] = [
   {
     name: "SQS: requeues a late message whose lease is over",
     file: "runtime/settle/settler.ts",
-    symbol: "Settler.giveBackLate",
+    symbol: "Settler.requeueLate",
     text: `delivery.leaseUntilMs`,
     instead: `undefined`,
     killedBy: "tests/runtime/traits/stop_test.ts",

@@ -1,9 +1,22 @@
 /**
- * Runs the suspects of one worker apart from other messages, in turns. It has no timer.
+ * Runs the suspects of one worker apart from other messages, in turns.
  *
- * Between two turns, suspects wait without a handler slot and other messages pass them. In a turn the worker lets its
- * handlers end, requeues what waits, and runs a group of suspects. The first group is one message, and each success
- * doubles the next. Only the crash of a group of one counts against a message.
+ * A crash marks every message in the worker, so a marked one is only a _suspect_. To find the cause, suspects must
+ * run without the others, but the others must not wait long for that. So a worker goes through these phases:
+ *
+ * 1. _Resting_ (no `#turn`). Suspects wait in `ready` without a handler slot, and other messages pass them, until
+ *    `#mayBegin` allows a turn.
+ * 2. _Draining_. The worker takes in no new work, and lets its handlers end. If that takes too long, it gives the turn
+ *    up. It may requeue the suspects beyond its next group for other workers, and is then in the phase _shared_.
+ * 3. _Cleared_. The handlers have ended, and the worker requeues what waits, so that no crash counts for it.
+ * 4. _Running_ (`#isRunning`). `take` has handed out a group. The first group is one message, and each success
+ *    doubles the next. Only the crash of a group of one counts against a message. Groups follow each other until the
+ *    turn's time is over or a healthy message comes, and then the worker rests again.
+ *
+ * Outside this cycle, a worker is _postponed_ while a suspect may neither run nor wait in it.
+ *
+ * This class has no timer, and starts and requeues nothing itself: the worker calls `steer`, `toRequeue` and `take`.
+ * Judge a change by the whole table of `tests/simulation/crashes/table.ts`.
  *
  * @module
  */
@@ -11,13 +24,16 @@
 import type { ClientIsolation, Member } from "./client_isolation.ts";
 import { byUrgency, type Candidate, convicts, isExposed, isUrgent } from "./urgency.ts";
 
-/** The share of its time that a busy worker spends waiting for handlers in vain. */
+/** The largest share of its time that a busy worker spends on turns that it gives up. */
 const SHARE = 0.1;
-/** A turn waits for handlers that have run for this long, at least. All times are milliseconds. */
+/** A turn is not given up before a handler has run for this long. All times are milliseconds. */
 const DRAIN_MS = 2_000;
-/** After its group, a turn takes single suspects until it has lasted this long, because each turn costs a requeue. */
+/** Each turn costs a requeue. So after its first group, it takes further suspects for at least this long. */
 const TURN_MS = 250;
-/** A worker that has had nothing else to do for this long needs no budget. */
+/**
+ * The time in which a message that is on its way arrives. A worker that has had no other work for this long is idle,
+ * and does not rest.
+ */
 const IDLE_MS = 200;
 /** Suspects that have waited this long are overdue. A handler that has run for a share of that is a long job. */
 const MAX_WAIT_MS = 300_000;
@@ -44,7 +60,17 @@ export interface IsolationOwner<Active> {
   wake(): void;
 }
 
-/** A time, and the number of suspects that had started by then. */
+/** What the worker is doing when it calls {@linkcode Isolation.steer}. */
+export interface WorkerActivity {
+  /** True while handlers run. */
+  readonly isBusy: boolean;
+  /** True while the gate lets nothing start. */
+  readonly isHeld: boolean;
+  /** True when the worker ends after these messages, so that it cannot leave suspects for later. */
+  readonly hurries: boolean;
+}
+
+/** The first arrival of a suspect: its time, and the number of suspects that had started by then. */
 interface Meeting {
   readonly atMs: number;
   readonly started: number;
@@ -55,7 +81,7 @@ interface Turn {
   sinceMs: number;
   /** The time after which no further suspect starts. It is set when the first one does. */
   untilMs: number;
-  /** The worker was told to requeue: not yet, while handlers still ran, or after their end. */
+  /** When the worker was told to requeue: not yet, while handlers still ran, or after their end. */
   phase: "draining" | "shared" | "cleared";
 }
 
@@ -71,7 +97,9 @@ export class Isolation<Active extends Candidate> implements Member {
   readonly wake: () => void;
   readonly #owner: IsolationOwner<Active>;
   readonly #client: ClientIsolation;
+  /** Undefined while the worker rests or is postponed. */
   #turn: Turn | undefined;
+  /** True when the turn has found a long job here, or a suspect that is one in another queue. */
   #hasLongJob = false;
   /** True while its urgent suspects share one order with those of the other queues. */
   #keepsOrder = false;
@@ -87,7 +115,9 @@ export class Isolation<Active extends Candidate> implements Member {
   /** The time since which the worker keeps meeting suspects, and the last time that it had one. */
   #metSinceMs = 0;
   #metAtMs = -Infinity;
+  /** The last time at which the worker was not idle. */
   #busyAtMs = -Infinity;
+  /** The time before which a busy worker begins no turn, unless a suspect cannot wait. */
   #restsUntilMs = -Infinity;
 
   constructor(owner: IsolationOwner<Active>, client: ClientIsolation) {
@@ -130,6 +160,7 @@ export class Isolation<Active extends Candidate> implements Member {
     return !this.#hasLongJob && this.#mayConvict;
   }
 
+  /** True when a crash during the running group, or else the next one, could dead-letter a message. */
   get #mayConvict(): boolean {
     return convicts(this.#isRunning ? this.#group : this.#nextGroup);
   }
@@ -149,11 +180,13 @@ export class Isolation<Active extends Candidate> implements Member {
   }
 
   /**
-   * A suspect runs beside as many others as have started since its arrival. So groups double, and the members of one
-   * that has crashed begin at one again, even where they return only when their leases end.
+   * The suspects that run next. This process has survived each suspect that it has started, so a suspect may run
+   * beside as many others as have started since its arrival. Thus groups double, and the members of one that has
+   * crashed begin at one again, even where they return only when their leases end.
    */
   get #nextGroup(): Active[] {
-    // The crash of another would count against the one that has run alone.
+    // A suspect that ran alone and waits for its dependency is still unsettled. The crash of another would count
+    // against it, so none starts.
     if (this.runsAlone && this.#group[0]!.state === "awaitingDependency") return [];
     const urgent = this.ready.filter(isUrgent).sort(byUrgency)[0];
     if (urgent !== undefined) return [urgent];
@@ -185,7 +218,7 @@ export class Isolation<Active extends Candidate> implements Member {
   /** Notes a suspect whose dependency has failed. It may not have reached its handler, so no group grows by it. */
   provedNothing(): void {
     this.#started--;
-    // Others may arrive before it runs again.
+    // Other messages may arrive before it runs again, so the worker must be cleared once more.
     if (this.#turn) this.#turn.phase = "draining";
   }
 
@@ -196,22 +229,17 @@ export class Isolation<Active extends Candidate> implements Member {
   }
 
   /**
-   * Begins, advances or ends a turn.
+   * Moves to the phase that is due.
    *
-   * @param isBusy True while handlers run.
-   * @param isHeld True while the gate lets nothing start.
-   * @param hurries True when the worker ends after these messages, so that no budget applies.
    * @returns True when the worker must now requeue.
    */
-  steer(nowMs: number, isBusy: boolean, isHeld: boolean, hurries: boolean): boolean {
+  steer(nowMs: number, { isBusy, isHeld, hurries }: WorkerActivity): boolean {
     if (isBusy || isHeld) this.#busyAtMs = nowMs;
     this.#metAtMs = nowMs;
     this.#keepsOrder = !hurries && !isHeld && !this.#owner.requeuesAll;
     const next = this.#nextGroup;
-    // A new process may be a release that always dies. On SQS the wait would count as much as the run.
-    const isYoung = !hurries && this.#owner.livesOn && this.#owner.requeuesAll &&
-      nowMs < this.#client.youngUntilMs;
-    const isEarly = isYoung && !this.#isRunning && (this.isPostponed || convicts(next));
+
+    const isEarly = !hurries && this.#isTooEarly(next, nowMs);
     const wasPostponed = this.isPostponed;
     this.isPostponed = !hurries && (isEarly || this.#awaitsOtherQueue) &&
       (wasPostponed || this.#mayPostpone);
@@ -219,43 +247,100 @@ export class Isolation<Active extends Candidate> implements Member {
       if (this.#turn) this.#endTurn(nowMs);
       return this.isPostponed && !wasPostponed;
     }
+
     const cannotWait = next.length > 0 && (hurries || this.hasExposed);
     const begins = this.#turn === undefined;
     if (begins && !this.#mayBegin(nowMs, hurries)) return false;
+    const turn = this.#enterTurn(next, nowMs, isHeld);
+
+    if (this.#isRunning && turn.untilMs < Infinity) {
+      if (!cannotWait && this.#runsHarmlessLongJob(nowMs)) this.#endTurn(nowMs);
+      return false;
+    }
+    if (next.length === 0 || (nowMs >= turn.untilMs && !cannotWait)) {
+      if (this.#isSpent(turn, nowMs, isBusy)) this.#endTurn(nowMs);
+      return false;
+    }
+    if (this.#isBlocked(next, nowMs)) {
+      if (this.#share(turn, next, begins)) return true;
+      if (!cannotWait && this.#drainsTooLong(turn, nowMs)) this.#giveUpTurn(nowMs);
+      return false;
+    }
+    return this.#clear(turn);
+  }
+
+  /**
+   * A new process may be a release that always dies, and its crash would convict a healthy suspect. So such a run
+   * waits until the client is a few seconds old. Where a requeue uses a delivery, as on SQS, the wait would count as
+   * much as the run, so this does not apply.
+   */
+  #isTooEarly(next: readonly Active[], nowMs: number): boolean {
+    const { livesOn, requeuesAll } = this.#owner;
+    const isYoung = livesOn && requeuesAll && nowMs < this.#client.youngUntilMs;
+    return isYoung && !this.#isRunning && (this.isPostponed || convicts(next));
+  }
+
+  /** Begins a turn, or goes on with the present one. */
+  #enterTurn(next: readonly Active[], nowMs: number, isHeld: boolean): Turn {
     if (this.#awaitsOtherQueue) this.#owner.sharesProcess(next[0]!);
     const turn = this.#turn ??= { sinceMs: nowMs, untilMs: Infinity, phase: "draining" };
     this.#client.turns.add(this);
     this.#noteLongJob(nowMs);
     if (isHeld && turn.untilMs === Infinity) turn.sinceMs = nowMs;
-    if (this.#isRunning && turn.untilMs < Infinity) {
-      const hasLongJob = this.#group.some((one) => isLongJob(one, nowMs));
-      if (!cannotWait && !convicts(this.#group) && hasLongJob) this.#endTurn(nowMs);
-    } else if (next.length === 0 || (nowMs >= turn.untilMs && !cannotWait)) {
-      // Beside a long job, the worker has no room for a further suspect, so the rest of the turn would be idle.
-      const isIdle = isBusy && nowMs - this.stalledSinceMs >= TURN_MS;
-      if (nowMs >= turn.untilMs || turn.untilMs === Infinity || isIdle) this.#endTurn(nowMs);
-    } else if (this.#isBlocked(next, nowMs)) {
-      const shares = this.hasExposed || (begins && this.#owner.sharesSuspects);
-      if (shares && turn.phase === "draining" && this.ready.length > next.length) {
-        turn.phase = "shared";
-        return true;
-      }
-      if (!cannotWait && this.#drainsTooLong(turn, nowMs)) this.#endTurn(nowMs, true);
-    } else if (turn.phase !== "cleared") {
-      turn.phase = "cleared";
-      return true;
-    }
-    return false;
+    return turn;
   }
 
-  /** A suspect that is a long job outlasts its turn, and may still be the one that crashes. */
+  /**
+   * A suspect that is a long job would halt the worker. So its turn may end while it runs, unless a crash could
+   * convict it.
+   */
+  #runsHarmlessLongJob(nowMs: number): boolean {
+    return !convicts(this.#group) && this.#group.some((one) => isLongJob(one, nowMs));
+  }
+
+  /**
+   * A turn without a group to start waits for further suspects. Returns true when its time is over, it has never
+   * started one, or none can come.
+   */
+  #isSpent({ untilMs }: Turn, nowMs: number, isBusy: boolean): boolean {
+    // Beside a long job, the worker has no room for a further suspect, so the rest of the turn would be idle.
+    const isIdle = isBusy && nowMs - this.stalledSinceMs >= TURN_MS;
+    return nowMs >= untilMs || untilMs === Infinity || isIdle;
+  }
+
+  /**
+   * While handlers drain, the suspects beyond the next group could run in other workers, and an exposed one is in
+   * danger here. So the turn moves to `shared`, once. Returns true when it has.
+   */
+  #share(turn: Turn, next: readonly Active[], begins: boolean): boolean {
+    const helps = this.hasExposed || (begins && this.#owner.sharesSuspects);
+    if (!helps || turn.phase !== "draining" || this.ready.length <= next.length) return false;
+    turn.phase = "shared";
+    return true;
+  }
+
+  /** Moves to `cleared`, in which `take` hands out groups. Returns true when the turn was not there yet. */
+  #clear(turn: Turn): boolean {
+    if (turn.phase === "cleared") return false;
+    turn.phase = "cleared";
+    return true;
+  }
+
+  /**
+   * A crash ends all queues of a client, so they take turns one after the other. True while another has its turn. A
+   * suspect that is a long job outlasts its turn and may still crash, so a suspect that this could harm waits for it
+   * too.
+   */
   get #awaitsOtherQueue(): boolean {
     if (this.#turn !== undefined) return false;
     return this.#client.turns.size > 0 ||
       ((this.#mayConvict || this.hasExposed) && this.#client.runsSuspectBeside(this));
   }
 
-  /** Beside a long job, the other queues go on with all but their suspects. */
+  /**
+   * A turn halts the other queues, but beside a long job that would last too long. They then go on with all but
+   * their suspects, so they are woken.
+   */
   #noteLongJob(nowMs: number): void {
     const hadOne = this.#hasLongJob;
     const suspects = this.#client.runningBeside(this).filter((one) => one.placement.suspect);
@@ -263,36 +348,48 @@ export class Isolation<Active extends Candidate> implements Member {
     if (this.#hasLongJob && !hadOne) this.#client.wakeOthers(this);
   }
 
-  /** True when suspects whose wait would count can go back instead. */
+  /**
+   * A crash also counts for some suspects that only wait. True when there is such a one, and a requeue is harmless.
+   */
   get #mayPostpone(): boolean {
     const { requeuesAll, crashUsesAttempt } = this.#owner;
     return requeuesAll && (this.hasExposed || (crashUsesAttempt && this.#mayConvict));
   }
 
-  /** An exposed suspect that could not be postponed does not wait for another queue, whose crashes would count for it. */
+  /** Returns true when the rest is over. */
   #mayBegin(nowMs: number, hurries: boolean): boolean {
     if (this.#nextGroup.length === 0) return false;
+    // The crashes of the other queue would count for an exposed suspect that could not be postponed. So it does not wait.
     if (this.#awaitsOtherQueue) return this.hasExposed;
     if (hurries || this.ready.some(isUrgent)) return true;
-    // The short wait lets a group arrive.
+    // An exposed suspect cannot wait for a whole rest. But right after a turn, further suspects are still on their
+    // way, so it waits `IDLE_MS` to form a group with them.
     if (this.hasExposed && nowMs - this.#turnEndedAtMs >= IDLE_MS) return true;
     return nowMs >= this.#restsUntilMs || nowMs - this.#busyAtMs >= IDLE_MS;
   }
 
-  /** Returns true while handlers run that must end first. An overdue group does not wait for long jobs, unless it may convict. */
+  /**
+   * Returns true while a group must wait for running handlers, or for the suspect of another queue. Long jobs could
+   * keep it waiting for ever, so an overdue group starts beside them, unless a crash could convict it.
+   */
   #isBlocked(group: readonly Active[], nowMs: number): boolean {
     const overlaps = this.#isOverdue(nowMs) && !convicts(group);
     if (this.running().some((one) => !(overlaps && isLongJob(one, nowMs)))) return true;
-    if (this.#yields(group[0]!, nowMs)) return true;
-    // A long job of one queue must not halt all the others.
+    if (this.#yieldsToOtherQueue(group[0]!, nowMs)) return true;
+    // A run that may convict also waits for the handlers of the other queues. Those are halted meanwhile, so it does
+    // not wait for a long job there, unless that is a suspect.
     return convicts(group) &&
       this.#client.runningBeside(this).some((one) =>
         one.placement.suspect || !isLongJob(one, nowMs)
       );
   }
 
-  /** Where each wait uses a delivery, `byUrgency` orders the suspects of all queues. A short wait lets them arrive. */
-  #yields(suspect: Active, nowMs: number): boolean {
+  /**
+   * Where each crash uses a delivery of every waiting suspect, the urgent ones of all queues run in the order of
+   * `byUrgency`. Those of the other queues may not have arrived yet. So this one waits for `IDLE_MS`, and then for
+   * each that goes before it.
+   */
+  #yieldsToOtherQueue(suspect: Active, nowMs: number): boolean {
     const others = this.#keepsOrder ? this.#client.othersThan(this) : [];
     if (others.length === 0 || !isUrgent(suspect)) return false;
     return nowMs - this.#turn!.sinceMs < IDLE_MS ||
@@ -311,17 +408,27 @@ export class Isolation<Active extends Candidate> implements Member {
     return nowMs - this.#metSinceMs >= MAX_WAIT_MS && !this.#isRunning;
   }
 
-  /** The longer suspects have waited, the longer the handlers for which a turn waits. */
+  /**
+   * Handler slots stand empty while a turn waits for a slow handler. So the turn is given up when one has run for
+   * too long. That limit grows with the wait of the suspects, and overdue ones have none.
+   */
   #drainsTooLong({ sinceMs }: Turn, nowMs: number): boolean {
     if (nowMs - sinceMs < IDLE_MS || this.#isOverdue(nowMs)) return false;
     const allowedMs = Math.max(DRAIN_MS, Math.min(LONG_JOB_MS, SHARE * (nowMs - this.#metSinceMs)));
     return this.#owner.running().some(({ startedAtMs }) => nowMs - startedAtMs >= allowedMs);
   }
 
-  /** Other messages then get as much time as the turn has taken, and much more if it was in vain. */
-  #endTurn(nowMs: number, wasInVain: boolean = false): void {
+  /**
+   * Ends a turn that has waited for handlers in vain. The rest is so long that such turns take only `SHARE` of the
+   * time.
+   */
+  #giveUpTurn(nowMs: number): void {
     const spentMs = nowMs - this.#turn!.sinceMs;
-    const restMs = wasInVain ? Math.max(DRAIN_MS / 2, spentMs) * (1 / SHARE - 1) : spentMs;
+    this.#endTurn(nowMs, Math.max(DRAIN_MS / 2, spentMs) * (1 / SHARE - 1));
+  }
+
+  /** Begins a rest. By default, other messages get as much time as the turn has taken. */
+  #endTurn(nowMs: number, restMs: number = nowMs - this.#turn!.sinceMs): void {
     this.#restsUntilMs = nowMs + Math.min(MAX_WAIT_MS, restMs);
     this.#busyAtMs = nowMs;
     this.#turn = undefined;
@@ -337,7 +444,8 @@ export class Isolation<Active extends Candidate> implements Member {
       const first = this.isNarrow ? waiting.find(({ placement }) => placement.suspect) : undefined;
       return others.filter(({ arrival }) => arrival >= (first?.arrival ?? 0));
     }
-    // Without a copy, the order of `byUrgency` protects those that are ready.
+    // Here a requeue uses a delivery, unless the transport makes a copy. So without one, a suspect stays if it is at
+    // its last delivery, or is ready, where the order of `byUrgency` protects it.
     return others.filter((one) =>
       one.placement.suspect &&
       (this.#owner.mayCopy(one) || (one.state !== "ready" && one.delivery.deliveriesLeft !== 0))
@@ -350,7 +458,7 @@ export class Isolation<Active extends Candidate> implements Member {
     if (turn?.phase !== "cleared" || this.#isRunning) return [];
     const group = this.#nextGroup;
     if (group.length === 0 || this.#isBlocked(group, nowMs)) return [];
-    // A long wait for the handlers is worth more than one group.
+    // The wait for the handlers may have been long. So that it pays, groups may start for as long again.
     turn.untilMs = Math.min(turn.untilMs, nowMs + Math.max(TURN_MS, nowMs - turn.sinceMs));
     this.stalledSinceMs = nowMs;
     this.ready.splice(this.ready.indexOf(group[0]!), group.length);

@@ -319,7 +319,7 @@ export class Worker implements DeliveryManagerOwner {
     const isBusy = freeSlots < this.#options.flow.concurrency;
     const hurries = isLast || !this.#mode.keepsMessages || isEnding(this.#state);
     const nowMs = this.#env.clock.elapsed();
-    if (isolation.steer(nowMs, isBusy, !this.#gate.mayStart, hurries)) {
+    if (isolation.steer(nowMs, { isBusy, isHeld: !this.#gate.mayStart, hurries })) {
       this.#apply("requeueSurplus");
     }
   }

@@ -16,8 +16,7 @@
  * @module
  */
 
-export { artemis, type ArtemisTransport } from "./transport.ts";
-export { transportFromUrl } from "./from_url.ts";
+export { artemis, type ArtemisTransport, transportFromUrl } from "./transport.ts";
 export type { ArtemisClientOptions, ArtemisOptions } from "./options.ts";
 export type { AmqpConnection, AmqpConnectionEvent } from "./client.ts";
 export { artemisPolicy, type ArtemisPolicyOptions } from "./policy.ts";

@@ -9,6 +9,7 @@ import {
   defineTransport,
   type Driver,
   type DriverAdmin,
+  optionsOfUrl,
   type Peeked,
   type PeekOptions,
   PublishWindow,
@@ -260,4 +261,26 @@ function adminOf(scheduler: boolean): DriverAdmin<Open> {
       diagnose(connection, context.clock, scheduler, given),
     size: ({ connection, context }, queue, gaps) => sizeOf(connection, context.clock, queue, gaps),
   };
+}
+
+/**
+ * Makes a transport from a URL, for the `bq` command. It takes the same URL as {@linkcode artemis}.
+ *
+ * @param url The URL.
+ * @returns The transport, not yet connected.
+ * @throws {BabelQueueError} `invalid_option`. The message never contains a password.
+ * @internal Exported for the packages of this library.
+ *
+ * @example A transport for a tool
+ * ```ts
+ * import { transportFromUrl } from "@bq/artemis";
+ * import assert from "node:assert/strict";
+ *
+ * const transport = transportFromUrl("artemis://localhost:5672");
+ * assert.equal(transport.name, "artemis");
+ * await transport.close();
+ * ```
+ */
+export function transportFromUrl(url: string): ArtemisTransport {
+  return artemis(optionsOfUrl(url, {}).url);
 }

@@ -14,8 +14,7 @@
  * @module
  */
 
-export { kafka, type KafkaTransport } from "./transport.ts";
-export { transportFromUrl } from "./from_url.ts";
+export { kafka, type KafkaTransport, transportFromUrl } from "./transport.ts";
 export type {
   BrokerOptions,
   GroupOptions,

@@ -14,6 +14,7 @@ import {
   type DriverAdmin,
   firstOf,
   Once,
+  optionsOfUrl,
   type Peeked,
   type PeekOptions,
   type QueueSize,
@@ -284,4 +285,26 @@ function adminOf(options: ResolvedOptions): DriverAdmin<Open> {
     diagnose: ({ admin, connections: { context: { clock } }, closed }, given) =>
       diagnose({ admin, options, clock, closing: closed }, given),
   };
+}
+
+/**
+ * Makes a transport from a URL, for the `bq` command. It takes the same URL as {@linkcode pulsar}.
+ *
+ * @param url The URL.
+ * @returns The transport, not yet connected.
+ * @throws {BabelQueueError} `invalid_option`. The message never contains a password.
+ * @internal Exported for the packages of this library.
+ *
+ * @example A transport for a tool
+ * ```ts
+ * import { transportFromUrl } from "@bq/pulsar";
+ * import assert from "node:assert/strict";
+ *
+ * const transport = transportFromUrl("ws://localhost:8080?subscription=billing");
+ * assert.equal(transport.name, "pulsar");
+ * await transport.close();
+ * ```
+ */
+export function transportFromUrl(url: string): PulsarTransport {
+  return pulsar(optionsOfUrl(url, {}).url);
 }

@@ -16,8 +16,7 @@
  * @module
  */
 
-export { rabbitmq } from "./transport.ts";
-export { transportFromUrl } from "./from_url.ts";
+export { rabbitmq, transportFromUrl } from "./transport.ts";
 export type { RabbitmqClientOptions, RabbitmqOptions } from "./options.ts";
 export type {
   RabbitChannel,

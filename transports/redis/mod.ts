@@ -18,9 +18,8 @@
  */
 
 export type { LayoutMove } from "./other_layout.ts";
-export { redis, type RedisTransport } from "./transport.ts";
+export { redis, type RedisTransport, transportFromUrl } from "./transport.ts";
 export { redisCompanion, type RedisCompanionOptions } from "./companion/companion.ts";
-export { transportFromUrl } from "./from_url.ts";
 export type { RedisClientOptions, RedisOptions } from "./options.ts";
 export type { ConnectionListener, RedisArgument, RedisClient, RedisReply } from "./client.ts";
 export type { RedisClientLike } from "./clients/adapt.ts";

@@ -10,6 +10,7 @@ import {
   defineTransport,
   type Driver,
   type DriverAdmin,
+  optionsOfUrl,
   type Peeked,
   type PeekOptions,
   type PublishFunction,
@@ -229,4 +230,26 @@ function perQueue<T>(make: (queue: string) => T): (queue: string) => T {
     if (!values.has(queue)) values.set(queue, make(queue));
     return values.get(queue)!;
   };
+}
+
+/**
+ * Makes a transport from a URL, for the `bq` command. It takes the same URL as {@linkcode redis}.
+ *
+ * @param url The URL.
+ * @returns The transport, not yet connected.
+ * @throws {BabelQueueError} `invalid_option`. The message never contains a password.
+ * @internal Exported for the packages of this library.
+ *
+ * @example A transport for a tool
+ * ```ts
+ * import { transportFromUrl } from "@bq/redis";
+ * import assert from "node:assert/strict";
+ *
+ * const transport = transportFromUrl("redis://localhost:6379/0?layout=zset&prefix=shop:");
+ * assert.equal(transport.name, "redis");
+ * await transport.close();
+ * ```
+ */
+export function transportFromUrl(url: string): RedisTransport {
+  return redis(optionsOfUrl(url, {}).url);
 }

@@ -17,7 +17,7 @@
  * @module
  */
 
-export type { LayoutMove } from "./other_layout.ts";
+export type { LayoutMove } from "./admin/other_layout.ts";
 export { redis, type RedisTransport, transportFromUrl } from "./transport.ts";
 export { redisCompanion, type RedisCompanionOptions } from "./companion/companion.ts";
 export type { RedisClientOptions, RedisOptions } from "./options.ts";

@@ -20,7 +20,7 @@ import {
 import type { RedisClientLike } from "./clients/adapt.ts";
 import type { ServerOptions } from "./clients/ioredis.ts";
 import { currentOptions, type DeprecatedOptions } from "./compat.ts";
-import { readUrl } from "./url.ts";
+import { readUrl } from "./connecting/url.ts";
 
 /**
  * Common options of ioredis, with its defaults. They are declared here because the types of ioredis need

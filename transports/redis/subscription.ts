@@ -18,11 +18,11 @@ import {
 } from "@bq/core/transport";
 import { replyText } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { clearMarks, markAlone } from "./crash_marks.ts";
+import { clearMarks, markAlone } from "./receiving/crash_marks.ts";
 import { connectionError } from "./errors.ts";
-import { FusedCalls, UNSTARTED } from "./fused_calls.ts";
-import { HeadWait } from "./head_wait.ts";
-import { Idle, type PollBackOff } from "./idle_wait.ts";
+import { FusedCalls, UNSTARTED } from "./receiving/fused_calls.ts";
+import { HeadWait } from "./receiving/head_wait.ts";
+import { Idle, type PollBackOff } from "./receiving/idle_wait.ts";
 import {
   type CrashMarks,
   MAX_BATCH_BYTES,
@@ -31,8 +31,8 @@ import {
   scoreOf,
 } from "./layouts/layout.ts";
 import { TokenPool } from "./layouts/legacy.ts";
-import { type Lease, Settler } from "./settler.ts";
-import { TokenWait } from "./token_wait.ts";
+import { type Lease, Settler } from "./receiving/settler.ts";
+import { TokenWait } from "./receiving/token_wait.ts";
 
 /** Maximum number of concurrent receives. */
 const MAX_CONCURRENT_RECEIVES = 64;

@@ -20,27 +20,33 @@ import {
   type TransportContext,
   urlAndOptions,
 } from "@bq/core/transport";
-import { assertOneSlot, requeueUnexpiring, ServerChecks, sizeOf, snapshotSize } from "./admin.ts";
-import { Browser } from "./browser.ts";
+import {
+  assertOneSlot,
+  requeueUnexpiring,
+  ServerChecks,
+  sizeOf,
+  snapshotSize,
+} from "./admin/admin.ts";
+import { Browser } from "./admin/browser.ts";
 import { adapted, isClient, type RedisClientLike } from "./clients/adapt.ts";
-import { connect } from "./connect.ts";
+import { connect } from "./connecting/connect.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { diagnose } from "./diagnose.ts";
+import { diagnose } from "./admin/diagnose.ts";
 import { connectionError } from "./errors.ts";
-import { PollBackOff } from "./idle_wait.ts";
+import { PollBackOff } from "./receiving/idle_wait.ts";
 import type { Layout } from "./layouts/layout.ts";
 import { legacyLayout } from "./layouts/legacy.ts";
 import { zsetKeys, zsetLayout } from "./layouts/zset.ts";
-import { storedQueues } from "./listing.ts";
+import { storedQueues } from "./admin/listing.ts";
 import { type RedisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
-import { type LayoutMove, moveMessages } from "./other_layout.ts";
+import { type LayoutMove, moveMessages } from "./admin/other_layout.ts";
 import { ownCompanion } from "./companion/companion.ts";
 import { companionSupport } from "./policy.ts";
 import { publisherOf } from "./publisher.ts";
-import type { Lease } from "./settler.ts";
+import type { Lease } from "./receiving/settler.ts";
 import { RedisSource } from "./subscription.ts";
-import { toolSupport } from "./tool_support.ts";
-import { withOptionsOfUrl } from "./url_keys.ts";
+import { toolSupport } from "./admin/tool_support.ts";
+import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 
 /** The transport that {@linkcode redis} makes. */
 export interface RedisTransport extends Transport {

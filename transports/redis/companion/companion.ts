@@ -15,7 +15,7 @@ import {
 } from "@bq/core/transport";
 import { adapted, isClient, type RedisClientLike } from "../clients/adapt.ts";
 import { type RedisOptions, type ResolvedOptions, resolveOptions } from "../options.ts";
-import { withOptionsOfUrl } from "../url_keys.ts";
+import { withOptionsOfUrl } from "../connecting/url_keys.ts";
 import { KEY_PREFIX } from "./keys.ts";
 import { RedisCompanionStore } from "./store.ts";
 

@@ -16,10 +16,10 @@ import {
   systemRandom,
   type TransportContext,
 } from "@bq/core/transport";
-import { evictionFaults } from "../admin.ts";
+import { evictionFaults } from "../admin/admin.ts";
 import { type RedisReply, replyText, type ScriptCall } from "../client.ts";
 import { adapted } from "../clients/adapt.ts";
-import { connect } from "../connect.ts";
+import { connect } from "../connecting/connect.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { connectionError, errorKindOf, publishesLater, wasRepeated } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";

@@ -31,7 +31,7 @@ import {
   type ScriptCall,
 } from "../client.ts";
 import type { ResolvedOptions } from "../options.ts";
-import { checkServer } from "../server_checks.ts";
+import { checkServer } from "../admin/server_checks.ts";
 import { type CompanionKeys, companionKeys, headOf, recordOf, timerOf } from "./keys.ts";
 import * as scripts from "./lua/scripts.ts";
 import { Session } from "./session.ts";

@@ -6,10 +6,10 @@
 
 import { asError, messageOf } from "@bq/core/transport";
 import { BlockingConnection, type BlockingSetup, timeoutSeconds } from "./blocking_connection.ts";
-import { bytesOf, type RedisClient, type RedisReply } from "./client.ts";
-import { callClient } from "./clients/adapt.ts";
+import { bytesOf, type RedisClient, type RedisReply } from "../client.ts";
+import { callClient } from "../clients/adapt.ts";
 import type { PollBackOff } from "./idle_wait.ts";
-import type { Reserved } from "./layouts/layout.ts";
+import type { Reserved } from "../layouts/layout.ts";
 
 /**
  * Maximum time of one wait, in milliseconds. A reserve follows it and sweeps expired leases, so an

@@ -13,10 +13,10 @@ import {
   tlsFailure,
 } from "@bq/core/transport";
 import { connect } from "node:net";
-import { addressOf, serverOptions } from "./clients/own.ts";
-import type { Address } from "./clients/server.ts";
-import { connectionError, isLoginRefused, SentinelError } from "./errors.ts";
-import type { ResolvedOptions } from "./options.ts";
+import { addressOf, serverOptions } from "../clients/own.ts";
+import type { Address } from "../clients/server.ts";
+import { connectionError, isLoginRefused, SentinelError } from "../errors.ts";
+import type { ResolvedOptions } from "../options.ts";
 
 /** Symptoms of a connection on which only one side speaks TLS. Redis often just closes it, or waits. */
 const TLS_MISMATCH =

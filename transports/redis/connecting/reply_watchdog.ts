@@ -5,7 +5,7 @@
  */
 
 import { type Clock, ConnectionError } from "@bq/core/transport";
-import type { RedisArgument } from "./client.ts";
+import type { RedisArgument } from "../client.ts";
 
 /** Time-out for any byte of a reply while commands are pending, in milliseconds. */
 const REPLY_TIMEOUT_MS = 10_000;

@@ -14,11 +14,11 @@ import {
   type TransportWarningCode,
 } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import { bytesOf, type RedisReply, replyText } from "./client.ts";
-import type { BrokerConnection } from "./connection.ts";
-import type { InFlightValues, QueueLayout } from "./layouts/layout.ts";
+import { bytesOf, type RedisReply, replyText } from "../client.ts";
+import type { BrokerConnection } from "../connection.ts";
+import type { InFlightValues, QueueLayout } from "../layouts/layout.ts";
 import { holdsMessages } from "./listing.ts";
-import { SIZE } from "./lua/scripts.ts";
+import { SIZE } from "../lua/scripts.ts";
 
 /** Counts a queue at one moment. */
 export async function sizeOf(

@@ -6,9 +6,9 @@
 
 import type { Clock, Settlement, SettleResult } from "@bq/core/transport";
 import { setImmediate } from "node:timers";
-import type { BrokerConnection } from "./connection.ts";
-import { ScriptRefusal } from "./errors.ts";
-import { type QueueLayout, readWork, type Reserved, type SettlePart } from "./layouts/layout.ts";
+import type { BrokerConnection } from "../connection.ts";
+import { ScriptRefusal } from "../errors.ts";
+import { type QueueLayout, readWork, type Reserved, type SettlePart } from "../layouts/layout.ts";
 
 /** Maximum number of settles in one call. */
 const MAX_SETTLES = 256;

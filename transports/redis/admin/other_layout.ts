@@ -6,9 +6,9 @@
 
 import type { Clock, PublishFunction } from "@bq/core/transport";
 import { sizeOf } from "./admin.ts";
-import type { BrokerConnection } from "./connection.ts";
-import { FusedCalls } from "./fused_calls.ts";
-import type { QueueLayout } from "./layouts/layout.ts";
+import type { BrokerConnection } from "../connection.ts";
+import { FusedCalls } from "../receiving/fused_calls.ts";
+import type { QueueLayout } from "../layouts/layout.ts";
 
 /** Messages that are moved at a time. A crash can duplicate as many. */
 const PAGE = 100;

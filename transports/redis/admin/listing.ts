@@ -6,11 +6,11 @@
 
 import { BabelQueueError } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import { bytesOf, type RedisReply, replyText } from "./client.ts";
-import type { BrokerConnection } from "./connection.ts";
-import { isKeyRefused } from "./errors.ts";
-import { unframe } from "./message.ts";
-import type { ResolvedOptions } from "./options.ts";
+import { bytesOf, type RedisReply, replyText } from "../client.ts";
+import type { BrokerConnection } from "../connection.ts";
+import { isKeyRefused } from "../errors.ts";
+import { unframe } from "../message.ts";
+import type { ResolvedOptions } from "../options.ts";
 
 /** Number of keys that one SCAN looks at. */
 const SCAN_COUNT = "1000";

@@ -13,12 +13,12 @@ import {
   skewFaults,
 } from "@bq/core/transport";
 import { sizeOf, unmarkedFaults } from "./admin.ts";
-import { type RedisReply, replyText } from "./client.ts";
-import type { BrokerConnection } from "./connection.ts";
-import type { QueueLayout } from "./layouts/layout.ts";
+import { type RedisReply, replyText } from "../client.ts";
+import type { BrokerConnection } from "../connection.ts";
+import type { QueueLayout } from "../layouts/layout.ts";
 import { storedQueues } from "./listing.ts";
-import { FORBIDDEN } from "./lua/scripts.ts";
-import type { ResolvedOptions } from "./options.ts";
+import { FORBIDDEN } from "../lua/scripts.ts";
+import type { ResolvedOptions } from "../options.ts";
 import { checkServer } from "./server_checks.ts";
 
 /** The commands with which workers move messages. The server checks their number of arguments too. */

@@ -11,14 +11,14 @@ import {
   warnOfUnusedKeys,
   watchCredentials,
 } from "@bq/core/transport";
-import type { AdaptedClient } from "./clients/adapt.ts";
-import { BunClients } from "./clients/bun_redis.ts";
-import { ownClients } from "./clients/own.ts";
-import { BrokerConnection, type ClientSource } from "./connection.ts";
-import { connectionError } from "./errors.ts";
-import { missesFailovers } from "./internals.ts";
+import type { AdaptedClient } from "../clients/adapt.ts";
+import { BunClients } from "../clients/bun_redis.ts";
+import { ownClients } from "../clients/own.ts";
+import { BrokerConnection, type ClientSource } from "../connection.ts";
+import { connectionError } from "../errors.ts";
+import { missesFailovers } from "../internals.ts";
 import { openError } from "./open_error.ts";
-import type { ResolvedOptions } from "./options.ts";
+import type { ResolvedOptions } from "../options.ts";
 
 /**
  * Connects for the first time. `signal` ends that, and `closed` the regular checks of the connection.

@@ -16,8 +16,8 @@ import {
   SettleWriteError,
   type SourceSettlement,
 } from "@bq/core/transport";
-import { type Command, type RedisReply, replyText } from "./client.ts";
-import type { BrokerConnection } from "./connection.ts";
+import { type Command, type RedisReply, replyText } from "../client.ts";
+import type { BrokerConnection } from "../connection.ts";
 import {
   connectionError,
   errorKindOf,
@@ -25,9 +25,9 @@ import {
   isTransient,
   ScriptRefusal,
   settlesLater,
-} from "./errors.ts";
+} from "../errors.ts";
 import type { FusedCalls } from "./fused_calls.ts";
-import type { QueueLayout, Reserved } from "./layouts/layout.ts";
+import type { QueueLayout, Reserved } from "../layouts/layout.ts";
 
 /** A plain command acknowledges members of at least this size, in bytes. */
 const LARGE_BYTES = 16_384;

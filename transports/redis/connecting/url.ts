@@ -11,7 +11,7 @@ import {
   readSwitch,
   refuseOption,
 } from "@bq/core/transport";
-import type { ServerOptions } from "./clients/ioredis.ts";
+import type { ServerOptions } from "../clients/ioredis.ts";
 
 /** The transport's options that a URL can hold. */
 export interface QueryOptions {

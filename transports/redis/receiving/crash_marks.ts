@@ -5,8 +5,8 @@
  */
 
 import type { SourceSettlement } from "@bq/core/transport";
-import type { PlainCommand } from "./client.ts";
-import type { CrashMarks } from "./layouts/layout.ts";
+import type { PlainCommand } from "../client.ts";
+import type { CrashMarks } from "../layouts/layout.ts";
 
 /** Returns the command that says whether the end of this reservation's lease counts as a crash while it ran alone. */
 export function markAlone(

@@ -7,11 +7,11 @@
 
 import { BabelQueueError, type Peeked, type PeekOptions, readCursor } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import { bytesOf, type RedisArgument, type RedisReply } from "./client.ts";
-import type { BrokerConnection } from "./connection.ts";
-import { connectionError } from "./errors.ts";
-import type { Layout, QueueLayout } from "./layouts/layout.ts";
-import { REMOVE } from "./lua/scripts.ts";
+import { bytesOf, type RedisArgument, type RedisReply } from "../client.ts";
+import type { BrokerConnection } from "../connection.ts";
+import { connectionError } from "../errors.ts";
+import type { Layout, QueueLayout } from "../layouts/layout.ts";
+import { REMOVE } from "../lua/scripts.ts";
 import { Trail } from "./trail.ts";
 
 /** Number of messages in the first page of a peek. */

@@ -13,9 +13,9 @@ import {
   SupervisedConnection,
   type TransportContext,
 } from "@bq/core/transport";
-import type { RedisClient } from "./client.ts";
-import { type BrokerConnection, DIAL_TIMEOUT_MS } from "./connection.ts";
-import { ReplyWatchdog } from "./reply_watchdog.ts";
+import type { RedisClient } from "../client.ts";
+import { type BrokerConnection, DIAL_TIMEOUT_MS } from "../connection.ts";
+import { ReplyWatchdog } from "../connecting/reply_watchdog.ts";
 
 /** The parts that a blocking connection needs. */
 export interface BlockingSetup {

@@ -5,10 +5,10 @@
  */
 
 import type { BrokerLocation, ToolSupport } from "@bq/core/transport";
-import { replyText } from "./client.ts";
-import type { BrokerConnection } from "./connection.ts";
+import { replyText } from "../client.ts";
+import type { BrokerConnection } from "../connection.ts";
 import { hasTokens, type StoredQueue, storedQueues } from "./listing.ts";
-import type { ResolvedOptions } from "./options.ts";
+import type { ResolvedOptions } from "../options.ts";
 
 /** Makes the answers for tools. `connection` returns that of the open transport. */
 export function toolSupport(

@@ -5,7 +5,7 @@
  */
 
 import { optionsOfUrl, type UrlKeys, urlSwitch, withUrlKeys } from "@bq/core/transport";
-import type { RedisOptions } from "./options.ts";
+import type { RedisOptions } from "../options.ts";
 import { OWN_KEYS, readUrl } from "./url.ts";
 
 const OF_TRANSPORT: UrlKeys<object> = Object.fromEntries(OWN_KEYS.map((key) => [key, () => ({})]));

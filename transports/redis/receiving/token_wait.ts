@@ -6,9 +6,9 @@
 
 import { sleep } from "@bq/core/transport";
 import { BlockingConnection, type BlockingSetup, timeoutSeconds } from "./blocking_connection.ts";
-import { commandOf, type RedisClient, type RedisReply } from "./client.ts";
-import { callClient } from "./clients/adapt.ts";
-import { readWork, type Reserved, type WorkCall } from "./layouts/layout.ts";
+import { commandOf, type RedisClient, type RedisReply } from "../client.ts";
+import { callClient } from "../clients/adapt.ts";
+import { readWork, type Reserved, type WorkCall } from "../layouts/layout.ts";
 
 /** Maximum time of one blocking command, in milliseconds. Contract: R19. */
 const MAX_BLOCK_MS = 1_000;

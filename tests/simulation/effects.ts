@@ -5,7 +5,7 @@
  */
 
 import type { Settlement } from "../../transports/kit/transport.ts";
-import { isCopied } from "../../transports/rabbitmq/delivery_limit.ts";
+import { isCopied } from "../../transports/rabbitmq/receiving/delivery_limit.ts";
 import { type Broker, NATIVE_PLACE, stored } from "./broker.ts";
 import type { Delivered } from "./delivered.ts";
 import { serialOf } from "./message.ts";

@@ -11,7 +11,7 @@ import { serviceBusPolicy } from "../../transports/azure-service-bus/policy.ts";
 import { kafkaPolicy } from "../../transports/kafka/policy.ts";
 import { memoryPolicy } from "../../transports/memory/policy.ts";
 import { pulsarPolicy } from "../../transports/pulsar/policy.ts";
-import type { CountMarks } from "../../transports/rabbitmq/delivery_limit.ts";
+import type { CountMarks } from "../../transports/rabbitmq/receiving/delivery_limit.ts";
 import { rabbitmqPolicy } from "../../transports/rabbitmq/policy.ts";
 import { redisPolicy } from "../../transports/redis/policy.ts";
 import { sqsPolicy } from "../../transports/sqs/policy.ts";

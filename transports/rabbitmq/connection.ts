@@ -29,7 +29,7 @@ import {
   watchHeartbeats,
 } from "./internals.ts";
 import { loginOf, type Node, type ResolvedOptions, targetOf } from "./options.ts";
-import { refusalOf } from "./refusal_probe.ts";
+import { refusalOf } from "./connecting/refusal_probe.ts";
 
 /** Longest back-off between two dials, in milliseconds. Contract: Q15. */
 const MAX_RECONNECT_DELAY_MS = 5_000;

@@ -30,5 +30,5 @@ export type {
   RabbitQueueState,
 } from "./client.ts";
 export { rabbitmqPolicy, type RabbitmqPolicyOptions } from "./policy.ts";
-export { delayQueueOf, DELAYS_MS, quorumDelayQueueOf } from "./delays.ts";
+export { delayQueueOf, DELAYS_MS, quorumDelayQueueOf } from "./publishing/delays.ts";
 export type { ConnectionOptions, QueueOptions } from "./compat.ts";

@@ -5,7 +5,7 @@
  */
 
 import type { SettlementPolicy } from "@bq/core/transport";
-import { delayFor, MAX_DELAY_MS } from "./delays.ts";
+import { delayFor, MAX_DELAY_MS } from "./publishing/delays.ts";
 
 /** 15 minutes: the broker closes the channel of a delivery that is unsettled for 30 (`consumer_timeout`), the time of the handler included. */
 const MAX_UNSETTLED_MS = 900_000;

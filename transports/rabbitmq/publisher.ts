@@ -18,13 +18,13 @@ import {
   uncertainOutcome,
 } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import type { Queues } from "./admin.ts";
+import type { Queues } from "./admin/admin.ts";
 import type { RabbitConfirmChannel, RabbitMessage, RabbitProperties } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError, sizeLimitOf } from "./errors.ts";
 import { isClosedUse, isNack } from "./internals.ts";
 import { headerTrouble, lighterProperties } from "./message.ts";
-import type { Publication } from "./publication.ts";
+import type { Publication } from "./publishing/publication.ts";
 
 /** Most bytes of bodies that are unconfirmed at a time. */
 const MAX_UNCONFIRMED_BYTES = 16 * 1_048_576;

@@ -21,11 +21,11 @@ import {
   withOriginal,
   withTimeout,
 } from "@bq/core/transport";
-import type { Queues } from "./admin.ts";
+import type { Queues } from "./admin/admin.ts";
 import type { RabbitMessage, RabbitProperties } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import type { Arrived } from "./consumer_channel.ts";
-import { NoDelayError } from "./delay_queues.ts";
+import type { Arrived } from "./receiving/consumer_channel.ts";
+import { NoDelayError } from "./publishing/delay_queues.ts";
 import {
   carriedBy,
   carrying,
@@ -34,12 +34,12 @@ import {
   countOf,
   isCopied,
   looksLeft,
-} from "./delivery_limit.ts";
-import type { Consumer } from "./consumer.ts";
-import type { Exceptions } from "./exceptions.ts";
+} from "./receiving/delivery_limit.ts";
+import type { Consumer } from "./receiving/consumer.ts";
+import type { Exceptions } from "./receiving/exceptions.ts";
 import { brokerVersionOf } from "./internals.ts";
-import { LengthLimit } from "./length_limit.ts";
-import type { Management } from "./management.ts";
+import { LengthLimit } from "./publishing/length_limit.ts";
+import type { Management } from "./admin/management.ts";
 import {
   copyProperties,
   deliveryOf,
@@ -48,11 +48,11 @@ import {
   returnedProperties,
 } from "./message.ts";
 import { type ResolvedOptions, userOf } from "./options.ts";
-import { originalOf } from "./original.ts";
-import { type Draft, Publication } from "./publication.ts";
+import { originalOf } from "./admin/original.ts";
+import { type Draft, Publication } from "./publishing/publication.ts";
 import type { Publisher } from "./publisher.ts";
-import { PullConsumer } from "./pull.ts";
-import { PushConsumer } from "./push.ts";
+import { PullConsumer } from "./receiving/pull.ts";
+import { PushConsumer } from "./receiving/push.ts";
 
 /** Longest local delay, in milliseconds. The `consumer_timeout` of the broker must not end the channel meanwhile. */
 const MAX_LOCAL_DELAY_MS = 30_000;

@@ -23,25 +23,25 @@ import {
   warnOfUnusedKeys,
   watchCredentials,
 } from "@bq/core/transport";
-import { type Bound, Queues } from "./admin.ts";
+import { type Bound, Queues } from "./admin/admin.ts";
 import type { RabbitMessage } from "./client.ts";
 import { BrokerConnection, dial } from "./connection.ts";
-import type { Arrived } from "./consumer_channel.ts";
-import { DELAYS_MS, MAX_DELAY_MS } from "./delays.ts";
-import { countMarksOf } from "./delivery_limit.ts";
-import { diagnose } from "./diagnose.ts";
+import type { Arrived } from "./receiving/consumer_channel.ts";
+import { DELAYS_MS, MAX_DELAY_MS } from "./publishing/delays.ts";
+import { countMarksOf } from "./receiving/delivery_limit.ts";
+import { diagnose } from "./admin/diagnose.ts";
 import { connectionError } from "./errors.ts";
-import { Exceptions } from "./exceptions.ts";
-import { Management } from "./management.ts";
+import { Exceptions } from "./receiving/exceptions.ts";
+import { Management } from "./admin/management.ts";
 import {
   continuedProperties,
   type KnownHeaders,
   newProperties,
   verbatimProperties,
 } from "./message.ts";
-import { assertName } from "./names.ts";
-import { Nodes } from "./nodes.ts";
-import { Omissions } from "./omissions.ts";
+import { assertName } from "./publishing/names.ts";
+import { Nodes } from "./connecting/nodes.ts";
+import { Omissions } from "./publishing/omissions.ts";
 import {
   nodesOf,
   peerOf,
@@ -51,14 +51,14 @@ import {
   unusedKeysOf,
   userOf,
 } from "./options.ts";
-import { fromNative, REWRITE_CHANGES } from "./original.ts";
+import { fromNative, REWRITE_CHANGES } from "./admin/original.ts";
 import { rabbitmqPolicy } from "./policy.ts";
-import { Publication } from "./publication.ts";
+import { Publication } from "./publishing/publication.ts";
 import { Publisher } from "./publisher.ts";
 import { RabbitmqSource, type Side, type SourceSetup } from "./subscription.ts";
-import { toolSupport } from "./tool_support.ts";
-import { Turns } from "./turns.ts";
-import { withOptionsOfUrl } from "./url_keys.ts";
+import { toolSupport } from "./admin/tool_support.ts";
+import { Turns } from "./admin/turns.ts";
+import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 
 /** The longest time that a timer takes, in milliseconds. */
 const MAX_TIMER_MS = 2 ** 31 - 1;

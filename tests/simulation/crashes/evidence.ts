@@ -6,7 +6,7 @@
 
 import { type Delivery, markOfCopy, readMark } from "@bq/core/transport";
 import { artemisPolicy } from "../../../transports/artemis/policy.ts";
-import { countMarksOf, isCopied } from "../../../transports/rabbitmq/delivery_limit.ts";
+import { countMarksOf, isCopied } from "../../../transports/rabbitmq/receiving/delivery_limit.ts";
 import * as traits from "../../runtime/traits/brokers.ts";
 import type { Traits } from "../../runtime/traits/simulated_broker.ts";
 

@@ -8,7 +8,7 @@ import amqp from "amqplib";
 import type { Channel, ChannelModel, GetMessage } from "amqplib";
 import { Buffer } from "node:buffer";
 import { systemClock } from "@bq/core/codec";
-import { delayQueuesOf } from "../../../transports/rabbitmq/delays.ts";
+import { delayQueuesOf } from "../../../transports/rabbitmq/publishing/delays.ts";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 
 /** A connection, and a channel on it for calls that cannot close a channel. */

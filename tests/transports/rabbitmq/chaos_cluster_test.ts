@@ -10,7 +10,7 @@
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
 import { delayQueueOf, quorumDelayQueueOf, rabbitmq, type RabbitmqOptions } from "@bq/rabbitmq";
-import { delayArguments, spareQueueOf } from "../../../transports/rabbitmq/delays.ts";
+import { delayArguments, spareQueueOf } from "../../../transports/rabbitmq/publishing/delays.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import {
   absentRabbitmq,

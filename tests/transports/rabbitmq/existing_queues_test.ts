@@ -11,7 +11,7 @@ import { systemClock } from "@bq/core/codec";
 import { delayQueueOf, quorumDelayQueueOf, type RabbitmqOptions } from "@bq/rabbitmq";
 import { bytes } from "../../fixtures/bytes.ts";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
-import { delayArguments, RENEW_MS } from "../../../transports/rabbitmq/delays.ts";
+import { delayArguments, RENEW_MS } from "../../../transports/rabbitmq/publishing/delays.ts";
 import { context } from "../../fixtures/context.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
 import type { RabbitConnection } from "@bq/rabbitmq";
-import { countMarksOf } from "../../../transports/rabbitmq/delivery_limit.ts";
+import { countMarksOf } from "../../../transports/rabbitmq/receiving/delivery_limit.ts";
 import { cut } from "../../../transports/rabbitmq/internals.ts";
 import { resolveOptions } from "../../../transports/rabbitmq/options.ts";
 import { test } from "../../fixtures/harness.ts";

@@ -19,7 +19,7 @@ import {
 } from "@bq/rabbitmq";
 import { dial } from "../../../transports/rabbitmq/connection.ts";
 import { resolveOptions } from "../../../transports/rabbitmq/options.ts";
-import { delayFor } from "../../../transports/rabbitmq/delays.ts";
+import { delayFor } from "../../../transports/rabbitmq/publishing/delays.ts";
 import { test } from "../../fixtures/harness.ts";
 import type { SocketOptions } from "amqplib";
 

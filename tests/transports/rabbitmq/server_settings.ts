@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { isTooLargeError } from "@bq/core/transport";
 import { delayQueueOf, quorumDelayQueueOf } from "@bq/rabbitmq";
-import { spareQueueOf } from "../../../transports/rabbitmq/delays.ts";
+import { spareQueueOf } from "../../../transports/rabbitmq/publishing/delays.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import type { RunningRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { bytes } from "../../fixtures/bytes.ts";

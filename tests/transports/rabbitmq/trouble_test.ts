@@ -10,7 +10,7 @@ import { settleOne } from "@bq/core/testing";
 import amqp from "amqplib";
 import { ConnectionError, RetryAfterError } from "@bq/core";
 import type { RabbitmqOptions } from "@bq/rabbitmq";
-import { quorumDelayQueueOf } from "../../../transports/rabbitmq/delays.ts";
+import { quorumDelayQueueOf } from "../../../transports/rabbitmq/publishing/delays.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import {
   absentRabbitmq,

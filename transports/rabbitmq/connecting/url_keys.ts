@@ -5,7 +5,7 @@
  */
 
 import { type UrlKeys, withUrlKeys } from "@bq/core/transport";
-import type { RabbitmqOptions } from "./options.ts";
+import type { RabbitmqOptions } from "../options.ts";
 
 const KEYS: UrlKeys<RabbitmqOptions> = {
   queues: (queues) => ({ queues: queues as "declare" }),

@@ -9,7 +9,7 @@ import { firstOf } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { connect, type Socket } from "node:net";
 import { connect as connectTls } from "node:tls";
-import type { ResolvedOptions, Target } from "./options.ts";
+import type { ResolvedOptions, Target } from "../options.ts";
 
 /** Class and method of the frames of an opening connection, as one number. */
 const START = 0x000a000a;

@@ -6,7 +6,7 @@
 
 import { sleep } from "@bq/core/transport";
 import type { Arrived, ConsumerChannel } from "./consumer_channel.ts";
-import { connectionError } from "./errors.ts";
+import { connectionError } from "../errors.ts";
 import { Consumer, type ConsumerSetup } from "./consumer.ts";
 
 /** A batch of a snapshot ends at so many bytes. */

@@ -6,10 +6,10 @@
  */
 
 import { BabelQueueError, Once, sleep, type TransportContext } from "@bq/core/transport";
-import type { RabbitChannel } from "./client.ts";
-import type { BrokerConnection } from "./connection.ts";
-import { codeOf, connectionError } from "./errors.ts";
-import { bytesOf, MAX_NAME } from "./message.ts";
+import type { RabbitChannel } from "../client.ts";
+import type { BrokerConnection } from "../connection.ts";
+import { codeOf, connectionError } from "../errors.ts";
+import { bytesOf, MAX_NAME } from "../message.ts";
 
 /** The reply code for an exclusive queue of another connection. */
 const RESOURCE_LOCKED = 405;

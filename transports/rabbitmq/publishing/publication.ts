@@ -5,8 +5,8 @@
  */
 
 import { type TraceScope, traceScope } from "@bq/core/transport";
-import type { Place } from "./admin.ts";
-import type { RabbitProperties } from "./client.ts";
+import type { Place } from "../admin/admin.ts";
+import type { RabbitProperties } from "../client.ts";
 import { delayFor, delayQueueOf } from "./delays.ts";
 
 /** A message, its queue and its delay. */

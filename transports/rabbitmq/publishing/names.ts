@@ -5,7 +5,7 @@
  */
 
 import { BabelQueueError } from "@bq/core/transport";
-import { bytesOf, MAX_NAME } from "./message.ts";
+import { bytesOf, MAX_NAME } from "../message.ts";
 
 /** Why no queue can have this name; undefined when one can. */
 export function nameTrouble(queue: string): string | undefined {

@@ -6,9 +6,9 @@
  */
 
 import { type Clock, markFull } from "@bq/core/transport";
-import type { Queues } from "./admin.ts";
-import type { Management } from "./management.ts";
-import type { ResolvedOptions } from "./options.ts";
+import type { Queues } from "../admin/admin.ts";
+import type { Management } from "../admin/management.ts";
+import type { ResolvedOptions } from "../options.ts";
 
 /** From this share of its limit a queue counts as full, because its length swings with each receive. */
 const FULL_SHARE = 3 / 4;

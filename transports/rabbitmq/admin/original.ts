@@ -6,8 +6,8 @@
 
 import type { BrokerCause, Original } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import type { RabbitHeaders, RabbitMessage, RabbitProperties } from "./client.ts";
-import { deathOf, verbatimProperties } from "./message.ts";
+import type { RabbitHeaders, RabbitMessage, RabbitProperties } from "../client.ts";
+import { deathOf, verbatimProperties } from "../message.ts";
 
 /** What a look cannot keep. */
 export const REWRITE_CHANGES: string =

@@ -5,9 +5,9 @@
  */
 
 import { asError, type Clock, ConnectionError, firstOf, sleep } from "@bq/core/transport";
-import type { RabbitConnection } from "./client.ts";
-import { connectionError, isRefusedLogin } from "./errors.ts";
-import { type Node, peerOf } from "./options.ts";
+import type { RabbitConnection } from "../client.ts";
+import { connectionError, isRefusedLogin } from "../errors.ts";
+import { type Node, peerOf } from "../options.ts";
 
 /** Options of {@linkcode Nodes}. */
 export interface NodesOptions {

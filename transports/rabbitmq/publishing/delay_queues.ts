@@ -7,9 +7,9 @@
 
 import { asError, ConnectionError } from "@bq/core/transport";
 import { delayArguments, delayQueueOf, quorumDelayQueueOf, spareQueueOf } from "./delays.ts";
-import { codeOf, differingArgument, isMissingQueue, isQueueDown } from "./errors.ts";
+import { codeOf, differingArgument, isMissingQueue, isQueueDown } from "../errors.ts";
 import { nameTrouble } from "./names.ts";
-import type { ResolvedOptions } from "./options.ts";
+import type { ResolvedOptions } from "../options.ts";
 
 /** The broker cannot delay a message, so the worker has to delay it locally. */
 export class NoDelayError extends ConnectionError {}

@@ -12,9 +12,9 @@ import {
   runCheck,
 } from "@bq/core/transport";
 import type { Queues } from "./admin.ts";
-import { delayQueuesOf } from "./delays.ts";
+import { delayQueuesOf } from "../publishing/delays.ts";
 import type { Management } from "./management.ts";
-import type { ResolvedOptions } from "./options.ts";
+import type { ResolvedOptions } from "../options.ts";
 import { type DeliveryCounts, policyFaults } from "./policy_faults.ts";
 
 const MANAGEMENT =

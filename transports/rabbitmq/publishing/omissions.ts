@@ -5,7 +5,7 @@
  */
 
 import type { Outgoing, TransportContext } from "@bq/core/transport";
-import { isForeign } from "./message.ts";
+import { isForeign } from "../message.ts";
 
 /** Warns once of reserved headers. */
 export class Omissions {

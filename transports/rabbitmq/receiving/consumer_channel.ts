@@ -5,7 +5,7 @@
  */
 
 import { asError, type Clock } from "@bq/core/transport";
-import type { RabbitChannel, RabbitMessage } from "./client.ts";
+import type { RabbitChannel, RabbitMessage } from "../client.ts";
 import { Settles } from "./settles.ts";
 
 /** A message, and the channel that it came on. */

@@ -4,10 +4,10 @@
  * @module
  */
 
-import type { RabbitConnection, RabbitMessage, RabbitProperties } from "./client.ts";
-import { brokerVersionOf } from "./internals.ts";
-import { deliveriesOf } from "./message.ts";
-import type { ResolvedOptions } from "./options.ts";
+import type { RabbitConnection, RabbitMessage, RabbitProperties } from "../client.ts";
+import { brokerVersionOf } from "../internals.ts";
+import { deliveriesOf } from "../message.ts";
+import type { ResolvedOptions } from "../options.ts";
 
 /** The limit that RabbitMQ 4 gives a quorum queue without one. RabbitMQ 3 gives none. */
 const DEFAULT_LIMIT = 20;

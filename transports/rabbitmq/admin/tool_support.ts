@@ -6,7 +6,7 @@
 
 import type { ToolSupport } from "@bq/core/transport";
 import type { Queues } from "./admin.ts";
-import { nodesOf, peerOf, type ResolvedOptions } from "./options.ts";
+import { nodesOf, peerOf, type ResolvedOptions } from "../options.ts";
 
 /** Makes the answers for tools. `queues` returns those of the open transport. */
 export function toolSupport(options: ResolvedOptions, queues: () => Queues): ToolSupport {

@@ -6,7 +6,7 @@
  */
 
 import { type Clock, withTimeout } from "@bq/core/transport";
-import { queueDownError } from "./errors.ts";
+import { queueDownError } from "../errors.ts";
 
 /** Time after which a queue without an answer counts as down, in milliseconds. */
 const ANSWER_TIMEOUT_MS = 5_000;

@@ -5,9 +5,9 @@
  */
 
 import { sleep } from "@bq/core/transport";
-import type { RabbitMessage } from "./client.ts";
+import type { RabbitMessage } from "../client.ts";
 import type { Arrived, ConsumerChannel } from "./consumer_channel.ts";
-import { connectionError } from "./errors.ts";
+import { connectionError } from "../errors.ts";
 import { Consumer, type ConsumerSetup } from "./consumer.ts";
 
 /** Wait of a receive for a window whose messages are all in flight, and for a window to fill, in milliseconds. */

@@ -5,10 +5,10 @@
  */
 
 import type { Book, TransportContext } from "@bq/core/transport";
-import type { Queues } from "./admin.ts";
-import type { BrokerConnection } from "./connection.ts";
+import type { Queues } from "../admin/admin.ts";
+import type { BrokerConnection } from "../connection.ts";
 import { type Arrived, ConsumerChannel } from "./consumer_channel.ts";
-import { connectionError } from "./errors.ts";
+import { connectionError } from "../errors.ts";
 
 /** The collaborators of a {@linkcode Consumer}. */
 export interface ConsumerSetup {

@@ -12,7 +12,7 @@ import {
   type TransportContext,
   withTimeout,
 } from "@bq/core/transport";
-import { loginOf, type ResolvedOptions } from "./options.ts";
+import { loginOf, type ResolvedOptions } from "../options.ts";
 
 /** Time-out of one request, in milliseconds. */
 const TIMEOUT_MS = 10_000;

@@ -9,8 +9,8 @@
  */
 
 import { type Clock, sleep } from "@bq/core/transport";
-import type { RabbitChannel, RabbitMessage } from "./client.ts";
-import { type Transactions, transactionsOf } from "./internals.ts";
+import type { RabbitChannel, RabbitMessage } from "../client.ts";
+import { type Transactions, transactionsOf } from "../internals.ts";
 
 /** Rounds of settles that leave at once after the cancel. Before each further one the wait doubles. */
 const PROMPT_ROUNDS = 6;

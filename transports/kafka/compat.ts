@@ -5,8 +5,8 @@
  */
 
 import { refuseOption, respellOptions, urlAndOptions, withUrlKeys } from "@bq/core/transport";
-import * as admin from "./admin.ts";
-import type { TopicFinding } from "./admin.ts";
+import * as admin from "./admin/admin.ts";
+import type { TopicFinding } from "./admin/admin.ts";
 import type { KafkaClient } from "./client.ts";
 import { type KafkaOptions, type TopicOptions, type TopicSize, URL_KEYS } from "./options.ts";
 

@@ -25,7 +25,7 @@ export type {
   TopicSize,
 } from "./options.ts";
 export { type ReinjectorOptions, RetryReinjector } from "./tiers/reinjector.ts";
-export { type TopicFinding, topicsFor } from "./admin.ts";
+export { type TopicFinding, topicsFor } from "./admin/admin.ts";
 export {
   checkTopics,
   type ConnectionOptions,

@@ -25,23 +25,23 @@ import {
   watchCredentials,
 } from "@bq/core/transport";
 import { currentOptions } from "./compat.ts";
-import { assertTopic, findFaults, sizeOf, type TopicFinding } from "./admin.ts";
+import { assertTopic, findFaults, sizeOf, type TopicFinding } from "./admin/admin.ts";
 import type { IncomingRecord, KafkaReader } from "./client.ts";
 import { adapted, BrokerConnection } from "./connection.ts";
-import { diagnose } from "./diagnose.ts";
+import { diagnose } from "./admin/diagnose.ts";
 import { connectionError, isUnsent, whenReady } from "./errors.ts";
 import type { ReceivedBatch } from "./groups/partition_state.ts";
 import { publishRecord, relatedTopic, topicOf } from "./message.ts";
 import { type KafkaOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
-import { peekAt, positionOf } from "./peek.ts";
+import { peekAt, positionOf } from "./admin/peek.ts";
 import { kafkaPolicy } from "./policy.ts";
 import { Publisher } from "./publisher.ts";
-import { RecordDelivery } from "./record_delivery.ts";
+import { RecordDelivery } from "./records/record_delivery.ts";
 import { KafkaSource, type SourceSetup } from "./subscription.ts";
 import { retryTopic, workTopicOf } from "./tiers/choose_tier.ts";
 import { markOf } from "./tiers/copy_for.ts";
 import { Reinjections } from "./tiers/reinjector.ts";
-import { toolSupport } from "./tool_support.ts";
+import { toolSupport } from "./admin/tool_support.ts";
 
 /** The transport made by {@linkcode kafka}: it can count its queues and check their topics. */
 export interface KafkaTransport extends Transport {

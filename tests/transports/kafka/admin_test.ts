@@ -11,7 +11,7 @@ import { kafka, type KafkaClient, kafkajsClient, platformaticClient } from "@bq/
 import { fakeClock } from "@bq/core/testing";
 import { type Clock, sleep, systemClock } from "@bq/core/transport";
 import { context } from "../../fixtures/context.ts";
-import { awaitTopics } from "../../../transports/kafka/admin.ts";
+import { awaitTopics } from "../../../transports/kafka/admin/admin.ts";
 import { AdminPool } from "../../../transports/kafka/clients/kafkajs/admin.ts";
 import type { KafkajsAdmin, KafkajsLike } from "../../../transports/kafka/clients/kafkajs/types.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";

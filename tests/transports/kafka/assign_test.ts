@@ -17,7 +17,7 @@ import {
 import { kafkajsAssigners } from "../../../transports/kafka/clients/kafkajs/assigners.ts";
 import { loadKafkajs } from "../../../transports/kafka/clients/kafkajs/load.ts";
 import { bytes } from "../../fixtures/bytes.ts";
-import { murmur2, Partitioner } from "../../../transports/kafka/partitions.ts";
+import { murmur2, Partitioner } from "../../../transports/kafka/records/partitions.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const member = (memberId: string, ...topics: string[]) => ({ memberId, topics });

@@ -17,7 +17,7 @@ import type { TransportContext, TransportEvent } from "@bq/core/transport";
 import { fieldText } from "../../fixtures/bytes.ts";
 import { context } from "../../fixtures/context.ts";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
-import { awaitTopics, createMissing } from "../../../transports/kafka/admin.ts";
+import { awaitTopics, createMissing } from "../../../transports/kafka/admin/admin.ts";
 import { eventually } from "../../fixtures/harness.ts";
 import kafkajs from "kafkajs";
 

@@ -15,7 +15,7 @@ import {
   type InnerCluster,
   withClusters,
 } from "../../../transports/kafka/clients/kafkajs/internals.ts";
-import { LEADERLESS, murmur2 } from "../../../transports/kafka/partitions.ts";
+import { LEADERLESS, murmur2 } from "../../../transports/kafka/records/partitions.ts";
 import {
   absentKafka,
   brokerOfFile,

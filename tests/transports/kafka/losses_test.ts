@@ -15,7 +15,7 @@ import {
   startKafkaTrio,
 } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { retentionFaults } from "../../../transports/kafka/retention.ts";
+import { retentionFaults } from "../../../transports/kafka/admin/retention.ts";
 import {
   assertFaults,
   confirm,

@@ -24,7 +24,7 @@ import { B0 } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";
 import { fresh } from "./fixture.ts";
-import { createMissing } from "../../../transports/kafka/admin.ts";
+import { createMissing } from "../../../transports/kafka/admin/admin.ts";
 import type { KafkaConfig } from "kafkajs";
 
 const ignore = await absentKafka();

@@ -24,7 +24,7 @@ import type {
   PartitionOffset,
 } from "../client.ts";
 import { connectionError, isMovedOn, isTlsFailure, whenReady } from "../errors.ts";
-import { noLeaderText } from "../partitions.ts";
+import { noLeaderText } from "../records/partitions.ts";
 import { LogChanges } from "./log_changes.ts";
 import type { ReceivedBatch } from "./partition_state.ts";
 import { type CommitWindow, ReceivedRecords, type ReceivedRecordsEvents } from "./received.ts";

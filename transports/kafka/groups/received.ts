@@ -15,7 +15,7 @@
  * @module
  */
 
-import { keyOf } from "../partitions.ts";
+import { keyOf } from "../records/partitions.ts";
 import type {
   IncomingRecord,
   PartitionCommit,

@@ -12,7 +12,7 @@
 
 import { Buffer } from "node:buffer";
 import type { ConsumerSetup, IncomingRecord, PartitionOffset } from "../client.ts";
-import { keyOf } from "../partitions.ts";
+import { keyOf } from "./partitions.ts";
 import type { Codecs } from "./codecs.ts";
 import { RecordCursor } from "./record_cursor.ts";
 

@@ -27,7 +27,7 @@ import {
   PartialWriteError,
   UnsentError,
 } from "../../errors.ts";
-import { LEADERLESS, Partitioner } from "../../partitions.ts";
+import { LEADERLESS, Partitioner } from "../../records/partitions.ts";
 import { COMPRESSIONS } from "../../records/codecs.ts";
 import { AdminPool, commitsOf, partitionsOf, RETRY } from "./admin.ts";
 import type { PartitionMetadata } from "./cluster.ts";

@@ -5,7 +5,7 @@
  */
 
 import type { PartitionRange, TopicPartition } from "../../client.ts";
-import { LEADERLESS } from "../../partitions.ts";
+import { LEADERLESS } from "../../records/partitions.ts";
 
 /** A partition in a broker's metadata. */
 export interface PartitionMetadata {

@@ -21,7 +21,7 @@ import type {
   KafkajsOffsets,
   KafkajsRecord,
 } from "./types.ts";
-import { keyOf, partitionOf } from "../../partitions.ts";
+import { keyOf, partitionOf } from "../../records/partitions.ts";
 import {
   BatchReader,
   type FetchedRecords,

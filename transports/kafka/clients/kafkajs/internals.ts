@@ -37,7 +37,7 @@ import type { IncomingRecord, PartitionOffset, ReadRecords } from "../../client.
 import type { KafkajsLike, KafkajsMessage } from "./types.ts";
 import { isNotAuthorized, isRefusedCode } from "../../errors.ts";
 import { type GroupMember, NO_SUCH_GROUP } from "../../groups/members.ts";
-import { LEADERLESS } from "../../partitions.ts";
+import { LEADERLESS } from "../../records/partitions.ts";
 import { type RawRecords, splitFetch } from "../../records/batches.ts";
 import {
   type KafkajsBroker,

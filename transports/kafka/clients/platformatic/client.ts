@@ -35,7 +35,7 @@ import {
   NotYetError,
   PartialWriteError,
 } from "../../errors.ts";
-import { keyOf, LEADERLESS, Partitioner } from "../../partitions.ts";
+import { keyOf, LEADERLESS, Partitioner } from "../../records/partitions.ts";
 import { EARLIEST, LATEST, PlatformaticMember } from "./consumer.ts";
 import { type GroupMember, NOT_A_CLASSIC_GROUP } from "../../groups/members.ts";
 import {

@@ -15,7 +15,7 @@ import type {
 } from "../../client.ts";
 import { isMovedOn, isOutOfRange } from "../../errors.ts";
 import { range } from "../../groups/assignment.ts";
-import { keyOf, LEADERLESS } from "../../partitions.ts";
+import { keyOf, LEADERLESS } from "../../records/partitions.ts";
 import { BatchReader, LOOK_INTERVAL_MS, type RawRecords } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
 import {

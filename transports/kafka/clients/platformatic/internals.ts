@@ -18,7 +18,7 @@ import type {
 } from "../../client.ts";
 import { isRefusedCode, NoLeaderError } from "../../errors.ts";
 import { type GroupMember, NO_SUCH_GROUP } from "../../groups/members.ts";
-import { keyOf } from "../../partitions.ts";
+import { keyOf } from "../../records/partitions.ts";
 import { peekBatches, type RawRecords, splitFetch } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
 import { type HostChooser, HostOrder } from "./host_order.ts";

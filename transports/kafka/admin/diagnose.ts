@@ -12,11 +12,11 @@ import {
   runCheck,
 } from "@bq/core/transport";
 import { compactions, faultsOf, missingTopic, sizeOf, type TopicFault } from "./admin.ts";
-import type { KafkaClient } from "./client.ts";
-import { topicOf } from "./message.ts";
-import type { ResolvedOptions } from "./options.ts";
+import type { KafkaClient } from "../client.ts";
+import { topicOf } from "../message.ts";
+import type { ResolvedOptions } from "../options.ts";
 import { retentionFaults } from "./retention.ts";
-import { retryTopic } from "./tiers/choose_tier.ts";
+import { retryTopic } from "../tiers/choose_tier.ts";
 
 /** Checks the topics of each queue, and that its offsets can be read. */
 export async function diagnose(

@@ -6,11 +6,11 @@
 
 import { type Clock, type Peeked, readCursor, withOriginal } from "@bq/core/transport";
 import { type OffsetRange, rangesBehind } from "./admin.ts";
-import type { IncomingRecord, KafkaClient, KafkaReader } from "./client.ts";
-import { whenReady } from "./errors.ts";
-import { deliveryOf, firstHeader, HEADER, originalOf } from "./message.ts";
-import type { ResolvedOptions } from "./options.ts";
-import { retryTopic, workTopicOf } from "./tiers/choose_tier.ts";
+import type { IncomingRecord, KafkaClient, KafkaReader } from "../client.ts";
+import { whenReady } from "../errors.ts";
+import { deliveryOf, firstHeader, HEADER, originalOf } from "../message.ts";
+import type { ResolvedOptions } from "../options.ts";
+import { retryTopic, workTopicOf } from "../tiers/choose_tier.ts";
 
 /** The last offset that was read, for each partition. */
 type Offsets = Map<number, bigint>;

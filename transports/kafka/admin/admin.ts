@@ -21,18 +21,18 @@ import type {
   PartitionOffset,
   PartitionRange,
   RangeOptions,
-} from "./client.ts";
-import { withConnection } from "./connection.ts";
-import { connectionError, NotYetError, whenReady } from "./errors.ts";
-import { MAX_NAME, relatedTopic, topicOf } from "./message.ts";
+} from "../client.ts";
+import { withConnection } from "../connection.ts";
+import { connectionError, NotYetError, whenReady } from "../errors.ts";
+import { MAX_NAME, relatedTopic, topicOf } from "../message.ts";
 import {
   type KafkaOptions,
   type ResolvedOptions,
   resolveOptions,
   type TopicOptions,
   type TopicSize,
-} from "./options.ts";
-import { retryTopic } from "./tiers/choose_tier.ts";
+} from "../options.ts";
+import { retryTopic } from "../tiers/choose_tier.ts";
 
 /**
  * Where the partitions of a topic end that hold something a group has not read.

@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { IncomingRecord } from "./client.ts";
+import type { IncomingRecord } from "../client.ts";
 
 /** The end of each partition for one snapshot. */
 export class SnapshotEnds {

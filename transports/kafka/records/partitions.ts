@@ -7,7 +7,7 @@
  */
 
 import { systemRandom } from "@bq/core/transport";
-import type { TopicPartition } from "./client.ts";
+import type { TopicPartition } from "../client.ts";
 
 const SEED = 0x9747b28c;
 const M = 0x5bd1e995;

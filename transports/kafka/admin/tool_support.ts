@@ -6,10 +6,10 @@
 
 import type { ToolSupport } from "@bq/core/transport";
 import { unreadRanges } from "./admin.ts";
-import type { KafkaClient } from "./client.ts";
-import { topicOf } from "./message.ts";
-import type { ResolvedOptions } from "./options.ts";
-import { markOf } from "./tiers/copy_for.ts";
+import type { KafkaClient } from "../client.ts";
+import { topicOf } from "../message.ts";
+import type { ResolvedOptions } from "../options.ts";
+import { markOf } from "../tiers/copy_for.ts";
 
 /**
  * Makes the answers for tools.

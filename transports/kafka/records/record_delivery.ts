@@ -5,8 +5,8 @@
  */
 
 import type { Counting, Delivery } from "@bq/core/transport";
-import type { IncomingRecord } from "./client.ts";
-import { deliveryOf } from "./message.ts";
+import type { IncomingRecord } from "../client.ts";
+import { deliveryOf } from "../message.ts";
 
 /** A private field holds the record, because a `WeakMap` of all deliveries slows the garbage collector down. */
 export class RecordDelivery implements Delivery {

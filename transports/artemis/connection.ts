@@ -16,7 +16,7 @@ import {
   type TransportContext,
 } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import { refusedBroker } from "./brokers.ts";
+import { refusedBroker } from "./connecting/brokers.ts";
 import type {
   AmqpConnection,
   AmqpContext,
@@ -25,7 +25,7 @@ import type {
   Codec,
   RheaConnection,
 } from "./client.ts";
-import { closeGracefully, type OpenConnection } from "./dial.ts";
+import { closeGracefully, type OpenConnection } from "./connecting/dial.ts";
 import {
   connectionError,
   isRefusal,

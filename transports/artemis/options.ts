@@ -21,7 +21,7 @@ import {
   type TlsOptions,
 } from "@bq/core/transport";
 import type { AmqpConnection } from "./client.ts";
-import type { Login, Target } from "./dial.ts";
+import type { Login, Target } from "./connecting/dial.ts";
 import { currentOptions, type DeprecatedOptions, loginOver } from "./compat.ts";
 
 /** Options of a connection, with the names of rhea. Those of TLS need an `artemis+ssl://` URL. */

@@ -23,15 +23,15 @@ import {
   Waiters,
   withOriginal,
 } from "@bq/core/transport";
-import { assertAddress } from "./admin.ts";
+import { assertAddress } from "./admin/admin.ts";
 import type { AmqpOutgoing } from "./client.ts";
 import { type BrokerConnection, SESSION_BUFFER } from "./connection.ts";
-import type { DeliveryLimits } from "./delivery_limits.ts";
+import type { DeliveryLimits } from "./admin/delivery_limits.ts";
 import { connectionError } from "./errors.ts";
-import type { Leftovers } from "./leftovers.ts";
-import { ANSWERING } from "./management.ts";
+import type { Leftovers } from "./receiving/leftovers.ts";
+import { ANSWERING } from "./admin/management.ts";
 import { deliveryCount, type MessageOptions, toDelivery, toMessage } from "./message.ts";
-import { originalOf } from "./original.ts";
+import { originalOf } from "./admin/original.ts";
 import {
   accepted,
   type Arrival,
@@ -41,7 +41,7 @@ import {
   type ReceiverListener,
   released,
   type Uncounted,
-} from "./receiver.ts";
+} from "./receiving/receiver.ts";
 import type { Received } from "./wire/decode.ts";
 
 /** Concurrent receives: while one waits, the others ask for slots that became free. */

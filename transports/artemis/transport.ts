@@ -24,23 +24,23 @@ import {
   watchCredentials,
   withTimeout,
 } from "@bq/core/transport";
-import { assertAddress, browse, isMissing, listQueues, sizeOf } from "./admin.ts";
+import { assertAddress, browse, isMissing, listQueues, sizeOf } from "./admin/admin.ts";
 import type { AmqpOutgoing } from "./client.ts";
 import { BrokerConnection, type Dialler } from "./connection.ts";
-import { DeliveryLimits } from "./delivery_limits.ts";
-import { diagnose, schedulerFaults } from "./diagnose.ts";
-import { dial, unanswered } from "./dial.ts";
+import { DeliveryLimits } from "./admin/delivery_limits.ts";
+import { diagnose, schedulerFaults } from "./admin/diagnose.ts";
+import { dial, unanswered } from "./connecting/dial.ts";
 import { REFUSAL_TIMEOUT_MS } from "./errors.ts";
-import { Leftovers } from "./leftovers.ts";
+import { Leftovers } from "./receiving/leftovers.ts";
 import { toMessage } from "./message.ts";
 import { type ArtemisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
-import { fromNative, REWRITE_CHANGES } from "./original.ts";
+import { fromNative, REWRITE_CHANGES } from "./admin/original.ts";
 import { artemisPolicy } from "./policy.ts";
 import { BATCH_LIMITS, outcomeOf, Publisher } from "./publisher.ts";
-import { type Arrival, Uncounted } from "./receiver.ts";
+import { type Arrival, Uncounted } from "./receiving/receiver.ts";
 import { ArtemisSource, type SourceSetup } from "./subscription.ts";
-import { toolSupport } from "./tool_support.ts";
-import { withOptionsOfUrl } from "./url_keys.ts";
+import { toolSupport } from "./admin/tool_support.ts";
+import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 
 /**
  * Links to queues that are kept while nothing is on its way to them. Each has a session, and some

@@ -14,7 +14,7 @@ import {
   type Dialler,
   type Watcher,
 } from "../../../transports/artemis/connection.ts";
-import type { OpenConnection } from "../../../transports/artemis/dial.ts";
+import type { OpenConnection } from "../../../transports/artemis/connecting/dial.ts";
 import { connectionError } from "../../../transports/artemis/errors.ts";
 import { context } from "../../fixtures/context.ts";
 import { eventually, test } from "../../fixtures/harness.ts";

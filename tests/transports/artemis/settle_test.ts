@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import type { Delivery, Settlement } from "@bq/core/transport";
-import { Receiver } from "../../../transports/artemis/receiver.ts";
+import { Receiver } from "../../../transports/artemis/receiving/receiver.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { B0, b0, U } from "../../contract/vectors.ts";

@@ -10,7 +10,7 @@ import type { AddressInfo, Server } from "node:net";
 import { artemis } from "@bq/artemis";
 import { isTooLargeError } from "@bq/core/transport";
 import rhea from "rhea";
-import { refusedBroker } from "../../../transports/artemis/brokers.ts";
+import { refusedBroker } from "../../../transports/artemis/connecting/brokers.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { QueueFixture } from "../../fixtures/queue_fixture.ts";

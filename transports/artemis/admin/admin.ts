@@ -14,12 +14,12 @@ import {
   sleep,
   withOriginal,
 } from "@bq/core/transport";
-import type { BrokerConnection } from "./connection.ts";
-import { connectionError } from "./errors.ts";
+import type { BrokerConnection } from "../connection.ts";
+import { connectionError } from "../errors.ts";
 import { ask, manage, unsupported } from "./management.ts";
-import { toDelivery } from "./message.ts";
+import { toDelivery } from "../message.ts";
 import { originalOf } from "./original.ts";
-import { accepted, type Arrival, Receiver } from "./receiver.ts";
+import { accepted, type Arrival, Receiver } from "../receiving/receiver.ts";
 
 /** Longest wait for an answer, in milliseconds. */
 const ANSWER_TIMEOUT_MS = 10_000;

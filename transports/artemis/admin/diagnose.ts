@@ -14,7 +14,7 @@ import {
   skewFaults,
 } from "@bq/core/transport";
 import { isMissing } from "./admin.ts";
-import type { BrokerConnection } from "./connection.ts";
+import type { BrokerConnection } from "../connection.ts";
 import { type AddressSettings, lossFaults, type QueueSettings } from "./loss_faults.ts";
 import { ask } from "./management.ts";
 

@@ -20,9 +20,9 @@ import { Buffer } from "node:buffer";
 import { connect as connectTcp, isIP, type Socket } from "node:net";
 import { connect as connectTls } from "node:tls";
 import { refusedBroker } from "./brokers.ts";
-import type { AmqpContext, RheaConnection } from "./client.ts";
-import { connectionError } from "./errors.ts";
-import { assertSupported, destroySocket, joinWrites, stopIdleTimer } from "./internals.ts";
+import type { AmqpContext, RheaConnection } from "../client.ts";
+import { connectionError } from "../errors.ts";
+import { assertSupported, destroySocket, joinWrites, stopIdleTimer } from "../internals.ts";
 
 /** User and password as far as the URL or the options say them; without a password the login is anonymous. */
 export interface Login {

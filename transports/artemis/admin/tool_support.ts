@@ -6,9 +6,9 @@
 
 import type { Clock, ToolSupport } from "@bq/core/transport";
 import { isMissing } from "./admin.ts";
-import type { BrokerConnection } from "./connection.ts";
+import type { BrokerConnection } from "../connection.ts";
 import { manage } from "./management.ts";
-import type { ResolvedOptions } from "./options.ts";
+import type { ResolvedOptions } from "../options.ts";
 
 /** Makes the answers for tools. `open` returns the parts of the open transport. */
 export function toolSupport(

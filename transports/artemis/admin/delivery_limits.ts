@@ -5,7 +5,7 @@
  */
 
 import { Once, sleep, type TransportContext } from "@bq/core/transport";
-import type { BrokerConnection } from "./connection.ts";
+import type { BrokerConnection } from "../connection.ts";
 import { deliveryLimitOf } from "./diagnose.ts";
 
 /** Longest time for which the close of a subscription waits for the answer, in milliseconds. */

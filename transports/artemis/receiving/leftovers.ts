@@ -5,9 +5,9 @@
  */
 
 import type { SourceSettlement } from "@bq/core/transport";
-import { deliveryCount } from "./message.ts";
+import { deliveryCount } from "../message.ts";
 import { digestOf } from "./receiver.ts";
-import type { Received } from "./wire/decode.ts";
+import type { Received } from "../wire/decode.ts";
 
 /**
  * The broker's count rises with a retry as with a crash. But a retry is delivered again at once, while the messages of a

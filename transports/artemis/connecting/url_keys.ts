@@ -5,7 +5,7 @@
  */
 
 import { type UrlKeys, urlSwitch, withUrlKeys } from "@bq/core/transport";
-import type { ArtemisOptions } from "./options.ts";
+import type { ArtemisOptions } from "../options.ts";
 
 const KEYS: UrlKeys<ArtemisOptions> = {
   scheduler: (value) => ({ scheduler: urlSwitch("scheduler", value) }),

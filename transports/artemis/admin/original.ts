@@ -6,9 +6,9 @@
 
 import type { BrokerCause, Original } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import type { AmqpMap, AmqpMessage, Codec, Typed } from "./client.ts";
-import { partsOfCopy } from "./message.ts";
-import type { Received } from "./wire/decode.ts";
+import type { AmqpMap, AmqpMessage, Codec, Typed } from "../client.ts";
+import { partsOfCopy } from "../message.ts";
+import type { Received } from "../wire/decode.ts";
 
 /** What a copy at the end of the queue cannot keep. */
 export const REWRITE_CHANGES: string =

@@ -5,7 +5,7 @@
  */
 
 import { ConnectionError } from "@bq/core/transport";
-import type { RheaConnection } from "./client.ts";
+import type { RheaConnection } from "../client.ts";
 
 /** The hosts of Service Bus in the public and the sovereign clouds. Its open frame names no product. */
 const SERVICE_BUS = /\.servicebus\.(windows\.net|usgovcloudapi\.net|chinacloudapi\.cn)\.?$/i;

@@ -5,9 +5,9 @@
  */
 
 import { BabelQueueError, type Clock, firstOf, withTimeout } from "@bq/core/transport";
-import type { AmqpSession } from "./client.ts";
-import type { BrokerConnection } from "./connection.ts";
-import { brokerError, connectionError } from "./errors.ts";
+import type { AmqpSession } from "../client.ts";
+import type { BrokerConnection } from "../connection.ts";
+import { brokerError, connectionError } from "../errors.ts";
 
 /** Longest wait for the answers, in milliseconds. */
 const ANSWER_TIMEOUT_MS = 10_000;

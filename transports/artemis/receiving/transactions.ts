@@ -6,8 +6,8 @@
  */
 
 import { Buffer } from "node:buffer";
-import type { AmqpDelivery, AmqpSender, AmqpSession, Codec, Typed } from "./client.ts";
-import { attachCoordinator, settleWith } from "./internals.ts";
+import type { AmqpDelivery, AmqpSender, AmqpSession, Codec, Typed } from "../client.ts";
+import { attachCoordinator, settleWith } from "../internals.ts";
 
 /** The descriptors of AMQP 1.0 that rhea does not know, and those around them. */
 const [ACCEPTED, COORDINATOR, DECLARE, DISCHARGE, DECLARED, TRANSACTIONAL_STATE, VALUE_SECTION] = [

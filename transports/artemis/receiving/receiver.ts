@@ -7,12 +7,12 @@
 import { BoundedMap, type ConnectionError, firstOf } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
-import type { AmqpDelivery, AmqpReceiver, AmqpSession, Terminus } from "./client.ts";
-import { type BrokerConnection, SESSION_BUFFER } from "./connection.ts";
-import { brokerError, connectionError } from "./errors.ts";
-import { flushSettlements, withoutDecoding } from "./internals.ts";
+import type { AmqpDelivery, AmqpReceiver, AmqpSession, Terminus } from "../client.ts";
+import { type BrokerConnection, SESSION_BUFFER } from "../connection.ts";
+import { brokerError, connectionError } from "../errors.ts";
+import { flushSettlements, withoutDecoding } from "../internals.ts";
 import { Transactions } from "./transactions.ts";
-import { Received } from "./wire/decode.ts";
+import { Received } from "../wire/decode.ts";
 
 /** A message that came, until it is settled. */
 export interface Arrival {

@@ -7,7 +7,7 @@
 
 import type { PulsarOutgoing, PulsarReceived } from "./message.ts";
 import type { PulsarSubscriptionType } from "./policy.ts";
-import type { Topic } from "./topics.ts";
+import type { Topic } from "./connecting/topics.ts";
 
 /** Delay before a returned message is redelivered, in milliseconds. */
 export const REDELIVERY_DELAY_MS = 1_000;

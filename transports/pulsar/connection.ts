@@ -25,7 +25,7 @@ import {
   UNAUTHORIZED,
 } from "./errors.ts";
 import type { ResolvedOptions } from "./options.ts";
-import { Topic } from "./topics.ts";
+import { Topic } from "./connecting/topics.ts";
 
 /** Time-out of one dial or probe, in milliseconds. */
 const DIAL_TIMEOUT_MS = 15_000;

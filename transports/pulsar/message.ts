@@ -18,7 +18,7 @@ import {
   type Projection,
   projectionOf,
 } from "@bq/core/transport";
-import type { BatchMember, MessageId } from "./ids.ts";
+import type { BatchMember, MessageId } from "./clients/ids.ts";
 
 /** The properties of a message. Every value is a string. */
 export type Properties = Readonly<Record<string, string>>;

@@ -22,10 +22,10 @@ import {
 } from "@bq/core/transport";
 import type { PulsarClient } from "./clients/native_types.ts";
 import { serverPlatform } from "./clients/platform.ts";
-import { MAX_RECEIVER_QUEUE } from "./flow.ts";
-import { Hosts } from "./hosts.ts";
+import { MAX_RECEIVER_QUEUE } from "./receiving/flow.ts";
+import { Hosts } from "./connecting/hosts.ts";
 import type { PulsarSubscriptionType } from "./policy.ts";
-import type { TopicSpace } from "./topics.ts";
+import type { TopicSpace } from "./connecting/topics.ts";
 
 /**
  * Options for the platform's `WebSocket` and `fetch`: for instance `client` on Deno, `tls` or `proxy` on Bun,

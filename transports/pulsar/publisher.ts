@@ -19,12 +19,12 @@ import {
   tooLargeOutcome,
   uncertainOutcome,
 } from "@bq/core/transport";
-import { type Admin, noSubscription } from "./admin.ts";
+import { type Admin, noSubscription } from "./admin/admin.ts";
 import type { Encoded, Producer } from "./client.ts";
 import type { Connection, Connections } from "./connection.ts";
 import { CONFLICT, connectionError, publishFailure, statusOf, TopicRefusal } from "./errors.ts";
 import type { PulsarOutgoing } from "./message.ts";
-import { Topic } from "./topics.ts";
+import { Topic } from "./connecting/topics.ts";
 
 /** The window of one topic has 500 unconfirmed messages, or about 8 MiB. */
 const LIMITS: BatchLimits = {

@@ -19,17 +19,17 @@ import {
   withOriginal,
   withTimeout,
 } from "@bq/core/transport";
-import type { Admin } from "./admin.ts";
-import { BatchFinisher } from "./batch_finisher.ts";
-import { Batches, type SettledMembers } from "./batches.ts";
+import type { Admin } from "./admin/admin.ts";
+import { BatchFinisher } from "./receiving/batch_finisher.ts";
+import { Batches, type SettledMembers } from "./receiving/batches.ts";
 import type { Consumer } from "./client.ts";
 import type { Connection, Connections } from "./connection.ts";
-import type { CrashNotes } from "./crash_notes.ts";
-import { DeadLetterQueues } from "./dead_letter_queues.ts";
+import type { CrashNotes } from "./receiving/crash_notes.ts";
+import { DeadLetterQueues } from "./receiving/dead_letter_queues.ts";
 import { connectionError } from "./errors.ts";
-import type { Exceptions } from "./exceptions.ts";
-import { Flow, OPEN_RECEIVER_QUEUE, receiverQueueOf } from "./flow.ts";
-import { handOver } from "./hand_over.ts";
+import type { Exceptions } from "./receiving/exceptions.ts";
+import { Flow, OPEN_RECEIVER_QUEUE, receiverQueueOf } from "./receiving/flow.ts";
+import { handOver } from "./receiving/hand_over.ts";
 import {
   addressed,
   type Addressee,
@@ -44,10 +44,10 @@ import {
 } from "./message.ts";
 import { isShared, withoutPartition } from "./policy.ts";
 import type { Publisher } from "./publisher.ts";
-import { Repeats } from "./repeats.ts";
-import { Requeues } from "./requeues.ts";
-import { queueOfTopic, Topic } from "./topics.ts";
-import { ReceiveWindow } from "./window.ts";
+import { Repeats } from "./receiving/repeats.ts";
+import { Requeues } from "./receiving/requeues.ts";
+import { queueOfTopic, Topic } from "./connecting/topics.ts";
+import { ReceiveWindow } from "./receiving/window.ts";
 
 /** While one receive waits, a second one asks for the handler slots that have become free. */
 const MAX_CONCURRENT_RECEIVES = 2;

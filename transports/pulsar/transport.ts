@@ -24,27 +24,27 @@ import {
   type TransportContext,
   urlAndOptions,
 } from "@bq/core/transport";
-import { Admin } from "./admin.ts";
-import { MAX_BATCHES, type SettledMembers } from "./batches.ts";
+import { Admin } from "./admin/admin.ts";
+import { MAX_BATCHES, type SettledMembers } from "./receiving/batches.ts";
 import { KEEPS_PROCESS, loadClient, type OwnClient } from "./clients/load.ts";
 import { NativeAdapter } from "./clients/native.ts";
 import { WebSocketAdapter } from "./clients/websocket.ts";
 import { Connections } from "./connection.ts";
-import { CrashNotes } from "./crash_notes.ts";
-import { diagnose } from "./diagnose.ts";
+import { CrashNotes } from "./receiving/crash_notes.ts";
+import { diagnose } from "./admin/diagnose.ts";
 import { CONFLICT, connectionError, statusOf } from "./errors.ts";
-import { Exceptions } from "./exceptions.ts";
+import { Exceptions } from "./receiving/exceptions.ts";
 import { type Arrival, continued, fromNative, type PulsarReceived, toMessage } from "./message.ts";
 import { type PulsarOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { isShared, pulsarPolicy } from "./policy.ts";
-import { Policies } from "./policy_faults.ts";
+import { Policies } from "./admin/policy_faults.ts";
 import { Publisher } from "./publisher.ts";
-import { cursorOf } from "./reader.ts";
-import { watchStuckKeys } from "./stuck_keys.ts";
+import { cursorOf } from "./admin/reader.ts";
+import { watchStuckKeys } from "./receiving/stuck_keys.ts";
 import { PulsarSource } from "./subscription.ts";
-import { markStartOf, toolSupport } from "./tool_support.ts";
-import { Topic } from "./topics.ts";
-import { withOptionsOfUrl } from "./url_keys.ts";
+import { markStartOf, toolSupport } from "./admin/tool_support.ts";
+import { Topic } from "./connecting/topics.ts";
+import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 
 /** The transport made by {@linkcode pulsar}: it can browse and count its queues. */
 export interface PulsarTransport extends Transport {

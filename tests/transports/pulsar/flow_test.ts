@@ -6,7 +6,7 @@
  */
 
 import assert from "node:assert/strict";
-import { Flow, receiverQueueOf } from "../../../transports/pulsar/flow.ts";
+import { Flow, receiverQueueOf } from "../../../transports/pulsar/receiving/flow.ts";
 import { test } from "../../fixtures/harness.ts";
 
 test("the receiver queue follows the prefetch, within the limit of the service", () => {

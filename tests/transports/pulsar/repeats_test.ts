@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import type { PulsarReceived } from "../../../transports/pulsar/message.ts";
-import { Repeats } from "../../../transports/pulsar/repeats.ts";
+import { Repeats } from "../../../transports/pulsar/receiving/repeats.ts";
 import { test } from "../../fixtures/harness.ts";
 
 function at(entry: number, redeliveryCount: number = 0): PulsarReceived {

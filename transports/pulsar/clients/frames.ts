@@ -5,7 +5,7 @@
  */
 
 import { fromBase64, toBase64Text } from "@bq/core/transport";
-import type { BatchMember } from "../ids.ts";
+import type { BatchMember } from "./ids.ts";
 import type { Properties, PulsarOutgoing, PulsarReceived } from "../message.ts";
 
 /** A parsed frame of the broker. */

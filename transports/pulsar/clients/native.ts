@@ -5,7 +5,7 @@
  */
 
 import { asError, type Clock, messageOf, withTimeout } from "@bq/core/transport";
-import type { Admin } from "../admin.ts";
+import type { Admin } from "../admin/admin.ts";
 import {
   type Adapter,
   type Answered,
@@ -17,9 +17,9 @@ import {
   REDELIVERY_DELAY_MS,
 } from "../client.ts";
 import { FORBIDDEN, StatusError, TopicRefusal, UNAUTHORIZED } from "../errors.ts";
-import { readId } from "../ids.ts";
+import { readId } from "./ids.ts";
 import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
-import type { Topic } from "../topics.ts";
+import type { Topic } from "../connecting/topics.ts";
 import type {
   PulsarClient,
   PulsarClientConsumer,

@@ -10,9 +10,9 @@
  */
 
 import { Once, type TransportContext } from "@bq/core/transport";
-import type { Admin, ConsumerStats } from "../admin.ts";
+import type { Admin, ConsumerStats } from "../admin/admin.ts";
 import type { PulsarReceived } from "../message.ts";
-import type { Topic } from "../topics.ts";
+import type { Topic } from "../connecting/topics.ts";
 
 /** One look can meet a message in transit, so a second one follows after this many milliseconds. */
 const SECOND_LOOK_MS = 250;

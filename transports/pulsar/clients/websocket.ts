@@ -12,7 +12,7 @@ import {
   toHex,
   type TransportContext,
 } from "@bq/core/transport";
-import type { Admin } from "../admin.ts";
+import type { Admin } from "../admin/admin.ts";
 import {
   type Adapter,
   type Answered,
@@ -23,10 +23,10 @@ import {
   REDELIVERY_DELAY_MS,
 } from "../client.ts";
 import { StatusError } from "../errors.ts";
-import { isFirstEntry, readId } from "../ids.ts";
+import { isFirstEntry, readId } from "./ids.ts";
 import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
-import type { Topic } from "../topics.ts";
+import type { Topic } from "../connecting/topics.ts";
 import { bytesOf, type Frame, frameOf, PING, receivedOf } from "./frames.ts";
 import { getJson } from "./http.ts";
 import { Socket } from "./socket.ts";

@@ -8,7 +8,7 @@
  */
 
 import type { Clock, PublishOutcome } from "@bq/core/transport";
-import type { PulsarReceived } from "./message.ts";
+import type { PulsarReceived } from "../message.ts";
 
 /** Interval of the looks at the other consumers, in milliseconds. It doubles while they have work, up to a bound. */
 const INTERVAL_MS = 250;

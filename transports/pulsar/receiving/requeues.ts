@@ -8,9 +8,9 @@
  */
 
 import type { Book } from "@bq/core/transport";
-import { type Consumer, REDELIVERY_DELAY_MS } from "./client.ts";
-import type { Connection, Connections } from "./connection.ts";
-import type { Arrival, PulsarReceived } from "./message.ts";
+import { type Consumer, REDELIVERY_DELAY_MS } from "../client.ts";
+import type { Connection, Connections } from "../connection.ts";
+import type { Arrival, PulsarReceived } from "../message.ts";
 import type { ReceiveWindow } from "./window.ts";
 
 /** The requeues of one subscription. Those of one settle call take effect at {@linkcode Requeues.flush}. */

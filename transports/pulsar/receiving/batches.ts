@@ -6,7 +6,7 @@
  */
 
 import { BoundedMap } from "@bq/core/transport";
-import type { PulsarReceived } from "./message.ts";
+import type { PulsarReceived } from "../message.ts";
 
 /** Most unfinished batches that are remembered for a queue; the oldest are forgotten. */
 export const MAX_BATCHES = 1_000;

@@ -7,9 +7,9 @@
 
 import { type Clock, firstOf, type PublishOutcome, sleep, withTimeout } from "@bq/core/transport";
 import type { Batches } from "./batches.ts";
-import type { Consumer } from "./client.ts";
-import type { Connection } from "./connection.ts";
-import type { PulsarReceived } from "./message.ts";
+import type { Consumer } from "../client.ts";
+import type { Connection } from "../connection.ts";
+import type { PulsarReceived } from "../message.ts";
 
 /** Time-out for the rest of the batches and its copies, in milliseconds. */
 const FINISH_TIMEOUT_MS = 20_000;

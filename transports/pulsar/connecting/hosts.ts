@@ -4,7 +4,7 @@
  * @module
  */
 
-import { StatusError } from "./errors.ts";
+import { StatusError } from "../errors.ts";
 
 /** From this status on, the fault is the broker's own. */
 const SERVER_ERROR = 500;

@@ -12,7 +12,7 @@ import {
   type QueueSize,
   withTimeout,
 } from "@bq/core/transport";
-import { get, put } from "./clients/http.ts";
+import { get, put } from "../clients/http.ts";
 import {
   AbsentError,
   connectionError,
@@ -20,12 +20,12 @@ import {
   isUnsupported,
   TopicRefusal,
   unsupported,
-} from "./errors.ts";
-import { positionsIn, writeId } from "./ids.ts";
-import type { PulsarReceived } from "./message.ts";
-import type { ResolvedOptions } from "./options.ts";
+} from "../errors.ts";
+import { positionsIn, writeId } from "../clients/ids.ts";
+import type { PulsarReceived } from "../message.ts";
+import type { ResolvedOptions } from "../options.ts";
 import { type Cursor, cursorOf, type InternalStats, readBacklog } from "./reader.ts";
-import type { Topic } from "./topics.ts";
+import type { Topic } from "../connecting/topics.ts";
 
 /** Time-out of one request, in milliseconds. */
 const REQUEST_TIMEOUT_MS = 10_000;

@@ -5,7 +5,7 @@
  */
 
 import { type UrlKeys, withUrlKeys } from "@bq/core/transport";
-import type { PulsarOptions } from "./options.ts";
+import type { PulsarOptions } from "../options.ts";
 
 const KEYS: UrlKeys<PulsarOptions> = {
   tenant: (tenant) => ({ tenant }),

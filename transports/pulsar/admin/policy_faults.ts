@@ -6,8 +6,8 @@
 
 import { type Fault, messageOf, notChecked } from "@bq/core/transport";
 import type { Admin } from "./admin.ts";
-import { isShared, type PulsarSubscriptionType } from "./policy.ts";
-import type { Topic } from "./topics.ts";
+import { isShared, type PulsarSubscriptionType } from "../policy.ts";
+import type { Topic } from "../connecting/topics.ts";
 
 /** Only the broker has this setting. */
 const RANGES_SETTING = "managedLedgerMaxUnackedRangesToPersist";

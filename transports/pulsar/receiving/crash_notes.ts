@@ -18,11 +18,11 @@
  */
 
 import { messageOf, Once, toHex, type TransportContext } from "@bq/core/transport";
-import type { Admin, SubscriptionState } from "./admin.ts";
-import { isUnsupported } from "./errors.ts";
-import { isBefore, type Position } from "./ids.ts";
-import { idOf, type PulsarReceived } from "./message.ts";
-import type { Topic } from "./topics.ts";
+import type { Admin, SubscriptionState } from "../admin/admin.ts";
+import { isUnsupported } from "../errors.ts";
+import { isBefore, type Position } from "../clients/ids.ts";
+import { idOf, type PulsarReceived } from "../message.ts";
+import type { Topic } from "../connecting/topics.ts";
 
 /**
  * Followed by the name of a worker. The value is how many messages it runs at a time and, once it is found dead,

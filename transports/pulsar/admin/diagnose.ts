@@ -14,9 +14,9 @@ import {
   skewFaults,
 } from "@bq/core/transport";
 import { type Admin, noSubscription } from "./admin.ts";
-import type { ResolvedOptions } from "./options.ts";
+import type { ResolvedOptions } from "../options.ts";
 import { Policies } from "./policy_faults.ts";
-import { Topic } from "./topics.ts";
+import { Topic } from "../connecting/topics.ts";
 
 /** The parts that the checks work with. */
 export interface DiagnoseSetup {

@@ -5,10 +5,10 @@
  */
 
 import { firstOf, sleep } from "@bq/core/transport";
-import type { Admin } from "./admin.ts";
-import type { Connections } from "./connection.ts";
-import { CONFLICT, FORBIDDEN, isUnsupported, statusOf } from "./errors.ts";
-import { Topic } from "./topics.ts";
+import type { Admin } from "../admin/admin.ts";
+import type { Connections } from "../connection.ts";
+import { CONFLICT, FORBIDDEN, isUnsupported, statusOf } from "../errors.ts";
+import { Topic } from "../connecting/topics.ts";
 
 /** A dead letter waits so long for the HTTP interface, and a silent one is then left alone for a while. In milliseconds. */
 const LIST_TIMEOUT_MS = 1_000;

@@ -6,7 +6,7 @@
  * @module
  */
 
-import { idOf, type PulsarReceived } from "./message.ts";
+import { idOf, type PulsarReceived } from "../message.ts";
 
 /** At least this many of the latest ids are remembered, and as many samples. */
 const REMEMBERED = 1_000;

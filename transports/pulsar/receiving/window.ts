@@ -5,7 +5,7 @@
  */
 
 import { type Clock, type Delivery, Waiters } from "@bq/core/transport";
-import type { PulsarReceived } from "./message.ts";
+import type { PulsarReceived } from "../message.ts";
 
 /**
  * Who keeps the order of a key. With `window` a key has at most one unsettled delivery, and with `subscriber` any

@@ -9,10 +9,10 @@
  */
 
 import type { Book } from "@bq/core/transport";
-import { isUnsupported } from "./errors.ts";
-import type { Arrival } from "./message.ts";
-import type { SourceSetup } from "./subscription.ts";
-import type { Topic } from "./topics.ts";
+import { isUnsupported } from "../errors.ts";
+import type { Arrival } from "../message.ts";
+import type { SourceSetup } from "../subscription.ts";
+import type { Topic } from "../connecting/topics.ts";
 
 /** Checks within one `keepAliveMs`. */
 const CHECKS_PER_KEEP_ALIVE = 2;

@@ -6,10 +6,10 @@
 
 import type { ToolSupport } from "@bq/core/transport";
 import type { Admin } from "./admin.ts";
-import { markOf } from "./message.ts";
-import type { ResolvedOptions } from "./options.ts";
-import { withoutPartition } from "./policy.ts";
-import { Topic } from "./topics.ts";
+import { markOf } from "../message.ts";
+import type { ResolvedOptions } from "../options.ts";
+import { withoutPartition } from "../policy.ts";
+import { Topic } from "../connecting/topics.ts";
 
 /** Returns the start of the marks of a queue's topic. */
 export function markStartOf(queue: string, options: ResolvedOptions): string {

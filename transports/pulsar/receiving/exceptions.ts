@@ -10,7 +10,7 @@ import {
   type PromiseException,
   type TransportContext,
 } from "@bq/core/transport";
-import type { PulsarSubscriptionType } from "./policy.ts";
+import type { PulsarSubscriptionType } from "../policy.ts";
 
 /** The warnings of one queue. Each is emitted once, however often the worker subscribes. */
 export class Exceptions {

@@ -11,9 +11,9 @@ import {
   neverConnected,
   rethrow,
 } from "@bq/core/transport";
-import { type AwsCredentialsOption, currentCredentials } from "./credentials.ts";
+import { type AwsCredentialsOption, currentCredentials } from "./connecting/credentials.ts";
 import { statusOf, unreachable, UnsentError } from "./errors.ts";
-import { FetchHandler } from "./fetch_handler.ts";
+import { FetchHandler } from "./connecting/fetch_handler.ts";
 
 /**
  * The part of an `SQSClient` of `@aws-sdk/client-sqs` that the transport uses. It is structural, so

@@ -18,7 +18,7 @@ import {
   text,
 } from "@bq/core/transport";
 import type { ClientSetup, SqsClient } from "./client.ts";
-import { type AwsCredentialsOption, checkAwsCredentials } from "./credentials.ts";
+import { type AwsCredentialsOption, checkAwsCredentials } from "./connecting/credentials.ts";
 import { MAX_VISIBILITY_MS } from "./policy.ts";
 
 /**

@@ -18,10 +18,10 @@ import {
   tooLargeOutcome,
   uncertainOutcome,
 } from "@bq/core/transport";
-import { Batches, type Entry } from "./batches.ts";
+import { Batches, type Entry } from "./publishing/batches.ts";
 import type { Requests } from "./connection.ts";
 import { connectionError, errorKindOf, isSizeRefusal, reasonOf } from "./errors.ts";
-import { fifoIds, isFifo, tenantOf } from "./fifo.ts";
+import { fifoIds, isFifo, tenantOf } from "./publishing/fifo.ts";
 import {
   attributesOf,
   escapedRecord,

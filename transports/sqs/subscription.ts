@@ -20,15 +20,15 @@ import {
   type TransportContext,
   withOriginal,
 } from "@bq/core/transport";
-import { MAX_ENTRIES } from "./batches.ts";
+import { MAX_ENTRIES } from "./publishing/batches.ts";
 import type { ReceivedMessage } from "./client.ts";
 import { type BrokerConnection, REFUSAL_TIMEOUT_MS } from "./connection.ts";
-import type { Copies } from "./copies.ts";
+import type { Copies } from "./receiving/copies.ts";
 import { connectionError, isThrottled, UnsentError } from "./errors.ts";
 import { originalOf, SOURCE_ARN, toDelivery } from "./message.ts";
 import { MAX_VISIBILITY_MS } from "./policy.ts";
 import type { Publisher } from "./publisher.ts";
-import { type Receipt, Receipts } from "./receipts.ts";
+import { type Receipt, Receipts } from "./receiving/receipts.ts";
 
 const MAX_RECEIVES = 32;
 /** Interval of short polls; they serve the last part of a wait, where it is less than a second. */

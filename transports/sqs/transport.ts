@@ -26,13 +26,13 @@ import {
   limitedPromises,
   listQueues,
   sizeOf,
-} from "./admin.ts";
+} from "./admin/admin.ts";
 import { useClient } from "./client.ts";
 import { BrokerConnection } from "./connection.ts";
-import { Copies } from "./copies.ts";
-import { diagnose } from "./diagnose.ts";
+import { Copies } from "./receiving/copies.ts";
+import { diagnose } from "./admin/diagnose.ts";
 import { connectionError } from "./errors.ts";
-import { isFifo } from "./fifo.ts";
+import { isFifo } from "./publishing/fifo.ts";
 import { SOURCE } from "./message.ts";
 import { type ResolvedOptions, resolveOptions, type SqsOptions } from "./options.ts";
 import { companionSupport, sqsCapabilities, sqsPolicy } from "./policy.ts";
@@ -40,9 +40,9 @@ import { Publisher } from "./publisher.ts";
 import { originOf } from "./lambda/event.ts";
 import { redeliverAfter, type RedeliverOptions, type Redelivery } from "./lambda/redelivery.ts";
 import { type WaitingRecord, WaitingRecords } from "./lambda/waiting.ts";
-import type { Receipt } from "./receipts.ts";
+import type { Receipt } from "./receiving/receipts.ts";
 import { type Open, SqsSource } from "./subscription.ts";
-import { toolSupport } from "./tool_support.ts";
+import { toolSupport } from "./admin/tool_support.ts";
 
 /** What a look cannot keep. */
 const REWRITE_CHANGES: string =

@@ -9,7 +9,7 @@ import type { SuiteFeatures, TransportHarness } from "@bq/core/testing";
 import { sqs, type SqsOptions } from "@bq/sqs";
 import { text } from "../../fixtures/bytes.ts";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
-import { FetchHandler } from "../../../transports/sqs/fetch_handler.ts";
+import { FetchHandler } from "../../../transports/sqs/connecting/fetch_handler.ts";
 import { Peer } from "./peer.ts";
 
 /** The features of the test servers. */

@@ -6,7 +6,7 @@
 
 import { type Clock, neverConnected } from "@bq/core/transport";
 import type { Call, ClientInUse } from "../client.ts";
-import { type AwsCredentialsOption, currentCredentials } from "../credentials.ts";
+import { type AwsCredentialsOption, currentCredentials } from "../connecting/credentials.ts";
 import { serviceError, unreachable } from "../errors.ts";
 import { signed } from "./sigv4.ts";
 

@@ -18,4 +18,4 @@
 
 export { sqsFetch } from "./transport.ts";
 export type { SqsFetchOptions } from "./options.ts";
-export type { AwsCredentials, AwsCredentialsOption } from "../credentials.ts";
+export type { AwsCredentials, AwsCredentialsOption } from "../connecting/credentials.ts";

@@ -11,7 +11,7 @@ import {
   type ResolvedOptions,
   type SqsOptions,
 } from "../options.ts";
-import type { AwsCredentialsOption } from "../credentials.ts";
+import type { AwsCredentialsOption } from "../connecting/credentials.ts";
 
 /** Options of {@linkcode sqsFetch}. */
 export interface SqsFetchOptions extends

@@ -5,7 +5,7 @@
  */
 
 import { signHmac, toHex } from "@bq/core/transport";
-import type { AwsCredentials } from "../credentials.ts";
+import type { AwsCredentials } from "../connecting/credentials.ts";
 
 /** A request without its signature. */
 export interface UnsignedRequest {

@@ -5,7 +5,7 @@
  */
 
 import type { SignalOptions } from "@bq/core/transport";
-import { Batches, type Entry } from "../batches.ts";
+import { Batches, type Entry } from "../publishing/batches.ts";
 import type { Requests } from "../connection.ts";
 import { connectionError } from "../errors.ts";
 import { MAX_VISIBILITY_MS } from "../policy.ts";

@@ -5,8 +5,8 @@
  */
 
 import { toHex, type TransportContext } from "@bq/core/transport";
-import { maxReceiveCountOf, readAttributes } from "../admin.ts";
-import { isFifo } from "../fifo.ts";
+import { maxReceiveCountOf, readAttributes } from "../admin/admin.ts";
+import { isFifo } from "../publishing/fifo.ts";
 import { toDelivery } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import type { Open } from "../subscription.ts";

@@ -6,8 +6,8 @@
  */
 
 import { backOffMs, sleep } from "@bq/core/transport";
-import type { BatchAction, BatchFields, Progress } from "./client.ts";
-import type { Requests } from "./connection.ts";
+import type { BatchAction, BatchFields, Progress } from "../client.ts";
+import type { Requests } from "../connection.ts";
 import {
   errorKindOf,
   isSizeRefusal,
@@ -16,7 +16,7 @@ import {
   statusOf,
   UnsentError,
   WithdrawnError,
-} from "./errors.ts";
+} from "../errors.ts";
 
 /** Maximum number of entries in a batch request, and of messages in a receive. */
 export const MAX_ENTRIES = 10;

@@ -11,7 +11,7 @@ import {
   type OptionCheck,
   slipOf,
 } from "@bq/core/transport";
-import { UnsentError } from "./errors.ts";
+import { UnsentError } from "../errors.ts";
 
 /** An access key of AWS. */
 export interface AwsCredentials {

@@ -5,10 +5,10 @@
  */
 
 import type { Clock, SettleResult } from "@bq/core/transport";
-import { Batches, type Entry } from "./batches.ts";
-import type { BatchAction, BatchFields, ReceivedMessage } from "./client.ts";
-import type { BrokerConnection } from "./connection.ts";
-import { connectionError, errorKindOf } from "./errors.ts";
+import { Batches, type Entry } from "../publishing/batches.ts";
+import type { BatchAction, BatchFields, ReceivedMessage } from "../client.ts";
+import type { BrokerConnection } from "../connection.ts";
+import { connectionError, errorKindOf } from "../errors.ts";
 
 /** A received message and its lease. Times are milliseconds of `Clock.elapsed`. */
 export interface Receipt {

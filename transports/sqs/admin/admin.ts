@@ -14,11 +14,11 @@ import {
   refuseOption,
   type SubscribeOptions,
 } from "@bq/core/transport";
-import type { BrokerConnection } from "./connection.ts";
-import { connectionError, isDenied, isMissingQueue } from "./errors.ts";
-import { isFifo } from "./fifo.ts";
-import { OPTION_CHECKS, type ResolvedOptions } from "./options.ts";
-import { sqsPolicy } from "./policy.ts";
+import type { BrokerConnection } from "../connection.ts";
+import { connectionError, isDenied, isMissingQueue } from "../errors.ts";
+import { isFifo } from "../publishing/fifo.ts";
+import { OPTION_CHECKS, type ResolvedOptions } from "../options.ts";
+import { sqsPolicy } from "../policy.ts";
 
 /** Options of `createQueues`. */
 export interface CreateQueuesOptions {

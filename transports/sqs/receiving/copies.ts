@@ -12,10 +12,10 @@ import {
   type PromiseException,
   SUSPECT_MARK,
 } from "@bq/core/transport";
-import type { BrokerConnection } from "./connection.ts";
-import { MAX_ATTRIBUTES, type SqsOutgoing } from "./message.ts";
-import { MAX_DELAY_MS } from "./policy.ts";
-import type { Publisher } from "./publisher.ts";
+import type { BrokerConnection } from "../connection.ts";
+import { MAX_ATTRIBUTES, type SqsOutgoing } from "../message.ts";
+import { MAX_DELAY_MS } from "../policy.ts";
+import type { Publisher } from "../publisher.ts";
 
 /** Writes the copies of one transport. A copy has a new receive count and loses its place, so a FIFO queue gets none. */
 export class Copies {

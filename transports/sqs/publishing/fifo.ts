@@ -6,8 +6,8 @@
  */
 
 import { BabelQueueError, type Projection, writeIdOf } from "@bq/core/transport";
-import type { SqsOutgoing } from "./message.ts";
-import { isFifoId, type ResolvedOptions } from "./options.ts";
+import type { SqsOutgoing } from "../message.ts";
+import { isFifoId, type ResolvedOptions } from "../options.ts";
 
 /** Ending of the name of every FIFO queue. */
 const ENDING = ".fifo";

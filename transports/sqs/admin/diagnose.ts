@@ -13,8 +13,8 @@ import {
   skewFaults,
 } from "@bq/core/transport";
 import { missingDeadLetterQueue, readAttributes, redriveFaults } from "./admin.ts";
-import type { BrokerConnection } from "./connection.ts";
-import { isMissingQueue } from "./errors.ts";
+import type { BrokerConnection } from "../connection.ts";
+import { isMissingQueue } from "../errors.ts";
 
 /** The longest retention that SQS allows, in seconds. */
 const MAX_RETENTION = 1_209_600;

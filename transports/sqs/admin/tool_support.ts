@@ -5,8 +5,8 @@
  */
 
 import type { ToolSupport } from "@bq/core/transport";
-import type { BrokerConnection } from "./connection.ts";
-import type { ResolvedOptions } from "./options.ts";
+import type { BrokerConnection } from "../connection.ts";
+import type { ResolvedOptions } from "../options.ts";
 
 /** Makes the answers for tools. `connection` returns that of the open transport. */
 export function toolSupport(

@@ -27,7 +27,7 @@ import {
   pulseOf,
   useTokens,
 } from "./internals.ts";
-import { authorization, tokenProvider } from "./tokens.ts";
+import { authorization, tokenProvider } from "./connecting/tokens.ts";
 
 /** Longest wait for an answer of the service, in milliseconds. */
 export const ANSWER_TIMEOUT_MS = 20_000;

@@ -18,7 +18,7 @@ import type {
   SdkClient,
   Sender,
 } from "./client.ts";
-import type { TokenProvider } from "./tokens.ts";
+import type { TokenProvider } from "./connecting/tokens.ts";
 
 /** The newest version of `@azure/service-bus` that is tested. */
 export const TESTED_VERSION = "7.10";

@@ -24,7 +24,7 @@ import {
   writeIdOf,
 } from "@bq/core/transport";
 import type { Metadata, NativeMessage, ReceivedMessage } from "./client.ts";
-import { acceptsPublishes, isSubQueue } from "./entities.ts";
+import { acceptsPublishes, isSubQueue } from "./connecting/entities.ts";
 
 const SCHEMA_VERSION = "bq-schema-version";
 /** Application properties of the contract. They are never foreign headers. */

@@ -18,5 +18,5 @@
 export { serviceBus, type ServiceBusTransport, transportFromUrl } from "./transport.ts";
 export type { NamespaceOptions, ServiceBusClientOptions, ServiceBusOptions } from "./options.ts";
 export type { ServiceBusClient } from "./client.ts";
-export type { AccessToken, TokenCredential } from "./tokens.ts";
+export type { AccessToken, TokenCredential } from "./connecting/tokens.ts";
 export { serviceBusPolicy } from "./policy.ts";

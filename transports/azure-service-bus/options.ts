@@ -18,8 +18,8 @@ import {
   unwrap,
 } from "@bq/core/transport";
 import type { ServiceBusClient } from "./client.ts";
-import { isSubQueue } from "./entities.ts";
-import type { Login, TokenCredential } from "./tokens.ts";
+import { isSubQueue } from "./connecting/entities.ts";
+import type { Login, TokenCredential } from "./connecting/tokens.ts";
 
 /** The namespace, the login, and the queues that have sessions. */
 export interface NamespaceOptions {

@@ -5,7 +5,7 @@
  */
 
 import type { Capabilities, SettlementPolicy } from "@bq/core/transport";
-import { asQueueName } from "./entities.ts";
+import { asQueueName } from "./connecting/entities.ts";
 
 /** The most messages that a worker takes ahead of its handlers. They come with one grant of credit. */
 const MAX_PREFETCH = 10;

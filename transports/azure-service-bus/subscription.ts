@@ -28,11 +28,11 @@ import type { ReceivedMessage } from "./client.ts";
 import { type BrokerConnection, linkController } from "./connection.ts";
 import { Admission, connectionError, kindOf } from "./errors.ts";
 import { deadLetterOptions, originalOf, toDelivery } from "./message.ts";
-import { Inbox } from "./receivers/inbox.ts";
-import { LinkSource } from "./receivers/links.ts";
-import { SessionSource } from "./receivers/sessions.ts";
-import type { Disposition, LockedMessage, Source } from "./receivers/source.ts";
-import type { Snapshot } from "./snapshot.ts";
+import { Inbox } from "./receiving/inbox.ts";
+import { LinkSource } from "./receiving/links.ts";
+import { SessionSource } from "./receiving/sessions.ts";
+import type { Disposition, LockedMessage, Source } from "./receiving/source.ts";
+import type { Snapshot } from "./admin/snapshot.ts";
 
 /** A new lock lasts at least this long, even when the local clock is ahead of the service. */
 const MIN_LEASE_MS = 2_000;

@@ -28,18 +28,23 @@ import {
   warnOfTwoLogins,
   withOriginal,
 } from "@bq/core/transport";
-import { browse, checkMaxDeliveryCount, listQueues, missingDeadLetterQueue } from "./admin.ts";
+import {
+  browse,
+  checkMaxDeliveryCount,
+  listQueues,
+  missingDeadLetterQueue,
+} from "./admin/admin.ts";
 import type { NativeMessage, ReceivedMessage } from "./client.ts";
 import { type BrokerConnection, brokerConnection } from "./connection.ts";
-import { Counts } from "./counts.ts";
-import { diagnose } from "./diagnose.ts";
+import { Counts } from "./admin/counts.ts";
+import { diagnose } from "./admin/diagnose.ts";
 import {
   acceptsPublishes,
   assertEntity,
   assertPublishTarget,
   COMPANION_NAMES,
   isSubQueue,
-} from "./entities.ts";
+} from "./connecting/entities.ts";
 import { connectionError } from "./errors.ts";
 import {
   isReady,
@@ -58,9 +63,9 @@ import {
 } from "./options.ts";
 import { serviceBusCapabilities, serviceBusPolicy } from "./policy.ts";
 import { Publisher, ROUND_LIMITS, withBuffer } from "./publisher.ts";
-import { Snapshot } from "./snapshot.ts";
+import { Snapshot } from "./admin/snapshot.ts";
 import { ServiceBusSource, type Unsettled } from "./subscription.ts";
-import { withOptionsOfUrl } from "./url_keys.ts";
+import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 
 const NAME = "Service Bus";
 

@@ -14,7 +14,10 @@ import {
   destroyClient,
   onSenderDetached,
 } from "../../../transports/azure-service-bus/internals.ts";
-import { authorization, tokenProvider } from "../../../transports/azure-service-bus/tokens.ts";
+import {
+  authorization,
+  tokenProvider,
+} from "../../../transports/azure-service-bus/connecting/tokens.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { context } from "../../fixtures/context.ts";
 import { eventually, test as plainTest } from "../../fixtures/harness.ts";

@@ -6,7 +6,7 @@
  */
 
 import assert from "node:assert/strict";
-import { managementUrl } from "../../../transports/azure-service-bus/admin.ts";
+import { managementUrl } from "../../../transports/azure-service-bus/admin/admin.ts";
 import { U } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
 import { numbered, peerTests } from "./fixture.ts";

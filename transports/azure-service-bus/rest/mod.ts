@@ -6,4 +6,4 @@
 
 export { serviceBusRest, type ServiceBusRestOptions } from "./transport.ts";
 export type { NamespaceOptions } from "../options.ts";
-export type { AccessToken, TokenCredential } from "../tokens.ts";
+export type { AccessToken, TokenCredential } from "../connecting/tokens.ts";

@@ -25,7 +25,7 @@ import {
   urlAndOptions,
   warnOfTwoLogins,
 } from "@bq/core/transport";
-import { assertPublishTarget, COMPANION_NAMES } from "../entities.ts";
+import { assertPublishTarget, COMPANION_NAMES } from "../connecting/entities.ts";
 import { toNative } from "../message.ts";
 import {
   hasSessions,
@@ -36,7 +36,7 @@ import {
   type NamespaceOptions,
 } from "../options.ts";
 import { serviceBusCapabilities, serviceBusPolicy } from "../policy.ts";
-import { authorization, tokenProvider } from "../tokens.ts";
+import { authorization, tokenProvider } from "../connecting/tokens.ts";
 import { nextRequest, type SendRequest } from "./requests.ts";
 
 /** Options of {@linkcode serviceBusRest}. */

@@ -6,8 +6,8 @@
 
 import type { Peeked, PeekOptions, QueueSize, TransportContext } from "@bq/core/transport";
 import { describe } from "./admin.ts";
-import type { BrokerConnection } from "./connection.ts";
-import { assertEntity } from "./entities.ts";
+import type { BrokerConnection } from "../connection.ts";
+import { assertEntity } from "../connecting/entities.ts";
 
 /** Each peeked message uses one of the namespace's operations, which the workers need. */
 const MAX_CHEAP_PEEK = 25;

@@ -12,14 +12,14 @@ import {
   type TransportContext,
   withTimeout,
 } from "@bq/core/transport";
-import { type ReceivedMessage, receiverOptions } from "./client.ts";
-import type { BrokerConnection, Connection } from "./connection.ts";
-import { assertEntity } from "./entities.ts";
-import { connectionError, kindOf } from "./errors.ts";
-import { sequenceOf } from "./message.ts";
-import { httpUrl } from "./options.ts";
-import { asLong, namespaceOfClient } from "./internals.ts";
-import { authorization } from "./tokens.ts";
+import { type ReceivedMessage, receiverOptions } from "../client.ts";
+import type { BrokerConnection, Connection } from "../connection.ts";
+import { assertEntity } from "../connecting/entities.ts";
+import { connectionError, kindOf } from "../errors.ts";
+import { sequenceOf } from "../message.ts";
+import { httpUrl } from "../options.ts";
+import { asLong, namespaceOfClient } from "../internals.ts";
+import { authorization } from "../connecting/tokens.ts";
 
 const MAX_PAGE_MESSAGES = 250;
 /** The most queues that the service lists in one answer. */

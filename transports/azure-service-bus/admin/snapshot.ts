@@ -5,9 +5,9 @@
  */
 
 import type { TransportContext } from "@bq/core/transport";
-import type { ReceivedMessage } from "./client.ts";
-import { isReady, partitionOf, sequenceOf } from "./message.ts";
-import type { LockedMessage } from "./receivers/source.ts";
+import type { ReceivedMessage } from "../client.ts";
+import { isReady, partitionOf, sequenceOf } from "../message.ts";
+import type { LockedMessage } from "../receiving/source.ts";
 
 /** Time for the peek at all messages. A redrive gives up when a subscribe takes twice as long. */
 const PEEK_TIMEOUT_MS = 45_000;

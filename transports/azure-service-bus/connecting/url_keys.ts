@@ -5,7 +5,7 @@
  */
 
 import { cleanUrl, readSwitch, withUrlKeys } from "@bq/core/transport";
-import type { ServiceBusOptions } from "./options.ts";
+import type { ServiceBusOptions } from "../options.ts";
 
 function sessions(value: string): ServiceBusOptions {
   return { sessions: readSwitch(value) ?? value.split(",") };

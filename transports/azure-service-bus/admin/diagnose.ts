@@ -15,9 +15,9 @@ import {
   type TransportContext,
 } from "@bq/core/transport";
 import { browse, deliveryCountFaults, describe, missingDeadLetterQueue } from "./admin.ts";
-import type { BrokerConnection } from "./connection.ts";
+import type { BrokerConnection } from "../connection.ts";
 import { entityFaults } from "./entity_faults.ts";
-import { kindOf } from "./errors.ts";
+import { kindOf } from "../errors.ts";
 
 const LISTEN = "create the entity, or give the login the Listen right on it";
 const MANAGE = "run the check with the Manage right, and let HTTPS reach the namespace";

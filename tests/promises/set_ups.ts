@@ -64,14 +64,14 @@ async function withClient(place: Place, use: (bq: BabelQueue) => Promise<unknown
 
 async function declareOnRabbitmq({ trial, url, queue }: Place): Promise<void> {
   if (trial.event !== "a long wait") return;
-  const { Admin } = await import("../transports/rabbitmq/admin/admin.ts");
+  const { Admin } = await import("../transports/rabbitmq/admin.ts");
   const admin = await Admin.open(url, { keep: true });
   await admin.declare(queue, { "x-consumer-timeout": SHORT_LEASE_MS });
   await admin.close();
 }
 
 async function recordsOnRabbitmq({ url, queue }: Place): Promise<string[]> {
-  const { Admin } = await import("../transports/rabbitmq/admin/admin.ts");
+  const { Admin } = await import("../transports/rabbitmq/admin.ts");
   const admin = await Admin.open(url, { keep: true });
   const records: string[] = [];
   for (let left = await admin.count(`${queue}.dlq`) ?? 0; left > 0; left--) {

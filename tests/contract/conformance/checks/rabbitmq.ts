@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
 import { rabbitmq } from "@bq/rabbitmq";
-import { Admin } from "../../../transports/rabbitmq/admin/admin.ts";
+import { Admin } from "../../../transports/rabbitmq/admin.ts";
 import { isRecord, record, string } from "../json.ts";
 import { AbsentServer, type CaseCheck } from "../run.ts";
 

@@ -28,8 +28,11 @@ groups:
           summary: Messages of {{ $labels.queue }} have waited for {{ $value | humanizeDuration }}
 
       # A rolling deploy of up to 20 minutes stays quiet. Keep the 10 minutes above unknownUrnReleaseDelayMs.
+      # onUnknownUrn: "delete" counts no settlement, so the second line leaves out URNs that a worker ignores on purpose.
       - alert: UrnHasNoHandler
-        expr: sum by (queue) (increase(bq_deliveries_total{outcome="unknown_urn"}[10m])) > 0
+        expr: |
+          sum by (queue) (increase(bq_deliveries_total{outcome="unknown_urn"}[10m])) > 0
+            <= 2 * sum by (queue) (increase(bq_settlements_total[10m]))
         for: 30m
         annotations:
           summary: Messages of {{ $labels.queue }} find no handler; the log names their URN

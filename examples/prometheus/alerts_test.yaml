@@ -249,7 +249,7 @@ tests:
           - labels: '{alertname="MessagesWaitTooLong",queue="untouched"}'
             value: 1
 
-  - name: a URN is released for ever, and another only during a deploy
+  - name: a URN is released for ever, another only during a deploy, and a third is deleted on purpose
     interval: 1m
     input_series:
       - series: bq_ok{instance="a"}
@@ -258,6 +258,14 @@ tests:
         values: 0+2x70
       - series: bq_deliveries_total{instance="a",queue="mail",outcome="unknown_urn"}
         values: 0+50x15 750x55
+      - series: bq_deliveries_total{instance="a",queue="events",outcome="unknown_urn"}
+        values: 0+50x70
+      - series: bq_settlements_total{instance="a",queue="orders",settlement="released"}
+        values: 0+2x70
+      - series: bq_settlements_total{instance="a",queue="mail",settlement="released"}
+        values: 0+50x15 750x55
+      - series: bq_settlements_total{instance="a",queue="events",settlement="retried"}
+        values: 0+1x70
     promql_expr_test:
       - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
         eval_time: 20m

@@ -95,7 +95,7 @@ export class RecentRuns {
       durationsMs[Math.min(durationsMs.length, (handled + failed) % TIMED_RUNS)] = tookMs;
     }
     if (hasFailed) {
-      const message = cutText(messageOf(outcome.error) || typeNameOf(outcome.error), MAX_ERROR);
+      const message = errorText(outcome.error);
       runs.lastError = { message, atMs: nowMs, messageId: cutText(messageId) };
       runs.failures++;
       runs.failed++;
@@ -153,6 +153,12 @@ export class RecentRuns {
       .sort(([, a], [, b]) => b[field] - a[field]).slice(0, MAX_NAMED)
       .map(([urn, runs]) => [urn.slice(0, 200), +runs[field].toPrecision(3)]);
   }
+}
+
+/** The login of a URL goes before the cut, which could remove the `@` by which a reader knows it. */
+function errorText(error: unknown): string {
+  const text = (messageOf(error) || typeNameOf(error)).slice(0, 4 * MAX_ERROR);
+  return cutText(text.replace(/:\/\/\S*@/g, "://***@"), MAX_ERROR);
 }
 
 function waitOf({ delivery, startedAtMs }: Active, offsetMs: number): number | undefined {

@@ -107,9 +107,11 @@ export class Head {
     await source.settle(this.#held.splice(0), "return");
     if (this.#restored === 0 || !this.#mayReorder) return;
     if (this.#received >= this.#pass.length!) return;
+    const taker = this.#pass.few?.takesAny ? "this redrive takes" : "the next command meets";
     source.warn(
       `the order of '${source.queue}' has changed: ${this.#restored} of its first messages could not be ` +
-        "put back in place, and are now at its end",
+        `put back in place, and are now at its end. So ${taker} other messages than the last look showed; ` +
+        "to reach a certain one, name its id",
     );
   }
 

@@ -53,6 +53,17 @@ test("a row has at most 20 URNs, the failing one among them, and 300 characters 
     });
   }));
 
+test("the login of a URL in an error does not reach the companion, also where the error is cut", () =>
+  withFixture(BROKERS.redis, async ({ clock, client }) => {
+    const { bq } = client(WAITS);
+    const error = new Error(`${"x".repeat(275)} postgres://app:hunter2hunter2@db/shop`);
+    await bq.handle(MAIL, () => Promise.reject(error)).publish(MAIL, {});
+    await start(bq, clock);
+    await clock.advance(4 * SECOND);
+    const { message } = (await statuses(bq))[0]!.urns![0]!.lastError!;
+    assert.equal(message.slice(276), "postgres://***@db/shop");
+  }));
+
 test("a decrypted value that an error quotes does not reach the companion", () =>
   withFixture(BROKERS.redis, async ({ clock, client, store }) => {
     const { bq } = client(WAITS);

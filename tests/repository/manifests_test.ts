@@ -6,7 +6,7 @@
  */
 
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
+import { readdirSync, readFileSync } from "node:fs";
 import { test } from "../fixtures/harness.ts";
 
 interface Manifest {
@@ -205,5 +205,16 @@ test("the core publishes its entry points and its rooms, and nothing else", () =
     ]
   ) {
     assert.ok(!covers(path), path);
+  }
+});
+
+test("the top of each broker's package has the same source files", () => {
+  const same =
+    "client connection errors message mod options policy publisher subscription transport";
+  assert.equal(brokerFolders.length, 7);
+  for (const folder of brokerFolders) {
+    const names = readdirSync(new URL(`../../${folder}`, import.meta.url))
+      .filter((name) => name.endsWith(".ts") && !["compat.ts", "internals.ts"].includes(name));
+    assert.deepEqual(names.sort(), same.split(" ").map((name) => `${name}.ts`), folder);
   }
 });

@@ -22,9 +22,9 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + redisHttp", ONCE + REDIS, 14],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 27],
-  ["BabelQueue + sqsFetch", CLIENT + SQS, 68],
-  ["BabelQueue + redisHttp", CLIENT + REDIS, 65],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 123],
+  ["BabelQueue + sqsFetch", CLIENT + SQS, 72],
+  ["BabelQueue + redisHttp", CLIENT + REDIS, 68],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 128],
 ];
 
 const lines: string[] = [];

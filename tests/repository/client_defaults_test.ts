@@ -6,7 +6,9 @@
  */
 
 import assert from "node:assert/strict";
+import { defineMessage } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
+import { z } from "zod";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { FREE_FLOW } from "../../runtime/api/flow_options.ts";
 import { DEFAULTS, resolveOptions } from "../../runtime/api/options.ts";
@@ -138,6 +140,12 @@ const BEHAVIOUR: Readonly<
     await ended(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(transport.settlements, ["retry", "ack"]);
   }],
+  "HandleOptions.onFinalFailure": ["undefined", async ({ bq, transport, clock }) => {
+    bq.handle(URN, () => Promise.reject(new Error("boom")), { maxAttempts: 1 });
+    transport.put("shop");
+    await ended(bq.consume({ waitMs: 0 }), clock);
+    assert.deepEqual(transport.settlements, ["ack"]);
+  }],
   "HandleOptions.retry": [
     "the client's retry",
     () =>
@@ -180,11 +188,15 @@ const BEHAVIOUR: Readonly<
     await bq.publish(URN, {});
     assert.equal(transport.published.length, 1);
   }],
-  "MessageOptions.queue": ["the client's queue", async ({ bq, transport }) => {
-    await bq.publish(URN, {});
-    await bq.publishMany([{ message: URN, data: {} }]);
-    assert.deepEqual(transport.published.map(({ queue }) => queue), ["shop", "shop"]);
-  }],
+  "MessageOptions.queue": [
+    "the queue of the definition, or else the client's",
+    async ({ bq, transport }) => {
+      await bq.publish(URN, {});
+      await bq.publishMany([{ message: URN, data: {} }]);
+      await bq.publish(defineMessage(URN, z.object({}), { queue: "mail" }), {});
+      assert.deepEqual(transport.published.map(({ queue }) => queue), ["shop", "shop", "mail"]);
+    },
+  ],
   ...notSent("key", "undefined"),
   ...notSent("delayMs", "0"),
   ...notSent("at", "undefined"),

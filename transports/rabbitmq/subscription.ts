@@ -344,7 +344,10 @@ export class RabbitmqSource implements Source<Arrived> {
     return message.fields.redelivered === true || carriedBy(message, this.#marks) !== undefined;
   }
 
-  /** Publishes the copy or record, and acknowledges the message when it is confirmed. Contract: Q8, Q9, G36. */
+  /**
+   * Writes a RabbitMQ retry, release or dead letter: publishes the copy or record, and acknowledges the message when
+   * that is confirmed. Contract: Q8, Q9, G36.
+   */
   async #replace(entry: BookEntry<Arrived>, draft: Draft): Promise<SettleResult> {
     const { handle: arrived, handle: { consumerChannel, message } } = entry;
     const write = (over: AbortSignal) => this.#writeOrDelay(draft, arrived, over);

@@ -83,7 +83,12 @@ async function check(fixture: Fixture, row: Row, column: number): Promise<void> 
     (input["Entries"] as { VisibilityTimeout?: number }[] ?? [])
       .map(({ VisibilityTimeout = "" }) => `${name} ${VisibilityTimeout}`.trim())
   );
-  assert.deepEqual(requests, REQUESTS[cell] ?? ["SendMessageBatch", "DeleteMessageBatch"]);
+  // Only the send shows that a queue is missing, because a role may be unable to look it up.
+  const refused = row.withoutDeadLetterQueue ? ["SendMessageBatch"] : undefined;
+  assert.deepEqual(
+    requests,
+    refused ?? REQUESTS[cell] ?? ["SendMessageBatch", "DeleteMessageBatch"],
+  );
   assert.deepEqual(await peer.count(queue), [0, 0, cell === "left" || cell === "delayed" ? 1 : 0]);
   if (cell in REQUESTS) return;
   const { Body, MessageAttributes } = await fixture.take(fixture.dead);

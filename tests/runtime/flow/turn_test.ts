@@ -1,6 +1,7 @@
 /**
  * Tests that handlers which end one callback after another share their settle and their receive.
- * It needs the real clock, because a worker on a fake one waits for no turn of the event loop.
+ * It needs the system's clock, because a worker on a fake one waits for no turn of the event loop. That clock's
+ * elapsed time stands still here, since the worker would take a stall of the machine for a handler that computes.
  *
  * @module
  * @level unit
@@ -25,9 +26,14 @@ interface Setup {
   readonly settles: number[];
   /** Ends a handler as a callback does: all promise jobs run before the next one. */
   end(n: number): Promise<void>;
+  /** Lets time pass without a turn of the event loop. */
+  compute(ms: number): void;
 }
 
 async function withTenAtWork(messages: number, work: (setup: Setup) => Promise<void>) {
+  const { now } = performance;
+  let elapsedMs = performance.now();
+  performance.now = () => elapsedMs;
   const broker = new SimulatedBroker(REDIS);
   const bq = new BabelQueue(broker, { deadLetter: true, concurrency: 10, prefetch: 100 });
   const [ends, settles] = [[] as (() => void)[], [] as number[]];
@@ -47,8 +53,9 @@ async function withTenAtWork(messages: number, work: (setup: Setup) => Promise<v
     for (let job = 0; job < 200; job++) await undefined;
   };
   try {
-    await work({ bq, ends, settles, end });
+    await work({ bq, ends, settles, end, compute: (ms) => void (elapsedMs += ms) });
   } finally {
+    performance.now = now;
     const closing = bq.close();
     for (const end of ends) end();
     await Promise.all([closing, running]);
@@ -57,15 +64,7 @@ async function withTenAtWork(messages: number, work: (setup: Setup) => Promise<v
 
 test("the next handlers start at once, and the settles of one turn leave together", () =>
   withTenAtWork(100, async ({ ends, settles, end }) => {
-    // A machine that stalls for some milliseconds ends the wait early.
-    const { now } = performance;
-    const stoppedMs = performance.now();
-    performance.now = () => stoppedMs;
-    try {
-      for (let n = 0; n < 5; n++) await end(n);
-    } finally {
-      performance.now = now;
-    }
+    for (let n = 0; n < 5; n++) await end(n);
     assert.deepEqual({ started: ends.length, settles }, { started: 15, settles: [] });
     await turn();
     assert.deepEqual(settles, [5]);
@@ -78,9 +77,9 @@ test("without prefetched messages, each one is settled at once", () =>
   }));
 
 test("handlers that compute do not hold back the settles of those that have finished", () =>
-  withTenAtWork(100, async ({ settles, end }) => {
+  withTenAtWork(100, async ({ settles, end, compute }) => {
     await end(0);
-    for (const untilMs = performance.now() + 15; performance.now() < untilMs;);
+    compute(15);
     await end(1);
     assert.deepEqual(settles, [2]);
   }));
@@ -94,9 +93,9 @@ test("a pause does not wait for the end of the turn", () =>
   }));
 
 test("after a handler has computed for long, no settle waits for the end of a turn", () =>
-  withTenAtWork(100, async ({ settles, end }) => {
+  withTenAtWork(100, async ({ settles, end, compute }) => {
     await end(0);
-    for (const untilMs = performance.now() + 80; performance.now() < untilMs;);
+    compute(80);
     await turn();
     await end(1);
     assert.deepEqual(settles, [1, 1]);

@@ -23,14 +23,16 @@ const bin = `${scratch}/newest/node_modules/.bin`;
 const environment = {
   PATH: [bin, dirname(platformPath("node24")!), Deno.env.get("PATH")].join(":"),
 };
+const checks = [checkNpm, checkPnpm, checkBun, checkDeno];
 try {
   await Promise.all([installNewest(), repositoryOfTree(`${scratch}/repository.git`)]);
-  await Promise.all([checkNpm(), checkPnpm(), checkBun(), checkDeno()]);
+  await Promise.all(checks.map((check) => check()));
 } finally {
   await redis.stop();
   await Deno.remove(scratch, { recursive: true });
 }
 report(setup.problems, "the manual's commands work with the newest npm, pnpm, Bun and Deno");
+console.log(`${checks.length} passed, 0 failed`);
 
 async function installNewest(): Promise<void> {
   const project = new Project(setup, "newest", "@bq/", environment);

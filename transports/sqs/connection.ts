@@ -27,6 +27,8 @@ import {
 /** Time-out of a request, in addition to the wait of a long poll. */
 const ANSWER_TIMEOUT_MS = 15_000;
 const DIAL_TIMEOUT_MS = 10_000;
+/** The most probes of one attempt to connect. */
+const MAX_PROBES = 100;
 /**
  * Time after which the refusal of a request that worked before is fatal. An operator can create a deleted
  * queue again after 60 s, and a new key or policy needs time to reach every server.
@@ -182,6 +184,11 @@ export class BrokerConnection extends Requests {
   readonly #client: ClientInUse;
   readonly #supervised: SupervisedConnection<ClientInUse>;
   #lastError: Error = new Error("the transport is closed");
+  /** The open requests, and the most that there have been. The pool of sockets is no larger than that. */
+  #open = 0;
+  #mostOpen = 0;
+  /** The probes of the next attempt to connect. */
+  #probes = 1;
 
   constructor(...parts: ConstructorParameters<typeof Requests>) {
     super(...parts);
@@ -192,13 +199,7 @@ export class BrokerConnection extends Requests {
       clock: context.clock,
       random: () => context.random(),
       dialTimeoutMs: DIAL_TIMEOUT_MS,
-      dial: async (signal) => {
-        await client.call("ListQueues", { MaxResults: 1 }, signal).catch((error) => {
-          // Many roles may not list queues. The refusal proves that SQS knows the credentials.
-          if (!isDenied(error)) throw connectionError("connect to SQS", error);
-        });
-        return client;
-      },
+      dial: (signal) => this.#probe(signal).then(() => client),
       // The next dial uses the same client.
       destroy: () => {},
       emit: (event) => {
@@ -230,11 +231,14 @@ export class BrokerConnection extends Requests {
       const { message, fatal, cause } = connectionError("reach SQS", this.#lastError);
       throw new UnsentError(message, { fatal, cause });
     }
+    this.#mostOpen = Math.max(this.#mostOpen, ++this.#open);
     try {
       return await super.call(name, input, signal, options);
     } catch (error) {
       if (!signal.aborted && errorKindOf(error) === "lost") this.#supervised.drop(asError(error));
       throw error;
+    } finally {
+      this.#open--;
     }
   }
 
@@ -242,5 +246,32 @@ export class BrokerConnection extends Requests {
   close(): void {
     this.#supervised.close();
     this.#client.destroy();
+  }
+
+  /**
+   * A NAT that drops connections silently leaves the pool full of dead sockets, and each probe would wait on the
+   * next one. So after a probe without an answer, more go out at once than the pool has sockets. The first answer
+   * aborts the others, which closes their sockets.
+   */
+  async #probe(signal: AbortSignal): Promise<void> {
+    const over = new AbortController();
+    const giveUp = (): void => {
+      this.#probes = Math.min(this.#mostOpen + 1, MAX_PROBES);
+      over.abort(signal.reason);
+    };
+    const probe = (): Promise<unknown> =>
+      this.#client.call("ListQueues", { MaxResults: 1 }, over.signal).catch((error) => {
+        // Many roles may not list queues. The refusal proves that SQS knows the credentials.
+        if (!isDenied(error)) throw connectionError("connect to SQS", error);
+      });
+    const length = this.#probes;
+    this.#probes = 1;
+    signal.addEventListener("abort", giveUp, { once: true });
+    try {
+      await Promise.race(Array.from({ length }, probe));
+    } finally {
+      signal.removeEventListener("abort", giveUp);
+      over.abort();
+    }
   }
 }

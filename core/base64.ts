@@ -42,13 +42,21 @@ export function toBase64Text(bytes: Uint8Array): string {
  * @internal Exported for the packages of this library.
  */
 export function fromBase64(text: string): Uint8Array<ArrayBuffer> | null {
-  if (text.length % 4 !== 0 || !/^[A-Za-z0-9+/]*={0,2}$/.test(text)) return null;
+  const padding = text.endsWith("==") ? 2 : text.endsWith("=") ? 1 : 0;
   try {
-    const binary = atob(text);
-    const bytes = new Uint8Array(binary.length);
-    for (let at = 0; at < bytes.length; at++) bytes[at] = binary.charCodeAt(at);
-    return bytes;
+    const bytes = decode(text);
+    // The platform also accepts white space and missing padding. Both show in the length.
+    return bytes.length === text.length / 4 * 3 - padding ? bytes : null;
   } catch {
     return null;
   }
+}
+
+function decode(text: string): Uint8Array<ArrayBuffer> {
+  const platform = Uint8Array as { fromBase64?(text: string): Uint8Array<ArrayBuffer> };
+  if (platform.fromBase64 !== undefined) return platform.fromBase64(text);
+  const binary = atob(text);
+  const bytes = new Uint8Array(binary.length);
+  for (let at = 0; at < bytes.length; at++) bytes[at] = binary.charCodeAt(at);
+  return bytes;
 }

@@ -69,6 +69,7 @@ export class Backlog {
   readonly #env: DeliveryEnvironment;
   readonly #gate: Gate;
   readonly #owner: BacklogOwner;
+  /** The broker's ordering units, and then the keys of `perKey`. */
   readonly #units: readonly OrderingUnits[];
   readonly #ready: (ActiveDelivery | Batch)[] = [];
   /** The suspects that have their turn, and wait for a handler slot. */
@@ -404,11 +405,20 @@ export class Backlog {
 
   /** True when no unit holds a delivery back. Within one batch it may follow the one in front of it. */
   #mayRun(active: ActiveDelivery, batch: Batch | undefined): boolean {
-    for (const units of this.#units) {
+    for (const units of this.#passesKey(active) ? this.#units.slice(0, 1) : this.#units) {
       const blocker = units.blocker(active);
       if (blocker !== undefined && (batch === undefined || blocker.batch !== batch)) return false;
     }
     return true;
+  }
+
+  /**
+   * On SQS and Service Bus, any crash dead-letters a suspect that waits at its last delivery. Only the order of
+   * `byUrgency` protects it, so it takes its place there and not behind its key. It runs alone, so `perKey` holds.
+   */
+  #passesKey({ placement, delivery }: ActiveDelivery): boolean {
+    return delivery.deliveriesLeft === 0 && placement.suspect !== undefined &&
+      this.#env.choices.isolation === "requeueSuspects";
   }
 }
 

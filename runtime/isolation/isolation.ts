@@ -188,6 +188,8 @@ export class Isolation<Active extends Candidate> implements Member {
     // A suspect that ran alone and waits for its dependency is still unsettled. The crash of another would count
     // against it, so none starts.
     if (this.runsAlone && this.#group[0]!.state === "awaitingDependency") return [];
+    // The crash of another would also count against an urgent one that waits for a rate limit.
+    if (this.#group.some((one) => one.state === "rateLimited" && isUrgent(one))) return [];
     const urgent = this.ready.filter(isUrgent).sort(byUrgency)[0];
     if (urgent !== undefined) return [urgent];
     let [size, most] = [0, Infinity];

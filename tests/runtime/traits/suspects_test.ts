@@ -8,6 +8,7 @@
 
 import assert from "node:assert/strict";
 import { DependencyError } from "@bq/core";
+import type { KeyedMessage } from "@bq/core/types";
 import { bytes } from "../../fixtures/bytes.ts";
 import { envelope, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -22,9 +23,11 @@ import {
   SQS_FIFO,
 } from "./brokers.ts";
 import { ONE_KEY, withBroker } from "./fixture.ts";
+import type { Given } from "./simulated_broker.ts";
 
 const HEALTHY = {};
 const SUSPECT = { crashes: 1 };
+const PER_KEY = { max: 10, perKey: 1, key: ({ key }: KeyedMessage) => key ?? null };
 
 test("Kafka: the worker stays in its group for a suspect", () =>
   withBroker(KAFKA, { concurrency: 5 }, async ({ broker, start }) => {
@@ -202,10 +205,7 @@ for (const [name, traits] of Object.entries(WITHOUT_COPIES)) {
   for (const [earlier, order] of [[8, [1, 0, 2]], [9, [2, 0, 1]]] as const) {
     test(`${name}: suspects stay, and their order turns round at the last delivery: ${earlier + 1} of 10`, () =>
       withBroker(traits, { concurrency: 10 }, async ({ broker, start, warnings }) => {
-        broker.put([..."bac"].map((id) => ({
-          earlier,
-          body: bytes(envelope({}).replace("6f1c2a3e", id.repeat(8))),
-        })));
+        broker.put([..."bac"].map((id) => withId(id, { earlier })));
         await start(() => {});
         const { alone, requeued } = broker;
         assert.deepEqual(
@@ -229,6 +229,39 @@ for (const [earlier, order] of [[8, [1, 0]], [9, [0, 1]]] as const) {
       broker.put([{ earlier }, { earlier }]);
       await start(() => clock.sleep(100));
       assert.deepEqual(broker.requeued, earlier === 8 ? [1] : []);
+    }));
+}
+
+/** Returns a message whose id begins with a letter. */
+function withId(letter: string, given: Given): Given {
+  return { ...given, body: bytes(envelope({}).replace("6f1c2a3e", letter.repeat(8))) };
+}
+
+for (const [name, traits] of Object.entries({ SQS, "Service Bus": SERVICE_BUS })) {
+  test(`${name}: a suspect at its last delivery does not wait for its key while another could crash the worker`, () =>
+    withBroker(traits, { concurrency: PER_KEY }, async ({ broker, start }) => {
+      broker.put([
+        withId("a", { ...SUSPECT, key: "one" }),
+        withId("c", { earlier: 9, key: "one" }),
+        withId("b", { earlier: 9, key: "two" }),
+      ]);
+      await start(() => {});
+      assert.deepEqual(broker.alone.slice(0, 2), [1, 2]);
+    }));
+
+  test(`${name}: while a suspect near the delivery limit waits for a rate limit, no other suspect starts`, () =>
+    withBroker(traits, {
+      concurrency: PER_KEY,
+      rateLimit: { max: 1, perMs: 5_000, key: PER_KEY.key },
+    }, async ({ broker, clock, start }) => {
+      broker.put([
+        withId("c", { earlier: 9, key: "one" }),
+        withId("b", { earlier: 9, key: "one" }),
+        withId("a", { earlier: 9, key: "two" }),
+      ]);
+      await start(() => {});
+      await clock.advance(10_000);
+      assert.deepEqual(broker.alone, [0, 1, 2]);
     }));
 }
 

@@ -42,9 +42,9 @@ export function toBase64Text(bytes: Uint8Array): string {
  * @internal Exported for the packages of this library.
  */
 export function fromBase64(text: string): Uint8Array<ArrayBuffer> | null {
-  const padding = text.endsWith("==") ? 2 : text.endsWith("=") ? 1 : 0;
   try {
     const bytes = decode(text);
+    const padding = text.endsWith("==") ? 2 : text.endsWith("=") ? 1 : 0;
     // The platform also accepts white space and missing padding. Both show in the length.
     return bytes.length === text.length / 4 * 3 - padding ? bytes : null;
   } catch {
@@ -53,8 +53,10 @@ export function fromBase64(text: string): Uint8Array<ArrayBuffer> | null {
 }
 
 function decode(text: string): Uint8Array<ArrayBuffer> {
-  const platform = Uint8Array as { fromBase64?(text: string): Uint8Array<ArrayBuffer> };
-  if (platform.fromBase64 !== undefined) return platform.fromBase64(text);
+  const { fromBase64: native } = Uint8Array as {
+    fromBase64?: (text: string) => Uint8Array<ArrayBuffer>;
+  };
+  if (native !== undefined) return native.call(Uint8Array, text);
   const binary = atob(text);
   const bytes = new Uint8Array(binary.length);
   for (let at = 0; at < bytes.length; at++) bytes[at] = binary.charCodeAt(at);

@@ -157,8 +157,8 @@ export class RecentRuns {
 
 /** The login of a URL goes before the cut, which could remove the `@` by which a reader knows it. */
 function errorText(error: unknown): string {
-  const text = (messageOf(error) || typeNameOf(error)).slice(0, 4 * MAX_ERROR);
-  return cutText(text.replace(/:\/\/\S*@/g, "://***@"), MAX_ERROR);
+  const hide = (url: string): string => url.replace(/^.*@/, "://***@");
+  return cutText((messageOf(error) || typeNameOf(error)).replace(/:\/\/\S*/g, hide), MAX_ERROR);
 }
 
 function waitOf({ delivery, startedAtMs }: Active, offsetMs: number): number | undefined {

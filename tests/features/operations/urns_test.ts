@@ -56,7 +56,7 @@ test("a row has at most 20 URNs, the failing one among them, and 300 characters 
 test("the login of a URL in an error does not reach the companion, also where the error is cut", () =>
   withFixture(BROKERS.redis, async ({ clock, client }) => {
     const { bq } = client(WAITS);
-    const error = new Error(`${"x".repeat(275)} postgres://app:hunter2hunter2@db/shop`);
+    const error = new Error(`${"x".repeat(275)} postgres://app:${"hunter2".repeat(200)}@db/shop`);
     await bq.handle(MAIL, () => Promise.reject(error)).publish(MAIL, {});
     await start(bq, clock);
     await clock.advance(4 * SECOND);

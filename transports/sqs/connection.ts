@@ -29,6 +29,9 @@ const ANSWER_TIMEOUT_MS = 15_000;
 const DIAL_TIMEOUT_MS = 10_000;
 /** The most probes of one attempt to connect. */
 const MAX_PROBES = 100;
+
+/** A request has timed out. */
+class NoAnswerError extends ConnectionError {}
 /**
  * Time after which the refusal of a request that worked before is fatal. An operator can create a deleted
  * queue again after 60 s, and a new key or policy needs time to reach every server.
@@ -81,9 +84,9 @@ export class Requests {
   ): Promise<Calls[Name][1]> {
     const timeoutMs = pollMs + ANSWER_TIMEOUT_MS;
     const late = (): Error =>
-      new ConnectionError(
-        signal.aborted ? "closed before the answer" : `no answer within ${timeoutMs} ms`,
-      );
+      signal.aborted
+        ? new ConnectionError("closed before the answer")
+        : new NoAnswerError(`no answer within ${timeoutMs} ms`);
     const call = (over: AbortSignal): Promise<Calls[Name][1]> =>
       this.#client.call(name, input, over, progress).catch((cause) => {
         if (isExpiredToken(cause) && this.#client.renews) {
@@ -235,6 +238,7 @@ export class BrokerConnection extends Requests {
     try {
       return await super.call(name, input, signal, options);
     } catch (error) {
+      if (error instanceof NoAnswerError) this.#suspectPool();
       if (!signal.aborted && errorKindOf(error) === "lost") this.#supervised.drop(asError(error));
       throw error;
     } finally {
@@ -249,14 +253,18 @@ export class BrokerConnection extends Requests {
   }
 
   /**
-   * A NAT that drops connections silently leaves the pool full of dead sockets, and each probe would wait on the
-   * next one. So after a probe without an answer, more go out at once than the pool has sockets. The first answer
-   * aborts the others, which closes their sockets.
+   * A NAT that drops connections silently leaves the pool full of dead sockets, and each request would wait on the
+   * next one. So after a time-out, more probes go out at once than the pool has sockets.
    */
+  #suspectPool(): void {
+    this.#probes = Math.min(this.#mostOpen + 1, MAX_PROBES);
+  }
+
+  /** The first answer aborts the other probes, which closes their sockets. */
   async #probe(signal: AbortSignal): Promise<void> {
     const over = new AbortController();
     const giveUp = (): void => {
-      this.#probes = Math.min(this.#mostOpen + 1, MAX_PROBES);
+      this.#suspectPool();
       over.abort(signal.reason);
     };
     const probe = (): Promise<unknown> =>

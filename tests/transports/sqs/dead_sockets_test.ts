@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { BrokerConnection } from "../../../transports/sqs/connection.ts";
 import { test } from "../../fixtures/harness.ts";
 
-test("forty dead sockets cost one probe's time-out, not forty, and a healthy start sends one probe", async () => {
+test("forty dead sockets cost one request's time-out, not forty, and a healthy start sends one probe", async () => {
   const clock = fakeClock();
   const events: string[] = [];
   let [dead, probes] = [0, 0];
@@ -43,7 +43,7 @@ test("forty dead sockets cost one probe's time-out, not forty, and a healthy sta
 
   dead = 40;
   events.length = 0;
-  await Promise.all([assert.rejects(call(), /no answer/), clock.advance(30_000)]);
+  await Promise.all([assert.rejects(call(), /no answer/), clock.advance(20_000)]);
   assert.deepEqual({ events, dead }, { events: ["disconnected", "connected"], dead: 0 });
   connection.close();
 });

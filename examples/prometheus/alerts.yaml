@@ -29,6 +29,7 @@ groups:
 
       # A rolling deploy of up to 20 minutes stays quiet. Keep the 10 minutes above unknownUrnReleaseDelayMs.
       # onUnknownUrn: "delete" counts no settlement, so the second line leaves out URNs that a worker ignores on purpose.
+      # If they are fewer than the retries of their queue, it cannot tell them apart, and fires.
       - alert: UrnHasNoHandler
         expr: |
           sum by (queue) (increase(bq_deliveries_total{outcome="unknown_urn"}[10m])) > 0

@@ -415,10 +415,12 @@ export class Backlog {
   /**
    * On SQS and Service Bus, any crash dead-letters a suspect that waits at its last delivery. Only the order of
    * `byUrgency` protects it, so it takes its place there and not behind its key. It runs alone, so `perKey` holds.
+   * One delivery earlier it is requeued as a copy, unless its queue takes none.
    */
-  #passesKey({ placement, delivery }: ActiveDelivery): boolean {
-    return delivery.deliveriesLeft === 0 && placement.suspect !== undefined &&
-      this.#env.choices.isolation === "requeueSuspects";
+  #passesKey({ placement, delivery: { deliveriesLeft } }: ActiveDelivery): boolean {
+    const { choices, queue } = this.#env;
+    if (placement.suspect === undefined || choices.isolation !== "requeueSuspects") return false;
+    return deliveriesLeft === 0 || (deliveriesLeft === 1 && this.#env.staysInPlace(queue));
   }
 }
 

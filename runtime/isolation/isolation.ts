@@ -188,8 +188,7 @@ export class Isolation<Active extends Candidate> implements Member {
     // A suspect that ran alone and waits for its dependency is still unsettled. The crash of another would count
     // against it, so none starts.
     if (this.runsAlone && this.#group[0]!.state === "awaitingDependency") return [];
-    // The crash of another would also count against an urgent one that waits for a rate limit.
-    if (this.#group.some((one) => one.state === "rateLimited" && isUrgent(one))) return [];
+    if (this.#awaitsLimit) return [];
     const urgent = this.ready.filter(isUrgent).sort(byUrgency)[0];
     if (urgent !== undefined) return [urgent];
     let [size, most] = [0, Infinity];
@@ -202,6 +201,15 @@ export class Isolation<Active extends Candidate> implements Member {
       size++;
     }
     return this.ready.slice(0, size);
+  }
+
+  /**
+   * True while an urgent suspect waits for a rate limit, and the crash of another would count against it. A limit can
+   * last for hours, so the others wait only for `LONG_JOB_MS`.
+   */
+  get #awaitsLimit(): boolean {
+    return this.#metAtMs - this.#metSinceMs < LONG_JOB_MS &&
+      this.#group.some((one) => one.state === "rateLimited" && isUrgent(one));
   }
 
   /** Adds a suspect that waits for its turn. Its earlier wait counts, although another worker may have had it since. */

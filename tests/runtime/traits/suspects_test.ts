@@ -7,7 +7,7 @@
  */
 
 import assert from "node:assert/strict";
-import { DependencyError } from "@bq/core";
+import { DependencyError, RateLimitError } from "@bq/core";
 import type { KeyedMessage } from "@bq/core/types";
 import { bytes } from "../../fixtures/bytes.ts";
 import { envelope, URN } from "../../fixtures/client.ts";
@@ -264,6 +264,37 @@ for (const [name, traits] of Object.entries({ SQS, "Service Bus": SERVICE_BUS })
       assert.deepEqual(broker.alone, [0, 1, 2]);
     }));
 }
+
+test("a subscription of Service Bus takes no copy, so a suspect passes its key one delivery earlier", () =>
+  withBroker(
+    WITHOUT_COPIES["a subscription of Service Bus"],
+    { concurrency: PER_KEY },
+    async ({ broker, start }) => {
+      broker.put([..."ba"].map((id) => withId(id, { earlier: 8, key: "one" })));
+      await start(() => {});
+      assert.deepEqual({ alone: broker.alone, requeued: broker.requeued }, {
+        alone: [1, 0],
+        requeued: [],
+      });
+    },
+  ));
+
+test("SQS: the long pause of one suspect's key holds the other suspects for 30 s only", () =>
+  withBroker(SQS, {
+    concurrency: PER_KEY,
+    rateLimit: { max: 100, perMs: 1_000, key: PER_KEY.key },
+  }, async ({ broker, clock, start }) => {
+    broker.put([withId("b", { earlier: 9, key: "one" }), withId("a", { earlier: 9, key: "two" })]);
+    await start(() => {
+      if (broker.alone.length === 1) throw new RateLimitError(600_000, { keyOnly: true });
+    });
+    await clock.advance(29_000);
+    assert.deepEqual(broker.alone, [0]);
+    await clock.advance(11_000);
+    assert.deepEqual(broker.alone, [0, 1]);
+    await clock.advance(600_000);
+    assert.deepEqual(broker.alone, [0, 1, 0]);
+  }));
 
 test("SQS: after suspects that have deliveries left, the worker takes several messages again", () =>
   withBroker(SQS, { concurrency: 10 }, async ({ broker, start }) => {

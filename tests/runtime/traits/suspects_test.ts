@@ -18,11 +18,12 @@ import {
   REDIS,
   REDIS_ZSET,
   SERVICE_BUS,
+  SERVICE_BUS_SESSIONS,
   SQS,
   SQS_BUSY,
   SQS_FIFO,
 } from "./brokers.ts";
-import { ONE_KEY, withBroker } from "./fixture.ts";
+import { keyed, ONE_KEY, withBroker } from "./fixture.ts";
 import type { Given } from "./simulated_broker.ts";
 
 const HEALTHY = {};
@@ -229,6 +230,14 @@ for (const [earlier, order] of [[8, [1, 0]], [9, [0, 1]]] as const) {
       broker.put([{ earlier }, { earlier }]);
       await start(() => clock.sleep(100));
       assert.deepEqual(broker.requeued, earlier === 8 ? [1] : []);
+    }));
+
+  test(`Service Bus: so is a suspect behind another of its session, which it never passes: ${earlier + 1} of 10`, () =>
+    withBroker(SERVICE_BUS_SESSIONS, { concurrency: 10 }, async ({ broker, clock, start }) => {
+      broker.put(keyed("aa").map((one) => ({ ...one, earlier })));
+      await start(() => clock.sleep(100));
+      const { alone, requeued } = broker;
+      assert.deepEqual({ alone, requeued }, { alone: [0], requeued: earlier === 8 ? [1] : [] });
     }));
 }
 

@@ -4,6 +4,8 @@
  * @module
  */
 
+import { mkdirSync, writeFileSync } from "node:fs";
+import { dirname } from "node:path";
 import { fileURLToPath } from "node:url";
 import { BabelQueue } from "@bq/core";
 import { companionAdmin } from "@bq/core/companion";
@@ -99,13 +101,24 @@ export async function play(
     const left = lostConnection({ plan, ledger }) ? 0 : await leftOn(bq);
     const records = await (setUp.records?.(place, bq) ?? bodiesOn(bq, `${queue}.dlq`));
     const findings = audit({ plan, setUp, ledger, left, records });
+    if (findings.length > 0) keep(ledger, `${plan.goFile}.jsonl`);
     return { findings, window: ledger.of("window").find(({ n }) => n >= plan.gateAt)!.size };
+  } catch (error) {
+    keep(ledger, `${plan.goFile}.jsonl`);
+    throw error;
   } finally {
     await workers.killAll();
     proxy.cut();
     await Promise.all(clients.map((client) => client.close()));
     if (!advertised) await proxy.close();
   }
+}
+
+/** Saves the entries of a failed trial, because a rare failure may not come again. */
+function keep({ lines }: Ledger, file: string): void {
+  mkdirSync(dirname(file), { recursive: true });
+  writeFileSync(file, lines.map((line) => `${JSON.stringify(line)}\n`).join(""));
+  console.log(`the entries of this trial are in ${file}`);
 }
 
 async function publisherOf(place: Place, store: RunningBroker): Promise<BabelQueue> {

@@ -8,7 +8,8 @@
  * @portable long
  */
 
-import { BabelQueue } from "@bq/core";
+import { BabelQueue, type BabelQueueOptions } from "@bq/core";
+import { fakeClock } from "@bq/core/testing";
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers";
 import { URN } from "../../fixtures/client.ts";
@@ -30,12 +31,21 @@ interface Setup {
   compute(ms: number): void;
 }
 
-async function withTenAtWork(messages: number, work: (setup: Setup) => Promise<void>) {
+async function withTenAtWork(
+  messages: number,
+  work: (setup: Setup) => Promise<void>,
+  options: BabelQueueOptions = {},
+) {
   const { now } = performance;
   let elapsedMs = performance.now();
   performance.now = () => elapsedMs;
   const broker = new SimulatedBroker(REDIS);
-  const bq = new BabelQueue(broker, { deadLetter: true, concurrency: 10, prefetch: 100 });
+  const bq = new BabelQueue(broker, {
+    deadLetter: true,
+    concurrency: 10,
+    prefetch: 100,
+    ...options,
+  });
   const [ends, settles] = [[] as (() => void)[], [] as number[]];
   bq.use({
     name: "count",
@@ -91,6 +101,20 @@ test("a pause does not wait for the end of the turn", () =>
     await end(1);
     assert.equal(settles.reduce((sum, count) => sum + count), 2 + 89);
   }));
+
+test("a stop does not wait for the end of the turn", () =>
+  withTenAtWork(100, async ({ bq, settles, end }) => {
+    await end(0);
+    void bq.close();
+    await end(1);
+    assert.equal(settles.reduce((sum, count) => sum + count), 2 + 89);
+  }));
+
+test("on a fake clock, no settle waits for the end of the turn", () =>
+  withTenAtWork(100, async ({ settles, end }) => {
+    for (let n = 0; n < 2; n++) await end(n);
+    assert.deepEqual(settles, [1, 1]);
+  }, { clock: fakeClock() }));
 
 test("after a handler has computed for long, no settle waits for the end of a turn", () =>
   withTenAtWork(100, async ({ settles, end, compute }) => {

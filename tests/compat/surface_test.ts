@@ -11,6 +11,8 @@ import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { deno, root } from "../../tools/shell.ts";
 import { test } from "../fixtures/harness.ts";
 
+const RELEASES = ["8c402c9", "93a73a3", "7558745", "71321f0", "2e75915", "bde973d", "3ea55be"];
+
 /** The type arguments of the generic types that have no defaults. */
 const ARGUMENTS: Readonly<Record<string, string>> = {
   Attached: "<object, unknown>",
@@ -45,9 +47,7 @@ function codeOf(line: string, index: number): string {
 test(
   "every name and member of each release exists, and the check finds one that does not",
   async () => {
-    const released = ["8c402c9", "93a73a3", "7558745", "71321f0", "2e75915", "bde973d"].flatMap((
-      release,
-    ) =>
+    const released = RELEASES.flatMap((release) =>
       readFileSync(new URL(`surface_${release}.txt`, import.meta.url), "utf8").trim().split("\n")
     );
     const invented = ["@bq/core NoSuchName", "@bq/core BabelQueue.noSuchMember"];

@@ -61,7 +61,7 @@ export class ContractStore implements LeasingOutboxStore {
         if (records.length > 0 || fetched.length < wanted || wanted >= MAX_WAITING) {
           const length = records.reduce((sum, { body }) => sum + (body?.length ?? 0), 0);
           this.#maxRows = rowsAfter(records.length, length);
-          return { token: "", records };
+          return { token: "", records, isCut: limit < most && records.length === limit };
         }
       } finally {
         this.#fetches.delete(open);

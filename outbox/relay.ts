@@ -44,6 +44,11 @@ export interface OutboxRelayHealth {
   readonly reasons: readonly string[];
 }
 
+/** The counts of one claim, and the outage of the broker that it has met. */
+interface BatchResult extends Omit<OutboxRelayResult, "attempted"> {
+  readonly outage: Error | undefined;
+}
+
 /** A `drain` that was given no number ends after the rows of so many full batches. Contract: C231. */
 const MAX_BATCHES = 10_000;
 /** Most tries to mark the last rows of a run. */
@@ -171,19 +176,29 @@ export class OutboxRelay {
   }
 
   /**
-   * Publishes one batch of what is due now.
+   * Publishes up to `batchSize` of the rows that are due now. Large rows take several claims.
    *
-   * @returns The counts of the batch.
+   * @returns The counts of these rows.
    * @throws what the database throws; published rows may be published again then.
    * @throws {BabelQueueError} when the broker cannot be reached; the rows wait.
    */
   // Contract: C230.
   async flush(): Promise<OutboxRelayResult> {
-    return await this.#publishBatch(await this.#claimDue());
+    let [published, failed] = [0, 0];
+    for (let left = this.#options.batchSize; left > 0;) {
+      const batch = await this.#claimDue(left);
+      const result = await this.#publishBatch(batch);
+      published += result.published;
+      failed += result.failed;
+      if (result.outage !== undefined && published === 0) throw result.outage;
+      if (result.outage !== undefined || !batch.isCut) break;
+      left -= Math.max(1, batch.records.length);
+    }
+    return { published, failed, attempted: published + failed };
   }
 
   /** Publishes a batch and marks its rows. It adds the ids of those that fail to `failedIds`. */
-  async #publishBatch(batch: Batch, failedIds?: Set<string>): Promise<OutboxRelayResult> {
+  async #publishBatch(batch: Batch, failedIds?: Set<string>): Promise<BatchResult> {
     let [published, failed] = [0, 0];
     const mark = async (outcome: Outcome): Promise<void> => {
       const ids = outcome.published.splice(0);
@@ -196,8 +211,7 @@ export class OutboxRelay {
     const outcome = await this.#batches.publish(batch, mark);
     await mark(outcome);
     if (outcome.markError !== undefined) throw outcome.markError;
-    if (outcome.outage !== undefined && published === 0) throw outcome.outage;
-    return { published, failed, attempted: published + failed };
+    return { published, failed, outage: outcome.outage };
   }
 
   /**
@@ -218,16 +232,17 @@ export class OutboxRelay {
     let holding = false;
     try {
       for (let left = maxPasses || MAX_BATCHES * this.#options.batchSize; left > 0;) {
-        const batch = await this.#claimDue();
+        const batch = await this.#claimDue(this.#options.batchSize);
         const { hold, send = [] } = Object.groupBy(
           batch.records,
           ({ id }) => holding && failedIds.has(id) ? "hold" : "send",
         );
         if (hold !== undefined) held.push({ ...batch, records: hold });
         const result = await this.#publishBatch({ ...batch, records: send }, failedIds);
+        if (result.outage !== undefined && result.published === 0) throw result.outage;
         published += result.published;
         failed += result.failed;
-        if (result.attempted === 0 && hold === undefined) break;
+        if (result.published + result.failed === 0 && hold === undefined) break;
         holding ||= result.published === 0;
         left -= maxPasses === 0 ? batch.records.length : 1;
       }
@@ -252,7 +267,7 @@ export class OutboxRelay {
       ahead = undefined;
       try {
         const woken = waker.arm();
-        const batch = await (claimed ?? this.#claim(store, true));
+        const batch = await (claimed ?? this.#claim(store, batchSize, true));
         if (batch.more) await turn();
         else if (batch.records.length === 0) {
           // An early claim misses the keys that the last batch has freed.
@@ -263,7 +278,7 @@ export class OutboxRelay {
         } else {
           idleMs = WAKE_INTERVAL_MS;
           if (batch.records.length === batchSize) {
-            ahead = quiet(this.#claim(store, true));
+            ahead = quiet(this.#claim(store, batchSize, true));
             // The database client writes in the next turn. The database then claims while the relay
             // publishes (bench line: `relay / bare loop`, 0.6 without this).
             await turn().then(turn);
@@ -318,17 +333,17 @@ export class OutboxRelay {
   }
 
   /** Claims the next rows; if there are none, no row is due. */
-  async #claimDue(): Promise<Batch> {
+  async #claimDue(limit: number): Promise<Batch> {
     for (;; await turn()) {
-      const batch = await this.#claim(this.#store, false);
+      const batch = await this.#claim(this.#store, limit, false);
       if (!batch.more) return batch;
     }
   }
 
   /** Claims the next rows, and notes for `health` whether that worked. */
-  async #claim(store: RelayStore, quick: boolean): Promise<Batch> {
+  async #claim(store: RelayStore, limit: number, quick: boolean): Promise<Batch> {
     try {
-      const batch = await this.#markAndClaim(store, quick);
+      const batch = await this.#markAndClaim(store, limit, quick);
       this.#claimProblem = undefined;
       return batch;
     } catch (error) {
@@ -338,13 +353,13 @@ export class OutboxRelay {
   }
 
   /** Claims the next rows and marks what is published; where that fails, it is marked with the next claim. */
-  async #markAndClaim(store: RelayStore, quick: boolean): Promise<Batch> {
+  async #markAndClaim(store: RelayStore, limit: number, quick: boolean): Promise<Batch> {
     const sinceMs = this.#client.clock.elapsed();
-    const { batchSize, leaseMs } = this.#options;
+    const { leaseMs } = this.#options;
     const published = this.#published.splice(0);
     try {
       if (published.length > 0 && store.markAndClaim !== undefined) {
-        const claim = await store.markAndClaim(published, batchSize, leaseMs, quick);
+        const claim = await store.markAndClaim(published, limit, leaseMs, quick);
         return { ...claim, sinceMs };
       }
       if (published.length > 0) await store.published(published);
@@ -352,7 +367,7 @@ export class OutboxRelay {
       this.#published.unshift(...published);
       throw error;
     }
-    return { ...await store.claim(batchSize, leaseMs, quick), sinceMs };
+    return { ...await store.claim(limit, leaseMs, quick), sinceMs };
   }
 
   /** Marks every row whose result is known, also those of the previous batch. */

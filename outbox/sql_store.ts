@@ -266,8 +266,10 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     const steps = this.#claims.steps({ token, limit: rows, leaseMs, marking });
     const found = await this.#sweep.next(rows, quick, steps);
     if (found === undefined) return { token, records: [], more: true };
-    this.#maxRows = bytesOf(found) >= MAX_BATCH_BYTES ? 2 * found.length : Infinity;
-    return { token, records: found.map(({ record }) => record) };
+    const isLarge = bytesOf(found) >= MAX_BATCH_BYTES;
+    this.#maxRows = isLarge ? 2 * found.length : Infinity;
+    const isCut = found.length < limit && (isLarge || found.length === rows);
+    return { token, records: found.map(({ record }) => record), ...(isCut && { isCut }) };
   }
 
   /**

@@ -106,6 +106,8 @@ export interface OutboxClaim {
   readonly records: readonly OutboxRecord[];
   /** True if it has no rows because the search is not over; the next claim continues it. */
   readonly more?: boolean;
+  /** True if a bound in bytes has ended it before its limit, so that further rows may be due. */
+  readonly isCut?: boolean;
 }
 
 /** A row that was not published. */

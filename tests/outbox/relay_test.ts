@@ -7,10 +7,11 @@
  */
 
 import assert from "node:assert/strict";
+import { DatabaseSync } from "node:sqlite";
 import { systemClock } from "../../core/clock.ts";
 import { BabelQueue, ConnectionError, memory } from "../../mod.ts";
 import type { Transport } from "@bq/core/transport";
-import { InMemoryOutboxStore, OutboxRelay } from "../../outbox/mod.ts";
+import { InMemoryOutboxStore, Outbox, OutboxRelay, sqliteStore } from "../../outbox/mod.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { FAST, on, running } from "./fixture.ts";
 
@@ -276,7 +277,28 @@ test("asks a store of the contract for fewer rows after large ones", async () =>
   }
   const relay = new OutboxRelay(bq, store, { batchSize: 4 });
   const batches: number[] = [];
-  while (store.pendingCount() > 0) batches.push((await relay.flush()).published);
+  while (store.pendingCount() > 0) batches.push((await relay.drain(1)).published);
   await bq.close();
   assert.deepEqual(batches, [4, 2, 2, 2, 4, 2]);
 });
+
+for (const kind of ["contract", "sqlite"]) {
+  test(`a flush takes batchSize rows, however large they are: ${kind}`, async () => {
+    const database = new DatabaseSync(":memory:");
+    const store = kind === "sqlite" ? sqliteStore(database) : new InMemoryOutboxStore();
+    if ("migrate" in store) await store.migrate();
+    const bq = new BabelQueue(memory());
+    const outbox = new Outbox(bq, store);
+    database.exec("BEGIN");
+    for (const length of [...Array(10).fill(2_200_000), ...Array(16).fill(1)]) {
+      await outbox.publish(database, "urn:babel:mails:send", { text: "x".repeat(length) });
+    }
+    database.exec("COMMIT");
+    const relay = new OutboxRelay(bq, store, { batchSize: 8 });
+    const flushes: number[] = [];
+    while (flushes.at(-1) !== 0) flushes.push((await relay.flush()).published);
+    await bq.close();
+    database.close();
+    assert.deepEqual(flushes, [8, 8, 8, 2, 0]);
+  });
+}

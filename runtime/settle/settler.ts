@@ -6,7 +6,7 @@
  */
 
 import { asError, codeOf } from "../../core/thrown.ts";
-import { isFullError, isTooLargeError } from "../../transports/kit/rules.ts";
+import { isFullError, isPrecaution, isTooLargeError } from "../../transports/kit/rules.ts";
 import type { Deadline } from "../../internal/util/deadlines.ts";
 import { promiseOf } from "../../internal/util/time_outs.ts";
 import type { Settlement, SettleResult } from "../../transports/kit/transport.ts";
@@ -279,7 +279,8 @@ export class Settler implements SettleListener {
    */
   #writeFailed(settling: Settling, error: unknown, instead?: Decision): void {
     const { active, settlement, cause } = settling;
-    if (instead === undefined) this.#report.writeFailed(active, error);
+    const hasFailed = !isPrecaution(error);
+    if (instead === undefined && hasFailed) this.#report.writeFailed(active, error);
     if (active.lost || active.state === "gone") {
       this.#owner.leave(active);
       this.#report.leaseLost(active);
@@ -304,7 +305,7 @@ export class Settler implements SettleListener {
     const writes = this.#failedWrites.get(active) ?? { failures: 0, sinceMs: nowMs };
     this.#failedWrites.set(active, writes);
     this.blocked.add(active);
-    this.#lastWriteError = asError(error);
+    if (hasFailed) this.#lastWriteError = asError(error);
     const failed = { settlement, failures: ++writes.failures, forMs: nowMs - writes.sinceMs };
     // A worker that stops has no time to try again.
     const again = this.ended ? {} : { failed };

@@ -15,13 +15,13 @@ const DELAY_MS = 300;
 /**
  * Fails the first message of a queue until it is dead-lettered.
  *
- * @param refusal Matches the error of each refused copy.
+ * @param refusal Matches the error of each refused copy. Undefined where the transport tries no copy, so that no write fails.
  * @param fill Runs during each attempt, for a broker that does not count a message in flight.
  */
 export async function assertRetriesInWorker(
   transport: Transport,
   queue: string,
-  refusal: RegExp,
+  refusal: RegExp | undefined,
   fill?: () => Promise<unknown>,
 ): Promise<void> {
   const attempts: number[] = [];
@@ -57,6 +57,6 @@ export async function assertRetriesInWorker(
   }
   assert.deepEqual(attempts, [1, 2, 3]);
   assert.ok(waitsMs.every((ms) => ms >= DELAY_MS - 1), String(waitsMs));
-  assert.equal(errors.length, 2);
-  for (const error of errors) assert.match(error, refusal);
+  assert.equal(errors.length, refusal ? 2 : 0);
+  for (const error of errors) assert.match(error, refusal!);
 }

@@ -170,9 +170,15 @@ export function isTooLargeError(error: unknown): boolean {
  * worker keeps the message and makes the next attempt itself.
  *
  * @param error The refusal.
+ * @param isPrecaution True when the transport has not tried the write, because room may be short later. The worker then
+ *   reports no `writeFailed`. If it cannot keep the message, it sends the same settlement again.
  * @returns The same error.
  */
-export function markFull<Refusal extends Error>(error: Refusal): Refusal {
+export function markFull<Refusal extends Error>(
+  error: Refusal,
+  isPrecaution: boolean = false,
+): Refusal {
+  if (isPrecaution) Object.defineProperty(error, "isPrecaution", { value: true });
   return Object.defineProperty(error, "lacksRoom", { value: true });
 }
 
@@ -181,8 +187,17 @@ const MAX_CAUSES = 8;
 
 /** Returns true when an error, or one of its causes, has the mark of {@linkcode markFull}. */
 export function isFullError(error: unknown): boolean {
+  return hasMark(error, "lacksRoom");
+}
+
+/** Returns true when an error, or one of its causes, is a precaution by {@linkcode markFull}. */
+export function isPrecaution(error: unknown): boolean {
+  return hasMark(error, "isPrecaution");
+}
+
+function hasMark(error: unknown, mark: string): boolean {
   for (let depth = 0; error !== undefined && depth < MAX_CAUSES; depth++) {
-    if (Object(error).lacksRoom === true) return true;
+    if (Object(error)[mark] === true) return true;
     error = Object(error).cause;
   }
   return false;

@@ -13,6 +13,7 @@ import {
   isTooLargeError,
   Once,
   type PublishOutcome,
+  type Settlement,
   type SettleResult,
   sleep,
   type Source,
@@ -199,7 +200,7 @@ export class RabbitmqSource implements Source<Arrived> {
       case "retry": {
         const { body, attempts, delayMs } = settlement;
         const properties = copyProperties(message, body, attempts, this.#user);
-        return this.#replace(entry, { place: { queue, delayMs }, body, properties });
+        return this.#replace(entry, settlement, { place: { queue, delayMs }, body, properties });
       }
       case "release": {
         const { delayMs } = settlement;
@@ -207,12 +208,12 @@ export class RabbitmqSource implements Source<Arrived> {
           message,
           copyProperties(message, body, undefined, this.#user),
         );
-        return this.#replace(entry, { place: { queue, delayMs }, body, properties });
+        return this.#replace(entry, settlement, { place: { queue, delayMs }, body, properties });
       }
       case "deadLetter": {
         const place = { queue: settlement.queue, deadLetters: true };
         const properties = recordProperties(message, settlement);
-        return this.#replace(entry, { place, body: settlement.record, properties });
+        return this.#replace(entry, settlement, { place, body: settlement.record, properties });
       }
     }
   }
@@ -348,9 +349,13 @@ export class RabbitmqSource implements Source<Arrived> {
    * Writes a RabbitMQ retry, release or dead letter: publishes the copy or record, and acknowledges the message when
    * that is confirmed. Contract: Q8, Q9, G36.
    */
-  async #replace(entry: BookEntry<Arrived>, draft: Draft): Promise<SettleResult> {
+  async #replace(
+    entry: BookEntry<Arrived>,
+    settlement: Settlement,
+    draft: Draft,
+  ): Promise<SettleResult> {
     const { handle: arrived, handle: { consumerChannel, message } } = entry;
-    const write = (over: AbortSignal) => this.#writeOrDelay(draft, arrived, over);
+    const write = (over: AbortSignal) => this.#writeOrDelay(settlement, draft, arrived, over);
     const ours = await this.#book.write(entry, draft.place.queue, write);
     return ours && consumerChannel.ack(message) ? "settled" : "expired";
   }
@@ -378,6 +383,7 @@ export class RabbitmqSource implements Source<Arrived> {
 
   /** Where the broker cannot delay the copy, it waits here. The end of receiving ends that wait. */
   async #writeOrDelay(
+    settlement: Settlement,
     draft: Draft,
     arrived: Arrived,
     over: AbortSignal,
@@ -385,7 +391,7 @@ export class RabbitmqSource implements Source<Arrived> {
     const { queue, delayMs = 0 } = draft.place;
     // A worker that stops can keep nothing, and a copy that is under way must be waited for.
     if (delayMs > 0 && !this.#book.stopped.aborted && !this.#openWrites.has(arrived)) {
-      const refusal = await this.#lengthLimit.refusalOf(arrived, delayMs);
+      const refusal = await this.#lengthLimit.refusalOf(arrived, settlement);
       if (refusal !== undefined && !this.#book.stopped.aborted) throw refusal;
     }
     const outcome = await this.#writeOnce(draft, arrived, over);

@@ -162,3 +162,20 @@ test("a message that is lost during its wait does not run again", () =>
     await clock.advance(5_000);
     assert.deepEqual([started, kindsOf(broker)], [[0], []]);
   }));
+
+test("a copy that the transport leaves out as a precaution is no failed write", () => {
+  const cause = markFull(new Error("nearly full"), true);
+  const refusal = ({ kind }: Settlement) =>
+    kind === "retry" ? new SettleWriteError("Cannot write", { cause }) : undefined;
+  return withBroker({ ...RABBITMQ, refusal }, every(20_000), async (fixture) => {
+    const { broker, clock, seen, start, started } = fixture;
+    broker.put(1);
+    await start(fail);
+    await clock.advance(100_000);
+    assert.deepEqual({
+      runs: started.length,
+      retried: seen.of("retried").length,
+      writeFailed: seen.of("writeFailed").length,
+    }, { runs: 3, retried: 2, writeFailed: 0 });
+  });
+});

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { type Clock, markFull } from "@bq/core/transport";
+import { type Clock, markFull, type Settlement } from "@bq/core/transport";
 import type { Queues } from "../admin/admin.ts";
 import type { Management } from "../admin/management.ts";
 import type { ResolvedOptions } from "../options.ts";
@@ -41,6 +41,8 @@ export class LengthLimit {
   readonly #kept: Map<object, number> = new Map();
   /** The first refusal of each delivery, by `Clock.elapsed`. */
   readonly #sinceMs: WeakMap<object, number> = new WeakMap();
+  /** A worker that cannot keep a message sends the same settlement again, which then passes. */
+  readonly #refused: WeakSet<Settlement> = new WeakSet();
 
   constructor(queue: string, sources: LengthSources) {
     const { clock, queues } = sources;
@@ -50,8 +52,10 @@ export class LengthLimit {
     this.#count = remembered(COUNT_AGE_MS, clock, () => queues.countInTime(queue).catch(() => 0));
   }
 
-  /** Returns the refusal of a copy that would wait `delayMs` milliseconds, if it had better wait in the worker. */
-  async refusalOf(delivery: object, delayMs: number): Promise<Error | undefined> {
+  /** Returns the refusal of a delayed copy, if it had better wait in the worker. */
+  async refusalOf(delivery: object, settlement: Settlement): Promise<Error | undefined> {
+    if (!("delayMs" in settlement) || this.#refused.has(settlement)) return undefined;
+    const { delayMs } = settlement;
     const nowMs = this.#clock.elapsed();
     const sinceMs = this.#sinceMs.get(delivery) ?? nowMs;
     if (nowMs + delayMs - sinceMs > MAX_KEPT_MS) return undefined;
@@ -63,9 +67,9 @@ export class LengthLimit {
     if (this.#kept.size >= MAX_KEPT && !this.#kept.has(delivery)) return undefined;
     this.#kept.set(delivery, nowMs + delayMs);
     this.#sinceMs.set(delivery, sinceMs);
-    return markFull(
-      new Error(`'${this.#queue}' has ${count} messages and a max-length of ${limit}`),
-    );
+    this.#refused.add(settlement);
+    const reason = `'${this.#queue}' has ${count} messages and a max-length of ${limit}`;
+    return markFull(new Error(reason), true);
   }
 }
 

@@ -5,7 +5,7 @@
  */
 
 import { codeOf } from "../../core/thrown.ts";
-import { type ClientKind, isPlainClient } from "../util/plain_client.ts";
+import { type ClientKind, isPlainClient, routesOnAcquire } from "../util/plain_client.ts";
 import {
   builtIn,
   refuseClient,
@@ -67,9 +67,7 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
   if (callbacks || typeof pool?.getConnection !== "function") {
     refuseClient("pool of 'mysql2/promise'", "pass the result of createPool()");
   }
-  // A listener of `acquire` can choose the database for each statement.
-  const isPlain = (): boolean =>
-    isPlainClient(pool, POOL) && Object(pool).listenerCount?.("acquire") === 0;
+  const isPlain = (): boolean => isPlainClient(pool, POOL) && !routesOnAcquire(pool);
   return builtIn(isPlain, {
     ...mysqlRunner(pool),
     async transaction(work, { signal, idleTimeoutMs = 0 } = {}) {

@@ -5,7 +5,7 @@
  */
 
 import { surviveErrors } from "../util/client_errors.ts";
-import { type ClientKind, isPlainClient } from "../util/plain_client.ts";
+import { type ClientKind, isPlainClient, routesOnAcquire } from "../util/plain_client.ts";
 import {
   builtIn,
   refuseClient,
@@ -164,9 +164,7 @@ export function pgExecutor<Connection extends PgPooled>(
 ): SqlExecutor<Connection> {
   const pooled = typeof pool?.connect === "function" && typeof pool.totalCount === "number";
   if (!pooled) refuseClient("pool of 'pg'", "pass the result of new pg.Pool()");
-  // A listener of `acquire` can set the schema or the role for each statement.
-  const isPlain = (): boolean =>
-    isPlainClient(pool, PG_POOL) && Object(pool).listenerCount("acquire") === 0;
+  const isPlain = (): boolean => isPlainClient(pool, PG_POOL) && !routesOnAcquire(pool);
   return builtIn(isPlain, {
     ...pgRunner(pool),
     async transaction(work, { signal, idleTimeoutMs } = {}) {

@@ -40,6 +40,26 @@ export function isPlainClient(client: object, { methods, signs }: ClientKind): b
   return false;
 }
 
+/** The start of a function, an arrow function or a method with an empty list of parameters. */
+const NO_PARAMETERS = /^[\w$#\s]*\(\s*\)/;
+/** The ways to an argument without a parameter. A bound function and a proxy show only `[native code]`. */
+const HIDDEN_PARAMETERS = /\b(arguments|eval)\b|\[native code\]/;
+
+/**
+ * Returns true if a listener of a pool's `acquire` can reach the connection, and so choose a database, schema or role
+ * for each statement. One that takes no argument only observes, as that of OpenTelemetry does.
+ */
+export function routesOnAcquire(pool: object): boolean {
+  const listeners: unknown[] | undefined = Object(pool).listeners?.("acquire");
+  return listeners?.some(takesArgument) ?? true;
+}
+
+/** `length` would not do, because it is also 0 with a rest or default parameter. */
+function takesArgument(listener: unknown): boolean {
+  const source = Function.prototype.toString.call(listener);
+  return !NO_PARAMETERS.test(source) || HIDDEN_PARAMETERS.test(source);
+}
+
 function hasGetter(object: object, names: readonly string[]): boolean {
   return names.some((name) => Object.getOwnPropertyDescriptor(object, name)?.get !== undefined);
 }

@@ -8,6 +8,7 @@
 
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
+import type { EventEmitter } from "node:events";
 import { Cluster, Redis } from "ioredis";
 import { Redis as Valkey } from "iovalkey";
 import mysql from "mysql2/promise";
@@ -116,7 +117,7 @@ for (const [name, wrap] of Object.entries(WRAPPERS)) {
 
 test("a pool has one database until something can change it for each statement", async () => {
   class TenantPool extends pg.Pool {
-    connect(): never {
+    override connect(): never {
       throw new Error("not called");
     }
   }
@@ -128,8 +129,8 @@ test("a pool has one database until something can change it for each statement",
     mysqlExecutor(new Proxy(mysqlPool, {})),
     postgresExecutor(new Proxy(sql, {})),
   ].map(hasOneDatabase);
-  pool.on("acquire", () => {});
-  mysqlPool.on("acquire", () => {});
+  pool.on("acquire", (_client) => {});
+  mysqlPool.on("acquire", (_connection) => {});
   assert.deepEqual({
     plain,
     proxied,
@@ -144,6 +145,49 @@ test("a pool has one database until something can change it for each statement",
     object: false,
   });
   await Promise.all([pool.end(), mysqlPool.end(), sql.end()]);
+});
+
+test("a listener of acquire routes unless it is known to take no argument", async () => {
+  // As source text, because a compiler may rewrite a function.
+  const observing = [
+    "() => {}",
+    "async () => {}",
+    "function () { return [1].map((n) => n); }",
+    "async function count( ) {}",
+    "({ count() {} }).count",
+  ];
+  const routing = [
+    "(client) => {}",
+    "client => client.query()",
+    "async client => client.query()",
+    "(...args) => {}",
+    "(client = undefined) => {}",
+    "({ query } = (() => ({}))()) => {}",
+    "function () { return arguments[0]; }",
+    "function () { return eval('argu' + 'ments'); }",
+    "(function (...args) {}).bind(null)",
+    "new Proxy(() => {}, {})",
+  ];
+  const [pgPool, mysqlPool] = [new pg.Pool(), mysql.createPool({})];
+  const pools = [
+    { pool: pgPool as EventEmitter, executor: pgExecutor(pgPool) },
+    { pool: mysqlPool as unknown as EventEmitter, executor: mysqlExecutor(mysqlPool) },
+  ];
+  for (const { pool, executor } of pools) {
+    pool.on("acquire", () => {});
+    const batching = [...observing, ...routing].filter((source) => {
+      const listener = new Function(`return ${source}`)();
+      pool.on("acquire", listener);
+      const hasOne = hasOneDatabase(executor);
+      pool.off("acquire", listener);
+      return hasOne;
+    });
+    assert.deepEqual(
+      { batching, itself: hasOneDatabase(executor), copy: hasOneDatabase({ ...executor }) },
+      { batching: observing, itself: true, copy: false },
+    );
+  }
+  await Promise.all([pgPool.end(), mysqlPool.end()]);
 });
 
 test("a client of Redis has one server, and a cluster or a function has not", () => {

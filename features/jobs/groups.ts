@@ -7,6 +7,7 @@
 
 import { fromBase64, toBase64Text } from "../../core/base64.ts";
 import { uuid } from "../../core/uuid.ts";
+import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { StoredTimer } from "../companion/store.ts";
 import { decodeTimer, DUE_MEMBER, encodeTimer } from "../companion/timer.ts";
 import { withMeta } from "../companion/versions.ts";
@@ -40,7 +41,7 @@ interface Ending {
 /** The groups of one client. */
 export class Groups {
   readonly #records: Records;
-  /** For each parent: the parts that wait for the next write, and the end of the last one. */
+  /** For each seed: the parts that wait for the next write, and the end of the last one. */
   readonly #lines: Map<
     string,
     { next?: Ending | undefined; last: Promise<unknown>; found?: Found }
@@ -55,12 +56,12 @@ export class Groups {
    * time, with all the parts that have ended meanwhile. Bench line: `a group of 10,000 parts`.
    */
   partEnded(parentId: string, id: string): Promise<void> {
-    // Without a known place, the context of each part may choose another store.
-    if (this.#records.link.calls.place === undefined) {
-      return this.#mark(parentId, [id]).then(() => {});
-    }
-    const line = this.#lines.get(parentId) ?? { last: Promise.resolve() };
-    this.#lines.set(parentId, line);
+    // On workerd the request that makes a shared write may end first.
+    if (isWorkerd()) return this.#mark(parentId, [id]).then(() => {});
+    // Two tenants can share a parent's id, but not a seed. So the context of any of these parts chooses the right store.
+    const seed = id.slice(0, -INDEX_DIGITS);
+    const line = this.#lines.get(seed) ?? { last: Promise.resolve() };
+    this.#lines.set(seed, line);
     if (line.next === undefined) {
       const ids: string[] = [];
       const stored = line.last.then(async () => {
@@ -68,7 +69,7 @@ export class Groups {
         line.found = await this.#mark(parentId, ids, line.found);
       });
       line.next = { ids, stored };
-      line.last = stored.catch(() => {}).then(() => line.next ?? this.#lines.delete(parentId));
+      line.last = stored.catch(() => {}).then(() => line.next ?? this.#lines.delete(seed));
     }
     line.next.ids.push(id);
     return line.next.stored;

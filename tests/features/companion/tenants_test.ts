@@ -16,6 +16,7 @@ import {
   MemoryCompanionStore,
   sqlCompanion,
 } from "@bq/core/companion";
+import { Jobs } from "@bq/core/jobs";
 import { searchTimers } from "@bq/core/operations";
 import { sqliteExecutor } from "@bq/core/sql";
 import { fakeClock } from "@bq/core/testing";
@@ -97,6 +98,21 @@ for (const [kind, companionOf] of Object.entries(ROUTING)) {
       found,
       TENANTS.map((name) => ({ timers: [name, name, name], schedules: [name] })),
     );
+  });
+
+  test(`parts end in their own tenant's job, whose id all tenants use, through ${kind}`, async () => {
+    const options = { companion: companionOf(), clock: fakeClock(), onEvent() {} };
+    const bq = new BabelQueue(memory(), options);
+    const jobs = new Jobs(bq);
+    const after = Array.from({ length: 10 }, () => ({ message: URN, data: {}, queue: "parts" }));
+    await inEach(() => jobs.publish(URN, {}, { messageId: "same-for-all", after }));
+    await inEach(async () => {
+      const timers = await Array.fromAsync(searchTimers(bq, "parts"));
+      await Promise.all(timers.map(({ id }) => jobs.cancel(id)));
+    });
+    const parts = await inEach(async () => (await jobs.status("same-for-all"))?.parts);
+    await bq.close();
+    assert.deepEqual(parts, TENANTS.map(() => ({ total: 10, ended: 10 })));
   });
 }
 

@@ -61,6 +61,23 @@ test("a job without parts runs at once, and one with a delay not before that", (
     assert.equal(runs.parent, 2);
   }));
 
+test("parts that end together share the writes of their job on a store without a place", () =>
+  withJobs({ concurrency: 100 }, async ({ jobs, store, clock, run }) => {
+    Object.defineProperty(store, "place", { value: undefined });
+    const end = clock.sleep(100);
+    serve(jobs, () => end);
+    const id = await jobs.publish(ZIP, {}, { after: partsOf(100) });
+    const swap = store.swap.bind(store);
+    let writes = 0;
+    store.swap = (swaps, ...rest) => {
+      writes += swaps.filter(({ expected }) => expected?.id.endsWith(id)).length;
+      return swap(swaps, ...rest);
+    };
+    await run(100);
+    assert.deepEqual((await jobs.status(id))?.parts, { total: 100, ended: 100 });
+    assert.ok(writes <= 20, `${writes} writes of the job's record`);
+  }));
+
 test("a part that ends twice counts once", () =>
   withJobs({ concurrency: 5 }, async ({ jobs, bq, clock, run }) => {
     jobs.handle(RESIZE, async ({ n }, { messageId }) => {

@@ -24,7 +24,7 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 27],
   ["BabelQueue + sqsFetch", CLIENT + SQS, 72],
   ["BabelQueue + redisHttp", CLIENT + REDIS, 68],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 128],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 129],
 ];
 
 const lines: string[] = [];

@@ -9,6 +9,7 @@
 
 import type { Clock } from "../../core/clock.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
+import { isFullError } from "../../transports/kit/rules.ts";
 import { afterOtherCall, type StoreCalls } from "./store_calls.ts";
 
 /** The most requests and bytes of one call. A larger request travels alone. */
@@ -26,6 +27,8 @@ export interface Ticket {
   readonly bytes?: number;
   /** Requests with the same caller may share a call wherever it goes. Their ids must be unique. */
   readonly caller?: object | undefined;
+  /** True for a write that a full store must take too, because a message cannot end without it. */
+  readonly evenIfFull?: boolean | undefined;
 }
 
 interface Waiting<Request, Answer> extends PromiseWithResolvers<Answer>, Ticket {
@@ -34,8 +37,8 @@ interface Waiting<Request, Answer> extends PromiseWithResolvers<Answer>, Ticket 
 
 /** What a line does with its requests. */
 export interface LineOptions<Request, Answer> {
-  /** Makes one call, and returns the answers in order. */
-  call(requests: Request[]): Promise<readonly Answer[]>;
+  /** Makes one call, and returns the answers in order. `evenIfFull` is true when all of their tickets say so. */
+  call(requests: Request[], evenIfFull: boolean): Promise<readonly Answer[]>;
   /** True keeps an id from being twice in a call. */
   readonly isDistinct?: boolean;
   /** Returns the store's error, for a call that answers with it instead of rejecting. */
@@ -68,7 +71,7 @@ export class CallLine<Request, Answer> {
   ask(request: Request, ticket: Ticket): Promise<Answer> {
     const { place } = this.#calls;
     const key = place ?? ticket.caller;
-    if (key === undefined) return this.#askAlone(request, ticket.id);
+    if (key === undefined) return this.#askAlone(request, ticket);
     const waiting = { ...Promise.withResolvers<Answer>(), ...ticket, request };
     if (this.#lanes.get(key)?.add(waiting) === undefined) {
       this.#lanes.set(key, new Set([waiting]));
@@ -81,17 +84,29 @@ export class CallLine<Request, Answer> {
     const lane = this.#lanes.get(key)!;
     // The other requests of this moment come first.
     await undefined;
-    while (lane.size > 0) {
-      const batch = this.#takeBatch(lane);
+    // A full store refuses a whole call for one new timer. What it must take then goes again, without the rest.
+    const again: Waiting<Request, Answer>[] = [];
+    while (lane.size > 0 || again.length > 0) {
+      const batch = again.length > 0 ? again.splice(0) : this.#takeBatch(lane);
       const requests = batch.map(({ request }) => request);
+      const evenIfFull = batch.every((one) => one.evenIfFull);
+      const goesAgain = (one: Ticket, error: unknown): boolean =>
+        !evenIfFull && one.evenIfFull === true && isFullError(error);
       try {
         const answers = await this.#watched(
-          () => isPlace ? this.#options.call(requests) : this.#inTurn(requests),
+          () =>
+            isPlace ? this.#options.call(requests, evenIfFull) : this.#inTurn(requests, evenIfFull),
           lane,
         );
-        for (const [at, { resolve }] of batch.entries()) resolve(answers[at]!);
+        for (const [at, one] of batch.entries()) {
+          if (goesAgain(one, this.#options.errorIn?.(answers[at]!))) again.push(one);
+          else one.resolve(answers[at]!);
+        }
       } catch (error) {
-        for (const { reject } of batch) reject(error);
+        for (const one of batch) {
+          if (goesAgain(one, error)) again.push(one);
+          else one.reject(error);
+        }
       }
     }
     this.#lanes.delete(key);
@@ -111,18 +126,18 @@ export class CallLine<Request, Answer> {
     return batch;
   }
 
-  #askAlone(request: Request, id: string): Promise<Answer> {
+  #askAlone(request: Request, { id, evenIfFull = false }: Ticket): Promise<Answer> {
     const answer = afterOtherCall(this.#last.get(id), this.#clock)
-      .then(async () => (await this.#inTurn([request]))[0]!);
+      .then(async () => (await this.#inTurn([request], evenIfFull))[0]!);
     const forget = (): unknown => this.#last.get(id) === last && this.#last.delete(id);
     const last: Promise<unknown> = answer.then(forget, forget);
     this.#last.set(id, last);
     return answer;
   }
 
-  async #inTurn(requests: Request[]): Promise<readonly Answer[]> {
+  async #inTurn(requests: Request[], evenIfFull: boolean): Promise<readonly Answer[]> {
     // A request that has ended would never pass its turn on.
-    if (isWorkerd()) return await this.#options.call(requests);
+    if (isWorkerd()) return await this.#options.call(requests, evenIfFull);
     if (this.#underWay < MAX_CALLS) this.#underWay++;
     else {
       const turn = Promise.withResolvers<void>();
@@ -130,7 +145,7 @@ export class CallLine<Request, Answer> {
       await turn.promise;
     }
     try {
-      return await this.#watched(() => this.#options.call(requests), this.#turns);
+      return await this.#watched(() => this.#options.call(requests, evenIfFull), this.#turns);
     } finally {
       const [next] = this.#turns;
       if (next && this.#turns.delete(next)) next.resolve();

@@ -146,7 +146,7 @@ export class Link implements CompanionLink {
         [timerId, spareIdOf(timerId)].map((one) => store.cancel(one, over)),
       );
       if (!hadMain && !hadSpare) return false;
-      // An earlier version may be running, and fail. A full store refuses this, and has cancelled all the same.
+      // An earlier version may be running, and fail. A store that refuses this has cancelled all the same.
       await store.change(outdating(timerId, version), Math.floor(this.host.clock.now()), over)
         .catch(() => {});
       // A timer that is still there is on its way to the broker.

@@ -257,7 +257,7 @@ export class Releaser {
   async #current(due: Due[]): Promise<Due[]> {
     const retries = due.filter(({ timer }) => timer.retryOf).map(({ timer }) => timer);
     if (retries.length === 0) return due;
-    // A full store refuses this, and must still get rid of its timers.
+    // A store that refuses this must still get rid of its timers.
     const outdated = await this.#calls.call(
       "check retries",
       (store, signal) => outdatedAmong(store, retries, this.#host.clock.now(), signal),
@@ -284,7 +284,7 @@ export class Releaser {
       const nowMs = Math.floor(this.#host.clock.now());
       const changes = [...releasesOf(timers, nowMs), ...notes];
       await this.#calls.call("remove released timers", async (store, signal) => {
-        // A full store refuses this, and must still get rid of its timers.
+        // A store that refuses this must still get rid of its timers.
         if (changes.length > 0) await store.change(changes, nowMs, signal).catch(() => {});
         await store.remove(timers, signal);
       });
@@ -329,7 +329,7 @@ export class Releaser {
     await this.#calls.call<unknown>(
       "park timers",
       (store, signal) =>
-        store.swap?.(swaps, signal) ?? store.postpone(timers, PARKED_AT_MS, signal),
+        store.swap?.(swaps, signal, true) ?? store.postpone(timers, PARKED_AT_MS, signal),
     ).catch(() => {});
     const [cause] = unfit.values();
     this.#warn(`a due timer of '${queue}' is parked, as 'bq timers list' shows`, cause!);

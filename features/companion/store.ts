@@ -135,16 +135,23 @@ export interface CompanionStore {
   /**
    * Stores timers with different ids. Each replaces the timer with the same id, on any queue.
    *
+   * @param evenIfFull True for a write without which a message cannot end, such as its retry. A store that refuses
+   * new timers for lack of memory should still make it.
    * @throws {PublishUncertainError} when they may have been stored. After any other error none was.
    */
-  put(timers: readonly StoredTimer[], signal: AbortSignal): Promise<void>;
+  put(timers: readonly StoredTimer[], signal: AbortSignal, evenIfFull?: boolean): Promise<void>;
   /**
    * Applies each swap atomically, and returns which were applied. No id is in two swaps of a call.
    * Schedules need it.
    *
+   * @param evenIfFull As for `put`.
    * @throws {PublishUncertainError} as `put` does.
    */
-  swap?(swaps: readonly TimerSwap[], signal: AbortSignal): Promise<readonly boolean[]>;
+  swap?(
+    swaps: readonly TimerSwap[],
+    signal: AbortSignal,
+    evenIfFull?: boolean,
+  ): Promise<readonly boolean[]>;
   /** Returns the timer of each of 1 to 500 ids. With `swap`, it lets a retry keep the id of a cancelable message. */
   find?(
     ids: readonly string[],

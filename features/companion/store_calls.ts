@@ -10,6 +10,7 @@ import { asError, codeOf } from "../../core/thrown.ts";
 import { promiseOf, sleep, withTimeout } from "../../internal/util/time_outs.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
+import { isFullError } from "../../transports/kit/rules.ts";
 import type { CompanionStore } from "./store.ts";
 
 /** Time-out of a call, and the further time in which the store can name the cause, in milliseconds. */
@@ -24,7 +25,7 @@ const USES: readonly string[] = ["store a timer", "store a schedule", "claim due
 
 /** The way of one client to its store. */
 export class StoreCalls {
-  /** True when the last call has failed. */
+  /** True when the last call has failed, unless the store was only too full for it. */
   isDown = false;
   /** The last failure of each kind of call that has not recovered, and its time by `Clock.elapsed`. */
   readonly #failures: Map<string, { readonly error: Error; readonly atMs: number }> = new Map();
@@ -111,11 +112,13 @@ export class StoreCalls {
 
   #failed(doing: string, error: Error): void {
     const isNew = this.#failures.size === 0;
-    this.isDown = true;
+    this.isDown = !isFullError(error);
     this.#failures.set(doing, { error, atMs: this.#host.clock.elapsed() });
     if (!isNew) return;
-    const message = `${error.message}; until it answers, timers wait, a publish that needs one ` +
-      "fails, and retries fall back to the broker";
+    const effect = this.isDown
+      ? "until it answers, timers wait, a publish that needs one fails, and retries fall back to the broker"
+      : "until it has room, it refuses new timers, jobs and ticks of schedules";
+    const message = `${error.message}; ${effect}`;
     this.#host.emit({ level: "warn", type: "warning", code: "companionDown", message });
   }
 }

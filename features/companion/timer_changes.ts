@@ -169,7 +169,10 @@ export async function sendTimers(
   if (failed) {
     // They get their time back, and can be cancelled again. Without `swap` they are due after the lease.
     const swaps = failed.map((record) => ({ expected: record, timers: [record] }));
-    await calls.call("store a timer", async (store, signal) => await store.swap?.(swaps, signal));
+    await calls.call(
+      "store a timer",
+      async (store, signal) => await store.swap?.(swaps, signal, true),
+    );
   }
   return outcomes.flatMap((outcome) => "error" in outcome ? [outcome.error] : []);
 }

@@ -70,7 +70,7 @@ export class TimerWriter {
     this.#host = host;
     this.#releaser = releaser;
     this.#line = new CallLine(calls, host.clock, {
-      call: (writes) => this.#writeAll(writes),
+      call: (writes, evenIfFull) => this.#writeAll(writes, evenIfFull),
       errorIn: (outcome) =>
         outcome.status !== "confirmed" && codeOf(outcome.error) === "connection"
           ? outcome.error
@@ -173,6 +173,7 @@ export class TimerWriter {
       id,
       bytes: data.length,
       caller,
+      evenIfFull: isCopy,
     });
     this.#writing.add(asked);
     const outcome = await asked.catch(notSent);
@@ -185,7 +186,7 @@ export class TimerWriter {
   }
 
   /** It never rejects. */
-  async #writeAll(writes: readonly Write[]): Promise<PublishOutcome[]> {
+  async #writeAll(writes: readonly Write[], evenIfFull: boolean): Promise<PublishOutcome[]> {
     const kinds = writes.map(({ put, signal }) => signal?.aborted ? undefined : put);
     const outcomes = new Map<Write["put"] | undefined, PublishOutcome>();
     await Promise.all([...new Set(kinds)].map(async (put) => {
@@ -193,20 +194,20 @@ export class TimerWriter {
       outcomes.set(
         put,
         put
-          ? await this.#writeBatch(batch)
+          ? await this.#writeBatch(batch, evenIfFull)
           : notSent(new Error("the wait for the companion was ended")),
       );
     }));
     return kinds.map((put) => outcomes.get(put)!);
   }
 
-  async #writeBatch(batch: readonly Write[]): Promise<PublishOutcome> {
+  async #writeBatch(batch: readonly Write[], evenIfFull: boolean): Promise<PublishOutcome> {
     const nowMs = Math.floor(this.#host.clock.now());
     const replaced = (retry: Timer): void => this.#host.emit(retryReplaced(retry));
     try {
       await this.#calls.call(
         "store a timer",
-        (store, signal) => batch[0]!.put(batch, { store, nowMs, signal, replaced }),
+        (store, signal) => batch[0]!.put(batch, { store, nowMs, signal, evenIfFull, replaced }),
       );
     } catch (thrown) {
       const error = asError(thrown);

@@ -37,6 +37,8 @@ export interface VersionCall {
   readonly store: CompanionStore;
   readonly nowMs: number;
   readonly signal: AbortSignal;
+  /** As for `put` of the store. */
+  readonly evenIfFull?: boolean;
   /** Takes each retry that will not run. */
   replaced(retry: Timer): void;
 }
@@ -57,14 +59,14 @@ interface Step {
 
 /** Stores new timers. A cancelable one replaces the waiting version of its message, and the retries. */
 export async function putNew(writes: readonly VersionWrite[], call: VersionCall): Promise<void> {
-  const { store, nowMs, signal } = call;
+  const { store, nowMs, signal, evenIfFull } = call;
   const timers = [...new Map(writes.map(({ timer }) => [timer.id, timer])).values()];
   const cancelable = store.find ? timers.filter(({ id, version }) => id !== version) : [];
-  if (cancelable.length === 0) return await store.put(timers, signal);
+  if (cancelable.length === 0) return await store.put(timers, signal, evenIfFull);
   // The write overwrites a waiting retry, which must be reported. So a read is sent first, and not awaited, so that
   // both take one round trip. A publisher may lack the permission to read, so the read may fail.
   const reading = holdersOf(cancelable, call).catch(() => []);
-  await store.put(timers, signal);
+  await store.put(timers, signal, evenIfFull);
   const found = await reading;
   const retries: Holder[] = [];
   const changes = cancelable.flatMap(({ id, data }, at) => {
@@ -91,7 +93,7 @@ export async function putFromHandlers(
   writes: readonly VersionWrite[],
   call: VersionCall,
 ): Promise<void> {
-  const { store, nowMs, signal } = call;
+  const { store, nowMs, signal, evenIfFull } = call;
   // A store without compare-and-swap could let a retry overwrite a newer version. So each retry takes its own id.
   if (!store.swap || !store.find) {
     return await putNew(
@@ -116,7 +118,7 @@ export async function putFromHandlers(
         : retryStep(one.timer, pending.get(one)!, found[at]!, outdated.has(pending.get(one)!))
     );
     const swaps = steps.flatMap(({ swap }) => swap ?? []);
-    const made = (swaps.length > 0 ? await store.swap(swaps, signal) : []).values();
+    const made = (swaps.length > 0 ? await store.swap(swaps, signal, evenIfFull) : []).values();
     for (const [at, { swap, replaces }] of steps.entries()) {
       // Another writer has changed the place since the read. So this write stays for the next round.
       if (swap && !made.next().value) continue;

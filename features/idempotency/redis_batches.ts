@@ -11,20 +11,37 @@ import { numberOf, type RedisCommand } from "./redis_client.ts";
 /** In front of a token, so that a claim is no mark: those are `1`. */
 export const CLAIM = "claim:";
 
+/**
+ * A Lua function that overwrites a key, also on a full server. Such a server refuses only the first write of a script,
+ * and only if that needs memory, so a `DEL` then goes first.
+ */
+export const SET_FUNCTION = `
+local function set(key, ...)
+  local problem = redis.pcall('SET', key, ...).err
+  if not problem then return end
+  if string.find(problem, 'OOM ', 1, true) then redis.pcall('DEL', key) end
+  redis.call('SET', key, ...)
+end`;
+
+const CLAIM_FUNCTION = `${SET_FUNCTION}
+local function claim(key, value, ms)
+  local held = redis.call('GET', key)
+  if not held then set(key, value, 'PX', ms) return -2 end
+  if string.sub(held, 1, ${CLAIM.length}) ~= '${CLAIM}' then return -1 end
+  return math.max(0, redis.call('PTTL', key))
+end`;
+
 /** KEYS 1 the id; ARGV 1 the claim, 2 its lease in ms. Gives -2 won, -1 done, else the ms that another claim has left. */
-export const CLAIM_SCRIPT: string = `
-if redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) then return -2 end
-if string.sub(redis.call('GET', KEYS[1]), 1, ${CLAIM.length}) ~= '${CLAIM}' then return -1 end
-return math.max(0, redis.call('PTTL', KEYS[1]))`;
+export const CLAIM_SCRIPT: string = `${CLAIM_FUNCTION}
+return claim(KEYS[1], ARGV[1], ARGV[2])`;
 
 const FAILED = -3;
 
 /** KEYS the ids; ARGV for each its value, and its ms or ''. Gives for each what a claim gives, or FAILED. */
-const BATCH_SCRIPT = `
-local function claim(KEYS, ARGV) ${CLAIM_SCRIPT} end
+const BATCH_SCRIPT = `${CLAIM_FUNCTION}
 local function write(key, value, ms)
-  if value ~= '1' then return claim({key}, {value, ms}) end
-  if ms == '' then redis.call('SET', key, value) else redis.call('SET', key, value, 'PX', ms) end
+  if value ~= '1' then return claim(key, value, ms) end
+  if ms == '' then set(key, value) else set(key, value, 'PX', ms) end
   return -1
 end
 local results = {}

@@ -4,8 +4,9 @@
  * @module
  */
 
+import { messageOf } from "../../core/thrown.ts";
 import { checkOptions, namePart } from "../../internal/util/option_checks.ts";
-import { CLAIM, CLAIM_SCRIPT, RedisBatches } from "./redis_batches.ts";
+import { CLAIM, CLAIM_SCRIPT, RedisBatches, SET_FUNCTION } from "./redis_batches.ts";
 import { commandOf, hasOneServer, numberOf, type RedisStoreClient } from "./redis_client.ts";
 import { type ClaimingStore, type ClaimResult, storedId } from "./store.ts";
 import { EXACT, idOfVersion, versionedStores } from "./versions.ts";
@@ -40,18 +41,23 @@ const RELEASE_SCRIPT = `
 if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end
 return redis.call('DEL', KEYS[1])`;
 
+/** KEYS 1 the id; ARGV the options of its `SET`. It marks on a full server. Gives 1. */
+const MARK_SCRIPT = `${SET_FUNCTION}
+set(KEYS[1], '1', unpack(ARGV))
+return 1`;
+
 /** After an id, it names the list of its handled versions. Finding them without one would scan the database. */
 const VERSIONS = "@versions";
 const MAX_VERSIONS = 100;
 
 /** KEYS 1 the list; ARGV 1 a version, 2 the ttl of its mark in ms, or 0. The list outlives its marks. Gives 1. */
-const LIST_SCRIPT = `
+const LIST_SCRIPT = `${SET_FUNCTION}
 local versions = {ARGV[1]}
 for version in string.gmatch(redis.call('GET', KEYS[1]) or '', '%S+') do
   if version ~= ARGV[1] and #versions < ${MAX_VERSIONS} then table.insert(versions, version) end
 end
 local left, ttl = redis.call('PTTL', KEYS[1]), tonumber(ARGV[2])
-redis.call('SET', KEYS[1], table.concat(versions, ' '))
+set(KEYS[1], table.concat(versions, ' '))
 if ttl > 0 and left ~= -1 then redis.call('PEXPIRE', KEYS[1], math.max(left, ttl)) end
 return 1`;
 
@@ -105,7 +111,10 @@ export function redisStore(
       const expiry = ttlMs > 0 ? ["PX", wholeMs(ttlMs)] : [];
       const ms = ttlMs > 0 ? ttlMs : null;
       if (!batches.add || await batches.add({ key, token: null, ms }) === undefined) {
-        await send(["SET", key, "1", ...expiry], key);
+        await send(["SET", key, "1", ...expiry], key).catch((error) => {
+          if (!/\bOOM /.test(messageOf(error))) throw error;
+          return run(MARK_SCRIPT, id, ...expiry);
+        });
         await batches.noteMark(key);
       }
       const owner = idOfVersion(id);

@@ -65,7 +65,8 @@ export class Records {
       call: (ids) => this.call("read jobs", (store, signal) => store.find!(ids, signal)),
     });
     this.#swaps = new CallLine(calls, clock, {
-      call: (swaps) => this.call("store jobs", (store, signal) => store.swap!(swaps, signal)),
+      call: (swaps, evenIfFull) =>
+        this.call("store jobs", (store, signal) => store.swap!(swaps, signal, evenIfFull)),
       isDistinct: true,
     });
   }
@@ -96,7 +97,7 @@ export class Records {
   }
 
   /**
-   * Edits a record until no other writer comes between.
+   * Edits a record until no other writer comes between. A full store takes this too, since it leads to the end of a job.
    *
    * @param known The last reading, which spares a call while it is current. `{}` expects no record.
    * @returns The record as it is afterwards.
@@ -106,7 +107,7 @@ export class Records {
       found ??= await this.read(id, caller);
       const write = await edit(found.record);
       if (write === undefined) return found;
-      const written = await this.replace(id, found, write, caller);
+      const written = await this.replace(id, found, write, caller, true);
       if (written !== undefined) return written;
     }
   }
@@ -117,6 +118,7 @@ export class Records {
     { version }: Found,
     { record, timers = [] }: Write,
     caller?: object,
+    evenIfFull?: boolean,
   ): Promise<Found | undefined> {
     const { writer, releaser, jobListeners } = this.link;
     const own: StoredTimer = {
@@ -129,7 +131,7 @@ export class Records {
     const expected = version === undefined ? null : { id: own.id, queue: own.queue, version };
     const bytes = timers.reduce((sum, { data }) => sum + data.length, own.data.length);
     const swap = { expected, timers: [own, ...timers] };
-    if (!await this.#swaps.ask(swap, { id: own.id, bytes, caller })) return undefined;
+    if (!await this.#swaps.ask(swap, { id: own.id, bytes, caller, evenIfFull })) return undefined;
     for (const timer of timers) releaser.stored(timer);
     for (const listener of jobListeners.get(own.id) ?? []) listener();
     this.sweep();

@@ -25,7 +25,8 @@ const PREFIX = "bq:rate:";
  * Does what `advance` of `window.ts` does, and reads only the entries that it needs.
  *
  * KEYS 1 a hash. The fields numbered `first` to `last` are the entries, each "<end in ms> <starts>"; `used` is the
- * sum of their starts, and `paused` the end of a pause. One HSET makes the whole change.
+ * sum of their starts, and `paused` the end of a pause. One HSET makes the whole change. A full server takes it,
+ * because it follows an HDEL that changes nothing.
  * ARGV the members of a step: 1 count, 2 max, 3 perMs, 4 grainMs, 5 pauseMs. Gives taken, left and waitMs.
  */
 const STEP_SCRIPT = `
@@ -59,6 +60,7 @@ if taken > 0 or pause > 0 then
     if own > ends then last, ends, starts = last + 1, own, 0 end
     used, newest = used + taken, { last, string.format('%.0f %.0f', ends, starts + taken) }
   end
+  redis.pcall('HDEL', key, '')
   redis.call('HSET', key, 'first', first, 'last', last, 'used', used, 'paused', paused, unpack(newest))
   for at = oldest, first - 1 do redis.call('HDEL', key, at) end
   redis.call('PEXPIREAT', key, math.max(ends, paused))

@@ -18,8 +18,20 @@ import {
   uncertainOutcome,
 } from "@bq/core/transport";
 import type { Command } from "./client.ts";
-import { connectionError, isAnswer, isTooLarge, publishesLater, wasRepeated } from "./errors.ts";
-import { hasHeaders, isDelayed, type PublishLayout } from "./layouts/layout.ts";
+import {
+  connectionError,
+  errorKindOf,
+  isAnswer,
+  isTooLarge,
+  publishesLater,
+  wasRepeated,
+} from "./errors.ts";
+import {
+  hasHeaders,
+  isDelayed,
+  type PublishCommand,
+  type PublishLayout,
+} from "./layouts/layout.ts";
 
 /** Interval between the tries of a publish that wrote nothing, in milliseconds. */
 const RETRY_INTERVAL_MS = 50;
@@ -78,13 +90,17 @@ export function publisherOf(
     context.emit({ type: "warning", code: "headersDropped", message });
   }
 
-  /** Sends one command. When it was refused and can work later, its messages stay open. */
-  async function send(queue: string, group: Batch): Promise<void> {
+  /**
+   * Sends one command. When it was refused and can work later, its messages stay open.
+   *
+   * @param instead Takes the place of the usual command.
+   */
+  async function send(queue: string, group: Batch, instead?: PublishCommand): Promise<void> {
     const { interruptions } = connection;
     mark(group, true);
     try {
       const messages = group.map(({ message }) => message);
-      const command = layout.queue(queue).publish(messages, clock.now());
+      const command = instead ?? layout.queue(queue).publish(messages, clock.now());
       if (command.dropsHeaders) {
         warnOfHeaders(queue, "because the body is not UTF-8, and their frame holds only text");
       }
@@ -100,9 +116,18 @@ export function publisherOf(
         return await clock.sleep(RETRY_INTERVAL_MS, closed);
       }
       const outcome = rejectedOutcome(doing, error);
-      for (const pending of group) {
+      // A full server refuses new messages, but those of a companion must get to their workers.
+      const { publishDue } = layout.queue(queue);
+      const mayPass = publishDue && !instead && errorKindOf(error) === "full";
+      const { due = [], refused = [] } = Object.groupBy(
+        group,
+        ({ message }) => mayPass && message.timer && !isDelayed(message) ? "due" : "refused",
+      );
+      for (const pending of refused) {
         pending.end(doubted.has(pending) ? uncertainOutcome(doing, error) : outcome);
       }
+      const open = due.filter(({ ended }) => !ended);
+      if (open.length > 0) await send(queue, open, publishDue!(open.map(({ message }) => message)));
     }
   }
 

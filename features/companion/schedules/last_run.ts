@@ -196,7 +196,7 @@ export class LastRuns {
       if (next === undefined) return false;
       const data = new TextEncoder().encode(JSON.stringify(next));
       const timers = [{ id, version: this.#nextId(), queue, dueAtMs: 0, data }];
-      if (await this.#calls.swap({ expected: found ?? null, timers }).catch(storeFailed)) {
+      if (await this.#calls.swap({ expected: found ?? null, timers }, true).catch(storeFailed)) {
         return true;
       }
     }

@@ -22,10 +22,10 @@ export class SharedCalls {
   constructor(calls: StoreCalls, clock: Clock) {
     const nowMs = (): number => Math.floor(clock.now());
     const lineOf = <Request, Answer>(
-      call: (requests: Request[]) => Promise<readonly Answer[]>,
+      call: (requests: Request[], evenIfFull: boolean) => Promise<readonly Answer[]>,
     ): CallLine<Request, Answer> =>
       new CallLine(calls, clock, {
-        call: (requests) => within(ROOT, () => call(requests)),
+        call: (requests, evenIfFull) => within(ROOT, () => call(requests, evenIfFull)),
         isDistinct: true,
       });
     this.#reads = lineOf((wanted) =>
@@ -41,8 +41,8 @@ export class SharedCalls {
             })),
       )
     );
-    this.#swaps = lineOf((swaps) =>
-      calls.call("store a schedule", (store, signal) => store.swap!(swaps, signal))
+    this.#swaps = lineOf((swaps, evenIfFull) =>
+      calls.call("store a schedule", (store, signal) => store.swap!(swaps, signal, evenIfFull))
     );
     this.#counters = lineOf((keys) =>
       calls.call(
@@ -57,9 +57,10 @@ export class SharedCalls {
     return this.#reads.ask({ id, queue }, { id });
   }
 
-  swap(swap: TimerSwap): Promise<boolean> {
+  /** @param evenIfFull As for `swap` of the store. */
+  swap(swap: TimerSwap, evenIfFull?: boolean): Promise<boolean> {
     const bytes = swap.timers.reduce((sum, { data }) => sum + data.length, 0);
-    return this.#swaps.ask(swap, { id: (swap.expected ?? swap.timers[0]!).id, bytes });
+    return this.#swaps.ask(swap, { id: (swap.expected ?? swap.timers[0]!).id, bytes, evenIfFull });
   }
 
   counter(key: string): Promise<number> {

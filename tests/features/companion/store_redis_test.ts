@@ -224,8 +224,14 @@ redisTest(
     await store.setPause("q", "", NEVER);
     const report = { id: "w", row: "{}", nowMs: NOW, untilMs: NOW + 1, counts: [] };
     assert.deepEqual(await store.report(report, NEVER), ["q"]);
+    await store.put([timer("b")], NEVER, true);
+    const swap = { expected: null, timers: [timer("c")] };
+    await assert.rejects(store.swap([swap], NEVER), { message: /OOM/ });
+    assert.deepEqual(await store.swap([swap], NEVER, true), [true]);
+    assert.deepEqual(await store.change([{ key: "crashes", by: 1 }], NOW, NEVER), [1]);
+    await store.postpone([timer("a")], 0, NEVER);
     const { timers } = await store.claim(claimOf(), NEVER);
-    assert.deepEqual(timers.map(({ id }) => id), ["a"]);
+    assert.deepEqual(timers.map(({ id }) => id), ["a", "b", "c"]);
     await store.remove(timers, NEVER);
     assert.deepEqual(await store.queues(NEVER), []);
   },

@@ -10,7 +10,7 @@ import { eventually } from "../../fixtures/harness.ts";
 /** Sums the numbers that the pattern's first group captures in a section of `INFO`. */
 export async function counter(
   server: RespClient,
-  section: "clients" | "stats" | "commandstats" | "errorstats",
+  section: "clients" | "stats" | "commandstats" | "errorstats" | "memory",
   pattern: RegExp,
 ): Promise<number> {
   const lines = (await server.text("INFO", section)).split("\n");

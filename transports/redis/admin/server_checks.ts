@@ -1,5 +1,5 @@
 /**
- * The checks of a Redis server that hold for queues and for a companion: eviction and persistence.
+ * The checks of a Redis server that hold for queues and for a companion: eviction, memory and persistence.
  *
  * @module
  */
@@ -9,6 +9,9 @@ import { evictionFaults } from "./admin.ts";
 
 /** Reads a section of `INFO` on each server that holds data. */
 export type ReadInfo = (section: string) => Promise<readonly string[]>;
+
+/** The share of `maxmemory` from which a server is nearly full, in percent. */
+const NEARLY_FULL = 90;
 
 const BY_HAND = "check the documentation or the console of the service";
 
@@ -21,26 +24,37 @@ export async function checkServer(
   read: ReadInfo,
   holds: "queues" | "timers",
 ): Promise<Finding[]> {
-  const [eviction, persistence] = holds === "queues"
-    ? ["eviction", "persistence"] as const
-    : ["companionEviction", "companionPersistence"] as const;
-  const onEach = (section: string, find: (info: string) => Fault[]) => async () => {
-    const faults = (await read(section)).flatMap(find);
-    return [...new Map(faults.map((fault) => [fault.message, fault])).values()];
-  };
+  const [eviction, memory, persistence] = holds === "queues"
+    ? ["eviction", "memory", "persistence"] as const
+    : ["companionEviction", "companionMemory", "companionPersistence"] as const;
+  const onEach =
+    (infos: Promise<readonly string[]>, find: (info: string) => Fault[]) => async () => {
+      const faults = (await infos).flatMap(find);
+      return [...new Map(faults.map((fault) => [fault.message, fault])).values()];
+    };
   const needs = "give the user +info";
+  const ofMemory = read("memory");
+  const isLimited = (await ofMemory.catch(() => [])).some((info) =>
+    numberIn(info, "maxmemory") > 0
+  );
   return [
     ...await runCheck(
       { check: eviction, ok: `the server evicts no ${holds}`, needs },
       onEach(
-        "memory",
+        ofMemory,
         (info) => policyFaults(info, holds === "queues" ? "whole queues" : "all timers"),
       ),
     ),
+    ...isLimited
+      ? await runCheck(
+        { check: memory, ok: `the server uses less than ${NEARLY_FULL} % of its maxmemory`, needs },
+        onEach(ofMemory, memoryFaults),
+      )
+      : [],
     ...await runCheck(
       { check: persistence, ok: "the server writes an append-only file", needs },
       onEach(
-        "persistence",
+        read("persistence"),
         (info) => persistenceFaults(info, holds === "queues" ? "messages" : holds),
       ),
     ),
@@ -56,6 +70,31 @@ function policyFaults(info: string, what: string): Fault[] {
   return [
     notChecked(`whether the server evicts ${what}; ${why}`, `${BY_HAND}; it must evict nothing`),
   ];
+}
+
+function memoryFaults(info: string): Fault[] {
+  const limit = numberIn(info, "maxmemory");
+  if (limit === 0) return [];
+  // The buffers of replicas and of the append-only file do not count towards the limit.
+  const used = numberIn(info, "used_memory") - numberIn(info, "mem_not_counted_for_evict");
+  const percent = Math.floor(100 * used / limit);
+  if (percent < NEARLY_FULL) return [];
+  const refuses = /^maxmemory_policy:noeviction/m.test(info);
+  const isFull = refuses && used >= limit;
+  const effect = isFull
+    ? "so it refuses publishes"
+    : `and at the limit it ${refuses ? "refuses publishes" : "evicts keys or refuses publishes"}`;
+  return [{
+    level: isFull ? "error" : "warning",
+    message: `the server is ${isFull ? "full" : "nearly full"}: it uses ${percent} % of its ` +
+      `maxmemory of ${limit} bytes, ${effect}`,
+    cure: "raise 'maxmemory', run more workers, or drop dead letters",
+  }];
+}
+
+/** Returns 0 for a field that `INFO` lacks. */
+function numberIn(info: string, field: string): number {
+  return Number(new RegExp(`^${field}:(\\d+)`, "m").exec(info)?.[1] ?? 0);
 }
 
 function persistenceFaults(info: string, what: string): Fault[] {

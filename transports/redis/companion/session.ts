@@ -9,6 +9,7 @@ import {
   BabelQueueError,
   ConnectionError,
   firstOf,
+  markFull,
   messageOf,
   PublishUncertainError,
   sleep,
@@ -72,6 +73,7 @@ export class Session {
           if (stores && mayHaveRun(error)) {
             throw new PublishUncertainError(messageOf(error), { cause: error });
           }
+          if (errorKindOf(error) === "full") throw markFull(connectionError("use Redis", error));
           if (!publishesLater(error)) throw connectionError("use Redis", error);
           obstacle = error;
         }

@@ -90,18 +90,26 @@ export class RedisCompanionStore implements CompanionStore {
     return Number(await this.#run(call, signal));
   }
 
-  async put(timers: readonly StoredTimer[], signal: AbortSignal): Promise<void> {
-    await this.#put(["0"], timers, signal);
+  async put(
+    timers: readonly StoredTimer[],
+    signal: AbortSignal,
+    evenIfFull?: boolean,
+  ): Promise<void> {
+    await this.#put(["0"], timers, signal, evenIfFull);
   }
 
-  async swap(swaps: readonly TimerSwap[], signal: AbortSignal): Promise<readonly boolean[]> {
+  async swap(
+    swaps: readonly TimerSwap[],
+    signal: AbortSignal,
+    evenIfFull?: boolean,
+  ): Promise<readonly boolean[]> {
     const conditions = swaps.flatMap(({ expected, timers }) => [
       (expected ?? timers[0]!).id,
       expected ? headOf(expected) : "",
       `${timers.length}`,
     ]);
     const timers = swaps.flatMap(({ timers }) => timers);
-    const held = await this.#put([`${swaps.length}`, ...conditions], timers, signal);
+    const held = await this.#put([`${swaps.length}`, ...conditions], timers, signal, evenIfFull);
     return [...replyText(held)].map((one) => one === "1");
   }
 
@@ -118,10 +126,16 @@ export class RedisCompanionStore implements CompanionStore {
     conditions: readonly string[],
     timers: readonly StoredTimer[],
     signal: AbortSignal,
+    evenIfFull: boolean | undefined,
   ): Promise<RedisReply> {
     const { queues, numberOf } = queuesOf(timers);
     const args = timers.flatMap((one) => [one.id, numberOf(one), `${one.dueAtMs}`, recordOf(one)]);
-    return this.#replace(scripts.PUT, queues, [...conditions, ...args], signal);
+    return this.#replace(
+      scripts.PUT,
+      queues,
+      [evenIfFull ? "1" : "0", ...conditions, ...args],
+      signal,
+    );
   }
 
   async claim(claim: TimerClaim, signal: AbortSignal): Promise<ClaimedTimers> {

@@ -81,6 +81,8 @@ export interface QueueLayout {
   readonly wakeKey?: string;
   /** Returns the command that publishes messages of which all are delayed, or none. */
   publish(messages: readonly Outgoing[], nowMs: number): PublishCommand;
+  /** Returns the call that publishes the messages of due timers on a full server. None is delayed. */
+  publishDue(messages: readonly Outgoing[]): ScriptCall;
   /**
    * Settles, and reserves up to `max` jobs. With -1 it only settles, with 0 it also migrates.
    * `withinMs` is added to the lease of a call that waits behind a blocking command.
@@ -139,7 +141,7 @@ export interface PublishLayout {
   /** Its settlement policy. */
   readonly policy: SettlementPolicy;
   /** Returns one queue. */
-  queue(name: string): Pick<QueueLayout, "publish">;
+  queue(name: string): Pick<QueueLayout, "publish"> & Partial<Pick<QueueLayout, "publishDue">>;
 }
 
 /** One of the two layouts, as configured. */

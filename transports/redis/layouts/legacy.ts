@@ -7,6 +7,7 @@
 import {
   type Capabilities,
   type Counting,
+  type Outgoing,
   outgoingHeaders,
   recordHeaders,
 } from "@bq/core/transport";
@@ -16,6 +17,7 @@ import {
   LEGACY_REQUEUE,
   LEGACY_REQUEUE_VALUES,
   LEGACY_WORK,
+  PUSH_DUE,
 } from "../lua/scripts.ts";
 import { frame, unframe } from "../message.ts";
 import { redisPolicy } from "../policy.ts";
@@ -103,9 +105,13 @@ export function legacyPublishLayout(leases: boolean): PublishLayout {
   };
 }
 
+function elementOf(message: Outgoing): Uint8Array {
+  return frame(message.body, outgoingHeaders(message));
+}
+
 function publishingTo(ready: string): QueueLayout["publish"] {
   return (messages) => {
-    const elements = messages.map((message) => frame(message.body, outgoingHeaders(message)));
+    const elements = messages.map(elementOf);
     const dropsHeaders = messages.some((message, at) =>
       elements[at] === message.body && hasHeaders(message)
     );
@@ -129,6 +135,12 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
     page: (place, start, stop) => ["LRANGE", place, `${start}`, `${stop}`],
 
     publish: publishingTo(ready),
+
+    publishDue: (messages) => ({
+      script: PUSH_DUE,
+      keys: [ready],
+      args: argumentsOf(messages.map(elementOf)),
+    }),
 
     work(max, settles, nowMs, withinMs = 0): WorkCall {
       const now = secondsOf(nowMs);

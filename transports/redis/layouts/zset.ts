@@ -6,7 +6,14 @@
 
 import { type Capabilities, type Counting, type Delivery, NO_HEADERS } from "@bq/core/transport";
 import type { Command } from "../client.ts";
-import { EXTEND, ZSET_DEAD_LETTER, ZSET_PUSH, ZSET_REQUEUE, ZSET_WORK } from "../lua/scripts.ts";
+import {
+  EXTEND,
+  PUSH_DUE,
+  ZSET_DEAD_LETTER,
+  ZSET_PUSH,
+  ZSET_REQUEUE,
+  ZSET_WORK,
+} from "../lua/scripts.ts";
 import { lowered } from "../message.ts";
 import { redisPolicy } from "../policy.ts";
 import {
@@ -143,6 +150,12 @@ function zsetQueue(
     ],
 
     publish: publishingTo({ ready, delayed, reserved, notify }),
+
+    publishDue: (messages) => ({
+      script: PUSH_DUE,
+      keys: [ready, notify],
+      args: argumentsOf(messages.map(({ body }) => body)),
+    }),
 
     work(max, settles, nowMs, withinMs = 0): WorkCall {
       const now = secondsOf(nowMs);

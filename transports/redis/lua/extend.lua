@@ -10,6 +10,8 @@ end
 if tonumber(deadline) >= tonumber(ARGV[2]) then
   return deadline
 end
+-- After a write that changes nothing, a full server runs the others too.
+redis.pcall('ZREM', KEYS[1], '')
 -- Writes the Redis deadline of an extended lease.
 redis.call('ZADD', KEYS[1], ARGV[2], ARGV[1])
 return ARGV[2]

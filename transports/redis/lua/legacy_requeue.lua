@@ -10,6 +10,8 @@ local endless = redis.call('ZRANGEBYSCORE', KEYS[3], '+inf', '+inf', 'LIMIT', 0,
 --@include parts/failed.lua
 --@include parts/requeue.lua
 
+-- After a write that changes nothing, a full server runs the others too.
+redis.pcall('ZREM', KEYS[3], '')
 for _, member in ipairs(endless) do
   requeue(KEYS[1], KEYS[2], string.sub(member, 34))
   redis.call('ZREM', KEYS[3], member)

@@ -9,6 +9,8 @@
 --@include parts/requeue.lua
 
 local before = redis.call('LLEN', KEYS[2])
+-- After a write that changes nothing, a full server runs the others too.
+redis.pcall('LTRIM', KEYS[2], 0, -1)
 for _, raw in ipairs(ARGV) do
   requeue(KEYS[1], KEYS[2], raw)
 end

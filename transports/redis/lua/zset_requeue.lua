@@ -5,6 +5,8 @@
 -- Returns how many members had no deadline; when they are as many as the limit there may be more.
 -- Atomic  Each member in one step.
 local endless = redis.call('ZRANGEBYSCORE', KEYS[2], '+inf', '+inf', 'LIMIT', 0, ARGV[1])
+-- After a write that changes nothing, a full server runs the others too.
+redis.pcall('ZREM', KEYS[2], '')
 for _, member in ipairs(endless) do
   -- Push before removing, so that a refused command loses nothing.
   redis.call('RPUSH', KEYS[3], '1')

@@ -7,6 +7,7 @@
 import type { SourceSettlement } from "@bq/core/transport";
 import type { PlainCommand } from "../client.ts";
 import type { CrashMarks } from "../layouts/layout.ts";
+import { MARK_ALONE } from "../lua/scripts.ts";
 
 /** Returns the command that says whether the end of this reservation's lease counts as a crash while it ran alone. */
 export function markAlone(
@@ -14,7 +15,9 @@ export function markAlone(
   { count, ofMember }: CrashMarks,
   isAlone: boolean,
 ): PlainCommand {
-  return { key, command: ["ZADD", key, String(Math.max(1, count) + Number(isAlone)), ofMember] };
+  const crashes = String(Math.max(1, count) + Number(isAlone));
+  // After a `NOSCRIPT`, an `EVALSHA` would run behind the settle that follows it.
+  return { key, command: ["EVAL", MARK_ALONE.source, "1", key, crashes, ofMember] };
 }
 
 /** Returns the command that follows a settle. A message that is requeued unchanged keeps its count. */

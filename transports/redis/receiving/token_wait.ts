@@ -8,6 +8,7 @@ import { sleep } from "@bq/core/transport";
 import { BlockingConnection, type BlockingSetup, timeoutSeconds } from "./blocking_connection.ts";
 import { commandOf, type RedisClient, type RedisReply } from "../client.ts";
 import { callClient } from "../clients/adapt.ts";
+import { errorKindOf } from "../errors.ts";
 import { readWork, type Reserved, type WorkCall } from "../layouts/layout.ts";
 
 /** Maximum time of one blocking command, in milliseconds. Contract: R19. */
@@ -79,9 +80,12 @@ export class TokenWait {
     const { connection, key, wakeKey, reserve, context: { clock } } = this.#setup;
     const blocked = this.#blocked;
     if (blocked !== undefined && reserve !== undefined) {
-      const woken = connection.call(["RPUSH", wakeKey, "1"], key);
+      const woken = connection.call(["RPUSH", wakeKey, "1"], key).catch((error) => {
+        // A full server refuses the wake. The command then ends by its own time-out.
+        if (errorKindOf(error) !== "full") throw error;
+      });
       void connection.call(["EXPIRE", wakeKey, WAKE_KEY_SECONDS], key).catch(() => {});
-      // A wake that fails ends this wait too.
+      // Any other failure of the wake ends this wait too.
       await sleep(clock, CANCEL_TIMEOUT_MS, Promise.race([blocked, woken.then(() => blocked)]));
     }
     if (this.#blocked !== undefined) this.close();

@@ -3,6 +3,8 @@
 -- ARGV    life of a counter, then for each change the number to add, or '' to remove the counter
 -- Returns the new values.
 
+-- After a write that needs no memory a full server runs the others too.
+redis.pcall('PEXPIRE', KEYS[1], ARGV[1])
 local values = {}
 for i, key in ipairs(KEYS) do
   local by = ARGV[i + 1]

@@ -1,5 +1,6 @@
 -- Stores timers, each in the place of the one with its id.
--- ARGV    the number of conditions; for each: an id, the first line that its record must have or '' for none, and
+-- ARGV    '1' when a full server must take them too, else '0';
+--         the number of conditions; for each: an id, the first line that its record must have or '' for none, and
 --         the number of timers that depend on it; then for each timer: id, number of its queue, time, record
 -- Returns '1' or '0' for each condition, in one text; or, without a write, the further queues whose keys it needs.
 -- Atomic  An error after the first write begins with PARTLY.
@@ -7,9 +8,9 @@
 --@include parts/lines.lua
 --@include parts/queue_of.lua
 
-local start = first + 1 + 3 * ARGV[first]
+local start = first + 2 + 3 * ARGV[first + 1]
 local held, skipped, place = {}, {}, start
-for at = first + 1, start - 1, 3 do
+for at = first + 2, start - 1, 3 do
   local record = redis.call('HGET', timers, ARGV[at])
   local head = record and string.sub(record, 1, string.find(record, '\n', 1, true)) or ''
   held[#held + 1] = head == ARGV[at + 1] and '1' or '0'
@@ -36,9 +37,13 @@ if #needed > 0 then
   return needed
 end
 
--- A key of another type fails here. A full server refuses the first write, and no later one.
+-- A key of another type fails here.
 for _, line in pairs(lines) do
   redis.call('ZCARD', line)
+end
+-- A full server refuses only the first write, and only if that needs memory.
+if ARGV[first] == '1' then
+  redis.pcall('SREM', claimed, '')
 end
 for i = 1, first - 1 do
   redis.call('SADD', queues, ARGV[i])

@@ -17,9 +17,9 @@ export const CANCEL: Script = {
 /** Changes counters. See change.lua. */
 export const CHANGE: Script = {
   name: "change",
-  sha: "d7e4a29e9ee66c2828be928255a8d328fef621a0",
+  sha: "e23bbca11d1ac54c20257eec8a9e985e5a441d72",
   source:
-    "local values = {}\nfor i, key in ipairs(KEYS) do\nlocal by = ARGV[i + 1]\nvalues[i] = by == '' and 0 or math.max(0, redis.call('INCRBY', key, by))\nif values[i] == 0 then\nredis.call('DEL', key)\nelse\nredis.call('PEXPIRE', key, ARGV[1])\nend\nend\nreturn values",
+    "redis.pcall('PEXPIRE', KEYS[1], ARGV[1])\nlocal values = {}\nfor i, key in ipairs(KEYS) do\nlocal by = ARGV[i + 1]\nvalues[i] = by == '' and 0 or math.max(0, redis.call('INCRBY', key, by))\nif values[i] == 0 then\nredis.call('DEL', key)\nelse\nredis.call('PEXPIRE', key, ARGV[1])\nend\nend\nreturn values",
 };
 
 /** Takes due timers, and moves them to the end of their lease. See claim.lua. */
@@ -65,9 +65,9 @@ export const PAUSE: Script = {
 /** Stores timers, each in the place of the one with its id. See put.lua. */
 export const PUT: Script = {
   name: "put",
-  sha: "892477e4ca11d88cc32e8998fabd235140b9185a",
+  sha: "5ef2bc89d50dacbf168263d6cfb25d7805f75e8e",
   source:
-    "local timers, claimed, queues = KEYS[1], KEYS[2], KEYS[3]\nlocal first = #KEYS - 2\nlocal lines = {}\nfor i = 1, first - 1 do\nlines[ARGV[i]] = KEYS[i + 3]\nend\nlocal function queue_of(record)\nreturn cjson.decode(string.sub(record, 1, string.find(record, '\\n', 1, true)))[1]\nend\nlocal start = first + 1 + 3 * ARGV[first]\nlocal held, skipped, place = {}, {}, start\nfor at = first + 1, start - 1, 3 do\nlocal record = redis.call('HGET', timers, ARGV[at])\nlocal head = record and string.sub(record, 1, string.find(record, '\\n', 1, true)) or ''\nheld[#held + 1] = head == ARGV[at + 1] and '1' or '0'\nfor _ = 1, tonumber(ARGV[at + 2]) do\nskipped[place] = head ~= ARGV[at + 1]\nplace = place + 4\nend\nend\nlocal before, needed, written = {}, {}, {}\nfor at = start, #ARGV, 4 do\nif not skipped[at] then\nwritten[#written + 1] = at\nend\nlocal record = redis.call('HGET', timers, ARGV[at])\nif record then\nbefore[at] = queue_of(record)\nif not lines[before[at]] then\nneeded[#needed + 1] = before[at]\nend\nend\nend\nif #needed > 0 then\nreturn needed\nend\nfor _, line in pairs(lines) do\nredis.call('ZCARD', line)\nend\nfor i = 1, first - 1 do\nredis.call('SADD', queues, ARGV[i])\nend\nlocal done, problem = pcall(function()\nfor _, at in ipairs(written) do\nlocal id, line = ARGV[at], KEYS[3 + ARGV[at + 1]]\nredis.call('ZADD', line, ARGV[at + 2], id)\nredis.call('HSET', timers, id, ARGV[at + 3])\nif before[at] then\nredis.call('SREM', claimed, id)\nif lines[before[at]] ~= line then\nredis.call('ZREM', lines[before[at]], id)\nend\nend\nend\nfor queue, line in pairs(lines) do\nif redis.call('EXISTS', line) == 0 then\nredis.call('SREM', queues, queue)\nend\nend\nend)\nif not done then\nreturn redis.error_reply('PARTLY ' .. (type(problem) == 'table' and problem.err or tostring(problem)))\nend\nreturn table.concat(held)",
+    "local timers, claimed, queues = KEYS[1], KEYS[2], KEYS[3]\nlocal first = #KEYS - 2\nlocal lines = {}\nfor i = 1, first - 1 do\nlines[ARGV[i]] = KEYS[i + 3]\nend\nlocal function queue_of(record)\nreturn cjson.decode(string.sub(record, 1, string.find(record, '\\n', 1, true)))[1]\nend\nlocal start = first + 2 + 3 * ARGV[first + 1]\nlocal held, skipped, place = {}, {}, start\nfor at = first + 2, start - 1, 3 do\nlocal record = redis.call('HGET', timers, ARGV[at])\nlocal head = record and string.sub(record, 1, string.find(record, '\\n', 1, true)) or ''\nheld[#held + 1] = head == ARGV[at + 1] and '1' or '0'\nfor _ = 1, tonumber(ARGV[at + 2]) do\nskipped[place] = head ~= ARGV[at + 1]\nplace = place + 4\nend\nend\nlocal before, needed, written = {}, {}, {}\nfor at = start, #ARGV, 4 do\nif not skipped[at] then\nwritten[#written + 1] = at\nend\nlocal record = redis.call('HGET', timers, ARGV[at])\nif record then\nbefore[at] = queue_of(record)\nif not lines[before[at]] then\nneeded[#needed + 1] = before[at]\nend\nend\nend\nif #needed > 0 then\nreturn needed\nend\nfor _, line in pairs(lines) do\nredis.call('ZCARD', line)\nend\nif ARGV[first] == '1' then\nredis.pcall('SREM', claimed, '')\nend\nfor i = 1, first - 1 do\nredis.call('SADD', queues, ARGV[i])\nend\nlocal done, problem = pcall(function()\nfor _, at in ipairs(written) do\nlocal id, line = ARGV[at], KEYS[3 + ARGV[at + 1]]\nredis.call('ZADD', line, ARGV[at + 2], id)\nredis.call('HSET', timers, id, ARGV[at + 3])\nif before[at] then\nredis.call('SREM', claimed, id)\nif lines[before[at]] ~= line then\nredis.call('ZREM', lines[before[at]], id)\nend\nend\nend\nfor queue, line in pairs(lines) do\nif redis.call('EXISTS', line) == 0 then\nredis.call('SREM', queues, queue)\nend\nend\nend)\nif not done then\nreturn redis.error_reply('PARTLY ' .. (type(problem) == 'table' and problem.err or tostring(problem)))\nend\nreturn table.concat(held)",
 };
 
 /** Runs a command that reads one key. See read.lua. */
@@ -88,9 +88,9 @@ export const REPORT: Script = {
 /** Removes timers or gives them a new time, but none that has another version. See settle.lua. */
 export const SETTLE: Script = {
   name: "settle",
-  sha: "5f4bcc42146ad53d5328cefb30b00a804c5fae72",
+  sha: "0ae6432370e0db2b761e5ca62254b96a2bdcaaa1",
   source:
-    "local timers, claimed, queues = KEYS[1], KEYS[2], KEYS[3]\nlocal first = #KEYS - 2\nlocal lines = {}\nfor i = 1, first - 1 do\nlines[ARGV[i]] = KEYS[i + 3]\nend\nlocal due = ARGV[first]\nfor at = first + 1, #ARGV, 3 do\nlocal id, line, head = ARGV[at], KEYS[3 + ARGV[at + 1]], ARGV[at + 2]\nlocal record = redis.call('HGET', timers, id)\nif record and string.sub(record, 1, #head) == head then\nif due == '' then\nredis.call('SREM', claimed, id)\nredis.call('HDEL', timers, id)\nredis.call('ZREM', line, id)\nelse\nredis.call('ZADD', line, due, id)\nend\nend\nend\nfor queue, line in pairs(lines) do\nif redis.call('EXISTS', line) == 0 then\nredis.call('SREM', queues, queue)\nend\nend\nreturn 1",
+    "local timers, claimed, queues = KEYS[1], KEYS[2], KEYS[3]\nlocal first = #KEYS - 2\nlocal lines = {}\nfor i = 1, first - 1 do\nlines[ARGV[i]] = KEYS[i + 3]\nend\nlocal due = ARGV[first]\nif due ~= '' then\nredis.pcall('SREM', claimed, '')\nend\nfor at = first + 1, #ARGV, 3 do\nlocal id, line, head = ARGV[at], KEYS[3 + ARGV[at + 1]], ARGV[at + 2]\nlocal record = redis.call('HGET', timers, id)\nif record and string.sub(record, 1, #head) == head then\nif due == '' then\nredis.call('SREM', claimed, id)\nredis.call('HDEL', timers, id)\nredis.call('ZREM', line, id)\nelse\nredis.call('ZADD', line, due, id)\nend\nend\nend\nfor queue, line in pairs(lines) do\nif redis.call('EXISTS', line) == 0 then\nredis.call('SREM', queues, queue)\nend\nend\nreturn 1",
 };
 
 /** Reads the rows that have not expired. See workers.lua. */

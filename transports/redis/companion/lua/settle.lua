@@ -4,6 +4,10 @@
 --@include parts/lines.lua
 
 local due = ARGV[first]
+if due ~= '' then
+  -- After a write that changes nothing, a full server runs the others too.
+  redis.pcall('SREM', claimed, '')
+end
 for at = first + 1, #ARGV, 3 do
   local id, line, head = ARGV[at], KEYS[3 + ARGV[at + 1]], ARGV[at + 2]
   local record = redis.call('HGET', timers, id)

@@ -200,7 +200,7 @@ export class Declaration {
     const { shared, names } = this.#parts;
     const [sinceMs, nowMs] = [Math.max(record.nextAtMs!, record.storedAtMs), this.#nowMs];
     if ((this.#nextTick(sinceMs) ?? Infinity) > nowMs) return sinceMs;
-    const stillWaits = await shared.swap({ expected: record.timer, timers: [] });
+    const stillWaits = await shared.swap({ expected: record.timer, timers: [] }, true);
     return stillWaits
       ? nowMs
       : Math.max(sinceMs, await shared.counter(releaseKey(names, this.name)));
@@ -235,9 +235,8 @@ export class Declaration {
         declaredAtMs: this.#rankMs!,
         seenAtMs: nowMs,
       };
-      if (await writeRecord(this.#parts, stored, record, nextAtMs === null ? [] : [tick])) {
-        written = record;
-      }
+      const ticks = nextAtMs === null ? [] : [tick];
+      if (await writeRecord(this.#parts, stored, record, ticks, this.#isNew)) written = record;
       return written && nextAtMs !== null ? undefined : "unsent";
     };
     const messageId = tickId(name, nextAtMs ?? 0);
@@ -256,15 +255,22 @@ export class Declaration {
   }
 }
 
-/** Writes a record together with its tick. Returns false when it has changed since `before`. */
+/**
+ * Writes a record together with its tick. Returns false when it has changed since `before`.
+ *
+ * @param isDeclared True for the write that `schedule()` waits for. A full store takes it, so that the workers which
+ * drain that store can start.
+ */
 export function writeRecord(
   { shared, names, writer }: ScheduleParts,
   before: Stored | undefined,
   record: ScheduleRecord,
   ticks: readonly StoredTimer[] = [],
+  isDeclared: boolean = false,
 ): Promise<boolean> {
   const own = encodeRecord(names, record, writer.nextId());
-  return shared.swap({ expected: before?.as ?? null, timers: [own, ...ticks] });
+  const evenIfFull = isDeclared || ticks.length === 0;
+  return shared.swap({ expected: before?.as ?? null, timers: [own, ...ticks] }, evenIfFull);
 }
 
 /** Removes ticks and records. */

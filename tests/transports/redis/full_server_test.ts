@@ -323,6 +323,19 @@ for (
     await drained(bq);
   });
 
+  full("lets a process declare, change and end a schedule", async (setup) => {
+    await setup.fill();
+    const bq = setup.client(setup.transport("legacy"));
+    await bq.schedule("sum", { everyMs: HOUR_MS }, URN, {});
+    await bq.schedule("sum", { everyMs: 2 * HOUR_MS }, URN, {});
+    const declared = (await bq.size()).timers;
+    const wasEnded = await bq.unschedule("sum");
+    assert.deepEqual(
+      { declared, wasEnded, left: (await bq.size()).timers },
+      { declared: 1, wasEnded: true, left: 0 },
+    );
+  });
+
   full("is found by a diagnosis, and so is one that is nearly full", async (setup) => {
     const clients = [
       setup.client(setup.transport("legacy")),

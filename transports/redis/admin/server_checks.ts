@@ -88,7 +88,8 @@ function memoryFaults(info: string): Fault[] {
     level: isFull ? "error" : "warning",
     message: `the server is ${isFull ? "full" : "nearly full"}: it uses ${percent} % of its ` +
       `maxmemory of ${limit} bytes, ${effect}`,
-    cure: "raise 'maxmemory', run more workers, or drop dead letters",
+    cure: "raise 'maxmemory', run more workers, drop dead letters, " +
+      "or keep the results of jobs ('keepMs') and idempotency marks ('ttlMs') for less time",
   }];
 }
 

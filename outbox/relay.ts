@@ -224,6 +224,7 @@ export class OutboxRelay {
    */
   async drain(maxPasses: number = 0): Promise<OutboxRelayResult> {
     integer(0)("maxPasses", maxPasses);
+    const { batchSize } = this.#options;
     let [published, failed] = [0, 0];
     const failedIds: Set<string> = new Set();
     const held: Batch[] = [];
@@ -231,8 +232,10 @@ export class OutboxRelay {
     // they would come before the rows behind them for ever.
     let holding = false;
     try {
-      for (let left = maxPasses || MAX_BATCHES * this.#options.batchSize; left > 0;) {
-        const batch = await this.#claimDue(this.#options.batchSize);
+      for (let left = (maxPasses || MAX_BATCHES) * batchSize; left > 0;) {
+        // A claim that was cut at its bound in bytes leaves the rest of its batch to the next.
+        const limit = maxPasses === 0 ? batchSize : left % batchSize || batchSize;
+        const batch = await this.#claimDue(limit);
         const { hold, send = [] } = Object.groupBy(
           batch.records,
           ({ id }) => holding && failedIds.has(id) ? "hold" : "send",
@@ -244,7 +247,7 @@ export class OutboxRelay {
         failed += result.failed;
         if (result.published + result.failed === 0 && hold === undefined) break;
         holding ||= result.published === 0;
-        left -= maxPasses === 0 ? batch.records.length : 1;
+        left -= maxPasses === 0 || batch.isCut ? batch.records.length : limit;
       }
     } finally {
       await Promise.all(held.map((batch) => this.#release(batch)));

@@ -275,30 +275,40 @@ test("asks a store of the contract for fewer rows after large ones", async () =>
   for (const length of [...Array(8).fill(2_200_000), ...Array(8).fill(1)]) {
     await store.save(JSON.stringify({ text: "x".repeat(length) }), "orders");
   }
-  const relay = new OutboxRelay(bq, store, { batchSize: 4 });
   const batches: number[] = [];
-  while (store.pendingCount() > 0) batches.push((await relay.drain(1)).published);
+  const fetch = store.fetchUnpublished.bind(store);
+  const plain = {
+    save: store.save.bind(store),
+    markPublished: store.markPublished.bind(store),
+    markFailed: store.markFailed.bind(store),
+    fetchUnpublished: async (limit: number) => {
+      const rows = await fetch(limit);
+      if (rows.length > 0) batches.push(rows.length);
+      return rows;
+    },
+  };
+  await new OutboxRelay(bq, plain, { batchSize: 4 }).drain();
   await bq.close();
   assert.deepEqual(batches, [4, 2, 2, 2, 4, 2]);
 });
 
 for (const kind of ["contract", "sqlite"]) {
-  test(`a flush takes batchSize rows, however large they are: ${kind}`, async () => {
+  test(`a flush and a pass of a drain take batchSize rows, however large: ${kind}`, async () => {
     const database = new DatabaseSync(":memory:");
     const store = kind === "sqlite" ? sqliteStore(database) : new InMemoryOutboxStore();
     if ("migrate" in store) await store.migrate();
     const bq = new BabelQueue(memory());
     const outbox = new Outbox(bq, store);
     database.exec("BEGIN");
-    for (const length of [...Array(10).fill(2_200_000), ...Array(16).fill(1)]) {
+    for (const length of [...Array(26).fill(1_100_000), ...Array(16).fill(1)]) {
       await outbox.publish(database, "urn:babel:mails:send", { text: "x".repeat(length) });
     }
     database.exec("COMMIT");
     const relay = new OutboxRelay(bq, store, { batchSize: 8 });
-    const flushes: number[] = [];
+    const flushes = [(await relay.drain(2)).published];
     while (flushes.at(-1) !== 0) flushes.push((await relay.flush()).published);
     await bq.close();
     database.close();
-    assert.deepEqual(flushes, [8, 8, 8, 2, 0]);
+    assert.deepEqual(flushes, [16, 8, 8, 8, 2, 0]);
   });
 }

@@ -223,3 +223,42 @@ test("a cancel of an unknown id does not keep a job from taking that id", () =>
     await run(1_000);
     assert.equal(await jobs.result("export-7"), "ran");
   }));
+
+test("a late write of a timed-out attempt does not replace the state of the next attempt", () =>
+  withJobs(RETRIES, async ({ jobs, bq, client, store, clock, run }) => {
+    jobs.handle(JOB, () => clock.sleep(10_000), { timeoutMs: 100 });
+    const id = await jobs.publish(JOB, {});
+    await run();
+    const swap = store.swap.bind(store);
+    store.swap = (...given) => {
+      store.swap = swap;
+      return clock.sleep(3_000).then(() => swap(...given));
+    };
+    await clock.advance(100);
+    bq.pause();
+    const other = client();
+    other.jobs.handle(JOB, () => clock.sleep(10_000));
+    void other.bq.run();
+    await clock.advance(3_000);
+    const { state, attempt, error } = (await other.jobs.status(id))!;
+    assert.deepEqual({ state, attempt, error }, { state: "running", attempt: 2, error: undefined });
+  }));
+
+test("a job that is cancelled as its handler returns gets no mark, so its id can be used again", () =>
+  withJobs({}, async ({ jobs, bq, client, clock, run }) => {
+    const [marks, other] = [new InMemoryStore({ clock }), client()];
+    bq.use(idempotent(marks, { clock }));
+    jobs.handle(JOB, async ({ n }, { messageId }) => {
+      if (n === 1) await other.jobs.cancel(messageId);
+      return n;
+    });
+    const id = await jobs.publish(JOB, { n: 1 });
+    await run();
+    assert.deepEqual({ state: (await jobs.status(id))?.state, marked: marks.seen(id) }, {
+      state: "cancelled",
+      marked: false,
+    });
+    await jobs.publish(JOB, { n: 2 }, { messageId: id });
+    await clock.advance(1_000);
+    assert.equal(await jobs.result(id), 2);
+  }));

@@ -151,6 +151,22 @@ test("cancelling a job cancels its parts, and its id then starts with new ones",
     });
   }));
 
+test("the parts of a cancelled job do not count for a new job with its id", () =>
+  withJobs({ concurrency: 5 }, async ({ jobs, clock, run }) => {
+    const runs = serve(jobs, (n) => clock.sleep(10_000).then(() => n));
+    const publish = () => jobs.publish(ZIP, {}, { messageId: "album", after: partsOf(2) });
+    await publish();
+    await jobs.cancel("album");
+    await publish();
+    await run(5_000);
+    assert.deepEqual({ parts: (await jobs.status("album"))?.parts, parent: runs.parent }, {
+      parts: { total: 2, ended: 0 },
+      parent: 0,
+    });
+    await clock.advance(6_000);
+    assert.deepEqual(await jobs.result("album"), [0, 1]);
+  }));
+
 test("each worker merges the ends of its parts into few writes", () =>
   withJobs({ concurrency: 50 }, async ({ jobs, client, clock, calls }) => {
     const id = await jobs.publish(ZIP, {}, { after: partsOf(1_000) });

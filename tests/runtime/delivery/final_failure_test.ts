@@ -111,6 +111,26 @@ test("a DependencyError repeats the hook, and not the handler or its batch", () 
     );
   }));
 
+test("a hook that runs again after a DependencyError does not count under the rate limit", () => {
+  const options = { maxAttempts: 1, rateLimit: { max: 2, perMs: 60_000 } };
+  return withBroker(traits.REDIS, options, async ({ bq, broker, clock, seen, start }) => {
+    const calls = { handler: 0, hook: 0 };
+    bq.handle(URN, () => ++calls.handler > 1 || fail(), {
+      onFinalFailure: () => ++calls.hook > 3 || Promise.reject(new DependencyError("down")),
+    });
+    broker.put(1);
+    await start();
+    await clock.advance(5_000);
+    broker.put(1);
+    await clock.advance(5_000);
+    assert.deepEqual({ ...calls, dead: seen.of("deadLettered").length }, {
+      handler: 2,
+      hook: 4,
+      dead: 1,
+    });
+  });
+});
+
 test("a batch that throws after its time-out does not run again beside the hooks", () =>
   withBroker(traits.REDIS, { maxAttempts: 1 }, async ({ bq, broker, clock, start }) => {
     let calls = 0;

@@ -25,6 +25,7 @@ interface Setup {
   readonly ids?: readonly number[];
   readonly fields?: readonly Given[];
   outside?(bq: BabelQueue): void;
+  handler?(n: number): unknown;
 }
 
 /** Starts a worker with two slots on ten messages. Each mark takes `MARK_MS`. */
@@ -41,7 +42,7 @@ function withSlowMarks(given: Setup, work: (fixture: BrokerFixture) => unknown) 
       const meta = JSON.stringify({ ...JSON.parse(META), id: `id-${id}` });
       return { body: bytes(envelope({ data: `{"n":${n}}`, meta })), ...fields[n] };
     }));
-    await start(() => {});
+    await start(given.handler ?? (() => {}));
     await work(fixture);
     await clock.advance(10 * MARK_MS);
   });
@@ -100,6 +101,20 @@ test("a duplicate in the freed slot waits for the mark, and is not deferred", ()
       },
     );
   }));
+
+test("a probe keeps its slot until its mark is written, also when resume() closes the circuit", () => {
+  const options = { concurrency: 1, maxAttempts: 1, circuitBreaker: { window: 1, openMs: 1_000 } };
+  const handler = (n: number) => n > 0 || Promise.reject(new Error("down"));
+  return withSlowMarks({ options, handler }, async ({ bq, started, clock }) => {
+    await clock.advance(1_000);
+    assert.deepEqual(started, [0, 1]);
+    bq.resume();
+    await clock.advance(MARK_MS - 1);
+    assert.deepEqual(started, [0, 1]);
+    await clock.advance(1);
+    assert.deepEqual(started.slice(0, 3), [0, 1, 2]);
+  });
+});
 
 test("a stop waits for the marks", () =>
   withSlowMarks({ ids: [0, 1, 2] }, async ({ bq, broker, clock }) => {

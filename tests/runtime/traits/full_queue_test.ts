@@ -97,6 +97,25 @@ test("a deferral uses no attempt, makes no busy loop, and its copy carries the k
   });
 });
 
+test("a message keeps its attempts when the excess prefetch around it is requeued", () =>
+  withBroker(full(REDIS_ZSET), every(100), async ({ bq, broker, clock, start }) => {
+    const attempts: number[] = [];
+    // Quick messages open the prefetch. Then a slow one has the only slot when the retry is due.
+    bq.handle(URN, async ({ n }, { attempt }) => {
+      if (n === 21) await clock.sleep(5_000);
+      if (n !== 20) return;
+      attempts.push(attempt);
+      fail();
+    });
+    broker.put(30);
+    await start();
+    await clock.advance(10_000);
+    assert.deepEqual({ attempts, requeuedOthers: broker.requeued.includes(22) }, {
+      attempts: [1, 2, 3],
+      requeuedOthers: true,
+    });
+  }));
+
 test("the later messages of a unit wait for the one that is kept", () =>
   withBroker(full(PULSAR), { ...every(1_000), concurrency: 5 }, async (fixture) => {
     const { broker, clock, start, started } = fixture;

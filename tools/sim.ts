@@ -1,7 +1,8 @@
 /**
  * Plays simulated histories of the runtime: `deno task sim --seeds 10000`, one of them again with
  * `--seed 1234`, and with `--trace` every step of it. `--from` is the first seed of many. With `--flow`
- * the workers pause, and have circuit breakers, rate limits, keys and batches.
+ * the workers pause, and have circuit breakers, rate limits, keys and batches. With `--features`
+ * any of the features that touch a delivery meet: jobs, claims, limits, and stores that fail.
  *
  * @module
  */
@@ -13,7 +14,7 @@ const given = new Map<string, string>();
 for (let i = 0; i < Deno.args.length; i++) {
   const arg = Deno.args[i]!;
   const next = Deno.args[i + 1];
-  const isFlag = arg === "--trace" || arg === "--flow";
+  const isFlag = arg === "--trace" || arg === "--flow" || arg === "--features";
   given.set(arg, isFlag || next === undefined ? "" : next);
   if (!isFlag) i++;
 }
@@ -24,7 +25,7 @@ const number = (name: string, otherwise: number): number => {
   Deno.exit(2);
 };
 
-const kind = given.has("--flow") ? "flow" : "plain";
+const kind = given.has("--features") ? "features" : given.has("--flow") ? "flow" : "plain";
 const one = given.has("--seed");
 const first = number(one ? "--seed" : "--from", 1);
 const count = one ? 1 : number("--seeds", 1_000);
@@ -42,7 +43,7 @@ for (let seed = first; seed < first + count && failures < most; seed++) {
   failures++;
   if (!given.has("--trace")) {
     const { trace } = await simulate(seed, true, kind);
-    console.log(most > 1 ? history.violations[0]! : trace.join("\n"));
+    console.log(most > 1 ? history.violations.join("\n") : trace.join("\n"));
   }
   console.log(`seed ${seed} breaks a rule; again: ${commandOf(seed, kind)}`);
 }

@@ -6,6 +6,7 @@
 
 import { atRest, everyEndEmitted, stillClean } from "./audit.ts";
 import { NATIVE_PLACE } from "./broker.ts";
+import { simulateFeatures } from "./features/history.ts";
 import { checkingMoves } from "./moves.ts";
 import type { Process } from "./process.ts";
 import { unhandledIn } from "./unhandled.ts";
@@ -46,6 +47,7 @@ export async function simulate(
   traced = false,
   kind: HistoryKind = "plain",
 ): Promise<History> {
+  if (kind === "features") return await simulateFeatures(seed, traced);
   const simulated = makeFixture(seed, traced, kind);
   const { log, time } = simulated;
   if (traced) describe(simulated);

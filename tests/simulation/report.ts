@@ -21,5 +21,5 @@ export async function report(seed: number, kind: HistoryKind): Promise<string> {
 
 /** The command that plays a history again. */
 export function commandOf(seed: number, kind: HistoryKind): string {
-  return `deno task sim ${kind === "flow" ? "--flow " : ""}--seed ${seed} --trace`;
+  return `deno task sim ${kind === "plain" ? "" : `--${kind} `}--seed ${seed} --trace`;
 }

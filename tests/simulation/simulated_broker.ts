@@ -19,8 +19,11 @@ import { Time } from "./time.ts";
 /** Turns of the promise queue in a step, where plug-ins and batches make the chains longer. */
 const FLOW_TURNS = 96;
 
-/** `flow` histories have pauses, circuit breakers, rate limits, keys and batches, and `plain` ones have none. */
-export type HistoryKind = "plain" | "flow";
+/**
+ * `flow` histories have pauses, circuit breakers, rate limits, keys and batches, and `plain` ones have none.
+ * Those of `features` have a broker of their own, in the folder of that name.
+ */
+export type HistoryKind = "plain" | "flow" | "features";
 
 /** Everything that one history has in common. */
 export interface SimulatedBroker {

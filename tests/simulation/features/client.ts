@@ -1,0 +1,150 @@
+/**
+ * One process of a history of features, with a real client.
+ *
+ * @module
+ */
+
+import { BabelQueue, type BabelQueueEvent, type BabelQueueOptions } from "@bq/core";
+import { defineCompanion } from "@bq/core/companion";
+import { Jobs } from "@bq/core/jobs";
+import { describeEvent } from "../../../runtime/api/events.ts";
+import { ProcessClock } from "../time.ts";
+import { LEASE_MS, type Taken } from "./broker.ts";
+import { addHandlers } from "./handlers.ts";
+import { transportOf } from "./transport.ts";
+import { QUEUE, type World } from "./world.ts";
+
+/** What a killed worker has claimed in a store is free again after so many milliseconds. */
+const CLAIMS_END_MS = 35_000;
+
+export class Client {
+  readonly name: string;
+  readonly clock: ProcessClock;
+  /** The time until the broker answers, in milliseconds. */
+  readonly latencyMs: number;
+  readonly bq: BabelQueue;
+  readonly jobs: Jobs | undefined;
+  /** Its unsettled deliveries, by their `headers`. */
+  readonly held: Map<object, Taken> = new Map();
+  /** The number of calls of handlers and hooks that run now. */
+  busy = 0;
+  isAlive = true;
+  isPaused = false;
+  isStopping = false;
+  /** True while it reports a 429 or an open circuit. */
+  isGated = false;
+  readonly #world: World;
+  /** What it had when its stop began. */
+  #heldAtStop: Taken[] = [];
+
+  constructor(world: World, name: string) {
+    const { chance, time, stores, settings } = this.#world = world;
+    this.name = name;
+    this.clock = new ProcessClock(time, 0, () => 0);
+    this.latencyMs = chance.pick([1, 1, 5]);
+    this.bq = new BabelQueue(transportOf(world, this), {
+      ...settings.options,
+      ...this.#flow(),
+      ...(world.has("companion") && { companion: defineCompanion(stores.companionOf(this)) }),
+      queue: QUEUE,
+      deadLetter: true,
+      clock: this.clock,
+      random: () => chance.next(),
+      onEvent: (event) => this.#heard(event),
+    });
+    this.jobs = world.has("jobs") ? new Jobs(this.bq) : undefined;
+  }
+
+  /** Starts a new worker. */
+  static start(world: World): void {
+    const worker = new Client(world, `worker${world.workers.length + 1}`);
+    world.workers.push(worker);
+    world.log.step(worker.name, "starts");
+    addHandlers(world, worker);
+    void worker.bq.run();
+  }
+
+  get isWorking(): boolean {
+    return this.isAlive && !this.isStopping;
+  }
+
+  pause(): void {
+    this.#world.log.step(this.name, "is paused");
+    this.isPaused = true;
+    this.bq.pause();
+  }
+
+  resume(): void {
+    if (!this.isWorking) return;
+    this.isPaused = false;
+    this.bq.resume();
+  }
+
+  async stop(): Promise<void> {
+    this.#world.log.step(this.name, "is stopped");
+    this.isStopping = true;
+    this.#heldAtStop = [...this.held.values()];
+    await this.bq.close();
+    this.#end();
+  }
+
+  kill(): void {
+    this.#world.log.step(this.name, "is killed");
+    this.#cutOff();
+    this.#end();
+  }
+
+  #end(): void {
+    const { broker } = this.#world;
+    this.isAlive = false;
+    this.clock.freeze();
+    for (const taken of this.held.values()) if (taken.isRunning) taken.work.running--;
+    this.held.clear();
+    for (const one of broker.consumers) if (one.client === this) broker.release(one, LEASE_MS);
+  }
+
+  #cutOff(): void {
+    const world = this.#world;
+    world.troubled(world.time.nowMs + CLAIMS_END_MS);
+    for (const taken of [...this.#heldAtStop, ...this.held.values()]) {
+      // Its copy may be in a timer already, and its claim or mark in a store.
+      taken.work.hasTwin = true;
+      world.tell((rule) => rule.cutOff?.(taken));
+    }
+  }
+
+  #flow(): BabelQueueOptions {
+    const { concurrency: max, perKey, limits } = this.#world.settings;
+    const key = ({ data }: { readonly data: Record<string, unknown> }): unknown => data.tenant;
+    const store = this.#world.stores.limitsOf(this);
+    return {
+      concurrency: perKey ? { max, key, ...perKey } : max,
+      rateLimit: limits.map(({ isKeyed, isShared, ...limit }) => ({
+        ...limit,
+        ...(isKeyed && { key }),
+        ...(isShared && { store }),
+      })),
+    };
+  }
+
+  #heard(event: BabelQueueEvent): void {
+    if (!this.isAlive) return;
+    const { log, byId } = this.#world;
+    log.seen.add(`event ${event.type}`);
+    const work = "messageId" in event ? byId.get(event.messageId) : undefined;
+    if (log.traced) {
+      const { queue: _queue, urn: _urn, messageId: _id, ...rest } = event as Record<
+        string,
+        unknown
+      >;
+      log.step(this.name, `${describeEvent(rest as BabelQueueEvent)} ${work ?? ""}`);
+    }
+    if (work && (event.type === "handled" || event.type === "tickSkipped")) work.isHandled = true;
+    if (event.type === "paused" || event.type === "resumed") this.isGated = event.type === "paused";
+    if (event.type === "shutdownTimedOut") this.#cutOff();
+    if (event.type === "poison" || event.type === "unknown_urn" || event.type === "dropped") {
+      this.#world.broken("every message is understood and kept", describeEvent(event));
+    }
+    this.#world.tell((rule) => rule.event?.(this, event));
+  }
+}

@@ -1,0 +1,315 @@
+/**
+ * The features that a seed draws from. To add one, add a row, and in `handlers.ts` what the user's code does for it.
+ *
+ * @module
+ */
+
+import { Client } from "./client.ts";
+import { PartnerError } from "./handlers.ts";
+import type { Outage, StoreName } from "./stores.ts";
+import { urnOf, type Work } from "./work.ts";
+import { HORIZON_MS, type World } from "./world.ts";
+
+interface Feature {
+  readonly name: string;
+  /** The share of the histories that have it, of those that have what it needs. */
+  readonly share: number;
+  /** It needs one of these, which stand above it. */
+  readonly needs?: readonly string[];
+  /** Changes the settings and the works, and plans what happens. */
+  add?(world: World): void;
+}
+
+/** The longest back-off after a failure, and the lease of a claimed timer, in milliseconds. */
+export const RECOVERY_MS = 35_000;
+
+/** The most duplicates of one message. */
+export const MAX_DUPLICATES = 40;
+
+const LONG_JOB_MS = 30_000;
+const LARGE_BYTES = 3 * 2 ** 20;
+const OUTAGES_MS = [500, 5_000, 25_000];
+
+/** In the order in which they are drawn. */
+export const FEATURES: readonly Feature[] = [
+  { name: "backlog", share: 0.2, add: addBacklog },
+  {
+    name: "tenants as keys",
+    share: 0.25,
+    add: ({ works }) => works.forEach((work) => work.key = work.tenant),
+  },
+  { name: "companion", share: 0.7 },
+  {
+    name: "jobs",
+    share: 0.65,
+    needs: ["companion"],
+    add: (world) => some(world, world.chance.pick([0.5, 1])).forEach((work) => work.kind = "job"),
+  },
+  { name: "progress", share: 0.3, needs: ["jobs"] },
+  { name: "group", share: 0.3, needs: ["jobs"], add: addGroup },
+  { name: "cancel", share: 0.4, needs: ["jobs"], add: addCancels },
+  {
+    name: "batches",
+    share: 0.15,
+    add(world): void {
+      world.settings.batchSize = 5;
+      for (const work of some(world, 0.7)) if (work.kind === "plain") work.kind = "batch";
+    },
+  },
+  {
+    name: "long jobs",
+    share: 0.3,
+    add(world): void {
+      for (const work of [world.works[0]!, ...some(world, 0.02)]) work.durationMs = LONG_JOB_MS;
+    },
+  },
+  {
+    name: "hesitation",
+    share: 0.3,
+    add: (world) => void (world.partner.slow = world.period([2_000])),
+  },
+  {
+    name: "failure after a hang",
+    share: 0.1,
+    add(world): void {
+      const { untilMs } = world.partner.slow = world.period([5_000]);
+      world.partner.failing = { fromMs: untilMs, untilMs: untilMs + 1 };
+    },
+  },
+  {
+    name: "failures",
+    share: 0.4,
+    add(world): void {
+      for (const work of some(world, 0.2)) work.failures = world.chance.pick([1, 1, Infinity]);
+      if (world.has("long jobs")) world.works[0]!.failures = world.chance.pick([0, 1]);
+    },
+  },
+  { name: "onFinalFailure", share: 0.5, needs: ["failures"] },
+  { name: "idempotent", share: 0.5 },
+  { name: "duplicates", share: 0.7, needs: ["idempotent"], add: addDuplicates },
+  {
+    name: "large bodies",
+    share: 0.05,
+    add: ({ works }) => works.forEach((work) => work.bytes = LARGE_BYTES),
+  },
+  {
+    name: "middleware",
+    share: 0.3,
+    add(world): void {
+      world.settings.middleware = world.chance.pick(["outside", "inside"] as const);
+      for (const work of some(world, world.chance.pick([0, 0.1]))) work.failedCommits = 1;
+    },
+  },
+  {
+    name: "rate limit",
+    share: 0.3,
+    add({ settings, chance }): void {
+      const max = chance.pick([2, 5, 20]);
+      settings.limits.push({ name: "all", max, perMs: 1_000, isKeyed: false, isShared: false });
+    },
+  },
+  {
+    name: "keyed limit",
+    share: 0.3,
+    add({ settings, chance }): void {
+      const [max, perMs] = chance.pick([[2, 1_000], [5, 1_000], [1_000, 3_600_000]] as const);
+      settings.limits.push({ name: "each", max, perMs, isKeyed: true, isShared: false });
+    },
+  },
+  {
+    name: "shared limit",
+    share: 0.35,
+    needs: ["rate limit", "keyed limit"],
+    add: ({ settings, chance }) => void (chance.pick(settings.limits).isShared = true),
+  },
+  { name: "429", share: 0.15, add: (world) => add429(world, false) },
+  { name: "429 keyOnly", share: 0.5, needs: ["keyed limit"], add: (world) => add429(world, true) },
+  {
+    name: "perKey",
+    share: 0.3,
+    add({ settings, chance }): void {
+      const perKey = chance.pick([1, 4]);
+      settings.concurrency = Math.max(settings.concurrency, perKey + 1);
+      settings.perKey = { perKey, lookAhead: chance.pick([10, 10, 100]) };
+    },
+  },
+  {
+    name: "prefetch",
+    share: 0.2,
+    add({ settings, chance }): void {
+      const prefetch = settings.concurrency * settings.batchSize + chance.pick([0, 10]);
+      settings.options = { ...settings.options, prefetch };
+    },
+  },
+  {
+    name: "breaker",
+    share: 0.15,
+    add(world): void {
+      // A broken message would be the probe for ever.
+      const when = (error: unknown): boolean => error instanceof PartnerError;
+      const circuitBreaker = { window: 6, maxOpenMs: 4_000, when };
+      world.settings.options = { ...world.settings.options, circuitBreaker };
+      world.partner.failing = world.period([500, 5_000]);
+    },
+  },
+  {
+    name: "failed dependency",
+    share: 0.1,
+    add(world): void {
+      const { fromMs, untilMs } = world.partner.down = world.period([500, 5_000]);
+      world.plan(fromMs, () => world.troubled(untilMs + RECOVERY_MS));
+    },
+  },
+  { name: "full queue", share: 0.4, needs: ["failures", "duplicates"], add: addFullQueue },
+  { name: "schedule", share: 0.15, needs: ["companion"], add: addSchedule },
+  { name: "companion outage", share: 0.35, needs: ["companion"], add: outageOf("companion") },
+  { name: "claims outage", share: 0.2, needs: ["idempotent"], add: outageOf("claims") },
+  { name: "limits outage", share: 0.3, needs: ["shared limit"], add: outageOf("limits") },
+  { name: "pause", share: 0.25, add: addPause },
+  { name: "stop", share: 0.2, add: (world) => replace(world, (worker) => worker.stop()) },
+  { name: "kill", share: 0.15, add: (world) => replace(world, (worker) => worker.kill()) },
+];
+
+/** Features that use the same wait, and would seldom meet by chance. Half of the seeds have one of these sets. */
+const MEETINGS: readonly (readonly string[])[] = [
+  ["backlog", "companion", "jobs", "hesitation", "companion outage"],
+  ["failure after a hang", "idempotent", "duplicates", "rate limit"],
+  ["long jobs", "idempotent", "duplicates"],
+  ["long jobs", "idempotent", "duplicates", "large bodies"],
+  ["backlog", "long jobs", "hesitation"],
+  ["backlog", "companion", "keyed limit", "perKey"],
+  ["backlog", "companion", "keyed limit", "429 keyOnly"],
+  ["companion", "jobs", "group", "cancel", "rate limit"],
+];
+
+/** Draws the messages and the features of a history. */
+export function drawFeatures(world: World): void {
+  const { chance } = world;
+  const durationsMs = chance.pick([[0, 2], [2, 20], [2, 20, 500]]);
+  const burstsMs = [0, 0, world.moment(), chance.between(0, HORIZON_MS)];
+  for (let n = chance.between(5, 30); n > 0; n--) {
+    const atMs = world.works.length === 0 ? 0 : chance.pick(burstsMs);
+    world.addWork(chance.hits(0.75) ? "big" : "small", atMs, chance.pick(durationsMs));
+  }
+  const meeting = chance.hits(0.5) ? chance.pick(MEETINGS) : [];
+  // Few other features leave few excuses for a wait.
+  const density = chance.pick([0.3, 1]);
+  for (const { name, share, needs, add } of FEATURES) {
+    if (needs?.some((one) => world.has(one)) === false) continue;
+    if (!meeting.includes(name) && !chance.hits(share * density)) continue;
+    world.features.add(name);
+    world.log.seen.add(`feature ${name}`);
+    add?.(world);
+  }
+}
+
+function some({ works, chance }: World, share: number): Work[] {
+  return works.filter(() => chance.hits(share));
+}
+
+/** The big tenant has many quick messages in front of one of the small tenant. */
+function addBacklog(world: World): void {
+  for (let n = world.chance.pick([40, 40, 120]); n > 0; n--) world.addWork("big", 0, 2);
+  world.addWork("small", 100, 2);
+}
+
+function addGroup(world: World): void {
+  const parent = world.addWork("big", world.moment(), 2);
+  parent.kind = "parent";
+  parent.parts = Array.from({ length: world.chance.pick([3, 40]) }, () => {
+    const part = world.addWork("big", parent.publishAtMs, 2);
+    part.kind = "job";
+    part.parent = parent;
+    return part;
+  });
+}
+
+function addCancels(world: World): void {
+  const chosen = [...some(world, 0.1), ...world.works.filter(({ kind }) => kind === "parent")];
+  for (const work of chosen.filter(({ isJob }) => isJob)) {
+    world.plan(work.publishAtMs + 1 + world.chance.between(0, 2_000), () => {
+      if (work.id === undefined) return;
+      world.log.step("producer", `cancels ${work}`);
+      for (const one of [work, ...work.parts]) one.isCancelled = true;
+      return world.producer.jobs!.cancel(work.id);
+    });
+  }
+}
+
+/** Some messages are published twice, or the first one many times. A duplicate may have another key. */
+function addDuplicates(world: World): void {
+  const { chance, works } = world;
+  const twice = chance.hits(0.3)
+    ? Array<Work>(chance.pick([12, MAX_DUPLICATES])).fill(works[0]!)
+    : [works[0]!, ...some(world, chance.pick([0.3, 1]))];
+  const keepsKey = chance.hits(0.5);
+  const afterMs = chance.pick([1, 300]);
+  for (const [at, work] of twice.entries()) {
+    if (work.kind === "parent" || work.parent) continue;
+    work.hasTwin = true;
+    const key = keepsKey ? work.key : `twin-${at}`;
+    world.plan(
+      work.publishAtMs + afterMs,
+      () => world.producer.bq.publish(urnOf(work.kind), work.data, { messageId: work.id!, key }),
+    );
+  }
+}
+
+function add429(world: World, keyOnly: boolean): void {
+  const { chance, works } = world;
+  for (const work of [chance.pick(works.slice(0, 3)), ...some(world, 0.02)]) {
+    work.tooManyRequests = { times: chance.pick([1, 1, 4]), forMs: 2_000, keyOnly };
+  }
+}
+
+function addFullQueue(world: World): void {
+  if (!world.kind.fills) return;
+  const { fromMs, untilMs } = world.broker.full = world.period(OUTAGES_MS);
+  world.plan(fromMs, () => world.troubled(untilMs + RECOVERY_MS));
+}
+
+function addSchedule(world: World): void {
+  const data = { tenant: "small", durationMs: world.chance.pick([2, 3_000]) };
+  const options = { overlap: "skip" } as const;
+  world.plan(
+    0,
+    () => world.producer.bq.schedule("tick", { everyMs: 2_000 }, urnOf("tick"), data, options),
+  );
+  world.plan(HORIZON_MS, () => world.producer.bq.unschedule("tick"));
+}
+
+function outageOf(store: StoreName): (world: World) => void {
+  return (world) => {
+    const how = world.chance.pick<Outage["how"]>(["down", "slow", "refusesWrites"]);
+    const outage = { store, how, ...world.period(OUTAGES_MS) };
+    world.stores.outages.push(outage);
+    world.plan(outage.fromMs, () => {
+      world.log.step(store, `${how} until ${outage.untilMs} ms`);
+      world.log.seen.add(`store ${store} ${how}`);
+      // Messages that are no jobs go on beside a companion that refuses at once.
+      if (store !== "companion" || how === "slow") world.troubled(outage.untilMs + RECOVERY_MS);
+    });
+  };
+}
+
+function addPause(world: World): void {
+  const forMs = world.chance.pick([10, 1_000, 5_000]);
+  world.plan(world.moment(), () => {
+    const worker = anyWorker(world);
+    worker?.pause();
+    world.plan(forMs, () => worker?.resume());
+  });
+}
+
+/** Ends a worker, and starts another. */
+function replace(world: World, end: (worker: Client) => unknown): void {
+  world.plan(world.moment(), () => {
+    const worker = anyWorker(world);
+    world.plan(world.chance.pick([0, 1_000]), () => Client.start(world));
+    return worker && end(worker);
+  });
+}
+
+function anyWorker({ workers, chance }: World): Client | undefined {
+  return chance.pick(workers.filter(({ isWorking }) => isWorking));
+}

@@ -1,0 +1,147 @@
+/**
+ * The user's code in a history of features: handlers, a middleware and a hook, which do what each work says.
+ *
+ * @module
+ */
+
+import { DependencyError, type HandlerContext, RateLimitError } from "@bq/core";
+import { idempotent } from "@bq/core/idempotency";
+import type { JobContext } from "@bq/core/jobs";
+import type { Taken } from "./broker.ts";
+import type { Client } from "./client.ts";
+import { urnOf, type Work } from "./work.ts";
+import { CLAIM_DEFER_MS, CLAIM_LEASE_MS, type World } from "./world.ts";
+
+/** The time of the hook `onFinalFailure`, in milliseconds. */
+const HOOK_MS = 50;
+
+/** The error that opens the circuit. */
+export class PartnerError extends Error {}
+
+export function addHandlers(world: World, client: Client): void {
+  const { bq, jobs, clock } = client;
+  const { middleware, batchSize } = world.settings;
+  const code = new UserCode(world, client);
+  const around = (ctx: HandlerContext, next: () => Promise<void>): Promise<void> =>
+    code.middleware(ctx, next);
+  if (middleware === "outside") bq.use(around);
+  if (world.has("idempotent")) {
+    bq.use(idempotent(world.stores.claimsOf(client), {
+      clock,
+      leaseMs: CLAIM_LEASE_MS,
+      deferMs: CLAIM_DEFER_MS,
+      onStoreError(): void {},
+    }));
+  }
+  if (middleware === "inside") bq.use(around);
+  const options = world.has("onFinalFailure") ? { onFinalFailure: () => code.hook() } : {};
+  for (const kind of ["plain", "tick"] as const) {
+    bq.handle(urnOf(kind), (_, ctx) => code.handle(ctx), options);
+  }
+  for (const kind of ["job", "parent"] as const) {
+    jobs?.handle(urnOf(kind), (_, ctx) => code.job(ctx), options);
+  }
+  if (batchSize === 1) return;
+  bq.handleBatch(
+    urnOf("batch"),
+    (items, { signal }) => code.run(items, signal),
+    { ...options, maxSize: batchSize },
+  );
+}
+
+/** A message in a call of a handler. */
+interface Member {
+  readonly ctx: HandlerContext;
+  fail(error: unknown): void;
+}
+
+class UserCode {
+  readonly #world: World;
+  readonly #client: Client;
+
+  constructor(world: World, client: Client) {
+    this.#world = world;
+    this.#client = client;
+  }
+
+  async middleware(ctx: HandlerContext, next: () => Promise<void>): Promise<void> {
+    const taken = this.#client.held.get(ctx.headers);
+    if (taken) this.#world.tell((rule) => rule.middlewareBegins?.(taken));
+    await next();
+    if (taken === undefined || taken.work.failedCommits === 0) return;
+    taken.work.failedCommits--;
+    taken.work.hasFailedCommit = true;
+    this.#world.tell((rule) => rule.commitFailed?.(taken));
+    throw new Error("the commit failed");
+  }
+
+  async hook(): Promise<void> {
+    this.#world.log.seen.add("hook");
+    this.#client.busy++;
+    await this.#client.clock.sleep(HOOK_MS);
+    this.#client.busy--;
+  }
+
+  handle(ctx: HandlerContext): Promise<void> {
+    const fail = (error: unknown): never => {
+      throw error;
+    };
+    return this.run([{ ctx, fail }], ctx.signal);
+  }
+
+  async job(ctx: JobContext): Promise<number> {
+    if (this.#world.has("progress")) ctx.progress({ attempt: ctx.attempt });
+    await this.handle(ctx);
+    return this.#world.byId.get(ctx.messageId)!.n;
+  }
+
+  /** One call of a handler. It ends early when its signal aborts. */
+  async run(members: readonly Member[], signal: AbortSignal): Promise<void> {
+    const [world, client] = [this.#world, this.#client];
+    const { log, time, partner } = world;
+    const all = members.flatMap(({ ctx, fail }) => {
+      const taken = client.held.get(ctx.headers);
+      return taken ? [{ taken, fail }] : [];
+    });
+    for (const { taken } of all) {
+      if (log.traced) log.step(client.name, `begins ${taken.work}`);
+      world.tell((rule) => rule.handlerBegins?.(taken));
+      setRunning(taken, true);
+    }
+    const waitMs = world.isIn(partner.slow) ? partner.slow!.untilMs - time.nowMs : 0;
+    const ms = Math.max(waitMs, ...all.map(({ taken }) => taken.work.durationMs));
+    client.busy++;
+    if (ms > 0) await client.clock.sleep(ms, signal);
+    client.busy--;
+    for (const { taken } of all) setRunning(taken, false);
+    signal.throwIfAborted();
+    for (const { taken, fail } of all) {
+      const error = this.#errorOf(taken.work);
+      if (log.traced) log.step(client.name, `ends ${taken.work}: ${error?.message ?? "well"}`);
+      if (error) fail(error);
+      else {
+        taken.work.hasReturned = true;
+        world.tell((rule) => rule.handlerReturned?.(taken));
+      }
+    }
+  }
+
+  #errorOf(work: Work): Error | undefined {
+    const world = this.#world;
+    if (world.isIn(world.partner.down)) return new DependencyError("the database is down");
+    if (world.isIn(world.partner.failing)) return new PartnerError("the partner is down");
+    if (work.tooManyRequests && work.tooManyRequests.times-- > 0) {
+      const { forMs, keyOnly } = work.tooManyRequests;
+      // A store passes the pause on to workers that emit no event for it.
+      if (keyOnly) world.keyPausedUntilMs[work.tenant] = world.time.nowMs + forMs;
+      else world.troubled(world.time.nowMs + forMs);
+      return new RateLimitError(forMs, { keyOnly });
+    }
+    return work.failures-- > 0 ? new Error("the handler failed") : undefined;
+  }
+}
+
+function setRunning(taken: Taken, isRunning: boolean): void {
+  taken.isRunning = isRunning;
+  taken.work.running += isRunning ? 1 : -1;
+}

@@ -1,0 +1,138 @@
+/**
+ * Runs the history of one seed in which features meet.
+ *
+ * @module
+ */
+
+import { ActiveDelivery } from "../../../runtime/delivery/active_delivery.ts";
+import { Chance } from "../chance.ts";
+import type { History } from "../history.ts";
+import { checkingMoves } from "../moves.ts";
+import { unhandledIn } from "../unhandled.ts";
+import { Client } from "./client.ts";
+import { drawFeatures } from "./features.ts";
+import { FinalStates } from "./rules/final_states.ts";
+import { Memory } from "./rules/memory.ts";
+import { Progress } from "./rules/progress.ts";
+import { Repeats } from "./rules/repeats.ts";
+import { Starts } from "./rules/starts.ts";
+import { urnOf, type Work } from "./work.ts";
+import { World } from "./world.ts";
+
+const RULES = [Repeats, Starts, Memory, Progress, FinalStates];
+
+/** The interval at which the rules look at the whole history, in milliseconds. */
+const LOOK_MS = 500;
+/** A history that needs more time or more steps has a message that never ends. */
+const MAX_MS = 1_800_000;
+const MAX_STEPS = 300_000;
+
+/** Plays the history of a seed. The same seed always gives the same one. */
+export async function simulateFeatures(seed: number, traced = false): Promise<History> {
+  const world = new World(seed, traced);
+  const { log, time } = world;
+  const watched = (): Promise<void> =>
+    checkingMoves(
+      (move) => world.broken("6 a delivery moves by its table", move),
+      () => notingStates(log.seen, () => play(world)),
+    );
+  const unhandled = await unhandledIn(() =>
+    withSeededIds(seed, watched).catch((error) => log.broken("the simulation runs", textOf(error)))
+  );
+  for (const reason of unhandled) log.broken("every rejection is handled", textOf(reason));
+  return { seed, violations: log.violations, trace: log.lines, steps: time.steps, seen: log.seen };
+}
+
+async function play(world: World): Promise<void> {
+  const { chance, time, log, works, workers, broker } = world;
+  drawFeatures(world);
+  world.rules.push(...RULES.map((Rule) => new Rule(world)));
+  log.seen.add(`broker ${world.kind.name}`);
+  log.step(
+    "plan",
+    `${world.kind.name}, ${works.length} messages: ${[...world.features].join(", ")}`,
+  );
+  log.step("plan", JSON.stringify({ ...world.settings, ...world.partner, full: broker.full }));
+  world.producer = new Client(world, "producer");
+  const bursts = Map.groupBy(works.filter(({ parent }) => !parent), (work) => work.publishAtMs);
+  for (const [atMs, burst] of bursts) world.plan(atMs, () => publish(world, burst));
+  for (let n = chance.pick([1, 1, 2, 3]); n > 0; n--) world.plan(0, () => Client.start(world));
+
+  let isEmpty = false;
+  const look = async (): Promise<void> => {
+    world.tell((rule) => rule.look?.());
+    const hasTimers = await world.stores.hasTimers();
+    isEmpty = !hasTimers && world.planned === 0 && broker.items.size === 0 && !works.some(isOpen);
+    if (!isEmpty) time.at(LOOK_MS, look);
+  };
+  time.at(LOOK_MS, look);
+  if (!await until(world, () => isEmpty)) return;
+  world.plan(0, async () => {
+    await Promise.all(workers.filter(({ isWorking }) => isWorking).map((one) => one.stop()));
+    for (const rule of world.rules) await rule.end?.();
+    await world.producer.stop();
+  });
+  await until(world, () => world.planned === 0);
+}
+
+/** The message of a cancelled job may have been removed as a timer. */
+function isOpen({ hasEnded, isCancelled }: Work): boolean {
+  return !hasEnded && !isCancelled;
+}
+
+/** Lets time pass. Returns false when the history has no end. */
+async function until({ time, log, works }: World, isDone: () => boolean): Promise<boolean> {
+  while (!isDone()) {
+    if (time.nowMs <= MAX_MS && time.steps <= MAX_STEPS && await time.step()) continue;
+    log.broken("4 every message ends", `after ${time.steps} steps: ${works.filter(isOpen)}`);
+    return false;
+  }
+  return true;
+}
+
+function publish({ producer: { bq, jobs }, byId }: World, burst: Work[]): Promise<unknown> {
+  return Promise.all(burst.map(async (work) => {
+    const { kind, data, key } = work;
+    const after = work.parts.map(({ kind, data, key }) => ({ message: urnOf(kind), data, key }));
+    work.id = work.isJob
+      ? await jobs!.publish(urnOf(kind), data, { key, ...(kind === "parent" && { after }) })
+      : await bq.publish(urnOf(kind), data, { key });
+    byId.set(work.id, work);
+  }));
+}
+
+/** Adds each state that a delivery reaches to `seen`. */
+async function notingStates(seen: Set<string>, work: () => Promise<void>): Promise<void> {
+  const { moveTo } = ActiveDelivery.prototype;
+  const states = new Set<string>();
+  ActiveDelivery.prototype.moveTo = function (this: ActiveDelivery, state) {
+    states.add(this.state).add(state);
+    moveTo.call(this, state);
+  };
+  try {
+    await work();
+  } finally {
+    ActiveDelivery.prototype.moveTo = moveTo;
+    for (const state of states) seen.add(`state ${state}`);
+  }
+}
+
+/** Ids decide the order of timers, and no option replaces their source, or that of a tick's jitter. */
+async function withSeededIds(seed: number, work: () => Promise<void>): Promise<void> {
+  const chance = new Chance(-seed);
+  const hex = (digits: number): string =>
+    Math.floor(chance.next() * 16 ** digits).toString(16).padStart(digits, "0");
+  const { random } = Math;
+  Math.random = () => chance.next();
+  crypto.randomUUID = () => `${hex(8)}-${hex(4)}-4${hex(3)}-8${hex(3)}-${hex(6)}${hex(6)}`;
+  try {
+    await work();
+  } finally {
+    Math.random = random;
+    Reflect.deleteProperty(crypto, "randomUUID");
+  }
+}
+
+function textOf(error: unknown): string {
+  return error instanceof Error ? error.stack ?? error.message : String(error);
+}

@@ -167,7 +167,7 @@ export class Presence {
     const { options: { flow: { concurrency } }, counts: { handled, failed } } = worker;
     const { hasStallLimit } = worker.client;
     const group = transport.forCompanion?.copyFor?.(queue);
-    const all = [...worker.deliveries()].filter(({ state }) => state === "running");
+    const all = [...worker.deliveries()].filter(({ isAtWork }) => isAtWork);
     const oldest = all.sort((a, b) => a.startedAtMs - b.startedAtMs).slice(0, MAX_RUNNING);
     const running = oldest.map((active) => {
       const { urn, messageId, attempt } = active.subject();

@@ -127,7 +127,7 @@ export class RecentRuns {
       failures: this.#highest("failures", 2 ** -20),
       longestMs: this.#highest("longestMs", MIN_LONG_MS),
       // The messages of a batch share a slot.
-      hung: new Set(hung.map((one) => one.call ?? one)).size,
+      hung: new Set(hung.map((one) => one.run?.call ?? one)).size,
       ...(nowMs - atMs < RECENT_MS &&
         { onlyFailing: nowMs - otherAtMs < RECENT_MS ? null : messageId.slice(0, 200) }),
       waitedMs: this.#waitedMs,

@@ -151,7 +151,7 @@ export class Retries {
   }
 
   #needsCopy(
-    { delivery, runs, turnedAway }: Active,
+    { delivery, run, turnedAway }: Active,
     outcome: Outcome,
     settlement: Waiting,
     own: Decision,
@@ -163,7 +163,7 @@ export class Retries {
     if (outcome.kind === "deferred") {
       if (delayMs === 0) return false;
       // It has only waited for a limit, which must not use up the broker's deliveries.
-      if ((runs === 0 || turnedAway > 0) && returnCounts) {
+      if ((run === undefined || turnedAway > 0) && returnCounts) {
         return this.waitingPolicyOf(delivery) !== undefined;
       }
       // A `consume` cannot wait for the claim of a dead worker, and a copy would not show that crash.

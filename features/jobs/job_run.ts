@@ -97,7 +97,7 @@ export class JobRun {
     this.found = found;
     if (!this.isCancelled) return;
     const text = `Cannot go on with job '${this.#ctx.messageId}': it was cancelled`;
-    this.#ctx.runAbort.abort(new BabelQueueError("job_cancelled", text));
+    this.#ctx.runAbort.cancel(new BabelQueueError("job_cancelled", text));
   }
 
   /** Changes the record after the earlier writes of this run, unless it is final. */

@@ -126,7 +126,7 @@ export interface ContextParts {
     readonly reason: Error | undefined;
     signal(): AbortSignal;
     race<T>(work: Promise<T>): Promise<T>;
-    abort(reason: Error): void;
+    cancel(reason: Error): void;
   };
   /** The handler slot, for a run that has a middleware of this library. */
   readonly slot?: Pick<MessageContext, "leaveSlot" | "untimed"> | undefined;

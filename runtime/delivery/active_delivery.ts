@@ -2,26 +2,31 @@
  * A delivery with the worker's state around it, from receive until it is settled or lost.
  *
  * ```text
- * State               The delivery                              Moves to
- * arrived             is admitted                               ready
- * ready               waits for a slot, its batch or a store    running, queued, rateLimited
- * queued              waits behind one of its unit or key       ready
- * rateLimited         waits for its turn under a rate limit     ready
- * running             is in its plug-ins, handler or hook       awaitingDependency
- * awaitingDependency  waits for a failed dependency or a claim  ready
- * awaitingGate        met a 429, or has failed as a probe       ready
- * deciding            has its outcome                           settling, delayedLocally, awaitingGate, running (its hook)
- * delayedLocally      waits in the worker before its settle     settling, ready (its copy found no room)
- * settling            waits for the answer of the broker        settling, deciding (after a failed write)
- * gone                is settled, lost or given up
+ * State               Moves to
+ * arrived             ready
+ * ready               running, queued, rateLimited
+ * queued              ready
+ * rateLimited         ready
+ * running             finishing, awaitingDependency, awaitingStore, awaitingClaim, ready
+ * finishing           awaitingDependency, awaitingStore, awaitingClaim, ready
+ * awaitingDependency  ready
+ * awaitingStore       ready
+ * awaitingClaim       ready
+ * awaitingGate        ready
+ * deciding            settling, delayedLocally, awaitingRoom, awaitingGate, running (its hook)
+ * delayedLocally      settling
+ * awaitingRoom        settling, ready
+ * settling            settling, deciding (after a failed write)
+ * gone
  * ```
  *
  * Every state above `deciding` also moves to `deciding`, and every state to `gone`.
+ * A delivery is `running` in its plug-ins, handler or hook, `deciding` with its outcome, `settling` until the broker
+ * answers, and `gone` when it is settled, lost or given up. The other states are waits, which `waits.ts` explains.
  *
  * @module
  */
 
-import type { BatchCall } from "./batch_call.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
 import type { Outcome } from "./decide.ts";
 import type { EventSubject } from "../api/events.ts";
@@ -29,20 +34,16 @@ import { type Examination, type MessageFacts, UNREAD } from "./examine.ts";
 import type { HandlerRoute } from "../api/router.ts";
 import type { LeaseKeeper } from "./lease.ts";
 import type { Suspicion } from "../isolation/verdict.ts";
-import type { Deadline } from "../../internal/util/deadlines.ts";
+import type { Run } from "./run.ts";
+import { type Tally, type Wait, WAITS, type WaitState } from "./waits.ts";
 import type { Delivery, Subscription } from "../../transports/kit/transport.ts";
 
 /** State of a delivery in the worker. The table at the top of this file explains each. */
 export type ActiveDeliveryState =
   | "arrived"
-  | "ready"
-  | "queued"
-  | "rateLimited"
+  | WaitState
   | "running"
-  | "awaitingDependency"
-  | "awaitingGate"
   | "deciding"
-  | "delayedLocally"
   | "settling"
   | "gone";
 
@@ -68,38 +69,6 @@ export interface FinalFailure {
 
 const UNPLACED: Placement = {};
 
-/** The abort of one run. It makes its signal on first use, because most handlers never ask and a signal is costly. */
-export class RunAbort {
-  #controller: AbortController | undefined;
-  #waits: ((reason: Error) => void)[] | undefined;
-  /** The reason of the first abort. */
-  reason: Error | undefined;
-
-  /** The handler's signal. */
-  signal(): AbortSignal {
-    if (this.#controller === undefined) {
-      this.#controller = new AbortController();
-      if (this.reason) this.#controller.abort(this.reason);
-    }
-    return this.#controller.signal;
-  }
-
-  /** Waits for work, or rejects at the abort. It spares the cost of a signal and its listener. */
-  race<T>(work: Promise<T>): Promise<T> {
-    return new Promise((resolve, reject) => {
-      work.then(resolve, reject);
-      if (this.reason) reject(this.reason);
-      else (this.#waits ??= []).push(reject);
-    });
-  }
-
-  abort(reason: Error): void {
-    this.reason ??= reason;
-    for (const end of this.#waits ?? []) end(this.reason);
-    this.#controller?.abort(this.reason);
-  }
-}
-
 /** A delivery that the worker is responsible for. Each field has one writer, which its heading names. */
 export class ActiveDelivery {
   readonly delivery: Delivery;
@@ -115,8 +84,6 @@ export class ActiveDelivery {
   lease: LeaseKeeper | undefined;
   /** True when the lease was lost, even if too late to stop a settle. */
   lost = false;
-  /** True for the tick of a schedule that is acknowledged without a run. */
-  isSkipped = false;
   /** The facts of the message, once it was examined. */
   message: MessageFacts = UNREAD;
   /** The result of an examination at its arrival, until its handler starts. */
@@ -124,22 +91,12 @@ export class ActiveDelivery {
   placement: Placement = UNPLACED;
   /** Set once the message has failed for good. Its further runs are calls of `onFinalFailure`. */
   finalFailure: FinalFailure | undefined;
-  /** The call of a batch handler in which it runs. */
-  call: BatchCall | undefined;
-  /** The number of times that its handler has started. */
-  runs = 0;
+  /** Its present run, or else its last one. */
+  run: Run | undefined;
   /** True when its next run does not count under a rate limit, because an earlier one did and reached no handler. */
   isPrepaid = false;
-  /** True when its present run has left its slot, and only waits for a last write. */
-  isFinishing = false;
-  /** True when its present run has passed the plug-ins and the schema. */
-  reachedHandler = false;
   /** The number of runs that met a 429 or were a failed probe. */
   turnedAway = 0;
-  /** Start of the handler, in milliseconds of `Clock.elapsed`. */
-  startedAtMs = 0;
-  /** The time-out of the handler, while that runs. */
-  timeout: Deadline | undefined;
 
   // Written by the Backlog.
   /** The batch in which it waits. */
@@ -152,15 +109,16 @@ export class ActiveDelivery {
   keptAttempts = 0;
 
   #state: ActiveDeliveryState = "arrived";
-  /** The abort of its present run. */
-  runAbort: RunAbort = new RunAbort();
+  readonly #tally: Tally;
 
   constructor(
     delivery: Delivery,
     subscription: Subscription,
     arrival: number,
     arrivedAtMs: number,
+    tally: Tally,
   ) {
+    this.#tally = tally;
     this.delivery = delivery;
     this.subscription = subscription;
     this.arrival = arrival;
@@ -173,9 +131,17 @@ export class ActiveDelivery {
 
   /** Makes a move of the table. The simulation checks each move against it. */
   moveTo(state: ActiveDeliveryState): void {
+    this.#count(-1);
     this.#state = state;
-    // A probe that has timed out runs again, and its earlier run stays aborted.
-    if (state === "running" && this.aborted) this.runAbort = new RunAbort();
+    this.#count(1);
+  }
+
+  #count(sign: 1 | -1): void {
+    const { wait } = this;
+    if (wait === undefined) return;
+    const taken = this.#tally[wait.takes];
+    taken.count += sign;
+    taken.bytes += sign * this.delivery.body.length;
   }
 
   /** Prepares the next attempt of a delivery that stays in the worker, after so many earlier ones. */
@@ -191,21 +157,24 @@ export class ActiveDelivery {
     this.message = reconciled > message.reconciled ? { ...message, reconciled } : message;
   }
 
+  /** The row of its state in the table of waits, if it waits. */
+  get wait(): Wait | undefined {
+    return WAITS[this.#state];
+  }
+
   /** True while it is in the backlog. */
   get waits(): boolean {
-    const state = this.#state;
-    return state === "ready" || state === "queued" || state === "rateLimited" ||
-      state === "awaitingGate";
+    return this.wait?.keeper === "backlog";
   }
 
-  /** The reason for which its present run was aborted. */
-  get aborted(): Error | undefined {
-    return this.runAbort.reason;
+  /** True from the start of a run until it has an outcome or must wait. */
+  get isAtWork(): boolean {
+    return this.#state === "running" || this.#state === "finishing";
   }
 
-  /** Aborts the handler's signal. */
-  abort(reason: Error): void {
-    this.runAbort.abort(reason);
+  /** The start of its last handler, in milliseconds of `Clock.elapsed`. */
+  get startedAtMs(): number {
+    return this.run?.startedAtMs ?? 0;
   }
 
   /** True when it must not run before another delivery, which has its ordering unit or its key. */

@@ -18,7 +18,9 @@ const MIN_STRAGGLER_WAIT_MS = 1_000;
 
 /** An active delivery, as its batch sees it. */
 export interface BatchMember {
-  readonly aborted: Error | undefined;
+  readonly run:
+    | { readonly reason?: Error | undefined; pauseTimeout(startsOver: true): () => void }
+    | undefined;
   follows(other: BatchMember): boolean;
 }
 
@@ -30,8 +32,6 @@ export interface BatchOwner {
   together(contexts: readonly MessageContext[], work: () => Promise<void>): Promise<void>;
   /** Returns true when a failure of this member is not retried. */
   isLastAttempt(member: BatchMember): boolean;
-  /** Ends the time-out of a member that waits for a run of its own. The result begins it anew. */
-  suspendTimeout(member: BatchMember): () => void;
 }
 
 /** Runs one piece of work in the asynchronous context in which it was made. */
@@ -104,7 +104,7 @@ export class BatchCall {
     this.#arrivals.delete(active);
     // A stop cuts off all members in one tick, and the reason of an abort is set after this call.
     void Promise.resolve().then(() => {
-      arrival?.result.reject(active.aborted);
+      arrival?.result.reject(active.run!.reason);
       this.#awaitsMember = false;
       this.#callWhenComplete();
     });
@@ -153,7 +153,7 @@ export class BatchCall {
       else if (thrown === undefined) arrival.result.resolve();
       else if (!this.#endsForGood(arrival, thrown.error)) {
         arrival.result.reject(clean!(thrown.error));
-      } else singly.push([arrival, this.#owner.suspendTimeout(arrival.member)]);
+      } else singly.push([arrival, arrival.member.run!.pauseTimeout(true)]);
     }
     let wait: Failure | undefined;
     for (const [arrival, resumeTimeout] of singly) {
@@ -177,7 +177,7 @@ export class BatchCall {
     const { member, ctx, context, result } = arrival;
     let failure: Failure | undefined;
     const running = context(async () => {
-      if (member.aborted) return result.reject(member.aborted);
+      if (member.run!.reason) return result.reject(member.run!.reason);
       const { errors, thrown } = await this.#run([arrival]);
       failure = errors.has(arrival) ? { error: errors.get(arrival) } : thrown;
       if (failure === undefined) result.resolve();
@@ -207,7 +207,9 @@ export class BatchCall {
       let turn: Promise<void> | undefined;
       for (const { member } of arrivals) turn = this.#owner.turnFor(member) ?? turn;
       if (turn) await turn;
-      if (turn && arrivals.every(({ member }) => member.aborted)) throw arrivals[0]!.member.aborted;
+      if (turn && arrivals.every(({ member }) => member.run!.reason)) {
+        throw arrivals[0]!.member.run!.reason;
+      }
       await this.#route.handler(items, {
         get signal(): AbortSignal {
           return signal ??= lastOf(arrivals.map(({ ctx }) => ctx.signal));

@@ -17,6 +17,7 @@ import type { Router } from "../api/router.ts";
 import type { WorkerOptions } from "../api/run_options.ts";
 import type { ClientIsolation } from "../isolation/client_isolation.ts";
 import type { TimeSlice } from "./time_slice.ts";
+import type { Tally } from "./waits.ts";
 
 /** The parts of its client that a worker uses for a delivery. */
 export interface ClientEnvironment {
@@ -42,6 +43,7 @@ export interface DeliveryEnvironment extends ClientEnvironment, WorkerOptions {
   readonly choices: Choices;
   readonly mode: Mode;
   readonly deadlines: Deadlines;
+  readonly tally: Tally;
   /** Lets the worker settle, start and receive at the end of this tick. */
   wake(): void;
 }

@@ -9,6 +9,7 @@ import type { ActiveDelivery, FinalFailure } from "./active_delivery.ts";
 import { endsForGood, type Outcome } from "./decide.ts";
 import type { DeliveryEnvironment } from "./environment.ts";
 import { contextOf } from "./handler.ts";
+import type { Run } from "./run.ts";
 
 /** Time-out of one call of the hook, in milliseconds. */
 export const HOOK_TIMEOUT_MS = 30_000;
@@ -31,6 +32,7 @@ export function finalFailureOf(
 /** Calls the hook. The payload is read again, because a plug-in or the handler may have changed it. */
 export async function callHook(
   active: ActiveDelivery,
+  run: Run,
   { outcome, route }: FinalFailure,
   { runner, choices }: DeliveryEnvironment,
 ): Promise<void> {
@@ -38,5 +40,5 @@ export async function callHook(
     bigint: route.bigint,
     wide: choices.validatesAll,
   });
-  await route.onFinalFailure!(outcome.error, contextOf(runner, active, { route, body }));
+  await route.onFinalFailure!(outcome.error, contextOf(runner, active, run, { route, body }));
 }

@@ -18,6 +18,7 @@ import {
   type Plugin,
   runLayers,
 } from "../api/plugin.ts";
+import type { Run } from "./run.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
 
 /** A plug-in around the handlers. */
@@ -83,10 +84,11 @@ export function insidePlugins(
   return subscriptions.reduceRight((inner, around) => around(inner, queue), subscription);
 }
 
-/** Makes the context of a delivery's present run. */
+/** Makes the context of a run. */
 export function contextOf(
   runner: HandlerRunner,
   active: ActiveDelivery,
+  run: Run,
   { route, body }: Pick<Dispatch, "route" | "body">,
   slot?: ContextParts["slot"],
 ): MessageContext {
@@ -104,7 +106,7 @@ export function contextOf(
     limits: runner.limits,
     emit: runner.emit,
     cleaners: [],
-    abort: active.runAbort,
+    abort: run,
     publish: runner.publish,
     slot,
   });
@@ -119,18 +121,20 @@ export function contextOf(
 export function runHandler(
   runner: HandlerRunner,
   active: ActiveDelivery,
+  run: Run,
   dispatch: Dispatch,
   slots: Pick<BatchOwner, "turnFor">,
   slot: ContextParts["slot"],
 ): Promise<void> {
   const { definition, handler, around } = dispatch.route;
   const { checks, replayChecks } = runner;
-  const { call, runAbort } = active;
+  const { call } = run;
   const plugins = activeOf(runner.layers);
   const layers = around ? [{ handle: around, own: around }, ...plugins] : plugins;
   const ctx = contextOf(
     runner,
     active,
+    run,
     dispatch,
     slot && {
       untimed: slot.untimed,
@@ -142,19 +146,19 @@ export function runHandler(
       },
     },
   );
-  const run = async (at: MessageContext): Promise<void> => {
+  const reach = async (at: MessageContext): Promise<void> => {
     for (const check of checks) await check(at.urn, at.data);
     const data: unknown = definition === undefined ? at.data : await validate(definition, at.data);
     // A plug-in, a schema or a rate limit may let all its messages go on in the same turn.
     const turn = call ? undefined : slots.turnFor(active);
     if (turn) await turn;
     // A schema or a plug-in took too long: the message is settled or lost already.
-    if (runAbort.reason) throw runAbort.reason;
+    if (run.reason) throw run.reason;
     await (call ? call.join(active, data, at) : (handler as Handler<unknown>)(data, at));
   };
-  if (replayChecks.length === 0 || !ctx.replay) return runInside(layers, ctx, run);
+  if (replayChecks.length === 0 || !ctx.replay) return runInside(layers, ctx, reach);
   return Promise.all(replayChecks.map(async (check) => await check(ctx))).then((answers) =>
-    runInside(layers, answers.every(Boolean) ? ctx : ctx.withoutReplay(), run)
+    runInside(layers, answers.every(Boolean) ? ctx : ctx.withoutReplay(), reach)
   );
 }
 

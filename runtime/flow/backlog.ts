@@ -58,12 +58,6 @@ interface Batch {
 export class Backlog {
   /** Number of deliveries that may be queued or rate-limited without taking the place of a handler's next one. */
   readonly lookAhead: number;
-  /** Number of deliveries here. */
-  size = 0;
-  /** Number of those that are not `ready`. */
-  blocked = 0;
-  /** The bytes of their bodies. */
-  bytes = 0;
   /** The deliveries that a rate limit has refused. */
   readonly limited: LimitWaits;
   readonly #env: DeliveryEnvironment;
@@ -101,6 +95,16 @@ export class Backlog {
     });
   }
 
+  /** The number of deliveries here. */
+  get size(): number {
+    return this.#env.tally.window.count + this.blocked;
+  }
+
+  /** The number of those that are not `ready`. */
+  get blocked(): number {
+    return this.#env.tally.lookAhead.count;
+  }
+
   /** The number of handler slots that ready deliveries and batches wait for. */
   get readyRuns(): number {
     return this.#ready.length + this.#group.length + this.#asking;
@@ -128,15 +132,13 @@ export class Backlog {
 
   /** The single deliveries that wait for nothing but their first handler slot. */
   get awaitingSlot(): ActiveDelivery[] {
-    return this.#ready.filter((one) => one instanceof ActiveDelivery).filter(({ runs }) =>
-      runs === 0
-    );
+    return this.#ready.filter((one) => one instanceof ActiveDelivery).filter(({ run }) => !run);
   }
 
   /** Adds a delivery that has arrived. */
   add(active: ActiveDelivery): void {
     const { batchRoute, suspect } = active.placement;
-    this.#enter(active, "ready");
+    active.moveTo("ready");
     if (hasNoUnit(active) && batchRoute === undefined && !suspect) {
       return void this.#ready.push(active);
     }
@@ -146,14 +148,13 @@ export class Backlog {
 
   /** Adds deliveries that run again. They are still in their units, and go before the others. */
   addAgain(deliveries: ActiveDelivery[]): void {
-    for (const active of deliveries) this.#enter(active, "ready");
+    for (const active of deliveries) active.moveTo("ready");
     this.#placeFirst(deliveries);
   }
 
   /** Keeps a delivery that has run until the gate opens. It is still in its units. */
   addTurnedAway(active: ActiveDelivery): void {
-    this.#enter(active, "awaitingGate");
-    this.blocked++;
+    active.moveTo("awaitingGate");
     this.#turnedAway.add(active);
   }
 
@@ -174,7 +175,6 @@ export class Backlog {
   remove(active: ActiveDelivery): void {
     if (!active.waits) return;
     this.#detach(active);
-    this.#exit(active);
     active.moveTo("deciding");
   }
 
@@ -220,10 +220,7 @@ export class Backlog {
         if (this.#open.get(next.route) === next) this.#open.delete(next.route);
         this.#pass(next.members, next);
       } else if (!gate.idle) this.#pass([next]);
-      else {
-        this.#exit(next);
-        owner.start(next);
-      }
+      else owner.start(next);
     }
   }
 
@@ -265,12 +262,12 @@ export class Backlog {
       if (!active.waits) return false;
       if (this.#mayRun(active, batch)) return true;
       this.#detach(active);
-      this.#queue(active);
+      active.moveTo("queued");
       return false;
     });
     if (run.length === 0) return;
     limits?.count(run);
-    for (const active of run) this.#exit(active);
+    for (const active of run) active.batch = undefined;
     this.#owner.start(batch ? run : run[0]!, batch?.route);
   }
 
@@ -297,7 +294,6 @@ export class Backlog {
     const delayMs = isOrdered ? undefined : this.limited.delayOf(active, refusal, isFull);
     if (delayMs !== undefined) return this.#defer(active, delayMs);
     active.moveTo("rateLimited");
-    this.blocked++;
     this.limited.add(active, refusal);
     this.#env.wake();
   };
@@ -309,25 +305,13 @@ export class Backlog {
     this.#env.wake();
   }
 
-  #enter(active: ActiveDelivery, state: "ready" | "awaitingGate"): void {
-    active.moveTo(state);
-    this.size++;
-    this.bytes += active.delivery.body.length;
-  }
-
-  #exit(active: ActiveDelivery): void {
-    active.batch = undefined;
-    this.size--;
-    this.bytes -= active.delivery.body.length;
-  }
-
   /** Takes a delivery from the place where it waits. */
   #detach(active: ActiveDelivery): void {
     const batch = active.batch as Batch | undefined;
     if (active.state === "rateLimited") this.limited.remove(active);
     if (active.state === "awaitingGate") this.#turnedAway.delete(active);
-    if (active.state !== "ready") this.blocked--;
-    else if (active.placement.suspect) {
+    if (active.state !== "ready") return active.moveTo("ready");
+    if (active.placement.suspect) {
       drop(this.#isolation.ready, active);
       drop(this.#group, active);
     } else if (batch === undefined) drop(this.#ready, active);
@@ -340,7 +324,6 @@ export class Backlog {
       }
     }
     active.batch = undefined;
-    if (active.state !== "ready") active.moveTo("ready");
   }
 
   #placeFirst(deliveries: ActiveDelivery[]): void {
@@ -360,7 +343,7 @@ export class Backlog {
   #place(active: ActiveDelivery, ready: (ActiveDelivery | Batch)[]): void {
     const route = active.placement.batchRoute;
     let batch = route && this.#open.get(route);
-    if (!this.#mayRun(active, batch)) return this.#queue(active);
+    if (!this.#mayRun(active, batch)) return active.moveTo("queued");
     if (active.placement.suspect) return this.#isolation.add(active, this.#env.clock.elapsed());
     if (route === undefined) return void ready.push(active);
     if (batch === undefined) {
@@ -396,11 +379,6 @@ export class Backlog {
     this.#env.deadlines.remove(batch.deadline);
     batch.deadline = undefined;
     ready.push(batch);
-  }
-
-  #queue(active: ActiveDelivery): void {
-    active.moveTo("queued");
-    this.blocked++;
   }
 
   /** True when no unit holds a delivery back. Within one batch it may follow the one in front of it. */

@@ -21,11 +21,11 @@ export interface EarlyLook {
 /** Returns the examination, the batch route and the keys of a delivery. An error of a key function becomes its outcome. */
 export function lookEarly(
   delivery: Delivery,
-  rules: ExaminationRules,
-  byKey: Flow["byKey"],
+  rules: ExaminationRules & { readonly flow: Flow },
   keys: KeyWatch,
   rateLimits: Flow["rateLimits"] = [],
 ): EarlyLook {
+  const { byKey } = rules.flow;
   let message = UNREAD;
   try {
     const examined = examine(delivery, rules);

@@ -6,34 +6,22 @@
 
 import type { Subscription } from "../../transports/kit/transport.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
+import type { Isolation } from "../isolation/isolation.ts";
+import type { Candidate } from "../isolation/urgency.ts";
+import type { Settler } from "../settle/settler.ts";
 import type { Backlog } from "./backlog.ts";
 import type { Gate } from "./gate.ts";
+import type { Order } from "./order.ts";
 import type { Prefetch } from "./prefetch.ts";
 
 /** The counters of a worker. They are read in place, so that the path of a message allocates no snapshot. */
 export interface Counters {
   readonly active: { readonly size: number };
-  readonly slots: {
-    readonly busy: number;
-    readonly finishing: number;
-    readonly source: Pick<Subscription, "lookAhead">;
-  };
-  readonly backOff: { readonly holding: number; readonly aside: number };
-  readonly settler: {
-    readonly settling: number;
-    readonly delayedLocally: number;
-    readonly blocked: { readonly settling: number };
-    readonly full: boolean;
-  };
-  readonly isolation: {
-    readonly isNarrow: boolean;
-    readonly isPostponed: boolean;
-    readonly ready: readonly unknown[];
-  };
-  readonly backlog: Pick<
-    Backlog,
-    "size" | "bytes" | "blocked" | "maxBlocked" | "readyRuns" | "gathering" | "lookAhead"
-  >;
+  readonly slots: { readonly busy: number };
+  readonly order: Order;
+  readonly settler: Pick<Settler, "settling" | "blocked" | "full">;
+  readonly isolation: Pick<Isolation<Candidate>, "isNarrow" | "isPostponed" | "ready">;
+  readonly backlog: Backlog;
   readonly prefetch: Pick<Prefetch, "count" | "wasOpen" | "room" | "roomWithBatches">;
   readonly gate: Pick<Gate, "idle" | "allowance">;
 }
@@ -62,15 +50,16 @@ export class Window {
 
   /** Handler slots that nothing uses or waits for. It is negative while messages wait for one. */
   get freeSlots(): number {
-    const { slots, backlog, backOff } = this.#counters;
-    return this.#env.flow.concurrency - slots.busy - backlog.readyRuns - backOff.holding;
+    const { slots, backlog } = this.#counters;
+    const { flow, tally } = this.#env;
+    return flow.concurrency - slots.busy - backlog.readyRuns - tally.slot.count;
   }
 
   /** The number of messages that the gate allows beside those that are about to start. */
   get allowed(): number {
-    const { gate, backlog, backOff, isolation } = this.#counters;
-    return gate.allowance - backlog.size + backlog.blocked - backOff.holding +
-      isolation.ready.length;
+    const { gate, isolation } = this.#counters;
+    const { window, slot } = this.#env.tally;
+    return gate.allowance - window.count - slot.count + isolation.ready.length;
   }
 
   /** The number of messages that the worker may receive now. */
@@ -100,9 +89,9 @@ export class Window {
 
   /** Returns the window of a subscription, while `elsewhere` deliveries belong to ended ones. */
   ofSubscription(elsewhere: number): number {
-    const { prefetch } = this.#env.options;
-    const { isolation: { isNarrow, ready: suspects }, backOff } = this.#counters;
-    if (prefetch !== undefined) return isNarrow ? 1 : prefetch + suspects.length + backOff.aside;
+    const { options: { prefetch }, tally: { aside } } = this.#env;
+    const { isNarrow, ready: suspects } = this.#counters.isolation;
+    if (prefetch !== undefined) return isNarrow ? 1 : prefetch + suspects.length + aside.count;
     return this.size - elsewhere;
   }
 
@@ -131,21 +120,21 @@ export class Window {
   }
 
   #wanted(less: number): number {
-    const { router, queue, options } = this.#env;
-    const { active, backlog, prefetch, slots, settler, isolation, gate } = this.#counters;
+    const { router, queue, options, tally } = this.#env;
+    const { active, backlog, prefetch, order, isolation, gate } = this.#counters;
     if (isolation.isPostponed) return 0;
     const { freeSlots } = this;
     const batchSize = router.batchSize(queue);
     const startable = batchSize > 1
       ? prefetch.roomWithBatches(freeSlots, batchSize, router.hasPlain(queue), backlog.gathering)
-      : prefetch.room(freeSlots, backlog.bytes);
+      : prefetch.room(freeSlots, tally.window.bytes + tally.lookAhead.bytes);
     // So many may wait for their key or a limit without taking the place of another.
-    const maxBlocked = backlog.blocked && Math.max(backlog.maxBlocked, slots.source.lookAhead ?? 0);
+    const maxBlocked = backlog.blocked && Math.max(backlog.maxBlocked, order.source.lookAhead ?? 0);
     // The option `prefetch` bounds the messages in the worker, also those that have left their slot.
-    const finishing = options.prefetch === undefined ? 0 : slots.finishing;
+    const finishing = options.prefetch === undefined ? 0 : tally.run.count;
     const fitting = startable - finishing - Math.max(0, backlog.blocked - maxBlocked);
     // A crash would count for all but those that wait for their settle.
-    const exposed = active.size - settler.delayedLocally;
+    const exposed = active.size - tally.delay.count;
     const room = (isolation.isNarrow ? Math.min(fitting, 1 - exposed) : fitting) - less;
     return Math.max(0, gate.idle ? room : Math.min(room, this.allowed));
   }

@@ -174,7 +174,7 @@ export class Isolation<Active extends Candidate> implements Member {
   get #isRunning(): boolean {
     // One that is `ready` and not in the list waits for a slot, or for the store of a rate limit.
     return this.#group.some((one) =>
-      one.state === "running" || one.state === "deciding" || one.state === "settling" ||
+      one.isAtWork || one.state === "deciding" || one.state === "settling" ||
       (one.state === "ready" && !this.ready.includes(one))
     );
   }
@@ -187,7 +187,7 @@ export class Isolation<Active extends Candidate> implements Member {
   get #nextGroup(): Active[] {
     // A suspect that ran alone and waits for its dependency is still unsettled. The crash of another would count
     // against it, so none starts.
-    if (this.runsAlone && this.#group[0]!.state === "awaitingDependency") return [];
+    if (this.runsAlone && this.#group[0]!.wait?.keeper === "reruns") return [];
     if (this.#awaitsLimit) return [];
     const urgent = this.ready.filter(isUrgent).sort(byUrgency)[0];
     if (urgent !== undefined) return [urgent];
@@ -479,6 +479,6 @@ export class Isolation<Active extends Candidate> implements Member {
   }
 }
 
-function isLongJob({ state, startedAtMs }: Candidate, nowMs: number): boolean {
-  return state === "running" && nowMs - startedAtMs >= LONG_JOB_MS;
+function isLongJob({ isAtWork, startedAtMs }: Candidate, nowMs: number): boolean {
+  return isAtWork && nowMs - startedAtMs >= LONG_JOB_MS;
 }

@@ -15,6 +15,8 @@ export interface Candidate {
   readonly delivery: Delivery;
   readonly arrival: number;
   readonly state: string;
+  readonly wait: { readonly keeper: string } | undefined;
+  readonly isAtWork: boolean;
   readonly startedAtMs: number;
   readonly message: { readonly messageId: string };
   readonly placement: { readonly suspect?: Suspicion | undefined };

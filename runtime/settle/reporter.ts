@@ -49,7 +49,7 @@ export class Reporter {
   outcome(active: ActiveDelivery, outcome: Outcome): void {
     switch (outcome.kind) {
       case "handled": {
-        if (active.isSkipped) return this.emit(active, { level: "info", type: "tickSkipped" });
+        if (active.run?.isSkipped) return this.emit(active, { level: "info", type: "tickSkipped" });
         this.counts.handled++;
         if (!this.#env.hub.listening) return;
         const { queue, urn, messageId, attempt } = active.subject();

@@ -86,11 +86,6 @@ export class Settler implements SettleListener {
     return this.#failedWrites.size > 0 ? this.#lastWriteError : undefined;
   }
 
-  /** Number of deliveries in their local delay. */
-  get delayedLocally(): number {
-    return this.#delayedLocally.size;
-  }
-
   /** True when so many writes are blocked that nothing more may be received. */
   get full(): boolean {
     return this.blocked.full;
@@ -119,7 +114,7 @@ export class Settler implements SettleListener {
   forget(active: ActiveDelivery): void {
     if (this.#failedWrites.size > 0) this.#failedWrites.delete(active);
     this.blocked.forget(active);
-    if (active.state !== "delayedLocally") return;
+    if (active.wait?.keeper !== "settler") return;
     this.#env.deadlines.remove(this.#delayedLocally.get(active)?.end);
     this.#delayedLocally.delete(active);
   }
@@ -138,11 +133,15 @@ export class Settler implements SettleListener {
       this.#report.localDelayLimit(MAX_LOCALLY_DELAYED, active);
       return this.#settle(active, settlement, cause, localDelayMs);
     }
-    const { clock, deadlines } = this.#env;
-    active.moveTo("delayedLocally");
-    const sinceMs = clock.elapsed();
-    const end = deadlines.at(sinceMs + localDelayMs, () => this.#endLocalDelay(active, false));
-    this.#delayedLocally.set(active, { settlement, cause, delayMs: localDelayMs, sinceMs, end });
+    this.#delay(active, { settlement, cause, delayMs: localDelayMs });
+  }
+
+  #delay(active: ActiveDelivery, delay: Omit<LocalDelay, "sinceMs" | "end">): void {
+    const sinceMs = this.#env.clock.elapsed();
+    const endMs = delay.refused?.untilMs ?? sinceMs + delay.delayMs;
+    active.moveTo(delay.refused ? "awaitingRoom" : "delayedLocally");
+    const end = this.#env.deadlines.at(endMs, () => this.#endLocalDelay(active, false));
+    this.#delayedLocally.set(active, { ...delay, sinceMs, end });
   }
 
   /** @param cut True when it ends early. */
@@ -160,14 +159,9 @@ export class Settler implements SettleListener {
 
   /** Keeps a delivery whose copy found no room. It counts as a blocked write until it is gone. */
   #keep({ active, settlement, cause }: Settling, refused: Wait): void {
-    const { clock, deadlines } = this.#env;
-    const sinceMs = clock.elapsed();
-    const delayMs = refused.untilMs - sinceMs;
     this.#failedWrites.delete(active);
     this.blocked.add(active);
-    active.moveTo("delayedLocally");
-    const end = deadlines.at(refused.untilMs, () => this.#endLocalDelay(active, false));
-    this.#delayedLocally.set(active, { settlement, cause, delayMs, sinceMs, end, refused });
+    this.#delay(active, { settlement, cause, delayMs: 0, refused });
     if (this.blocked.full) this.#report.keepsTooMany(active);
   }
 

@@ -10,7 +10,7 @@ import { ActiveDelivery } from "../delivery/active_delivery.ts";
 import { Backlog } from "../flow/backlog.ts";
 import { cutByTier, type Decision, type Outcome } from "../delivery/decide.ts";
 import { decideDelivery } from "../settle/decide_delivery.ts";
-import { DependencyBackOff } from "../flow/dependency_back_off.ts";
+import { Order } from "../flow/order.ts";
 import { Prefetch } from "../flow/prefetch.ts";
 import { Window } from "../flow/window.ts";
 import { Isolation } from "../isolation/isolation.ts";
@@ -25,7 +25,7 @@ import { type Counts, Reporter } from "../settle/reporter.ts";
 import { Settler, type SettlerOwner } from "../settle/settler.ts";
 import { HandlerSlots } from "./handler_slots.ts";
 import { stopped } from "./shutdown.ts";
-import type { RequeueCause } from "./worker_state.ts";
+import type { RequeueCause } from "../delivery/waits.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
 /** Minimum local delay of a message about which no decision could be made, in milliseconds. */
@@ -45,10 +45,6 @@ export interface Load {
   readonly blockedSinceMs: number;
   /** As {@linkcode Isolation.stalledSinceMs}. */
   readonly suspectSinceMs: number;
-  /** True while a delivery waits for a failed dependency. */
-  readonly backingOff: boolean;
-  /** As {@linkcode Settler.writeError}. */
-  readonly writeError: Error | undefined;
   /** What keeps the next message from starting, as far as the deliveries tell. */
   readonly obstacle: StallReason | undefined;
 }
@@ -87,15 +83,16 @@ export class DeliveryManager implements SettlerOwner {
   readonly #active: Map<Delivery, ActiveDelivery> = new Map();
   #arrivals = 0;
   readonly #lostEarly: WeakMap<Delivery, Error> = new WeakMap();
-  readonly #backOff: DependencyBackOff;
+  readonly #order: Order;
   readonly #slots: HandlerSlots;
 
   constructor(env: DeliveryEnvironment, gate: Gate, owner: DeliveryManagerOwner) {
     const { flow, choices } = this.#env = env;
     this.#gate = gate;
     this.#owner = owner;
+    const order = this.#order = new Order(env);
     this.isolation = new Isolation({
-      running: () => [...this.#active.values()].filter(({ state }) => state === "running"),
+      running: () => [...this.#active.values()].filter(({ isAtWork }) => isAtWork),
       mayCopy: (one) => this.#mayCopy(one) && !env.staysInPlace(env.queue),
       requeuesAll: choices.isolation === "requeueAll",
       sharesSuspects: choices.excessPrefetch === "requeue" && choices.resubscribe !== "afterClose",
@@ -110,7 +107,7 @@ export class DeliveryManager implements SettlerOwner {
     this.counts = this.#report.counts;
     this.backlog = new Backlog(env, gate, {
       isolation: this.isolation,
-      slots: () => flow.concurrency - this.#slots.busy - this.#backOff.holding,
+      slots: () => flow.concurrency - this.#slots.busy - env.tally.slot.count,
       mayStart: () => gate.mayStart && !owner.isAboutToRequeue,
       claimTime: (run) => this.#claimTime(run),
       isQuiet: () =>
@@ -118,12 +115,13 @@ export class DeliveryManager implements SettlerOwner {
       start: (run, batch) => this.#slots.start(run, batch),
       conclude: (active, outcome) => this.#conclude(active, outcome),
     });
-    this.#backOff = new DependencyBackOff(env, (deliveries) => this.backlog.addAgain(deliveries));
-    this.#slots = new HandlerSlots(env, gate, this.#report, {
+    this.#slots = new HandlerSlots(env, {
+      gate,
+      report: this.#report,
+      order,
       prefetch: this.prefetch,
       isolation: this.isolation,
       backlog: this.backlog,
-      backOff: this.#backOff,
       dependencyFailed: (error, forMs) => owner.dependencyFailed(error, forMs),
       conclude: (active, outcome) => this.#conclude(active, outcome),
       leaseLost: (active) => this.#leaseLost(active),
@@ -132,7 +130,7 @@ export class DeliveryManager implements SettlerOwner {
     this.window = new Window(env, {
       active: this.#active,
       slots: this.#slots,
-      backOff: this.#backOff,
+      order,
       settler: this.settler,
       isolation: this.isolation,
       backlog: this.backlog,
@@ -147,27 +145,18 @@ export class DeliveryManager implements SettlerOwner {
 
   /** The number of deliveries that wait: for a slot, a key, a batch, the gate or a dependency. */
   get waiting(): number {
-    return this.backlog.size + this.#backOff.waiting;
-  }
-
-  /** The number of settles without an answer. */
-  get settling(): number {
-    return this.settler.settling;
-  }
-
-  /** The longest wait of a delivery for a rate limit, in milliseconds. */
-  get limitWaitMs(): number {
-    return this.backlog.limited.longestWaitMs;
+    const { slot, aside } = this.#env.tally;
+    return this.backlog.size + slot.count + aside.count - this.#slots.reruns.claimed;
   }
 
   /** True while a delivery waits for a failed dependency. */
   get isBackingOff(): boolean {
-    return this.#backOff.active;
+    return this.#slots.reruns.backOff.active;
   }
 
   /** True when deliveries wait, and all of them for a claim. */
   get awaitsOnlyClaims(): boolean {
-    return this.#backOff.claimed > 0 && this.waiting === 0;
+    return this.#slots.reruns.claimed > 0 && this.waiting === 0;
   }
 
   /** True when no delivery is active. */
@@ -177,41 +166,39 @@ export class DeliveryManager implements SettlerOwner {
 
   /** Returns a snapshot. It visits every delivery, so the way of a message does not call it. */
   load(): Load {
-    const [slots, settler] = [this.#slots, this.settler];
-    let [waitingSinceMs, blockedSinceMs] = [Infinity, settler.loops.sinceMs];
+    const [{ starts, lateResults }, { loops, settling }] = [this.#slots, this.settler];
+    let [waitingSinceMs, blockedSinceMs] = [Infinity, loops.sinceMs];
+    const counts = { inFlight: 0, delayedLocally: 0 };
+    const stalls = new Set<StallReason | undefined>();
     for (const active of this.#active.values()) {
+      const { wait } = active;
+      if (wait || active.isAtWork) counts[wait?.countsAs ?? "inFlight"]++;
+      stalls.add(wait?.stall);
       if (active.waits) waitingSinceMs = Math.min(waitingSinceMs, active.arrivedAtMs);
-      else if (active.runs > 0 && slots.isOrdered(active)) {
+      else if (active.run && this.#order.isOrdered(active)) {
         blockedSinceMs = Math.min(blockedSinceMs, active.startedAtMs);
       }
     }
     return {
-      counts: {
-        inFlight: slots.running + this.waiting,
-        delayedLocally: settler.delayedLocally + this.#backOff.claimed,
-        settling: settler.settling,
-        lateResults: slots.lateResults,
-      },
-      starts: slots.starts,
+      counts: { ...counts, settling, lateResults },
+      starts,
       waitingSinceMs,
       blockedSinceMs,
       suspectSinceMs: this.isolation.ready.length > 0 ? this.isolation.stalledSinceMs : Infinity,
-      backingOff: this.#backOff.active,
-      writeError: settler.writeError,
-      obstacle: this.#obstacle(),
+      obstacle: this.#obstacle(stalls),
     };
   }
 
-  #obstacle(): StallReason | undefined {
-    const backlog = this.backlog;
-    if (this.#backOff.active) return "dependency";
+  /** @param stalls The reasons of the present waits. */
+  #obstacle(stalls: ReadonlySet<StallReason | undefined>): StallReason | undefined {
+    if (stalls.has("dependency") || this.isBackingOff) return "dependency";
     if (this.settler.full) return "writeFailed";
     if (this.#slots.busy >= this.#env.flow.concurrency) return "handlersBusy";
-    if (backlog.limited.size > 0 || this.#gate.allowance === 0) return "rateLimit";
+    if (stalls.has("rateLimit") || this.#gate.allowance === 0) return "rateLimit";
     const { isNarrow, isPostponed, excludesOthers } = this.isolation;
     if ((isNarrow && !this.idle) || isPostponed || excludesOthers) return "suspect";
-    if (backlog.blocked > 0) return "blocked";
-    return backlog.gathering.gathered > 0 ? "batch" : undefined;
+    if (stalls.has("blocked")) return "blocked";
+    return this.backlog.gathering.gathered > 0 ? "batch" : undefined;
   }
 
   /** The active deliveries, in the order of their arrival. */
@@ -228,7 +215,7 @@ export class DeliveryManager implements SettlerOwner {
 
   /** Takes the subscription as the transport made it and inside the plug-ins, before the first delivery. */
   subscribed(source: Subscription, adopted: Subscription): void {
-    this.#slots.source = source;
+    this.#order.source = source;
     this.#slots.sources.set(adopted, source);
     if (source.fixedWindow) this.prefetch.close(Infinity);
   }
@@ -239,11 +226,10 @@ export class DeliveryManager implements SettlerOwner {
    * @param isCurrent False for those of a receive that the worker has ended. They end no turn of isolation.
    */
   admit(deliveries: readonly Delivery[], subscription: Subscription, isCurrent: boolean): void {
-    const { choices, clock, router } = this.#env;
-    const { byKey } = this.#env.flow;
+    const { choices, clock, router, flow: { byKey } } = this.#env;
     const nowMs = clock.elapsed();
     for (const delivery of deliveries) {
-      const active = new ActiveDelivery(delivery, subscription, ++this.#arrivals, nowMs);
+      const active = this.#activate(delivery, subscription, nowMs);
       if (delivery.leaseUntilMs !== undefined) {
         active.lease = new LeaseKeeper(
           active,
@@ -260,13 +246,7 @@ export class DeliveryManager implements SettlerOwner {
       // The limits are those of the gate, because pushed work keeps to the options of a run beside it.
       const limits = this.#gate.limits?.options;
       if (byKey || limits || router.hasBatches || mayBeSuspect(delivery, choices.crashCount)) {
-        const { examined, placement } = lookEarly(
-          delivery,
-          this.#env,
-          byKey,
-          this.#gate.keys,
-          limits,
-        );
+        const { examined, placement } = lookEarly(delivery, this.#env, this.#gate.keys, limits);
         active.examined = examined;
         active.message = examined.message;
         active.placement = placement;
@@ -276,14 +256,17 @@ export class DeliveryManager implements SettlerOwner {
     }
     if (isCurrent) this.isolation.arrived(nowMs);
     const isMeasured = this.#env.options.prefetch === undefined;
-    if (isMeasured && this.#slots.source.fixedWindow) this.prefetch.close(this.backlog.size);
+    if (isMeasured && this.#order.source.fixedWindow) this.prefetch.close(this.backlog.size);
   }
 
   /** Requeues a delivery of a receive that ended after the worker, if it can still be settled. */
   requeueLate(delivery: Delivery, subscription: Subscription): void {
-    const nowMs = this.#env.clock.elapsed();
-    const active = new ActiveDelivery(delivery, subscription, ++this.#arrivals, nowMs);
+    const active = this.#activate(delivery, subscription, this.#env.clock.elapsed());
     this.settler.requeueLate(active, this.#lostEarly.get(delivery));
+  }
+
+  #activate(delivery: Delivery, subscription: Subscription, nowMs: number): ActiveDelivery {
+    return new ActiveDelivery(delivery, subscription, ++this.#arrivals, nowMs, this.#env.tally);
   }
 
   /** Starts ready deliveries while handler slots are free. */
@@ -312,12 +295,11 @@ export class DeliveryManager implements SettlerOwner {
    * @returns Their number.
    */
   requeueWaiting(cause: RequeueCause): number {
-    if (this.waiting + this.#backOff.claimed === 0) return 0;
+    if (this.waiting + this.#slots.reruns.claimed === 0) return 0;
     // On a cumulative subscription, one that a started delivery has passed would bring that one back too.
-    const after = cause === "shutdown" && this.#gate.closed ? 0 : this.#slots.latestStarted;
-    const waiting = [...this.#active.values()].filter((one) =>
-      one.waits ? one.arrival > after : cause !== "surplus" && one.state === "awaitingDependency"
-    )
+    const after = cause === "shutdown" && this.#gate.closed ? 0 : this.#order.latestStarted;
+    const waiting = [...this.#active.values()]
+      .filter((one) => one.wait?.requeue[cause] && (!one.waits || one.arrival > after))
       // A requeue would lose the attempts that only this worker has counted.
       .filter((one) => cause !== "surplus" || one.keptAttempts === 0 || one.placement.suspect);
     return this.#requeue(cause === "surplus" ? this.isolation.toRequeue(waiting) : waiting, cause);
@@ -326,10 +308,8 @@ export class DeliveryManager implements SettlerOwner {
   #requeue(deliveries: readonly ActiveDelivery[], cause: RequeueCause): number {
     for (const active of deliveries) {
       // A listener of an earlier one may have stopped the worker.
-      const waits = active.waits || active.state === "awaitingDependency";
-      // At a stop, Pulsar's `leave` is a warning, but the wait for a claim is no fault.
-      const kind = cause === "shutdown" && this.#backOff.isClaimed(active) ? "surplus" : cause;
-      if (waits) this.#conclude(active, { kind, unstarted: true });
+      const kind = active.wait?.requeue[cause];
+      if (kind) this.#conclude(active, { kind, unstarted: true });
     }
     return deliveries.length;
   }
@@ -337,7 +317,7 @@ export class DeliveryManager implements SettlerOwner {
   /** Requeues what handlers have not finished; their late results are ignored. Contract: C165, C169. */
   requeueAll(): void {
     for (const active of [...this.#active.values()]) {
-      if (active.state === "running") this.#slots.cutOff(active, { kind: "shutdown" }, stopped());
+      if (active.isAtWork) this.#slots.cutOff(active, { kind: "shutdown" }, stopped());
     }
     this.#requeue([...this.#active.values()], "shutdown");
     // Not at the end of the tick: the process may end in this one.
@@ -357,14 +337,16 @@ export class DeliveryManager implements SettlerOwner {
     const { state } = active;
     active.lost = true;
     if (state === "deciding" || state === "settling" || state === "gone") return;
-    if (state === "running") this.#slots.end(active);
+    if (active.isAtWork) this.#slots.end(active);
     this.leave(active);
     // A transport takes back a whole unit at a time, and what waited in it was never looked at.
     if (state === "queued" && active.delivery.orderingUnit !== undefined) return this.#env.wake();
     this.#report.leaseLost(active, error);
     const reason =
       `Lost the lease of message '${active.message.messageId}' from '${active.delivery.queue}'`;
-    active.abort(new BabelQueueError("lease_lost", reason, error ? { cause: error } : undefined));
+    active.run?.abort(
+      new BabelQueueError("lease_lost", reason, error ? { cause: error } : undefined),
+    );
     this.#env.wake();
   }
 
@@ -374,9 +356,9 @@ export class DeliveryManager implements SettlerOwner {
     this.isolation.close();
     for (const active of this.#active.values()) this.backlog.remove(active);
     for (const active of [...this.#active.values()]) {
-      if (active.state === "running") this.#slots.end(active);
+      if (active.isAtWork) this.#slots.end(active);
       this.leave(active);
-      active.abort(stopped());
+      active.run?.abort(stopped());
     }
   }
 
@@ -385,7 +367,7 @@ export class DeliveryManager implements SettlerOwner {
     this.backlog.remove(active);
     // Before a listener is called: it may stop the worker, and this delivery is not at work any more.
     if (active.state !== "deciding") active.moveTo("deciding");
-    this.#backOff.remove(active);
+    this.#slots.reruns.remove(active);
     this.#report.outcome(active, outcome);
     let decision: Decision;
     try {
@@ -410,7 +392,7 @@ export class DeliveryManager implements SettlerOwner {
       this.leave(active);
       return this.#report.leaseLost(active);
     }
-    if (decision.settlement.kind === "retry" && this.#slots.retryReorders(active)) {
+    if (decision.settlement.kind === "retry" && this.#order.retryReorders(active)) {
       this.#report.retryReorders(active);
     }
     this.settler.schedule(
@@ -426,7 +408,7 @@ export class DeliveryManager implements SettlerOwner {
   }
 
   #mayCopy(active: ActiveDelivery): boolean {
-    return !this.#env.mode.senderRetries && !this.#slots.isOrdered(active);
+    return !this.#env.mode.senderRetries && !this.#order.isOrdered(active);
   }
 
   runAgain(active: ActiveDelivery): void {
@@ -436,7 +418,7 @@ export class DeliveryManager implements SettlerOwner {
   leave(active: ActiveDelivery): void {
     active.lease?.stop();
     this.settler.forget(active);
-    this.#backOff.remove(active);
+    this.#slots.reruns.remove(active);
     this.#active.delete(active.delivery);
     this.backlog.leave(active);
     if (active.state !== "gone") active.moveTo("gone");

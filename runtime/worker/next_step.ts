@@ -5,11 +5,12 @@
  */
 
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
+import type { RequeueCause } from "../delivery/waits.ts";
 import type { Gate } from "../flow/gate.ts";
 import type { DeliveryManager } from "./delivery_manager.ts";
 import type { Receivers } from "./receivers.ts";
 import type { ShutdownPlan } from "./shutdown.ts";
-import { isEnding, type RequeueCause, type Step, type WorkerState } from "./worker_state.ts";
+import { isEnding, type Step, type WorkerState } from "./worker_state.ts";
 
 /** Time for which a worker that must end with its queue waits for a failed dependency, in milliseconds. */
 export const MAX_DEPENDENCY_WAIT_MS = 30_000;
@@ -36,8 +37,7 @@ export interface Situation {
     | "window"
     | "prefetch"
     | "isolation"
-    | "settling"
-    | "limitWaitMs"
+    | "settler"
     | "isBackingOff"
     | "awaitsOnlyClaims"
   >;
@@ -124,7 +124,9 @@ function hasWaitedEnough(
   // A limit holds back the next receive, or what has arrived.
   const toReceiveMs = isStopping || waitMs === Infinity ? 0 : waitMs;
   const { maxLocalDelayMs } = env.options.retry;
-  if (!keepsMessages && Math.max(toReceiveMs, load.limitWaitMs) > maxLocalDelayMs) return true;
+  if (
+    !keepsMessages && Math.max(toReceiveMs, load.backlog.limited.longestWaitMs) > maxLocalDelayMs
+  ) return true;
   const sinceMs = isGuest ? troubledSinceMs : Math.max(troubledSinceMs, startedAtMs);
   const gaveUp = !probing && nowMs - sinceMs >= MAX_DEPENDENCY_WAIT_MS;
   return endsWithQueue && (paused === "manual" || gaveUp);
@@ -139,7 +141,7 @@ function maySubscribe(now: Situation): boolean {
   if (resubscribe === "afterClose" && env.flow.concurrency === 1 && receivers.hasEnded) {
     return false;
   }
-  return resubscribe === "atOnce" || (!receivers.isReceiving && load.settling === 0);
+  return resubscribe === "atOnce" || (!receivers.isReceiving && load.settler.settling === 0);
 }
 
 /** Returns true when a worker that stops starts nothing more. It starts no handler that the deadline may cut off. */
@@ -148,5 +150,6 @@ function hasDrained({ plan, drainsUntilMs, load, receivers }: Situation, nowMs: 
   // An open poll would only take the requeued messages again.
   if (load.awaitsOnlyClaims && !receivers.isReceiving) return true;
   const lastStartMs = plan.handlersUntilMs - 2 * load.prefetch.slowestMs;
-  return nowMs + load.limitWaitMs >= Math.min(drainsUntilMs, lastStartMs) || load.isBackingOff;
+  return nowMs + load.backlog.limited.longestWaitMs >= Math.min(drainsUntilMs, lastStartMs) ||
+    load.isBackingOff;
 }

@@ -12,6 +12,7 @@ import type { WorkerOptions } from "../api/run_options.ts";
 import { type Choices, choicesOf } from "../delivery/choices.ts";
 import type { CompanionWorker } from "../delivery/companion_link.ts";
 import { type Mode, modeOf } from "../delivery/mode.ts";
+import { emptyTally } from "../delivery/waits.ts";
 import type { Gate } from "../flow/gate.ts";
 import { DeliveryManager, type DeliveryManagerOwner } from "./delivery_manager.ts";
 import type { Receiver } from "./receiver.ts";
@@ -98,7 +99,8 @@ export class Worker implements DeliveryManagerOwner {
     // A fatal error may come before anybody waits.
     this.#ended.promise.catch(() => {});
     const deadlines = this.#deadlines = new Deadlines(env.clock);
-    const shared = { ...env, ...options, deadlines, choices, mode, wake: () => this.#wake() };
+    const wake = (): void => this.#wake();
+    const shared = { ...env, ...options, deadlines, choices, mode, tally: emptyTally(), wake };
     this.#manager = new DeliveryManager(shared, gate, this);
     this.#stalls = new StallWatch(shared);
     this.#receivers = new Receivers(shared, this.#manager, {
@@ -204,10 +206,11 @@ export class Worker implements DeliveryManagerOwner {
   /** Ends a `consume` that has nothing at work, and waits for a limit, a pause or a back-off. */
   endIfWaiting(): void {
     const manager = this.#manager;
-    const { counts: { inFlight, settling, delayedLocally }, backingOff } = manager.load();
+    const { inFlight, settling, delayedLocally } = manager.load().counts;
     const isAtWork = inFlight > manager.waiting || settling > 0 || this.isReceiving ||
       manager.yields;
-    const waits = this.#gate.waitMs < Infinity || manager.backlog.limited.size > 0 || backingOff ||
+    const waits = this.#gate.waitMs < Infinity || manager.backlog.limited.size > 0 ||
+      manager.isBackingOff ||
       delayedLocally > 0;
     if (this.endsWithQueue && waits && !isAtWork) this.#apply("stopNow");
   }
@@ -216,11 +219,11 @@ export class Worker implements DeliveryManagerOwner {
   get trouble(): string | undefined {
     const { trouble, paused } = this.#gate;
     const { failing, current, lastError, lastPollAtMs } = this.#receivers;
-    const { backingOff, writeError } = this.#manager.load();
+    const { isBackingOff, settler: { writeError } } = this.#manager;
     const worker = `the worker of '${this.queue}'`;
     if (isEnding(this.#state)) return undefined;
     if (trouble !== undefined || paused !== undefined) return trouble;
-    if (failing || backingOff) return `${worker} backs off: ${lastError?.message}`;
+    if (failing || isBackingOff) return `${worker} backs off: ${lastError?.message}`;
     if (writeError) return `${worker} cannot write: ${writeError.message}`;
     // A queue that resumes was ready before, and stays so.
     const isReady = current?.subscription || lastPollAtMs !== null || rests(this.#state);
@@ -232,8 +235,7 @@ export class Worker implements DeliveryManagerOwner {
     const { paused, limits } = this.#gate;
     const { current, lastError, lastPollAtMs } = this.#receivers;
     const { stall } = this.#stalls;
-    const { backingOff, counts } = this.#manager.load();
-    const backsOff = current?.backOffs || backingOff || limits?.failure;
+    const backsOff = current?.backOffs || this.#manager.isBackingOff || limits?.failure;
     const works = current?.subscription || rests(this.#state) ? "working" : "subscribing";
     const state = paused ? "paused" : backsOff ? "backingOff" : works;
     return {
@@ -244,7 +246,7 @@ export class Worker implements DeliveryManagerOwner {
       window: this.#manager.window.size,
       lastPollAtMs,
       lastError: limits?.failure?.error ?? lastError,
-      ...counts,
+      ...this.#manager.load().counts,
     };
   }
 

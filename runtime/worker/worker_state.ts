@@ -18,8 +18,7 @@
  * @module
  */
 
-/** Why the worker requeues messages that wait. */
-export type RequeueCause = "shutdown" | "paused" | "surplus";
+import type { RequeueCause } from "../delivery/waits.ts";
 
 type Steady = "starting" | "receiving" | "paused" | "resting";
 

@@ -144,7 +144,7 @@ test("the table of states in the source has the moves that the simulation checks
   const path = new URL("../../runtime/delivery/active_delivery.ts", import.meta.url);
   const table = /```text\n.*\n([^]*?) \* ```/.exec(readFileSync(path, "utf8"))![1]!;
   const rows = table.trim().split("\n").map((row) => {
-    const [state, , moves = ""] = row.replace(/^ ?\* /, "").split(/ {2,}/);
+    const [state, moves = ""] = row.replace(/^ ?\* /, "").split(/ {2,}/);
     return [state, moves.replace(/ \(.*/, "").split(", ").filter(Boolean)];
   });
   assert.deepEqual(Object.fromEntries(rows), MOVES);

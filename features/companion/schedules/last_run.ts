@@ -47,6 +47,7 @@ interface LastRun {
 const NEVER_RAN: LastRun = { v: 1, endedAtMs: 0, unfinished: [] };
 
 type Active = Parameters<CompanionLink["run"]>[0];
+type Run = NonNullable<Active["run"]>;
 
 /** The runs of one client. */
 export class LastRuns {
@@ -74,7 +75,7 @@ export class LastRuns {
     tick: Tick,
     handle: () => Promise<void>,
   ): Promise<void | typeof SKIPPED> {
-    const { runAbort, delivery: { queue } } = active;
+    const [run, { queue }] = [active.run!, active.delivery];
     const group = this.#host.transport.forCompanion?.copyFor?.(queue) ?? "";
     const id = `${this.#names.runs} ${tick.name}\n${hashOf(`${queue}\n${group}`)}\n`;
     // A write whose answer was lost may have made the lease, and this delivery then finds its own.
@@ -82,7 +83,7 @@ export class LastRuns {
     this.#tokens.set(active, token);
     const ended = new AbortController();
     const beginning = this.#begin(id, token, tick, active, ended.signal);
-    if (!await this.#comesInTime(active, beginning)) {
+    if (!await this.#comesInTime(run, beginning)) {
       ended.abort(null);
       throw new DependencyError(
         `Cannot start the tick of '${tick.name}': the companion's store does not answer`,
@@ -90,10 +91,10 @@ export class LastRuns {
     }
     if (!await beginning) return SKIPPED;
     this.#tokens.delete(active);
-    const renewing = this.#renew(id, token, runAbort, ended.signal);
+    const renewing = this.#renew(id, token, run, ended.signal);
     const [result] = await Promise.allSettled([promiseOf(handle)]);
     ended.abort(null);
-    const isDone = result.status === "fulfilled" && runAbort.reason === undefined;
+    const isDone = result.status === "fulfilled" && run.reason === undefined;
     const endedAtMs = Math.floor(this.#host.clock.now());
     // An outage stops each new tick in the same way. If they counted as started, they would all run after it.
     const metOutage = result.status === "rejected" &&
@@ -110,14 +111,13 @@ export class LastRuns {
     };
     const ending = renewing.then(() => this.#change(id, end));
     void ending.catch(() => this.#endLater(id, end));
-    await this.#comesInTime(active, ending);
+    await this.#comesInTime(run, ending);
     if (result.status === "rejected") throw result.reason;
   }
 
   /** Waits for half of the time that the handler has left, so that a silent store is no time-out of the handler. */
-  #comesInTime({ timeout }: Active, answer: Promise<unknown>): Promise<boolean> {
-    const { clock } = this.#host;
-    return sleep(clock, Math.max(0, (timeout?.atMs ?? Infinity) - clock.elapsed()) / 2, answer);
+  #comesInTime({ leftMs }: Run, answer: Promise<unknown>): Promise<boolean> {
+    return sleep(this.#host.clock, Math.max(0, leftMs) / 2, answer);
   }
 
   /** Ticks are skipped while the lease stands, so this tries until it has expired by itself. */
@@ -161,10 +161,10 @@ export class LastRuns {
   async #renew(
     id: string,
     token: string,
-    runAbort: Active["runAbort"],
+    run: Run,
     ended: AbortSignal,
   ): Promise<void> {
-    const { signal, end } = firstOf([ended, runAbort.signal()]);
+    const { signal, end } = firstOf([ended, run.signal()]);
     while (true) {
       await sleep(this.#host.clock, RENEW_MS, signal);
       if (signal.aborted) return end();
@@ -176,7 +176,7 @@ export class LastRuns {
           : undefined;
       }).catch(() => true);
       if (isOurs) continue;
-      runAbort.abort(
+      run.abort(
         new BabelQueueError("lease_lost", "Lost the lease of the schedule: another tick runs"),
       );
     }

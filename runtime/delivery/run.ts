@@ -1,0 +1,112 @@
+/**
+ * One run of a delivery, from the start of its plug-ins or its hook until it has an outcome or must wait.
+ *
+ * @module
+ */
+
+import type { Clock } from "../../core/clock.ts";
+import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
+import type { BatchCall } from "./batch_call.ts";
+
+/** The time of a worker. */
+interface Timers {
+  readonly clock: Clock;
+  readonly deadlines: Deadlines;
+}
+
+/** The abort, the time-out and the slot of a run. A result that comes after its end is stale. */
+export class Run {
+  /** True for the first run of its delivery. */
+  readonly isFirst: boolean;
+  /** The start of the handler, in milliseconds of `Clock.elapsed`. A hook keeps that of the failed run. */
+  startedAtMs: number;
+  /** The call of a batch handler whose slot it shares. */
+  call: BatchCall | undefined;
+  /** False once it has left its slot. */
+  hasSlot = true;
+  /** True when it has passed the plug-ins and the schema. */
+  reachedHandler = false;
+  /** True for the tick of a schedule that is acknowledged without its handler. */
+  isSkipped = false;
+  /** True when its message is no longer wanted, and so is acknowledged even at the time-out. */
+  isCancelled = false;
+  hasEnded = false;
+  /** The reason of the first abort. */
+  reason: Error | undefined;
+  readonly #timers: Timers;
+  #controller: AbortController | undefined;
+  #races: ((reason: Error) => void)[] | undefined;
+  #timeout: Deadline | undefined;
+  #timeoutMs = 0;
+
+  constructor(timers: Timers, before: Run | undefined) {
+    this.#timers = timers;
+    this.isFirst = before === undefined;
+    this.startedAtMs = before?.startedAtMs ?? 0;
+  }
+
+  /** Returns the handler's signal. It is made on first use, because most handlers never ask and a signal is costly. */
+  signal(): AbortSignal {
+    if (this.#controller === undefined) {
+      this.#controller = new AbortController();
+      if (this.reason) this.#controller.abort(this.reason);
+    }
+    return this.#controller.signal;
+  }
+
+  /** Waits for work, or rejects at the abort. It spares the cost of a signal and its listener. */
+  race<T>(work: Promise<T>): Promise<T> {
+    return new Promise((resolve, reject) => {
+      work.then(resolve, reject);
+      if (this.reason) reject(this.reason);
+      else (this.#races ??= []).push(reject);
+    });
+  }
+
+  abort(reason: Error): void {
+    this.reason ??= reason;
+    for (const end of this.#races ?? []) end(this.reason);
+    this.#controller?.abort(this.reason);
+  }
+
+  /** Aborts a run whose message is no longer wanted. */
+  cancel(reason: Error): void {
+    this.isCancelled ||= this.reason === undefined;
+    this.abort(reason);
+  }
+
+  /** The time until its time-out, in milliseconds. */
+  get leftMs(): number {
+    return (this.#timeout?.atMs ?? Infinity) - this.#timers.clock.elapsed();
+  }
+
+  /** Calls `timedOut` when `timeoutMs` milliseconds have passed since a time of `Clock.elapsed`. */
+  beginTimeout(fromMs: number, timeoutMs: number, timedOut: () => void): void {
+    this.#timeoutMs = timeoutMs;
+    this.#timeout = this.#timers.deadlines.at(fromMs + timeoutMs, timedOut);
+  }
+
+  /**
+   * Stops the time-out, and returns the function that lets it go on.
+   *
+   * @param startsOver True when the handler only starts then, and so gets the whole time.
+   */
+  pauseTimeout(startsOver: boolean = false): () => void {
+    const { clock, deadlines } = this.#timers;
+    const timeout = this.#timeout;
+    const leftMs = startsOver ? this.#timeoutMs : this.leftMs;
+    deadlines.remove(timeout);
+    return () => {
+      if (timeout === undefined || this.#timeout !== timeout) return;
+      if (startsOver) this.startedAtMs = clock.elapsed();
+      this.#timeout = deadlines.add(leftMs, timeout.run);
+    };
+  }
+
+  end(): void {
+    this.hasEnded = true;
+    this.#timers.deadlines.remove(this.#timeout);
+    // Its closure would keep the parsed data in memory until the settle is answered.
+    this.#timeout = undefined;
+  }
+}

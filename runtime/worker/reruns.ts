@@ -1,0 +1,207 @@
+/**
+ * Chooses the wait of a delivery whose run has met a failed dependency, the claim of another delivery, a 429 or an
+ * open circuit. It stays unsettled, because some brokers count every requeue. It uses no attempt, and runs again.
+ *
+ * @module
+ */
+
+import { DeferError } from "../../core/errors.ts";
+import { asError, codeOf, isA, messageOf } from "../../core/thrown.ts";
+import type { Deadline } from "../../internal/util/deadlines.ts";
+import type { ActiveDelivery } from "../delivery/active_delivery.ts";
+import { ClaimedError } from "../delivery/claimed_error.ts";
+import type { Outcome } from "../delivery/decide.ts";
+import type { DeliveryEnvironment } from "../delivery/environment.ts";
+import { PartialOutageError } from "../delivery/outage.ts";
+import { retryAfterOf } from "../flow/gate.ts";
+import { OutageBackOff } from "../flow/outage_back_off.ts";
+import type { HandlerSlots, SlotsParts } from "./handler_slots.ts";
+
+/** So many deliveries may wait aside, beside one for each slot, which a dead worker may have left. */
+const MAX_ASIDE = 1_000;
+/** The longest wait for a claim where a deferral would use an attempt or break an order, in milliseconds. */
+const MAX_CLAIM_WAIT_MS = 3_600_000;
+/** After a wait for a claim, a delivery waits so many milliseconds for a slot. */
+const DISPLACED_MS = 10_000;
+/** Delay of a message that is released because its worker may not keep it through an outage, in milliseconds. */
+const OUTAGE_RELEASE_DELAY_MS = 10_000;
+/** A message without an order that has met so many 429 goes to the end of its queue, so that others get a turn. */
+const MAX_RETRY_AFTERS = 3;
+
+/** The deliveries of one worker between two of their runs. */
+export class Reruns {
+  readonly backOff: OutageBackOff;
+  readonly #env: DeliveryEnvironment;
+  readonly #parts: SlotsParts;
+  readonly #slots: HandlerSlots;
+  /** The end of each wait for a claim. */
+  readonly #claims: Map<ActiveDelivery, Deadline> = new Map();
+
+  constructor(env: DeliveryEnvironment, parts: SlotsParts, slots: HandlerSlots) {
+    this.#env = env;
+    this.#parts = parts;
+    this.#slots = slots;
+    this.backOff = new OutageBackOff(env, (deliveries) => parts.backlog.addAgain(deliveries));
+  }
+
+  /** The number of deliveries that wait for the claim of another. */
+  get claimed(): number {
+    return this.#claims.size;
+  }
+
+  /** Lets a running delivery wait, if its error asks for that. Returns false when the error is its outcome. */
+  take(active: ActiveDelivery, error: unknown): boolean {
+    if (codeOf(error) === "dependency") this.dependencyFailed(active, asError(error));
+    else if (isA(error, ClaimedError) && this.#mayWait(active, error)) {
+      this.#waitForClaim(active, error);
+    } else if (this.#pausesKey(active, error)) this.#waitForKey(active, error);
+    else return false;
+    return true;
+  }
+
+  /** Forgets a delivery that has another outcome, or is lost. */
+  remove(active: ActiveDelivery): void {
+    if (this.#claims.size > 0) {
+      this.#env.deadlines.remove(this.#claims.get(active));
+      this.#claims.delete(active);
+    }
+    this.backOff.remove(active);
+  }
+
+  /** True when one more delivery may wait aside. A worker that ends with its queue has no time for that. */
+  get #hasRoomAside(): boolean {
+    const { flow, mode, tally } = this.#env;
+    return !mode.endsWithQueue && tally.aside.count < MAX_ASIDE + flow.concurrency;
+  }
+
+  /** A claim that outlasts two leases has a living owner, so a deferral then hides no crash. */
+  #mayWait(active: ActiveDelivery, { leaseMs }: ClaimedError): boolean {
+    const { choices, clock } = this.#env;
+    if (!this.#hasRoomAside) return false;
+    // On Kafka the wait would block a whole partition.
+    const deferralHarms = choices.turnedAway === "keep" ||
+      (this.#parts.order.retryReorders(active) && !choices.ordersAll);
+    // The other suspects wait for this one.
+    const wantedMs = deferralHarms && !active.placement.suspect ? MAX_CLAIM_WAIT_MS : 0;
+    const maxMs = Math.min(choices.maxWaitMs, Math.max(wantedMs, 2 * leaseMs));
+    return clock.elapsed() - active.arrivedAtMs < maxMs;
+  }
+
+  #waitForClaim(active: ActiveDelivery, error: ClaimedError): void {
+    const { backlog, order, report } = this.#parts;
+    const { deadlines } = this.#env;
+    const { run, placement: { suspect } } = active;
+    const outcome = { kind: "deferred", error } as const;
+    this.#endRun(active, error);
+    active.moveTo("awaitingClaim");
+    // A crash while it waits must not count against it.
+    if (suspect) void this.#slots.noteAlone(active, false);
+    active.isPrepaid = error.outlastsDelay;
+    this.backOff.remove(active);
+    // When long jobs have taken all slots, another worker may have a free one.
+    const displaced = (): void => {
+      const mayGo = active.run === run && active.state === "ready" && !suspect;
+      if (mayGo && !order.isOrdered(active)) this.#parts.conclude(active, outcome);
+    };
+    const runAgain = (): void => {
+      this.#claims.delete(active);
+      backlog.addAgain([active]);
+      deadlines.add(DISPLACED_MS, displaced);
+    };
+    this.#claims.set(active, deadlines.add(error.delayMs, runAgain));
+    report.outcome(active, outcome);
+    this.#env.wake();
+  }
+
+  /** Pauses the key of a message, if its error is a 429 for that key alone. Returns true then. */
+  #pausesKey(active: ActiveDelivery, error: unknown): boolean {
+    const pause = retryAfterOf(error);
+    if (!pause?.keyOnly) return false;
+    if (this.#parts.gate.limits?.pauseKeyOf(active, pause.forMs)) return true;
+    this.#parts.report.pausesQueueForKey(active);
+    // A listener may have stopped the worker.
+    return !active.isAtWork;
+  }
+
+  /** The delivery meets its limit again, and so waits where any message of that key does. */
+  #waitForKey(active: ActiveDelivery, error: unknown): void {
+    if (!active.isAtWork) return;
+    const outcome = { kind: "deferred", error } as const;
+    active.turnedAway++;
+    this.#endRun(active, error);
+    this.backOff.remove(active);
+    if (!this.#env.mode.keepsMessages) return this.#parts.conclude(active, outcome);
+    this.#parts.backlog.addAgain([active]);
+    this.#parts.report.outcome(active, outcome);
+  }
+
+  /** Ends a run that has no outcome. */
+  #endRun(active: ActiveDelivery, error: unknown): void {
+    active.run!.call?.runsAgain(active, error);
+    this.#slots.end(active);
+    if (active.placement.suspect) this.#parts.isolation.provedNothing();
+  }
+
+  /** The delivery waits in the worker, or is released where the broker limits that time. */
+  dependencyFailed(active: ActiveDelivery, error: Error): void {
+    const forMs = this.backOff.failingForMs(active);
+    let backOffMs: number | undefined;
+    if (forMs >= this.#env.choices.maxDependencyWaitMs) {
+      backOffMs = OUTAGE_RELEASE_DELAY_MS;
+      active.run!.call?.runsAgain(active, error);
+      const deferral = new DeferError(backOffMs, error.message, { cause: error });
+      this.#slots.finish(active, { kind: "deferred", error: deferral });
+    } else {
+      this.#endRun(active, error);
+      this.#parts.prefetch.close(1);
+      const isPartial = isA(error, PartialOutageError) && this.#hasRoomAside;
+      active.moveTo(isPartial ? "awaitingStore" : "awaitingDependency");
+      backOffMs = this.backOff.add(active);
+    }
+    if (backOffMs !== undefined) {
+      const event = { level: "warn", type: "dependencyFailed", error, backOffMs } as const;
+      this.#parts.report.emit(active, event);
+    }
+    this.#parts.dependencyFailed(error, forMs);
+  }
+
+  /** Takes a delivery whose handler has paused the queue. */
+  metRetryAfter(active: ActiveDelivery, deferral: Extract<Outcome, { kind: "deferred" }>): void {
+    const { mode, choices } = this.#env;
+    const keeps = this.#parts.order.requeueHarms(active) ||
+      active.turnedAway + 1 < MAX_RETRY_AFTERS;
+    const defers = !keeps && !mode.senderRetries && choices.turnedAway === "defer";
+    this.#turnAway(active, defers ? deferral : { kind: "paused", error: deferral.error }, keeps);
+  }
+
+  /**
+   * Takes a probe that has failed. The head of an ordered queue may be broken itself, and would then keep the circuit
+   * open for ever. It is the probe again only when no other message comes, and at last its failure counts.
+   *
+   * @returns False when the failure is its outcome.
+   */
+  takeProbe(active: ActiveDelivery, cause: unknown): boolean {
+    const { gate, order } = this.#parts;
+    const maxProbes = Math.max(2, active.message.maxAttempts ?? this.#env.options.maxAttempts);
+    if (order.isOrdered(active) && active.turnedAway + 1 >= maxProbes && gate.givesUp(active)) {
+      return false;
+    }
+    const why = `the probe of an open circuit failed: ${messageOf(cause)}`;
+    const error = new DeferError(0, why, { cause });
+    this.#turnAway(active, { kind: "deferred", error }, order.requeueHarms(active));
+    return true;
+  }
+
+  /** Keeps a delivery until the gate opens, or else requeues it. */
+  #turnAway(active: ActiveDelivery, outcome: Outcome & { error: unknown }, keeps: boolean): void {
+    active.run!.call?.runsAgain(active, outcome.error);
+    active.turnedAway++;
+    this.#slots.end(active);
+    if (!keeps || !this.#env.mode.keepsMessages || active.lost) {
+      return this.#parts.conclude(active, outcome);
+    }
+    this.backOff.remove(active);
+    this.#parts.backlog.addTurnedAway(active);
+    this.#parts.report.outcome(active, outcome);
+  }
+}

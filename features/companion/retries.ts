@@ -13,6 +13,7 @@ import { brokerWaitMs } from "../../runtime/api/retry.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import type { CompanionHost, CompanionLink } from "../../runtime/delivery/companion_link.ts";
 import type { Decision, Outcome, TimedSettlement } from "../../runtime/delivery/decide.ts";
+import { LimitedError } from "../../runtime/delivery/limited_error.ts";
 import type { CompanionSupport } from "../../transports/kit/companion_support.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import type { Delivery, PublishOutcome, Settlement } from "../../transports/kit/transport.ts";
@@ -151,7 +152,7 @@ export class Retries {
   }
 
   #needsCopy(
-    { delivery, run, turnedAway }: Active,
+    { delivery, turnedAway }: Active,
     outcome: Outcome,
     settlement: Waiting,
     own: Decision,
@@ -163,7 +164,7 @@ export class Retries {
     if (outcome.kind === "deferred") {
       if (delayMs === 0) return false;
       // It has only waited for a limit, which must not use up the broker's deliveries.
-      if ((run === undefined || turnedAway > 0) && returnCounts) {
+      if ((isA(outcome.error, LimitedError) || turnedAway > 0) && returnCounts) {
         return this.waitingPolicyOf(delivery) !== undefined;
       }
       // A `consume` cannot wait for the claim of a dead worker, and a copy would not show that crash.

@@ -101,6 +101,8 @@ export async function claimed(
   void keep(claim, options, ctx, ended.promise);
   try {
     await work(claim);
+    const storing = middleware && ctx instanceof MessageContext && ctx.beforeMark(middleware);
+    if (storing) await storing;
   } catch (error) {
     if (!await release()) releaseLater(claim, delivery ?? ctx);
     throw error;

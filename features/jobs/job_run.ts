@@ -22,6 +22,8 @@ export class JobRun {
   found: Found;
   /** True once this run has written the record. */
   hasWritten = false;
+  /** Set when the handler has returned. */
+  returned: Pick<JobRecord, "result"> | undefined;
   readonly #records: Records;
   readonly #ctx: MessageContext;
   readonly #keepMs: number;
@@ -36,6 +38,7 @@ export class JobRun {
     this.#keepMs = keepMs;
     this.found = found;
     this.#hadFailed = found.record?.state === "failed";
+    this.#saw(found);
   }
 
   get isCancelled(): boolean {

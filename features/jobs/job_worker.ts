@@ -1,8 +1,9 @@
 /**
  * The way of a job through a worker. A plug-in or a schema can end a message before its handler, so there are three parts:
  *
- * - `around`, outside of all plug-ins, drops a cancelled job, and stores how an attempt has ended.
- * - `inside`, around the handler, stores the result, so that it comes before an idempotency mark.
+ * - `around`, outside of all plug-ins, drops a cancelled job, and stores how an attempt has ended. A middleware of the
+ *   user can still fail after the handler, so a job is `done` only when all of them have returned.
+ * - `inside`, around the handler, takes the result. It is stored before an idempotency mark, which would hide it.
  * - `failed` is the hook `onFinalFailure`.
  *
  * @module
@@ -19,6 +20,9 @@ import { errorOf, isFinal, MAX_ID_LENGTH, storable } from "./record.ts";
 import type { Records } from "./records.ts";
 import type { JobContext, JobHandler } from "./types.ts";
 
+/** No job starts while so many results cannot be stored. A single one may have a cause of its own. */
+const MAX_UNSTORED = 2;
+
 /** Runs the jobs of one client. */
 export class JobWorker {
   readonly #records: Records;
@@ -26,12 +30,12 @@ export class JobWorker {
   readonly #keepMs: number;
   /** By the abort of each run, which all of its contexts share. */
   readonly #runs: WeakMap<object, JobRun> = new WeakMap();
-  /** The end of each delivery whose handler has returned. If its write fails, the next run only repeats that write. */
-  readonly #results: WeakMap<object, Change> = new WeakMap();
   /** The deliveries whose failure is stored. The user's hook may run again when the id is another job's. */
   readonly #failed: WeakSet<object> = new WeakSet();
   /** True when the last read of a record has failed. */
   #hasFailed = false;
+  /** The runs whose last write has failed, with its error. */
+  readonly #unstored: Map<object, unknown> = new Map();
 
   constructor(records: Records, groups: Groups, keepMs: number) {
     this.#records = records;
@@ -50,13 +54,36 @@ export class JobWorker {
     if (!hasUsableId(ctx)) return await next();
     const run = await stored(ctx, this.#begin(ctx));
     if (run.found.record?.state === "failed") await stored(ctx, run.write({ state: "running" }));
+    ctx.runAbort.beforeMark = (isLast) =>
+      this.#beforeMark(ctx, run, isLast ? leaveSlot : undefined);
     if (!run.isCancelled) await this.#attempt(ctx, run, next, maxAttempts);
     leaveSlot();
-    await stored(ctx, this.#end(ctx, run, this.#results.get(ctx.delivery) ?? { state: "done" }));
+    await this.#lastWrite(ctx, () => this.#end(ctx, run, { ...run.returned, state: "done" }));
+  }
+
+  /** @param leaveSlot Undefined while a middleware of the user is around the mark, which no outage may keep open. */
+  async #beforeMark(ctx: MessageContext, run: JobRun, leaveSlot?: () => void): Promise<void> {
+    if (leaveSlot) {
+      leaveSlot();
+      await this.#lastWrite(ctx, () => run.write({ ...run.returned, state: "done" }));
+    } else if (run.returned?.result !== undefined) {
+      await ctx.untimed(run.write({ ...run.returned, state: "running" })).catch(() => {});
+    }
+    // Without an idempotency mark, the id can be used again.
+    if (run.isCancelled) throw ctx.runAbort.reason;
+  }
+
+  #lastWrite(ctx: MessageContext, write: () => Promise<void>): Promise<void> {
+    const failed = (error: unknown): never => {
+      this.#unstored.set(ctx, error);
+      storeFailed(error);
+    };
+    return ctx.lastWrite(() => write().catch(failed)).finally(() => this.#unstored.delete(ctx));
   }
 
   async #begin(ctx: MessageContext): Promise<JobRun> {
     const { calls } = this.#records.link;
+    if (this.#unstored.size >= MAX_UNSTORED) throw this.#unstored.values().next().value;
     // A silent store would keep each job in its slot until the time-out. The claims of timers notice its return.
     if (this.#hasFailed && calls.isDown) throw calls.error;
     const found = await this.#records.read(ctx.messageId).catch((error) => {
@@ -94,18 +121,10 @@ export class JobWorker {
 
   async inside(handler: JobHandler<unknown>, data: unknown, ctx: MessageContext): Promise<void> {
     const run = this.#runs.get(ctx.runAbort);
-    let done = this.#results.get(ctx.delivery);
-    if (done === undefined) {
-      const value = await handler(data, this.#contextOf(ctx, run));
-      if (ctx.runAbort.reason) throw ctx.runAbort.reason;
-      done = { state: "done", result: storable(value, "result") };
-      this.#results.set(ctx.delivery, done);
-    }
-    if (run === undefined) return;
-    ctx.leaveSlot();
-    await stored(ctx, run.write(done));
-    // Without an idempotency mark, the id can be used again.
-    if (run.isCancelled) throw ctx.runAbort.reason;
+    const value = await handler(data, this.#contextOf(ctx, run));
+    if (ctx.runAbort.reason) throw ctx.runAbort.reason;
+    const result = storable(value, "result");
+    if (run) run.returned = { result };
   }
 
   async failed(error: unknown, ctx: MessageContext): Promise<void> {

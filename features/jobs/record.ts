@@ -69,7 +69,7 @@ export function statusOf(id: string, record: JobRecord): JobStatus {
     state,
     attempt,
     ...(progress !== undefined && { progress }),
-    ...(result !== undefined && { result }),
+    ...(result !== undefined && state === "done" && { result }),
     ...(error && { error }),
     ...(group && { parts: { total: group.total, ended: group.ended } }),
     updatedAtMs,

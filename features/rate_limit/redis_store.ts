@@ -5,7 +5,7 @@
  */
 
 import { commandOf, numberOf, type RedisStoreClient } from "../idempotency/redis_client.ts";
-import type { RateLimitStore } from "../../runtime/api/rate_limit_store.ts";
+import { type RateLimitStore, withUnused } from "../../runtime/api/rate_limit_store.ts";
 import { checkOptions, namePart } from "../../internal/util/option_checks.ts";
 import { storeOf } from "./step.ts";
 
@@ -27,7 +27,8 @@ const PREFIX = "bq:rate:";
  * KEYS 1 a hash. The fields numbered `first` to `last` are the entries, each "<end in ms> <starts>"; `used` is the
  * sum of their starts, and `paused` the end of a pause. One HSET makes the whole change. A full server takes it,
  * because it follows an HDEL that changes nothing.
- * ARGV the members of a step: 1 count, 2 max, 3 perMs, 4 grainMs, 5 pauseMs. Gives taken, left and waitMs.
+ * ARGV the members of a step: 1 count, 2 max, 3 perMs, 4 grainMs, 5 pauseMs. Gives taken, left and waitMs, and for a
+ * refusal the unused starts.
  */
 const STEP_SCRIPT = `
 local key = KEYS[1]
@@ -67,12 +68,12 @@ if taken > 0 or pause > 0 then
 end
 
 if paused <= now and used < max then return { taken, max - used, 0 } end
-local free = paused
+local free, unused = paused, max - used
 while used >= max do
   local ends, starts = entry(first)
   first, used, free = first + 1, used - starts, math.max(free, ends)
 end
-return { taken, 0, free - now }`;
+return { taken, 0, free - now, unused }`;
 
 /**
  * Counts the starts of rate limits in Redis, by the server's clock. Each name has one key, which
@@ -101,7 +102,8 @@ export function redisRateLimitStore(
     const key = prefix + name;
     const args = [count, max, perMs, grainMs, pauseMs].map(String);
     const reply = await send(["EVAL", STEP_SCRIPT, "1", key, ...args], key);
-    const [taken, left, waitMs]: unknown[] = Array.isArray(reply) ? reply : [];
-    return { taken: numberOf(taken), left: numberOf(left), waitMs: numberOf(waitMs) };
+    const [taken, left, waitMs, unused = 0]: unknown[] = Array.isArray(reply) ? reply : [];
+    const grant = { taken: numberOf(taken), left: numberOf(left), waitMs: numberOf(waitMs) };
+    return withUnused(grant, numberOf(unused));
   });
 }

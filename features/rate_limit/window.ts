@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { RateLimitGrant } from "../../runtime/api/rate_limit_store.ts";
+import { type RateLimitGrant, withUnused } from "../../runtime/api/rate_limit_store.ts";
 import type { Step } from "./step.ts";
 
 /** Starts that count until the same time. */
@@ -40,6 +40,7 @@ export function advance(
   }
   const window = { entries, pausedUntilMs };
   if (!isPaused && used < max) return { window, grant: { taken, left: max - used, waitMs: 0 } };
+  const unused = max - used;
   let freeAtMs = pausedUntilMs;
   // After `max` was lowered, more than one entry may have to end.
   for (const [endsAtMs, starts] of entries) {
@@ -47,7 +48,7 @@ export function advance(
     used -= starts;
     freeAtMs = Math.max(freeAtMs, endsAtMs);
   }
-  return { window, grant: { taken, left: 0, waitMs: freeAtMs - nowMs } };
+  return { window, grant: withUnused({ taken, left: 0, waitMs: freeAtMs - nowMs }, unused) };
 }
 
 /** Writes entries as JSON pairs. Each time is the distance from the one before, which keeps the row short. */

@@ -97,6 +97,13 @@ export interface ErrorCleaner {
   values(): readonly unknown[];
 }
 
+/** The handler slot of a run, as a middleware of this library sees it. */
+export interface Slot extends Pick<MessageContext, "untimed" | "lastWrite"> {
+  leave(): void;
+  /** Returns true when no code of the user is around a middleware. */
+  isOutermost(middleware: unknown): boolean;
+}
+
 /** The parts that a {@linkcode MessageContext} is made from. */
 export interface ContextParts {
   readonly message: Pick<HandlerContext, "urn" | "messageId" | "traceId">;
@@ -127,9 +134,10 @@ export interface ContextParts {
     signal(): AbortSignal;
     race<T>(work: Promise<T>): Promise<T>;
     cancel(reason: Error): void;
+    beforeMark?: ((isLast: boolean) => Promise<void>) | undefined;
   };
   /** The handler slot, for a run that has a middleware of this library. */
-  readonly slot?: Pick<MessageContext, "leaveSlot" | "untimed"> | undefined;
+  readonly slot?: Slot | undefined;
   /** The client's publish. */
   readonly publish: (
     message: string | MessageDefinition<unknown, unknown>,
@@ -219,10 +227,23 @@ export class MessageContext implements HandlerContext {
    * Frees the handler slot of a message that only waits for a last write, for a plug-in. The acknowledgement still
    * follows that write. The slot stays in use where code of the user is around the caller.
    *
-   * @param from The middleware that calls; undefined inside all of them.
+   * @param from The middleware that calls.
    */
-  leaveSlot(from?: unknown): void {
-    this.#parts.slot?.leaveSlot(from);
+  leaveSlot(from: unknown): void {
+    if (this.#parts.slot?.isOutermost(from)) this.#parts.slot.leave();
+  }
+
+  /** Returns the write that must come before the idempotency mark of a middleware, if there is one. */
+  beforeMark(from: unknown): Promise<void> | undefined {
+    return this.#parts.abort.beforeMark?.(this.#parts.slot?.isOutermost(from) === true);
+  }
+
+  /**
+   * Makes a write of an attempt that has succeeded, for a plug-in. While it fails, the worker backs off and repeats it,
+   * because a requeue would repeat the handler. It rejects when the worker can keep the message no longer.
+   */
+  lastWrite<T>(write: () => Promise<T>): Promise<T> {
+    return this.#parts.slot?.lastWrite(write) ?? write();
   }
 
   /** Waits for a store, and does not count that time towards the time-out of the handler. */

@@ -26,6 +26,16 @@ export interface RateLimitGrant {
   readonly waitMs: number;
 }
 
+/** The answer of a built-in store. During a pause it says how many starts are left for the time after it. */
+export interface PausedGrant extends RateLimitGrant {
+  readonly unused?: number | undefined;
+}
+
+/** Adds `unused` to the answer of a pause. It is no part of the public answer, and so is not enumerable. */
+export function withUnused(grant: RateLimitGrant, unused: number): PausedGrant {
+  return unused > 0 ? Object.defineProperty(grant, "unused", { value: unused }) : grant;
+}
+
 /**
  * Counts the starts of a rate limit for several processes. It uses its own clock, so their clocks
  * may differ.

@@ -35,7 +35,7 @@ import type { HandlerRoute } from "../api/router.ts";
 import type { LeaseKeeper } from "./lease.ts";
 import type { Suspicion } from "../isolation/verdict.ts";
 import type { Run } from "./run.ts";
-import { type Tally, type Wait, WAITS, type WaitState } from "./waits.ts";
+import { type Payment, type Tally, type Wait, WAITS, type WaitState } from "./waits.ts";
 import type { Delivery, Subscription } from "../../transports/kit/transport.ts";
 
 /** State of a delivery in the worker. The table at the top of this file explains each. */
@@ -55,6 +55,8 @@ export interface Placement {
   readonly keyIsTaken?: boolean;
   /** Its key for each rate limit. Absent where no limit applies: none is set, or no handler will run. */
   readonly limitKeys?: readonly (string | undefined)[];
+  /** True for a job, whose run may end at once because it was cancelled. */
+  readonly mayBeCancelled?: boolean;
   /** Its batch handler. */
   readonly batchRoute?: BatchRoute | undefined;
   /** Set when it must run alone. It then joins no batch. */
@@ -93,12 +95,12 @@ export class ActiveDelivery {
   finalFailure: FinalFailure | undefined;
   /** Its present run, or else its last one. */
   run: Run | undefined;
-  /** True when its next run does not count under a rate limit, because an earlier one did and reached no handler. */
-  isPrepaid = false;
   /** The number of runs that met a 429 or were a failed probe. */
   turnedAway = 0;
 
   // Written by the Backlog.
+  /** When its next run pays under a rate limit. It is `atStart` again once that run has paid. */
+  pays: Payment = "atStart";
   /** The batch in which it waits. */
   batch: object | undefined;
 
@@ -165,6 +167,11 @@ export class ActiveDelivery {
   /** True while it is in the backlog. */
   get waits(): boolean {
     return this.wait?.keeper === "backlog";
+  }
+
+  /** True when a requeue would lose what only this worker knows: attempts without a copy, or a final failure. */
+  get hasUnsaved(): boolean {
+    return this.keptAttempts > 0 || this.finalFailure !== undefined;
   }
 
   /** True from the start of a run until it has an outcome or must wait. */

@@ -27,7 +27,7 @@ export interface BatchMember {
 /** The handler slots, as a batch sees them. */
 export interface BatchOwner {
   /** Returns the wait for a turn of the event loop, if other handlers have used up the time. It suspends the time-out. */
-  turnFor(member: BatchMember): Promise<void> | undefined;
+  turnFor(member: BatchMember, run?: BatchMember["run"]): Promise<void> | undefined;
   /** Runs a call as the handler of several messages. */
   together(contexts: readonly MessageContext[], work: () => Promise<void>): Promise<void>;
   /** Returns true when a failure of this member is not retried. */

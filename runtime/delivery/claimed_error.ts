@@ -16,12 +16,12 @@ export class ClaimedError extends DeferError {
 
   /** The time for which the claim outlives a dead worker, in milliseconds. */
   readonly leaseMs: number;
-  /** True when the claim lasts beyond the delay, so that the next run will hardly reach its handler. */
-  readonly outlastsDelay: boolean;
+  /** The time until it ends unless it is extended, in milliseconds. */
+  readonly leftMs: number;
 
   constructor(delayMs: number, message: string, claim: { leaseMs: number; leftMs: number }) {
     super(delayMs, message);
     this.leaseMs = Math.max(claim.leaseMs, claim.leftMs);
-    this.outlastsDelay = claim.leftMs > delayMs;
+    this.leftMs = claim.leftMs;
   }
 }

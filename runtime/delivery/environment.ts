@@ -11,6 +11,7 @@ import type { Choices } from "./choices.ts";
 import type { CompanionSlot } from "./companion_link.ts";
 import type { EventHub } from "../api/events.ts";
 import type { HandlerRunner } from "./handler.ts";
+import type { KeptContext } from "./kept_context.ts";
 import type { Mode } from "./mode.ts";
 import type { ResolvedOptions } from "../api/options.ts";
 import type { Router } from "../api/router.ts";
@@ -44,6 +45,7 @@ export interface DeliveryEnvironment extends ClientEnvironment, WorkerOptions {
   readonly mode: Mode;
   readonly deadlines: Deadlines;
   readonly tally: Tally;
+  readonly inWorker: KeptContext;
   /** Lets the worker settle, start and receive at the end of this tick. */
   wake(): void;
 }

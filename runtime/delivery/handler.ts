@@ -6,7 +6,7 @@
 
 import type { ActiveDelivery } from "./active_delivery.ts";
 import type { BatchOwner } from "./batch_call.ts";
-import { type ContextParts, type Handler, MessageContext } from "../api/context.ts";
+import { type ContextParts, type Handler, MessageContext, type Slot } from "../api/context.ts";
 import { type Dispatch, envelopeFor } from "./examine.ts";
 import type { ClientInternals } from "../api/internals.ts";
 import { validate } from "../api/message.ts";
@@ -19,6 +19,7 @@ import {
   runLayers,
 } from "../api/plugin.ts";
 import type { Run } from "./run.ts";
+import type { Payment } from "./waits.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
 
 /** A plug-in around the handlers. */
@@ -112,6 +113,12 @@ export function contextOf(
   });
 }
 
+/** The handler slots, as one run sees them. */
+export interface RunOwner extends Pick<BatchOwner, "turnFor"> {
+  /** Pays for the start of a run under the rate limits, if that is due. The result rejects when a store refuses. */
+  pay(active: ActiveDelivery, at: Payment): Promise<void> | undefined;
+}
+
 /**
  * Runs the handler of one message inside the plug-ins, on validated data.
  *
@@ -123,34 +130,35 @@ export function runHandler(
   active: ActiveDelivery,
   run: Run,
   dispatch: Dispatch,
-  slots: Pick<BatchOwner, "turnFor">,
-  slot: ContextParts["slot"],
+  slots: RunOwner,
+  slot: Omit<Slot, "isOutermost"> | undefined,
 ): Promise<void> {
   const { definition, handler, around } = dispatch.route;
   const { checks, replayChecks } = runner;
   const { call } = run;
   const plugins = activeOf(runner.layers);
-  const layers = around ? [{ handle: around, own: around }, ...plugins] : plugins;
+  let layers = around ? [{ handle: around, own: around }, ...plugins] : plugins;
+  const isLimited = active.placement.limitKeys !== undefined;
+  if (isLimited) {
+    layers = beforeUserCode(
+      layers,
+      () => run.hasEnded ? undefined : slots.pay(active, "atUserCode"),
+    );
+  }
   const ctx = contextOf(
     runner,
     active,
     run,
     dispatch,
-    slot && {
-      untimed: slot.untimed,
-      leaveSlot(from): void {
-        const isOurs = from
-          ? layers.some(({ own }) => own === from)
-          : layers.every(({ own }) => own);
-        if (isOurs) slot.leaveSlot();
-      },
-    },
+    slot && { ...slot, isOutermost: (from) => layers.some(({ own }) => own === from) },
   );
   const reach = async (at: MessageContext): Promise<void> => {
     for (const check of checks) await check(at.urn, at.data);
     const data: unknown = definition === undefined ? at.data : await validate(definition, at.data);
+    const paying = isLimited && !run.hasEnded && slots.pay(active, "atHandler");
+    if (paying) await paying;
     // A plug-in, a schema or a rate limit may let all its messages go on in the same turn.
-    const turn = call ? undefined : slots.turnFor(active);
+    const turn = call ? undefined : slots.turnFor(active, run);
     if (turn) await turn;
     // A schema or a plug-in took too long: the message is settled or lost already.
     if (run.reason) throw run.reason;
@@ -160,6 +168,19 @@ export function runHandler(
   return Promise.all(replayChecks.map(async (check) => await check(ctx))).then((answers) =>
     runInside(layers, answers.every(Boolean) ? ctx : ctx.withoutReplay(), reach)
   );
+}
+
+/** Returns the layers with a step in front of the first middleware of the user, if there is one. */
+function beforeUserCode(
+  layers: HandlerRunner["layers"],
+  step: () => Promise<void> | undefined,
+): HandlerRunner["layers"] {
+  const at = layers.findIndex(({ own }) => !own);
+  if (at < 0) return layers;
+  const inner = layers[at]!.handle;
+  const handle: Middleware = (ctx, next) =>
+    step()?.then(() => inner(ctx, next)) ?? inner(ctx, next);
+  return layers.with(at, { handle, own: undefined });
 }
 
 function runInside(

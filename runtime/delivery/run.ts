@@ -24,6 +24,8 @@ export class Run {
   call: BatchCall | undefined;
   /** False once it has left its slot. */
   hasSlot = true;
+  /** True when it has got to a middleware of the user or to the handler. Only a run under a rate limit notes that. */
+  reachedUserCode = false;
   /** True when it has passed the plug-ins and the schema. */
   reachedHandler = false;
   /** True for the tick of a schedule that is acknowledged without its handler. */
@@ -31,6 +33,8 @@ export class Run {
   /** True when its message is no longer wanted, and so is acknowledged even at the time-out. */
   isCancelled = false;
   hasEnded = false;
+  /** Stores what must come before an idempotency mark. `isLast` is true when no code of the user follows that mark. */
+  beforeMark: ((isLast: boolean) => Promise<void>) | undefined;
   /** The reason of the first abort. */
   reason: Error | undefined;
   readonly #timers: Timers;
@@ -101,6 +105,11 @@ export class Run {
       if (startsOver) this.startedAtMs = clock.elapsed();
       this.#timeout = deadlines.add(leftMs, timeout.run);
     };
+  }
+
+  /** Waits for a store, and does not count that time towards the time-out. */
+  untimed<T>(work: Promise<T>): Promise<T> {
+    return this.hasEnded ? work : work.finally(this.pauseTimeout());
   }
 
   end(): void {

@@ -20,13 +20,24 @@ export type RequeueCause = "shutdown" | "paused" | "surplus";
  */
 export type Room = "window" | "lookAhead" | "slot" | "aside" | "delay" | "run";
 
+/**
+ * When a run pays for its start under a rate limit: before its plug-ins, after those of this library, or after all of them.
+ * A limit without a store reserves the start until then, and gives it back if the run ends first.
+ */
+export type Payment = "atStart" | "atUserCode" | "atHandler";
+
 /** The answers of one wait. */
 export interface Wait {
   /** The part of the worker that keeps the delivery, and ends its wait. */
   readonly keeper: "backlog" | "reruns" | "slots" | "settler";
   readonly takes: Room;
-  /** The causes for which it is requeued, each with the cause that its event names. */
-  readonly requeue: { readonly [Cause in RequeueCause]?: RequeueCause };
+  /**
+   * The causes for which it is requeued, each with the cause that its event names. `close` is a requeue of excess
+   * prefetch after which the subscription must close, which it cannot while it has a delivery.
+   */
+  readonly requeue: { readonly [Cause in RequeueCause | "close"]?: RequeueCause };
+  /** The payment of its next run, unless the last one got as far as that. */
+  readonly pays: Payment;
   /** The count of `health()` that shows it, and the reason of a stall behind it. */
   readonly countsAs: "inFlight" | "delayedLocally";
   readonly stall: StallReason | undefined;
@@ -47,39 +58,43 @@ export type WaitState =
 
 const ALWAYS: Wait["requeue"] = { surplus: "surplus", paused: "paused", shutdown: "shutdown" };
 const NO_SURPLUS: Wait["requeue"] = { paused: "paused", shutdown: "shutdown" };
+const AT_CLOSE: Wait["requeue"] = { ...NO_SURPLUS, close: "surplus" };
+/** A wait for a claim is no fault, and on Pulsar the event of a stop would be a warning. */
+const QUIETLY: Wait["requeue"] = { ...AT_CLOSE, shutdown: "surplus" };
 
 /** A state without a row is no wait. */
 export const WAITS: Readonly<Record<WaitState, Wait> & Partial<Record<string, Wait>>> = {
   /** For a slot, its batch, the store of a rate limit, or as a suspect for its turn. */
-  ready: row("backlog", "window", ALWAYS, "inFlight"),
+  ready: row("backlog", "window", ALWAYS, "atStart", "inFlight"),
   /** Behind others of its ordering unit or key. */
-  queued: row("backlog", "lookAhead", ALWAYS, "inFlight", "blocked"),
+  queued: row("backlog", "lookAhead", ALWAYS, "atStart", "inFlight", "blocked"),
   /** For its turn under a rate limit, or for the end of its key's pause. */
-  rateLimited: row("backlog", "lookAhead", ALWAYS, "inFlight", "rateLimit"),
+  rateLimited: row("backlog", "lookAhead", ALWAYS, "atStart", "inFlight", "rateLimit"),
   /** For the end of the queue's pause, after a 429 or a failed probe. */
-  awaitingGate: row("backlog", "lookAhead", ALWAYS, "inFlight", "blocked"),
+  awaitingGate: row("backlog", "lookAhead", ALWAYS, "atStart", "inFlight", "blocked"),
   /** For a dependency that the next message would need too. */
-  awaitingDependency: row("reruns", "slot", NO_SURPLUS, "inFlight", "dependency"),
+  awaitingDependency: row("reruns", "slot", NO_SURPLUS, "atUserCode", "inFlight", "dependency"),
   /** For a store that only some handlers need, such as that of jobs. */
-  awaitingStore: row("reruns", "aside", NO_SURPLUS, "inFlight", "dependency"),
-  /** For the idempotency claim or the tick lease of another delivery. That is no fault, so a stop warns of none. */
-  awaitingClaim: row("reruns", "aside", { ...NO_SURPLUS, shutdown: "surplus" }, "delayedLocally"),
-  /** For a last write, such as its mark or its result. A stop waits for it as for a handler. */
-  finishing: row("slots", "run", {}, "inFlight"),
+  awaitingStore: row("reruns", "aside", AT_CLOSE, "atUserCode", "inFlight", "dependency"),
+  /** For the idempotency claim or the tick lease of another delivery. */
+  awaitingClaim: row("reruns", "aside", QUIETLY, "atHandler", "delayedLocally"),
+  /** For a last write, such as its mark or its result, also through an outage. A stop waits for it as for a handler. */
+  finishing: row("slots", "run", {}, "atStart", "inFlight"),
   /** For the delay of a retry that the broker cannot keep, or the next try of a failed write. A stop cuts it short. */
-  delayedLocally: row("settler", "delay", {}, "delayedLocally"),
+  delayedLocally: row("settler", "delay", {}, "atStart", "delayedLocally"),
   /** For its next attempt, because the queue had no room for its copy. A stop tries the copy once more. */
-  awaitingRoom: row("settler", "delay", {}, "delayedLocally"),
+  awaitingRoom: row("settler", "delay", {}, "atStart", "delayedLocally"),
 };
 
 function row(
   keeper: Wait["keeper"],
   takes: Room,
   requeue: Wait["requeue"],
+  pays: Payment,
   countsAs: Wait["countsAs"],
   stall?: StallReason,
 ): Wait {
-  return { keeper, takes, requeue, countsAs, stall };
+  return { keeper, takes, requeue, pays, countsAs, stall };
 }
 
 /** For each room of one worker: the deliveries in it, and the bytes of their bodies. Each move keeps it current. */
@@ -89,4 +104,12 @@ export type Tally = Readonly<Record<Room, { count: number; bytes: number }>>;
 export function emptyTally(): Tally {
   const rooms = Object.values(WAITS).map((wait) => [wait!.takes, { count: 0, bytes: 0 }]);
   return Object.fromEntries(rooms);
+}
+
+/** The bound of the bodies of all deliveries that wait without a slot, in bytes. At it, the worker receives no more. */
+export const MAX_WAITING_BYTES: number = 64 * 2 ** 20;
+
+/** Returns the bytes that count towards {@linkcode MAX_WAITING_BYTES}. The window has a bound of its own. */
+export function waitingBytes({ lookAhead, aside, delay }: Tally): number {
+  return lookAhead.bytes + aside.bytes + delay.bytes;
 }

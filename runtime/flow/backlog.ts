@@ -4,11 +4,11 @@
  * @module
  */
 
-import { DeferError } from "../../core/errors.ts";
 import type { Deadline } from "../../internal/util/deadlines.ts";
 import { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
 import type { Outcome } from "../delivery/decide.ts";
+import { LimitedError } from "../delivery/limited_error.ts";
 import type { Gate } from "./gate.ts";
 import type { Isolation } from "../isolation/isolation.ts";
 import { LimitWaits } from "./limit_waits.ts";
@@ -65,6 +65,8 @@ export class Backlog {
   readonly #owner: BacklogOwner;
   /** The broker's ordering units, and then the keys of `perKey`. */
   readonly #units: readonly OrderingUnits[];
+  /** The keys of a `perKey` above 1, which keep no order. A delivery leaves its key while a limit refuses it. */
+  readonly #caps: OrderingUnits | undefined;
   readonly #ready: (ActiveDelivery | Batch)[] = [];
   /** The suspects that have their turn, and wait for a handler slot. */
   readonly #group: ActiveDelivery[] = [];
@@ -89,8 +91,12 @@ export class Backlog {
       new OrderingUnits(1, ({ delivery }) => delivery.orderingUnit),
       ...(byKey ? [new OrderingUnits(byKey.perKey, ({ placement }) => placement.key)] : []),
     ];
+    this.#caps = byKey && byKey.perKey > 1 ? this.#units[1] : undefined;
     this.limited = new LimitWaits(env, (deliveries) => {
-      for (const active of deliveries) this.#detach(active);
+      for (const active of deliveries) {
+        this.#detach(active);
+        if (!active.placement.suspect) this.#caps?.enter(active);
+      }
       this.#placeFirst(deliveries);
     });
   }
@@ -148,7 +154,13 @@ export class Backlog {
 
   /** Adds deliveries that run again. They are still in their units, and go before the others. */
   addAgain(deliveries: ActiveDelivery[]): void {
-    for (const active of deliveries) active.moveTo("ready");
+    for (const active of deliveries) {
+      const [pays, run] = [active.wait?.pays ?? "atStart", active.run!];
+      const gotThere = pays === "atHandler" ? run.reachedHandler : run.reachedUserCode;
+      active.pays = gotThere ? "atStart" : pays;
+      if (!gotThere && pays !== "atStart") this.limited.forget(active);
+      active.moveTo("ready");
+    }
     this.#placeFirst(deliveries);
   }
 
@@ -182,13 +194,15 @@ export class Backlog {
   leave(active: ActiveDelivery): void {
     this.remove(active);
     if (hasNoUnit(active)) return;
-    for (const units of this.#units) {
-      const next = units.leave(active);
-      if (next?.state !== "queued") continue;
-      this.#detach(next);
-      this.#place(next, this.#ready);
-      this.#env.wake();
-    }
+    for (const units of this.#units) this.#leaveUnit(active, units);
+  }
+
+  #leaveUnit(active: ActiveDelivery, units: OrderingUnits): void {
+    const next = units.leave(active);
+    if (next?.state !== "queued") return;
+    this.#detach(next);
+    this.#place(next, this.#ready);
+    this.#env.wake();
   }
 
   /** Makes every batch ready, because no more messages come for now. */
@@ -266,7 +280,7 @@ export class Backlog {
       return false;
     });
     if (run.length === 0) return;
-    limits?.count(run);
+    limits?.reserve(run);
     for (const active of run) active.batch = undefined;
     this.#owner.start(batch ? run : run[0]!, batch?.route);
   }
@@ -289,9 +303,12 @@ export class Backlog {
       return this.#defer(active, refusal.waitMs);
     }
     // On the broker it would lose its place in its unit.
-    const isOrdered = !hasNoUnit(active) || this.#env.choices.ordersAll;
+    const isOrdered = active.delivery.orderingUnit !== undefined || this.#env.choices.ordersAll ||
+      (active.placement.key !== undefined && this.#caps === undefined);
     const isFull = this.blocked >= this.lookAhead;
     const delayMs = isOrdered ? undefined : this.limited.delayOf(active, refusal, isFull);
+    // A suspect keeps its place, because isolation may wait for it.
+    if (this.#caps && !active.placement.suspect) this.#leaveUnit(active, this.#caps);
     if (delayMs !== undefined) return this.#defer(active, delayMs);
     active.moveTo("rateLimited");
     this.limited.add(active, refusal);
@@ -300,8 +317,7 @@ export class Backlog {
 
   #defer(active: ActiveDelivery, delayMs: number): void {
     this.remove(active);
-    const error = new DeferError(delayMs, "it is waiting for a limit");
-    this.#owner.conclude(active, { kind: "deferred", error });
+    this.#owner.conclude(active, { kind: "deferred", error: new LimitedError(delayMs) });
     this.#env.wake();
   }
 

@@ -46,7 +46,9 @@ export function lookEarly(
     const limitKeys = rateLimits.map(({ key }) => key && keys.take(key, keyed, "rateLimit.key"));
     const key = byKey && keys.take(byKey.key ?? ownKey, keyed, "concurrency.key");
     const keyIsTaken = byKey?.key !== undefined;
-    return { examined, placement: { key, keyIsTaken, limitKeys, batchRoute, suspect } };
+    const mayBeCancelled = next.route.around !== undefined;
+    const placement = { key, keyIsTaken, limitKeys, mayBeCancelled, batchRoute, suspect };
+    return { examined, placement };
   } catch (error) {
     return { examined: { message, next: { kind: "failed", error }, warnings: [] }, placement: {} };
   }

@@ -20,7 +20,14 @@ interface Lot {
   readonly name: string;
   readonly deliveries: Set<ActiveDelivery>;
   readonly waitMs: number;
-  readonly deadline: Deadline;
+  readonly deadline: Deadline | undefined;
+}
+
+/** The messages of one name that wait elsewhere. Times are those of `Clock.elapsed`. */
+interface Turns {
+  /** The turn of the last one at the pace of the limit. It is earlier than their return while starts are unused. */
+  readonly pacedMs: number;
+  readonly returnMs: number;
 }
 
 /** Keeps refused deliveries for a local delay, and says which ones should wait on the broker instead. */
@@ -30,8 +37,7 @@ export class LimitWaits {
   readonly #lots: Map<string, Lot> = new Map();
   readonly #lotOf: Map<ActiveDelivery, Lot> = new Map();
   readonly #sinceMs: WeakMap<ActiveDelivery, number> = new WeakMap();
-  /** For each name, the time at which the last message that was requeued has its turn. */
-  readonly #turns: Map<string, number> = new BoundedMap(MAX_TURNS);
+  readonly #turns: Map<string, Turns> = new BoundedMap(MAX_TURNS);
 
   /** @param tryAgain Takes the deliveries of a name at the end of their wait. */
   constructor(env: DeliveryEnvironment, tryAgain: (deliveries: ActiveDelivery[]) => void) {
@@ -56,7 +62,8 @@ export class LimitWaits {
    */
   delayOf(active: ActiveDelivery, refusal: Refusal, isFull: boolean): number | undefined {
     const { clock, choices, companion, options: { retry: { maxLocalDelayMs } } } = this.#env;
-    const { name, waitMs, limit: { max, perMs, key } } = refusal;
+    const { name, waitMs, unused = 0, undecided, limit: { max, perMs, key } } = refusal;
+    if (undecided) return undefined;
     const inTimer = key && companion?.link?.waitingPolicyOf(active.delivery);
     const { rateLimited } = inTimer ? choicesOf(inTimer) : choices;
     const nowMs = clock.elapsed();
@@ -68,32 +75,46 @@ export class LimitWaits {
     const ahead = this.#lots.get(name)?.deliveries.size ?? 0;
     const untilTurnMs = waitMs + Math.floor(ahead / max) * perMs;
     if (waitedMs + untilTurnMs <= maxLocalDelayMs && !(isFull && key)) return undefined;
-    // The messages of a name come back at the pace of its limit, so that each goes back about once.
-    const turnMs = Math.max(
-      nowMs + untilTurnMs,
-      (this.#turns.get(name) ?? -Infinity) + perMs / max,
+    // The messages of a name come back at the pace of its limit, so that each goes back about once. After a pause,
+    // as many as the limit has starts left come together.
+    const stepMs = perMs / max;
+    const firstMs = nowMs + untilTurnMs - Math.max(0, unused - ahead - 1) * stepMs;
+    const last = this.#turns.get(name);
+    const pacedMs = Math.max(
+      firstMs,
+      last && last.returnMs > nowMs ? last.pacedMs + stepMs : firstMs,
     );
-    this.#turns.set(name, turnMs);
-    return turnMs - nowMs;
+    const returnMs = Math.max(pacedMs, nowMs + untilTurnMs);
+    this.#turns.set(name, { pacedMs, returnMs });
+    return returnMs - nowMs;
   }
 
   /** Keeps a delivery until its limit may have room. */
-  add(active: ActiveDelivery, { name, waitMs, isPause }: Refusal): void {
-    const { clock, deadlines, options: { retry: { maxLocalDelayMs } } } = this.#env;
-    if (!this.#sinceMs.has(active)) this.#sinceMs.set(active, clock.elapsed());
-    const lot: Lot = this.#lots.get(name) ?? {
-      name,
-      // A stop does not wait for the end of a pause.
-      waitMs: isPause ? Infinity : waitMs,
-      deliveries: new Set(),
-      deadline: deadlines.add(
-        Math.min(waitMs, Math.max(maxLocalDelayMs, 1_000)),
-        () => this.#tryAgain([...lot.deliveries]),
-      ),
-    };
+  add(active: ActiveDelivery, refusal: Refusal): void {
+    if (!this.#sinceMs.has(active)) this.#sinceMs.set(active, this.#env.clock.elapsed());
+    // No name of a limit begins with a line break.
+    const name = refusal.undecided ? `\n${refusal.name}` : refusal.name;
+    const lot = this.#lots.get(name) ?? this.#newLot(name, refusal);
     lot.deliveries.add(active);
     this.#lots.set(name, lot);
     this.#lotOf.set(active, lot);
+  }
+
+  #newLot(name: string, { waitMs, isPause, undecided }: Refusal): Lot {
+    const { deadlines, options: { retry: { maxLocalDelayMs } } } = this.#env;
+    const deliveries = new Set<ActiveDelivery>();
+    const tryAgain = (): void => this.#tryAgain([...deliveries]);
+    void undecided?.then(tryAgain);
+    const deadline = undecided
+      ? undefined
+      : deadlines.add(Math.min(waitMs, Math.max(maxLocalDelayMs, 1_000)), tryAgain);
+    // A stop does not wait for the end of a pause.
+    return { name, deliveries, deadline, waitMs: isPause ? Infinity : waitMs };
+  }
+
+  /** Forgets how long a delivery has waited, because it has had its turn and could not use it. */
+  forget(active: ActiveDelivery): void {
+    this.#sinceMs.delete(active);
   }
 
   /** Takes a delivery out. */

@@ -13,13 +13,17 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
 const MIN_PROOF_MS = 2_000;
 const MAX_PROOF_MS = 30_000;
 
+/** The longest back-off while a last write waits, in milliseconds. It must come before the deadline of a stop. */
+const MAX_WRITE_BACK_OFF_MS = 5_000;
+
 /** The deliveries of an outage share one back-off, so that it makes one event for each round. */
 export class OutageBackOff {
   readonly #env: DeliveryEnvironment;
   readonly #runAgain: (deliveries: ActiveDelivery[]) => void;
   /** The first failure of each delivery that has no other outcome yet, by `Clock.elapsed`. */
   readonly #sinceMs: Map<ActiveDelivery, number> = new Map();
-  readonly #waiting: Set<ActiveDelivery> = new Set();
+  /** Those that wait. One that is still at work has the function that repeats its last write. */
+  readonly #waiting: Map<ActiveDelivery, (() => void) | undefined> = new Map();
   /** The time that a handler must outlast. It is 0 while only plug-ins have failed. */
   #proofMs = 0;
   #recoversAtMs = Infinity;
@@ -53,32 +57,45 @@ export class OutageBackOff {
   /**
    * Keeps a delivery until the end of the back-off.
    *
+   * @param repeat Called then in place of another run.
    * @returns The back-off in milliseconds if this call starts it.
    */
-  add(active: ActiveDelivery): number | undefined {
+  add(active: ActiveDelivery, repeat?: () => void): number | undefined {
     const { clock, deadlines, options } = this.#env;
     if (!this.#sinceMs.has(active)) this.#sinceMs.set(active, clock.elapsed());
-    this.#waiting.add(active);
-    if (active.run!.reachedHandler) {
+    this.#waiting.set(active, repeat);
+    if (active.run!.reachedHandler && !repeat) {
       const proofMs = MIN_PROOF_MS + 2 * (clock.elapsed() - active.startedAtMs);
       // A recovery that has proved false lifts the bound, so that readiness does not flap.
-      const maxMs = clock.elapsed() >= this.#recoversAtMs ? Infinity : MAX_PROOF_MS;
-      this.#proofMs = Math.max(this.#proofMs, Math.min(maxMs, proofMs));
+      const boundMs = clock.elapsed() >= this.#recoversAtMs ? Infinity : MAX_PROOF_MS;
+      this.#proofMs = Math.max(this.#proofMs, Math.min(boundMs, proofMs));
     }
     this.#recoversAtMs = Infinity;
-    if (this.#timer !== undefined) return undefined;
-    const waitMs = backOffMs(++this.#rounds, options.random());
-    this.#timer = deadlines.add(waitMs, () => this.#runAgain(this.#takeAll()));
+    const maxMs = repeat && MAX_WRITE_BACK_OFF_MS;
+    if (this.#timer && this.#timer.atMs <= clock.elapsed() + (maxMs ?? Infinity)) return undefined;
+    const waitMs = backOffMs(++this.#rounds, options.random(), maxMs);
+    deadlines.remove(this.#timer);
+    this.#timer = deadlines.add(waitMs, () => this.#endRound());
     return waitMs;
   }
 
-  /** Ends the back-off, and returns the deliveries that waited. */
-  #takeAll(): ActiveDelivery[] {
+  /** Notes a write that has succeeded after a failure. The others try again at once, and then after a short back-off. */
+  recovered(): void {
+    this.#rounds = 0;
+    this.#endRound();
+  }
+
+  #endRound(): void {
+    const waiting = [...this.#waiting];
+    this.#clear();
+    for (const [, repeat] of waiting) repeat?.();
+    this.#runAgain(waiting.flatMap(([active, repeat]) => repeat ? [] : active));
+  }
+
+  #clear(): void {
     this.#env.deadlines.remove(this.#timer);
     this.#timer = undefined;
-    const waiting = [...this.#waiting];
     this.#waiting.clear();
-    return waiting;
   }
 
   /** Forgets a delivery that has another outcome, or is lost. After the last one the back-off starts short again. */
@@ -86,7 +103,7 @@ export class OutageBackOff {
     if (this.#sinceMs.size === 0 || !this.#sinceMs.delete(active)) return;
     this.#waiting.delete(active);
     if (this.#sinceMs.size > 0) return;
-    this.#takeAll();
+    this.#clear();
     this.#rounds = this.#proofMs = 0;
     this.#recoversAtMs = Infinity;
   }

@@ -19,7 +19,14 @@ export interface Refusal {
   readonly waitMs: number;
   /** True when a 429 has paused its key. */
   readonly isPause?: true;
+  /** The number of starts that the limit has for it at the end of a pause. */
+  readonly unused?: number | undefined;
+  /** Set while the last starts are only reserved, so that no wait is known. It resolves when that changes. */
+  readonly undecided?: Promise<void> | undefined;
 }
+
+/** After a cancelled job, so many jobs ask a store for their start only once their record is read. */
+const LATE_JOBS = 100;
 
 /** Gets each delivery that may not start now. */
 export type Refuse = (active: ActiveDelivery, refusal: Refusal) => void;
@@ -31,13 +38,16 @@ interface Counter {
   readonly name: string;
 }
 
-/** The limits of one queue. Those without a store are exact, because they count in the tick of the start. */
+/** The limits of one queue. Those without a store are exact, because they count in the tick in which the user's code starts. */
 export class RateLimits {
   readonly options: readonly RateLimitOptions[];
   readonly #windows: SlidingWindows;
   readonly #env: SharedLimitEnvironment;
   readonly #local: Counter[] = [];
   readonly #shared: (Counter & { readonly store: SharedLimit })[] = [];
+  /** A store takes no start back. But to ask it late costs each refused job a second read of its record. */
+  #lateJobs = 0;
+  readonly #awaited: WeakSet<Promise<void>> = new WeakSet();
 
   constructor(
     options: readonly RateLimitOptions[],
@@ -70,11 +80,19 @@ export class RateLimits {
   /** Returns how many messages may start now, and if none may, the time until that can change. */
   allowance(): Pick<RateLimitGrant, "left" | "waitMs"> {
     let [left, waitMs] = [Infinity, 0];
-    const consider = (grant: RateLimitGrant): void => {
+    const consider = (grant: Pick<RateLimitGrant, "left" | "waitMs">): void => {
       left = Math.min(left, grant.left);
       waitMs = Math.max(waitMs, grant.waitMs);
     };
-    for (const { limit, name } of this.#local) if (!limit.key) consider(this.#take(limit, name, 0));
+    for (const { limit, name } of this.#local) {
+      if (limit.key) continue;
+      const { left, waitMs, undecided } = this.#roomOf(limit, name);
+      if (undecided && !this.#awaited.has(undecided)) {
+        this.#awaited.add(undecided);
+        void undecided.then(this.#env.changed);
+      }
+      consider({ left, waitMs: undecided ? Infinity : waitMs });
+    }
     for (const { limit, name, store } of this.#shared) {
       // A limit by key says nothing of the next message, unless its store fails.
       const grant = store.peek(limit.key ? `${name}/` : name);
@@ -90,48 +108,63 @@ export class RateLimits {
     for (const counter of this.#local) {
       const { limit } = counter;
       for (const [name, group] of byName(counter, deliveries, refused)) {
-        const { left, waitMs } = this.#take(limit, name, 0);
+        const { left, waitMs, undecided } = this.#roomOf(limit, name);
         for (const active of group.slice(left)) {
           refused.add(active);
           // While there is room, the others of the group take it. The next try then finds the real wait.
-          refuse(active, { limit, name, waitMs });
+          refuse(active, { limit, name, waitMs, undecided });
         }
       }
     }
     return refused.size === 0 ? deliveries : deliveries.filter((active) => !refused.has(active));
   }
 
-  /** Returns the deliveries that the stores grant a start. It never rejects. */
+  /** Returns the deliveries that the stores grant a start, and those that pay later. It never rejects. */
   async ask(
     deliveries: readonly ActiveDelivery[],
     refuse: Refuse,
   ): Promise<readonly ActiveDelivery[]> {
+    for (const active of this.#lateJobs > 0 ? deliveries : []) {
+      if (!active.placement.mayBeCancelled || active.run) continue;
+      active.pays = "atUserCode";
+      this.#lateJobs--;
+    }
+    const paying = deliveries.filter(({ pays }) => pays === "atStart");
     const refused = new Set<ActiveDelivery>();
     for (const counter of this.#shared) {
       const { limit, store } = counter;
-      const groups = [...byName(counter, deliveries, refused)];
+      const groups = [...byName(counter, paying, refused)];
       const grants = await Promise.all(
         groups.map(([name, { length }]) => store.take(name, length)),
       );
       for (const [at, [name, group]] of groups.entries()) {
-        const { taken, waitMs } = grants[at]!;
+        const { taken, waitMs, unused } = grants[at]!;
         // A grant that has waited for the time-out of another key's request belongs to an earlier span.
         for (const active of group.slice(store.failure ? 0 : taken)) {
           refused.add(active);
-          refuse(active, { limit, name, waitMs });
+          refuse(active, { limit, name, waitMs, unused });
         }
       }
     }
     return deliveries.filter((active) => !refused.has(active));
   }
 
-  /** Counts the starts of deliveries that `fit` has returned in this tick. */
-  count(deliveries: readonly ActiveDelivery[]): void {
-    for (const counter of this.#local) {
-      for (const [name, { length }] of byName(counter, deliveries)) {
-        this.#take(counter.limit, name, length);
-      }
+  /** Reserves the starts of deliveries that `fit` has returned in this tick. */
+  reserve(deliveries: readonly ActiveDelivery[]): void {
+    for (const active of this.#local.length > 0 ? deliveries : []) {
+      const names = this.#local.flatMap((counter) => {
+        const name = nameOf(counter, active);
+        return name === undefined
+          ? []
+          : { name, max: counter.limit.max, perMs: counter.limit.perMs };
+      });
+      this.#windows.reserve(active, names);
     }
+  }
+
+  /** Notes a job that was cancelled before its handler. */
+  metCancelled(): void {
+    this.#lateJobs = LATE_JOBS;
   }
 
   /** Pauses the other processes that share a limit of the whole queue. */
@@ -167,31 +200,53 @@ export class RateLimits {
     for (const counter of this.#keyed) {
       for (const [name, group] of byName(counter, deliveries, refused)) {
         const waitMs = this.#windows.pausedMs(name, this.#env.clock.elapsed());
-        for (const active of waitMs > 0 ? group : []) {
+        if (waitMs <= 0) continue;
+        const { limit, store } = counter;
+        const unused = store ? store.unusedOf(name) : this.#roomOf(limit, name).left;
+        for (const active of group) {
           refused.add(active);
-          refuse(active, { limit: counter.limit, name, waitMs, isPause: true });
+          refuse(active, { limit, name, waitMs, isPause: true, unused });
         }
       }
     }
   }
 
-  #take({ max, perMs }: RateLimitOptions, name: string, count: number): RateLimitGrant {
-    return this.#windows.take(name, { count, max, perMs }, this.#env.clock.elapsed());
+  #roomOf(
+    { max, perMs }: RateLimitOptions,
+    name: string,
+  ): Pick<RateLimitGrant, "left"> & Pick<Refusal, "waitMs" | "undecided"> {
+    const room = this.#windows.take(name, { count: 0, max, perMs }, this.#env.clock.elapsed());
+    const reserved = this.#windows.reservedOf(name);
+    if (reserved === undefined) return room;
+    if (room.left > reserved.count) return { left: room.left - reserved.count, waitMs: 0 };
+    return {
+      left: 0,
+      waitMs: 0,
+      undecided: (reserved.decided ??= Promise.withResolvers()).promise,
+    };
   }
 }
 
-/** Groups deliveries by the name under which they count. Those without the limit's key are left out. */
-function byName(
+/** Returns the name under which a delivery counts. It has none without the limit's key, and when only its hook is left. */
+function nameOf(
   { limit, index, name }: Counter,
+  { placement: { limitKeys }, finalFailure }: ActiveDelivery,
+): string | undefined {
+  if (limitKeys === undefined || finalFailure) return undefined;
+  if (!limit.key) return name;
+  return limitKeys[index] === undefined ? undefined : `${name}/${limitKeys[index]}`;
+}
+
+/** Groups the deliveries that count by their name. */
+function byName(
+  counter: Counter,
   deliveries: readonly ActiveDelivery[],
-  refused?: ReadonlySet<ActiveDelivery>,
+  refused: ReadonlySet<ActiveDelivery>,
 ): Map<string, ActiveDelivery[]> {
-  const counting = deliveries.filter((active) =>
-    active.placement.limitKeys !== undefined && !active.isPrepaid && !refused?.has(active) &&
-    (!limit.key || active.placement.limitKeys[index] !== undefined)
+  const groups = Map.groupBy(
+    deliveries,
+    (active) => refused.has(active) ? undefined : nameOf(counter, active),
   );
-  return Map.groupBy(
-    counting,
-    ({ placement: { limitKeys } }) => limit.key ? `${name}/${limitKeys![index]}` : name,
-  );
+  groups.delete(undefined);
+  return groups as Map<string, ActiveDelivery[]>;
 }

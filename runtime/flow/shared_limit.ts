@@ -10,7 +10,7 @@ import { ConnectionError } from "../../core/errors.ts";
 import { asError } from "../../core/thrown.ts";
 import { backOffMs, promiseOf, withTimeout } from "../../internal/util/time_outs.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
-import type { RateLimitGrant, RateLimitStore } from "../api/rate_limit_store.ts";
+import type { PausedGrant, RateLimitGrant, RateLimitStore } from "../api/rate_limit_store.ts";
 
 /** Time-out of a call of the store, in milliseconds. */
 const STORE_TIMEOUT_MS = 5_000;
@@ -38,7 +38,12 @@ export interface SharedLimitEnvironment {
 
 interface Request {
   readonly count: number;
-  resolve(grant: RateLimitGrant): void;
+  resolve(grant: PausedGrant): void;
+}
+
+/** The last answer for a name. */
+interface Known extends Pick<PausedGrant, "left" | "unused"> {
+  readonly freeAtMs: number;
 }
 
 /** One rate limit with a store. Each name has one request at a time, which serves several callers. */
@@ -49,8 +54,7 @@ export class SharedLimit {
   readonly #store: RateLimitStore;
   readonly #env: SharedLimitEnvironment;
   readonly #requests: Map<string, Request[]> = new Map();
-  readonly #known: Map<string, { readonly left: number; readonly freeAtMs: number }> =
-    new BoundedMap(MAX_REMEMBERED);
+  readonly #known: Map<string, Known> = new BoundedMap(MAX_REMEMBERED);
   #answered = false;
   #failures = 0;
   #retryAtMs = -Infinity;
@@ -72,8 +76,14 @@ export class SharedLimit {
     return { taken: 0, left: 0, waitMs: Infinity };
   }
 
+  /** Returns the number of starts that a name had left at the last answer, even if it was paused. */
+  unusedOf(name: string): number | undefined {
+    const known = this.#known.get(name);
+    return known?.unused ?? known?.left;
+  }
+
   /** Asks for starts. It never rejects: while the store fails, it grants none. */
-  take(name: string, count: number): Promise<RateLimitGrant> {
+  take(name: string, count: number): Promise<PausedGrant> {
     return new Promise((resolve) => {
       const requests = this.#requests.get(name);
       if (requests !== undefined) return void requests.push({ count, resolve });
@@ -104,7 +114,7 @@ export class SharedLimit {
       for (const request of round) {
         const taken = Math.min(granted, request.count);
         granted -= taken;
-        request.resolve({ taken, left: granted, waitMs });
+        request.resolve({ taken, left: granted, waitMs, unused: this.#known.get(name)?.unused });
       }
     }
     this.#requests.delete(name);
@@ -118,7 +128,7 @@ export class SharedLimit {
     const ended = this.#env.ended();
     if (ended.aborted) return 0;
     try {
-      const { taken, left, waitMs } = await withTimeout(
+      const { taken, left, waitMs, unused }: PausedGrant = await withTimeout(
         STORE_TIMEOUT_MS,
         clock,
         ended,
@@ -131,7 +141,7 @@ export class SharedLimit {
       this.#answered = true;
       this.#failures = 0;
       this.failure = undefined;
-      this.#known.set(name, { left, freeAtMs: clock.elapsed() + (left > 0 ? 0 : waitMs) });
+      this.#known.set(name, { left, unused, freeAtMs: clock.elapsed() + (left > 0 ? 0 : waitMs) });
       return taken;
     } catch (error) {
       if (!ended.aborted) this.#failed(error);

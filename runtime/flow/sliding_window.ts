@@ -19,12 +19,56 @@ interface Window {
   used: number;
 }
 
+/** A name, and the limit that counts under it. */
+export interface Counted extends Pick<RateLimitRequest, "max" | "perMs"> {
+  readonly name: string;
+}
+
+/** The starts of one name that are neither counted nor given back yet. */
+interface Reserved {
+  count: number;
+  /** Resolved when one is given back, or the last one is counted. */
+  decided?: PromiseWithResolvers<void> | undefined;
+}
+
 /** The sliding windows of a client, by name. No span of `perMs` ever has more than `max` starts. */
 export class SlidingWindows {
   readonly #windows: Map<string, Window> = new Map();
   /** The end of the pause of each name. */
   readonly #pauses: Map<string, number> = new BoundedMap(MAX_PAUSES);
+  readonly #reserved: Map<string, Reserved> = new Map();
+  readonly #reservations: Map<object, readonly Counted[]> = new Map();
   #sweepAtSize = MAX_ENTRIES;
+
+  /** Reserves one start under each of some names, until {@linkcode SlidingWindows.endReservation}. */
+  reserve(owner: object, names: readonly Counted[]): void {
+    this.#reservations.set(owner, names);
+    for (const { name } of names) {
+      const reserved = this.#reserved.get(name) ?? { count: 0 };
+      this.#reserved.set(name, reserved);
+      reserved.count++;
+    }
+  }
+
+  /** Counts the reserved starts of an owner at a time, or without a time gives them back. */
+  endReservation(owner: object, atMs?: number): void {
+    const names = this.#reservations.size > 0 ? this.#reservations.get(owner) : undefined;
+    if (names === undefined) return;
+    this.#reservations.delete(owner);
+    for (const { name, max, perMs } of names) {
+      const reserved = this.#reserved.get(name)!;
+      if (atMs !== undefined) this.take(name, { count: 1, max, perMs }, atMs);
+      if (--reserved.count === 0) this.#reserved.delete(name);
+      else if (atMs !== undefined) continue;
+      reserved.decided?.resolve();
+      reserved.decided = undefined;
+    }
+  }
+
+  /** Returns the open reservations of a name. */
+  reservedOf(name: string): Reserved | undefined {
+    return this.#reserved.size > 0 ? this.#reserved.get(name) : undefined;
+  }
 
   /** Pauses a name until a time. It never shortens a pause. */
   pause(name: string, untilMs: number): void {

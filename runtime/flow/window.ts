@@ -6,6 +6,7 @@
 
 import type { Subscription } from "../../transports/kit/transport.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
+import { MAX_WAITING_BYTES, waitingBytes } from "../delivery/waits.ts";
 import type { Isolation } from "../isolation/isolation.ts";
 import type { Candidate } from "../isolation/urgency.ts";
 import type { Settler } from "../settle/settler.ts";
@@ -62,10 +63,15 @@ export class Window {
     return gate.allowance - window.count - slot.count + isolation.ready.length;
   }
 
+  /** True when the bodies that wait without a slot have reached their bound. */
+  get isFull(): boolean {
+    return waitingBytes(this.#env.tally) >= MAX_WAITING_BYTES;
+  }
+
   /** The number of messages that the worker may receive now. */
   get free(): number {
     const { settler, prefetch } = this.#counters;
-    if (settler.full) return 0;
+    if (settler.full || this.isFull) return 0;
     // Each active delivery ends in a settle, so the number of those without an answer is bounded too.
     // Blocked writes have a bound of their own.
     const maxSettling = this.#env.options.prefetch ?? this.capacity + prefetch.count;

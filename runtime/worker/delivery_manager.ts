@@ -122,6 +122,7 @@ export class DeliveryManager implements SettlerOwner {
       prefetch: this.prefetch,
       isolation: this.isolation,
       backlog: this.backlog,
+      deliveries: () => this.deliveries(),
       dependencyFailed: (error, forMs) => owner.dependencyFailed(error, forMs),
       conclude: (active, outcome) => this.#conclude(active, outcome),
       leaseLost: (active) => this.#leaseLost(active),
@@ -197,7 +198,7 @@ export class DeliveryManager implements SettlerOwner {
     if (stalls.has("rateLimit") || this.#gate.allowance === 0) return "rateLimit";
     const { isNarrow, isPostponed, excludesOthers } = this.isolation;
     if ((isNarrow && !this.idle) || isPostponed || excludesOthers) return "suspect";
-    if (stalls.has("blocked")) return "blocked";
+    if (stalls.has("blocked") || this.window.isFull) return "blocked";
     return this.backlog.gathering.gathered > 0 ? "batch" : undefined;
   }
 
@@ -299,16 +300,34 @@ export class DeliveryManager implements SettlerOwner {
     // On a cumulative subscription, one that a started delivery has passed would bring that one back too.
     const after = cause === "shutdown" && this.#gate.closed ? 0 : this.#order.latestStarted;
     const waiting = [...this.#active.values()]
-      .filter((one) => one.wait?.requeue[cause] && (!one.waits || one.arrival > after))
-      // A requeue would lose the attempts that only this worker has counted.
-      .filter((one) => cause !== "surplus" || one.keptAttempts === 0 || one.placement.suspect);
+      .filter((one) => this.#requeueOf(one, cause) && (!one.waits || one.arrival > after))
+      .filter((one) => cause !== "surplus" || !one.hasUnsaved || one.placement.suspect);
     return this.#requeue(cause === "surplus" ? this.isolation.toRequeue(waiting) : waiting, cause);
+  }
+
+  /** Returns the cause that the event of a requeue names, or undefined when the delivery stays. */
+  #requeueOf({ wait }: ActiveDelivery, cause: RequeueCause): RequeueCause | undefined {
+    const closes = cause === "surplus" && this.#env.choices.resubscribe === "afterClose";
+    return wait?.requeue[cause] ?? (closes ? wait?.requeue.close : undefined);
+  }
+
+  /**
+   * Pulsar takes messages back only when their consumer closes, and while that has an ordered delivery no other may
+   * begin. So beside a handler that has run for `forMs` milliseconds, a requeue would only leave the other slots empty.
+   */
+  pinsSubscription(forMs: number): boolean {
+    const { choices, clock, flow } = this.#env;
+    if (choices.resubscribe !== "afterClose" || flow.concurrency === 1) return false;
+    const sinceMs = clock.elapsed() - forMs;
+    return [...this.#active.values()].some(({ isAtWork, startedAtMs, delivery }) =>
+      isAtWork && startedAtMs <= sinceMs && delivery.orderingUnit !== undefined
+    );
   }
 
   #requeue(deliveries: readonly ActiveDelivery[], cause: RequeueCause): number {
     for (const active of deliveries) {
       // A listener of an earlier one may have stopped the worker.
-      const kind = active.wait?.requeue[cause];
+      const kind = this.#requeueOf(active, cause);
       if (kind) this.#conclude(active, { kind, unstarted: true });
     }
     return deliveries.length;

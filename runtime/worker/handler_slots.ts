@@ -11,7 +11,7 @@ import type { Subscription } from "../../transports/kit/transport.ts";
 import { ActiveDelivery, type FinalFailure } from "../delivery/active_delivery.ts";
 import { BatchCall, type BatchOwner } from "../delivery/batch_call.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
-import type { ContextParts, HandlerContext } from "../api/context.ts";
+import type { HandlerContext, Slot } from "../api/context.ts";
 import { SKIPPED } from "../delivery/companion_link.ts";
 import { type Outcome, thrownOutcome } from "../delivery/decide.ts";
 import { type Dispatch, examine } from "../delivery/examine.ts";
@@ -23,7 +23,9 @@ import type { Gate } from "../flow/gate.ts";
 import type { Order } from "../flow/order.ts";
 import type { Prefetch } from "../flow/prefetch.ts";
 import { forWorker } from "../delivery/outage.ts";
-import { runHandler } from "../delivery/handler.ts";
+import { runHandler, type RunOwner } from "../delivery/handler.ts";
+import { LimitedError } from "../delivery/limited_error.ts";
+import type { Payment } from "../delivery/waits.ts";
 import { Run } from "../delivery/run.ts";
 import type { Reporter } from "../settle/reporter.ts";
 import { Reruns } from "./reruns.ts";
@@ -40,6 +42,7 @@ export interface SlotsParts {
   readonly prefetch: Prefetch;
   readonly isolation: Isolation<ActiveDelivery>;
   readonly backlog: Backlog;
+  deliveries(): Iterable<ActiveDelivery>;
   dependencyFailed(error: Error, forMs: number): void;
   /** Takes a delivery with its outcome to the settler. */
   conclude(active: ActiveDelivery, outcome: Outcome): void;
@@ -47,7 +50,7 @@ export interface SlotsParts {
 }
 
 /** A slot is free as soon as its delivery has an outcome, or goes to the {@linkcode Reruns}. */
-export class HandlerSlots implements BatchOwner {
+export class HandlerSlots implements BatchOwner, RunOwner {
   /** The slots in use. The deliveries of a batch share one. */
   busy = 0;
   /** The number of messages that have started for the first time, probes aside. */
@@ -76,7 +79,6 @@ export class HandlerSlots implements BatchOwner {
 
   #beginRun(active: ActiveDelivery): Run {
     active.moveTo("running");
-    active.isPrepaid = false;
     this.#parts.gate.started(active);
     return active.run = new Run(this.#env, active.run);
   }
@@ -123,13 +125,14 @@ export class HandlerSlots implements BatchOwner {
   }
 
   /** Returns the slot of a run, as its context sees it. */
-  #slotOf(active: ActiveDelivery, run: Run): ContextParts["slot"] {
+  #slotOf(active: ActiveDelivery, run: Run): Omit<Slot, "isOutermost"> {
     // The next handler must not start in the async context of the caller.
     const { promise, resolve } = Promise.withResolvers<void>();
     void promise.then(() => run.hasEnded || this.#leaveSlot(active, run));
     return {
-      leaveSlot: () => resolve(),
-      untimed: (work) => run.hasEnded ? work : work.finally(run.pauseTimeout()),
+      leave: resolve,
+      untimed: (work) => run.untimed(work),
+      lastWrite: (write) => run.untimed(this.reruns.repeat(active, run, write)),
     };
   }
 
@@ -153,11 +156,26 @@ export class HandlerSlots implements BatchOwner {
     return link?.asHandlerOf(contexts.map(({ envelope }) => envelope.meta), work) ?? work();
   }
 
-  turnFor(active: ActiveDelivery): Promise<void> | undefined {
-    active.run!.reachedHandler = true;
-    this.reruns.backOff.handlerStarts(active);
+  pay(active: ActiveDelivery, at: Payment): Promise<void> | undefined {
+    const [{ pays }, run] = [active, active.run!];
+    run.reachedUserCode = true;
+    if (pays === "atHandler" && at !== pays) return undefined;
+    const { gate, gate: { limits } } = this.#parts;
+    active.pays = "atStart";
+    if (pays === "atStart" || !limits?.asksStore) return void gate.count(active);
+    return run.untimed(this.#env.inWorker(async () => {
+      let waitMs: number | undefined;
+      await limits.ask([active], (_, refusal) => waitMs = refusal.waitMs);
+      if (waitMs !== undefined) throw new LimitedError(waitMs);
+      if (!run.hasEnded) gate.count(active);
+    }));
+  }
+
+  turnFor(active: ActiveDelivery, run: Run = active.run!): Promise<void> | undefined {
+    run.reachedHandler = true;
+    if (!run.hasEnded) this.reruns.backOff.handlerStarts(active);
     const turn = this.#env.slice.claim();
-    void turn?.then(active.run!.pauseTimeout(true));
+    void turn?.then(run.pauseTimeout(true));
     return turn;
   }
 
@@ -256,7 +274,6 @@ export class HandlerSlots implements BatchOwner {
     const ended = (thrown?: { readonly error: unknown }): void => {
       if (run.hasEnded) return;
       const error = forWorker(thrown?.error);
-      active.isPrepaid = true;
       if (codeOf(error) === "dependency") {
         return this.reruns.dependencyFailed(active, asError(error));
       }

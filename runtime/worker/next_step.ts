@@ -40,6 +40,7 @@ export interface Situation {
     | "settler"
     | "isBackingOff"
     | "awaitsOnlyClaims"
+    | "pinsSubscription"
   >;
 }
 
@@ -48,7 +49,7 @@ type Rule = readonly [step: Step, isDue: (now: Situation, nowMs: number) => bool
 /** The steps of one round, in their order. A wait of the gate keeps the messages, unless it outlasts the broker's time-out. */
 const ROUND: readonly Rule[] = [
   ["stopNow", hasWaitedEnough],
-  ["pause", ({ gate, env }) => gate.paused === "manual" && env.choices.pause === "unsubscribe"],
+  ["pause", (now) => requeuesForPause(now) && now.env.choices.pause === "unsubscribe"],
   ["requeueForPause", (now) => waitsTooLong(now) && now.receivers.current !== undefined],
   ["requeueWaiting", ({ state, gate }) => state.is !== "receiving" || gate.paused === "manual"],
   ["endRequeue", ({ state, receivers }) => state.requeue !== undefined && !receivers.isReceiving],
@@ -76,7 +77,7 @@ export function nextStep(now: Situation, nowMs: number, last?: Step): Step | und
 /** Returns the cause for which the messages that wait are to be requeued, if there is one. */
 export function requeueCause(now: Situation, nowMs: number): RequeueCause | undefined {
   if (isEnding(now.state) && hasDrained(now, nowMs)) return "shutdown";
-  return now.gate.paused === "manual" ? "paused" : now.state.requeue;
+  return requeuesForPause(now) ? "paused" : now.state.requeue;
 }
 
 /** Returns true while that requeue waits for an open receive, whose messages belong behind it. Nothing starts meanwhile. */
@@ -100,6 +101,11 @@ export function hasTakenEnough({ env, taken, state, load }: Situation): boolean 
   if (load.isolation.ready.length > 0) return false;
   // The prefetch may still become an excess or a stall, and a worker that stops looks for neither.
   return !load.prefetch.wasOpen || load.window.freeSlots >= 0;
+}
+
+/** A pause keeps its messages while they could not leave anyway, so that the worker can go on at its end. */
+function requeuesForPause({ gate, load, receivers }: Situation): boolean {
+  return gate.paused === "manual" && !(receivers.current && load.pinsSubscription(0));
 }
 
 /** The polls of an ended receiver would take messages only to requeue them. */

@@ -12,10 +12,15 @@ import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import { ClaimedError } from "../delivery/claimed_error.ts";
 import type { Outcome } from "../delivery/decide.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
+import { LimitedError } from "../delivery/limited_error.ts";
 import { PartialOutageError } from "../delivery/outage.ts";
+import type { Run } from "../delivery/run.ts";
+import { MAX_WAITING_BYTES, waitingBytes } from "../delivery/waits.ts";
 import { retryAfterOf } from "../flow/gate.ts";
+import { LivingClaims } from "../flow/living_claims.ts";
 import { OutageBackOff } from "../flow/outage_back_off.ts";
 import type { HandlerSlots, SlotsParts } from "./handler_slots.ts";
+import { MAX_DEPENDENCY_WAIT_MS } from "./next_step.ts";
 
 /** So many deliveries may wait aside, beside one for each slot, which a dead worker may have left. */
 const MAX_ASIDE = 1_000;
@@ -36,6 +41,7 @@ export class Reruns {
   readonly #slots: HandlerSlots;
   /** The end of each wait for a claim. */
   readonly #claims: Map<ActiveDelivery, Deadline> = new Map();
+  readonly #living: LivingClaims = new LivingClaims();
 
   constructor(env: DeliveryEnvironment, parts: SlotsParts, slots: HandlerSlots) {
     this.#env = env;
@@ -54,8 +60,9 @@ export class Reruns {
     if (codeOf(error) === "dependency") this.dependencyFailed(active, asError(error));
     else if (isA(error, ClaimedError) && this.#mayWait(active, error)) {
       this.#waitForClaim(active, error);
-    } else if (this.#pausesKey(active, error)) this.#waitForKey(active, error);
-    else return false;
+    } else if (isA(error, LimitedError) || this.#pausesKey(active, error)) {
+      this.#waitForLimit(active, error);
+    } else return false;
     return true;
   }
 
@@ -68,23 +75,43 @@ export class Reruns {
     this.backOff.remove(active);
   }
 
-  /** True when one more delivery may wait aside. A worker that ends with its queue has no time for that. */
-  get #hasRoomAside(): boolean {
+  /**
+   * True when a delivery may wait aside. A worker that ends with its queue has no time for that. These waits have an
+   * alternative, so they leave half of the bytes to those that would stop the worker.
+   */
+  #hasRoomAside({ delivery: { body } }: ActiveDelivery): boolean {
     const { flow, mode, tally } = this.#env;
-    return !mode.endsWithQueue && tally.aside.count < MAX_ASIDE + flow.concurrency;
+    const bytes = tally.aside.count === 0 ? 0 : waitingBytes(tally) + body.length;
+    return !mode.endsWithQueue && tally.aside.count < MAX_ASIDE + flow.concurrency &&
+      bytes <= MAX_WAITING_BYTES / 2;
   }
 
   /** A claim that outlasts two leases has a living owner, so a deferral then hides no crash. */
-  #mayWait(active: ActiveDelivery, { leaseMs }: ClaimedError): boolean {
+  #mayWait(active: ActiveDelivery, error: ClaimedError): boolean {
     const { choices, clock } = this.#env;
-    if (!this.#hasRoomAside) return false;
+    const { order } = this.#parts;
+    if (!this.#hasRoomAside(active)) return false;
     // On Kafka the wait would block a whole partition.
     const deferralHarms = choices.turnedAway === "keep" ||
-      (this.#parts.order.retryReorders(active) && !choices.ordersAll);
+      (order.retryReorders(active) && !choices.ordersAll);
+    if (!deferralHarms && order.isOrdered(active) && this.#ownerLives(active, error)) return false;
     // The other suspects wait for this one.
     const wantedMs = deferralHarms && !active.placement.suspect ? MAX_CLAIM_WAIT_MS : 0;
-    const maxMs = Math.min(choices.maxWaitMs, Math.max(wantedMs, 2 * leaseMs));
+    const maxMs = Math.min(choices.maxWaitMs, Math.max(wantedMs, 2 * error.leaseMs));
     return clock.elapsed() - active.arrivedAtMs < maxMs;
+  }
+
+  /** A delivery that holds up others steps aside as soon as the owner of the claim is known to live. */
+  #ownerLives(
+    { message: { messageId }, placement, run }: ActiveDelivery,
+    error: ClaimedError,
+  ): boolean {
+    if (placement.suspect) return false;
+    for (const other of this.#parts.deliveries()) {
+      const isOwner = other.isAtWork && other.run !== run && other.run!.reachedHandler;
+      if (isOwner && other.message.messageId === messageId) return true;
+    }
+    return this.#living.lives(messageId, error, this.#env.clock.elapsed());
   }
 
   #waitForClaim(active: ActiveDelivery, error: ClaimedError): void {
@@ -96,7 +123,6 @@ export class Reruns {
     active.moveTo("awaitingClaim");
     // A crash while it waits must not count against it.
     if (suspect) void this.#slots.noteAlone(active, false);
-    active.isPrepaid = error.outlastsDelay;
     this.backOff.remove(active);
     // When long jobs have taken all slots, another worker may have a free one.
     const displaced = (): void => {
@@ -124,7 +150,7 @@ export class Reruns {
   }
 
   /** The delivery meets its limit again, and so waits where any message of that key does. */
-  #waitForKey(active: ActiveDelivery, error: unknown): void {
+  #waitForLimit(active: ActiveDelivery, error: unknown): void {
     if (!active.isAtWork) return;
     const outcome = { kind: "deferred", error } as const;
     active.turnedAway++;
@@ -154,10 +180,42 @@ export class Reruns {
     } else {
       this.#endRun(active, error);
       this.#parts.prefetch.close(1);
-      const isPartial = isA(error, PartialOutageError) && this.#hasRoomAside;
+      const isPartial = isA(error, PartialOutageError) && this.#hasRoomAside(active);
       active.moveTo(isPartial ? "awaitingStore" : "awaitingDependency");
       backOffMs = this.backOff.add(active);
     }
+    this.#reportOutage(active, error, forMs, backOffMs);
+  }
+
+  /** As `MessageContext.lastWrite`. The delivery stays at work, so neither a pause nor excess prefetch requeues it. */
+  async repeat<T>(active: ActiveDelivery, run: Run, write: () => Promise<T>): Promise<T> {
+    const { choices, mode, inWorker } = this.#env;
+    const maxMs = Math.min(
+      choices.maxDependencyWaitMs,
+      mode.endsWithQueue ? MAX_DEPENDENCY_WAIT_MS : Infinity,
+    );
+    for (let hasFailed = false;; hasFailed = true) {
+      try {
+        const written = await write();
+        if (hasFailed && !run.hasEnded) void inWorker(() => this.backOff.recovered());
+        return written;
+      } catch (error) {
+        const forMs = this.backOff.failingForMs(active);
+        if (run.reason || forMs >= maxMs) throw error;
+        await run.race(inWorker(() => this.#awaitRound(active, run, asError(error), forMs)));
+      }
+    }
+  }
+
+  #awaitRound(active: ActiveDelivery, run: Run, error: Error, forMs: number): Promise<void> {
+    return new Promise((resolve) => {
+      if (run.hasEnded) return resolve();
+      this.#parts.prefetch.close(1);
+      this.#reportOutage(active, error, forMs, this.backOff.add(active, resolve));
+    });
+  }
+
+  #reportOutage(active: ActiveDelivery, error: Error, forMs: number, backOffMs?: number): void {
     if (backOffMs !== undefined) {
       const event = { level: "warn", type: "dependencyFailed", error, backOffMs } as const;
       this.#parts.report.emit(active, event);

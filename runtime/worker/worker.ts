@@ -11,6 +11,7 @@ import type { ReportedQueueHealth } from "../api/health.ts";
 import type { WorkerOptions } from "../api/run_options.ts";
 import { type Choices, choicesOf } from "../delivery/choices.ts";
 import type { CompanionWorker } from "../delivery/companion_link.ts";
+import { keptContext } from "../delivery/kept_context.ts";
 import { type Mode, modeOf } from "../delivery/mode.ts";
 import { emptyTally } from "../delivery/waits.ts";
 import type { Gate } from "../flow/gate.ts";
@@ -100,7 +101,8 @@ export class Worker implements DeliveryManagerOwner {
     this.#ended.promise.catch(() => {});
     const deadlines = this.#deadlines = new Deadlines(env.clock);
     const wake = (): void => this.#wake();
-    const shared = { ...env, ...options, deadlines, choices, mode, tally: emptyTally(), wake };
+    const [tally, inWorker] = [emptyTally(), keptContext()];
+    const shared = { ...env, ...options, deadlines, choices, mode, tally, inWorker, wake };
     this.#manager = new DeliveryManager(shared, gate, this);
     this.#stalls = new StallWatch(shared);
     this.#receivers = new Receivers(shared, this.#manager, {
@@ -328,6 +330,7 @@ export class Worker implements DeliveryManagerOwner {
 
   /** As `SubscribeOptions.recall`. */
   #recall(): void {
+    if (this.#manager.pinsSubscription(SURPLUS_AFTER_MS)) return;
     if (this.#choices.pause === "unsubscribe") this.#apply("requeueSurplus");
     else this.#now.taken -= this.#manager.requeueWaiting("paused");
     this.#wake();
@@ -539,7 +542,7 @@ export class Worker implements DeliveryManagerOwner {
     if (isSurplus || awaitingSlot.length === 0) prefetch.reviewed();
     const goesBack = this.#choices.excessPrefetch === "requeue" &&
       this.#env.options.prefetch === undefined;
-    return isSurplus && goesBack ? waiting : 0;
+    return isSurplus && goesBack && !this.#manager.pinsSubscription(0) ? waiting : 0;
   }
 
   /** Ends the run once receiving has ended and no delivery is active. */

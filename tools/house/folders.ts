@@ -108,6 +108,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
   runtime: [
     "api/context.ts",
     "delivery/claimed_error.ts",
+    "delivery/limited_error.ts",
     "api/event_json.ts",
     "api/events.ts",
     "api/internals.ts",

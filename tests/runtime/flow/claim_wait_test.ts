@@ -176,7 +176,7 @@ test("waiting deliveries do not use up a rate limit, and keep it when their clai
     const seconds: number[] = [];
     await start(() => void seconds.push(Math.floor(clock.elapsed() / 1_000)));
     await clock.advance(50_000);
-    assert.equal(started.length, 46);
+    assert.equal(started.length, 51);
     await clock.advance(60_000);
     assert.deepEqual({ started: started.length, seconds: new Set(seconds).size }, {
       started: 100,
@@ -191,4 +191,82 @@ test("SQS: a stop waits for the open poll, and not for a claim", () =>
     await start(() => {});
     await Promise.all([bq.stop(), clock.advance(MINUTE)]);
     assert.deepEqual(broker.settled.map(({ atMs }) => atMs), [1_000]);
+  }));
+
+for (const hasMiddleware of [false, true]) {
+  test(`claims that end early start no more than the limit, middleware ${hasMiddleware}`, () => {
+    const options = { concurrency: 50, rateLimit: { max: 5, perMs: 1_000 } };
+    return withBroker(traits.REDIS_ZSET, options, async ({ bq, broker, clock, start }) => {
+      const store = new InMemoryStore({ clock });
+      if (hasMiddleware) bq.use((_, next) => next());
+      bq.use(idempotent(store, { clock }));
+      for (let n = 0; n < 30; n++) {
+        store.claim(`id-${n}`, "other", 10 * MINUTE);
+        const meta = JSON.stringify({ ...JSON.parse(META), id: `id-${n}` });
+        broker.put([{ body: bytes(envelope({ meta })) }]);
+      }
+      const startsMs: number[] = [];
+      await start(() => void startsMs.push(clock.elapsed()));
+      await clock.advance(25_000);
+      for (let n = 0; n < 30; n++) store.release(`id-${n}`, "other");
+      await clock.advance(20_000);
+      const tooEarly = startsMs.filter((atMs, at) => at >= 5 && atMs - startsMs[at - 5]! < 1_000);
+      assert.deepEqual({ started: startsMs.length, tooEarly }, { started: 30, tooEarly: [] });
+    });
+  });
+}
+
+test("a store that answers many claims at once starts no more than the limit", () => {
+  const options = { concurrency: 50, rateLimit: { max: 5, perMs: 1_000 } };
+  return withBroker(traits.REDIS_ZSET, options, async ({ bq, broker, clock, start }) => {
+    const [store, awake] = [new InMemoryStore({ clock }), clock.sleep(8_000)];
+    const claim = () => awake.then(() => ({ kind: "claimed" }) as const);
+    bq.use(idempotent(Object.assign(store, { claim }), { clock }));
+    broker.put(30);
+    const startsMs: number[] = [];
+    await start(() => void startsMs.push(clock.elapsed()));
+    await clock.advance(20_000);
+    const tooEarly = startsMs.filter((atMs, at) => at >= 5 && atMs - startsMs[at - 5]! < 1_000);
+    assert.deepEqual({ started: startsMs.length, tooEarly }, { started: 30, tooEarly: [] });
+  });
+});
+
+test("large duplicates wait in the worker up to a bound in bytes, and hold up no other message", () =>
+  withClaims(traits.REDIS_ZSET, { concurrency: 4 }, async ({ broker, start, put, started }) => {
+    const meta = JSON.stringify({ ...JSON.parse(META), id: "id-0" });
+    const body = bytes(envelope({ data: `{"text":"${"x".repeat(2 ** 22)}"}`, meta }));
+    for (let n = 0; n < 20; n++) put(0, LEASE_MS, { body });
+    put(1);
+    await start(() => {});
+    assert.deepEqual({ kept: broker.unsettled, started }, { kept: 7, started: [1] });
+  }));
+
+test("Kafka: a duplicate leaves its partition once the claim is extended, and its copy at once", () =>
+  withClaims(traits.KAFKA, {}, async ({ broker, clock, start, put, keep }) => {
+    put(0, LEASE_MS);
+    await start(() => {});
+    await keep(0, 1);
+    put(0);
+    await clock.advance(0);
+    assert.deepEqual(broker.settled.map(({ atMs }) => atMs), [25_000, MINUTE]);
+  }));
+
+test("Kafka: a duplicate of a job that runs in the same worker does not wait", () =>
+  withClaims(traits.KAFKA, { concurrency: 2 }, async ({ clock, start, put, kinds }) => {
+    put(0);
+    await start(() => clock.sleep(MINUTE));
+    put(0);
+    await clock.advance(0);
+    assert.equal(kinds().length, 1);
+    await clock.advance(MINUTE);
+  }));
+
+test("Pulsar: a wait for a claim does not keep a consumer from closing", () =>
+  withClaims(traits.PULSAR_KEY_SHARED, {}, async ({ broker, clock, start, put, started }) => {
+    put(0, 10 * MINUTE, { key: "a", orderingUnit: "a" });
+    await start(() => {});
+    broker.subscriptions[0]!.recall!();
+    put(1, 0, { key: "b", orderingUnit: "b" });
+    await clock.advance(100);
+    assert.deepEqual(started, [1]);
   }));

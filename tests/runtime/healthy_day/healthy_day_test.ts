@@ -44,8 +44,9 @@ const CALLS = {
     "idempotency.remember": 1,
   },
   debounce: { ...RELEASED, "companion.find": 2, "companion.put": 2 },
-  job: { ...HANDLED, "companion.find": 1, "companion.swap": 2 },
-  followedJob: { ...HANDLED, "companion.find": 20, "companion.swap": 3 },
+  // The tenant's middleware is around `idempotent`, so the result and `done` are two writes.
+  job: { ...HANDLED, "companion.find": 1, "companion.swap": 3 },
+  followedJob: { ...HANDLED, "companion.find": 20, "companion.swap": 4 },
   tick: { ...RELEASED, "companion.find": 6, "companion.swap": 4 },
 };
 

@@ -7,8 +7,12 @@
  */
 
 import assert from "node:assert/strict";
+import { DatabaseSync } from "node:sqlite";
 import { RateLimitError } from "@bq/core";
+import type { KeyedMessage } from "@bq/core/types";
 import { memoryCompanion } from "@bq/core/companion";
+import { sqlRateLimitStore } from "@bq/core/rate-limit";
+import { sqliteExecutor } from "@bq/core/sql";
 import { test } from "../../fixtures/harness.ts";
 import {
   KAFKA,
@@ -126,3 +130,44 @@ test("Service Bus: with a companion, a rate-limited message waits in a timer", (
       { started: [0], unsettled: 0, delaysMs: [TURN_MS] },
     );
   }));
+
+test("with perKey above 1, the backlog of a limited key waits in the companion", () => {
+  const key = ({ data }: KeyedMessage): string => Number(data.n) < 1_000 ? "big" : "small";
+  const options = {
+    companion: memoryCompanion(),
+    concurrency: { max: 20, perKey: 4, key },
+    rateLimit: { max: 5, perMs: 1_000, key },
+  };
+  return withBroker(REDIS, options, async ({ broker, clock, start, started }) => {
+    let [running, most] = [0, 0];
+    broker.put(1_001);
+    await start(async (n) => {
+      if (n < 1_000) most = Math.max(most, ++running);
+      await clock.sleep(20);
+      if (n < 1_000) running--;
+    });
+    await clock.advance(500);
+    assert.deepEqual({ small: started.includes(1_000), most }, { small: true, most: 4 });
+  });
+});
+
+for (const isShared of [false, true]) {
+  test(`after a short pause of a key, its messages use what is left of a quota, shared ${isShared}`, () => {
+    const store = sqlRateLimitStore(sqliteExecutor(new DatabaseSync(":memory:")));
+    const rateLimit = { max: 200, perMs: 3_600_000, key: () => "shop", ...(isShared && { store }) };
+    const options = { companion: memoryCompanion(), concurrency: 10, rateLimit };
+    return withBroker(REDIS, options, async ({ broker, clock, seen, start }) => {
+      await store.migrate();
+      broker.put(300);
+      await start((n) => n === 0 && Promise.reject(new RateLimitError(2_000, { keyOnly: true })));
+      await clock.advance(100);
+      const delaysMs = seen.of("released").map(({ delayMs }) => delayMs);
+      const soon = delaysMs.filter((ms) => ms <= 2_100).length;
+      // 100 wait in the worker, and up to ten have started.
+      assert.ok(
+        soon >= 90 && soon <= 100 && delaysMs.length >= 190,
+        `${soon} of ${delaysMs.length}`,
+      );
+    });
+  });
+}

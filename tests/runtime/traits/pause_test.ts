@@ -71,14 +71,45 @@ for (
     }));
 }
 
-test("Pulsar: a resume subscribes again only when no key runs on the old consumer", () =>
-  withBroker(PULSAR_KEY_SHARED, { concurrency: 2 }, async (fixture) => {
-    const { broker, clock } = fixture;
+test("Pulsar: a resume subscribes again only when no key is unsettled on the old consumer", () => {
+  const options = { concurrency: 2, retry: { baseMs: 1_000, jitter: "none" } } as const;
+  const policy = { ...PULSAR_KEY_SHARED.policy, retryDelay: { kind: "local" } } as const;
+  return withBroker({ ...PULSAR_KEY_SHARED, policy }, options, async (fixture) => {
+    const { bq, broker, clock, start } = fixture;
     broker.put(keyed("a"));
-    await pauseBriefly(fixture);
+    await start(() => Promise.reject(new Error("no")));
+    bq.pause();
+    await clock.advance(10);
+    bq.resume();
+    await clock.advance(10);
     assert.equal(broker.subscriptions.length, 1);
     await clock.advance(1_000);
     assert.equal(broker.subscriptions.length, 2);
+  });
+});
+
+test("Pulsar: beside a long job, a pause keeps the consumer, so that a resume goes on at once", () =>
+  withBroker(PULSAR_KEY_SHARED, { concurrency: 2 }, async (fixture) => {
+    const { bq, broker, clock, started } = fixture;
+    broker.put(keyed("a"));
+    await pauseBriefly(fixture);
+    broker.put(keyed("b"));
+    await clock.advance(0);
+    assert.deepEqual(started, [0, 1]);
+    bq.pause();
+    await clock.advance(1_000);
+    assert.equal(broker.receiving, 0);
+  }));
+
+test("Pulsar: beside a long job, prefetch that has turned slow is run, and no slot stays empty", () =>
+  withBroker(PULSAR_KEY_SHARED, { concurrency: 10 }, async ({ broker, clock, start, started }) => {
+    broker.put(Array.from({ length: 800 }, (_, n) => ({ key: `${n}`, orderingUnit: `${n}` })));
+    await start((n) => clock.sleep(n === 0 ? 60_000 : n > 100 && n < 110 ? 2_000 : 2));
+    await clock.advance(1_000);
+    broker.subscriptions[0]!.recall!();
+    await clock.advance(9_000);
+    assert.equal(started.length, 800);
+    await clock.advance(60_000);
   }));
 
 test("Redis: a resume receives only when the requeued messages are back in their place", () =>

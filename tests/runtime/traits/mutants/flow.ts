@@ -28,7 +28,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
     name: "Pulsar: requeues the head of a key for a rate limit",
     file: "runtime/flow/backlog.ts",
     symbol: "Backlog.#refuse",
-    text: `!hasNoUnit(active)`,
+    text: `active.delivery.orderingUnit !== undefined`,
     instead: `false`,
     killedBy: "tests/runtime/traits/limits_test.ts",
   },

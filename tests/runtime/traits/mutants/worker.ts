@@ -441,6 +441,22 @@ export const WORKER_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/pause_test.ts",
   },
   {
+    name: "Pulsar: ends its consumer beside a long job",
+    file: "runtime/worker/delivery_manager.ts",
+    symbol: "DeliveryManager.pinsSubscription",
+    text: `choices.resubscribe !== "afterClose"`,
+    instead: `true`,
+    killedBy: "tests/runtime/traits/pause_test.ts",
+  },
+  {
+    name: "Pulsar: a wait for a claim keeps an ended consumer open",
+    file: "runtime/worker/delivery_manager.ts",
+    symbol: "DeliveryManager.#requeueOf",
+    text: `this.#env.choices.resubscribe === "afterClose"`,
+    instead: `false`,
+    killedBy: "tests/runtime/flow/claim_wait_test.ts",
+  },
+  {
     name: "RabbitMQ: subscribes again only after its running handlers",
     file: "runtime/worker/receivers.ts",
     symbol: "Receivers.mayBegin",

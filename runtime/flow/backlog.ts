@@ -95,7 +95,7 @@ export class Backlog {
     this.limited = new LimitWaits(env, (deliveries) => {
       for (const active of deliveries) {
         this.#detach(active);
-        if (!active.placement.suspect) this.#caps?.enter(active);
+        this.#caps?.enterAgain(active);
       }
       this.#placeFirst(deliveries);
     });
@@ -152,14 +152,15 @@ export class Backlog {
     this.#place(active, this.#ready);
   }
 
-  /** Adds deliveries that run again. They are still in their units, and go before the others. */
+  /** Adds deliveries that run again. They keep their place in an order, and go before the others. */
   addAgain(deliveries: ActiveDelivery[]): void {
     for (const active of deliveries) {
-      const [pays, run] = [active.wait?.pays ?? "atStart", active.run!];
-      const gotThere = pays === "atHandler" ? run.reachedHandler : run.reachedUserCode;
+      const [pays, run] = [active.wait?.pays ?? "atStart", active.run];
+      const gotThere = pays === "atHandler" ? run?.reachedHandler : run?.reachedUserCode;
       active.pays = gotThere ? "atStart" : pays;
       if (!gotThere && pays !== "atStart") this.limited.forget(active);
       active.moveTo("ready");
+      this.#caps?.enterAgain(active);
     }
     this.#placeFirst(deliveries);
   }

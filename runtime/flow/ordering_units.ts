@@ -31,6 +31,11 @@ export class OrderingUnits {
     else line.push(active);
   }
 
+  /** The same for a delivery that may still be in its line. */
+  enterAgain(active: ActiveDelivery): void {
+    if (!this.#lineOf(active)?.includes(active)) this.enter(active);
+  }
+
   /** Returns the delivery directly in front of one that has to wait, and undefined for one that may run. */
   blocker(active: ActiveDelivery): ActiveDelivery | undefined {
     const line = this.#lineOf(active);

@@ -198,3 +198,17 @@ test("a copy that the transport leaves out as a precaution is no failed write", 
     }, { runs: 3, retried: 2, writeFailed: 0 });
   });
 });
+
+test("a message that a limit has deferred, and whose copy finds no room, runs in its turn", () => {
+  const key = (): string => "shop";
+  const options = {
+    concurrency: { max: 4, perKey: 2, key },
+    rateLimit: { max: 1, perMs: 40_000, key },
+  };
+  return withBroker(full(REDIS_ZSET), options, async ({ broker, clock, start, started }) => {
+    broker.put(3);
+    await start(() => {});
+    await clock.advance(200_000);
+    assert.deepEqual(started.toSorted(), [0, 1, 2]);
+  });
+});

@@ -45,6 +45,13 @@ export class JobRun {
     return this.found.record?.state === "cancelled";
   }
 
+  /** True when the handler has returned a result, and the record is `done` without one. */
+  get lacksResult(): boolean {
+    const { record } = this.found;
+    return record?.state === "done" && record.result === undefined &&
+      this.returned?.result !== undefined;
+  }
+
   get hasNewProgress(): boolean {
     return this.#progress?.isStored === false;
   }
@@ -124,6 +131,10 @@ export class JobRun {
     const { attempt, queue } = this.#ctx;
     const { error: _error, progress: earlier, ...kept } = record ?? {} as Partial<JobRecord>;
     const { state, group, parentId, expiresAtMs = 0 } = kept;
+    // A duplicate that has found the idempotency mark may have been first, and it has no result.
+    if (state === "done" && kept.result === undefined && change.result !== undefined) {
+      return { ...record!, result: change.result };
+    }
     if (state === "done" || state === "cancelled" || (state === "failed" && !this.#revives)) {
       return undefined;
     }

@@ -136,7 +136,7 @@ export class JobWorker {
 
   /** Stores the final state, if there is none yet, and tells the job that waits for this one. */
   async #end({ messageId: id }: MessageContext, run: JobRun, change: Change): Promise<void> {
-    if (!isFinal(run.found.record?.state)) await run.write(change);
+    if (!isFinal(run.found.record?.state) || run.lacksResult) await run.write(change);
     const record = run.found.record!;
     if (record.parentId !== undefined) await this.#groups.partEnded(record.parentId, id);
     if (run.isCancelled) await markDropped(this.#records, id, run.found);

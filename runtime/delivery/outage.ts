@@ -13,6 +13,13 @@ const outages: WeakMap<object, string> = new WeakMap();
 /** The failure of a dependency that only some handlers have. Their messages wait without a slot, so that the others go on. */
 export class PartialOutageError extends DependencyError {}
 
+/** As {@linkcode forWorker}, for an error of the companion, which only some messages need. */
+export function asPartial(thrown: unknown): unknown {
+  const error = forWorker(thrown);
+  if (codeOf(error) !== "dependency") return error;
+  return new PartialOutageError(messageOf(error), { cause: asError(error).cause });
+}
+
 /** Returns true for an error whose code tells the worker what to do with the message. */
 export function isInstruction(error: unknown): boolean {
   const codes: unknown[] = ["dependency", "deferred", "non_retriable", "retry_after"];

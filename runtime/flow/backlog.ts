@@ -65,7 +65,7 @@ export class Backlog {
   readonly #owner: BacklogOwner;
   /** The broker's ordering units, and then the keys of `perKey`. */
   readonly #units: readonly OrderingUnits[];
-  /** The keys of a `perKey` above 1, which keep no order. A delivery leaves its key while a limit refuses it. */
+  /** The keys of a `perKey` above 1, which keep no order. An unordered delivery leaves its key while a limit refuses it. */
   readonly #caps: OrderingUnits | undefined;
   readonly #ready: (ActiveDelivery | Batch)[] = [];
   /** The suspects that have their turn, and wait for a handler slot. */
@@ -308,8 +308,8 @@ export class Backlog {
       (active.placement.key !== undefined && this.#caps === undefined);
     const isFull = this.blocked >= this.lookAhead;
     const delayMs = isOrdered ? undefined : this.limited.delayOf(active, refusal, isFull);
-    // A suspect keeps its place, because isolation may wait for it.
-    if (this.#caps && !active.placement.suspect) this.#leaveUnit(active, this.#caps);
+    // Isolation may wait for a suspect, and the followers of an ordered one would fill its key and wait for it.
+    if (this.#caps && !isOrdered && !active.placement.suspect) this.#leaveUnit(active, this.#caps);
     if (delayMs !== undefined) return this.#defer(active, delayMs);
     active.moveTo("rateLimited");
     this.limited.add(active, refusal);

@@ -189,7 +189,7 @@ export class Gate {
   /** Notes that a delivery is no longer at work. After a probe without a verdict, the next one may start. */
   ended(active: ActiveDelivery): void {
     this.#env.windows.endReservation(active);
-    if (active.run!.isCancelled && !active.run!.reachedHandler) this.limits?.metCancelled();
+    if (active.run!.isCancelled && !active.run!.reachedHandler) this.limits?.metUnstartedJob();
     if (active !== this.#probe) return;
     this.#probe = undefined;
     this.#notify();

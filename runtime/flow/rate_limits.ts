@@ -25,7 +25,7 @@ export interface Refusal {
   readonly undecided?: Promise<void> | undefined;
 }
 
-/** After a cancelled job, so many jobs ask a store for their start only once their record is read. */
+/** After a job that did not start, so many jobs ask a store for their start only once their record is read. */
 const LATE_JOBS = 100;
 
 /** Gets each delivery that may not start now. */
@@ -162,8 +162,8 @@ export class RateLimits {
     }
   }
 
-  /** Notes a job that was cancelled before its handler. */
-  metCancelled(): void {
+  /** Notes a job that did not reach its handler, because it was cancelled or the companion is down. */
+  metUnstartedJob(): void {
     this.#lateJobs = LATE_JOBS;
   }
 

@@ -44,6 +44,8 @@ interface Request {
 /** The last answer for a name. */
 interface Known extends Pick<PausedGrant, "left" | "unused"> {
   readonly freeAtMs: number;
+  /** The end of a pause that this process has asked for. */
+  pausedUntilMs?: number | undefined;
 }
 
 /** One rate limit with a store. Each name has one request at a time, which serves several callers. */
@@ -94,6 +96,8 @@ export class SharedLimit {
 
   /** Tells the other processes of a pause. A failure is reported like any other. */
   pause(name: string, forMs: number): void {
+    const known = this.#known.get(name);
+    if (known) known.pausedUntilMs = this.#env.clock.elapsed() + forMs;
     promiseOf(async () => await this.#store.pause?.(name, forMs)).catch((error) =>
       this.#failed(error)
     );
@@ -141,7 +145,13 @@ export class SharedLimit {
       this.#answered = true;
       this.#failures = 0;
       this.failure = undefined;
-      this.#known.set(name, { left, unused, freeAtMs: clock.elapsed() + (left > 0 ? 0 : waitMs) });
+      const [nowMs, pausedUntilMs] = [clock.elapsed(), this.#known.get(name)?.pausedUntilMs];
+      // The user's own store answers during a pause as if the limit were used up.
+      const earlier = left === 0 && nowMs < (pausedUntilMs ?? nowMs)
+        ? this.unusedOf(name)
+        : undefined;
+      const freeAtMs = nowMs + (left > 0 ? 0 : waitMs);
+      this.#known.set(name, { left, unused: unused ?? earlier, freeAtMs, pausedUntilMs });
       return taken;
     } catch (error) {
       if (!ended.aborted) this.#failed(error);

@@ -22,7 +22,7 @@ import type { Backlog } from "../flow/backlog.ts";
 import type { Gate } from "../flow/gate.ts";
 import type { Order } from "../flow/order.ts";
 import type { Prefetch } from "../flow/prefetch.ts";
-import { forWorker } from "../delivery/outage.ts";
+import { asPartial, forWorker } from "../delivery/outage.ts";
 import { runHandler, type RunOwner } from "../delivery/handler.ts";
 import { LimitedError } from "../delivery/limited_error.ts";
 import type { Payment } from "../delivery/waits.ts";
@@ -105,7 +105,11 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     // The `meta` of a canonical body has no field of the companion.
     const link = next.body.canonical ? undefined : companion?.link;
     const slot = (around ?? runner.layers[0]?.own) && this.#slotOf(active, run);
-    const handle = (): Promise<void> => runHandler(runner, active, run, next, this, slot);
+    let isInLink = link !== undefined;
+    const handle = (): Promise<void> => {
+      isInLink = false;
+      return runHandler(runner, active, run, next, this, slot);
+    };
     const work: () => Promise<unknown> = link
       ? () => link.run(active, next.body.meta, handle)
       : handle;
@@ -118,7 +122,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
       },
       (thrown) => {
         if (run.hasEnded) return this.#lateResult(active);
-        const error = forWorker(thrown);
+        const error = isInLink ? asPartial(thrown) : forWorker(thrown);
         if (!this.reruns.take(active, error)) this.finish(active, thrownOutcome(error));
       },
     );

@@ -115,8 +115,8 @@ export class Reruns {
   }
 
   #waitForClaim(active: ActiveDelivery, error: ClaimedError): void {
-    const { backlog, order, report } = this.#parts;
-    const { deadlines } = this.#env;
+    const { backlog, gate, order, report } = this.#parts;
+    const { deadlines, options } = this.#env;
     const { run, placement: { suspect } } = active;
     const outcome = { kind: "deferred", error } as const;
     this.#endRun(active, error);
@@ -134,7 +134,10 @@ export class Reruns {
       backlog.addAgain([active]);
       deadlines.add(DISPLACED_MS, displaced);
     };
-    this.#claims.set(active, deadlines.add(error.delayMs, runAgain));
+    // In step with a shared limit, it would take the claim without a start, each time that its duplicate has paid one.
+    const hasPaid = active.pays !== "atHandler" && gate.limits?.asksStore;
+    const delayMs = hasPaid ? error.delayMs * (1 + options.random()) / 2 : error.delayMs;
+    this.#claims.set(active, deadlines.add(delayMs, runAgain));
     report.outcome(active, outcome);
     this.#env.wake();
   }
@@ -180,8 +183,10 @@ export class Reruns {
     } else {
       this.#endRun(active, error);
       this.#parts.prefetch.close(1);
-      const isPartial = isA(error, PartialOutageError) && this.#hasRoomAside(active);
-      active.moveTo(isPartial ? "awaitingStore" : "awaitingDependency");
+      const isPartial = isA(error, PartialOutageError);
+      if (isPartial && !active.run!.reachedUserCode) this.#parts.gate.limits?.metUnstartedJob();
+      const waitsAside = isPartial && this.#hasRoomAside(active);
+      active.moveTo(waitsAside ? "awaitingStore" : "awaitingDependency");
       backOffMs = this.backOff.add(active);
     }
     this.#reportOutage(active, error, forMs, backOffMs);

@@ -126,3 +126,60 @@ for (const isShared of [false, true]) {
       }));
   }
 }
+
+test("jobs that cannot be read do not use up a shared limit", () =>
+  withJobs({}, async (fixture) => {
+    const { bq, jobs, clock } = fixture;
+    const windows = new SlidingWindows();
+    const store: RateLimitStore = {
+      take: (name, request) => Promise.resolve(windows.take(name, request, clock.elapsed())),
+    };
+    let plain = 0;
+    jobs.handle(JOB, () => {});
+    bq.handle(PLAIN, () => void plain++);
+    for (let n = 0; n < 50; n++) await jobs.publish(JOB, {});
+    await bq.publish(PLAIN, {});
+    fixture.fault = down;
+    void bq.run({ concurrency: 2, rateLimit: { max: 2, perMs: 1_000, store } });
+    await clock.advance(3_000);
+    assert.equal(plain, 1);
+  }));
+
+test("a job gets its result although a duplicate has stored it as done", () =>
+  withJobs({ concurrency: 2 }, async (fixture) => {
+    const { bq, jobs, clock, run } = fixture;
+    let commits = 0;
+    bq.use(async (_, next) => {
+      await next();
+      if (commits++ === 0) await clock.sleep(10_000);
+    }).use(idempotent(new InMemoryStore({ clock }), { clock }));
+    jobs.handle(JOB, () => "sent");
+    const id = await jobs.publish(JOB, {});
+    await bq.publish(JOB, {}, { messageId: id });
+    fixture.fault = refusesWrites;
+    await run(500);
+    fixture.fault = undefined;
+    await clock.advance(10_000);
+    const { state, result } = (await jobs.status(id))!;
+    assert.deepEqual({ state, result, commits }, { state: "done", result: "sent", commits: 2 });
+  }));
+
+test("a tick that waits for the companion leaves its slot to plain messages", () =>
+  withJobs({ concurrency: 1 }, async (fixture) => {
+    const { bq, clock, run } = fixture;
+    const handled: unknown[] = [];
+    bq.handle(PLAIN, async ({ kind }) => {
+      handled.push(kind);
+      if (kind === "first") await clock.sleep(3_000);
+    });
+    await bq.schedule("sync", { everyMs: 2_000 }, PLAIN, { kind: "tick" }, { overlap: "skip" });
+    await bq.publish(PLAIN, { kind: "first" });
+    await run(2_900);
+    fixture.fault = down;
+    await bq.publish(PLAIN, { kind: "last" });
+    await clock.advance(5_000);
+    assert.deepEqual(
+      { handled, hasWaited: fixture.seen.of("dependencyFailed").length > 0 },
+      { handled: ["first", "last"], hasWaited: true },
+    );
+  }));

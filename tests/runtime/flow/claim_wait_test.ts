@@ -8,9 +8,11 @@
 
 import type { BabelQueueOptions } from "@bq/core";
 import { idempotent, InMemoryStore } from "@bq/core/idempotency";
+import type { RateLimitStore } from "@bq/core/rate-limit";
 import assert from "node:assert/strict";
+import { SlidingWindows } from "../../../runtime/flow/sliding_window.ts";
 import { bytes } from "../../fixtures/bytes.ts";
-import { envelope, META } from "../../fixtures/client.ts";
+import { envelope, META, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import * as traits from "../traits/brokers.ts";
 import { type BrokerFixture, withBroker } from "../traits/fixture.ts";
@@ -269,4 +271,24 @@ test("Pulsar: a wait for a claim does not keep a consumer from closing", () =>
     put(1, 0, { key: "b", orderingUnit: "b" });
     await clock.advance(100);
     assert.deepEqual(started, [1]);
+  }));
+
+test("two duplicates do not take the claim and the start of a shared limit from each other for ever", () =>
+  withBroker(traits.REDIS, {}, async ({ bq, broker, clock }) => {
+    const [windows, claims] = [new SlidingWindows(), new InMemoryStore({ clock })];
+    const store: RateLimitStore = {
+      take: (name, request) => Promise.resolve(windows.take(name, request, clock.elapsed())),
+    };
+    const release = claims.release.bind(claims);
+    claims.release = (id, token) => clock.sleep(1).then(() => release(id, token));
+    let runs = 0;
+    bq.use(idempotent(claims, { clock, deferMs: 1_000 })).handle(URN, () => void runs++);
+    claims.claim(JSON.parse(META).id, "other", 1_000);
+    broker.put([{ body: bytes(envelope({})) }, { body: bytes(envelope({})) }]);
+    void bq.run({ concurrency: 2, rateLimit: { max: 1, perMs: 1_000, store } });
+    await clock.advance(10_000);
+    assert.deepEqual(
+      { runs, kinds: broker.settled.map(({ settlement }) => settlement.kind) },
+      { runs: 1, kinds: ["ack", "ack"] },
+    );
   }));

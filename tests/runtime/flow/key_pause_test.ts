@@ -13,7 +13,7 @@ import assert from "node:assert/strict";
 import { envelope, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import * as traits from "../traits/brokers.ts";
-import { withBroker } from "../traits/fixture.ts";
+import { keyed, withBroker } from "../traits/fixture.ts";
 
 /** Even numbers belong to one shop, and odd ones to another. */
 const LIMIT = {
@@ -149,4 +149,41 @@ test("SQS: a stop does not wait for the pause of a key", () =>
     await start(() => clock.sleep(2_000).then(refuse));
     await Promise.all([bq.stop(), clock.advance(30_000)]);
     assert.deepEqual({ started, atMs: broker.settled[0]?.atMs }, { started: [0], atMs: 2_000 });
+  }));
+
+test("the head of an ordering unit keeps its place under perKey while its key is paused", () => {
+  const options = {
+    concurrency: { max: 5, perKey: 2, key: () => "shop" },
+    rateLimit: { ...LIMIT, key: () => "shop" },
+  };
+  return withBroker(
+    traits.PULSAR_KEY_SHARED,
+    options,
+    async ({ broker, clock, start, started }) => {
+      broker.put(keyed("aaaa"));
+      await start(() => clock.elapsed() === 0 ? refuse() : undefined);
+      await clock.advance(10_000);
+      assert.deepEqual(started, [0, 0, 1, 2, 3]);
+    },
+  );
+});
+
+test("an answer of the user's store during a pause does not spread the messages over an hourly quota", () =>
+  withClient({ deadLetter: true, retry: { maxLocalDelayMs: 1_000 } }, async ({ bq, clock }) => {
+    let pausedUntilMs = 0;
+    const store: RateLimitStore = {
+      async take(_, { count }) {
+        await clock.sleep(10);
+        const waitMs = Math.max(0, pausedUntilMs - clock.elapsed());
+        return waitMs > 0 ? { taken: 0, left: 0, waitMs } : { taken: count, left: 900, waitMs };
+      },
+      pause: (_, forMs) => Promise.resolve(void (pausedUntilMs = clock.elapsed() + forMs)),
+    };
+    let handled = 0;
+    bq.handle(URN, () => pausedUntilMs === 0 && clock.elapsed() < 25 ? refuse() : void handled++);
+    for (let n = 0; n < 30; n++) await bq.publish(URN, { n });
+    const rateLimit = { max: 1_000, perMs: 3_600_000, key: () => "shop", store };
+    void bq.run({ concurrency: 5, rateLimit });
+    await clock.advance(12_000);
+    assert.deepEqual({ handled, wasPaused: pausedUntilMs > 0 }, { handled: 30, wasPaused: true });
   }));

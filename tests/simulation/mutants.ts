@@ -44,8 +44,8 @@ export const MUTANTS: readonly SimulationMutant[] = [
     name: "settles a delivery that was lost",
     file: slots,
     symbol: "HandlerSlots.#run",
-    text: `if (run.hasEnded) return this.#lateResult(active); run.isSkipped`,
-    instead: `if (run.hasEnded && !active.lost) return this.#lateResult(active); run.isSkipped`,
+    text: `(result) => { if (run.hasEnded)`,
+    instead: `(result) => { if (run.hasEnded && !active.lost)`,
     seed: 6,
   },
   {
@@ -228,9 +228,8 @@ export const MUTANTS: readonly SimulationMutant[] = [
     name: "lets a handler's late result settle",
     file: slots,
     symbol: "HandlerSlots.#run",
-    text: `if (run.hasEnded) return this.#lateResult(active); run.isSkipped`,
-    instead:
-      `if (run.hasEnded && active.state !== "settling") return this.#lateResult(active); run.isSkipped`,
+    text: `(result) => { if (run.hasEnded)`,
+    instead: `(result) => { if (run.hasEnded && active.state !== "settling")`,
     seed: 14,
   },
   {

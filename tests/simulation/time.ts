@@ -4,6 +4,7 @@
  * @module
  */
 
+import process from "node:process";
 import type { Clock } from "../../core/clock.ts";
 import type { Chance } from "./chance.ts";
 
@@ -38,7 +39,7 @@ export class Time {
   #blockedMs = 0;
   #steps = 0;
 
-  /** @param turns Takes the place of `TURNS`, for a history with longer chains of promise jobs. */
+  /** @param turns Takes the place of `TURNS`, for a history with longer chains of promise jobs. Infinity waits for all. */
   constructor(chance: Chance, turns: number = TURNS) {
     this.#chance = chance;
     this.#turns = turns;
@@ -105,6 +106,11 @@ export class Time {
 
   /** Lets the promise jobs run that are ready. */
   async pause(): Promise<void> {
+    if (this.#turns === Infinity) {
+      // A tick that a promise job asks for comes when no such job is left.
+      await null;
+      return await new Promise((resolve) => process.nextTick(resolve));
+    }
     for (let turn = 0; turn < this.#turns; turn++) await null;
   }
 

@@ -22,7 +22,7 @@ export interface Item {
   readonly key: string;
   readonly unit: string | undefined;
   deliveries: number;
-  /** A `left` one comes back only when its consumer closes. */
+  /** A `left` one comes back only when its consumer closes or hands it over. */
   state: "ready" | "delayed" | "taken" | "left" | "gone";
   /** Its last delivery. */
   taken?: Taken;
@@ -114,6 +114,12 @@ export class Broker {
       case "ack":
         return this.#remove(item);
     }
+  }
+
+  /** Puts a copy at the end of the queue, and removes the original. */
+  replace(item: Item): void {
+    this.put({ body: item.body, key: item.key });
+    this.#remove(item);
   }
 
   /** Delivers an item again, from its place. */

@@ -21,6 +21,8 @@ export interface BrokerKind extends Traits {
   readonly keepsWindow?: boolean;
   /** True when it can refuse a copy for lack of room. */
   readonly fills?: boolean;
+  /** True when an ended consumer passes on what it has left, as copies. */
+  readonly handsOver?: boolean;
 }
 
 const IN_PLACE = { staysInPlace: (): boolean => true };
@@ -40,7 +42,7 @@ export const BROKERS: readonly BrokerKind[] = [
     unit: "key",
     forCompanion: IN_PLACE,
   },
-  { name: "Pulsar", ...real.PULSAR, fills: true },
+  { name: "Pulsar", ...real.PULSAR, fills: true, handsOver: true },
   {
     name: "Pulsar KeyShared",
     ...real.PULSAR_KEY_SHARED,

@@ -8,6 +8,7 @@ import { BabelQueue, type BabelQueueEvent, type BabelQueueOptions } from "@bq/co
 import { defineCompanion } from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
 import { describeEvent } from "../../../runtime/api/events.ts";
+import { planShutdown } from "../../../runtime/worker/shutdown.ts";
 import { ProcessClock } from "../time.ts";
 import { LEASE_MS, type Taken } from "./broker.ts";
 import { addHandlers } from "./handlers.ts";
@@ -36,6 +37,8 @@ export class Client {
   readonly #world: World;
   /** What it had when its stop began. */
   #heldAtStop: Taken[] = [];
+  /** From then on its stop cuts handlers off. */
+  #handlersUntilMs = Infinity;
 
   constructor(world: World, name: string) {
     const { chance, time, stores, settings } = this.#world = world;
@@ -68,6 +71,10 @@ export class Client {
     return this.isAlive && !this.isStopping;
   }
 
+  get isPastDeadline(): boolean {
+    return this.#world.time.nowMs >= this.#handlersUntilMs;
+  }
+
   pause(): void {
     this.#world.log.step(this.name, "is paused");
     this.isPaused = true;
@@ -84,6 +91,8 @@ export class Client {
     this.#world.log.step(this.name, "is stopped");
     this.isStopping = true;
     this.#heldAtStop = [...this.held.values()];
+    const { time, settings: { options } } = this.#world;
+    this.#handlersUntilMs = planShutdown(time.nowMs, options.shutdownTimeoutMs!).handlersUntilMs;
     await this.bq.close();
     this.#end();
   }

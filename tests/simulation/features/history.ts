@@ -34,7 +34,7 @@ export async function simulateFeatures(seed: number, traced = false): Promise<Hi
   const watched = (): Promise<void> =>
     checkingMoves(
       (move) => world.broken("6 a delivery moves by its table", move),
-      () => notingStates(log.seen, () => play(world)),
+      () => notingStates(world, () => play(world)),
     );
   const unhandled = await unhandledIn(() =>
     withSeededIds(seed, watched).catch((error) => log.broken("the simulation runs", textOf(error)))
@@ -101,19 +101,26 @@ function publish({ producer: { bq, jobs }, byId }: World, burst: Work[]): Promis
   }));
 }
 
-/** Adds each state that a delivery reaches to `seen`. */
-async function notingStates(seen: Set<string>, work: () => Promise<void>): Promise<void> {
+/** Notes each state that a delivery reaches, and tells the rules of each run. No event says which of two duplicates waits. */
+async function notingStates(world: World, work: () => Promise<void>): Promise<void> {
   const { moveTo } = ActiveDelivery.prototype;
   const states = new Set<string>();
+  const metClaim = new Set<ActiveDelivery>();
   ActiveDelivery.prototype.moveTo = function (this: ActiveDelivery, state) {
     states.add(this.state).add(state);
+    if (state === "awaitingClaim") metClaim.add(this);
+    if (state === "running") {
+      const [{ headers }, hasMetClaim] = [this.delivery, metClaim.delete(this)];
+      const taken = world.workers.find(({ held }) => held.has(headers))?.held.get(headers);
+      if (taken) world.tell((rule) => rule.runBegins?.(taken, hasMetClaim));
+    }
     moveTo.call(this, state);
   };
   try {
     await work();
   } finally {
     ActiveDelivery.prototype.moveTo = moveTo;
-    for (const state of states) seen.add(`state ${state}`);
+    for (const state of states) world.log.seen.add(`state ${state}`);
   }
 }
 

@@ -12,6 +12,7 @@ import {
 } from "@bq/core/companion";
 import { type ClaimingStore, InMemoryStore } from "@bq/core/idempotency";
 import type { RateLimitGrant, RateLimitRequest, RateLimitStore } from "@bq/core/rate-limit";
+import { withUnused } from "../../../runtime/api/rate_limit_store.ts";
 import { ProcessClock } from "../time.ts";
 import { withoutPadding } from "./broker.ts";
 import type { Client } from "./client.ts";
@@ -142,7 +143,7 @@ class WatchedTimers extends MemoryCompanionStore {
   }
 }
 
-/** An exact store of rate limits. */
+/** An exact store of rate limits, which answers during a pause as the built-in ones do. */
 class SharedLimits implements RateLimitStore {
   readonly #world: World;
   readonly #grants: Map<string, number[]> = new Map();
@@ -155,8 +156,11 @@ class SharedLimits implements RateLimitStore {
   take(name: string, { count, max, perMs }: RateLimitRequest): Promise<RateLimitGrant> {
     const { time: { nowMs }, log } = this.#world;
     const pausedMs = (this.#pausedUntilMs.get(name) ?? 0) - nowMs;
-    if (pausedMs > 0) return Promise.resolve({ taken: 0, left: 0, waitMs: pausedMs });
     const grants = this.#grants.get(name)?.filter((atMs) => atMs > nowMs - perMs) ?? [];
+    if (pausedMs > 0) {
+      const waitMs = Math.max(pausedMs, grants.length < max ? 0 : grants[0]! + perMs - nowMs);
+      return Promise.resolve(withUnused({ taken: 0, left: 0, waitMs }, max - grants.length));
+    }
     const taken = Math.min(count, max - grants.length);
     this.#grants.set(name, grants);
     grants.push(...Array<number>(taken).fill(nowMs));

@@ -22,6 +22,9 @@ import type { World } from "./world.ts";
 
 const CAPABILITIES = memory().capabilities;
 
+/** The longest interval at which an ended consumer looks for an idle one, in milliseconds. */
+const HAND_OVER_MS = 1_000;
+
 export function transportOf(world: World, client: Client): Transport {
   const { kind, broker } = world;
   const done = (): Promise<void> => Promise.resolve();
@@ -55,6 +58,8 @@ export class Consumer {
   readonly subscription: Subscription;
   /** True when it may have several deliveries of an ordering unit. */
   readonly runsAhead: boolean;
+  /** True when it passes on what it has left, once it has ended. */
+  readonly handsOver: boolean;
   /** True when it was ended by a pause or a stop, and not by the worker's own will. */
   wasInterrupted = false;
   readonly #world: World;
@@ -71,6 +76,7 @@ export class Consumer {
     this.#window = options.window ?? options.prefetch;
     this.runsAhead = kind.runsAhead === "always" ||
       (kind.runsAhead === "forBatches" && (options.batchSize ?? 1) > 1);
+    this.handsOver = kind.handsOver === true && !options.ordersKeys;
     this.subscription = {
       maxConcurrentReceives: 1,
       ...kind.subscription,
@@ -85,6 +91,26 @@ export class Consumer {
       log.step(client.name, "stops receiving");
       this.wasInterrupted = client.isPaused || client.isStopping;
       for (const receive of [...this.#receives]) this.#give(receive, []);
+      if (this.handsOver) this.#handOver();
+    });
+  }
+
+  /** As `transports/pulsar/receiving/hand_over.ts`: copies replace what is left here, once another consumer is idle. */
+  #handOver(): void {
+    const { broker, time, log } = this.#world;
+    time.at(HAND_OVER_MS, () => {
+      if (!this.client.isAlive || !broker.consumers.has(this)) return;
+      const items = [...broker.items];
+      const isWanted = !items.some(({ state }) => state === "ready") &&
+        [...broker.consumers].some((other) => other.#receives.length > 0);
+      const spare = items.filter(({ state, taken }) =>
+        state === "left" && taken!.consumer === this
+      );
+      for (const item of isWanted ? spare : []) {
+        log.step(this.client.name, `hands over ${item.work}`);
+        broker.replace(item);
+      }
+      this.#handOver();
     });
   }
 
@@ -171,7 +197,10 @@ export class Consumer {
     }
     this.#forget(taken);
     broker.settle(taken, settlement);
-    if (kind === "return" || kind === "leave") requeued.push(taken);
+    if (kind === "return" || kind === "leave") {
+      requeued.push(taken);
+      if (this.client.isPastDeadline) this.#world.tell((rule) => rule.cutOff?.(taken));
+    }
     return "settled";
   }
 

@@ -14,9 +14,6 @@ import type { Client } from "./client.ts";
 import { Stores } from "./stores.ts";
 import { type Tenant, Work } from "./work.ts";
 
-/** Turns of the promise queue in a step. Jobs inside plug-ins make long chains. */
-const TURNS = 200;
-
 export const QUEUE = "work";
 
 /** Messages are published and faults begin within so many milliseconds. */
@@ -48,6 +45,8 @@ export interface Settings {
 /** A rule hears what happens in a history, as a user or a broker could see it. */
 export interface Rule {
   delivered?(taken: Taken): void;
+  /** A delivery begins a run. After a wait for a claim, which `deferred` shows, `metClaim` is true. */
+  runBegins?(taken: Taken, metClaim: boolean): void;
   /** The user's middleware begins. */
   middlewareBegins?(taken: Taken): void;
   /** It has failed by itself, after the handler. */
@@ -99,7 +98,7 @@ export class World {
 
   constructor(seed: number, traced: boolean) {
     const chance = this.chance = new Chance(seed);
-    this.time = new Time(chance, TURNS);
+    this.time = new Time(chance, Infinity);
     this.log = new Log(this.time, traced);
     this.kind = chance.pick(BROKERS);
     this.broker = new Broker(this);

@@ -30,7 +30,9 @@ export class Memory implements Rule {
     const bytes = [...client.held.values()].reduce((sum, one) => sum + one.work.bytes, 0);
     const inSlots = concurrency * batchSize * work.bytes;
     const window = Math.max(inSlots + MAX_PREFETCH_BYTES, (options.prefetch ?? 0) * work.bytes);
-    if (bytes <= MAX_WAITING_BYTES + inSlots + window) return;
+    // A further window of settles may be under way when the bound is reached. A full queue refuses them all.
+    const refused = this.#world.broker.full ? window : inSlots;
+    if (bytes <= MAX_WAITING_BYTES + window + refused) return;
     this.#world.broken("3 waiting bodies are bounded", `${client.name} has ${bytes / MIB} MiB`);
   }
 

@@ -109,6 +109,10 @@ export class Progress implements Rule {
   }
 }
 
+function isFinishing({ isJob, hasReturned, isCancelled }: Work): boolean {
+  return isJob && (hasReturned || isCancelled);
+}
+
 /** The broker and the workers at one moment. */
 class View {
   readonly #world: World;
@@ -134,8 +138,9 @@ class View {
     this.#lacksCompanion = stores.outages.some(({ store, fromMs, untilMs }) =>
       store === "companion" && fromMs <= nowMs && nowMs < untilMs + RECOVERY_MS
     );
-    this.#free = workers.filter(({ isWorking, isPaused, isGated, busy }) =>
-      isWorking && !isPaused && !isGated && busy < settings.concurrency
+    this.#free = workers.filter((one) =>
+      one.isWorking && !one.isPaused && !one.isGated &&
+      one.busy + this.#jobsInSlots(one) < settings.concurrency
     );
     this.#receiving = this.#free.filter((worker) => !this.#isFull(worker));
   }
@@ -178,7 +183,20 @@ class View {
     if (state === "left" && (taken!.consumer.wasInterrupted || taken!.client.isStopping)) {
       return false;
     }
+    // Where keys keep their order, a requeue waits for the only handler of its worker.
+    if (state === "left" && !taken!.consumer.handsOver && this.#world.settings.concurrency === 1) {
+      return this.#free.includes(taken!.client);
+    }
     return this.#hasTaker(item.work);
+  }
+
+  /** Beyond half of the bound in bytes, a job waits for the companion in its slot. */
+  #jobsInSlots({ held }: Client): number {
+    if (!this.#lacksCompanion || !this.#world.has("large bodies")) return 0;
+    const waiting = [...held.values()].filter(({ isRunning }) => !isRunning);
+    let bytes = 0;
+    const beyond = waiting.filter(({ work }) => (bytes += work.bytes) > MAX_WAITING_BYTES / 2);
+    return Math.min(beyond.length, waiting.filter(({ work }) => work.isJob).length);
   }
 
   #hasTaker(work: Work): boolean {
@@ -203,7 +221,9 @@ class View {
     const waiting = held.filter(({ isRunning }) => !isRunning);
     if (waiting.reduce((sum, { work }) => sum + work.bytes, 0) >= MAX_WAITING_BYTES) return true;
     const inWindow = held.filter((one) => !this.#waitsAside(one));
-    if (inWindow.length >= (options.prefetch ?? Infinity)) return true;
+    // The option `prefetch` also counts a job that has only its last write left.
+    const counted = held.filter((one) => inWindow.includes(one) || isFinishing(one.work));
+    if (counted.length >= (options.prefetch ?? Infinity)) return true;
     const lookAhead = Math.max(
       perKey?.lookAhead ?? (limits.some(({ isKeyed }) => isKeyed) ? LOOK_AHEAD : 0),
       kind.subscription?.lookAhead ?? 0,
@@ -216,7 +236,9 @@ class View {
   #waitsAside(taken: Taken): boolean {
     const { work, item, client, isRunning } = taken;
     if (isRunning || this.#behind.has(item) || this.#isBehindKey(client, taken)) return false;
-    return work.running > 0 || (work.isJob && this.#lacksCompanion);
+    // A duplicate learns of the claim only when its limit lets it run.
+    const metClaim = work.running > 0 && !this.#limited.includes(work.tenant);
+    return metClaim || (work.isJob && this.#lacksCompanion);
   }
 
   /** True for a delivery without an order whose key is held back by nothing but its limit. */

@@ -15,15 +15,17 @@ const WAYS = 12;
 
 /**
  * A start is the moment at which the user's code begins: the middleware, or else the handler. In a run that follows a
- * wait before the handler, it is the handler.
+ * wait for a claim, it is the handler.
  */
 export class Starts implements Rule {
   readonly #world: World;
   /** The times of the starts, by the name under which they count. */
   readonly #times: Map<string, number[]> = new Map();
-  /** The deliveries whose middleware has begun, and not reached the handler. `waited` once it has begun again. */
-  readonly #beforeHandler: Map<Taken, "started" | "waited"> = new Map();
+  /** The deliveries whose present run has not counted yet. */
+  readonly #countsAt: Map<Taken, "userCode" | "handler"> = new Map();
   readonly #deliveries: Taken[] = [];
+  /** The duplicates that got no start after a wait for a claim, and so have asked before their next run. */
+  #refusedAtHandler = 0;
   #grants = 0;
   #handlers = 0;
   /** The number of times that a worker could not use the grants which it was waiting for. */
@@ -33,21 +35,20 @@ export class Starts implements Rule {
     this.#world = world;
   }
 
+  runBegins(taken: Taken, metClaim: boolean): void {
+    if (!metClaim && this.#countsAt.get(taken) === "handler") this.#refusedAtHandler++;
+    this.#countsAt.set(taken, metClaim ? "handler" : "userCode");
+  }
+
   middlewareBegins(taken: Taken): void {
-    // A job may have waited for its record outside the middleware, where nobody sees it.
-    const hasWaited = this.#beforeHandler.has(taken) ||
-      (taken.work.isJob && this.#world.stores.hasFailed("companion"));
-    this.#beforeHandler.set(taken, hasWaited ? "waited" : "started");
-    if (!hasWaited) this.#start(taken);
+    if (this.#countsAt.get(taken) !== "userCode") return;
+    this.#countsAt.delete(taken);
+    this.#start(taken);
   }
 
   handlerBegins(taken: Taken): void {
-    const before = this.#beforeHandler.get(taken);
-    this.#beforeHandler.delete(taken);
     this.#handlers++;
-    const mayHaveStarted = before === "started" ||
-      (before === "waited" && taken.work.isJob && this.#world.stores.hasFailed("companion"));
-    if (!mayHaveStarted) this.#start(taken);
+    if (this.#countsAt.delete(taken)) this.#start(taken);
     if (this.#world.has("shared limit") && this.#handlers > this.#grants) {
       this.#world.broken("2 a start has a grant", String(taken.work));
     }
@@ -99,7 +100,7 @@ export class Starts implements Rule {
     const mayPayOnce = this.#deliveries.filter(({ work }) => work.mayBeSkipped || hasOutage).length;
     // A worker loses one round of grants at its end, and one until it has met a cancelled job.
     const rounds = this.#interruptions + workers.length * (this.#world.has("cancel") ? 2 : 1);
-    const allowed = mayPayOnce + rounds * concurrency * batchSize;
+    const allowed = mayPayOnce + this.#refusedAtHandler + rounds * concurrency * batchSize;
     const unused = this.#grants - this.#handlers;
     if (unused <= allowed) return;
     this.#world.broken(

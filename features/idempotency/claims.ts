@@ -99,27 +99,33 @@ export async function claimed(
   if (delivery) claims.set(delivery, claim);
   const ended = Promise.withResolvers<void>();
   void keep(claim, options, ctx, ended.promise);
+  const mark = async (): Promise<void> => {
+    // The effect has happened, so the message must not fail any more.
+    if (!claim.marked) {
+      const marking = reportingErrors(() => store.remember(id, ttlMs));
+      options.marking.set(id, marking);
+      if (middleware && ctx instanceof MessageContext) ctx.leaveSlot(middleware);
+      await marking;
+      options.marking.delete(id);
+    }
+    // The mark stays; this deletes what the extensions wrote beside it.
+    if (claim.extendBeside && await claim.extending) await release();
+  };
+  let later: Promise<boolean> | undefined;
   try {
     await work(claim);
     const storing = middleware && ctx instanceof MessageContext && ctx.beforeMark(middleware);
-    if (storing) await storing;
+    if (storing) later = (await storing)?.later;
   } catch (error) {
     if (!await release()) releaseLater(claim, delivery ?? ctx);
     throw error;
   } finally {
-    ended.resolve();
+    if (later === undefined) ended.resolve();
     if (delivery) claims.delete(delivery);
   }
-  // The effect has happened, so the message must not fail any more.
-  if (!claim.marked) {
-    const marking = reportingErrors(() => store.remember(id, ttlMs));
-    options.marking.set(id, marking);
-    if (middleware && ctx instanceof MessageContext) ctx.leaveSlot(middleware);
-    await marking;
-    options.marking.delete(id);
-  }
-  // The mark stays; this deletes what the extensions wrote beside it.
-  if (claim.extendBeside && await claim.extending) await release();
+  if (later === undefined) return await mark();
+  // The claim lasts until then, and the mark is written in this async context.
+  void later.then((isDue) => (ended.resolve(), isDue ? mark() : void release()));
 }
 
 /** Asks for the claim. A delivery that runs again first releases its earlier one, which would defer it. */

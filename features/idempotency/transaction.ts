@@ -6,7 +6,7 @@
 
 import { BabelQueueError } from "../../core/errors.ts";
 import type { JsonObject } from "../../core/envelope.ts";
-import { deliveryOf, type HandlerContext } from "../../runtime/api/context.ts";
+import { deliveryOf, type HandlerContext, MessageContext } from "../../runtime/api/context.ts";
 import type { SqlTransaction } from "../../internal/sql/executor.ts";
 import { firstOf, promiseOf } from "../../internal/util/time_outs.ts";
 import { boundedTransaction } from "./bounded_transaction.ts";
@@ -120,7 +120,9 @@ async function transact<Client>(
     if (signal.aborted || !ofTheStore) throw error;
     throw storeFailed(`run the transaction of message '${ctx.messageId}'`, error);
   }
-  if (claim !== undefined) claim.marked = true;
+  if (claim === undefined) return;
+  claim.marked = true;
+  if (ctx instanceof MessageContext) ctx.runAbort.hasMark = true;
 }
 
 function countLoss(ctx: HandlerContext): number {

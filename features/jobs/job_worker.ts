@@ -20,9 +20,6 @@ import { errorOf, isFinal, MAX_ID_LENGTH, storable } from "./record.ts";
 import type { Records } from "./records.ts";
 import type { JobContext, JobHandler } from "./types.ts";
 
-/** No job starts while so many results cannot be stored. A single one may have a cause of its own. */
-const MAX_UNSTORED = 2;
-
 /** Runs the jobs of one client. */
 export class JobWorker {
   readonly #records: Records;
@@ -34,8 +31,8 @@ export class JobWorker {
   readonly #failed: WeakSet<object> = new WeakSet();
   /** True when the last read of a record has failed. */
   #hasFailed = false;
-  /** The runs whose last write has failed, with its error. */
-  readonly #unstored: Map<object, unknown> = new Map();
+  /** The runs whose last write has failed. */
+  readonly #unstored: Set<object> = new Set();
 
   constructor(records: Records, groups: Groups, keepMs: number) {
     this.#records = records;
@@ -53,29 +50,33 @@ export class JobWorker {
   ): Promise<void> {
     if (!hasUsableId(ctx)) return await next();
     const run = await stored(ctx, this.#begin(ctx));
-    if (run.found.record?.state === "failed") await stored(ctx, run.write({ state: "running" }));
-    ctx.runAbort.beforeMark = (isLast) =>
-      this.#beforeMark(ctx, run, isLast ? leaveSlot : undefined);
-    if (!run.isCancelled) await this.#attempt(ctx, run, next, maxAttempts);
-    leaveSlot();
-    await this.#lastWrite(ctx, () => this.#end(ctx, run, { ...run.returned, state: "done" }));
-  }
-
-  /** @param leaveSlot Undefined while a middleware of the user is around the mark, which no outage may keep open. */
-  async #beforeMark(ctx: MessageContext, run: JobRun, leaveSlot?: () => void): Promise<void> {
-    if (leaveSlot) {
-      leaveSlot();
-      await this.#lastWrite(ctx, () => run.write({ ...run.returned, state: "done" }));
-    } else if (run.returned?.result !== undefined) {
-      await ctx.untimed(run.write({ ...run.returned, state: "running" })).catch(() => {});
+    // While results cannot be stored, a handler starts only after a write of its job has succeeded.
+    if (run.found.record?.state === "failed" || this.#unstored.size > 0) {
+      await stored(ctx, run.write({ state: "running" }));
     }
-    // Without an idempotency mark, the id can be used again.
-    if (run.isCancelled) throw ctx.runAbort.reason;
+    let ending: PromiseWithResolvers<boolean> | undefined;
+    ctx.runAbort.beforeMark = async (isLast) => {
+      if (isLast) {
+        leaveSlot();
+        await this.#lastWrite(ctx, () => run.write({ ...run.returned, state: "done" }));
+      } else if (!await keepResult(ctx, run)) ending ??= Promise.withResolvers();
+      // Without an idempotency mark, the id can be used again.
+      if (run.isCancelled) throw ctx.runAbort.reason;
+      return ending && { later: ending.promise };
+    };
+    try {
+      if (!run.isCancelled) await this.#attempt(ctx, run, next, maxAttempts);
+      leaveSlot();
+      await this.#lastWrite(ctx, () => this.#end(ctx, run, { ...run.returned, state: "done" }));
+      ending?.resolve(!run.isCancelled);
+    } finally {
+      ending?.resolve(false);
+    }
   }
 
   #lastWrite(ctx: MessageContext, write: () => Promise<void>): Promise<void> {
     const failed = (error: unknown): never => {
-      this.#unstored.set(ctx, error);
+      this.#unstored.add(ctx);
       storeFailed(error);
     };
     return ctx.lastWrite(() => write().catch(failed)).finally(() => this.#unstored.delete(ctx));
@@ -83,7 +84,6 @@ export class JobWorker {
 
   async #begin(ctx: MessageContext): Promise<JobRun> {
     const { calls } = this.#records.link;
-    if (this.#unstored.size >= MAX_UNSTORED) throw this.#unstored.values().next().value;
     // A silent store would keep each job in its slot until the time-out. The claims of timers notice its return.
     if (this.#hasFailed && calls.isDown) throw calls.error;
     const found = await this.#records.read(ctx.messageId).catch((error) => {
@@ -124,7 +124,10 @@ export class JobWorker {
     const value = await handler(data, this.#contextOf(ctx, run));
     if (ctx.runAbort.reason) throw ctx.runAbort.reason;
     const result = storable(value, "result");
-    if (run) run.returned = { result };
+    if (run === undefined) return;
+    // A handler that has only met its mark returns nothing, and the result of the marked run stays.
+    run.returned = result === undefined ? {} : { result };
+    if (ctx.runAbort.hasMark && ctx.hasUserMiddleware) await keepResult(ctx, run);
   }
 
   async failed(error: unknown, ctx: MessageContext): Promise<void> {
@@ -168,6 +171,16 @@ export class JobWorker {
       },
     });
   }
+}
+
+/**
+ * Stores a result before its job is done, because after a mark no attempt would make it again. It tries once, so that
+ * no outage keeps the user's middleware open. Returns false when that fails.
+ */
+async function keepResult(ctx: MessageContext, run: JobRun): Promise<boolean> {
+  if (run.returned?.result === undefined) return true;
+  const writing = ctx.untimed(run.write({ ...run.returned, state: "running" }));
+  return await writing.then(() => true, () => false);
 }
 
 /** A message without such an id runs, and has no record. */

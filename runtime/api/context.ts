@@ -97,8 +97,15 @@ export interface ErrorCleaner {
   values(): readonly unknown[];
 }
 
+/**
+ * Stores what must come before an idempotency mark. `isLast` is true when no code of the user follows that mark. If it
+ * gives `later`, the mark is put off until that resolves, and left out at false.
+ */
+export type BeforeMark = (isLast: boolean) => Promise<{ readonly later: Promise<boolean> } | void>;
+
 /** The handler slot of a run, as a middleware of this library sees it. */
 export interface Slot extends Pick<MessageContext, "untimed" | "lastWrite"> {
+  readonly hasUserMiddleware: boolean;
   leave(): void;
   /** Returns true when no code of the user is around a middleware. */
   isOutermost(middleware: unknown): boolean;
@@ -134,7 +141,8 @@ export interface ContextParts {
     signal(): AbortSignal;
     race<T>(work: Promise<T>): Promise<T>;
     cancel(reason: Error): void;
-    beforeMark?: ((isLast: boolean) => Promise<void>) | undefined;
+    beforeMark?: BeforeMark | undefined;
+    hasMark?: boolean;
   };
   /** The handler slot, for a run that has a middleware of this library. */
   readonly slot?: Slot | undefined;
@@ -234,8 +242,13 @@ export class MessageContext implements HandlerContext {
   }
 
   /** Returns the write that must come before the idempotency mark of a middleware, if there is one. */
-  beforeMark(from: unknown): Promise<void> | undefined {
+  beforeMark(from: unknown): ReturnType<BeforeMark> | undefined {
     return this.#parts.abort.beforeMark?.(this.#parts.slot?.isOutermost(from) === true);
+  }
+
+  /** True when a middleware of the user is around the handler, for a plug-in. */
+  get hasUserMiddleware(): boolean {
+    return this.#parts.slot?.hasUserMiddleware === true;
   }
 
   /**

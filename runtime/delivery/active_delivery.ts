@@ -8,7 +8,8 @@
  * queued              ready
  * rateLimited         ready
  * running             finishing, awaitingDependency, awaitingStore, awaitingClaim, ready
- * finishing           awaitingDependency, awaitingStore, awaitingClaim, ready
+ * finishing           awaitingWrite, awaitingDependency, awaitingStore, awaitingClaim, ready
+ * awaitingWrite       awaitingDependency, awaitingStore, awaitingClaim, ready
  * awaitingDependency  ready
  * awaitingStore       ready
  * awaitingClaim       ready
@@ -176,7 +177,7 @@ export class ActiveDelivery {
 
   /** True from the start of a run until it has an outcome or must wait. */
   get isAtWork(): boolean {
-    return this.#state === "running" || this.#state === "finishing";
+    return this.#state === "running" || this.wait?.keeper === "slots";
   }
 
   /** The start of its last handler, in milliseconds of `Clock.elapsed`. */

@@ -77,6 +77,11 @@ export class BatchCall {
     this.#owner = owner;
   }
 
+  /** The members that are at work. */
+  get members(): Iterable<BatchMember> {
+    return this.#members;
+  }
+
   /** Takes the place of a member's handler. It ends as the batch handler decides about that member. */
   join(active: BatchMember, data: unknown, ctx: MessageContext): Promise<void> {
     const result = Promise.withResolvers<void>();

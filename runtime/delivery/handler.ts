@@ -113,6 +113,9 @@ export function contextOf(
   });
 }
 
+/** The part of a slot that does not depend on the plug-ins. */
+export type OwnSlot = Omit<Slot, "isOutermost" | "hasUserMiddleware">;
+
 /** The handler slots, as one run sees them. */
 export interface RunOwner extends Pick<BatchOwner, "turnFor"> {
   /** Pays for the start of a run under the rate limits, if that is due. The result rejects when a store refuses. */
@@ -131,7 +134,7 @@ export function runHandler(
   run: Run,
   dispatch: Dispatch,
   slots: RunOwner,
-  slot: Omit<Slot, "isOutermost"> | undefined,
+  slot: OwnSlot | undefined,
 ): Promise<void> {
   const { definition, handler, around } = dispatch.route;
   const { checks, replayChecks } = runner;
@@ -150,7 +153,13 @@ export function runHandler(
     active,
     run,
     dispatch,
-    slot && { ...slot, isOutermost: (from) => layers.some(({ own }) => own === from) },
+    slot && {
+      leave: slot.leave,
+      untimed: slot.untimed,
+      lastWrite: slot.lastWrite,
+      hasUserMiddleware: layers.length > 0 && layers.at(-1)!.own === undefined,
+      isOutermost: (from) => layers.some(({ own }) => own === from),
+    },
   );
   const reach = async (at: MessageContext): Promise<void> => {
     for (const check of checks) await check(at.urn, at.data);

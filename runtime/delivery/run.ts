@@ -6,6 +6,7 @@
 
 import type { Clock } from "../../core/clock.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
+import type { BeforeMark } from "../api/context.ts";
 import type { BatchCall } from "./batch_call.ts";
 
 /** The time of a worker. */
@@ -33,8 +34,9 @@ export class Run {
   /** True when its message is no longer wanted, and so is acknowledged even at the time-out. */
   isCancelled = false;
   hasEnded = false;
-  /** Stores what must come before an idempotency mark. `isLast` is true when no code of the user follows that mark. */
-  beforeMark: ((isLast: boolean) => Promise<void>) | undefined;
+  beforeMark: BeforeMark | undefined;
+  /** True when the transaction of its handler has written an idempotency mark. */
+  hasMark = false;
   /** The reason of the first abort. */
   reason: Error | undefined;
   readonly #timers: Timers;

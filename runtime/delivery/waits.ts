@@ -53,6 +53,7 @@ export type WaitState =
   | "awaitingStore"
   | "awaitingClaim"
   | "finishing"
+  | "awaitingWrite"
   | "delayedLocally"
   | "awaitingRoom";
 
@@ -78,8 +79,10 @@ export const WAITS: Readonly<Record<WaitState, Wait> & Partial<Record<string, Wa
   awaitingStore: row("reruns", "aside", AT_CLOSE, "atUserCode", "inFlight", "dependency"),
   /** For the idempotency claim or the tick lease of another delivery. */
   awaitingClaim: row("reruns", "aside", QUIETLY, "atHandler", "delayedLocally"),
-  /** For a last write, such as its mark or its result, also through an outage. A stop waits for it as for a handler. */
+  /** For a last write, such as its mark or its result. A stop waits for it as for a handler. */
   finishing: row("slots", "run", {}, "atStart", "inFlight"),
+  /** For the next try of such a write. It makes room in the window, so that other kinds of messages go on. */
+  awaitingWrite: row("slots", "aside", {}, "atStart", "inFlight"),
   /** For the delay of a retry that the broker cannot keep, or the next try of a failed write. A stop cuts it short. */
   delayedLocally: row("settler", "delay", {}, "atStart", "delayedLocally"),
   /** For its next attempt, because the queue had no room for its copy. A stop tries the copy once more. */

@@ -181,15 +181,15 @@ export class Gate {
     if (this.probing) this.#probe = active;
   }
 
-  /** Counts the start that a delivery has reserved. */
-  count(active: ActiveDelivery): void {
-    this.#env.windows.endReservation(active, this.#env.clock.elapsed());
+  /** Counts the start that a delivery has reserved. Returns false when it has none. */
+  count(active: object): boolean {
+    return this.#env.windows.endReservation(active, this.#env.clock.elapsed());
   }
 
   /** Notes that a delivery is no longer at work. After a probe without a verdict, the next one may start. */
   ended(active: ActiveDelivery): void {
     this.#env.windows.endReservation(active);
-    if (active.run!.isCancelled && !active.run!.reachedHandler) this.limits?.metUnstartedJob();
+    if (active.run!.isCancelled && !active.run!.reachedHandler) this.limits?.payLate("jobs");
     if (active !== this.#probe) return;
     this.#probe = undefined;
     this.#notify();

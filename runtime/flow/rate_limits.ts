@@ -25,8 +25,8 @@ export interface Refusal {
   readonly undecided?: Promise<void> | undefined;
 }
 
-/** After a job that did not start, so many jobs ask a store for their start only once their record is read. */
-const LATE_JOBS = 100;
+/** After a run that has paid and not started, so many others ask a store only when they have passed our plug-ins. */
+const LATE_RUNS = 100;
 
 /** Gets each delivery that may not start now. */
 export type Refuse = (active: ActiveDelivery, refusal: Refusal) => void;
@@ -45,8 +45,9 @@ export class RateLimits {
   readonly #env: SharedLimitEnvironment;
   readonly #local: Counter[] = [];
   readonly #shared: (Counter & { readonly store: SharedLimit })[] = [];
-  /** A store takes no start back. But to ask it late costs each refused job a second read of its record. */
-  #lateJobs = 0;
+  /** A store takes no start back. But to ask it late costs each refused run a second claim, or read of its record. */
+  #lateRuns = 0;
+  #lateKind: "jobs" | "all" = "jobs";
   readonly #awaited: WeakSet<Promise<void>> = new WeakSet();
 
   constructor(
@@ -124,10 +125,10 @@ export class RateLimits {
     deliveries: readonly ActiveDelivery[],
     refuse: Refuse,
   ): Promise<readonly ActiveDelivery[]> {
-    for (const active of this.#lateJobs > 0 ? deliveries : []) {
-      if (!active.placement.mayBeCancelled || active.run) continue;
+    for (const active of this.#lateRuns > 0 ? deliveries : []) {
+      if (active.run || (this.#lateKind === "jobs" && !active.placement.mayBeCancelled)) continue;
       active.pays = "atUserCode";
-      this.#lateJobs--;
+      this.#lateRuns--;
     }
     const paying = deliveries.filter(({ pays }) => pays === "atStart");
     const refused = new Set<ActiveDelivery>();
@@ -162,9 +163,10 @@ export class RateLimits {
     }
   }
 
-  /** Notes a job that did not reach its handler, because it was cancelled or the companion is down. */
-  metUnstartedJob(): void {
-    this.#lateJobs = LATE_JOBS;
+  /** Notes a run that has ended before the user's code, as the next ones of a kind may: it was cancelled, or a store is down. */
+  payLate(kind: "jobs" | "all"): void {
+    if (this.#lateRuns <= 0 || kind === "all") this.#lateKind = kind;
+    this.#lateRuns = LATE_RUNS;
   }
 
   /** Pauses the other processes that share a limit of the whole queue. */

@@ -307,8 +307,10 @@ export class DeliveryManager implements SettlerOwner {
 
   /** Returns the cause that the event of a requeue names, or undefined when the delivery stays. */
   #requeueOf({ wait }: ActiveDelivery, cause: RequeueCause): RequeueCause | undefined {
-    const closes = cause === "surplus" && this.#env.choices.resubscribe === "afterClose";
-    return wait?.requeue[cause] ?? (closes ? wait?.requeue.close : undefined);
+    if (this.#env.choices.resubscribe !== "afterClose") return wait?.requeue[cause];
+    // A pause may have kept it, and its requeue is no warning.
+    if (cause === "shutdown" && this.#gate.paused === "manual") return wait?.requeue.paused;
+    return wait?.requeue[cause] ?? (cause === "surplus" ? wait?.requeue.close : undefined);
   }
 
   /**

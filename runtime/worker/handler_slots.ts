@@ -11,7 +11,7 @@ import type { Subscription } from "../../transports/kit/transport.ts";
 import { ActiveDelivery, type FinalFailure } from "../delivery/active_delivery.ts";
 import { BatchCall, type BatchOwner } from "../delivery/batch_call.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
-import type { HandlerContext, Slot } from "../api/context.ts";
+import type { HandlerContext } from "../api/context.ts";
 import { SKIPPED } from "../delivery/companion_link.ts";
 import { type Outcome, thrownOutcome } from "../delivery/decide.ts";
 import { type Dispatch, examine } from "../delivery/examine.ts";
@@ -23,7 +23,7 @@ import type { Gate } from "../flow/gate.ts";
 import type { Order } from "../flow/order.ts";
 import type { Prefetch } from "../flow/prefetch.ts";
 import { asPartial, forWorker } from "../delivery/outage.ts";
-import { runHandler, type RunOwner } from "../delivery/handler.ts";
+import { type OwnSlot, runHandler, type RunOwner } from "../delivery/handler.ts";
 import { LimitedError } from "../delivery/limited_error.ts";
 import type { Payment } from "../delivery/waits.ts";
 import { Run } from "../delivery/run.ts";
@@ -129,7 +129,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   }
 
   /** Returns the slot of a run, as its context sees it. */
-  #slotOf(active: ActiveDelivery, run: Run): Omit<Slot, "isOutermost"> {
+  #slotOf(active: ActiveDelivery, run: Run): OwnSlot {
     // The next handler must not start in the async context of the caller.
     const { promise, resolve } = Promise.withResolvers<void>();
     void promise.then(() => run.hasEnded || this.#leaveSlot(active, run));
@@ -166,13 +166,19 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     if (pays === "atHandler" && at !== pays) return undefined;
     const { gate, gate: { limits } } = this.#parts;
     active.pays = "atStart";
-    if (pays === "atStart" || !limits?.asksStore) return void gate.count(active);
+    if (pays === "atStart" || !limits?.asksStore) return this.#count(active, run);
     return run.untimed(this.#env.inWorker(async () => {
       let waitMs: number | undefined;
       await limits.ask([active], (_, refusal) => waitMs = refusal.waitMs);
       if (waitMs !== undefined) throw new LimitedError(waitMs);
-      if (!run.hasEnded) gate.count(active);
+      if (!run.hasEnded) this.#count(active, run);
     }));
+  }
+
+  /** The members of a batch count at one instant, or their starts would come free one by one and make small batches. */
+  #count(active: ActiveDelivery, { call }: Run): undefined {
+    const { gate } = this.#parts;
+    if (gate.count(active)) { for (const member of call?.members ?? []) gate.count(member); }
   }
 
   turnFor(active: ActiveDelivery, run: Run = active.run!): Promise<void> | undefined {

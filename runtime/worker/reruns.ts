@@ -184,7 +184,9 @@ export class Reruns {
       this.#endRun(active, error);
       this.#parts.prefetch.close(1);
       const isPartial = isA(error, PartialOutageError);
-      if (isPartial && !active.run!.reachedUserCode) this.#parts.gate.limits?.metUnstartedJob();
+      if (!active.run!.reachedUserCode && !active.finalFailure) {
+        this.#parts.gate.limits?.payLate(isPartial ? "jobs" : "all");
+      }
       const waitsAside = isPartial && this.#hasRoomAside(active);
       active.moveTo(waitsAside ? "awaitingStore" : "awaitingDependency");
       backOffMs = this.backOff.add(active);
@@ -215,6 +217,7 @@ export class Reruns {
   #awaitRound(active: ActiveDelivery, run: Run, error: Error, forMs: number): Promise<void> {
     return new Promise((resolve) => {
       if (run.hasEnded) return resolve();
+      if (active.state === "finishing") active.moveTo("awaitingWrite");
       this.#parts.prefetch.close(1);
       this.#reportOutage(active, error, forMs, this.backOff.add(active, resolve));
     });

@@ -7,7 +7,9 @@
  */
 
 import type { RateLimitStore } from "@bq/core/rate-limit";
-import { idempotent, InMemoryStore } from "@bq/core/idempotency";
+import { idempotent, InMemoryStore, sqlStore, withTransaction } from "@bq/core/idempotency";
+import { sqliteExecutor } from "@bq/core/sql";
+import { DatabaseSync } from "node:sqlite";
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { SlidingWindows } from "../../../runtime/flow/sliding_window.ts";
@@ -182,4 +184,69 @@ test("a tick that waits for the companion leaves its slot to plain messages", ()
       { handled, hasWaited: fixture.seen.of("dependencyFailed").length > 0 },
       { handled: ["first", "last"], hasWaited: true },
     );
+  }));
+
+test("with a fixed prefetch, plain messages pass the results that cannot be stored", () =>
+  withJobs({ concurrency: 5, prefetch: 5 }, async (fixture) => {
+    const { bq, jobs, run } = fixture;
+    let plain = 0;
+    jobs.handle(JOB, () => "sent");
+    bq.handle(PLAIN, () => void plain++);
+    for (let n = 0; n < 20; n++) await jobs.publish(JOB, {});
+    await bq.publish(PLAIN, {});
+    fixture.fault = refusesWrites;
+    await run(1_000);
+    assert.equal(plain, 1);
+  }));
+
+test("results that fail for a cause of their own hold up no other job", () =>
+  withJobs({ concurrency: 2 }, async ({ bq, jobs, store, clock, run }) => {
+    const swap = store.swap.bind(store);
+    store.swap = (swaps) =>
+      swaps.some(({ timers }) => timers[0]!.id.includes("bad-")) ? down() : swap(swaps);
+    jobs.handle(JOB, () => "sent");
+    for (const messageId of ["bad-1", "bad-2"]) await bq.publish(JOB, {}, { messageId });
+    await run(1_000);
+    const id = await jobs.publish(JOB, {});
+    await clock.advance(100);
+    assert.equal((await jobs.status(id))?.result, "sent");
+    store.swap = swap;
+  }));
+
+for (const commits of [true, false]) {
+  test(`inside a middleware, a mark waits for a result that is not stored, commit ${commits}`, () =>
+    withJobs({}, async (fixture) => {
+      const { bq, jobs, clock, run } = fixture;
+      const marks = new InMemoryStore({ clock });
+      bq.use(async ({ attempt }, next) => {
+        await next();
+        if (!commits && attempt === 1) throw new Error("the commit has failed");
+      }).use(idempotent(marks, { clock }));
+      jobs.handle(JOB, (_, { attempt }) => attempt);
+      const id = await jobs.publish(JOB, {});
+      fixture.fault = refusesWrites;
+      await run(10_000);
+      const wasMarked = await marks.seen(id);
+      fixture.fault = undefined;
+      await clock.advance(10_000);
+      assert.deepEqual(
+        { wasMarked, isMarked: await marks.seen(id), result: (await jobs.status(id))?.result },
+        { wasMarked: false, isMarked: true, result: commits ? 1 : 2 },
+      );
+    }));
+}
+
+test("the result of a transaction survives a middleware that fails after its commit", () =>
+  withJobs({}, async ({ bq, jobs, clock, run }) => {
+    const store = sqlStore(sqliteExecutor(new DatabaseSync(":memory:")));
+    await store.migrate();
+    bq.use(async ({ attempt }, next) => {
+      await next();
+      if (attempt === 1) throw new Error("the audit has failed");
+    });
+    jobs.handle(JOB, withTransaction(store, (_, { attempt }) => attempt, { clock }));
+    const id = await jobs.publish(JOB, {});
+    await run(10_000);
+    const { state, result } = (await jobs.status(id))!;
+    assert.deepEqual({ state, result }, { state: "done", result: 1 });
   }));

@@ -292,3 +292,34 @@ test("two duplicates do not take the claim and the start of a shared limit from 
       { runs: 1, kinds: ["ack", "ack"] },
     );
   }));
+
+test("claims of different lengths do not break up the batches of a limit", () => {
+  const options = { rateLimit: { max: 100, perMs: 1_000 } };
+  return withBroker(traits.REDIS_ZSET, options, async ({ bq, broker, clock, start }) => {
+    let claims = 0;
+    const claim = () => clock.sleep(1 + claims++ % 5).then(() => ({ kind: "claimed" }) as const);
+    bq.use(idempotent(Object.assign(new InMemoryStore({ clock }), { claim }), { clock }));
+    const sizes: number[] = [];
+    bq.handleBatch(URN, (items) => void sizes.push(items.length), { maxSize: 100 });
+    broker.put(500);
+    await start();
+    await clock.advance(6_000);
+    assert.deepEqual(sizes, [100, 100, 100, 100, 100]);
+  });
+});
+
+test("an outage of the idempotency store does not use up a shared limit", () => {
+  let taken = 0;
+  const take = (_: string, { count }: { count: number }) =>
+    Promise.resolve({ taken: count, left: 1_000 - (taken += count), waitMs: 0 });
+  const options = { concurrency: 2, rateLimit: { max: 1_000, perMs: MINUTE, store: { take } } };
+  return withBroker(traits.REDIS_ZSET, options, async ({ bq, broker, clock, start, started }) => {
+    const claim = () =>
+      clock.elapsed() < MINUTE ? Promise.reject(new Error("down")) : ({ kind: "claimed" } as const);
+    bq.use(idempotent(Object.assign(new InMemoryStore({ clock }), { claim }), { clock }));
+    broker.put(20);
+    await start(() => {});
+    await clock.advance(2 * MINUTE);
+    assert.deepEqual({ started: started.length, taken }, { started: 20, taken: 22 });
+  });
+});

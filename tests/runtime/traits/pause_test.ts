@@ -101,6 +101,18 @@ test("Pulsar: beside a long job, a pause keeps the consumer, so that a resume go
     assert.equal(broker.receiving, 0);
   }));
 
+test("Pulsar: a stop during such a pause warns of no message that the pause has kept", () =>
+  withBroker(PULSAR_KEY_SHARED, { concurrency: 2 }, async ({ bq, broker, clock, seen, start }) => {
+    broker.put(keyed("aa"));
+    await start(() => clock.sleep(1_000));
+    bq.pause();
+    await Promise.all([bq.stop(), clock.advance(2_000)]);
+    assert.deepEqual({ requeued: broker.requeued, left: seen.of("left") }, {
+      requeued: [1],
+      left: [],
+    });
+  }));
+
 test("Pulsar: beside a long job, prefetch that has turned slow is run, and no slot stays empty", () =>
   withBroker(PULSAR_KEY_SHARED, { concurrency: 10 }, async ({ broker, clock, start, started }) => {
     broker.put(Array.from({ length: 800 }, (_, n) => ({ key: `${n}`, orderingUnit: `${n}` })));

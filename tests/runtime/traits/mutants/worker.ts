@@ -452,8 +452,8 @@ export const WORKER_MUTANTS: readonly TraitMutant[] = [
     name: "Pulsar: a wait for a claim keeps an ended consumer open",
     file: "runtime/worker/delivery_manager.ts",
     symbol: "DeliveryManager.#requeueOf",
-    text: `this.#env.choices.resubscribe === "afterClose"`,
-    instead: `false`,
+    text: `this.#env.choices.resubscribe !== "afterClose"`,
+    instead: `true`,
     killedBy: "tests/runtime/flow/claim_wait_test.ts",
   },
   {

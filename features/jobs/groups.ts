@@ -1,6 +1,7 @@
 /**
  * A job that waits for its parts. Its message is a timer that is due at its deadline, and the write that ends the last
  * part moves that timer to the present. Its record has a bit for each part, so a part that ends twice counts once.
+ * A part that is redriven clears its bit.
  *
  * @module
  */
@@ -11,18 +12,21 @@ import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { StoredTimer } from "../companion/store.ts";
 import { decodeTimer, DUE_MEMBER, encodeTimer } from "../companion/timer.ts";
 import { withMeta } from "../companion/versions.ts";
-import { type Group, isFinal, type JobRecord, statusOf } from "./record.ts";
-import type { Found, Records, Write } from "./records.ts";
-import type { JobStatus } from "./types.ts";
+import { type Group, isFinal, type JobRecord, statusOf, UNFINISHED_MS } from "./record.ts";
+import type { Edit, Found, Records, Write } from "./records.ts";
+import type { JobState, JobStatus } from "./types.ts";
 
 /** The id of a part is a UUID whose last hexadecimal digits are its index. */
 const INDEX_DIGITS = 6;
 /** The most records whose expiry one call changes. */
 const MAX_POSTPONED = 500;
 
+/** The default of `deadlineMs`. */
+export const DEFAULT_DEADLINE_MS: number = 7 * 86_400_000;
+
 export function newGroup(total: number): Omit<Group, "notBeforeMs"> {
   const bits = toBase64Text(new Uint8Array(Math.ceil(total / 8)));
-  return { seed: uuid().slice(0, -INDEX_DIGITS), total, ended: 0, bits };
+  return { seed: uuid().slice(0, -INDEX_DIGITS), total, ended: 0, failed: 0, bits };
 }
 
 export function partIdsOf({ seed, total }: Pick<Group, "seed" | "total">): string[] {
@@ -32,9 +36,12 @@ export function partIdsOf({ seed, total }: Pick<Group, "seed" | "total">): strin
   );
 }
 
-/** The parts of one job whose end is not stored yet. */
+/** The id of a part, and its new state. */
+type PartChange = readonly [id: string, state: JobState];
+
+/** The changes of one job's parts that are not stored yet. */
 interface Ending {
-  readonly ids: string[];
+  readonly changes: PartChange[];
   readonly stored: Promise<void>;
 }
 
@@ -52,52 +59,65 @@ export class Groups {
   }
 
   /**
-   * Notes in a job that one of its parts has ended. All workers compete for that record, so each makes one write at a
-   * time, with all the parts that have ended meanwhile. Bench line: `a group of 10,000 parts`.
+   * Notes in a job that one of its parts has ended, or runs again. All workers compete for that record, so each makes one write at a
+   * time, with all the parts that have changed meanwhile. Bench line: `a group of 10,000 parts`.
    */
-  partEnded(parentId: string, id: string): Promise<void> {
+  partChanged(
+    id: string,
+    { parentId, state }: Pick<JobRecord, "parentId" | "state">,
+  ): Promise<void> {
+    if (parentId === undefined) return Promise.resolve();
     // On workerd the request that makes a shared write may end first.
-    if (isWorkerd()) return this.#mark(parentId, [id]).then(() => {});
+    if (isWorkerd()) return this.#mark(parentId, [[id, state]]).then(() => {});
     // Two tenants can share a parent's id, but not a seed. So the context of any of these parts chooses the right store.
     const seed = id.slice(0, -INDEX_DIGITS);
     const line = this.#lines.get(seed) ?? { last: Promise.resolve() };
     this.#lines.set(seed, line);
     if (line.next === undefined) {
-      const ids: string[] = [];
+      const changes: PartChange[] = [];
       const stored = line.last.then(async () => {
         line.next = undefined;
-        line.found = await this.#mark(parentId, ids, line.found);
+        line.found = await this.#mark(parentId, changes, line.found);
       });
-      line.next = { ids, stored };
+      line.next = { changes, stored };
       line.last = stored.catch(() => {}).then(() => line.next ?? this.#lines.delete(seed));
     }
-    line.next.ids.push(id);
+    line.next.changes.push([id, state]);
     return line.next.stored;
   }
 
-  #mark(parentId: string, ids: readonly string[], known?: Found): Promise<Found> {
-    return this.#records.change(parentId, (parent) => parent && this.#marked(parent, ids), known);
+  async #mark(parentId: string, changes: readonly PartChange[], known?: Found): Promise<Found> {
+    const edit: Edit = (parent) => parent && this.#marked(parent, changes);
+    const found = await this.#records.change(parentId, edit, known);
+    // Only a write proves that an earlier reading is current.
+    return found === known ? await this.#records.change(parentId, edit) : found;
   }
 
-  async #marked(parent: JobRecord, ids: readonly string[]): Promise<Write | undefined> {
-    const { group } = parent;
-    if (group === undefined || isFinal(parent.state)) return undefined;
-    const bits = fromBase64(group.bits)!;
-    let { ended } = group;
+  async #marked(parent: JobRecord, changes: readonly PartChange[]): Promise<Write | undefined> {
+    const { group: before, state } = parent;
+    if (before === undefined || state === "cancelled") return undefined;
     // A part of an earlier job with the same id has another seed.
-    for (const id of ids.filter((id) => id.startsWith(group.seed))) {
-      const index = parseInt(id.slice(-INDEX_DIGITS), 16);
-      const [at, bit] = [index >> 3, 1 << (index & 7)];
-      if ((bits[at]! & bit) === 0) ended++;
-      bits[at]! |= bit;
-    }
-    if (ended === group.ended) return undefined;
+    const group = withChanges(before, changes.filter(([id]) => id.startsWith(before.seed)));
+    if (group.bits === before.bits && group.failed === before.failed) return undefined;
+    const nowMs = this.#records.now();
+    const isReopened = changes.some(([, state]) => !isFinal(state));
     const record = {
       ...parent,
-      group: { ...group, ended, bits: toBase64Text(bits) },
-      updatedAtMs: this.#records.now(),
+      group: isReopened ? { ...group, deadlineAtMs: deadlineAfterRedrive(parent, nowMs) } : group,
+      updatedAtMs: isFinal(state) ? parent.updatedAtMs : nowMs,
     };
-    return { record, timers: ended === group.total ? await this.#dueNow(parent) : [] };
+    const isDue = group.ended === group.total && state === "waiting";
+    return { record, timers: isDue ? await this.#dueNow(parent) : [] };
+  }
+
+  /** Returns true while a job whose message has come must wait, because a part was redriven since. */
+  async awaitsParts({ group }: JobRecord): Promise<boolean> {
+    if (group === undefined || group.ended === group.total) return false;
+    if (this.#records.now() >= (group.deadlineAtMs ?? -Infinity)) return false;
+    // A worker of 0.7.0 notes no end in a job that has failed.
+    const bits = fromBase64(group.bits)!;
+    const open = await this.#read(partIdsOf(group).filter((_, index) => !hasBit(bits, index)));
+    return open.some(({ record }) => !isFinal(record?.state));
   }
 
   /** Returns the timer of a parent with its new time, or none if the deadline has made it due already. */
@@ -135,7 +155,48 @@ export class Groups {
   }
 
   #readParts(group: Group | undefined): Promise<(Found & { id: string })[]> {
-    const [ids, caller] = [group ? partIdsOf(group) : [], {}];
+    return this.#read(group ? partIdsOf(group) : []);
+  }
+
+  #read(ids: readonly string[]): Promise<(Found & { id: string })[]> {
+    const caller = {};
     return Promise.all(ids.map(async (id) => ({ id, ...await this.#records.read(id, caller) })));
   }
+}
+
+/** Returns a group with the bits and counts of its parts' new states. */
+function withChanges(group: Group, changes: readonly PartChange[]): Group {
+  const bits = fromBase64(group.bits)!;
+  const failedBits = fromBase64(group.failedBits ?? "")!;
+  const failures = failedBits.length > 0 ? failedBits : new Uint8Array(bits.length);
+  let { ended, failed = 0 } = group;
+  for (const [id, state] of changes) {
+    const index = parseInt(id.slice(-INDEX_DIGITS), 16);
+    ended += setBit(bits, index, isFinal(state));
+    failed += setBit(failures, index, state === "failed");
+  }
+  const counted = { ...group, ended, bits: toBase64Text(bits) };
+  if (group.failed === undefined) return counted;
+  return { ...counted, failed, failedBits: failed > 0 ? toBase64Text(failures) : undefined };
+}
+
+function hasBit(bits: Uint8Array, index: number): boolean {
+  return (bits[index >> 3]! & 1 << (index & 7)) !== 0;
+}
+
+/** Returns the change in the number of bits that are set. */
+function setBit(bits: Uint8Array, index: number, isSet: boolean): number {
+  if (hasBit(bits, index) === isSet) return 0;
+  bits[index >> 3]! ^= 1 << (index & 7);
+  return isSet ? 1 : -1;
+}
+
+/** A job that has failed may be redriven long after its deadline, so its wait begins again. */
+function deadlineAfterRedrive(
+  { group, state, attempt, expiresAtMs }: JobRecord,
+  nowMs: number,
+): number {
+  const { deadlineMs = DEFAULT_DEADLINE_MS, deadlineAtMs = expiresAtMs - UNFINISHED_MS } = group!;
+  const hasRun = state === "failed" || attempt > 0;
+  return hasRun ? Math.max(deadlineAtMs, nowMs + deadlineMs) : deadlineAtMs;
 }

@@ -6,8 +6,8 @@
 
 import { BabelQueueError } from "../../core/errors.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
-import { type JobRecord, UNFINISHED_MS } from "./record.ts";
-import type { Found, Records } from "./records.ts";
+import { expiryOf, type JobRecord } from "./record.ts";
+import type { Edit, Found, Records } from "./records.ts";
 
 /** A job is stored as `running` once it has lasted so long, and again at this interval. In milliseconds. */
 const RUNNING_AFTER_MS = 200;
@@ -22,6 +22,8 @@ export class JobRun {
   found: Found;
   /** True once this run has written the record. */
   hasWritten = false;
+  /** True once the handler was called. */
+  hasStarted = false;
   /** Set when the handler has returned. */
   returned: Pick<JobRecord, "result"> | undefined;
   readonly #records: Records;
@@ -50,6 +52,11 @@ export class JobRun {
     const { record } = this.found;
     return record?.state === "done" && record.result === undefined &&
       this.returned?.result !== undefined;
+  }
+
+  get lastProgress(): unknown {
+    const { progress, lastProgress } = this.found.record ?? {};
+    return progress === undefined ? lastProgress : progress;
   }
 
   get hasNewProgress(): boolean {
@@ -112,12 +119,17 @@ export class JobRun {
 
   /** Changes the record after the earlier writes of this run, unless it is final. */
   write(change: Change): Promise<void> {
+    const edit: Edit = (record) => {
+      const next = this.#changed(record, change);
+      return next && { record: next };
+    };
+    return this.#inTurn(() => this.#records.change(this.#ctx.messageId, edit, this.found));
+  }
+
+  #inTurn(write: () => Promise<Found>): Promise<void> {
     const written = (this.#writing ?? Promise.resolve()).then(async () => {
       const progress = this.#progress;
-      const found = await this.#records.change(this.#ctx.messageId, (record) => {
-        const next = this.#changed(record, change);
-        return next && { record: next };
-      }, this.found);
+      const found = await write();
       if (progress) progress.isStored = true;
       this.hasWritten = true;
       this.#saw(found);
@@ -127,10 +139,25 @@ export class JobRun {
     return written;
   }
 
+  /** Stores the last progress of a run that is cut off. It tries once, so that it never overwrites a later run. */
+  saveLast(isRequeued: boolean): Promise<unknown> | undefined {
+    if (!this.hasNewProgress && !(isRequeued && this.hasWritten)) return this.#writing;
+    return this.#inTurn(async () => {
+      const record = this.#changed(this.found.record, {
+        state: isRequeued ? "waiting" : "running",
+      });
+      const id = this.#ctx.messageId;
+      const written = record &&
+        await this.#records.replace(id, this.found, { record }, undefined, true);
+      return written ?? this.found;
+    });
+  }
+
   #changed(record: JobRecord | undefined, change: Change): JobRecord | undefined {
-    const { attempt, queue } = this.#ctx;
-    const { error: _error, progress: earlier, ...kept } = record ?? {} as Partial<JobRecord>;
-    const { state, group, parentId, expiresAtMs = 0 } = kept;
+    const { attempt, queue, urn } = this.#ctx;
+    const { error: _error, progress: earlier, lastProgress, ...kept } = record ??
+      {} as Partial<JobRecord>;
+    const { state } = kept;
     // A duplicate that has found the idempotency mark may have been first, and it has no result.
     if (state === "done" && kept.result === undefined && change.result !== undefined) {
       return { ...record!, result: change.result };
@@ -142,24 +169,23 @@ export class JobRun {
     if (change.state === "retrying" && !this.#revives && attempt < (kept.attempt ?? 0)) {
       return undefined;
     }
-    const updatedAtMs = this.#records.now();
-    // A part must outlive its parent's run, and a parent that is redriven needs its parts.
-    const isShort = parentId === undefined &&
-      (change.state === "done" || (change.state === "failed" && group === undefined));
-    return {
+    // The status shows the progress of the present attempt, and a handler may go on from that of any.
+    const progress = this.#progress
+      ? this.#progress.value
+      : attempt === kept.attempt
+      ? earlier
+      : undefined;
+    const isPast = progress !== undefined || change.state === "done";
+    const changed = {
+      urn,
       ...kept,
       ...change,
       attempt,
       queue,
-      progress: this.#progress
-        ? this.#progress.value
-        : attempt === kept.attempt
-        ? earlier
-        : undefined,
-      updatedAtMs,
-      expiresAtMs: isShort
-        ? updatedAtMs + Math.ceil(this.#keepMs)
-        : Math.max(expiresAtMs, updatedAtMs + UNFINISHED_MS),
+      progress,
+      lastProgress: isPast ? undefined : earlier === undefined ? lastProgress : earlier,
+      updatedAtMs: this.#records.now(),
     };
+    return { ...changed, expiresAtMs: expiryOf(changed, this.#keepMs) };
   }
 }

@@ -9,16 +9,24 @@
  * @module
  */
 
+import { projectionOf } from "../../core/projection.ts";
 import { codeOf, messageOf } from "../../core/thrown.ts";
+import { BoundedMap } from "../../internal/util/bounded_map.ts";
+import { sleep } from "../../internal/util/time_outs.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
+import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import { endsForGood } from "../../runtime/delivery/decide.ts";
 import { forWorker, PartialOutageError } from "../../runtime/delivery/outage.ts";
-import { markDropped } from "./cancelling.ts";
+import { followsDropped, markDropped } from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
 import { type Change, JobRun } from "./job_run.ts";
-import { errorOf, isFinal, MAX_ID_LENGTH, storable } from "./record.ts";
-import type { Records } from "./records.ts";
+import { errorOf, expiryOf, isFinal, type JobRecord, MAX_ID_LENGTH, storable } from "./record.ts";
+import type { Found, Records } from "./records.ts";
 import type { JobContext, JobHandler } from "./types.ts";
+
+/** A parent looks for redriven parts at this interval, and after the longer time it waits on the broker. In milliseconds. */
+const REDRIVE_WAIT_MS = 1_000;
+const PARENT_WAIT_MS = 60_000;
 
 /** Runs the jobs of one client. */
 export class JobWorker {
@@ -33,6 +41,8 @@ export class JobWorker {
   #hasFailed = false;
   /** The runs whose last write has failed. */
   readonly #unstored: Set<object> = new Set();
+  /** The URNs whose result was not JSON. */
+  readonly #warned: Map<string, true> = new BoundedMap(1_000);
 
   constructor(records: Records, groups: Groups, keepMs: number) {
     this.#records = records;
@@ -50,10 +60,10 @@ export class JobWorker {
   ): Promise<void> {
     if (!hasUsableId(ctx)) return await next();
     const run = await stored(ctx, this.#begin(ctx));
+    const { record } = run.found;
+    if (record?.state === "failed" || record?.group) await this.#prepare(ctx, run, record);
     // While results cannot be stored, a handler starts only after a write of its job has succeeded.
-    if (run.found.record?.state === "failed" || this.#unstored.size > 0) {
-      await stored(ctx, run.write({ state: "running" }));
-    }
+    if (this.#unstored.size > 0) await stored(ctx, run.write({ state: "running" }));
     let ending: PromiseWithResolvers<boolean> | undefined;
     ctx.runAbort.beforeMark = async (isLast) => {
       if (isLast) {
@@ -74,6 +84,28 @@ export class JobWorker {
     }
   }
 
+  /**
+   * Revives a job that is redriven, and lets a parent wait for those of its parts that are.
+   *
+   * @throws {ClaimedError} while a part runs again.
+   */
+  async #prepare(ctx: MessageContext, run: JobRun, record: JobRecord): Promise<void> {
+    if (record.state === "failed") {
+      // The parent first: if this worker dies in between, the next one still finds a failed part.
+      await stored(ctx, this.#groups.partChanged(ctx.messageId, { ...record, state: "running" }));
+      // Parts that were redriven together with it start at about the same time.
+      if (record.group?.failed) {
+        await ctx.untimed(sleep(this.#records.clock, REDRIVE_WAIT_MS, ctx.signal));
+      }
+      await stored(ctx, run.write({ state: "running" }));
+    }
+    const current = run.found.record!;
+    if (isFinal(current.state) || !await stored(ctx, this.#groups.awaitsParts(current))) return;
+    if (current.state === "running") await stored(ctx, run.write({ state: "waiting" }));
+    const why = `Cannot start job '${ctx.messageId}' yet: one of its parts runs again`;
+    throw new ClaimedError(REDRIVE_WAIT_MS, why, { leaseMs: PARENT_WAIT_MS / 2, leftMs: 0 });
+  }
+
   #lastWrite(ctx: MessageContext, write: () => Promise<void>): Promise<void> {
     const failed = (error: unknown): never => {
       this.#unstored.add(ctx);
@@ -86,14 +118,31 @@ export class JobWorker {
     const { calls } = this.#records.link;
     // A silent store would keep each job in its slot until the time-out. The claims of timers notice its return.
     if (this.#hasFailed && calls.isDown) throw calls.error;
-    const found = await this.#records.read(ctx.messageId).catch((error) => {
+    let found = await this.#records.read(ctx.messageId).catch((error) => {
       this.#hasFailed = true;
       throw error;
     });
     this.#hasFailed = false;
+    if (found.record?.state === "cancelled") found = await this.#renewed(ctx, found);
     const run = new JobRun(this.#records, ctx, found, this.#keepMs);
     this.#runs.set(ctx.runAbort, run);
     return run;
+  }
+
+  /** Replaces the record of a cancelled job, if this message is a new one with its id. */
+  #renewed(ctx: MessageContext, found: Found): Promise<Found> {
+    const { messageId, queue, urn } = ctx;
+    return this.#records.change(messageId, (record) => {
+      if (!followsDropped(record, () => createdAtOf(ctx))) return undefined;
+      const anew = {
+        state: "waiting",
+        attempt: 0,
+        queue,
+        urn,
+        updatedAtMs: this.#records.now(),
+      } as const;
+      return { record: { ...anew, expiresAtMs: expiryOf(anew) } };
+    }, found);
   }
 
   async #attempt(
@@ -102,7 +151,12 @@ export class JobWorker {
     next: () => Promise<void>,
     maxAttempts: number,
   ): Promise<void> {
-    const stop = run.follow();
+    const stopFollowing = run.follow();
+    const stop = (): void => {
+      stopFollowing();
+      ctx.runAbort.beforeCutOff = undefined;
+    };
+    ctx.runAbort.beforeCutOff = (isRequeued) => run.saveLast(isRequeued);
     const running = next();
     try {
       // A handler may never return after its time-out.
@@ -114,6 +168,8 @@ export class JobWorker {
       if (change) await ctx.untimed(run.write(change)).catch(() => {});
       if (!run.isCancelled) throw error;
       await running.catch(() => {});
+      // The abort may have rolled back a transaction of the user's middleware.
+      if (ctx.hasUserMiddleware && !ctx.runAbort.hasMark) run.returned = undefined;
     } finally {
       stop();
     }
@@ -121,13 +177,26 @@ export class JobWorker {
 
   async inside(handler: JobHandler<unknown>, data: unknown, ctx: MessageContext): Promise<void> {
     const run = this.#runs.get(ctx.runAbort);
-    const value = await handler(data, this.#contextOf(ctx, run));
-    if (ctx.runAbort.reason) throw ctx.runAbort.reason;
-    const result = storable(value, "result");
-    if (run === undefined) return;
+    if (run) run.hasStarted = true;
+    const result = this.#resultOf(await handler(data, this.#contextOf(ctx, run)), ctx);
     // A handler that has only met its mark returns nothing, and the result of the marked run stays.
-    run.returned = result === undefined ? {} : { result };
-    if (ctx.runAbort.hasMark && ctx.hasUserMiddleware) await keepResult(ctx, run);
+    if (run) run.returned = result === undefined ? {} : { result };
+    if (ctx.runAbort.reason) throw ctx.runAbort.reason;
+    if (run && ctx.runAbort.hasMark && ctx.hasUserMiddleware) await keepResult(ctx, run);
+  }
+
+  /** A handler of one expression returns what its library did, such as a `Response`. Its work has succeeded all the same. */
+  #resultOf(value: unknown, ctx: MessageContext): unknown {
+    try {
+      return storable(value, "result");
+    } catch (error) {
+      if (codeOf(error) === "non_retriable") throw error;
+      if (this.#warned.has(ctx.urn)) return undefined;
+      this.#warned.set(ctx.urn, true);
+      const message = `${messageOf(error)}; jobs of '${ctx.urn}' are done without a result`;
+      ctx.emit({ level: "warn", type: "warning", code: "resultIgnored", message });
+      return undefined;
+    }
   }
 
   async failed(error: unknown, ctx: MessageContext): Promise<void> {
@@ -138,13 +207,17 @@ export class JobWorker {
   }
 
   /** Stores the final state, if there is none yet, and tells the job that waits for this one. */
-  async #end({ messageId: id }: MessageContext, run: JobRun, change: Change): Promise<void> {
+  async #end(ctx: MessageContext, run: JobRun, change: Change): Promise<void> {
+    const id = ctx.messageId;
     if (!isFinal(run.found.record?.state) || run.lacksResult) await run.write(change);
     const record = run.found.record!;
-    if (record.parentId !== undefined) await this.#groups.partEnded(record.parentId, id);
-    if (run.isCancelled) await markDropped(this.#records, id, run.found);
-    // If this fails, the parts expire later.
-    else if (record.group && record.state === "done") {
+    if (record.parentId !== undefined) await this.#groups.partChanged(id, record);
+    if (run.isCancelled) {
+      // A cancel may have come too late, so the record shows how far the job got.
+      const ran = run.hasStarted ? { attempt: ctx.attempt, ...run.returned } : undefined;
+      await markDropped(this.#records, id, run.found, { createdAtMs: createdAtOf(ctx), run: ran });
+    } else if (record.group && record.state === "done") {
+      // If this fails, the parts expire later.
       await this.#groups.expireParts(record).catch(() => {});
     }
   }
@@ -152,9 +225,11 @@ export class JobWorker {
   /** It stays a `MessageContext`, which `withTransaction` needs. */
   #contextOf(ctx: MessageContext, run: JobRun | undefined): JobContext {
     let hasWarned = false;
+    let turn: Promise<void> | undefined;
     return Object.assign(ctx, {
+      lastProgress: structuredClone(run?.lastProgress),
       // A throw would fail a healthy job, or end the process from a callback.
-      progress(value: unknown): void {
+      progress(value: unknown): Promise<void> {
         try {
           run?.progress(storable(value, "progress"));
         } catch (error) {
@@ -164,6 +239,7 @@ export class JobWorker {
           }
           hasWarned = true;
         }
+        return (turn ??= ctx.turn()?.then(() => turn = undefined)) ?? Promise.resolve();
       },
       parts: async (): Promise<never[]> => {
         const record = run?.found.record;
@@ -183,6 +259,10 @@ async function keepResult(ctx: MessageContext, run: JobRun): Promise<boolean> {
   return await writing.then(() => true, () => false);
 }
 
+function createdAtOf({ delivery }: MessageContext): number | null | undefined {
+  return projectionOf(delivery.body)?.createdAtMs;
+}
+
 /** A message without such an id runs, and has no record. */
 function hasUsableId({ messageId }: MessageContext): boolean {
   return messageId !== "" && messageId.length <= MAX_ID_LENGTH;
@@ -200,7 +280,7 @@ function changeAfter(
   if (reason !== undefined && codeOf(reason) !== "handler_timeout") return undefined;
   const code = codeOf(forWorker(error));
   if (code === "deferred" || code === "dependency") {
-    return run.hasWritten ? { state: "waiting" } : undefined;
+    return run.hasWritten || run.hasNewProgress ? { state: "waiting" } : undefined;
   }
   if (endsForGood(error, ctx.attempt, maxAttempts)) {
     return run.hasNewProgress ? { state: "running" } : undefined;

@@ -11,6 +11,7 @@ import {
   callable,
   checkOptions,
   duration,
+  oneOf,
   refuseOption,
 } from "../../internal/util/option_checks.ts";
 import type { HandlerContext, MessageContext } from "../../runtime/api/context.ts";
@@ -19,18 +20,21 @@ import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { Middleware } from "../../runtime/api/plugin.ts";
 import type { HandleOptions } from "../../runtime/api/router.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
-import type { SignalOptions } from "../../transports/kit/transport.ts";
 import type { Link } from "../companion/link.ts";
 import { cancelJob } from "./cancelling.ts";
 import { Groups } from "./groups.ts";
 import { JobWorker } from "./job_worker.ts";
 import { checkedOptions, JobPublisher } from "./publishing.ts";
-import { MAX_ID_LENGTH, statusOf } from "./record.ts";
+import { DEFAULT_KEEP_MS, MAX_ID_LENGTH, statusOf } from "./record.ts";
 import { Records } from "./records.ts";
-import type { JobHandler, JobPublishOptions, JobsOptions, JobStatus } from "./types.ts";
-import { changesOf } from "./watching.ts";
-
-const DEFAULT_KEEP_MS = 3_600_000;
+import type {
+  JobHandler,
+  JobPublishOptions,
+  JobsOptions,
+  JobStatus,
+  JobWatchOptions,
+} from "./types.ts";
+import { changesOf, unknownJob } from "./watching.ts";
 
 type Message = string | MessageDefinition<unknown, unknown>;
 
@@ -137,14 +141,15 @@ export class Jobs {
    *
    * With `messageId`, a repeat is safe: it publishes nothing while the job waits, runs or is done,
    * and completes a job whose parts were not all stored. A job that has failed or was cancelled
-   * starts anew.
+   * starts anew, unless `restart` is false.
    *
    * @param message The URN, or a definition whose schema the data must satisfy.
    * @param data The payload.
    * @param options Those of `bq.publish`, and the parts that the job waits for.
    * @returns The id of the job, which is `meta.id` of its message.
    * @throws {BabelQueueError} as `bq.publish`; `connection` when the companion is down;
-   *   `job_cancelled` for the id of a cancelled job whose message is still on its way.
+   *   `job_cancelled` for the id of a cancelled job whose message is still on its way;
+   *   `invalid_option` for the id of a job with another URN.
    */
   async publish<Input = object>(
     message: string | MessageDefinition<Input, unknown>,
@@ -172,21 +177,38 @@ export class Jobs {
   }
 
   /**
+   * Reads the status of each part of a job, in the order of `after`.
+   *
+   * @param id The id of the job.
+   * @returns An empty list for a job without parts.
+   * @throws {BabelQueueError} `unknown_job` when it has no record; `connection`.
+   */
+  async parts<Result = unknown>(id: string): Promise<JobStatus<Result>[]> {
+    const { records, groups } = await this.#loaded();
+    const { record } = await records.read(checkedId(id));
+    if (record === undefined) throw unknownJob(id);
+    return await groups.partsOf(record) as JobStatus<Result>[];
+  }
+
+  /**
    * Yields the status of a job, and then each change that it sees, until the job has ended. It
    * waits through an outage of the companion.
    *
    * @param id The id of the job.
-   * @param options `signal` ends the iteration, without an error.
+   * @param options `signal` ends the iteration, without an error. `ifUnknown` can wait for a record.
    * @returns The statuses. The last one is final.
    * @throws {BabelQueueError} `unknown_job` when it has no record; `closed`.
    */
   async *watch<Result = unknown>(
     id: string,
-    options: SignalOptions = {},
+    options: JobWatchOptions = {},
   ): AsyncGenerator<JobStatus<Result>, void> {
-    const { signal } = checkOptions(options, { signal: abortSignal });
+    const checked = checkOptions(options, {
+      signal: abortSignal,
+      ifUnknown: oneOf("throw", "wait"),
+    });
     const { records } = await this.#loaded();
-    yield* changesOf(records, checkedId(id), signal) as AsyncGenerator<JobStatus<Result>, void>;
+    yield* changesOf(records, checkedId(id), checked) as AsyncGenerator<JobStatus<Result>, void>;
   }
 
   /**
@@ -197,7 +219,7 @@ export class Jobs {
    * @returns The value that its handler returned.
    * @throws {BabelQueueError} `job_failed`, `job_cancelled`, and as `watch`.
    */
-  async result<Result = unknown>(id: string, options: SignalOptions = {}): Promise<Result> {
+  async result<Result = unknown>(id: string, options: JobWatchOptions = {}): Promise<Result> {
     for await (const { state, result, error } of this.watch<Result>(id, options)) {
       if (state === "done") return result as Result;
       const start = `Cannot get the result of job '${id}'`;

@@ -29,4 +29,5 @@ export type {
   JobsOptions,
   JobState,
   JobStatus,
+  JobWatchOptions,
 } from "./types.ts";

@@ -3,21 +3,24 @@
  *
  * A job with a new id has its record stored first, and is then published as usual. Where a publish may be repeated,
  * because the caller gave the id or the job has parts, the message is stored as a timer in one step with its record.
- * A repeat then completes what is missing, and doubles nothing.
+ * A repeat then completes what is missing, and doubles nothing. For a new job without a delay or parts, that timer is
+ * only a spare.
  *
  * @module
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
+import { projectionOf } from "../../core/projection.ts";
 import { codeOf } from "../../core/thrown.ts";
 import {
   checkOptions,
   duration,
+  flag,
   type OptionCheck,
   refuseOption,
 } from "../../internal/util/option_checks.ts";
 import type { ClientInternals, EncodedMessage } from "../../runtime/api/internals.ts";
-import type { MessageDefinition } from "../../runtime/api/message.ts";
+import { type MessageDefinition, queueOf } from "../../runtime/api/message.ts";
 import {
   anything,
   PUBLISH_CHECKS,
@@ -25,13 +28,13 @@ import {
 } from "../../runtime/api/publish_options.ts";
 import { namingItem } from "../../runtime/publish/publish_errors.ts";
 import type { StoredTimer } from "../companion/store.ts";
-import { newGroup, partIdsOf } from "./groups.ts";
-import { type JobRecord, UNFINISHED_MS } from "./record.ts";
+import { DirectSends } from "./direct_sends.ts";
+import { DEFAULT_DEADLINE_MS, newGroup, partIdsOf } from "./groups.ts";
+import { isFinal, type JobRecord, UNFINISHED_MS } from "./record.ts";
 import type { Found, Records } from "./records.ts";
 import type { JobPart, JobPublishOptions } from "./types.ts";
 
 const MAX_PARTS = 20_000;
-const DEFAULT_DEADLINE_MS = 7 * 86_400_000;
 /** The timer of a message that is published directly is due so many milliseconds after that publish has timed out. */
 const SPARE_MS = 15_000;
 
@@ -54,8 +57,17 @@ export function checkedOptions(given: JobPublishOptions): JobPublishOptions {
     message: anything,
     data: anything,
   };
-  const checks = { ...PUBLISH_CHECKS, cancelable, deadlineMs: duration(1), after: anything };
+  const checks = {
+    ...PUBLISH_CHECKS,
+    cancelable,
+    restart: flag,
+    deadlineMs: duration(1),
+    after: anything,
+  };
   const { after, ...options } = checkOptions(given, checks);
+  if (options.restart !== undefined && options.messageId === undefined) {
+    refuseOption("restart", options.restart, "left out without 'messageId'");
+  }
   if (after === undefined) {
     const { deadlineMs } = options;
     if (deadlineMs !== undefined) {
@@ -73,27 +85,33 @@ export function checkedOptions(given: JobPublishOptions): JobPublishOptions {
 export class JobPublisher {
   readonly #client: ClientInternals;
   readonly #records: Records;
+  readonly #direct: DirectSends;
+  #hasWarned = false;
 
   constructor(client: ClientInternals, records: Records) {
     this.#client = client;
     this.#records = records;
+    this.#direct = new DirectSends(client, records);
   }
 
   /** Publishes a job without parts. */
-  async publishOne(message: Message, data: unknown, options: PublishOptions): Promise<string> {
+  async publishOne(message: Message, data: unknown, given: JobPublishOptions): Promise<string> {
+    const { restart, ...options } = given;
+    const { messageId, timeoutMs = 30_000 } = options;
     const records = this.#records;
-    /** What was stored for a message that is published directly. */
+    /** What was stored for a message whose publish fails with the broker. */
     let direct: { record: ReturnType<Records["timerOf"]>; spare: StoredTimer[] } | undefined;
     const write = async (ready: Ready): Promise<void | "unsent" | "send"> => {
       const { id, key } = ready;
       const dueAtMs = this.#dueAtMs(ready);
-      const isRepeatable = options.messageId !== undefined;
+      const isRepeatable = messageId !== undefined;
       for (let found: Found = {};; found = await records.read(id)) {
-        if (!startsAnew(id, found.record)) return "unsent";
-        // Several workers release timers side by side, so only a direct publish keeps the order of a key.
-        const keepsOrder = key != null && !ready.delayMs && found.version === undefined;
-        const isDirect = !isRepeatable || keepsOrder;
-        const atMs = isDirect ? dueAtMs + (options.timeoutMs ?? 30_000) + SPARE_MS : dueAtMs;
+        if (!startsAnew(ready, found.record, restart)) return "unsent";
+        const isNew = !ready.delayMs && found.version === undefined;
+        // Several workers release timers side by side, so a timer would not keep the order of a key.
+        const needsBroker = !isRepeatable || (isNew && key != null);
+        const isDirect = needsBroker || (isNew && !this.#direct.isBrokerDown);
+        const atMs = isDirect ? dueAtMs + timeoutMs + SPARE_MS : dueAtMs;
         const timers = isRepeatable ? [this.#timerOf(ready, atMs, found)] : [];
         const record = this.#waiting(ready, dueAtMs, {
           timerId: isDirect ? undefined : timers[0]!.id,
@@ -101,17 +119,22 @@ export class JobPublisher {
         const written = await records.replace(id, found, { record, timers });
         if (written === undefined) continue;
         if (!isDirect) return;
+        if (!needsBroker) {
+          const { queue, body, headers } = ready;
+          const message = { queue, id, body, ...(headers && { headers }) };
+          return await this.#direct.send(message, written, timers[0]!, timeoutMs);
+        }
         direct = { record: records.timerOf(id, written.version!), spare: timers };
         return "send";
       }
     };
     try {
       const id = await this.#client.publishInto(write, message, data, options);
-      await this.#remove(direct?.spare ?? []);
+      await this.#direct.remove(direct?.spare ?? []);
       return id;
     } catch (error) {
       const isUnsent = direct !== undefined && codeOf(error) !== "publish_uncertain";
-      if (isUnsent) await this.#remove([direct!.record, ...direct!.spare]);
+      if (isUnsent) await this.#direct.remove([direct!.record, ...direct!.spare]);
       throw error;
     }
   }
@@ -127,14 +150,14 @@ export class JobPublisher {
     given: JobPublishOptions,
     abandon: (id: string) => Promise<unknown>,
   ): Promise<string> {
-    const { after = [], deadlineMs = DEFAULT_DEADLINE_MS, ...options } = given;
+    const { after = [], deadlineMs = DEFAULT_DEADLINE_MS, restart, ...options } = given;
     const records = this.#records;
     const ready = await this.#ready(message, data, options);
     const { id } = ready;
     while (true) {
       const found = options.messageId === undefined ? {} : await records.read(id);
-      if (found.record?.state === "done") return id;
-      const isNew = startsAnew(id, found.record);
+      const isNew = startsAnew(ready, found.record, restart);
+      if (!isNew && isFinal(found.record?.state)) return id;
       const parent = isNew ? this.#parent(ready, after.length, deadlineMs, found) : undefined;
       const { group, expiresAtMs } = parent?.record ?? found.record!;
       if (group?.total !== after.length) {
@@ -146,6 +169,7 @@ export class JobPublisher {
         );
       }
       const parts = await this.#readyParts(after, partIdsOf(group), options);
+      this.#warnOfQueue(after, parts, options.queue);
       const writes = parts.map((part) => {
         const timer = this.#timerOf(part, this.#dueAtMs(part));
         const record = this.#waiting(part, timer.dueAtMs, { timerId: timer.id, parentId: id });
@@ -175,9 +199,27 @@ export class JobPublisher {
     const notBeforeMs = this.#dueAtMs(ready);
     const dueAtMs = Math.max(notBeforeMs, total > 0 ? this.#records.now() + deadlineMs : 0);
     const timer = this.#timerOf(ready, dueAtMs, found);
-    const group = { ...newGroup(total), notBeforeMs };
+    const group = { ...newGroup(total), notBeforeMs, deadlineMs, deadlineAtMs: timer.dueAtMs };
     const record = this.#waiting(ready, timer.dueAtMs, { timerId: timer.id, group });
     return { record, timers: [timer] };
+  }
+
+  /** Parts do not inherit the queue of their job, and the default queue may have no worker. */
+  #warnOfQueue(
+    given: readonly JobPart[],
+    parts: readonly Ready[],
+    queue: string | undefined,
+  ): void {
+    const { queue: byDefault } = this.#client;
+    if (this.#hasWarned || queue === undefined || queue === byDefault) return;
+    this.#hasWarned = given.some((part, at) =>
+      (part.queue ?? queueOf(part.message)) === undefined && parts[at]!.queue === byDefault
+    );
+    if (!this.#hasWarned) return;
+    const message =
+      `a job goes to '${queue}', and its parts to the default queue '${byDefault}'; ` +
+      "give each part its own 'queue'";
+    this.#client.emit({ level: "warn", type: "warning", code: "partsOnDefaultQueue", message });
   }
 
   /** Passes all parts through their schemas and the plug-ins, so that nothing is stored if one is invalid. */
@@ -222,29 +264,44 @@ export class JobPublisher {
     return writer.timerOf(queue, message, atMs, { isNew: true });
   }
 
-  #waiting({ queue }: Ready, dueAtMs: number, more: Partial<JobRecord>): JobRecord {
+  #waiting(ready: Ready, dueAtMs: number, more: Partial<JobRecord>): JobRecord {
     const [updatedAtMs, expiresAtMs] = [this.#records.now(), dueAtMs + UNFINISHED_MS];
-    return { state: "waiting", attempt: 0, queue, updatedAtMs, expiresAtMs, ...more };
-  }
-
-  /** If this fails, a record stays `waiting` until it expires, and a spare timer delivers its message. */
-  async #remove(timers: Parameters<Records["link"]["releaser"]["withdraw"]>[0][]): Promise<void> {
-    if (timers.length === 0) return;
-    await this.#records.call("remove jobs", (store, signal) => store.remove(timers, signal))
-      .catch(() => {});
+    return {
+      state: "waiting",
+      attempt: 0,
+      queue: ready.queue,
+      urn: urnOf(ready),
+      updatedAtMs,
+      expiresAtMs,
+      ...more,
+    };
   }
 }
 
 /**
- * Returns false when the job with this id is done or will run, so that a publish has nothing to do.
+ * Returns false when the job with this id is done, will run, or must stay as it is, so that a publish has nothing to do.
  *
- * @throws {BabelQueueError} `job_cancelled` while the message of a cancelled job may still come, and would run too.
+ * @throws {BabelQueueError} `invalid_option` when that job is of another kind; `job_cancelled` while the message of a
+ *   cancelled job may still come, and would run too.
  */
-function startsAnew(id: string, record: JobRecord | undefined): boolean {
-  if (record?.state !== "cancelled") return record === undefined || record.state === "failed";
-  if (record.isDropped) return true;
+function startsAnew(ready: Ready, record: JobRecord | undefined, restart: boolean = true): boolean {
+  if (record === undefined) return true;
+  const { state, isDropped, urn } = record;
+  if (restart && (state === "failed" || (state === "cancelled" && isDropped))) return true;
+  if (restart && state === "cancelled") {
+    throw new BabelQueueError(
+      "job_cancelled",
+      `Cannot publish job '${ready.id}' again yet: it was cancelled, and no worker has dropped its message; use another id`,
+    );
+  }
+  if (urn === undefined || urn === urnOf(ready)) return false;
   throw new BabelQueueError(
-    "job_cancelled",
-    `Cannot publish job '${id}' again yet: it was cancelled, and no worker has dropped its message; use another id`,
+    "invalid_option",
+    `Cannot publish job '${ready.id}' as '${urnOf(ready)}': a job of '${urn}' has that id, ` +
+      "and an id counts for all queues; put the kind of job into the id",
   );
+}
+
+function urnOf({ body }: Ready): string | undefined {
+  return projectionOf(body)?.urn;
 }

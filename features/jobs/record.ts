@@ -11,6 +11,9 @@ import type { JobState, JobStatus } from "./types.ts";
 /** An unfinished or cancelled record is kept for so many milliseconds after its job is due, so that it outlasts a backlog. */
 export const UNFINISHED_MS: number = 7 * 86_400_000;
 
+/** The default of `keepMs`. */
+export const DEFAULT_KEEP_MS = 3_600_000;
+
 /** The longest id that fits into the id of a timer. */
 export const MAX_ID_LENGTH = 200;
 
@@ -27,6 +30,12 @@ export interface Group {
   readonly bits: string;
   /** The time before which the job does not run, whatever its parts do. */
   readonly notBeforeMs: number;
+  /** The number of parts that have failed, and a bit for each. A group of 0.7.0 counts none. */
+  readonly failed?: number;
+  readonly failedBits?: string | undefined;
+  /** The option `deadlineMs`, and the time until which the job waits for a part. A group of 0.7.0 has neither. */
+  readonly deadlineMs?: number;
+  readonly deadlineAtMs?: number;
 }
 
 /** Times are Unix milliseconds. */
@@ -34,10 +43,16 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly expiresAtMs: number;
   /** The queue of its message, by which a tool that is limited to some queues hides it. */
   readonly queue?: string;
+  /** Records of 0.7.0 have none. */
+  readonly urn?: string | undefined;
+  /** The last progress of an earlier attempt, until there is a new one. */
+  readonly lastProgress?: unknown;
   /** The id of the timer in which its message was stored. */
   readonly timerId?: string | undefined;
   /** For a cancelled job: true once its message is gone, so that the id may be used again. */
   readonly isDropped?: true;
+  /** `created_at` of the message that was dropped. A later message with this id is a new job. */
+  readonly droppedCreatedAt?: number;
   readonly group?: Group | undefined;
   /** For a part: the id of the job that waits for it. */
   readonly parentId?: string | undefined;
@@ -50,6 +65,21 @@ export function recordIdOf(queue: string, id: string): string {
 
 export function isFinal(state: JobState | undefined): boolean {
   return state === "done" || state === "failed" || state === "cancelled";
+}
+
+/** Returns the time at which a record that has just changed expires. */
+export function expiryOf(
+  { state, group, parentId, updatedAtMs, expiresAtMs = 0 }:
+    & Partial<JobRecord>
+    & Pick<JobRecord, "updatedAtMs">,
+  keepMs: number = DEFAULT_KEEP_MS,
+): number {
+  // A part must outlive its parent's run, and a parent that is redriven needs its parts.
+  const isShort = parentId === undefined &&
+    (state === "done" || (state === "failed" && group === undefined));
+  return isShort
+    ? updatedAtMs + Math.ceil(keepMs)
+    : Math.max(expiresAtMs, updatedAtMs + UNFINISHED_MS);
 }
 
 export function encodeRecord(record: JobRecord): Uint8Array {
@@ -69,11 +99,15 @@ export function statusOf(id: string, record: JobRecord): JobStatus {
     state,
     attempt,
     ...(progress !== undefined && { progress }),
-    ...(result !== undefined && state === "done" && { result }),
+    ...(result !== undefined && (state === "done" || state === "cancelled") && { result }),
     ...(error && { error }),
-    ...(group && { parts: { total: group.total, ended: group.ended } }),
+    ...(group && { parts: countsOf(group) }),
     updatedAtMs,
   };
+}
+
+function countsOf({ total, ended, failed }: Group): NonNullable<JobStatus["parts"]> {
+  return { total, ended, ...(failed !== undefined && { failed }) };
 }
 
 /** Returns an error as a record keeps it. The plug-ins have removed its personal data already. */
@@ -87,7 +121,8 @@ export function errorOf(thrown: unknown): NonNullable<JobStatus["error"]> {
 /**
  * Returns a copy of a handler's value, as a reader of the record will get it.
  *
- * @throws {NonRetriableError} when it is not JSON, or is too large. Another attempt would end in the same way.
+ * @throws {TypeError} when it is not JSON.
+ * @throws {NonRetriableError} when it is too large. Another attempt would end in the same way.
  */
 export function storable(value: unknown, what: keyof typeof MAX_BYTES): unknown {
   if (value === undefined) return undefined;
@@ -95,9 +130,7 @@ export function storable(value: unknown, what: keyof typeof MAX_BYTES): unknown 
   try {
     text = JSON.stringify(value, refuseLoss);
   } catch (cause) {
-    throw new NonRetriableError(`Cannot store the ${what} of a job: ${messageOf(cause)}`, {
-      cause,
-    });
+    throw new TypeError(`Cannot store the ${what} of a job: ${messageOf(cause)}`, { cause });
   }
   const max = MAX_BYTES[what];
   const bytes = 3 * text.length > max ? new TextEncoder().encode(text).length : 0;

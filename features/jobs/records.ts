@@ -48,6 +48,7 @@ export class Records {
   readonly #swaps: CallLine<TimerSwap, boolean>;
   #beat: Promise<number> | undefined;
   #beats = 0;
+  readonly #multiples: Map<number, Promise<unknown>> = new Map();
   #sweptAtMs = -Infinity;
 
   /** @throws {BabelQueueError} `unsupported` for a store that lacks a method. */
@@ -162,6 +163,17 @@ export class Records {
       this.#beat = undefined;
       return isWorkerd() ? 0 : ++this.#beats;
     });
+  }
+
+  /** Resolves at the next multiple of an interval, so that the reads of all who wait for a young job share a call. */
+  nextMultipleOf(intervalMs: number): Promise<unknown> {
+    const known = isWorkerd() ? undefined : this.#multiples.get(intervalMs);
+    if (known !== undefined) return known;
+    const waitMs = intervalMs - this.clock.elapsed() % intervalMs;
+    const next = sleep(this.clock, waitMs, this.link.host.closing)
+      .then(() => this.#multiples.delete(intervalMs));
+    this.#multiples.set(intervalMs, next);
+    return next;
   }
 
   /** Removes the expired records in the background, unless it has done so lately. */

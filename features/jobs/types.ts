@@ -18,16 +18,19 @@ export interface JobStatus<Result = unknown> {
   readonly id: string;
   /** Its state. A job that takes less than a quarter of a second never shows `running`. */
   readonly state: JobState;
-  /** The number of its latest attempt; 0 before the first. */
+  /** The number of its latest attempt; 0 before the first, also when it was cancelled then. */
   readonly attempt: number;
   /** The last value that its handler gave to `ctx.progress`. */
   readonly progress?: unknown;
-  /** The value that its handler returned, once it is `done`. */
+  /** The value that its handler returned, once it is `done`. A `cancelled` job has one if the cancel came too late. */
   readonly result?: Result;
   /** The error of its last attempt, while it is `retrying` and when it has `failed`. */
   readonly error?: { readonly name: string; readonly message: string };
-  /** For a job with `after`: the number of its parts, and of those that have ended. */
-  readonly parts?: { readonly total: number; readonly ended: number };
+  /**
+   * For a job with `after`: the number of its parts, of those that have ended, and of those among
+   * them that have failed. A job that 0.7.0 has published lacks `failed`.
+   */
+  readonly parts?: { readonly total: number; readonly ended: number; readonly failed?: number };
   /**
    * The time of the last change, in Unix milliseconds. A worker renews it every 30 s while the job
    * is `running`, so an older one shows a worker that has died.
@@ -40,8 +43,18 @@ export interface JobContext extends HandlerContext {
   /**
    * Reports progress: any JSON value of up to 4 KiB. It is stored at most four times a second, in
    * the background. Any other value is left out, with the warning `progressIgnored`.
+   *
+   * @returns A promise that never rejects, and need not be awaited. A handler that computes awaits
+   *   it, so that its progress is stored and it sees a cancel. The type is open, so that a test
+   *   double may return anything.
    */
-  progress(value: unknown): void;
+  // deno-lint-ignore no-explicit-any
+  progress(value: unknown): any;
+  /**
+   * The last progress of any earlier run of this job, from which it can go on. After a crash it can
+   * be a quarter of a second old, so the steps after it must bear a repeat.
+   */
+  readonly lastProgress?: unknown;
   /**
    * Reads the status of each part, in the order of `after`. At the deadline some may not have
    * ended. A job without parts gets an empty list.
@@ -49,7 +62,7 @@ export interface JobContext extends HandlerContext {
   parts<Result = unknown>(): Promise<JobStatus<Result>[]>;
 }
 
-/** Handles one job. What it returns is the job's result: any JSON value of up to 64 KiB. */
+/** Handles one job. What it returns is the job's result: any JSON value of up to 64 KiB. Another kind of value is left out. */
 export type JobHandler<Data = JsonObject> = (data: Data, ctx: JobContext) => unknown;
 
 /** Options of {@linkcode Jobs}. */
@@ -89,4 +102,26 @@ export interface JobPublishOptions extends Omit<PublishOptions, "cancelable"> {
    * @default {604800000}
    */
   readonly deadlineMs?: number;
+  /**
+   * False leaves a job with this `messageId` as it is if it has failed or was cancelled.
+   *
+   * @default {true}
+   */
+  readonly restart?: boolean;
+}
+
+/** Options of {@linkcode Jobs.watch} and {@linkcode Jobs.result}. */
+export interface JobWatchOptions {
+  /**
+   * Ends the wait. The job goes on.
+   *
+   * @default {undefined}
+   */
+  readonly signal?: AbortSignal | undefined;
+  /**
+   * What to do while the id has no record. A job from the outbox gets one only when it runs.
+   *
+   * @default {"throw"}
+   */
+  readonly ifUnknown?: "throw" | "wait";
 }

@@ -104,7 +104,7 @@ export interface ErrorCleaner {
 export type BeforeMark = (isLast: boolean) => Promise<{ readonly later: Promise<boolean> } | void>;
 
 /** The handler slot of a run, as a middleware of this library sees it. */
-export interface Slot extends Pick<MessageContext, "untimed" | "lastWrite"> {
+export interface Slot extends Pick<MessageContext, "untimed" | "lastWrite" | "turn"> {
   readonly hasUserMiddleware: boolean;
   leave(): void;
   /** Returns true when no code of the user is around a middleware. */
@@ -143,6 +143,7 @@ export interface ContextParts {
     cancel(reason: Error): void;
     beforeMark?: BeforeMark | undefined;
     hasMark?: boolean;
+    beforeCutOff?: ((isRequeued: boolean) => Promise<unknown> | undefined) | undefined;
   };
   /** The handler slot, for a run that has a middleware of this library. */
   readonly slot?: Slot | undefined;
@@ -244,6 +245,11 @@ export class MessageContext implements HandlerContext {
   /** Returns the write that must come before the idempotency mark of a middleware, if there is one. */
   beforeMark(from: unknown): ReturnType<BeforeMark> | undefined {
     return this.#parts.abort.beforeMark?.(this.#parts.slot?.isOutermost(from) === true);
+  }
+
+  /** Returns the wait for a turn of the event loop, if handlers have computed for so long that one is due. */
+  turn(): Promise<void> | undefined {
+    return this.#parts.slot?.turn();
   }
 
   /** True when a middleware of the user is around the handler, for a plug-in. */

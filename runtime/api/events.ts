@@ -300,6 +300,8 @@ export type WarningCode =
   | "depthLimited"
   | "hookFailed"
   | "progressIgnored"
+  | "resultIgnored"
+  | "partsOnDefaultQueue"
   | "keyMissing"
   | TransportWarningCode;
 

@@ -8,7 +8,7 @@ import type { ActiveDelivery } from "./active_delivery.ts";
 import type { BatchOwner } from "./batch_call.ts";
 import { type ContextParts, type Handler, MessageContext, type Slot } from "../api/context.ts";
 import { type Dispatch, envelopeFor } from "./examine.ts";
-import type { ClientInternals } from "../api/internals.ts";
+import type { ClientInternals, EndListener } from "../api/internals.ts";
 import { validate } from "../api/message.ts";
 import {
   activeOf,
@@ -39,6 +39,8 @@ export interface HandlerRunner {
   subscriptions: readonly NonNullable<Plugin["subscription"]>[];
   /** The plug-ins that decide if a replay marker counts. Replaced as a whole when one is added. */
   replayChecks: readonly ((ctx: MessageContext) => boolean | Promise<boolean>)[];
+  /** As `ClientInternals.beforeEnd`. */
+  beforeEnd?: EndListener;
   readonly publish: ContextParts["publish"];
   readonly emit: ContextParts["emit"];
   readonly limits: ContextParts["limits"];
@@ -157,6 +159,7 @@ export function runHandler(
       leave: slot.leave,
       untimed: slot.untimed,
       lastWrite: slot.lastWrite,
+      turn: slot.turn,
       hasUserMiddleware: layers.length > 0 && layers.at(-1)!.own === undefined,
       isOutermost: (from) => layers.some(({ own }) => own === from),
     },

@@ -112,7 +112,7 @@ for (const [kind, companionOf] of Object.entries(ROUTING)) {
     });
     const parts = await inEach(async () => (await jobs.status("same-for-all"))?.parts);
     await bq.close();
-    assert.deepEqual(parts, TENANTS.map(() => ({ total: 10, ended: 10 })));
+    assert.deepEqual(parts, TENANTS.map(() => ({ total: 10, ended: 10, failed: 0 })));
   });
 }
 

@@ -61,17 +61,15 @@ test("a handler that returns after its time-out is not done", () =>
     assert.deepEqual(states, ["retrying", "failed"]);
   }));
 
-for (const value of ["x".repeat(65_536), new Map(), 1n, { n: NaN }, () => {}]) {
-  test(`a result that cannot be stored fails its job at once: ${String(value).slice(0, 16)}`, () =>
-    withJobs({}, async ({ jobs, run }) => {
-      jobs.handle(JOB, () => value);
-      const id = await jobs.publish(JOB, {});
-      await run();
-      const { state, attempt, error } = (await jobs.status(id))!;
-      assert.deepEqual({ state, attempt }, { state: "failed", attempt: 1 });
-      assert.match(error!.message, /^Cannot store the result of a job/);
-    }));
-}
+test("a result that is too large fails its job at once", () =>
+  withJobs({}, async ({ jobs, run }) => {
+    jobs.handle(JOB, () => "x".repeat(65_536));
+    const id = await jobs.publish(JOB, {});
+    await run();
+    const { state, attempt, error } = (await jobs.status(id))!;
+    assert.deepEqual({ state, attempt }, { state: "failed", attempt: 1 });
+    assert.match(error!.message, /^Cannot store the result of a job/);
+  }));
 
 test("the error of a job has no personal data", () =>
   withJobs(RETRIES, async ({ jobs, bq, seen, run }) => {

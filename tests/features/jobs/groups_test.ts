@@ -41,7 +41,7 @@ test("a job runs once when its parts have ended, well or not", () =>
     const { result, parts } = (await jobs.status(id))!;
     assert.deepEqual({ result, parts, runs }, {
       result: [0, "failed", 2],
-      parts: { total: 3, ended: 3 },
+      parts: { total: 3, ended: 3, failed: 1 },
       runs: { parent: 1, parts: 3 },
     });
   }));
@@ -74,7 +74,7 @@ test("parts that end together share the writes of their job on a store without a
       return swap(swaps, ...rest);
     };
     await run(100);
-    assert.deepEqual((await jobs.status(id))?.parts, { total: 100, ended: 100 });
+    assert.deepEqual((await jobs.status(id))?.parts, { total: 100, ended: 100, failed: 0 });
     assert.ok(writes <= 20, `${writes} writes of the job's record`);
   }));
 
@@ -86,7 +86,7 @@ test("a part that ends twice counts once", () =>
     });
     const id = await jobs.publish(ZIP, {}, { after: partsOf(2) });
     await run(5_000);
-    assert.deepEqual((await jobs.status(id))?.parts, { total: 2, ended: 1 });
+    assert.deepEqual((await jobs.status(id))?.parts, { total: 2, ended: 1, failed: 0 });
   }));
 
 test("at its deadline a job runs, once, and sees the parts that have not ended", () =>
@@ -160,7 +160,7 @@ test("the parts of a cancelled job do not count for a new job with its id", () =
     await publish();
     await run(5_000);
     assert.deepEqual({ parts: (await jobs.status("album"))?.parts, parent: runs.parent }, {
-      parts: { total: 2, ended: 0 },
+      parts: { total: 2, ended: 0, failed: 0 },
       parent: 0,
     });
     await clock.advance(6_000);

@@ -11,6 +11,7 @@ import { addChecks } from "./commands/checks.ts";
 import { addCompletion } from "./commands/completion.ts";
 import { addDlqLook } from "./commands/dlq_look.ts";
 import { addDlqWrite } from "./commands/dlq_write.ts";
+import { addJobs } from "./commands/jobs.ts";
 import { addLook } from "./commands/look.ts";
 import { addPauses } from "./commands/pauses.ts";
 import { addPublish } from "./commands/publish.ts";
@@ -91,7 +92,8 @@ function programOf(session: Session): CommandUnknownOpts {
     );
   program.hook("preAction", (_, command) => {
     session.options = program.opts();
-    session.readsAsGroup = !["timers", "schedules"].includes(command.parent?.name() ?? "") &&
+    session.readsAsGroup =
+      !["timers", "schedules", "jobs"].includes(command.parent?.name() ?? "") &&
       !["publish", "workers", "pause", "resume"].includes(
         command.name(),
       );
@@ -109,6 +111,7 @@ function programOf(session: Session): CommandUnknownOpts {
   addWorkers(program, session);
   addTimers(program, session);
   addSchedules(program, session);
+  addJobs(program, session);
   addPauses(program, session);
   addContracts(program, session);
   addChecks(program, session);

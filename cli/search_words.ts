@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { FindResult, FoundJob, PlaceKind, SearchedPlace } from "@bq/core/operations";
+import type { FindResult, PlaceKind, SearchedPlace } from "@bq/core/operations";
 import { counted, number } from "./words.ts";
 
 type Place = Pick<SearchedPlace, "kind" | "queue">;
@@ -35,12 +35,6 @@ export function searchedLines({ searched }: FindResult): string[] {
 export function gapLines({ gaps }: FindResult): string[] {
   return grouped(gaps, ({ kind, text }) => `${kind} ${text}`)
     .map((places) => `${nameOf(places)}: ${places[0]!.text}`);
-}
-
-/** The ended parts of a job, and what its handler has reported; undefined without either. */
-export function jobProgress({ parts, progress }: FoundJob): string | undefined {
-  const ended = parts && `${number(parts.ended)} of ${number(parts.total)} parts ended`;
-  return [ended, JSON.stringify(progress)].filter(Boolean).join(", ") || undefined;
 }
 
 function grouped<T>(all: readonly T[], keyOf: (one: T) => string): T[][] {

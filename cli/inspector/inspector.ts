@@ -10,6 +10,7 @@ import { bodyLimit } from "hono/body-limit";
 import { HTTPException } from "hono/http-exception";
 import { ASSETS } from "./assets/files.ts";
 import { isKnownHost, isSameOrigin, refusal, secured } from "./guards.ts";
+import { addJobRoutes } from "./job_routes.ts";
 import { checkedOptions, type InspectorOptions } from "./options.ts";
 import { addReading } from "./reading.ts";
 import { Site } from "./site.ts";
@@ -96,6 +97,7 @@ function pagesOf(site: Site): Hono {
   addTracing(app, site);
   addWriting(app, site);
   addWorking(app, site);
+  addJobRoutes(app, site);
   app.notFound(() => {
     const message =
       "Cannot find this page. If the inspector is mounted under a path, give that as 'basePath'.";

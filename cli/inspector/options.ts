@@ -29,7 +29,7 @@ export interface InspectorOptions {
    */
   readonly basePath?: string;
   /**
-   * Allows redrive, drop, edit, pause and resume.
+   * Allows redrive, drop, edit, pause, resume, and the cancel of a job.
    *
    * @default {false}
    */

@@ -5,13 +5,21 @@
  */
 
 import { BabelQueueError } from "@bq/core";
-import { findMessages, type FindOptions, type FindResult } from "@bq/core/operations";
+import {
+  findJob,
+  findMessages,
+  type FindOptions,
+  type FindResult,
+  hasCompanion,
+  type JobDetails,
+} from "@bq/core/operations";
 import type { Hono } from "hono";
 import { html } from "hono/html";
 import { HTTPException } from "hono/http-exception";
 import { Shelf } from "./shelf.ts";
 import type { Site } from "./site.ts";
 import type { Html } from "./views/format.ts";
+import { jobStatusPage } from "./views/job_status.ts";
 import { askToLook, lookedAt } from "./views/layout.ts";
 import { searchingPage, traceList, tracePage } from "./views/trace.ts";
 
@@ -44,6 +52,11 @@ export function addTracing(app: Hono, site: Site): void {
     const queue = c.req.query("queue") && site.allowed(c.req.query("queue"));
     const query = { id, queue, all: c.req.query("all") === "true" };
     const here = site.link("trace", query);
+
+    // A record is one read, and the search reads every timer. The job's page leads on to the search.
+    const isFirst = c.req.method !== "POST" && !c.req.query("look") && !c.req.query("messages");
+    const job = isFirst ? await jobWith(site, id) : undefined;
+    if (job !== undefined) return c.html(jobStatusPage(site, job));
 
     const start = (receive: FindOptions["receive"]): Run => {
       const progress = { examined: 0, queue: "", askedAtMs: site.now() };
@@ -81,6 +94,14 @@ export function addTracing(app: Hono, site: Site): void {
     runs.set(look, run);
     return c.redirect(site.link("trace", { ...query, look }), 303);
   });
+}
+
+/** An id that was cancelled before it had a record has no queue, and only a search can say more. */
+async function jobWith(site: Site, id: string): Promise<JobDetails | undefined> {
+  if (!hasCompanion(site.bq)) return undefined;
+  const { queues } = site.options;
+  const job = await briefly(site, WAIT_MS, (signal) => findJob(site.bq, id, { queues, signal }));
+  return job?.queue === null ? undefined : job;
 }
 
 /** Searches the queues of this inspector; where the broker cannot list them, the client's own and `from`. */

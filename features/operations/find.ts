@@ -16,7 +16,7 @@ import {
 } from "../../internal/util/option_checks.ts";
 import { companionAdmin, type RunningMessage } from "../companion/mod.ts";
 import { clientOf } from "./client_of.ts";
-import { type FoundJob, jobsWith } from "./job_records.ts";
+import { type FoundJob, isAmong, jobsWith } from "./job_records.ts";
 import {
   assertMayLook,
   hiddenDelayedOf,
@@ -263,7 +263,7 @@ class Search {
     const { queues: named, signal } = this.#options;
     if (!this.#searched.some(({ kind }) => kind === "timers")) return;
     const jobs = await aside(this.#bq, signal, () => jobsWith(this.#bq, ids)) ?? [];
-    this.#jobs = jobs.filter(({ queue }) => named?.some((one) => one === queue) ?? true);
+    this.#jobs = jobs.filter((job) => isAmong(named, job));
   }
 
   result(): FindResult {

@@ -1,5 +1,5 @@
 /**
- * Reads the records of jobs for a search.
+ * The records of jobs, as the tools show them.
  *
  * @module
  */
@@ -7,12 +7,32 @@
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import { linkOf } from "../companion/admin.ts";
 import type { JobStatus } from "../jobs/mod.ts";
-import { decodeRecord, MAX_ID_LENGTH, recordIdOf, statusOf } from "../jobs/record.ts";
+import {
+  decodeRecord,
+  type JobRecord,
+  MAX_ID_LENGTH,
+  recordIdOf,
+  statusOf,
+} from "../jobs/record.ts";
 
 /** The status of a job. Its result is left out, because that is the application's data. */
 export interface FoundJob extends Omit<JobStatus, "result"> {
   /** Its queue; null for an id that was cancelled before it had a record. */
   readonly queue: string | null;
+}
+
+/** Returns a record as the tools show it. */
+export function foundJobOf(id: string, record: JobRecord): FoundJob {
+  const { result: _result, ...status } = statusOf(id, record);
+  return { ...status, queue: record.queue ?? null };
+}
+
+/** Returns true when a job belongs to one of the queues. Without a list, every job does. */
+export function isAmong(
+  queues: readonly string[] | undefined,
+  { queue }: { readonly queue?: string | null },
+): boolean {
+  return queues?.some((one) => one === queue) ?? true;
 }
 
 /**
@@ -31,7 +51,6 @@ export async function jobsWith(bq: BabelQueue, given: readonly string[]): Promis
   return stored.flatMap((timer, at) => {
     const record = timer && decodeRecord(timer.data);
     if (record === undefined || record.expiresAtMs <= clock.now()) return [];
-    const { result: _result, ...status } = statusOf(ids[at]!, record);
-    return [{ ...status, queue: record.queue ?? null }];
+    return [foundJobOf(ids[at]!, record)];
   });
 }

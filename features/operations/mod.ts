@@ -93,3 +93,4 @@ export {
 } from "./writers.ts";
 export type { Finding } from "../../transports/kit/transport.ts";
 export type { FoundJob } from "./job_records.ts";
+export { cancelJob, findJob, type JobDetails, listJobs } from "./jobs.ts";

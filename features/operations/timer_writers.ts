@@ -24,6 +24,7 @@ import {
 import { batchSizeOf, keepRate } from "../redrive/batch.ts";
 import type { Source } from "../redrive/source.ts";
 import { clientOf } from "./client_of.ts";
+import { type DroppedJobs, droppedJobsOf } from "./dropped_jobs.ts";
 import { sendExtraTicks } from "./extra_ticks.ts";
 import { selectionOf } from "./filter/match.ts";
 import { exportLine } from "./lines.ts";
@@ -44,7 +45,7 @@ const CHECKS = { where: LOOK_CHECKS.where, max: maxCount, signal: abortSignal };
 
 /**
  * Plans to remove timers permanently, including retries, parked timers and those that cannot be
- * read. It needs no broker.
+ * read. It needs no broker. A job that waits for one of them becomes `failed`.
  *
  * @param bq A client with a companion.
  * @param queue The queue.
@@ -221,6 +222,7 @@ async function planOf(
     if (planned.add(writeOf(timer)).size >= Math.min(max, selection.max)) break;
   }
   const reviewed = await review.result(examined);
+  const jobs = action === "drop" && planned.size > 0 ? await droppedJobsOf(bq, signal) : {};
   return {
     action,
     timers: true,
@@ -231,14 +233,20 @@ async function planOf(
     targets: Object.fromEntries(targets),
     sample,
     ...reviewed,
-    warnings: [...reviewed.warnings, ...selection.warnings],
-    notes: [...notes],
-    apply: applyOnce(bq, queue, planned.size, changeAll(bq, planned, change), action === "now"),
+    warnings: [...reviewed.warnings, ...selection.warnings, ...jobs.warnings ?? []],
+    notes: [...notes, ...jobs.notes ?? []],
+    apply: applyOnce(
+      bq,
+      queue,
+      planned.size,
+      changeAll(bq, planned, change, jobs),
+      action === "now",
+    ),
   };
 }
 
 /** Reads the timers again, and changes those of the plan. A page is read for each batch, so that none is stale. */
-function changeAll(bq: BabelQueue, planned: Set<string>, change: Change): Write {
+function changeAll(bq: BabelQueue, planned: Set<string>, change: Change, jobs: DroppedJobs): Write {
   return async function* (source, rate, stop) {
     const isPlanned = (timer: ListedTimer): boolean => planned.delete(writeOf(timer));
     for await (
@@ -248,7 +256,9 @@ function changeAll(bq: BabelQueue, planned: Set<string>, change: Change): Write 
       if (batch.length === 0) continue;
       const startMs = source.clock.elapsed();
       const errors = await change(batch, source);
-      yield { done: batch.length - errors.length, failed: errors.length, errors };
+      const unended = await jobs.end?.(batch.map((timer) => examine(bq, timer))) ?? [];
+      const failed = errors.length;
+      yield { done: batch.length - failed, failed, errors: [...errors, ...unended] };
       await keepRate(source, rate, batch.length, startMs, stop);
     }
   };

@@ -24,6 +24,7 @@ import {
   refuseOption,
 } from "../../internal/util/option_checks.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
+import { type DroppedJobs, droppedJobsOf } from "./dropped_jobs.ts";
 import { withData } from "./edit_data.ts";
 import { type Selection, selectionOf } from "./filter/match.ts";
 import { exportLine } from "./lines.ts";
@@ -141,7 +142,8 @@ export async function planRedrive(
 }
 
 /**
- * Plans to remove messages permanently, including those that cannot be read.
+ * Plans to remove messages permanently, including those that cannot be read. A job that waits for
+ * one of them becomes `failed`.
  *
  * @param bq The client.
  * @param queue The queue.
@@ -306,6 +308,8 @@ async function planOf(
   const reviewed = await review.result(examined);
   const dropsByFilter = action === "drop" && !selection.all && refs === undefined;
   const timers = dropsByFilter ? await remainingTimers(bq, queue, { where, signal }) : [];
+  const endsJobs = action === "drop" && count > 0 && !isDeadLetterQueue(bq, queue);
+  const jobs = endsJobs ? await droppedJobsOf(bq, signal) : {};
   // A drop stays in place, because it must also work on a server that is too full for a write.
   const inPlace = removesInPlace(bq.transport) &&
     (action === "drop" || refs !== undefined || !isDeadLetterQueue(bq, queue) ||
@@ -319,9 +323,11 @@ async function planOf(
     targets: Object.fromEntries(targets),
     sample,
     ...reviewed,
-    warnings: [...reviewed.warnings, ...selection.warnings, ...timers],
-    notes: count === 0 ? [] : notesOf(bq, writer, live, inPlace ? undefined : queue),
-    apply: applyOnce(bq, queue, count, writeOf(bq, writer, extent, inPlace, options)),
+    warnings: [...reviewed.warnings, ...selection.warnings, ...timers, ...jobs.warnings ?? []],
+    notes: count === 0
+      ? []
+      : [...notesOf(bq, writer, live, inPlace ? undefined : queue), ...jobs.notes ?? []],
+    apply: applyOnce(bq, queue, count, writeOf(bq, writer, extent, inPlace, options, jobs)),
   };
 }
 
@@ -353,6 +359,7 @@ function writeOf(
   extent: Extent,
   inPlace: boolean,
   { refs, onWholeQueue }: WriterOptions,
+  jobs: DroppedJobs,
 ): Write {
   const { count, waiting, latestMs, bodies } = extent;
   return async function* (source, rate, stop) {
@@ -408,7 +415,11 @@ function writeOf(
         const failed = errors.length > 0 ? chosen - done.size : 0;
         // A message whose acknowledgement came too late is still on the queue, beside its copy.
         const isShared = contested || (!inPlace && unacknowledged > 0 && errors.length === 0);
-        yield { done: done.size, failed, errors: isShared ? [secondRun(source.queue)] : errors };
+        const unended = await jobs.end?.(
+          [...done].map((one) => new Examined(source.queue, one, bq.internals.limits)),
+        );
+        const all = [...unended ?? [], ...isShared ? [secondRun(source.queue)] : errors];
+        yield { done: done.size, failed, errors: all };
         if (left === 0) return;
       }
       if (stop.aborted || (left === before && passes < MAX_PASSES)) return;

@@ -5,6 +5,7 @@
  * @level short
  */
 
+import { inspector } from "@bq/cli/inspector";
 import { BabelQueue, memory, MemoryStore } from "@bq/core";
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
@@ -77,7 +78,7 @@ crewTest("the search shows a job's state, progress and error, and not its result
   assert.doesNotMatch(json.stderr, /No message/);
 
   const options = { companion: crew.companion("inspector") };
-  const page = await new Visit({}, memory(), options).get(`/trace?id=${failed}`);
+  const page = await new Visit({}, memory(), options).get(`/trace?id=${failed}&messages=true`);
   assert.match(words(page), /Job failed orders attempt 1 .* Progress: .*rows.* Error: no stock/);
   const limited = new Visit({ queues: ["mail"] }, memory(), options);
   assert.match(words(await limited.get(`/trace?id=${failed}`)), /Nothing found/);
@@ -92,6 +93,10 @@ for (const find of [undefined, () => Promise.reject(new Error("NOPERM"))]) {
       onEvent: (event) => void (event.type === "warning" && events.push(event)),
     });
     const id = await bq.publish(ORDER, {});
+    const page = await inspector(bq, { authorize: () => true })(
+      new Request(`http://localhost/trace?id=${id}`),
+    );
+    assert.match(await page.text(), new RegExp(ORDER));
     const { messages, jobs, gaps } = await findMessages(bq, id).finally(() => bq.close());
     assert.deepEqual(
       { found: messages.length, jobs, gaps, events },

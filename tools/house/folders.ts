@@ -104,7 +104,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "uuid.ts",
     "version_gate.ts",
   ],
-  "features/jobs": ["record.ts"],
+  "features/jobs": ["cancelling.ts", "ending.ts", "groups.ts", "record.ts", "records.ts"],
   runtime: [
     "api/context.ts",
     "delivery/claimed_error.ts",

@@ -76,6 +76,8 @@ a.title:hover { color: var(--accent); text-decoration: underline; }
 .urns.rows .number { padding-left: 0; }
 .workers thead th + th { width: 110px; }
 .workers thead th:nth-child(2) { width: 190px; }
+.jobs thead th:nth-child(n + 3) { width: 130px; }
+.jobs.parts thead th:last-child { width: 200px; }
 
 .cause { display: flex; align-items: center; gap: 12px 20px; padding: 14px var(--pad); }
 .cause + .cause { border-top: 1px solid var(--line); }
@@ -131,6 +133,7 @@ a.title:hover { color: var(--accent); text-decoration: underline; }
   #urns { border-top: 1px solid var(--line); border-left: 0; }
   .urns.rows :is(th, td) { padding-block: 0; }
   .urns tbody th, .messages tbody th, .workers tbody th { grid-column: 1 / -1; }
+  .jobs tbody :is(th, td:first-of-type), .jobs.parts td { grid-column: 1 / -1; }
   .messages td:nth-child(2) { grid-column: span 2; }
   .cause { flex-wrap: wrap; align-items: start; column-gap: 14px; }
   .share { min-width: 56px; }

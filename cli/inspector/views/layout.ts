@@ -98,6 +98,7 @@ function topBar(site: Site): Html {
         </a>
         ${site.options.write !== true && html`<span class="chip warn">read-only</span>`}
         <a class="button plain" href="${site.link("workers")}">Workers</a>
+        <a class="button plain" href="${site.link("jobs")}">Jobs</a>
         <form class="field" role="search" aria-label="Traces" action="${site.link("trace")}">
           ${icon("search")}
           <input name="id" aria-label="Message id or trace id" placeholder="Find a message or trace id" required

@@ -1,5 +1,5 @@
 /**
- * Splits a long list of queues into pages.
+ * Splits a long list into pages.
  *
  * @module
  */
@@ -7,7 +7,7 @@
 import { html } from "hono/html";
 import { count, type Html } from "./format.ts";
 
-/** The queues on one page. */
+/** The items on one page. */
 const PAGE_SIZE = 50;
 
 /** Returns the items of a page, and the links to its neighbours. A page that does not exist gives the nearest one. */

@@ -6,24 +6,17 @@
 
 import type { FindResult, FoundHandler, FoundJob, FoundMessage } from "@bq/core/operations";
 import { html } from "hono/html";
-import { gapLines, jobProgress, NOT_FOUND, searchedLines } from "../../search_words.ts";
+import { jobProgress } from "../../job_words.ts";
+import { gapLines, NOT_FOUND, searchedLines } from "../../search_words.ts";
 import type { Place, Site } from "../site.ts";
 import { ago, count, counted, due, errorText, type Html, shown } from "./format.ts";
+import { jobChip } from "./job_status.ts";
 import { emptyState, facts, type Frame, layout } from "./layout.ts";
 import { andMore } from "./message.ts";
 import { isTimer, stateChip, titleOf } from "./queue.ts";
 
 /** The most messages of a trace that are shown. */
 const MAX_STEPS = 200;
-
-const JOB_CHIPS: Readonly<Record<FoundJob["state"], string>> = {
-  waiting: "ready",
-  running: "inFlight",
-  retrying: "warn",
-  done: "inFlight",
-  failed: "bad",
-  cancelled: "",
-};
 
 /** The frame of a search. */
 export function tracePage(site: Site, id: string, content: Html, live?: Frame["live"]): Html {
@@ -116,9 +109,9 @@ function jobStep(site: Site, job: FoundJob): Html {
   const progress = jobProgress(job);
   return html`
     <li class="${state === "failed" && "dead"}">
-      <span class="title">Job</span>
+      <a class="title" href="${site.link("jobs", { id: job.id })}">Job</a>
       <p class="quiet meta">
-        <span class="chip ${JOB_CHIPS[state]}">${state}</span>
+        ${jobChip(job)}
         ${queue && html`<span>${shown(queue)}</span>`}
         ${attempt > 0 && html`<span>attempt ${count(attempt)}</span>`}
         <span>updated ${ago(updatedAtMs, site.now())}</span>

@@ -1,0 +1,47 @@
+/**
+ * The routes of jobs: their list, the page of one, and its cancel.
+ *
+ * @module
+ */
+
+import { cancelJob, findJob, hasCompanion, type JobDetails, listJobs } from "@bq/core/operations";
+import type { Context, Hono } from "hono";
+import { HTTPException } from "hono/http-exception";
+import { isUnfinished, NO_RECORD } from "../job_words.ts";
+import type { Site } from "./site.ts";
+import { jobsPage, jobsWithoutCompanion } from "./views/job_list.ts";
+import { cancelPage, jobStatusPage } from "./views/job_status.ts";
+import { writableOn } from "./writing.ts";
+
+/** Adds the pages. Without `write`, those of a cancel are refused. */
+export function addJobRoutes(app: Hono, site: Site): void {
+  const { bq, options: { queues } } = site;
+
+  app.get("/jobs", async (c) => {
+    if (!hasCompanion(bq)) return c.html(jobsWithoutCompanion(site));
+    if (c.req.query("id") !== undefined) return c.html(jobStatusPage(site, await jobOf(c, site)));
+    const found = await listJobs(bq, { queues, signal: c.req.raw.signal });
+    return c.html(jobsPage(site, found, c.req.query("page")));
+  });
+
+  app.get("/cancel", writableOn(site), async (c) => {
+    const job = await jobOf(c, site);
+    if (isUnfinished(job)) return c.html(cancelPage(site, job));
+    return c.redirect(site.link("jobs", { id: job.id }), 303);
+  });
+
+  app.post("/cancel", writableOn(site), async (c) => {
+    const { id } = await jobOf(c, site);
+    await cancelJob(bq, id, { queues });
+    return c.redirect(site.link("jobs", { id }), 303);
+  });
+}
+
+/** The job that a request means, among those of the queues that this inspector may open. */
+async function jobOf(c: Context, { bq, options: { queues } }: Site): Promise<JobDetails> {
+  const id = c.req.query("id");
+  if (!id) throw new HTTPException(400, { message: "Cannot find a job: no id is given." });
+  const job = await findJob(bq, id, { queues, signal: c.req.raw.signal });
+  if (job !== undefined) return job;
+  throw new HTTPException(404, { message: `Cannot find the job '${id}': ${NO_RECORD}.` });
+}

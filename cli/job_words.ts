@@ -1,0 +1,50 @@
+/**
+ * Describes jobs, in the same words for the terminal and the page.
+ *
+ * @module
+ */
+
+import type { FoundJob } from "@bq/core/operations";
+import { counted, number } from "./words.ts";
+
+/** An empty list. */
+export const NO_JOBS = "No job runs, and none waits for its parts.";
+
+/** A list that has stopped reading. */
+export const SOME_JOBS =
+  "Incomplete: there are too many records to read them all. The oldest runs of each worker are listed, and any job can be shown by its id.";
+
+/** The likely cause of an id without a record. */
+export const NO_RECORD =
+  "it has no record in these queues; that of a finished job expires, by default after an hour";
+
+/** True for a job that a cancel would change. */
+export function isUnfinished({ state }: FoundJob): boolean {
+  return state === "waiting" || state === "running" || state === "retrying";
+}
+
+/** The counts of a job's parts; undefined without parts. */
+export function partCounts({ parts }: FoundJob): string | undefined {
+  if (parts === undefined) return undefined;
+  const failed = parts.failed ? `, ${number(parts.failed)} failed` : "";
+  return `${number(parts.ended)} of ${number(parts.total)} parts ended${failed}`;
+}
+
+/** The counts of a job's parts, and what its handler has reported; undefined without either. */
+export function jobProgress(job: FoundJob): string | undefined {
+  return [partCounts(job), JSON.stringify(job.progress)].filter(Boolean).join(", ") || undefined;
+}
+
+/** What a cancel will do. */
+export function cancelEffect({ state, parts }: FoundJob): string {
+  const open = parts ? parts.total - parts.ended : 0;
+  const own = state === "running"
+    ? "Its handler's signal is aborted. What it has done so far is not undone."
+    : "It will not run.";
+  return open > 0 ? `${own} This also cancels ${counted(open, "unfinished part")}.` : own;
+}
+
+/** The filter that selects the dead letter of a job. */
+export function filterOf({ id }: FoundJob): string {
+  return `id=${/^[\w.:-]+$/.test(id) ? id : `"${id.replace(/["\\]/g, "\\$&")}"`}`;
+}

@@ -1,0 +1,56 @@
+/**
+ * From the page "Jobs" to a failed part and a cancel, in Chromium.
+ * Run it with `deno task test node22 -- <file>`: on Deno, Playwright needs every permission.
+ *
+ * @module
+ * @level short
+ * @browser
+ */
+
+import { Jobs } from "@bq/core/jobs";
+import assert from "node:assert/strict";
+import { absentChromium } from "../../fixtures/brokers/chromium.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
+import { Crew } from "../crew.ts";
+import { ORDER } from "../shop.ts";
+import { assertAccessible, inChromium } from "./browser.ts";
+
+test("an operator finds the dead letter of a part, and cancels its job", async () => {
+  const crew = new Crew();
+  try {
+    const bq = crew.client("web-1", { shutdownTimeoutMs: 1 });
+    const jobs = new Jobs(bq).handle(ORDER, async ({ fail }, ctx) => {
+      if (fail) throw new Error("page 2 is unreadable");
+      ctx.progress({ rows: 4711 });
+      await new Promise((end) => ctx.signal.addEventListener("abort", end));
+    });
+    const after = [{}, { fail: true }].map((data) => ({ message: ORDER, data }));
+    await jobs.publish(ORDER, {}, { messageId: "report-7", after });
+    void bq.run({ concurrency: 2 });
+    await eventually(async () => (await jobs.status("report-7"))?.parts?.failed === 1);
+    await inChromium(crew.client(), async (open) => {
+      const pages = [await open({ viewport: { width: 375, height: 700 } }), await open()];
+      for (const page of pages) {
+        await page.getByRole("link", { name: "Jobs" }).click();
+        await page.getByText("4711").waitFor();
+        await assertAccessible(page);
+        await page.getByRole("link", { name: "report-7" }).click();
+        await page.getByText("1 failed part").waitFor();
+        await assertAccessible(page);
+        await page.getByRole("link", { name: "Find its dead letter" }).click();
+        await page.waitForURL(/dead=true/);
+        await page.locator(".messages").getByText("page 2 is unreadable").waitFor();
+        await page.goBack();
+      }
+      const page = pages[1]!;
+      await page.getByRole("link", { name: "Cancel job" }).click();
+      await page.getByText("This also cancels 1 unfinished part").waitFor();
+      await assertAccessible(page);
+      await page.getByRole("button", { name: "Cancel the job" }).click();
+      await page.locator(".chip").getByText("cancelled").waitFor();
+    });
+    assert.equal((await jobs.status("report-7"))?.state, "cancelled");
+  } finally {
+    await crew.close();
+  }
+}, { ignore: await absentChromium(), sanitize: false });

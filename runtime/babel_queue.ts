@@ -158,6 +158,8 @@ export class BabelQueue implements AsyncDisposable {
       companionNow: () => companion?.link,
       handleInside: (around, message, handler, given) =>
         this.#addHandler(message, handler, given, false, around),
+      beforeEnd: (listener) => void (this.#runner.beforeEnd = listener),
+      definedQueues: () => this.#router.queuesOfDefinitions,
       random,
       connected: () => connection.up,
       backOff: (ms, signal) => connection.backOff(ms, signal),

@@ -24,7 +24,7 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 27],
   ["BabelQueue + sqsFetch", CLIENT + SQS, 75],
   ["BabelQueue + redisHttp", CLIENT + REDIS, 71],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 132],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 133],
 ];
 
 const lines: string[] = [];

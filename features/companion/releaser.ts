@@ -8,6 +8,7 @@ import { asError } from "../../core/thrown.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
 import { outsideTrace } from "../../internal/util/trace_context.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
+import type { EndListener } from "../../runtime/api/internals.ts";
 import { isTooLargeError } from "../../transports/kit/rules.ts";
 import { publishDue } from "./publish_due.ts";
 import { releasesOf } from "./schedules/record.ts";
@@ -63,6 +64,8 @@ export class Releaser {
   readonly unremoved: Unremoved;
   /** Called before each claim, so that other work of a worker needs no timer of its own. */
   onRound: (() => void) | undefined;
+  /** Hears of a message before its timer is parked. */
+  beforePark: EndListener | undefined;
   readonly #calls: StoreCalls;
   readonly #host: CompanionHost;
   readonly #served: () => ReadonlyMap<string, string>;
@@ -324,6 +327,11 @@ export class Releaser {
 
   /** A swap also clears the mark of the claim, so that `cancel` works. Where it fails, the lease ends by itself. */
   async #park(queue: string, unfit: ReadonlyMap<StoredTimer, Error>): Promise<void> {
+    await Promise.all([...unfit].map(([{ data }, error]) => {
+      const timer = readTimer(data);
+      if (timer instanceof Error) return undefined;
+      return this.beforePark?.({ queue: timer.queue, id: "", body: timer.message.body }, "", error);
+    }));
     const timers = [...unfit.keys()].map((timer) => ({ ...timer, dueAtMs: PARKED_AT_MS }));
     const swaps = timers.map((timer) => ({ expected: timer, timers: [timer] }));
     await this.#calls.call<unknown>(

@@ -22,8 +22,10 @@ import type { HandleOptions } from "../../runtime/api/router.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { Link } from "../companion/link.ts";
 import { cancelJob } from "./cancelling.ts";
+import { endJobOf } from "./ending.ts";
 import { Groups } from "./groups.ts";
 import { JobWorker } from "./job_worker.ts";
+import { MessageEnds } from "./message_ends.ts";
 import { checkedOptions, JobPublisher } from "./publishing.ts";
 import { DEFAULT_KEEP_MS, MAX_ID_LENGTH, statusOf } from "./record.ts";
 import { Records } from "./records.ts";
@@ -43,6 +45,7 @@ interface Parts {
   readonly records: Records;
   readonly groups: Groups;
   readonly publisher: JobPublisher;
+  readonly ends: MessageEnds;
   worker?: JobWorker;
 }
 
@@ -95,6 +98,13 @@ export class Jobs {
     }
     const link = this.#client.companionNow?.();
     if (link !== undefined) this.#partsOf(link);
+    // Each call that needs the companion reports its failure.
+    else this.#loaded().catch(() => {});
+    this.#client.beforeEnd?.((...end) =>
+      this.#parts
+        ? this.#parts.ends.note(...end)
+        : this.#loaded().then(({ ends }) => ends.note(...end), () => {})
+    );
   }
 
   /**
@@ -262,7 +272,13 @@ export class Jobs {
     if (this.#parts !== undefined) return this.#parts;
     const records = new Records(link as Link);
     const publisher = new JobPublisher(this.#client, records);
-    return this.#parts = { records, groups: new Groups(records), publisher };
+    const groups = new Groups(records);
+    const ends = new MessageEnds(
+      records.link,
+      (end) => endJobOf(records, groups, end, this.#keepMs),
+    );
+    records.link.releaser.beforePark = (...end) => ends.note(...end);
+    return this.#parts = { records, groups, publisher, ends };
   }
 }
 

@@ -97,7 +97,8 @@ export interface PushOptions {
   readonly concurrency?: number;
   /**
    * Time-out of the call, in milliseconds. Unfinished messages then get `retry`. The signals of
-   * running handlers abort a tenth of that time earlier, at most a second.
+   * running handlers abort a tenth of that time earlier, at most a second. A last attempt that has
+   * had half of the time fails then, as at the time-out of its handler.
    *
    * @default {no limit}
    */
@@ -202,8 +203,9 @@ export async function receivePushed(
   if (checked.length === 0) return results;
   const { timeoutMs = Infinity } = given;
   const { clock } = bq.internals;
-  // The rest of the time is for dead-letter records that are being written.
+  // The rest of the time is for hooks, and then for dead-letter records.
   const restMs = Math.min(timeoutMs / 10, 1_000);
+  const hookMs = restMs * 0.75;
   const endMs = clock.elapsed() + timeoutMs - restMs;
   const force = new AbortController();
   // Handlers that never wait for I/O let no timer fire, so each settle looks at the clock too.
@@ -239,7 +241,7 @@ export async function receivePushed(
         },
       });
     },
-  }, { ...given, maxMessages: checked.length, forceSignal: force.signal });
+  }, { ...given, maxMessages: checked.length, forceSignal: force.signal, hookMs });
   let turnMs = 0;
   if (timeoutMs === Infinity) turnMs = await working;
   else {

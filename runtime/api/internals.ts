@@ -56,6 +56,20 @@ export interface ClientInternals {
     handler: Handler<unknown>,
     options: HandleOptions,
   ): void;
+  /**
+   * Sets the function that hears of a dead letter or a drop before it is settled, unless a handler of `handleInside`
+   * has heard of it in its hook. The settle waits for the result, which must come soon and never reject.
+   * The id and the URN are empty where they were not read.
+   */
+  beforeEnd?(
+    listener: (
+      message: Pick<EncodedMessage, "queue" | "id" | "body">,
+      urn: string,
+      error: unknown,
+    ) => Promise<unknown> | undefined,
+  ): void;
+  /** Returns the queues that the definitions of the handlers name. */
+  definedQueues?(): readonly string[];
   /** Returns a random number for jitter, at least 0 and below 1. */
   random(): number;
   /** Returns true when the transport is open and has not reported a loss. */
@@ -82,6 +96,11 @@ export interface ClientInternals {
       readonly concurrency?: number;
       /** Aborts running handlers immediately. The worker requeues their messages unchanged. */
       readonly forceSignal?: AbortSignal;
+      /**
+       * Says that `forceSignal` ends the time of the call. A last attempt that has had half of that time then fails,
+       * and hooks get so many more milliseconds.
+       */
+      readonly hookMs?: number;
     },
   ): Promise<number>;
   /**
@@ -123,3 +142,6 @@ export interface ClientInternals {
     options?: SendOptions,
   ): Promise<readonly PublishResult[]>;
 }
+
+/** Hears of a message that this library ends. */
+export type EndListener = Parameters<NonNullable<ClientInternals["beforeEnd"]>>[0];

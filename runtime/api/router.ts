@@ -148,6 +148,14 @@ export class Router {
     });
   }
 
+  /** The queues that a definition names, and on which its handler runs. */
+  get queuesOfDefinitions(): string[] {
+    return [...this.#routes.values()].flat().flatMap(({ definition, queue: bound }) => {
+      const queue = queueOf(definition);
+      return queue !== undefined && queue === (bound ?? queue) ? queue : [];
+    });
+  }
+
   /** True when there is a batch handler. */
   get hasBatches(): boolean {
     return this.#batchSizes.size > 0;

@@ -94,6 +94,8 @@ export class ActiveDelivery {
   placement: Placement = UNPLACED;
   /** Set once the message has failed for good. Its further runs are calls of `onFinalFailure`. */
   finalFailure: FinalFailure | undefined;
+  /** Its last outcome. */
+  outcome: Outcome | undefined;
   /** Its present run, or else its last one. */
   run: Run | undefined;
   /** The number of runs that met a 429 or were a failed probe. */
@@ -106,6 +108,8 @@ export class ActiveDelivery {
   batch: object | undefined;
 
   // Written by the Settler.
+  /** True once the jobs of the client have heard of its end. */
+  isEndTold = false;
   /** The local delay that has passed, in milliseconds. */
   waitedMs = 0;
   /** The count that a copy would have carried, if the broker had had room for it; else 0. */

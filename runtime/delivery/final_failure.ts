@@ -1,10 +1,13 @@
 /**
  * The hook `onFinalFailure`. It runs in a handler slot, as one more run of the delivery, before the dead letter is made.
+ * A message can also end without it, which the jobs of a client must hear of.
  *
  * @module
  */
 
+import { BabelQueueError } from "../../core/errors.ts";
 import { validateBody } from "../../core/reading.ts";
+import type { Settlement } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery, FinalFailure } from "./active_delivery.ts";
 import { endsForGood, type Outcome } from "./decide.ts";
 import type { DeliveryEnvironment } from "./environment.ts";
@@ -27,6 +30,33 @@ export function finalFailureOf(
   const isFinal = outcome.kind === "neverSettled" ||
     endsForGood(outcome.error, message.reconciled + 1, maxAttempts);
   return isFinal ? { outcome, route } : undefined;
+}
+
+/**
+ * Tells the listener of `ClientInternals.beforeEnd`, if a settlement ends a message that has not succeeded.
+ *
+ * @param refusal The error of a copy that was too large.
+ * @returns The wait before the settle, if there is one.
+ */
+export function tellOfEnd(
+  active: ActiveDelivery,
+  { kind }: Settlement,
+  { runner }: DeliveryEnvironment,
+  refusal?: unknown,
+): Promise<unknown> | undefined {
+  if (runner.beforeEnd === undefined) return undefined;
+  const { delivery: { queue, body }, message, outcome, finalFailure } = active;
+  if (outcome === undefined || outcome.kind === "handled") return undefined;
+  if (kind !== "ack" && kind !== "deadLetter" && kind !== "deadLetterNatively") return undefined;
+  // The hook of a job has stored the failure, and may have given the id to a new job since.
+  if (active.isEndTold || finalFailure?.route.around) return undefined;
+  active.isEndTold = true;
+  const why = outcome.kind === "poison" ? outcome.cause : "unsupported schema version";
+  const error = refusal ??
+    ("error" in outcome
+      ? outcome.error
+      : new BabelQueueError("invalid_envelope", `Cannot read the message: ${why}`));
+  return runner.beforeEnd({ queue, id: message.messageId, body }, message.urn, error);
 }
 
 /** Calls the hook. The payload is read again, because a plug-in or the handler may have changed it. */

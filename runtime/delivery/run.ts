@@ -35,6 +35,8 @@ export class Run {
   isCancelled = false;
   hasEnded = false;
   beforeMark: BeforeMark | undefined;
+  /** Called when it is ended from outside. Its settlement waits a moment for the result, so that the next run finds it. */
+  beforeCutOff: ((isRequeued: boolean) => Promise<unknown> | undefined) | undefined;
   /** True when the transaction of its handler has written an idempotency mark. */
   hasMark = false;
   /** The reason of the first abort. */
@@ -44,6 +46,7 @@ export class Run {
   #races: ((reason: Error) => void)[] | undefined;
   #timeout: Deadline | undefined;
   #timeoutMs = 0;
+  #pauses = 0;
 
   constructor(timers: Timers, before: Run | undefined) {
     this.#timers = timers;
@@ -86,6 +89,11 @@ export class Run {
     return (this.#timeout?.atMs ?? Infinity) - this.#timers.clock.elapsed();
   }
 
+  /** True while its time counts towards the time-out. */
+  get isTimed(): boolean {
+    return this.#timeout !== undefined && this.#pauses === 0;
+  }
+
   /** Calls `timedOut` when `timeoutMs` milliseconds have passed since a time of `Clock.elapsed`. */
   beginTimeout(fromMs: number, timeoutMs: number, timedOut: () => void): void {
     this.#timeoutMs = timeoutMs;
@@ -102,7 +110,9 @@ export class Run {
     const timeout = this.#timeout;
     const leftMs = startsOver ? this.#timeoutMs : this.leftMs;
     deadlines.remove(timeout);
+    this.#pauses++;
     return () => {
+      this.#pauses--;
       if (timeout === undefined || this.#timeout !== timeout) return;
       if (startsOver) this.startedAtMs = clock.elapsed();
       this.#timeout = deadlines.add(leftMs, timeout.run);

@@ -12,6 +12,7 @@ import { promiseOf } from "../../internal/util/time_outs.ts";
 import type { Settlement, SettleResult } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts";
 import type { Decision, TimedSettlement } from "../delivery/decide.ts";
+import { tellOfEnd } from "../delivery/final_failure.ts";
 import { BlockedWrites } from "./blocked_writes.ts";
 import { decideDelivery } from "./decide_delivery.ts";
 import { type Wait, waitAfterRefusal, withRestOfDelay } from "./refused_copy.ts";
@@ -67,6 +68,8 @@ export class Settler implements SettleListener {
   readonly blocked: BlockedWrites;
   /** Settlements of this tick, in the order in which they were decided. */
   #unsent: Settling[] = [];
+  /** Settlements that end their message, and wait until its job has failed. */
+  readonly #held: Set<Settling> = new Set();
 
   constructor(env: DeliveryEnvironment, report: Reporter, owner: SettlerOwner) {
     this.#env = env;
@@ -188,21 +191,37 @@ export class Settler implements SettleListener {
    * Settles a delivery together with what else is settled in this tick.
    *
    * @param skippedMs A local delay that was skipped. It is made up for if the copy finds no room.
+   * @param refusal The error of the settlement that it replaces, which was too large.
    */
   #settle(
     active: ActiveDelivery,
     settlement: Settlement,
     cause: SettleCause,
     skippedMs: number = 0,
+    refusal?: unknown,
   ): void {
     const dueAtMs = settlement.kind === "retry" || settlement.kind === "release"
       ? this.#env.clock.elapsed() + settlement.delayMs + skippedMs
       : undefined;
     active.moveTo("settling");
     this.settling++;
-    this.blocked.began(active, settlement);
-    this.#unsent.push({ active, delivery: active.delivery, settlement, cause, dueAtMs });
+    const settling = { active, delivery: active.delivery, settlement, cause, dueAtMs };
+    const telling = tellOfEnd(active, settlement, this.#env, refusal);
+    if (telling === undefined) return this.#enqueue(settling);
+    this.#held.add(settling);
+    void telling.then(() => this.#held.delete(settling) && this.#enqueue(settling));
+  }
+
+  #enqueue(settling: Settling): void {
+    this.blocked.began(settling.active, settling.settlement);
+    this.#unsent.push(settling);
     this.#env.wake();
+  }
+
+  /** Lets no settlement wait for its job any longer. */
+  endHolds(): void {
+    for (const settling of this.#held) this.#enqueue(settling);
+    this.#held.clear();
   }
 
   /** Sends the settlements of this tick in one batch, before the owner receives. */
@@ -262,7 +281,7 @@ export class Settler implements SettleListener {
     const { transport, options } = this.#env;
     const smaller = smallerSettlement(settlement, active.delivery, transport.policy, options);
     this.#report.warn("tooLarge", tooLargeText(error, smaller), active);
-    if (smaller !== undefined) this.#settle(active, smaller, cause);
+    if (smaller !== undefined) this.#settle(active, smaller, cause, 0, error);
     return smaller !== undefined;
   }
 

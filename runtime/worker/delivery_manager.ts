@@ -5,6 +5,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
+import { sleep } from "../../internal/util/time_outs.ts";
 import type { Delivery, Subscription } from "../../transports/kit/transport.ts";
 import { ActiveDelivery } from "../delivery/active_delivery.ts";
 import { Backlog } from "../flow/backlog.ts";
@@ -24,12 +25,15 @@ import { LeaseKeeper } from "../delivery/lease.ts";
 import { type Counts, Reporter } from "../settle/reporter.ts";
 import { Settler, type SettlerOwner } from "../settle/settler.ts";
 import { HandlerSlots } from "./handler_slots.ts";
-import { stopped } from "./shutdown.ts";
+import { stopped, type TimeUp } from "./shutdown.ts";
 import type { RequeueCause } from "../delivery/waits.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
 /** Minimum local delay of a message about which no decision could be made, in milliseconds. */
 const MIN_UNDECIDED_DELAY_MS = 1_000;
+
+/** The longest wait of a settlement for `Run.beforeCutOff`, in milliseconds. A stop has a second left for both. */
+const MAX_SAVE_MS = 500;
 
 /** The deliveries of a worker at one moment. Times are milliseconds of `Clock.elapsed`, and Infinity stands for none. */
 export interface Load {
@@ -335,12 +339,19 @@ export class DeliveryManager implements SettlerOwner {
     return deliveries.length;
   }
 
-  /** Requeues what handlers have not finished; their late results are ignored. Contract: C165, C169. */
-  requeueAll(): void {
+  /**
+   * Requeues what handlers have not finished; their late results are ignored. Contract: C165, C169.
+   *
+   * @param timeUp Set when the time of pushed messages is over. What has failed for good then goes on to its end.
+   */
+  requeueAll(timeUp?: TimeUp): void {
     for (const active of [...this.#active.values()]) {
+      if (timeUp && active.isAtWork) this.#slots.failIfLast(active, timeUp.startedByMs);
+      if (timeUp && active.finalFailure) continue;
       if (active.isAtWork) this.#slots.cutOff(active, { kind: "shutdown" }, stopped());
     }
     this.#requeue([...this.#active.values()], "shutdown");
+    if (!timeUp) this.settler.endHolds();
     // Not at the end of the tick: the process may end in this one.
     this.settler.send();
   }
@@ -389,6 +400,7 @@ export class DeliveryManager implements SettlerOwner {
     // Before a listener is called: it may stop the worker, and this delivery is not at work any more.
     if (active.state !== "deciding") active.moveTo("deciding");
     this.#slots.reruns.remove(active);
+    active.outcome = outcome;
     this.#report.outcome(active, outcome);
     let decision: Decision;
     try {
@@ -416,11 +428,12 @@ export class DeliveryManager implements SettlerOwner {
     if (decision.settlement.kind === "retry" && this.#order.retryReorders(active)) {
       this.#report.retryReorders(active);
     }
-    this.settler.schedule(
-      active,
-      decision,
-      outcome.kind === "neverSettled" ? "failed" : outcome.kind,
-    );
+    const cause = outcome.kind === "neverSettled" ? "failed" : outcome.kind;
+    const saving = active.run?.beforeCutOff?.(outcome.kind === "shutdown");
+    if (saving === undefined) return this.settler.schedule(active, decision, cause);
+    void sleep(this.#env.clock, MAX_SAVE_MS, saving).then(() => {
+      if (active.state === "deciding") this.settler.schedule(active, decision, cause);
+    });
   }
 
   #decide(active: ActiveDelivery, outcome: Outcome): Decision {

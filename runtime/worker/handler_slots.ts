@@ -98,10 +98,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     const { batch, around, timeoutMs = options.handlerTimeoutMs } = next.route;
     // It is a suspect, or its batch handler was added while it waited.
     if (batch) run.call ??= new BatchCall(batch, [active], deadlines, this);
-    run.beginTimeout(run.startedAtMs, timeoutMs, () => {
-      const error = new HandlerTimeoutError(active.message.urn, timeoutMs);
-      this.cutOff(active, run.isCancelled ? { kind: "handled" } : { kind: "failed", error }, error);
-    });
+    run.beginTimeout(run.startedAtMs, timeoutMs, () => this.#timeOut(active, run, timeoutMs));
     // The `meta` of a canonical body has no field of the companion.
     const link = next.body.canonical ? undefined : companion?.link;
     const slot = (around ?? runner.layers[0]?.own) && this.#slotOf(active, run);
@@ -128,6 +125,19 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     );
   }
 
+  #timeOut(active: ActiveDelivery, run: Run, afterMs: number): void {
+    const error = new HandlerTimeoutError(active.message.urn, afterMs);
+    this.cutOff(active, run.isCancelled ? { kind: "handled" } : { kind: "failed", error }, error);
+  }
+
+  /** Times out a last attempt that has started by a time of `Clock.elapsed`, unless it only waits for a store. */
+  failIfLast(active: ActiveDelivery, startedByMs: number): void {
+    const run = active.run!;
+    if (active.finalFailure || !run.isTimed || run.startedAtMs > startedByMs) return;
+    const ranMs = Math.floor(this.#env.clock.elapsed() - run.startedAtMs);
+    if (this.isLastAttempt(active)) this.#timeOut(active, run, ranMs);
+  }
+
   /** Returns the slot of a run, as its context sees it. */
   #slotOf(active: ActiveDelivery, run: Run): OwnSlot {
     // The next handler must not start in the async context of the caller.
@@ -135,6 +145,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     void promise.then(() => run.hasEnded || this.#leaveSlot(active, run));
     return {
       leave: resolve,
+      turn: () => this.#env.slice.claim(),
       untimed: (work) => run.untimed(work),
       lastWrite: (write) => run.untimed(this.reruns.repeat(active, run, write)),
     };
@@ -164,7 +175,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     const [{ pays }, run] = [active, active.run!];
     run.reachedUserCode = true;
     if (pays === "atHandler" && at !== pays) return undefined;
-    const { gate, gate: { limits } } = this.#parts;
+    const { limits } = this.#parts.gate;
     active.pays = "atStart";
     if (pays === "atStart" || !limits?.asksStore) return this.#count(active, run);
     return run.untimed(this.#env.inWorker(async () => {
@@ -271,6 +282,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
       !mayRiskHook(delivery, crashCount, message.reconciled, maxAttempts)
     ) {
       const why = "it was left out, because it may have crashed a worker too";
+      active.finalFailure = undefined;
       this.#parts.report.hookFailed(active, why);
       return this.#parts.conclude(active, outcome);
     }

@@ -17,6 +17,14 @@ export interface ShutdownPlan {
   readonly endsAtMs: number;
 }
 
+/** The end of the time that a sender gives its messages, in milliseconds of `Clock.elapsed`. */
+export interface TimeUp {
+  /** A last attempt that has started by then fails. A later one has had too little time, and is requeued. */
+  readonly startedByMs: number;
+  /** Until when hooks may run. */
+  readonly hooksUntilMs: number;
+}
+
 /**
  * Splits the shutdown time. The last tenth, at most a second, is reserved for returning unfinished
  * messages. With a time-out below a second, returning may take until that second ends. Contract: C164–C168.

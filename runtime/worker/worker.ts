@@ -18,7 +18,7 @@ import type { Gate } from "../flow/gate.ts";
 import { DeliveryManager, type DeliveryManagerOwner } from "./delivery_manager.ts";
 import type { Receiver } from "./receiver.ts";
 import { Receivers, type ReceiversEnvironment } from "./receivers.ts";
-import { earlierOf, type ShutdownPlan } from "./shutdown.ts";
+import { earlierOf, type ShutdownPlan, type TimeUp } from "./shutdown.ts";
 import { StallWatch, type StallWatchEnvironment } from "./stall_watch.ts";
 import {
   awaitsReceive,
@@ -191,15 +191,16 @@ export class Worker implements DeliveryManagerOwner {
    *
    * @param asked By when; an earlier plan stays where it ends sooner.
    */
-  stop(asked: ShutdownPlan): void {
+  stop(asked: ShutdownPlan, timeUp?: TimeUp): void {
     const nowMs = this.#env.clock.elapsed();
     const plan = this.#now.plan = earlierOf(asked, this.#now.plan);
     for (const deadline of this.#planned) this.#deadlines.remove(deadline);
-    const requeue = (): void => this.#manager.requeueAll();
+    const requeue = (): void => this.#manager.requeueAll(timeUp);
     this.#planned = [
       this.#deadlines.at(plan.handlersUntilMs, requeue),
       this.#deadlines.at(plan.endsAtMs, () => this.#overrun()),
     ];
+    if (timeUp) this.#planned.push(this.#deadlines.at(timeUp.hooksUntilMs, () => this.stop(plan)));
     this.#apply("stopByPlan");
     if (plan.handlersUntilMs <= nowMs) requeue();
     this.#finishIfDone();

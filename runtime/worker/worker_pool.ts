@@ -169,7 +169,14 @@ export class WorkerPool {
     const worker = new Worker(env, { queue, flow, ...ends }, this.gates.of(queue));
     this.#pushWorkers.add(worker);
     this.#budget.begin(worker);
-    const force = (): void => worker.stop(planShutdown(clock.elapsed(), 0));
+    const [sinceMs, { hookMs }] = [clock.elapsed(), given];
+    const force = (): void => {
+      const nowMs = clock.elapsed();
+      const timeUp = hookMs === undefined
+        ? undefined
+        : { startedByMs: (sinceMs + nowMs) / 2, hooksUntilMs: nowMs + hookMs };
+      worker.stop(planShutdown(nowMs, 0), timeUp);
+    };
     given.forceSignal?.addEventListener("abort", force, { once: true });
     const run = worker.run(() => this.#stop([worker], 0)).finally(() => {
       given.forceSignal?.removeEventListener("abort", force);

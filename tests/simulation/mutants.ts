@@ -235,7 +235,7 @@ export const MUTANTS: readonly SimulationMutant[] = [
   {
     name: "does not free the slot of a handler past its time-out",
     file: slots,
-    symbol: "HandlerSlots.#run",
+    symbol: "HandlerSlots.#timeOut",
     text: `this.cutOff(`,
     instead: `this.busy++; this.cutOff(`,
     seed: 5,

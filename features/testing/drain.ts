@@ -12,7 +12,7 @@ export interface DrainOptions {
   /**
    * Name of the queue.
    *
-   * @default {the client's queue}
+   * @default {the client's queue, and those that the definitions of its handlers name}
    */
   readonly queue?: string;
   /**
@@ -24,8 +24,8 @@ export interface DrainOptions {
 }
 
 /**
- * Handles the messages that are on a queue now, without waiting for more, and rethrows the
- * handlers' errors.
+ * Handles the messages that are ready now, without waiting for more, and rethrows the handlers'
+ * errors.
  *
  * With a fake clock, or the fake timers of a test runner, messages that wait for a rate limit, a
  * pause or a back-off stay on the queue. Advance the time and call it again.
@@ -65,7 +65,7 @@ export async function drain(bq: BabelQueue, options: DrainOptions = {}): Promise
   })();
   let counts: ConsumeResult;
   try {
-    counts = await consumeNow(bq, options);
+    counts = await consumeAll(bq, options);
     // One turn of the event loop, so that the reader above has seen everything.
     await systemClock.sleep(0);
   } finally {
@@ -77,6 +77,32 @@ export async function drain(bq: BabelQueue, options: DrainOptions = {}): Promise
     throw new AggregateError(thrown, `Cannot drain: ${thrown.length} handler calls failed`);
   }
   return counts;
+}
+
+/** A handler may publish to a queue that has had its turn, so the turns go round until all have found nothing new. */
+async function consumeAll(bq: BabelQueue, options: DrainOptions): Promise<ConsumeResult> {
+  const counts = { ...await consumeNow(bq, options) };
+  const queues = options.queue === undefined ? queuesOf(bq) : [options.queue];
+  for (let turn = 1, drained = 1; drained < queues.length; turn++) {
+    const { handled, retried, deadLettered, dropped, released, returned } = counts;
+    const received = handled + retried + deadLettered + dropped + released + returned;
+    const maxMessages = (options.maxMessages ?? Infinity) - received;
+    if (maxMessages <= 0) break;
+    const queue = queues[turn % queues.length]!;
+    const more = await consumeNow(bq, { queue, ...(maxMessages < Infinity && { maxMessages }) });
+    for (const name of Object.keys(counts) as (keyof ConsumeResult)[]) counts[name] += more[name];
+    drained = more.handled + more.failed > 0 ? 1 : drained + 1;
+  }
+  return counts;
+}
+
+/** Returns the client's queue, and those of its definitions that no worker reads. A topic is read by its subscription. */
+function queuesOf(bq: BabelQueue): string[] {
+  const { internals, transport } = bq;
+  const read = [internals.queue, ...bq.health().queues.map(({ queue }) => queue)]
+    .flatMap((queue) => [queue, transport.forCompanion?.sourceOf?.(queue)]);
+  const defined = internals.definedQueues?.().filter((queue) => !read.includes(queue));
+  return [internals.queue, ...new Set(defined)];
 }
 
 /** Consumes a queue. Where time stands still, a wait for it would never end, so it ends the worker. */

@@ -7,7 +7,7 @@
  */
 
 import assert from "node:assert/strict";
-import { BabelQueue, DependencyError, memory } from "@bq/core";
+import { BabelQueue, defineMessage, DependencyError, memory } from "@bq/core";
 import { drain, fakeClock } from "@bq/core/testing";
 import { NO_COUNTS } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -69,6 +69,46 @@ test("drain() works on the queue it is given, and throws nothing of another one"
   assert.equal((await drain(bq, { queue: "one" })).handled, 1);
   assert.equal((await other).failed, 1);
   await bq.close();
+});
+
+const ANY = {
+  "~standard": { version: 1, vendor: "test", validate: (value: unknown) => ({ value }) },
+} as const;
+const Split = defineMessage("urn:babel:documents:split", ANY, { queue: "control" });
+
+test("drain() follows messages between the client's queue and that of a definition", async () => {
+  const bq = new BabelQueue(memory(), { clock: fakeClock(), deadLetter: true });
+  const queues: string[] = [];
+  bq.handle(Split, async (_, { queue }) => {
+    queues.push(queue);
+    await bq.publish(URN, {});
+  });
+  bq.handle(URN, async (_, { queue }) => {
+    if (queues.push(queue) < 4) await bq.publish(Split, {});
+  });
+  await bq.publish(Split, {});
+  assert.deepEqual(await drain(bq), { ...NO_COUNTS, handled: 4 });
+  assert.deepEqual(queues, ["control", "default", "control", "default"]);
+  await bq.close();
+});
+
+test("drain() keeps to 'queue' and 'maxMessages', and throws the errors of a definition's queue", async () => {
+  const bq = new BabelQueue(memory(), { maxAttempts: 1, deadLetter: true, onEvent() {} });
+  let runs = 0;
+  bq.handle(URN, () => {}).handle(Split, () => assert(++runs < 2, "the second split"));
+  for (const message of [URN, Split, Split]) await bq.publish(message, {});
+  assert.equal((await drain(bq, { queue: "other" })).handled, 0);
+  assert.equal((await drain(bq, { maxMessages: 2 })).handled, 2);
+  await assert.rejects(drain(bq), /the second split/);
+  await bq.close();
+});
+
+test("drain() leaves the queue of a definition to the worker that reads it", async () => {
+  const bq = new BabelQueue(memory(), { deadLetter: true });
+  bq.handle(Split, () => {});
+  const running = bq.run({ queues: ["control"] });
+  assert.deepEqual(await drain(bq), NO_COUNTS);
+  await Promise.all([bq.close(), running]);
 });
 
 for (const key of [undefined, (): string => "tenant"]) {

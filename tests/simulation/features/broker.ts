@@ -112,6 +112,7 @@ export class Broker {
         item.work.isDeadLettered = true;
         return this.#remove(item);
       case "ack":
+        item.work.isDropped ||= item.work.hasFailedForGood;
         return this.#remove(item);
     }
   }

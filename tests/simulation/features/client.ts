@@ -50,7 +50,7 @@ export class Client {
       ...this.#flow(),
       ...(world.has("companion") && { companion: defineCompanion(stores.companionOf(this)) }),
       queue: QUEUE,
-      deadLetter: true,
+      deadLetter: !world.has("drops"),
       clock: this.clock,
       random: () => chance.next(),
       onEvent: (event) => this.#heard(event),
@@ -151,7 +151,16 @@ export class Client {
     if (work && (event.type === "handled" || event.type === "tickSkipped")) work.isHandled = true;
     if (event.type === "paused" || event.type === "resumed") this.isGated = event.type === "paused";
     if (event.type === "shutdownTimedOut") this.#cutOff();
-    if (event.type === "poison" || event.type === "unknown_urn" || event.type === "dropped") {
+    if (work && (event.type === "failed" || event.type === "unknown_urn")) {
+      const { maxAttempts, onUnknownUrn } = this.#world.settings.options;
+      work.hasFailedForGood ||= event.attempt >= maxAttempts! ||
+        (work.isUnknown && onUnknownUrn !== "fail");
+    }
+    const mayDrop = this.#world.has("drops") || work?.isUnknown;
+    if (
+      event.type === "poison" || (event.type === "unknown_urn" && !work?.isUnknown) ||
+      (event.type === "dropped" && !mayDrop)
+    ) {
       this.#world.broken("every message is understood and kept", describeEvent(event));
     }
     this.#world.tell((rule) => rule.event?.(this, event));

@@ -168,6 +168,8 @@ export const FEATURES: readonly Feature[] = [
   { name: "pause", share: 0.25, add: addPause },
   { name: "stop", share: 0.2, add: (world) => replace(world, (worker) => worker.stop()) },
   { name: "kill", share: 0.15, add: (world) => replace(world, (worker) => worker.kill()) },
+  { name: "unknown URNs", share: 0.3, add: addUnknownUrns },
+  { name: "drops", share: 0.3, needs: ["failures", "unknown URNs"] },
 ];
 
 /** Features that use the same wait, and would seldom meet by chance. Half of the seeds have one of these sets. */
@@ -180,6 +182,7 @@ const MEETINGS: readonly (readonly string[])[] = [
   ["backlog", "companion", "keyed limit", "perKey"],
   ["backlog", "companion", "keyed limit", "429 keyOnly"],
   ["companion", "jobs", "group", "cancel", "rate limit"],
+  ["companion", "jobs", "group", "companion outage", "unknown URNs"],
 ];
 
 /** Draws the messages and the features of a history. */
@@ -250,9 +253,18 @@ function addDuplicates(world: World): void {
     const key = keepsKey ? work.key : `twin-${at}`;
     world.plan(
       work.publishAtMs + afterMs,
-      () => world.producer.bq.publish(urnOf(work.kind), work.data, { messageId: work.id!, key }),
+      () => world.producer.bq.publish(work.urn, work.data, { messageId: work.id!, key }),
     );
   }
+}
+
+function addUnknownUrns(world: World): void {
+  const { chance, settings, stores } = world;
+  for (const work of some(world, 0.15)) work.isUnknown = true;
+  const onUnknownUrn = chance.pick(["fail", "delete", "dead_letter"] as const);
+  settings.options = { ...settings.options, onUnknownUrn };
+  // The workers live until they can store the end of these jobs.
+  for (const { untilMs } of stores.outages) world.plan(untilMs + RECOVERY_MS, () => {});
 }
 
 function add429(world: World, keyOnly: boolean): void {

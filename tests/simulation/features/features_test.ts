@@ -41,6 +41,8 @@ test(
       ...FEATURES.map(({ name }) => `feature ${name}`),
       ...BROKERS.map(({ name }) => `broker ${name}`),
       ...["done", "failed", "cancelled"].map((state) => `job ${state}`),
+      "unknown job failed",
+      "dropped job failed",
       "hook",
       "event tickSkipped",
       "event writeFailed",

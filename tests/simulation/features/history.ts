@@ -16,7 +16,7 @@ import { Memory } from "./rules/memory.ts";
 import { Progress } from "./rules/progress.ts";
 import { Repeats } from "./rules/repeats.ts";
 import { Starts } from "./rules/starts.ts";
-import { urnOf, type Work } from "./work.ts";
+import type { Work } from "./work.ts";
 import { World } from "./world.ts";
 
 const RULES = [Repeats, Starts, Memory, Progress, FinalStates];
@@ -92,11 +92,11 @@ async function until({ time, log, works }: World, isDone: () => boolean): Promis
 
 function publish({ producer: { bq, jobs }, byId }: World, burst: Work[]): Promise<unknown> {
   return Promise.all(burst.map(async (work) => {
-    const { kind, data, key } = work;
-    const after = work.parts.map(({ kind, data, key }) => ({ message: urnOf(kind), data, key }));
+    const { kind, urn, data, key } = work;
+    const after = work.parts.map(({ urn, data, key }) => ({ message: urn, data, key }));
     work.id = work.isJob
-      ? await jobs!.publish(urnOf(kind), data, { key, ...(kind === "parent" && { after }) })
-      : await bq.publish(urnOf(kind), data, { key });
+      ? await jobs!.publish(urn, data, { key, ...(kind === "parent" && { after }) })
+      : await bq.publish(urn, data, { key });
     byId.set(work.id, work);
   }));
 }

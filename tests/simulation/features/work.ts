@@ -29,6 +29,8 @@ export class Work {
   /** For a parent: its parts, which are published with it. */
   parts: readonly Work[] = [];
   parent: Work | undefined;
+  /** True when no worker has a handler for its URN. */
+  isUnknown = false;
 
   id: string | undefined;
   /** True once it has reached the broker. */
@@ -43,6 +45,9 @@ export class Work {
   hasFailedCommit = false;
   isHandled = false;
   isDeadLettered = false;
+  /** True once a worker has reported a failure that it does not retry, and then once that message is acknowledged. */
+  hasFailedForGood = false;
+  isDropped = false;
 
   constructor(n: number, tenant: Tenant, publishAtMs: number, durationMs: number) {
     this.n = n;
@@ -56,13 +61,17 @@ export class Work {
     return this.kind === "job" || this.kind === "parent";
   }
 
+  get urn(): string {
+    return urnOf(this.isUnknown ? "unknown" : this.kind);
+  }
+
   /** True when a delivery of it may meet a mark, a claim or the lease of a tick. */
   get mayBeSkipped(): boolean {
     return this.hasTwin || this.hasFailedCommit || this.kind === "tick";
   }
 
   get hasEnded(): boolean {
-    return this.isHandled || this.isDeadLettered;
+    return this.isHandled || this.isDeadLettered || this.isDropped;
   }
 
   get data(): Readonly<Record<string, string | number>> {
@@ -76,6 +85,6 @@ export class Work {
   }
 }
 
-export function urnOf(kind: WorkKind): string {
+export function urnOf(kind: WorkKind | "unknown"): string {
   return `urn:babel:work:${kind}`;
 }

@@ -48,6 +48,8 @@ export class Progress implements Rule {
 
   event(_client: Client, event: BabelQueueEvent): void {
     const { type } = event;
+    // For a message without a handler, this is its start.
+    if (type === "unknown_urn") this.#sinceMs.delete(this.#world.byId.get(event.messageId)!);
     if (type === "released" || type === "retried") {
       const delayMs = Math.min(event.delayMs, this.#longestTurnMs());
       this.#dueAtMs.set(this.#world.byId.get(event.messageId)!, this.#world.time.nowMs + delayMs);

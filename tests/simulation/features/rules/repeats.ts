@@ -37,8 +37,9 @@ export class Repeats implements Rule {
 
   handlerBegins({ work, item }: Taken): void {
     const { stores } = this.#world;
-    // Only a mark keeps another copy from running.
-    const isMarked = this.#world.has("idempotent") && !stores.hasFailed("claims");
+    // Only a mark keeps another copy from running. A cancelled job gets none, and a later message with its id runs.
+    const isMarked = this.#world.has("idempotent") && !stores.hasFailed("claims") &&
+      !work.isCancelled;
     for (const earlier of this.#successes.get(work) ?? []) {
       if (this.#cutOff.has(earlier)) continue;
       if (earlier.item !== item && work.hasTwin && !isMarked) continue;

@@ -162,7 +162,9 @@ export class JobRun {
     if (state === "done" && kept.result === undefined && change.result !== undefined) {
       return { ...record!, result: change.result };
     }
-    if (state === "done" || state === "cancelled" || (state === "failed" && !this.#revives)) {
+    // A duplicate may have failed, or was dropped, while this run was succeeding.
+    const mayRevive = this.#revives || (change.state === "done" && this.returned !== undefined);
+    if (state === "done" || state === "cancelled" || (state === "failed" && !mayRevive)) {
       return undefined;
     }
     // The write after a time-out is not awaited, so the next attempt may have overtaken it.

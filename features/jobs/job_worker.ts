@@ -209,7 +209,8 @@ export class JobWorker {
   /** Stores the final state, if there is none yet, and tells the job that waits for this one. */
   async #end(ctx: MessageContext, run: JobRun, change: Change): Promise<void> {
     const id = ctx.messageId;
-    if (!isFinal(run.found.record?.state) || run.lacksResult) await run.write(change);
+    const isOpen = !isFinal(run.found.record?.state) || run.found.record!.state === "failed";
+    if (isOpen || run.lacksResult) await run.write(change);
     const record = run.found.record!;
     if (record.parentId !== undefined) await this.#groups.partChanged(id, record);
     if (run.isCancelled) {

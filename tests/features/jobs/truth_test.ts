@@ -280,3 +280,15 @@ test("waiters read a young job early and together, and an old one at the beats",
     await Promise.all(watching);
     assert.ok(early >= 5 && early <= 7 && late <= 6, `${early} early and ${late} late reads`);
   }));
+
+test("a run that succeeds makes its job done, although a duplicate has failed meanwhile", () =>
+  withJobs({ concurrency: 2 }, async ({ bq, jobs, clock, run }) => {
+    jobs.handle(JOB, async ({ fails }) => {
+      if (fails) throw new NonRetriableError("no");
+      return await clock.sleep(1_000).then(() => "made");
+    });
+    const id = await jobs.publish(JOB, {});
+    await bq.publish(JOB, { fails: true }, { messageId: id });
+    await run(2_000);
+    assert.equal(await jobs.result(id), "made");
+  }));

@@ -11,7 +11,7 @@ import { CallLine } from "../companion/call_line.ts";
 import type { StoredTimer, TimerVersion } from "../companion/store.ts";
 import type { Found, Records } from "./records.ts";
 
-/** A publish waits so many milliseconds for the broker. Then it resolves, and its send goes on. */
+/** A publish waits so many milliseconds for the broker, and for the removal of the spare. Then it resolves, and its send goes on. */
 const MAX_WAIT_MS = 1_000;
 
 /** The direct sends of one client. */
@@ -61,7 +61,7 @@ export class DirectSends {
     timeoutMs: number,
   ): Promise<void> {
     const [result] = await this.#client.sendEncoded([message], { timeoutMs }).catch(() => []);
-    if (result?.status === "confirmed") return await this.remove([spare]);
+    if (result?.status === "confirmed") return await this.#removeAgain([spare], 0);
     // The broker may have it, so its spare keeps its time.
     if (result?.status === "uncertain") return;
     await this.#makeDue(message.id, stored, spare).catch(() => {});
@@ -78,17 +78,22 @@ export class DirectSends {
 
   /** Removes timers or records. After a failure it goes on in the background, because a spare would repeat its job. */
   async remove(timers: readonly TimerVersion[]): Promise<void> {
+    if (!await this.#hasRemoved(timers)) void this.#removeAgain(timers, 1);
+  }
+
+  async #removeAgain(timers: readonly TimerVersion[], earlierFailures: number): Promise<void> {
     const { clock, link: { host: { closing } } } = this.#records;
-    const caller = {};
-    const hasRemoved = (): Promise<boolean> =>
-      Promise.all(timers.map((timer) => this.#removals.ask(timer, { id: timer.id, caller })))
-        .then(() => true, () => false);
-    const tryAgain = async (): Promise<void> => {
-      for (let failures = 1; !closing.aborted; failures++) {
+    for (let failures = earlierFailures; !closing.aborted; failures++) {
+      if (failures > 0) {
         await sleep(clock, backOffMs(failures, this.#client.random(), 5_000), closing);
-        if (closing.aborted || await hasRemoved()) return;
       }
-    };
-    if (!await hasRemoved()) void tryAgain();
+      if (closing.aborted || await this.#hasRemoved(timers)) return;
+    }
+  }
+
+  #hasRemoved(timers: readonly TimerVersion[]): Promise<boolean> {
+    const caller = {};
+    return Promise.all(timers.map((timer) => this.#removals.ask(timer, { id: timer.id, caller })))
+      .then(() => true, () => false);
   }
 }

@@ -5,6 +5,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
+import { projectionOf } from "../../core/projection.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { expiryOf, type JobRecord } from "./record.ts";
 import type { Edit, Found, Records } from "./records.ts";
@@ -55,8 +56,20 @@ export class JobRun {
   }
 
   get lastProgress(): unknown {
-    const { progress, lastProgress } = this.found.record ?? {};
-    return progress === undefined ? lastProgress : progress;
+    return this.#lastProgressIn(this.found.record);
+  }
+
+  /** `created_at` of its message. */
+  get createdAtMs(): number | undefined {
+    return projectionOf(this.#ctx.delivery.body)?.createdAtMs ?? undefined;
+  }
+
+  /** An event can reach two queues, and an id can be used again. Neither may go on from the progress of the other. */
+  #lastProgressIn(record: JobRecord | undefined): unknown {
+    const last = record?.progress === undefined ? record?.lastProgress : record.progress;
+    if (last === undefined || record!.state === "done") return undefined;
+    const { queue, progressCreatedAt: createdAtMs = this.createdAtMs } = record!;
+    return queue === this.#ctx.queue && createdAtMs === this.createdAtMs ? last : undefined;
   }
 
   get hasNewProgress(): boolean {
@@ -114,7 +127,18 @@ export class JobRun {
     this.found = found;
     if (!this.isCancelled) return;
     const text = `Cannot go on with job '${this.#ctx.messageId}': it was cancelled`;
+    // The handler may go on for long, and meanwhile the job must not look as if it had never started.
+    if (this.hasStarted && !this.#ctx.runAbort.reason) void this.#noteStart(found).catch(() => {});
     this.#ctx.runAbort.cancel(new BabelQueueError("job_cancelled", text));
+  }
+
+  #noteStart(found: Found): Promise<unknown> {
+    const { messageId, attempt } = this.#ctx;
+    const edit: Edit = (record) =>
+      record?.state === "cancelled" && record.attempt < attempt
+        ? { record: { ...record, attempt } }
+        : undefined;
+    return this.#records.change(messageId, edit, found);
   }
 
   /** Changes the record after the earlier writes of this run, unless it is final. */
@@ -155,7 +179,7 @@ export class JobRun {
 
   #changed(record: JobRecord | undefined, change: Change): JobRecord | undefined {
     const { attempt, queue, urn } = this.#ctx;
-    const { error: _error, progress: earlier, lastProgress, ...kept } = record ??
+    const { error: _error, progress: earlier, ...kept } = record ??
       {} as Partial<JobRecord>;
     const { state } = kept;
     // A duplicate that has found the idempotency mark may have been first, and it has no result.
@@ -172,11 +196,9 @@ export class JobRun {
       return undefined;
     }
     // The status shows the progress of the present attempt, and a handler may go on from that of any.
-    const progress = this.#progress
-      ? this.#progress.value
-      : attempt === kept.attempt
-      ? earlier
-      : undefined;
+    const last = this.#lastProgressIn(record);
+    const shown = attempt === kept.attempt && last === earlier ? earlier : undefined;
+    const progress = this.#progress ? this.#progress.value : shown;
     const isPast = progress !== undefined || change.state === "done";
     const changed = {
       urn,
@@ -185,7 +207,8 @@ export class JobRun {
       attempt,
       queue,
       progress,
-      lastProgress: isPast ? undefined : earlier === undefined ? lastProgress : earlier,
+      lastProgress: isPast ? undefined : last,
+      progressCreatedAt: this.#progress ? this.createdAtMs : kept.progressCreatedAt,
       updatedAtMs: this.#records.now(),
     };
     return { ...changed, expiresAtMs: expiryOf(changed, this.#keepMs) };

@@ -216,7 +216,7 @@ export class JobWorker {
     if (run.isCancelled) {
       // A cancel may have come too late, so the record shows how far the job got.
       const ran = run.hasStarted ? { attempt: ctx.attempt, ...run.returned } : undefined;
-      await markDropped(this.#records, id, run.found, { createdAtMs: createdAtOf(ctx), run: ran });
+      await markDropped(this.#records, id, run.found, { createdAtMs: run.createdAtMs, run: ran });
     } else if (record.group && record.state === "done") {
       // If this fails, the parts expire later.
       await this.#groups.expireParts(record).catch(() => {});

@@ -47,6 +47,8 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly urn?: string | undefined;
   /** The last progress of an earlier attempt, until there is a new one. */
   readonly lastProgress?: unknown;
+  /** `created_at` of the message that has made the progress. */
+  readonly progressCreatedAt?: number | undefined;
   /** The id of the timer in which its message was stored. */
   readonly timerId?: string | undefined;
   /** For a cancelled job: true once its message is gone, so that the id may be used again. */

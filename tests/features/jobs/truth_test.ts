@@ -166,8 +166,7 @@ test("a spare timer whose removal has failed does not repeat its job", () =>
     let runs = 0;
     jobs.handle(JOB, () => ++runs);
     fixture.fault = (method) => method === "remove" ? down() : undefined;
-    await jobs.publish(JOB, {}, { messageId: "a" });
-    await run(10_000);
+    await Promise.all([jobs.publish(JOB, {}, { messageId: "a" }), run(10_000)]);
     fixture.fault = undefined;
     await clock.advance(120_000);
     assert.equal(runs, 1);
@@ -291,4 +290,29 @@ test("a run that succeeds makes its job done, although a duplicate has failed me
     await bq.publish(JOB, { fails: true }, { messageId: id });
     await run(2_000);
     assert.equal(await jobs.result(id), "made");
+  }));
+
+test("no message goes on from the progress of another with its id", () =>
+  withJobs({ maxAttempts: 1 }, async ({ bq, jobs, clock }) => {
+    const began: unknown[] = [];
+    jobs.handle(JOB, (_, ctx) => {
+      ctx.progress(began.push(ctx.lastProgress));
+      throw new Error("no");
+    });
+    void bq.run({ queues: ["a", "b"] });
+    for (const queue of ["a", "b", "b"]) {
+      await bq.publish(JOB, {}, { messageId: "event-1", queue });
+      await clock.advance(1_000);
+    }
+    assert.deepEqual(began, [undefined, undefined, undefined]);
+  }));
+
+test("a cancelled job shows its attempt while its handler still runs", () =>
+  withJobs({}, async ({ jobs, clock, run }) => {
+    jobs.handle(JOB, () => clock.sleep(20_000));
+    const id = await jobs.publish(JOB, {});
+    await run(100);
+    await jobs.cancel(id);
+    await clock.advance(1_000);
+    assert.equal((await jobs.status(id))?.attempt, 1);
   }));

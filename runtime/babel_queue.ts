@@ -33,11 +33,11 @@ import {
 } from "./delivery/companion_link.ts";
 import { deadLetterQueueOf } from "./delivery/decide.ts";
 import { type BabelQueueEvent, EventHub } from "./api/events.ts";
-import { assertKeys } from "./api/flow_options.ts";
+import { assertFair, assertKeys, assertPushable, obstacleToFairness } from "./api/flow_options.ts";
 import { addPlugin, type HandlerRunner } from "./delivery/handler.ts";
 import type { ReportedHealth } from "./api/health.ts";
 import type { ClientInternals } from "./api/internals.ts";
-import { type Inspection, peekAt, sizeOf, sizeOnBroker } from "./inspect.ts";
+import { type Inspection, peekAt, sizeOf } from "./inspect.ts";
 import { type MessageDefinition, queueOf } from "./api/message.ts";
 import { type BabelQueueOptions, type ResolvedOptions, resolveOptions } from "./api/options.ts";
 import { attachPlugin, type Middleware, type Plugin, pluginOf } from "./api/plugin.ts";
@@ -117,6 +117,7 @@ export class BabelQueue implements AsyncDisposable {
     assertTransport(transport);
     this.#options = resolveOptions(options);
     assertKeys(this.#options, transport);
+    assertFair(this.#options, transport, Boolean(this.#options.companion));
     const { clock, random, onEvent, queue, limits, maxAttempts, stallAfterMs } = this.#options;
     this.transport = transport;
     const deadLetterSet = options.deadLetter !== undefined ||
@@ -165,6 +166,7 @@ export class BabelQueue implements AsyncDisposable {
       backOff: (ms, signal) => connection.backOff(ms, signal),
       deadLetterQueueOf: (name) => deadLetterQueueOf(name, transport.policy, this.#options),
       emit,
+      assertPushable: () => assertPushable(this.#options),
       consumeFrom: (source, given) => this.#pool.consumeFrom(source, given),
       endIfWaiting: (name) => this.#pool.endIfWaiting(name),
       sendEncoded: this.#publisher.sendEncoded.bind(this.#publisher),
@@ -185,7 +187,8 @@ export class BabelQueue implements AsyncDisposable {
       warned: new Set(),
       staysInPlace: (name) => transport.forCompanion?.staysInPlace?.(name) === true,
       sourceOf: (name) => transport.forCompanion?.sourceOf?.(name),
-      countWaiting: async (name) => (await sizeOnBroker(this.#inspection, name)).ready,
+      countWaiting: async (name) => (await sizeOf(this.#inspection, name)).ready,
+      mayBeFair: (name) => obstacleToFairness(transport, name) === undefined,
       runner: this.#runner,
     }, deadLetterSet);
   }

@@ -75,7 +75,7 @@ export async function sizeOf(
 }
 
 /** Counts the messages that the broker has. */
-export async function sizeOnBroker(
+async function sizeOnBroker(
   on: Inspection,
   queue: string,
   options?: SizeOptions,

@@ -26,6 +26,9 @@ import type {
 } from "../../transports/kit/transport.ts";
 import { CrashCounts } from "./crash_counts.ts";
 import { Environment } from "./environment.ts";
+import { Intake } from "./fair/intake.ts";
+import type { Line } from "./fair/line.ts";
+import { Lines } from "./fair/lines.ts";
 import { LateSchedules } from "./late_schedules.ts";
 import { Names } from "./names.ts";
 import { keepsPublishDelay } from "./own_way.ts";
@@ -57,6 +60,7 @@ const MIN_LEAVE_MS = 500;
 interface Joined {
   readonly worker: CompanionWorker;
   readonly runs: RecentRuns;
+  readonly line: Line;
   /** Resolves when the worker knows whether an operator has paused its queue. */
   readonly knowsPause: Promise<void>;
 }
@@ -80,6 +84,7 @@ export class Link implements CompanionLink {
   readonly #retries: Retries;
   readonly releaser: Releaser;
   readonly #presence: Presence;
+  readonly #lines: Lines = new Lines(this);
   readonly #detach: () => Promise<void>;
   /** By queue. */
   readonly #workers: Map<string, Joined> = new Map();
@@ -180,12 +185,14 @@ export class Link implements CompanionLink {
     // The subscription reports a name that the transport refuses.
     if (orUndefined(() => this.names.of(queue)) === undefined) return;
     const runs = new RecentRuns(worker.client);
-    this.#workers.set(queue, { worker, runs, knowsPause: this.#presence.join(worker, runs) });
+    const line = this.#lines.join(queue, worker.options.flow.byKey?.fair === true);
+    this.#workers.set(queue, { worker, runs, line, knowsPause: this.#presence.join(worker, runs) });
     this.releaser.start();
   }
 
   async leave(worker: CompanionWorker, leftMs: number): Promise<void> {
     if (!this.#workers.delete(worker.options.queue)) return;
+    this.#lines.leave(worker.options.queue);
     const left = Promise.all([this.releaser.left(), this.#presence.leave(worker)]);
     const mostMs = this.calls.isDown ? 0 : 2 * CALL_TIMEOUT_MS;
     await sleep(this.host.clock, Math.max(MIN_LEAVE_MS, Math.min(leftMs, mostMs)), left);
@@ -197,14 +204,20 @@ export class Link implements CompanionLink {
     const crashes = joined && options.deadLetterQueue !== undefined
       ? new CrashCounts(this.calls, this.host.clock, this.names.of(queue))
       : undefined;
+    const { receiving, prefetch, window = prefetch } = options;
+    let intake: Intake | undefined;
     const source = await this.host.consuming.subscribe(queue, {
       ...options,
       ...(crashes && { countsCrashes: true }),
       lost(delivery, cause): void {
+        if (intake?.lost(delivery)) return;
         void crashes?.ended(delivery, undefined);
         options.lost(delivery, cause);
       },
     });
+    if (joined) {
+      intake = new Intake(this, { ...joined, lines: this.#lines, receiving }, source, window);
+    }
     const served = joined?.worker.options.untilEmpty ? this.names.servedBy(queue) : [];
     const due = served.length > 0 && {
       release: (): Promise<void> => this.releaser.releaseDue(),
@@ -216,15 +229,27 @@ export class Link implements CompanionLink {
     return withCompanion(source, {
       retries: this.#retries,
       crashes,
-      receiving: options.receiving,
+      intake,
+      receiving,
       due: due || undefined,
     });
   }
 
   async size(queue: string, size: QueueSize, isCheap?: boolean): Promise<QueueSize> {
     try {
-      const { count: timers, isLowerBound } = await timerCountOf(this, queue, isCheap);
-      const sum = { ...size, delayed: size.delayed + timers, timers };
+      const [{ count: timers, isLowerBound }, line] = await Promise.all([
+        timerCountOf(this, queue, isCheap),
+        this.calls.call(
+          "count timers",
+          (store, signal) => store.count(this.names.lineOf(queue), signal),
+        ),
+      ]);
+      const sum = {
+        ...size,
+        ready: size.ready + line.count,
+        delayed: size.delayed + timers,
+        timers,
+      };
       if (!isLowerBound) return sum;
       const own = `it counts at most ${MAX_CHEAP_COUNT} timers of a queue in a SQL companion`;
       return {

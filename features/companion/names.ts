@@ -46,6 +46,11 @@ export class Names {
     return own === undefined ? this.scope + queue : `${this.#broker}:${own}`;
   }
 
+  /** Returns the name under which the line of a fair queue is stored as timers. */
+  lineOf(queue: string): string {
+    return `line ${this.of(queue)}`;
+  }
+
   /** Returns the queues whose timers the worker of a queue releases: its own, and its topic or address. */
   servedBy(queue: string): readonly string[] {
     const source = this.#support.sourceOf?.(queue);

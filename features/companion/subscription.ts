@@ -12,6 +12,7 @@ import type {
   Subscription,
 } from "../../transports/kit/transport.ts";
 import type { CrashCounts } from "./crash_counts.ts";
+import type { Intake } from "./fair/intake.ts";
 import type { Retries } from "./retries.ts";
 
 /** The time in which a broker delivers what was just released, in milliseconds. */
@@ -22,6 +23,8 @@ export interface SubscriptionParts {
   readonly retries: Retries;
   /** Absent where the worker keeps no records, so that no count could end a crash loop. */
   readonly crashes: CrashCounts | undefined;
+  /** Absent for a subscriber that is no worker. */
+  readonly intake: Intake | undefined;
   readonly receiving: AbortSignal;
   /** The due timers of a worker that ends at an empty queue. */
   readonly due: {
@@ -36,14 +39,14 @@ export interface SubscriptionParts {
 /** Returns a subscription that stores a planned timer before it acknowledges the original. */
 export function withCompanion(
   source: Subscription,
-  { retries, crashes, receiving, due }: SubscriptionParts,
+  { retries, crashes, intake, receiving, due }: SubscriptionParts,
 ): Subscription {
   async function receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    let deliveries = await source.receive(max, waitMs);
+    let deliveries = await (intake ?? source).receive(max, waitMs);
     if (due && deliveries.length === 0 && !receiving.aborted) {
       await due.release();
       if (due.wereReleased() && !receiving.aborted) {
-        deliveries = await source.receive(max, Math.max(waitMs, ARRIVAL_MS));
+        deliveries = await (intake ?? source).receive(max, Math.max(waitMs, ARRIVAL_MS));
       }
     } else due?.wereReleased();
     // A message can arrive before its release is confirmed. The next receive must not wait for it again.
@@ -61,6 +64,7 @@ export function withCompanion(
       const answers = crashes.ended(alone.delivery, alone.settlement)!.then(() => settle(batch));
       return batch.map(async (_, at) => await (await answers)[at]!);
     }
+    intake?.settled(batch.length);
     const writes = batch.map(({ delivery, settlement }) => retries.write(delivery, settlement));
     const plain = batch.filter((_, at) => writes[at] === undefined);
     const answers = (plain.length > 0 ? source.settle(plain) : []).values();
@@ -93,10 +97,15 @@ export function withCompanion(
     receive,
     settle,
     async runsAlone(delivery, isAlone = true): Promise<void> {
+      if (isAlone) await intake?.empty();
       await source.runsAlone?.(delivery, isAlone);
       await crashes?.runsAlone(delivery, isAlone);
     },
-    close: (options) => promiseOf(() => source.close(options)).finally(() => crashes?.close()),
+    ...(intake && source.resize && { resize: (window) => intake.resize(window) }),
+    async close(options): Promise<void> {
+      await intake?.close(options?.signal);
+      await promiseOf(() => source.close(options)).finally(() => crashes?.close());
+    },
   };
   // The other members may change at any time, and may need their own `this`.
   return new Proxy({} as Subscription, {

@@ -197,6 +197,7 @@ export async function receivePushed(
   const checks = { ...PUSH_CHECKS, ordered: flag, keepReplay: flag, onWaited: callable };
   const { onWaited, ...given } = checkOptions(options, checks);
   if (!Array.isArray(messages)) refuseOption("messages", messages, "an array");
+  bq.internals.assertPushable?.();
   const checked = Array.from(messages, checkMessage);
   // A message that the worker does not settle stays with the sender.
   const results: PushResult[] = checked.map(() => RETRY_NOW);

@@ -113,6 +113,7 @@ export async function receiveWebhook(
   if (typeof replayCache?.claim !== "function") {
     refuseOption("replayCache", replayCache, "a store of @bq/core/idempotency");
   }
+  bq.internals.assertPushable?.();
   if (request.bodyUsed) {
     const message = "Cannot verify the request: its body was read before; pass request.clone()";
     throw new BabelQueueError("invalid_option", message);

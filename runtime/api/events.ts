@@ -303,6 +303,8 @@ export type WarningCode =
   | "resultIgnored"
   | "partsOnDefaultQueue"
   | "keyMissing"
+  | "keyBacklog"
+  | "fairQueueFull"
   | TransportWarningCode;
 
 /** Hands events to the callback and to every open iterator, or to `console.warn` when there is neither. */

@@ -5,10 +5,12 @@
  */
 
 import type { JsonObject } from "../../core/envelope.ts";
+import { BabelQueueError } from "../../core/errors.ts";
 import {
   callable,
   checkOptions,
   duration,
+  flag,
   integer,
   type OptionCheck,
   plainName,
@@ -36,16 +38,27 @@ export interface KeyedMessage {
  */
 export type KeyOf = (message: KeyedMessage) => unknown;
 
-/** Limits the number of concurrent handlers for each key, such as a tenant. */
+/** Shares the handlers between keys, such as tenants. Set `fair`, `perKey` or both. */
 export interface ConcurrencyOptions {
   /**
    * Maximum number of concurrent handlers for each queue.
    *
-   * @default {10 times perKey}
+   * @default {10 times perKey, or 10}
    */
   readonly max?: number;
-  /** Maximum number of concurrent handlers for one key. With 1, a key's messages run in the order of arrival. */
-  readonly perKey: number;
+  /**
+   * Maximum number of concurrent handlers for one key. With 1, a key's messages run in the order of arrival.
+   *
+   * @default {no limit; required without fair}
+   */
+  readonly perKey?: number;
+  /**
+   * Lets the keys take turns, so that the backlog of one holds up no other. The worker moves a
+   * backlog into the companion, which it needs. The messages of a key then keep no order.
+   *
+   * @default {false}
+   */
+  readonly fair?: boolean;
   /**
    * Returns the key of a message. Required if the broker has no keys.
    *
@@ -150,7 +163,7 @@ export interface FlowOptions {
 /** The options of the flow, with every default filled in. */
 export interface Flow {
   readonly concurrency: number;
-  readonly byKey: Pick<ConcurrencyOptions, "perKey" | "key" | "lookAhead"> | undefined;
+  readonly byKey: Omit<ConcurrencyOptions, "max"> | undefined;
   readonly rateLimits: readonly RateLimitOptions[];
   readonly breaker: CircuitBreakerOptions | undefined;
 }
@@ -201,18 +214,69 @@ export function assertKeys(
   );
 }
 
+/** Refuses the option `fair` where it cannot work: for a client, or for these queues. */
+export function assertFair(
+  { byKey }: Flow,
+  transport: Transport,
+  hasCompanion: boolean,
+  queues: readonly (string | undefined)[] = [undefined],
+): void {
+  if (!byKey?.fair) return;
+  for (const queue of queues) {
+    const obstacle = obstacleToFairness(transport, queue);
+    if (obstacle !== undefined) refuseFair(obstacle);
+  }
+  if (!hasCompanion) refuseFair("a backlog waits in the companion, so set the option 'companion'");
+}
+
+/** Returns the reason why a broker cannot have a fair queue, if there is one. */
+export function obstacleToFairness(
+  { name, capabilities, forCompanion }: Transport,
+  queue: string | undefined,
+): string | undefined {
+  const inPlace = queue !== undefined && forCompanion?.staysInPlace?.(queue);
+  if (inPlace && forCompanion?.sourceOf?.(queue) !== undefined) {
+    return `'${queue}' is a subscription, and the other subscriptions of its topic would get each released message again`;
+  }
+  if (capabilities.order !== "key" && !inPlace) return undefined;
+  const subject = inPlace ? `'${queue}'` : `'${name}' with these settings`;
+  return `${subject} keeps the order of its messages, and a fair queue does not`;
+}
+
+/** Refuses the option `fair` for a webhook and for Lambda. */
+export function assertPushable({ byKey }: Flow): void {
+  if (!byKey?.fair) return;
+  refuseFair(
+    "a webhook or Lambda gets its messages pushed, and cannot reach the backlog; pass it to run() instead",
+  );
+}
+
+function refuseFair(reason: string): never {
+  throw new BabelQueueError("invalid_option", `Cannot set option 'concurrency.fair': ${reason}`);
+}
+
 function concurrencyOf(given: number | ConcurrencyOptions): Partial<Flow> {
   if (typeof given !== "object" || Object.keys(given ?? {}).length === 0 || Array.isArray(given)) {
     integer(1)("concurrency", given);
     return { concurrency: given as number };
   }
-  const checks = { max: integer(1), perKey: integer(1), key: callable, lookAhead: integer(0) };
+  const checks = {
+    max: integer(1),
+    perKey: integer(1),
+    key: callable,
+    lookAhead: integer(0),
+    fair: flag,
+  };
   const { max, ...byKey } = checkOptions(given, checks, "concurrency.");
-  checks.perKey("concurrency.perKey", byKey.perKey);
-  if (max !== undefined && byKey.perKey > max) {
-    refuseOption("concurrency.perKey", byKey.perKey, `at most 'max', which is ${max}`);
+  const { perKey = 1, fair } = byKey;
+  if (fair === undefined) checks.perKey("concurrency.perKey", byKey.perKey);
+  if (max !== undefined && perKey > max) {
+    refuseOption("concurrency.perKey", perKey, `at most 'max', which is ${max}`);
   }
-  return { concurrency: max ?? 10 * byKey.perKey, byKey };
+  if (fair && byKey.perKey === 1) {
+    refuseFair("'perKey: 1' keeps the order of a key, and a fair queue does not");
+  }
+  return { concurrency: max ?? 10 * perKey, byKey };
 }
 
 function rateLimitsOf(given: RateLimitOptions | readonly RateLimitOptions[]): RateLimitOptions[] {

@@ -43,6 +43,8 @@ export interface ClientInternals {
   readonly maxAttempts: number;
   /** The client's option `stallAfterMs`. */
   readonly stallAfterMs: number;
+  /** Throws `invalid_option` when the client has an option that pushed messages cannot follow. */
+  assertPushable?(): void;
   /** The client's option `queue`. */
   readonly queue: string;
   /** The client's link to its companion, for `@bq/core/companion`; undefined without one. */

@@ -15,7 +15,14 @@ import {
   refuseOption,
 } from "../../internal/util/option_checks.ts";
 import type { Transport } from "../../transports/kit/transport.ts";
-import { assertKeys, type Flow, FLOW_CHECKS, flowOf, type FlowOptions } from "./flow_options.ts";
+import {
+  assertFair,
+  assertKeys,
+  type Flow,
+  FLOW_CHECKS,
+  flowOf,
+  type FlowOptions,
+} from "./flow_options.ts";
 import { MIN_POLL_TIMEOUT_MS, type ResolvedOptions } from "./options.ts";
 
 /** Options of `run`: the queues, and when to stop. */
@@ -148,6 +155,7 @@ export function workersOfRun(
     throw new BabelQueueError("invalid_option", "Cannot run: give 'queue' or 'queues', not both");
   }
   const queues = queuesOf(given.queues ?? [given.queue ?? client.queue], flow.concurrency);
+  assertFair(flow, transport, Boolean(client.companion), queues.map(([queue]) => queue));
   return [
     given,
     queues.map(([queue, concurrency]) => ({ queue, flow: { ...flow, concurrency }, waitMs })),
@@ -168,6 +176,7 @@ export function workerOfConsume(
   const { queue = client.queue, waitMs = client.pollTimeoutMs, maxMessages = Infinity } = given;
   const flow = flowOf(given, client);
   assertKeys(flow, transport);
+  assertFair(flow, transport, Boolean(client.companion), [queue]);
   return [given, { queue, flow, waitMs, untilEmpty: true, maxMessages }];
 }
 

@@ -52,6 +52,10 @@ export interface CompanionWorker {
   readonly counts: ConsumeResult;
   health(): QueueHealth;
   deliveries(): Iterable<ActiveDelivery>;
+  /** Returns the key that a delivery would have. It is undefined for one that is at fault, or is a suspect. */
+  keyOf(delivery: Delivery): { readonly key: string | undefined } | undefined;
+  /** Returns true while a crash must find no other message in the worker. */
+  isolates(): boolean;
   /** Sets or ends the pause of an operator. */
   hold(isHeld: boolean): void;
 }

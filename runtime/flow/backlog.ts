@@ -85,13 +85,14 @@ export class Backlog {
     this.#gate = gate;
     this.#owner = owner;
     this.#isolation = owner.isolation;
+    const perKey = byKey?.perKey;
     this.lookAhead = byKey?.lookAhead ??
-      (byKey || rateLimits.some(({ key }) => key) ? LOOK_AHEAD : 0);
+      (perKey || rateLimits.some(({ key }) => key) ? LOOK_AHEAD : 0);
     this.#units = [
       new OrderingUnits(1, ({ delivery }) => delivery.orderingUnit),
-      ...(byKey ? [new OrderingUnits(byKey.perKey, ({ placement }) => placement.key)] : []),
+      ...(perKey ? [new OrderingUnits(perKey, ({ placement }) => placement.key)] : []),
     ];
-    this.#caps = byKey && byKey.perKey > 1 ? this.#units[1] : undefined;
+    this.#caps = perKey !== 1 ? this.#units[1] : undefined;
     this.limited = new LimitWaits(env, (deliveries) => {
       for (const active of deliveries) {
         this.#detach(active);
@@ -305,7 +306,7 @@ export class Backlog {
     }
     // On the broker it would lose its place in its unit.
     const isOrdered = active.delivery.orderingUnit !== undefined || this.#env.choices.ordersAll ||
-      (active.placement.key !== undefined && this.#caps === undefined);
+      (active.placement.key !== undefined && this.#env.flow.byKey?.perKey === 1);
     const isFull = this.blocked >= this.lookAhead;
     const delayMs = isOrdered ? undefined : this.limited.delayOf(active, refusal, isFull);
     // Isolation may wait for a suspect, and the followers of an ordered one would fill its key and wait for it.

@@ -264,6 +264,13 @@ export class DeliveryManager implements SettlerOwner {
     if (isMeasured && this.#order.source.fixedWindow) this.prefetch.close(this.backlog.size);
   }
 
+  /** As `CompanionWorker.keyOf`. */
+  keyOf(delivery: Delivery): { readonly key: string | undefined } | undefined {
+    const { examined: { next }, placement } = lookEarly(delivery, this.#env, this.#gate.keys);
+    const isSound = next.kind === "unknown_urn" || (next.kind === "dispatch" && !next.suspect);
+    return isSound ? { key: placement.key } : undefined;
+  }
+
   /** Requeues a delivery of a receive that ended after the worker, if it can still be settled. */
   requeueLate(delivery: Delivery, subscription: Subscription): void {
     const active = this.#activate(delivery, subscription, this.#env.clock.elapsed());

@@ -16,6 +16,7 @@ import { type Mode, modeOf } from "../delivery/mode.ts";
 import { emptyTally } from "../delivery/waits.ts";
 import type { Gate } from "../flow/gate.ts";
 import { DeliveryManager, type DeliveryManagerOwner } from "./delivery_manager.ts";
+import { IdleSlotWatch, type IdleSlotWatchEnvironment } from "./idle_slot_watch.ts";
 import type { Receiver } from "./receiver.ts";
 import { Receivers, type ReceiversEnvironment } from "./receivers.ts";
 import { earlierOf, type ShutdownPlan, type TimeUp } from "./shutdown.ts";
@@ -62,7 +63,8 @@ const SURPLUS_AFTER_MS = 250;
 export type WorkerEnvironment =
   & ClientEnvironment
   & Pick<ReceiversEnvironment, "connection">
-  & Pick<StallWatchEnvironment, "countWaiting">;
+  & Pick<StallWatchEnvironment, "countWaiting">
+  & Pick<IdleSlotWatchEnvironment, "mayBeFair">;
 
 /**
  * Receives from one queue what its window has room for, requeues what it cannot start, and stops gracefully. The
@@ -78,6 +80,7 @@ export class Worker implements DeliveryManagerOwner {
   readonly #manager: DeliveryManager;
   readonly #receivers: Receivers;
   readonly #stalls: StallWatch;
+  readonly #idleSlots: IdleSlotWatch;
   readonly #ended: PromiseWithResolvers<void> = Promise.withResolvers();
   #gateTimer: Deadline | undefined;
   /** The deadlines of the stop. */
@@ -105,6 +108,7 @@ export class Worker implements DeliveryManagerOwner {
     const shared = { ...env, ...options, deadlines, choices, mode, tally, inWorker, wake };
     this.#manager = new DeliveryManager(shared, gate, this);
     this.#stalls = new StallWatch(shared);
+    this.#idleSlots = new IdleSlotWatch(shared);
     this.#receivers = new Receivers(shared, this.#manager, {
       received: (...answer) => this.#take(...answer),
       recall: () => this.#recall(),
@@ -161,6 +165,8 @@ export class Worker implements DeliveryManagerOwner {
       counts: this.counts,
       health: () => this.health(),
       deliveries: () => this.#manager.deliveries(),
+      keyOf: (delivery) => this.#manager.keyOf(delivery),
+      isolates: () => this.#manager.isolation.isNarrow,
       hold: (isHeld) => this.#gate.hold(isHeld),
     };
     // Without a link the subscription fails, and reports the cause.
@@ -522,6 +528,7 @@ export class Worker implements DeliveryManagerOwner {
     const load = manager.load();
     const isStuck = this.#env.companion?.link?.isStuck(this.queue) === true;
     const obstacle = this.#obstacle() ?? load.obstacle ?? (isStuck ? "writeFailed" : undefined);
+    this.#idleSlots.look(manager);
     this.#stalls.look(load, obstacle, manager.waiting > 0 || isStuck);
   }
 

@@ -125,6 +125,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "connection/transport_argument.ts",
     "delivery/companion_link.ts",
     "delivery/decide.ts",
+    "delivery/lease.ts",
     "delivery/outage.ts",
     "publish/publish_errors.ts",
     "publish/publisher.ts",

@@ -81,6 +81,7 @@ export function sqsLambda(
 ): SqsLambdaHandler {
   if (typeof bq?.internals?.consumeFrom !== "function") refuseOption("bq", bq, "a BabelQueue");
   const given = checkOptions(options, { queue: plainName, concurrency: integer(1) });
+  bq.internals.assertPushable?.();
   const { clock, emit, maxAttempts } = bq.internals;
   const warned = new Once();
   const warnOnce = (

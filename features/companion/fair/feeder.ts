@@ -1,0 +1,231 @@
+/**
+ * Releases the first entries of a line to the broker, as fast as a worker takes messages.
+ *
+ * @module
+ */
+
+import { orUndefined } from "../../../core/thrown.ts";
+import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
+import { NO_HEADERS } from "../../../transports/kit/rules.ts";
+import { publishDue } from "../publish_due.ts";
+import type { StoredTimer } from "../store.ts";
+import { decodeTimer, type Timer } from "../timer.ts";
+import type { Demand } from "./demand.ts";
+import { BATCH, LEASE_MS, type Line, type LineParts } from "./line.ts";
+
+/** A receive that gets nothing for so long shows that other consumers have what was released, in milliseconds. */
+const GONE_MS = 100;
+
+/** The wait after a claim that has found nothing, and after a failure, in milliseconds. */
+const EMPTY_MS = 250;
+const BACK_OFF_MS = 1_000;
+
+/** The end of the lease that is kept for removing what was published, in milliseconds. */
+const REMOVAL_MS = 4_000;
+
+/** The time between two searches for ended leases, in milliseconds. After an outage their owners get so long. */
+const RECOVERY_MS = 5_000;
+
+/** The time between two exchanges of the totals, in milliseconds. */
+const TOTALS_MS = 500;
+
+/** Entries of a key that is at its `perKey` go back by so many rounds, so that those of other keys are reached. */
+const SKIPPED_ROUNDS = 1_000;
+/** The longest wait between two claims that bring only such entries, in milliseconds. */
+const MAX_SKIP_REST_MS = 8_000;
+
+interface Claimed {
+  readonly entry: StoredTimer;
+  readonly message: Timer["message"];
+}
+
+/** Feeds one subscription. */
+export class Feeder {
+  /** The number of released messages that the worker has not made up for by taking as many. */
+  ahead = 0;
+  readonly #parts: LineParts;
+  readonly #line: Line;
+  readonly #demand: Demand;
+  readonly #worker: CompanionWorker;
+  readonly #changed: () => void;
+  /** The fingerprints of the last bodies that were released, the newest last. */
+  readonly #released: Set<number> = new Set();
+  #releasing: Promise<void> | undefined;
+  #upkeep: Promise<unknown> | undefined;
+  /** The keys whose entries the last claim has put back. */
+  #skipped: ReadonlySet<string | undefined> = new Set();
+  #skipRestMs = 0;
+  // Times of `Clock.elapsed`.
+  #releasedAtMs = -Infinity;
+  #restsUntilMs = -Infinity;
+  #recoversAtMs: number;
+  #exchangesAtMs = -Infinity;
+
+  /** @param changed Called when a release has ended. */
+  constructor(
+    parts: LineParts,
+    { line, demand, worker }: { line: Line; demand: Demand; worker: CompanionWorker },
+    changed: () => void,
+  ) {
+    this.#parts = parts;
+    this.#line = line;
+    this.#demand = demand;
+    this.#worker = worker;
+    this.#changed = changed;
+    this.#recoversAtMs = parts.host.clock.elapsed() + RECOVERY_MS;
+  }
+
+  /** Returns true for a body that this worker has released a moment ago. */
+  hasReleased(body: Uint8Array): boolean {
+    return this.#released.size > 0 && this.#released.delete(fingerprintOf(body));
+  }
+
+  /** Notes messages that have come from the broker. Whose they are does not matter, so no backlog starves the line. */
+  arrived(count: number): void {
+    this.ahead = Math.max(0, this.ahead - count);
+  }
+
+  /** Begins a release, if the worker needs one beside the messages that are `held` for it. */
+  feed(held: number): void {
+    const { calls, host: { clock }, names, releaser: { refusals } } = this.#parts;
+    if (!this.#line.isActive || this.#releasing || calls.isDown) return;
+    const { wanted, ahead: target, unservedMs } = this.#demand;
+    const nowMs = clock.elapsed();
+    if (Math.min(unservedMs, nowMs - this.#releasedAtMs) >= GONE_MS) this.ahead = 0;
+    const lacking = wanted + target - this.ahead - held;
+    if (lacking <= target / 2 || (nowMs < this.#restsUntilMs && !this.#skippedRunsLow())) return;
+    if (refusals.size > 0 && refusals.has(names.of(this.#line.queue))) return;
+    const max = this.#skipRestMs > EMPTY_MS && nowMs >= this.#restsUntilMs ? BATCH : lacking;
+    this.#releasing = this.#release(Math.min(max, BATCH), lacking)
+      .catch(() => {
+        this.#skipped = new Set();
+        this.#rest(BACK_OFF_MS);
+      })
+      .then(() => {
+        this.#releasing = undefined;
+        this.#changed();
+      });
+  }
+
+  /** Ends a rest, because the line has new entries. */
+  wake(): void {
+    this.#restsUntilMs = -Infinity;
+  }
+
+  /** Exchanges the totals, and recovers the claims of dead workers, when that is due. */
+  tick(): void {
+    const { calls, host: { clock } } = this.#parts;
+    const [line, nowMs] = [this.#line, clock.elapsed()];
+    if (calls.isDown) this.#recoversAtMs = nowMs + RECOVERY_MS;
+    if (calls.isDown || this.#upkeep) return;
+    if (line.isActive && nowMs >= this.#recoversAtMs) {
+      this.#recoversAtMs = nowMs + RECOVERY_MS;
+      this.#keepUp(line.recover());
+    } else if (line.totals.hasUnsent && nowMs >= this.#exchangesAtMs) {
+      this.#exchangesAtMs = nowMs + TOTALS_MS;
+      this.#keepUp(line.totals.exchange());
+    }
+  }
+
+  /** Resolves when the release under way has ended. It never rejects. */
+  async idle(): Promise<void> {
+    await this.#releasing;
+  }
+
+  /** The same for all its calls. It sends the last totals. */
+  async close(): Promise<void> {
+    await Promise.all([this.#releasing, this.#upkeep]);
+    const { totals } = this.#line;
+    if (totals.hasUnsent && !this.#parts.calls.isDown) await totals.exchange().catch(() => {});
+  }
+
+  #keepUp(work: Promise<void>): void {
+    this.#upkeep = work.catch(() => {}).then(() => this.#upkeep = undefined);
+  }
+
+  /** Claims `max` entries, and releases at most `lacking` of them. */
+  async #release(max: number, lacking: number): Promise<void> {
+    const { host, releaser } = this.#parts;
+    const line = this.#line;
+    const untilMs = host.clock.elapsed() + LEASE_MS - REMOVAL_MS;
+    const entries = await line.claim(max);
+    const { due, unreadable, skipped, surplus } = this.#sort(entries, lacking);
+    if (entries.length === 0) return this.#rest(EMPTY_MS);
+    const messages = due.map(({ message }) => message);
+    this.#remember(messages);
+    this.ahead += messages.length;
+    const removed = releaser.unremoved.add(messages);
+    const { outcomes } = await publishDue(host, line.queue, messages, untilMs);
+    this.#releasedAtMs = host.clock.elapsed();
+    const { sent = [], unsent = [] } = Object.groupBy(
+      due.map(({ entry }) => entry),
+      (_, at) => outcomes[at]!.status === "confirmed" ? "sent" : "unsent",
+    );
+    line.totals.released([...sent, ...unsent, ...unreadable]);
+    if (unsent.length > 0) this.#rest(BACK_OFF_MS);
+    await line.remove(sent).finally(removed);
+    await line.handOver([...unsent, ...unreadable]);
+    await line.putBack(surplus, -1);
+    await line.putBack(skipped, SKIPPED_ROUNDS);
+  }
+
+  /** Decides what becomes of each claimed entry. While only keys without room come, it claims ever more rarely. */
+  #sort(
+    entries: readonly StoredTimer[],
+    lacking: number,
+  ): { due: Claimed[] } & Record<"unreadable" | "skipped" | "surplus", StoredTimer[]> {
+    const room = this.#demand.keyRoom();
+    const [unreadable, skipped, surplus]: [StoredTimer[], StoredTimer[], StoredTimer[]] = [
+      [],
+      [],
+      [],
+    ];
+    const due: Claimed[] = [];
+    const [keys, full] = [new Set<string | undefined>(), new Set<string | undefined>()];
+    for (const entry of entries) {
+      const message = orUndefined(() => decodeTimer(entry.data).message);
+      const key = message && this.#demand.hasCap ? this.#keyOf(message) : undefined;
+      keys.add(key);
+      if (message === undefined) unreadable.push(entry);
+      else if (!room.take(key)) {
+        skipped.push(entry);
+        full.add(key);
+      } else if (due.length < lacking) due.push({ entry, message });
+      else surplus.push(entry);
+    }
+    this.#skipped = full;
+    const isFutile = full.size > 0 && full.size === keys.size;
+    this.#skipRestMs = isFutile ? Math.min(MAX_SKIP_REST_MS, 2 * this.#skipRestMs || EMPTY_MS) : 0;
+    this.#rest(this.#skipRestMs);
+    return { due, unreadable, skipped, surplus };
+  }
+
+  #keyOf({ body, headers = NO_HEADERS, key = null }: Timer["message"]): string | undefined {
+    return this.#worker.keyOf({ queue: this.#line.queue, body, headers, key, counting: {} })?.key;
+  }
+
+  #skippedRunsLow(): boolean {
+    if (this.#skipped.size === 0 || this.ahead > 0) return false;
+    const room = this.#demand.keyRoom();
+    return [...this.#skipped].some((key) => room.runsLow(key));
+  }
+
+  #remember(messages: readonly Timer["message"][]): void {
+    if (!this.#worker.options.flow.byKey?.fair) return;
+    for (const { body } of messages) this.#released.add(fingerprintOf(body));
+    for (const oldest of this.#released) {
+      if (this.#released.size <= 2 * BATCH) break;
+      this.#released.delete(oldest);
+    }
+  }
+
+  #rest(ms: number): void {
+    this.#restsUntilMs = this.#parts.host.clock.elapsed() + ms;
+  }
+}
+
+/** Hashes the ends of a body, which have its ids. Two that are mistaken for each other only swap their turns. */
+function fingerprintOf(body: Uint8Array): number {
+  const mix = (hash: number, byte: number): number => Math.imul(hash ^ byte, 16_777_619);
+  return body.subarray(-256).reduce(mix, body.subarray(0, 256).reduce(mix, body.length));
+}

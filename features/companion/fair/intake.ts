@@ -1,0 +1,354 @@
+/**
+ * Stands between a subscription and its worker. Every worker empties the line of its queue through it, and a fair
+ * one also sweeps the broker's backlog into the line.
+ *
+ * @module
+ */
+
+import { projectionOf } from "../../../core/projection.ts";
+import { firstOf, sleep } from "../../../internal/util/time_outs.ts";
+import { outsideTrace } from "../../../internal/util/trace_context.ts";
+import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
+import type { Delivery, Subscription } from "../../../transports/kit/transport.ts";
+import { BacklogProbe } from "./backlog_probe.ts";
+import { AHEAD_MS, Demand } from "./demand.ts";
+import { Feeder } from "./feeder.ts";
+import { Held, type HeldMessage } from "./held.ts";
+import { BATCH, BATCH_BYTES, type Line, type LineParts } from "./line.ts";
+import type { Lines } from "./lines.ts";
+import { Mover } from "./mover.ts";
+
+/** The interval of the work that only time makes due, in milliseconds. */
+const TICK_MS = 100;
+
+/** The least time between two probes for a backlog, in milliseconds. */
+const PROBE_MS = 500;
+
+/** A receive that gets nothing for so long shows an empty broker, in milliseconds. */
+const EMPTY_MS = 100;
+
+/** The longest sweep of a broker that cannot count, in milliseconds. The line is not released meanwhile. */
+const BLIND_SWEEP_MS = 1_000;
+
+/** The time in which a broker delivers what was just released, and the number of such waits of a `consume`. */
+const ARRIVAL_MS = 1_000;
+const MAX_ARRIVALS = 10;
+
+/** A sweep receives no more while it holds so many messages or bytes. */
+const MAX_HELD = 2 * BATCH;
+const MAX_HELD_BYTES = 4 * BATCH_BYTES;
+
+/** The worker, and the line of its queue. */
+export interface IntakeSetup {
+  readonly worker: CompanionWorker;
+  readonly lines: Lines;
+  readonly line: Line;
+  readonly receiving: AbortSignal;
+}
+
+/** Serves the receives of a worker: from what a sweep holds, and otherwise from the broker. */
+export class Intake {
+  readonly #parts: LineParts;
+  readonly #setup: IntakeSetup;
+  readonly #source: Subscription;
+  readonly #isFair: boolean;
+  readonly #demand: Demand;
+  readonly #feeder: Feeder;
+  readonly #held: Held;
+  readonly #mover: Mover;
+  readonly #probe: BacklogProbe;
+  readonly #closed: AbortController = new AbortController();
+  /** The number of open receives at the source. */
+  #receives = 0;
+  /** The window that the worker wants, and what is added to it. */
+  #window: number;
+  #extra = 0;
+  /** The size of the largest recent body. */
+  #bodyBytes = 1;
+  #isTicking = false;
+  #probesAtMs: number;
+  #probing: Promise<void> | undefined;
+  /** The number of messages for a sweep that waits for its first receive. */
+  #backlog = 0;
+  #sweeping: Promise<void> | undefined;
+  #change: PromiseWithResolvers<void> | undefined;
+
+  constructor(parts: LineParts, setup: IntakeSetup, source: Subscription, window: number) {
+    const { host } = this.#parts = parts;
+    const { worker, line, receiving } = this.#setup = setup;
+    this.#source = source;
+    this.#window = window;
+    this.#isFair = worker.options.flow.byKey?.fair === true;
+    const demand = this.#demand = new Demand(host.clock, worker);
+    const feeder = this.#feeder = new Feeder(parts, { line, demand, worker }, () => this.#feed());
+    const held = this.#held = new Held(source, host.clock, line.rounds);
+    const mayHold = (): boolean => this.#mayHold;
+    const moved = (): void => {
+      feeder.wake();
+      this.#advance();
+    };
+    this.#mover = new Mover(parts, { source, line, held, demand, receiving, mayHold, moved });
+    this.#probe = new BacklogProbe(host, line.queue);
+    this.#probesAtMs = host.clock.elapsed() + TICK_MS;
+    receiving.addEventListener("abort", () => this.#advance(), { once: true });
+  }
+
+  get #mayHold(): boolean {
+    return !this.#setup.receiving.aborted && !this.#setup.worker.isolates();
+  }
+
+  /** As {@linkcode Subscription.receive}. */
+  async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
+    const { lines, line, worker } = this.#setup;
+    let deliveries: readonly Delivery[] = [];
+    this.#demand.asked(max);
+    try {
+      const look = lines.look(line)?.then(() => this.#feed());
+      this.#feed();
+      deliveries = await (this.#isFair ? this.#next(max, waitMs) : this.#fromSource(max, waitMs));
+      if (deliveries.length > 0 || !worker.options.untilEmpty) return deliveries;
+      await look;
+      return deliveries = await this.#restOfLine(max);
+    } finally {
+      this.#demand.answered(max, deliveries.length);
+    }
+  }
+
+  /** Notes that the worker settles so many messages. */
+  settled(count: number): void {
+    if (this.#isFair) this.#demand.settled(count);
+  }
+
+  /** As {@linkcode Subscription.resize}. */
+  resize(window: number): void {
+    this.#source.resize!((this.#window = window) + this.#extra);
+  }
+
+  /** Returns true for a lost delivery that the worker has never had. */
+  lost(delivery: Delivery): boolean {
+    return this.#held.lost(delivery);
+  }
+
+  /** Gets rid of what is held, if the worker isolates or stops. It never rejects. */
+  async empty(): Promise<void> {
+    await this.#sweeping;
+    this.#advance();
+    await this.#mover.idle();
+  }
+
+  /** Ends the moves and releases under way, at the latest when `signal` aborts. Each would be repeated otherwise. */
+  async close(signal: AbortSignal | undefined): Promise<void> {
+    this.#closed.abort();
+    if (this.#isTicking || this.#setup.line.totals.hasUnsent || this.#isFair) {
+      await firstOf(this.empty().then(() => this.#feeder.close()), signal, () => {});
+    }
+    this.#held.close();
+  }
+
+  async #next(max: number, waitMs: number): Promise<readonly Delivery[]> {
+    const { clock } = this.#parts.host;
+    const [held, demand] = [this.#held, this.#demand];
+    const untilMs = clock.elapsed() + Math.max(waitMs, ARRIVAL_MS);
+    const take = (): Delivery[] =>
+      held.take(max, demand.hasCap && this.#mover.mayMove ? demand.keyRoom() : undefined);
+    this.#beginSweep();
+    for (;;) {
+      const taken = held.size > 0 && !this.#setup.receiving.aborted ? take() : [];
+      if (taken.length > 0 || this.#setup.receiving.aborted) return taken;
+      // With `perKey`, the worker receives for its idle slots while the messages of a full key are moved.
+      if (!this.#sweeping && (!demand.hasCap || !this.#isCrowded)) break;
+      if (clock.elapsed() >= untilMs && !this.#setup.worker.options.untilEmpty) return [];
+      await this.#changed();
+    }
+    const deliveries = await this.#fromSource(max, waitMs);
+    if (!demand.hasCap || deliveries.length === 0 || !this.#mayHold) return deliveries;
+    this.#hold(deliveries);
+    const taken = take();
+    this.#advance();
+    return taken;
+  }
+
+  async #fromSource(max: number, waitMs: number): Promise<readonly Delivery[]> {
+    this.#receives++;
+    try {
+      const deliveries = await this.#source.receive(max, waitMs);
+      this.#feeder.arrived(deliveries.length);
+      if (this.#isFair) {
+        this.#mover.returned = Math.max(0, this.#mover.returned - deliveries.length);
+        for (const { body } of deliveries) {
+          this.#bodyBytes = Math.max(body.length, this.#bodyBytes * 0.99);
+        }
+      }
+      return deliveries;
+    } finally {
+      this.#receives--;
+    }
+  }
+
+  /** A `consume` ends at an empty receive, so it first gets what the line has. */
+  async #restOfLine(max: number): Promise<readonly Delivery[]> {
+    const { line, receiving } = this.#setup;
+    for (let turn = 0; turn < MAX_ARRIVALS && !receiving.aborted; turn++) {
+      await this.#mover.idle();
+      await this.#feeder.idle();
+      if (line.hasWaiting) this.#feeder.wake();
+      this.#feed();
+      await this.#feeder.idle();
+      const mayCome = this.#feeder.ahead > 0 || this.#held.waiting.length > 0;
+      if (!mayCome && (!line.hasWaiting || this.#parts.calls.isDown)) break;
+      const deliveries = await this.#next(max, ARRIVAL_MS);
+      if (deliveries.length > 0) return deliveries;
+    }
+    return [];
+  }
+
+  get #isCrowded(): boolean {
+    return this.#held.size >= MAX_HELD || this.#held.bytes >= MAX_HELD_BYTES;
+  }
+
+  /** A release in a sweep would only land behind the backlog. */
+  #feed(): void {
+    const { line, receiving } = this.#setup;
+    if (!(line.isActive || this.#isFair) || receiving.aborted || this.#closed.signal.aborted) {
+      return;
+    }
+    if (!this.#isTicking) void outsideTrace(() => this.#tickWhileNeeded());
+    if (!this.#sweeping) this.#feeder.feed(this.#demand.hasCap ? 0 : this.#held.waiting.length);
+  }
+
+  async #tickWhileNeeded(): Promise<void> {
+    const { line, receiving } = this.#setup;
+    const { signal, end } = firstOf([receiving, this.#closed.signal]);
+    this.#isTicking = true;
+    while (this.#isFair || line.isActive || line.totals.hasUnsent) {
+      await sleep(this.#parts.host.clock, TICK_MS, signal);
+      if (signal.aborted) return end();
+      this.#feeder.tick();
+      if (this.#isFair) this.#probeIfDue();
+      this.#advance();
+    }
+    this.#isTicking = false;
+    end();
+  }
+
+  /** Moves, releases and serves what has become possible. */
+  #advance(): void {
+    this.#mover.move();
+    this.#feed();
+    this.#fitWindow();
+    this.#change?.resolve();
+    this.#change = undefined;
+  }
+
+  #changed(): Promise<void> {
+    return (this.#change ??= Promise.withResolvers()).promise;
+  }
+
+  /** A broker that pushes counts what is held. */
+  #fitWindow(): void {
+    const extra = this.#sweeping
+      ? MAX_HELD
+      : this.#held.size > 0
+      ? Math.max(this.#extra, BATCH)
+      : 0;
+    if (extra === this.#extra || this.#source.resize === undefined) return;
+    this.#extra = extra;
+    this.resize(this.#window);
+  }
+
+  #probeIfDue(): void {
+    const nowMs = this.#parts.host.clock.elapsed();
+    if (this.#probing || this.#sweeping || nowMs < this.#probesAtMs) return;
+    this.#backlog = 0;
+    if (this.#demand.unservedMs >= EMPTY_MS) return void (this.#mover.returned = 0);
+    if (!this.#maySweep) return;
+    this.#probesAtMs = nowMs + PROBE_MS;
+    this.#probing = this.#probeNow().then(() => this.#probing = undefined);
+  }
+
+  get #maySweep(): boolean {
+    const mover = this.#mover;
+    return this.#mayHold && mover.mayMove && mover.returned === 0 && !this.#isCrowded;
+  }
+
+  /** What the workers release ahead is no backlog, and neither is as much again. */
+  async #probeNow(): Promise<void> {
+    const { line, receiving } = this.#setup;
+    const demand = this.#demand;
+    const ready = await this.#probe.ready(receiving);
+    const released = AHEAD_MS * Math.max(demand.pace, line.isActive ? line.totals.pace : 0);
+    const hasBacklog = ready === undefined
+      ? demand.wasFilled && demand.wanted === 0
+      : ready > Math.max(1, 2 * released);
+    if (!hasBacklog) {
+      // Other messages take their share of the workers. This pauses the releases for less than a probe's interval.
+      if (line.isActive && ready! > released) this.#feeder.ahead = Math.ceil(1.5 * demand.ahead);
+      return;
+    }
+    if (!this.#maySweep || !await this.#mover.hasRoom()) return;
+    this.#backlog = ready ?? Infinity;
+    this.#beginSweep();
+  }
+
+  #beginSweep(): void {
+    if (this.#backlog === 0 || this.#receives >= this.#source.maxConcurrentReceives) return;
+    const backlog = this.#backlog;
+    this.#backlog = 0;
+    // The worker's own receive reports a failure of the broker.
+    this.#sweeping = Promise.resolve().then(() => this.#sweep(backlog)).catch(() => {}).then(() => {
+      this.#sweeping = undefined;
+      this.#feeder.ahead = 0;
+      this.#advance();
+    });
+    this.#fitWindow();
+  }
+
+  /** Receives a backlog of `left` messages, while the mover stores the earlier ones. */
+  async #sweep(left: number): Promise<void> {
+    const { clock } = this.#parts.host;
+    const untilMs = left === Infinity ? clock.elapsed() + BLIND_SWEEP_MS : Infinity;
+    while (left > 0 && this.#mayHold && this.#mover.mayMove && clock.elapsed() < untilMs) {
+      if (this.#isCrowded) {
+        if (!this.#mover.isMoving) return;
+        await this.#changed();
+        continue;
+      }
+      const fitting = Math.ceil(BATCH_BYTES / this.#bodyBytes);
+      const count = await this.#gather(Math.min(left, fitting, BATCH, MAX_HELD - this.#held.size));
+      if (count === 0) return;
+      left -= count;
+    }
+  }
+
+  /** Receives up to `max` messages, in as many receives as the broker needs and allows. Returns their number. */
+  async #gather(max: number): Promise<number> {
+    const { maxConcurrentReceives, receiveBatchSize: size = max } = this.#source;
+    const length = Math.min(Math.ceil(max / size), maxConcurrentReceives - this.#receives);
+    const counts = await Promise.allSettled(Array.from({ length }, async (_, at) => {
+      const deliveries = await this.#fromSource(Math.min(size, max - at * size), EMPTY_MS);
+      this.#hold(deliveries);
+      this.#advance();
+      return deliveries.length;
+    }));
+    return counts.reduce((sum, one) => sum + (one.status === "fulfilled" ? one.value : 0), 0);
+  }
+
+  #hold(deliveries: readonly Delivery[]): void {
+    const sinceMs = this.#parts.host.clock.elapsed();
+    this.#held.add(deliveries.map((delivery): HeldMessage => {
+      const keyed = this.#setup.worker.keyOf(delivery);
+      const isMovable = keyed !== undefined && losesNothingAsCopy(delivery);
+      const isDue = this.#feeder.hasReleased(delivery.body);
+      return { delivery, key: keyed?.key, isDue, isMovable, sinceMs, isLost: false };
+    }));
+  }
+}
+
+/** A copy has only the body, the headers and the key. It would hide what the broker has counted, and a native route. */
+function losesNothingAsCopy(delivery: Delivery): boolean {
+  const { body, route, counting: { floor, replaces, beside } } = delivery;
+  if (delivery.redelivered || delivery.crashes || delivery.isCopy || floor || beside) return false;
+  if (route === undefined && replaces === undefined) return true;
+  const { urn, attempts } = projectionOf(body) ?? {};
+  return (route ?? urn) === urn && (replaces ?? attempts ?? 0) === (attempts ?? 0);
+}

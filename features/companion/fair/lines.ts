@@ -1,0 +1,73 @@
+/**
+ * The lines of one client's workers, and the look for entries that other clients have stored.
+ *
+ * @module
+ */
+
+import { Line, type LineParts } from "./line.ts";
+
+/** The time between two looks at the empty lines of workers with the option `fair`, and of the others, in milliseconds. */
+const FAIR_LOOK_MS = 1_000;
+const PLAIN_LOOK_MS = 60_000;
+
+interface Watched {
+  readonly line: Line;
+  /** Undefined while the queue has no worker. */
+  everyMs: number | undefined;
+  lookedAtMs: number;
+  looking: Promise<void> | undefined;
+}
+
+/** Keeps a line for each queue that has had a worker, so that a `consume` in a loop does not look each time. */
+export class Lines {
+  readonly #parts: LineParts;
+  readonly #watched: Map<string, Watched> = new Map();
+
+  constructor(parts: LineParts) {
+    this.#parts = parts;
+  }
+
+  join(queue: string, isFair: boolean): Line {
+    const watched = this.#watched.get(queue) ??
+      { line: new Line(this.#parts, queue), everyMs: 0, lookedAtMs: -Infinity, looking: undefined };
+    watched.everyMs = isFair ? FAIR_LOOK_MS : PLAIN_LOOK_MS;
+    this.#watched.set(queue, watched);
+    return watched.line;
+  }
+
+  leave(queue: string): void {
+    this.#watched.get(queue)!.everyMs = undefined;
+  }
+
+  /**
+   * Looks at an empty line when that is due. One call serves all lines of its kind.
+   *
+   * @returns The look under way, which never rejects.
+   */
+  look({ queue }: Line): Promise<void> | undefined {
+    const { line, everyMs, lookedAtMs, looking } = this.#watched.get(queue)!;
+    const nowMs = this.#parts.host.clock.elapsed();
+    if (line.isActive || looking || nowMs - lookedAtMs < (everyMs ?? Infinity)) return looking;
+    if (this.#parts.calls.isDown) return undefined;
+    const alike = [...this.#watched.values()].filter((one) =>
+      one.everyMs === everyMs && !one.line.isActive && !one.looking
+    );
+    const look = this.#haveEntries(alike.map(({ line }) => line.name)).then((have) => {
+      for (const one of alike) {
+        one.looking = undefined;
+        // The first claim of each line finds out whose entries they are.
+        if (have) one.line.isActive = one.line.hasWaiting = true;
+      }
+    });
+    for (const one of alike) Object.assign(one, { lookedAtMs: nowMs, looking: look });
+    return look;
+  }
+
+  /** A claim before the first round takes nothing, and is the one call that asks for many queues. */
+  #haveEntries(queues: readonly string[]): Promise<boolean> {
+    const claim = { queues, nowMs: 0, untilMs: 0, max: 1, maxBytes: 1 };
+    return this.#parts.calls
+      .call("claim from a fair queue", (store, signal) => store.claim(claim, signal))
+      .then(({ nextDueAtMs }) => nextDueAtMs !== undefined, () => false);
+  }
+}

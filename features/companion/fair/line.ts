@@ -30,7 +30,7 @@ export interface LineParts {
   readonly host: CompanionHost;
   readonly names: Names;
   readonly calls: StoreCalls;
-  readonly writer: Pick<TimerWriter, "timerOf">;
+  readonly writer: Pick<TimerWriter, "timerOf" | "nextId">;
   readonly releaser: Pick<Releaser, "withdraw" | "stored" | "unremoved" | "refusals">;
 }
 
@@ -199,7 +199,7 @@ export class Line {
 
   /** Puts the entries whose lease has ended at the front. A claim would only reach them behind all others. */
   async recover(): Promise<void> {
-    const { calls, host } = this.#parts;
+    const { calls, host, writer } = this.#parts;
     await this.remove([]);
     const range = { max: BATCH, maxBytes: BATCH_BYTES, after: { dueAtMs: CLAIMED, id: "" } };
     const endedAt = CLAIMED + host.clock.now();
@@ -207,7 +207,15 @@ export class Line {
       "read a fair queue",
       (store, signal) => store.list(this.name, range, signal),
     );
-    await this.putBack(claimed.filter(({ dueAtMs }) => dueAtMs <= endedAt), -1);
+    const ended = claimed.filter(({ dueAtMs }) => dueAtMs <= endedAt);
+    if (ended.length === 0 || !calls.swaps) return await this.putBack(ended, -1);
+    // Each gets a new version, so that a slower worker cannot put it back again once it is claimed anew.
+    const swaps = ended.map((expected) => ({
+      expected,
+      timers: [{ ...expected, version: writer.nextId(), dueAtMs: this.rounds.head - 1 }],
+    }));
+    await calls.call("store a timer", (store, signal) => store.swap!(swaps, signal, true));
+    this.isActive = this.hasWaiting = true;
   }
 
   /** Makes due timers of claimed entries. The releaser then tries them again or parks them, and reports that. */

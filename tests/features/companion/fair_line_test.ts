@@ -1,0 +1,53 @@
+/**
+ * The line of a fair queue, when several workers use it at once.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import { MemoryCompanionStore } from "@bq/core/companion";
+import { fakeClock } from "@bq/core/testing";
+import { LEASE_MS, Line, type LineParts } from "../../../features/companion/fair/line.ts";
+import { StoreCalls } from "../../../features/companion/store_calls.ts";
+import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
+import { test } from "../../fixtures/harness.ts";
+
+test("a slow worker does not recover an entry that another has recovered and claimed", async () => {
+  const [clock, store] = [fakeClock(), new MemoryCompanionStore()];
+  const host = { clock, closing: new AbortController().signal } as unknown as CompanionHost;
+  const parts = {
+    host,
+    calls: new StoreCalls(store, host),
+    names: { lineOf: (queue: string) => `line ${queue}` },
+    writer: { nextId: () => crypto.randomUUID() },
+  } as unknown as LineParts;
+  const lineOfWorker = (): Line => new Line(parts, "work");
+  const [dead, slow, quick] = [lineOfWorker(), lineOfWorker(), lineOfWorker()];
+  await store.put([{
+    id: "a",
+    version: "a",
+    queue: dead.name,
+    dueAtMs: 5,
+    data: Uint8Array.of(1),
+  }]);
+  await dead.claim(1);
+  await clock.advance(LEASE_MS);
+
+  const [listed, answer] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+  store.list = async (...given) => {
+    Reflect.deleteProperty(store, "list");
+    const entries = await store.list(...given);
+    listed.resolve();
+    await answer.promise;
+    return entries;
+  };
+  const recovering = slow.recover();
+  await listed.promise;
+  await quick.recover();
+  const first = await quick.claim(1);
+  answer.resolve();
+  await recovering;
+  const second = await slow.claim(1);
+
+  assert.deepEqual({ first: first.length, second: second.length }, { first: 1, second: 0 });
+});

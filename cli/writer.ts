@@ -224,6 +224,8 @@ const REASONS: Readonly<Record<string, string>> = {
   noTarget: "they have no other queue to go to; pass --to",
   delayed: "their delay has not ended",
   inFlight: "a consumer holds them",
+  inCompanion:
+    "the backlog of a fair queue; 'bq timers run' sends it back to the broker while no worker runs",
   unseen: "a worker or another operator holds them, so it is unknown whether they match",
   cut:
     "the last line of the file is incomplete; a drop has not removed that message, but if the file is a copy, more may be missing",

@@ -35,7 +35,7 @@ const MISSING = { text: "no queue", style: "yellow" } as const;
 
 /** A count that the broker cannot tell is shown as the least that it can be, and never as 0. */
 function countCell(row: Row, key: "ready" | "delayed" | "inFlight"): Part {
-  const isKnown = !row.unknown?.includes(key) && !(key === "delayed" && row.timers === null);
+  const isKnown = !row.unknown?.includes(key) && !(key !== "inFlight" && row.timers === null);
   if (isKnown) return number(row[key]);
   return row[key] === 0 ? UNKNOWN : `≥ ${number(row[key])}`;
 }

@@ -122,7 +122,9 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
     });
 
   timers.command("run")
-    .description("send due timers to the broker until Ctrl-C, for consumers of other SDKs")
+    .description(
+      "send due timers to the broker until Ctrl-C, for consumers of other SDKs, and the backlog of a fair queue without workers",
+    )
     .argument("[queues...]", "default: all that have timers")
     .addHelpText("after", examples("bq timers run", "bq timers run orders mail"))
     .action(async (named) => {

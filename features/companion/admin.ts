@@ -19,11 +19,12 @@ import {
 import { firstOf, sleep } from "../../internal/util/time_outs.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { Finding, PeekOptions } from "../../transports/kit/transport.ts";
+import { BATCH, Line } from "./fair/line.ts";
 import type { Link } from "./link.ts";
 import { Releaser } from "./releaser.ts";
 import { readRecords, type Schedule } from "./schedules/record.ts";
 import { KEPT_MS, type MinuteCount, type TimerCount } from "./store.ts";
-import { decodeTimer } from "./timer.ts";
+import { StoredQueues } from "./stored_queues.ts";
 import { timerCountOf, type WaitingTimer, waitingTimers } from "./waiting_timers.ts";
 import { ROW_LIFE_MS, SILENT_MS, type WorkerRow } from "./worker_row.ts";
 
@@ -85,7 +86,7 @@ export interface CompanionAdmin {
   resume(queue: string | null): Promise<boolean>;
   /** Returns the pauses. */
   pauses(): Promise<readonly Pause[]>;
-  /** Returns the queues that have timers. */
+  /** Returns the queues that have timers, or the backlog of a fair queue. */
   queues(): Promise<readonly string[]>;
   /** Counts the timers of a queue, and of its topic or address. When all are parked, there is no next time. */
   countTimers(queue: string): Promise<TimerCount>;
@@ -98,7 +99,10 @@ export interface CompanionAdmin {
    * the store.
    */
   diagnose(): Promise<readonly Finding[]>;
-  /** Releases due timers until it is stopped, for queues whose consumers are other SDKs. Returns their number. */
+  /**
+   * Releases due timers until it is stopped, for queues whose consumers are other SDKs. It also sends the backlog
+   * of a fair queue back to the broker, while no worker of that queue reports. Returns the number of both.
+   */
   runTimers(options?: RunTimersOptions): Promise<number>;
 }
 
@@ -128,11 +132,11 @@ export async function linkOf(bq: BabelQueue): Promise<Link> {
 
 class Admin implements CompanionAdmin {
   readonly #link: Link;
-  /** For each full name that a timer has had, the queue; null for that of another broker or prefix. */
-  readonly #known: Map<string, string | null> = new Map();
+  readonly #stored: StoredQueues;
 
   constructor(link: Link) {
     this.#link = link;
+    this.#stored = new StoredQueues(link);
   }
 
   workers(): Promise<readonly WorkerRow[]> {
@@ -256,6 +260,7 @@ class Admin implements CompanionAdmin {
         // The first failure of an outage is a warning.
         if (named === undefined) served = await this.#queuesByName().catch(() => served);
         releaser.start();
+        await this.#handOverLines(served, signal).catch(() => {});
         await sleep(host.clock, DISCOVERY_MS, signal);
         onProgress?.(releaser.released);
       }
@@ -283,32 +288,36 @@ class Admin implements CompanionAdmin {
     );
   }
 
-  /** A full name does not tell how a transport spells the queue, so the first timer of each is read. */
   async #queuesByName(): Promise<ReadonlyMap<string, string>> {
-    const { calls, names } = this.#link;
-    const found: Map<string, string> = new Map();
-    for (
-      const name of await calls.call("list the queues", (store, signal) => store.queues(signal))
-    ) {
-      if (!this.#known.has(name)) {
-        const [first] = await calls.call(
-          "read timers",
-          (store, signal) => store.list(name, { max: 1 }, signal),
-        );
-        if (first === undefined) continue;
-        const spellings = [
-          orUndefined(() => decodeTimer(first.data).queue),
-          name.slice(names.scope.length),
-        ];
-        this.#known.set(
-          name,
-          spellings.find((queue) => queue && orUndefined(() => names.of(queue)) === name) ?? null,
-        );
-      }
-      const queue = this.#known.get(name);
-      if (queue) found.set(name, queue);
+    const found = await this.#stored.list();
+    return new Map(found.map(({ queue }) => [this.#link.names.of(queue), queue]));
+  }
+
+  /** Makes due timers of the lines that have no worker. It ends after a round's time, so that a new worker is seen. */
+  async #handOverLines(served: ReadonlyMap<string, string>, stop: AbortSignal): Promise<void> {
+    const { calls, names, host: { clock } } = this.#link;
+    if (served.size === 0) return;
+    // A claim before the first round takes nothing, and asks for all lines in one call.
+    const queues = [...served.values()].map((queue) => names.lineOf(queue));
+    const look = { queues, nowMs: 0, untilMs: 0, max: 1, maxBytes: 1 };
+    const { nextDueAtMs } = await calls.call(
+      "claim from a fair queue",
+      (store, signal) => store.claim(look, signal),
+    );
+    if (nextDueAtMs === undefined) return;
+    const worked = (await this.workers()).flatMap((row) => row.queues.map((one) => one.fullName));
+    const untilMs = clock.elapsed() + DISCOVERY_MS;
+    for (const [fullName, queue] of served) {
+      if (worked.includes(fullName)) continue;
+      const line = new Line(this.#link, queue);
+      do {
+        const entries = await line.claim(BATCH);
+        await line.handOver(entries);
+        line.totals.released(entries);
+      } while (line.hasWaiting && !stop.aborted && clock.elapsed() < untilMs);
+      if (line.totals.hasUnsent) await line.totals.exchange();
+      else if (line.isActive) await line.recover();
     }
-    return found;
   }
 }
 

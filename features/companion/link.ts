@@ -29,6 +29,7 @@ import { Environment } from "./environment.ts";
 import { Intake } from "./fair/intake.ts";
 import type { Line } from "./fair/line.ts";
 import { Lines } from "./fair/lines.ts";
+import { isLineCursor, lineAgeMsOf, lineCountOf, linePages } from "./fair/waiting.ts";
 import { LateSchedules } from "./late_schedules.ts";
 import { Names } from "./names.ts";
 import { keepsPublishDelay } from "./own_way.ts";
@@ -172,8 +173,9 @@ export class Link implements CompanionLink {
     return this.releaser.unremoved.waitOf(run);
   }
 
-  overdueMs(queue: string): Promise<number> {
-    return overdueMsOf(this, queue);
+  /** @param ofLine True asks for the line instead, whose entries are due from their move. */
+  overdueMs(queue: string, ofLine?: boolean): Promise<number> {
+    return ofLine ? lineAgeMsOf(this, queue) : overdueMsOf(this, queue);
   }
 
   ran(...[active, queue, outcome, nowMs]: Parameters<CompanionLink["ran"]>): void {
@@ -237,16 +239,11 @@ export class Link implements CompanionLink {
 
   async size(queue: string, size: QueueSize, isCheap?: boolean): Promise<QueueSize> {
     try {
-      const [{ count: timers, isLowerBound }, line] = await Promise.all([
-        timerCountOf(this, queue, isCheap),
-        this.calls.call(
-          "count timers",
-          (store, signal) => store.count(this.names.lineOf(queue), signal),
-        ),
-      ]);
+      const { count: timers, isLowerBound } = await timerCountOf(this, queue, isCheap);
+      const line = await lineCountOf(this, queue);
       const sum = {
         ...size,
-        ready: size.ready + line.count,
+        ready: size.ready + line,
         delayed: size.delayed + timers,
         timers,
       };
@@ -258,7 +255,14 @@ export class Link implements CompanionLink {
         limitation: size.limitation === undefined ? own : `${size.limitation}; ${own}`,
       };
     } catch {
-      return { ...size, timers: null };
+      const joined = this.#workers.get(queue);
+      // Only a worker knows whether its queue is fair. Any other client doubts just an empty one.
+      const mayHaveLine = joined
+        ? joined.worker.options.flow.byKey?.fair || joined.line.isActive
+        : size.ready === 0;
+      if (!isCheap || !mayHaveLine) return { ...size, timers: null };
+      const unknown = [...new Set(["ready" as const, ...size.unknown ?? []])];
+      return { ...size, timers: null, unknown };
     }
   }
 
@@ -268,13 +272,19 @@ export class Link implements CompanionLink {
     fromBroker: () => AsyncIterable<Peeked>,
   ): AsyncIterable<Peeked> {
     const { max = 100, after } = options;
-    const continues = after !== undefined && isTimerCursor(after);
+    const inTimers = after !== undefined && isTimerCursor(after);
+    const inLine = isLineCursor(after);
     let left = max;
-    for await (const message of continues ? [] : fromBroker()) {
+    for await (const message of inTimers || inLine ? [] : fromBroker()) {
       left--;
       yield message;
     }
-    yield* waitingTimers(this, queue, { max: left, after: continues ? after : undefined });
+    const range = { max: left, after: inLine ? after : undefined };
+    for await (const page of inTimers ? [] : linePages(this, queue, range)) {
+      left -= page.length;
+      yield* page.map(({ message }) => message);
+    }
+    yield* waitingTimers(this, queue, { max: left, after: inTimers ? after : undefined });
   }
 
   async close(signal: AbortSignal): Promise<void> {

@@ -28,7 +28,7 @@ export interface WaitingTimer extends Peeked {
 }
 
 /** The way to the timers of one client. */
-interface TimerSource {
+export interface TimerSource {
   readonly calls: StoreCalls;
   readonly names: Names;
   readonly host: Pick<CompanionHost, "clock">;

@@ -15,6 +15,7 @@ import {
   text,
 } from "../../internal/util/option_checks.ts";
 import { companionAdmin, type RunningMessage } from "../companion/mod.ts";
+import { entriesOf, warn } from "./backlog.ts";
 import { clientOf } from "./client_of.ts";
 import { type FoundJob, isAmong, jobsWith } from "./job_records.ts";
 import {
@@ -24,7 +25,7 @@ import {
   type Look,
   LOOK_CHECKS,
   lookCost,
-  scan,
+  scanBroker,
 } from "./look.ts";
 import { aside } from "./location.ts";
 import { Examined, type FoundMessage } from "./message.ts";
@@ -146,7 +147,7 @@ export async function findMessages(
 }
 
 /**
- * Finds the messages of one trace that are on the broker. {@linkcode findMessages} also searches timers and handlers.
+ * Finds the messages of one trace that are in queues. {@linkcode findMessages} also searches timers and handlers.
  *
  * @param bq The client.
  * @param traceId The `trace_id`.
@@ -186,6 +187,7 @@ class Search {
   readonly #visited: Set<string> = new Set();
   #jobs: readonly FoundJob[] = [];
   #examined = 0;
+  #isCompanionDown = false;
 
   constructor(bq: BabelQueue, queues: Queues, matches: Match, options: Settings) {
     this.#bq = bq;
@@ -211,9 +213,11 @@ class Search {
             reason: "needsReceive",
             text: "browsing would receive the messages",
           });
+          await this.#scanLine(queue);
           continue;
         }
         await this.#scan(kind, queue);
+        await this.#scanLine(queue);
       }
       this.#searched.push({ kind, queue, examined: this.#examined - before });
     }
@@ -282,7 +286,7 @@ class Search {
     const gap = (reason: SearchGap["reason"], text: string): void =>
       void this.#gaps.push({ kind, queue, reason, text });
     onProgress?.(this.#examined, queue);
-    const batches = scan(this.#bq, queue, {
+    const batches = scanBroker(this.#bq, queue, {
       signal,
       receive: true,
       onWholeQueue,
@@ -301,6 +305,22 @@ class Search {
     }
     const delayed = kind === "queue" ? await hiddenDelayedOf(this.#bq, queue, signal) : 0;
     if (delayed > 0) gap("hidden", `the broker does not show its delayed messages, ${delayed} now`);
+  }
+
+  /** It needs no receive. */
+  async #scanLine(queue: string): Promise<void> {
+    if (this.#isCompanionDown) return;
+    const onUnread = (text: string): void => {
+      this.#isCompanionDown = true;
+      this.#gaps.push({ kind: "queue", queue, reason: "companionDown", text });
+      // The result of a trace has no gaps.
+      if (this.#searched.every(({ kind }) => kind !== "timers")) warn(this.#bq, text);
+    };
+    const { limits } = this.#bq.internals;
+    const pages = entriesOf(this.#bq, queue, { signal: this.#options.signal, onUnread });
+    for await (const page of pages) {
+      for (const { message } of page) this.#examine(new Examined(queue, message, limits));
+    }
   }
 
   #examine(message: Examined): void {
@@ -322,6 +342,7 @@ class Search {
     } catch (error) {
       this.#options.signal?.throwIfAborted();
       if (!(error instanceof BabelQueueError)) throw error;
+      this.#isCompanionDown = true;
       this.#gaps.push({ ...place, reason: "companionDown", text: error.message });
     }
   }

@@ -17,6 +17,8 @@ import {
 } from "../../internal/util/option_checks.ts";
 import { assertQueueName } from "../../transports/kit/rules.ts";
 import type { Transport } from "../../transports/kit/transport.ts";
+import { isLineCursor } from "../companion/fair/waiting.ts";
+import { entriesOf, isDeadLetterQueue, type LineLook, warn } from "./backlog.ts";
 import { clientOf } from "./client_of.ts";
 import type { Where } from "./filter/fields.ts";
 import type { Selection } from "./filter/match.ts";
@@ -121,12 +123,6 @@ function putsBack({ capabilities: { peek, size, order }, policy }: Transport): b
   return !peek && size && order === "queue" && policy.returnsInPlace === true;
 }
 
-/** Returns true for the dead-letter queue of any queue, by its name. */
-export function isDeadLetterQueue({ internals }: BabelQueue, queue: string): boolean {
-  const ending = internals.deadLetterQueueOf("");
-  return internals.deadLetterQueueOf(queue.slice(0, -ending.length)) === queue;
-}
-
 /** Returns true when a pass may hold the first messages of a queue. A return would mark those of a work queue. */
 export function mayHold(bq: BabelQueue, queue: string): boolean {
   return putsBack(bq.transport) && isDeadLetterQueue(bq, queue);
@@ -183,8 +179,26 @@ async function countOf(source: Source): Promise<number> {
   }
 }
 
-/** Yields the messages of a queue in batches. It leaves every message on the queue. */
+/** Yields the messages of a queue in batches: those on the broker, and then those of its line. It removes none. */
 export async function* scan(
+  bq: BabelQueue,
+  queue: string,
+  range: Range & Pick<LineLook, "onUnread">,
+): AsyncGenerator<readonly Stored[]> {
+  const { signal, onUnread = (text) => warn(bq, text) } = range;
+  const after = isLineCursor(range.after) ? range.after : undefined;
+  let max = range.max ?? Infinity;
+  for await (const batch of after === undefined ? scanBroker(bq, queue, range) : []) {
+    max -= batch.length;
+    yield batch;
+  }
+  for await (const page of entriesOf(bq, queue, { signal, max, after, onUnread })) {
+    yield page.map(({ message }) => message);
+  }
+}
+
+/** Yields the messages that the broker has. */
+export async function* scanBroker(
   bq: BabelQueue,
   queue: string,
   range: Range,

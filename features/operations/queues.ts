@@ -7,7 +7,8 @@
 import { BabelQueueError, ConnectionError } from "../../core/errors.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import { type OptionCheck, plainName, refuseOption } from "../../internal/util/option_checks.ts";
-import { withTimeout } from "../../internal/util/time_outs.ts";
+import { firstOf, withTimeout } from "../../internal/util/time_outs.ts";
+import { queuesWithLine } from "./backlog.ts";
 import { clientOf } from "./client_of.ts";
 
 /** A work queue and its dead-letter queue. */
@@ -35,7 +36,7 @@ export const queueList: OptionCheck = (name, value) => {
 };
 
 /**
- * Connects, and returns the given queues, or else those that the broker lists, by name.
+ * Connects, and returns the given queues, or else those that the broker lists or that have a line, by name.
  *
  * @throws {BabelQueueError} `unsupported` when none is given and the broker has no list.
  */
@@ -63,6 +64,10 @@ export async function queuesOf(
         (signal) => Array.fromAsync(transport.queues!({ signal })),
       ),
   );
+  if (given === undefined) {
+    const lined = queuesWithLine(bq);
+    for (const queue of await (signal ? firstOf(lined, signal) : lined)) names.add(queue);
+  }
   const work = given ? [...names] : workQueuesOf(names, deadLetterQueueOf);
   return {
     pairs: work.map((queue) => ({

@@ -8,6 +8,7 @@ import { BabelQueueError } from "../../core/errors.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import { checkOptions, text } from "../../internal/util/option_checks.ts";
 import { companionAdmin } from "../companion/mod.ts";
+import { warn } from "./backlog.ts";
 import { selectionOf } from "./filter/match.ts";
 import { exportLine } from "./lines.ts";
 import { clientOf } from "./client_of.ts";
@@ -59,7 +60,8 @@ export async function* search(
 /**
  * Yields the matching messages as lines of JSON, which keep body, headers, key and native
  * properties exactly. When it ends without an error, a warning, `onUnseen` or `onUnsure`, it has
- * yielded every message that was on the queue throughout.
+ * yielded every message that was on the queue throughout. On a fair queue that holds only while its
+ * workers are paused, because they move messages between the broker and the companion.
  *
  * @param bq The client.
  * @param queue The queue.
@@ -120,10 +122,6 @@ export async function* exportMessages(
   if (onUnseen) return void await onUnseen(unseen);
   const why = `a worker or another operator holds about ${unseen} of its messages; export it again`;
   throw new BabelQueueError("lease_lost", `Cannot export all of '${queue}': ${why}`);
-}
-
-function warn(bq: BabelQueue, message: string): void {
-  bq.internals.emit({ type: "warning", level: "warn", code: "transport", message });
 }
 
 /** Names the messages that wait for their time where no look sees them. */

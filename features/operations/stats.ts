@@ -8,7 +8,9 @@ import { asError } from "../../core/thrown.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import { abortSignal, checkOptions, flag } from "../../internal/util/option_checks.ts";
 import { firstOf } from "../../internal/util/time_outs.ts";
-import type { QueueSize } from "../../transports/kit/transport.ts";
+import type { Peeked, QueueSize } from "../../transports/kit/transport.ts";
+import { linkOf } from "../companion/admin.ts";
+import { isLineCursor, lineHeadOf } from "../companion/fair/waiting.ts";
 import { lookCost } from "./look.ts";
 import { Examined } from "./message.ts";
 import { answerOf, type Pair, queueList, queuesOf } from "./queues.ts";
@@ -44,7 +46,7 @@ export interface CountOptions extends StatsOptions {
 export interface QueueStats {
   /** Its name. */
   readonly queue: string;
-  /** Waiting to be received. */
+  /** Waiting to be received. The backlog of a fair queue in the companion counts, unless `timers` is null. */
   readonly ready: number;
   /** Waiting for the end of their delay. */
   readonly delayed: number;
@@ -150,7 +152,7 @@ async function count(bq: BabelQueue, pair: Pair, sizeOf: Sizer): Promise<QueueSt
       limitation = dead?.limitation,
     } = size;
     // The counts hold also for a user who may not read the messages.
-    const oldestAgeMs = ready > 0 ? await oldestAge(bq, queue).catch(() => null) : null;
+    const oldestAgeMs = ready > 0 ? await oldestAge(bq, queue, typeof timers === "number") : null;
     return {
       ...empty,
       ready,
@@ -167,19 +169,36 @@ async function count(bq: BabelQueue, pair: Pair, sizeOf: Sizer): Promise<QueueSt
   }
 }
 
-async function oldestAge(bq: BabelQueue, queue: string): Promise<number | null> {
+/** It never rejects. */
+async function oldestAge(bq: BabelQueue, queue: string, asksLine: boolean): Promise<number | null> {
+  const [first, head] = await Promise.all([
+    firstAge(bq, queue).catch(() => null),
+    asksLine ? linkOf(bq).then((link) => lineHeadOf(link, queue)).catch(() => []) : [],
+  ]);
+  const ages = [first, ...head.map(({ message }) => ageOf(bq, queue, message))]
+    .filter((ms) => ms !== null);
+  return ages.length > 0 ? Math.max(...ages) : null;
+}
+
+async function firstAge(bq: BabelQueue, queue: string): Promise<number | null> {
   if (lookCost(bq) !== undefined) return null;
-  const { clock, limits } = bq.internals;
   // Some brokers show delayed and leased messages among the ready ones.
   for await (const peeked of bq.peek(queue, { max: 100 })) {
-    if (peeked.dueAtMs !== undefined) break;
-    if (peeked.state !== "ready") continue;
-    const { atMs, wasDueAtMs } = new Examined(queue, peeked, limits);
-    const [nowMs, sinceMs] = [clock.now(), peeked.enqueuedAtMs ?? atMs];
-    if (sinceMs === null) return null;
-    // An operator may have sent a timer before its time.
-    const dueAtMs = wasDueAtMs !== null && wasDueAtMs <= nowMs ? wasDueAtMs : sinceMs;
-    return Math.max(0, nowMs - Math.max(sinceMs, dueAtMs));
+    if (peeked.dueAtMs !== undefined || isLineCursor(peeked.cursor)) break;
+    if (peeked.state === "ready") return ageOf(bq, queue, peeked);
   }
   return null;
+}
+
+function ageOf(
+  { internals: { clock, limits } }: BabelQueue,
+  queue: string,
+  peeked: Peeked,
+): number | null {
+  const { atMs, wasDueAtMs } = new Examined(queue, peeked, limits);
+  const [nowMs, sinceMs] = [clock.now(), peeked.enqueuedAtMs ?? atMs];
+  if (sinceMs === null) return null;
+  // An operator may have sent a timer before its time.
+  const dueAtMs = wasDueAtMs !== null && wasDueAtMs <= nowMs ? wasDueAtMs : sinceMs;
+  return Math.max(0, nowMs - Math.max(sinceMs, dueAtMs));
 }

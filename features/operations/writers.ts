@@ -24,12 +24,15 @@ import {
   refuseOption,
 } from "../../internal/util/option_checks.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
+import { isLineCursor } from "../companion/fair/waiting.ts";
+import { isDeadLetterQueue } from "./backlog.ts";
+import { dropFromLine } from "./backlog_drop.ts";
 import { type DroppedJobs, droppedJobsOf } from "./dropped_jobs.ts";
 import { withData } from "./edit_data.ts";
 import { type Selection, selectionOf } from "./filter/match.ts";
 import { exportLine } from "./lines.ts";
 import { clientOf } from "./client_of.ts";
-import { isDeadLetterQueue, type Look, LOOK_CHECKS, lookCost, mayHold, scan } from "./look.ts";
+import { type Look, LOOK_CHECKS, lookCost, mayHold, scan } from "./look.ts";
 import { Examined, type FoundMessage } from "./message.ts";
 import { applyOnce, maxCount, type QueuePlan, SAMPLE_SIZE, tally, type Write } from "./plan.ts";
 import { Review } from "./review.ts";
@@ -256,7 +259,13 @@ async function planOf(
   const targets = new Map<string, number>();
   const sample: FoundMessage[] = [];
   const review = new Review(bq, { ...writer.rules, source: queue, signal });
-  const extent: Extent = { count: 0, waiting: 0, latestMs: -Infinity, bodies: new Map() };
+  const extent: Extent = {
+    count: 0,
+    inLine: 0,
+    waiting: 0,
+    latestMs: -Infinity,
+    bodies: new Map(),
+  };
   const wanted = refs && quotaOf(refs);
   let live = 0;
   let examined = 0;
@@ -277,16 +286,20 @@ async function planOf(
     takesAny: isAny && action === "redrive",
   };
   const look = { signal, receive, onUnseen: unseen, onUnsure: unsure, onWholeQueue, few };
-  scanning: for await (const batch of scan(bq, queue, look)) {
+  const unread: string[] = [];
+  const onUnread = (text: string): void => void unread.push(text);
+  scanning: for await (const batch of scan(bq, queue, { ...look, onUnread })) {
     for (const stored of batch) {
       const message = new Examined(queue, stored, bq.internals.limits);
       examined++;
-      if (message.state === "ready") waiting++;
+      const isInLine = isLineCursor(stored.cursor);
+      if (message.state === "ready" && !isInLine) waiting++;
       if (!selection.matches(message) || wanted?.(message) === false) {
         review.addStaying(message);
         continue;
       }
-      const choice = message.state === "ready" ? await writer.choose(message) : message.state;
+      const state = isInLine && action !== "drop" ? "inCompanion" : message.state;
+      const choice = state === "ready" ? await writer.choose(message) : state;
       if (typeof choice === "string") {
         review.addStaying(message);
         tally(skipped, choice);
@@ -299,6 +312,7 @@ async function planOf(
       if (++extent.count > MAX_REMEMBERED) extent.bodies = undefined;
       if (extent.bodies) tally(extent.bodies, message.bodyDigest);
       extent.waiting = waiting;
+      if (isInLine) extent.inLine++;
       extent.latestMs = Math.max(extent.latestMs, message.atMs ?? -Infinity);
       if (message.deadLetter === null && message.homeQueue === queue) live++;
       if (extent.count >= max) break scanning;
@@ -323,7 +337,13 @@ async function planOf(
     targets: Object.fromEntries(targets),
     sample,
     ...reviewed,
-    warnings: [...reviewed.warnings, ...selection.warnings, ...timers, ...jobs.warnings ?? []],
+    warnings: [
+      ...reviewed.warnings,
+      ...selection.warnings,
+      ...unread,
+      ...timers,
+      ...jobs.warnings ?? [],
+    ],
     notes: count === 0
       ? []
       : [...notesOf(bq, writer, live, inPlace ? undefined : queue), ...jobs.notes ?? []],
@@ -345,7 +365,9 @@ function quotaOf(refs: readonly string[]): (message: Examined) => boolean {
 /** The messages that a plan has counted. */
 interface Extent {
   count: number;
-  /** Number of ready messages up to the last one of the plan. */
+  /** Those of them that wait in the line of a fair queue. */
+  inLine: number;
+  /** Number of ready messages on the broker, up to the last one of the plan. */
   waiting: number;
   /** The latest failure among them. What fails later is no part of the plan. */
   latestMs: number;
@@ -361,20 +383,20 @@ function writeOf(
   { refs, onWholeQueue }: WriterOptions,
   jobs: DroppedJobs,
 ): Write {
-  const { count, waiting, latestMs, bodies } = extent;
-  return async function* (source, rate, stop) {
-    let left = count;
-    const wanted = refs && quotaOf(refs);
-    const isPlanned = (message: Examined): boolean => {
-      if (!writer.selection.matches(message)) return false;
-      // Equal bodies can differ in their headers, which only the ref tells.
-      if (wanted && inPlace && !wanted(message)) return false;
-      if (bodies === undefined) return (message.atMs ?? -Infinity) <= latestMs;
-      const { bodyDigest } = message;
-      const copies = bodies.get(bodyDigest) ?? 0;
-      if (copies > 0) bodies.set(bodyDigest, copies - 1);
-      return copies > 0;
-    };
+  const { count, inLine, waiting, latestMs, bodies } = extent;
+  let left = count;
+  const wanted = refs && quotaOf(refs);
+  const isPlanned = (message: Examined): boolean => {
+    if (!writer.selection.matches(message)) return false;
+    // Equal bodies can differ in their headers, which only the ref tells.
+    if (wanted && inPlace && !wanted(message)) return false;
+    if (bodies === undefined) return (message.atMs ?? -Infinity) <= latestMs;
+    const { bodyDigest } = message;
+    const copies = bodies.get(bodyDigest) ?? 0;
+    if (copies > 0) bodies.set(bodyDigest, copies - 1);
+    return copies > 0;
+  };
+  const onBroker: Write = async function* (source, rate, stop) {
     const decide = async (deliveries: readonly Delivery[]): Promise<Step[]> => {
       const steps: Step[] = [];
       const lines: string[] = [];
@@ -424,6 +446,16 @@ function writeOf(
       }
       if (stop.aborted || (left === before && passes < MAX_PASSES)) return;
     }
+  };
+  if (writer.action !== "drop") return onBroker;
+  const takes = (message: Examined): boolean => isPlanned(message) && left-- > 0;
+  const line = { takes, keep: writer.keep, jobs };
+  // Workers move messages both ways, so the line is read before and after the broker.
+  return async function* (...run) {
+    if (inLine > 0) yield* dropFromLine(bq, { ...line, max: inLine })(...run);
+    if (left > 0) yield* onBroker(...run);
+    // What a companion that is down hides counts as missing.
+    if (left > 0) yield* dropFromLine(bq, { ...line, max: left, onUnread(): void {} })(...run);
   };
 }
 

@@ -228,7 +228,8 @@ function watchedOf(
       clock: systemClock,
       emit: (event: BabelQueueEvent) => warn(event, threads.indexOf(working() ?? threads[0]!) + 1),
       companion: {
-        overdueMs: (queue: string) => working()?.size(queue, {}, "overdue"),
+        overdueMs: (queue: string, ofLine?: boolean) =>
+          working()?.size(queue, { ofLine }, "overdue"),
         lateSchedules: (queue: string) => working()?.size(queue, {}, "late"),
       },
       // The threads' clients are not there yet when `monitor` checks its options.

@@ -17,6 +17,11 @@ const MAX_AGE_MS = 5_000;
 /** Wait of a scrape for the counts, in milliseconds. Prometheus gives it ten seconds. */
 const TIMEOUT_MS = 3_000;
 
+/** A companion also tells how long the first messages of a fair queue have waited in it. */
+interface Link extends CompanionLink {
+  overdueMs(queue: string, ofLine?: boolean): Promise<number>;
+}
+
 /** The counts of one moment; those that the broker has not answered yet are missing. */
 interface Counting {
   readonly samples: Sample[];
@@ -60,6 +65,13 @@ export class Depths {
     return size;
   }
 
+  /** On a fair queue new messages start before old ones, so only its line can tell the age. */
+  async #lineAgeMs(queue: string, { ready, timers }: QueueSize): Promise<number> {
+    if (ready === 0 || typeof timers !== "number") return 0;
+    const link = await this.#bq.internals.companion as Link;
+    return await link.overdueMs(queue, true).catch(() => 0);
+  }
+
   #count(queues: readonly string[]): Counting {
     const bq = this.#bq;
     const samples: Sample[] = [];
@@ -78,10 +90,7 @@ export class Depths {
       if (found) late.push([{ queue }, (found[0]?.lateMs ?? 0) / 1_000]);
     });
     const counts = (bq.transport.capabilities.size ? queues : []).flatMap((queue) => [
-      this.#size(queue).then((size) => {
-        if (!size.unknown?.includes("ready")) {
-          ages.push([{ queue }, this.#ageOf(queue).counted(size.ready) / 1_000]);
-        }
+      this.#size(queue).then(async (size) => {
         for (const state of ["ready", "delayed", "inFlight"] as const) {
           // While the companion is down, the number of delayed messages is unknown.
           if (state === "delayed" && size.timers === null) continue;
@@ -91,6 +100,9 @@ export class Depths {
             samples.push([{ queue, state }, size[state]]);
           }
         }
+        if (size.unknown?.includes("ready")) return;
+        const countedMs = this.#ageOf(queue).counted(size.ready);
+        ages.push([{ queue }, Math.max(countedMs, await this.#lineAgeMs(queue, size)) / 1_000]);
       }),
       this.#size(bq.internals.deadLetterQueueOf(queue)).then(({ ready }) => {
         samples.push([{ queue, state: "deadLettered" }, ready]);

@@ -197,13 +197,18 @@ crewTest(
     await crew.client().publish(ORDER, { shop: 2 });
     crew.isDown = true;
     const counted = ended(await crew.bq("stats"), 3);
-    assert.match(counted.stdout, /\norders +1 +unknown +0 .* unknown +unknown\n$/);
+    assert.match(counted.stdout, /\norders +≥ 1 +unknown +0 .* unknown +unknown\n$/);
     const json = ended(await crew.bq("stats --json"), 3);
     assert.equal(valuesIn(json)[0].timers, null);
     const peeked = ended(await crew.bq("peek orders"), 3);
     assert.match(peeked.stdout, /"shop":2/);
+    const ofLine = /^warning: .*If 'orders' is a fair queue, .* left out\. .*\n/;
+    assert.match(peeked.stderr, ofLine);
     for (const { stdout, stderr } of [counted, json, peeked]) {
-      assert.match(stderr, /^warning: The timers cannot be read\. .*no route.*\n$/);
+      assert.match(
+        stderr.replace(ofLine, ""),
+        /^warning: The timers cannot be read\. .*no route.*\n$/,
+      );
       assert.doesNotMatch(stdout + stderr, /hunter22/);
     }
     for (const line of ["workers", "pause orders -y", "timers run", "peek orders --timers"]) {

@@ -108,7 +108,9 @@ test("the age of a timer counts from its due time, and a raw body stays as it is
 
 crewTest("a cheap size bounds the count of timers, and names the limit", async (crew) => {
   const limits: unknown[] = [];
-  crew.store.count = (_queue: string, _signal?: AbortSignal, max?: number) => {
+  crew.store.count = (queue: string, _signal?: AbortSignal, max?: number) => {
+    // A line has a bound of its own.
+    if (queue.startsWith("line ")) return Promise.resolve({ count: 0 });
     limits.push(max);
     return Promise.resolve({ count: max!, nextDueAtMs: Date.now() + DAY_MS, isLowerBound: true });
   };

@@ -22,10 +22,10 @@ function numberOf(row: QueueStats, key: Counted): number | null {
   return row.error !== undefined && key !== "deadLetters" ? null : row[key];
 }
 
-/** The delayed messages include the timers, which a companion that is down does not tell. */
+/** The ready and delayed messages include those in the companion, which does not tell them while it is down. */
 function isKnown(row: QueueStats, key: Counted): boolean {
   if (key === "deadLetters") return row.deadLetters !== null;
-  return !row.unknown?.includes(key) && !(key === "delayed" && row.timers === null);
+  return !row.unknown?.includes(key) && !(key !== "inFlight" && row.timers === null);
 }
 
 /** The sum of some queues; where a part is unknown, the least that it can be. */

@@ -173,7 +173,6 @@ export class Link implements CompanionLink {
     return this.releaser.unremoved.waitOf(run);
   }
 
-  /** @param ofLine True asks for the line instead, whose entries are due from their move. */
   overdueMs(queue: string, ofLine?: boolean): Promise<number> {
     return ofLine ? lineAgeMsOf(this, queue) : overdueMsOf(this, queue);
   }

@@ -16,11 +16,6 @@ import {
   withErrors,
 } from "./thread_messages.ts";
 
-/** A companion also tells how long the first messages of a fair queue have waited in it. */
-interface Link extends CompanionLink {
-  overdueMs(queue: string, ofLine?: boolean): Promise<number>;
-}
-
 /** The time between two reports of an idle thread, and the wait of an event for its report, in milliseconds. */
 const IDLE_MS = 1_000;
 const GATHER_MS = 50;
@@ -114,8 +109,8 @@ export class Parent {
       ? client.size(queue, options)
       : client.internals.companion?.then((link): unknown =>
         is === "late"
-          ? (link as Link).lateSchedules(queue)
-          : (link as Link).overdueMs(queue, (options as { ofLine?: boolean }).ofLine)
+          ? (link as CompanionLink).lateSchedules(queue)
+          : (link as CompanionLink).overdueMs(queue, (options as { ofLine?: boolean }).ofLine)
       );
     const answer = await Promise.resolve(asked).then(
       (size) => ({ size }),

@@ -17,11 +17,6 @@ const MAX_AGE_MS = 5_000;
 /** Wait of a scrape for the counts, in milliseconds. Prometheus gives it ten seconds. */
 const TIMEOUT_MS = 3_000;
 
-/** A companion also tells how long the first messages of a fair queue have waited in it. */
-interface Link extends CompanionLink {
-  overdueMs(queue: string, ofLine?: boolean): Promise<number>;
-}
-
 /** The counts of one moment; those that the broker has not answered yet are missing. */
 interface Counting {
   readonly samples: Sample[];
@@ -68,7 +63,7 @@ export class Depths {
   /** On a fair queue new messages start before old ones, so only its line can tell the age. */
   async #lineAgeMs(queue: string, { ready, timers }: QueueSize): Promise<number> {
     if (ready === 0 || typeof timers !== "number") return 0;
-    const link = await this.#bq.internals.companion as Link;
+    const link = await this.#bq.internals.companion as CompanionLink;
     return await link.overdueMs(queue, true).catch(() => 0);
   }
 

@@ -126,8 +126,8 @@ export interface CompanionLink {
   leave(worker: CompanionWorker, leftMs: number): Promise<void>;
   /** Adds the timers of a queue to the broker's count. */
   size(queue: string, size: QueueSize, isCheap?: boolean): Promise<QueueSize>;
-  /** Returns the age of the oldest overdue timer of a queue, or 0. */
-  overdueMs(queue: string): Promise<number>;
+  /** Returns the age of the oldest overdue timer of a queue, or 0. With `ofLine`, that of the first entries of its fair line. */
+  overdueMs(queue: string, ofLine?: boolean): Promise<number>;
   /** Returns the late schedules of a queue and of its topic or address, or of all queues. The worst is first. */
   lateSchedules(queue?: string): Promise<readonly LateSchedule[]>;
   /** Shows the timers of a queue behind the broker's messages. */

@@ -41,3 +41,6 @@ const PUSHED: Mode = {
 export function modeOf({ pushed, untilEmpty }: WorkerOptions): Mode {
   return pushed ? PUSHED : untilEmpty ? CONSUME : RUN;
 }
+
+/** Time for which a worker that must end with its queue waits for a failed dependency, in milliseconds. */
+export const MAX_DEPENDENCY_WAIT_MS = 30_000;

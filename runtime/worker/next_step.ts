@@ -7,13 +7,11 @@
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import type { RequeueCause } from "../delivery/waits.ts";
 import type { Gate } from "../flow/gate.ts";
+import { MAX_DEPENDENCY_WAIT_MS } from "../delivery/mode.ts";
 import type { DeliveryManager } from "./delivery_manager.ts";
 import type { Receivers } from "./receivers.ts";
 import type { ShutdownPlan } from "./shutdown.ts";
 import { isEnding, type Step, type WorkerState } from "./worker_state.ts";
-
-/** Time for which a worker that must end with its queue waits for a failed dependency, in milliseconds. */
-export const MAX_DEPENDENCY_WAIT_MS = 30_000;
 
 /** All that the decision reads. A worker has one, so a decision allocates nothing. Times are those of `Clock.elapsed`. */
 export interface Situation {

@@ -20,7 +20,7 @@ import { retryAfterOf } from "../flow/gate.ts";
 import { LivingClaims } from "../flow/living_claims.ts";
 import { OutageBackOff } from "../flow/outage_back_off.ts";
 import type { HandlerSlots, SlotsParts } from "./handler_slots.ts";
-import { MAX_DEPENDENCY_WAIT_MS } from "./next_step.ts";
+import { MAX_DEPENDENCY_WAIT_MS } from "../delivery/mode.ts";
 
 /** So many deliveries may wait aside, beside one for each slot, which a dead worker may have left. */
 const MAX_ASIDE = 1_000;

@@ -12,7 +12,7 @@ import type { WorkerOptions } from "../api/run_options.ts";
 import { type Choices, choicesOf } from "../delivery/choices.ts";
 import type { CompanionWorker } from "../delivery/companion_link.ts";
 import { keptContext } from "../delivery/kept_context.ts";
-import { type Mode, modeOf } from "../delivery/mode.ts";
+import { MAX_DEPENDENCY_WAIT_MS, type Mode, modeOf } from "../delivery/mode.ts";
 import { emptyTally } from "../delivery/waits.ts";
 import type { Gate } from "../flow/gate.ts";
 import { DeliveryManager, type DeliveryManagerOwner } from "./delivery_manager.ts";
@@ -25,7 +25,6 @@ import {
   awaitsReceive,
   hasTakenEnough,
   isSteady,
-  MAX_DEPENDENCY_WAIT_MS,
   nextStep,
   requeueCause,
   type Situation,

@@ -190,10 +190,15 @@ export class Line {
   /** Puts claimed entries back, a number of rounds behind the head. */
   async putBack(entries: readonly StoredTimer[], rounds: number): Promise<void> {
     if (entries.length === 0) return;
-    await this.#parts.calls.call(
-      "postpone timers",
-      (store, signal) => store.postpone(entries, this.rounds.head + rounds, signal),
-    );
+    const dueAtMs = this.rounds.head + rounds;
+    // A swap writes the data again, but it clears the mark of the claim, so that `cancel` works.
+    const cancelable = entries.filter(({ id, version }) => id !== version);
+    const swaps = cancelable.map((one) => ({ expected: one, timers: [{ ...one, dueAtMs }] }));
+    const plain = entries.filter(({ id, version }) => id === version);
+    await this.#parts.calls.call("postpone timers", async (store, signal) => {
+      if (swaps.length > 0) await store.swap?.(swaps, signal, true);
+      if (plain.length > 0) await store.postpone(plain, dueAtMs, signal);
+    });
     this.isActive = this.hasWaiting = true;
   }
 

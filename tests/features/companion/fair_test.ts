@@ -6,7 +6,14 @@
  * @portable long
  */
 
-import { BabelQueue, memory, MemoryStore, PublishUncertainError } from "@bq/core";
+import {
+  BabelQueue,
+  type ConcurrencyOptions,
+  type KeyOf,
+  memory,
+  MemoryStore,
+  PublishUncertainError,
+} from "@bq/core";
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
 import { fakeClock } from "@bq/core/testing";
 import { receiveMessages } from "@bq/core/webhook";
@@ -17,10 +24,10 @@ import { test } from "../../fixtures/harness.ts";
 
 const URN = "urn:babel:pages:read";
 const LINE = "line memory:default";
-const key = ({ data }: any) => data.tenant;
+const key: KeyOf = ({ data }) => data["tenant"];
 const FAIR = { max: 10, key, fair: true };
 
-type Fault = (call: () => Promise<unknown>, ...args: any[]) => Promise<unknown>;
+type Fault = (call: () => Promise<unknown>, ...args: never[]) => Promise<unknown>;
 
 class Fleet {
   clock = fakeClock();
@@ -36,8 +43,8 @@ class Fleet {
 
   client(options: object = {}) {
     const store = new Proxy(this.store, {
-      get: (target: any, name: string) =>
-        typeof target[name] !== "function" ? target[name] : (...args: unknown[]) => {
+      get: (target, name: "put") =>
+        typeof target[name] !== "function" ? target[name] : (...args: [never]) => {
           this.calls.push(name);
           const call = () => target[name](...args);
           const fault = this.faults[name] ?? this.faults["all"];
@@ -52,13 +59,14 @@ class Fleet {
       ...options,
     });
     this.clients.push(bq);
-    return bq.handle(URN, async ({ tenant }: any, { messageId }) => {
+    return bq.handle(URN, async (data, { messageId }) => {
+      const tenant = String(data["tenant"]);
       this.starts.push({ tenant, id: messageId, atMs: this.clock.now() });
       await this.clock.sleep(this.jobMs(tenant));
     });
   }
 
-  worker(concurrency: any = FAIR) {
+  worker(concurrency: number | ConcurrencyOptions = FAIR) {
     const bq = this.client();
     void bq.run({ concurrency });
     return bq;
@@ -160,7 +168,7 @@ fleetTest("a worker without the option looks once a minute, and empties a line",
   const looks: unknown[] = [];
   fleet.faults["claim"] = (
     call,
-    { queues },
+    { queues }: { queues: string[] },
   ) => (queues.includes(LINE) && looks.push(queues), call());
   const idle = fleet.client();
   void idle.run({ queues: ["default", "other"], concurrency: 10 });
@@ -196,7 +204,7 @@ fleetTest("a mixed fleet with pauses and deploys runs each message once", async 
   fleet.jobMs = () => 200;
   await fleet.publish("big", 2_000);
   let moved = 0;
-  fleet.faults["put"] = (call, timers) => (moved += timers.length, call());
+  fleet.faults["put"] = (call, timers: unknown[]) => (moved += timers.length, call());
   fleet.worker(10);
   for (const liveMs of [150, 700, 3_000]) {
     const bq = fleet.worker();

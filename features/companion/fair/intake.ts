@@ -260,10 +260,18 @@ export class Intake {
     const nowMs = this.#parts.host.clock.elapsed();
     if (this.#probing || this.#sweeping || nowMs < this.#probesAtMs) return;
     this.#backlog = 0;
-    if (this.#demand.unservedMs >= EMPTY_MS) return void (this.#mover.returned = 0);
+    const isEmpty = this.#demand.unservedMs >= EMPTY_MS && !this.#isWindowFull;
+    if (isEmpty) return void (this.#mover.returned = 0);
     if (!this.#maySweep) return;
     this.#probesAtMs = nowMs + PROBE_MS;
     this.#probing = this.#probeNow().then(() => this.#probing = undefined);
+  }
+
+  /** With the option `prefetch`, a broker that pushes may leave a receive open although it has a backlog. */
+  get #isWindowFull(): boolean {
+    if (this.#source.resize === undefined) return false;
+    const unsettled = [...this.#setup.worker.deliveries()].length + this.#held.size;
+    return unsettled >= this.#window + this.#extra;
   }
 
   get #maySweep(): boolean {
@@ -278,7 +286,7 @@ export class Intake {
     const ready = await this.#probe.ready(receiving);
     const released = AHEAD_MS * Math.max(demand.pace, line.isActive ? line.totals.pace : 0);
     const hasBacklog = ready === undefined
-      ? demand.wasFilled && demand.wanted === 0
+      ? (demand.wasFilled && demand.wanted === 0) || this.#isWindowFull
       : ready > Math.max(1, 2 * released);
     if (!hasBacklog) {
       // Other messages take their share of the workers. This pauses the releases for less than a probe's interval.

@@ -4,13 +4,14 @@
  * @module
  */
 
-import { simulate } from "./history.ts";
+import { type History, simulate } from "./history.ts";
 import type { HistoryKind } from "./simulated_broker.ts";
 
 /** Plays a seed; when it breaks a rule, throws the whole trace and the one command that plays it again. */
-export async function expectGreen(seed: number, kind: HistoryKind): Promise<void> {
-  const { violations } = await simulate(seed, false, kind);
-  if (violations.length > 0) throw new Error(await report(seed, kind));
+export async function expectGreen(seed: number, kind: HistoryKind): Promise<History> {
+  const history = await simulate(seed, false, kind);
+  if (history.violations.length > 0) throw new Error(await report(seed, kind));
+  return history;
 }
 
 /** The trace of a seed, what it breaks, and how to play it again. */

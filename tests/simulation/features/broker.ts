@@ -22,6 +22,9 @@ export interface Item {
   readonly key: string;
   readonly unit: string | undefined;
   deliveries: number;
+  /** The workers that died with it, and those of them that ran it alone. */
+  crashes: number;
+  crashesAlone: number;
   /** A `left` one comes back only when its consumer closes or hands it over. */
   state: "ready" | "delayed" | "taken" | "left" | "gone";
   /** Its last delivery. */
@@ -37,7 +40,14 @@ export interface Taken {
   readonly delivery: Delivery;
   /** True while the user's handler or hook has it. */
   isRunning: boolean;
+  /** True while it is in the intake of a fair worker, which has not passed it on. */
+  isInIntake: boolean;
+  passedOnAtMs?: number;
+  /** True while a crash would count against it. */
+  isAlone?: boolean;
 }
+
+const UNDELIVERED = { deliveries: 0, crashes: 0, crashesAlone: 0, state: "gone" } as const;
 
 export class Broker {
   /** The items that are not gone, in their order. */
@@ -52,6 +62,11 @@ export class Broker {
     this.#world = world;
   }
 
+  /** True while a worker may keep other messages waiting, to run one alone. */
+  get hasSuspect(): boolean {
+    return this.#world.isFair && this.items.values().some(({ crashes }) => crashes >= 2);
+  }
+
   put({ body: given, key, delayMs = 0 }: Outgoing): void {
     const { byId, works, kind, log } = this.#world;
     const body = withoutPadding(given);
@@ -61,7 +76,7 @@ export class Broker {
     work.hasArrived = true;
     const name = typeof key === "string" ? key : work.key;
     const unit = kind.unit === "partition" ? `partition ${partitionOf(name)}` : kind.unit && name;
-    const item: Item = { work, body, key: name, unit, deliveries: 0, state: "gone" };
+    const item: Item = { work, body, key: name, unit, ...UNDELIVERED };
     if (log.traced) log.step("broker", `gets ${work} ${unit ?? ""} in ${delayMs} ms`);
     // A delayed copy has no place in its unit before it is due.
     if (delayMs > 0) this.#world.plan(delayMs, () => this.#ready(item));
@@ -130,12 +145,16 @@ export class Broker {
     this.#world.time.at(delayMs, () => this.#ready(item));
   }
 
-  /** Takes back all that a consumer has. */
+  /** Takes back all that a consumer has. A broker with a limit of deliveries ends a crash loop itself. */
   release(consumer: Consumer, delayMs: number): void {
     this.consumers.delete(consumer);
     for (const item of this.items) {
       const has = item.state === "taken" || item.state === "left";
-      if (has && item.taken!.consumer === consumer) this.requeue(item, delayMs);
+      if (!has || item.taken!.consumer !== consumer) continue;
+      if (item.work.crashesWorker && item.crashes >= (this.#world.kind.maxDeliveries ?? Infinity)) {
+        item.work.isDeadLettered = true;
+        this.#remove(item);
+      } else this.requeue(item, delayMs);
     }
   }
 
@@ -145,7 +164,10 @@ export class Broker {
     this.#isWaking = true;
     queueMicrotask(() => {
       this.#isWaking = false;
-      for (const consumer of this.consumers) consumer.serve();
+      const consumers = [...this.consumers];
+      // A fair worker with `perKey` always receives, and would get everything.
+      if (this.#world.isFair) consumers.sort((a, b) => a.askedAtMs - b.askedAtMs);
+      for (const consumer of consumers) consumer.serve();
     });
   }
 
@@ -170,12 +192,28 @@ export class Broker {
       // Each delivery has its own object, by which a handler finds it.
       headers: Object.create(null),
       counting: this.#world.kind.counts && floor > 0 ? { floor } : {},
+      ...(this.#world.isFair && this.#evidenceOf(item)),
       ...(unit !== undefined && { key }),
       ...(consumer.runsAhead && { orderingUnit: unit! }),
     };
     item.state = "taken";
     const { client } = consumer;
-    return item.taken = { item, work, consumer, client, delivery, isRunning: false };
+    return item.taken = {
+      item,
+      work,
+      consumer,
+      client,
+      delivery,
+      isRunning: false,
+      isInIntake: client.isFair,
+    };
+  }
+
+  /** What a broker that does not count every delivery shows of crashes. */
+  #evidenceOf({ deliveries, crashes, crashesAlone }: Item): Partial<Delivery> {
+    const { counts, flagsRedelivery } = this.#world.kind;
+    if (flagsRedelivery) return deliveries > 1 ? { redelivered: true } : {};
+    return !counts && crashes >= 2 ? { crashes: 1 + crashesAlone } : {};
   }
 
   #tick(durationMs: number): Work {

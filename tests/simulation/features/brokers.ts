@@ -23,6 +23,8 @@ export interface BrokerKind extends Traits {
   readonly fills?: boolean;
   /** True when an ended consumer passes on what it has left, as copies. */
   readonly handsOver?: boolean;
+  /** True when it only says that a message was delivered before, so that the companion counts crashes. */
+  readonly flagsRedelivery?: boolean;
 }
 
 const IN_PLACE = { staysInPlace: (): boolean => true };
@@ -30,7 +32,7 @@ const IN_PLACE = { staysInPlace: (): boolean => true };
 export const BROKERS: readonly BrokerKind[] = [
   { name: "Redis", ...real.REDIS, fills: true },
   { name: "Redis zset", ...real.REDIS_ZSET, fills: true, forCompanion: { delayStepMs: 1_000 } },
-  { name: "RabbitMQ", ...real.RABBITMQ, keepsWindow: true, fills: true },
+  { name: "RabbitMQ", ...real.RABBITMQ, keepsWindow: true, fills: true, flagsRedelivery: true },
   { name: "Artemis", policy: artemisPolicy(), pushes: true, keepsWindow: true, fills: true },
   { name: "SQS", ...real.SQS, counts: true, forCompanion: { delayStepMs: 1_000 } },
   { name: "SQS FIFO", ...real.SQS_FIFO, counts: true, unit: "key", forCompanion: IN_PLACE },
@@ -59,3 +61,6 @@ export const BROKERS: readonly BrokerKind[] = [
   },
   { name: "Kafka by key", ...real.KAFKA_BY_KEY, unit: "key", runsAhead: "always" },
 ];
+
+/** The brokers that allow a fair queue. */
+export const FAIR_BROKERS: readonly BrokerKind[] = BROKERS.filter(({ unit }) => unit === undefined);

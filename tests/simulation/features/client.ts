@@ -25,6 +25,8 @@ export class Client {
   readonly latencyMs: number;
   readonly bq: BabelQueue;
   readonly jobs: Jobs | undefined;
+  /** True when it has the option `fair`. */
+  readonly isFair: boolean;
   /** Its unsettled deliveries, by their `headers`. */
   readonly held: Map<object, Taken> = new Map();
   /** The number of calls of handlers and hooks that run now. */
@@ -32,6 +34,7 @@ export class Client {
   isAlive = true;
   isPaused = false;
   isStopping = false;
+  stoppedAtMs: number = Infinity;
   /** True while it reports a 429 or an open circuit. */
   isGated = false;
   readonly #world: World;
@@ -39,12 +42,16 @@ export class Client {
   #heldAtStop: Taken[] = [];
   /** From then on its stop cuts handlers off. */
   #handlersUntilMs = Infinity;
+  #wasCutOff = false;
+  readonly #ended: PromiseWithResolvers<void> = Promise.withResolvers();
 
   constructor(world: World, name: string) {
     const { chance, time, stores, settings } = this.#world = world;
     this.name = name;
     this.clock = new ProcessClock(time, 0, () => 0);
     this.latencyMs = chance.pick([1, 1, 5]);
+    const { fairShare = 0 } = settings;
+    this.isFair = fairShare > 0 && (world.workers.length === 0 || chance.hits(fairShare));
     this.bq = new BabelQueue(transportOf(world, this), {
       ...settings.options,
       ...this.#flow(),
@@ -62,7 +69,7 @@ export class Client {
   static start(world: World): void {
     const worker = new Client(world, `worker${world.workers.length + 1}`);
     world.workers.push(worker);
-    world.log.step(worker.name, "starts");
+    world.log.step(worker.name, worker.isFair ? "starts, fair" : "starts");
     addHandlers(world, worker);
     void worker.bq.run();
   }
@@ -93,12 +100,18 @@ export class Client {
     this.#heldAtStop = [...this.held.values()];
     const { time, settings: { options } } = this.#world;
     this.#handlersUntilMs = planShutdown(time.nowMs, options.shutdownTimeoutMs!).handlersUntilMs;
-    await this.bq.close();
-    this.#end();
+    this.stoppedAtMs = time.nowMs;
+    // It may crash meanwhile.
+    await Promise.race([this.bq.close(), this.#ended.promise]);
+    if (this.isAlive) this.#end();
   }
 
   kill(): void {
     this.#world.log.step(this.name, "is killed");
+    for (const { item, isAlone } of this.held.values()) {
+      item.crashes++;
+      if (isAlone) item.crashesAlone++;
+    }
     this.#cutOff();
     this.#end();
   }
@@ -110,10 +123,13 @@ export class Client {
     for (const taken of this.held.values()) if (taken.isRunning) taken.work.running--;
     this.held.clear();
     for (const one of broker.consumers) if (one.client === this) broker.release(one, LEASE_MS);
+    this.#world.tell((rule) => rule.ended?.(this, this.#wasCutOff));
+    this.#ended.resolve();
   }
 
   #cutOff(): void {
     const world = this.#world;
+    this.#wasCutOff = true;
     world.troubled(world.time.nowMs + CLAIMS_END_MS);
     for (const taken of [...this.#heldAtStop, ...this.held.values()]) {
       // Its copy may be in a timer already, and its claim or mark in a store.
@@ -127,7 +143,9 @@ export class Client {
     const key = ({ data }: { readonly data: Record<string, unknown> }): unknown => data.tenant;
     const store = this.#world.stores.limitsOf(this);
     return {
-      concurrency: perKey ? { max, key, ...perKey } : max,
+      concurrency: perKey || this.isFair
+        ? { max, key, ...perKey, ...(this.isFair && { fair: true }) }
+        : max,
       rateLimit: limits.map(({ isKeyed, isShared, ...limit }) => ({
         ...limit,
         ...(isKeyed && { key }),

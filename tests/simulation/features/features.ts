@@ -5,6 +5,14 @@
  */
 
 import { Client } from "./client.ts";
+import {
+  addCancelable,
+  addCrasher,
+  addDeploy,
+  addFairBacklog,
+  addInterruption,
+  addLineOutage,
+} from "./fair.ts";
 import { PartnerError } from "./handlers.ts";
 import type { Outage, StoreName } from "./stores.ts";
 import { urnOf, type Work } from "./work.ts";
@@ -28,10 +36,19 @@ export const MAX_DUPLICATES = 40;
 
 const LONG_JOB_MS = 30_000;
 const LARGE_BYTES = 3 * 2 ** 20;
+const MAX_LARGE = 200;
 const OUTAGES_MS = [500, 5_000, 25_000];
 
 /** In the order in which they are drawn. */
 export const FEATURES: readonly Feature[] = [
+  {
+    name: "fair",
+    share: 0,
+    add(world): void {
+      world.settings.fairShare = 1;
+      addFairBacklog(world);
+    },
+  },
   { name: "backlog", share: 0.2, add: addBacklog },
   {
     name: "tenants as keys",
@@ -90,7 +107,7 @@ export const FEATURES: readonly Feature[] = [
   {
     name: "large bodies",
     share: 0.05,
-    add: ({ works }) => works.forEach((work) => work.bytes = LARGE_BYTES),
+    add: ({ works }) => works.slice(0, MAX_LARGE).forEach((work) => work.bytes = LARGE_BYTES),
   },
   {
     name: "middleware",
@@ -127,8 +144,8 @@ export const FEATURES: readonly Feature[] = [
   {
     name: "perKey",
     share: 0.3,
-    add({ settings, chance }): void {
-      const perKey = chance.pick([1, 4]);
+    add({ settings, chance, isFair }): void {
+      const perKey = chance.pick([isFair ? 2 : 1, 4]);
       settings.concurrency = Math.max(settings.concurrency, perKey + 1);
       settings.perKey = { perKey, lookAhead: chance.pick([10, 10, 100]) };
     },
@@ -170,6 +187,19 @@ export const FEATURES: readonly Feature[] = [
   { name: "kill", share: 0.15, add: (world) => replace(world, (worker) => worker.kill()) },
   { name: "unknown URNs", share: 0.3, add: addUnknownUrns },
   { name: "drops", share: 0.3, needs: ["failures", "unknown URNs"] },
+  { name: "no size", share: 0.25, needs: ["fair"] },
+  {
+    name: "mixed fleet",
+    share: 0.3,
+    needs: ["fair"],
+    add: ({ settings }) => void (settings.fairShare = 0.5),
+  },
+  { name: "cancelable", share: 0.3, needs: ["fair"], add: addCancelable },
+  { name: "crasher", share: 0.2, needs: ["fair"], add: addCrasher },
+  { name: "deploy", share: 0.3, needs: ["fair"], add: (world) => addDeploy(world, false) },
+  { name: "rollback", share: 0.2, needs: ["fair"], add: (world) => addDeploy(world, true) },
+  { name: "line outage", share: 0.6, needs: ["fair"], add: addLineOutage },
+  { name: "interruption", share: 0.5, needs: ["fair"], add: addInterruption },
 ];
 
 /** Features that use the same wait, and would seldom meet by chance. Half of the seeds have one of these sets. */
@@ -194,7 +224,11 @@ export function drawFeatures(world: World): void {
     const atMs = world.works.length === 0 ? 0 : chance.pick(burstsMs);
     world.addWork(chance.hits(0.75) ? "big" : "small", atMs, chance.pick(durationsMs));
   }
-  const meeting = chance.hits(0.5) ? chance.pick(MEETINGS) : [];
+  const meeting = world.isFair
+    ? ["fair", "companion"]
+    : chance.hits(0.5)
+    ? chance.pick(MEETINGS)
+    : [];
   // Few other features leave few excuses for a wait.
   const density = chance.pick([0.3, 1]);
   for (const { name, share, needs, add } of FEATURES) {
@@ -295,12 +329,7 @@ function outageOf(store: StoreName): (world: World) => void {
     const how = world.chance.pick<Outage["how"]>(["down", "slow", "refusesWrites"]);
     const outage = { store, how, ...world.period(OUTAGES_MS) };
     world.stores.outages.push(outage);
-    world.plan(outage.fromMs, () => {
-      world.log.step(store, `${how} until ${outage.untilMs} ms`);
-      world.log.seen.add(`store ${store} ${how}`);
-      // Messages that are no jobs go on beside a companion that refuses at once.
-      if (store !== "companion" || how === "slow") world.troubled(outage.untilMs + RECOVERY_MS);
-    });
+    world.plan(outage.fromMs, () => world.stores.begin(outage));
   };
 }
 

@@ -11,12 +11,18 @@ import { WAITS } from "../../../runtime/delivery/waits.ts";
 import { environment, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 import { simulate } from "../history.ts";
 import { expectGreen } from "../report.ts";
-import { BROKERS } from "./brokers.ts";
+import { BROKERS, FAIR_BROKERS } from "./brokers.ts";
 import { FEATURES } from "./features.ts";
+import { FIRST_FAIR_SEED } from "./world.ts";
 
 const SHORT_SEEDS = 500;
 const SEEDS = Number(environment("BQ_SIM_SEEDS") ?? (IS_SHORT_RUN ? SHORT_SEEDS : 10_000));
 const SEEDS_A_TEST = 1_000;
+const SHORT_FAIR_SEEDS = 40;
+const FAIR_SEEDS = SEEDS <= SHORT_SEEDS ? SHORT_FAIR_SEEDS : Math.ceil(SEEDS / 5);
+
+const isOfFairQueues = ({ name, needs }: typeof FEATURES[number]): boolean =>
+  name === "fair" || needs?.includes("fair") === true;
 
 for (let first = 1; first <= SEEDS; first += SEEDS_A_TEST) {
   const last = Math.min(SEEDS, first + SEEDS_A_TEST - 1);
@@ -25,8 +31,31 @@ for (let first = 1; first <= SEEDS; first += SEEDS_A_TEST) {
   }, { timeoutMs: 900_000 });
 }
 
+for (let count = 0; count < FAIR_SEEDS; count += SEEDS_A_TEST) {
+  const first = FIRST_FAIR_SEED + count;
+  const last = FIRST_FAIR_SEED + Math.min(FAIR_SEEDS, count + SEEDS_A_TEST) - 1;
+  test(
+    `seeds ${first} to ${last} keep every rule with a fair queue, and reach all its ways`,
+    async () => {
+      const missing = new Set([
+        ...FEATURES.filter(isOfFairQueues).map(({ name }) => `feature ${name}`),
+        ...FAIR_BROKERS.map(({ name }) => `line moved on ${name}`),
+        ...["fair", "plain"].map((kind) => `line released by a ${kind} worker`),
+        ...["recovered", "uncertain", "cancelled", "crasher"].map((what) => `line ${what}`),
+        ...["down", "hangs", "isFull", "isUncertain"].map((how) => `store companion ${how}`),
+      ]);
+      for (let seed = first; seed <= last; seed++) {
+        for (const what of (await expectGreen(seed, "features")).seen) missing.delete(what);
+      }
+      assert.deepEqual([...missing], []);
+    },
+    { timeoutMs: 900_000 },
+  );
+}
+
 test("a seed always gives the same history of features", async () => {
-  for (let seed = 1; seed <= 30; seed++) {
+  const seeds = Array.from({ length: 30 }, (_, at) => at + 1);
+  for (const seed of [...seeds, FIRST_FAIR_SEED, FIRST_FAIR_SEED + 1]) {
     const first = await simulate(seed, true, "features");
     assert.deepEqual((await simulate(seed, true, "features")).trace, first.trace);
     assert.equal((await simulate(seed, false, "features")).steps, first.steps);
@@ -38,7 +67,7 @@ test(
   async () => {
     const missing = new Set([
       ...Object.keys(WAITS).map((state) => `state ${state}`),
-      ...FEATURES.map(({ name }) => `feature ${name}`),
+      ...FEATURES.filter((one) => !isOfFairQueues(one)).map(({ name }) => `feature ${name}`),
       ...BROKERS.map(({ name }) => `broker ${name}`),
       ...["done", "failed", "cancelled"].map((state) => `job ${state}`),
       "unknown job failed",

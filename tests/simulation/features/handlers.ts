@@ -9,6 +9,7 @@ import { idempotent } from "@bq/core/idempotency";
 import type { JobContext } from "@bq/core/jobs";
 import type { Taken } from "./broker.ts";
 import type { Client } from "./client.ts";
+import { crash } from "./fair.ts";
 import { urnOf, type Work } from "./work.ts";
 import { CLAIM_DEFER_MS, CLAIM_LEASE_MS, type World } from "./world.ts";
 
@@ -101,12 +102,17 @@ class UserCode {
     const { log, time, partner } = world;
     const all = members.flatMap(({ ctx, fail }) => {
       const taken = client.held.get(ctx.headers);
-      return taken ? [{ taken, fail }] : [];
+      return taken ? [{ taken, fail, ctx }] : [];
     });
-    for (const { taken } of all) {
+    for (const { taken, ctx } of all) {
       if (log.traced) log.step(client.name, `begins ${taken.work}`);
+      world.tell((rule) => rule.attemptBegins?.(taken, ctx.attempt));
       world.tell((rule) => rule.handlerBegins?.(taken));
       setRunning(taken, true);
+    }
+    if (all.some(({ taken }) => taken.work.crashesWorker)) {
+      crash(world, client);
+      await new Promise(() => {});
     }
     const waitMs = world.isIn(partner.slow) ? partner.slow!.untilMs - time.nowMs : 0;
     const ms = Math.max(waitMs, ...all.map(({ taken }) => taken.work.durationMs));

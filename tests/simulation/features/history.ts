@@ -4,22 +4,29 @@
  * @module
  */
 
+import { createHash } from "node:crypto";
+import type { Delivery } from "@bq/core/transport";
+import { Intake } from "../../../features/companion/fair/intake.ts";
 import { ActiveDelivery } from "../../../runtime/delivery/active_delivery.ts";
 import { Chance } from "../chance.ts";
 import type { History } from "../history.ts";
 import { checkingMoves } from "../moves.ts";
 import { unhandledIn } from "../unhandled.ts";
+import type { Taken } from "./broker.ts";
 import { Client } from "./client.ts";
 import { drawFeatures } from "./features.ts";
 import { FinalStates } from "./rules/final_states.ts";
+import { Line } from "./rules/line.ts";
 import { Memory } from "./rules/memory.ts";
 import { Progress } from "./rules/progress.ts";
 import { Repeats } from "./rules/repeats.ts";
 import { Starts } from "./rules/starts.ts";
+import { Turns } from "./rules/turns.ts";
 import type { Work } from "./work.ts";
 import { World } from "./world.ts";
 
 const RULES = [Repeats, Starts, Memory, Progress, FinalStates];
+const FAIR_RULES = [...RULES, Line, Turns];
 
 /** The interval at which the rules look at the whole history, in milliseconds. */
 const LOOK_MS = 500;
@@ -34,7 +41,7 @@ export async function simulateFeatures(seed: number, traced = false): Promise<Hi
   const watched = (): Promise<void> =>
     checkingMoves(
       (move) => world.broken("6 a delivery moves by its table", move),
-      () => notingStates(world, () => play(world)),
+      () => notingStates(world, () => notingIntakes(world, () => play(world))),
     );
   const unhandled = await unhandledIn(() =>
     withSeededIds(seed, watched).catch((error) => log.broken("the simulation runs", textOf(error)))
@@ -46,7 +53,7 @@ export async function simulateFeatures(seed: number, traced = false): Promise<Hi
 async function play(world: World): Promise<void> {
   const { chance, time, log, works, workers, broker } = world;
   drawFeatures(world);
-  world.rules.push(...RULES.map((Rule) => new Rule(world)));
+  world.rules.push(...(world.isFair ? FAIR_RULES : RULES).map((Rule) => new Rule(world)));
   log.seen.add(`broker ${world.kind.name}`);
   log.step(
     "plan",
@@ -96,7 +103,7 @@ function publish({ producer: { bq, jobs }, byId }: World, burst: Work[]): Promis
     const after = work.parts.map(({ urn, data, key }) => ({ message: urn, data, key }));
     work.id = work.isJob
       ? await jobs!.publish(urn, data, { key, ...(kind === "parent" && { after }) })
-      : await bq.publish(urn, data, { key });
+      : await bq.publish(urn, data, { key, ...(work.isCancelable && { cancelable: true }) });
     byId.set(work.id, work);
   }));
 }
@@ -110,8 +117,7 @@ async function notingStates(world: World, work: () => Promise<void>): Promise<vo
     states.add(this.state).add(state);
     if (state === "awaitingClaim") metClaim.add(this);
     if (state === "running") {
-      const [{ headers }, hasMetClaim] = [this.delivery, metClaim.delete(this)];
-      const taken = world.workers.find(({ held }) => held.has(headers))?.held.get(headers);
+      const [taken, hasMetClaim] = [takenOf(world, this.delivery), metClaim.delete(this)];
       if (taken) world.tell((rule) => rule.runBegins?.(taken, hasMetClaim));
     }
     moveTo.call(this, state);
@@ -124,6 +130,33 @@ async function notingStates(world: World, work: () => Promise<void>): Promise<vo
   }
 }
 
+/** Notes which deliveries a fair worker has got from its intake. */
+async function notingIntakes(world: World, work: () => Promise<void>): Promise<void> {
+  if (!world.isFair) return await work();
+  const { receive } = Intake.prototype;
+  Intake.prototype.receive = async function (this: Intake, max, waitMs) {
+    const deliveries = await receive.call(this, max, waitMs);
+    for (const taken of deliveries.map((one) => takenOf(world, one))) {
+      if (taken === undefined) continue;
+      taken.isInIntake = false;
+      taken.passedOnAtMs = world.time.nowMs;
+      // The worker's order is that of the intake.
+      taken.client.held.delete(taken.delivery.headers);
+      taken.client.held.set(taken.delivery.headers, taken);
+    }
+    return deliveries;
+  };
+  try {
+    await work();
+  } finally {
+    Intake.prototype.receive = receive;
+  }
+}
+
+function takenOf({ workers }: World, { headers }: Delivery): Taken | undefined {
+  return workers.find(({ held }) => held.has(headers))?.held.get(headers);
+}
+
 /** Ids decide the order of timers, and no option replaces their source, or that of a tick's jitter. */
 async function withSeededIds(seed: number, work: () => Promise<void>): Promise<void> {
   const chance = new Chance(-seed);
@@ -132,9 +165,15 @@ async function withSeededIds(seed: number, work: () => Promise<void>): Promise<v
   const { random } = Math;
   Math.random = () => chance.next();
   crypto.randomUUID = () => `${hex(8)}-${hex(4)}-4${hex(3)}-8${hex(3)}-${hex(6)}${hex(6)}`;
+  // The real one answers outside of virtual time.
+  crypto.subtle.digest = (_name, data) =>
+    Promise.resolve(
+      new Uint8Array(createHash("sha256").update(data as Uint8Array).digest()).buffer,
+    );
   try {
     await work();
   } finally {
+    Reflect.deleteProperty(crypto.subtle, "digest");
     Math.random = random;
     Reflect.deleteProperty(crypto, "randomUUID");
   }

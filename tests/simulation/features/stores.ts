@@ -1,28 +1,34 @@
 /**
- * The stores of a history: the real ones in memory, behind a way that can be down, slow, or closed for writes.
+ * The stores of a history: the real ones in memory, behind a way that can fail as a real one does.
  *
  * @module
  */
 
+import { PublishUncertainError } from "@bq/core";
 import {
   type CompanionStore,
   MemoryCompanionStore,
   type StoredTimer,
   type TimerClaim,
+  type TimerSwap,
 } from "@bq/core/companion";
 import { type ClaimingStore, InMemoryStore } from "@bq/core/idempotency";
 import type { RateLimitGrant, RateLimitRequest, RateLimitStore } from "@bq/core/rate-limit";
+import { markFull } from "@bq/core/transport";
 import { withUnused } from "../../../runtime/api/rate_limit_store.ts";
 import { ProcessClock } from "../time.ts";
 import { withoutPadding } from "./broker.ts";
 import type { Client } from "./client.ts";
+import { isLine } from "./fair.ts";
+import { RECOVERY_MS } from "./features.ts";
 import { type Period, QUEUE, type World } from "./world.ts";
 
 export type StoreName = "companion" | "claims" | "limits";
 
 export interface Outage extends Period {
   readonly store: StoreName;
-  readonly how: "down" | "slow" | "refusesWrites";
+  /** One that `hangs` does nothing and never answers. One that `isUncertain` writes, and then fails. */
+  readonly how: "down" | "slow" | "refusesWrites" | "hangs" | "isFull" | "isUncertain";
 }
 
 /** The most that a slow store adds to each way, in milliseconds. No call reaches its time-out. */
@@ -42,6 +48,8 @@ export class Stores {
   readonly outages: Outage[] = [];
   /** The time of each way to a healthy store, in milliseconds. */
   readonly latencyMs: number;
+  /** Hears of each call of a worker to the companion, and may begin an outage for it. */
+  beforeCall: ((method: string, args: readonly unknown[]) => void) | undefined;
   readonly #world: World;
   readonly #stores: Record<StoreName, object> & { readonly companion: WatchedTimers };
 
@@ -65,7 +73,25 @@ export class Stores {
     return this.outages.some((one) => one.store === store && one.fromMs <= this.#world.time.nowMs);
   }
 
-  /** True while a message waits in a timer. */
+  /** True when a store has had an outage at some moment from then on. */
+  hasFailedSince(store: StoreName, sinceMs: number): boolean {
+    return this.outages.some((one) =>
+      one.store === store && one.fromMs <= this.#world.time.nowMs && one.untilMs > sinceMs
+    );
+  }
+
+  /** Begins an outage now. */
+  begin(outage: Outage): void {
+    const { store, how, untilMs } = outage;
+    if (!this.outages.includes(outage)) this.outages.push(outage);
+    this.#world.log.step(store, `${how} until ${untilMs} ms`);
+    this.#world.log.seen.add(`store ${store} ${how}`);
+    // Messages that are no jobs go on beside a companion that refuses at once.
+    const delays = how === "slow" || how === "hangs";
+    if (store !== "companion" || delays) this.#world.troubled(untilMs + RECOVERY_MS);
+  }
+
+  /** True while a message waits in a timer, or in the line of a fair queue. */
   async hasTimers(): Promise<boolean> {
     return (await this.#stores.companion.queues()).some((name) => name.endsWith(QUEUE));
   }
@@ -88,7 +114,7 @@ export class Stores {
     const methods = [...reads, ...writes].map((method, at) => [
       method,
       (...args: unknown[]) =>
-        this.#call(client, name, method, at >= reads.length, () => store[method]!(...args)),
+        this.#call(client, name, method, at >= reads.length, args, () => store[method]!(...args)),
     ]);
     return Object.fromEntries(methods);
   }
@@ -98,10 +124,17 @@ export class Stores {
     store: StoreName,
     method: string,
     writes: boolean,
+    args: readonly unknown[],
     effect: () => unknown,
   ): Promise<unknown> {
-    const { chance, log, producer } = this.#world;
+    const world = this.#world;
+    const { chance, log, producer } = world;
     if (client === producer) return effect();
+    const isWatched = store === "companion" && world.isFair && client.isAlive;
+    if (isWatched) {
+      this.beforeCall?.(method, args);
+      world.tell((rule) => rule.called?.(client, method, args));
+    }
     const how = this.outageOf(store)?.how;
     const wayMs = how === "slow" ? chance.between(0, SLOW_MS) : this.latencyMs;
     // The clock of a killed client never wakes.
@@ -110,8 +143,17 @@ export class Stores {
       log.step(client.name, `is refused by the store: ${store}.${method}`);
       throw new Error(`the store ${how === "down" ? "is down" : "takes no writes"}`);
     }
+    if (how === "hangs") return await new Promise(() => {});
+    if (how === "isFull" && (method === "put" || method === "swap") && args[2] !== true) {
+      throw markFull(new Error("the store is full"));
+    }
     const answer = await effect();
+    if (isWatched) world.tell((rule) => rule.stored?.(client, method, args, answer));
     if (wayMs > 0) await client.clock.sleep(wayMs);
+    if (how === "isUncertain" && writes) {
+      log.step(client.name, `gets no answer from the store: ${store}.${method}`);
+      throw new PublishUncertainError("the connection was lost");
+    }
     return answer;
   }
 }
@@ -127,12 +169,18 @@ class WatchedTimers extends MemoryCompanionStore {
   }
 
   override put(timers: readonly StoredTimer[]): Promise<void> {
-    return super.put(timers.map((timer) => ({ ...timer, data: withoutPadding(timer.data) })));
+    return super.put(timers.map(unpadded));
+  }
+
+  override swap(swaps: readonly TimerSwap[]): Promise<readonly boolean[]> {
+    return super.swap(swaps.map((swap) => ({ ...swap, timers: swap.timers.map(unpadded) })));
   }
 
   override async claim(claim: TimerClaim): ReturnType<CompanionStore["claim"]> {
     const answer = await super.claim(claim);
-    for (const { id, version, data } of answer.timers) {
+    for (const { id, version, data, queue } of answer.timers) {
+      // The rule of the line knows which of its entries may be published twice.
+      if (isLine(queue)) continue;
       if (this.#claimed.has(`${id} ${version}`)) {
         const text = new TextDecoder().decode(data);
         for (const [messageId, work] of this.#world.byId) work.hasTwin ||= text.includes(messageId);
@@ -141,6 +189,10 @@ class WatchedTimers extends MemoryCompanionStore {
     }
     return answer;
   }
+}
+
+function unpadded(timer: StoredTimer): StoredTimer {
+  return { ...timer, data: withoutPadding(timer.data) };
 }
 
 /** An exact store of rate limits, which answers during a pause as the built-in ones do. */

@@ -27,19 +27,29 @@ const HAND_OVER_MS = 1_000;
 
 export function transportOf(world: World, client: Client): Transport {
   const { kind, broker } = world;
+  const size = world.isFair && !world.has("no size");
   const done = (): Promise<void> => Promise.resolve();
   return {
     name: kind.policy.broker,
     policy: kind.policy,
-    capabilities: { ...kind.capabilities ?? CAPABILITIES, keys: true, peek: false, size: false },
+    capabilities: { ...kind.capabilities ?? CAPABILITIES, keys: true, peek: false, size },
     forCompanion: kind.forCompanion ?? {},
     open: done,
     close: done,
     [Symbol.asyncDispose]: done,
     publish(_queue, messages) {
       if (!client.isAlive) return new Promise(() => {});
+      if (world.isFair && client !== world.producer && world.isIn(broker.full)) {
+        const error = markFull(new Error("no room"));
+        return Promise.resolve(messages.map(() => ({ status: "failed", error })));
+      }
       for (const message of messages) broker.put(message);
       return Promise.resolve(messages.map(() => ({ status: "confirmed" })));
+    },
+    async size() {
+      const ready = [...broker.items].filter(({ state }) => state === "ready").length;
+      await client.clock.sleep(client.latencyMs);
+      return { ready, delayed: 0, inFlight: 0 };
     },
     subscribe: (_queue, options) =>
       Promise.resolve(new Consumer(world, client, options).subscription),
@@ -62,6 +72,8 @@ export class Consumer {
   readonly handsOver: boolean;
   /** True when it was ended by a pause or a stop, and not by the worker's own will. */
   wasInterrupted = false;
+  /** The time of its last receive. */
+  askedAtMs = 0;
   readonly #world: World;
   readonly #options: SubscribeOptions;
   readonly #unsettled: Map<Delivery, Taken> = new Map();
@@ -82,6 +94,7 @@ export class Consumer {
       ...kind.subscription,
       ...(kind.pushes && { resize: (window) => this.#resize(window) }),
       receive: (max, waitMs) => this.#receive(max, waitMs),
+      ...(world.isFair && { runsAlone: (delivery, isAlone) => this.#runsAlone(delivery, isAlone) }),
       settle: (batch) => this.#settle(batch),
       close: () => Promise.resolve(this.#close()),
     };
@@ -130,6 +143,12 @@ export class Consumer {
     }
   }
 
+  #runsAlone(delivery: Delivery, isAlone = true): Promise<void> {
+    const taken = this.#unsettled.get(delivery);
+    if (taken) taken.isAlone = isAlone;
+    return Promise.resolve();
+  }
+
   #resize(window: number): void {
     this.#window = window;
     this.#world.broker.wake();
@@ -141,6 +160,7 @@ export class Consumer {
       const timeOut = this.#world.time.at(waitMs, () => this.#give(receive, []));
       const receive = { max, timeOut, resolve };
       this.#receives.push(receive);
+      this.askedAtMs = this.#world.time.nowMs;
       if (this.hasStopped) this.#give(receive, []);
       else this.serve();
     });
@@ -197,6 +217,7 @@ export class Consumer {
     }
     this.#forget(taken);
     broker.settle(taken, settlement);
+    this.#world.tell((rule) => rule.settled?.(taken, settlement));
     if (kind === "return" || kind === "leave") {
       requeued.push(taken);
       if (this.client.isPastDeadline) this.#world.tell((rule) => rule.cutOff?.(taken));
@@ -226,7 +247,10 @@ export class Consumer {
   #close(): void {
     if (!this.client.isAlive) return;
     this.#world.log.step(this.client.name, "closes a subscription");
-    for (const taken of [...this.#unsettled.values()]) this.#forget(taken);
+    for (const taken of [...this.#unsettled.values()]) {
+      this.#forget(taken);
+      this.#world.tell((rule) => rule.settled?.(taken, undefined));
+    }
     this.#world.broker.release(this, 0);
   }
 }

@@ -31,10 +31,15 @@ export class Work {
   parent: Work | undefined;
   /** True when no worker has a handler for its URN. */
   isUnknown = false;
+  isCancelable = false;
+  /** True when its handler ends the process. */
+  crashesWorker = false;
 
   id: string | undefined;
   /** True once it has reached the broker. */
   hasArrived = false;
+  /** When it was last moved into the line of a fair queue. */
+  movedAtMs: number | undefined;
   /** True once two copies of it may exist side by side. */
   hasTwin = false;
   /** True once a cancel of it was asked for. */

@@ -5,16 +5,20 @@
  */
 
 import type { BabelQueueEvent, BabelQueueOptions } from "@bq/core";
+import type { Settlement } from "@bq/core/transport";
 import { Chance } from "../chance.ts";
 import { Log } from "../log.ts";
 import { Time } from "../time.ts";
 import { Broker, type Taken } from "./broker.ts";
-import { type BrokerKind, BROKERS } from "./brokers.ts";
+import { type BrokerKind, BROKERS, FAIR_BROKERS } from "./brokers.ts";
 import type { Client } from "./client.ts";
 import { Stores } from "./stores.ts";
 import { type Tenant, Work } from "./work.ts";
 
 export const QUEUE = "work";
+
+/** The histories from this seed on have a fair queue, and no others do. */
+export const FIRST_FAIR_SEED = 1_000_001;
 
 /** Messages are published and faults begin within so many milliseconds. */
 export const HORIZON_MS = 10_000;
@@ -35,6 +39,8 @@ export interface Limit {
 export interface Settings {
   concurrency: number;
   perKey?: { readonly perKey: number; readonly lookAhead: number };
+  /** The share of the new workers that have the option `fair`. The first one has it. */
+  fairShare?: number;
   readonly limits: Limit[];
   batchSize: number;
   /** The place of the user's middleware, beside `idempotent`. */
@@ -45,17 +51,29 @@ export interface Settings {
 /** A rule hears what happens in a history, as a user or a broker could see it. */
 export interface Rule {
   delivered?(taken: Taken): void;
+  /** Without a settlement, its subscription has closed. */
+  settled?(taken: Taken, settlement: Settlement | undefined): void;
   /** A delivery begins a run. After a wait for a claim, which `deferred` shows, `metClaim` is true. */
   runBegins?(taken: Taken, metClaim: boolean): void;
   /** The user's middleware begins. */
   middlewareBegins?(taken: Taken): void;
   /** It has failed by itself, after the handler. */
   commitFailed?(taken: Taken): void;
+  /** Comes before `handlerBegins`, with the number that the handler sees. */
+  attemptBegins?(taken: Taken, attempt: number): void;
   handlerBegins?(taken: Taken): void;
   handlerReturned?(taken: Taken): void;
   /** A delivery ends without its settle: by a kill, a stop past its deadline, or the broker's will. */
   cutOff?(taken: Taken): void;
   event?(client: Client, event: BabelQueueEvent): void;
+  /** A worker is gone. It was cut off by a kill, or by the deadline of its stop. */
+  ended?(client: Client, wasCutOff: boolean): void;
+  /** `cancel` has returned true. */
+  cancelled?(work: Work): void;
+  /** A worker calls the companion. */
+  called?(client: Client, method: string, args: readonly unknown[]): void;
+  /** That call has had its effect. */
+  stored?(client: Client, method: string, args: readonly unknown[], answer: unknown): void;
   /** A store has granted starts of a limit. */
   granted?(count: number): void;
   /** Called twice a second. */
@@ -75,6 +93,7 @@ export class World {
   readonly chance: Chance;
   readonly time: Time;
   readonly log: Log;
+  readonly isFair: boolean;
   readonly kind: BrokerKind;
   readonly broker: Broker;
   readonly stores: Stores;
@@ -100,7 +119,8 @@ export class World {
     const chance = this.chance = new Chance(seed);
     this.time = new Time(chance, Infinity);
     this.log = new Log(this.time, traced);
-    this.kind = chance.pick(BROKERS);
+    this.isFair = seed >= FIRST_FAIR_SEED;
+    this.kind = chance.pick(this.isFair ? FAIR_BROKERS : BROKERS);
     this.broker = new Broker(this);
     this.stores = new Stores(this);
     this.settings = {

@@ -11,6 +11,8 @@ import type { Rule, World } from "../world.ts";
 const MIB = 2 ** 20;
 export const MAX_WAITING_BYTES: number = 64 * MIB;
 const MAX_PREFETCH_BYTES = 8 * MIB;
+/** What a sweep holds, and one further receive. */
+const MAX_SWEPT_BYTES = 20 * MIB;
 
 /** For each slot, so many jobs may be finished and unstored: about three. */
 const MAX_UNSTORED = 4;
@@ -27,12 +29,15 @@ export class Memory implements Rule {
   delivered({ client, work }: Taken): void {
     if (work.bytes === 0) return;
     const { settings: { concurrency, batchSize, options } } = this.#world;
+    // A sweep takes the size of recent bodies for that of the next ones, and so gets a whole batch of larger ones.
+    if (this.#world.isFair && this.#world.works.some(({ bytes }) => bytes === 0)) return;
     const bytes = [...client.held.values()].reduce((sum, one) => sum + one.work.bytes, 0);
     const inSlots = concurrency * batchSize * work.bytes;
     const window = Math.max(inSlots + MAX_PREFETCH_BYTES, (options.prefetch ?? 0) * work.bytes);
     // A further window of settles may be under way when the bound is reached. A full queue refuses them all.
     const refused = this.#world.broker.full ? window : inSlots;
-    if (bytes <= MAX_WAITING_BYTES + window + refused) return;
+    const swept = client.isFair ? MAX_SWEPT_BYTES + work.bytes : 0;
+    if (bytes <= MAX_WAITING_BYTES + window + refused + swept) return;
     this.#world.broken("3 waiting bodies are bounded", `${client.name} has ${bytes / MIB} MiB`);
   }
 

@@ -17,6 +17,8 @@ import { MAX_WAITING_BYTES } from "./memory.ts";
 const MAX_WAIT_MS = 12_000;
 /** A limit counts as used up for its period and so many milliseconds, if half of it was used in that time. */
 const LIMIT_SLACK_MS = 2_000;
+/** A worker without the option `fair` looks so often for a line, in milliseconds. */
+const PLAIN_LOOK_MS = 60_000;
 /** The look-ahead of a limit with a key. */
 const LOOK_AHEAD = 100;
 
@@ -69,7 +71,7 @@ export class Progress implements Rule {
     const { time: { nowMs }, troubledUntilMs } = this.#world;
     const before = this.#sinceMs;
     this.#sinceMs = new Map();
-    if (nowMs < troubledUntilMs) return;
+    if (nowMs < troubledUntilMs || this.#world.broker.hasSuspect) return;
     const lastsFor = (one: Work | Item): number => {
       const sinceMs = before.get(one) ?? nowMs;
       this.#sinceMs.set(one, sinceMs);
@@ -152,8 +154,12 @@ class View {
     if (!hasArrived || hasEnded || isCancelled || running > 0 || kind === "tick") return false;
     if (this.#limited.includes(tenant) || (isJob && this.#lacksCompanion)) return false;
     const items = this.#items.get(work);
-    // It is in a timer, or in a delay of the broker.
-    if (items === undefined) return !this.#lacksCompanion && this.#hasTaker(work);
+    // It is in a timer, in a line, or in a delay of the broker.
+    if (items === undefined) {
+      const isKnown = this.#world.time.nowMs >= (work.movedAtMs ?? -Infinity) + PLAIN_LOOK_MS ||
+        this.#receiving.some((one) => one.isFair && !this.#isBehindKey(one, { work }));
+      return !this.#lacksCompanion && isKnown && this.#hasTaker(work);
+    }
     return items.every((item) => this.#mayStartItem(item));
   }
 
@@ -178,6 +184,10 @@ class View {
   #mayStartItem(item: Item): boolean {
     if (this.#behind.has(item)) return false;
     const { state, taken } = item;
+    // The intake of a fair worker stands for the broker, but no other worker receives from it.
+    if (state === "taken" && taken!.isInIntake) {
+      return this.#receiving.includes(taken!.client) && !this.#isBehindKey(taken!.client, item);
+    }
     if (state === "taken") {
       return this.#free.includes(taken!.client) && !this.#isBehindKey(taken!.client, taken!);
     }
@@ -211,7 +221,7 @@ class View {
     if (left === Infinity) return false;
     for (const other of held.values()) {
       if (other === one) break;
-      if (other.work.tenant === one.work.tenant) left--;
+      if (other.work.tenant === one.work.tenant && !other.isInIntake) left--;
     }
     return left <= 0;
   }
@@ -219,7 +229,7 @@ class View {
   /** True when so much waits in a worker that it need not receive. */
   #isFull(worker: Client): boolean {
     const { settings: { perKey, limits, options }, kind } = this.#world;
-    const held = [...worker.held.values()];
+    const held = [...worker.held.values()].filter(({ isInIntake }) => !isInIntake);
     const waiting = held.filter(({ isRunning }) => !isRunning);
     if (waiting.reduce((sum, { work }) => sum + work.bytes, 0) >= MAX_WAITING_BYTES) return true;
     const inWindow = held.filter((one) => !this.#waitsAside(one));

@@ -1,0 +1,90 @@
+/**
+ * Rule 8: while the companion is up and every worker has the option `fair`, a message of the small tenant waits for
+ * no backlog of the big one.
+ *
+ * @module
+ */
+
+import type { BabelQueueEvent } from "@bq/core";
+import type { Taken } from "../broker.ts";
+import type { Client } from "../client.ts";
+import type { Work } from "../work.ts";
+import type { Rule, World } from "../world.ts";
+
+/** The time in which the workers find a backlog and move it, in milliseconds. */
+const SWEEP_MS = 3_000;
+/** The workers have noticed the end of an outage after so many milliseconds. */
+const BACK_MS = 8_000;
+/** The messages of one key that wait in a worker with `perKey`. */
+const KEY_BUFFER = 20;
+
+/** After the time of a sweep, it counts the first starts of the big tenant that pass a message of the small one. */
+export class Turns implements Rule {
+  readonly #world: World;
+  readonly #started: Set<Work> = new Set();
+  /** The time at which each work first came back from the line. It has had its turn, even if it is moved again. */
+  readonly #releasedAtMs: Map<Work, number> = new Map();
+  #waits: Map<Work, { readonly sinceMs: number; left: number }> = new Map();
+  /** Beyond its bound, a line lets messages run in the broker's order. */
+  #wasFull = false;
+
+  constructor(world: World) {
+    this.#world = world;
+  }
+
+  event(_client: Client, event: BabelQueueEvent): void {
+    this.#wasFull ||= event.type === "warning" && event.code === "fairQueueFull";
+  }
+
+  delivered({ work }: Taken): void {
+    if (work.movedAtMs === undefined || this.#releasedAtMs.has(work)) return;
+    this.#releasedAtMs.set(work, this.#world.time.nowMs);
+  }
+
+  look(): void {
+    const { works, time: { nowMs } } = this.#world;
+    const waiting = !this.#isCalm()
+      ? []
+      : works.filter((work) =>
+        work.tenant === "small" && work.hasArrived && !work.hasEnded && !work.isCancelled &&
+        !work.isUnknown && !work.mayBeSkipped && !this.#started.has(work)
+      );
+    this.#waits = new Map(
+      waiting.map((
+        work,
+      ) => [work, this.#waits.get(work) ?? { sinceMs: nowMs, left: this.#mayPass() }]),
+    );
+  }
+
+  handlerBegins({ work, item, passedOnAtMs = 0 }: Taken): void {
+    const world = this.#world;
+    const isFirst = !this.#started.has(work) && item.deliveries === 1;
+    this.#started.add(work);
+    if (this.#waits.delete(work) || work.tenant === "small" || !isFirst) return;
+    for (const [small, wait] of this.#waits) {
+      const turnAtMs = this.#releasedAtMs.get(work) ?? passedOnAtMs;
+      if (turnAtMs < wait.sinceMs + SWEEP_MS) continue;
+      if (--wait.left < 0) world.broken("8 the keys take turns", `${small} is passed by ${work}`);
+    }
+  }
+
+  /** What the workers have taken already, and a turn for each other message of the small tenant. */
+  #mayPass(): number {
+    const { settings: { concurrency, batchSize, perKey, options }, workers, works } = this.#world;
+    const window = Math.max(2 * concurrency * batchSize, options.prefetch ?? 0);
+    const turns = works.filter(({ tenant, hasEnded }) => tenant === "small" && !hasEnded).length;
+    const each = window + turns + (perKey ? KEY_BUFFER : 0);
+    return each * workers.filter(({ isWorking }) => isWorking).length;
+  }
+
+  #isCalm(): boolean {
+    const { workers, stores, broker, time: { nowMs }, troubledUntilMs, keyPausedUntilMs } =
+      this.#world;
+    if (this.#wasFull || broker.hasSuspect) return false;
+    if (nowMs < Math.max(troubledUntilMs, keyPausedUntilMs.small)) return false;
+    if (stores.hasFailedSince("companion", nowMs - BACK_MS) || this.#world.isIn(broker.full)) {
+      return false;
+    }
+    return workers.every((one) => !one.isAlive || (one.isFair && one.isWorking && !one.isPaused));
+  }
+}

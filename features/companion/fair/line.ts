@@ -187,24 +187,30 @@ export class Line {
     for (const entry of entries) this.#parts.releaser.withdraw(entry);
   }
 
-  /** Puts claimed entries back, a number of rounds behind the head. */
-  async putBack(entries: readonly StoredTimer[], rounds: number): Promise<void> {
+  /**
+   * Puts claimed entries back, a number of rounds behind the head, or before it. Each gets a round of its own, because
+   * a new key waits for the whole round at the head.
+   */
+  async putBack(entries: readonly StoredTimer[], rounds: number, asNew = false): Promise<void> {
     if (entries.length === 0) return;
-    const dueAtMs = this.rounds.head + rounds;
-    // A swap writes the data again, but it clears the mark of the claim, so that `cancel` works.
-    const cancelable = entries.filter(({ id, version }) => id !== version);
-    const swaps = cancelable.map((one) => ({ expected: one, timers: [{ ...one, dueAtMs }] }));
-    const plain = entries.filter(({ id, version }) => id === version);
-    await this.#parts.calls.call("postpone timers", async (store, signal) => {
-      if (swaps.length > 0) await store.swap?.(swaps, signal, true);
-      if (plain.length > 0) await store.postpone(plain, dueAtMs, signal);
+    const { calls, writer } = this.#parts;
+    const first = this.rounds.head + (rounds < 0 ? rounds + 1 - entries.length : rounds);
+    // A swap writes the data again. It also clears the mark of the claim, so that `cancel` works.
+    const swaps = entries.map((expected, at) => {
+      const version = asNew ? writer.nextId() : expected.version;
+      return { expected, timers: [{ ...expected, version, dueAtMs: first + at }] };
     });
+    await calls.call<unknown>(
+      "postpone timers",
+      (store, signal) =>
+        store.swap?.(swaps, signal, true) ?? store.postpone(entries, first, signal),
+    );
     this.isActive = this.hasWaiting = true;
   }
 
   /** Puts the entries whose lease has ended at the front. A claim would only reach them behind all others. */
   async recover(): Promise<void> {
-    const { calls, host, writer } = this.#parts;
+    const { calls, host } = this.#parts;
     await this.remove([]);
     const range = { max: BATCH, maxBytes: BATCH_BYTES, after: { dueAtMs: CLAIMED, id: "" } };
     const endedAt = CLAIMED + host.clock.now();
@@ -212,15 +218,8 @@ export class Line {
       "read a fair queue",
       (store, signal) => store.list(this.name, range, signal),
     );
-    const ended = claimed.filter(({ dueAtMs }) => dueAtMs <= endedAt);
-    if (ended.length === 0 || !calls.swaps) return await this.putBack(ended, -1);
     // Each gets a new version, so that a slower worker cannot put it back again once it is claimed anew.
-    const swaps = ended.map((expected) => ({
-      expected,
-      timers: [{ ...expected, version: writer.nextId(), dueAtMs: this.rounds.head - 1 }],
-    }));
-    await calls.call("store a timer", (store, signal) => store.swap!(swaps, signal, true));
-    this.isActive = this.hasWaiting = true;
+    await this.putBack(claimed.filter(({ dueAtMs }) => dueAtMs <= endedAt), -1, true);
   }
 
   /** Makes due timers of claimed entries. The releaser then tries them again or parks them, and reports that. */

@@ -5,14 +5,14 @@
  */
 
 import assert from "node:assert/strict";
-import { MemoryCompanionStore } from "@bq/core/companion";
-import { fakeClock } from "@bq/core/testing";
+import { MemoryCompanionStore, type StoredTimer } from "@bq/core/companion";
+import { type FakeClock, fakeClock } from "@bq/core/testing";
 import { LEASE_MS, Line, type LineParts } from "../../../features/companion/fair/line.ts";
 import { StoreCalls } from "../../../features/companion/store_calls.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import { test } from "../../fixtures/harness.ts";
 
-test("a slow worker does not recover an entry that another has recovered and claimed", async () => {
+function setUp(): { clock: FakeClock; store: MemoryCompanionStore; lineOfWorker(): Line } {
   const [clock, store] = [fakeClock(), new MemoryCompanionStore()];
   const host = { clock, closing: new AbortController().signal } as unknown as CompanionHost;
   const parts = {
@@ -21,7 +21,11 @@ test("a slow worker does not recover an entry that another has recovered and cla
     names: { lineOf: (queue: string) => `line ${queue}` },
     writer: { nextId: () => crypto.randomUUID() },
   } as unknown as LineParts;
-  const lineOfWorker = (): Line => new Line(parts, "work");
+  return { clock, store, lineOfWorker: () => new Line(parts, "work") };
+}
+
+test("a slow worker does not recover an entry that another has recovered and claimed", async () => {
+  const { clock, store, lineOfWorker } = setUp();
   const [dead, slow, quick] = [lineOfWorker(), lineOfWorker(), lineOfWorker()];
   await store.put([{
     id: "a",
@@ -51,3 +55,20 @@ test("a slow worker does not recover an entry that another has recovered and cla
 
   assert.deepEqual({ first: first.length, second: second.length }, { first: 1, second: 0 });
 });
+
+for (const [where, rounds] of [["behind", 1_000], ["before", -1]] as const) {
+  test(`a new key does not wait for the entries that were put back ${where} the head`, async () => {
+    const { store, lineOfWorker } = setUp();
+    const line = lineOfWorker();
+    const entryOf = (id: string, dueAtMs: number): StoredTimer => (
+      { id, version: id, queue: line.name, dueAtMs, data: Uint8Array.of(1) }
+    );
+    await store.put(Array.from({ length: 100 }, (_, at) => entryOf(`big ${at}`, 5_000 + at)));
+    await line.putBack(await line.claim(100), rounds);
+
+    await line.hasRoom();
+    await store.put([entryOf("small", line.rounds.next("small"))]);
+
+    assert.deepEqual((await line.claim(2)).map(({ id }) => id), ["big 0", "small"]);
+  });
+}

@@ -53,6 +53,10 @@ for (let count = 0; count < FAIR_SEEDS; count += SEEDS_A_TEST) {
   );
 }
 
+test("a backlog is swept while messages that wait for a keyed limit fill the prefetch", async () => {
+  for (const seed of [1_000_564, 1_000_652]) await expectGreen(seed, "features");
+});
+
 test("a seed always gives the same history of features", async () => {
   const seeds = Array.from({ length: 30 }, (_, at) => at + 1);
   for (const seed of [...seeds, FIRST_FAIR_SEED, FIRST_FAIR_SEED + 1]) {

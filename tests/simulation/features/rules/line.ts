@@ -56,12 +56,15 @@ export class Line implements Rule {
     const swaps = method === "swap" ? args[0] as TimerSwap[] : [];
     for (const [at, timer] of timersOf(method, args).entries()) {
       if (method === "swap" && (answer as boolean[])[at] === false) continue;
-      const recovered = isLine(timer.queue) &&
+      const putBack = isLine(timer.queue) &&
         this.#entries.get(swaps[at]?.expected?.version ?? "");
-      if (recovered) {
-        if (recovered.owner?.isAlive === false) log.seen.add("line recovered");
+      if (putBack) {
+        if (putBack.owner?.isAlive === false) log.seen.add("line recovered");
+        if (putBack.owner === client && swaps[at]!.expected!.version === timer.version) {
+          putBack.owner = undefined;
+        }
         this.#entries.delete(swaps[at]!.expected!.version);
-        this.#entries.set(timer.version, recovered);
+        this.#entries.set(timer.version, putBack);
         continue;
       }
       const entry = this.#entries.get(timer.version);

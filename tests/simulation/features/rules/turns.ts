@@ -34,6 +34,10 @@ export class Turns implements Rule {
 
   event(_client: Client, event: BabelQueueEvent): void {
     this.#wasFull ||= event.type === "warning" && event.code === "fairQueueFull";
+    // During an outage messages meet a rate limit in the broker's order, and then wait for that turn.
+    if (event.type !== "deferred" || !this.#world.stores.hasFailed("companion")) return;
+    const work = this.#world.byId.get(event.messageId)!;
+    if (work.tenant === "small") this.#started.add(work);
   }
 
   delivered({ work }: Taken): void {

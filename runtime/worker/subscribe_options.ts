@@ -26,6 +26,7 @@ export function subscribeOptionsOf(
     ...(deadLetterQueue && { deadLetterQueue }),
     ...(batchSize > 1 && { batchSize }),
     ...(byKey?.perKey === 1 && { ordersKeys: true }),
+    ...(byKey?.fair && { fair: true }),
     ...((byKey || breaker || rateLimits.length > 0 || batchSize > 1) && { mayWait: true }),
     keepsOrder: true,
   };

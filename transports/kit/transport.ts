@@ -386,6 +386,11 @@ export interface SubscribeOptions {
   readonly keepsOrder?: boolean;
   /** True when the worker promises the order of a key. A transport that cannot keep it warns with `promiseLimited`. */
   readonly ordersKeys?: boolean;
+  /**
+   * True for a fair queue, whose worker publishes waiting messages again. A transport rejects with `invalid_option`
+   * when it finds that other consumers would get them too.
+   */
+  readonly fair?: boolean;
   /** True when a rate limit, a key, a batch or a circuit breaker can make messages wait in the worker. */
   readonly mayWait?: boolean;
   /** True when the subscriber itself counts the crashes of a delivery that is marked as `redelivered`. */

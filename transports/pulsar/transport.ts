@@ -36,6 +36,7 @@ import { CONFLICT, connectionError, statusOf } from "./errors.ts";
 import { Exceptions } from "./receiving/exceptions.ts";
 import { type Arrival, continued, fromNative, type PulsarReceived, toMessage } from "./message.ts";
 import { type PulsarOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
+import { OtherSubscriptions } from "./receiving/other_subscriptions.ts";
 import { isShared, pulsarPolicy } from "./policy.ts";
 import { Policies } from "./admin/policy_faults.ts";
 import { Publisher } from "./publisher.ts";
@@ -150,6 +151,7 @@ interface Open {
   readonly lastClosed: Map<string, string>;
   /** The queues whose retention was checked. A worker subscribes again after each pause. */
   readonly checked: Set<string>;
+  readonly otherSubscriptions: OtherSubscriptions;
   /** The warnings that were emitted, each with its queue. */
   readonly warned: Once;
   readonly closed: AbortSignal;
@@ -215,6 +217,7 @@ async function connect(
     crashNotes: new Map(),
     lastClosed: new Map(),
     checked: new Set(),
+    otherSubscriptions: new OtherSubscriptions(admin, context),
     warned: new Once(),
   };
 }
@@ -230,6 +233,9 @@ async function closeClient(
 async function listen(open: Open, book: Book<Arrival>): Promise<PulsarSource> {
   const { connections: { options, context }, publisher, admin } = open;
   const topic = Topic.of(book.queue, options);
+  if (book.options.fair && options.adminUrl !== undefined) {
+    await open.otherSubscriptions.check(book.queue, topic, book.ended);
+  }
   const countReady = async (): Promise<number> => (await admin.size(topic)).ready;
   const settledMembers = open.settledMembers.get(book.queue) ?? new BoundedMap(MAX_BATCHES);
   open.settledMembers.set(book.queue, settledMembers);

@@ -63,6 +63,8 @@ interface TopicStats {
 }
 
 interface SubscriptionStats {
+  /** False for that of a reader. */
+  readonly isDurable?: boolean;
   readonly msgBacklog: number;
   readonly msgDelayed: number;
   readonly msgInReplay?: number;
@@ -155,6 +157,15 @@ export class Admin {
       });
     }
     return readers;
+  }
+
+  /** Returns the names of the other subscriptions of a topic, without those of readers and of the broker itself. */
+  async otherSubscriptions(topic: Topic, signal: AbortSignal): Promise<string[]> {
+    const parts = await this.#stats(topic, await this.partitions(topic, signal) > 0, signal);
+    const names = parts.flatMap(({ subscriptions = {} }) => Object.entries(subscriptions))
+      .filter(([name, { isDurable }]) => isDurable !== false && name !== "__compaction")
+      .map(([name]) => name);
+    return [...new Set(names)].filter((name) => name !== this.#options.subscription).sort();
   }
 
   /** The most ranges of acknowledged messages that lie between unacknowledged ones in one partition. */

@@ -143,7 +143,8 @@ export class RabbitmqSource implements Source<Arrived> {
       clock: context.clock,
     });
     this.#marks = countMarksOf(options, receiving.broker.connection, book.options.ordersKeys);
-    const requeue = (arrived: Arrived): Promise<unknown> => book.track(this.giveBack(arrived));
+    const requeue = (arrived: Arrived): Promise<unknown> =>
+      book.track(this.giveBack(arrived, this.#staysMovable(arrived)));
     const parts = { book, context, ...receiving, requeue };
     // Only a fetch learns that the queue is empty.
     if (options.receive === "get" || book.options.snapshot) {
@@ -228,13 +229,16 @@ export class RabbitmqSource implements Source<Arrived> {
    * Returns a message. A quorum queue counts a `basic.nack` and the end of a channel, and drops the message beyond
    * its limit. So a message that was counted often goes to the end of the queue as a copy. It never rejects.
    *
+   * @param asCopy True makes a copy whatever the count.
    * @returns False when the broker has requeued it, or does so when the channel ends.
    */
-  async giveBack(arrived: Arrived): Promise<boolean> {
+  async giveBack(arrived: Arrived, asCopy: boolean = false): Promise<boolean> {
     const { message, consumerChannel } = arrived;
     const { stopped, ended } = this.#book;
     this.#openWrites.get(arrived)?.withdrawn.abort();
-    if (!isCopied(this.#countOf(message), this.#marks)) return consumerChannel.nack(message);
+    if (!asCopy && !isCopied(this.#countOf(message), this.#marks)) {
+      return consumerChannel.nack(message);
+    }
     // Until the consumer is gone, the copy could come here again.
     if (stopped.aborted) await firstOf(this.consumer.quiet(), ended, () => {});
     const { signal, end } = firstOf([consumerChannel.dead, ended]);
@@ -277,6 +281,12 @@ export class RabbitmqSource implements Source<Arrived> {
       if (await count() >= expected) return;
       await sleep(clock, BACK_POLL_MS, this.#book.ended);
     }
+  }
+
+  /** A fair worker never moves a redelivered message. So what its wide window has brought in excess goes back as a copy. */
+  #staysMovable({ message }: Arrived): boolean {
+    const { options: { fair = false }, stopped } = this.#book;
+    return fair && !stopped.aborted && !this.#wasDelivered(message);
   }
 
   /** On RabbitMQ 3, a quorum queue without a limit puts a `basic.nack` at its end, but what a closed channel held at its head. */

@@ -13,6 +13,8 @@ const UNCOUNTED_MS = 60_000;
 
 /** Counts the ready messages of one queue. */
 export class BacklogProbe {
+  /** The time that the last count has taken, in milliseconds. */
+  roundTripMs = 0;
   readonly #host: CompanionHost;
   readonly #queue: string;
   #asksAtMs = -Infinity;
@@ -30,8 +32,10 @@ export class BacklogProbe {
       const { ready, unknown } = await transport.size!(this.#queue, { cheap: true });
       return unknown?.includes("ready") ? undefined : ready;
     };
+    const sinceMs = clock.elapsed();
     const ready = await withTimeout(CALL_TIMEOUT_MS, clock, signal, count).catch(() => undefined);
     if (ready === undefined) this.#asksAtMs = clock.elapsed() + UNCOUNTED_MS;
+    else this.roundTripMs = clock.elapsed() - sinceMs;
     return ready;
   }
 }

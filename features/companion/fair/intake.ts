@@ -27,8 +27,17 @@ const PROBE_MS = 500;
 /** A receive that gets nothing for so long shows an empty broker, in milliseconds. */
 const EMPTY_MS = 100;
 
-/** The longest sweep of a broker that cannot count, in milliseconds. The line is not released meanwhile. */
+/** Without a count, a sweep begins no new part after this time, in milliseconds. No release is made meanwhile. */
 const BLIND_SWEEP_MS = 1_000;
+
+/** Such a sweep begins with a receive of this size. */
+const FIRST_BLIND_RECEIVE = 8;
+
+/** The round trips after which a broker that pushes has widened its window. */
+const WIDENING_TRIPS = 4;
+
+/** A receive that a sweep has made in vain stops the releases, so the next probe waits so many times as long. */
+const REST_FACTOR = 4;
 
 /** The time in which a broker delivers what was just released, and the number of such waits of a `consume`. */
 const ARRIVAL_MS = 1_000;
@@ -302,8 +311,10 @@ export class Intake {
     if (this.#backlog === 0 || this.#receives >= this.#source.maxConcurrentReceives) return;
     const backlog = this.#backlog;
     this.#backlog = 0;
+    const sweep = (): Promise<unknown> =>
+      backlog === Infinity ? this.#sweepBlindly() : this.#sweep(backlog);
     // The worker's own receive reports a failure of the broker.
-    this.#sweeping = Promise.resolve().then(() => this.#sweep(backlog)).catch(() => {}).then(() => {
+    this.#sweeping = Promise.resolve().then(sweep).catch(() => {}).then(() => {
       this.#sweeping = undefined;
       this.#feeder.ahead = 0;
       this.#advance();
@@ -311,29 +322,48 @@ export class Intake {
     this.#fitWindow();
   }
 
-  /** Receives a backlog of `left` messages, while the mover stores the earlier ones. */
-  async #sweep(left: number): Promise<void> {
+  /**
+   * Sweeps a backlog of unknown size, in parts that grow while the broker fills them. A broker that pushes goes on
+   * sending what was asked for, and counts it when it comes back.
+   */
+  async #sweepBlindly(): Promise<void> {
     const { clock } = this.#parts.host;
-    const untilMs = left === Infinity ? clock.elapsed() + BLIND_SWEEP_MS : Infinity;
+    const untilMs = clock.elapsed() + BLIND_SWEEP_MS;
+    for (let part = FIRST_BLIND_RECEIVE; clock.elapsed() < untilMs; part *= 2) {
+      if (!await this.#sweep(Math.min(part, BATCH), untilMs + BLIND_SWEEP_MS)) return;
+    }
+  }
+
+  /** Receives a backlog of `left` messages, while the mover stores the earlier ones. Returns true if it has got all. */
+  async #sweep(left: number, untilMs: number = Infinity): Promise<boolean> {
+    const { clock } = this.#parts.host;
     while (left > 0 && this.#mayHold && this.#mover.mayMove && clock.elapsed() < untilMs) {
       if (this.#isCrowded) {
-        if (!this.#mover.isMoving) return;
+        if (!this.#mover.isMoving) break;
         await this.#changed();
         continue;
       }
       const fitting = Math.ceil(BATCH_BYTES / this.#bodyBytes);
+      const sinceMs = clock.elapsed();
       const count = await this.#gather(Math.min(left, fitting, BATCH, MAX_HELD - this.#held.size));
-      if (count === 0) return;
+      if (count === 0) {
+        const restMs = REST_FACTOR * Math.min(clock.elapsed() - sinceMs, ARRIVAL_MS);
+        this.#probesAtMs = Math.max(this.#probesAtMs, clock.elapsed() + restMs);
+        break;
+      }
       left -= count;
     }
+    return left <= 0;
   }
 
   /** Receives up to `max` messages, in as many receives as the broker needs and allows. Returns their number. */
   async #gather(max: number): Promise<number> {
     const { maxConcurrentReceives, receiveBatchSize: size = max } = this.#source;
     const length = Math.min(Math.ceil(max / size), maxConcurrentReceives - this.#receives);
+    const wideningMs = Math.ceil(WIDENING_TRIPS * this.#probe.roundTripMs);
+    const waitMs = Math.max(EMPTY_MS, Math.min(wideningMs, ARRIVAL_MS));
     const counts = await Promise.allSettled(Array.from({ length }, async (_, at) => {
-      const deliveries = await this.#fromSource(Math.min(size, max - at * size), EMPTY_MS);
+      const deliveries = await this.#fromSource(Math.min(size, max - at * size), waitMs);
       this.#hold(deliveries);
       this.#advance();
       return deliveries.length;

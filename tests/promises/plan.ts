@@ -35,6 +35,8 @@ export interface WorkerPlan {
 /** A line to a worker. */
 export type Command =
   | "go"
+  | "wait"
+  | "without fair"
   | "pause"
   | "resume"
   | "the killer is mended"

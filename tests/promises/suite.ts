@@ -13,8 +13,10 @@ import {
   startSql,
 } from "../fixtures/brokers/mod.ts";
 import { environment, IS_SHORT_RUN, test } from "../fixtures/harness.ts";
+import { playFair } from "./fair.ts";
 import { playJobs } from "./jobs.ts";
 import { type LedgerBroker, play } from "./play.ts";
+import { SET_UP_BY_NAME } from "./set_ups.ts";
 import {
   companionTrialsOf,
   SET_UPS,
@@ -64,18 +66,24 @@ export async function ledgerTests(
     );
   }
   const setUp = SET_UPS.find((one) => one.startsWith(name))!;
+  const withStore = {
+    "jobs get their final states": playJobs,
+    ...(SET_UP_BY_NAME[setUp].order !== "key" && { "a fair queue loses nothing": playFair }),
+  };
   for (const kind of IS_SHORT_RUN ? [] : ["Redis", "PostgreSQL"]) {
     const isSql = kind === "PostgreSQL";
-    test(`jobs get their final states: ${setUp}, with kills and restarts of ${kind}`, async () => {
-      const own = isSql
-        ? await startSql("postgres", { own: true })
-        : await startRedis({ own: true, persistent: true });
-      await playJobs(setUp, broker(), own).finally(() => own.stop());
-    }, {
-      ignore: ignore || (isSql && await absentSql("postgres", { own: true })),
-      timeoutMs: TIMEOUT_MS,
-      sanitize: false,
-    });
+    for (const [title, playWith] of Object.entries(withStore)) {
+      test(`${title}: ${setUp}, with kills and restarts of ${kind}`, async () => {
+        const own = isSql
+          ? await startSql("postgres", { own: true })
+          : await startRedis({ own: true, persistent: true });
+        await playWith(setUp, broker(), own).finally(() => own.stop());
+      }, {
+        ignore: ignore || (isSql && await absentSql("postgres", { own: true })),
+        timeoutMs: TIMEOUT_MS,
+        sanitize: false,
+      });
+    }
   }
   // A busy machine can keep the window of one trial closed, but not of all.
   test("some of these trials had an open window", () => {

@@ -50,8 +50,28 @@ const CALLS = {
   tick: { ...RELEASED, "companion.find": 6, "companion.swap": 4 },
 };
 
-async function withService(broker: Traits, work: (service: Service) => Promise<void>) {
-  const service = new Service(broker);
+/** A fair worker counts the queue when a message has come shortly before its look for a backlog. */
+const CALLS_WITH_FAIR = {
+  ...CALLS,
+  debounce: { ...CALLS.debounce, "broker.size": 1 },
+  tick: { ...CALLS.tick, "broker.size": 1 },
+};
+
+/** What the option `fair` adds to a minute without a backlog. */
+const FAIR_CALLS = { idle: { "companion.claim": 59 }, busy: { "broker.size": 120 } };
+
+interface SetUp {
+  readonly traits: Traits;
+  readonly isFair: boolean;
+}
+
+const SET_UPS = Object.entries(BROKERS).flatMap(([name, traits]): [string, SetUp][] => [
+  [name, { traits, isFair: false }],
+  ...name === "Kafka" ? [] : [[`${name}, fair`, { traits, isFair: true }] as [string, SetUp]],
+]);
+
+async function withService({ traits, isFair }: SetUp, work: (service: Service) => Promise<void>) {
+  const service = new Service(traits, isFair);
   try {
     await work(service);
   } finally {
@@ -59,7 +79,7 @@ async function withService(broker: Traits, work: (service: Service) => Promise<v
   }
 }
 
-for (const [name, broker] of Object.entries(BROKERS)) {
+for (const [name, broker] of SET_UPS) {
   test(`${name}: a healthy day has no warning, no unready worker and no idle slot`, () =>
     withService(broker, async (service) => {
       const { clock, tenant, runs } = service;
@@ -147,6 +167,7 @@ for (const [name, broker] of Object.entries(BROKERS)) {
         aboveInfo: service.aboveInfo,
         unready: [...unready],
         crossed: service.crossed,
+        moved: service.moved,
         ran: messages!.map(({ name }) => name).sort(),
         late: messages!.filter(({ name, atMs }) =>
           atMs - dueAtMs.get(name)! > (/(index|job)$/.test(name) ? SECOND : 0)
@@ -159,6 +180,7 @@ for (const [name, broker] of Object.entries(BROKERS)) {
         aboveInfo: [],
         unready: [],
         crossed: [],
+        moved: 0,
         ran: [...dueAtMs.keys()].sort(),
         late: [],
         laterAttempts: [],
@@ -184,11 +206,7 @@ for (const [name, broker] of Object.entries(BROKERS)) {
             await clock.advance(MINUTE);
             return service.calls;
           };
-          const [idle, busy] = [await measure(), await measure(operation)];
-          const more = Object.entries(busy).map((
-            [call, count],
-          ) => [call, count - (idle[call] ?? 0)]);
-          return Object.fromEntries(more.filter(([, count]) => count !== 0));
+          return beyond(await measure(), await measure(operation));
         };
         const publish = (workMs: number, options = {}) =>
           bq.publish(WORK, service.data("work", workMs), options);
@@ -211,6 +229,37 @@ for (const [name, broker] of Object.entries(BROKERS)) {
             });
           }),
         };
-        assert.deepEqual(found, CALLS);
+        assert.deepEqual(found, broker.isFair ? CALLS_WITH_FAIR : CALLS);
       })));
+}
+
+for (const [name, { traits }] of SET_UPS.filter(([, { isFair }]) => isFair)) {
+  test(`${name}: a minute without a backlog makes a fixed number of further calls`, async () => {
+    /** Returns the calls of a minute in which so many long messages run. */
+    const callsOf = async (isFair: boolean, running: number) => {
+      let calls: Record<string, number> = {};
+      await withService({ traits, isFair }, (service) =>
+        service.tenant.run("north", async () => {
+          const bq = service.client();
+          void bq.run();
+          for (let n = 0; n < running; n++) {
+            await bq.publish(WORK, service.data("long", 3 * MINUTE));
+          }
+          await service.clock.advance(MINUTE + 10 * SECOND);
+          service.calls = {};
+          await service.clock.advance(MINUTE);
+          calls = { ...service.calls, moved: service.moved, aboveInfo: service.aboveInfo.length };
+        }));
+      return calls;
+    };
+    const furtherCalls = async (running: number) =>
+      beyond(await callsOf(false, running), await callsOf(true, running));
+    assert.deepEqual({ idle: await furtherCalls(0), busy: await furtherCalls(10) }, FAIR_CALLS);
+  });
+}
+
+/** Returns the counts that differ from the usual ones, as differences. */
+function beyond(usual: Record<string, number>, found: Record<string, number>): object {
+  const more = Object.entries(found).map(([call, count]) => [call, count - (usual[call] ?? 0)]);
+  return Object.fromEntries(more.filter(([, count]) => count !== 0));
 }

@@ -15,6 +15,7 @@ import { mapProvider } from "@bq/core/schema";
 import { type FakeClock, fakeClock } from "@bq/core/testing";
 import type { Delivery, Subscription, Transport } from "@bq/core/transport";
 import { AsyncLocalStorage } from "node:async_hooks";
+import type { StoredTimer } from "../../../features/companion/store.ts";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import type { Traits } from "../traits/simulated_broker.ts";
 
@@ -56,14 +57,18 @@ export class Service {
   readonly crossed: string[] = [];
   readonly jobs: Map<BabelQueue, Jobs> = new Map();
   calls: Record<string, number> = {};
+  /** The number of messages that went into the line of a fair queue. */
+  moved = 0;
   readonly #traits: Traits;
+  readonly #isFair: boolean;
   readonly #queues = new MemoryStore();
   readonly #timers = this.#counting("companion", new MemoryCompanionStore());
   readonly #marks = new Map<unknown, InMemoryStore>();
   readonly #deliveries = new Map<string, number>();
 
-  constructor(traits: Traits) {
+  constructor(traits: Traits, isFair: boolean = false) {
     this.#traits = traits;
+    this.#isFair = isFair;
   }
 
   /** Makes one process of the service. */
@@ -79,7 +84,7 @@ export class Service {
       unknownUrnReleaseDelayMs: 30_000,
       handlerTimeoutMs: 25 * MINUTE,
       shutdownTimeoutMs: 25 * MINUTE,
-      concurrency: 10,
+      concurrency: this.#isFair ? { max: 10, key: ({ data }) => data.owner, fair: true } : 10,
       onEvent: (event) => void (event.level !== "info" && this.aboveInfo.push(event)),
     });
     bq.use({
@@ -103,7 +108,8 @@ export class Service {
 
   /** The payload of the present tenant. */
   data(name: string, workMs: number): object {
-    return { name, workMs, email: `owner@${this.tenant.getStore()}.example` };
+    const owner = this.tenant.getStore();
+    return { name, workMs, owner, email: `owner@${owner}.example` };
   }
 
   async work(
@@ -179,6 +185,12 @@ export class Service {
     });
   };
 
+  #countMoves(written: unknown): void {
+    this.moved += (written as (StoredTimer | { timers: StoredTimer[] })[])
+      .flatMap((one) => "timers" in one ? one.timers : one)
+      .filter(({ queue }) => queue.startsWith("line ")).length;
+  }
+
   #counting<T extends object>(part: string, target: T): T {
     return new Proxy(target, {
       get: (_, name) => {
@@ -187,6 +199,7 @@ export class Service {
         return (...given: unknown[]) => {
           const call = `${part}.${String(name)}`;
           this.calls[call] = (this.calls[call] ?? 0) + 1;
+          if (call === "companion.put" || call === "companion.swap") this.#countMoves(given[0]);
           return Reflect.apply(member, target, given);
         };
       },

@@ -6,16 +6,10 @@
  * @portable long
  */
 
-import {
-  BabelQueue,
-  type ConcurrencyOptions,
-  type KeyOf,
-  memory,
-  MemoryStore,
-  PublishUncertainError,
-} from "@bq/core";
+import { BabelQueue, memory, MemoryStore, PublishUncertainError } from "@bq/core";
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
 import { fakeClock } from "@bq/core/testing";
+import type { ConcurrencyOptions, KeyOf } from "@bq/core/types";
 import { receiveMessages } from "@bq/core/webhook";
 import assert from "node:assert/strict";
 import { Rounds } from "../../../features/companion/fair/rounds.ts";

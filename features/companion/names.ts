@@ -62,3 +62,8 @@ export class Names {
     return `${this.scope} ${messageId}`;
   }
 }
+
+/** Returns true for a name of {@linkcode Names.lineOf}. */
+export function isLine(name: string): boolean {
+  return name.startsWith("line ");
+}

@@ -17,7 +17,9 @@
  * @module
  */
 
+import { projectionOf } from "../../core/projection.ts";
 import { orUndefined } from "../../core/thrown.ts";
+import { isLine } from "./names.ts";
 import type { CompanionStore, StoredTimer, TimerSwap } from "./store.ts";
 import { decodeTimer, type Timer } from "./timer.ts";
 import { originOf, outdatedAmong, outdating, rankOf, spareIdOf } from "./versions.ts";
@@ -85,7 +87,10 @@ export async function putNew(writes: readonly VersionWrite[], call: VersionCall)
     store.change(changes, nowMs, signal),
     retries.length > 0 && store.remove(retries, signal),
   ]);
-  for (const { held } of retries) call.replaced(held!);
+  // An entry of a line is stored as a retry is, although it may never have run.
+  for (const { held, queue } of retries) {
+    if (!isLine(queue) || projectionOf(held!.message.body)?.attempts) call.replaced(held!);
+  }
 }
 
 /** Stores what comes from the handlers of cancelable messages: their retries, and their own next versions. */

@@ -32,7 +32,10 @@ export class IdleSlotWatch {
     const { clock, hub, queue, flow, mayBeFair } = this.#env;
     const { freeSlots } = manager.window;
     const queued = [...manager.deliveries()].filter(({ state }) => state === "queued");
-    const isHeldUp = freeSlots > 0 && queued.length > manager.backlog.lookAhead;
+    const { lookAhead } = manager.backlog;
+    const ofOneKey = [...Map.groupBy(queued, ({ placement }) => placement.key)]
+      .reduce((most, [key, { length }]) => key === undefined ? most : Math.max(most, length), 0);
+    const isHeldUp = freeSlots > 0 && queued.length > lookAhead && ofOneKey >= queued.length / 4;
     this.#sinceMs = isHeldUp ? Math.min(this.#sinceMs, clock.elapsed()) : Infinity;
     if (clock.elapsed() - this.#sinceMs < IDLE_MS) return;
     this.#isOver = true;
@@ -41,7 +44,7 @@ export class IdleSlotWatch {
       : "raise 'concurrency.lookAhead', or give that key its own queue";
     const message =
       `${freeSlots} handlers of '${queue}' are idle, and other keys would wait, because ` +
-      `${queued.length} messages of a busy key have filled the look-ahead; ${cure}`;
+      `${ofOneKey} messages of a busy key wait in the look-ahead; ${cure}`;
     hub.emit({ level: "warn", type: "warning", code: "keyBacklog", message });
   }
 }

@@ -29,14 +29,16 @@ const RECOVERY_MS = 5_000;
 /** The time between two exchanges of the totals, in milliseconds. */
 const TOTALS_MS = 500;
 
-/** Entries of a key that is at its `perKey` go back by so many rounds, so that those of other keys are reached. */
-const SKIPPED_ROUNDS = 1_000;
-/** The longest wait between two claims that bring only such entries, in milliseconds. */
-const MAX_SKIP_REST_MS = 8_000;
+/** After so many entries in a row whose keys are at their `perKey`, the line seems to have no other key. */
+const FUTILE_ENTRIES = 8;
+/** The longest wait between two claims then, in milliseconds. */
+const MAX_SKIP_REST_MS = 2_000;
 
 interface Claimed {
   readonly entry: StoredTimer;
   readonly message: Timer["message"];
+  /** Only known where the worker has a `perKey`. */
+  readonly key: string | undefined;
 }
 
 /** Feeds one subscription. */
@@ -52,8 +54,8 @@ export class Feeder {
   readonly #released: Set<number> = new Set();
   #releasing: Promise<void> | undefined;
   #upkeep: Promise<unknown> | undefined;
-  /** The keys whose entries the last claim has put back. */
-  #skipped: ReadonlySet<string | undefined> = new Set();
+  /** The keys of the entries that were put back since a claim last had a key with room. */
+  #skipped: readonly (string | undefined)[] = [];
   #skipRestMs = 0;
   // Times of `Clock.elapsed`.
   #releasedAtMs = -Infinity;
@@ -95,10 +97,9 @@ export class Feeder {
     const lacking = wanted + target - this.ahead - held;
     if (lacking <= target / 2 || (nowMs < this.#restsUntilMs && !this.#skippedRunsLow())) return;
     if (refusals.size > 0 && refusals.has(names.of(this.#line.queue))) return;
-    const max = this.#skipRestMs > EMPTY_MS && nowMs >= this.#restsUntilMs ? BATCH : lacking;
-    this.#releasing = this.#release(Math.min(max, BATCH), lacking)
+    this.#releasing = this.#release(Math.min(lacking, BATCH))
       .catch(() => {
-        this.#skipped = new Set();
+        this.#skipped = [];
         this.#rest(BACK_OFF_MS);
       })
       .then(() => {
@@ -143,13 +144,12 @@ export class Feeder {
     this.#upkeep = work.catch(() => {}).then(() => this.#upkeep = undefined);
   }
 
-  /** Claims `max` entries, and releases at most `lacking` of them. */
-  async #release(max: number, lacking: number): Promise<void> {
+  async #release(max: number): Promise<void> {
     const { host, releaser } = this.#parts;
     const line = this.#line;
     const untilMs = host.clock.elapsed() + LEASE_MS - REMOVAL_MS;
     const entries = await line.claim(max);
-    const { due, unreadable, skipped, surplus } = this.#sort(entries, lacking);
+    const { due, unreadable, skipped } = this.#sort(entries);
     if (entries.length === 0) return this.#rest(EMPTY_MS);
     const messages = due.map(({ message }) => message);
     this.#remember(messages);
@@ -165,39 +165,29 @@ export class Feeder {
     if (unsent.length > 0) this.#rest(BACK_OFF_MS);
     await line.remove(sent).finally(removed);
     await line.handOver([...unsent, ...unreadable]);
-    await line.putBack(surplus, -1);
-    await line.putBack(skipped, SKIPPED_ROUNDS);
+    // At the end of its key's rounds it leaves no gap, so every key is still in the round at the head.
+    await line.putBack(skipped.map(({ entry, key }) => [entry, line.rounds.next(key)]));
   }
 
   /** Decides what becomes of each claimed entry. While only keys without room come, it claims ever more rarely. */
   #sort(
     entries: readonly StoredTimer[],
-    lacking: number,
-  ): { due: Claimed[] } & Record<"unreadable" | "skipped" | "surplus", StoredTimer[]> {
+  ): { due: Claimed[]; skipped: Claimed[]; unreadable: StoredTimer[] } {
     const room = this.#demand.keyRoom();
-    const [unreadable, skipped, surplus]: [StoredTimer[], StoredTimer[], StoredTimer[]] = [
-      [],
-      [],
-      [],
-    ];
-    const due: Claimed[] = [];
-    const [keys, full] = [new Set<string | undefined>(), new Set<string | undefined>()];
+    const [due, skipped, unreadable]: [Claimed[], Claimed[], StoredTimer[]] = [[], [], []];
     for (const entry of entries) {
       const message = orUndefined(() => decodeTimer(entry.data).message);
       const key = message && this.#demand.hasCap ? this.#keyOf(message) : undefined;
-      keys.add(key);
       if (message === undefined) unreadable.push(entry);
-      else if (!room.take(key)) {
-        skipped.push(entry);
-        full.add(key);
-      } else if (due.length < lacking) due.push({ entry, message });
-      else surplus.push(entry);
+      else (room.take(key) ? due : skipped).push({ entry, message, key });
     }
-    this.#skipped = full;
-    const isFutile = full.size > 0 && full.size === keys.size;
+    const full = skipped.map(({ key }) => key);
+    const areAllFull = full.length > 0 && due.every(({ key }) => full.includes(key));
+    this.#skipped = areAllFull ? [...this.#skipped.slice(-FUTILE_ENTRIES), ...full] : [];
+    const isFutile = this.#skipped.length >= FUTILE_ENTRIES;
     this.#skipRestMs = isFutile ? Math.min(MAX_SKIP_REST_MS, 2 * this.#skipRestMs || EMPTY_MS) : 0;
     this.#rest(this.#skipRestMs);
-    return { due, unreadable, skipped, surplus };
+    return { due, skipped, unreadable };
   }
 
   #keyOf({ body, headers = NO_HEADERS, key = null }: Timer["message"]): string | undefined {
@@ -205,9 +195,9 @@ export class Feeder {
   }
 
   #skippedRunsLow(): boolean {
-    if (this.#skipped.size === 0 || this.ahead > 0) return false;
+    if (this.#skipped.length === 0 || this.ahead > 0) return false;
     const room = this.#demand.keyRoom();
-    return [...this.#skipped].some((key) => room.runsLow(key));
+    return this.#skipped.some((key) => room.runsLow(key));
   }
 
   #remember(messages: readonly Timer["message"][]): void {

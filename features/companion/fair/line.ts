@@ -187,23 +187,22 @@ export class Line {
     for (const entry of entries) this.#parts.releaser.withdraw(entry);
   }
 
-  /**
-   * Puts claimed entries back, a number of rounds behind the head, or before it. Each gets a round of its own, because
-   * a new key waits for the whole round at the head.
-   */
-  async putBack(entries: readonly StoredTimer[], rounds: number, asNew = false): Promise<void> {
-    if (entries.length === 0) return;
+  /** Puts claimed entries back, each into a round. With `asNew` they get a new version. */
+  async putBack(
+    placed: readonly (readonly [entry: StoredTimer, round: number])[],
+    asNew: boolean = false,
+  ): Promise<void> {
+    if (placed.length === 0) return;
     const { calls, writer } = this.#parts;
-    const first = this.rounds.head + (rounds < 0 ? rounds + 1 - entries.length : rounds);
+    const [entries, last] = [placed.map(([entry]) => entry), placed.at(-1)![1]];
     // A swap writes the data again. It also clears the mark of the claim, so that `cancel` works.
-    const swaps = entries.map((expected, at) => {
+    const swaps = placed.map(([expected, dueAtMs]) => {
       const version = asNew ? writer.nextId() : expected.version;
-      return { expected, timers: [{ ...expected, version, dueAtMs: first + at }] };
+      return { expected, timers: [{ ...expected, version, dueAtMs }] };
     });
     await calls.call<unknown>(
       "postpone timers",
-      (store, signal) =>
-        store.swap?.(swaps, signal, true) ?? store.postpone(entries, first, signal),
+      (store, signal) => store.swap?.(swaps, signal, true) ?? store.postpone(entries, last, signal),
     );
     this.isActive = this.hasWaiting = true;
   }
@@ -218,8 +217,11 @@ export class Line {
       "read a fair queue",
       (store, signal) => store.list(this.name, range, signal),
     );
-    // Each gets a new version, so that a slower worker cannot put it back again once it is claimed anew.
-    await this.putBack(claimed.filter(({ dueAtMs }) => dueAtMs <= endedAt), -1, true);
+    const ended = claimed.filter(({ dueAtMs }) => dueAtMs <= endedAt);
+    // Each gets a round of its own, because a new key waits for the whole round at the head.
+    const first = this.rounds.head - ended.length;
+    // With a new version, a slower worker cannot put it back again once it is claimed anew.
+    await this.putBack(ended.map((entry, at) => [entry, first + at]), true);
   }
 
   /** Makes due timers of claimed entries. The releaser then tries them again or parks them, and reports that. */

@@ -56,19 +56,17 @@ test("a slow worker does not recover an entry that another has recovered and cla
   assert.deepEqual({ first: first.length, second: second.length }, { first: 1, second: 0 });
 });
 
-for (const [where, rounds] of [["behind", 1_000], ["before", -1]] as const) {
-  test(`a new key does not wait for the entries that were put back ${where} the head`, async () => {
-    const { store, lineOfWorker } = setUp();
-    const line = lineOfWorker();
-    const entryOf = (id: string, dueAtMs: number): StoredTimer => (
-      { id, version: id, queue: line.name, dueAtMs, data: Uint8Array.of(1) }
-    );
-    await store.put(Array.from({ length: 100 }, (_, at) => entryOf(`big ${at}`, 5_000 + at)));
-    await line.putBack(await line.claim(100), rounds);
+test("a new key does not wait for all the entries of an ended claim", async () => {
+  const { store, lineOfWorker } = setUp();
+  const line = lineOfWorker();
+  const entryOf = (id: string, dueAtMs: number): StoredTimer => (
+    { id, version: id, queue: line.name, dueAtMs, data: Uint8Array.of(1) }
+  );
+  await store.put(Array.from({ length: 100 }, (_, at) => entryOf(`big ${at}`, 1e13 + 1 + at)));
+  await line.recover();
 
-    await line.hasRoom();
-    await store.put([entryOf("small", line.rounds.next("small"))]);
+  await line.hasRoom();
+  await store.put([entryOf("small", line.rounds.next("small"))]);
 
-    assert.deepEqual((await line.claim(2)).map(({ id }) => id), ["big 0", "small"]);
-  });
-}
+  assert.deepEqual((await line.claim(2)).map(({ id }) => id), ["big 0", "small"]);
+});

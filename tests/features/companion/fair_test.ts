@@ -306,6 +306,43 @@ fleetTest("with perKey, a capped backlog leaves the idle slots to other keys", a
   );
 });
 
+for (const [bigMs, lateMs] of [[1_000, 1_000], [250, 1_000], [1_000, 250]] as const) {
+  fleetTest(
+    `with perKey, two backlogs run at their caps: ${bigMs} and ${lateMs} ms`,
+    async (fleet) => {
+      fleet.jobMs = (tenant) => tenant === "big" ? bigMs : lateMs;
+      await fleet.publish("big", 1_000);
+      fleet.worker({ ...FAIR, max: 20, perKey: 2 });
+      await fleet.clock.advance(5_100);
+      await fleet.publish("late", 120);
+      fleet.starts = [];
+      await fleet.clock.advance(60 * lateMs);
+      assert.equal(fleet.of("late").length >= 118, true, `${fleet.of("late").length} starts`);
+      assert.equal(fleet.of("big").length, 120 * lateMs / bigMs);
+    },
+  );
+}
+
+fleetTest("a newer version replaces a message in the line without a warning", async (fleet) => {
+  await fleet.publish("big", 300);
+  fleet.worker();
+  for (const tenant of ["old", "new"]) {
+    await fleet.clock.advance(1_000);
+    await fleet.web.publish(URN, { tenant: "big", note: tenant }, {
+      messageId: "page-7",
+      cancelable: true,
+    });
+    await fleet.clock.advance(300);
+    await fleet.publish("big", 50);
+  }
+  await fleet.clock.advance(45_000);
+  assert.deepEqual({ ...fleet.runs, codes: fleet.codes }, {
+    starts: 401,
+    messages: 401,
+    codes: [],
+  });
+});
+
 fleetTest("with perKey, a lone tenant runs at its cap", async (fleet) => {
   await fleet.publish("big", 300);
   fleet.worker({ ...FAIR, perKey: 3 });

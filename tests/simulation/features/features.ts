@@ -128,8 +128,10 @@ export const FEATURES: readonly Feature[] = [
   {
     name: "keyed limit",
     share: 0.3,
-    add({ settings, chance }): void {
-      const [max, perMs] = chance.pick([[2, 1_000], [5, 1_000], [1_000, 3_600_000]] as const);
+    add({ settings, chance, isFair }): void {
+      // No history uses up the quota of an hour.
+      const quota = isFair ? 10_000 : 1_000;
+      const [max, perMs] = chance.pick([[2, 1_000], [5, 1_000], [quota, 3_600_000]] as const);
       settings.limits.push({ name: "each", max, perMs, isKeyed: true, isShared: false });
     },
   },

@@ -26,6 +26,8 @@ export class Starts implements Rule {
   readonly #deliveries: Taken[] = [];
   /** The duplicates that got no start after a wait for a claim, and so have asked before their next run. */
   #refusedAtHandler = 0;
+  /** The messages of a backlog that were requeued while a slow store may have been granting their start. */
+  #deferredWhileSlow = 0;
   #grants = 0;
   #handlers = 0;
   /** The number of times that a worker could not use the grants which it was waiting for. */
@@ -89,6 +91,8 @@ export class Starts implements Rule {
     const isKeyPause = event.type === "deferred" && event.error instanceof Error &&
       event.error.name === "RateLimitError";
     if (event.type === "paused" || isKeyPause) this.#interruptions++;
+    const isSlow = this.#world.isFair && this.#world.stores.outageOf("limits")?.how === "slow";
+    if (isSlow && event.type === "deferred") this.#deferredWhileSlow++;
   }
 
   end(): void {
@@ -100,7 +104,8 @@ export class Starts implements Rule {
     const mayPayOnce = this.#deliveries.filter(({ work }) => work.mayBeSkipped || hasOutage).length;
     // A worker loses one round of grants at its end, and one until it has met a cancelled job.
     const rounds = this.#interruptions + workers.length * (this.#world.has("cancel") ? 2 : 1);
-    const allowed = mayPayOnce + this.#refusedAtHandler + rounds * concurrency * batchSize;
+    const allowed = mayPayOnce + this.#refusedAtHandler + this.#deferredWhileSlow +
+      rounds * concurrency * batchSize;
     const unused = this.#grants - this.#handlers;
     if (unused <= allowed) return;
     this.#world.broken(

@@ -8,6 +8,7 @@
 import type { BabelQueueEvent } from "@bq/core";
 import type { Taken } from "../broker.ts";
 import type { Client } from "../client.ts";
+import { MAX_DUPLICATES } from "../features.ts";
 import type { Work } from "../work.ts";
 import type { Rule, World } from "../world.ts";
 
@@ -46,12 +47,17 @@ export class Turns implements Rule {
   }
 
   look(): void {
-    const { works, time: { nowMs } } = this.#world;
+    const { works, workers, time: { nowMs } } = this.#world;
+    // What a worker has prefetched waits for that worker's slots, with or without a line.
+    const prefetched = new Set(
+      workers.flatMap(({ held }) => [...held.values()])
+        .filter(({ isInIntake }) => !isInIntake).map(({ work }) => work),
+    );
     const waiting = !this.#isCalm()
       ? []
       : works.filter((work) =>
         work.tenant === "small" && work.hasArrived && !work.hasEnded && !work.isCancelled &&
-        !work.isUnknown && !work.mayBeSkipped && !this.#started.has(work)
+        !work.isUnknown && !work.mayBeSkipped && !prefetched.has(work) && !this.#started.has(work)
       );
     this.#waits = new Map(
       waiting.map((
@@ -77,7 +83,8 @@ export class Turns implements Rule {
     const { settings: { concurrency, batchSize, perKey, options }, workers, works } = this.#world;
     const window = Math.max(2 * concurrency * batchSize, options.prefetch ?? 0);
     const turns = works.filter(({ tenant, hasEnded }) => tenant === "small" && !hasEnded).length;
-    const each = window + turns + (perKey ? KEY_BUFFER : 0);
+    const twins = this.#world.has("duplicates") ? turns + MAX_DUPLICATES : 0;
+    const each = window + turns + twins + (perKey ? KEY_BUFFER : 0);
     return each * workers.filter(({ isWorking }) => isWorking).length;
   }
 

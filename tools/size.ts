@@ -22,9 +22,9 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + redisHttp", ONCE + REDIS, 14],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 27],
-  ["BabelQueue + sqsFetch", CLIENT + SQS, 75],
-  ["BabelQueue + redisHttp", CLIENT + REDIS, 71],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 133],
+  ["BabelQueue + sqsFetch", CLIENT + SQS, 76],
+  ["BabelQueue + redisHttp", CLIENT + REDIS, 72],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 141],
 ];
 
 const lines: string[] = [];

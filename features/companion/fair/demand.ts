@@ -7,7 +7,7 @@
 import type { Clock } from "../../../core/clock.ts";
 import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
 
-/** The work that is released ahead of a fair worker, in milliseconds. */
+/** The most work that is released ahead of a fair worker, in milliseconds. */
 export const AHEAD_MS = 200;
 
 /** The time constant of the pace, in milliseconds. */

@@ -34,6 +34,13 @@ const FUTILE_ENTRIES = 8;
 /** The longest wait between two claims then, in milliseconds. */
 const MAX_SKIP_REST_MS = 2_000;
 
+/**
+ * A newcomer waits behind what is released ahead. So that lasts only for so many releases, and for at least so many
+ * milliseconds.
+ */
+const RELEASES_AHEAD = 8;
+const MIN_AHEAD_MS = 50;
+
 interface Claimed {
   readonly entry: StoredTimer;
   readonly message: Timer["message"];
@@ -57,6 +64,8 @@ export class Feeder {
   /** The keys of the entries that were put back since a claim last had a key with room. */
   #skipped: readonly (string | undefined)[] = [];
   #skipRestMs = 0;
+  /** The mean time of a release, in milliseconds. */
+  #releaseMs = 0;
   // Times of `Clock.elapsed`.
   #releasedAtMs = -Infinity;
   #restsUntilMs = -Infinity;
@@ -91,7 +100,9 @@ export class Feeder {
   feed(held: number): void {
     const { calls, host: { clock }, names, releaser: { refusals } } = this.#parts;
     if (!this.#line.isActive || this.#releasing || calls.isDown) return;
-    const { wanted, ahead: target, unservedMs } = this.#demand;
+    const { wanted, ahead, pace, unservedMs } = this.#demand;
+    const aheadMs = Math.max(MIN_AHEAD_MS, RELEASES_AHEAD * this.#releaseMs);
+    const target = Math.min(ahead, Math.floor(pace * aheadMs));
     const nowMs = clock.elapsed();
     if (Math.min(unservedMs, nowMs - this.#releasedAtMs) >= GONE_MS) this.ahead = 0;
     const lacking = wanted + target - this.ahead - held;
@@ -103,6 +114,7 @@ export class Feeder {
         this.#rest(BACK_OFF_MS);
       })
       .then(() => {
+        this.#releaseMs += (clock.elapsed() - nowMs - this.#releaseMs) / 4;
         this.#releasing = undefined;
         this.#changed();
       });

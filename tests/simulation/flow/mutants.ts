@@ -116,8 +116,8 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
     name: "runs one handler too many for a key",
     file: "runtime/flow/backlog.ts",
     symbol: "Backlog.constructor",
-    text: `OrderingUnits(byKey.perKey`,
-    instead: `OrderingUnits(byKey.perKey + 1`,
+    text: `OrderingUnits(perKey`,
+    instead: `OrderingUnits(perKey + 1`,
     seed: 1,
   },
   {

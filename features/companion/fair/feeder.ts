@@ -40,6 +40,8 @@ const MAX_SKIP_REST_MS = 2_000;
  */
 const RELEASES_AHEAD = 8;
 const MIN_AHEAD_MS = 50;
+/** It is not cut below so many messages. With none ahead, the line gets less beside steady traffic. */
+const MIN_AHEAD = 4;
 
 interface Claimed {
   readonly entry: StoredTimer;
@@ -102,7 +104,7 @@ export class Feeder {
     if (!this.#line.isActive || this.#releasing || calls.isDown) return;
     const { wanted, ahead, pace, unservedMs } = this.#demand;
     const aheadMs = Math.max(MIN_AHEAD_MS, RELEASES_AHEAD * this.#releaseMs);
-    const target = Math.min(ahead, Math.floor(pace * aheadMs));
+    const target = Math.min(ahead, Math.max(MIN_AHEAD, Math.floor(pace * aheadMs)));
     const nowMs = clock.elapsed();
     if (Math.min(unservedMs, nowMs - this.#releasedAtMs) >= GONE_MS) this.ahead = 0;
     const lacking = wanted + target - this.ahead - held;

@@ -24,7 +24,7 @@ export interface SubscriptionParts {
   /** Absent where the worker keeps no records, so that no count could end a crash loop. */
   readonly crashes: CrashCounts | undefined;
   /** Absent for a subscriber that is no worker. */
-  readonly intake: Intake | undefined;
+  readonly intake?: Intake | undefined;
   readonly receiving: AbortSignal;
   /** The due timers of a worker that ends at an empty queue. */
   readonly due: {

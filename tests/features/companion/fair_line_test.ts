@@ -2,6 +2,7 @@
  * The line of a fair queue, when several workers use it at once.
  *
  * @module
+ * @level unit
  */
 
 import assert from "node:assert/strict";

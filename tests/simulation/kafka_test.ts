@@ -72,7 +72,8 @@ test("with order by key about 64 MiB wait behind a busy key, and the rest follow
   };
   const run = bq.run();
   await until(() => time.nowMs > 5_000);
-  assert.equal(bq.health().queues[0]!.inFlight, 64 + 2);
+  // One runs, and the others fill the bound of all that waits without a slot.
+  assert.equal(bq.health().queues[0]!.inFlight, 64 + 1);
   busy.resolve();
   await until(() => cluster.drained);
   let closed = false;

@@ -17,7 +17,7 @@ test("a peek reads every large timer, a few at a time", async () => {
   const pages: number[] = [];
   store.list = async (queue, range) => {
     const page = await list(queue, range);
-    pages.push(page.length);
+    if (queue === "memory:default") pages.push(page.length);
     return page;
   };
   const bq = new BabelQueue(memory(), { companion: defineCompanion(store) });

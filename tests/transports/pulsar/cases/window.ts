@@ -71,7 +71,11 @@ for (
     await fixture.createSubscription();
     await bq.publishMany(numbered(QUICK + SLOW, keys));
     void bq.run();
-    await eventually(() => runs.some(([n]) => n === QUICK) && bq.health().queues[0]!.inFlight === 1)
+    const hasOnly = (count: number) => () =>
+      runs.some(([n]) => n === QUICK) && bq.health().queues[0]!.inFlight === count;
+    // With several slots, a pause keeps its messages until the ordered handlers have ended.
+    if (concurrency !== 1) latch.resolve();
+    await eventually(hasOnly(concurrency === 1 ? 1 : 0))
       .finally(() => (bq.resume(), latch.resolve()));
     await eventually(() => runs.length >= QUICK + SLOW);
     await fixture.holds(fixture.queue, 0);

@@ -49,7 +49,7 @@ export interface ConcurrencyOptions {
   /**
    * Maximum number of concurrent handlers for one key. With 1, a key's messages run in the order of arrival.
    *
-   * @default {no limit; required without `fair`}
+   * @default {no limit; required without fair}
    */
   readonly perKey?: number;
   /**

@@ -15,39 +15,19 @@ import type { HandlerContext } from "../api/context.ts";
 import { SKIPPED } from "../delivery/companion_link.ts";
 import { type Outcome, thrownOutcome } from "../delivery/decide.ts";
 import { type Dispatch, examine } from "../delivery/examine.ts";
-import type { Isolation } from "../isolation/isolation.ts";
 import { mayRiskHook } from "../isolation/verdict.ts";
 import { callHook, finalFailureOf, HOOK_TIMEOUT_MS } from "../delivery/final_failure.ts";
-import type { Backlog } from "../flow/backlog.ts";
-import type { Gate } from "../flow/gate.ts";
-import type { Order } from "../flow/order.ts";
-import type { Prefetch } from "../flow/prefetch.ts";
 import { asPartial, forWorker } from "../delivery/outage.ts";
 import { type OwnSlot, runHandler, type RunOwner } from "../delivery/handler.ts";
 import { LimitedError } from "../delivery/limited_error.ts";
 import type { Payment } from "../delivery/waits.ts";
 import { Run } from "../delivery/run.ts";
-import type { Reporter } from "../settle/reporter.ts";
 import { Reruns } from "./reruns.ts";
+import type { SlotsParts } from "./slots_parts.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
 /** For each slot, so many deliveries may have left it and wait for a last write. */
 const MAX_FINISHING = 2;
-
-/** The parts of its worker that the slots use. */
-export interface SlotsParts {
-  readonly gate: Gate;
-  readonly report: Reporter;
-  readonly order: Order;
-  readonly prefetch: Prefetch;
-  readonly isolation: Isolation<ActiveDelivery>;
-  readonly backlog: Backlog;
-  deliveries(): Iterable<ActiveDelivery>;
-  dependencyFailed(error: Error, forMs: number): void;
-  /** Takes a delivery with its outcome to the settler. */
-  conclude(active: ActiveDelivery, outcome: Outcome): void;
-  leaseLost(active: ActiveDelivery): void;
-}
 
 /** A slot is free as soon as its delivery has an outcome, or goes to the {@linkcode Reruns}. */
 export class HandlerSlots implements BatchOwner, RunOwner {

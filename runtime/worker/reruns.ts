@@ -13,14 +13,14 @@ import { ClaimedError } from "../delivery/claimed_error.ts";
 import type { Outcome } from "../delivery/decide.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import { LimitedError } from "../delivery/limited_error.ts";
+import { MAX_DEPENDENCY_WAIT_MS } from "../delivery/mode.ts";
 import { PartialOutageError } from "../delivery/outage.ts";
 import type { Run } from "../delivery/run.ts";
 import { MAX_WAITING_BYTES, waitingBytes } from "../delivery/waits.ts";
 import { retryAfterOf } from "../flow/gate.ts";
 import { LivingClaims } from "../flow/living_claims.ts";
 import { OutageBackOff } from "../flow/outage_back_off.ts";
-import type { HandlerSlots, SlotsParts } from "./handler_slots.ts";
-import { MAX_DEPENDENCY_WAIT_MS } from "../delivery/mode.ts";
+import type { Slots, SlotsParts } from "./slots_parts.ts";
 
 /** So many deliveries may wait aside, beside one for each slot, which a dead worker may have left. */
 const MAX_ASIDE = 1_000;
@@ -38,12 +38,12 @@ export class Reruns {
   readonly backOff: OutageBackOff;
   readonly #env: DeliveryEnvironment;
   readonly #parts: SlotsParts;
-  readonly #slots: HandlerSlots;
+  readonly #slots: Slots;
   /** The end of each wait for a claim. */
   readonly #claims: Map<ActiveDelivery, Deadline> = new Map();
   readonly #living: LivingClaims = new LivingClaims();
 
-  constructor(env: DeliveryEnvironment, parts: SlotsParts, slots: HandlerSlots) {
+  constructor(env: DeliveryEnvironment, parts: SlotsParts, slots: Slots) {
     this.#env = env;
     this.#parts = parts;
     this.#slots = slots;

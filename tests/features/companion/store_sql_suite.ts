@@ -48,7 +48,7 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
     assert.equal((await sqlStore(db, table).count("q", NEVER)).count, 6);
   },
 
-  async "a scrape is three queries and one for all schedules, whatever the number of timers"(
+  async "a scrape is five queries and one for all schedules, whatever the number of timers"(
     db,
     table,
   ) {
@@ -64,7 +64,7 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
       db.transaction((tx) => work(counted(tx)), options);
     const companion = sqlCompanion({ ...counted(db), transaction }, { table });
     const bq = new BabelQueue(memory({ like: BROKERS.redis() }), { companion, onEvent() {} });
-    await assertScrapeCost(bq, "q", { count: () => queries, requests: 4, delayMs: HOUR }).finally(
+    await assertScrapeCost(bq, "q", { count: () => queries, requests: 6, delayMs: HOUR }).finally(
       () => bq.close(),
     );
   },

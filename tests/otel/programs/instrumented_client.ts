@@ -13,6 +13,7 @@ import { type ClaimingStore, redisStore, sqlStore } from "@bq/core/idempotency";
 import { mysqlExecutor, pgExecutor, type SqlExecutor } from "@bq/core/sql";
 import { redisCompanion } from "@bq/redis";
 import { BasicTracerProvider } from "@opentelemetry/sdk-trace-base";
+import type { Link } from "../../../features/companion/link.ts";
 
 interface Stores {
   readonly companion: Companion;
@@ -85,6 +86,8 @@ async function callsOfRound(round: string): Promise<Record<string, number>> {
 
 // The first round makes the tables, loads the scripts and lets the instrumentation meet the pool.
 await callsOfRound("first");
+// The first timer starts a check of the store, whose calls run beside the others.
+await (await bq.internals.companion as Link).environment.checking;
 const found = await callsOfRound("second");
 await bq.close();
 await close();

@@ -81,6 +81,14 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/flow/limits_test.ts",
   },
   {
+    name: "accepts a fair queue where the broker keeps the order of keys",
+    file: "runtime/api/flow_options.ts",
+    symbol: "obstacleToFairness",
+    text: `capabilities.order !== "key"`,
+    instead: `true`,
+    killedBy: "tests/transports/fair_refusals_test.ts",
+  },
+  {
     name: "SQS: refuses a limit by the broker's key",
     file: "runtime/api/flow_options.ts",
     symbol: "assertKeys",

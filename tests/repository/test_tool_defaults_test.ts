@@ -86,13 +86,16 @@ const BEHAVIOUR: Readonly<Record<string, readonly [string, () => Promise<void>]>
     assert.deepEqual(memory().capabilities.publishDelay, { kind: "native" });
     return Promise.resolve();
   }],
-  "DrainOptions.queue": ["the client's queue", async () => {
-    const transport = new ScriptedTransport();
-    const bq = new BabelQueue(transport, { queue: "mail" });
-    await drain(bq);
-    assert.equal(transport.receives[0]?.queue, "mail");
-    await bq.close();
-  }],
+  "DrainOptions.queue": [
+    "the client's queue, and those that the definitions of its handlers name",
+    async () => {
+      const transport = new ScriptedTransport();
+      const bq = new BabelQueue(transport, { queue: "mail" });
+      await drain(bq);
+      assert.equal(transport.receives[0]?.queue, "mail");
+      await bq.close();
+    },
+  ],
   "DrainOptions.maxMessages": ["undefined", async () => {
     const bq = new BabelQueue(memory(), { deadLetter: true });
     bq.handle(URN, () => {});

@@ -233,6 +233,8 @@ export class Intake {
       await sleep(this.#parts.host.clock, TICK_MS, signal);
       if (signal.aborted) return end();
       this.#feeder.tick();
+      // A receive may be a long poll, and other workers may fill the line meanwhile.
+      if (this.#isFair && this.#demand.wanted > 0) void this.#setup.lines.look(line);
       if (this.#isFair) this.#probeIfDue();
       this.#advance();
     }

@@ -258,6 +258,17 @@ fleetTest("entries whose removal meets a long outage are not released again", as
   assert.deepEqual(fleet.runs, { starts: 300, messages: 300 });
 });
 
+fleetTest("an idle fair worker finds a line during a long poll", async (fleet) => {
+  const idle = fleet.client({ pollTimeoutMs: 20_000 });
+  void idle.run({ concurrency: FAIR });
+  await fleet.clock.advance(2_000);
+  await fleet.web.publish(URN, { tenant: "big" }, { delayMs: 3_600_000, cancelable: true });
+  const [timer] = await fleet.store.list("memory:default", { max: 1 });
+  await fleet.store.put([{ ...timer!, queue: LINE, dueAtMs: 1e9 }]);
+  await fleet.clock.advance(1_500);
+  assert.equal(fleet.starts.length, 1);
+});
+
 fleetTest("the claim of a dead worker comes back at the front", async (fleet) => {
   await fleet.publish("big", 1_000);
   fleet.worker();

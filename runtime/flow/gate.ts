@@ -186,10 +186,15 @@ export class Gate {
     return this.#env.windows.endReservation(active, this.#env.clock.elapsed());
   }
 
+  /** Notes a run whose slot goes to the next message. After a cancelled job, that one pays only if it is to run. */
+  freesSlot({ isCancelled, reachedHandler }: NonNullable<ActiveDelivery["run"]>): void {
+    if (isCancelled && !reachedHandler) this.limits?.payLate("jobs");
+  }
+
   /** Notes that a delivery is no longer at work. After a probe without a verdict, the next one may start. */
   ended(active: ActiveDelivery): void {
     this.#env.windows.endReservation(active);
-    if (active.run!.isCancelled && !active.run!.reachedHandler) this.limits?.payLate("jobs");
+    this.freesSlot(active.run!);
     if (active !== this.#probe) return;
     this.#probe = undefined;
     this.#notify();

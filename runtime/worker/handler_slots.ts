@@ -139,6 +139,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     const keepsSlot = mode.endsWithQueue || run.call || active.placement.suspect || gate.paused ||
       order.source.cumulative || tally.run.count >= MAX_FINISHING * flow.concurrency;
     if (keepsSlot) return;
+    gate.freesSlot(run);
     active.moveTo("finishing");
     run.hasSlot = false;
     this.busy--;

@@ -106,6 +106,14 @@ export class Intake {
     return !this.#setup.receiving.aborted && !this.#setup.worker.isolates();
   }
 
+  /**
+   * True when the messages of a full key go back into the line. Only those that the worker takes make room for a
+   * release then, or two workers would pass theirs back and forth without a pause.
+   */
+  get #bounces(): boolean {
+    return this.#isFair && this.#demand.hasCap;
+  }
+
   /** As {@linkcode Subscription.receive}. */
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { lines, line, worker } = this.#setup;
@@ -119,6 +127,7 @@ export class Intake {
       await look;
       return deliveries = await this.#restOfLine(max);
     } finally {
+      if (this.#bounces) this.#feeder.arrived(deliveries.length);
       this.#demand.answered(max, deliveries.length);
     }
   }
@@ -181,7 +190,7 @@ export class Intake {
     this.#receives++;
     try {
       const deliveries = await this.#source.receive(max, waitMs);
-      this.#feeder.arrived(deliveries.length);
+      if (!this.#bounces) this.#feeder.arrived(deliveries.length);
       if (this.#isFair) {
         this.#mover.returned = Math.max(0, this.#mover.returned - deliveries.length);
         for (const { body } of deliveries) {

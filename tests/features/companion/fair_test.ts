@@ -354,6 +354,20 @@ fleetTest("a newer version replaces a message in the line without a warning", as
   });
 });
 
+fleetTest("with perKey, two workers do not pass messages back and forth", async (fleet) => {
+  fleet.jobMs = (tenant) => tenant === "big" ? 1_000 : 250;
+  let moves = 0;
+  fleet.faults["put"] = (call) => ++moves > 1_000 ? refuse() : call();
+  await fleet.publish("big", 600);
+  fleet.worker({ ...FAIR, max: 20, perKey: 2 });
+  fleet.worker({ ...FAIR, max: 20, perKey: 2 });
+  await fleet.clock.advance(10_000);
+  await fleet.publish("quick", 800);
+  await fleet.clock.advance(55_000);
+  assert.ok(moves <= 300, `${moves} moves`);
+  assert.equal(fleet.of("quick").length, 800);
+});
+
 fleetTest("with perKey, a lone tenant runs at its cap", async (fleet) => {
   await fleet.publish("big", 300);
   fleet.worker({ ...FAIR, perKey: 3 });

@@ -13,6 +13,7 @@ import type { ConcurrencyOptions, KeyOf } from "@bq/core/types";
 import { receiveMessages } from "@bq/core/webhook";
 import assert from "node:assert/strict";
 import { Rounds } from "../../../features/companion/fair/rounds.ts";
+import { hashOf } from "../../../features/companion/hash.ts";
 import { markFull } from "../../../transports/kit/rules.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -302,6 +303,24 @@ fleetTest("beyond its bound in bytes, a line takes no more, and warns once", asy
   await fleet.clock.advance(85_000);
   assert.deepEqual(fleet.runs, { starts: 160, messages: 160 });
   assert.deepEqual(fleet.codes, ["fairQueueFull"]);
+});
+
+fleetTest("beyond its bound in number, a line takes no more, and warns once", async (fleet) => {
+  await fleet.publish("big", 300);
+  fleet.worker();
+  await fleet.clock.advance(1_500);
+  // As if other workers had moved so many.
+  await fleet.store.change([{ key: `line ${hashOf(LINE)} messages`, by: 200_000 }]);
+  const before = await fleet.inLine();
+  await fleet.publish("late", 300);
+  await fleet.clock.advance(5_000);
+  assert.ok(await fleet.inLine() < before);
+  await fleet.clock.advance(70_000);
+  assert.deepEqual({ ...fleet.runs, codes: fleet.codes }, {
+    starts: 600,
+    messages: 600,
+    codes: ["fairQueueFull"],
+  });
 });
 
 fleetTest("with perKey, a capped backlog leaves the idle slots to other keys", async (fleet) => {

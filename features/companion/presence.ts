@@ -171,13 +171,15 @@ export class Presence {
     const oldest = all.sort((a, b) => a.startedAtMs - b.startedAtMs).slice(0, MAX_RUNNING);
     const running = oldest.map((active) => {
       const { urn, messageId, attempt } = active.subject();
-      const sinceMs = Math.round(clock.now() - clock.elapsed() + active.startedAtMs);
+      const offsetMs = clock.now() - clock.elapsed();
+      const { progressAtMs } = active.run!;
       return {
         urn: urn.slice(0, MAX_TEXT),
         messageId: messageId.slice(0, MAX_TEXT),
         traceId: active.message.traceId.slice(0, MAX_TEXT),
         attempt,
-        sinceMs,
+        sinceMs: Math.round(active.startedAtMs + offsetMs),
+        ...(progressAtMs > -Infinity && { progressAtMs: Math.round(progressAtMs + offsetMs) }),
       };
     });
     return {

@@ -5,8 +5,11 @@
  */
 
 import { decodeWindow } from "../../core/text.ts";
-import { messageOf, orUndefined, typeNameOf } from "../../core/thrown.ts";
+import { isA, messageOf, orUndefined, typeNameOf } from "../../core/thrown.ts";
+import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import type { CompanionLink, CompanionWorker } from "../../runtime/delivery/companion_link.ts";
+import { delayOf } from "../../runtime/delivery/decide.ts";
+import { LimitedError } from "../../runtime/delivery/limited_error.ts";
 import { ReleasedUrns } from "./released_urns.ts";
 import { DUE_MEMBER } from "./timer.ts";
 import {
@@ -40,6 +43,7 @@ interface Runs {
   /** The failures, fading with time. */
   failures: number;
   handled: number;
+  handledAtMs?: number;
   failed: number;
   /** The last durations, as a ring. */
   readonly durationsMs: number[];
@@ -54,6 +58,7 @@ export class RecentRuns {
   #failed = { messageId: "", atMs: -Infinity, otherAtMs: -Infinity };
   readonly #byUrn: Map<string, Runs> = new Map();
   readonly #released: ReleasedUrns = new ReleasedUrns();
+  readonly #deferred: ReleasedUrns = new ReleasedUrns();
   readonly #options: CompanionWorker["client"];
   /** The last first attempt. It is read only at a report, because a handler must not pay for that. */
   #sample: Active | undefined;
@@ -67,11 +72,19 @@ export class RecentRuns {
   /** Notes the end of an attempt. */
   add(active: Active, outcome: Parameters<CompanionLink["ran"]>[2], nowMs: number): void {
     const { urn, reconciled, messageId } = active.message;
+    if (outcome.kind === "deferred") {
+      const { error } = outcome;
+      // A duplicate waits for its twin, and the user has asked for a limit.
+      if (isA(error, ClaimedError) || isA(error, LimitedError)) return;
+      return this.#deferred.add(urn, delayOf(error, "deferred") ?? 0, nowMs, messageId);
+    }
     const hasFailed = outcome.kind !== "handled";
+    if (!hasFailed) this.#deferred.delete(urn);
     if (outcome.kind === "unknown_urn") {
       // With these two strategies, a program expects unknown URNs, so they are no failures.
-      if (this.#options.onUnknownUrn === "delete") return;
-      if (this.#options.onUnknownUrn === "release") return this.#released.add(urn, nowMs);
+      const { onUnknownUrn, unknownUrnReleaseDelayMs: delayMs } = this.#options;
+      if (onUnknownUrn === "delete") return;
+      if (onUnknownUrn === "release") return this.#released.add(urn, delayMs, nowMs);
       this.unknown++;
     }
     if (hasFailed) {
@@ -102,6 +115,7 @@ export class RecentRuns {
     } else {
       runs.longestMs = Math.max(runs.longestMs, tookMs);
       runs.handled++;
+      runs.handledAtMs = nowMs;
     }
   }
 
@@ -111,15 +125,16 @@ export class RecentRuns {
     nowMs: number,
     unixMs: number,
   ): RecentWork {
-    const { stallAfterMs, unknownUrnReleaseDelayMs } = this.#options;
-    const released = this.#released.report(unknownUrnReleaseDelayMs, nowMs, unixMs - nowMs);
+    const { stallAfterMs } = this.#options;
+    const released = this.#released.report(nowMs, unixMs - nowMs);
+    const deferred = this.#deferred.report(nowMs, unixMs - nowMs);
     const fading = 0.5 ** (Math.max(0, nowMs - this.#reportedAtMs) / HALF_LIFE_MS);
     this.#reportedAtMs = nowMs;
     for (const runs of this.#byUrn.values()) runs.failures *= fading;
     if (this.#sample) this.#waitedMs = waitOf(this.#sample, unixMs - nowMs);
     this.#sample = undefined;
-    const hung = running.filter(({ message, startedAtMs }) =>
-      nowMs - startedAtMs >=
+    const hung = running.filter(({ message, advancedAtMs }) =>
+      nowMs - advancedAtMs >=
         Math.max(stallAfterMs, OVERRUN * (this.#byUrn.get(message.urn)?.longestMs ?? 0))
     );
     const { messageId, atMs, otherAtMs } = this.#failed;
@@ -133,14 +148,18 @@ export class RecentRuns {
       waitedMs: this.#waitedMs,
       urns: this.#urns(unixMs - nowMs),
       ...(released.length > 0 && { released }),
+      ...(deferred.length > 0 && { deferred }),
     };
   }
 
   #urns(offsetMs: number): UrnWork[] {
     const all = [...this.#byUrn].map(([urn, runs]) => ({ urn, ...runs })).sort(byTrouble);
-    return all.slice(0, MAX_ROW_URNS).map(({ urn, handled, failed, durationsMs, lastError }) => ({
+    return all.slice(0, MAX_ROW_URNS).map((
+      { urn, handled, handledAtMs, failed, durationsMs, lastError },
+    ) => ({
       urn: cutText(urn),
       handled,
+      ...(handledAtMs !== undefined && { handledAtMs: Math.round(handledAtMs + offsetMs) }),
       failed,
       ...(durationsMs.length > 0 && { typicalMs: +medianOf(durationsMs)!.toPrecision(3) }),
       ...(lastError &&

@@ -29,6 +29,12 @@ export interface UrnWork {
   readonly failed: number;
   /** The median duration of the last 15 runs, in milliseconds; absent when no handler has run. */
   readonly typicalMs?: number;
+  /**
+   * The end of the last handler that has returned, in Unix milliseconds. Only a worker's row has it.
+   *
+   * @internal
+   */
+  readonly handledAtMs?: number;
   /** The last failure; absent without one. */
   readonly lastError?: {
     /** The first 300 characters of the error's message, redacted as that of a dead letter is. */
@@ -40,7 +46,7 @@ export interface UrnWork {
   };
 }
 
-/** A URN that a worker releases, because it has no handler for it. Times are Unix milliseconds. */
+/** A URN that a worker releases, because it has no handler for it or the handler defers it. Times are Unix milliseconds. */
 export interface ReleasedUrn {
   /** The URN. */
   readonly urn: string;
@@ -50,6 +56,12 @@ export interface ReleasedUrn {
   readonly atMs: number;
   /** The time by which some worker gets that message again, if it is still on the queue. */
   readonly backByMs: number;
+  /**
+   * The longest delay of a deferral, in milliseconds, and the id of the message where it was always the same.
+   *
+   * @internal
+   */
+  readonly deferral?: { readonly longestMs: number; readonly onlyId: string | null };
 }
 
 /** Orders URNs: the latest failure first, then the busiest. */
@@ -75,7 +87,7 @@ export interface RecentWork {
   readonly onlyFailing?: string | null;
   /** The URNs with the longest successful runs, if those took ten seconds or more. */
   readonly longestMs: readonly (readonly [urn: string, ms: number])[];
-  /** The handler slots whose run has taken `stallAfterMs`, and much longer than is usual. */
+  /** The handler slots whose run has shown no progress for `stallAfterMs`, and for much longer than is usual. */
   readonly hung: number;
   /** The time that the last first attempt had waited since its publish or its due time, in milliseconds. */
   readonly waitedMs?: number | undefined;
@@ -85,6 +97,12 @@ export interface RecentWork {
   readonly urns?: readonly UrnWork[];
   /** The URNs that it has lately released for want of a handler; absent without any. */
   readonly released?: readonly ReleasedUrn[];
+  /**
+   * The URNs that its handlers have deferred since they last handled one; absent without any.
+   *
+   * @internal
+   */
+  readonly deferred?: readonly ReleasedUrn[];
 }
 
 /** A message whose handler is running. */
@@ -99,6 +117,8 @@ export interface RunningMessage {
   readonly attempt: number;
   /** The start of the handler, in Unix milliseconds. */
   readonly sinceMs: number;
+  /** The last time that it reported new progress as a job, in Unix milliseconds; absent before the first. */
+  readonly progressAtMs?: number;
 }
 
 /** The work of one process on one queue. */

@@ -31,7 +31,7 @@ export class JobRun {
   readonly #ctx: MessageContext;
   readonly #keepMs: number;
   readonly #hadFailed: boolean;
-  #progress: { readonly value: unknown; isStored: boolean } | undefined;
+  #progress: { readonly value: unknown; readonly text: string; isStored: boolean } | undefined;
   #writing: Promise<unknown> | undefined;
   #isOver = false;
 
@@ -82,7 +82,10 @@ export class JobRun {
   }
 
   progress(value: unknown): void {
-    this.#progress = { value, isStored: false };
+    const text = JSON.stringify(value);
+    // A loop that hangs may repeat its last value.
+    if (text !== this.#progress?.text) this.#ctx.runAbort.progressed?.();
+    this.#progress = { value, text, isStored: false };
   }
 
   /** Stores the state and the progress at each beat, and looks for a cancel, until the result is called. */

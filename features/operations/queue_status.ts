@@ -22,7 +22,8 @@ export interface QueueStatus {
   readonly state: QueueState;
   /**
    * A problem beside the state. The label, the reason and the cure then describe this problem. `failing` stands
-   * for handlers that throw, workers that crash again and again, and a URN that no worker handles.
+   * for handlers that throw, workers that crash again and again, and a URN that no worker handles
+   * or that is only deferred.
    */
   readonly condition?: "failing" | "scheduleLate";
   /** True for the pause of an operator or of the program itself, and for its backlog. Neither is an outage. */

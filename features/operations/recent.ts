@@ -71,11 +71,16 @@ export function runsLongJobs(
   all: readonly FoundWorker[],
 ): boolean {
   // A job that has just begun counts too, because the stall ends up to a second later.
-  const long = running.filter(({ urn, sinceMs }) =>
-    seenAtMs - sinceMs >= MINUTE_MS / 2 || usualMs(all, urn) > MINUTE_MS
-  );
+  const long = running
+    .map(({ urn, sinceMs, progressAtMs }) => ({ urn, forMs: seenAtMs - (progressAtMs ?? sinceMs) }))
+    .filter(({ urn, forMs }) => forMs >= MINUTE_MS / 2 || usualMs(all, urn) > MINUTE_MS);
   return recent !== undefined && !recent.hasStallLimit && long.length > 0 &&
-    long.every(({ urn, sinceMs }) => seenAtMs - sinceMs < usualMs(all, urn));
+    long.every(({ urn, forMs }) => forMs < usualMs(all, urn));
+}
+
+/** Returns true when a worker runs a job that has lately reported new progress, and that a message may wait behind. */
+export function showsProgress({ running, seenAtMs }: FoundWorker): boolean {
+  return running.some(({ progressAtMs = -Infinity }) => seenAtMs - progressAtMs < MINUTE_MS);
 }
 
 /** Returns the age of the backlog by the messages that the workers started last, for a broker that cannot tell it. */

@@ -21,11 +21,12 @@ import {
   RECENT_MINUTES,
   runsLongJobs,
   sampledAgeMs,
+  showsProgress,
   usualMs,
 } from "./recent.ts";
 import type { CountOptions } from "./stats.ts";
 import { hasCompanion, statsWithTimers, type TimedQueueStats, untilAborted } from "./timers.ts";
-import { unhandledOf, urnsOf } from "./urns.ts";
+import { deferredOf, unhandledOf, urnsOf } from "./urns.ts";
 import { type FoundWorker, type QueueWork, workers, workersIn } from "./workers.ts";
 
 /** The counts of a queue, with its status. */
@@ -69,6 +70,8 @@ const MIN_FAILURES = 10;
 const OVERDUE_MS = 60_000;
 /** A URN that is released for this long, in milliseconds, no longer waits for a rolling deploy. */
 const UNHANDLED_MS = 900_000;
+/** A URN whose messages are only deferred for this long, in milliseconds, waits for something that does not come. */
+const DEFERRED_MS = 1_800_000;
 
 const STALL_CURE =
   "'bq workers' shows what they run. Read their logs, and give handlers a time-out.";
@@ -170,6 +173,7 @@ function withStatus(facts: Facts): QueueWithStatus {
     crashing(facts, first.state) ?? [],
     failing(facts, first.state) ?? [],
     unhandled(facts, first.state) ?? [],
+    deferring(facts, first.state) ?? [],
     effects,
     scheduleLate(facts, first.state) ?? [],
   );
@@ -313,6 +317,22 @@ function unhandled({ work, nowMs }: Facts, state: QueueState): QueueStatus | und
   };
 }
 
+function deferring({ work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
+  const [first, ...others] = deferredOf(work?.workers ?? [], nowMs)
+    .filter(({ forMs }) => forMs >= DEFERRED_MS);
+  if (first === undefined) return undefined;
+  const more = others.length > 0 ? ` So it is with ${counted(others.length, "other URN")}.` : "";
+  return {
+    state,
+    condition: "failing",
+    label: "only deferring",
+    reason: `The workers have deferred '${first.urn}' for ${
+      ageText(first.forMs)
+    }, and have handled none of its messages.${more}`,
+    cure: "Check what its handler waits for. The event 'deferred' has the error that it throws.",
+  };
+}
+
 function overdue({ overdueMs }: Facts): QueueStatus | undefined {
   if (overdueMs < OVERDUE_MS) return undefined;
   return statusOf(
@@ -335,6 +355,7 @@ function behind({ counts, work }: Facts, causes: readonly QueueStatus[]): QueueS
   const busyMs = Math.max(
     BUSY_BACKLOG_MS,
     ...isLong ? [] : [...urns].map((urn) => usualMs(live, urn)),
+    !isLong && live.some(showsProgress) ? BACKLOG_MS : 0,
   );
   if (ageMs === null || ageMs < Math.min(BACKLOG_MS, isBusy ? busyMs : Infinity)) return undefined;
   const status = statusOf(

@@ -45,6 +45,29 @@ export function unhandledOf(
     .sort((a, b) => b.forMs - a.forMs);
 }
 
+/**
+ * Returns the URNs whose messages are deferred again and again while none is handled, with the duration of that.
+ * The longest is first. One message that waits for something does not count, nor does one long delay of all.
+ */
+export function deferredOf(
+  workers: readonly FoundWorker[],
+  nowMs: number,
+): { readonly urn: string; readonly forMs: number }[] {
+  const work = Map.groupBy(workers.flatMap(({ recent }) => recent?.urns ?? []), ({ urn }) => urn);
+  const reports = workers.flatMap(({ recent }) => recent?.deferred ?? []);
+  return [...Map.groupBy(reports, ({ urn }) => urn)].flatMap(([urn, parts]) => {
+    const ids = new Set(parts.map(({ deferral }) => deferral?.onlyId));
+    const isOne = ids.size === 1 && !ids.has(null);
+    if (isOne || parts.every(({ backByMs }) => backByMs <= nowMs)) return [];
+    // A worker of 0.7.0 does not say when it has handled one.
+    const successes = work.get(urn)?.filter(({ handled }) => handled > 0) ?? [];
+    const handledAtMs = Math.max(...successes.map(({ handledAtMs }) => handledAtMs ?? nowMs));
+    const forMs = Math.min(spanOf(parts), nowMs - handledAtMs);
+    const longestMs = Math.max(...parts.map(({ deferral }) => deferral?.longestMs ?? 0));
+    return forMs >= 2 * longestMs ? [{ urn, forMs }] : [];
+  }).sort((a, b) => b.forMs - a.forMs);
+}
+
 function spanOf(parts: readonly ReleasedUrn[]): number {
   return Math.max(...parts.map(({ atMs }) => atMs)) -
     Math.min(...parts.map(({ sinceMs }) => sinceMs));

@@ -141,6 +141,7 @@ export interface ContextParts {
     signal(): AbortSignal;
     race<T>(work: Promise<T>): Promise<T>;
     cancel(reason: Error): void;
+    progressed?(): void;
     beforeMark?: BeforeMark | undefined;
     hasMark?: boolean;
     beforeCutOff?: ((isRequeued: boolean) => Promise<unknown> | undefined) | undefined;

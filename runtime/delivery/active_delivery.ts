@@ -189,6 +189,11 @@ export class ActiveDelivery {
     return this.run?.startedAtMs ?? 0;
   }
 
+  /** When its last handler started or last reported new progress. */
+  get advancedAtMs(): number {
+    return Math.max(this.startedAtMs, this.run?.progressAtMs ?? 0);
+  }
+
   /** True when it must not run before another delivery, which has its ordering unit or its key. */
   follows(other: ActiveDelivery): boolean {
     const { placement: { key }, delivery: { orderingUnit } } = this;

@@ -107,7 +107,7 @@ export interface CompanionLink {
   ran(
     active: ActiveDelivery,
     queue: string,
-    outcome: Extract<Outcome, { kind: "handled" | "failed" | "unknown_urn" }>,
+    outcome: Extract<Outcome, { kind: "handled" | "failed" | "deferred" | "unknown_urn" }>,
     nowMs: number,
   ): void;
   /** Decides by a policy that can delay, where the broker's own way does not keep the time. */

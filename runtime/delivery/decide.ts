@@ -300,7 +300,7 @@ export function cutByTier(
 }
 
 /** The wait that the handler asked for. It is unchecked when the error was changed, or made by another copy of this library. */
-function delayOf(error: unknown, code: "retry_after" | "deferred"): number | undefined {
+export function delayOf(error: unknown, code: "retry_after" | "deferred"): number | undefined {
   if (codeOf(error) !== code) return undefined;
   const delayMs = orUndefined(() => (error as { delayMs?: unknown }).delayMs);
   return typeof delayMs === "number" && delayMs >= 0 && delayMs < Infinity ? delayMs : undefined;

@@ -21,6 +21,8 @@ export class Run {
   readonly isFirst: boolean;
   /** The start of the handler, in milliseconds of `Clock.elapsed`. A hook keeps that of the failed run. */
   startedAtMs: number;
+  /** When its handler last reported new progress, by the same clock. */
+  progressAtMs: number = -Infinity;
   /** The call of a batch handler whose slot it shares. */
   call: BatchCall | undefined;
   /** False once it has left its slot. */
@@ -82,6 +84,11 @@ export class Run {
   cancel(reason: Error): void {
     this.isCancelled ||= this.reason === undefined;
     this.abort(reason);
+  }
+
+  /** Notes that its handler has got further, so that it does not count as stalled. */
+  progressed(): void {
+    this.progressAtMs = this.#timers.clock.elapsed();
   }
 
   /** The time until its time-out, in milliseconds. */

@@ -43,6 +43,8 @@ export interface Load {
   >;
   /** As {@linkcode HandlerSlots.starts}. */
   readonly starts: number;
+  /** The last time that a running handler reported new progress; -Infinity for none. */
+  readonly progressAtMs: number;
   /** The arrival of the oldest delivery in the backlog. */
   readonly waitingSinceMs: number;
   /** The time since which a message keeps its partition, group or key from going on. */
@@ -172,21 +174,23 @@ export class DeliveryManager implements SettlerOwner {
   /** Returns a snapshot. It visits every delivery, so the way of a message does not call it. */
   load(): Load {
     const [{ starts, lateResults }, { loops, settling }] = [this.#slots, this.settler];
-    let [waitingSinceMs, blockedSinceMs] = [Infinity, loops.sinceMs];
+    let [waitingSinceMs, blockedSinceMs, progressAtMs] = [Infinity, loops.sinceMs, -Infinity];
     const counts = { inFlight: 0, delayedLocally: 0 };
     const stalls = new Set<StallReason | undefined>();
     for (const active of this.#active.values()) {
       const { wait } = active;
       if (wait || active.isAtWork) counts[wait?.countsAs ?? "inFlight"]++;
       stalls.add(wait?.stall);
+      if (active.isAtWork) progressAtMs = Math.max(progressAtMs, active.run!.progressAtMs);
       if (active.waits) waitingSinceMs = Math.min(waitingSinceMs, active.arrivedAtMs);
       else if (active.run && this.#order.isOrdered(active)) {
-        blockedSinceMs = Math.min(blockedSinceMs, active.startedAtMs);
+        blockedSinceMs = Math.min(blockedSinceMs, active.advancedAtMs);
       }
     }
     return {
       counts: { ...counts, settling, lateResults },
       starts,
+      progressAtMs,
       waitingSinceMs,
       blockedSinceMs,
       suspectSinceMs: this.isolation.ready.length > 0 ? this.isolation.stalledSinceMs : Infinity,

@@ -242,6 +242,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     if (outcome.kind === "deferred" && gate.pausesFor(outcome.error)) {
       this.reruns.metRetryAfter(active, outcome);
     } else {
+      if (ran && kind === "deferred") companion?.link?.ran(active, queue, outcome, nowMs);
       const isFailedProbe = ran && gate.judge(active, outcome) && outcome.kind === "failed";
       if (!isFailedProbe || !this.reruns.takeProbe(active, outcome.error)) {
         this.#conclude(active, outcome);

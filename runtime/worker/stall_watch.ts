@@ -14,13 +14,20 @@ export interface StallWatchEnvironment extends DeliveryEnvironment {
   countWaiting(queue: string): Promise<number>;
 }
 
+/** What running handlers cause. It is no stall while one of them reports new progress. */
+const BEHIND_HANDLERS: readonly (StallReason | undefined)[] = [
+  "handlersBusy",
+  "blocked",
+  "suspect",
+];
+
 /** The worker lets it look about once a second. It asks the broker only when a stall has lasted. */
 export class StallWatch {
   /** The stall that was reported and is not over. */
   stall: Stall | undefined;
   readonly #env: StallWatchEnvironment;
   #starts = 0;
-  /** The first look without a start since, by `Clock.elapsed`. */
+  /** The first look without a start or progress since, by `Clock.elapsed`. */
   #obstructedSinceMs = Infinity;
   /** A stall that has lasted, if messages wait. Its time is that of `Clock.elapsed`. */
   #suspected: Stall | undefined;
@@ -37,11 +44,14 @@ export class StallWatch {
    * @param hasWaiting True when messages wait in the worker itself.
    */
   look(load: Load, obstacle: StallReason | undefined, hasWaiting: boolean): void {
-    const { starts, blockedSinceMs, suspectSinceMs } = load;
+    const { starts, progressAtMs, blockedSinceMs, suspectSinceMs } = load;
     const { clock, options: { stallAfterMs } } = this.#env;
     const nowMs = clock.elapsed();
     if (obstacle === undefined || starts !== this.#starts) this.#obstructedSinceMs = Infinity;
     if (obstacle !== undefined) this.#obstructedSinceMs = Math.min(this.#obstructedSinceMs, nowMs);
+    if (BEHIND_HANDLERS.includes(obstacle)) {
+      this.#obstructedSinceMs = Math.max(this.#obstructedSinceMs, progressAtMs);
+    }
     this.#starts = starts;
     const suspected = this.#suspected = nowMs - this.#obstructedSinceMs >= stallAfterMs
       ? { reason: obstacle!, sinceMs: this.#obstructedSinceMs }

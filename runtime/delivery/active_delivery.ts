@@ -194,13 +194,6 @@ export class ActiveDelivery {
     return Math.max(this.startedAtMs, this.run?.progressAtMs ?? 0);
   }
 
-  /** True when it must not run before another delivery, which has its ordering unit or its key. */
-  follows(other: ActiveDelivery): boolean {
-    const { placement: { key }, delivery: { orderingUnit } } = this;
-    return other.arrival < this.arrival && (key !== undefined && key === other.placement.key ||
-      orderingUnit !== undefined && orderingUnit === other.delivery.orderingUnit);
-  }
-
   /** The part of an event that names this message. */
   subject(): EventSubject {
     const { urn, messageId, reconciled, neverSettled } = this.message;

@@ -21,7 +21,6 @@ export interface BatchMember {
   readonly run:
     | { readonly reason?: Error | undefined; pauseTimeout(startsOver: true): () => void }
     | undefined;
-  follows(other: BatchMember): boolean;
 }
 
 /** The handler slots, as a batch sees them. */
@@ -32,6 +31,8 @@ export interface BatchOwner {
   together(contexts: readonly MessageContext[], work: () => Promise<void>): Promise<void>;
   /** Returns true when a failure of this member is not retried. */
   isLastAttempt(member: BatchMember): boolean;
+  /** Returns true when a member must not run before another one. */
+  follows(member: BatchMember, other: BatchMember): boolean;
 }
 
 /** Runs one piece of work in the asynchronous context in which it was made. */
@@ -230,16 +231,17 @@ export class BatchCall {
 
   /** Takes the arrivals that pass no earlier member of their unit. */
   #takeInOrder(): Arrival[] {
+    const owner = this.#owner;
     const taken: Arrival[] = [];
     const late: BatchMember[] = [];
     for (const active of this.#members) {
       const arrival = this.#arrivals.get(active);
-      if (arrival === undefined || late.some((other) => active.follows(other))) {
+      if (arrival === undefined || late.some((other) => owner.follows(active, other))) {
         late.push(active);
         continue;
       }
       this.#arrivals.delete(active);
-      const ahead = this.#runningAgain.find(([other]) => active.follows(other));
+      const ahead = this.#runningAgain.find(([other]) => owner.follows(active, other));
       if (ahead !== undefined) {
         late.push(active);
         arrival.result.reject(ahead[1]);

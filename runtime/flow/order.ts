@@ -30,6 +30,14 @@ export class Order {
       (placement.key !== undefined && this.#env.flow.byKey?.perKey === 1);
   }
 
+  /** True when a message must not run before another one, which has its ordering unit or its key with `perKey: 1`. */
+  follows({ arrival, delivery, placement }: ActiveDelivery, other: ActiveDelivery): boolean {
+    const key = this.#env.flow.byKey?.perKey === 1 ? placement.key : undefined;
+    const unit = delivery.orderingUnit;
+    return other.arrival < arrival && (key !== undefined && key === other.placement.key ||
+      unit !== undefined && unit === other.delivery.orderingUnit);
+  }
+
   /** True when a message that has run would lose its place or an attempt on the broker. */
   requeueHarms(active: ActiveDelivery): boolean {
     return this.isOrdered(active) || this.#env.choices.turnedAway === "keep";

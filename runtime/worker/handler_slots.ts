@@ -181,6 +181,10 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     return turn;
   }
 
+  follows(active: ActiveDelivery, other: ActiveDelivery): boolean {
+    return this.#parts.order.follows(active, other);
+  }
+
   isLastAttempt({ message }: ActiveDelivery): boolean {
     return message.reconciled + 1 >= (message.maxAttempts ?? this.#env.options.maxAttempts);
   }

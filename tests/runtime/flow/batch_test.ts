@@ -121,6 +121,19 @@ test("a batch takes several messages of a key in order, and the next batch of th
     assert.deepEqual(calls, ["012", "46", "35"]);
   }));
 
+test("an item that waits does not hold up its key where perKey keeps no order", () =>
+  withFlow({ concurrency: { perKey: 3, key: ({ data }) => data.tenant } }, async (fixture) => {
+    const { bq, clock, put, start } = fixture;
+    let failures = 1;
+    bq.use((_, next) => failures-- > 0 ? Promise.reject(new DependencyError("down")) : next());
+    const calls: string[] = [];
+    bq.handleBatch(URN, (items) => void calls.push(numbers(items)), { maxSize: 3 });
+    await put("aab");
+    await start();
+    await clock.advance(1_000);
+    assert.deepEqual(calls, ["12", "0"]);
+  }));
+
 test("an item whose plug-in waits for a dependency is not overtaken within its key", () =>
   withFlow({ concurrency: { perKey: 1, key: ({ data }) => data.tenant } }, async (fixture) => {
     const { bq, clock, put, start } = fixture;

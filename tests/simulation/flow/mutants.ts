@@ -124,7 +124,7 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
     name: "lets an item overtake a late one of its unit",
     file: "runtime/delivery/batch_call.ts",
     symbol: "BatchCall.#takeInOrder",
-    text: `late.some((other) => active.follows(other))`,
+    text: `late.some((other) => owner.follows(active, other))`,
     instead: `false`,
     seed: 256,
   },

@@ -215,10 +215,14 @@ class View {
     return this.#receiving.some((worker) => !this.#isBehindKey(worker, { work }));
   }
 
-  /** True when `perKey` earlier deliveries of its tenant are in a worker. */
+  /** True when `perKey` earlier deliveries of its tenant are in a worker, or so many run that have passed it at a limit. */
   #isBehindKey({ held }: Client, one: Pick<Taken, "work">): boolean {
     let left = this.#world.settings.perKey?.perKey ?? Infinity;
     if (left === Infinity) return false;
+    const running = [...held.values()].filter(({ work, isRunning }) =>
+      isRunning && work.tenant === one.work.tenant
+    );
+    if (running.length >= left) return true;
     for (const other of held.values()) {
       if (other === one) break;
       if (other.work.tenant === one.work.tenant && !other.isInIntake) left--;

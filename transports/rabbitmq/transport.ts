@@ -283,7 +283,7 @@ const NEEDS_ITS_CONSUMER = /^(durable|auto_delete|x-single-active-consumer)$/;
 
 async function listen(open: Open, book: Book<Arrived>): Promise<RabbitmqSource> {
   const { receiving, books, sources } = open;
-  const { queue, options: { snapshot } } = book;
+  const { queue, options: { snapshot, fair, prefetch, concurrency } } = book;
   await receiving.broker.open();
   for (const earlier of books) {
     if (earlier.queue !== queue || !earlier.stopped.aborted) continue;
@@ -293,6 +293,10 @@ async function listen(open: Open, book: Book<Arrived>): Promise<RabbitmqSource> 
   const waiting = snapshot ? await countReady(receiving, queue) : undefined;
   const difference = snapshot ? undefined : await receiving.queues.differenceOf(queue);
   if (difference !== undefined) open.exceptions.vanishing(queue, difference);
+  const widens = fair && prefetch !== concurrency && open.options.receive === "consume";
+  if (widens && !snapshot && !receiving.queues.isChecked(queue)) {
+    open.exceptions.widensPrefetch(queue);
+  }
   const isFixed = NEEDS_ITS_CONSUMER.test(difference ?? "");
   const source = new RabbitmqSource(book, open, waiting, isFixed);
   sources.set(book, source);

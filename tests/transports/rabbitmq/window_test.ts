@@ -6,10 +6,11 @@
  */
 
 import assert from "node:assert/strict";
-import type { BabelQueue, BabelQueueOptions } from "@bq/core";
+import type { BabelQueue } from "@bq/core";
 import { memoryCompanion } from "@bq/core/companion";
 import { settleOne } from "@bq/core/testing";
 import type { Delivery } from "@bq/core/transport";
+import { rabbitmq } from "@bq/rabbitmq";
 import amqp from "amqplib";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { U } from "../../contract/vectors.ts";
@@ -373,8 +374,11 @@ test(
 );
 
 /** Handles one message with a new client. Returns the texts of its warnings `promiseLimited`. */
-async function limitsOf({ client }: Fixture, options: BabelQueueOptions = {}): Promise<string[]> {
-  const { bq, seen } = client({ deadLetter: true, ...options });
+async function limitsOf(
+  { client }: Fixture,
+  ...[options, transport]: Parameters<Fixture["client"]>
+): Promise<string[]> {
+  const { bq, seen } = client({ deadLetter: true, ...options }, transport);
   await bq.handle(U, () => {}).consume({ maxMessages: 1, waitMs: 60_000 });
   await bq.close();
   assert.equal(seen.of("handled").length, 1);
@@ -396,6 +400,22 @@ for (
         await (await fixture.admin.channel()).assertQueue(fixture.queue, settings);
         await fill(fixture.client().bq, 1);
         assert.deepEqual((await limitsOf(fixture)).map((text) => loss.test(text)), [true]);
+      }),
+    { ignore, timeoutMs: 240_000 },
+  );
+}
+
+for (const [declare, warns] of [[undefined, false], ["passive", true]] as const) {
+  test(
+    `a fair worker with a fixed prefetch and declare ${declare} ${warns ? "warns" : "is silent"}`,
+    () =>
+      withFixture(broker(), async (fixture) => {
+        await fill(fixture.client().bq, 1);
+        const concurrency = { max: 1, fair: true, key: () => "one" };
+        const options = { companion: memoryCompanion(), prefetch: 100, concurrency };
+        const transport = rabbitmq(broker().url, { ...(declare && { declare }) });
+        const limits = await limitsOf(fixture, options, transport);
+        assert.equal(/in spite of the fixed prefetch/.test(limits.join()), warns);
       }),
     { ignore, timeoutMs: 240_000 },
   );

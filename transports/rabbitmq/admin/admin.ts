@@ -203,6 +203,11 @@ export class Queues {
     return this.#differences.get(queue);
   }
 
+  /** Returns false when neither `differenceOf` nor a declaration has told whether a queue has auto-delete. */
+  isChecked(queue: string): boolean {
+    return typeof this.#options.declare === "object" || this.#differences.has(queue);
+  }
+
   /** Returns the `x-max-length` of a queue, if that was the answer of `differenceOf`. */
   maxLengthOf(queue: string): number | undefined {
     return this.#maxLengths.get(queue);

@@ -50,6 +50,16 @@ export class Exceptions {
     }
   }
 
+  /** A fixed `prefetch` is what protects a queue with auto-delete that the worker cannot look at. */
+  widensPrefetch(queue: string): void {
+    if (!this.#isFirst(`vanishing ${queue}`)) return;
+    this.#warn(
+      "rabbitmqTransientQueue",
+      `'fair' replaces the consumer of '${queue}' in spite of the fixed prefetch, and the worker ` +
+        "cannot check the queue: if it has auto-delete, that deletes it with its messages",
+    );
+  }
+
   /** The broker confirms the messages of a new quorum queue about a second before the queue itself is on disk. */
   lostAfterDeclaring(queue: string): void {
     if (!this.#isFirst(`new ${queue}`)) return;

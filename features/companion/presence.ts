@@ -12,16 +12,15 @@ import type { Names } from "./names.ts";
 import type { RecentRuns } from "./recent_runs.ts";
 import { KEPT_MS, type WorkerReport } from "./store.ts";
 import type { StoreCalls } from "./store_calls.ts";
-import { ROW_LIFE_MS, type WorkerQueue, type WorkerRow } from "./worker_row.ts";
+import { cutText, ROW_LIFE_MS, type WorkerQueue, type WorkerRow } from "./worker_row.ts";
 
 /** The time between two rows, in milliseconds. */
 const INTERVAL_MS = 2_000;
 
 const MINUTE_MS = 60_000;
 
-/** The most running messages of a queue that a row names, and the most characters of a URN or an id. */
+/** The most running messages of a queue that a row names. */
 const MAX_RUNNING = 20;
-const MAX_TEXT = 200;
 
 type Count = WorkerReport["counts"][number];
 
@@ -174,9 +173,9 @@ export class Presence {
       const offsetMs = clock.now() - clock.elapsed();
       const { progressAtMs } = active.run!;
       return {
-        urn: urn.slice(0, MAX_TEXT),
-        messageId: messageId.slice(0, MAX_TEXT),
-        traceId: active.message.traceId.slice(0, MAX_TEXT),
+        urn: cutText(urn),
+        messageId: cutText(messageId),
+        traceId: cutText(active.message.traceId),
         attempt,
         sinceMs: Math.round(active.startedAtMs + offsetMs),
         ...(progressAtMs > -Infinity && { progressAtMs: Math.round(progressAtMs + offsetMs) }),

@@ -144,7 +144,7 @@ export class RecentRuns {
       // The messages of a batch share a slot.
       hung: new Set(hung.map((one) => one.run?.call ?? one)).size,
       ...(nowMs - atMs < RECENT_MS &&
-        { onlyFailing: nowMs - otherAtMs < RECENT_MS ? null : messageId.slice(0, 200) }),
+        { onlyFailing: nowMs - otherAtMs < RECENT_MS ? null : cutText(messageId) }),
       waitedMs: this.#waitedMs,
       urns: this.#urns(unixMs - nowMs),
       ...(released.length > 0 && { released }),
@@ -170,7 +170,7 @@ export class RecentRuns {
   #highest(field: "failures" | "longestMs", least: number): [string, number][] {
     return [...this.#byUrn].filter(([, runs]) => runs[field] >= least)
       .sort(([, a], [, b]) => b[field] - a[field]).slice(0, MAX_NAMED)
-      .map(([urn, runs]) => [urn.slice(0, 200), +runs[field].toPrecision(3)]);
+      .map(([urn, runs]) => [cutText(urn), +runs[field].toPrecision(3)]);
   }
 }
 

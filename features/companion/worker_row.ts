@@ -76,7 +76,7 @@ export function medianOf(values: readonly number[]): number | undefined {
 
 /** Cuts a foreign text to the length that a row allows. */
 export function cutText(text: string, max: number = 200): string {
-  return text.slice(0, max).toWellFormed();
+  return text.slice(0, max).replace(/[\ud800-\udbff]$/, "").toWellFormed();
 }
 
 /** What a worker knows from the handlers that have finished. */

@@ -8,6 +8,7 @@ import type { BabelQueue, JsonObject } from "@bq/core";
 import { type CommandUnknownOpts, InvalidArgumentError } from "@commander-js/extra-typings";
 import { applicationOf } from "../application.ts";
 import { examples } from "../arguments.ts";
+import { UsageError } from "../exit.ts";
 import type { serveInspector } from "../inspector/serve.ts";
 import type { Session } from "../session.ts";
 
@@ -30,6 +31,10 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
       "its public URL behind a proxy, such as https://ops.example.com",
     )
     .option("--write", "allow redrive, drop, edit and pause")
+    .addHelpText(
+      "after",
+      "\nSet BQ_METRICS_TOKEN to let Prometheus scrape /metrics with that token.",
+    )
     .addHelpText("after", examples("bq serve", "bq serve orders mail --write --port 8080"))
     .action(async (named, options) => {
       if (options.host && !LOOPBACK.test(options.host)) {
@@ -39,13 +44,22 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
             "Listen on loopback, and reach it through 'ssh -L' or a TLS proxy on this machine.",
         );
       }
+      const metricsToken = metricsTokenOf(session);
       const application = await applicationOf(session);
       const check = (urn: string, data: unknown): Promise<void> =>
         application.checkStored(urn, data as JsonObject);
       const queues = await session.queues(named);
       session.guessCompanion();
       const bq = await session.client();
-      await serve(session, bq, { ...options, ...queues, check, label: session.label });
+      if (metricsToken && !queues.queues && !bq.transport.queues) {
+        session.out.problem(
+          "warning",
+          `This broker does not list its queues, so /metrics covers only '${bq.internals.queue}'. ` +
+            "Name the queues, as in 'bq serve orders mail'.",
+        );
+      }
+      const { label } = session;
+      await serve(session, bq, { ...options, ...queues, check, label, metricsToken });
     });
 
   program.command("demo")
@@ -57,6 +71,22 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
       const demo = await startDemo();
       await serve(session, demo.bq, { ...options, write: true }).finally(() => demo.stop());
     });
+}
+
+/** A secret mount or a `.env` file often adds a line break or quotes. No message shows the value. */
+function metricsTokenOf({ io, out }: Session): string | undefined {
+  let token: string | undefined;
+  try {
+    token = io.env["BQ_METRICS_TOKEN"]?.trim().replace(/^(["'])(.*)\1$/, "$2");
+  } catch {
+    // Deno may allow only a list of variables, and the pages need no token.
+    return undefined;
+  }
+  if (token === "") out.problem("warning", "BQ_METRICS_TOKEN is empty, so /metrics stays closed.");
+  if (!token || /^[!-~]+$/.test(token)) return token;
+  throw new UsageError(
+    "Cannot use BQ_METRICS_TOKEN: a bearer token is printable ASCII, without spaces",
+  );
 }
 
 /** Ctrl-C is the way to end a server, so its exit code is 0. */
@@ -71,6 +101,7 @@ async function serve(
     out.value({ url, write: options.write ?? false, ...(options.publicUrl && { port }) });
   } else out.line(url);
   if (options.publicUrl) out.note(`The proxy must pass its requests to port ${port}.`);
+  if (options.metricsToken) out.note("Prometheus may scrape /metrics with BQ_METRICS_TOKEN.");
   const rights = options.write
     ? "It may redrive, drop, edit and pause"
     : "It is read-only; --write allows changes";

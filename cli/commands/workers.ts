@@ -18,6 +18,7 @@ import { messageOf, systemClock, withTimeout } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { examples } from "../arguments.ts";
 import type { Column, Output, Part } from "../output.ts";
+import { isProblem } from "../problems.ts";
 import type { Session } from "../session.ts";
 import { age, number, workerState } from "../words.ts";
 import { chartLines } from "../work_chart.ts";
@@ -103,8 +104,9 @@ async function statusesOf(
 }
 
 /** The label of a status, and its reason. */
-export function statusParts({ label, reason, cure, planned }: QueueStatus): [Part, Part] {
-  return [cure && !planned ? { text: label, style: "yellow" } : label, `. ${reason}`];
+export function statusParts(status: QueueStatus): [Part, Part] {
+  const { label, reason } = status;
+  return [isProblem(status) ? { text: label, style: "yellow" } : label, `. ${reason}`];
 }
 
 /** `paused for 3m: deploy`. */

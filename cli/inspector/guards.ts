@@ -31,8 +31,8 @@ export function secured(response: Response): Response {
 }
 
 /** An answer in plain text, for a request that does not get a page. */
-export function refusal(status: number, text: string): Response {
-  const headers = { "content-type": "text/plain; charset=utf-8" };
+export function refusal(status: number, text: string, more: Record<string, string> = {}): Response {
+  const headers = { "content-type": "text/plain; charset=utf-8", ...more };
   return secured(new Response(`${text}\n`, { status, headers }));
 }
 

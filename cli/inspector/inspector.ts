@@ -13,6 +13,7 @@ import { isKnownHost, isSameOrigin, refusal, secured } from "./guards.ts";
 import { addJobRoutes } from "./job_routes.ts";
 import { checkedOptions, type InspectorOptions } from "./options.ts";
 import { addReading } from "./reading.ts";
+import { Scrapes } from "./scrapes.ts";
 import { Site } from "./site.ts";
 import { errorPage, statusOf } from "./views/error.ts";
 import { addTracing } from "./tracing.ts";
@@ -23,7 +24,8 @@ import { addWriting } from "./writing.ts";
 const MAX_FORM_BYTES = 2 ** 20;
 
 /**
- * Creates the inspector of a client, as a fetch handler that mounts in any server.
+ * Creates the inspector of a client, as a fetch handler that mounts in any server. Beside its
+ * pages it answers `/metrics`, with the status of each queue for Prometheus.
  *
  * @example Behind your own check
  * ```ts
@@ -75,14 +77,7 @@ export function handlerOf(site: Site): (request: Request) => Promise<Response> {
 }
 
 function pagesOf(site: Site): Hono {
-  const app = new Hono({
-    // Some servers take the base path away before they call a mounted handler, and some do not.
-    getPath(request: Request): string {
-      const { pathname } = new URL(request.url);
-      const inside = `${pathname}/`.startsWith(`${site.base}/`);
-      return (inside ? pathname.slice(site.base.length) : pathname) || "/";
-    },
-  });
+  const app = new Hono({ getPath: (request: Request): string => site.pathOf(request) });
   app.use(bodyLimit({
     maxSize: MAX_FORM_BYTES,
     onError() {
@@ -93,6 +88,8 @@ function pagesOf(site: Site): Hono {
     const headers = { "content-type": type, "cache-control": "private, max-age=86400" };
     app.get(`/${name}`, (c) => c.body(text, 200, headers));
   }
+  const scrapes = new Scrapes(site);
+  app.get("/metrics", () => scrapes.answer());
   addReading(app, site);
   addTracing(app, site);
   addWriting(app, site);

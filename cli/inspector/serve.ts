@@ -15,6 +15,7 @@ import { type AddressInfo, isIP } from "node:net";
 import { refusal, secured } from "./guards.ts";
 import { handlerOf } from "./inspector.ts";
 import { checkedOptions, type InspectorOptions } from "./options.ts";
+import { Scrapes } from "./scrapes.ts";
 import { Site } from "./site.ts";
 
 /** Where the inspector listens, and what it allows. */
@@ -38,6 +39,12 @@ export interface ServeOptions
    * @default {the address that it listens on}
    */
   readonly publicUrl?: string;
+  /**
+   * The bearer token that opens `/metrics`, and nothing else.
+   *
+   * @default {none, so that the route is closed}
+   */
+  readonly metricsToken?: string | undefined;
 }
 
 /** An inspector that listens. */
@@ -59,7 +66,7 @@ export async function serveInspector(
   bq: BabelQueue,
   options: ServeOptions = {},
 ): Promise<InspectorServer> {
-  const { port = 0, host = "127.0.0.1", publicUrl, ...rest } = options;
+  const { port = 0, host = "127.0.0.1", publicUrl, metricsToken, ...rest } = options;
   // An empty host would mean every address of the machine.
   plainName("host", host);
   if (!Number.isInteger(port) || port < 0 || port > 65_535) {
@@ -77,7 +84,11 @@ export async function serveInspector(
     bq,
     checkedOptions({ ...rest, hosts: [...named, ...own], basePath, authorize }),
   );
-  const listener = getRequestListener(handlerOf(site), { overrideGlobalObjects: false });
+  const [pages, metrics] = [handlerOf(site), metricsOf(site, metricsToken)];
+  const listener = getRequestListener(
+    (request) => site.pathOf(request) === "/metrics" ? metrics(request) : pages(request),
+    { overrideGlobalObjects: false },
+  );
   const server = createServer(listener);
   try {
     await once(server.listen(port, host), "listening");
@@ -120,14 +131,38 @@ function behind(front: URL, { pathname, search }: URL): string {
   return front.origin + (isWhole ? pathname : front.pathname + pathname.slice(1)) + search;
 }
 
+/** Compares in a time that tells nothing about the secret. */
+function isSame(offered: string, secret: string): boolean {
+  const digest = (text: string): Uint8Array => createHash("sha256").update(text).digest();
+  return timingSafeEqual(digest(offered), digest(secret));
+}
+
+/**
+ * Answers `/metrics` under any host name, because Prometheus uses that of a service. A page that
+ * rebinds its name gains nothing: a browser never adds a bearer token by itself.
+ */
+function metricsOf(site: Site, token: string | undefined): (request: Request) => Promise<Response> {
+  const scrapes = new Scrapes(site);
+  return async ({ method, headers }) => {
+    const offered = /^Bearer +(\S+)$/i.exec(headers.get("authorization") ?? "")?.[1];
+    if (!token || !isSame(offered ?? "", token)) {
+      return refusal(
+        401,
+        "Cannot give the metrics: start 'bq serve' with BQ_METRICS_TOKEN, and send that as a bearer token",
+        { "www-authenticate": "Bearer" },
+      );
+    }
+    if (method === "GET" || method === "HEAD") return secured(await scrapes.answer());
+    return refusal(405, "Cannot give the metrics: use GET", { allow: "GET, HEAD" });
+  };
+}
+
 /** Trades the token of the first address for a cookie, so that it leaves the address bar. */
 function tokenCheck(
   token: string,
   front: URL | undefined,
 ): (request: Request) => boolean | Response {
-  const digest = (text: string): Uint8Array => createHash("sha256").update(text).digest();
-  const isToken = (text: string | null | undefined): boolean =>
-    timingSafeEqual(digest(text ?? ""), digest(token));
+  const isToken = (text: string | null | undefined): boolean => isSame(text ?? "", token);
   return (request) => {
     const url = new URL(request.url);
     // A browser shares cookies between the ports of a host.

@@ -84,6 +84,13 @@ export class Site {
     return this.bq.internals.clock.now();
   }
 
+  /** The route of a request. Some servers take the base path away before they call a mounted handler, and some do not. */
+  pathOf(request: Request): string {
+    const { pathname } = new URL(request.url);
+    const inside = `${pathname}/`.startsWith(`${this.base}/`);
+    return (inside ? pathname.slice(this.base.length) : pathname) || "/";
+  }
+
   /** The address of a page. Names go into the query, where any text is safe. */
   link(page: string, query: Query = {}): string {
     const given = Object.entries(query).filter(([, value]) => value);

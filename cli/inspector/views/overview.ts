@@ -6,6 +6,7 @@
 
 import type { QueueStats, QueueStatus, QueueWithStatus } from "@bq/core/operations";
 import { html } from "hono/html";
+import { isProblem } from "../../problems.ts";
 import type { Depth, Site } from "../site.ts";
 import { count, counted, duration, errorText, type Html, shown } from "./format.ts";
 import { emptyState, layout, warningList } from "./layout.ts";
@@ -23,7 +24,7 @@ function numberOf(row: QueueStats, key: Counted): number | null {
 }
 
 /** The ready and delayed messages include those in the companion, which does not tell them while it is down. */
-function isKnown(row: QueueStats, key: Counted): boolean {
+export function isKnown(row: QueueStats, key: Counted): boolean {
   if (key === "deadLetters") return row.deadLetters !== null;
   return !row.unknown?.includes(key) && !(key !== "inFlight" && row.timers === null);
 }
@@ -105,7 +106,7 @@ export function overviewPage(
   const mending = rows.filter(({ deadLetters }) => deadLetters).length;
   const summary = counted(rows.length, "queue") + (mending ? `, ${mending} with dead letters` : "");
   const rank = ({ status, further, error, deadLetters }: QueueWithStatus): number => {
-    const isInTrouble = error || [status, ...further].some(({ cure, planned }) => cure && !planned);
+    const isInTrouble = error || [status, ...further].some(isProblem);
     return isInTrouble ? 0 : status.planned ? 1 : deadLetters ? 2 : 3;
   };
   const sorted = rows.toSorted((a, b) => rank(a) - rank(b));

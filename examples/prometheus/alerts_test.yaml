@@ -387,3 +387,325 @@ tests:
             value: 1
           - labels: '{alertname="QueueHasNoWorker",queue="orders"}'
             value: 1
+
+  - name: problems that replace each other raise one alert, whose text names those of its own environment
+    interval: 1m
+    input_series:
+      - series: bq_inspector_up{job="inspector"}
+        values: 1x40
+      - series: bq_inspector_problem{env="production",queue="orders",condition="stalled",label="workers stalled"}
+        values: 1x3 stale _x3 1x3 stale
+      - series: bq_inspector_problem{env="production",queue="orders",condition="failing",label="workers crashing"}
+        values: _x4 1x3 stale _x3 1x10 stale
+      - series: bq_inspector_problem{env="staging",queue="orders",condition="silent",label="workers silent"}
+        values: _x9 1x4 stale
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - labels: '{alertname="QueueHasProblem",env="production",queue="orders"}'
+            value: 1
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="QueueHasProblem",env="production",queue="orders"}'
+            value: 1
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 26m
+        exp_samples: []
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: QueueHasProblem
+        exp_alerts:
+          - exp_labels: { env: production, queue: orders }
+            exp_annotations:
+              summary: "orders: workers crashing, workers stalled"
+              description: The inspector and 'bq stats' give the reason and the cure.
+      - eval_time: 20m
+        alertname: QueueHasProblem
+        exp_alerts:
+          - exp_labels: { env: production, queue: orders }
+            exp_annotations:
+              summary: "orders: workers crashing"
+              description: The inspector and 'bq stats' give the reason and the cure.
+
+  - name: a status that the rules do not know raises the alert, also across a failed scrape
+    interval: 1m
+    input_series:
+      - series: bq_inspector_up{job="inspector"}
+        values: 1x40
+      - series: bq_inspector_problem{queue="orders",condition="novel",label="novel"}
+        values: 1x4 stale 1x20
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - labels: '{alertname="QueueHasProblem",queue="orders"}'
+            value: 1
+
+  - name: without an age, a queue that nobody reads fires, but not one that is drained or paused
+    interval: 1m
+    input_series:
+      - series: bq_inspector_up{job="inspector"}
+        values: 1x40
+      - series: bq_inspector_problem{queue="unread",condition="noWorker",label="no worker"}
+        values: 1x40
+      - series: bq_inspector_depth{queue="unread",state="ready"}
+        values: 1+1x40
+      - series: bq_inspector_problem{queue="drained",condition="noWorker",label="no worker"}
+        values: 1x40
+      - series: bq_inspector_depth{queue="drained",state="ready"}
+        values: 5+5x7 5+5x7 5+5x7 5+5x7 5+5x7
+      - series: bq_inspector_problem{queue="young",condition="noWorker",label="no worker"}
+        values: 1x40
+      - series: bq_inspector_depth{queue="young",state="ready"}
+        values: 1+1x40
+      - series: bq_inspector_age_seconds{queue="young"}
+        values: 30x40
+      - series: bq_inspector_problem{queue="paused",condition="noWorker",label="no worker"}
+        values: 1x40
+      - series: bq_inspector_depth{queue="paused",state="ready"}
+        values: 1+1x40
+      - series: bq_inspector_status{queue="paused",state="paused"}
+        values: 1x40
+      - series: bq_inspector_problem{queue="rare",condition="noWorker",label="no worker"}
+        values: _ 1x13 stale
+      - series: bq_inspector_depth{queue="rare",state="ready"}
+        values: 0 1x13 0x25
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - labels: '{alertname="QueueHasProblem",queue="unread"}'
+            value: 1
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples:
+          - labels: '{alertname="QueueHasProblem",queue="unread"}'
+            value: 1
+
+  - name: a pause that only its worker knows excuses the backlog, and nothing else
+    interval: 1m
+    input_series:
+      - series: bq_inspector_up{job="inspector"}
+        values: 1x40
+      - series: bq_inspector_problem{queue="paused",condition="fallingBehind",label="falling behind"}
+        values: 1x40
+      - series: bq_paused{queue="paused",reason="manual"}
+        values: 1x40
+      - series: bq_inspector_problem{queue="timed",condition="timersOverdue",label="timers overdue"}
+        values: 1x40
+      - series: bq_paused{queue="timed",reason="manual"}
+        values: 1x40
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - labels: '{alertname="QueueHasProblem",queue="timed"}'
+            value: 1
+
+  - name: one inspector loses its broker, one dies, and one is replaced
+    interval: 1m
+    input_series:
+      - series: bq_inspector_up{job="cut",instance="a"}
+        values: 1x5 0x25
+      - series: bq_inspector_up{job="dead",instance="b"}
+        values: 1x5 stale
+      - series: bq_inspector_up{job="deployed",instance="old"}
+        values: 1x5 stale
+      - series: bq_inspector_up{job="deployed",instance="new"}
+        values: _x8 1x22
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - labels: '{alertname="InspectorDown",job="cut"}'
+            value: 1
+          - labels: '{alertname="InspectorDown",job="dead"}'
+            value: 1
+
+  - name: the companion fails for a worker, an inspector and a lone publisher, but an idle publisher's old failure is no outage
+    interval: 1m
+    input_series:
+      - series: bq_inspector_up{job="inspector"}
+        values: 1x40
+      - series: bq_companion_up{env="a",job="worker",instance="cut"}
+        values: 0x30
+      - series: bq_in_flight{env="a",job="worker",instance="cut",queue="orders"}
+        values: 0x30
+      - series: bq_ok{env="a",job="worker",instance="cut"}
+        values: 1x30
+      - series: bq_companion_up{env="a",job="worker",instance="well"}
+        values: 1x30
+      - series: bq_companion_up{env="a",job="web"}
+        values: 0x30
+      - series: bq_inspector_companion_up{env="b",job="inspector"}
+        values: 0x30
+      - series: bq_companion_up{env="c",job="web"}
+        values: 0x30
+      - series: bq_companion_up{env="restart",job="web"}
+        values: 0x2 1x27
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - labels: '{alertname="CompanionDown",env="a",job="worker"}'
+            value: 1
+          - labels: '{alertname="CompanionDown",env="b",job="inspector"}'
+            value: 1
+          - labels: '{alertname="CompanionDown",env="c",job="web"}'
+            value: 1
+
+  - name: publishes keep failing, but one failure and a short outage raise nothing
+    interval: 1m
+    input_series:
+      - series: bq_ok{instance="a"}
+        values: 1x40
+      - series: bq_publish_failures_total{queue="blocked"}
+        values: 0+2x40
+      - series: bq_publish_failures_total{queue="rare"}
+        values: 0 1x2 2x2 3x2 4x2 5x2
+      - series: bq_publish_failures_total{queue="once"}
+        values: 0 1x39
+      - series: bq_publish_failures_total{queue="restart"}
+        values: 0 500 1000 1500x37
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples: []
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - labels: '{alertname="PublishesFail",queue="blocked"}'
+            value: 1
+          - labels: '{alertname="PublishesFail",queue="rare"}'
+            value: 1
+
+  - name: nothing is scraped at all
+    interval: 1m
+    input_series:
+      - series: up{job="worker"}
+        values: 0x30
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - labels: '{alertname="NoWorkerWorks"}'
+            value: 1
+
+  - name: staging's workers do not stand in for production's, whichever label tells them apart
+    interval: 1m
+    input_series:
+      - series: bq_ok{cluster="production"}
+        values: 1x5 stale
+      - series: bq_in_flight{cluster="production",queue="orders"}
+        values: 1x5 stale
+      - series: bq_ok{cluster="staging"}
+        values: 1x30
+      - series: bq_in_flight{cluster="staging",queue="orders"}
+        values: 1x30
+      - series: bq_ok{namespace="production"}
+        values: 1x5 stale
+      - series: bq_in_flight{namespace="production",queue="orders"}
+        values: 1x5 stale
+      - series: bq_ok{namespace="staging"}
+        values: 1x30
+      - series: bq_in_flight{namespace="staging",queue="orders"}
+        values: 1x30
+      - series: bq_ok{env="production"}
+        values: 1x5 stale
+      - series: bq_in_flight{env="production",queue="orders"}
+        values: 1x5 stale
+      - series: bq_ok{env="staging"}
+        values: 1x30
+      - series: bq_in_flight{env="staging",queue="orders"}
+        values: 1x30
+      - series: bq_ok{environment="production"}
+        values: 1x5 stale
+      - series: bq_in_flight{environment="production",queue="orders"}
+        values: 1x5 stale
+      - series: bq_ok{environment="staging"}
+        values: 1x30
+      - series: bq_in_flight{environment="staging",queue="orders"}
+        values: 1x30
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - labels: '{alertname="QueueHasNoWorker",cluster="production",queue="orders"}'
+            value: 1
+          - labels: '{alertname="NoWorkerWorks",cluster="production"}'
+            value: 1
+          - labels: '{alertname="QueueHasNoWorker",namespace="production",queue="orders"}'
+            value: 1
+          - labels: '{alertname="NoWorkerWorks",namespace="production"}'
+            value: 1
+          - labels: '{alertname="QueueHasNoWorker",env="production",queue="orders"}'
+            value: 1
+          - labels: '{alertname="NoWorkerWorks",env="production"}'
+            value: 1
+          - labels: '{alertname="QueueHasNoWorker",environment="production",queue="orders"}'
+            value: 1
+          - labels: '{alertname="NoWorkerWorks",environment="production"}'
+            value: 1
+
+  - name: staging's successes, pause, relay and inspector hide no incident of production
+    interval: 1m
+    input_series:
+      - series: bq_ok{instance="a"}
+        values: 1x70
+      - series: bq_deliveries_total{env="production",queue="mail",outcome="failed"}
+        values: 0+20x70
+      - series: bq_deliveries_total{env="staging",queue="mail",outcome="handled"}
+        values: 0+1000x70
+      - series: bq_backlog_age_seconds{env="production",queue="slow"}
+        values: 0+60x70
+      - series: bq_queue_depth{env="production",queue="slow",state="ready"}
+        values: 100x70
+      - series: bq_inspector_problem{env="production",queue="slow",condition="fallingBehind",label="falling behind"}
+        values: 1x70
+      - series: bq_deliveries_total{env="staging",queue="slow",outcome="handled"}
+        values: 0+1000x70
+      - series: bq_paused{env="staging",queue="slow",reason="manual"}
+        values: 1x70
+      - series: bq_outbox_up{env="production",job="relay"}
+        values: 1x5 stale
+      - series: bq_outbox_up{env="staging",job="relay"}
+        values: 1x70
+      - series: bq_inspector_up{env="production",job="inspector"}
+        values: 1x5 stale
+      - series: bq_inspector_up{env="staging",job="inspector"}
+        values: 1x70
+      - series: bq_outbox_rows{env="staging",table="outbox",state="parked"}
+        values: 1x70
+    promql_expr_test:
+      - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - labels: '{alertname="QueueFailing",env="production",queue="mail"}'
+            value: 1
+          - labels: '{alertname="MessagesWaitTooLong",env="production",queue="slow"}'
+            value: 1
+          - labels: '{alertname="QueueHasProblem",env="production",queue="slow"}'
+            value: 1
+          - labels: '{alertname="OutboxRelayDown",env="production",job="relay"}'
+            value: 1
+          - labels: '{alertname="InspectorDown",env="production",job="inspector"}'
+            value: 1
+          - labels: '{alertname="OutboxRowsParked",env="staging",table="outbox"}'
+            value: 1

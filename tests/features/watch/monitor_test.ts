@@ -167,8 +167,8 @@ test("promtool accepts the metrics, and the alerts fire in their outages", async
     ]
   ) assert.equal(code, 0, stderr);
   const rules = readFileSync(`${folder}alerts.yaml`, "utf8");
-  for (const name of (guide + rules).match(/\bbq_(?!companion|outbox)\w+/g)!) {
-    assert.ok(metrics.includes(`# TYPE ${name} `), name);
+  for (const name of (guide + rules).match(/\bbq_(?!inspector|companion|outbox)\w+/g)!) {
+    assert.ok(metrics.includes(`# TYPE ${name.replace(/_count$/, "")} `), name);
   }
 }, { ignore });
 

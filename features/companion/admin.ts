@@ -22,11 +22,12 @@ import type { Finding, PeekOptions } from "../../transports/kit/transport.ts";
 import { BATCH, Line } from "./fair/line.ts";
 import type { Link } from "./link.ts";
 import { Releaser } from "./releaser.ts";
+import { reportsOf, rowsAt } from "./reports.ts";
 import { readRecords, type Schedule } from "./schedules/record.ts";
 import { KEPT_MS, type MinuteCount, type TimerCount } from "./store.ts";
 import { StoredQueues } from "./stored_queues.ts";
-import { timerCountOf, type WaitingTimer, waitingTimers } from "./waiting_timers.ts";
-import { ROW_LIFE_MS, SILENT_MS, type WorkerRow } from "./worker_row.ts";
+import { type WaitingTimer, waitingTimers } from "./waiting_timers.ts";
+import type { WorkerRow } from "./worker_row.ts";
 
 export type { WaitingTimer };
 
@@ -144,9 +145,7 @@ class Admin implements CompanionAdmin {
   }
 
   async silentWorkers(): Promise<readonly WorkerRow[]> {
-    const nowMs = this.#nowMs;
-    const rows = await rowsAt(this.#link, nowMs - SILENT_MS);
-    return rows.filter(({ seenAtMs }) => seenAtMs + ROW_LIFE_MS <= nowMs);
+    return (await reportsOf(this.#link)).silent;
   }
 
   async diagnose(): Promise<readonly Finding[]> {
@@ -217,7 +216,7 @@ class Admin implements CompanionAdmin {
 
   async countTimers(queue: string): Promise<TimerCount> {
     plainName("queue", queue);
-    return await timerCountOf(this.#link, queue);
+    return await this.#link.counts.timersOf(queue);
   }
 
   timers(queue: string, options: PeekOptions = {}): AsyncIterable<WaitingTimer> {
@@ -319,15 +318,4 @@ class Admin implements CompanionAdmin {
       else if (line.isActive) await line.recover();
     }
   }
-}
-
-/** Returns the rows of the workers that were alive at a time in Unix milliseconds, or later. */
-export async function rowsAt({ calls, names }: Link, atMs: number): Promise<readonly WorkerRow[]> {
-  const rows = await calls.call(
-    "list the workers",
-    (store, signal) => store.workers(atMs, signal),
-  );
-  return rows.flatMap((row) => orUndefined(() => JSON.parse(row) as WorkerRow) ?? [])
-    .filter(({ v, scope }) => v === 1 && scope === names.scope)
-    .sort((a, b) => a.name.localeCompare(b.name) || a.sinceMs - b.sinceMs);
 }

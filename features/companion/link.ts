@@ -8,6 +8,7 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { asError, codeOf, orUndefined } from "../../core/thrown.ts";
 import { tickIn } from "../../internal/util/tick_meta.ts";
 import { firstOf, sleep } from "../../internal/util/time_outs.ts";
+import { REUSED_COUNT } from "../../internal/util/reused_count.ts";
 import { messageId } from "../../runtime/api/publish_options.ts";
 import type {
   CompanionHost,
@@ -29,7 +30,7 @@ import { Environment } from "./environment.ts";
 import { Intake } from "./fair/intake.ts";
 import type { Line } from "./fair/line.ts";
 import { Lines } from "./fair/lines.ts";
-import { isLineCursor, lineAgeMsOf, lineCountOf, linePages } from "./fair/waiting.ts";
+import { isLineCursor, lineAgeMsOf, linePages } from "./fair/waiting.ts";
 import { LateSchedules } from "./late_schedules.ts";
 import { Names } from "./names.ts";
 import { keepsPublishDelay } from "./own_way.ts";
@@ -44,15 +45,10 @@ import { Scheduler } from "./schedules/scheduler.ts";
 import type { CompanionStore } from "./store.ts";
 import { CALL_TIMEOUT_MS, StoreCalls } from "./store_calls.ts";
 import { withCompanion } from "./subscription.ts";
+import { MAX_CHEAP_COUNT, TimerCounts } from "./timer_counts.ts";
 import { TimerWriter } from "./timer_writer.ts";
 import { outdating, spareIdOf } from "./versions.ts";
-import {
-  isTimerCursor,
-  MAX_CHEAP_COUNT,
-  overdueMsOf,
-  timerCountOf,
-  waitingTimers,
-} from "./waiting_timers.ts";
+import { isTimerCursor, overdueMsOf, waitingTimers } from "./waiting_timers.ts";
 
 /** The least time that a worker which ends gives its last release, in milliseconds. */
 const MIN_LEAVE_MS = 500;
@@ -71,6 +67,7 @@ export class Link implements CompanionLink {
   readonly host: CompanionHost;
   readonly names: Names;
   readonly calls: StoreCalls;
+  readonly counts: TimerCounts;
   readonly decide: CompanionLink["decide"];
   readonly waitingPolicyOf: CompanionLink["waitingPolicyOf"];
   readonly asHandlerOf: CompanionLink["asHandlerOf"] = asHandlerOf;
@@ -107,6 +104,7 @@ export class Link implements CompanionLink {
     const names = this.names = new Names(host.transport);
     this.environment = new Environment(store, host, names.scope);
     const calls = this.calls = new StoreCalls(store, host, () => this.environment.used());
+    this.counts = new TimerCounts(calls, names, host.clock);
     this.releaser = new Releaser(calls, host, () => this.#served());
     this.writer = new TimerWriter(calls, names, host, this.releaser);
     const retries = this.#retries = new Retries(host, calls, this.writer);
@@ -238,20 +236,17 @@ export class Link implements CompanionLink {
 
   async size(queue: string, size: QueueSize, isCheap?: boolean): Promise<QueueSize> {
     try {
-      const { count: timers, isLowerBound } = await timerCountOf(this, queue, isCheap);
-      const line = await lineCountOf(this, queue);
-      const sum = {
+      const { timers, line, isLowerBound, isReused } = await this.counts.of(queue, isCheap);
+      const bound = `it counts at most ${MAX_CHEAP_COUNT} timers of a queue in a SQL companion`;
+      const limitation = [size.limitation, isLowerBound && bound, isReused && REUSED_COUNT]
+        .filter(Boolean).join("; ");
+      return {
         ...size,
         ready: size.ready + line,
         delayed: size.delayed + timers,
         timers,
-      };
-      if (!isLowerBound) return sum;
-      const own = `it counts at most ${MAX_CHEAP_COUNT} timers of a queue in a SQL companion`;
-      return {
-        ...sum,
-        unknown: [...new Set([...size.unknown ?? [], "delayed" as const])],
-        limitation: size.limitation === undefined ? own : `${size.limitation}; ${own}`,
+        ...(isLowerBound && { unknown: [...new Set([...size.unknown ?? [], "delayed" as const])] }),
+        ...(limitation && { limitation }),
       };
     } catch {
       const joined = this.#workers.get(queue);

@@ -7,7 +7,8 @@
 import type { SqlRow, SqlRunner, SqlValue } from "../../internal/sql/executor.ts";
 import { storeRows } from "../../internal/sql/names.ts";
 import type { SqlCalls } from "./sql_calls.ts";
-import { bytesOf, idsOf, type NewRow, piecesOf, type Rows, textOf } from "./sql_rows.ts";
+import { countsOf, KEY_BYTES, nextTimes } from "./sql_heads.ts";
+import { bytesOf, idsOf, type NewRow, type Rows, textOf } from "./sql_rows.ts";
 import type {
   ClaimedTimers,
   CompanionStore,
@@ -19,8 +20,6 @@ import type {
 } from "./store.ts";
 
 const COLUMNS = "version, queue, due_at, data";
-/** The most queues that one statement asks for their next time. */
-const MAX_QUEUES = 64;
 
 /** A place in the order of a queue: `due_at` and `id`. */
 type Position = readonly [dueAtMs: number, id: Uint8Array];
@@ -53,7 +52,7 @@ export class SqlTimers {
   protected keyOf(queue: string): Promise<Uint8Array> {
     if (!this.#keys.has(queue)) {
       const digest = crypto.subtle.digest("SHA-256", new TextEncoder().encode(queue));
-      this.#keys.set(queue, digest.then((hash) => new Uint8Array(hash).slice(0, 16)));
+      this.#keys.set(queue, digest.then((hash) => new Uint8Array(hash).slice(0, KEY_BYTES)));
     }
     return this.#keys.get(queue)!;
   }
@@ -138,15 +137,16 @@ export class SqlTimers {
   }
 
   async count(queue: string, signal: AbortSignal, max?: number): Promise<TimerCount> {
-    const first = max === undefined ? "" : ` ORDER BY due_at LIMIT ${max}`;
-    const sql = "SELECT COUNT(*) AS timers, MIN(due_at) AS due_at " +
-      `FROM (SELECT due_at FROM ${this.#rows.name} WHERE queue_key = ?${first}) AS counted`;
-    const key = await this.keyOf(queue);
-    const [row] = await this.#calls.read(signal, (db) => storeRows(db, sql, [key]));
-    const count = Number(row!["timers"]);
-    if (count === 0) return { count };
-    const nextDueAtMs = Number(row!["due_at"]);
-    return { count, nextDueAtMs, ...(count === max && { isLowerBound: true }) };
+    return (await this.countEach([queue], signal, max))[0]!;
+  }
+
+  async countEach(
+    queues: readonly string[],
+    signal: AbortSignal,
+    max?: number,
+  ): Promise<readonly TimerCount[]> {
+    const keys = await this.#keysOf(queues);
+    return await this.#calls.read(signal, (db) => countsOf(db, this.#rows.name, keys, max));
   }
 
   async list(
@@ -182,17 +182,12 @@ export class SqlTimers {
     });
   }
 
-  /** Returns the earliest time of each queue, or infinity. */
+  #keysOf(queues: readonly string[]): Promise<Uint8Array[]> {
+    return Promise.all(queues.map((queue) => this.keyOf(queue)));
+  }
+
   async #nextTimes(db: SqlRunner, queues: readonly string[]): Promise<number[]> {
-    const next = `(SELECT MIN(due_at) FROM ${this.#rows.name} WHERE queue_key = ?) AS due_at`;
-    const times: number[] = [];
-    for (const piece of piecesOf(queues, MAX_QUEUES)) {
-      const each = piece.map((_, at) => `SELECT ${at} AS place, ${next}`).join(" UNION ALL ");
-      const keys = await Promise.all(piece.map((queue) => this.keyOf(queue)));
-      const rows = await storeRows(db, `${each} ORDER BY place`, keys);
-      times.push(...rows.map((row) => Number(row["due_at"] ?? Infinity)));
-    }
-    return times;
+    return await nextTimes(db, this.#rows.name, await this.#keysOf(queues));
   }
 
   /** Locks the due timers of a queue that fit, in order. It goes past those that another claim has. */

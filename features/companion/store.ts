@@ -170,6 +170,12 @@ export interface CompanionStore {
   cancel(id: string, signal: AbortSignal): Promise<boolean>;
   /** Counts the timers of a queue, the claimed ones included. A store that counts them one by one stops at `max`. */
   count(queue: string, signal: AbortSignal, max?: number): Promise<TimerCount>;
+  /** As `count`, for one or more queues in one request. It makes a scrape of many queues cheaper. */
+  countEach?(
+    queues: readonly string[],
+    signal: AbortSignal,
+    max?: number,
+  ): Promise<readonly TimerCount[]>;
   /**
    * Reads up to `max` timers of a queue in the order of a claim, starting after the timer `after`.
    */

@@ -118,8 +118,9 @@ export function isReadable({ record, body }: ListedTimer): boolean {
 }
 
 /** Removes timers, also those that a worker has claimed. */
-export function dropTimers({ calls }: Link, timers: readonly StoredTimer[]): Promise<void> {
-  return calls.call("drop timers", (store, signal) => store.remove(timers, signal));
+export function dropTimers({ calls, counts }: Link, timers: readonly StoredTimer[]): Promise<void> {
+  return calls.call("drop timers", (store, signal) => store.remove(timers, signal))
+    .finally(() => counts.forget());
 }
 
 /**
@@ -165,6 +166,7 @@ export async function sendTimers(
       if (changes.length > 0) await store.change(changes, nowMs, signal).catch(() => {});
       await store.remove(confirmed, signal);
     });
+    link.counts.forget();
   }
   if (failed) {
     // They get their time back, and can be cancelled again. Without `swap` they are due after the lease.
@@ -179,7 +181,7 @@ export async function sendTimers(
 
 /** Stores the timers of an export, byte for byte. One that has the same id by now is newer, and stays. */
 export async function restoreTimers(
-  { calls, names, host }: Link,
+  { calls, counts, names, host }: Link,
   timers: readonly (Timer & {
     readonly messageId: string;
     readonly cancelable: boolean;
@@ -208,4 +210,5 @@ export async function restoreTimers(
     "store a timer",
     (store, signal) => store.swap?.(swaps, signal) ?? store.put([...records.values()], signal),
   );
+  counts.forget();
 }

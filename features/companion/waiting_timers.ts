@@ -10,9 +10,10 @@ import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import { NO_HEADERS } from "../../transports/kit/rules.ts";
 import type { Peeked } from "../../transports/kit/transport.ts";
 import type { Names } from "./names.ts";
-import type { StoredTimer, TimerCount } from "./store.ts";
+import type { StoredTimer } from "./store.ts";
 import type { StoreCalls } from "./store_calls.ts";
 import { decodeTimer, MAX_POSTPONED_MS, PARKED_AT_MS } from "./timer.ts";
+import type { TimerCounts } from "./timer_counts.ts";
 import { hasMessageId } from "./versions.ts";
 
 /** A message that waits in the companion. */
@@ -40,9 +41,6 @@ const PAGE = 100;
 export const PAGE_BYTES = 4_194_304;
 /** The number of a queue's first timers among which the oldest is sought. */
 const HEAD = 10;
-
-/** A cheap count may stop at this number. */
-export const MAX_CHEAP_COUNT = 10_000;
 
 const CURSOR = /^timer:([01]):(\d+):(.*)$/s;
 
@@ -80,44 +78,19 @@ export async function* waitingTimers(
   }
 }
 
-/** Counts the timers of a queue, and of its topic or address. When all are parked, there is no next time. */
-export async function timerCountOf(
-  { calls, names }: TimerSource,
-  queue: string,
-  isCheap: boolean = false,
-): Promise<TimerCount> {
-  const served = names.servedBy(queue).map((one) => names.of(one));
-  const max = isCheap ? MAX_CHEAP_COUNT : undefined;
-  const counts = await calls.call(
-    "count timers",
-    (store, signal) => Promise.all(served.map((name) => store.count(name, signal, max))),
-  );
-  const nextDueAtMs = Math.min(...counts.map((one) => one.nextDueAtMs ?? Infinity));
-  return {
-    count: counts.reduce((sum, { count }) => sum + count, 0),
-    ...(nextDueAtMs < PARKED_AT_MS && { nextDueAtMs }),
-    ...(counts.some(({ isLowerBound }) => isLowerBound) && { isLowerBound: true }),
-  };
-}
-
 /** Returns how long the oldest due timer of a queue has waited since the time that was asked for, or 0. */
 export async function overdueMsOf(
-  { calls, names, host }: TimerSource,
+  { calls, counts, names, host }: TimerSource & { readonly counts: TimerCounts },
   queue: string,
 ): Promise<number> {
   const nowMs = host.clock.now();
   const mayBeDue = (atMs = Infinity): boolean => atMs <= nowMs + MAX_POSTPONED_MS;
+  if (!mayBeDue(await counts.nextDueAtMs(queue))) return 0;
+  const range = { max: HEAD, maxBytes: PAGE_BYTES };
   const heads = await calls.call(
     "read timers",
     (store, signal) =>
-      Promise.all(
-        names.servedBy(queue).map(async (one) => {
-          const { nextDueAtMs } = await store.count(names.of(one), signal, 1);
-          return mayBeDue(nextDueAtMs)
-            ? await store.list(names.of(one), { max: HEAD, maxBytes: PAGE_BYTES }, signal)
-            : [];
-        }),
-      ),
+      Promise.all(names.servedBy(queue).map((one) => store.list(names.of(one), range, signal))),
   );
   const due = heads.flat().filter(({ dueAtMs }) => mayBeDue(dueAtMs));
   return Math.max(0, ...due.map((timer) => nowMs - waitingTimerOf(timer, 0).dueAtMs));

@@ -8,8 +8,9 @@ import { asError } from "../../core/thrown.ts";
 import type { StallReason } from "../../runtime/api/events.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { LateSchedule } from "../../runtime/delivery/companion_link.ts";
-import { companionAdmin, linkOf, rowsAt } from "../companion/admin.ts";
+import { companionAdmin, linkOf } from "../companion/admin.ts";
 import { KEPT_MS, type Pause, type UrnWork } from "../companion/mod.ts";
+import { type Reports, reportsOf, rowsAt } from "../companion/reports.ts";
 import { MAX_POSTPONED_MS } from "../companion/timer.ts";
 import { CRASH_WINDOW_MS, crashLoopOf } from "./crash_loop.ts";
 import type { QueueState, QueueStatus } from "./queue_status.ts";
@@ -25,9 +26,9 @@ import {
   usualMs,
 } from "./recent.ts";
 import type { CountOptions } from "./stats.ts";
-import { hasCompanion, statsWithTimers, type TimedQueueStats, untilAborted } from "./timers.ts";
+import { hasCompanion, type TimedQueueStats, timedStatsOf, untilAborted } from "./timers.ts";
 import { deferredOf, unhandledOf, urnsOf } from "./urns.ts";
-import { type FoundWorker, type QueueWork, workers, workersIn } from "./workers.ts";
+import { type FoundWorker, type QueueWork, workersIn, workforceOf } from "./workers.ts";
 
 /** The counts of a queue, with its status. */
 export interface QueueWithStatus extends TimedQueueStats {
@@ -117,11 +118,14 @@ export async function statuses(
   options: CountOptions = {},
 ): Promise<readonly QueueWithStatus[]> {
   const { signal } = options;
-  let rows = await statsWithTimers(bq, options);
+  let reading: Promise<Reports> | undefined;
+  const reports = (): Promise<Reports> =>
+    reading ??= linkOf(bq).then((link) => reportsOf(link, CRASH_WINDOW_MS));
+  let rows = await timedStatsOf(bq, options, reports);
   const nowMs = bq.internals.clock.now();
   if (hasCompanion(bq) && !rows.some(({ timersError }) => timersError)) {
     try {
-      return (await untilAborted(factsOf(bq, rows, nowMs), signal)).map(withStatus);
+      return (await untilAborted(factsOf(bq, rows, reports, nowMs), signal)).map(withStatus);
     } catch (error) {
       signal?.throwIfAborted();
       rows = rows.map((row) => ({ ...row, timersError: asError(error) }));
@@ -133,18 +137,17 @@ export async function statuses(
 async function factsOf(
   bq: BabelQueue,
   rows: readonly TimedQueueStats[],
+  reports: () => Promise<Reports>,
   nowMs: number,
 ): Promise<Facts[]> {
   const [admin, link] = [await companionAdmin(bq), await linkOf(bq)];
-  const found = await workers(bq, {
+  const found = await workforceOf(bq, reports(), {
     queues: rows.map(({ queue }) => queue),
     lastMinutes: RECENT_MINUTES,
   });
   const byFullName = new Map(found.queues.map((work) => [admin.fullNameOf(work.queue), work]));
-  const lately = Map.groupBy(
-    workersIn(await rowsAt(link, Math.floor(nowMs) - CRASH_WINDOW_MS)),
-    ({ fullName }) => fullName,
-  );
+  const { all, atMs: readAtMs } = await reports();
+  const lately = Map.groupBy(workersIn(all), ({ fullName }) => fullName);
   let ofLastDay: Promise<FoundWorker[]> | undefined;
   return await Promise.all(rows.map(async (counts) => {
     const { queue, nextDueAtMs = Infinity } = counts;
@@ -157,7 +160,7 @@ async function factsOf(
       ? await (ofLastDay ??= rowsAt(link, Math.floor(nowMs) - KEPT_MS).then(workersIn))
       : [];
     const dead = gone.filter((one) => one.fullName === fullName && one.runningCount > 0);
-    const crashed = crashLoopOf(lately.get(fullName) ?? [], nowMs);
+    const crashed = crashLoopOf(lately.get(fullName) ?? [], readAtMs);
     return { counts, work, dead, crashed, overdueMs, late, nowMs };
   }));
 }

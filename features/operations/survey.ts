@@ -13,7 +13,7 @@ import { clientOf } from "./client_of.ts";
 import { nearest } from "./nearest.ts";
 import { queueList, queuesOf } from "./queues.ts";
 import { hasCompanion } from "./timers.ts";
-import { workersIn } from "./workers.ts";
+import { type FoundWorker, workersIn } from "./workers.ts";
 
 /** Maximum number of queues that one operation asks about. */
 export const MAX_SURVEYED = 20;
@@ -28,12 +28,13 @@ export interface Standing {
   readonly consumers: number | null;
 }
 
-/** The questions of one operation. It lists the queues once at most. */
+/** The questions of one operation. It lists the queues and the workers once at most. */
 export class Survey {
   readonly #bq: BabelQueue;
   readonly #signal: AbortSignal | undefined;
   readonly #known: readonly string[];
   #listed: Promise<readonly string[] | undefined> | undefined;
+  #workers: Promise<readonly FoundWorker[]> | undefined;
 
   /** @param known Names that are in use, for a broker that does not list them all. */
   constructor(bq: BabelQueue, signal: AbortSignal | undefined, known: readonly string[] = []) {
@@ -91,7 +92,8 @@ export class Survey {
     return await this.#ask(async () => {
       const admin = await companionAdmin(this.#bq);
       const name = admin.fullNameOf(queue);
-      return workersIn(await admin.workers()).filter(({ fullName }) => fullName === name).length;
+      const all = await (this.#workers ??= admin.workers().then(workersIn));
+      return all.filter(({ fullName }) => fullName === name).length;
     }) ?? null;
   }
 

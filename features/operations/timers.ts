@@ -10,7 +10,7 @@ import { abortSignal, checkOptions, text } from "../../internal/util/option_chec
 import { firstOf } from "../../internal/util/time_outs.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import { companionAdmin, linkOf } from "../companion/admin.ts";
-import { timerCountOf } from "../companion/waiting_timers.ts";
+import { type Reports, reportsOf } from "../companion/reports.ts";
 import { selectionOf } from "./filter/match.ts";
 import { clientOf } from "./client_of.ts";
 import { aside } from "./location.ts";
@@ -66,9 +66,18 @@ export function untilAborted<T>(answer: Promise<T>, signal: AbortSignal | undefi
  * @returns One entry for each work queue. A companion that is down gives `timers: null`, instead of
  *   a rejection.
  */
-export async function statsWithTimers(
+export function statsWithTimers(
   bq: BabelQueue,
   options: CountOptions = {},
+): Promise<readonly TimedQueueStats[]> {
+  return timedStatsOf(bq, options, () => linkOf(bq).then(reportsOf));
+}
+
+/** As {@linkcode statsWithTimers}, with the caller's way to the reports of workers. */
+export async function timedStatsOf(
+  bq: BabelQueue,
+  options: CountOptions,
+  reports: () => Promise<Reports>,
 ): Promise<readonly TimedQueueStats[]> {
   const rows = await stats(bq, options);
   if (!hasCompanion(bq)) return rows;
@@ -76,7 +85,7 @@ export async function statsWithTimers(
   try {
     const failure = rows.some(({ timers }) => timers === null) && bq.health().companion?.error;
     if (failure) throw failure;
-    const all = queues ? rows : await untilAborted(withUnlisted(bq, rows, cheap), signal);
+    const all = queues ? rows : await untilAborted(withUnlisted(bq, rows, cheap, reports), signal);
     return await untilAborted(Promise.all(all.map((row) => withTimers(bq, row, cheap))), signal);
   } catch (error) {
     signal?.throwIfAborted();
@@ -173,16 +182,16 @@ export async function remainingTimers(
 /** Returns the queues that have timers, and those that have a worker, a pause or a late schedule. */
 export async function companionQueues(
   bq: BabelQueue,
+  reports: () => Promise<Reports> = () => linkOf(bq).then(reportsOf),
 ): Promise<{ timed: readonly string[]; used: readonly string[] }> {
   const admin = await companionAdmin(bq);
-  const [timed, workers, silent, pauses, late] = await Promise.all([
+  const [timed, { live, silent }, pauses, late] = await Promise.all([
     admin.queues(),
-    admin.workers(),
-    admin.silentWorkers(),
+    reports(),
     admin.pauses(),
     linkOf(bq).then((link) => link.lateSchedules()),
   ]);
-  const users = [...[...workers, ...silent].flatMap(({ queues }) => queues), ...pauses, ...late];
+  const users = [...[...live, ...silent].flatMap(({ queues }) => queues), ...pauses, ...late];
   return { timed, used: [...new Set(users.flatMap(({ queue }) => queue ?? []))] };
 }
 
@@ -190,9 +199,10 @@ async function withUnlisted(
   bq: BabelQueue,
   rows: readonly QueueStats[],
   cheap: boolean | undefined,
+  reports: () => Promise<Reports>,
 ): Promise<QueueStats[]> {
   const known = new Set(rows.flatMap(({ queue, deadLetterQueue }) => [queue, deadLetterQueue]));
-  const { timed, used } = await companionQueues(bq);
+  const { timed, used } = await companionQueues(bq, reports);
   const pairs = [...new Set([...timed, ...used])].filter((queue) => !known.has(queue)).map((
     queue,
   ) => (
@@ -218,6 +228,6 @@ async function withTimers(
     ? { ...row, ...await link.size(row.queue, row, cheap) }
     : row;
   if (counted.timers === null) throw link.error;
-  const { nextDueAtMs } = await timerCountOf(link, row.queue, true);
+  const nextDueAtMs = await link.counts.nextDueAtMs(row.queue);
   return { ...counted, ...(nextDueAtMs !== undefined && { nextDueAtMs }) };
 }

@@ -6,6 +6,7 @@
 
 import { abortSignal, checkOptions, integer } from "../../internal/util/option_checks.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
+import { linkOf } from "../companion/admin.ts";
 import {
   companionAdmin,
   KEPT_MS,
@@ -14,6 +15,7 @@ import {
   type WorkerQueue,
   type WorkerRow,
 } from "../companion/mod.ts";
+import { type Reports, reportsOf } from "../companion/reports.ts";
 import { clientOf } from "./client_of.ts";
 import { queueList } from "./queues.ts";
 import type { StatsOptions } from "./stats.ts";
@@ -79,17 +81,19 @@ const MINUTE_MS = 60_000;
 export async function workers(bq: BabelQueue, options: WorkersOptions = {}): Promise<Workforce> {
   const checks = { queues: queueList, lastMinutes: integer(0), signal: abortSignal };
   const { queues, lastMinutes, signal } = checkOptions(options, checks);
-  const admin = await companionAdmin(clientOf(bq));
-  const [rows, silentRows, pauses, timed] = await untilAborted(
-    Promise.all([
-      admin.workers(),
-      admin.silentWorkers(),
-      admin.pauses(),
-      queues ? [] : admin.queues(),
-    ]),
-    signal,
-  );
-  const [all, silent] = [workersIn(rows), workersIn(silentRows)];
+  const link = await linkOf(clientOf(bq));
+  return await untilAborted(workforceOf(bq, reportsOf(link), { queues, lastMinutes }), signal);
+}
+
+/** As {@linkcode workers}, with the reports that the caller reads. */
+export async function workforceOf(
+  bq: BabelQueue,
+  reading: Promise<Reports>,
+  { queues, lastMinutes }: Omit<WorkersOptions, "signal">,
+): Promise<Workforce> {
+  const [reports, admin] = await Promise.all([reading, companionAdmin(bq)]);
+  const [pauses, timed] = await Promise.all([admin.pauses(), queues ? [] : admin.queues()]);
+  const [all, silent] = [workersIn(reports.live), workersIn(reports.silent)];
   const names = queues ??
     [...timed, ...[...pauses, ...all, ...silent].flatMap((one) => one.queue ?? [])].sort();
   const liveOf = Map.groupBy(all, ({ fullName }) => fullName);
@@ -105,7 +109,7 @@ export async function workers(bq: BabelQueue, options: WorkersOptions = {}): Pro
     ...(silentOf.has(fullName) && { silent: silentOf.get(fullName)! }),
     minutes: lastMinutes === 0 ? [] : await admin.minutes(queue, lastMinutes),
   }));
-  return { pauseOfAll, queues: await untilAborted(Promise.all(work), signal) };
+  return { pauseOfAll, queues: await Promise.all(work) };
 }
 
 /** Returns one entry for each queue of each process. */

@@ -7,6 +7,7 @@
 import { Once } from "../../core/once.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { CompanionLink } from "../../runtime/delivery/companion_link.ts";
+import { REUSED_COUNT } from "../../internal/util/reused_count.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
 import type { QueueSize } from "../../transports/kit/transport.ts";
 import type { BacklogAge } from "./backlog_age.ts";
@@ -52,12 +53,15 @@ export class Depths {
   }
 
   async #size(queue: string): Promise<QueueSize> {
-    const size = await this.#bq.size(queue, { gaps: true, cheap: true });
-    if (size.limitation !== undefined && this.#warned.first(size.limitation)) {
-      const message = `bq_queue_depth is not exact: ${size.limitation}`;
+    const { limitation: notes, ...size } = await this.#bq.size(queue, { gaps: true, cheap: true });
+    // Many timers are no fault, and need no warning.
+    const limitation = notes?.split("; ").filter((note) => note !== REUSED_COUNT).join("; ");
+    if (!limitation) return size;
+    if (this.#warned.first(limitation)) {
+      const message = `bq_queue_depth is not exact: ${limitation}`;
       this.#bq.internals.emit({ level: "warn", type: "warning", code: "depthLimited", message });
     }
-    return size;
+    return { ...size, limitation };
   }
 
   /** On a fair queue new messages start before old ones, so only its line can tell the age. */

@@ -115,7 +115,8 @@ crewTest("a cheap size bounds the count of timers, and names the limit", async (
     return Promise.resolve({ count: max!, nextDueAtMs: Date.now() + DAY_MS, isLowerBound: true });
   };
   const [row] = await statuses(crew.client(), { queues: ["orders"], cheap: true });
-  assert.deepEqual(new Set(limits), new Set([10_000]));
+  assert.deepEqual(limits.filter((max) => max === undefined || Number(max) > 10_000), []);
+  assert.equal(row!.timers, 10_000);
   assert.deepEqual(row!.unknown, ["delayed"]);
   assert.match(row!.limitation!, /at most 10000 timers/);
 });

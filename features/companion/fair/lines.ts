@@ -53,21 +53,23 @@ export class Lines {
       one.everyMs === everyMs && !one.line.isActive && !one.looking
     );
     const look = this.#haveEntries(alike.map(({ line }) => line.name)).then((have) => {
-      for (const one of alike) {
+      for (const [at, one] of alike.entries()) {
         one.looking = undefined;
-        // The first claim of each line finds out whose entries they are.
-        if (have) one.line.isActive = one.line.hasWaiting = true;
+        if (have[at]) one.line.isActive = one.line.hasWaiting = true;
       }
     });
     for (const one of alike) Object.assign(one, { lookedAtMs: nowMs, looking: look });
     return look;
   }
 
-  /** A claim before the first round takes nothing, and is the one call that asks for many queues. */
-  #haveEntries(queues: readonly string[]): Promise<boolean> {
-    const claim = { queues, nowMs: 0, untilMs: 0, max: 1, maxBytes: 1 };
-    return this.#parts.calls
-      .call("claim from a fair queue", (store, signal) => store.claim(claim, signal))
-      .then(({ nextDueAtMs }) => nextDueAtMs !== undefined, () => false);
+  #haveEntries(queues: readonly string[]): Promise<readonly boolean[]> {
+    return this.#parts.calls.call("claim from a fair queue", async (store, signal) => {
+      const counts = await store.countEach?.(queues, signal, 1);
+      if (counts) return counts.map(({ count }) => count > 0);
+      // A claim before the first round takes nothing. The first claim of each line finds out whose entries they are.
+      const claim = { queues, nowMs: 0, untilMs: 0, max: 1, maxBytes: 1 };
+      const { nextDueAtMs } = await store.claim(claim, signal);
+      return queues.map(() => nextDueAtMs !== undefined);
+    }).catch(() => []);
   }
 }

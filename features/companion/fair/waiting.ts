@@ -41,15 +41,6 @@ export function isLineCursor(cursor: string | undefined): boolean {
   return cursor?.startsWith("line:") === true;
 }
 
-/** Counts the entries. The bound of a line also bounds the cost, so even a cheap count is exact. */
-export async function lineCountOf({ calls, names }: TimerSource, queue: string): Promise<number> {
-  const { count } = await calls.call(
-    "count timers",
-    (store, signal) => store.count(names.lineOf(queue), signal),
-  );
-  return count;
-}
-
 /** Yields the entries in the order of their turns, in batches. Each comes once, although a claim moves it to the end. */
 export async function* linePages(
   { calls, names, host: { clock } }: TimerSource,

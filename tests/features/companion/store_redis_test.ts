@@ -271,7 +271,7 @@ test("redisCompanion refuses wrong options, and those that only a transport has"
   }
 });
 
-redisTest("a scrape is five calls, whatever the number of timers", async (server, closing) => {
+redisTest("a scrape is three calls, whatever the number of timers", async (server, closing) => {
   let calls = 0;
   const call = (args: readonly (string | Uint8Array)[]): Promise<never> => {
     // The checks of the environment run beside it.
@@ -280,5 +280,5 @@ redisTest("a scrape is five calls, whatever the number of timers", async (server
   };
   const bq = clientOn(memory({ like: redis(broker().url) }), redisCompanion({ client: { call } }));
   closing.push(bq);
-  await assertScrapeCost(bq, "scraped", { count: () => calls, requests: 5, delayMs: DAY.delayMs });
+  await assertScrapeCost(bq, "scraped", { count: () => calls, requests: 3, delayMs: DAY.delayMs });
 });

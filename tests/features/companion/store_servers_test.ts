@@ -10,11 +10,14 @@ import assert from "node:assert/strict";
 import { storeOf } from "../../../transports/redis/companion/companion.ts";
 import {
   absentRedis,
+  absentSql,
   brokerOfFile,
   startProxy,
   startRedis,
   startRedisSentinel,
+  startSql,
 } from "../../fixtures/brokers/mod.ts";
+import { absentPgbouncer, startPgbouncer } from "../../fixtures/brokers/pgbouncer.ts";
 import { clientsOfFile, OPEN, tableName } from "../../fixtures/databases.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { clientOf } from "../../transports/redis/harness.ts";
@@ -44,6 +47,27 @@ test("a companion finds its master by a Sentinel, and waits for the replica", as
     await stop();
   }
 }, { ignore });
+
+test("behind PgBouncer in transaction mode, 30 stores share the timers of 50 queues", async () => {
+  const database = await startSql("postgres");
+  const pooler = await startPgbouncer(database);
+  const [clients, table] = [Array.from({ length: 30 }, () => OPEN.pg(pooler.url)), tableName()];
+  try {
+    const stores = clients.map(({ executor }) => sqlStore(executor, table));
+    const queues = Array.from({ length: 50 }, (_, at) => `q${at}`);
+    await stores[0]!.put(queues.map((queue) => timer(queue, { queue })), NEVER);
+    const claimed = await Promise.all(stores.map(async (store) => {
+      const counts = await store.countEach(queues, NEVER, 100);
+      assert.deepEqual(counts.map(({ count }) => count), Array(50).fill(1));
+      return (await store.claim(claimOf({ queues }), NEVER)).timers.map(({ id }) => id);
+    }));
+    assert.deepEqual(claimed.flat().sort(), queues.toSorted());
+  } finally {
+    await Promise.all(clients.map(({ close }) => close()));
+    await pooler.stop();
+    await database.stop();
+  }
+}, { ignore: await absentSql("postgres") || await absentPgbouncer() });
 
 for (const { name, ignore, url, open } of await clientsOfFile()) {
   if (url === undefined) continue;

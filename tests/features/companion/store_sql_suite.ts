@@ -4,16 +4,17 @@
  * @module
  */
 
-import { KEPT_MS, sqlCompanion, sqlCompanionDdl } from "@bq/core/companion";
+import { defineCompanion, KEPT_MS, sqlCompanion, sqlCompanionDdl } from "@bq/core/companion";
 import type { SqlExecutor } from "@bq/core/sql";
+import { fakeClock } from "@bq/core/testing";
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { SqlCompanionStore } from "../../../features/companion/sql_store.ts";
 import { type OpenDatabase, tableName } from "../../fixtures/databases.ts";
 import { test, type TestOptions } from "../../fixtures/harness.ts";
-import { NEVER, NOW, testStore, timer } from "./store_suite.ts";
+import { claimOf, NEVER, NOW, testStore, timer } from "./store_suite.ts";
 import { assertScrapeCost } from "../../fixtures/scrapes.ts";
-import { BROKERS, HOUR } from "./fixture.ts";
+import { BROKERS, HOUR, SECOND, URN } from "./fixture.ts";
 
 /** Returns a store on the tables of a name. */
 export function sqlStore(db: SqlExecutor, table: string, migrates = true): SqlCompanionStore {
@@ -48,7 +49,7 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
     assert.equal((await sqlStore(db, table).count("q", NEVER)).count, 6);
   },
 
-  async "a scrape is five queries and one for all schedules, whatever the number of timers"(
+  async "a scrape is three queries and one for all schedules, whatever the number of timers"(
     db,
     table,
   ) {
@@ -64,9 +65,66 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
       db.transaction((tx) => work(counted(tx)), options);
     const companion = sqlCompanion({ ...counted(db), transaction }, { table });
     const bq = new BabelQueue(memory({ like: BROKERS.redis() }), { companion, onEvent() {} });
-    await assertScrapeCost(bq, "q", { count: () => queries, requests: 6, delayMs: HOUR }).finally(
+    await assertScrapeCost(bq, "q", { count: () => queries, requests: 4, delayMs: HOUR }).finally(
       () => bq.close(),
     );
+  },
+
+  async "an idle claim of 50 queues is one statement, which has one part on PostgreSQL"(db, table) {
+    await sqlStore(db, table).put([timer("a", { queue: "q49", dueAtMs: NOW + 1 })], NEVER);
+    const statements: string[] = [];
+    const query: SqlExecutor["query"] = (sql, values) => {
+      statements.push(sql);
+      return db.query(sql, values);
+    };
+    const queues = Array.from({ length: 50 }, (_, at) => `q${at}`);
+    assert.deepEqual(
+      await sqlStore({ ...db, query }, table, false).claim(claimOf({ queues }), NEVER),
+      { timers: [], nextDueAtMs: NOW + 1 },
+    );
+    assert.equal(statements.length, 1);
+    if (db.dialect === "postgres") assert.equal(statements[0]!.split(table).length - 1, 1);
+  },
+
+  async "a worker of 50 queues sees a timer within a quarter of a second, and is then on time"(
+    db,
+    table,
+  ) {
+    const clock = fakeClock();
+    const store = sqlStore(db, table);
+    // The clock moves only while no call of the store is under way.
+    const underWay = new Set<Promise<unknown>>();
+    const watched = new Proxy(store, {
+      get(target, name: keyof SqlCompanionStore): unknown {
+        const member = target[name];
+        if (typeof member !== "function") return member;
+        return (...given: unknown[]) => {
+          const call: Promise<unknown> = Reflect.apply(member, target, given);
+          underWay.add(call);
+          return call.finally(() => underWay.delete(call));
+        };
+      },
+    });
+    const advance = async (ms: number): Promise<void> => {
+      await clock.advance(ms);
+      while (underWay.size > 0) await Promise.allSettled(underWay).then(() => clock.advance(0));
+    };
+    const options = { companion: defineCompanion(watched), clock, deadLetter: true, onEvent() {} };
+    const [worker, publisher] = [0, 1].map(() => new BabelQueue(memory(), options));
+    const times: Record<string, number> = {};
+    worker!.handle(URN, ({ queue }) => void (times[String(queue)] = clock.elapsed()));
+    try {
+      await store.count("q", NEVER);
+      void worker!.run({ queues: Array.from({ length: 50 }, (_, at) => `q${at}`) });
+      await advance(0);
+      for (const [queue, delayMs] of Object.entries({ q0: 100, q31: 650, q49: 1_200 })) {
+        await publisher!.publish(URN, { queue }, { queue, delayMs, cancelable: true });
+      }
+      while (clock.elapsed() < 2 * SECOND) await advance(50);
+      assert.deepEqual(times, { q0: 250, q31: 650, q49: 1_200 });
+    } finally {
+      await Promise.all([worker!.close(), publisher!.close()]);
+    }
   },
 
   async "the statements for a migration tool make the tables, with the longest name"(db, short) {

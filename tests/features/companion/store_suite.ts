@@ -188,6 +188,31 @@ const CASES: Readonly<Record<string, Case>> = {
     );
   },
 
+  async "many queues are counted and claimed together, each with its own answer"(store) {
+    const queues = Array.from({ length: 75 }, (_, at) => `q${at}`);
+    const sizeOf = (at: number): number => at % 3;
+    await store.put(
+      queues.flatMap((queue, at) =>
+        Array.from(
+          { length: sizeOf(at) },
+          (_, n) => timer(`${queue} ${n}`, { queue, dueAtMs: NOW + 74 - at + n }),
+        )
+      ),
+      NEVER,
+    );
+    for (const max of store.countEach ? [undefined, 3, 10_000] : []) {
+      assert.deepEqual(
+        await store.countEach!(queues, NEVER, max),
+        queues.map((_, at) => ({
+          count: sizeOf(at),
+          ...(sizeOf(at) > 0 && { nextDueAtMs: NOW + 74 - at }),
+        })),
+      );
+    }
+    const { timers, nextDueAtMs } = await store.claim(claimOf({ queues }), NEVER);
+    assert.deepEqual({ ids: idsOf(timers), nextDueAtMs }, { ids: ["q74 0"], nextDueAtMs: NOW + 1 });
+  },
+
   async "a server tells its time"(store) {
     for (const id of ["before a report", "after one"]) {
       const [fromMs, nowMs, toMs] = [Date.now(), await store.now?.(NEVER), Date.now()];

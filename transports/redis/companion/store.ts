@@ -162,12 +162,15 @@ export class RedisCompanionStore implements CompanionStore {
   }
 
   async count(queue: string, signal: AbortSignal): Promise<TimerCount> {
-    const call = { script: scripts.COUNT, keys: [this.#keys.due(queue)], args: [] };
-    const [count, next] = await this.#list(call, signal);
-    return {
+    return (await this.countEach([queue], signal))[0]!;
+  }
+
+  async countEach(queues: readonly string[], signal: AbortSignal): Promise<readonly TimerCount[]> {
+    const call = { script: scripts.COUNT, keys: queues.map(this.#keys.due), args: [] };
+    return groupsOf(await this.#list(call, signal), 2).map(([count, next]) => ({
       count: Number(count),
-      ...(next !== undefined && { nextDueAtMs: Number(replyText(next)) }),
-    };
+      ...(Number(count) > 0 && { nextDueAtMs: Number(replyText(next)) }),
+    }));
   }
 
   async list(

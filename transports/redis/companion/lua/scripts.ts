@@ -25,17 +25,17 @@ export const CHANGE: Script = {
 /** Takes due timers, and moves them to the end of their lease. See claim.lua. */
 export const CLAIM: Script = {
   name: "claim",
-  sha: "fa10164b73de3da6d9b297e3b8e9f11c558ef668",
+  sha: "fc19e452f4a5f531168edfdd02b849fc7bbddf9f",
   source:
-    "local timers, claimed, queues = KEYS[1], KEYS[2], KEYS[3]\nlocal first = #KEYS - 2\nlocal lines = {}\nfor i = 1, first - 1 do\nlines[ARGV[i]] = KEYS[i + 3]\nend\nlocal now, lease = ARGV[first], ARGV[first + 1]\nlocal left, room = tonumber(ARGV[first + 2]), tonumber(ARGV[first + 3])\nlocal reply = { '' }\nfor i = 4, #KEYS do\nlocal line = KEYS[i]\nlocal due = left > 0 and room > 0 and redis.call('ZRANGEBYSCORE', line, '-inf', now, 'LIMIT', 0, left) or {}\nif due[1] then\nredis.call('SREM', claimed, due[1])\nend\nfor _, id in ipairs(due) do\nif room <= 0 then\nbreak\nend\nlocal record = redis.call('HGET', timers, id)\nif record then\nredis.call('SADD', claimed, id)\nredis.call('ZADD', line, lease, id)\nreply[#reply + 1] = id\nreply[#reply + 1] = record\nleft = left - 1\nroom = room - #record + string.find(record, '\\n', 1, true)\nelse\nredis.call('ZREM', line, id)\nend\nend\nlocal earliest = redis.call('ZRANGE', line, 0, 0, 'WITHSCORES')[2]\nif earliest and (reply[1] == '' or tonumber(earliest) < tonumber(reply[1])) then\nreply[1] = earliest\nend\nend\nreturn reply",
+    "local timers, claimed, queues = KEYS[1], KEYS[2], KEYS[3]\nlocal first = #KEYS - 2\nlocal lines = {}\nfor i = 1, first - 1 do\nlines[ARGV[i]] = KEYS[i + 3]\nend\nlocal now, lease = ARGV[first], ARGV[first + 1]\nlocal left, room = tonumber(ARGV[first + 2]), tonumber(ARGV[first + 3])\nlocal reply = { '' }\nfor i = 4, #KEYS do\nlocal line = KEYS[i]\nlocal earliest = redis.call('ZRANGE', line, 0, 0, 'WITHSCORES')[2]\nlocal is_due = earliest and tonumber(earliest) <= tonumber(now)\nlocal due = is_due and left > 0 and room > 0 and redis.call('ZRANGEBYSCORE', line, '-inf', now, 'LIMIT', 0, left) or {}\nif due[1] then\nredis.call('SREM', claimed, due[1])\nend\nfor _, id in ipairs(due) do\nif room <= 0 then\nbreak\nend\nlocal record = redis.call('HGET', timers, id)\nif record then\nredis.call('SADD', claimed, id)\nredis.call('ZADD', line, lease, id)\nreply[#reply + 1] = id\nreply[#reply + 1] = record\nleft = left - 1\nroom = room - #record + string.find(record, '\\n', 1, true)\nelse\nredis.call('ZREM', line, id)\nend\nend\nif due[1] then\nearliest = redis.call('ZRANGE', line, 0, 0, 'WITHSCORES')[2]\nend\nif earliest and (reply[1] == '' or tonumber(earliest) < tonumber(reply[1])) then\nreply[1] = earliest\nend\nend\nreturn reply",
 };
 
-/** Counts the timers of a queue. See count.lua. */
+/** Counts the timers of queues. See count.lua. */
 export const COUNT: Script = {
   name: "count",
-  sha: "9b2842dcb2de6220ebebea1295c5dd2d2e65073b",
+  sha: "727e5e5f417f187159ac0ca4a98394d7a9288b64",
   source:
-    "return { redis.call('ZCARD', KEYS[1]), redis.call('ZRANGE', KEYS[1], 0, 0, 'WITHSCORES')[2] }",
+    "local reply = {}\nfor i, line in ipairs(KEYS) do\nlocal count = redis.call('ZCARD', line)\nreply[2 * i - 1] = count\nreply[2 * i] = count > 0 and redis.call('ZRANGE', line, 0, 0, 'WITHSCORES')[2] or ''\nend\nreturn reply",
 };
 
 /** Reads the timers of a queue that follow a position. See list.lua. */

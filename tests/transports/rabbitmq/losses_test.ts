@@ -189,6 +189,20 @@ it("max-queues keeps a dead-letter queue from being declared", async (transport,
   }
 });
 
+it("a disk alarm and a memory alarm are named", async (transport, admin) => {
+  await admin.declare("alarmed");
+  for (const resource of ["disk", "memory"]) {
+    const alarm = `{resource_limit, ${resource}, node()}`;
+    await broker().ctl("eval", `rabbit_alarm:set_alarm({${alarm}, []}).`);
+    try {
+      const named = new RegExp(`^error alarms: .*a ${resource}.* alarm, so the broker blocks`, "m");
+      await seeFault(transport, "alarmed", named);
+    } finally {
+      await broker().ctl("eval", `rabbit_alarm:clear_alarm(${alarm}).`);
+    }
+  }
+});
+
 it(
   "what other workers hold is counted with the management API, and else unknown",
   async (transport, admin) => {
@@ -229,6 +243,7 @@ it(
         /deadLetterQueue: /,
         /policies: .*management_url=/,
         /queueLimit: /,
+        /alarms: /,
       );
     } finally {
       await Promise.all([knowing, plain, refused].map((bq) => bq.close()));

@@ -13,12 +13,18 @@ import {
 } from "@bq/core/transport";
 import type { Queues } from "./admin.ts";
 import { delayQueuesOf } from "../publishing/delays.ts";
-import type { Management } from "./management.ts";
+import type { Alarm, Management } from "./management.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { type DeliveryCounts, policyFaults } from "./policy_faults.ts";
 
 const MANAGEMENT =
   "set 'managementUrl' (management_url= in the URL of a tool), for a user with the tag 'management'";
+
+/** By the first word of the resource. */
+const ALARM_CURES: Readonly<Record<string, string>> = {
+  disk: "free disk space on that node, or correct its 'disk_free_limit'",
+  memory: "let workers drain the queues, add memory, or raise 'vm_memory_high_watermark'",
+};
 
 /** The parts that the checks work with. */
 export interface DiagnoseSetup {
@@ -28,7 +34,7 @@ export interface DiagnoseSetup {
   readonly counts: DeliveryCounts;
 }
 
-/** Checks each queue, its dead-letter queue and its delay queues. */
+/** Checks each queue, its dead-letter queue and its delay queues, and then the broker. */
 export async function diagnose(
   { admin, management, options: { declare, receive }, counts }: DiagnoseSetup,
   { queues, signal }: DiagnoseOptions,
@@ -122,6 +128,12 @@ export async function diagnose(
         }];
       },
     ),
+    ...await runCheck(
+      { check: "alarms", ok: "no node is short of memory or disk space", needs: MANAGEMENT },
+      async () =>
+        (await management?.alarms())?.map(alarmFault) ??
+          [notChecked("whether a node is short of memory or disk space", MANAGEMENT)],
+    ),
   );
   if (management !== undefined) return findings;
   const given = typeof declare === "object" ? declare.arguments : {};
@@ -138,4 +150,12 @@ export async function diagnose(
     cure:
       "if a policy sets 'delivery-limit', give the same number as 'x-delivery-limit' in 'arguments'",
   }];
+}
+
+function alarmFault({ node, resource }: Alarm): Fault {
+  const cure = ALARM_CURES[resource.split(" ")[0]!];
+  const message = `the node '${node}' has a ${resource} alarm`;
+  return cure === undefined
+    ? { level: "warning", message, cure: "read the log of that node" }
+    : { level: "error", message: `${message}, so the broker blocks all publishes`, cure };
 }

@@ -32,6 +32,12 @@ export interface QueueDescription {
   readonly messages_unacknowledged?: number;
 }
 
+/** A resource of which a node is short, such as `disk space` or `memory`. */
+export interface Alarm {
+  readonly node: string;
+  readonly resource: string;
+}
+
 /** Asks about the virtual host of a transport. A method throws `unsupported` when the API refuses the user. */
 export class Management {
   readonly #options: ResolvedOptions;
@@ -96,8 +102,22 @@ export class Management {
     return max < 0 ? Infinity : max;
   }
 
+  /** Lists the alarms of all nodes. The health check that names them needs no tag beyond `management`. */
+  async alarms(): Promise<readonly Alarm[]> {
+    type Health = { readonly status?: string; readonly alarms?: readonly Alarm[] };
+    const doing = "read the alarms";
+    const health = await this.#get<Health>(doing, "health/checks/alarms", [200, 503]);
+    if (health?.status === "ok") return [];
+    if (!Array.isArray(health?.alarms)) throw this.#refusal(doing, "does not report them");
+    return health.alarms;
+  }
+
   /** Gets a resource; undefined for status 404. */
-  async #get<T>(doing: string, path: string): Promise<T | undefined> {
+  async #get<T>(
+    doing: string,
+    path: string,
+    statuses: readonly number[] = [200],
+  ): Promise<T | undefined> {
     const { base } = this.#api;
     const failure = (why: string, cause?: unknown): Error =>
       new ConnectionError(`Cannot ${doing}: the management API at ${base} ${why}`, { cause });
@@ -117,7 +137,7 @@ export class Management {
     if (status === 401 || status === 403) {
       throw this.#refusal(doing, "refuses the user, who needs the tag 'management'");
     }
-    if (status !== 200) throw failure(`answers with status ${status}`);
+    if (!statuses.includes(status)) throw failure(`answers with status ${status}`);
     try {
       return JSON.parse(text);
     } catch (error) {

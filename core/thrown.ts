@@ -4,6 +4,8 @@
  * @module
  */
 
+import { MAX_NAME, shortened } from "./shorten.ts";
+
 /**
  * An error as it is, and an error that describes anything else that was thrown.
  *
@@ -36,13 +38,13 @@ export function messageOf(thrown: unknown): string {
     "unknown error";
 }
 
-/** The name of an error's type, or of the type of anything else that was thrown. */
+/** The name of an error's type, or of the type of anything else that was thrown. A long one is cut. */
 export function typeNameOf(thrown: unknown): string {
   if (!isObject(thrown)) return typeof thrown;
   const name = orUndefined(() => (thrown as { name?: unknown }).name);
-  if (typeof name === "string" && name !== "") return name;
+  if (typeof name === "string" && name !== "") return shortened(name, MAX_NAME);
   const constructed = orUndefined(() => (thrown.constructor as { name?: unknown }).name);
-  return typeof constructed === "string" && constructed !== "" ? constructed : "Object";
+  return (typeof constructed === "string" && shortened(constructed, MAX_NAME)) || "Object";
 }
 
 function isObject(value: unknown): value is object {
@@ -64,12 +66,20 @@ const MAX_FRAMES = 4_000;
 /** Returns the frames of an error's stack trace, each behind a line break. Its first lines repeat the message. */
 export function framesOf(error: unknown): string {
   const stack = orUndefined(() => (error as Error).stack!.replace(messageOf(error), "")) ?? "";
-  return (stack.match(/\n\s+at .*/g) ?? []).join("").slice(0, MAX_FRAMES).toWellFormed();
+  return shortened((stack.match(/\n[ \t]+at .*/g) ?? []).join(""), MAX_FRAMES).toWellFormed();
+}
+
+/** Returns an error's stack trace. In a long one, the message is cut to `max` characters, so that the frames stay. */
+export function stackOf(error: unknown, max: number): string | undefined {
+  const stack = orUndefined(() => (error as Error).stack);
+  if (typeof stack !== "string") return undefined;
+  if (stack.length <= max + MAX_FRAMES) return stack;
+  return `${typeNameOf(error)}: ${shortened(messageOf(error), max)}${framesOf(error)}`;
 }
 
 /** The most causes and parts that are shown of one error, and the most characters of each. */
 const MAX_CAUSES = 8;
-const MAX_CAUSE_LENGTH = 500;
+export const MAX_CAUSE_LENGTH = 500;
 
 /** Returns the first parts of an `AggregateError`, and undefined for anything else. */
 export function partsOf(error: unknown): unknown[] | undefined {
@@ -88,7 +98,7 @@ export function causesOf(error: unknown, show: (text: string) => string = String
       if (found.size > MAX_CAUSES) return `${text}\n    Caused by: more errors`;
       found.add(cause);
       const line = isA(cause, Error) ? `${typeNameOf(cause)}: ${messageOf(cause)}` : textOf(cause);
-      text += `\n    Caused by: ${show(line.slice(0, MAX_CAUSE_LENGTH).toWellFormed())}`;
+      text += `\n    Caused by: ${show(shortened(line, MAX_CAUSE_LENGTH).toWellFormed())}`;
     }
   }
   return text;

@@ -9,7 +9,8 @@ import { EnvelopeCodec } from "../core/codec.ts";
 import { SCHEMA_VERSION } from "../core/contract.ts";
 import type { Envelope } from "../core/envelope.ts";
 import { queueOf } from "../core/make.ts";
-import { asError, codeOf } from "../core/thrown.ts";
+import { MAX_MESSAGE, MAX_NAME, shortened } from "../core/shorten.ts";
+import { asError, codeOf, messageOf, orUndefined, stackOf, typeNameOf } from "../core/thrown.ts";
 import { type Span, type Tracer, withoutSpan, withSpan } from "./api.ts";
 import { digitsOf, uuidOf } from "./ids.ts";
 import { injectTraceparent, isValid } from "./traceparent.ts";
@@ -125,10 +126,25 @@ export function isDeferred(error: unknown): boolean {
 
 /** Marks a span as failed. */
 export function recordFailure(shape: Shape, span: Span, error: unknown): void {
-  const known = asError(error);
+  const known = bounded(asError(error));
   span.recordException(known);
   span.setAttribute("error.type", shape.errorType(error));
   span.setStatus({ code: 2, message: known.message });
+}
+
+/** Returns the error, or a short copy of one whose texts could make a collector refuse the whole export. */
+function bounded(error: Error): Error {
+  const code = codeOf(error);
+  const short = {
+    name: typeNameOf(error),
+    message: shortened(messageOf(error), MAX_MESSAGE),
+    stack: stackOf(error, MAX_MESSAGE),
+    code: typeof code === "string" ? shortened(code, MAX_NAME) : code,
+  };
+  const isShort = Object.entries(short).every(([name, value]) =>
+    orUndefined(() => Reflect.get(error, name)) === value
+  );
+  return isShort ? error : Object.assign(new Error(), short);
 }
 
 /**

@@ -4,6 +4,8 @@
  * @module
  */
 
+import { MAX_MESSAGE, shortened } from "../core/shorten.ts";
+
 /** The value that stands for all others, as in the semantic conventions. */
 const OTHER = "_OTHER";
 
@@ -18,12 +20,13 @@ export class Labels {
 
   /** Returns the label of a value, which becomes known if there is room. */
   add(value: string): string {
-    if (this.#known.size < this.#max) this.#known.add(value);
+    if (this.#known.size < this.#max) this.#known.add(shortened(value, MAX_MESSAGE));
     return this.of(value);
   }
 
   /** Returns a known value, and `_OTHER` for every other. */
   of(value: string): string {
-    return this.#known.has(value) ? value : OTHER;
+    const label = shortened(value, MAX_MESSAGE);
+    return this.#known.has(label) ? label : OTHER;
   }
 }

@@ -18,6 +18,8 @@ import { factsOfMeta, type Shape } from "./shapes.ts";
 
 /** Boundaries that the semantic conventions name for durations in seconds. */
 const SECONDS = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10];
+/** A handler may run for hours. */
+const HANDLER_SECONDS = [...SECONDS, 30, 60, 120, 300, 600, 1_800, 3_600, 10_800, 28_800, 86_400];
 /** A message may wait for hours. */
 const LAG_SECONDS = [...SECONDS, 30, 60, 300, 900, 3_600, 14_400, 86_400];
 
@@ -77,7 +79,7 @@ export function instrumentsOf(meter: Meter, shape: Shape): Instruments {
   const duration = meter.createHistogram("messaging.process.duration", {
     description: "Time that a handler took",
     unit: "s",
-    advice: { explicitBucketBoundaries: SECONDS },
+    advice: { explicitBucketBoundaries: HANDLER_SECONDS },
   });
   const inFlight = meter.createUpDownCounter("messaging.babelqueue.in_flight", {
     description: "Running handlers",

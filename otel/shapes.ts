@@ -6,6 +6,7 @@
 
 import { isBlank } from "../core/blank.ts";
 import { BabelQueueError } from "../core/errors.ts";
+import { MAX_MESSAGE, MAX_NAME, shortened } from "../core/shorten.ts";
 import { asError, codeOf, orUndefined, typeNameOf } from "../core/thrown.ts";
 import { text } from "../internal/util/option_checks.ts";
 import type { Attributes, Span, SpanOptions } from "./api.ts";
@@ -211,7 +212,7 @@ export class Shape {
   addIds(span: Span, ids: Partial<Record<Source, string>>): void {
     for (const name in this.table.send) {
       const id = ids[this.table.send[name]!];
-      if (id !== undefined) span.setAttribute(name, id);
+      if (id !== undefined) span.setAttribute(name, shortened(id, MAX_MESSAGE));
     }
   }
 
@@ -226,7 +227,7 @@ export class Shape {
     const type = this.table.prefersErrorCode
       ? codeOf(error)
       : orUndefined(() => known.constructor.name);
-    return typeof type === "string" && type !== "" ? type : typeNameOf(known);
+    return typeof type === "string" && type !== "" ? shortened(type, MAX_NAME) : typeNameOf(known);
   }
 
   #attributes(names: Names, operation: Operation, facts: Facts): Attributes {
@@ -244,7 +245,8 @@ export class Shape {
     if (source === "system") return this.system;
     if (source === "group") return this.#options.consumerGroup || undefined;
     const value = facts[source];
-    return this.table.omitsBlank && typeof value === "string" && isBlank(value) ? undefined : value;
+    if (typeof value !== "string") return value;
+    return this.table.omitsBlank && isBlank(value) ? undefined : shortened(value, MAX_MESSAGE);
   }
 }
 

@@ -21,10 +21,10 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + sqsFetch", ONCE + SQS, 23],
   ["publishOnce + redisHttp", ONCE + REDIS, 14],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 27],
-  ["BabelQueue + sqsFetch", CLIENT + SQS, 76],
-  ["BabelQueue + redisHttp", CLIENT + REDIS, 72],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 141],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 28],
+  ["BabelQueue + sqsFetch", CLIENT + SQS, 77],
+  ["BabelQueue + redisHttp", CLIENT + REDIS, 73],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 142],
 ];
 
 const lines: string[] = [];

@@ -7,6 +7,7 @@
 import { asError, codeOf } from "../../core/thrown.ts";
 import { promiseOf, withTimeout } from "../../internal/util/time_outs.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
+import { reportFailures } from "../../runtime/publish/publish_errors.ts";
 import { isTooLargeError } from "../../transports/kit/rules.ts";
 import type { PublishOutcome } from "../../transports/kit/transport.ts";
 import type { Timer } from "./timer.ts";
@@ -26,19 +27,22 @@ export async function publishDue(
 ): Promise<Sent> {
   const sent = await publishBatch(host, queue, messages, untilMs);
   const [outcomes, last] = [[...sent.outcomes], messages.length - 1];
-  if (last < 1) return sent;
   const goesAlone = async (at: number): Promise<boolean> => {
     outcomes[at] = (await publishBatch(host, queue, [messages[at]!], untilMs)).outcomes[0]!;
     return outcomes[at].status === "confirmed";
   };
   for (const [at, outcome] of sent.outcomes.entries()) {
-    if (outcome.status === "failed" && isTooLargeError(outcome.error)) await goesAlone(at);
+    if (last > 0 && outcome.status === "failed" && isTooLargeError(outcome.error)) {
+      await goesAlone(at);
+    }
   }
-  const isRefused = !sent.isOutage && outcomes.every(({ status }) => status === "failed");
+  const isRefused = last > 0 && !sent.isOutage &&
+    outcomes.every(({ status }) => status === "failed");
   // The first goes first, in case the broker has only just come back.
   if (isRefused && (await goesAlone(0) || await goesAlone(last))) {
     for (let at = 1; at <= last; at++) if (outcomes[at]!.status === "failed") await goesAlone(at);
   }
+  if (!host.closing.aborted) reportFailures(host, queue, outcomes);
   return { ...sent, outcomes };
 }
 

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { MAX_NAME, shortened } from "../../core/shorten.ts";
 import { type Clock, systemClock } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import type { HandlerContext } from "../../runtime/api/context.ts";
@@ -122,8 +123,9 @@ export function resolveOptions(options: IdempotentOptions): ResolvedIdempotentOp
 }
 
 function warn(messageId: string, error: unknown): void {
+  const id = shortened(messageId, MAX_NAME);
   console.warn(
-    `BabelQueue: the idempotency store did not answer for '${messageId}'; it may be handled again`,
+    `BabelQueue: the idempotency store did not answer for '${id}'; it may be handled again`,
     error,
   );
 }

@@ -26,7 +26,7 @@ import {
   PUBLISH_CHECKS,
   type PublishOptions,
 } from "../../runtime/api/publish_options.ts";
-import { namingItem } from "../../runtime/publish/publish_errors.ts";
+import { namingItem, reportThrown } from "../../runtime/publish/publish_errors.ts";
 import type { StoredTimer } from "../companion/store.ts";
 import { DirectSends } from "./direct_sends.ts";
 import { DEFAULT_DEADLINE_MS, newGroup, partIdsOf } from "./groups.ts";
@@ -154,8 +154,12 @@ export class JobPublisher {
     const records = this.#records;
     const ready = await this.#ready(message, data, options);
     const { id } = ready;
+    const failed = (error: unknown): never => {
+      reportThrown(this.#client, ready.queue, error);
+      throw error;
+    };
     while (true) {
-      const found = options.messageId === undefined ? {} : await records.read(id);
+      const found = options.messageId === undefined ? {} : await records.read(id).catch(failed);
       const isNew = startsAnew(ready, found.record, restart);
       if (!isNew && isFinal(found.record?.state)) return id;
       const parent = isNew ? this.#parent(ready, after.length, deadlineMs, found) : undefined;
@@ -178,7 +182,7 @@ export class JobPublisher {
         return { id: part.id, record: lasting, timers: [timer] };
       });
       options.signal?.throwIfAborted();
-      if (parent && !await records.replace(id, found, parent)) continue;
+      if (parent && !await records.replace(id, found, parent).catch(failed)) continue;
       const caller = {};
       const stored = await Promise.allSettled(
         writes.map((write) => records.replace(write.id, {}, write, caller)),
@@ -186,7 +190,7 @@ export class JobPublisher {
       const failure = stored.find((one) => one.status === "rejected");
       if (failure === undefined) return id;
       if (options.messageId === undefined) await abandon(id).catch(() => {});
-      throw failure.reason;
+      return failed(failure.reason);
     }
   }
 

@@ -5,6 +5,7 @@
  */
 
 import { NonRetriableError } from "../../core/errors.ts";
+import { shortened } from "../../core/shorten.ts";
 import { messageOf, orUndefined, typeNameOf } from "../../core/thrown.ts";
 import type { JobState, JobStatus } from "./types.ts";
 
@@ -116,7 +117,7 @@ function countsOf({ total, ended, failed }: Group): NonNullable<JobStatus["parts
 export function errorOf(thrown: unknown): NonNullable<JobStatus["error"]> {
   return {
     name: typeNameOf(thrown),
-    message: messageOf(thrown).slice(0, MAX_ERROR_LENGTH).toWellFormed(),
+    message: shortened(messageOf(thrown), MAX_ERROR_LENGTH).toWellFormed(),
   };
 }
 

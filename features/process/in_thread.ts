@@ -21,7 +21,14 @@ const IDLE_MS = 1_000;
 const GATHER_MS = 50;
 
 /** These come with each message. Any other event is reported at once, since the thread may end after it. */
-const FREQUENT: readonly string[] = ["handled", "failed", "retried", "released", "deferred"];
+const FREQUENT: readonly string[] = [
+  "handled",
+  "failed",
+  "retried",
+  "released",
+  "deferred",
+  "publishFailed",
+];
 
 /** A busy thread may not run its timers. It reports when so many events wait. */
 const MAX_GATHERED = 500;

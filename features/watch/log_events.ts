@@ -5,6 +5,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
+import { MAX_MESSAGE, shortened } from "../../core/shorten.ts";
 import { outlineOfError } from "../../runtime/api/event_json.ts";
 import { type BabelQueueEvent, describeEvent, linesOfError } from "../../runtime/api/events.ts";
 import { checkOptions, oneOf } from "../../internal/util/option_checks.ts";
@@ -33,7 +34,7 @@ const ROUTINE: readonly string[] = ["handled", "outboxPublished", "outboxBacklog
  * Creates an `onEvent` listener that logs each event as one line, with the event's fields.
  *
  * An error becomes a plain object with name, message, code, stack and causes. Its other properties
- * are omitted, because broker clients keep passwords and payloads there.
+ * are omitted, because broker clients keep passwords and payloads there. Long texts are cut.
  *
  * @param logger The logger.
  * @param options The lowest level.
@@ -94,10 +95,20 @@ function callingConvention(
 
 /** `level` and `message` are the logger's own fields, and the line has both. */
 function fieldsOf(event: BabelQueueEvent): Fields {
-  const { level: _level, message: _message, ...fields } = event as Fields & BabelQueueEvent;
+  const { level: _level, message: _message, ...whole } = event as Fields & BabelQueueEvent;
+  const fields = shortFields(whole);
   if (!("error" in event)) return fields;
   const error = outlineOfError(event.error);
   // The error of a deferral only says why a message waits.
   const isWait = event.type === "deferred" && typeof error === "object";
   return { ...fields, error: isWait ? { ...error, stack: undefined } : error };
+}
+
+/** A producer chooses the URN and the id of a message, and so their length. */
+function shortFields(fields: object): Fields {
+  const entries = Object.entries(fields).map(([name, value]) => {
+    if (name === "subject" && value) return [name, shortFields(value)];
+    return [name, typeof value === "string" ? shortened(value, MAX_MESSAGE) : value];
+  });
+  return Object.fromEntries(entries);
 }

@@ -9,10 +9,8 @@ import type { BabelQueueEvent } from "../../runtime/api/events.ts";
 import type { Plugin } from "../../runtime/api/plugin.ts";
 import { BacklogAge } from "./backlog_age.ts";
 import { OutboxMetrics } from "./outbox_metrics.ts";
-import { Counter, Histogram } from "./prometheus.ts";
-
-/** Most values of the labels `queue` and `urn`; further ones share the value `other`. */
-const MAX_LABEL_VALUES = 100;
+import { Counter, Histogram, LabelValues } from "./prometheus.ts";
+import { PublishFailures } from "./publish_failures.ts";
 
 /** The events of each counter. The label is the type of the event. */
 const OUTCOMES = ["handled", "failed", "deferred", "unknown_urn", "poison", "gated"];
@@ -30,10 +28,11 @@ const PROBLEMS = [
 export class WorkerMetrics implements Plugin {
   readonly name: string = "monitor";
   readonly #clock: Clock;
-  readonly #queues: Set<string> = new Set();
-  readonly #urns: Set<string> = new Set();
+  readonly #queues: LabelValues = new LabelValues();
+  readonly #urns: LabelValues = new LabelValues();
   readonly #ages: Map<string, BacklogAge> = new Map();
   readonly #outbox: OutboxMetrics;
+  readonly #publishFailures: PublishFailures = new PublishFailures();
   readonly #threadDeaths: Counter = new Counter(
     "bq_thread_deaths_total",
     "Threads of runThreads that have crashed.",
@@ -50,12 +49,30 @@ export class WorkerMetrics implements Plugin {
   readonly #handlerTime: Histogram = new Histogram(
     "bq_handler_duration_seconds",
     "Time in the handler.",
-    [0.005, 0.025, 0.1, 0.25, 1, 2.5, 10, 60, 300],
+    [
+      0.005,
+      0.025,
+      0.1,
+      0.25,
+      1,
+      2.5,
+      10,
+      30,
+      60,
+      120,
+      300,
+      600,
+      1_800,
+      3_600,
+      10_800,
+      28_800,
+      86_400,
+    ],
   );
   readonly #queueTime: Histogram = new Histogram(
     "bq_queue_time_seconds",
     "Time from the publish to the first attempt.",
-    [0.01, 0.1, 1, 5, 30, 60, 300, 1_800, 7_200],
+    [0.01, 0.1, 1, 5, 30, 60, 300, 1_800, 7_200, 21_600, 86_400],
   );
 
   constructor(clock: Clock) {
@@ -76,28 +93,29 @@ export class WorkerMetrics implements Plugin {
       const ageMs = this.#clock.now() - createdAtMs;
       this.#ages.get(ctx.queue)?.started(ageMs);
       const seconds = Math.max(0, ageMs) / 1_000;
-      this.#queueTime.observe({ queue: bounded(this.#queues, ctx.queue) }, seconds);
+      this.#queueTime.observe({ queue: this.#queues.of(ctx.queue) }, seconds);
     }
     return next();
   };
 
   readonly event = (event: BabelQueueEvent): void => {
-    if (event.type === "started") return event.queues.forEach((queue) => this.#startAtZero(queue));
+    if (event.type === "started") return event.queues.forEach((queue) => this.startAtZero(queue));
     if (event.type === "threadDied") return this.#threadDeaths.add({});
+    if (event.type === "publishFailed") return this.#publishFailures.add(event.queue, event.count);
     if ("table" in event) return this.#outbox.event(event);
     if (!("queue" in event)) return;
     const { type } = event;
     if (OUTCOMES.includes(type) || type === "tickSkipped") this.#ages.get(event.queue)?.delivered();
-    const queue = bounded(this.#queues, event.queue);
+    const queue = this.#queues.of(event.queue);
     if (SETTLEMENTS.includes(type)) this.#settlements.add({ queue, settlement: type });
     else if (PROBLEMS.includes(type)) this.#problems.add({ queue, problem: type });
     else if ("durationMs" in event) {
-      const urn = bounded(this.#urns, event.urn);
+      const urn = this.#urns.of(event.urn);
       this.#outcomes.add({ queue, urn, outcome: type });
       this.#handlerTime.observe({ queue, urn }, event.durationMs / 1_000);
     } else if (OUTCOMES.includes(type)) {
       // Any producer can invent a URN, so only those with a handler become a label.
-      const urn = event.type === "deferred" ? bounded(this.#urns, event.urn) : "";
+      const urn = event.type === "deferred" ? this.#urns.of(event.urn) : "";
       this.#outcomes.add({ queue, urn, outcome: type });
     }
   };
@@ -107,6 +125,7 @@ export class WorkerMetrics implements Plugin {
       this.#outcomes,
       this.#settlements,
       this.#problems,
+      this.#publishFailures,
       this.#handlerTime,
       this.#queueTime,
       this.#threadDeaths,
@@ -115,15 +134,19 @@ export class WorkerMetrics implements Plugin {
       .map((metric) => metric.text()).join("");
   }
 
-  /** `increase()` misses the first dead letter of a series that begins at 1. */
-  #startAtZero(name: string): void {
-    const queue = bounded(this.#queues, name);
+  /** Begins the count of failed publishes to a queue at 0. */
+  mayPublishTo(queue: string): void {
+    this.#publishFailures.expect(queue);
+  }
+
+  /**
+   * Begins the counters of a worker's queue at 0, since `increase()` misses a first value. The deliveries are
+   * left to the queries, because every URN on every queue would be too many series.
+   */
+  startAtZero(name: string): void {
+    this.mayPublishTo(name);
+    const queue = this.#queues.of(name);
     for (const settlement of SETTLEMENTS) this.#settlements.add({ queue, settlement }, 0);
     for (const problem of PROBLEMS) this.#problems.add({ queue, problem }, 0);
   }
-}
-
-function bounded(known: Set<string>, value: string): string {
-  if (known.size < MAX_LABEL_VALUES) known.add(value);
-  return known.has(value) ? value : "other";
 }

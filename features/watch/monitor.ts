@@ -83,6 +83,9 @@ export function monitor(
   const depths = new Depths(bq, (queue) => metrics.ageOf(queue));
   const started: Sample = [{}, clock.now() / 1_000];
   bq.use({ name: metrics.name, handle: metrics.handle, event: metrics.event });
+  for (const { queue } of bq.health().queues) metrics.startAtZero(queue);
+  // The threads of `runThreads` have no default queue.
+  for (const queue of [bq.internals.queue ?? [], queues ?? []].flat()) metrics.mayPublishTo(queue);
 
   async function scrape(): Promise<string> {
     const { ok, connected, companion, queues: workers } = bq.health();

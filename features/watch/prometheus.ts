@@ -4,6 +4,11 @@
  * @module
  */
 
+import { MAX_MESSAGE, shortened } from "../../core/shorten.ts";
+
+/** Most values of a label such as `queue` or `urn`. */
+const MAX_LABEL_VALUES = 100;
+
 /** The labels of one series. */
 export type Labels = Readonly<Record<string, string>>;
 
@@ -19,6 +24,18 @@ export function metricText(
 ): string {
   const lines = Array.from(samples, ([labels, value]) => line(name, labels, value));
   return head(name, type, help) + lines.join("");
+}
+
+/** Bounds the values of a label, in number and in length. */
+export class LabelValues {
+  readonly #known: Set<string> = new Set();
+
+  /** Returns the label of a value. Those that find no room share `other`. */
+  of(value: string): string {
+    const label = shortened(value, MAX_MESSAGE);
+    if (this.#known.size < MAX_LABEL_VALUES) this.#known.add(label);
+    return this.#known.has(label) ? label : "other";
+  }
 }
 
 /** A counter for each combination of labels. */

@@ -4,7 +4,16 @@
  * @module
  */
 
-import { isA, messageOf, orUndefined, partsOf } from "../../core/thrown.ts";
+import { MAX_MESSAGE, MAX_NAME, shortened } from "../../core/shorten.ts";
+import {
+  isA,
+  MAX_CAUSE_LENGTH,
+  messageOf,
+  orUndefined,
+  partsOf,
+  stackOf,
+  typeNameOf,
+} from "../../core/thrown.ts";
 
 /** A chain of causes may be a cycle. */
 const MAX_CAUSES = 4;
@@ -16,28 +25,39 @@ export function showErrorInJson(event: object): void {
   Reflect.defineProperty(event, "toJSON", { value });
 }
 
-/** An error as a plain value: name, message, code, stack and causes. */
+/** An error as a plain value: name, message, code, stack and causes, each of a bounded length. */
 export function outlineOfError(error: unknown): unknown {
   return outlineOf(error, MAX_CAUSES);
 }
 
 function jsonOf(error: unknown): unknown {
-  const written: unknown = orUndefined(() => JSON.parse(JSON.stringify(error)));
-  if (!isA(error, Error)) return written ?? outlineOf(error, 0);
+  const written: unknown = orUndefined(() => JSON.parse(JSON.stringify(error, bounded)));
+  if (!isA(error, Error)) return written ?? outlineOfError(error);
   return { ...Object(outlineOf(error, MAX_CAUSES)), ...Object(written) };
+}
+
+function bounded(name: string, value: unknown): unknown {
+  if (typeof value !== "string") return value;
+  return shortened(
+    value,
+    name === "name" ? MAX_NAME : name === "stack" ? 3 * MAX_MESSAGE : MAX_MESSAGE,
+  );
 }
 
 /** Leaves out the other members: a client keeps the failed command there, with its password or its payload. */
 function outlineOf(error: unknown, causes: number): unknown {
-  if (!isA(error, Error)) return error === undefined ? error : messageOf(error);
+  if (error === undefined) return error;
+  const max = causes === MAX_CAUSES ? MAX_MESSAGE : MAX_CAUSE_LENGTH;
+  const message = shortened(messageOf(error), max);
+  if (!isA(error, Error)) return message;
   return orUndefined(() => {
-    const { name, message, code, stack, cause } = error as Error & { code?: unknown };
+    const { code, cause } = error as Error & { code?: unknown };
     const parts = causes > 1 ? partsOf(error) : undefined;
     return {
-      name,
+      name: typeNameOf(error),
       message,
       code: typeof code === "number" ? code : outlineOf(code, 0),
-      stack,
+      stack: stackOf(error, max),
       cause: causes > 0 ? outlineOf(cause, causes - 1) : undefined,
       ...(parts && { errors: parts.map((part) => outlineOf(part, 1)) }),
     };

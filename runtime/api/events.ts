@@ -5,7 +5,8 @@
  */
 
 import { unicodeEscape } from "../../core/hex.ts";
-import { causesOf, messageOf, orUndefined } from "../../core/thrown.ts";
+import { MAX_MESSAGE, MAX_NAME, shortened } from "../../core/shorten.ts";
+import { causesOf, messageOf, orUndefined, stackOf } from "../../core/thrown.ts";
 import type {
   DeadLetterReason,
   PromiseException,
@@ -204,6 +205,16 @@ export type BabelQueueEvent =
       & { readonly type: "clearAccepted"; readonly count: number; readonly path: string }
       & EventSubject
     )
+    /**
+     * The publish of `count` messages has failed, or was not confirmed. `error` is that of the
+     * first. Invalid input and a publish that the caller cancels have no event.
+     */
+    | {
+      readonly type: "publishFailed";
+      readonly queue: string;
+      readonly count: number;
+      readonly error: Error;
+    }
     /** A receive or a subscribe failed; the worker backs off for `backOffMs`. */
     | {
       readonly type: "receiveFailed";
@@ -376,7 +387,7 @@ export class EventHub {
 /** To the console; what a handler threw comes with its stack. */
 function print(event: BabelQueueEvent): void {
   const error = "error" in event ? event.error : undefined;
-  const stack = event.type === "failed" ? orUndefined(() => (error as Error).stack) : undefined;
+  const stack = event.type === "failed" ? stackOf(error, MAX_MESSAGE) : undefined;
   console.warn(describeEvent(event) + linesOfError(error, stack));
 }
 
@@ -446,6 +457,7 @@ class EventReader implements AsyncIterableIterator<BabelQueueEvent> {
 
 /**
  * Formats an event as one line for a log. Line breaks and other control characters are escaped as in JSON.
+ * A value is cut at 2,000 characters, and an error's name at 256.
  *
  * @param event The event.
  * @returns The line.
@@ -454,13 +466,15 @@ export function describeEvent(event: BabelQueueEvent): string {
   const { level: _level, type, ...rest } = event;
   const words = Object.entries(rest)
     .filter(([, value]) => value !== undefined && value !== "")
-    .map(([name, value]) => `${name}=${describeValue(value)}`);
+    .map(([name, value]) => `${name}=${shortened(describeValue(value), MAX_MESSAGE)}`);
   return `BabelQueue ${type}${words.length > 0 ? ": " : ""}${printable(words.join(" "))}`;
 }
 
 function describeValue(value: unknown): string {
   try {
-    if (value instanceof Error) return `${String(value.name)}: ${String(value.message)}`;
+    if (value instanceof Error) {
+      return `${shortened(String(value.name), MAX_NAME)}: ${String(value.message)}`;
+    }
     if (typeof value === "string") return value;
     if (typeof value === "number") return String(+value.toFixed(2));
     return JSON.stringify(value) ?? String(value);

@@ -8,6 +8,7 @@ import type { Clock } from "../../core/clock.ts";
 import { BabelQueueError, PublishUncertainError } from "../../core/errors.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
 import { promiseOf } from "../../internal/util/time_outs.ts";
+import { isCancelled } from "./publish_errors.ts";
 
 /**
  * The part of the time-out in which the transport may report the result of an aborted publish; at
@@ -22,6 +23,8 @@ const MAX_ANSWER_MS = 1_000;
  * more.
  */
 export class PublishWait {
+  /** True once a message has come to the sending, which then reports its failure. */
+  hasReachedSending = false;
   /** When the publish began, in milliseconds of `Clock.elapsed`. */
   readonly #sinceMs: number;
   readonly #clock: Clock;
@@ -58,6 +61,11 @@ export class PublishWait {
   /** Aborted when nothing more is to be sent. */
   get calledOff(): AbortSignal {
     return this.#calledOff.signal;
+  }
+
+  /** True when the caller has cancelled the publish. */
+  get isCancelled(): boolean {
+    return isCancelled(this.#signal);
   }
 
   /** Calls back when the publish is aborted, or at once if it is already. */

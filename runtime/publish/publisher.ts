@@ -25,6 +25,8 @@ import { PublishWait } from "./publish_deadline.ts";
 import {
   asPublishError,
   namingItem,
+  reportFailures,
+  reportThrown,
   throwUnlessConfirmed,
   unconfirmedError,
 } from "./publish_errors.ts";
@@ -130,6 +132,9 @@ export class Publisher {
       const outcomes = await this.#send(queue, [outgoing], wait);
       throwUnlessConfirmed(outcomes[0]!, queue);
       return id;
+    } catch (error) {
+      this.#failedEarly([{ ...options, message }], error, wait);
+      throw error;
     } finally {
       this.#end(wait);
     }
@@ -179,6 +184,9 @@ export class Publisher {
         throw new PublishManyError(results);
       }
       return results.map((result) => result.id);
+    } catch (error) {
+      this.#failedEarly(items, error, wait);
+      throw error;
     } finally {
       this.#end(wait);
     }
@@ -416,8 +424,9 @@ export class Publisher {
     messages: readonly Publishable[],
     wait: PublishWait,
   ): Promise<readonly PublishOutcome[]> {
-    const { connection, transport } = this.#env;
+    const { connection, transport, hub } = this.#env;
     const signal = wait.calledOff;
+    wait.hasReachedSending = true;
     let sent = false;
     let outcomes: readonly PublishOutcome[];
     try {
@@ -441,8 +450,22 @@ export class Publisher {
         : { status: "failed", error: asPublishError(error, queue) };
       outcomes = messages.map(() => outcome);
     }
+    // A publish that has ended while a plug-in held it is reported already.
+    if (!wait.isCancelled && this.#underWay.has(wait)) reportFailures(hub, queue, outcomes);
     if (outcomes[0]?.status === "failed") await connection.yieldAfterFailure.ifOverdue();
     return outcomes;
+  }
+
+  /** Reports a failure before the sending: in a plug-in, or in the store that takes the place of the transport. */
+  #failedEarly(
+    items: readonly Pick<PublishItem<unknown>, "message" | "queue">[],
+    error: unknown,
+    wait: PublishWait,
+  ): void {
+    if (wait.hasReachedSending || wait.isCancelled) return;
+    const { hub, queue: byDefault } = this.#env;
+    const queues = Map.groupBy(items, (item) => item.queue ?? queueOf(item.message) ?? byDefault);
+    for (const [queue, { length }] of queues) reportThrown(hub, queue, error, length);
   }
 
   /** Warns once. The key of an outbox row has done its work in the relay, so only a new message counts. */

@@ -313,7 +313,7 @@ test("histograms advise boundaries, and a view of the SDK makes them exponential
       assert.equal(dataPointType, DataPointType.HISTOGRAM);
       const { buckets } = dataPoints[0]!.value as { buckets: { boundaries: number[] } };
       assert.equal(buckets.boundaries[0], 0.005);
-      assert.equal(buckets.boundaries.at(-1), name.endsWith("lag") ? 86_400 : 10);
+      assert.equal(buckets.boundaries.at(-1), 86_400);
     }
   });
   await traced(

@@ -23,16 +23,17 @@ interface Dashboard {
   readonly panels: { readonly title: string; readonly targets: { readonly expr: string }[] }[];
 }
 
-/** Returns the queries of the panels and of the list of queues, as Grafana would send them. */
+/** Returns the queries of the panels and of the variables, as Grafana would send them. */
 function queriesOfDashboard(): string[] {
   const file = new URL("../../../examples/prometheus/grafana_dashboard.json", import.meta.url);
   const { panels, templating }: Dashboard = JSON.parse(readFileSync(file, "utf8"));
   return [
-    ...templating.list.flatMap(({ query }) =>
-      /^label_values\((.*), queue\)$/.exec(query)?.[1] ?? []
-    ),
+    ...templating.list.flatMap(({ query }) => /^label_values\((.*), \w+\)$/.exec(query)?.[1] ?? []),
     ...panels.flatMap(({ targets }) => targets.map(({ expr }) => expr)),
-  ].map((query) => query.replaceAll("$queue", "shop").replaceAll("$__rate_interval", "1m"));
+  ].map((query) =>
+    query.replaceAll("$queue", "shop").replaceAll("$__rate_interval", "1m")
+      .replace(/\$(namespace|job)/g, ".*")
+  );
 }
 
 async function hasData(prometheus: string, query: string): Promise<boolean> {

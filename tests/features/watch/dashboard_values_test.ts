@@ -1,0 +1,98 @@
+/**
+ * The values that the dashboard shows for rare and long jobs, as promtool computes them.
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { monitor } from "@bq/core";
+import { absentPromtool } from "../../fixtures/brokers/promtool.ts";
+import { shell } from "../../fixtures/brokers/shell.ts";
+import { URN, withClient } from "../../fixtures/client.ts";
+import { test } from "../../fixtures/harness.ts";
+
+const ignore = await absentPromtool();
+
+const FILE = new URL("../../../examples/prometheus/grafana_dashboard.json", import.meta.url);
+const PANELS: { title: string; targets: { expr: string }[] }[] =
+  JSON.parse(readFileSync(FILE, "utf8")).panels;
+
+/** Checks the highest value of a panel for production in the first 20 minutes. `series` has a value a minute. */
+async function assertPeak(
+  title: string,
+  series: Readonly<Record<string, string>>,
+  value: number,
+): Promise<void> {
+  const query = PANELS.find((panel) => panel.title === title)!.targets[0]!.expr
+    .replaceAll("$__rate_interval", "4m").replaceAll("$namespace", "production")
+    .replace(/\$(queue|job)/g, ".*");
+  const expr = `round(max(max_over_time(((${query}) >= 0)[20m:1m])), 0.001)`;
+  const tests = [{
+    interval: "1m",
+    input_series: Object.entries(series).map(([series, values]) => ({ series, values })),
+    promql_expr_test: [{ expr, eval_time: "20m", exp_samples: [{ labels: "{}", value }] }],
+  }];
+  const folder = mkdtempSync(join(tmpdir(), "bq-dashboard-"));
+  try {
+    writeFileSync(join(folder, "test.yaml"), JSON.stringify({ tests }));
+    const { code, stderr } = await shell('promtool test rules "$1" >&2', join(folder, "test.yaml"));
+    assert.equal(code, 0, stderr);
+  } finally {
+    rmSync(folder, { recursive: true });
+  }
+}
+
+const started = (namespace: string): string => `bq_start_time_seconds{namespace="${namespace}"}`;
+const failed = (namespace: string): string =>
+  `bq_deliveries_total{namespace="${namespace}",queue="shop",urn="${URN}",outcome="failed"}`;
+/** One failure in four minutes. */
+const ONE = 0.004;
+
+test("a single failure shows, also before the first scrape, and staging's do not", async () => {
+  const staging = { [started("staging")]: "0x20", [failed("staging")]: "0+600x20" };
+  for (const start of ["0x20", "_x10 590x10"]) {
+    const series = { [started("production")]: start, [failed("production")]: "_x10 1x10" };
+    await assertPeak("Failures, by URN", { ...staging, ...series }, ONE);
+  }
+}, { ignore });
+
+test(
+  "old failures do not show again after a gap in the scrapes",
+  () =>
+    assertPeak("Failures, by URN", {
+      [started("production")]: "-9000x5 stale _x5 -9000x10",
+      [failed("production")]: "500x5 stale _x5 500x10",
+    }, 0),
+  { ignore },
+);
+
+test(
+  "a single job of 20 minutes shows as that",
+  () =>
+    withClient({ handlerTimeoutMs: 3_600_000 }, async ({ bq, clock }) => {
+      const fetch = monitor(bq);
+      await bq.handle(URN, () => clock.sleep(1_200_000)).publish(URN, {});
+      void bq.run();
+      await clock.advance(1_201_000);
+      const text = await (await fetch(new Request("http://localhost/metrics"))).text();
+      const buckets = Array.from(
+        text.matchAll(/^(bq_handler_duration_seconds_bucket\{.*)\} (\d+)$/gm),
+        ([, name, count]) => [`${name},namespace="production"}`, `_x10 ${count}x10`],
+      );
+      const series = { [started("production")]: "0x20", ...Object.fromEntries(buckets) };
+      await assertPeak("Handler time, median", series, 1_200);
+    }),
+  { ignore },
+);
+
+test("the counters of a queue begin at 0 when monitor comes after run", () =>
+  withClient({ deadLetter: true }, async ({ bq, clock }) => {
+    void bq.handle(URN, () => {}).run();
+    await clock.advance(0);
+    const text = await (await monitor(bq)(new Request("http://localhost/metrics"))).text();
+    assert.match(text, /^bq_settlements_total\{queue="shop",settlement="deadLettered"\} 0$/m);
+  }));

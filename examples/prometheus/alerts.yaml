@@ -9,6 +9,7 @@ groups:
       # The alert has no label for the condition, so that its ten minutes go on when one problem replaces another.
       # Workers of other SDKs are invisible, so noWorker alone proves nothing. Where the broker gives an age, fallingBehind
       # follows it. Elsewhere it counts when the queue has been neither empty nor shorter for 15 minutes.
+      # The same holds without a companion, where the status of such a queue is unknown.
       # Without a companion, only the worker itself knows of its manual pause.
       - alert: QueueHasProblem
         expr: |
@@ -19,11 +20,15 @@ groups:
                 unless on (cluster, namespace, env, environment, queue) bq_paused{reason="manual"}
             )
             or (
-              max_over_time(bq_inspector_problem{condition="noWorker"}[2m])
+              (
+                max_over_time(bq_inspector_problem{condition="noWorker"}[2m])
+                  or (bq_inspector_depth{state="ready"} and ignoring (state) bq_inspector_status{state="unknown"})
+              )
                 unless on (cluster, namespace, env, environment, queue) bq_inspector_age_seconds
                 unless on (cluster, namespace, env, environment, queue) min_over_time(bq_inspector_depth{state="ready"}[15m]) == 0
                 unless on (cluster, namespace, env, environment, queue) resets(bq_inspector_depth{state="ready"}[15m]) > 0
                 unless on (cluster, namespace, env, environment, queue) bq_inspector_status{state="paused"}
+                unless on (cluster, namespace, env, environment, queue) bq_paused{reason="manual"}
             )
           )
         for: 10m
@@ -33,7 +38,7 @@ groups:
             {{- $same := "" }}
             {{- range $name, $text := $labels }}{{ $same = printf "%s%s=%q," $same $name $text }}{{ end }}
             {{- $found := printf "group by (label) (max_over_time(bq_inspector_problem{%s}[2m]))" $same | query }}
-            {{- range $at, $one := sortByLabel "label" $found }}{{ if $at }},{{ end }} {{ $one.Labels.label }}{{ end }}
+            {{- range $at, $one := sortByLabel "label" $found }}{{ if $at }},{{ end }} {{ $one.Labels.label }}{{ else }} its backlog never shrinks{{ end }}
           description: The inspector and 'bq stats' give the reason and the cure.
 
       # While this fires, QueueHasProblem cannot. It looks for the jobs that had an inspector within the last day.
@@ -51,8 +56,13 @@ groups:
   # These need /metrics of `monitor`. CompanionDown also works with the inspector alone.
   - name: bq
     rules:
+      # A young process counts from 0, because it may have given up a message before its first scrape.
       - alert: MessagesGivenUp
-        expr: sum by (cluster, namespace, env, environment, queue) (increase(bq_settlements_total{settlement=~"deadLettered|dropped"}[15m])) > 0
+        expr: |
+          sum by (cluster, namespace, env, environment, queue) (
+            (bq_settlements_total{settlement=~"deadLettered|dropped"} and ignoring (queue, settlement) (bq_start_time_seconds > time() - 900))
+              or increase(bq_settlements_total{settlement=~"deadLettered|dropped"}[15m])
+          ) > 0
         annotations:
           summary: Messages of {{ $labels.queue }} were dead-lettered or dropped
 

@@ -487,6 +487,54 @@ tests:
           - labels: '{alertname="QueueHasProblem",queue="unread"}'
             value: 1
 
+  - name: without an age and a companion, a backlog that never shrinks fires, unless its worker has paused
+    interval: 1m
+    input_series:
+      - series: bq_inspector_up{job="inspector"}
+        values: 1x40
+      - series: bq_inspector_status{queue="unread",state="unknown"}
+        values: 1x40
+      - series: bq_inspector_depth{queue="unread",state="ready"}
+        values: 0 1+1x39
+      - series: bq_inspector_status{queue="drained",state="unknown"}
+        values: 1x40
+      - series: bq_inspector_depth{queue="drained",state="ready"}
+        values: 5+5x7 5+5x7 5+5x7 5+5x7 5+5x7
+      - series: bq_inspector_status{queue="paused",state="unknown"}
+        values: 1x40
+      - series: bq_inspector_depth{queue="paused",state="ready"}
+        values: 1+1x40
+      - series: bq_paused{queue="paused",reason="manual"}
+        values: 1x40
+    alert_rule_test:
+      - alertname: QueueHasProblem
+        eval_time: 20m
+        exp_alerts: []
+      - alertname: QueueHasProblem
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels:
+              queue: unread
+            exp_annotations:
+              summary: "unread: its backlog never shrinks"
+              description: The inspector and 'bq stats' give the reason and the cure.
+
+  - name: a dead letter before the first scrape fires for a quarter of an hour
+    interval: 1m
+    input_series:
+      - series: bq_start_time_seconds{instance="a"}
+        values: 0x20
+      - series: bq_settlements_total{instance="a",queue="orders",settlement="deadLettered"}
+        values: 1x20
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MessagesGivenUp"})
+        eval_time: 2m
+        exp_samples:
+          - value: 1
+      - expr: count(ALERTS{alertname="MessagesGivenUp"})
+        eval_time: 18m
+        exp_samples: []
+
   - name: a pause that only its worker knows excuses the backlog, and nothing else
     interval: 1m
     input_series:

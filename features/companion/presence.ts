@@ -30,6 +30,8 @@ interface Member {
   readonly runs: RecentRuns;
   handled: number;
   failed: number;
+  /** When a report last found it behind a rate limit, by `Clock.elapsed`. */
+  limitedAtMs: number;
 }
 
 /** Makes the workers of one client visible, and applies the pauses of operators. */
@@ -63,6 +65,7 @@ export class Presence {
       runs,
       handled: 0,
       failed: 0,
+      limitedAtMs: -Infinity,
     });
     if (this.#members.size === 1) {
       this.#sinceMs = this.#host.clock.now();
@@ -160,11 +163,13 @@ export class Presence {
     };
   }
 
-  #queueOf(worker: CompanionWorker, { fullName, runs }: Member): WorkerQueue {
+  #queueOf(worker: CompanionWorker, member: Member): WorkerQueue {
+    const { fullName, runs } = member;
     const { clock, transport } = this.#host;
     const { queue, state, paused, stalled } = worker.health();
-    const { options: { flow: { concurrency } }, counts: { handled, failed } } = worker;
+    const { options: { flow: { concurrency, rateLimits } }, counts: { handled, failed } } = worker;
     const { hasStallLimit } = worker.client;
+    if (rateLimits.length > 0 && worker.isLimited()) member.limitedAtMs = clock.elapsed();
     const group = transport.forCompanion?.copyFor?.(queue);
     const all = [...worker.deliveries()].filter(({ isAtWork }) => isAtWork);
     const oldest = all.sort((a, b) => a.startedAtMs - b.startedAtMs).slice(0, MAX_RUNNING);
@@ -196,6 +201,7 @@ export class Presence {
       recent: {
         ...runs.report(all, clock.elapsed(), clock.now()),
         ...(hasStallLimit && { hasStallLimit }),
+        ...(clock.elapsed() - member.limitedAtMs < MINUTE_MS && { isLimited: true }),
       },
     };
   }

@@ -93,6 +93,12 @@ export interface RecentWork {
   readonly waitedMs?: number | undefined;
   /** True when the program has set `stallAfterMs`. */
   readonly hasStallLimit?: boolean | undefined;
+  /**
+   * True when a rate limit has held its messages back within the last minute.
+   *
+   * @internal
+   */
+  readonly isLimited?: true;
   /** At most 20 URNs: the latest failure first, then the busiest. Absent in the row of an older worker. */
   readonly urns?: readonly UrnWork[];
   /** The URNs that it has lately released for want of a handler; absent without any. */

@@ -26,7 +26,7 @@ export interface QueueStatus {
    * or that is only deferred.
    */
   readonly condition?: "failing" | "scheduleLate";
-  /** True for the pause of an operator or of the program itself, and for its backlog. Neither is an outage. */
+  /** True for the pause of an operator or of the program itself, for a `rateLimit`, and for their backlog. None is an outage. */
   readonly planned?: true;
   /** The state in words, such as `workers stalled`. */
   readonly label: string;

@@ -76,6 +76,7 @@ const DEFERRED_MS = 1_800_000;
 
 const STALL_CURE =
   "'bq workers' shows what they run. Read their logs, and give handlers a time-out.";
+const LIMIT_CURE = "Raise the 'rateLimit' if you can, or wait.";
 
 const LABELS: Readonly<Record<QueueState, string>> = {
   paused: "paused",
@@ -167,9 +168,9 @@ async function factsOf(
 
 function withStatus(facts: Facts): QueueWithStatus {
   const { counts, work, nowMs } = facts;
-  const causes = [paused(facts), absent(facts), stalled(facts) ?? hung(facts)].flatMap((one) =>
-    one ?? []
-  );
+  const stall = stalled(facts);
+  const stuck = stall && !stall.planned ? stall : hung(facts) ?? stall;
+  const causes = [paused(facts), absent(facts), stuck].flatMap((one) => one ?? []);
   const effects = [overdue(facts), behind(facts, causes)].flatMap((one) => one ?? []);
   const first = causes[0] ?? effects[0] ?? ordinary(facts);
   const [status = first, ...further] = causes.concat(
@@ -244,15 +245,16 @@ function stalled({ work, nowMs }: Facts): QueueStatus | undefined {
     return reason !== undefined && reason !== "manual" && reason !== "batch";
   });
   if (!stuck?.length) return undefined;
-  const { reason, sinceMs } = stuck[0]!.stalled!;
-  const share = `${stuck.length} of ${counted(work!.workers.length, "worker")}`;
-  return statusOf(
-    "stalled",
-    `Stalled for ${ageText(nowMs - sinceMs)} in ${share} (${namesOf(stuck)}): ${
-      OBSTACLES[reason]
-    }.`,
-    STALL_CURE,
-  );
+  const unplanned = stuck.filter((one) => one.stalled!.reason !== "rateLimit");
+  const named = unplanned.length > 0 ? unplanned : stuck;
+  const { reason, sinceMs } = named[0]!.stalled!;
+  const share = `${named.length} of ${counted(work!.workers.length, "worker")}`;
+  const text = `Stalled for ${ageText(nowMs - sinceMs)} in ${share} (${namesOf(named)}): ${
+    OBSTACLES[reason]
+  }.`;
+  return unplanned.length > 0
+    ? statusOf("stalled", text, STALL_CURE)
+    : { ...statusOf("stalled", text, LIMIT_CURE), planned: true };
 }
 
 /** Most handlers hang, while the others still start messages, so that no worker reports a stall. */
@@ -349,7 +351,10 @@ function behind({ counts, work }: Facts, causes: readonly QueueStatus[]): QueueS
   const { ready, inFlight, oldestAgeMs } = counts;
   const live = work?.workers ?? [];
   const isLong = ready >= Math.max(MIN_BACKLOG, slotsOf(live));
-  const isPlanned = causes.some(({ planned }) => planned);
+  const isPaused = causes.some(({ state, planned }) => planned && state === "paused");
+  const isLimited = live.length > 0 && causes.every(({ planned }) => planned) &&
+    live.every((one) => one.recent?.isLimited);
+  const isPlanned = isPaused || isLimited;
   const isBusy = !isPlanned && live.length > 0 &&
     (isLong || live.every((one) => one.runningCount >= one.concurrency));
   const ageMs = oldestAgeMs ?? (isLong ? sampledAgeMs(live) : null);
@@ -364,8 +369,10 @@ function behind({ counts, work }: Facts, causes: readonly QueueStatus[]): QueueS
   const status = statusOf(
     "fallingBehind",
     `${waitingText(ready)}, and the first is ${ageText(ageMs)} old.`,
-    isPlanned
+    isPaused
       ? "End the pause when you can."
+      : isLimited
+      ? LIMIT_CURE
       : causes.length > 0
       ? "Mend the other problem of this queue first."
       : isBusy || inFlight > 0

@@ -56,6 +56,8 @@ export interface CompanionWorker {
   keyOf(delivery: Delivery): { readonly key: string | undefined } | undefined;
   /** Returns true while a crash must find no other message in the worker. */
   isolates(): boolean;
+  /** Returns true while a rate limit keeps the next message from starting. */
+  isLimited(): boolean;
   /** Sets or ends the pause of an operator. */
   hold(isHeld: boolean): void;
 }

@@ -166,6 +166,7 @@ export class Worker implements DeliveryManagerOwner {
       deliveries: () => this.#manager.deliveries(),
       keyOf: (delivery) => this.#manager.keyOf(delivery),
       isolates: () => this.#manager.isolation.isNarrow,
+      isLimited: () => this.#manager.load().obstacle === "rateLimit",
       hold: (isHeld) => this.#gate.hold(isHeld),
     };
     // Without a link the subscription fails, and reports the cause.

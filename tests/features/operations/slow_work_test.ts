@@ -142,3 +142,29 @@ for (const [name, deferrals] of Object.entries(HEALTHY)) {
     assert.equal(await deferring(deferrals), "never");
   });
 }
+
+for (const perMs of [10 * SECOND, HOUR]) {
+  test(`a backlog behind a limit of one message in ${perMs} ms is planned`, () =>
+    withFixture(BROKERS.redis, async ({ clock, client }) => {
+      const { bq } = client({ ...QUIET, concurrency: 5, rateLimit: { max: 1, perMs } });
+      await bq.publishMany(Array.from({ length: 200 }, () => ({ message: URN, data: {} })));
+      await start(bq.handle(URN, () => {}), clock);
+      for (let minute = 1; minute <= 20; minute++) {
+        await clock.advance(MINUTE);
+        const { status, further } = (await statuses(bq))[0]!;
+        const cured = [status, ...further].filter(({ cure }) => cure);
+        assert.ok(cured.every(({ planned, cure }) => planned && /rateLimit/.test(cure!)));
+        if (minute === 20) assert.equal(cured.at(-1)?.state, "fallingBehind");
+      }
+    }));
+}
+
+test("a backlog beside a limit that is never reached is a problem", () =>
+  withFixture(BROKERS.redis, async ({ clock, client }) => {
+    const { bq } = client({ ...QUIET, ...BY_KEY, rateLimit: { max: 1_000, perMs: SECOND } });
+    await bq.publishMany(Array.from({ length: 200 }, () => ({ message: URN, data: {} })));
+    await start(bq.handle(URN, (_, { signal }) => clock.sleep(10 * SECOND, signal)), clock);
+    await clock.advance(3 * MINUTE);
+    const { state, planned } = (await statuses(bq))[0]!.status;
+    assert.deepEqual({ state, planned }, { state: "fallingBehind", planned: undefined });
+  }));

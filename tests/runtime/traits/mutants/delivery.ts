@@ -74,9 +74,9 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   },
   {
     name: "Kafka: an item of a batch passes an earlier one of its partition",
-    file: "runtime/delivery/active_delivery.ts",
-    symbol: "ActiveDelivery.follows",
-    text: `orderingUnit !== undefined`,
+    file: "runtime/flow/order.ts",
+    symbol: "Order.follows",
+    text: `unit !== undefined`,
     instead: `false`,
     killedBy: "tests/runtime/traits/order_test.ts",
   },

@@ -8,13 +8,9 @@ import { saturate } from "./attempts.ts";
 import { systemClock } from "./clock.ts";
 import { BabelQueueError } from "./errors.ts";
 import { isObject } from "./fold.ts";
-import { shortened } from "./shorten.ts";
 import { messageOf, typeNameOf } from "./thrown.ts";
 import { SOURCE_LANG } from "./contract.ts";
 import type { DeadLetter, IncomingEnvelope } from "./envelope.ts";
-
-/** The most characters of an error's message. A record that the broker refuses as too large loses its whole block. */
-const MAX_ERROR = 16_384;
 
 /**
  * Input of {@linkcode deadLetterBlock}.
@@ -114,7 +110,7 @@ export function annotate<E extends IncomingEnvelope>(
 
 /**
  * Makes the `dead_letter` block of a message that failed. It describes any thrown value and never
- * throws. Unpaired surrogates become U+FFFD, so that the block is UTF-8. A very long name or message is cut.
+ * throws. Unpaired surrogates become U+FFFD, so that the block is UTF-8.
  *
  * @param options What happened to the message.
  * @returns The block; `error` and `exception` are null only for an `error` of null.
@@ -125,7 +121,7 @@ export function deadLetterBlock(options: DeadLetterOptions): DeadLetter {
   const { error } = options;
   return block({
     ...options,
-    error: error === null ? null : shortened(messageOf(error), MAX_ERROR),
+    error: error === null ? null : messageOf(error),
     exception: error === null ? null : typeNameOf(error),
   });
 }

@@ -67,14 +67,12 @@ test("the JSON of an event has a short error", () => {
   assertShort(JSON.stringify(event));
 });
 
-test("a dead letter and a job's record have a short name and message", () => {
+test("a dead letter has a short name and the whole message, and a job's record has both short", () => {
   const options = { reason: "failed", originalQueue: "shop", attempts: 1, failedAtMs: 0 };
   const block = deadLetterBlock({ ...options, error });
-  assertShort(JSON.stringify(block));
   assertShort(JSON.stringify(errorOf(error)));
   assert.equal(block.exception, `${"🦀".repeat(127)}…`);
-  const whole = "x".repeat(16_384);
-  assert.equal(deadLetterBlock({ ...options, error: new Error(whole) }).error, whole);
+  assert.equal(block.error, error.message);
 });
 
 test("a span has short attributes and a short exception, and an ordinary error as it is", () => {

@@ -9,7 +9,10 @@ local left, room = tonumber(ARGV[first + 2]), tonumber(ARGV[first + 3])
 local reply = { '' }
 for i = 4, #KEYS do
   local line = KEYS[i]
-  local due = left > 0 and room > 0 and redis.call('ZRANGEBYSCORE', line, '-inf', now, 'LIMIT', 0, left) or {}
+  -- Most queues have nothing due, and need only this command.
+  local earliest = redis.call('ZRANGE', line, 0, 0, 'WITHSCORES')[2]
+  local is_due = earliest and tonumber(earliest) <= tonumber(now)
+  local due = is_due and left > 0 and room > 0 and redis.call('ZRANGEBYSCORE', line, '-inf', now, 'LIMIT', 0, left) or {}
   if due[1] then
     -- After a write that needs no memory a full server runs the others too, so its timers can leave.
     redis.call('SREM', claimed, due[1])
@@ -31,7 +34,9 @@ for i = 4, #KEYS do
       redis.call('ZREM', line, id)
     end
   end
-  local earliest = redis.call('ZRANGE', line, 0, 0, 'WITHSCORES')[2]
+  if due[1] then
+    earliest = redis.call('ZRANGE', line, 0, 0, 'WITHSCORES')[2]
+  end
   if earliest and (reply[1] == '' or tonumber(earliest) < tonumber(reply[1])) then
     reply[1] = earliest
   end

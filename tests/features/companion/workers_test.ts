@@ -41,6 +41,7 @@ test("a row says what runs since when, and holds no payload", () =>
         urns: [{
           urn: URN,
           handled: 1,
+          handledAtMs: startMs,
           failed: 1,
           typicalMs: 0,
           lastError: { message: "no stock", atMs: startMs, messageId: bad },

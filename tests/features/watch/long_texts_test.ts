@@ -93,6 +93,7 @@ test("no cut leaves a part of a secret that a reader would have redacted", () =>
   const texts = [
     `${"word ".repeat(30)}postgres://app:${"Q".repeat(300)}@db/shop failed`,
     `postgres://app:${"Q".repeat(300)}@db/shop failed`,
+    `{"url":"postgres://app:${"Q".repeat(300)}@db/shop"}`,
     `${"word ".repeat(30)}the key Q1Q2Q3Q4 is wrong`,
   ];
   for (const text of texts) {
@@ -101,5 +102,14 @@ test("no cut leaves a part of a secret that a reader would have redacted", () =>
       assert.ok(cut.length <= max);
       assert.doesNotMatch(redact(cut, ["Q1Q2Q3Q4"]), /Q/);
     }
+  }
+});
+
+test("a long text without spaces keeps its start, although it has e-mail addresses", () => {
+  const addresses = Array.from({ length: 200 }, (_, at) => `user${at}@example.com`);
+  const json = JSON.stringify({ code: "refused", errors: addresses.map((to) => ({ to })) });
+  for (const text of [json, `HTTP 422: ${json}`, addresses.join()]) {
+    const { message } = errorOf(new Error(text));
+    assert.ok(message.startsWith(text.slice(0, 950)), message);
   }
 });

@@ -11,13 +11,22 @@ groups:
       # follows it. Elsewhere it counts when the queue has been neither empty nor shorter for 15 minutes.
       # The same holds without a companion, where the status of such a queue is unknown.
       # Without a companion, only the worker itself knows of its manual pause.
+      # A pause that a handler asks for counts once it is a stall or a backlog. A shrinking backlog gets ten minutes more.
       - alert: QueueHasProblem
         expr: |
           group by (cluster, namespace, env, environment, queue) (
-            max_over_time(bq_inspector_problem{condition!~"noWorker|fallingBehind"}[2m])
+            max_over_time(bq_inspector_problem{condition!~"noWorker|fallingBehind|paused"}[2m])
+            or (
+              max_over_time(bq_inspector_problem{condition="paused"}[2m])
+                unless on (cluster, namespace, env, environment, queue) max_over_time(bq_paused{reason="retryAfter"}[5m])
+            )
             or (
               max_over_time(bq_inspector_problem{condition="fallingBehind"}[2m])
                 unless on (cluster, namespace, env, environment, queue) bq_paused{reason="manual"}
+                unless on (cluster, namespace, env, environment, queue) (
+                  delta(bq_inspector_depth{state="ready"}[5m]) < 0
+                    unless on (cluster, namespace, env, environment, queue) max_over_time(bq_inspector_problem{condition="fallingBehind"}[2m] offset 10m)
+                )
             )
             or (
               (

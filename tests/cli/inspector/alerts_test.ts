@@ -124,6 +124,47 @@ test(
   { ignore },
 );
 
+/** Publishes so many messages in the minute 16. */
+function burst(
+  count: number,
+  handle: (clock: ClientFixture["clock"]) => void | Promise<void>,
+): Parameters<typeof assertAlerts>[1] {
+  return async ({ bq, clock }, minute) => {
+    if (minute === 0) bq.handle(DEFERRED, () => handle(clock));
+    if (minute === 16) await bq.publishMany(Array(count).fill({ message: DEFERRED, data: {} }));
+  };
+}
+
+test("a burst raises none if it is drained within a quarter of an hour", async () => {
+  const options = (): BabelQueueOptions => ({ companion: memoryCompanion(), concurrency: 1 });
+  await assertAlerts(options(), burst(90, (clock) => clock.sleep(10_000)), []);
+  await assertAlerts(options(), burst(240, (clock) => clock.sleep(10_000)), [
+    '{alertname="MessagesWaitTooLong",queue="shop"}',
+    '{alertname="QueueHasProblem",queue="shop"}',
+  ]);
+}, { ignore });
+
+test(
+  "pauses for a service's rate limit raise an alert only if the work does not go on",
+  async () => {
+    const options = (): BabelQueueOptions => ({ companion: memoryCompanion() });
+    const callsByMinute = new Map<number, number>();
+    const limited = burst(130, (clock) => {
+      // The service's minute does not begin with a scrape.
+      const atMs = clock.now() + 20_000;
+      const minute = Math.floor(atMs / 60_000);
+      callsByMinute.set(minute, (callsByMinute.get(minute) ?? 0) + 1);
+      if (callsByMinute.get(minute)! > 10) throw new RateLimitError(60_000 - atMs % 60_000);
+    });
+    await assertAlerts(options(), limited, []);
+    await assertAlerts(options(), burst(30, () => Promise.reject(new RateLimitError(50_000))), [
+      '{alertname="MessagesWaitTooLong",queue="shop"}',
+      '{alertname="QueueHasProblem",queue="shop"}',
+    ]);
+  },
+  { ignore },
+);
+
 /** Publishes two messages a minute, whose handler throws this error. */
 function throwing(error: Error, more: readonly string[] = []): Parameters<typeof assertAlerts>[1] {
   return async ({ bq }, minute) => {

@@ -6,8 +6,7 @@
  */
 
 import assert from "node:assert/strict";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { monitor } from "@bq/core";
 import { absentPromtool } from "../../fixtures/brokers/promtool.ts";
@@ -36,7 +35,8 @@ async function assertPeak(
     input_series: Object.entries(series).map(([series, values]) => ({ series, values })),
     promql_expr_test: [{ expr, eval_time: "20m", exp_samples: [{ labels: "{}", value }] }],
   }];
-  const folder = mkdtempSync(join(tmpdir(), "bq-dashboard-"));
+  mkdirSync(".out", { recursive: true });
+  const folder = mkdtempSync(join(".out", "dashboard-"));
   try {
     writeFileSync(join(folder, "test.yaml"), JSON.stringify({ tests }));
     const { code, stderr } = await shell('promtool test rules "$1" >&2', join(folder, "test.yaml"));

@@ -54,8 +54,8 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
       if (metricsToken && !queues.queues && !bq.transport.queues) {
         session.out.problem(
           "warning",
-          `This broker does not list its queues, so /metrics covers only '${bq.internals.queue}'. ` +
-            "Name the queues, as in 'bq serve orders mail'.",
+          `This broker does not list its queues, so /metrics covers only '${bq.internals.queue}' ` +
+            "and the queues that a companion knows. Name the queues, as in 'bq serve orders mail'.",
         );
       }
       const { label } = session;

@@ -14,6 +14,7 @@ import {
   type QueueStats,
   type QueueWithStatus,
   statuses,
+  workers,
 } from "@bq/core/operations";
 import { messageOf } from "@bq/core/transport";
 import { HTTPException } from "hono/http-exception";
@@ -57,6 +58,8 @@ export class Site {
   readonly looks: Shelf<{ readonly of: string; readonly atMs: number; readonly content: string }>;
   /** The messages on those pages, so that opening one is free too. */
   readonly #seen: Shelf<FoundMessage>;
+  /** A queue stays here when its last worker has stopped, because that is when it needs an alert. */
+  readonly #unlisted: Set<string> = new Set();
   readonly #depths: Shelf<readonly Depth[]>;
 
   constructor(bq: BabelQueue, options: InspectorOptions) {
@@ -137,17 +140,22 @@ export class Site {
     return this.#depths.get(queue) ?? [];
   }
 
-  /** The numbers of every queue. Where the broker cannot list them, those of the client's own. */
+  /** The numbers of every queue. Where the broker cannot list them, those of the client's own and of its companion. */
   async allStats(): Promise<{ rows: readonly QueueWithStatus[]; listed: boolean }> {
     try {
       return { rows: await this.stats(this.options.queues), listed: true };
     } catch (error) {
       if (!(error instanceof BabelQueueError && error.code === "unsupported")) throw error;
-      return {
-        rows: await this.stats(this.options.queues ?? [this.bq.internals.queue]),
-        listed: false,
-      };
+      return { rows: await this.stats(this.options.queues ?? await this.#known()), listed: false };
     }
+  }
+
+  /** The client's queue, and those that have had a worker, a timer or a pause while this inspector ran. */
+  async #known(): Promise<string[]> {
+    // The status of each row shows a companion that is down.
+    const found = hasCompanion(this.bq) ? await workers(this.bq).catch(() => undefined) : undefined;
+    for (const { queue } of found?.queues ?? []) this.#unlisted.add(queue);
+    return [...new Set([this.bq.internals.queue, ...this.#unlisted])];
   }
 
   /** The schedules of some queues, or of all that this inspector may open. */

@@ -120,6 +120,21 @@ test("a broker that cannot list its queues gives the client's own", () =>
     assert.ok((await scraperOf(bq)()).includes('depth{queue="shop",state="ready"} 1'));
   }));
 
+test("a broker that cannot list its queues gives those of the companion, also after their worker's stop", () =>
+  withClient(
+    { transport: unlisted(), companion: defineCompanion(new MemoryCompanionStore()) },
+    async ({ bq, clock }) => {
+      const scrape = scraperOf(bq);
+      const running = bq.handle(URN, () => {}).run({ queues: ["mail"] });
+      await clock.advance(3_000);
+      assert.ok((await scrape()).includes('status{queue="mail",state="idle"} 1'));
+      await ended(Promise.all([bq.stop(), running]), clock);
+      await bq.publish(URN, {}, { queue: "mail" });
+      await clock.advance(6_000);
+      assert.ok((await scrape()).includes('status{queue="mail",state="noWorker"} 1'));
+    },
+  ));
+
 test("a queue that cannot be counted is a problem without numbers or the error's text", () => {
   const transport = counting((queue) => assert.doesNotMatch(queue, /^mail/, "hunter2"));
   return withClient({ transport }, async ({ bq }) => {

@@ -88,6 +88,7 @@ export class Publisher {
     this.#env.hub.emit({ level: "warn", type: "warning", code: "notPortable", message })
   );
   #warnedOfKey = false;
+  #warnedOfItem = false;
 
   constructor(env: PublisherEnvironment) {
     this.#env = env;
@@ -170,6 +171,7 @@ export class Publisher {
       given as readonly PublishItem<unknown>[],
       (item, index) => checkOptions(item, ITEM_CHECKS, `items[${index}].`),
     );
+    this.#warnOfItems(items, options);
     const wait = this.#begin(options);
     try {
       const plugins = activeOf(this.#plugins);
@@ -466,6 +468,19 @@ export class Publisher {
     const { hub, queue: byDefault } = this.#env;
     const queues = Map.groupBy(items, (item) => item.queue ?? queueOf(item.message) ?? byDefault);
     for (const [queue, { length }] of queues) reportThrown(hub, queue, error, length);
+  }
+
+  /** Warns once. A refusal would stop programs that spread shared options into their items. */
+  #warnOfItems(items: readonly PublishOptions[], ofCall: SendOptions): void {
+    const name = !this.#warnedOfItem &&
+      (["signal", "timeoutMs"] as const).find((name) =>
+        items.some((item) => item[name] !== undefined && item[name] !== ofCall[name])
+      );
+    if (!name) return;
+    this.#warnedOfItem = true;
+    const message = `'${name}' of an item of publishMany has no effect, because the items are ` +
+      "sent together; pass it in the second argument";
+    this.#env.hub.emit({ level: "warn", type: "warning", code: "optionIgnored", message });
   }
 
   /** Warns once. The key of an outbox row has done its work in the relay, so only a new message counts. */

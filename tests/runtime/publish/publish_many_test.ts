@@ -173,3 +173,25 @@ test("publishMany() puts hundreds of messages on memory in their order", async (
     assert.deepEqual(await bodies(transport, "shop"), []);
   });
 });
+
+for (
+  const [name, shared] of Object.entries({
+    signal: { signal: AbortSignal.abort() },
+    timeoutMs: { timeoutMs: 5_000 },
+  })
+) {
+  test(`'${name}' of an item warns once, and the message is published`, () =>
+    withClient({}, async ({ bq, seen }) => {
+      for (let n = 0; n < 2; n++) await bq.publishMany([{ message: URN, data: {}, ...shared }]);
+      const warnings = seen.of("warning").filter(({ code }) => code === "optionIgnored");
+      assert.deepEqual(warnings.map(({ message }) => message.split(" ")[0]), [`'${name}'`]);
+      assert.equal((await bq.size()).ready, 2);
+    }));
+}
+
+test("options that the items share with their call give no warning", () =>
+  withClient({}, async ({ bq, seen }) => {
+    const shared = { signal: new AbortController().signal, timeoutMs: 5_000 };
+    await bq.publishMany([{ message: URN, data: {}, ...shared }], shared);
+    assert.deepEqual(seen.of("warning"), []);
+  }));

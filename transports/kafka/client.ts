@@ -119,6 +119,11 @@ export interface ConsumerEvents {
    * the remedy.
    */
   undecodable?(place: PartitionOffset, message: string): void;
+  /**
+   * Called with the error when the member could not read the offsets at which its partitions begin,
+   * and without one when it has them. Receives fail while such an error lasts.
+   */
+  located?(error?: Error): void;
   /** Called when the consumer has failed and left the group. No callback follows. */
   failed(error: Error): void;
 }

@@ -221,7 +221,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
       } else if (waitMs > 0 || leftMs < -LOOK_TIMEOUT_MS || !await this.#isBehind()) {
         // `consume()` ends at an empty receive, and has little time to close.
         await this.committed();
-        return this.#take(max);
+        const late = this.#take(max);
+        if (late.length === 0) membership.assertLocated();
+        return late;
       } else await this.#waits.wait(LOOK_INTERVAL_MS);
       const { joined, failure } = membership;
       if (!joined && failure && !stopped.aborted) throw membership.errorOf(failure);

@@ -23,7 +23,7 @@ import type {
   PartitionCommit,
   PartitionOffset,
 } from "../client.ts";
-import { connectionError, isMovedOn, isTlsFailure, whenReady } from "../errors.ts";
+import { connectionError, isMovedOn, isTlsFailure, textOf, whenReady } from "../errors.ts";
 import { noLeaderText } from "../records/partitions.ts";
 import { LogChanges } from "./log_changes.ts";
 import type { ReceivedBatch } from "./partition_state.ts";
@@ -41,6 +41,8 @@ const ANSWER_TIMEOUT_MS = 30_000;
 const START_TIMEOUT_MS = 1_000;
 /** Time for which a cluster that has accepted the member may refuse it, in milliseconds. */
 const REFUSAL_TIMEOUT_MS = 30_000;
+/** A coordinator that moves refuses to tell offsets for a moment. After this many milliseconds it is a fault. */
+const LOCATE_GRACE_MS = 3_000;
 
 /** The parts of a membership. */
 export interface MembershipSetup extends Omit<ReceivedRecordsEvents, "passed"> {
@@ -99,6 +101,8 @@ export class Membership {
   #consumer: KafkaConsumer | undefined;
   #starting: Promise<void> | undefined;
   #failure: Error | undefined;
+  /** The last failure to read the offsets, and the time of the first, by `Clock.elapsed`. It outlives a consumer. */
+  #unlocated: { readonly error: Error; readonly sinceMs: number } | undefined;
 
   /** @param setup Its options and collaborators. */
   constructor(setup: MembershipSetup) {
@@ -122,6 +126,19 @@ export class Membership {
   /** The error that ended it last. */
   get failure(): Error | undefined {
     return this.#failure;
+  }
+
+  /**
+   * Throws while the member cannot read its offsets. It has partitions then and gets no record, as on an empty topic.
+   *
+   * @throws {ConnectionError} with the client's error as its cause.
+   */
+  assertLocated(): void {
+    if (this.#unlocated === undefined) return;
+    const { error, sinceMs } = this.#unlocated;
+    if (this.#clock.elapsed() - sinceMs < LOCATE_GRACE_MS) return;
+    const why = `the member cannot read its offsets: ${textOf(error)}`;
+    throw new ConnectionError(`Cannot ${this.#setup.doing}: ${why}`, { cause: error });
   }
 
   /**
@@ -240,6 +257,10 @@ export class Membership {
         this.#refusals.forget(this.#setup.doing);
         this.#setup.received?.(records);
         return this.receiving.records(partition, records, next);
+      },
+      located: (error) => {
+        const sinceMs = this.#unlocated?.sinceMs ?? this.#clock.elapsed();
+        this.#unlocated = error && { error, sinceMs };
       },
       looked: (topic, leaderless) => this.#looked(topic, leaderless),
       undecodable: (_, message) => this.#warn("undecodableBatch", message),

@@ -69,6 +69,8 @@ export class KafkajsMember implements KafkaConsumer {
   #started: PromiseWithResolvers<void> | undefined;
   /** True while it waits for the group, which can take longer than a session and needs no heartbeat. */
   #isJoining = true;
+  /** True from a join until a fetch has ended. The client reads the offsets as the first step of that fetch. */
+  #isLocating = false;
   readonly #ended: AbortController = new AbortController();
 
   /**
@@ -106,6 +108,10 @@ export class KafkajsMember implements KafkaConsumer {
     });
     this.#consumer.on("consumer.group_join", ({ payload }) => this.#joined(payload as JoinEvent));
     this.#consumer.on("consumer.rebalancing", () => this.#isJoining = true);
+    this.#consumer.on("consumer.fetch", () => {
+      if (this.#isLocating && !this.#over) setup.events.located?.();
+      this.#isLocating = false;
+    });
     this.#consumer.on(
       "consumer.crash",
       ({ payload }) => this.#failed((payload as { error: Error }).error),
@@ -197,6 +203,7 @@ export class KafkajsMember implements KafkaConsumer {
   #joined({ memberId, memberAssignment }: JoinEvent): void {
     this.#isJoining = false;
     if (this.#over) return;
+    this.#isLocating = true;
     const partitions = this.#partitions = Object.entries(memberAssignment).flatMap((
       [topic, numbers],
     ) => numbers.map((partition): TopicPartition => ({ topic, partition })));
@@ -231,6 +238,7 @@ export class KafkajsMember implements KafkaConsumer {
     if (this.#over) return;
     this.#ended.abort();
     this.#started?.reject(error);
+    if (this.#isLocating) this.#setup.events.located?.(error);
     this.#setup.events.failed(error);
     void this.#disconnectAgain();
   }

@@ -25,6 +25,7 @@ import {
   destroy,
   fetchRaw,
   load,
+  readsOffsetsAsOutsider,
 } from "./internals.ts";
 
 /** Wait before what failed is tried again, in milliseconds. */
@@ -105,6 +106,7 @@ export class PlatformaticMember implements KafkaConsumer {
     const member: Consumer = this.#clients.add(module, new module.Consumer(options as never));
     this.#member = member;
     this.#commit = commitsMetadata(module, member);
+    readsOffsetsAsOutsider(module, member);
     this.#fetcher = this.#clients.add(module, new module.Consumer(options as never));
     fetchRaw(this.#fetcher, module);
     member.on("consumer:group:join" as never, ((event: JoinEvent) => this.#joined(event)) as never);
@@ -210,15 +212,20 @@ export class PlatformaticMember implements KafkaConsumer {
   }
 
   async #fetch(): Promise<void> {
-    const { clock } = this.#setup;
+    const { clock, events } = this.#setup;
     const { signal } = this.#stopping;
     for (let failures = 0; !signal.aborted;) {
+      let hasOffsets = false;
       try {
         const metadata = await this.#unlessLost(this.#look());
         await this.#unlessLost(this.#locate(metadata));
+        hasOffsets = true;
+        events.located?.();
         await this.#fetchOnce(metadata);
         failures = 0;
       } catch (error) {
+        const lacksOffsets = this.#unsure || ![...this.#places.values()].every(isLocated);
+        if (!hasOffsets && lacksOffsets && !signal.aborted) events.located?.(error as Error);
         if (++failures > MAX_FAILURES) return this.#failed(error);
         if (isOutOfRange(error)) this.#unsure = true;
         await clock.sleep(Math.min(RETRY_INTERVAL_MS * failures, 2_000), signal);

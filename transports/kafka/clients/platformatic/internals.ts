@@ -227,6 +227,17 @@ function leaderlessAnswer(error: unknown): unknown {
   return harmless ? response : undefined;
 }
 
+/**
+ * Makes a consumer ask for the committed offsets as a tool does. The client sends its member id without an epoch,
+ * which the broker refuses in a group that has a member of the protocol of KIP-848.
+ */
+export function readsOffsetsAsOutsider(module: PlatformaticModule, consumer: Consumer): void {
+  wrapRequest(module, consumer, "OffsetFetch", (api) => (connection, groups, ...rest) => {
+    const anonymous = (groups as readonly object[]).map((one) => ({ ...one, memberId: null }));
+    api(connection, anonymous, ...rest);
+  });
+}
+
 /** Commits offsets with their metadata. */
 export type Commit = (offsets: readonly PartitionCommit[]) => Promise<void>;
 

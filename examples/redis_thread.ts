@@ -11,7 +11,13 @@ import { redis } from "@bq/redis";
 
 const [url = "redis://localhost:6379/0?laravel=1", queue = "orders"] = process.argv.slice(2);
 
-const bq = new BabelQueue(redis(url), { queue, deadLetter: true });
+const bq = new BabelQueue(redis(url), {
+  queue,
+  deadLetter: true,
+  // Laravel's own jobs have no handler here, and go back to the queue.
+  onUnknownUrn: "release",
+  unknownUrnReleaseDelayMs: 5_000,
+});
 bq.handle("urn:babel:orders:created", (order) => console.log(`order ${order.order_id}`));
 
 const { stop, force, dispose } = shutdownSignal();

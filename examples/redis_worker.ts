@@ -17,6 +17,9 @@ const bq = new BabelQueue(redis(url), {
   queue,
   maxAttempts: 5,
   deadLetter: true,
+  // Laravel's own jobs have no handler here, and go back to the queue.
+  onUnknownUrn: "release",
+  unknownUrnReleaseDelayMs: 5_000,
   retry: { baseMs: 1_000, multiplier: 2, maxMs: 60_000 },
 });
 

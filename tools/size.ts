@@ -21,10 +21,10 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + sqsFetch", ONCE + SQS, 23],
   ["publishOnce + redisHttp", ONCE + REDIS, 14],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 28],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 29],
   ["BabelQueue + sqsFetch", CLIENT + SQS, 77],
-  ["BabelQueue + redisHttp", CLIENT + REDIS, 73],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 142],
+  ["BabelQueue + redisHttp", CLIENT + REDIS, 74],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 143],
 ];
 
 const lines: string[] = [];

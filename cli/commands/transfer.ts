@@ -12,6 +12,7 @@ import { count, examples } from "../arguments.ts";
 import { mayLook } from "../consent.ts";
 import { EXIT } from "../exit.ts";
 import { ExportFile } from "../export_file.ts";
+import { FAILED_JOBS_HINT, holdsFailedJobs } from "../failed_jobs.ts";
 import { rereadable } from "../files.ts";
 import { heapProblem } from "../heap.ts";
 import { valuesOf } from "../json_values.ts";
@@ -106,8 +107,11 @@ async function planOf(
     const why: string | undefined = Object(cause).lineProblem;
     if (why === undefined) throw cause;
     const place = `${inLine > 1 ? `value ${inLine} of ` : ""}line ${lastLine}`;
+    const isTable = !why.includes("failed_jobs") &&
+      await holdsFailedJobs(valuesOf(io, path, name, bq.internals.limits)).catch(() => false);
+    const hint = isTable ? `; ${FAILED_JOBS_HINT}` : "";
     const refuse = (why: string): never => {
-      throw new Error(`Cannot import ${place}: ${why}. Nothing was sent.`, { cause });
+      throw new Error(`Cannot import ${place}: ${why}${hint}. Nothing was sent.`, { cause });
     };
     if (hasTooManyValues(new TextEncoder().encode(lastText))) refuse(why);
     // The kit names the fault of a syntax error. It counts lines from the start of the value.

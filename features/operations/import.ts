@@ -4,6 +4,7 @@
  * @module
  */
 
+import { countFaultOf } from "../../core/body_count.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { isIdentity } from "../../core/fold.ts";
 import { asError } from "../../core/thrown.ts";
@@ -55,7 +56,13 @@ export interface ImportOptions {
 }
 
 type Lines = () => AsyncIterable<string> | Iterable<string>;
-type Addressed = Line & { readonly queue: string };
+type Addressed = Line & {
+  readonly queue: string;
+  /** True when the body has gained the `attempts` that its target needs. */
+  readonly gainsAttempts?: boolean;
+  /** The reason why its target cannot count a delivery in the body. */
+  readonly uncountable?: string;
+};
 
 /** The export lines that are cut off. */
 interface Cuts {
@@ -71,7 +78,8 @@ const CHECKS = { queue: plainName, max: maxCount, skip: integer(0), signal: abor
 
 /**
  * Plans to publish lines of an export, byte for byte and with their headers and keys. A line can also be a plain
- * envelope. Plug-ins do not run. A second run publishes every line again, unless `skip` is set.
+ * envelope. On the `zset` layout of Redis, a message without `attempts` gains `"attempts":0`. Plug-ins do not run.
+ * A second run publishes every line again, unless `skip` is set.
  *
  * @param bq The client.
  * @param lines Returns the lines; it is called for the plan, and again for `apply`. Blank lines are
@@ -93,6 +101,7 @@ export async function planImport(
   const sample: FoundMessage[] = [];
   const review = new Review(bq, { signal: checked.signal });
   const notes = new Set<string>();
+  const uncountable = new Map<string, number>();
   const cuts: Cuts = { open: new Map() };
   // A function of its own, so that the parsed message is gone before the next one is read.
   const note = (line: Addressed): void => {
@@ -106,6 +115,10 @@ export async function planImport(
     count++;
     tally(targets, line.queue);
     note(line);
+    if (line.gainsAttempts) {
+      notes.add(`Messages without 'attempts' gain "attempts":0, which this layout needs.`);
+    }
+    if (line.uncountable) tally(uncountable, line.uncountable);
     if (!capabilities.headers && Object.keys(line.headers).length > 0) {
       notes.add(`'${name}' does not support headers here, so the imported messages lose theirs.`);
     }
@@ -152,6 +165,11 @@ export async function planImport(
       `Cannot import ${count} messages: the lines have changed, and end after ${read}`;
     throw new BabelQueueError("invalid_option", message);
   });
+  const reviewed = await review.result(count);
+  const losses = [...uncountable].map(([problem, count]) =>
+    `In ${count} of the plan the body ${problem}. A worker of Laravel can lose such a message ` +
+    "without a trace, and ours dead-letters it: correct it, or import it to a dead-letter queue."
+  );
   return {
     action: "import",
     queue,
@@ -160,7 +178,8 @@ export async function planImport(
     skipped: cut > 0 ? { cut } : {},
     targets: Object.fromEntries(targets),
     sample,
-    ...await review.result(count),
+    ...reviewed,
+    warnings: [...reviewed.warnings ?? [], ...losses],
     notes: [...notes],
     async apply(options) {
       const report = await apply(options);
@@ -201,10 +220,23 @@ async function* messagesOf(
       );
     }
     const queue = target ?? line.queue;
-    yield { ...line, queue: isIdentity(queue) ? queue : refuse("it has no queue; set a target") };
+    yield addressed(bq, line, isIdentity(queue) ? queue : refuse("it has no queue; set a target"));
     if (--max === 0) return;
   }
   cuts.lastLine = lastLine;
+}
+
+/** Fits a line to its target, whose workers may need `attempts` in the body. */
+function addressed(bq: BabelQueue, line: Line, queue: string): Addressed {
+  const needsAttempts = bq.transport.policy.missingAttempts === "poison";
+  const fault = needsAttempts ? countFaultOf(line.body, queue) : undefined;
+  if (fault === undefined) return { ...line, queue };
+  const { homeQueue } = new Examined(queue, line, bq.internals.limits);
+  const isResting = homeQueue !== "" && bq.internals.deadLetterQueueOf(homeQueue) === queue;
+  if (isResting) return { ...line, queue };
+  return fault.mended
+    ? { ...line, queue, body: fault.mended, gainsAttempts: true }
+    : { ...line, queue, uncountable: fault.problem };
 }
 
 /** Collects lines up to a number, or up to the bytes of a batch. */

@@ -84,6 +84,11 @@ export function readLine(
   const exported = ("body" in line || "bodyBase64" in line) &&
     !["job", "data", "meta"].some((name) => name in line);
   if (!exported) {
+    if ("payload" in line && !("job" in line || "urn" in line)) {
+      refuse(
+        "it is a row of a table, such as Laravel's 'failed_jobs'; import only its column 'payload'",
+      );
+    }
     const fault = checkEnvelope(text, limits).find(({ level }) => level === "error");
     if (fault) refuse(`${fault.message} (${fault.rule})`);
     const queue = isObject(line["meta"]) ? line["meta"]["queue"] : undefined;

@@ -293,6 +293,7 @@ export type WarningCode =
   | "incompleteEnvelope"
   | "inexactIntegers"
   | "routeMismatch"
+  | "laravelJob"
   | "delayCut"
   | "companionClock"
   | "companionShared"

@@ -4,7 +4,9 @@
  * @module
  */
 
-import { asError } from "../../core/thrown.ts";
+import { isObject } from "../../core/fold.ts";
+import { textOf } from "../../core/text.ts";
+import { asError, orUndefined } from "../../core/thrown.ts";
 import { describeVersion, gatedRoute } from "../../core/version_gate.ts";
 import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts";
 import type { Outcome } from "../delivery/decide.ts";
@@ -117,6 +119,7 @@ export class Reporter {
       case "ack":
         if (cause === "handled") return;
         this.counts.dropped++;
+        if (cause === "unknown_urn") this.#warnOfLaravelJob(active, "dropped");
         return this.emit(active, { level: "warn", type: "dropped", reason: cause as DropReason });
       case "retry":
       case "release": {
@@ -145,6 +148,7 @@ export class Reporter {
         return this.emit(active, { level: "warn", type: "left" });
       case "deadLetter":
         this.counts.deadLettered++;
+        if (cause === "unknown_urn") this.#warnOfLaravelJob(active, "dead-lettered");
         return this.emit(active, {
           level: "warn",
           type: "deadLettered",
@@ -160,6 +164,17 @@ export class Reporter {
           deadLetterQueue: "",
         });
     }
+  }
+
+  /** Warns once for each queue that it takes jobs away from Laravel's workers. */
+  #warnOfLaravelJob(active: ActiveDelivery, fate: string): void {
+    const { queue, body } = active.delivery;
+    if (active.message.messageId !== "" || this.#env.warned.has(`laravelJob ${queue}`)) return;
+    const job: unknown = orUndefined(() => JSON.parse(textOf(body) ?? ""));
+    if (!isObject(job) || !("displayName" in job && "maxTries" in job)) return;
+    const text = `Laravel's own jobs on '${queue}' have no handler here, and are ${fate}; ` +
+      `give this worker a queue of its own, or set onUnknownUrn: "release"`;
+    this.#once("laravelJob", text, active);
   }
 
   leaseLost(active: ActiveDelivery, error?: Error): void {

@@ -110,3 +110,35 @@ test("the steps of the README lead to one redriven message", async () => {
   }
   assert.deepEqual((await shop.data("orders")).map(({ shop }) => shop), [7]);
 });
+
+test("import points from rows of Laravel's failed_jobs to their column payload", async () => {
+  const payload = '{"uuid":"u","displayName":"Mail","job":"A\\\\B@call","data":{}}';
+  const row = { id: 1, uuid: "u", queue: "mail", payload, exception: "E", failed_at: "2026-01-02" };
+  const quoted = Object.values(row).map((cell) => `"${`${cell}`.replaceAll('"', '""')}"`);
+  const names = Object.keys(row);
+  const forms: Readonly<Record<string, string | Uint8Array>> = {
+    "a JSON line": JSON.stringify(row),
+    "a decoded payload": JSON.stringify({ ...row, payload: JSON.parse(payload) }),
+    "an indented array": JSON.stringify([row, row], null, 2),
+    "an array under the table's name": JSON.stringify({ failed_jobs: [row] }, null, 2),
+    "an array under a query": JSON.stringify({ "select *": [row] }, null, 2),
+    "a table after a header": JSON.stringify([
+      { type: "header" },
+      { type: "table", name: "failed_jobs", data: [row] },
+    ]),
+    "CSV": `${names}\r\n${quoted}\r\n`,
+    "CSV without names": `${quoted}\n`,
+    "semicolons in UTF-16": utf16(`\ufeff${names.join(";")}\r\n${quoted.join(";")}`),
+    "tabs": `${names.join("\t")}\n${Object.values(row).join("\t")}`,
+    "an SQL dump": `-- dump\n\nINSERT INTO \`failed_jobs\` VALUES (1,'u','${payload}');`,
+  };
+  const shop = new Shop();
+  for (const [name, stdin] of Object.entries(forms)) {
+    const { code, stderr } = await shop.bq("import - -y -q mail", { stdin });
+    assert.notEqual(code, 0, name);
+    assert.match(stderr, /'failed_jobs'.*column\s+'payload'/s, name);
+  }
+  const stdin = '{"job":"a","data":{"payload":1,"exception":2}}\nbroken';
+  assert.doesNotMatch((await shop.bq("import - -y -q mail", { stdin })).stderr, /failed_jobs/);
+  assert.deepEqual(await shop.bodies("mail"), []);
+});

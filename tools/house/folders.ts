@@ -75,6 +75,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "attempts.ts",
     "base64.ts",
     "blank.ts",
+    "body_count.ts",
     "clock.ts",
     "codec.ts",
     "contract.ts",
@@ -167,7 +168,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
   ],
   "features/redrive": ["batch.ts", "head.ts", "options.ts", "plan.ts", "source.ts"],
   "features/idempotency": ["redis_client.ts", "store.ts"],
-  "internal/sql": ["executor.ts", "names.ts", "store_table.ts"],
+  "internal/sql": ["conflicts.ts", "executor.ts", "names.ts", "store_table.ts"],
 };
 
 /** Places a file by its absolute path, or by its path from the repository's root. */

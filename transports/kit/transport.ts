@@ -136,6 +136,7 @@ export type TransportWarningCode =
    * headers of a message do not fit.
    */
   | "headersDropped"
+  | "uncountable"
   /** RabbitMQ: headers that the client cannot write were left out. */
   | "headersLost"
   /** The broker does not support keys, or cannot carry the key of this message. */

@@ -104,6 +104,21 @@ function containsMark(bytes: Uint8Array): boolean {
 const ZERO = 0x30;
 const NINE = 0x39;
 
+const COUNT_MARK = ',"attempts":';
+const CLOSE_BRACE = 0x7d;
+
+/** Returns true when a body ends in `,"attempts":N}`, as every envelope of the codec does. */
+export function endsInCount(body: Uint8Array): boolean {
+  const last = body.length - 1;
+  let start = last;
+  while (isDigit(body[start - 1])) start--;
+  if (start === last || body[last] !== CLOSE_BRACE) return false;
+  for (let at = 0; at < COUNT_MARK.length; at++) {
+    if (body[start - COUNT_MARK.length + at] !== COUNT_MARK.charCodeAt(at)) return false;
+  }
+  return true;
+}
+
 /**
  * Lowers the attempts at the end of a member by one, in place if the length stays the same.
  *

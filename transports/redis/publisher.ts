@@ -6,6 +6,7 @@
 
 import {
   ConnectionError,
+  countFaultOf,
   failedOutcome,
   messageOf,
   type Outgoing,
@@ -32,6 +33,7 @@ import {
   type PublishCommand,
   type PublishLayout,
 } from "./layouts/layout.ts";
+import { endsInCount } from "./message.ts";
 
 /** Interval between the tries of a publish that wrote nothing, in milliseconds. */
 const RETRY_INTERVAL_MS = 50;
@@ -88,6 +90,19 @@ export function publisherOf(
     warned = true;
     const message = `headers of a message to '${queue}' were dropped, ${why}`;
     context.emit({ type: "warning", code: "headersDropped", message });
+  }
+
+  const uncountable = new Set<string>();
+
+  /** Warns once for each queue. A body that ends as an envelope does is not parsed. */
+  function warnOfUncountable(queue: string, { body }: Outgoing): void {
+    if (endsInCount(body) || uncountable.has(queue)) return;
+    const fault = countFaultOf(body, queue);
+    if (fault === undefined) return;
+    uncountable.add(queue);
+    const message = `a message to '${queue}' ${fault.problem}, so a worker of Laravel can lose ` +
+      `it without a trace, and ours dead-letters it; send valid JSON with "attempts":0`;
+    context.emit({ type: "warning", code: "uncountable", message });
   }
 
   /**
@@ -163,6 +178,9 @@ export function publisherOf(
     // Contract: R5.
     if (!layout.capabilities.headers && !warned && messages.some(hasHeaders)) {
       warnOfHeaders(queue, "because the zset layout never stores headers");
+    }
+    if (layout.policy.missingAttempts === "poison") {
+      for (const message of messages) warnOfUncountable(queue, message);
     }
     return window.publish(queue, messages, signal);
   };

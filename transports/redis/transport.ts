@@ -96,7 +96,12 @@ export interface RedisTransport extends Transport {
  * import { BabelQueue } from "@bq/core";
  * import { redis } from "@bq/redis";
  *
- * const bq = new BabelQueue(redis("redis://localhost:6379/0?laravel=1"), { queue: "orders" });
+ * const bq = new BabelQueue(redis("redis://localhost:6379/0?laravel=1"), {
+ *   queue: "orders",
+ *   deadLetter: true,
+ *   onUnknownUrn: "release", // leaves Laravel's own jobs to Laravel
+ *   unknownUrnReleaseDelayMs: 5_000,
+ * });
  * bq.handle("urn:babel:orders:created", (order) => console.log(order.order_id));
  * await bq.run({ concurrency: 10 });
  * ```
@@ -190,7 +195,8 @@ export function redis(
       const doing = `move '${queue}' from the other layout`;
       const open = use(doing, queue);
       if (sharesList) return { moved: 0, left: 0 };
-      return await explained(doing, moveMessages(open, queue, other.queue(queue, true)));
+      const from = other.queue(queue, true);
+      return await explained(doing, moveMessages(open, queue, from, resolved.layout === "zset"));
     },
   })) as RedisTransport;
 }

@@ -77,7 +77,7 @@ for (const options of [{ layout: "legacy" }, { layout: "zset", prefix: "app:" }]
       http.keys,
       zset ? ["app:shop", "app:shop:delayed", "app:shop:notify"] : ["shop"],
     );
-    assert.deepEqual(http.warnings, zset ? ["headersDropped"] : []);
+    assert.deepEqual(http.warnings, zset ? ["headersDropped", "uncountable"] : []);
   });
 
   httpTest(

@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { Clock, PublishFunction } from "@bq/core/transport";
+import { type Clock, countFaultOf, type PublishFunction } from "@bq/core/transport";
 import { sizeOf } from "./admin.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { FusedCalls } from "../receiving/fused_calls.ts";
@@ -28,16 +28,24 @@ export interface MoveSetup {
   readonly publish: PublishFunction;
 }
 
-/** Publishes the ready messages of `from` in order, and removes each when its copy is confirmed. */
+/**
+ * Publishes the ready messages of `from` in order, and removes each when its copy is confirmed.
+ *
+ * @param needsAttempts True for a move to `zset`, where a message without `attempts` would no longer run.
+ */
 export async function moveMessages(
   { connection, context: { clock }, publish }: MoveSetup,
   queue: string,
   from: QueueLayout,
+  needsAttempts: boolean,
 ): Promise<LayoutMove> {
   const calls = new FusedCalls(from, connection, clock);
   let moved = 0;
   for (let jobs = await calls.reserve(PAGE); jobs.length > 0; jobs = await calls.reserve(PAGE)) {
-    const copies = jobs.map(({ delivery: { body, headers } }) => ({ body, headers }));
+    const copies = jobs.map(({ delivery: { body, headers } }) => ({
+      body: (needsAttempts && countFaultOf(body, queue)?.mended) || body,
+      headers,
+    }));
     const outcomes = await publish(queue, copies, undefined).catch(async (error) => {
       await calls.requeue(jobs);
       throw error;

@@ -27,7 +27,7 @@ interface Counted {
   added: number;
 }
 
-/** Counts for the deliveries of one subscription. While the store is down, it counts nothing. */
+/** Counts for the deliveries of one subscription. While the store is down, it counts no new delivery. */
 export class CrashCounts {
   readonly #calls: StoreCalls;
   readonly #clock: Clock;
@@ -44,16 +44,18 @@ export class CrashCounts {
 
   /** Raises the counters of the redelivered ones, and sets their `crashes`. It never rejects. */
   async arrived(deliveries: readonly Delivery[]): Promise<void> {
+    if (this.#calls.isDown) return;
     const counted = deliveries.filter(({ redelivered }) => redelivered);
     const keys = await Promise.all(counted.map(({ body }) => this.#keyOf(body)));
     const values = await this.#change(
       keys.flatMap((key) => [{ key: `+${key}`, by: 1 }, { key, by: 0 }]),
     );
-    for (let at = 0; at < values.length / 2; at++) {
-      const [delivery, key, found] = [counted[at]!, keys[at]!, values[2 * at + 1]!];
+    // A call without an answer may still raise the counters, so these deliveries lower them too.
+    for (let at = 0; at < counted.length; at++) {
+      const [delivery, key, found] = [counted[at]!, keys[at]!, values[2 * at + 1] ?? 0];
       // Messages with the same bytes share their counters.
       const twins = [...this.#counted.values()].filter((other) => other.key === key);
-      const shared = values[2 * at]! - 1 - twins.length;
+      const shared = (values[2 * at] ?? 0) - 1 - twins.length;
       const crashes = Math.max(found, shared >= SUSPECT_CRASHES ? 1 : 0);
       this.#counted.set(delivery, { key, found, added: 0 });
       if (crashes > (delivery.crashes ?? 0)) Object.assign(delivery, { crashes });
@@ -105,12 +107,14 @@ export class CrashCounts {
   }
 
   async #change(changes: readonly CounterChange[]): Promise<readonly number[]> {
-    if (this.#calls.isDown) return [];
+    const { isDown } = this.#calls;
     const nowMs = Math.floor(this.#clock.now());
-    return await this.#calls.call(
+    const values = this.#calls.call(
       "count crashes",
       (store, signal) => store.change(changes, nowMs, signal),
     ).catch(() => []);
+    // A store that is down may only be slow, and a counter that stays raised is a crash. So it is told, but not waited for.
+    return isDown ? [] : await values;
   }
 
   async #keyOf(body: Uint8Array): Promise<string> {

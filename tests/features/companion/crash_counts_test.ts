@@ -23,13 +23,13 @@ interface Holder {
 }
 
 /** Returns a function that redelivers one message to a new worker. `onSettle` runs when the broker gets a settle. */
-function fleet(): (onSettle?: () => Promise<unknown>) => Promise<Holder> {
+function fleet(
+  store: MemoryCompanionStore = new MemoryCompanionStore(),
+): (onSettle?: () => Promise<unknown>) => Promise<Holder> {
   const { signal } = new AbortController();
-  const calls = new StoreCalls(
-    new MemoryCompanionStore(),
-    { clock: systemClock, closing: signal } as never,
-  );
+  const host = { clock: systemClock, closing: signal, emit: () => {} };
   return async (onSettle = () => Promise.resolve()) => {
+    const calls = new StoreCalls(store, host as never);
     const delivery: Delivery = {
       queue: "orders",
       body: bytes("{}"),
@@ -73,6 +73,16 @@ test("requeues neither make a suspect nor clear one", async () => {
     for (let n = 0; n < 5; n++) await (await next()).settle({ kind: "return" });
     assert.equal((await next()).crashes, count);
   }
+});
+
+test("requeues make no suspect while the store changes its counters without an answer", async () => {
+  const store = new MemoryCompanionStore();
+  const change = store.change.bind(store);
+  store.change = (changes) => change(changes).then(() => Promise.reject(new Error("too late")));
+  const next = fleet(store);
+  for (let n = 0; n < 3; n++) await (await next()).settle({ kind: "return" });
+  store.change = change;
+  assert.equal((await next()).crashes, 0);
 });
 
 test("a run alone that ends in a requeue is no crash for a worker that gets the message at once", async () => {

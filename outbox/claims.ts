@@ -61,6 +61,8 @@ export class Claims {
   readonly #due: string;
   #hints: Hints = NO_HINTS;
   #prepared = false;
+  /** True when the last claim filled its batch, so that the next one is likely to find rows. */
+  #wasFull = false;
 
   constructor(db: SqlRunner, name: TableName, parkedStopsKey: boolean) {
     this.#db = db;
@@ -83,6 +85,7 @@ export class Claims {
             : this.#claimAtOnce({ ...request, marking }, window, ids, withNext)
         );
         marking = undefined;
+        this.#wasFull = rows.length === request.limit;
         return rows.map(toClaimed).sort((a, b) => compareIds(a.id, b.id));
       },
       measure: (window, margin) => this.#withHints(() => this.#measure(window, margin)),
@@ -130,7 +133,7 @@ export class Claims {
     return row && { id: String(row["last_id"]), rows: Number(row["rows_there"]) };
   }
 
-  #claimAtOnce(
+  async #claimAtOnce(
     request: ClaimRequest,
     window: Window,
     ids: readonly string[],
@@ -140,11 +143,16 @@ export class Claims {
     // A statement does not see what it deletes itself, so the rows must be left out by their ids.
     const unmarked = marking === undefined ? "" : " AND id NOT IN (SELECT id FROM marked_rows)";
     const found = this.#candidates(window, ids, limit, unmarked);
+    // On SQLite an UPDATE takes the write lock even if it finds no row, and other connections' writes may then fail.
+    if (this.#db.dialect === "sqlite" && !this.#wasFull) {
+      const first = await storeRows(this.#db, this.#candidates(window, ids, 1, ""));
+      if (first.length === 0) return [];
+    }
     // As an array the candidates are looked for once; a join could look again, and find others.
     const these = this.#db.dialect === "postgres"
       ? `= ANY(ARRAY(${fitting(`${found} FOR UPDATE OF o SKIP LOCKED`)}))`
       : `IN (${fitting(found)})`;
-    return storeRows(
+    return await storeRows(
       this.#db,
       (marking === undefined ? "" : `WITH marked_rows AS (${marking} RETURNING id) `) +
         `${this.#taking(request)} WHERE status = 'pending' AND id ${these} ` +

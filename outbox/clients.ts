@@ -4,8 +4,8 @@
  * @module
  */
 
-import { BabelQueueError } from "../core/errors.ts";
 import { orUndefined } from "../core/thrown.ts";
+import { refuseTransaction } from "../internal/sql/executor.ts";
 import {
   type MysqlConnection,
   mysqlRunner,
@@ -29,8 +29,6 @@ interface Shape {
   readonly execute?: unknown;
   readonly unsafe?: unknown;
   readonly prepare?: unknown;
-  readonly select?: unknown;
-  readonly selectFrom?: unknown;
   readonly listen?: unknown;
   readonly connect?: unknown;
   readonly totalCount?: unknown;
@@ -50,27 +48,19 @@ export function runnerOf(dialect: SqlDialect, given: unknown): SqlRunner {
   if (shape.dialect === dialect && is(shape.query) && is(shape.execute)) return given as SqlRunner;
   if (shape.dialect === undefined) {
     if (dialect === "sqlite" && is(shape.prepare)) return sqliteRunner(given as SqliteDatabase);
-    if (dialect === "mysql" && is(shape.query)) return mysqlRunner(given as MysqlConnection);
+    if (dialect === "mysql" && is(shape.query) && is(shape.execute)) {
+      return mysqlRunner(given as MysqlConnection);
+    }
     if (dialect === "postgres" && is(shape.unsafe)) {
       return postgresRunner(given as PostgresConnection);
     }
     if (dialect === "postgres" && is(shape.query)) return pgRunner(given as PgConnection);
   }
-  throw new BabelQueueError(
-    "invalid_option",
-    `Cannot use the transaction or client for the outbox: it is not a client of ${dialect}, ` +
-      "a transaction of one, or a runner" + adviceFor(shape, dialect),
+  return refuseTransaction(
+    "use the transaction or client for the outbox",
+    `it is not a client of ${dialect}, a transaction of one, or a runner` +
+      (dialect === "sqlite" ? " (for Drizzle on SQLite, pass the database's '$client')" : ""),
   );
-}
-
-/** Names the runner for a query builder. */
-function adviceFor({ select, selectFrom }: Shape, dialect: SqlDialect): string {
-  const args = dialect === "postgres" ? "tx, sql" : `tx, sql, "${dialect}"`;
-  if (selectFrom) return `; for Kysely, pass kyselyRunner(${args}) of '@bq/core/sql'`;
-  if (!select) return "";
-  return dialect === "sqlite"
-    ? "; for Drizzle, pass the database's '$client'"
-    : `; for Drizzle, pass drizzleRunner(${args}) of '@bq/core/sql'`;
 }
 
 function shapeOf(given: unknown): Shape {

@@ -15,6 +15,7 @@ import {
   refuseOption,
   text,
 } from "../internal/util/option_checks.ts";
+import { retryingConflicts } from "../internal/sql/conflicts.ts";
 import type { SqlDialect, SqlRow, SqlRunner } from "../internal/sql/mod.ts";
 import { storeRows } from "../internal/sql/names.ts";
 import { MAX_BATCH_BYTES } from "./batch_bytes.ts";
@@ -124,7 +125,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     this.#kind = kind;
     this.#dialect = DIALECTS[kind];
     this.#name = tableOf(kind, options);
-    this.#runner = runner;
+    this.#runner = runner && retryingConflicts(runner);
     this.#keepMs = keepPublishedMs;
     this.#notify = notify && kind === "postgres";
     this.#parkedStopsKey = parkedStopsKey;

@@ -7,8 +7,9 @@
 import { systemClock, systemRandom } from "../../core/clock.ts";
 import { ConnectionError, PublishUncertainError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
+import { isConflict } from "../../internal/sql/conflicts.ts";
 import { hasOneDatabase, type SqlExecutor, type SqlRunner } from "../../internal/sql/executor.ts";
-import { isConflict, type TableName } from "../../internal/sql/store_table.ts";
+import type { TableName } from "../../internal/sql/store_table.ts";
 import { firstOf, sleep } from "../../internal/util/time_outs.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
 import { isMissingTable } from "./sql_faults.ts";

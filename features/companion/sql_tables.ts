@@ -90,19 +90,32 @@ export function creationsOf(dialect: SqlDialect, base: TableName): readonly Crea
 }
 
 /** Makes what is missing. With nothing to do it only reads, so a user without the right to create can run it. */
-export function makeTables(db: SqlExecutor, base: TableName): Promise<void> {
+export async function makeTables(db: SqlExecutor, base: TableName): Promise<void> {
   const creations = creationsOf(db.dialect, base);
   if (db.dialect === "sqlite") {
+    if (await sqliteHasAll(db, base, creations)) return;
     // Outside a transaction they would become part of one that the user has begun on this connection.
-    return db.transaction(async (tx) => {
+    return await db.transaction(async (tx) => {
       for (const { sql } of creations) await tx.execute(sql);
     });
   }
-  return runMigration(async () => {
+  await runMigration(async () => {
     for (const { name, sql } of creations) {
       if (!await has(db, { table: name, schema: base.schema })) await db.execute(sql);
     }
   });
+}
+
+async function sqliteHasAll(
+  db: SqlExecutor,
+  { schema }: TableName,
+  creations: readonly Creation[],
+): Promise<boolean> {
+  const catalogue = quotedName("sqlite", "sqlite_master", schema);
+  // If the schema is not attached, the CREATE says so more clearly.
+  const rows = await storeRows(db, `SELECT lower(name) AS name FROM ${catalogue}`).catch(() => []);
+  const names = new Set(rows.map((row) => row["name"]));
+  return creations.every(({ name }) => names.has(name.toLowerCase()));
 }
 
 async function has(db: SqlExecutor, name: TableName): Promise<boolean> {

@@ -5,14 +5,16 @@
  */
 
 import { systemClock } from "../../core/clock.ts";
-import type { SqlExecutor, SqlTransaction, SqlValue } from "../../internal/sql/executor.ts";
-import { storeRows } from "../../internal/sql/names.ts";
+import { retryingConflicts } from "../../internal/sql/conflicts.ts";
 import {
-  againAfterConflict,
-  type TableName,
-  tableOf,
-  unreadable,
-} from "../../internal/sql/store_table.ts";
+  refuseTransaction,
+  type SqlExecutor,
+  type SqlRunner,
+  type SqlTransaction,
+  type SqlValue,
+} from "../../internal/sql/executor.ts";
+import { storeRows } from "../../internal/sql/names.ts";
+import { type TableName, tableOf, unreadable } from "../../internal/sql/store_table.ts";
 import { isOfTheMessage } from "./message_faults.ts";
 import { keyIn, SqlBatches } from "./sql_batches.ts";
 import { migrate } from "./sql_migration.ts";
@@ -70,12 +72,13 @@ export interface SqlStore<Client = unknown> extends ClaimingStore {
   /**
    * Turns a claim into a mark, inside a transaction.
    *
-   * @param tx The transaction.
+   * @param tx The transaction of an executor, or a runner of your own transaction.
    * @param id `meta.id`.
    * @param token The claim.
    * @param ttlMs How long the mark is kept, in milliseconds; 0 = forever.
    * @returns True if the claim was still valid. Otherwise another delivery has claimed the message,
    *   so roll back.
+   * @throws {BabelQueueError} `invalid_option` when `tx` is neither.
    */
   complete(
     tx: Pick<SqlTransaction, "execute">,
@@ -121,12 +124,14 @@ export function sqlStore<Client>(
 
 class TableStore<Client> implements SqlStore<Client> {
   readonly executor: SqlExecutor<Client>;
+  readonly #db: SqlRunner;
   readonly #sql: Statements;
   readonly #name: TableName;
   readonly #batches: SqlBatches;
 
   constructor(executor: SqlExecutor<Client>, name: TableName) {
     this.executor = executor;
+    this.#db = retryingConflicts(executor);
     this.#name = name;
     this.#sql = statementsOf(name, executor.dialect);
     this.#batches = new SqlBatches(executor, this.#sql);
@@ -138,7 +143,7 @@ class TableStore<Client> implements SqlStore<Client> {
   }
 
   async seen(id: string, scope?: unknown): Promise<boolean> {
-    if ((await this.executor.query(this.#sql.seen, [await keyOf(id)])).length > 0) return true;
+    if ((await this.#db.query(this.#sql.seen, [await keyOf(id)])).length > 0) return true;
     if (scope === EXACT) return false;
     for (const key of await this.#versionsOf(id)) if (await this.seen(key, EXACT)) return true;
     return false;
@@ -149,12 +154,12 @@ class TableStore<Client> implements SqlStore<Client> {
     const key = await keyOf(id);
     if (await this.#batches.mark({ key, token: null, ms: ttl ? ttlMs : null })) return;
     const values = ttl ? [key, ttlMs] : [key];
-    await againAfterConflict(() => this.executor.execute(this.#sql.remember(ttl), values));
+    await this.#db.execute(this.#sql.remember(ttl), values);
   }
 
   async forget(id: string): Promise<void> {
     for (const key of [await keyOf(id), ...await this.#versionsOf(id)]) {
-      await this.executor.execute(this.#sql.forget, [key]);
+      await this.#db.execute(this.#sql.forget, [key]);
     }
   }
 
@@ -162,7 +167,7 @@ class TableStore<Client> implements SqlStore<Client> {
   async #versionsOf(id: string): Promise<string[]> {
     const stored = await keyOf(id);
     // A version starts with a digit. Unlike LIKE, a range uses the primary key under any collation.
-    const rows = await storeRows(this.executor, this.#sql.between, [`${stored}@`, `${stored}@a`])
+    const rows = await storeRows(this.#db, this.#sql.between, [`${stored}@`, `${stored}@a`])
       // A column that cannot hold such a key has no versions.
       .catch((error) => isOfTheMessage(error) ? [] : Promise.reject(error));
     return rows.map(keyIn).filter((key) => idOfVersion(key) === id);
@@ -172,12 +177,10 @@ class TableStore<Client> implements SqlStore<Client> {
     const key = await keyOf(id);
     if (await this.#batches.claim({ key, token, ms: leaseMs })) return { kind: "claimed" };
     for (let tries = 1;; tries++) {
-      const changed = await againAfterConflict(() =>
-        this.executor.execute(this.#sql.claim, [key, leaseMs, token])
-      );
+      const changed = await this.#db.execute(this.#sql.claim, [key, leaseMs, token]);
       // MySQL's row count does not show which claim owns the row.
       if (changed > 0 && this.executor.dialect !== "mysql") return { kind: "claimed" };
-      const [row] = await againAfterConflict(() => storeRows(this.executor, this.#sql.look, [key]));
+      const [row] = await storeRows(this.#db, this.#sql.look, [key]);
       if (row?.["claimed_by"] === token) return { kind: "claimed" };
       if (row !== undefined) {
         const { claimed_by: owner, left_ms: left, lease_ms: beside } = row;
@@ -195,23 +198,21 @@ class TableStore<Client> implements SqlStore<Client> {
   async extend(id: string, token: string, leaseMs: number, beside = false): Promise<boolean> {
     if (beside) {
       const values = [LEASE_PREFIX + token, leaseMs, token];
-      await againAfterConflict(() => this.executor.execute(this.#sql.extendBeside, values));
+      await this.#db.execute(this.#sql.extendBeside, values);
       return true;
     }
     const key = await keyOf(id);
-    return await againAfterConflict(() =>
-      this.executor.execute(this.#sql.extend, [leaseMs, key, token])
-    ) > 0;
+    return await this.#db.execute(this.#sql.extend, [leaseMs, key, token]) > 0;
   }
 
   async release(id: string, token: string): Promise<void> {
     const values = [await keyOf(id), LEASE_PREFIX + token, token];
-    await againAfterConflict(() => this.executor.execute(this.#sql.release, values));
+    await this.#db.execute(this.#sql.release, values);
   }
 
   async purge(): Promise<number> {
     for (let total = 0;;) {
-      const rows = await againAfterConflict(() => storeRows(this.executor, this.#sql.expired));
+      const rows = await storeRows(this.#db, this.#sql.expired);
       if (rows.length === 0) return total;
       // Always the same number of values, so that the database prepares one statement.
       const keys = Array.from({ length: PURGE_ROWS }, (_, n) => rows[n]?.["message_id"] ?? null);
@@ -224,9 +225,7 @@ class TableStore<Client> implements SqlStore<Client> {
   }
 
   #deleteExpired(keys: readonly SqlValue[]): Promise<number> {
-    return againAfterConflict(() =>
-      this.executor.execute(this.#sql.deleteExpired(keys.length), keys)
-    );
+    return this.#db.execute(this.#sql.deleteExpired(keys.length), keys);
   }
 
   async complete(
@@ -237,7 +236,16 @@ class TableStore<Client> implements SqlStore<Client> {
   ): Promise<boolean> {
     const ttl = ttlMs > 0;
     const values = [...(ttl ? [ttlMs] : []), await keyOf(id), token];
-    return await tx.execute(this.#sql.complete(ttl), values) > 0;
+    const action = `mark message '${id}'`;
+    if (typeof tx?.execute !== "function") {
+      refuseTransaction(action, "the transaction is neither that of an executor nor a runner");
+    }
+    const changed: unknown = await tx.execute(this.#sql.complete(ttl), values);
+    // Without this error, every claim would seem to be lost.
+    if (typeof changed === "object") {
+      refuseTransaction(action, "'execute' of the transaction returns no number of rows");
+    }
+    return Number(changed) > 0;
   }
 }
 

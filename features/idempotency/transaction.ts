@@ -7,6 +7,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import type { JsonObject } from "../../core/envelope.ts";
 import { deliveryOf, type HandlerContext, MessageContext } from "../../runtime/api/context.ts";
+import { againAfterConflict } from "../../internal/sql/conflicts.ts";
 import type { SqlTransaction } from "../../internal/sql/executor.ts";
 import { firstOf, promiseOf } from "../../internal/util/time_outs.ts";
 import { boundedTransaction } from "./bounded_transaction.ts";
@@ -34,6 +35,9 @@ export type TransactionHandler<Data = JsonObject, Client = unknown, Context = Ha
  * transaction. The handler's writes through `tx` and the mark are committed together or not at all,
  * so a message changes this database exactly once, even after a crash. Other side effects are not
  * covered.
+ *
+ * After a serialization failure or a deadlock the handler runs again in a new transaction, without
+ * using an attempt.
  *
  * When `ctx.signal` is aborted, the transaction is rolled back and `tx` refuses further statements.
  * If {@linkcode idempotent} uses the same store, its claim is reused; otherwise the handler claims
@@ -105,7 +109,12 @@ async function transact<Client>(
   }
   const { signal } = ctx;
   let begun: SqlTransaction<Client> | undefined;
-  try {
+  const once = async (): Promise<void> => {
+    // The rival may have been a worker that took the claim over.
+    const mayRun = begun === undefined || claim === undefined ||
+      await store.extend(claim.id, claim.token, leaseMs);
+    if (!mayRun) throw lostClaim(claim.id);
+    begun = undefined;
     await boundedTransaction(store.executor, leaseMs, signal, async (tx) => {
       begun = tx;
       // An executor of the user may ignore the signal.
@@ -115,6 +124,10 @@ async function transact<Client>(
       // Last, so that the row is locked for as short a time as can be.
       if (!await store.complete(tx, claim.id, claim.token, claim.ttlMs)) throw lostClaim(claim.id);
     });
+  };
+  try {
+    // Under SERIALIZABLE even the marks of unrelated messages conflict, so a conflict must use no attempt.
+    await againAfterConflict(once);
   } catch (error) {
     const ofTheStore = begun === undefined || (begun.lost === true && countLoss(ctx) <= MAX_LOSSES);
     if (signal.aborted || !ofTheStore) throw error;

@@ -9,15 +9,10 @@ import { ConnectionError } from "../../core/errors.ts";
 import { codeOf } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
 import type { RateLimitGrant, RateLimitStore } from "../../runtime/api/rate_limit_store.ts";
+import { againAfterConflict, isConflict } from "../../internal/sql/conflicts.ts";
 import { runMigration, type SqlExecutor } from "../../internal/sql/executor.ts";
 import { storeRows } from "../../internal/sql/names.ts";
-import {
-  againAfterConflict,
-  isConflict,
-  type TableName,
-  tableOf,
-  unreadable,
-} from "../../internal/sql/store_table.ts";
+import { type TableName, tableOf, unreadable } from "../../internal/sql/store_table.ts";
 import { missingOf, PURGE_ROWS, type Statements, statementsOf } from "./sql_text.ts";
 import { type Step, storeOf } from "./step.ts";
 import { advance, entriesOf, entriesToText, type Window } from "./window.ts";

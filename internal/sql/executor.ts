@@ -125,6 +125,22 @@ export function refuseClient(what: string, hint: string): never {
 }
 
 /**
+ * Refuses what was given as a transaction, and lists the runners for ORMs.
+ *
+ * @param action What cannot be done.
+ * @param why The reason.
+ * @throws {BabelQueueError} `invalid_option`, always.
+ */
+export function refuseTransaction(action: string, why: string): never {
+  throw new BabelQueueError(
+    "invalid_option",
+    `Cannot ${action}: ${why}; wrap the transaction of an ORM in kyselyRunner or drizzleRunner of ` +
+      "'@bq/core/sql', or in the recipe typeormRunner, knexRunner, sequelizeRunner or prismaRunner " +
+      "(docs/guides/outbox.md, 'With an ORM')",
+  );
+}
+
+/**
  * Checks the name of a table, which goes into statements as it is. Contract: C218.
  *
  * @param name The name.

@@ -63,8 +63,7 @@ export interface MysqlPool<Connection extends MysqlPooled = MysqlPooled> extends
 export function mysqlExecutor<Connection extends MysqlPooled>(
   pool: MysqlPool<Connection>,
 ): SqlExecutor<Connection> {
-  const callbacks = typeof (pool as { promise?: unknown } | undefined)?.promise === "function";
-  if (callbacks || typeof pool?.getConnection !== "function") {
+  if (takesCallbacks(pool) || typeof pool?.getConnection !== "function") {
     refuseClient("pool of 'mysql2/promise'", "pass the result of createPool()");
   }
   const isPlain = (): boolean => isPlainClient(pool, POOL) && !routesOnAcquire(pool);
@@ -108,8 +107,12 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
  *
  * @param client The connection.
  * @returns The runner.
+ * @throws {BabelQueueError} `invalid_option` for a connection of `mysql2` that takes callbacks.
  */
 export function mysqlRunner(client: MysqlConnection): SqlRunner {
+  if (takesCallbacks(client)) {
+    refuseClient("connection of 'mysql2/promise'", "pass the result of its promise()");
+  }
   // Prepared wherever values come from outside: what the client escapes itself depends on the SQL mode.
   const run = (sql: string, values: readonly SqlValue[]): Promise<readonly [unknown, unknown]> =>
     values.length === 0 ? client.query(sql) : client.execute(sql, values.map(written) as never[]);
@@ -121,6 +124,11 @@ export function mysqlRunner(client: MysqlConnection): SqlRunner {
       return result.affectedRows ?? 0;
     },
   };
+}
+
+/** True for a pool or connection of `mysql2` itself, which would end the process for lack of a callback. */
+function takesCallbacks(client: unknown): boolean {
+  return typeof Object(client).promise === "function";
 }
 
 /** The rows of a result of `mysql2` by column name, also with its option `rowsAsArray`. */

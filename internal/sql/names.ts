@@ -4,7 +4,13 @@
  * @module
  */
 
-import type { SqlDialect, SqlRow, SqlRunner, SqlValue } from "./executor.ts";
+import {
+  refuseTransaction,
+  type SqlDialect,
+  type SqlRow,
+  type SqlRunner,
+  type SqlValue,
+} from "./executor.ts";
 
 /**
  * The name that the catalogue of a database has for a table, a schema or an index. PostgreSQL folds a name
@@ -38,13 +44,20 @@ export function quotedName(dialect: SqlDialect, name: string, schema?: string): 
  * @param runner The database or a transaction.
  * @param sql The statement. Its columns are in snake_case, without digits.
  * @param values The values, in order.
+ * @throws {BabelQueueError} `invalid_option` when the client returns no list of rows.
  */
 export async function storeRows(
   runner: Pick<SqlRunner, "query">,
   sql: string,
   values?: readonly SqlValue[],
 ): Promise<readonly SqlRow[]> {
-  const rows = await runner.query(sql, values);
+  const rows: readonly SqlRow[] | undefined = await runner.query(sql, values);
+  if (!rows) {
+    refuseTransaction(
+      "read the result of a statement",
+      "the client has taken it, but does not return rows as a supported driver does",
+    );
+  }
   const given = Object.keys(rows[0] ?? {});
   const names = given.map(snakeCase);
   if (names.every((name, index) => name === given[index])) return rows;

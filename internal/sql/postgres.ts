@@ -223,7 +223,7 @@ export function pgRunner(client: PgConnection): SqlRunner {
   return {
     dialect: "postgres",
     query: async (sql, values = []) =>
-      (await client.query(numbered(sql), [...values])).rows as SqlRow[],
+      (await client.query(numbered(sql), [...values]))?.rows as SqlRow[],
     execute: async (sql, values = []) =>
       (await client.query(numbered(sql), [...values])).rowCount ?? 0,
   };

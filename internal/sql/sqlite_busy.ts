@@ -7,6 +7,7 @@
 
 import { systemClock } from "../../core/clock.ts";
 import { messageOf, orUndefined } from "../../core/thrown.ts";
+import { refuseClient } from "./executor.ts";
 
 /** The used part of a database. */
 interface Connection {
@@ -29,21 +30,40 @@ export async function whenUnlocked<T>(
   run: () => T,
   commits: boolean = false,
 ): Promise<T> {
-  const [setting] = database.prepare("PRAGMA busy_timeout").all();
-  const timeoutMs = Number(Object.values(setting ?? {})[0]);
+  const settings = database.prepare("PRAGMA busy_timeout")?.all?.();
+  if (!Array.isArray(settings)) {
+    refuseClient("synchronous database of SQLite", "pass a DatabaseSync or a Database");
+  }
+  const timeoutMs = Number(Object.values(settings[0] ?? {})[0]);
   if (!(timeoutMs > 0)) return run();
   const untilMs = systemClock.elapsed() + timeoutMs;
   for (let pauseMs = 1;; pauseMs = Math.min(2 * pauseMs, MAX_PAUSE_MS)) {
     try {
       return withoutWaiting(database, timeoutMs, run);
     } catch (error) {
-      const locked = /database is locked/.test(messageOf(error));
-      if (!locked || systemClock.elapsed() >= untilMs) throw error;
+      if (!isLocked(error) || systemClock.elapsed() >= untilMs) throw error;
     }
     // The caller's transaction may have ended after a pause.
-    if (!commits && inTransaction(database)) return run();
+    if (!commits && inTransaction(database)) return withAdvice(run);
     await systemClock.sleep(pauseMs);
   }
+}
+
+/** SQLite does not wait in a transaction that has read. The error stays the driver's own, as callers test its code. */
+function withAdvice<T>(run: () => T): T {
+  try {
+    return run();
+  } catch (error) {
+    if (error instanceof Error && isLocked(error)) {
+      error.message +=
+        "; another connection writes too, so start the transaction with BEGIN IMMEDIATE";
+    }
+    throw error;
+  }
+}
+
+function isLocked(error: unknown): boolean {
+  return /database is locked/.test(messageOf(error));
 }
 
 function withoutWaiting<T>(database: Connection, timeoutMs: number, run: () => T): T {

@@ -1,12 +1,12 @@
 /**
- * The table of a store whose rows expire: its name, its parts, and the statements that meet on it.
+ * The table of a store whose rows expire: its name and its parts.
  *
  * @module
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
 import { checkOptions } from "../util/option_checks.ts";
-import { checkTableName, sqlCodeOf, type SqlExecutor, type SqlRunner } from "./executor.ts";
+import { checkTableName, type SqlExecutor, type SqlRunner } from "./executor.ts";
 import { quotedName, storedName, storeRows } from "./names.ts";
 
 /** A table, with checked names. */
@@ -18,16 +18,6 @@ export interface TableName {
 /** Maximum index name that every database takes. */
 const MAX_NAME = 63;
 const INDEX_SUFFIX = "_expires_at_idx";
-
-/** The errors of a database about statements that met each other, and that can be run again. */
-const CONFLICTS: ReadonlySet<unknown> = new Set([
-  "40001",
-  "40P01",
-  "ER_LOCK_DEADLOCK",
-  "ER_CHECKREAD",
-]);
-/** The maximum number of tries after a conflict. */
-const TRIES = 5;
 
 /**
  * Checks the arguments of a store, and returns its table.
@@ -93,20 +83,4 @@ export function unreadable(row: object): BabelQueueError {
       Object.keys(row).join("', '")
     }': the client must give columns by name`,
   );
-}
-
-/** True when a statement failed because it met another one. It has then changed nothing. */
-export function isConflict(error: unknown): boolean {
-  return CONFLICTS.has(sqlCodeOf(error));
-}
-
-/** Runs a statement again when the database says that it met another one. */
-export async function againAfterConflict<T>(run: () => Promise<T>): Promise<T> {
-  for (let tries = 1;; tries++) {
-    try {
-      return await run();
-    } catch (error) {
-      if (tries === TRIES || !isConflict(error)) throw error;
-    }
-  }
 }

@@ -1,0 +1,53 @@
+/**
+ * Conflicts between statements: serialization failures and deadlocks. The database is healthy, and has undone the
+ * loser's work, so that work runs again.
+ *
+ * @module
+ */
+
+import { systemClock, systemRandom } from "../../core/clock.ts";
+import { BabelQueueError } from "../../core/errors.ts";
+import { orUndefined } from "../../core/thrown.ts";
+import { sqlCodeOf, type SqlRunner } from "./executor.ts";
+
+const CONFLICTS: ReadonlySet<unknown> = new Set([
+  "40001",
+  "40P01",
+  "ER_LOCK_DEADLOCK",
+  "ER_CHECKREAD",
+]);
+
+/** Most tries of one statement or transaction. */
+const MAX_TRIES = 50;
+/** Longest pause between two tries, in milliseconds. Its length is random, so that the rivals do not meet again. */
+const MAX_PAUSE_MS = 50;
+
+/** True when a statement failed because it met another one. It has then changed nothing. */
+export function isConflict(error: unknown): boolean {
+  // An error of this library says by itself what to do, whatever its cause.
+  if (error instanceof BabelQueueError) return false;
+  // Drizzle keeps the error of the database in `cause`, and Sequelize in `original`.
+  const inner = orUndefined(() => Object(error).cause ?? Object(error).original);
+  return CONFLICTS.has(sqlCodeOf(error)) || CONFLICTS.has(sqlCodeOf(inner));
+}
+
+/** Runs a statement or a whole transaction again when the database says that it met another one. */
+export async function againAfterConflict<T>(run: () => Promise<T>): Promise<T> {
+  for (let tries = 1;; tries++) {
+    try {
+      return await run();
+    } catch (error) {
+      if (tries === MAX_TRIES || !isConflict(error)) throw error;
+    }
+    if (tries > 1) await systemClock.sleep(systemRandom() * Math.min(2 ** tries, MAX_PAUSE_MS));
+  }
+}
+
+/** Returns a runner that repeats each statement after a conflict. `db` must commit each one by itself. */
+export function retryingConflicts(db: SqlRunner): SqlRunner {
+  return {
+    dialect: db.dialect,
+    query: (sql, values) => againAfterConflict(() => db.query(sql, values)),
+    execute: (sql, values) => againAfterConflict(() => db.execute(sql, values)),
+  };
+}

@@ -1,0 +1,74 @@
+/**
+ * TypeORM, Knex and Sequelize behind one interface, each with its recipe from the guide.
+ *
+ * @module
+ */
+
+import type { SqlDialect, SqlRunner } from "@bq/core/sql";
+
+/** An ORM that is connected to a database. */
+export interface Orm {
+  /** Runs work in a transaction. `bare` has the ORM's own objects, which a user might pass by mistake. */
+  transaction(work: (tx: SqlRunner, bare: object) => Promise<void>): Promise<void>;
+  /** Applies the recipe to something that is not a transaction. */
+  outside(): SqlRunner;
+  /** Runs work in a transaction of SQLite that has taken the write lock as the guide says. */
+  locking(table: string, work: () => Promise<string>): Promise<string>;
+  close(): Promise<void>;
+}
+
+type Recipes = Readonly<Record<string, (...args: unknown[]) => SqlRunner>>;
+type Open = (dialect: SqlDialect, url: string, recipes: Recipes) => Promise<Orm>;
+
+/** Connects an ORM, by its name. */
+export const ORMS: Readonly<Record<string, Open>> = {
+  async typeorm(dialect, url, { typeormRunner }) {
+    const { DataSource } = await import("typeorm");
+    const source = await new DataSource(
+      dialect === "sqlite" ? { type: "better-sqlite3", database: url } : { type: dialect, url },
+    ).initialize();
+    return {
+      transaction: (work) =>
+        source.transaction((manager) =>
+          work(typeormRunner!(manager, dialect), { manager, runner: manager.queryRunner, source })
+        ),
+      outside: () => typeormRunner!(source.manager, dialect),
+      locking: (table, work) =>
+        source.transaction((manager) => manager.query(`DELETE FROM ${table} WHERE 0`).then(work)),
+      close: () => source.destroy(),
+    };
+  },
+
+  async knex(dialect, url, { knexRunner }) {
+    const { default: open } = await import("knex");
+    const knex = open(
+      dialect === "sqlite"
+        ? { client: "better-sqlite3", connection: { filename: url }, useNullAsDefault: true }
+        : { client: dialect === "mysql" ? "mysql2" : "pg", connection: url },
+    );
+    return {
+      transaction: (work) =>
+        knex.transaction((trx) => work(knexRunner!(trx, dialect), { trx, knex })),
+      outside: () => knexRunner!(knex, dialect),
+      locking: (table, work) =>
+        knex.transaction((trx) => trx.raw(`DELETE FROM ${table} WHERE 0`).then(work)),
+      close: () => knex.destroy(),
+    };
+  },
+
+  async sequelize(dialect, url, { sequelizeRunner }) {
+    const { Sequelize, Transaction } = await import("sequelize");
+    const sequelize = new Sequelize(dialect === "sqlite" ? `sqlite:${url}` : url, {
+      logging: false,
+    });
+    return {
+      transaction: (work) =>
+        sequelize.transaction((transaction) =>
+          work(sequelizeRunner!(sequelize, transaction, dialect), { transaction, sequelize })
+        ),
+      outside: () => sequelizeRunner!(sequelize, undefined, dialect),
+      locking: (_, work) => sequelize.transaction({ type: Transaction.TYPES.IMMEDIATE }, work),
+      close: () => sequelize.close(),
+    };
+  },
+};

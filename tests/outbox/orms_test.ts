@@ -1,0 +1,64 @@
+/**
+ * The guide's recipes for TypeORM, Knex and Sequelize, as the page has them, on real databases.
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { samplesOf } from "../../tools/samples.ts";
+import { root } from "../../tools/shell.ts";
+import { absentSql, brokerOfFile, startSql } from "../fixtures/brokers/mod.ts";
+import { absentPlatforms, child, test } from "../fixtures/harness.ts";
+import { ORMS } from "./orms.ts";
+
+const PROGRAM = "tests/outbox/programs/orms.ts";
+
+for (const kind of ["postgres", "mysql", "mariadb", "sqlite"] as const) {
+  const ignore = absentPlatforms("node22") || (kind !== "sqlite" && await absentSql(kind));
+  const server = kind === "sqlite" ? undefined : brokerOfFile(ignore, () => startSql(kind));
+  for (const orm of Object.keys(ORMS)) {
+    // Sequelize needs the package `sqlite3`, whose install downloads or compiles a binary.
+    if (orm === "sequelize" && kind === "sqlite") continue;
+    test(
+      `the recipe for ${orm} commits and rolls back on ${kind}, and a refusal names it`,
+      async () => {
+        const recipe = samplesOf("docs/guides/outbox.md")
+          .find(({ code }) => code.includes(`function ${orm}Runner`))!;
+        mkdirSync(`${root}.out`, { recursive: true });
+        const folder = mkdtempSync(`${root}.out/orm-`);
+        try {
+          writeFileSync(`${folder}/recipe.ts`, recipe.code);
+          const { code, stdout, stderr } = await child("node22", [
+            PROGRAM,
+            orm,
+            kind === "mariadb" ? "mysql" : kind,
+            server?.().url ?? `${folder}/shop.db`,
+            `${folder}/recipe.ts`,
+          ]);
+          assert.equal(code, 0, stderr);
+          const { refusals, outside, rival, ...outcome } = JSON.parse(stdout);
+          assert.deepEqual(outcome, {
+            published: [{ id: "committed", text: 'it\'s $1? :a \\ "é😀"' }, { id: "committed" }],
+            seen: { committed: true, undone: false },
+            rollback: "Error: undo",
+          });
+          assert.match(outside, /^Error: Cannot .* not (in )?a transaction$/);
+          if (kind === "sqlite") assert.match(rival, /database is locked/);
+          assert.ok(Object.keys(refusals).length >= 6);
+          for (const [given, refusal] of Object.entries<string>(refusals)) {
+            assert.match(
+              refusal,
+              new RegExp(`^BabelQueueError: Cannot .* ${orm}Runner`),
+              given + refusal,
+            );
+          }
+        } finally {
+          rmSync(folder, { recursive: true });
+        }
+      },
+      { ignore },
+    );
+  }
+}

@@ -12,6 +12,7 @@ import { readEnvelope } from "../../core/reading.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { ResolvedOptions } from "./options.ts";
 import type { RedriveItem, SkipReason } from "./result.ts";
+import type { StrayTest } from "./strays.ts";
 import { excessOf } from "../../core/limits.ts";
 
 /**
@@ -23,6 +24,7 @@ export async function plan(
   message: Pick<Delivery, "body" | "schemaVersion" | "undecodable" | "original">,
   from: string,
   { select, toQueue, dryRun, limits }: ResolvedOptions,
+  isStray: StrayTest,
 ): Promise<RedriveItem> {
   const tooLarge = excessOf(message.body, limits) !== null;
   const reading = readEnvelope(tooLarge ? "" : message.body);
@@ -54,6 +56,7 @@ export async function plan(
     if (!await select(envelope, record)) return skip("notSelected");
   }
   if (to === null || to === from) return skip("noTarget");
+  if (toQueue === undefined && await isStray(to)) return skip("noTarget");
   return { ...(dryRun ? skip("dryRun") : item), to };
 }
 

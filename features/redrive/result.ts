@@ -17,7 +17,7 @@ export type SkipReason =
   | "poison"
   /** `select` returned false. */
   | "notSelected"
-  /** Neither `toQueue` nor the message names another queue. */
+  /** Neither `toQueue` nor the message names another queue, or the message names a topic or an exchange. */
   | "noTarget"
   /** A real run would move it to `to`. */
   | "dryRun"

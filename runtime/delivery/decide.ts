@@ -509,6 +509,8 @@ export function native(reason: string, description: string | null): Decision {
 /** The queue for `original_queue` of a readable message. Contract: C109, G35. */
 export function originalQueue({ subject, policy }: Case): string {
   const { metaQueue } = subject;
-  if (policy.originalQueue === "received" || typeof metaQueue !== "string") return subject.queue;
+  const rule = policy.originalQueue;
+  const source = typeof rule === "function" ? rule(subject.queue) : rule;
+  if (source === "received" || typeof metaQueue !== "string") return subject.queue;
   return isBlank(metaQueue) ? subject.queue : metaQueue;
 }

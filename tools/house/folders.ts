@@ -166,7 +166,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "waiting_timers.ts",
     "worker_row.ts",
   ],
-  "features/redrive": ["batch.ts", "head.ts", "options.ts", "plan.ts", "source.ts"],
+  "features/redrive": ["batch.ts", "head.ts", "options.ts", "plan.ts", "source.ts", "strays.ts"],
   "features/idempotency": ["redis_client.ts", "store.ts"],
   "internal/sql": ["conflicts.ts", "executor.ts", "names.ts", "store_table.ts"],
 };

@@ -16,6 +16,8 @@ import {
   tooLargeOutcome,
   uncertainOutcome,
 } from "@bq/core/transport";
+import { ANSWERING } from "./admin/management.ts";
+import type { Topics } from "./admin/topics.ts";
 import type { AmqpContext, AmqpDelivery, AmqpOutgoing, AmqpSender, AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { brokerError, connectionError, isFull, isTooLarge } from "./errors.ts";
@@ -64,14 +66,17 @@ export class Publisher {
   readonly #pending: Map<AmqpDelivery, Entry> = new Map();
   readonly #waiting: Set<Entry> = new Set();
   readonly #clock: Clock;
+  readonly #topics: Topics;
   #attached: OpenLink | undefined;
+  #isChecking = false;
   #usedAtMs = 0;
 
   /**
    * @param address Name of the queue.
    * @param connection The connection.
    */
-  constructor(address: string, connection: BrokerConnection, clock: Clock) {
+  constructor(address: string, connection: BrokerConnection, clock: Clock, topics: Topics) {
+    this.#topics = topics;
     this.#clock = clock;
     this.#address = address;
     this.#connection = connection;
@@ -127,7 +132,11 @@ export class Publisher {
       if (this.#connection.lost.fatal) this.#failWaiting(this.#connection.lost);
       return;
     }
-    const attached = this.#attached ??= this.#attach();
+    if (this.#isChecking) return;
+    if (this.#attached === undefined && this.#topics.needsCheck(this.#address)) {
+      return void this.#attachAfterCheck();
+    }
+    const attached = this.#attached ??= this.#attach(false);
     if (!attached.open) return;
     const { link } = attached;
     for (const entry of this.#waiting) {
@@ -160,10 +169,25 @@ export class Publisher {
     return link.send(bytes, undefined, 0);
   }
 
-  #attach(): OpenLink {
+  async #attachAfterCheck(): Promise<void> {
+    this.#isChecking = true;
+    try {
+      const exists = await this.#topics.check(this.#doing, this.#address);
+      if (this.#connection.up && this.#waiting.size > 0) this.#attached = this.#attach(exists);
+    } catch (error) {
+      // After a lost connection, the messages wait for the next one.
+      if (this.#connection.up) this.#failWaiting(connectionError(this.#doing, error));
+    } finally {
+      this.#isChecking = false;
+    }
+  }
+
+  /** @param exists True when the queue is known to exist. */
+  #attach(exists: boolean): OpenLink {
     const session = this.#connection.session();
     const address = this.#address;
-    if (address.includes("::")) ensureQueue(session, address);
+    const mayBeMissing = !exists && this.#connection.product === ANSWERING;
+    if (mayBeMissing && address.includes("::")) ensureQueue(session, address);
     const link = session.attach_sender({
       source: { outcomes: OUTCOMES },
       // `address::queue` may be a queue of a multicast address. Artemis confirms and discards what is sent to
@@ -238,16 +262,18 @@ export class Publisher {
 
 /**
  * On an address with both routing types, a link without one creates no missing queue, and Artemis confirms and discards
- * its messages. So a link that asks for a queue comes first. If the broker refuses it, the next link tells why.
+ * its messages. So a link that asks for a queue comes first. It browses, because a sending one would add anycast to a
+ * multicast address even if the queue exists. The broker creates the queue also for a user who may not browse it.
  */
 function ensureQueue(session: AmqpSession, address: string): void {
-  const link = session.attach_sender({
-    source: { outcomes: OUTCOMES },
-    target: { address, capabilities: ["queue"] },
+  const link = session.attach_receiver({
+    source: { address, capabilities: ["queue"], distribution_mode: "copy" },
+    credit_window: 0,
+    autoaccept: false,
   });
-  link.on("sender_open", () => link.close());
-  link.on("sender_error", () => {});
-  link.on("sender_close", () => {});
+  link.on("receiver_open", () => link.close());
+  link.on("receiver_error", () => {});
+  link.on("receiver_close", () => {});
 }
 
 /** Returns the outcome of a message whose time is over, or whose transport closes. */

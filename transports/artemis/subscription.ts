@@ -26,6 +26,7 @@ import {
 import { assertAddress } from "./admin/admin.ts";
 import type { AmqpOutgoing } from "./client.ts";
 import { type BrokerConnection, SESSION_BUFFER } from "./connection.ts";
+import type { Topics } from "./admin/topics.ts";
 import type { DeliveryLimits } from "./admin/delivery_limits.ts";
 import { connectionError } from "./errors.ts";
 import type { Leftovers } from "./receiving/leftovers.ts";
@@ -65,6 +66,8 @@ export interface SourceSetup {
   readonly leftovers: Leftovers;
   /** The broker's own limits of deliveries. */
   readonly limits: DeliveryLimits;
+  /** Keeps links from changing a multicast address. */
+  readonly topics: Topics;
   /** Writes copies and records. */
   readonly window: PublishWindow<AmqpOutgoing>;
 }
@@ -222,15 +225,23 @@ export class ArtemisSource implements Source<Arrival> {
   /** The link that gets credit. */
   async #link(): Promise<Receiver> {
     if (this.#receiver !== undefined) return this.#receiver;
-    const { connection } = this.#setup;
-    const { queue } = this.#book;
-    this.#opening ??= Receiver.open(queue, connection, this.#listener).then((receiver) => {
+    this.#opening ??= this.#attach().then((receiver) => {
       this.#receiver = receiver;
       return receiver;
     }).finally(() => {
       this.#opening = undefined;
     });
     return await this.#opening;
+  }
+
+  async #attach(): Promise<Receiver> {
+    const { connection, topics } = this.#setup;
+    const { queue } = this.#book;
+    // A receiver changes an address only by creating `address::queue` on it.
+    if (queue.includes("::") && topics.needsCheck(queue)) {
+      await topics.check(`receive from '${queue}'`, queue);
+    }
+    return await Receiver.open(queue, connection, this.#listener);
   }
 
   /** Gives credit for what is waited for. */

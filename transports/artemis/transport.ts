@@ -12,6 +12,7 @@ import {
   optionsOfUrl,
   type Peeked,
   type PeekOptions,
+  type PublishOutcome,
   PublishWindow,
   type QueueSize,
   Refusals,
@@ -40,6 +41,7 @@ import { BATCH_LIMITS, outcomeOf, Publisher } from "./publisher.ts";
 import { type Arrival, Uncounted } from "./receiving/receiver.ts";
 import { ArtemisSource, type SourceSetup } from "./subscription.ts";
 import { toolSupport } from "./admin/tool_support.ts";
+import { Topics } from "./admin/topics.ts";
 import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 
 /**
@@ -110,7 +112,7 @@ export function artemis(
       dialler ??= diallerOf(resolved, context);
       return partsOf(await connect(resolved, context, dialler, refusals, signal), context, closed);
     },
-    publish({ window, natives, context, connection }, queue, messages, signal) {
+    publish({ window, natives, context, connection, topics }, queue, messages, signal) {
       const nowMs = context.clock.now();
       const written = messages.map((one) => {
         const exported = one.native === undefined
@@ -118,10 +120,18 @@ export function artemis(
           : fromNative(one.native, connection.codec);
         return toMessage(one, nowMs, exported ?? (one.from && natives.get(one.from)));
       });
-      return window.publish(queue, written, signal);
+      const source = messages[0]?.from?.queue;
+      const send = (): Promise<readonly PublishOutcome[]> => window.publish(queue, written, signal);
+      if (source === undefined || source === queue || !connection.up) return send();
+      return topics.refusalOfMove(source, queue).then((error) =>
+        error === undefined ? send() : messages.map(() => ({ status: "failed", error }))
+      );
     },
     async listen(open, book) {
-      const { connection, context: { clock } } = open;
+      const { connection, context: { clock }, topics } = open;
+      // This worker also releases the timers of the address.
+      if (book.queue.includes("::")) topics.watch(book.queue);
+      if (book.options.deadLetterQueue !== undefined) topics.watch(book.options.deadLetterQueue);
       const size = book.options.snapshot ? await sizeOf(connection, clock, book.queue) : undefined;
       const source = new ArtemisSource(book, open, size?.ready ?? Infinity);
       await source.open();
@@ -207,6 +217,7 @@ function partsOf(
   closed: AbortSignal,
 ): Open {
   const senders = new Map<string, Publisher>();
+  const topics = new Topics(connection, context.clock);
   const window = new PublishWindow<AmqpOutgoing>({
     closed,
     limits: BATCH_LIMITS,
@@ -214,7 +225,7 @@ function partsOf(
     send(queue, batch, ended) {
       if (!senders.has(queue)) {
         dropIdle(senders);
-        senders.set(queue, new Publisher(queue, connection, context.clock));
+        senders.set(queue, new Publisher(queue, connection, context.clock, topics));
       }
       return senders.get(queue)!.send(batch, ended);
     },
@@ -226,6 +237,7 @@ function partsOf(
     context,
     window,
     senders,
+    topics,
     natives: new WeakMap(),
     uncounted: new Uncounted(),
     leftovers: new Leftovers(),

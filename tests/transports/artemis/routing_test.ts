@@ -146,7 +146,8 @@ for (const hasCompanion of [false, true]) {
       assert.deepEqual({
         handled: handled.sort(),
         inMail: await ask(fixture, `queue.${mail}`, "countMessages"),
-      }, { handled: ["of the topic", "own", "own"], inMail: 1 });
+        routing: await routingOf(fixture),
+      }, { handled: ["of the topic", "own", "own"], inMail: 1, routing: ["MULTICAST"] });
     },
   );
 }

@@ -123,15 +123,16 @@ export async function sizeOf(
   return { ready: Math.max(0, all - delayed - inFlight), delayed, inFlight };
 }
 
-/** Returns true when the management says that there is no such address. A link to it could create it. */
+/** Returns true when the management says that there is no such address, or no such `address::queue`. A link to it could create it. */
 export async function isMissing(
   connection: BrokerConnection,
   clock: Clock,
   doing: string,
   queue: string,
 ): Promise<boolean> {
+  const [address, name] = queue.split("::");
   const question = {
-    resource: `address.${queue.split("::")[0]}`,
+    resource: name === undefined ? `address.${address}` : `queue.${name}`,
     operation: "getAddress",
     parameters: [],
   };

@@ -8,6 +8,7 @@ import type { Clock, ToolSupport } from "@bq/core/transport";
 import { isMissing } from "./admin.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { manage } from "./management.ts";
+import type { Topics } from "./topics.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 /** Makes the answers for tools. `open` returns the parts of the open transport. */
@@ -15,6 +16,7 @@ export function toolSupport(
   { client, target, others }: ResolvedOptions,
   open: () => {
     readonly connection: BrokerConnection;
+    readonly topics: Topics;
     readonly context: { readonly clock: Clock };
   },
 ): ToolSupport {
@@ -22,7 +24,9 @@ export function toolSupport(
   return {
     location: () => ({ host: client === undefined ? hosts : null, settings: {} }),
     async useOf(queue) {
-      const { connection, context: { clock } } = open();
+      const { connection, context: { clock }, topics } = open();
+      // A plan asks about its targets, and may then write to them.
+      topics.watch(queue);
       const doing = `inspect '${queue}'`;
       if (await isMissing(connection, clock, doing, queue)) return { exists: false, consumers: 0 };
       const question = {

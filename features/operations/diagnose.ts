@@ -72,7 +72,8 @@ export async function diagnose(
       signal,
       (signal) => transport.diagnose!({ queues: named, maxAttempts, signal }),
     ).catch(failed("broker", "Run the checks with a user who may read the broker's settings."));
-    findings.push(...own);
+    // A transport does not know of the companion, which keeps such retries out of the broker.
+    findings.push(...own.filter(({ check }) => check !== "lateRetries" || !hasCompanion(bq)));
   }
   if (bq.internals.companion !== undefined) {
     const own = await companionFindings(bq, pairs)

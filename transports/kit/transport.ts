@@ -123,7 +123,7 @@ export type TransportWarningCode =
   | "commitFailed"
   /** SQS: a message is redelivered sooner than was asked for. */
   | "delayCut"
-  /** RabbitMQ: a delay waits in a queue that may lose it, or in the worker. */
+  /** RabbitMQ: a delay waits in a queue that may lose it or hold it up, or in the worker. */
   | "delayFallback"
   /** RabbitMQ: a message is near the delivery limit of its queue, and dead-lettering is off. */
   | "deliveryLimit"

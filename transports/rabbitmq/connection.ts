@@ -383,7 +383,8 @@ export async function dial(
   } catch (error) {
     const cause = asError(error ?? new Error("the connection ended while it was opened"));
     if (isRefusedVhost(cause)) {
-      const why = await refusalOf(options, target, signal);
+      // A failure of the probe must not take the place of the broker's refusal.
+      const why = await refusalOf(options, target, signal).catch(() => undefined);
       throw new Error(why ?? "it did not open the virtual host", { cause });
     }
     if (!isForeignProtocol(cause)) throw cause;

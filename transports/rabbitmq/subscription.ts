@@ -89,6 +89,8 @@ export interface SourceSetup {
   readonly copies: Publisher;
   readonly exceptions: Exceptions;
   readonly management: Management | undefined;
+  /** Whether a queue of this transport rejects publishes at a `max-length-bytes`. */
+  readonly byteLimit: { isKnown: boolean };
 }
 
 /** A copy or a record that waits for its confirmation. */
@@ -141,6 +143,12 @@ export class RabbitmqSource implements Source<Arrived> {
       queues: receiving.queues,
       management: setup.management,
       clock: context.clock,
+      limitsBytes: ({ message, cure }) => {
+        setup.byteLimit.isKnown = true;
+        // Only a companion counts crashes, and it takes the retries from now on.
+        if (book.options.countsCrashes || !this.#warned.first("byteLimit")) return;
+        context.emit({ type: "warning", code: "delayFallback", message: `${message}; ${cure}` });
+      },
     });
     this.#marks = countMarksOf(options, receiving.broker.connection, book.options.ordersKeys);
     const requeue = (arrived: Arrived): Promise<unknown> =>

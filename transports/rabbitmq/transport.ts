@@ -39,6 +39,7 @@ import {
   newProperties,
   verbatimProperties,
 } from "./message.ts";
+import { byteLimitFault } from "./publishing/byte_limit.ts";
 import { assertName } from "./publishing/names.ts";
 import { Nodes } from "./connecting/nodes.ts";
 import { Omissions } from "./publishing/omissions.ts";
@@ -92,6 +93,7 @@ export function rabbitmq(
 ): Transport {
   const resolved = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more)));
   const { declare, delayExchange } = resolved;
+  const byteLimit = { isKnown: byteLimitFault("", resolved) !== undefined };
   const driver: Driver<Open, Arrived> = {
     name: "rabbitmq",
     title: "RabbitMQ",
@@ -102,11 +104,8 @@ export function rabbitmq(
       // Each new consumer would pass such a queue on to another worker.
       looksAhead: typeof declare !== "object" || !declare.arguments["x-single-active-consumer"],
     }),
-    // Delay queues round a delay up to their next step.
-    ...(resolved.delayQueues &&
-      { forCompanion: { publishDelayOf: () => ({ kind: "tiers", tiersMs: DELAYS_MS }) } }),
     checkName: assertName,
-    open: (context, given) => connect(resolved, context, given),
+    open: (context, given) => connect(resolved, context, given, byteLimit),
     publish(open, queue, messages, signal) {
       const publications = messages.map((message) => publicationOf(open, queue, message));
       return open.publishes.window.publish(queue, publications, signal);
@@ -131,6 +130,16 @@ export function rabbitmq(
     },
   };
   return defineTransport(driver, (use) => ({
+    forCompanion: {
+      checkName: (queue: string) => assertName(queue),
+      // Delay queues round a delay up to their next step.
+      ...(resolved.delayQueues &&
+        { publishDelayOf: () => ({ kind: "tiers" as const, tiersMs: DELAYS_MS }) }),
+      // A full queue would hold up a delay queue for minutes, so the companion then keeps every delay.
+      get delayStepMs(): number {
+        return byteLimit.isKnown ? Infinity : 0;
+      },
+    },
     forLooks: {
       rewriteChanges: REWRITE_CHANGES,
       caution: "A quorum queue of RabbitMQ 3 may shuffle the dead letters that are put back.",
@@ -179,6 +188,7 @@ async function connect(
   options: ResolvedOptions,
   context: TransportContext,
   { signal, closed, books }: OpenOptions<Arrived>,
+  byteLimit: Open["byteLimit"],
 ): Promise<Open> {
   warnOfUnusedKeys(unusedKeysOf(options), context);
   warnOfTwoLogins(options.credentials, options.url, context);
@@ -201,6 +211,7 @@ async function connect(
     books,
     sources: new WeakMap(),
     exceptions,
+    byteLimit,
     knownHeaders: new Map(),
     omissions: new Omissions(context),
     turns: new Turns(receiving.broker, context),

@@ -55,6 +55,16 @@ test("a server with an untrusted authority is refused, and that is fatal", async
   await bq.close();
 }, { ignore });
 
+for (const host of ["localhost", "127.0.0.1"]) {
+  test(`over TLS to ${host}, a missing virtual host is named, and is fatal`, async () => {
+    const url = `${broker().tlsUrl!.replace("127.0.0.1", host)}/shop`;
+    const clientOptions = { ca: certificates.ca, family: 4 };
+    const bq = new BabelQueue(rabbitmq({ url, clientOptions }), { onEvent: () => {} });
+    await assert.rejects(bq.connect(), { fatal: true, message: /vhost '?shop'? not found/ });
+    await bq.close();
+  }, { ignore });
+}
+
 test("a port without TLS, and one with it alone, say which scheme belongs to them", async () => {
   const plain = new BabelQueue(rabbitmq(broker().url.replace("amqp:", "amqps:")), {
     onEvent: () => {},

@@ -12,8 +12,9 @@ import {
   runCheck,
 } from "@bq/core/transport";
 import type { Queues } from "./admin.ts";
+import { byteLimitFault } from "../publishing/byte_limit.ts";
 import { delayQueuesOf } from "../publishing/delays.ts";
-import type { Alarm, Management } from "./management.ts";
+import type { Alarm, Management, QueueDescription } from "./management.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { type DeliveryCounts, policyFaults } from "./policy_faults.ts";
 
@@ -36,9 +37,10 @@ export interface DiagnoseSetup {
 
 /** Checks each queue, its dead-letter queue and its delay queues, and then the broker. */
 export async function diagnose(
-  { admin, management, options: { declare, receive }, counts }: DiagnoseSetup,
+  { admin, management, options, counts }: DiagnoseSetup,
   { queues, signal }: DiagnoseOptions,
 ): Promise<Finding[]> {
+  const { declare, receive } = options;
   let listing: Promise<Set<string>> | undefined;
   const names = (): Promise<Set<string>> =>
     listing ??= Array.fromAsync(management!.queues(signal), ({ name }) => name)
@@ -57,6 +59,7 @@ export async function diagnose(
   const findings: Finding[] = [];
   for (const { queue, deadLetterQueue: dead } of queues) {
     signal?.throwIfAborted();
+    let described: QueueDescription | undefined;
     findings.push(
       ...await runCheck(
         { check: "queue", queue, ok: `'${queue}' exists`, needs, failure: "error" },
@@ -103,6 +106,7 @@ export async function diagnose(
           const faults: Fault[] = [];
           for (const name of new Set([queue, dead, ...delayQueuesOf(queue)])) {
             const found = existing.has(name) ? await management.queue(name) : undefined;
+            if (name === queue) described = found;
             const role = name === queue ? "work" : name === dead ? "deadLetters" : "delay";
             if (found !== undefined) faults.push(...policyFaults(found, role, counts));
           }
@@ -110,6 +114,8 @@ export async function diagnose(
         },
       ),
     );
+    const late = byteLimitFault(queue, options, described);
+    if (late !== undefined) findings.push({ check: "lateRetries", queue, ...late });
   }
   findings.push(
     ...await runCheck(

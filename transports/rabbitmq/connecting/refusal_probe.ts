@@ -7,7 +7,7 @@
 
 import { firstOf } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import { connect, type Socket } from "node:net";
+import { connect, isIP, type Socket } from "node:net";
 import { connect as connectTls } from "node:tls";
 import type { ResolvedOptions, Target } from "../options.ts";
 
@@ -73,7 +73,11 @@ export async function refusalOf(
   const { promise, resolve } = Promise.withResolvers<string | undefined>();
   const tls = options.url.scheme === "amqps";
   const where = { ...options.clientOptions as object, host: target.hostname, port: target.port };
-  const socket: Socket = tls ? connectTls({ servername: where.host, ...where }) : connect(where);
+  // As in the first dial: a host name is sent with TLS, and an address must not be.
+  const servername = options.clientOptions.servername || (isIP(where.host) ? "" : where.host);
+  const socket: Socket = tls
+    ? connectTls({ ...where, ...(servername && { servername }) })
+    : connect(where);
   let rest = Buffer.alloc(0);
   socket.on("error", () => resolve(undefined));
   socket.on("close", () => resolve(undefined));

@@ -1,13 +1,14 @@
 /**
  * Keeps retries out of the delay queues while their work queue is nearly full. A delay queue takes the copy, but when
- * the work queue refuses it later, RabbitMQ waits three minutes before each further try.
+ * the work queue refuses it later, RabbitMQ waits three to six minutes before each further try.
  *
  * @module
  */
 
-import { type Clock, markFull, type Settlement } from "@bq/core/transport";
+import { type Clock, type Fault, markFull, type Settlement } from "@bq/core/transport";
 import type { Queues } from "../admin/admin.ts";
 import type { Management } from "../admin/management.ts";
+import { byteLimitFault } from "./byte_limit.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 /** From this share of its limit a queue counts as full, because its length swings with each receive. */
@@ -29,6 +30,8 @@ export interface LengthSources {
   readonly queues: Queues;
   readonly management: Management | undefined;
   readonly clock: Clock;
+  /** Reports a limit in bytes, which cannot be watched. */
+  limitsBytes(fault: Fault): void;
 }
 
 /** The `max-length` of one queue. Without a known limit, it makes no call over AMQP. */
@@ -58,9 +61,8 @@ export class LengthLimit {
     const { delayMs } = settlement;
     const nowMs = this.#clock.elapsed();
     const sinceMs = this.#sinceMs.get(delivery) ?? nowMs;
-    if (nowMs + delayMs - sinceMs > MAX_KEPT_MS) return undefined;
     const limit = await this.#limit();
-    if (limit === Infinity) return undefined;
+    if (limit === Infinity || nowMs + delayMs - sinceMs > MAX_KEPT_MS) return undefined;
     const count = await this.#count();
     if (count < FULL_SHARE * limit) return undefined;
     for (const [one, dueAtMs] of this.#kept) if (dueAtMs <= nowMs) this.#kept.delete(one);
@@ -76,9 +78,12 @@ export class LengthLimit {
 /** Returns the lowest known limit at which the queue may refuse a copy. It never rejects. Only the management API shows a policy. */
 async function limitOf(
   queue: string,
-  { options: { declare }, queues, management }: LengthSources,
+  { options, queues, management, limitsBytes }: LengthSources,
 ): Promise<number> {
   const described = await management?.queue(queue).catch(() => undefined);
+  const fault = byteLimitFault(queue, options, described);
+  if (fault !== undefined) limitsBytes(fault);
+  const { declare } = options;
   const given = described?.arguments ?? (typeof declare === "object" ? declare.arguments : {});
   const policy = described?.effective_policy_definition;
   // With the default, `drop-head`, the queue takes every copy. A limit that a refusal has named comes without its overflow.

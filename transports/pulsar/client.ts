@@ -34,11 +34,17 @@ export interface Encoded {
   readonly length: number;
 }
 
-/**
- * Gets the broker's answer to the message `id`: a confirmation, or the text of an error. `isFirst` is true
- * for the first entry of a ledger, as in a topic that was just created.
- */
-export type Answered = (id: number, error?: string, isFirst?: boolean) => void;
+/** Where the broker has stored a message. */
+export interface Receipt {
+  readonly ledger: number;
+  /** 0 for the first one of a ledger, as in a topic that was just created. */
+  readonly entry: number;
+  /** Negative in a topic without partitions. */
+  readonly partition: number;
+}
+
+/** Gets the broker's answer to the message `id`: a confirmation, or the text of an error. */
+export type Answered = (id: number, error?: string, receipt?: Receipt) => void;
 
 /** Sends to one topic, in the order of the calls. */
 export interface Producer extends Endpoint {
@@ -81,6 +87,8 @@ export interface ConsumerSetup {
 export interface Adapter {
   /** Looks up a topic, to prove that the broker answers and accepts the login. */
   probe(topic: Topic, signal: AbortSignal): Promise<void>;
+  /** Asks for the number of partitions; 0 for a topic without partitions, and for a missing topic. */
+  partitions(topic: Topic): Promise<number>;
   /** Encodes a message. Throws a `RangeError` when the message is too large. */
   encode(message: PulsarOutgoing, id: number): Encoded;
   openProducer(topic: Topic, answered: Answered, dial: Dial): Promise<Producer>;

@@ -20,10 +20,12 @@ import {
   uncertainOutcome,
 } from "@bq/core/transport";
 import { type Admin, noSubscription } from "./admin/admin.ts";
-import type { Encoded, Producer } from "./client.ts";
+import type { Dial, Encoded, Producer, Receipt } from "./client.ts";
 import type { Connection, Connections } from "./connection.ts";
 import { CONFLICT, connectionError, publishFailure, statusOf, TopicRefusal } from "./errors.ts";
 import type { PulsarOutgoing } from "./message.ts";
+import { withoutPartition } from "./policy.ts";
+import { Partitions } from "./connecting/partitions.ts";
 import { Topic } from "./connecting/topics.ts";
 
 /** The window of one topic has 500 unconfirmed messages, or about 8 MiB. */
@@ -194,25 +196,24 @@ class TopicPublisher {
   readonly #unconfirmed: Map<number, Pending> = new Map();
   readonly #closing: AbortController = new AbortController();
   #dialling = false;
+  /** What is known of the partitions of the open producer. Absent for a queue that names one partition. */
+  #partitions: Partitions | undefined;
+  /** The last message that was sent as soon as the producer had opened, and had thereby seen the partitions. */
+  #lastAtDial = -1;
   /** Checks since the last answer, or since the window was empty. */
   #silentChecks = 0;
   /** Until this time of `Clock.elapsed`, an idle producer is trusted. */
   #freshUntilMs = 0;
 
   constructor(queue: string, connections: Connections, admin: Admin, listener: TopicListener) {
-    const topic = this.#topic = Topic.of(queue, connections.options);
+    this.#topic = Topic.of(queue, connections.options);
     this.#admin = admin;
     this.#listener = listener;
     this.#doing = `publish to '${queue}'`;
     this.#connections = connections;
     this.#connection = connections.create(
       this.#doing,
-      (dial) =>
-        connections.adapter.openProducer(
-          topic,
-          (id, error, isFirst) => this.#answered(id, error, isFirst),
-          dial,
-        ),
+      (dial) => this.#openProducer(dial),
       (cause) => {
         this.#abandonUnconfirmed(cause);
         this.#flush();
@@ -245,6 +246,19 @@ class TopicPublisher {
     this.#closing.abort();
     this.#unsent.clear();
     return this.#connection.close(signal);
+  }
+
+  #openProducer(dial: Dial): Promise<Producer> {
+    const { adapter, context: { clock } } = this.#connections;
+    const topic = this.#topic;
+    if (withoutPartition(topic.name) === topic.name) {
+      this.#partitions = new Partitions(() => adapter.partitions(topic), clock);
+    }
+    const partitions = this.#partitions;
+    return adapter.openProducer(topic, (id, error, receipt) => {
+      // An earlier producer may still answer a message that was sent again.
+      if (partitions === this.#partitions) this.#answered(id, error, receipt);
+    }, dial);
   }
 
   #flush(): void {
@@ -287,6 +301,7 @@ class TopicPublisher {
     this.dialError = undefined;
     this.#dialling = false;
     if (this.#connection.current !== undefined) this.#listener.opened();
+    for (const { message } of this.#unsent) this.#lastAtDial = message.id;
     this.#flush();
   }
 
@@ -315,12 +330,38 @@ class TopicPublisher {
     return true;
   }
 
-  #answered(id: number, error: string | undefined, isFirst: boolean = false): void {
-    if (isFirst) this.#listener.beganLedger();
-    const pending = this.#unconfirmed.get(id);
-    if (pending === undefined) return;
-    this.#unconfirmed.delete(id);
+  #answered(id: number, error: string | undefined, receipt: Receipt | undefined): void {
+    if (receipt?.entry === 0) this.#listener.beganLedger();
+    if (!this.#unconfirmed.has(id)) return;
     this.#silentChecks = 0;
+    const partitions = this.#partitions;
+    if (error !== undefined || !partitions || !receipt || receipt.partition < 0) {
+      return this.#end(id, error);
+    }
+    if (id <= this.#lastAtDial) partitions.trust(receipt.ledger);
+    const verified = partitions.verify(receipt.partition, receipt.ledger);
+    if (verified === undefined) return this.#end(id);
+    void verified.then((isPart) => {
+      if (partitions !== this.#partitions || !this.#unconfirmed.has(id)) return;
+      if (isPart) this.#end(id);
+      else this.#sendAgain();
+    });
+  }
+
+  /** Gives the unconfirmed messages to a new producer, because this one writes to partitions that nobody reads. */
+  #sendAgain(): void {
+    if (this.#closing.signal.aborted) return;
+    const all = [...this.#unconfirmed.values(), ...this.#unsent].filter(({ ended }) => !ended);
+    this.#unconfirmed.clear();
+    this.#unsent.clear();
+    for (const pending of all) this.#unsent.add(pending);
+    this.#partitions = undefined;
+    this.#connection.drop(new Error("the topic was deleted with its partitions"));
+  }
+
+  #end(id: number, error?: string): void {
+    const pending = this.#unconfirmed.get(id)!;
+    this.#unconfirmed.delete(id);
     pending.end(error === undefined ? CONFIRMED : publishFailure(this.#doing, error));
     if (!this.idle) return;
     const { context: { clock }, options: { keepAliveMs } } = this.#connections;
@@ -331,6 +372,7 @@ class TopicPublisher {
   async #watch(): Promise<void> {
     const { context: { clock }, options: { keepAliveMs } } = this.#connections;
     const { signal } = this.#closing;
+    let before: number | undefined;
     for (;;) {
       await clock.sleep(keepAliveMs / CHECKS_PER_KEEP_ALIVE, signal);
       if (signal.aborted) return;
@@ -338,7 +380,16 @@ class TopicPublisher {
       if (this.#unconfirmed.size > 0 && ++this.#silentChecks > 2 * CHECKS_PER_KEEP_ALIVE) {
         this.#connection.drop(new Error(`the broker was silent for ${2 * keepAliveMs} ms`));
       }
+      const [oldest] = this.#unconfirmed.keys();
+      if (oldest !== undefined && oldest === before) void this.#leaveMissingPartitions();
+      before = oldest;
     }
+  }
+
+  /** The native client waits without end for a partition that its topic has lost. */
+  async #leaveMissingPartitions(): Promise<void> {
+    const partitions = this.#partitions;
+    if (await partitions?.haveShrunk() && partitions === this.#partitions) this.#sendAgain();
   }
 
   #abandonUnconfirmed(cause: Error): void {

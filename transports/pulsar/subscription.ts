@@ -24,7 +24,7 @@ import { BatchFinisher } from "./receiving/batch_finisher.ts";
 import { Batches, type SettledMembers } from "./receiving/batches.ts";
 import type { Consumer } from "./client.ts";
 import type { Connection, Connections } from "./connection.ts";
-import type { CrashNotes } from "./receiving/crash_notes.ts";
+import { type CrashNotes, SLOW_LEAVE_TIMEOUT_MS } from "./receiving/crash_notes.ts";
 import { DeadLetterQueues } from "./receiving/dead_letter_queues.ts";
 import { connectionError } from "./errors.ts";
 import type { Exceptions } from "./receiving/exceptions.ts";
@@ -44,6 +44,7 @@ import {
 } from "./message.ts";
 import { isShared, withoutPartition } from "./policy.ts";
 import type { Publisher } from "./publisher.ts";
+import { PartitionWatch } from "./receiving/partition_watch.ts";
 import { Repeats } from "./receiving/repeats.ts";
 import { Requeues } from "./receiving/requeues.ts";
 import { queueOfTopic, Topic } from "./connecting/topics.ts";
@@ -75,6 +76,8 @@ export interface SourceSetup {
   readonly notes: CrashNotes;
   /** By queue, the name of the subscription that has closed last. */
   readonly lastClosed: Map<string, string>;
+  /** The queues whose topic has shown no partitions. */
+  readonly unpartitioned: Set<string>;
   /** The size of a snapshot, or Infinity. */
   readonly size: number;
   /** Counts the messages that wait on the broker. */
@@ -111,6 +114,7 @@ export class PulsarSource implements Source<Arrival> {
   #handingOver: Promise<void> | undefined;
   #size: number;
   readonly #deadLetterQueues: DeadLetterQueues;
+  readonly #partitionWatch: PartitionWatch;
   readonly #addressee: Addressee;
   readonly #batches: Batches;
   readonly #repeats: Repeats = new Repeats();
@@ -147,6 +151,12 @@ export class PulsarSource implements Source<Arrival> {
       },
     );
     this.#deadLetterQueues = new DeadLetterQueues(connections, setup.admin, ended);
+    this.#partitionWatch = new PartitionWatch(
+      book,
+      topic,
+      setup,
+      () => this.#deadLetterQueues.retain(queue),
+    );
     this.#doing = `receive from '${queue}'`;
     this.#left = setup.size;
     const keeper = !this.ordered ? "nobody" : keepsOrder ? "subscriber" : "window";
@@ -177,6 +187,7 @@ export class PulsarSource implements Source<Arrival> {
   async open(): Promise<void> {
     await this.#awaitPredecessor();
     await firstOf(this.#connection.open(), this.#book.ended);
+    void this.#partitionWatch.run();
   }
 
   /**
@@ -309,6 +320,7 @@ export class PulsarSource implements Source<Arrival> {
   #arrived(received: PulsarReceived): void {
     this.#arrivals++;
     this.#flow.arrived(received.payload.length);
+    void this.#partitionWatch.check(received);
     if (this.#notes && !this.#book.stopped.aborted) this.#noteArrival(this.#notes, received);
     // The size of a snapshot counts a batch as one message.
     if (received.batch?.index === 0) this.#left += received.batch.size - 1;
@@ -329,9 +341,10 @@ export class PulsarSource implements Source<Arrival> {
 
   /** Delivers nothing until the messages of a dead worker are listed, because one of them may end this one at once. */
   #noteArrival(notes: CrashNotes, received: PulsarReceived): void {
+    const runsKeyInTurn = this.ordered && (this.#book.options.batchSize ?? 1) === 1;
     const noting = notes.arrived(received)?.then(async () => {
-      await Promise.all(this.#window.messages.map((one) => notes.inherit(one)));
-    }) ?? notes.inherit(received);
+      await Promise.all(this.#window.messages.map((one) => notes.inherit(one, runsKeyInTurn)));
+    }) ?? notes.inherit(received, runsKeyInTurn);
     if (noting !== undefined) this.#window.hold(this.#noted(noting));
   }
 
@@ -412,8 +425,13 @@ export class PulsarSource implements Source<Arrival> {
     this.#closing.abort();
     this.#setup.lastClosed.set(this.#book.queue, this.#name);
     await this.#handingOver;
-    if (this.#notes) await this.#noted(this.#notes.leave(this.#name), LEAVE_TIMEOUT_MS);
+    const left = this.#notes?.leave(this.#name);
+    if (left) await this.#noted(left, LEAVE_TIMEOUT_MS);
     await this.#finisher.finish(this.#connection, "all");
+    // Without its consumer this worker looks dead, which would make suspects of the messages on its list.
+    if (left && this.#notes!.hasStoredList && this.#connection.current !== undefined) {
+      await this.#noted(left, SLOW_LEAVE_TIMEOUT_MS);
+    }
     await this.#connection.close(this.#book.ended);
     this.#window.clear();
     if (this.#notes) await this.#noted(this.#notes.confirmLeave(), CONFIRM_LEAVE_TIMEOUT_MS);
@@ -527,7 +545,11 @@ export class PulsarSource implements Source<Arrival> {
   ): Promise<SettleResult> {
     const { publisher } = this.#setup;
     const written = await this.#book.write(entry, queue, async (over) => {
-      if (queue === this.#book.queue) return await publisher.publish(queue, [message], over);
+      if (queue === this.#book.queue) {
+        const checked = this.#partitionWatch.check(entry.handle.received);
+        if (checked !== undefined) await firstOf(checked, over);
+        return await publisher.publish(queue, [message], over);
+      }
       publisher.subscribes(queue);
       await firstOf(this.#deadLetterQueues.retain(queue), over);
       const outcomes = await publisher.publish(queue, [message], over);

@@ -113,8 +113,10 @@ export function pulsar(
     },
     listen,
     admin: adminOf(resolved),
-    async close({ publisher, own, connections: { context } }, signal) {
+    async close({ publisher, own, crashNotes, connections: { context } }, signal) {
+      const left = [...crashNotes.values()].map((notes) => notes.close(signal));
       await publisher.close(signal);
+      await Promise.all(left);
       await closeClient(own, context, signal);
     },
   };
@@ -149,6 +151,7 @@ interface Open {
   /** By queue. */
   readonly crashNotes: Map<string, CrashNotes>;
   readonly lastClosed: Map<string, string>;
+  readonly unpartitioned: Set<string>;
   /** The queues whose retention was checked. A worker subscribes again after each pause. */
   readonly checked: Set<string>;
   readonly otherSubscriptions: OtherSubscriptions;
@@ -216,6 +219,7 @@ async function connect(
     settledMembers: new Map(),
     crashNotes: new Map(),
     lastClosed: new Map(),
+    unpartitioned: new Set(),
     checked: new Set(),
     otherSubscriptions: new OtherSubscriptions(admin, context),
     warned: new Once(),
@@ -239,7 +243,7 @@ async function listen(open: Open, book: Book<Arrival>): Promise<PulsarSource> {
   const countReady = async (): Promise<number> => (await admin.size(topic)).ready;
   const settledMembers = open.settledMembers.get(book.queue) ?? new BoundedMap(MAX_BATCHES);
   open.settledMembers.set(book.queue, settledMembers);
-  const notes = open.crashNotes.get(book.queue) ?? new CrashNotes(admin, topic, context);
+  const notes = open.crashNotes.get(book.queue) ?? new CrashNotes(options, topic, context);
   open.crashNotes.set(book.queue, notes);
   publisher.subscribes(book.queue);
   const size = book.options.snapshot ? await countReady() : Infinity;

@@ -13,6 +13,7 @@ import "./cases/prefetch.ts";
 import "./cases/window.ts";
 import "./cases/crashes.ts";
 import "./cases/topics.ts";
+import "./cases/deleted_partitions.ts";
 import "./cases/topic_policies.ts";
 import "./cases/operations.ts";
 import "./cases/sockets.ts";

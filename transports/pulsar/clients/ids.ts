@@ -5,6 +5,7 @@
  */
 
 import { toBase64Text } from "@bq/core/transport";
+import type { Receipt } from "../client.ts";
 
 /** The place of an entry in its partition. All messages of a batch share one entry. */
 export type Position = readonly [ledger: bigint, entry: bigint];
@@ -56,12 +57,25 @@ export function readId(bytes: Uint8Array): MessageId {
   return { partition: field(PARTITION), position, batch, chunked: field(FIRST_CHUNK) > 0n };
 }
 
-/** True for the first entry of a ledger. Every confirmation passes here, so it reads no further. */
-export function isFirstEntry(base64: string): boolean {
+/** Reads the id in a confirmation. Every message passes here, so it reads only the first three fields. */
+export function readReceipt(base64: string): Receipt {
   const bytes = atob(base64);
-  let at = 1;
-  while (bytes.charCodeAt(at) >= 0x80) at++;
-  return bytes.startsWith("\x10\x00", at + 1);
+  let at = 0;
+  const field = (tag: number): number => {
+    if (bytes.charCodeAt(at++) !== tag) return -1;
+    let value = 0;
+    for (let factor = 1; at < bytes.length; factor *= 0x80) {
+      const byte = bytes.charCodeAt(at++);
+      value += (byte & 0x7f) * factor;
+      if (byte < 0x80) break;
+    }
+    return value;
+  };
+  const ledger = field(Number(LEDGER));
+  const entry = field(Number(ENTRY));
+  const partition = field(Number(PARTITION));
+  // A negative number is written as a very large one.
+  return { ledger, entry, partition: partition < 2 ** 31 ? partition : -1 };
 }
 
 /** Writes the id of an entry, in Base64 as the WebSocket service takes it. */

@@ -14,6 +14,7 @@ import {
   type Dial,
   type Encoded,
   type Producer,
+  type Receipt,
   REDELIVERY_DELAY_MS,
 } from "../client.ts";
 import { FORBIDDEN, StatusError, TopicRefusal, UNAUTHORIZED } from "../errors.ts";
@@ -68,6 +69,14 @@ export class NativeAdapter implements Adapter {
     await this.#client.getPartitionsForTopic(topic.name).catch(withStatus);
   }
 
+  async partitions(topic: Topic): Promise<number> {
+    const names: readonly string[] = await this.#client.getPartitionsForTopic(topic.name).catch((
+      error,
+    ) => /TopicNotFound/.test(messageOf(error)) ? [] : withStatus(error));
+    // A topic without partitions is listed under its own name.
+    return names.includes(topic.name) ? 0 : names.length;
+  }
+
   encode({ payload, properties, key, deliverAfterMs }: PulsarOutgoing, id: number): NativeEncoded {
     // The addon takes a Buffer, and runs only on platforms that have that class.
     const { Buffer } = globalThis as unknown as { Buffer: { from(bytes: Uint8Array): Uint8Array } };
@@ -111,7 +120,7 @@ export class NativeAdapter implements Adapter {
           ),
         );
         sent.then(
-          (stored) => answered(id, undefined, FIRST_ENTRY.test(String(stored))),
+          (stored) => answered(id, undefined, receiptOf(String(stored))),
           (error) => answered(id, messageOf(error)),
         );
       },
@@ -136,7 +145,11 @@ export class NativeAdapter implements Adapter {
 }
 
 /** The addon writes an id as `(ledger,entry,partition,index)`. */
-const FIRST_ENTRY = /^\(\d+,0,/;
+function receiptOf(id: string): Receipt | undefined {
+  const [, ledger, entry, partition] = /\((\d+),(\d+),(-?\d+),/.exec(id) ?? [];
+  if (ledger === undefined) return undefined;
+  return { ledger: Number(ledger), entry: Number(entry), partition: Number(partition) };
+}
 
 /** Calls `receive` once for each permit. */
 class NativeConsumer implements Consumer {

@@ -28,7 +28,7 @@ export interface PulsarClient {
     readonly nAckRedeliverTimeoutMs?: number;
     readonly consumerName?: string;
   }): Promise<PulsarClientConsumer>;
-  /** Lists the partitions of a topic. The transport uses it as a probe. */
+  /** Lists the partitions of a topic. The transport also uses it as a probe. */
   getPartitionsForTopic(topic: string): Promise<readonly string[]>;
 }
 

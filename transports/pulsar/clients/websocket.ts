@@ -23,7 +23,7 @@ import {
   REDELIVERY_DELAY_MS,
 } from "../client.ts";
 import { StatusError } from "../errors.ts";
-import { isFirstEntry, readId } from "./ids.ts";
+import { readId, readReceipt } from "./ids.ts";
 import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import type { Topic } from "../connecting/topics.ts";
@@ -63,6 +63,10 @@ export class WebSocketAdapter implements Adapter {
     await getJson(this.#options, `/lookup/v2/topic/${topic.path}`, signal, 0);
   }
 
+  partitions(topic: Topic): Promise<number> {
+    return this.#admin.partitions(topic);
+  }
+
   encode(message: PulsarOutgoing, id: number): string {
     return frameOf(message, id, this.#options.maxFrameBytes);
   }
@@ -79,7 +83,8 @@ export class WebSocketAdapter implements Adapter {
         if (typeof context !== "string") {
           throw new Error(`an answer identifies no message: ${error}`);
         }
-        answered(Number(context), error, typeof messageId === "string" && isFirstEntry(messageId));
+        const receipt = typeof messageId === "string" ? readReceipt(messageId) : undefined;
+        answered(Number(context), error, receipt);
       },
     });
   }

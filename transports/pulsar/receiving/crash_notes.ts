@@ -17,11 +17,12 @@
  * @module
  */
 
-import { messageOf, Once, toHex, type TransportContext } from "@bq/core/transport";
-import type { Admin, SubscriptionState } from "../admin/admin.ts";
+import { firstOf, messageOf, Once, sleep, toHex, type TransportContext } from "@bq/core/transport";
+import { Admin, type SubscriptionState } from "../admin/admin.ts";
 import { isUnsupported } from "../errors.ts";
 import { isBefore, type Position } from "../clients/ids.ts";
 import { idOf, type PulsarReceived } from "../message.ts";
+import type { ResolvedOptions } from "../options.ts";
 import type { Topic } from "../connecting/topics.ts";
 
 /**
@@ -67,10 +68,16 @@ const CHECK_AFTER_MS = 30;
 const MAX_WRITES = 4;
 /** A failed write is repeated at the first message that arrives this many milliseconds later. */
 const RETRY_AFTER_MS = 10_000;
+/** After a read that took this many milliseconds, a short stop may not have the time to remove its name. */
+const SLOW_READ_MS = 300;
+/** Longest wait of a stop for a slow admin API, in milliseconds. */
+export const SLOW_LEAVE_TIMEOUT_MS = 10_000;
 
 /** The notes of one transport on one queue. They outlive a subscription. No method rejects. */
 export class CrashNotes {
+  /** Its own, because the requests of the transport's end as soon as that begins to close. */
   readonly #admin: Admin;
+  readonly #closed: AbortController = new AbortController();
   readonly #topic: Topic;
   readonly #context: TransportContext;
   readonly #self: string;
@@ -86,6 +93,13 @@ export class CrashNotes {
   #inheritUntilMs = 0;
   /** The ids of those messages, until they are settled. */
   readonly #inherited: Set<string> = new Set();
+  /** The keys of the messages that have come since the last death. */
+  readonly #inheritedKeys: Set<string | undefined> = new Set();
+  /** True when the last read of the properties was slow. */
+  #isSlow = false;
+  /** True while the properties may hold a name of this transport, and its list of inherited messages. */
+  #hasStoredName = false;
+  #hasStoredList = false;
   /** The suspects and the counts at the last look, by id. */
   #suspects: Set<string> = new Set();
   #counts: ReadonlyMap<string, number> = new Map();
@@ -109,11 +123,16 @@ export class CrashNotes {
   /** The consumers at the last look. */
   #consumers: readonly string[] = [];
 
-  constructor(admin: Admin, topic: Topic, context: TransportContext) {
-    this.#admin = admin;
+  constructor(options: ResolvedOptions, topic: Topic, context: TransportContext) {
+    this.#admin = new Admin(options, context.clock, this.#closed.signal, () => {});
     this.#topic = topic;
     this.#context = context;
     this.#self = `bq-${toHex(context.bytes(6))}`;
+  }
+
+  /** True while a death of this transport would make suspects. */
+  get hasStoredList(): boolean {
+    return this.#hasStoredList;
   }
 
   /** Returns a new name of a worker. The names of its consumers must begin with it. */
@@ -141,6 +160,25 @@ export class CrashNotes {
    */
   confirmLeave(): Promise<void> {
     return this.#hasCompany ? this.#sync(true) : Promise.resolve();
+  }
+
+  /** Waits for a removal of its names that has outlasted the consumers, and warns if a name may be left. */
+  async close(signal: AbortSignal | undefined): Promise<void> {
+    if (this.#hasStoredName) {
+      const removed = firstOf(this.#syncing, signal, () => {});
+      await sleep(this.#context.clock, SLOW_LEAVE_TIMEOUT_MS, removed);
+    }
+    this.#closed.abort(new Error("the transport is closed"));
+    if (!this.#hasStoredName) return;
+    const message = "the admin API has not confirmed that the name of this worker is removed " +
+      `from the subscription of '${this.#topic.name}', so its stop may count as a crash`;
+    this.#context.emit({ type: "warning", code: "transport", message });
+  }
+
+  /** Notes that the topic was deleted, so that the properties have another place. */
+  topicReplaced(): void {
+    this.#home = undefined;
+    this.#latest.clear();
   }
 
   /** Notes a lost connection, which is not a crash. */
@@ -172,13 +210,18 @@ export class CrashNotes {
    * The broker does not say whose messages it redelivers. So after a death, as many of the next messages as the dead
    * worker ran at a time are listed as its own. Each may end this worker too, so it must wait for the returned
    * promise.
+   *
+   * With a slow admin API, the list may outlast a clean stop. So of a key that runs one message at a time, only the
+   * first is listed then: it starts at once, and a clean stop finishes it.
    */
-  inherit(received: PulsarReceived): Promise<void> | undefined {
+  inherit(received: PulsarReceived, runsKeyInTurn: boolean): Promise<void> | undefined {
     if (this.#toInherit === 0) return undefined;
     const id = idOf(received);
     if (id === undefined || this.#inherited.has(id)) return undefined;
     this.#toInherit--;
     if (this.#context.clock.elapsed() > this.#inheritUntilMs) return undefined;
+    if (this.#isSlow && runsKeyInTurn && this.#inheritedKeys.has(received.key)) return undefined;
+    this.#inheritedKeys.add(received.key);
     this.#inherited.add(id);
     return this.#listing ??= this.#sync();
   }
@@ -238,7 +281,9 @@ export class CrashNotes {
     this.#retryAtMs = Infinity;
     return this.#syncing = this.#syncing.then(() => this.#write(isAfterClose)).catch((error) => {
       this.#retryAtMs = this.#context.clock.elapsed() + RETRY_AFTER_MS;
-      if (!isUnsupported(error) || !this.#warned.first()) return;
+      if (!isUnsupported(error)) return;
+      this.#hasStoredName = this.#hasStoredList = false;
+      if (!this.#warned.first()) return;
       const message =
         `a message of '${this.#topic.name}' that crashes its worker is redelivered without a ` +
         "limit, because the worker cannot store crash counts in the properties of the " +
@@ -267,7 +312,9 @@ export class CrashNotes {
     for (let writes = 0; writes < MAX_WRITES; writes++) {
       const sinceMs = clock.elapsed();
       const state = await this.#admin.subscriptionState(home);
+      this.#isSlow = clock.elapsed() - sinceMs > SLOW_READ_MS;
       if (state === undefined) {
+        this.#hasStoredName = this.#hasStoredList = false;
         // The topic may be missing only for a moment, in which it showed no partitions either. So the partition that
         // keeps the properties is looked up again.
         this.#home = undefined;
@@ -283,9 +330,15 @@ export class CrashNotes {
       const before = Object.entries(state.properties);
       const isSame = before.length === properties.size &&
         before.every(([key, value]) => properties.get(key) === value);
-      if (isSame) break;
-      await this.#admin.setProperties(home, Object.fromEntries(properties));
-      if (!this.#hasCompany) break;
+      const hasName = this.#workers.size > 0;
+      const hasList = properties.has(INHERITED + this.#self);
+      // A write whose answer is late or lost may still be made.
+      this.#hasStoredName ||= hasName;
+      this.#hasStoredList ||= hasList;
+      if (!isSame) await this.#admin.setProperties(home, Object.fromEntries(properties));
+      this.#hasStoredName = hasName;
+      this.#hasStoredList = hasList;
+      if (isSame || !this.#hasCompany) break;
       await clock.sleep((CHECK_AFTER_MS + clock.elapsed() - sinceMs) * (1 + random()));
     }
     for (const [key, value] of changes) {
@@ -389,7 +442,7 @@ export class CrashNotes {
   ): void {
     const nowMs = this.#context.clock.now();
     const dead = new Set<string>();
-    const most = this.#home!.name === this.#topic.name ? Math.min(backlog, MAX_IDS) : MAX_IDS;
+    const most = this.#home?.name === this.#topic.name ? Math.min(backlog, MAX_IDS) : MAX_IDS;
     for (const [key, value] of properties) {
       const name = key.slice(WORKER.length);
       if (!key.startsWith(WORKER) || consumers.some((one) => one.startsWith(name))) continue;
@@ -404,6 +457,7 @@ export class CrashNotes {
       if (this.#deadSeen.has(key)) continue;
       // Workers that die in a row have had the same messages. So the largest number counts, not the sum.
       this.#toInherit = Math.min(Math.max(this.#toInherit, atATime), most);
+      this.#inheritedKeys.clear();
       this.#inheritUntilMs = this.#context.clock.elapsed() + INHERIT_FOR_MS;
     }
     this.#deadSeen = dead;

@@ -12,6 +12,7 @@ import { fileURLToPath } from "node:url";
 import { systemClock } from "@bq/core/codec";
 import type { Delivery, Subscription } from "@bq/core/transport";
 import { U } from "../../../contract/vectors.ts";
+import { startProxy } from "../../../fixtures/brokers/mod.ts";
 import { withFront } from "../../../fixtures/front.ts";
 import { eventually, platformPath } from "../../../fixtures/harness.ts";
 import type { Fixture } from "../fixture.ts";
@@ -150,6 +151,56 @@ it("a worker that stops leaves no evidence of a crash, and foreign properties st
   await eventually(async () => assert.equal(Object.keys(await propertiesOf(fixture)).length, 2));
   await bq.close();
   assert.deepEqual(await propertiesOf(fixture), { owner: "billing" });
+});
+
+/** A worker on `KeyShared` with an admin API behind a proxy. Its handlers end when it is told to stop. */
+async function slowWorker(fixture: Fixture, delayMs: number) {
+  const proxy = await startProxy(Number(new URL(fixture.place.url).port));
+  fixture.onClose(() => proxy.close());
+  proxy.delay(delayMs);
+  const { bq, seen } = fixture.client({ deadLetter: true, concurrency: 20 }, {
+    subscriptionType: "KeyShared",
+    adminUrl: `http://127.0.0.1:${proxy.port}`,
+  });
+  const stopping = Promise.withResolvers<void>();
+  let starts = 0;
+  void bq.handle(U, () => (starts++, stopping.promise)).run();
+  const close = (): Promise<void> => {
+    const closed = bq.close();
+    stopping.resolve();
+    return closed;
+  };
+  return { proxy, seen, close, starts: () => starts };
+}
+
+it("a stop waits for an admin API that is slow, and leaves no name", async (fixture) => {
+  await publishSix(fixture);
+  const worker = await slowWorker(fixture, 0);
+  await eventually(async () => assert.equal(Object.keys(await propertiesOf(fixture)).length, 1));
+  worker.proxy.delay(1_000);
+  await worker.close();
+  assert.deepEqual(await propertiesOf(fixture), {});
+});
+
+it("a stop that cannot remove its name warns, and makes no suspect of waiting messages", async (fixture) => {
+  await fixture.createSubscription();
+  await fixture.client().bq.publishMany(
+    Array.from({ length: 20 }, (_, n) => ({ message: U, data: { n }, key: `${n % 2}` })),
+  );
+  await admin(fixture.place, "PUT", pathOf(fixture), { "bq-worker.bq-earlier-1-": "20" });
+  const worker = await slowWorker(fixture, 350);
+  await eventually(async () =>
+    worker.starts() === 2 && /bq-inherited/.test(Object.keys(await propertiesOf(fixture)).join())
+  );
+  worker.proxy.refuse();
+  await worker.close();
+  assert.ok(worker.seen.of("warning").some(({ message }) => /may count as a crash/.test(message)));
+  const { bq, seen } = fixture.client({ deadLetter: true, concurrency: 20 }, {
+    subscriptionType: "KeyShared",
+  });
+  void bq.handle(U, () => {}).run();
+  await fixture.holds(fixture.queue, 0);
+  assert.deepEqual(seen.of("warning").filter(({ code }) => code === "suspect"), []);
 });
 
 it("a worker without the HTTP interface warns once of crashes and of the order, and works", async (fixture) => {

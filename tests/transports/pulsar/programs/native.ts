@@ -16,6 +16,7 @@ import { bytes } from "../../../fixtures/bytes.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { snapshotOf } from "../../../fixtures/queue_fixture.ts";
 import "../cases/contract.ts";
+import "../cases/deleted_partitions.ts";
 import "../cases/foreign_messages.ts";
 import "../cases/key_shared_faults.ts";
 import "../cases/prefetch.ts";

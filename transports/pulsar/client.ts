@@ -5,6 +5,7 @@
  * @module
  */
 
+import type { Receipt } from "./clients/ids.ts";
 import type { PulsarOutgoing, PulsarReceived } from "./message.ts";
 import type { PulsarSubscriptionType } from "./policy.ts";
 import type { Topic } from "./connecting/topics.ts";
@@ -32,15 +33,6 @@ export interface Dial {
 export interface Encoded {
   /** Approximate size, in bytes. */
   readonly length: number;
-}
-
-/** Where the broker has stored a message. */
-export interface Receipt {
-  readonly ledger: number;
-  /** 0 for the first one of a ledger, as in a topic that was just created. */
-  readonly entry: number;
-  /** Negative in a topic without partitions. */
-  readonly partition: number;
 }
 
 /** Gets the broker's answer to the message `id`: a confirmation, or the text of an error. */

@@ -20,7 +20,8 @@ import {
   uncertainOutcome,
 } from "@bq/core/transport";
 import { type Admin, noSubscription } from "./admin/admin.ts";
-import type { Dial, Encoded, Producer, Receipt } from "./client.ts";
+import type { Dial, Encoded, Producer } from "./client.ts";
+import type { Receipt } from "./clients/ids.ts";
 import type { Connection, Connections } from "./connection.ts";
 import { CONFLICT, connectionError, publishFailure, statusOf, TopicRefusal } from "./errors.ts";
 import type { PulsarOutgoing } from "./message.ts";

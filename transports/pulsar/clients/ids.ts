@@ -5,7 +5,6 @@
  */
 
 import { toBase64Text } from "@bq/core/transport";
-import type { Receipt } from "../client.ts";
 
 /** The place of an entry in its partition. All messages of a batch share one entry. */
 export type Position = readonly [ledger: bigint, entry: bigint];
@@ -26,6 +25,15 @@ export interface MessageId {
   readonly batch: BatchMember | undefined;
   /** True when the message was put together from several entries. */
   readonly chunked: boolean;
+}
+
+/** Where the broker has stored a message. */
+export interface Receipt {
+  readonly ledger: number;
+  /** 0 for the first one of a ledger, as in a topic that was just created. */
+  readonly entry: number;
+  /** Negative in a topic without partitions. */
+  readonly partition: number;
 }
 
 /** The tags of the fields. */

@@ -14,11 +14,10 @@ import {
   type Dial,
   type Encoded,
   type Producer,
-  type Receipt,
   REDELIVERY_DELAY_MS,
 } from "../client.ts";
 import { FORBIDDEN, StatusError, TopicRefusal, UNAUTHORIZED } from "../errors.ts";
-import { readId } from "./ids.ts";
+import { readId, type Receipt } from "./ids.ts";
 import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
 import type { Topic } from "../connecting/topics.ts";
 import type {

@@ -8,15 +8,24 @@
 import type { Book } from "@bq/core/transport";
 import { Partitions } from "../connecting/partitions.ts";
 import type { Topic } from "../connecting/topics.ts";
+import type { Connections } from "../connection.ts";
 import { isUnsupported } from "../errors.ts";
 import type { Arrival, PulsarReceived } from "../message.ts";
-import type { SourceSetup } from "../subscription.ts";
+import type { CrashNotes } from "./crash_notes.ts";
+
+/** The parts of its transport that a watch uses. */
+interface WatchSetup {
+  readonly connections: Connections;
+  readonly notes: CrashNotes;
+  /** The queues whose topic has shown no partitions. */
+  readonly unpartitioned: Set<string>;
+}
 
 /** Watches the topic of one subscription: at a message of a new ledger, and once in each `keepAliveMs`. */
 export class PartitionWatch {
   readonly #book: Book<Arrival>;
   readonly #topic: Topic;
-  readonly #setup: SourceSetup;
+  readonly #setup: WatchSetup;
   readonly #subscribe: () => Promise<void>;
   readonly #partitions: Partitions;
   /** The number of partitions that the consumer reads; 0 until that is known. */
@@ -27,7 +36,7 @@ export class PartitionWatch {
   constructor(
     book: Book<Arrival>,
     topic: Topic,
-    setup: SourceSetup,
+    setup: WatchSetup,
     subscribe: () => Promise<void>,
   ) {
     this.#book = book;

@@ -103,7 +103,6 @@ it("an idle worker follows a partitioned topic that is deleted", async (fixture)
   await replace(fixture, fixture.queue, 0);
   await publishAll(fixture.client().bq);
   await eventually(() => NUMBERS.every((n) => handled.has(n)));
-  assert.ok(
-    seen.of("warning").some(({ message }) => /deleted with its 3 partitions/.test(message)),
-  );
+  const warning = seen.of("warning").find(({ code }) => code === "topic");
+  assert.match(warning?.message ?? "", /deleted with its 3 partitions/);
 });

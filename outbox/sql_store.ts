@@ -125,7 +125,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     this.#kind = kind;
     this.#dialect = DIALECTS[kind];
     this.#name = tableOf(kind, options);
-    this.#runner = runner && retryingConflicts(runner);
+    this.#runner = runner;
     this.#keepMs = keepPublishedMs;
     this.#notify = notify && kind === "postgres";
     this.#parkedStopsKey = parkedStopsKey;
@@ -146,6 +146,10 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   get #db(): SqlRunner {
+    return retryingConflicts(this.#client);
+  }
+
+  get #client(): SqlRunner {
     if (this.#runner !== undefined) return this.#runner;
     throw new BabelQueueError(
       "invalid_option",
@@ -446,10 +450,12 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   async #changeParked(change: string, ids: readonly string[]): Promise<number> {
+    // The caller may have begun a transaction. A deadlock ends it on MySQL, and a repeat would commit alone.
+    const db = this.#kind === "mysql" ? this.#client : this.#db;
     let count = 0;
     for (let at = 0; at < ids.length; at += STEP_ROWS) {
       const these = this.#dialect.among(ids.slice(at, at + STEP_ROWS));
-      count += await this.#db.execute(`${change} ${these} AND status = 'parked'`);
+      count += await db.execute(`${change} ${these} AND status = 'parked'`);
       this.#sweep.rewind();
     }
     return count;

@@ -12,6 +12,7 @@ import type { SqlTransaction } from "../../internal/sql/executor.ts";
 import { firstOf, promiseOf } from "../../internal/util/time_outs.ts";
 import { boundedTransaction } from "./bounded_transaction.ts";
 import { type Claim, claimed, claimOf, lostClaim, storeFailed } from "./claims.ts";
+import { snapshotOf } from "./data_snapshot.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
 import { CLAIMING } from "./plugin.ts";
 import type { SqlStore } from "./sql_store.ts";
@@ -80,14 +81,14 @@ export function withTransaction<
       throw new BabelQueueError("unsupported", `Cannot use 'withTransaction' for a batch: ${why}`);
     }
     let value: unknown;
+    let restoreData: (() => void) | undefined;
+    const run = async (tx: SqlTransaction<Client>): Promise<void> => {
+      if (restoreData === undefined) restoreData = snapshotOf(data);
+      else restoreData();
+      value = await handler(data, ctx, tx);
+    };
     const work = (claim?: Claim): Promise<void> =>
-      transact(
-        store,
-        ctx,
-        claim,
-        claim?.leaseMs ?? resolved.leaseMs,
-        async (tx) => value = await handler(data, ctx, tx),
-      );
+      transact(store, ctx, claim, claim?.leaseMs ?? resolved.leaseMs, run);
     const claim = claimOf(ctx, store);
     await (claim === undefined ? claimed(store, resolved, ctx, work) : work(claim));
     return value;

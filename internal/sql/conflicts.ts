@@ -8,6 +8,7 @@
 import { systemClock, systemRandom } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { orUndefined } from "../../core/thrown.ts";
+import { promiseOf } from "../util/time_outs.ts";
 import { sqlCodeOf, type SqlRunner } from "./executor.ts";
 
 const CONFLICTS: ReadonlySet<unknown> = new Set([
@@ -16,6 +17,9 @@ const CONFLICTS: ReadonlySet<unknown> = new Set([
   "ER_LOCK_DEADLOCK",
   "ER_CHECKREAD",
 ]);
+
+/** PostgreSQL's refusal of a statement in a transaction that has failed. */
+const IN_FAILED_TRANSACTION = "25P02";
 
 /** Most tries of one statement or transaction. */
 const MAX_TRIES = 50;
@@ -26,9 +30,13 @@ const MAX_PAUSE_MS = 50;
 export function isConflict(error: unknown): boolean {
   // An error of this library says by itself what to do, whatever its cause.
   if (error instanceof BabelQueueError) return false;
+  return codesOf(error).some((code) => CONFLICTS.has(code));
+}
+
+function codesOf(error: unknown): unknown[] {
   // Drizzle keeps the error of the database in `cause`, and Sequelize in `original`.
   const inner = orUndefined(() => Object(error).cause ?? Object(error).original);
-  return CONFLICTS.has(sqlCodeOf(error)) || CONFLICTS.has(sqlCodeOf(inner));
+  return [sqlCodeOf(error), sqlCodeOf(inner)];
 }
 
 /** Runs a statement or a whole transaction again when the database says that it met another one. */
@@ -43,11 +51,26 @@ export async function againAfterConflict<T>(run: () => Promise<T>): Promise<T> {
   }
 }
 
-/** Returns a runner that repeats each statement after a conflict. `db` must commit each one by itself. */
+/** In the caller's open transaction a repeat is refused. The caller then needs the conflict, to repeat the whole. */
+async function repeatStatement<T>(run: () => Promise<T>): Promise<T> {
+  let conflict: unknown;
+  const once = (): Promise<T> =>
+    promiseOf(run).catch((error) => {
+      if (isConflict(error)) conflict = error;
+      throw error;
+    });
+  try {
+    return await againAfterConflict(once);
+  } catch (error) {
+    throw codesOf(error).includes(IN_FAILED_TRANSACTION) ? conflict ?? error : error;
+  }
+}
+
+/** Returns a runner that repeats each statement after a conflict. On MySQL, `db` must commit each one by itself. */
 export function retryingConflicts(db: SqlRunner): SqlRunner {
   return {
     dialect: db.dialect,
-    query: (sql, values) => againAfterConflict(() => db.query(sql, values)),
-    execute: (sql, values) => againAfterConflict(() => db.execute(sql, values)),
+    query: (sql, values) => repeatStatement(() => db.query(sql, values)),
+    execute: (sql, values) => repeatStatement(() => db.execute(sql, values)),
   };
 }

@@ -55,7 +55,8 @@ export async function storeRows(
   if (!rows) {
     refuseTransaction(
       "read the result of a statement",
-      "the client has taken it, but does not return rows as a supported driver does",
+      "the client does not return rows as a supported driver does, although it may have run the " +
+        "statement, which only a rollback undoes",
     );
   }
   const given = Object.keys(rows[0] ?? {});

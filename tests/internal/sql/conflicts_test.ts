@@ -147,6 +147,42 @@ for (const level of ["repeatable read", "serializable"]) {
     });
   });
 
+  on("withTransaction() gives each run the data that was sent", async ({ db, table, open }) => {
+    const store = sqlStore(db, { table });
+    await store.migrate();
+    const sent = '{"order":{"total":10,"items":[1,2]},"__proto__":{"a":1}}';
+    const bq = open();
+    const got: { data: string; ofContext: string }[] = [];
+    type Data = { order: { total?: number; items: number[] }; added?: boolean };
+    bq.handle(
+      URN,
+      withTransaction(store, async (data, ctx, tx) => {
+        got.push({ data: JSON.stringify(data), ofContext: JSON.stringify(ctx.data) });
+        const { order } = Object.assign(data, { added: true }) as unknown as Data;
+        if (got.length === 1) order.items.shift();
+        else order.items.push(3);
+        delete order.total;
+        if (got.length < 3) await tx.execute("DO 'BEGIN RAISE serialization_failure; END'");
+      }),
+    );
+    await bq.publish(URN, JSON.parse(sent));
+    await bq.consume({ waitMs: 0 });
+    assert.deepEqual(got, Array(3).fill({ data: sent, ofContext: sent }));
+  });
+
+  on("a store in the caller's transaction passes a conflict on", async ({ db, table }) => {
+    const store = postgresStore(db, { table });
+    await store.migrate();
+    const id = await store.save("{}", "orders", {}, db);
+    await db.execute(`UPDATE ${table} SET status = 'parked'`);
+    const discarding = db.transaction(async (tx) => {
+      await tx.query("SELECT 1");
+      await db.execute(`UPDATE ${table} SET attempts = 1`);
+      await postgresStore(tx, { table }).discard([id]);
+    });
+    await assert.rejects(discarding, { code: "40001" });
+  });
+
   on("withTransaction() does not run again for a claim that was taken over", async (setup) => {
     const { db, table, open } = setup;
     const store = sqlStore(db, { table });
@@ -211,6 +247,39 @@ test(
       });
       await marking;
       assert.equal(await countOf(db, table), 18);
+      await db.execute(`DROP TABLE ${table}`);
+    }),
+  { ignore: noMysql },
+);
+
+test(
+  "on MySQL, discard() does not commit alone after a deadlock of the caller's transaction",
+  () =>
+    within(OPEN.mysql2(mysql().url), async ({ db, client, table }) => {
+      const store = mysqlStore(client, { table });
+      await store.migrate();
+      const ids: string[] = [];
+      await db.transaction(async (tx) => {
+        for (let n = 0; n < 20; n++) ids.push(await store.save("{}", "orders", {}, tx));
+        await tx.execute(`UPDATE ${table} SET status = 'parked'`);
+      });
+      const waits = "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'";
+      let discarding: Promise<unknown> | undefined;
+      await db.transaction(async (tx) => {
+        for (const id of ids.slice(1)) {
+          await tx.execute(`UPDATE ${table} SET attempts = 1 WHERE id = ${id}`);
+        }
+        // Without a signal, `client` is the driver's own connection.
+        discarding = db.transaction(({ client }) =>
+          mysqlStore(client, { table }).discard(ids.slice(0, 2))
+        ).catch(({ code }) => code);
+        await eventually(async () => Number((await db.query(waits))[0]!["Value"]) > 0);
+        await tx.execute(`UPDATE ${table} SET attempts = 1 WHERE id = ${ids[0]}`);
+      });
+      assert.deepEqual({ outcome: await discarding, rows: await countOf(db, table) }, {
+        outcome: "ER_LOCK_DEADLOCK",
+        rows: 20,
+      });
       await db.execute(`DROP TABLE ${table}`);
     }),
   { ignore: noMysql },

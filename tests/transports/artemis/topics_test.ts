@@ -118,6 +118,13 @@ live("a missing queue of the address is not created", async (fixture, topic) => 
   assert.deepEqual(await topic.state(), UNTOUCHED);
 });
 
+live("a client that knows the address does not publish to it", async (fixture, topic) => {
+  const { bq } = fixture.client();
+  await bq.publish(U, {}, { queue: topic.billing });
+  await assert.rejects(bq.publish(U, {}, { queue: topic.address }), /is a multicast address/);
+  assert.deepEqual(await topic.state(), { ...UNTOUCHED, billing: 1 });
+});
+
 live("a dead letter is not written to the address", async (fixture, topic) => {
   const options = { queue: fixture.dead, deadLetter: { queue: topic.address }, maxAttempts: 1 };
   const { bq, seen } = fixture.client(options);

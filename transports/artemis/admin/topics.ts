@@ -65,6 +65,7 @@ export class Topics {
   async check(doing: string, queue: string): Promise<boolean> {
     // A worker must be able to drain a broker that is too full to take a question.
     const address = await this.#read(doing, queue).catch(() => undefined);
+    if (address?.isMulticastOnly) this.watch(queue);
     const refusal = address && refusalOf(doing, queue, address);
     if (refusal !== undefined) throw refusal;
     return address !== undefined && hasQueue(address, queue);
@@ -72,6 +73,8 @@ export class Topics {
 
   /** Returns why a tool must not move messages from `source` to `queue`. It never rejects. */
   async refusalOfMove(source: string, queue: string): Promise<Error | undefined> {
+    // The broker logs each refusal.
+    if (this.#isForbidden) return undefined;
     const move = `${source}\n${queue}`;
     const nowMs = this.#clock.elapsed();
     if (this.#accepted?.move === move && nowMs < this.#accepted.untilMs) return undefined;

@@ -35,6 +35,8 @@ export class Partitions {
   /** The highest number of partitions that an answer has shown. */
   #most = 0;
   #look: Look | undefined;
+  /** True from a look that has run out of time until the next answer. No message waits meanwhile. */
+  #isSilent = false;
 
   /** @param ask Asks the broker for the number of partitions. */
   constructor(ask: () => Promise<number>, clock: Clock) {
@@ -61,14 +63,19 @@ export class Partitions {
   verify(partition: number, ledger: number): Promise<boolean> | undefined {
     if (ledger <= this.#ledger && partition < this.#count) return undefined;
     let look = this.#look;
-    if (look === undefined || ledger > look.ledger || this.#clock.elapsed() >= look.untilMs) {
+    if (
+      look === undefined || this.#clock.elapsed() >= look.untilMs ||
+      (ledger > look.ledger && !this.#isSilent)
+    ) {
       look = this.#look = this.#begin(Math.max(ledger, this.#ledger));
     }
-    return look.done.then(() => partition < this.#count);
+    const done = this.#isSilent ? Promise.resolve() : look.done;
+    return done.then(() => partition < this.#count);
   }
 
   #begin(ledger: number): Look {
     const answered = this.#ask().then((count) => {
+      this.#isSilent = false;
       this.#count = count;
       this.#most = Math.max(this.#most, count);
       this.trust(ledger);
@@ -79,7 +86,9 @@ export class Partitions {
       if (isUnsupported(error)) this.trust(ledger);
       look.untilMs = this.#clock.elapsed() + RETRY_AFTER_MS;
     });
-    const done = sleep(this.#clock, LOOK_TIMEOUT_MS, answered);
+    const done = sleep(this.#clock, LOOK_TIMEOUT_MS, answered).then((isInTime) => {
+      if (!isInTime && look === this.#look) this.#isSilent = true;
+    });
     const look: Look = { ledger, untilMs: Infinity, done };
     return look;
   }

@@ -1,0 +1,57 @@
+/**
+ * The check of the site's links, and the place of its generator.
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { faultsOfSite } from "../../tools/site_links.ts";
+import { test } from "../fixtures/harness.ts";
+
+const read = (path: string): string =>
+  readFileSync(new URL(`../../${path}`, import.meta.url), "utf8");
+
+function faultsOf(page: string, style: string = ""): string[] {
+  const files = {
+    "index.html": '<h2 id="start">',
+    "guides/jobs.html": page,
+    "assets/style.css": style,
+    "assets/font.woff2": "",
+  };
+  return faultsOfSite(new Map(Object.entries(files)), "/bq/");
+}
+
+test("links within the site and to other hosts pass", () => {
+  const page =
+    '<a href="../#start"><a class="x" href="/bq/guides/jobs.html"><a href="https://example.com/">' +
+    '<link rel="icon" href="data:,"><link href="/bq/assets/style.css">';
+  assert.deepEqual(
+    faultsOf(page, `a{src:url(font.woff2);mask:url("data:image/svg+xml,<a/>")}`),
+    [],
+  );
+});
+
+const FAULTS: readonly (readonly [page: string, style: string, fault: RegExp])[] = [
+  ['<a href="flow.html">', "", /guides\/jobs\.html: 'flow\.html' leads nowhere/],
+  ['<a href="/index.html">', "", /leads nowhere/],
+  ['<a href="../index.html#end">', "", /has no such anchor/],
+  ['<img alt="" src="chart.svg">', "", /leads nowhere/],
+  ['<script src="https://example.com/a.js">', "", /is loaded from another host/],
+  ["", "a{src:url(//example.com/a.woff2)}", /is loaded from another host/],
+  ["", '@import "https://example.com/a.css";', /is loaded from another host/],
+];
+
+for (const [page, style, fault] of FAULTS) {
+  test(`the check of the site finds ${page || style}`, () => {
+    assert.match(faultsOf(page, style).join("\n"), fault);
+  });
+}
+
+test("no package and no workspace installs the generator of the site", () => {
+  assert.match(read("tools/site/package.json"), /"vitepress"/);
+  for (const path of ["package.json", "package-lock.json", "deno.lock"]) {
+    assert.doesNotMatch(read(path), /vitepress|tools\/site/, path);
+  }
+});

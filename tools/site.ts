@@ -1,0 +1,50 @@
+/**
+ * Builds the manual's site in `.out/site`, with the API reference, and checks its links. `--serve` then shows it.
+ *
+ * `BQ_SITE_BASE` is the folder of the site on its host, such as `/bq/`. `BQ_SITE_SOURCE` is the address of the
+ * repository's files, for the links to code.
+ *
+ * @module
+ */
+
+import { cpSync } from "node:fs";
+import { filesBelow } from "./files.ts";
+import { deno, type Finished, report, root, run } from "./shell.ts";
+import { faultsOfSite } from "./site_links.ts";
+
+const GENERATOR = `${root}tools/site`;
+const SITE = `${root}.out/site`;
+const BASE = Deno.env.get("BQ_SITE_BASE") || "/";
+
+async function succeed(work: Promise<Finished>): Promise<void> {
+  const { code, output } = await work;
+  if (code !== 0) report([output], "");
+}
+
+await Promise.all([
+  succeed(run("npm", ["ci", "--no-audit", "--no-fund", "--prefer-offline"], { cwd: GENERATOR })),
+  succeed(deno(["task", "doc:html"])),
+]);
+await succeed(
+  run("node", ["node_modules/vitepress/bin/vitepress.js", "build"], { cwd: GENERATOR }),
+);
+cpSync(`${root}.out/api`, `${SITE}/api`, { recursive: true });
+for (const path of filesBelow(`${SITE}/api`, ".html")) {
+  const back = `<a href="${BASE}docs/reference/api.html" class="contextLink">Manual</a>`;
+  const page = Deno.readTextFileSync(path).replace('<button id="theme-toggle"', `${back}$&`);
+  Deno.writeTextFileSync(path, page);
+}
+
+const files = new Map(
+  filesBelow(SITE, "").map((path) => [
+    path.slice(SITE.length + 1),
+    /\.(html|css)$/.test(path) ? Deno.readTextFileSync(path) : "",
+  ]),
+);
+report(faultsOfSite(files, BASE), "The site is in .out/site.");
+
+if (Deno.args.includes("--serve")) {
+  // Unlike that of VitePress, the preview of its bundler listens on loopback only.
+  const args = ["node_modules/vite/bin/vite.js", "preview", "--outDir", SITE, "--base", BASE];
+  await new Deno.Command("node", { args, cwd: GENERATOR }).spawn().status;
+}

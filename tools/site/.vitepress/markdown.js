@@ -1,0 +1,89 @@
+// @ts-check
+/**
+ * Renders the pages as a git host does, so that one text serves the repository and the site.
+ *
+ * @module
+ */
+
+import { existsSync, readFileSync } from "node:fs";
+import { posix, relative } from "node:path";
+import { isPage, ROOT } from "./pages.js";
+
+/** The site adds the list of `tools/api_reference.ts` to this page. */
+const API_PAGE = "docs/reference/api.md";
+
+/**
+ * @typedef {object} Token A piece of a page, as markdown-it has parsed it.
+ * @property {string} type
+ * @property {string} tag
+ * @property {Token[] | null} children
+ * @property {[string, string][] | null} attrs
+ * @property {(name: string) => string | null} attrGet
+ * @property {(name: string, value: string) => void} attrSet
+ */
+/** @typedef {{ src: string, tokens: Token[], env: { path?: string, realPath?: string } }} State */
+/** @typedef {(state: State) => void} Rule */
+/** @typedef {{ before(next: string, name: string, rule: Rule): void, push(name: string, rule: Rule): void }} Rules */
+
+/**
+ * @param {string} heading
+ * @returns {string} Its anchor.
+ */
+export function slugOf(heading) {
+  return heading.toLowerCase().replace(/[^\w -]/g, "").replaceAll(" ", "-");
+}
+
+/**
+ * @param {string} base The folder of the site on its host.
+ * @param {string | undefined} source The address of the repository's files. Without it, a link to code is plain text.
+ * @returns {(markdown: { core: { ruler: Rules } }) => void} A plug-in of markdown-it.
+ */
+export function asInRepository(base, source) {
+  return ({ core: { ruler } }) => {
+    ruler.before("normalize", "api", (state) => {
+      if (fileOf(state) === API_PAGE) state.src += readFileSync(`${ROOT}.out/api/index.md`, "utf8");
+    });
+    ruler.push("links", (state) => {
+      const tokens = state.tokens.flatMap(({ children }) => children ?? []);
+      for (const [at, token] of tokens.entries()) {
+        // Vue would evaluate `{{ }}`.
+        if (token.type === "code_inline") token.attrSet("v-pre", "");
+        if (token.type !== "link_open") continue;
+        const href = token.attrGet("href") ?? "";
+        if (href.startsWith("/api/")) {
+          // Without a target, the router of VitePress would look for a page of its own.
+          token.attrs = [["href", base + href.slice(1)], ["target", "_self"]];
+        } else if (!/^([a-z]+:|#)/.test(href)) {
+          relink(token, tokens.slice(at), fileOf(state), source);
+        }
+      }
+    });
+  };
+}
+
+/** @type {(state: State) => string} */
+const fileOf = ({ env }) => relative(ROOT, env.realPath ?? env.path ?? ROOT);
+
+/**
+ * @param {Token} link
+ * @param {Token[]} following
+ * @param {string} file The page of the link.
+ * @param {string | undefined} source
+ */
+function relink(link, following, file, source) {
+  const href = link.attrGet("href") ?? "";
+  const [path = "", anchor] = href.split("#");
+  const target = posix.join(posix.dirname(file), decodeURIComponent(path));
+  if (!existsSync(ROOT + target)) throw new Error(`Cannot link '${href}' in ${file}: no such file`);
+  const hash = anchor === undefined ? "" : `#${anchor}`;
+  const page = [target, posix.join(target, "README.md")]
+    .find((one) => isPage(one) && existsSync(ROOT + one));
+  if (page !== undefined) {
+    return link.attrSet("href", `/${page === "README.md" ? "" : page}${hash}`);
+  }
+  if (source) return link.attrSet("href", `${source}/${target}${hash}`);
+  link.attrs = [["title", `${target} in the repository`]];
+  for (const token of [link, following.find(({ type }) => type === "link_close")]) {
+    if (token) token.tag = "span";
+  }
+}

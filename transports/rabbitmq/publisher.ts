@@ -18,7 +18,7 @@ import {
   uncertainOutcome,
 } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
-import type { Queues } from "./admin/admin.ts";
+import type { Queues } from "./publishing/queues.ts";
 import type { RabbitConfirmChannel, RabbitMessage, RabbitProperties } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError, sizeLimitOf } from "./errors.ts";

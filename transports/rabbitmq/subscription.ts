@@ -22,7 +22,7 @@ import {
   withOriginal,
   withTimeout,
 } from "@bq/core/transport";
-import type { Queues } from "./admin/admin.ts";
+import type { Queues } from "./publishing/queues.ts";
 import type { RabbitMessage, RabbitProperties } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import type { Arrived } from "./receiving/consumer_channel.ts";

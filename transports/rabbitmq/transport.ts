@@ -23,7 +23,7 @@ import {
   warnOfUnusedKeys,
   watchCredentials,
 } from "@bq/core/transport";
-import { type Bound, Queues } from "./admin/admin.ts";
+import { type Bound, Queues } from "./publishing/queues.ts";
 import type { RabbitMessage } from "./client.ts";
 import { BrokerConnection, dial } from "./connection.ts";
 import type { Arrived } from "./receiving/consumer_channel.ts";

@@ -13,7 +13,7 @@ import { ConnectionError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { bytes } from "../../fixtures/bytes.ts";
 import { BrokerConnection } from "../../../transports/rabbitmq/connection.ts";
-import { type Bound, Queues } from "../../../transports/rabbitmq/admin/admin.ts";
+import { type Bound, Queues } from "../../../transports/rabbitmq/publishing/queues.ts";
 import { resolveOptions, userOf } from "../../../transports/rabbitmq/options.ts";
 import {
   absentRabbitmq,

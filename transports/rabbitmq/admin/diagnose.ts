@@ -11,7 +11,7 @@ import {
   notChecked,
   runCheck,
 } from "@bq/core/transport";
-import type { Queues } from "./admin.ts";
+import type { Queues } from "../publishing/queues.ts";
 import { byteLimitFault } from "../publishing/byte_limit.ts";
 import { delayQueuesOf } from "../publishing/delays.ts";
 import type { Alarm, Management, QueueDescription } from "./management.ts";

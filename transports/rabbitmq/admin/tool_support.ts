@@ -5,7 +5,7 @@
  */
 
 import type { ToolSupport } from "@bq/core/transport";
-import type { Queues } from "./admin.ts";
+import type { Queues } from "../publishing/queues.ts";
 import { nodesOf, peerOf, type ResolvedOptions } from "../options.ts";
 
 /** Makes the answers for tools. `queues` returns those of the open transport. */

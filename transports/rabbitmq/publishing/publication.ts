@@ -5,7 +5,7 @@
  */
 
 import { type TraceScope, traceScope } from "@bq/core/transport";
-import type { Place } from "../admin/admin.ts";
+import type { Place } from "./queues.ts";
 import type { RabbitProperties } from "../client.ts";
 import { delayFor, delayQueueOf } from "./delays.ts";
 

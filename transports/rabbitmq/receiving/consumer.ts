@@ -5,7 +5,7 @@
  */
 
 import type { Book, TransportContext } from "@bq/core/transport";
-import type { Queues } from "../admin/admin.ts";
+import type { Queues } from "../publishing/queues.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { type Arrived, ConsumerChannel } from "./consumer_channel.ts";
 import { connectionError } from "../errors.ts";

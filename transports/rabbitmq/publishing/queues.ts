@@ -8,8 +8,8 @@
 import { type Clock, ConnectionError, Once } from "@bq/core/transport";
 import type { RabbitChannel } from "../client.ts";
 import type { BrokerConnection } from "../connection.ts";
-import { DelayQueueChoice, type QueueCalls } from "../publishing/delay_queues.ts";
-import { delayQueueOf, delayQueuesOf, RENEW_MS } from "../publishing/delays.ts";
+import { DelayQueueChoice, type QueueCalls } from "./delay_queues.ts";
+import { delayQueueOf, delayQueuesOf, RENEW_MS } from "./delays.ts";
 import {
   codeOf,
   connectionError,
@@ -18,7 +18,7 @@ import {
   isDisabledType,
   isMissingQueue,
 } from "../errors.ts";
-import { nameTrouble } from "../publishing/names.ts";
+import { nameTrouble } from "./names.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { Questions } from "./questions.ts";
 

@@ -199,6 +199,17 @@ export class BabelQueue implements AsyncDisposable {
    *
    * @param options `signal` ends the wait.
    * @throws {ConnectionError} the error of the last try. A fatal error is thrown immediately.
+   *
+   * @example Fail at the start if the broker is down
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory());
+   * await bq.connect({ signal: AbortSignal.timeout(5_000) });
+   * assert.equal(bq.health().connected, true);
+   * await bq.close();
+   * ```
    */
   async connect(options: SignalOptions = {}): Promise<void> {
     const { signal } = checkOptions(options, { signal: abortSignal });
@@ -256,6 +267,20 @@ export class BabelQueue implements AsyncDisposable {
    *   message.
    * @throws {BabelQueueError} as `publish`, for the first message that is not valid; the error
    *   includes its index, as in `items[3]`.
+   *
+   * @example A mail for each user
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory());
+   * const users = ["ada@example.com", "bob@example.com"];
+   * const ids = await bq.publishMany(
+   *   users.map((to) => ({ message: "urn:babel:mail:send", data: { to } })),
+   * );
+   * assert.equal(ids.length, 2);
+   * await bq.close();
+   * ```
    */
   publishMany<Input = object>(
     items: readonly PublishItem<Input>[],
@@ -285,6 +310,20 @@ export class BabelQueue implements AsyncDisposable {
    *   being sent or was already sent to the broker, or was not published as cancelable.
    * @throws {BabelQueueError} `unsupported` without the option `companion`; `connection` when the
    *   companion is down.
+   *
+   * @example Take back a reminder
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory(), { companion: true });
+   * const id = await bq.publish("urn:babel:carts:remind", { cart_id: 7 }, {
+   *   delayMs: 3_600_000,
+   *   cancelable: true,
+   * });
+   * assert.equal(await bq.cancel(id), true);
+   * await bq.close();
+   * ```
    */
   async cancel(messageId: string, options: SignalOptions = {}): Promise<boolean> {
     const { signal } = checkOptions(options, { signal: abortSignal });
@@ -301,6 +340,18 @@ export class BabelQueue implements AsyncDisposable {
    * @param data The payload of each tick.
    * @param options Queue, key, headers, meta and `overlap`.
    * @throws {BabelQueueError} as `publish`; `unsupported` without the option `companion`.
+   *
+   * @example Every five minutes, and every night
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import { Cron } from "croner";
+   *
+   * const bq = new BabelQueue(memory(), { companion: true });
+   * await bq.schedule("sync", { everyMs: 300_000 }, "urn:babel:stock:sync", {});
+   * const nightly = new Cron("0 3 * * *", { timezone: "Europe/Berlin" });
+   * await bq.schedule("report", nightly, "urn:babel:reports:build", { format: "pdf" });
+   * await bq.close();
+   * ```
    */
   async schedule<Input = object>(
     name: string,
@@ -321,6 +372,17 @@ export class BabelQueue implements AsyncDisposable {
    * @param name As given to `schedule`.
    * @returns False when there was no such schedule.
    * @throws {BabelQueueError} as `cancel`.
+   *
+   * @example End a schedule
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory(), { companion: true });
+   * await bq.schedule("sync", { everyMs: 300_000 }, "urn:babel:stock:sync", {});
+   * assert.equal(await bq.unschedule("sync"), true);
+   * await bq.close();
+   * ```
    */
   async unschedule(name: string): Promise<boolean> {
     return await (await this.#link("unschedule")).scheduler.unschedule(name);
@@ -345,6 +407,22 @@ export class BabelQueue implements AsyncDisposable {
    * @param options Queue, attempts, retries, time-out, exact integers.
    * @returns This client.
    * @throws {BabelQueueError} `duplicate_handler`, `invalid_option`, or `closed` after `close()`.
+   *
+   * @example Five attempts, of ten seconds each
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory());
+   * const sent: string[] = [];
+   * bq.handle<{ to: string }>("urn:babel:mail:send", ({ to }) => {
+   *   sent.push(to);
+   * }, { maxAttempts: 5, timeoutMs: 10_000 });
+   * await bq.publish("urn:babel:mail:send", { to: "ada@example.com" });
+   * await bq.consume();
+   * assert.deepEqual(sent, ["ada@example.com"]);
+   * await bq.close();
+   * ```
    */
   // Contract: C48a.
   // One signature, and `NoInfer`: a wrong handler then gets one error, which names the member.
@@ -375,6 +453,23 @@ export class BabelQueue implements AsyncDisposable {
    * @param options `maxSize`, `maxWaitMs`, and those of `handle`.
    * @returns This client.
    * @throws {BabelQueueError} as `handle`.
+   *
+   * @example Store up to 100 rows at once
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory());
+   * const rows: string[] = [];
+   * bq.handleBatch<{ path: string }>("urn:babel:pages:viewed", (items) => {
+   *   rows.push(...items.map((item) => item.data.path));
+   * }, { maxSize: 100, maxWaitMs: 50 });
+   * await bq.publish("urn:babel:pages:viewed", { path: "/" });
+   * await bq.publish("urn:babel:pages:viewed", { path: "/cart" });
+   * await bq.consume();
+   * assert.deepEqual(rows, ["/", "/cart"]);
+   * await bq.close();
+   * ```
    */
   handleBatch<Input = JsonObject, Output = Input, Message = unknown>(
     message: Message & (string | MessageDefinition<Input, Output>),
@@ -402,6 +497,24 @@ export class BabelQueue implements AsyncDisposable {
    * @param plugin A plug-in; a function wraps only handlers.
    * @returns This client.
    * @throws {BabelQueueError} `invalid_option` when it is neither.
+   *
+   * @example Log each message
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory());
+   * const log: string[] = [];
+   * bq.use(async (ctx, next) => {
+   *   await next();
+   *   log.push(`handled ${ctx.urn}`);
+   * });
+   * bq.handle("urn:babel:mail:send", () => {});
+   * await bq.publish("urn:babel:mail:send", { to: "ada@example.com" });
+   * await bq.consume();
+   * assert.deepEqual(log, ["handled urn:babel:mail:send"]);
+   * await bq.close();
+   * ```
    */
   use(plugin: Plugin | Middleware | Omit<Plugin, "attach">): this {
     const added = pluginOf(
@@ -422,6 +535,18 @@ export class BabelQueue implements AsyncDisposable {
    * @throws {BabelQueueError} `invalid_option`, `closed`, or when this client is already
    *   consuming one of the queues.
    * @throws {ConnectionError} when the transport has a fatal error.
+   *
+   * @example Ten messages at a time, until a signal
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   *
+   * const bq = new BabelQueue(memory(), { queue: "mail" });
+   * bq.handle("urn:babel:mail:send", ({ to }) => console.log(`Mail to ${to}`));
+   * await bq.publish("urn:babel:mail:send", { to: "ada@example.com" });
+   * // In a service, pass `shutdownSignal()` of "@bq/core/process".
+   * await bq.run({ concurrency: 10, signal: AbortSignal.timeout(100) });
+   * await bq.close();
+   * ```
    */
   async run(options: RunOptions = {}): Promise<void> {
     const [given, wanted] = workersOfRun(options, this.#options, this.transport);
@@ -437,6 +562,19 @@ export class BabelQueue implements AsyncDisposable {
    * @param options Queue, limits.
    * @returns The counts of the outcomes.
    * @throws as `run`.
+   *
+   * @example Handle what waits, and end
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory());
+   * bq.handle("urn:babel:mail:send", () => {});
+   * await bq.publish("urn:babel:mail:send", { to: "ada@example.com" });
+   * const { handled } = await bq.consume({ maxMessages: 100 });
+   * assert.equal(handled, 1);
+   * await bq.close();
+   * ```
    */
   async consume(options: ConsumeOptions = {}): Promise<ConsumeResult> {
     const [given, wanted] = workerOfConsume(options, this.#options, this.transport);
@@ -455,6 +593,18 @@ export class BabelQueue implements AsyncDisposable {
    * @returns The messages. The iterator connects, and throws errors, on its first `next()`.
    * @throws {BabelQueueError} `unsupported` if the transport does not support it.
    * @throws {ConnectionError} when the broker does not answer within 30 s.
+   *
+   * @example Print the first ten messages
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   *
+   * const bq = new BabelQueue(memory(), { queue: "orders" });
+   * await bq.publish("urn:babel:orders:created", { order_id: 1042 });
+   * for await (const { body } of bq.peek("orders", { max: 10 })) {
+   *   console.log(new TextDecoder().decode(body));
+   * }
+   * await bq.close();
+   * ```
    */
   peek(queue: string = this.#options.queue, options: PeekOptions = {}): AsyncIterable<Peeked> {
     return peekAt(this.#inspection, queue, options);
@@ -469,6 +619,18 @@ export class BabelQueue implements AsyncDisposable {
    * @returns The numbers of ready, delayed and in-flight messages.
    * @throws {BabelQueueError} `unsupported` if the transport does not support it.
    * @throws {ConnectionError} when the broker does not answer within 30 s.
+   *
+   * @example Count what waits
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory(), { queue: "orders" });
+   * await bq.publish("urn:babel:orders:created", { order_id: 1042 });
+   * const { ready } = await bq.size("orders");
+   * assert.equal(ready, 1);
+   * await bq.close();
+   * ```
    */
   size(queue: string = this.#options.queue, options?: SizeOptions | number): Promise<QueueSize> {
     return sizeOf(this.#inspection, queue, typeof options === "number" ? undefined : options);
@@ -478,6 +640,19 @@ export class BabelQueue implements AsyncDisposable {
    * Pauses one queue, or all queues, in this client until `resume`. The pause also applies to a
    * later `run`. Running handlers finish, and no new one starts. Prefetched messages are requeued,
    * without using an attempt if the broker allows that.
+   *
+   * @example Leave the messages in their queue
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory(), { queue: "mail" });
+   * bq.handle("urn:babel:mail:send", () => {});
+   * await bq.publish("urn:babel:mail:send", { to: "ada@example.com" });
+   * bq.pause("mail");
+   * assert.equal((await bq.consume()).handled, 0);
+   * await bq.close();
+   * ```
    */
   pause(queue?: string): void {
     this.#pool.gates.set("pause", queue);
@@ -486,6 +661,20 @@ export class BabelQueue implements AsyncDisposable {
   /**
    * Resumes one queue, or all queues. It ends a pause from `pause` if there is one; otherwise a
    * pause from a `RateLimitError`; otherwise it closes an open circuit.
+   *
+   * @example Go on after a pause
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory(), { queue: "mail" });
+   * bq.handle("urn:babel:mail:send", () => {});
+   * await bq.publish("urn:babel:mail:send", { to: "ada@example.com" });
+   * bq.pause("mail");
+   * bq.resume("mail");
+   * assert.equal((await bq.consume()).handled, 1);
+   * await bq.close();
+   * ```
    */
   resume(queue?: string): void {
     this.#pool.gates.set("resume", queue);
@@ -494,6 +683,19 @@ export class BabelQueue implements AsyncDisposable {
   /**
    * Stops receiving and drains the running handlers, within `shutdownTimeoutMs` of the first
    * request to stop. The connection stays open, so you can call `run` again.
+   *
+   * @example Stop the worker, and still publish
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   *
+   * const bq = new BabelQueue(memory());
+   * bq.handle("urn:babel:mail:send", () => {});
+   * const running = bq.run();
+   * await bq.stop();
+   * await running;
+   * await bq.publish("urn:babel:mail:send", { to: "ada@example.com" });
+   * await bq.close();
+   * ```
    */
   async stop(): Promise<void> {
     await this.#pool.stop();
@@ -503,6 +705,19 @@ export class BabelQueue implements AsyncDisposable {
    * Stops the workers and disconnects, within `shutdownTimeoutMs` of the first request to stop.
    * After the signal of `run` or a `stop()`, it has only the remaining time. Further calls wait for
    * the first. Publishes that were already called get up to five seconds to finish.
+   *
+   * @example A graceful shutdown
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory(), { shutdownTimeoutMs: 20_000 });
+   * bq.handle("urn:babel:mail:send", () => {});
+   * const running = bq.run();
+   * await bq.close(); // waits for the handlers that run
+   * await running;
+   * assert.equal(bq.health().state, "closed");
+   * ```
    */
   close(): Promise<void> {
     this.#closing ??= this.#close();
@@ -518,6 +733,19 @@ export class BabelQueue implements AsyncDisposable {
    * Returns the current health of the client.
    *
    * @returns The state of the client, of its connection and of each queue.
+   *
+   * @example Answer a readiness probe
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory());
+   * await bq.connect();
+   * const { ok, reasons } = bq.health();
+   * const response = Response.json({ reasons }, { status: ok ? 200 : 503 });
+   * assert.equal(response.status, 200);
+   * await bq.close();
+   * ```
    */
   health(): ReportedHealth {
     const { state: work, queues } = this.#pool.health();
@@ -539,6 +767,21 @@ export class BabelQueue implements AsyncDisposable {
    * Returns an iterator over all future events. It ends when the client is closed.
    *
    * @returns The iterator.
+   *
+   * @example Log warnings and errors
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   *
+   * const bq = new BabelQueue(memory());
+   * async function logEvents(): Promise<void> {
+   *   for await (const event of bq.events()) {
+   *     if (event.level === "warn" || event.level === "error") console.error(event);
+   *   }
+   * }
+   * const logging = logEvents();
+   * await bq.close();
+   * await logging;
+   * ```
    */
   events(): AsyncIterableIterator<BabelQueueEvent> {
     return this.#hub.read();

@@ -116,6 +116,24 @@ export class Jobs {
    * @param options Those of `bq.handle`.
    * @returns These jobs.
    * @throws {BabelQueueError} as `bq.handle`.
+   *
+   * @example Report progress, and return a result
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import { Jobs } from "@bq/core/jobs";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+   * const jobs = new Jobs(bq);
+   * jobs.handle<{ user: number }>("urn:babel:users:export", ({ user }, ctx) => {
+   *   ctx.progress({ percent: 50 });
+   *   return { url: `/files/${user}.csv` };
+   * });
+   * const id = await jobs.publish("urn:babel:users:export", { user: 7 });
+   * await bq.consume();
+   * assert.deepEqual(await jobs.result(id), { url: "/files/7.csv" });
+   * await bq.close();
+   * ```
    */
   handle<Input = JsonObject, Output = Input>(
     message: string | MessageDefinition<Input, Output>,
@@ -160,6 +178,20 @@ export class Jobs {
    * @throws {BabelQueueError} as `bq.publish`; `connection` when the companion is down;
    *   `job_cancelled` for the id of a cancelled job whose message is still on its way;
    *   `invalid_option` for the id of a job with another URN.
+   *
+   * @example A unique job: the second call publishes nothing
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import { Jobs } from "@bq/core/jobs";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+   * const jobs = new Jobs(bq);
+   * await jobs.publish("urn:babel:users:export", { user: 7 }, { messageId: "export-7" });
+   * await jobs.publish("urn:babel:users:export", { user: 7 }, { messageId: "export-7" });
+   * assert.equal((await bq.size()).ready, 1);
+   * await bq.close();
+   * ```
    */
   async publish<Input = object>(
     message: string | MessageDefinition<Input, unknown>,
@@ -179,6 +211,20 @@ export class Jobs {
    * @param id The id of the job.
    * @returns Undefined when it has no record, or that has expired.
    * @throws {ConnectionError} when the companion is down.
+   *
+   * @example Look up a job
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import { Jobs } from "@bq/core/jobs";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+   * const jobs = new Jobs(bq);
+   * const id = await jobs.publish("urn:babel:users:export", { user: 7 });
+   * const status = await jobs.status(id);
+   * assert.equal(status?.state, "waiting");
+   * await bq.close();
+   * ```
    */
   async status<Result = unknown>(id: string): Promise<JobStatus<Result> | undefined> {
     const { records } = await this.#loaded();
@@ -192,6 +238,24 @@ export class Jobs {
    * @param id The id of the job.
    * @returns An empty list for a job without parts.
    * @throws {BabelQueueError} `unknown_job` when it has no record; `connection`.
+   *
+   * @example See how far each part is
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import { Jobs } from "@bq/core/jobs";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+   * const jobs = new Jobs(bq);
+   * const after = ["a.jpg", "b.jpg"].map((name) => ({
+   *   message: "urn:babel:photos:resize",
+   *   data: { name },
+   * }));
+   * const id = await jobs.publish("urn:babel:albums:zip", {}, { after });
+   * const parts = await jobs.parts(id);
+   * assert.deepEqual(parts.map((part) => part.state), ["waiting", "waiting"]);
+   * await bq.close();
+   * ```
    */
   async parts<Result = unknown>(id: string): Promise<JobStatus<Result>[]> {
     const { records, groups } = await this.#loaded();
@@ -208,6 +272,21 @@ export class Jobs {
    * @param options `signal` ends the iteration, without an error. `ifUnknown` can wait for a record.
    * @returns The statuses. The last one is final.
    * @throws {BabelQueueError} `unknown_job` when it has no record; `closed`.
+   *
+   * @example Follow the progress
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import { Jobs } from "@bq/core/jobs";
+   *
+   * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+   * const jobs = new Jobs(bq);
+   * jobs.handle("urn:babel:users:export", (_, ctx) => ctx.progress({ percent: 100 }));
+   * const running = bq.run();
+   * const id = await jobs.publish("urn:babel:users:export", { user: 7 });
+   * for await (const { state, progress } of jobs.watch(id)) console.log(state, progress);
+   * await bq.close();
+   * await running;
+   * ```
    */
   async *watch<Result = unknown>(
     id: string,
@@ -228,6 +307,23 @@ export class Jobs {
    * @param options `signal` ends the wait with its reason. The job goes on.
    * @returns The value that its handler returned.
    * @throws {BabelQueueError} `job_failed`, `job_cancelled`, and as `watch`.
+   *
+   * @example Wait for at most 30 seconds
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import { Jobs } from "@bq/core/jobs";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+   * const jobs = new Jobs(bq);
+   * jobs.handle("urn:babel:users:export", ({ user }) => `/files/${user}.csv`);
+   * const running = bq.run();
+   * const id = await jobs.publish("urn:babel:users:export", { user: 7 });
+   * const url = await jobs.result<string>(id, { signal: AbortSignal.timeout(30_000) });
+   * assert.equal(url, "/files/7.csv");
+   * await bq.close();
+   * await running;
+   * ```
    */
   async result<Result = unknown>(id: string, options: JobWatchOptions = {}): Promise<Result> {
     for await (const { state, result, error } of this.watch<Result>(id, options)) {
@@ -253,6 +349,20 @@ export class Jobs {
    * @returns True if this call has cancelled a job that had not ended. An id without a record gives
    *   false, and is cancelled all the same, in case its message is on its way.
    * @throws {ConnectionError} when the companion is down.
+   *
+   * @example Cancel a job that waits
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import { Jobs } from "@bq/core/jobs";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+   * const jobs = new Jobs(bq);
+   * const id = await jobs.publish("urn:babel:users:export", { user: 7 });
+   * assert.equal(await jobs.cancel(id), true);
+   * assert.equal((await jobs.status(id))?.state, "cancelled");
+   * await bq.close();
+   * ```
    */
   async cancel(id: string): Promise<boolean> {
     const { records, groups } = await this.#loaded();

@@ -1,12 +1,14 @@
 /**
- * Checks the syntax of the samples on the oldest platform.
+ * Checks the syntax of the samples on the oldest platform, and that the daily methods have one.
  *
  * @module
  * @level short
  */
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { documents, samplesOf } from "../../tools/samples.ts";
+import { root } from "../../tools/shell.ts";
 import { absentPlatforms, child, test } from "../fixtures/harness.ts";
 
 const PARSER = `
@@ -29,3 +31,26 @@ test("Node 22 parses every sample of the pages and doc comments", async () => {
   assert.equal(code, 0, stderr);
   assert.equal(stdout, "");
 }, { ignore: absentPlatforms("node22") });
+
+/** The methods of each class that need no example, because few programs call them. */
+const RARE_METHODS = {
+  "runtime/babel_queue.ts": ["publishRaw"],
+  "features/jobs/jobs.ts": [],
+};
+
+/** A public method of a class, with the comments before it. */
+const METHOD = /^((?: {2}(?:\/\*\*| \*|\/\/).*\n)*) {2}(?:async )?\*?(?!constructor)(\w+)[<(]/gm;
+
+for (const [path, rare] of Object.entries(RARE_METHODS)) {
+  test(`each daily method of ${path} has an example that runs and calls it`, () => {
+    const text = readFileSync(root + path, "utf8");
+    const methods = [
+      ...text.slice(text.indexOf("\nexport class ")).split("\n}\n")[0]!.matchAll(METHOD),
+    ];
+    assert.ok(methods.some(([, , name]) => name === "publish"));
+    const without = methods.filter(([, comment, name]) =>
+      !new RegExp(`@example .*\\n.*\`\`\`ts\\n[^]*\\b(bq|jobs)\\.${name}[<(]`).test(comment!)
+    );
+    assert.deepEqual(without.map(([, , name]) => name), rare);
+  });
+}

@@ -1,10 +1,11 @@
 /**
- * The program `bq`. Importing it runs the command line of this process.
+ * The program `bq`, also installed as `babelqueue`. Importing it runs the command line of this process.
  *
  * @module
  */
 
 import { messageOf } from "@bq/core/transport";
+import { basename } from "node:path";
 import process from "node:process";
 import { EXIT } from "./exit.ts";
 import { printable } from "./printable.ts";
@@ -30,6 +31,10 @@ process.on("uncaughtException", (error) => {
   process.exit(EXIT.failed);
 });
 
+// Node tells the name of the link that started it, and a compiled program knows its own.
+const paths = [process.argv[1] ?? "", process.argv0];
+const hasLongName = paths.some((path) => basename(path, ".exe") === "babelqueue");
+
 const code = await run(process.argv.slice(2), {
   get stdin() {
     return process.stdin;
@@ -39,6 +44,7 @@ const code = await run(process.argv.slice(2), {
   env: process.env,
   cwd: process.cwd(),
   signal: interrupt.signal,
+  name: hasLongName ? "babelqueue" : "bq",
 });
 // The config is the application's code, and may have opened what keeps a process alive.
 process.exit(code);

@@ -66,12 +66,14 @@ export async function npmForm({ config, folder }: Package, scratch: string): Pro
 async function programsOf({ bin }: NpmFields, folder: string): Promise<object> {
   if (bin === undefined) return {};
   const files = Object.entries(bin).map(([name, file]) => [name, file.replace(/\.ts$/, ".js")]);
-  for (const [, file] of files) {
+  // One program can have several names.
+  const programs = [...new Set(files.map(([, file]) => file))];
+  for (const file of programs) {
     const path = `${folder}/${file}`;
     const text = `#!/usr/bin/env node\n${await Deno.readTextFile(path)}`;
     await Deno.writeTextFile(path, text, { mode: 0o755 });
   }
-  return { bin: Object.fromEntries(files), sideEffects: files.map(([, file]) => file) };
+  return { bin: Object.fromEntries(files), sideEffects: programs };
 }
 
 /** Names of the packages that the code and the types of a folder import. */

@@ -5,7 +5,7 @@
  */
 
 import tab from "@bomb.sh/tab/commander";
-import type { Command, CommandUnknownOpts } from "@commander-js/extra-typings";
+import { type Command, type CommandUnknownOpts, Option } from "@commander-js/extra-typings";
 import { examples } from "../arguments.ts";
 import type { Session } from "../session.ts";
 
@@ -18,8 +18,21 @@ export function addCompletion(program: CommandUnknownOpts, { io }: Session): voi
     program.commands.find((command) => command.name() === name);
   (named("completion") as Command<[string]>)
     .description("print a shell completion script")
-    .addHelpText("after", examples("source <(bq completion bash)", "bq completion fish | source"))
-    .action((shell) => void io.stdout.write(printedBy(() => root.setup("bq", "bq", shell))));
+    .addOption(
+      new Option("--name <name>", "the name that you type to start this command")
+        .choices(["bq", "babelqueue"]).default(io.name ?? "bq"),
+    )
+    .addHelpText(
+      "after",
+      examples(
+        "source <(bq completion bash)",
+        "bq completion fish | source",
+        "source <(babelqueue completion zsh --name babelqueue)",
+      ),
+    )
+    .action((shell, { name }) =>
+      void io.stdout.write(printedBy(() => root.setup(name, name, shell)))
+    );
   (named("complete") as Command<[string[]]>)
     .action((words) => void io.stdout.write(printedBy(() => root.parse(words))));
 }

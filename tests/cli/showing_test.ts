@@ -108,6 +108,16 @@ test("completion prints to the streams of run()", async () => {
   }
 });
 
+test("completion serves the name babelqueue, and then never calls bq", async () => {
+  for (const shell of ["bash", "zsh", "fish", "powershell"]) {
+    const { stdout } = ended(await bq(["completion", shell, "--name", "babelqueue"]));
+    assert.match(stdout, /\bbabelqueue complete\b/);
+    assert.doesNotMatch(stdout, /\bbq\b/);
+  }
+  const { stderr } = ended(await bq(["completion", "bash", "--name", "other"]), 2);
+  assert.match(stderr, /bq, babelqueue/);
+});
+
 test("rates are the mean of half a minute, and tell when a queue is empty", () => {
   const meter = new RateMeter();
   const at = (seconds: number, ready: number | null, deadLetters = 0) =>

@@ -1,5 +1,5 @@
 /**
- * Checks the command `bq` after an install: on every platform, compiled by Bun, and beside a core from a git URL.
+ * Checks the command, as `bq` and as `babelqueue`, after an install: on every platform, compiled by Bun, and beside a core from a git URL.
  *
  * @module
  */
@@ -7,6 +7,8 @@
 import { Project, type Setup } from "./project.ts";
 
 const BIN = "node_modules/.bin/bq";
+const LONG_BIN = "node_modules/.bin/babelqueue";
+const COMPLETES_LONG_NAME = "complete -F __babelqueue_complete babelqueue";
 /** Only a client that was loaded gets this far. */
 const REFUSED = "ECONNREFUSED";
 const HELD = '{"order_id":1042}';
@@ -27,6 +29,15 @@ export async function checkCommand(setup: Setup, tarballs: readonly string[]): P
   const permissions = ["--allow-net=127.0.0.1", "--allow-env", "--allow-read", "--allow-sys"];
   await project.expect("deno", ["run", ...permissions, "npm:@bq/cli/bq", ...peek], [HELD]);
 
+  const completion = ["completion", "bash"];
+  await project.expectOf(`${project.folder}/${LONG_BIN}`, peek, [HELD]);
+  await project.expectOf(`${project.folder}/${LONG_BIN}`, completion, [COMPLETES_LONG_NAME]);
+  await project.expectOf(`${project.folder}/${BIN}`, completion, ["complete -F __bq_complete bq"]);
+  await project.expect("bun", [LONG_BIN, ...completion, "--name=babelqueue"], [
+    COMPLETES_LONG_NAME,
+  ]);
+  await project.expect("deno", ["run", ...permissions, "npm:@bq/cli/babelqueue", ...peek], [HELD]);
+
   const missing = await project.run(`${project.folder}/${BIN}`, [
     "stats",
     "--url=amqp://127.0.0.1:1",
@@ -37,16 +48,18 @@ export async function checkCommand(setup: Setup, tarballs: readonly string[]): P
 
   // Away from `node_modules`, the one file has only what is compiled into it.
   const away = new Project(setup, "command-compiled", "@bq/");
+  const compiled = `${away.folder}/babelqueue`;
   const compile = [
     "build",
     "--compile",
     "--compile-autoload-package-json",
     "node_modules/@bq/cli/bin.js",
   ];
-  await project.expect("bun", [...compile, "--outfile", `${away.folder}/bq`]);
-  await away.expectOf(`${away.folder}/bq`, [...peek, "--url", setup.redisUrl], [HELD]);
-  await project.expectOf(`${away.folder}/bq`, peek, [HELD]);
-  await checkSqlClients(away, `${away.folder}/bq`, [], {
+  await project.expect("bun", [...compile, "--outfile", compiled]);
+  await away.expectOf(compiled, [...peek, "--url", setup.redisUrl], [HELD]);
+  await project.expectOf(compiled, peek, [HELD]);
+  await away.expectOf(compiled, completion, [COMPLETES_LONG_NAME]);
+  await checkSqlClients(away, compiled, [], {
     postgres: REFUSED,
     mysql: "'npm install mysql2'",
   });
@@ -84,7 +97,9 @@ export async function checkCommandBesideGitUrl(
 ): Promise<void> {
   await project.add("npm", tarballs.filter((path) => /bq-cli-\d/.test(path)));
   const stats = ["stats", "beside-git", "--url", project.setup.redisUrl];
-  await project.expect("node22", [BIN, ...stats], ["beside-git.dlq"]);
+  for (const bin of [BIN, LONG_BIN]) {
+    await project.expect("node22", [bin, ...stats], ["beside-git.dlq"]);
+  }
 }
 
 function configOf({ redisUrl }: Setup): string {

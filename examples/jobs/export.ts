@@ -56,8 +56,14 @@ app.get("/exports/:id{[0-9a-f-]{36}}", async (c) => {
   return streamSSE(c, async (stream) => {
     const left = new AbortController();
     stream.onAbort(() => left.abort());
-    for await (const status of jobs.watch(id, { signal: left.signal })) {
-      await stream.writeSSE({ data: JSON.stringify(status) });
+    // Bun closes a connection after ten quiet seconds, and proxies do so later.
+    const keepAlive = setInterval(() => stream.write(": keep-alive\n\n"), 5_000);
+    try {
+      for await (const status of jobs.watch(id, { signal: left.signal })) {
+        await stream.writeSSE({ data: JSON.stringify(status) });
+      }
+    } finally {
+      clearInterval(keepAlive);
     }
   });
 });

@@ -28,6 +28,31 @@ test("the first screen of the README shows a program of ten lines, the demo and 
   assert.ok(tasks["demo"] && tasks["test"] && scripts["test"]);
 });
 
+test("the first screen of the README names what a user gets, and the import for Bun and Node", () => {
+  const screen = read("README.md").split("\n").slice(0, 30).join("\n");
+  const features = ["retries", "delays", "schedules", "progress", "fair queues", "page", "Python"];
+  assert.deepEqual(features.filter((word) => !screen.includes(word)), []);
+  const [, subpath] = /from "@bq\/redis"; \/\/ on Bun and Node: "@bq\/core(.+)"/.exec(screen) ?? [];
+  assert.equal(
+    JSON.parse(read("package.json")).exports[`.${subpath}`],
+    "./transports/redis/mod.ts",
+  );
+});
+
+test("a heading of the guides answers each of the terms that people search for", () => {
+  const headings = filesIn("docs/guides", ".md").flatMap((page) =>
+    read(page).match(/^#+ .*/gm) ?? []
+  );
+  const terms = [
+    "Exponential back-off",
+    "Graceful shutdown",
+    "Unique jobs",
+    "Priority",
+    "Global concurrency",
+  ];
+  assert.deepEqual(terms.filter((term) => !headings.some((text) => text.includes(term))), []);
+});
+
 test("docs/README.md links every page", () => {
   const index = read("docs/README.md");
   const names = pages.flatMap((page) => /^docs\/(?!README|contract\/)(.+)$/.exec(page)?.[1] ?? []);

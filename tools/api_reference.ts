@@ -13,13 +13,18 @@ import { deno, packages, report, root } from "./shell.ts";
 
 const FOLDER = `${root}.out/api`;
 
-/** Without these rules, a long line of code makes the page wider than a phone. */
+/** Without these rules, the search box and a long line of code make the page wider than a phone. */
 const NARROW_STYLE = `
 .ddoc > div { min-width: 0; }
 @media (width < 768px) {
   #topnav { height: auto; position: static; }
   #topnav > div, #topnav .breadcrumbs { flex-wrap: wrap; gap: 0.5rem; }
-  main { overflow-wrap: anywhere; }
+  #topnav > div > div:last-child { width: 100%; }
+  #topnav #searchbar { flex: 1; width: 0; min-width: 0; }
+  #searchResults .flex { flex-wrap: wrap; }
+  main, #searchResults { overflow-wrap: anywhere; }
+  main .docEntryHeader > div { min-width: 0; }
+  main .docEntryHeader :is(code, span) { white-space: pre-wrap; }
 }
 `;
 

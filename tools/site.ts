@@ -8,6 +8,7 @@
  */
 
 import { cpSync } from "node:fs";
+import { pathToFileURL } from "node:url";
 import { filesBelow } from "./files.ts";
 import { deno, type Finished, report, root, run } from "./shell.ts";
 import { faultsOfSite } from "./site_links.ts";
@@ -15,10 +16,21 @@ import { faultsOfSite } from "./site_links.ts";
 const GENERATOR = `${root}tools/site`;
 const SITE = `${root}.out/site`;
 const BASE = Deno.env.get("BQ_SITE_BASE") || "/";
+const SOURCE = Deno.env.get("BQ_SITE_SOURCE");
 
 async function succeed(work: Promise<Finished>): Promise<void> {
   const { code, output } = await work;
   if (code !== 0) report([output], "");
+}
+
+/** `deno doc` links each name to its file on this machine, which a reader of the site cannot open. */
+function withSourceLinks(page: string): string {
+  const checkout = pathToFileURL(root).href;
+  return page.replace(
+    /<a\s+class="sourceButton"\s+href="([^"]*)"[^]*?<\/a>/g,
+    (link, file: string) =>
+      SOURCE && file.startsWith(checkout) ? link.replace(checkout, `${SOURCE}/`) : "",
+  );
 }
 
 await Promise.all([
@@ -32,7 +44,7 @@ cpSync(`${root}.out/api`, `${SITE}/api`, { recursive: true });
 for (const path of filesBelow(`${SITE}/api`, ".html")) {
   const back = `<a href="${BASE}docs/reference/api.html" class="contextLink">Manual</a>`;
   const page = Deno.readTextFileSync(path).replace('<button id="theme-toggle"', `${back}$&`);
-  Deno.writeTextFileSync(path, page);
+  Deno.writeTextFileSync(path, withSourceLinks(page));
 }
 
 const files = new Map(

@@ -19,12 +19,11 @@ export function faultsOfSite(files: SiteFiles, base: string = "/"): string[] {
   for (const [path, text] of files) {
     for (const { address, isLoaded } of addressesIn(path, text)) {
       const url = URL.parse(address, HOST + base + path);
-      if (url?.protocol === "data:" || (url && url.origin !== HOST && !isLoaded)) continue;
       const fault = url === null
         ? "is no address"
         : url.origin === HOST
         ? faultOfTarget(files, url, base)
-        : "is loaded from another host";
+        : faultOfOutsider(url, isLoaded);
       if (fault) faults.set(url?.href ?? address, `${path}: '${address}' ${fault}`);
     }
   }
@@ -41,6 +40,11 @@ function* addressesIn(
   for (const [, tag, address = ""] of text.matchAll(pattern)) {
     yield { address, isLoaded: tag !== "a" };
   }
+}
+
+function faultOfOutsider({ protocol }: URL, isLoaded: boolean): string | undefined {
+  if (protocol === "file:") return "is a file of this machine";
+  return isLoaded && protocol !== "data:" ? "is loaded from another host" : undefined;
 }
 
 function faultOfTarget(

@@ -8,6 +8,7 @@
 import process from "node:process";
 import { asInRepository, slugOf } from "./markdown.js";
 import { isForUsers, NAVIGATION, OTHER_FILES, ROOT, sidebars } from "./pages.js";
+import { weightOf, wordsOf } from "./search.js";
 
 /** The folder of the site on its host, such as `/bq/`. */
 const base = process.env["BQ_SITE_BASE"] || "/";
@@ -59,11 +60,7 @@ export default {
         _render: (text, page, markdown) =>
           isForUsers(page.relativePath) ? markdown.render(text, page) : "",
         miniSearch: {
-          searchOptions: {
-            combineWith: "AND",
-            /** @type {(id: string) => number} */
-            boostDocument: (id) => /CHANGELOG|upgrading|deprecated/.test(id) ? 0.2 : 1,
-          },
+          searchOptions: { combineWith: "AND", tokenize: wordsOf, boostDocument: weightOf },
         },
       },
     },

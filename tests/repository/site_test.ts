@@ -37,6 +37,7 @@ const FAULTS: readonly (readonly [page: string, style: string, fault: RegExp])[]
   ['<a href="flow.html">', "", /guides\/jobs\.html: 'flow\.html' leads nowhere/],
   ['<a href="/index.html">', "", /leads nowhere/],
   ['<a href="../index.html#end">', "", /has no such anchor/],
+  ['<a href="file:///src/mod.ts">', "", /is a file of this machine/],
   ['<img alt="" src="chart.svg">', "", /leads nowhere/],
   ['<script src="https://example.com/a.js">', "", /is loaded from another host/],
   ["", "a{src:url(//example.com/a.woff2)}", /is loaded from another host/],

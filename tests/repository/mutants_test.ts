@@ -87,6 +87,8 @@ test("the search for reads of traits finds fields, destructured names and parame
 
 test("each fault of a trait names a unit test file", () => {
   for (const file of new Set(TRAIT_MUTANTS.map(({ killedBy }) => killedBy))) {
+    // The tool copies no other tests.
+    assert.match(file, /^tests\/(contract|runtime|simulation)\//);
     assert.match(read(file), /^ \* @level unit$/m, `${file} is not a unit test`);
   }
 });

@@ -454,12 +454,6 @@ test("fair is refused where it cannot work, with the reason", async () => {
   assert.throws(() => withStore({ fair: true }), refusal(/carries no key/));
   assert.throws(() => withStore({ ...FAIR, fair: "yes" }), refusal(/concurrency.fair/));
   assert.throws(() => withStore({ max: 10, key }), refusal(/concurrency.perKey/));
-  const capabilities = { ...memory().capabilities, order: "key" as const };
-  const ordered = Object.assign(memory(), { capabilities });
-  assert.throws(
-    () => new BabelQueue(ordered, { companion: true, concurrency: FAIR }),
-    refusal(/keeps the order of its messages/),
-  );
   await assert.rejects(receiveMessages(withStore(FAIR), []), refusal(/webhook or Lambda/));
   await withStore({ ...FAIR, fair: false }).close();
 });

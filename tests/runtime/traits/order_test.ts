@@ -7,7 +7,7 @@
  */
 
 import assert from "node:assert/strict";
-import { DependencyError } from "@bq/core";
+import { BabelQueue, DependencyError, memory } from "@bq/core";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { KAFKA, SQS } from "./brokers.ts";
@@ -19,6 +19,16 @@ test("SQS: on a standard queue, the worker warns that a retry leaves the order o
     await start(() => Promise.reject(new Error("no")));
     assert.deepEqual(warnings(), ["promiseLimited"]);
   }));
+
+test("a broker that keeps the order of keys refuses a fair queue", () => {
+  const capabilities = { ...memory().capabilities, order: "key" as const };
+  const concurrency = { max: 2, fair: true, key: () => "one" };
+  assert.throws(
+    () =>
+      new BabelQueue(Object.assign(memory(), { capabilities }), { companion: true, concurrency }),
+    /keeps the order of its messages/,
+  );
+});
 
 test("Kafka: a late item of a batch does not pass an earlier record that waits for a dependency", () =>
   withBroker(KAFKA, {}, async ({ bq, broker, clock, start }) => {

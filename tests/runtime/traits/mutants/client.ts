@@ -86,7 +86,7 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
     symbol: "obstacleToFairness",
     text: `capabilities.order !== "key"`,
     instead: `true`,
-    killedBy: "tests/features/companion/fair_test.ts",
+    killedBy: "tests/runtime/traits/order_test.ts",
   },
   {
     name: "SQS: refuses a limit by the broker's key",

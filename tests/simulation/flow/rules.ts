@@ -5,6 +5,7 @@
  */
 
 import type { QueueHealth } from "../../../runtime/api/health.ts";
+import { choicesOf } from "../../../runtime/delivery/choices.ts";
 import type { Delivered } from "../delivered.ts";
 import type { Process } from "../process.ts";
 import { lookAheadOf } from "../rules.ts";
@@ -118,13 +119,18 @@ export function checkRest(
   const waiting = active.filter((one) => one.dispatchable && one.handler === null);
   if (process.flow!.pausesOf(subscription.queue).byHand) {
     if (state !== "paused") rules.broken("health tells a pause", state);
-    if (!plan.policy.staysWhenPaused && !subscription.options.receiving.aborted) {
+    // On Pulsar nothing can leave while an ordered handler runs, so the worker keeps its consumer until that ends.
+    const isPinned = choicesOf(plan.policy).resubscribe === "afterClose" && concurrency > 1 &&
+      active.some((one) =>
+        one.delivery.orderingUnit !== undefined && one.mayBeAtWork(time.nowMs - TIMER_MS)
+      );
+    if (!plan.policy.staysWhenPaused && !isPinned && !subscription.options.receiving.aborted) {
       rules.broken("a pause ends the subscription", subscription.queue);
     }
     // What a limit has deferred may still be in its local delay.
     const isReceiving = subscription.ofItsWorker.some(({ receives }) => receives.size > 0);
     // They go back together with what an open receive brings.
-    if (!cumulative && !isReceiving && waiting.length > delayedLocally) {
+    if (!cumulative && !isPinned && !isReceiving && waiting.length > delayedLocally) {
       rules.broken("a pause returns what waits", `${waiting}`);
     }
   }

@@ -57,6 +57,10 @@ test("a backlog is swept while messages that wait for a keyed limit fill the pre
   await expectGreen(1_000_564, "features");
 });
 
+test("a kill before the withdrawal of a retry's late timer may repeat that message", async () => {
+  await expectGreen(1_000_753, "features");
+});
+
 test("a seed always gives the same history of features", async () => {
   const seeds = Array.from({ length: 30 }, (_, at) => at + 1);
   for (const seed of [...seeds, FIRST_FAIR_SEED, FIRST_FAIR_SEED + 1]) {

@@ -32,6 +32,11 @@ export class Line implements Rule {
   readonly #world: World;
   /** By version. */
   readonly #entries: Map<string, Entry> = new Map();
+  /** The other timers that workers have stored, by version. */
+  readonly #copies: Map<string, { readonly work: Work | undefined; readonly client: Client }> =
+    new Map();
+  /** The worker that has last retried each work through the broker. It must withdraw a timer that it has stored too. */
+  readonly #retriedBy: Map<Work, Client> = new Map();
   readonly #cancelled: Set<Work> = new Set();
   readonly #runs: Map<Work, number> = new Map();
   readonly #crashes: Map<Work, number> = new Map();
@@ -72,6 +77,8 @@ export class Line implements Rule {
         if (entry?.owner === client) entry.owner = undefined;
       } else if (method === "remove" || !isLine(timer.queue)) {
         this.#entries.delete(timer.version);
+        if (method === "remove") this.#copies.delete(timer.version);
+        else this.#copies.set(timer.version, { work: this.#workOf(timer), client });
         // The retry of any queue goes on in the broker's own way when its timer is uncertain.
         if (method !== "remove" && isUncertain) this.#mayRepeat(this.#workOf(timer));
       } else {
@@ -88,6 +95,8 @@ export class Line implements Rule {
     // With or without a line, a copy that waits for a limit has none of the broker's evidence.
     const isCopied = settlement?.kind === "retry" || settlement?.kind === "release";
     if (isCopied) this.#crashes.delete(taken.work);
+    if (isCopied) this.#retriedBy.set(taken.work, taken.client);
+    else if (this.#retriedBy.get(taken.work) === taken.client) this.#retriedBy.delete(taken.work);
     if (!taken.isInIntake) return;
     const { work, item, client } = taken;
     if (settlement?.kind === "ack") {
@@ -138,6 +147,10 @@ export class Line implements Rule {
     if (!wasCutOff && !this.#world.stores.hasFailedSince("companion", client.stoppedAtMs)) return;
     for (const { work, owner } of this.#entries.values()) {
       if (owner === client) this.#mayRepeat(work);
+    }
+    if (!wasCutOff) return;
+    for (const { work, client: writer } of this.#copies.values()) {
+      if (work && writer === client && this.#retriedBy.get(work) === client) this.#mayRepeat(work);
     }
   }
 

@@ -136,6 +136,7 @@ export type TransportWarningCode =
    * headers of a message do not fit.
    */
   | "headersDropped"
+  /** Redis: a body on the `zset` layout has no `attempts` that Laravel's script can raise. */
   | "uncountable"
   /** RabbitMQ: headers that the client cannot write were left out. */
   | "headersLost"

@@ -307,35 +307,33 @@ function crashing({ crashed = [], nowMs }: Facts, state: QueueState): QueueStatu
 }
 
 function unhandled({ work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
-  const [first, ...others] = unhandledOf(work?.workers ?? [], nowMs)
-    .filter(({ forMs }) => forMs >= UNHANDLED_MS);
-  if (first === undefined) return undefined;
-  const more = others.length > 0 ? ` So it is with ${counted(others.length, "other URN")}.` : "";
-  return {
-    state,
-    condition: "failing",
+  return urnProblem(state, unhandledOf(work?.workers ?? [], nowMs), UNHANDLED_MS, (what) => ({
     label: "no handler",
-    reason: `The workers have released '${first.urn}' for ${
-      ageText(first.forMs)
-    }, because they have no handler for it.${more}`,
+    reason: `The workers have released ${what}, because they have no handler for it.`,
     cure: "Deploy a worker that handles this URN, or correct its spelling in the publisher.",
-  };
+  }));
 }
 
 function deferring({ work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
-  const [first, ...others] = deferredOf(work?.workers ?? [], nowMs)
-    .filter(({ forMs }) => forMs >= DEFERRED_MS);
-  if (first === undefined) return undefined;
-  const more = others.length > 0 ? ` So it is with ${counted(others.length, "other URN")}.` : "";
-  return {
-    state,
-    condition: "failing",
+  return urnProblem(state, deferredOf(work?.workers ?? [], nowMs), DEFERRED_MS, (what) => ({
     label: "only deferring",
-    reason: `The workers have deferred '${first.urn}' for ${
-      ageText(first.forMs)
-    }, and have handled none of its messages.${more}`,
+    reason: `The workers have deferred ${what}, and have handled none of its messages.`,
     cure: "Check what its handler waits for. The event 'deferred' has the error that it throws.",
-  };
+  }));
+}
+
+/** Describes the first of the URNs whose trouble has lasted `leastMs` milliseconds, and counts the others. */
+function urnProblem(
+  state: QueueState,
+  urns: readonly { readonly urn: string; readonly forMs: number }[],
+  leastMs: number,
+  wordsOf: (what: string) => Pick<QueueStatus, "label" | "reason" | "cure">,
+): QueueStatus | undefined {
+  const [first, ...others] = urns.filter(({ forMs }) => forMs >= leastMs);
+  if (first === undefined) return undefined;
+  const words = wordsOf(`'${first.urn}' for ${ageText(first.forMs)}`);
+  const more = others.length > 0 ? ` So it is with ${counted(others.length, "other URN")}.` : "";
+  return { state, condition: "failing", ...words, reason: words.reason + more };
 }
 
 function overdue({ overdueMs }: Facts): QueueStatus | undefined {

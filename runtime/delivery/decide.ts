@@ -509,8 +509,7 @@ export function native(reason: string, description: string | null): Decision {
 /** The queue for `original_queue` of a readable message. Contract: C109, G35. */
 export function originalQueue({ subject, policy }: Case): string {
   const { metaQueue } = subject;
-  const rule = policy.originalQueue;
-  const source = typeof rule === "function" ? rule(subject.queue) : rule;
+  const source = policy.originalQueueOf?.(subject.queue) ?? policy.originalQueue;
   if (source === "received" || typeof metaQueue !== "string") return subject.queue;
   return isBlank(metaQueue) ? subject.queue : metaQueue;
 }

@@ -126,3 +126,14 @@ test("original_queue of poison is the queue received from, whatever meta.queue s
   assert(settlement.kind === "deadLetter");
   assert.equal(blockOf(settlement.record)["original_queue"], "shop-eu");
 });
+
+test("on Artemis, original_queue of address::queue is that queue, and the policy still says meta (C109)", () => {
+  const policy = POLICIES["artemis"]!;
+  const of = subject({ queue: "events::billing", metaQueue: "events" });
+  const { settlement } = decide(BOOM, of, policy, options({ maxAttempts: 1, deadLetter: true }));
+  assert(settlement.kind === "deadLetter");
+  assert.deepEqual(
+    { queue: blockOf(settlement.record)["original_queue"], rule: policy.originalQueue },
+    { queue: "events::billing", rule: "meta" },
+  );
+});

@@ -37,8 +37,9 @@ export function artemisPolicy(options: ArtemisPolicyOptions = {}): SettlementPol
     broker: "artemis",
     deadLetterQueue: (queue: string, suffix: string = ".dlq"): string =>
       deadLetterName(queue, suffix),
+    originalQueue: "meta",
     // `meta.queue` may name the address, which has other queues too.
-    originalQueue: (queue: string) => ADDRESS.test(queue) ? "received" : "meta",
+    originalQueueOf: (queue: string) => ADDRESS.test(queue) ? "received" : undefined,
     retry: "possible",
     retryDelay: Object.freeze({ kind: scheduler ? "native" : "local" }),
     release: "unbounded",

@@ -96,10 +96,12 @@ export interface SettlementPolicy {
   deadLetterQueue(queue: string, suffix?: string): string;
   /**
    * Source of `original_queue` in a `failed` or `unknown_urn` dead letter: `meta.queue` when it is
-   * not blank, or always the queue received from. A function chooses by that queue.
+   * not blank, or always the queue received from.
    */
   // Contract: G35, C109.
-  readonly originalQueue: "meta" | "received" | ((queue: string) => "meta" | "received");
+  readonly originalQueue: "meta" | "received";
+  /** Takes the place of `originalQueue` for the queues for which it returns a value. */
+  originalQueueOf?(queue: string): "meta" | "received" | undefined;
   /**
    * `impossible` if the transport cannot retry a message at all, such as Kafka without retry tiers.
    */

@@ -102,6 +102,7 @@ async function play(simulated: SimulatedBroker): Promise<void> {
   for (const process of script.processes) {
     if (!process.alive) continue;
     everyEndEmitted(process);
+    process.publisher.checkFailures(process.failedPublishes);
     stillClean(process);
   }
   account(simulated);

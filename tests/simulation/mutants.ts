@@ -434,6 +434,22 @@ export const MUTANTS: readonly SimulationMutant[] = [
     seed: 140,
   },
   {
+    name: "does not count a publish without an answer as failed",
+    file: "runtime/publish/publish_errors.ts",
+    symbol: "reportFailures",
+    text: `outcome.status === "confirmed"`,
+    instead: `outcome.status !== "failed"`,
+    seed: 6,
+  },
+  {
+    name: "counts a failed publish again on its way to the caller",
+    file: "runtime/publish/publisher.ts",
+    symbol: "Publisher.#failedEarly",
+    text: `wait.hasReachedSending ||`,
+    instead: ``,
+    seed: 2,
+  },
+  {
     name: "runs a suspect beside other messages",
     file: "runtime/isolation/isolation.ts",
     symbol: "Isolation.#isBlocked",

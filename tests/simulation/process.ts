@@ -54,6 +54,8 @@ export class Process implements Host {
   #stopByMs = Infinity;
   /** Messages that shutdowns reported as unfinished. */
   unfinished = 0;
+  /** Messages that the events `publishFailed` have counted. */
+  failedPublishes = 0;
   alive = true;
   closed = false;
   /** True until it is asked to stop. */
@@ -263,6 +265,7 @@ export class Process implements Host {
     this.simulated.log.seen.add(`event ${event.type}`);
     this.events.set(event.type, (this.events.get(event.type) ?? 0) + 1);
     if (event.type === "shutdownTimedOut") this.unfinished += event.unfinished;
+    if (event.type === "publishFailed") this.failedPublishes += event.count;
     const about = "messageId" in event ? ` attempt ${event.attempt}` : "";
     this.simulated.log.step(this.name, `event ${event.type}${about}`);
     this.flow?.note(event);

@@ -5,6 +5,7 @@
  */
 
 import { PublishManyError, PublishUncertainError } from "../../core/errors.ts";
+import { codeOf } from "../../core/thrown.ts";
 import type { HandlerContext } from "../../runtime/api/context.ts";
 import { CountedAbort } from "../fixtures/counted_abort.ts";
 import { foreignBody, KNOWN_URNS, type Message, type MessageKind, UNKNOWN_URN } from "./message.ts";
@@ -15,10 +16,14 @@ import { GATE_HEADER } from "./publish.ts";
 const GRACE_MS = 1_000;
 /** A history has no more messages than this. */
 const MAX_MESSAGES = 60;
+/** The codes of the caller's mistakes: a delay that the broker lacks, and a publish after the close. */
+const MISTAKES: readonly unknown[] = ["unsupported", "closed"];
 
 /** Publishes new messages, in every way the client has. */
 export class Publisher {
   readonly #process: Process;
+  /** The messages whose callers got an error. One that was cancelled may have failed before. */
+  readonly #failed = { surely: 0, cancelled: 0 };
 
   constructor(process: Process) {
     this.#process = process;
@@ -45,7 +50,7 @@ export class Publisher {
         ...headers,
       })
       : client.publish(urn, { serial: message.serial }, { queue, ...options });
-    this.#follow(message, promise, timeoutMs);
+    this.#follow(message, promise, timeoutMs, options.signal);
   }
 
   /** Several good messages in one call. */
@@ -66,9 +71,12 @@ export class Publisher {
     const label = `publishMany ${batch.map(({ serial }) => `#${serial}`).join(", ")}`;
     calls.follow(label, client.publishMany(items, { timeoutMs }), timeoutMs + GRACE_MS, (error) => {
       batch.forEach((message, i) => {
-        const status = error instanceof PublishManyError ? error.results[i]?.status : undefined;
-        if (error === undefined || status === "confirmed") message.published = "confirmed";
-        else message.published = status === "uncertain" ? "uncertain" : "refused";
+        const result = error instanceof PublishManyError ? error.results[i] : undefined;
+        if (error === undefined || result?.status === "confirmed") message.published = "confirmed";
+        else {
+          message.published = result?.status === "uncertain" ? "uncertain" : "refused";
+          this.#noteFailure(result?.error ?? error);
+        }
       });
     });
   }
@@ -95,6 +103,19 @@ export class Publisher {
     this.#follow(message, promise, -GRACE_MS);
   }
 
+  /** Checks the sum of the events `publishFailed` against what the callers have seen. */
+  checkFailures(reported: number): void {
+    const { surely, cancelled } = this.#failed;
+    if (reported >= surely && reported <= surely + cancelled) return;
+    const { simulated, name } = this.#process;
+    const detail = `${name}: ${reported} reported, ${surely} failed, ${cancelled} cancelled`;
+    simulated.log.broken("every failed publish is counted once", detail);
+  }
+
+  #noteFailure(error: unknown, signal?: AbortSignal): void {
+    if (!MISTAKES.includes(codeOf(error))) this.#failed[signal?.aborted ? "cancelled" : "surely"]++;
+  }
+
   #calledOff(): { readonly signal: AbortSignal } {
     const { simulated, signals } = this.#process;
     const { chance, time } = simulated;
@@ -105,11 +126,19 @@ export class Publisher {
     return { signal: off.signal };
   }
 
-  #follow(message: Message, promise: Promise<unknown>, timeoutMs: number): void {
+  #follow(
+    message: Message,
+    promise: Promise<unknown>,
+    timeoutMs: number,
+    signal?: AbortSignal,
+  ): void {
     const label = `publish #${message.serial} (${message.kind})`;
     this.#process.calls.follow(label, promise, timeoutMs + GRACE_MS, (error) => {
       if (error === undefined) message.published = "confirmed";
-      else message.published = error instanceof PublishUncertainError ? "uncertain" : "refused";
+      else {
+        message.published = error instanceof PublishUncertainError ? "uncertain" : "refused";
+        this.#noteFailure(error, signal);
+      }
     });
   }
 }

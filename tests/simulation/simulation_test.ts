@@ -178,5 +178,6 @@ const EVENTS = [
   "settleFailed",
   "lateResult",
   "receiveFailed",
+  "publishFailed",
   "shutdownTimedOut",
 ];

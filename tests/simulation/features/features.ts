@@ -14,6 +14,7 @@ import {
   addLineOutage,
 } from "./fair.ts";
 import { PartnerError } from "./handlers.ts";
+import { STALL_AFTER_MS } from "./rules/signs_of_life.ts";
 import type { Outage, StoreName } from "./stores.ts";
 import { urnOf, type Work } from "./work.ts";
 import { HORIZON_MS, type World } from "./world.ts";
@@ -78,6 +79,8 @@ export const FEATURES: readonly Feature[] = [
     share: 0.3,
     add(world): void {
       for (const work of [world.works[0]!, ...some(world, 0.02)]) work.durationMs = LONG_JOB_MS;
+      if (!world.has("progress")) return;
+      world.settings.options = { ...world.settings.options, stallAfterMs: STALL_AFTER_MS };
     },
   },
   {

@@ -81,6 +81,7 @@ test(
       "unknown job failed",
       "dropped job failed",
       "hook",
+      "stall behind silent handlers",
       "event tickSkipped",
       "event writeFailed",
       "event rateLimitStoreFailed",

@@ -15,6 +15,8 @@ import { CLAIM_DEFER_MS, CLAIM_LEASE_MS, type World } from "./world.ts";
 
 /** The time of the hook `onFinalFailure`, in milliseconds. */
 const HOOK_MS = 50;
+/** A long job of the big tenant reports its progress so often, in milliseconds. */
+const STEP_MS = 4_000;
 
 /** The error that opens the circuit. */
 export class PartnerError extends Error {}
@@ -91,9 +93,23 @@ class UserCode {
   }
 
   async job(ctx: JobContext): Promise<number> {
-    if (this.#world.has("progress")) ctx.progress({ attempt: ctx.attempt });
+    const { n, tenant, durationMs } = this.#world.byId.get(ctx.messageId)!;
+    if (this.#world.has("progress")) {
+      ctx.progress({ attempt: ctx.attempt });
+      if (tenant === "big" && durationMs > STEP_MS) void this.#reportSteps(ctx);
+    }
     await this.handle(ctx);
-    return this.#world.byId.get(ctx.messageId)!.n;
+    return n;
+  }
+
+  async #reportSteps(ctx: JobContext): Promise<void> {
+    const taken = this.#client.held.get(ctx.headers);
+    for (let step = 1;; step++) {
+      await this.#client.clock.sleep(STEP_MS, ctx.signal);
+      if (!taken?.isRunning || ctx.signal.aborted) return;
+      ctx.progress({ attempt: ctx.attempt, step });
+      this.#world.tell((rule) => rule.progressed?.(taken));
+    }
   }
 
   /** One call of a handler. It ends early when its signal aborts. */

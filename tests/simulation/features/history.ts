@@ -20,12 +20,13 @@ import { Line } from "./rules/line.ts";
 import { Memory } from "./rules/memory.ts";
 import { Progress } from "./rules/progress.ts";
 import { Repeats } from "./rules/repeats.ts";
+import { SignsOfLife } from "./rules/signs_of_life.ts";
 import { Starts } from "./rules/starts.ts";
 import { Turns } from "./rules/turns.ts";
 import type { Work } from "./work.ts";
 import { World } from "./world.ts";
 
-const RULES = [Repeats, Starts, Memory, Progress, FinalStates];
+const RULES = [Repeats, Starts, Memory, Progress, FinalStates, SignsOfLife];
 const FAIR_RULES = [...RULES, Line, Turns];
 
 /** The interval at which the rules look at the whole history, in milliseconds. */

@@ -62,6 +62,8 @@ export interface Rule {
   /** Comes before `handlerBegins`, with the number that the handler sees. */
   attemptBegins?(taken: Taken, attempt: number): void;
   handlerBegins?(taken: Taken): void;
+  /** A running job reports new progress. */
+  progressed?(taken: Taken): void;
   handlerReturned?(taken: Taken): void;
   /** A delivery ends without its settle: by a kill, a stop past its deadline, or the broker's will. */
   cutOff?(taken: Taken): void;

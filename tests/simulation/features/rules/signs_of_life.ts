@@ -1,0 +1,38 @@
+/**
+ * Rule 9: a worker whose slots are busy is not stalled while one of its jobs reports new progress.
+ *
+ * @module
+ */
+
+import type { BabelQueueEvent } from "@bq/core";
+import type { Taken } from "../broker.ts";
+import type { Client } from "../client.ts";
+import type { Rule, World } from "../world.ts";
+
+/** The option `stallAfterMs` where long jobs report progress. It is shorter than such a job. */
+export const STALL_AFTER_MS = 10_000;
+
+export class SignsOfLife implements Rule {
+  readonly #world: World;
+  /** When each delivery last reported progress. */
+  readonly #progressAtMs: Map<Taken, number> = new Map();
+
+  constructor(world: World) {
+    this.#world = world;
+  }
+
+  progressed(taken: Taken): void {
+    this.#progressAtMs.set(taken, this.#world.time.nowMs);
+  }
+
+  event(client: Client, event: BabelQueueEvent): void {
+    if (event.type !== "stalled" || event.reason !== "handlersBusy") return;
+    const world = this.#world;
+    world.log.seen.add("stall behind silent handlers");
+    for (const taken of client.held.values()) {
+      const atMs = this.#progressAtMs.get(taken) ?? -Infinity;
+      if (!taken.isRunning || world.time.nowMs - atMs >= STALL_AFTER_MS) continue;
+      world.broken("9 progress is a sign of life", `${client.name} runs ${taken.work}`);
+    }
+  }
+}

@@ -12,13 +12,11 @@ import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts
 import { IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 import { FEATURES, sqsHarness } from "./harness.ts";
 
-/** Only the long run restarts the broker; the short run shares one. */
-const own = !IS_SHORT_RUN;
-const ignore = await absentSqs({ own });
-const broker = brokerOfFile(ignore, () => startSqs({ own }));
+const ignore = await absentSqs();
+const broker = brokerOfFile(ignore, () => startSqs());
 const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 
-testTransport(run, "sqs", () => sqsHarness(broker()), { ...FEATURES, restartBroker: own });
+testTransport(run, "sqs", () => sqsHarness(broker()), FEATURES);
 
 testTransport(
   (name, fn) => name.includes("flow:") && run(name, fn),
@@ -26,3 +24,15 @@ testTransport(
   () => sqsHarness(broker(), { fifo: true }),
   FEATURES,
 );
+
+// A server that stores its messages at times leaves a request unanswered, so only the restarts get one.
+if (!IS_SHORT_RUN) {
+  const ignore = await absentSqs({ own: true });
+  const storing = brokerOfFile(ignore, () => startSqs({ own: true }));
+  testTransport(
+    (name, fn) => name.includes("the broker was restarted") && test(name, fn, { ignore }),
+    "sqs",
+    () => sqsHarness(storing()),
+    { ...FEATURES, restartBroker: true },
+  );
+}

@@ -55,7 +55,8 @@ test("a server with an untrusted authority is refused, and that is fatal", async
   await bq.close();
 }, { ignore });
 
-for (const host of ["localhost", "127.0.0.1"]) {
+// Deno runs the tests with net access to 127.0.0.1 alone, so Bun and Node try the name.
+for (const host of "Deno" in globalThis ? ["127.0.0.1"] : ["localhost", "127.0.0.1"]) {
   test(`over TLS to ${host}, a missing virtual host is named, and is fatal`, async () => {
     const url = `${broker().tlsUrl!.replace("127.0.0.1", host)}/shop`;
     const clientOptions = { ca: certificates.ca, family: 4 };

@@ -30,7 +30,7 @@ const secret = btoa("the secret of the example");
 
 const ignore = await absentSqs({ own: true }) || await absentRedis({ own: true }) ||
   absentWorkerd();
-const sqs = brokerOfFile(ignore, () => startSqs({ own: true }));
+const sqs = brokerOfFile(ignore, () => startSqs({ own: true, stores: false }));
 const redis = brokerOfFile(ignore, () => startRedis({ own: true }));
 
 exampleTests({

@@ -48,7 +48,7 @@ const exchange = pythonTests<RunningBroker, SqsExchange>({
   ignore: await absentSqs({ own: true }) || await absentPython("sqs"),
   headers: { tenant: "7" },
   async start() {
-    const broker = await startSqs({ own: true });
+    const broker = await startSqs({ own: true, stores: false });
     // As the SDK takes it.
     return { ...broker, url: `sqs://us-east-1?endpoint=${encodeURIComponent(broker.url)}` };
   },

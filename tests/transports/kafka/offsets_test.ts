@@ -78,7 +78,10 @@ for (const { name, options, reading } of CLIENTS) {
       const mend = (): void => void Reflect.set(owner, method, read);
       group.onClose(mend);
       Reflect.set(owner, method, () => Promise.reject(new Error("no offsets today")));
-      const { bq, seen } = group.client(queue, { stallAfterMs: 2_000 }, group.transport(options()));
+      // kafkajs gives up after about ten seconds, so the fixture's short session could end first, with its own error.
+      const times = { sessionTimeoutMs: 30_000, rebalanceTimeoutMs: 60_000 };
+      const transport = group.transport({ ...options(), ...times });
+      const { bq, seen } = group.client(queue, { stallAfterMs: 2_000 }, transport);
       let handled = 0;
       bq.handle(U, () => void handled++);
       group.work(bq);

@@ -34,23 +34,32 @@ async function onSql(executor: SqlExecutor<unknown>, close: Stores["close"]): Pr
   return { companion: sqlCompanion(executor), marks, close };
 }
 
+/** Counts the calls of a method. It changes the prototype, because a method of the instance makes a wrapped client. */
+function count(prototype: Record<string, (...args: unknown[]) => unknown>, name: string): void {
+  const method = prototype[name]!;
+  prototype[name] = function (...args: unknown[]): unknown {
+    calls++;
+    return method.apply(this, args);
+  };
+}
+
+// A pool has one connection, so that its calls keep their order. Over several, the write of cancelable timers can
+// overtake their read, which costs a further call.
 const CLIENTS = {
   pg(): Promise<Stores> {
-    const pool = new (require("pg").Pool)({ connectionString: url }).on("release", () => calls++);
+    const pool = new (require("pg").Pool)({ connectionString: url, max: 1 });
+    pool.on("release", () => calls++);
     return onSql(pgExecutor(pool), () => pool.end());
   },
   mysql2(): Promise<Stores> {
-    const pool = require("mysql2/promise").createPool(url).on("release", () => calls++);
+    const pool = require("mysql2/promise").createPool({ uri: url, connectionLimit: 1 });
+    // It has no event for a connection that goes straight to a waiting call.
+    count(Object.getPrototypeOf(pool.pool), "getConnection");
     return onSql(mysqlExecutor(pool), () => pool.end());
   },
   ioredis(): Stores {
     const Redis = require("ioredis");
-    // A method of the instance would make it a wrapped client.
-    const { sendCommand } = Redis.prototype;
-    Redis.prototype.sendCommand = function (...args: unknown[]): unknown {
-      calls++;
-      return sendCommand.apply(this, args);
-    };
+    count(Redis.prototype, "sendCommand");
     const client = new Redis(url);
     const close = () => client.quit();
     return { companion: redisCompanion(client), marks: redisStore(client), close };

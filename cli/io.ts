@@ -30,6 +30,6 @@ export interface Io {
   readonly cwd: string;
   /** Aborted by Ctrl-C. */
   readonly signal: AbortSignal;
-  /** The name by which the command was started, for shell completion. The default is `bq`. */
+  /** The name by which the command was started, for help, hints and shell completion. The default is `bq`. */
   readonly name?: "bq" | "babelqueue";
 }

@@ -34,6 +34,9 @@ const EXIT_CODES = `
 Exit codes:
   0 done, 1 failed, 2 usage, 3 partly done, 4 broker or companion unreachable, 130 interrupted`;
 
+/** `bq` where the help shows a command line. A line break may follow it. */
+const COMMAND_IN_HELP = /\bbq(?=\s+[a-z])/g;
+
 /**
  * Runs one command of `bq`.
  *
@@ -59,8 +62,9 @@ export async function run(args: readonly string[], io: Io): Promise<number> {
 }
 
 function programOf(session: Session): CommandUnknownOpts {
-  const { out, io } = session;
-  const program = new Command("bq")
+  const { out, io, name } = session;
+  const renamed = (help: string): string => help.replace(COMMAND_IN_HELP, name);
+  const program = new Command(name)
     .description("Inspect BabelQueue queues and manage dead letters, on seven brokers.")
     .version(VERSION)
     .option("--url <url>", "the broker; or set BQ_URL, or write bq.config.ts")
@@ -73,8 +77,8 @@ function programOf(session: Session): CommandUnknownOpts {
     .showHelpAfterError("Add --help to see options and examples.")
     .configureHelp({ showGlobalOptions: true })
     .configureOutput({
-      writeOut: (text) => out.text(text.replace(/\n$/, "")),
-      writeErr: (text) => text.trimEnd().split("\n").forEach((line) => out.note(line)),
+      writeOut: (text) => out.text(renamed(text).replace(/\n$/, "")),
+      writeErr: (text) => renamed(text).trimEnd().split("\n").forEach((line) => out.note(line)),
       // It quotes what it does not understand, which may be a URL of any form.
       outputError: (text, write) => write(out.redact(text).replace(/:\/\/[^\s']+/g, "://…")),
       getOutHelpWidth: () => io.stdout.columns || 100,

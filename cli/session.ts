@@ -35,6 +35,8 @@ const CLOSE_TIMEOUT_MS = 2_000;
 export class Session {
   readonly io: Io;
   readonly out: Output;
+  /** The name that starts this command, for help and hints. Under `babelqueue`, `bq` may be another program. */
+  readonly name: NonNullable<Io["name"]>;
   /** Set before a command runs. */
   options: GlobalOptions = { timeout: 8 };
   /** The exit code, unless the command throws. */
@@ -64,6 +66,7 @@ export class Session {
   constructor(io: Io) {
     this.io = io;
     this.out = new Output(io);
+    this.name = io.name ?? "bq";
   }
 
   /** The content of `bq.config.ts`; empty without one. */

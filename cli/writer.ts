@@ -136,8 +136,8 @@ export async function write(
   if (count === 0 && !left && action !== "import") {
     if (examined === 0) {
       const hint = plan.timers
-        ? "'bq timers list' shows all"
-        : "'bq stats' lists the dead-letter queues";
+        ? `'${session.name} timers list' shows all`
+        : `'${session.name} stats' lists the dead-letter queues`;
       out.note(`No ${noun} in '${queue}'. ${hint}.`);
     } else if (writer.id) {
       out.note(`No ${noun} has the id '${writer.id}'. To filter, use --where.`);

@@ -10,7 +10,7 @@ import { examples } from "../arguments.ts";
 import type { Session } from "../session.ts";
 
 /** Adds the commands. They know the commands that were added before. */
-export function addCompletion(program: CommandUnknownOpts, { io }: Session): void {
+export function addCompletion(program: CommandUnknownOpts, { io, name }: Session): void {
   const root = tab(program as unknown as Parameters<typeof tab>[0], {
     completionCommandName: "completion",
   });
@@ -20,7 +20,7 @@ export function addCompletion(program: CommandUnknownOpts, { io }: Session): voi
     .description("print a shell completion script")
     .addOption(
       new Option("--name <name>", "the name that you type to start this command")
-        .choices(["bq", "babelqueue"]).default(io.name ?? "bq"),
+        .choices(["bq", "babelqueue"]).default(name),
     )
     .addHelpText(
       "after",
@@ -30,8 +30,8 @@ export function addCompletion(program: CommandUnknownOpts, { io }: Session): voi
         "source <(babelqueue completion zsh --name babelqueue)",
       ),
     )
-    .action((shell, { name }) =>
-      void io.stdout.write(printedBy(() => root.setup(name, name, shell)))
+    .action((shell, { name: typed }) =>
+      void io.stdout.write(printedBy(() => root.setup(typed, typed, shell)))
     );
   (named("complete") as Command<[string[]]>)
     .action((words) => void io.stdout.write(printedBy(() => root.parse(words))));

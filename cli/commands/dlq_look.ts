@@ -38,12 +38,12 @@ export const TERMINAL_ROWS = 50;
 
 /** Adds the commands to `dlq`. */
 export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
-  const { out, io } = session;
+  const { out, io, name } = session;
   const screenful = (): number | undefined =>
     io.stdout.isTTY && !out.json ? TERMINAL_ROWS : undefined;
   const none = async (queue: string, filtered: unknown): Promise<void> => {
     const matches = filtered ? " matches" : "";
-    out.note(`No message in '${queue}'${matches}. 'bq stats' lists the dead-letter queues.`);
+    out.note(`No message in '${queue}'${matches}. '${name} stats' lists the dead-letter queues.`);
     await explainEmpty(session, await session.client(), [queue]);
   };
 
@@ -85,7 +85,7 @@ export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
         }${shown}. The largest:`,
       );
       const filter = shellWord(largest[0].filter);
-      out.note({ text: `  bq dlq ls ${shellWord(queue)} --where ${filter}`, style: "cyan" });
+      out.note({ text: `  ${name} dlq ls ${shellWord(queue)} --where ${filter}`, style: "cyan" });
     });
 
   dlq.command("ls")

@@ -93,7 +93,7 @@ async function jobOf(
   throw new UsageError(`Cannot ${verb} job '${id}': ${NO_RECORD}`);
 }
 
-function show({ out }: Session, bq: BabelQueue, job: JobDetails): void {
+function show({ out, name: command }: Session, bq: BabelQueue, job: JobDetails): void {
   const errorOf = ({ error }: JobDetails): string | undefined =>
     error && out.redact(`${error.name}: ${error.message}`);
   const { state, sinceMs, attempt, failedParts = [] } = job;
@@ -124,7 +124,7 @@ function show({ out }: Session, bq: BabelQueue, job: JobDetails): void {
   for (const queue of new Set(failed.map(({ queue }) => queue!))) {
     const where = filterOf(failed.find((one) => one.queue === queue)!);
     const source = shellWord(bq.internals.deadLetterQueueOf(queue));
-    out.note(`To see a dead letter: bq dlq show ${source} --where ${shellWord(where)}`);
+    out.note(`To see a dead letter: ${command} dlq show ${source} --where ${shellWord(where)}`);
   }
 }
 

@@ -125,7 +125,9 @@ async function change(
     const own = action === "resume"
       ? " A worker that was paused by its own code stays paused."
       : "";
-    out.note(`The change is stored; 'bq workers' shows which workers have applied it.${own}`);
+    out.note(
+      `The change is stored; '${session.name} workers' shows which workers have applied it.${own}`,
+    );
   }
   session.exitCode = exitCodeOfReport(queue, report);
   // One broker can have two host names, and its workers then read the companion that was skipped.

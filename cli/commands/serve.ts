@@ -55,7 +55,7 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
         session.out.problem(
           "warning",
           `This broker does not list its queues, so /metrics covers only '${bq.internals.queue}' ` +
-            "and the queues that a companion knows. Name the queues, as in 'bq serve orders mail'.",
+            `and the queues that a companion knows. Name the queues, as in '${session.name} serve orders mail'.`,
         );
       }
       const { label } = session;

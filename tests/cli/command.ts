@@ -27,6 +27,7 @@ export interface Surroundings {
   /** Makes all three streams a terminal of this width. */
   readonly columns?: number;
   readonly signal?: AbortSignal;
+  readonly name?: "babelqueue";
 }
 
 const ROOT = resolve(import.meta.dirname!, "../..");
@@ -79,6 +80,7 @@ export async function bq(args: readonly string[], given: Surroundings = {}): Pro
     env: { NO_COLOR: "1", TMPDIR: join(ROOT, ".out"), ...env },
     cwd,
     signal,
+    name: given.name,
   });
   return { code, ...printed };
 }

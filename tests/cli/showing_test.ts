@@ -118,6 +118,49 @@ test("completion serves the name babelqueue, and then never calls bq", async () 
   assert.match(stderr, /bq, babelqueue/);
 });
 
+test("under the name babelqueue, no help shows a command line of bq", async () => {
+  const helpOf = async (path: string[]): Promise<string[]> => {
+    const { stdout } = ended(await bq([...path, "--help"], { name: "babelqueue" }));
+    assert.ok(stdout.startsWith(["Usage: babelqueue", ...path].join(" ")), stdout);
+    const listed = stdout.split("\nCommands:\n")[1]?.split("\n\n")[0] ?? "";
+    const helps = [stdout];
+    for (const [, command] of listed.matchAll(/^ {2}(?!help\b)([a-z]+)/gm)) {
+      helps.push(...await helpOf([...path, command!]));
+    }
+    return helps;
+  };
+  const all = (await helpOf([])).join("");
+  assert.match(all, /^ {2}babelqueue dlq drop orders\.dlq /m);
+  assert.match(all, /\| babelqueue check --json/);
+  assert.match(all, /\bbq\.config\.ts\b/);
+  assert.deepEqual(all.match(/.*\bbq\s.*/g), null);
+  assert.match(ended(await bq(["--help"])).stdout, /^Usage: bq [^]*^ {2}bq stats$/m);
+});
+
+test("a hint names the command as it was started, and leaves a message's text alone", async () => {
+  const store = new MemoryStore();
+  const worker = new BabelQueue(memory({ store }), {
+    maxAttempts: 1,
+    deadLetter: true,
+    onEvent() {},
+  });
+  worker.handle(URN, () => Promise.reject(new Error("bq load has failed")));
+  await worker.publish(URN, {});
+  await worker.consume({ waitMs: 0 });
+  await worker.close();
+  const given = {
+    cwd: folderWithConfig({ transport: () => memory({ store }) }),
+    name: "babelqueue",
+  } as const;
+  const groups = ended(await bq(["dlq", "groups", "default.dlq"], given));
+  assert.match(groups.stdout, /bq load has failed/);
+  assert.match(groups.stderr, /^ {2}babelqueue dlq ls default\.dlq --where /m);
+  for (const command of [["ls"], ["redrive", "--yes"]]) {
+    const { stderr } = await bq(["dlq", ...command, "other.dlq"], given);
+    assert.match(stderr, /'babelqueue stats' lists/);
+  }
+});
+
 test("rates are the mean of half a minute, and tell when a queue is empty", () => {
   const meter = new RateMeter();
   const at = (seconds: number, ready: number | null, deadLetters = 0) =>

@@ -197,6 +197,11 @@ export function connectionError(doing: string, error: unknown): ConnectionError 
   return new ConnectionError(`Cannot ${doing}: ${textOf(error)}`, { cause: error, fatal });
 }
 
+/** Returns true when an adapter has refused an option, which no further try can mend. */
+export function isRefusedOption(error: unknown): boolean {
+  return error instanceof BabelQueueError && error.code === "invalid_option";
+}
+
 /** Advice for each failure of TLS. */
 const TLS_HINTS = {
   certificate:

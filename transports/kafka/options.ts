@@ -42,7 +42,8 @@ export interface GroupOptions {
    */
   readonly sessionTimeoutMs?: number;
   /**
-   * Time that the broker gives the members to join again when a member joins or leaves.
+   * Time that the broker gives the members to join again when a member joins or leaves. With
+   * `platformaticClient` it must be at least `sessionTimeoutMs`.
    *
    * @default {60000}
    */

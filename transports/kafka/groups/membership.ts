@@ -23,7 +23,14 @@ import type {
   PartitionCommit,
   PartitionOffset,
 } from "../client.ts";
-import { connectionError, isMovedOn, isTlsFailure, textOf, whenReady } from "../errors.ts";
+import {
+  connectionError,
+  isMovedOn,
+  isRefusedOption,
+  isTlsFailure,
+  textOf,
+  whenReady,
+} from "../errors.ts";
 import { noLeaderText } from "../records/partitions.ts";
 import { LogChanges } from "./log_changes.ts";
 import type { ReceivedBatch } from "./partition_state.ts";
@@ -159,6 +166,7 @@ export class Membership {
    *
    * @param signal Ends the attempts.
    * @throws {ConnectionError} when that cannot be done.
+   * @throws {BabelQueueError} `invalid_option` for times that the client does not take.
    */
   join(signal?: AbortSignal): Promise<void> {
     if (this.#starting !== undefined) return this.#starting;
@@ -226,7 +234,7 @@ export class Membership {
       this.#wasMember = true;
     } catch (error) {
       if (over.aborted) throw closedError(doing, "it was closed meanwhile");
-      throw this.errorOf(error);
+      throw isRefusedOption(error) ? error : this.errorOf(error);
     } finally {
       end();
     }

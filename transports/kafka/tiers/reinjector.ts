@@ -27,7 +27,7 @@ import {
   type ConnectionContext,
   withConnection,
 } from "../connection.ts";
-import { connectionError, textOf } from "../errors.ts";
+import { connectionError, isRefusedOption, textOf } from "../errors.ts";
 import { Membership } from "../groups/membership.ts";
 import type { ReceivedBatch } from "../groups/partition_state.ts";
 import { forwardRecord, relatedTopic, topicOf } from "../message.ts";
@@ -307,7 +307,7 @@ export class Reinjection {
    *
    * @param signal Ends it.
    * @param onFatal A worker restarts: its retries need the re-injector, and an operator may remove the cause.
-   * @throws {ConnectionError} with `fatal: true`, unless it restarts.
+   * @throws {BabelQueueError} `invalid_option`, or a `ConnectionError` with `fatal: true`, unless it restarts.
    */
   async run(signal: AbortSignal, onFatal: "throw" | "restart" = "throw"): Promise<void> {
     this.#signal = signal;
@@ -324,6 +324,7 @@ export class Reinjection {
           }
         } catch (error) {
           if (signal.aborted) break;
+          if (isRefusedOption(error) && onFatal === "throw") throw error;
           const cause = connectionError("serve the retry tiers", error);
           if (cause.fatal && onFatal === "throw") throw cause;
           this.#warn(`${cause.message}; retried and delayed messages wait meanwhile`);

@@ -7,6 +7,7 @@
 import {
   closedError,
   firstOf,
+  refuseOption,
   type SignalOptions,
   systemClock,
   type TlsOptions,
@@ -202,6 +203,11 @@ class Platformatic implements KafkaClient {
   }
 
   consumer(setup: ConsumerSetup): KafkaConsumer {
+    const { sessionTimeoutMs, rebalanceTimeoutMs } = setup;
+    if (rebalanceTimeoutMs < sessionTimeoutMs) {
+      const bound = `at least sessionTimeoutMs, ${sessionTimeoutMs}, with @platformatic/kafka`;
+      refuseOption("rebalanceTimeoutMs", rebalanceTimeoutMs, bound);
+    }
     return new PlatformaticMember(this.#common(), setup, this.#clients);
   }
 

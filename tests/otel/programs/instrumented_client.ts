@@ -35,10 +35,14 @@ async function onSql(executor: SqlExecutor<unknown>, close: Stores["close"]): Pr
 }
 
 /** Counts the calls of a method. It changes the prototype, because a method of the instance makes a wrapped client. */
-function count(prototype: Record<string, (...args: unknown[]) => unknown>, name: string): void {
+function count(
+  prototype: Record<string, (...args: unknown[]) => unknown>,
+  name: string,
+  counts: (first: unknown) => boolean = () => true,
+): void {
   const method = prototype[name]!;
   prototype[name] = function (...args: unknown[]): unknown {
-    calls++;
+    if (counts(args[0])) calls++;
     return method.apply(this, args);
   };
 }
@@ -59,7 +63,12 @@ const CLIENTS = {
   },
   ioredis(): Stores {
     const Redis = require("ioredis");
-    count(Redis.prototype, "sendCommand");
+    // The check of the server's role runs on a timer.
+    count(
+      Redis.prototype,
+      "sendCommand",
+      (command) => Object(command).name.toLowerCase() !== "info",
+    );
     const client = new Redis(url);
     const close = () => client.quit();
     return { companion: redisCompanion(client), marks: redisStore(client), close };

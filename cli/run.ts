@@ -64,6 +64,8 @@ export async function run(args: readonly string[], io: Io): Promise<number> {
 function programOf(session: Session): CommandUnknownOpts {
   const { out, io, name } = session;
   const renamed = (help: string): string => help.replace(COMMAND_IN_HELP, name);
+  const notes = (text: string): void =>
+    text.trimEnd().split("\n").forEach((line) => out.note(line));
   const program = new Command(name)
     .description("Inspect BabelQueue queues and manage dead letters, on seven brokers.")
     .version(VERSION)
@@ -78,9 +80,9 @@ function programOf(session: Session): CommandUnknownOpts {
     .configureHelp({ showGlobalOptions: true })
     .configureOutput({
       writeOut: (text) => out.text(renamed(text).replace(/\n$/, "")),
-      writeErr: (text) => renamed(text).trimEnd().split("\n").forEach((line) => out.note(line)),
+      writeErr: (text) => notes(renamed(text)),
       // It quotes what it does not understand, which may be a URL of any form.
-      outputError: (text, write) => write(out.redact(text).replace(/:\/\/[^\s']+/g, "://…")),
+      outputError: (text) => notes(out.redact(text).replace(/:\/\/[^\s']+/g, "://…")),
       getOutHelpWidth: () => io.stdout.columns || 100,
       getOutHasColors: () => false,
       getErrHasColors: () => false,

@@ -137,7 +137,7 @@ test("under the name babelqueue, no help shows a command line of bq", async () =
   assert.match(ended(await bq(["--help"])).stdout, /^Usage: bq [^]*^ {2}bq stats$/m);
 });
 
-test("a hint names the command as it was started, and leaves a message's text alone", async () => {
+test("a hint names the command as it was started, and leaves the user's text alone", async () => {
   const store = new MemoryStore();
   const worker = new BabelQueue(memory({ store }), {
     maxAttempts: 1,
@@ -154,6 +154,7 @@ test("a hint names the command as it was started, and leaves a message's text al
   } as const;
   const groups = ended(await bq(["dlq", "groups", "default.dlq"], given));
   assert.match(groups.stdout, /bq load has failed/);
+  assert.match(ended(await bq(["bq stats"], given), 2).stderr, /unknown command 'bq stats'/);
   assert.match(groups.stderr, /^ {2}babelqueue dlq ls default\.dlq --where /m);
   for (const command of [["ls"], ["redrive", "--yes"]]) {
     const { stderr } = await bq(["dlq", ...command, "other.dlq"], given);

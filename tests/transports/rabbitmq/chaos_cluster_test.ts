@@ -111,6 +111,10 @@ it(
     await dispensable(second, cluster);
     await second.freeze();
     await progress().finally(() => second.thaw());
+    await progress();
+    // A spare delay queue that a worker has declared in the freeze gets its replica on that node only at a restart.
+    await second.shutDown();
+    await second.start();
     for (const node of cluster.nodes) {
       await dispensable(node, cluster);
       await node.tool("rabbitmq-upgrade", "drain");

@@ -80,7 +80,7 @@ export async function bq(args: readonly string[], given: Surroundings = {}): Pro
     env: { NO_COLOR: "1", TMPDIR: join(ROOT, ".out"), ...env },
     cwd,
     signal,
-    name: given.name,
+    ...(given.name && { name: given.name }),
   });
   return { code, ...printed };
 }

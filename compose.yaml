@@ -1,6 +1,6 @@
 # The servers of the tests, for a machine that has Docker:
 #
-#   docker compose up --wait && env $(cat tests/fixtures/brokers/compose.env) npm test
+#   docker compose up --wait && env $(cat tests/fixtures/brokers/compose.env) npm test -- --short
 #
 # This file was validated with `docker compose config`. It has not been run.
 # The settings follow the launchers in tests/fixtures/brokers/.

@@ -5,10 +5,10 @@
  */
 
 /**
- * The lowest level that runs a file: `deno test`, `npm test` or `npm run test:all`. A level includes those
- * before it. `live` needs a cloud service, and runs only on request.
+ * The lowest level that runs a file: `deno test`, `npm test`, `npm test -- --short` or `npm run test:all`.
+ * A level includes those before it. `live` needs a cloud service, and runs only on request.
  */
-export type Level = "unit" | "short" | "long" | "live";
+export type Level = "unit" | "quick" | "short" | "long" | "live";
 
 /** What a test file says about itself. */
 export interface Tags {
@@ -16,7 +16,7 @@ export interface Tags {
   readonly level: Level;
   /**
    * `@portable`: the level from which Bun and Node run it too. With `smoke`, the short run takes a few cases of
-   * the transport suite there, and the long run all.
+   * the transport suite there, and the long run all. The quick run treats its files as the short run does.
    */
   readonly portable: "short" | "smoke" | "long" | undefined;
   /** `@browser`: it runs on Node alone, because on Deno Playwright needs every permission. */
@@ -28,7 +28,7 @@ export interface Tags {
 /** The values that each tag allows. */
 const VALUES: ReadonlyMap<string, readonly string[]> = new Map([
   ["module", [""]],
-  ["level", ["unit", "short", "long", "live"]],
+  ["level", ["unit", "quick", "short", "long", "live"]],
   ["portable", ["short", "smoke", "long"]],
   ["browser", [""]],
   ["slow", [""]],
@@ -50,7 +50,7 @@ export function readTags(file: string, source: string): Tags {
   }
   if (!tags.has("level")) {
     throw new Error(
-      `Cannot run '${file}': its module comment needs '@level unit', '@level short' or '@level long'`,
+      `Cannot run '${file}': its module comment needs '@level' with unit, quick, short or long`,
     );
   }
   return {

@@ -5,7 +5,7 @@
  */
 
 import { SMOKE_SET } from "../tests/fixtures/smoke.ts";
-import type { Platform } from "../tests/fixtures/harness.ts";
+import { environment, type Platform } from "../tests/fixtures/harness.ts";
 import { filesIn } from "./files.ts";
 import { readTags, type Tags } from "./levels.ts";
 import { oldestLock } from "./oldest_clients.ts";
@@ -27,7 +27,8 @@ const PERMISSIONS: readonly string[] = [
   "--no-prompt",
   "--allow-read",
   "--allow-write=.out",
-  "--allow-net=127.0.0.1",
+  // A user's Kafka usually tells its clients to connect to `localhost`.
+  `--allow-net=127.0.0.1${environment("BQ_TEST_KAFKA_URL") ? ",localhost" : ""}`,
   "--allow-run",
   // The Azure SDK names the system in its user agent, pino the host in its lines, and the runner counts cores.
   "--allow-sys=osRelease,hostname,cpus",
@@ -36,8 +37,15 @@ const PERMISSIONS: readonly string[] = [
   "--ignore-env",
 ];
 
-/** Stands for the files of the level `unit`: one process runs them all. */
-const UNIT_TESTS = "unit-tests";
+/** Stands for the files of the level `unit`, which share a process. */
+export const UNIT_TESTS = "unit-tests";
+
+/** The three processes of the unit tests on Deno, which take similar times. A file belongs to the first folder that holds it. */
+const UNIT_PARTS: readonly (readonly [job: string, folder: string])[] = [
+  [`${UNIT_TESTS}-healthy-day`, "tests/runtime/healthy_day/"],
+  [`${UNIT_TESTS}-runtime`, "tests/runtime/"],
+  [`${UNIT_TESTS}-others`, "tests/"],
+];
 
 /** Stands for the examples of all documentation: one process checks their types together. */
 const EVERY_EXAMPLE = "documentation";
@@ -55,15 +63,17 @@ export const RUNNERS: readonly Runner[] = [
   {
     name: "plain",
     platform: "deno",
-    files: () => [UNIT_TESTS],
-    args: (file) => ["test", "--no-check", file === UNIT_TESTS ? writeUnitTests() : file],
+    files: () => UNIT_PARTS.map(([job]) => job),
+    args: (
+      file,
+    ) => ["test", "--no-check", file.startsWith(UNIT_TESTS) ? writeUnitTests(file) : file],
   },
   {
     name: "deno",
     platform: "deno",
     files: (short) =>
       filesWith(({ level, browser }) =>
-        !browser && (level === "short" || (level === "long" && !short))
+        !browser && (level === "quick" || level === "short" || (level === "long" && !short))
       ),
     args: (file) => ["test", "--no-check", ...PERMISSIONS, file],
   },
@@ -77,11 +87,9 @@ export const RUNNERS: readonly Runner[] = [
     name: "doc",
     platform: "deno",
     files: () => [EVERY_EXAMPLE],
-    args: (file, short) => [
+    args: (file) => [
       "test",
       "--doc",
-      // `.ci/run` checks the types of the samples beside its other static checks.
-      ...short ? ["--no-check"] : [],
       "--no-prompt",
       ...(file === EVERY_EXAMPLE
         ? [...documented(), "README.md", ...filesIn("docs", ".md"), writeSamples()]
@@ -128,14 +136,19 @@ export const RUNNERS: readonly Runner[] = [
   },
 ];
 
-/** Writes one module that imports every unit test, because `deno test` loads the library anew for each file. */
-function writeUnitTests(): string {
-  const imports = filesWith(({ level }) => level === "unit").map((file) =>
-    `import "../../${file}";\n`
-  );
+/** Returns the files of one process of the unit tests on Deno. */
+export function unitFilesOf(job: string): string[] {
+  return filesWith(({ level }) => level === "unit")
+    .filter((file) => UNIT_PARTS.find(([, folder]) => file.startsWith(folder))?.[0] === job);
+}
+
+/** Writes one module that imports these unit tests, because `deno test` loads the library again for each file. */
+function writeUnitTests(job: string): string {
+  const imports = unitFilesOf(job).map((file) => `import "../../${file}";\n`);
+  const path = `.out/unit/${job}.ts`;
   Deno.mkdirSync(`${root}.out/unit`, { recursive: true });
-  Deno.writeTextFileSync(`${root}.out/unit/all.ts`, imports.join(""));
-  return ".out/unit/all.ts";
+  Deno.writeTextFileSync(root + path, imports.join(""));
+  return path;
 }
 
 function filesWith(fits: (tags: Tags) => boolean): string[] {

@@ -25,13 +25,14 @@ const SERVERS: Readonly<Record<string, readonly string[]>> = {
   absentPython: ["python"],
   absentQpid: ["qpid"],
   absentRabbitmq: ["rabbitmq", "rabbitmq3"],
-  absentRedis: ["redis", "valkey"],
+  absentRedis: ["redis"],
   absentSql: ["postgres", "mariadb", "mysql"],
   absentSqs: ["elasticmq", "moto"],
+  clientsOfFile: ["postgres", "mariadb", "mysql"],
 };
 
 /** The launchers define those functions, and every test of a broker imports all of them. */
-const LAUNCHER = /^tests\/fixtures\/brokers\/(?!.*_test\.ts$)/;
+const LAUNCHER = /^tests\/fixtures\/(brokers\/(?!.*_test\.ts$)|databases\.ts$)/;
 
 /** Returns the servers that a test file, or a helper that it imports, may ask for. */
 export function serversOf(file: string, short: boolean): string[] {
@@ -40,9 +41,10 @@ export function serversOf(file: string, short: boolean): string[] {
   for (const path of files) {
     if (!/^tests\/.*\.ts$/.test(path) || LAUNCHER.test(path) || !existsSync(root + path)) continue;
     const source = Deno.readTextFileSync(root + path);
-    for (const [name] of source.matchAll(/\babsent[A-Z]\w+/g)) {
+    for (const [name] of source.matchAll(/\b(absent[A-Z]\w+|clientsOfFile)/g)) {
       for (const server of SERVERS[name] ?? []) servers.add(server);
     }
+    if (source.includes('"valkey"')) servers.add("valkey");
     for (const [, imported] of source.matchAll(/(?:from |import[ (])"(\.[^"]+)"/g)) {
       files.add(join(dirname(path), imported!));
     }
@@ -56,9 +58,9 @@ export class Installation {
   readonly #needs: ReadonlyMap<string, readonly string[]>;
   readonly #pending: Set<string>;
 
-  /** Starts to install the missing servers of these files. */
-  constructor(files: readonly string[], short: boolean) {
-    this.#needs = new Map(files.map((file) => [file, serversOf(file, short)]));
+  /** Starts to install the missing servers. `needs` names those of each file. */
+  constructor(needs: ReadonlyMap<string, readonly string[]>) {
+    this.#needs = needs;
     this.#pending = new Set([...this.#needs.values()].flat());
     if (this.#pending.size > 0) void this.#run();
   }
@@ -74,6 +76,8 @@ export class Installation {
     const { stdout } = new Deno.Command(Deno.execPath(), {
       args: ["run", "-A", INSTALLER, ...this.#pending],
       cwd: root,
+      // Without the variable, the installer takes its own start as a request for system packages.
+      env: { BQ_TEST_APT: Deno.env.get("BQ_TEST_APT") ?? "0" },
       stdin: "null",
       stdout: "piped",
     }).spawn();

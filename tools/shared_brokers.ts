@@ -36,7 +36,7 @@ const LAUNCHERS: ReadonlyMap<string, () => Promise<RunningBroker>> = new Map([
 /** Returns the names of the brokers that a test file may use. */
 export function brokersOf(file: string): string[] {
   const names = [...LAUNCHERS.keys()];
-  if (file.endsWith("/conformance_test.ts")) return names;
+  if (file.endsWith("/conformance/brokers_test.ts")) return names;
   return names.filter((name) =>
     file.startsWith(`tests/transports/${name}/`) || file === `tests/promises/${name}_test.ts`
   );

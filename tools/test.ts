@@ -1,69 +1,46 @@
 /**
  * Runs the tests, each file in a process of its own and several at a time, and adds up the counts.
  *
- * - `deno task test`: the short run.
+ * - `deno task test`, or with `--quick`: the quick run, and the suite of each broker whose URL is set.
+ * - `deno task test --short`: the short run, which meets every broker.
+ * - `deno task test --rest`: the short run without the quick one.
  * - `deno task test --short -- tests/core`: a part of the short run.
  * - `deno task test --all`: the long run. It leaves out what has passed on the same sources, unless `--fresh` is given.
  * - `deno task test bun node22`: every test of these runners.
  * - `deno task test deno -- tests/core`: these files and folders.
  *
- * It installs the servers that those files need, unless `BQ_TEST_INSTALL` is 0.
+ * It installs the servers that those files need, unless `BQ_TEST_INSTALL` is 0. System packages need `BQ_TEST_APT=1`.
  * The output of each file stays in `.out/tests/`. `BQ_TEST_JOBS` fixes the number of processes.
  *
  * @module
  */
 
+import { existsSync } from "node:fs";
 import { platformPath } from "../tests/fixtures/harness.ts";
 import { count, type Counts, withoutPassed } from "./count.ts";
-import { filesIn } from "./files.ts";
+import { BROKERS, namedBrokers } from "./named_brokers.ts";
 import { runAll } from "./pool.ts";
 import { Progress } from "./progress.ts";
-import { type Runner, RUNNERS, TEST_FILES } from "./runners.ts";
-import { Installation } from "./servers.ts";
+import { type Job, select, type Selection, slowestFirst, suiteOf } from "./selection.ts";
+import { Installation, serversOf } from "./servers.ts";
 import { SharedBrokers } from "./shared_brokers.ts";
 import { deno, root, run } from "./shell.ts";
 
-const FLAGS: readonly string[] = ["--short", "--all", "--fresh"];
 const PROGRESS_FILE = `${root}.out/long-run.json`;
 const IN_COMPOSE = /needs (redis|rabbitmq|Kafka 4\S*|artemis|pulsar|elasticmq):/;
 const WITH_DOCKER =
-  "docker compose up --wait && env $(cat tests/fixtures/brokers/compose.env) npm test";
+  "docker compose up --wait && env $(cat tests/fixtures/brokers/compose.env) npm test -- --short";
 
-const isShort = Deno.args.length === 0 || Deno.args.includes("--short");
+const { run: runName, jobs: all, named } = await readRequest();
+const isQuick = runName === "quick";
+const isShort = runName !== "long";
 
 /** Time-out of one file, in milliseconds. It ends a process that hangs; each test has its own limit. */
 const FILE_TIMEOUT_MS = isShort ? 1_200_000 : 3_600_000;
 
-/** One file on one runner. */
-interface Job {
-  readonly runner: Runner;
-  readonly file: string;
-}
-
-const separator = Deno.args.includes("--") ? Deno.args.indexOf("--") : Deno.args.length;
-const names = Deno.args.slice(0, separator).filter((name) => !FLAGS.includes(name));
-const paths = Deno.args.slice(separator + 1).map((path) => path.replace(/^\.\/|\/$/g, ""));
-/** Without a runner's name, each of the given files runs once: on Deno, or on Node if it drives a browser. */
-const runsOnce = names.length === 0 && paths.length > 0;
-if (runsOnce) names.push("deno", "node22");
-
-const unknown = names.find((name) => !RUNNERS.some((runner) => runner.name === name));
-if (unknown !== undefined) {
-  console.error(`Cannot run '${unknown}': choose of ${RUNNERS.map((r) => r.name).join(", ")}`);
-  Deno.exit(2);
-}
-
-const all = RUNNERS.filter(({ name }) => names.length === 0 || names.includes(name))
-  .flatMap((runner) => filesOf(runner).map((file) => ({ runner, file })))
-  .filter(fitsRunner);
-if (all.length === 0) {
-  console.error(`Cannot run '${paths.join(" ")}': there is no test file for ${names.join(", ")}`);
-  Deno.exit(2);
-}
-
 await installPlatforms();
 await Deno.mkdir(`${root}.out/tests`, { recursive: true });
-const progress = Deno.args.includes("--all") && !isShort ? await readProgress() : undefined;
+const progress = Deno.args.includes("--all") ? await readProgress() : undefined;
 const results: (Job & Counts)[] = [];
 const jobs: Job[] = [];
 for (const job of all) {
@@ -77,19 +54,14 @@ if (results.length > 0) {
 
 const skips = new Set<string>();
 const files = jobs.map(({ file }) => file);
-const installation = new Installation(
-  Deno.env.get("BQ_TEST_INSTALL") === "0" ? [] : files,
-  isShort,
-);
+const installation = new Installation(new Map(files.map((file) => [file, serversToInstall(file)])));
 // No test file tries again what the installer could not do.
 Deno.env.set("BQ_TEST_INSTALL", "0");
 const brokers = new SharedBrokers(files);
+console.log(`running ${jobs.length} jobs; their output stays in .out/tests/`);
 await runAll(
   slowestFirst(jobs),
-  async (job) => {
-    results.push({ ...job, ...await brokers.serve(job.file, (env) => runJob(job, env)) });
-    if (results.length % 50 === 0) console.log(`${results.length} of ${all.length} files`);
-  },
+  (job) => brokers.serve(job.file, (env) => runJob(job, env)),
   Number(Deno.env.get("BQ_TEST_JOBS")) || undefined,
   ({ file }) => installation.isReady(file),
 );
@@ -102,7 +74,8 @@ if (node !== null && node === platformPath("node24")) {
   console.log(`${node} stood in for Node 22 and Node 24, which npm installs on Linux x64 only`);
 }
 for (const skip of [...skips].sort()) console.log(skip);
-if ([...skips].some((skip) => IN_COMPOSE.test(skip))) {
+if (isQuick) printLeftOut();
+else if ([...skips].some((skip) => IN_COMPOSE.test(skip))) {
   console.log(`Docker can serve the brokers too: ${WITH_DOCKER}`);
 }
 for (const { runner, file } of results.filter(({ failed }) => failed > 0)) {
@@ -111,21 +84,38 @@ for (const { runner, file } of results.filter(({ failed }) => failed > 0)) {
 console.log(summary(results));
 Deno.exit(sum(results, "failed") === 0 ? 0 : 1);
 
-function filesOf(runner: Runner): readonly string[] {
-  if (paths.length === 0) return runner.files(isShort);
-  if (runner.name === "doc" || runner.name === "task") return paths;
-  return paths.flatMap((path) =>
-    path.endsWith(".ts") || runner.files(isShort).includes(path)
-      ? [path]
-      : filesIn(path, "_test.ts").filter((file) =>
-        !isShort || TEST_FILES.get(file)?.level !== "long"
-      )
-  );
+/** Reads the command line and the brokers' URLs. A mistake in either ends the program. */
+async function readRequest(): Promise<Selection & { named: readonly string[] }> {
+  try {
+    const named = await namedBrokers();
+    return { ...select(Deno.args, named), named };
+  } catch (error) {
+    console.error((error as Error).message);
+    Deno.exit(2);
+  }
 }
 
-function fitsRunner({ runner, file }: Job): boolean {
-  if (TEST_FILES.get(file)?.browser) return runner.platform.startsWith("node");
-  return !runsOnce || runner.name === "deno";
+/** The quick run installs no broker whose URL is set. The other runs have tests that must start their own. */
+function serversToInstall(file: string): string[] {
+  if (Deno.env.get("BQ_TEST_INSTALL") === "0") return [];
+  if (!isQuick) return serversOf(file, isShort);
+  if (named.map(suiteOf).includes(file)) return [];
+  return serversOf(file, isShort).filter((server) => !named.includes(server));
+}
+
+function printLeftOut(): void {
+  const met = BROKERS.filter((broker) =>
+    results.some(({ file, passed, failed }) => file === suiteOf(broker) && passed + failed > 0)
+  );
+  const left = BROKERS.filter((broker) => !met.includes(broker));
+  const { length } = select(["--rest"], named).jobs;
+  console.log(`This quick run met ${met.length === 0 ? "no broker" : met.join(", ")}.`);
+  console.log(`It left out these brokers: ${left.join(", ")}.`);
+  console.log(
+    "It also left out SQL servers, killed workers, other SDKs, the command and the samples.",
+  );
+  console.log(`'npm test -- --rest' or 'deno task test --rest' runs those ${length} jobs.`);
+  console.log("'npm run test:all' adds clusters, long trials and every platform in full.");
 }
 
 async function readProgress(): Promise<Progress | undefined> {
@@ -141,30 +131,15 @@ async function readProgress(): Promise<Progress | undefined> {
   return new Progress(tree, Deno.args.includes("--fresh") ? undefined : await read(PROGRESS_FILE));
 }
 
-/** Spreads each folder over the whole run, so that files which compute run beside files which wait. */
-function mixed(jobs: readonly Job[]): Job[] {
-  const folders = [...Map.groupBy(jobs, ({ file }) => folderOf(file)).values()];
-  return folders
-    .flatMap((own, n) =>
-      own.map((job, at) => ({ job, place: (at + n / folders.length / 2) / own.length }))
-    )
-    .sort((left, right) => left.place - right.place)
-    .map(({ job }) => job);
-}
-
-/** Slow files, and jobs of many files, come first, so that no core waits for one of them at the end. */
-function slowestFirst(jobs: readonly Job[]): Job[] {
-  const rank = ({ file }: Job): number => TEST_FILES.get(file)?.slow === false ? 1 : 0;
-  return mixed(jobs).sort((left, right) => rank(left) - rank(right));
-}
-
-async function runJob({ runner, file }: Job, env: Record<string, string>): Promise<Counts> {
+async function runJob(job: Job, env: Record<string, string>): Promise<void> {
+  const { runner, file } = job;
   const program = platformPath(runner.platform);
   if (program === null) {
     skips.add(`skipped, needs ${runner.platform}: run 'npm ci' with Node 22.18 or newer`);
-    return { passed: 0, failed: Deno.env.get("BQ_REQUIRE_BROKERS") === "1" ? 1 : 0, skipped: 1 };
+    const failed = Deno.env.get("BQ_REQUIRE_BROKERS") === "1" ? 1 : 0;
+    return finish(job, `${runner.name} ${file}`, { passed: 0, failed, skipped: 1 });
   }
-  const { code, output, seconds } = await run(program, runner.args(file, isShort), {
+  const { code, output, seconds } = await run(program, argsOf(job), {
     env: { ...env, BQ_TEST_SHORT: isShort ? "1" : "0", NODE_COMPILE_CACHE: `${root}.out/node` },
     timeoutMs: FILE_TIMEOUT_MS,
   });
@@ -174,6 +149,7 @@ async function runJob({ runner, file }: Job, env: Record<string, string>): Promi
   const missing = output.match(/skipped, needs .*/g) ?? [];
   for (const skip of missing) skips.add(skip);
   const counts = count(output, code);
+  finish(job, title, counts);
   if (counts.failed > 0) console.log(`FAILED ${title}\n${withoutPassed(output)}`);
   if (progress !== undefined) {
     progress.record(runner.name, file, counts, missing.length === 0);
@@ -181,11 +157,20 @@ async function runJob({ runner, file }: Job, env: Record<string, string>): Promi
     Deno.writeTextFileSync(`${PROGRESS_FILE}.part`, progress.toString());
     Deno.renameSync(`${PROGRESS_FILE}.part`, PROGRESS_FILE);
   }
-  return counts;
 }
 
-function folderOf(file: string): string {
-  return file.split("/").slice(0, -1).join("/");
+/** In the quick run Deno takes the packages that npm has installed, or it would download all of them again. */
+function argsOf({ runner, file }: Job): string[] {
+  const args = runner.args(file, isShort);
+  const hasPackages = existsSync(`${root}node_modules/bq-development`);
+  return isQuick && hasPackages && runner.platform === "deno"
+    ? args.toSpliced(1, 0, "--node-modules-dir=manual")
+    : args;
+}
+
+function finish(job: Job, title: string, counts: Counts): void {
+  results.push({ ...job, ...counts });
+  console.log(`${results.length}/${all.length} ${title}: ${summary([counts])}`);
 }
 
 function sum(counts: readonly Counts[], name: keyof Counts): number {

@@ -23,6 +23,7 @@ jobs:
       options: --init
     timeout-minutes: 150
     env:
+      BQ_TEST_APT: "1"
       IS_LONG: ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
     steps:
       - uses: actions/checkout@v4
@@ -62,6 +63,7 @@ jobs:
     timeout-minutes: 40
     env:
       BQ_REQUIRE_BROKERS: "1"
+      BQ_TEST_APT: "1"
     steps:
       - uses: actions/checkout@v4
         with:

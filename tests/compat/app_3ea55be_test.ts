@@ -5,7 +5,7 @@
  * adapt it to a change of the library. More keys in a result are allowed, and no wording is compared.
  *
  * @module
- * @level short
+ * @level quick
  */
 
 import { BabelQueue, BabelQueueError, type BabelQueueEvent, type BabelQueueOptions, DeferError, defineMessage, DependencyError, describeEvent, memory, MemoryStore, monitor, NonRetriableError, RateLimitError } from "@bq/core";

@@ -2,7 +2,7 @@
  * Runs `decide` on the settlement cases of the conformance suite.
  *
  * @module
- * @level short
+ * @level quick
  */
 
 import assert from "node:assert/strict";

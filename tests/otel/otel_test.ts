@@ -2,7 +2,7 @@
  * Spans and metrics of the plug-in of `@bq/core/otel`, with the real API and SDK. Contract: C238–C240, C245, C249–C251.
  *
  * @module
- * @level short
+ * @level quick
  * @portable long
  */
 

@@ -2,7 +2,7 @@
  * A publish inside a synchronous transaction of SQLite, as `database.transaction(fn)` runs it.
  *
  * @module
- * @level short
+ * @level quick
  * @portable long
  */
 

@@ -2,7 +2,7 @@
  * Tests that the packages resolve by name and share one core.
  *
  * @module
- * @level short
+ * @level quick
  * @portable short
  */
 

@@ -2,7 +2,7 @@
  * Runs the bundled core and the transport suite inside workerd.
  *
  * @module
- * @level short
+ * @level quick
  */
 
 import assert from "node:assert/strict";

@@ -6,10 +6,11 @@
  */
 
 import assert from "node:assert/strict";
-import { mkdirSync, readdirSync, readFileSync, rmSync } from "node:fs";
+import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { runAll } from "../../tools/pool.ts";
 import { serversOf } from "../../tools/servers.ts";
 import { root } from "../../tools/shell.ts";
+import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
 import { COMPLETE } from "../fixtures/brokers/packages.ts";
 import { shell } from "../fixtures/brokers/shell.ts";
 import { child, test } from "../fixtures/harness.ts";
@@ -49,22 +50,78 @@ test("of two installations into one folder, the first stays and the second leave
     assert.deepEqual(readdirSync(folder, { recursive: true }), ["server", "server/first"]);
   }));
 
+/** Runs a program on a machine that has a shell, an empty cache, and the scripts in `folder`. */
+async function onBareMachine(folder: string, args: string[], env: Record<string, string> = {}) {
+  const { denoDir } = JSON.parse((await child("deno", ["info", "--json"])).stdout);
+  await shell('ln -s "$(command -v sh)" "$1"', folder);
+  return await child("deno", ["run", "-A", ...args], {
+    env: { PATH: folder, XDG_CACHE_HOME: folder, DENO_DIR: denoDir, ...env },
+    timeoutMs: 140_000,
+  });
+}
+
+/** Makes the user of that machine root, with an `apt-get` that only records its calls. */
+function recordApt(folder: string): () => string {
+  const script = (name: string, body: string) =>
+    writeFileSync(`${folder}/${name}`, `#!/bin/sh\n${body}\n`, { mode: 0o755 });
+  writeFileSync(`${folder}/calls`, "");
+  script("id", "echo 0");
+  script("apt-get", `echo "$*" >>"${folder}/calls"; exit 1`);
+  return () => readFileSync(`${folder}/calls`, "utf8");
+}
+
+const REDIS_SUITE = [
+  "tools/test.ts",
+  "--quick",
+  "bun",
+  "--",
+  "tests/transports/redis/suite_test.ts",
+];
+
+test("without Redis the quick run passes, leaves the system alone, and names the cure", () =>
+  inFolder(async (folder) => {
+    const calls = recordApt(folder);
+    const { code, stdout } = await onBareMachine(folder, REDIS_SUITE);
+    assert.deepEqual({ code, calls: calls() }, { code: 0, calls: "" }, stdout);
+    assert.match(stdout, /^1\/1 bun tests\/transports\/redis\/suite_test.ts /m);
+    assert.match(stdout, /needs redis: .*BQ_TEST_APT=1.*BQ_TEST_REDIS_URL/);
+    assert.match(
+      stdout,
+      /met no broker[^]*npm test -- --rest[^]*\n0 passed, 0 failed, \d+ skipped\n$/,
+    );
+  }));
+
+test("BQ_TEST_APT=1 and the installer's own command ask for system packages", () =>
+  inFolder(async (folder) => {
+    const calls = recordApt(folder);
+    await onBareMachine(folder, REDIS_SUITE, { BQ_REQUIRE_BROKERS: "1" });
+    assert.equal(calls(), "");
+    await onBareMachine(folder, REDIS_SUITE, { BQ_TEST_APT: "1" });
+    assert.match(calls(), /^install .* redis-server$/m);
+    await onBareMachine(folder, ["tests/fixtures/brokers/install.ts", "chromium"]);
+    assert.match(calls(), /^install .* chromium$/m);
+  }));
+
+test(
+  "a broker whose URL is set is tested and not installed; a dead one stops the run",
+  () =>
+    inFolder(async (folder) => {
+      const calls = recordApt(folder);
+      const redis = await startRedis({ own: true });
+      const env = { BQ_TEST_APT: "1", BQ_TEST_REDIS_URL: `redis://localhost:${redis.port}/0` };
+      const { code, stdout } = await onBareMachine(folder, REDIS_SUITE, env).finally(redis.stop);
+      assert.deepEqual({ code, calls: calls() }, { code: 0, calls: "" }, stdout);
+      assert.match(stdout, /quick run met redis\./);
+      const { stderr } = await onBareMachine(folder, REDIS_SUITE, env);
+      assert.match(stderr, /Cannot use BQ_TEST_REDIS_URL: nothing listens/);
+    }),
+  { ignore: await absentRedis({ own: true }) },
+);
+
 test("without a package manager a run passes, names the broker and counts the skips", () =>
   inFolder(async (folder) => {
-    const { denoDir } = JSON.parse((await child("deno", ["info", "--json"])).stdout);
-    await shell('ln -s "$(command -v sh)" "$1"', folder);
     const file = "tests/transports/rabbitmq/alarm_test.ts";
-    const { code, stdout } = await child("deno", [
-      "run",
-      "-A",
-      "tools/test.ts",
-      "--short",
-      "--",
-      file,
-    ], {
-      env: { PATH: folder, XDG_CACHE_HOME: folder, DENO_DIR: denoDir },
-      timeoutMs: 140_000,
-    });
+    const { code, stdout } = await onBareMachine(folder, ["tools/test.ts", "--short", "--", file]);
     assert.equal(code, 0, stdout);
     assert.match(stdout, /^\[\d+\/\d+\] rabbitmq: there is no rabbitmq/m);
     assert.match(stdout, /needs rabbitmq: .*install micromamba or conda/);

@@ -1,6 +1,6 @@
 /**
- * The last file of a plain `deno test`. It names the flag that gives the tests with brokers, and
- * runs them when that flag is there.
+ * The last file of a plain `deno test`. With permissions it runs the rest of the quick run, and the suite of
+ * each broker whose URL is set. Without them it names the flag.
  *
  * @module
  */
@@ -8,11 +8,12 @@
 const NEEDED = ["read", "run", "env"] as const;
 
 Deno.test({
-  name: "the rest of the tests, with brokers, needs permissions: `deno test -A`",
+  name:
+    "the tests with Redis, and with each broker whose URL is set, need permissions: `deno test -A`",
   ignore: NEEDED.some((name) => Deno.permissions.querySync({ name }).state !== "granted"),
   async fn(): Promise<void> {
     const { success } = await new Deno.Command(Deno.execPath(), {
-      args: ["task", "test", "--short", "deno", "doc", "bun", "node22"],
+      args: ["task", "test", "--quick", "deno", "bun", "node22"],
       stdout: "inherit",
       stderr: "inherit",
     }).output();

@@ -1,32 +1,16 @@
 /**
  * Runs the project's own vectors always, and the public suite where it is at hand or pip can fetch it.
- * Contract: C86, K63, P21, S33, X20.
+ * Redis is the only server here; `brokers_test.ts` adds what needs another one. Contract: C86.
  *
  * @module
- * @level short
- * @slow
+ * @level quick
  */
 
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { resolve } from "node:path";
 import { text } from "../../fixtures/bytes.ts";
-import {
-  absentArtemis,
-  absentKafka,
-  absentPulsar,
-  absentRabbitmq,
-  absentRedis,
-  absentSqs,
-  brokerOfFile,
-  startArtemis,
-  startKafka,
-  startPulsar,
-  startRabbitmq,
-  startRedis,
-  startSqs,
-} from "../../fixtures/brokers/mod.ts";
-import { absentPeer, startPeer } from "../../transports/azure-service-bus/peer/mod.ts";
+import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { absentPublicSuite, PUBLIC_SUITE } from "../public_suite.ts";
 import { conformance, type ConformanceRun, OWN_SUITE } from "./conformance.ts";
@@ -37,27 +21,7 @@ import { loadSuite } from "./suite.ts";
 
 const noRedis = await absentRedis();
 const broker = brokerOfFile(noRedis, () => startRedis());
-const noKafka = await absentKafka();
-const kafka = brokerOfFile(noKafka, () => startKafka());
-const noRabbitmq = await absentRabbitmq();
-const rabbitmq = brokerOfFile(noRabbitmq, () => startRabbitmq());
-const noArtemis = await absentArtemis();
-const artemis = brokerOfFile(noArtemis, () => startArtemis());
-const noPulsar = await absentPulsar();
-const pulsar = brokerOfFile(noPulsar, () => startPulsar());
-const noSqs = await absentSqs();
-const sqs = brokerOfFile(noSqs, () => startSqs());
-const noServiceBus = absentPeer();
-const serviceBus = brokerOfFile(noServiceBus, () => startPeer());
-const servers: Servers = {
-  ...(noServiceBus ? {} : { serviceBus: () => Promise.resolve(serviceBus().url) }),
-  ...(noPulsar ? {} : { pulsar: () => Promise.resolve(pulsar().url) }),
-  ...(noArtemis ? {} : { artemis: () => Promise.resolve(artemis().url) }),
-  ...(noKafka ? {} : { kafka: () => Promise.resolve(kafka().port) }),
-  ...(noRedis ? {} : { redis: () => Promise.resolve(broker().port) }),
-  ...(noSqs ? {} : { sqs: () => Promise.resolve(sqs().url) }),
-  ...(noRabbitmq ? {} : { rabbitmq: () => Promise.resolve(rabbitmq().url) }),
-};
+const servers: Servers = noRedis ? {} : { redis: () => Promise.resolve(broker().port) };
 
 const runs = new Map<string, Promise<ConformanceRun>>();
 
@@ -67,7 +31,7 @@ function runOf(folder: string): Promise<ConformanceRun> {
   return run;
 }
 
-/** Every section waits for the one run of its suite, which starts the brokers. */
+/** Every section waits for the one run of its suite. */
 const WHOLE_RUN = { timeoutMs: 600_000 };
 
 function testSuite(label: string, folder: string): void {

@@ -2,7 +2,7 @@
  * The stores of a companion that need no server: memory and SQLite.
  *
  * @module
- * @level short
+ * @level quick
  * @portable long
  */
 

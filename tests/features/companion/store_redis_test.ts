@@ -2,7 +2,7 @@
  * The store of a companion on Redis: its options, its keys, and a server that fails.
  *
  * @module
- * @level short
+ * @level quick
  * @portable long
  */
 

@@ -2,7 +2,7 @@
  * The payload validator and the providers of `@bq/core/schema`. Contract: C277–C285, C287–C289.
  *
  * @module
- * @level short
+ * @level quick
  * @portable long
  */
 

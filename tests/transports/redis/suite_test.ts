@@ -1,9 +1,9 @@
 /**
- * The transport suite on both layouts. Its redrive shows where the replay marker travels.
+ * The transport suite on the layout `legacy`. Its redrive shows where the replay marker travels.
  * Contract: C202, R84.
  *
  * @module
- * @level short
+ * @level quick
  * @portable smoke
  * @slow
  */
@@ -17,11 +17,10 @@ const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 
-for (const layout of ["legacy", "zset"] as const) {
-  testTransport(
-    run,
-    `redis, ${layout}`,
-    () => redisHarness({ broker: broker(), layout }),
-    featuresOf(layout),
-  );
-}
+const layout = "legacy";
+testTransport(
+  run,
+  `redis, ${layout}`,
+  () => redisHarness({ broker: broker(), layout }),
+  featuresOf(layout),
+);

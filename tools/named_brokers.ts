@@ -25,24 +25,25 @@ const EXAMPLES: Readonly<Record<string, string>> = {
   sqs: "http://127.0.0.1:9324",
 };
 
+/** Returns the brokers whose URL is set. */
+export function namedBrokers(): string[] {
+  return Object.keys(EXAMPLES).filter((broker) => Deno.env.get(variableOf(broker)));
+}
+
 /**
- * Returns the brokers whose URL is set, and rewrites each variable to the form that the tests expect.
+ * Rewrites the variable of a broker to the form that the tests expect.
  *
- * @throws {Error} when the tests cannot use a URL, or nothing listens there.
+ * @throws {Error} when the tests cannot use its URL, or nothing listens there.
  */
-export async function namedBrokers(): Promise<string[]> {
-  const named = Object.keys(EXAMPLES).filter((broker) => Deno.env.get(variableOf(broker)));
-  for (const broker of named) {
-    const variable = variableOf(broker);
-    const url = testUrl(broker, Deno.env.get(variable)!);
-    const port = Number(new URL(url).port);
-    const connection = await Deno.connect({ hostname: "127.0.0.1", port }).catch(() => {
-      throw new Error(`Cannot use ${variable}: nothing listens on 127.0.0.1:${port}`);
-    });
-    connection.close();
-    Deno.env.set(variable, url);
-  }
-  return named;
+export async function prepareUrl(broker: string): Promise<void> {
+  const variable = variableOf(broker);
+  const url = testUrl(broker, Deno.env.get(variable)!);
+  const port = Number(new URL(url).port);
+  const connection = await Deno.connect({ hostname: "127.0.0.1", port }).catch(() => {
+    throw new Error(`Cannot use ${variable}: nothing listens on 127.0.0.1:${port}`);
+  });
+  connection.close();
+  Deno.env.set(variable, url);
 }
 
 /**

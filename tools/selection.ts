@@ -6,6 +6,7 @@
 
 import { filesIn } from "./files.ts";
 import { type Runner, RUNNERS, TEST_FILES, UNIT_TESTS } from "./runners.ts";
+import { root } from "./shell.ts";
 
 /** One file on one runner. */
 export interface Job {
@@ -64,8 +65,14 @@ export function suiteOf(broker: string): string {
 
 function isQuick({ runner, file }: Job, brokers: readonly string[]): boolean {
   const level = file.startsWith(UNIT_TESTS) ? "unit" : TEST_FILES.get(file)?.level;
-  if (level === "unit" || level === "quick") return true;
+  if (level === "unit") return true;
+  // A Redis whose URL is set is not installed, so a file that must start its own belongs to the rest.
+  if (level === "quick") return !(brokers.includes("redis") && startsOwnRedis(file));
   return runner.name === "deno" && brokers.map(suiteOf).includes(file);
+}
+
+function startsOwnRedis(file: string): boolean {
+  return Deno.readTextFileSync(root + file).includes("absentRedis({ own: true })");
 }
 
 function jobsOf(names: readonly string[], paths: readonly string[], isShort: boolean): Job[] {
@@ -83,6 +90,7 @@ function jobsOf(names: readonly string[], paths: readonly string[], isShort: boo
 function filesOf(runner: Runner, paths: readonly string[], isShort: boolean): readonly string[] {
   if (paths.length === 0) return runner.files(isShort);
   if (runner.name === "doc" || runner.name === "task") return paths;
+  if (runner.name === "plain" && paths.join() === UNIT_TESTS) return runner.files(isShort);
   return paths.flatMap((path) =>
     path.endsWith(".ts") || runner.files(isShort).includes(path)
       ? [path]

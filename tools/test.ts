@@ -18,7 +18,7 @@
 import { existsSync } from "node:fs";
 import { platformPath } from "../tests/fixtures/harness.ts";
 import { count, type Counts, withoutPassed } from "./count.ts";
-import { BROKERS, namedBrokers } from "./named_brokers.ts";
+import { BROKERS, namedBrokers, prepareUrl } from "./named_brokers.ts";
 import { runAll } from "./pool.ts";
 import { Progress } from "./progress.ts";
 import { type Job, select, type Selection, slowestFirst, suiteOf } from "./selection.ts";
@@ -31,7 +31,8 @@ const IN_COMPOSE = /needs (redis|rabbitmq|Kafka 4\S*|artemis|pulsar|elasticmq):/
 const WITH_DOCKER =
   "docker compose up --wait && env $(cat tests/fixtures/brokers/compose.env) npm test -- --short";
 
-const { run: runName, jobs: all, named } = await readRequest();
+const named = namedBrokers();
+const { run: runName, jobs: all } = await readRequest();
 const isQuick = runName === "quick";
 const isShort = runName !== "long";
 
@@ -79,16 +80,21 @@ else if ([...skips].some((skip) => IN_COMPOSE.test(skip))) {
   console.log(`Docker can serve the brokers too: ${WITH_DOCKER}`);
 }
 for (const { runner, file } of results.filter(({ failed }) => failed > 0)) {
-  console.log(`failed: deno task test ${isShort ? "--short " : ""}${runner.name} -- ${file}`);
+  console.log(`failed: deno task test ${isShort ? `--${runName} ` : ""}${runner.name} -- ${file}`);
 }
 console.log(summary(results));
 Deno.exit(sum(results, "failed") === 0 ? 0 : 1);
 
 /** Reads the command line and the brokers' URLs. A mistake in either ends the program. */
-async function readRequest(): Promise<Selection & { named: readonly string[] }> {
+async function readRequest(): Promise<Selection> {
   try {
-    const named = await namedBrokers();
-    return { ...select(Deno.args, named), named };
+    const selection = select(Deno.args, named);
+    for (const broker of named) {
+      const server = broker === "sqs" ? "elasticmq" : broker;
+      const isUsed = selection.jobs.some(({ file }) => serversOf(file, true).includes(server));
+      if (isUsed) await prepareUrl(broker);
+    }
+    return selection;
   } catch (error) {
     console.error((error as Error).message);
     Deno.exit(2);
@@ -110,7 +116,7 @@ function printLeftOut(): void {
   const left = BROKERS.filter((broker) => !met.includes(broker));
   const { length } = select(["--rest"], named).jobs;
   console.log(`This quick run met ${met.length === 0 ? "no broker" : met.join(", ")}.`);
-  console.log(`It left out these brokers: ${left.join(", ")}.`);
+  console.log(`It left out these brokers, with the conformance cases that need them: ${left.join(", ")}.`);
   console.log(
     "It also left out SQL servers, killed workers, other SDKs, the command and the samples.",
   );

@@ -55,6 +55,12 @@ test("the URL of a broker adds its suite to the quick run, and nothing else", ()
   assert.deepEqual(added, ["deno tests/transports/rabbitmq/suite_test.ts"]);
 });
 
+test("with the URL of a Redis, the files that must start their own belong to the rest", () => {
+  const job = "deno tests/features/companion/store_redis_test.ts";
+  assert.ok(jobsOf([]).includes(job));
+  assert.ok(jobsOf(["--rest"], ["redis"]).includes(job));
+});
+
 test("an unknown argument, two runs at once and a choice without files are refused", () => {
   assert.throws(() => select(["--shrot"]), /'--shrot': choose of --quick, --rest/);
   assert.throws(() => select(["--quick", "--all"]), /choose one/);

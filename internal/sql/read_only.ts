@@ -1,0 +1,28 @@
+/**
+ * Writes that a read-only server refuses. After a failover, the old primary often keeps its connections.
+ *
+ * @module
+ */
+
+import { orUndefined } from "../../core/thrown.ts";
+import { sqlCodeOf } from "./executor.ts";
+
+const READ_ONLY: ReadonlySet<unknown> = new Set([
+  "25006",
+  "ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION",
+  "ER_READ_ONLY_MODE",
+]);
+
+/** True when PostgreSQL, MySQL or MariaDB refused a statement because it is read-only. */
+export function isReadOnly(error: unknown): boolean {
+  // Drizzle keeps the error of the database in `cause`, and Sequelize in `original`.
+  const inner = orUndefined(() => Object(error).cause ?? Object(error).original);
+  return saysReadOnly(error) || saysReadOnly(inner);
+}
+
+function saysReadOnly(error: unknown): boolean {
+  const code = sqlCodeOf(error);
+  if (code !== "ER_OPTION_PREVENTS_STATEMENT") return READ_ONLY.has(code);
+  // MySQL has this code for other options too, such as `--secure-file-priv`.
+  return /read.only/.test(Object(error).message);
+}

@@ -99,7 +99,7 @@ test("BQ_TEST_APT=1 and the installer's own command ask for system packages", ()
     await onBareMachine(folder, REDIS_SUITE, { BQ_TEST_APT: "1" });
     assert.match(calls(), /^install .* redis-server$/m);
     await onBareMachine(folder, ["tests/fixtures/brokers/install.ts", "chromium"]);
-    assert.match(calls(), /^install .* chromium$/m);
+    assert.match(calls(), /^install .* chromium /m);
   }));
 
 test(

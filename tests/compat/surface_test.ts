@@ -11,7 +11,16 @@ import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { deno, root } from "../../tools/shell.ts";
 import { test } from "../fixtures/harness.ts";
 
-const RELEASES = ["8c402c9", "93a73a3", "7558745", "71321f0", "2e75915", "bde973d", "3ea55be"];
+const RELEASES = [
+  "8c402c9",
+  "93a73a3",
+  "7558745",
+  "71321f0",
+  "2e75915",
+  "bde973d",
+  "3ea55be",
+  "6a96b4b",
+];
 
 /** The type arguments of the generic types that have no defaults. */
 const ARGUMENTS: Readonly<Record<string, string>> = {

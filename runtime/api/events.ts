@@ -314,6 +314,7 @@ export type WarningCode =
   | "progressIgnored"
   | "resultIgnored"
   | "partsOnDefaultQueue"
+  | "spareTimersLeft"
   | "keyMissing"
   | "keyBacklog"
   | "fairQueueFull"

@@ -61,13 +61,15 @@ export interface ClientInternals {
   /**
    * Sets the function that hears of a dead letter or a drop before it is settled, unless a handler of `handleInside`
    * has heard of it in its hook. The settle waits for the result, which must come soon and never reject.
-   * The id and the URN are empty where they were not read.
+   * The id and the URN are empty where they were not read. `isDeleted` is true for an unknown URN that
+   * `onUnknownUrn: "delete"` drops.
    */
   beforeEnd?(
     listener: (
       message: Pick<EncodedMessage, "queue" | "id" | "body">,
       urn: string,
       error: unknown,
+      isDeleted?: boolean,
     ) => Promise<unknown> | undefined,
   ): void;
   /** Returns the queues that the definitions of the handlers name. */

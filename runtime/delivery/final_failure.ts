@@ -41,7 +41,7 @@ export function finalFailureOf(
 export function tellOfEnd(
   active: ActiveDelivery,
   { kind }: Settlement,
-  { runner }: DeliveryEnvironment,
+  { runner, options }: DeliveryEnvironment,
   refusal?: unknown,
 ): Promise<unknown> | undefined {
   if (runner.beforeEnd === undefined) return undefined;
@@ -56,7 +56,8 @@ export function tellOfEnd(
     ("error" in outcome
       ? outcome.error
       : new BabelQueueError("invalid_envelope", `Cannot read the message: ${why}`));
-  return runner.beforeEnd({ queue, id: message.messageId, body }, message.urn, error);
+  const isDeleted = outcome.kind === "unknown_urn" && options.onUnknownUrn === "delete";
+  return runner.beforeEnd({ queue, id: message.messageId, body }, message.urn, error, isDeleted);
 }
 
 /** Calls the hook. The payload is read again, because a plug-in or the handler may have changed it. */

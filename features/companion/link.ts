@@ -77,6 +77,8 @@ export class Link implements CompanionLink {
   readonly shared: SharedCalls;
   /** The listeners to the record of each job, by its id in the store. All clients of one companion share them. */
   readonly jobListeners: Map<string, Set<() => void>>;
+  /** Set by `Jobs`: the removals of spare timers, which must end before the store is closed. */
+  jobSpares: { close(signal: AbortSignal): Promise<void> } | undefined;
   readonly #lastRuns: LastRuns;
   readonly writer: TimerWriter;
   readonly #retries: Retries;
@@ -283,6 +285,7 @@ export class Link implements CompanionLink {
 
   async close(signal: AbortSignal): Promise<void> {
     this.scheduler.close();
+    if (this.jobSpares) await this.jobSpares.close(signal);
     // As a transport does, it ends the publishes that nobody has awaited.
     await firstOf(Promise.all([this.writer.idle(), this.releaser.idle()]), signal, () => {});
     if (!this.calls.isDown) await firstOf(this.environment.checking, signal, () => {});

@@ -27,7 +27,7 @@ export async function cancelJob(records: Records, groups: Groups, id: string): P
     await records.call("cancel a timer", (store, signal) => store.cancel(stored.id, signal))
   ) {
     const body = decodeTimer(stored.data)?.message.body;
-    await markDropped(records, id, found, { createdAtMs: body && projectionOf(body)?.createdAtMs });
+    await markDropped(records, id, found, { createdAtMs: body && createdAtOf(body) });
   }
   return wasUnfinished;
 }
@@ -61,13 +61,38 @@ export async function markDropped(
   }, known);
 }
 
-/** Returns true for a message that was made after the one which a cancel has dropped. It compares no two clocks. */
-export function followsDropped(
-  record: JobRecord | undefined,
-  createdAtMs: () => number | null | undefined,
-): boolean {
-  return record?.state === "cancelled" &&
-    (createdAtMs() ?? 0) > (record.droppedCreatedAt ?? Infinity);
+/** Returns true for a message that was made after the one which a cancel has dropped, and not before the last cancel. */
+export function followsDropped(record: JobRecord | undefined, body: Uint8Array): boolean {
+  return record?.state === "cancelled" && !precedesCancel(record, body) &&
+    (createdAtOf(body) ?? 0) > (record.droppedCreatedAt ?? Infinity);
+}
+
+/**
+ * Returns true for a message that was made before the last cancel of its id, which compares two clocks.
+ * A correction often follows its cancel within a millisecond, so the same time is not before.
+ */
+export function precedesCancel(record: JobRecord | undefined, body: Uint8Array): boolean {
+  const cancelledAtMs = lastCancelOf(record);
+  return cancelledAtMs !== undefined && (createdAtOf(body) ?? Infinity) < cancelledAtMs;
+}
+
+/** Returns `cancelledAtMs` for a job that starts anew with this message, which must run even if its clock is behind. */
+export function inheritedCancel(
+  earlier: JobRecord | undefined,
+  body: Uint8Array,
+): number | undefined {
+  const cancelledAtMs = lastCancelOf(earlier);
+  if (cancelledAtMs === undefined) return undefined;
+  return Math.min(cancelledAtMs, createdAtOf(body) ?? Infinity);
+}
+
+function lastCancelOf(record: JobRecord | undefined): number | undefined {
+  if (record?.state !== "cancelled") return record?.cancelledAtMs;
+  return Math.max(record.updatedAtMs, record.cancelledAtMs ?? 0);
+}
+
+function createdAtOf(body: Uint8Array): number | null | undefined {
+  return projectionOf(body)?.createdAtMs;
 }
 
 /** An id without a record gets one, because another SDK or the outbox may have published its message. */
@@ -81,9 +106,14 @@ async function markCancelled(
     id,
     (record) => {
       before = record;
-      if (isFinal(record?.state)) return undefined;
       const updatedAtMs = records.now();
       const expiresAtMs = Math.max(record?.expiresAtMs ?? 0, updatedAtMs + UNFINISHED_MS);
+      // Another message may have been published since the last cancel. A part has only one.
+      if (record?.state === "cancelled" && record.parentId === undefined) {
+        if (updatedAtMs <= lastCancelOf(record)!) return undefined;
+        return { record: { ...record, cancelledAtMs: updatedAtMs, expiresAtMs } };
+      }
+      if (isFinal(record?.state)) return undefined;
       // Such an id has probably no message, so a publish may use it at once.
       const known = record ?? { attempt: 0, isDropped: true as const };
       return { record: { ...known, state: "cancelled", updatedAtMs, expiresAtMs } };

@@ -10,12 +10,14 @@ import type { ClientInternals, EncodedMessage } from "../../runtime/api/internal
 import { CallLine } from "../companion/call_line.ts";
 import type { StoredTimer, TimerVersion } from "../companion/store.ts";
 import type { Found, Records } from "./records.ts";
+import { Spares } from "./spares.ts";
 
 /** A publish waits so many milliseconds for the broker, and for the removal of the spare. Then it resolves, and its send goes on. */
 const MAX_WAIT_MS = 1_000;
 
 /** The direct sends of one client. */
 export class DirectSends {
+  readonly spares: Spares;
   readonly #client: ClientInternals;
   readonly #records: Records;
   readonly #removals: CallLine<TimerVersion, undefined>;
@@ -24,6 +26,8 @@ export class DirectSends {
   #wasConnected = false;
 
   constructor(client: ClientInternals, records: Records) {
+    // A client can have several `Jobs`, and closes once.
+    this.spares = (records.link.jobSpares ??= new Spares(records.link.host)) as Spares;
     this.#client = client;
     this.#records = records;
     this.#removals = new CallLine<TimerVersion, undefined>(records.link.calls, records.clock, {
@@ -49,22 +53,25 @@ export class DirectSends {
     timeoutMs: number,
   ): Promise<void> {
     const sending = this.#sendAndTidy(message, stored, spare, timeoutMs);
+    this.spares.track(sending);
     if (await sleep(this.#records.clock, MAX_WAIT_MS, sending)) return;
     this.#overdue++;
     void sending.then(() => this.#overdue--);
   }
 
+  /** Returns false if the spare stays although the broker may have the message. */
   async #sendAndTidy(
     message: EncodedMessage,
     stored: Found,
     spare: StoredTimer,
     timeoutMs: number,
-  ): Promise<void> {
+  ): Promise<boolean> {
     const [result] = await this.#client.sendEncoded([message], { timeoutMs }).catch(() => []);
     if (result?.status === "confirmed") return await this.#removeAgain([spare], 0);
     // The broker may have it, so its spare keeps its time.
-    if (result?.status === "uncertain") return;
+    if (result?.status === "uncertain") return false;
     await this.#makeDue(message.id, stored, spare).catch(() => {});
+    return true;
   }
 
   /** Lets the spare deliver its message now. The record names it, so that a cancel removes it. */
@@ -78,16 +85,19 @@ export class DirectSends {
 
   /** Removes timers or records. After a failure it goes on in the background, because a spare would repeat its job. */
   async remove(timers: readonly TimerVersion[]): Promise<void> {
-    if (!await this.#hasRemoved(timers)) void this.#removeAgain(timers, 1);
+    if (await this.#hasRemoved(timers)) return;
+    this.spares.track(this.#removeAgain(timers, 1));
   }
 
-  async #removeAgain(timers: readonly TimerVersion[], earlierFailures: number): Promise<void> {
+  /** A close ends the back-off for one last try. Returns false if that fails too. */
+  async #removeAgain(timers: readonly TimerVersion[], earlierFailures: number): Promise<boolean> {
     const { clock, link: { host: { closing } } } = this.#records;
-    for (let failures = earlierFailures; !closing.aborted; failures++) {
+    for (let failures = earlierFailures;; failures++) {
       if (failures > 0) {
         await sleep(clock, backOffMs(failures, this.#client.random(), 5_000), closing);
       }
-      if (closing.aborted || await this.#hasRemoved(timers)) return;
+      if (await this.#hasRemoved(timers)) return true;
+      if (closing.aborted) return false;
     }
   }
 

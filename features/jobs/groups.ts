@@ -100,7 +100,9 @@ export class Groups {
     const group = withChanges(before, changes.filter(([id]) => id.startsWith(before.seed)));
     if (group.bits === before.bits && group.failed === before.failed) return undefined;
     const nowMs = this.#records.now();
-    const isReopened = changes.some(([, state]) => !isFinal(state));
+    // A job that is still a timer waits as that timer, so that it runs when an operator sends it now.
+    const wasReleased = before.ended === before.total || state !== "waiting" || parent.attempt > 0;
+    const isReopened = wasReleased && changes.some(([, state]) => !isFinal(state));
     const record = {
       ...parent,
       group: isReopened ? { ...group, deadlineAtMs: deadlineAfterRedrive(parent, nowMs) } : group,

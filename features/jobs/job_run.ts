@@ -7,6 +7,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { projectionOf } from "../../core/projection.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
+import { precedesCancel } from "./cancelling.ts";
 import { expiryOf, type JobRecord } from "./record.ts";
 import type { Edit, Found, Records } from "./records.ts";
 
@@ -46,6 +47,11 @@ export class JobRun {
 
   get isCancelled(): boolean {
     return this.found.record?.state === "cancelled";
+  }
+
+  /** True when its message was cancelled, and the record belongs to a job that has started anew since. */
+  get isSuperseded(): boolean {
+    return !this.isCancelled && precedesCancel(this.found.record, this.#ctx.delivery.body);
   }
 
   /** True when the handler has returned a result, and the record is `done` without one. */
@@ -92,7 +98,7 @@ export class JobRun {
   follow(): () => void {
     const { messageId } = this.#ctx;
     const stopListening = this.#records.listen(messageId, () => {
-      if (this.#writing === undefined) void this.#look();
+      if (this.#writing === undefined) void this.look();
     });
     void this.#beat();
     return () => {
@@ -115,15 +121,16 @@ export class JobRun {
           () => {},
         );
       } else if (beat % 2 === 0 && this.hasWritten && this.found.record?.state !== "done") {
-        void this.#look();
+        void this.look();
       }
     }
   }
 
-  async #look(): Promise<void> {
+  /** Reads the record, to notice a cancel. It never rejects. */
+  async look(): Promise<void> {
     const before = this.found;
     const found = await this.#records.read(this.#ctx.messageId).catch(() => before);
-    if (this.found === before) this.#saw(found);
+    if (this.found === before || found.record?.state === "cancelled") this.#saw(found);
   }
 
   #saw(found: Found): void {

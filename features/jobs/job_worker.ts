@@ -9,23 +9,21 @@
  * @module
  */
 
-import { projectionOf } from "../../core/projection.ts";
 import { codeOf, messageOf } from "../../core/thrown.ts";
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
-import { sleep } from "../../internal/util/time_outs.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import { endsForGood } from "../../runtime/delivery/decide.ts";
 import { forWorker, PartialOutageError } from "../../runtime/delivery/outage.ts";
-import { followsDropped, markDropped } from "./cancelling.ts";
+import { followsDropped, inheritedCancel, markDropped } from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
 import { type Change, JobRun } from "./job_run.ts";
 import { errorOf, expiryOf, isFinal, type JobRecord, MAX_ID_LENGTH, storable } from "./record.ts";
 import type { Found, Records } from "./records.ts";
+import { letPartsStart, REDRIVE_WAIT_MS } from "./redrive_wait.ts";
 import type { JobContext, JobHandler } from "./types.ts";
 
-/** A parent looks for redriven parts at this interval, and after the longer time it waits on the broker. In milliseconds. */
-const REDRIVE_WAIT_MS = 1_000;
+/** A parent waits so many milliseconds for redriven parts in its worker, and then on the broker. */
 const PARENT_WAIT_MS = 60_000;
 
 /** Runs the jobs of one client. */
@@ -60,6 +58,7 @@ export class JobWorker {
   ): Promise<void> {
     if (!hasUsableId(ctx)) return await next();
     const run = await stored(ctx, this.#begin(ctx));
+    if (run.isSuperseded) return;
     const { record } = run.found;
     if (record?.state === "failed" || record?.group) await this.#prepare(ctx, run, record);
     // While results cannot be stored, a handler starts only after a write of its job has succeeded.
@@ -69,6 +68,9 @@ export class JobWorker {
       if (isLast) {
         leaveSlot();
         await this.#lastWrite(ctx, () => run.write({ ...run.returned, state: "done" }));
+      } else if (run.returned?.result === undefined) {
+        // With no result to write, only a read shows a cancel. The mark does not wait for a store that is down.
+        if (!this.#records.link.calls.isDown) await ctx.untimed(run.look());
       } else if (!await keepResult(ctx, run)) ending ??= Promise.withResolvers();
       // Without an idempotency mark, the id can be used again.
       if (run.isCancelled) throw ctx.runAbort.reason;
@@ -95,7 +97,7 @@ export class JobWorker {
       await stored(ctx, this.#groups.partChanged(ctx.messageId, { ...record, state: "running" }));
       // Parts that were redriven together with it start at about the same time.
       if (record.group?.failed) {
-        await ctx.untimed(sleep(this.#records.clock, REDRIVE_WAIT_MS, ctx.signal));
+        await ctx.untimed(letPartsStart(this.#records.clock, ctx.signal));
       }
       await stored(ctx, run.write({ state: "running" }));
     }
@@ -131,14 +133,15 @@ export class JobWorker {
 
   /** Replaces the record of a cancelled job, if this message is a new one with its id. */
   #renewed(ctx: MessageContext, found: Found): Promise<Found> {
-    const { messageId, queue, urn } = ctx;
+    const { messageId, queue, urn, delivery: { body } } = ctx;
     return this.#records.change(messageId, (record) => {
-      if (!followsDropped(record, () => createdAtOf(ctx))) return undefined;
+      if (!followsDropped(record, body)) return undefined;
       const anew = {
         state: "waiting",
         attempt: 0,
         queue,
         urn,
+        cancelledAtMs: inheritedCancel(record, body),
         updatedAtMs: this.#records.now(),
       } as const;
       return { record: { ...anew, expiresAtMs: expiryOf(anew) } };
@@ -202,6 +205,7 @@ export class JobWorker {
   async failed(error: unknown, ctx: MessageContext): Promise<void> {
     if (!hasUsableId(ctx) || this.#failed.has(ctx.delivery)) return;
     const run = await stored(ctx, this.#begin(ctx));
+    if (run.isSuperseded) return;
     await stored(ctx, this.#end(ctx, run, { state: "failed", error: errorOf(error) }));
     this.#failed.add(ctx.delivery);
   }
@@ -258,10 +262,6 @@ async function keepResult(ctx: MessageContext, run: JobRun): Promise<boolean> {
   if (run.returned?.result === undefined) return true;
   const writing = ctx.untimed(run.write({ ...run.returned, state: "running" }));
   return await writing.then(() => true, () => false);
-}
-
-function createdAtOf({ delivery }: MessageContext): number | null | undefined {
-  return projectionOf(delivery.body)?.createdAtMs;
 }
 
 /** A message without such an id runs, and has no record. */

@@ -35,7 +35,11 @@ export class MessageEnds {
   }
 
   /** As the listener of `ClientInternals.beforeEnd`. */
-  note(...[{ queue, id, body }, urn, error]: Parameters<EndListener>): ReturnType<EndListener> {
+  note(
+    ...[{ queue, id, body }, urn, error, isDeleted]: Parameters<EndListener>
+  ): ReturnType<EndListener> {
+    // Where several groups read a topic, each deletes the URNs of the others, and the job's own group still runs it.
+    if (isDeleted && this.#link.host.transport.forCompanion?.copyFor) return undefined;
     const read = id === "" ? frameOfBytes(body) : { messageId: id, urn };
     if (!read?.messageId || this.#kept >= MAX_KEPT) return undefined;
     const message = { id: read.messageId, queue, urn: read.urn, error };

@@ -28,6 +28,7 @@ import {
 } from "../../runtime/api/publish_options.ts";
 import { namingItem, reportThrown } from "../../runtime/publish/publish_errors.ts";
 import type { StoredTimer } from "../companion/store.ts";
+import { inheritedCancel } from "./cancelling.ts";
 import { DirectSends } from "./direct_sends.ts";
 import { DEFAULT_DEADLINE_MS, newGroup, partIdsOf } from "./groups.ts";
 import { isFinal, type JobRecord, UNFINISHED_MS } from "./record.ts";
@@ -101,6 +102,7 @@ export class JobPublisher {
     const records = this.#records;
     /** What was stored for a message whose publish fails with the broker. */
     let direct: { record: ReturnType<Records["timerOf"]>; spare: StoredTimer[] } | undefined;
+    let tidying: PromiseWithResolvers<boolean> | undefined;
     const write = async (ready: Ready): Promise<void | "unsent" | "send"> => {
       const { id, key } = ready;
       const dueAtMs = this.#dueAtMs(ready);
@@ -115,6 +117,7 @@ export class JobPublisher {
         const timers = isRepeatable ? [this.#timerOf(ready, atMs, found)] : [];
         const record = this.#waiting(ready, dueAtMs, {
           timerId: isDirect ? undefined : timers[0]!.id,
+          cancelledAtMs: inheritedCancel(found.record, ready.body),
         });
         const written = await records.replace(id, found, { record, timers });
         if (written === undefined) continue;
@@ -125,6 +128,10 @@ export class JobPublisher {
           return await this.#direct.send(message, written, timers[0]!, timeoutMs);
         }
         direct = { record: records.timerOf(id, written.version!), spare: timers };
+        if (isRepeatable) {
+          tidying ??= Promise.withResolvers();
+          this.#direct.spares.track(tidying.promise);
+        }
         return "send";
       }
     };
@@ -135,7 +142,10 @@ export class JobPublisher {
     } catch (error) {
       const isUnsent = direct !== undefined && codeOf(error) !== "publish_uncertain";
       if (isUnsent) await this.#direct.remove([direct!.record, ...direct!.spare]);
+      tidying?.resolve(isUnsent);
       throw error;
+    } finally {
+      tidying?.resolve(true);
     }
   }
 
@@ -203,8 +213,12 @@ export class JobPublisher {
     const notBeforeMs = this.#dueAtMs(ready);
     const dueAtMs = Math.max(notBeforeMs, total > 0 ? this.#records.now() + deadlineMs : 0);
     const timer = this.#timerOf(ready, dueAtMs, found);
-    const group = { ...newGroup(total), notBeforeMs, deadlineMs, deadlineAtMs: timer.dueAtMs };
-    const record = this.#waiting(ready, timer.dueAtMs, { timerId: timer.id, group });
+    const group = { ...newGroup(total), notBeforeMs, deadlineMs };
+    const record = this.#waiting(ready, timer.dueAtMs, {
+      timerId: timer.id,
+      group,
+      cancelledAtMs: inheritedCancel(found.record, ready.body),
+    });
     return { record, timers: [timer] };
   }
 

@@ -34,8 +34,9 @@ export interface Group {
   /** The number of parts that have failed, and a bit for each. A group of 0.7.0 counts none. */
   readonly failed?: number;
   readonly failedBits?: string | undefined;
-  /** The option `deadlineMs`, and the time until which the job waits for a part. A group of 0.7.0 has neither. */
+  /** The option `deadlineMs`. A group of 0.7.0 has none. */
   readonly deadlineMs?: number;
+  /** The time until which a job whose message has come waits for a redriven part. 0.8.0 stored it with every group. */
   readonly deadlineAtMs?: number;
 }
 
@@ -54,8 +55,10 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly timerId?: string | undefined;
   /** For a cancelled job: true once its message is gone, so that the id may be used again. */
   readonly isDropped?: true;
-  /** `created_at` of the message that was dropped. A later message with this id is a new job. */
+  /** `created_at` of the message that was dropped. Only a later message with this id can be a new job. */
   readonly droppedCreatedAt?: number;
+  /** The time of a repeated cancel, or of one before the job started anew. No earlier message runs. */
+  readonly cancelledAtMs?: number | undefined;
   readonly group?: Group | undefined;
   /** For a part: the id of the job that waits for it. */
   readonly parentId?: string | undefined;

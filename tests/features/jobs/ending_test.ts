@@ -277,3 +277,19 @@ test("a pushed job without a handler has failed when the sender gets its answer"
       state: "failed",
     });
   }));
+
+for (
+  const [onUnknownUrn, state] of [["delete", "waiting"], ["dead_letter", "failed"], [
+    "fail",
+    "failed",
+  ]] as const
+) {
+  test(`where groups share a topic, onUnknownUrn: ${onUnknownUrn} leaves a job ${state}`, () =>
+    withJobs({ onUnknownUrn, deadLetter: false, maxAttempts: 1 }, async (fixture) => {
+      fixture.jobs.handle(PLAIN, () => {});
+      const id = await fixture.jobs.publish(JOB, {});
+      await fixture.run(1_000);
+      const { ready } = await fixture.bq.size();
+      assert.deepEqual({ ready, state: await stateOf(fixture, id) }, { ready: 0, state });
+    }, (inner) => ({ ...inner, forCompanion: { ...inner.forCompanion, copyFor: () => "mail" } })));
+}

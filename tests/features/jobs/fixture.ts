@@ -8,6 +8,7 @@ import { BabelQueue, type BabelQueueOptions, memory, MemoryStore } from "@bq/cor
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
 import { type FakeClock, fakeClock, type Recorder, recorder } from "@bq/core/testing";
+import type { Transport } from "@bq/core/transport";
 
 export const JOB = "urn:babel:users:export";
 export const HOUR = 3_600_000;
@@ -34,10 +35,11 @@ export interface Fixture extends Client {
 
 export const down = (): Promise<never> => Promise.reject(new Error("store down"));
 
-/** Runs a test, and closes its clients. */
+/** Runs a test, and closes its clients. `alter` changes the transport of each. */
 export async function withJobs(
   options: BabelQueueOptions,
   work: (fixture: Fixture) => Promise<void>,
+  alter: (transport: Transport) => Transport = (transport) => transport,
 ): Promise<void> {
   const [clock, queues, store] = [fakeClock(), new MemoryStore(), new MemoryCompanionStore()];
   const companion = defineCompanion(
@@ -56,7 +58,7 @@ export async function withJobs(
   const client = (own?: BabelQueueOptions): Client => {
     const seen = recorder();
     const all = { clock, companion, deadLetter: true, onEvent: seen, ...options, ...own };
-    const bq = new BabelQueue(memory({ store: queues }), all);
+    const bq = new BabelQueue(alter(memory({ store: queues })), all);
     clients.push(bq);
     return { bq, jobs: new Jobs(bq), seen };
   };

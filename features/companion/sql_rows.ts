@@ -97,10 +97,20 @@ export class Rows {
     const lock = this.#dialect === "sqlite"
       ? ""
       : ` ORDER BY id FOR UPDATE${locked === "skip" ? " SKIP LOCKED" : ""}`;
+    return await this.read(tx, ids, columns, lock);
+  }
+
+  /** Reads `id` and the columns of rows. `lock` is the end of the statement. */
+  async read(
+    db: SqlRunner,
+    ids: readonly Uint8Array[],
+    columns: string,
+    lock: string = "",
+  ): Promise<SqlRow[]> {
     const rows: SqlRow[] = [];
     for (const [where, values] of listsOf(ids)) {
       const sql = `SELECT id, ${columns} FROM ${this.#byKey} ${where}${lock}`;
-      rows.push(...await storeRows(tx, sql, values));
+      rows.push(...await storeRows(db, sql, values));
     }
     return rows;
   }

@@ -81,8 +81,10 @@ export class SqlTimers {
     ids: readonly string[],
     signal: AbortSignal,
   ): Promise<readonly (StoredTimer | undefined)[]> {
-    const sql = `SELECT id, ${COLUMNS} FROM ${this.#rows.name} WHERE id IN (${ids.map(() => "?")})`;
-    const rows = await this.#calls.read(signal, (db) => storeRows(db, sql, ids.map(bytesOf)));
+    const rows = await this.#calls.read(
+      signal,
+      (db) => this.#rows.read(db, ids.map(bytesOf), COLUMNS),
+    );
     const byId = new Map(rows.map(timerOf).map((timer) => [timer.id, timer]));
     return ids.map((id) => byId.get(id.toWellFormed()));
   }

@@ -49,6 +49,18 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
     assert.equal((await sqlStore(db, table).count("q", NEVER)).count, 6);
   },
 
+  async "lists of 1 to 64 ids are found with seven statements"(db, table) {
+    const ids = Array.from({ length: 64 }, (_, n) => `id${n}`);
+    await sqlStore(db, table).put(ids.map((id) => timer(id)), NEVER);
+    const texts = new Set<string>();
+    const query: SqlExecutor["query"] = (sql, values) => (texts.add(sql), db.query(sql, values));
+    const store = sqlStore({ ...db, query }, table, false);
+    for (const some of ids.map((_, at) => ids.slice(at))) {
+      assert.deepEqual((await store.find(some, NEVER)).map((found) => found?.id), some);
+    }
+    assert.equal(texts.size, 7);
+  },
+
   async "a scrape is three queries and one for all schedules, whatever the number of timers"(
     db,
     table,

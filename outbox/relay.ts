@@ -10,6 +10,7 @@ import { asError, messageOf } from "../core/thrown.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
 import type { ClientInternals } from "../runtime/api/internals.ts";
 import { abortSignal, checkOptions, integer } from "../internal/util/option_checks.ts";
+import { isReadOnly, MAX_READ_ONLY_WAIT_MS } from "../internal/sql/read_only.ts";
 import { backOffMs, sleep } from "../internal/util/time_outs.ts";
 import { outsideTrace } from "../internal/util/trace_context.ts";
 import { type Batch, BatchPublisher, type Outcome } from "./batch.ts";
@@ -300,7 +301,8 @@ export class OutboxRelay {
       if (failure === undefined || signal.aborted) continue;
       if (isFinal(failure)) final = failure;
       else {
-        const waitMs = backOffMs(failures, this.#client.random());
+        const maxMs = isReadOnly(failure) ? MAX_READ_ONLY_WAIT_MS : undefined;
+        const waitMs = backOffMs(failures, this.#client.random(), maxMs);
         this.#blocked(failure, waitMs);
         await this.#client.backOff(waitMs, signal);
       }

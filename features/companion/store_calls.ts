@@ -7,6 +7,8 @@
 import type { Clock } from "../../core/clock.ts";
 import { ConnectionError, PublishUncertainError } from "../../core/errors.ts";
 import { asError, codeOf } from "../../core/thrown.ts";
+import { FAILOVER_ADVICE } from "../../internal/sql/failover.ts";
+import { isReadOnly } from "../../internal/sql/read_only.ts";
 import { promiseOf, sleep, withTimeout } from "../../internal/util/time_outs.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
@@ -118,7 +120,8 @@ export class StoreCalls {
     const effect = this.isDown
       ? "until it answers, timers wait, a publish that needs one fails, and retries fall back to the broker"
       : "until it has room, it refuses new timers, jobs and ticks of schedules";
-    const message = `${error.message}; ${effect}`;
+    const advice = isReadOnly(error.cause) ? `; ${FAILOVER_ADVICE}` : "";
+    const message = `${error.message}; ${effect}${advice}`;
     this.#host.emit({ level: "warn", type: "warning", code: "companionDown", message });
   }
 }

@@ -11,6 +11,7 @@ import { uuid } from "../../core/uuid.ts";
 import type { RateLimitGrant, RateLimitStore } from "../../runtime/api/rate_limit_store.ts";
 import { againAfterConflict, isConflict } from "../../internal/sql/conflicts.ts";
 import { runMigration, type SqlExecutor } from "../../internal/sql/executor.ts";
+import { warnIfReadOnly } from "../../internal/sql/failover.ts";
 import { storeRows } from "../../internal/sql/names.ts";
 import { type TableName, tableOf, unreadable } from "../../internal/sql/store_table.ts";
 import { missingOf, PURGE_ROWS, type Statements, statementsOf } from "./sql_text.ts";
@@ -166,6 +167,7 @@ class WindowTable {
       return await this.#db.execute(this.#sql.insert, values) > 0;
     } catch (error) {
       if (isConflict(error) || codeOf(error) === "ER_DUP_ENTRY") return false;
+      warnIfReadOnly(this.#db, error);
       throw error;
     }
   }

@@ -10,6 +10,7 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import { promiseOf } from "../util/time_outs.ts";
 import { sqlCodeOf, type SqlRunner } from "./executor.ts";
+import { passingOn, warnIfReadOnly } from "./failover.ts";
 
 const CONFLICTS: ReadonlySet<unknown> = new Set([
   "40001",
@@ -19,7 +20,7 @@ const CONFLICTS: ReadonlySet<unknown> = new Set([
 ]);
 
 /** PostgreSQL's refusal of a statement in a transaction that has failed. */
-const IN_FAILED_TRANSACTION = "25P02";
+export const IN_FAILED_TRANSACTION = "25P02";
 
 /** Most tries of one statement or transaction. */
 const MAX_TRIES = 50;
@@ -68,9 +69,10 @@ async function repeatStatement<T>(run: () => Promise<T>): Promise<T> {
 
 /** Returns a runner that repeats each statement after a conflict. On MySQL, `db` must commit each one by itself. */
 export function retryingConflicts(db: SqlRunner): SqlRunner {
+  const failed = passingOn((error) => warnIfReadOnly(db, error));
   return {
     dialect: db.dialect,
-    query: (sql, values) => repeatStatement(() => db.query(sql, values)),
-    execute: (sql, values) => repeatStatement(() => db.execute(sql, values)),
+    query: (sql, values) => repeatStatement(() => db.query(sql, values)).catch(failed),
+    execute: (sql, values) => repeatStatement(() => db.execute(sql, values)).catch(failed),
   };
 }

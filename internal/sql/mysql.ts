@@ -14,6 +14,7 @@ import {
   type SqlRunner,
   type SqlValue,
 } from "./executor.ts";
+import { mustDrop, renewIfReadOnly } from "./failover.ts";
 import { TransactionScope } from "./transaction_scope.ts";
 
 const POOL: ClientKind = { methods: ["query", "execute"], signs: ["releaseConnection"] };
@@ -88,6 +89,7 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
         return result;
       } catch (error) {
         broken = !await scope.rollBack(error, () => client.query("ROLLBACK"));
+        broken ||= mustDrop(pool, error, () => closeIdle(pool));
         throw error;
       } finally {
         // MySQL has no limit for one transaction. The next user of the connection queues behind this statement.
@@ -114,8 +116,20 @@ export function mysqlRunner(client: MysqlConnection): SqlRunner {
     refuseClient("connection of 'mysql2/promise'", "pass the result of its promise()");
   }
   // Prepared wherever values come from outside: what the client escapes itself depends on the SQL mode.
-  const run = (sql: string, values: readonly SqlValue[]): Promise<readonly [unknown, unknown]> =>
-    values.length === 0 ? client.query(sql) : client.execute(sql, values.map(written) as never[]);
+  const run = async (
+    sql: string,
+    values: readonly SqlValue[],
+  ): Promise<readonly [unknown, unknown]> => {
+    try {
+      if (values.length === 0) return await client.query(sql);
+      return await client.execute(sql, values.map(written) as never[]);
+    } catch (error) {
+      if ("getConnection" in client) {
+        renewIfReadOnly(client, error, () => closeIdle(client as MysqlPool));
+      }
+      throw error;
+    }
+  };
   return {
     dialect: "mysql",
     query: async (sql, values = []) => mysqlRows(await run(sql, values)),
@@ -124,6 +138,16 @@ export function mysqlRunner(client: MysqlConnection): SqlRunner {
       return result.affectedRows ?? 0;
     },
   };
+}
+
+/** Returns the number of connections that are in use. The pool has no public counts. */
+function closeIdle(pool: MysqlPool): number {
+  const { _freeConnections: idle = [], _allConnections: all = [] } = Object(Object(pool).pool);
+  const inUse = all.length - idle.length;
+  for (let left = idle.length; left > 0; left--) {
+    pool.getConnection().then((client) => client.destroy()).catch(() => {});
+  }
+  return Math.max(1, inUse);
 }
 
 /** True for a pool or connection of `mysql2` itself, which would end the process for lack of a callback. */

@@ -13,8 +13,10 @@ import {
   type SqlRow,
   type SqlRunner,
 } from "./executor.ts";
+import { mustDrop, passingOn, renewIfReadOnly, warnIfReadOnly } from "./failover.ts";
 import { numbered } from "./placeholders.ts";
-import { mayHavePooler, unpipelined } from "./postgres_pooler.ts";
+import { beginOnHeld, hasUnsafeBegin } from "./postgres3_begin.ts";
+import { isPostgres4, mayHavePooler, unpipelined, warnOfShortPipeline } from "./postgres_pooler.ts";
 import { inPostgresTransaction } from "./postgres_transaction.ts";
 import { TransactionScope } from "./transaction_scope.ts";
 
@@ -76,7 +78,8 @@ export function postgresExecutor<Client extends PostgresClient>(
       const scope = new TransactionScope(signal);
       return inPostgresTransaction(
         scope,
-        (callback: (tx: PostgresConnection) => Promise<void>) => client.begin(callback),
+        (callback: (tx: PostgresConnection) => Promise<void>) =>
+          hasUnsafeBegin(client) ? beginOnHeld(client, callback) : client.begin(callback),
         (tx) =>
           scope.run(postgresRunner(tx), tx as PostgresTransaction<Client>, async (scoped) => {
             // Where it can, it travels with the first statement of the work, which fails too if this one does.
@@ -86,8 +89,17 @@ export function postgresExecutor<Client extends PostgresClient>(
             return await work(scoped);
           }),
         Boolean(idleTimeoutMs),
-      );
+      ).catch(passingOn((error) => leaveIfReadOnly(client, error)));
     },
+  });
+}
+
+/** Only version 4 can renew its connections: its `close` lets each one finish its work, and the pool stays usable. */
+function leaveIfReadOnly(client: object, error: unknown): void {
+  if (!isPostgres4(client)) return warnIfReadOnly(client, error);
+  renewIfReadOnly(client, error, () => {
+    (client as { close(): Promise<unknown> }).close().catch(() => {});
+    return 0;
   });
 }
 
@@ -98,13 +110,17 @@ export function postgresExecutor<Client extends PostgresClient>(
  * @returns The runner.
  */
 export function postgresRunner(tx: PostgresConnection): SqlRunner {
+  warnOfShortPipeline(tx);
+  const failed = passingOn((error) => {
+    if ("begin" in tx && !("savepoint" in tx)) leaveIfReadOnly(tx, error);
+  });
   // Preparing saves a round trip and a plan (bench/outbox/outbox.bench.ts). `prepare: false` of the client wins.
   const run = (sql: string, values: readonly unknown[]): Promise<PostgresRows> =>
     unpipelined(
       tx,
       async (on) =>
         await on.unsafe(numbered(sql), values as never[], { prepare: values.length > 0 }),
-    );
+    ).catch(failed);
   return {
     dialect: "postgres",
     query: async (sql, values = []) => Array.from(await run(sql, values)) as SqlRow[],
@@ -185,6 +201,7 @@ export function pgExecutor<Connection extends PgPooled>(
       } catch (error) {
         broken = !await scope.rollBack(error, () => client.query("ROLLBACK", []));
         if (broken && !scope.lost) cancelStatement(pool, client);
+        broken ||= mustDrop(pool, error, () => closeIdle(pool));
         throw error;
       } finally {
         client.release(broken);
@@ -198,6 +215,18 @@ export function pgExecutor<Connection extends PgPooled>(
 /** A pool of `pg` emits `error` when the server closes an idle connection. Other clients are left as they are. */
 export function guardPgPool(client: unknown): void {
   if (typeof Object(client).totalCount === "number") surviveErrors(client);
+}
+
+/** Returns the number of connections that are in use. */
+function closeIdle(pool: PgPool): number {
+  const { idleCount = 0, totalCount } = pool as PgPool & { readonly idleCount?: number };
+  for (let count = 0; count < idleCount; count++) {
+    pool.connect().then((client) => {
+      surviveErrors(client);
+      client.release(true);
+    }).catch(() => {});
+  }
+  return Math.max(1, totalCount - idleCount);
 }
 
 function idleLimit(ms: number): string {
@@ -220,11 +249,21 @@ function cancelStatement(pool: PgConnection, client: PgPooled): void {
  */
 export function pgRunner(client: PgConnection): SqlRunner {
   guardPgPool(client);
+  const run = async (
+    sql: string,
+    values: readonly unknown[],
+  ): ReturnType<PgConnection["query"]> => {
+    try {
+      return await client.query(numbered(sql), [...values]);
+    } catch (error) {
+      // The pool itself closes the connection of a failed statement.
+      if ("totalCount" in client) renewIfReadOnly(client, error, () => closeIdle(client as PgPool));
+      throw error;
+    }
+  };
   return {
     dialect: "postgres",
-    query: async (sql, values = []) =>
-      (await client.query(numbered(sql), [...values]))?.rows as SqlRow[],
-    execute: async (sql, values = []) =>
-      (await client.query(numbered(sql), [...values])).rowCount ?? 0,
+    query: async (sql, values = []) => (await run(sql, values))?.rows as SqlRow[],
+    execute: async (sql, values = []) => (await run(sql, values)).rowCount ?? 0,
   };
 }

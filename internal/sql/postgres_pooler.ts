@@ -16,6 +16,30 @@ interface Pool<Connection> {
   reserve(): Promise<Connection & { release(): void }>;
 }
 
+const warned: WeakSet<object> = new WeakSet();
+
+/** True for a client of version 4, which alone has `stats`. */
+export function isPostgres4(client: object): boolean {
+  return "stats" in client && "largeObject" in client;
+}
+
+/** True for a client of version 3, from 3.4 on. `Bun.sql` has no `largeObject`. */
+export function isPostgres3(client: object): boolean {
+  return "largeObject" in client && "reserve" in client && !("stats" in client);
+}
+
+/** Warns once of a client whose own `begin` fails whenever the pool is busy. */
+export function warnOfShortPipeline(client: object): void {
+  const length = (client as Pool<unknown>).options?.max_pipeline;
+  if (length !== 1 || isPostgres4(client) || warned.has(client)) return;
+  warned.add(client);
+  console.warn(
+    "BabelQueue: with 'max_pipeline: 1', your own transactions on 'postgres' 3 are at risk: sql.begin() can " +
+      "leave one open in the pool, and later writes on that connection are lost. Remove the option; behind a " +
+      "pooler, use 'postgres' 4 or 'pg' (docs/brokers/hosted.md, 'Behind a pooler')",
+  );
+}
+
 /** Returns true for a client that prepares no statements, which is how one is set up for a pooler. */
 export function mayHavePooler(client: object): boolean {
   return (client as Pool<unknown>).options?.prepare === false;
@@ -33,8 +57,7 @@ export async function unpipelined<Connection extends object, T>(
 ): Promise<T> {
   const pool = client as unknown as Pool<Connection>;
   const { options } = pool;
-  // Only version 4 has `stats`.
-  if (!mayHavePooler(client) || options?.max_pipeline === 1 || !("stats" in client)) {
+  if (!mayHavePooler(client) || options?.max_pipeline === 1 || !isPostgres4(client)) {
     return await run(client);
   }
   // A client with one connection can be inside a transaction of the user, which a reservation would end.

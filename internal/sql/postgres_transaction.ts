@@ -139,7 +139,8 @@ function guarded<Tx extends object>(
   return client;
 }
 
-function endsConnection(error: unknown): boolean {
+/** True when a statement has failed because its connection ends. */
+export function endsConnection(error: unknown): boolean {
   const severity = orUndefined(() => (error as { severity?: unknown }).severity);
   return severity === "FATAL" || LOST.test(String(codeOf(error)));
 }

@@ -13,6 +13,9 @@ const READ_ONLY: ReadonlySet<unknown> = new Set([
   "ER_READ_ONLY_MODE",
 ]);
 
+/** The longest wait after a refused write, in milliseconds. The next try may reach the new primary. */
+export const MAX_READ_ONLY_WAIT_MS = 2_000;
+
 /** True when PostgreSQL, MySQL or MariaDB refused a statement because it is read-only. */
 export function isReadOnly(error: unknown): boolean {
   // Drizzle keeps the error of the database in `cause`, and Sequelize in `original`.

@@ -1,0 +1,125 @@
+/**
+ * Pools after a failover. Here the open sessions become read-only and new ones can write, which is all that a client
+ * sees of one.
+ *
+ * @module
+ * @level short
+ * @portable long
+ */
+
+import assert from "node:assert/strict";
+import { BabelQueue, memory } from "@bq/core";
+import { sqlCompanion } from "@bq/core/companion";
+import { mysqlStore, postgresStore } from "@bq/core/outbox";
+import { postgresExecutor, type SqlExecutor } from "@bq/core/sql";
+import postgres3 from "postgres-3";
+import { mustDrop } from "../../../internal/sql/failover.ts";
+import { isReadOnly } from "../../../internal/sql/read_only.ts";
+import { absentSql, brokerOfFile, startSql } from "../../fixtures/brokers/mod.ts";
+import { URN } from "../../fixtures/client.ts";
+import { OPEN, tableName } from "../../fixtures/databases.ts";
+import { test } from "../../fixtures/harness.ts";
+
+const [noPostgres, noMariadb] = [await absentSql("postgres"), await absentSql("mariadb")];
+const postgres = brokerOfFile(noPostgres, () => startSql("postgres"));
+const mariadb = brokerOfFile(noMariadb, () => startSql("mariadb"));
+
+/** The default of each client. */
+const POOL_SIZE = 10;
+
+async function onEachConnection(db: SqlExecutor, sql: string): Promise<void> {
+  const allTaken = Promise.withResolvers<void>();
+  let taken = 0;
+  await Promise.all(Array.from({ length: POOL_SIZE }, () =>
+    db.transaction(async (tx) => {
+      if (++taken === POOL_SIZE) allTaken.resolve();
+      await allTaken.promise;
+      await tx.execute(sql);
+    })));
+}
+
+function failOver(db: SqlExecutor): Promise<void> {
+  const scope = db.dialect === "mysql" ? "SESSION" : "SESSION CHARACTERISTICS AS";
+  return onEachConnection(db, `SET ${scope} TRANSACTION READ ONLY`);
+}
+
+for (const name of ["pg", "postgres", "mysql2"] as const) {
+  const isMysql = name === "mysql2";
+  for (const writer of ["transaction", "relay"]) {
+    test(`${name}: one refused write of a ${writer} renews the whole pool`, async () => {
+      const { executor, client, close } = OPEN[name]((isMysql ? mariadb : postgres)().url);
+      const table = tableName();
+      const store = (isMysql ? mysqlStore : postgresStore)(client, { table });
+      const write = `DELETE FROM ${table} WHERE id = 1`;
+      try {
+        await store.migrate();
+        await failOver(executor);
+        const refused = writer === "relay"
+          ? store.published(["1"])
+          : executor.transaction((tx) => tx.execute(write));
+        await assert.rejects(refused, isReadOnly);
+        await onEachConnection(executor, write);
+      } finally {
+        await close();
+      }
+    }, { ignore: isMysql ? noMariadb : noPostgres, lingers: true });
+  }
+}
+
+test("the renewal of postgres 4 fails no query or transaction of the application", async () => {
+  const { executor, close } = OPEN.postgres(postgres().url);
+  try {
+    await failOver(executor);
+    const numbers = Array.from({ length: 300 }, (_, n) => n);
+    await executor.transaction(async (tx) => {
+      const refused = assert.rejects(
+        executor.execute(`CREATE TABLE ${tableName()} ()`),
+        isReadOnly,
+      );
+      const reads = numbers.map((n) => executor.query("SELECT ?::int AS n, pg_sleep(0.002)", [n]));
+      await refused;
+      assert.deepEqual((await Promise.all(reads)).map(([row]) => row?.["n"]), numbers);
+      assert.equal((await tx.query("SELECT 1")).length, 1);
+    });
+  } finally {
+    await close();
+  }
+}, { ignore: noPostgres, lingers: true });
+
+test(
+  "with postgres 3, the executor and the companion each name the cause and the cure once",
+  async () => {
+    const sql = postgres3(postgres().url, { max_lifetime: null });
+    const executor = postgresExecutor(sql);
+    const { warn } = console;
+    const warnings: string[] = [];
+    const bq = new BabelQueue(memory(), {
+      companion: sqlCompanion(executor, { table: tableName() }),
+      onEvent: (event) => void (event.type === "warning" && warnings.push(event.message)),
+    });
+    const remind = () => bq.publish(URN, {}, { delayMs: 86_400_000, cancelable: true });
+    console.warn = (text) => warnings.push(text);
+    try {
+      await remind();
+      await failOver(executor);
+      await assert.rejects(remind(), /read-only/);
+      await assert.rejects(remind(), /read-only/);
+      assert.equal(warnings.filter((text) => /failover.*restart/.test(text)).length, 2);
+    } finally {
+      console.warn = warn;
+      await bq.close();
+      await sql.end();
+    }
+  },
+  { ignore: noPostgres, lingers: true },
+);
+
+test("while a server stays read-only, a pool is renewed once a second", () => {
+  const [pool, startMs] = [{}, performance.now()];
+  let renewals = 0;
+  const renew = (): number => (renewals++, POOL_SIZE);
+  assert.equal(mustDrop(pool, { code: "40001" }, renew), false);
+  const drops = Array.from({ length: 100 }).filter(() => mustDrop(pool, { code: "25006" }, renew));
+  assert.ok(renewals <= 1 + (performance.now() - startMs) / 1_000);
+  assert.ok(drops.length >= POOL_SIZE && drops.length <= renewals * POOL_SIZE);
+});

@@ -1,0 +1,1 @@
+INSERT INTO file_rows VALUES ($1)

@@ -1,0 +1,147 @@
+/**
+ * Each client that the manual recommends behind PgBouncer, and the transactions of `postgres` 3 on a busy pool.
+ *
+ * @module
+ * @level short
+ * @portable long
+ */
+
+import assert from "node:assert/strict";
+import { BabelQueue, memory } from "@bq/core";
+import { sqlCompanion } from "@bq/core/companion";
+import { sqlStore, withTransaction } from "@bq/core/idempotency";
+import { postgresExecutor } from "@bq/core/sql";
+import postgres from "postgres";
+import postgres3 from "postgres-3";
+import { absentSql, brokerOfFile, startSql } from "../../fixtures/brokers/mod.ts";
+import { absentPgbouncer, startPgbouncer } from "../../fixtures/brokers/pgbouncer.ts";
+import { IS_BUN } from "../../fixtures/bun_clients.ts";
+import { URN } from "../../fixtures/client.ts";
+import { OPEN, type OpenDatabase, tableName } from "../../fixtures/databases.ts";
+import { test } from "../../fixtures/harness.ts";
+
+const ignore = await absentSql("postgres", { own: true });
+const database = brokerOfFile(ignore, () => startSql("postgres", { own: true }));
+const NUMBERS = Array.from({ length: 200 }, (_, n) => n);
+
+/** Gives work a table, and returns the numbers that another session finds in it afterwards. */
+async function committedBy(work: (table: string) => Promise<unknown>): Promise<unknown[]> {
+  const { executor, close } = OPEN.pg(database().url);
+  const table = tableName();
+  try {
+    await executor.execute(`CREATE TABLE ${table} (n int)`);
+    await work(table);
+    return (await executor.query(`SELECT n FROM ${table} ORDER BY n`)).map(({ n }) => n);
+  } finally {
+    await close();
+  }
+}
+
+function opened(sql: postgres.Sql): OpenDatabase {
+  return { executor: postgresExecutor(sql), client: sql, close: () => sql.end() };
+}
+
+const PIPELINE_OF_ONE = { prepare: false, max_pipeline: 1, max_lifetime: null };
+
+/** The rows of the table in docs/brokers/hosted.md. */
+const RECOMMENDED: Record<string, (url: string) => OpenDatabase> = {
+  pg: OPEN.pg,
+  "postgres 4": (url) => opened(postgres(url, PIPELINE_OF_ONE)),
+  ...IS_BUN && {
+    "Bun.SQL": (url: string) => opened(new (Object(globalThis).Bun.SQL)(url, { prepare: false })),
+  },
+};
+
+for (const [name, open] of Object.entries(RECOMMENDED)) {
+  test(`behind PgBouncer, ${name} commits every write of 20 handlers on one pool`, async () => {
+    const pooler = await startPgbouncer(database());
+    const { executor, close } = open(pooler.url);
+    const rows = await committedBy(async (table) => {
+      const store = sqlStore(executor, { table: `${table}_marks` });
+      await store.migrate();
+      const companion = sqlCompanion(executor, { table });
+      const bq = new BabelQueue(memory(), { companion, concurrency: 20, deadLetter: true });
+      const insert = `INSERT INTO ${table} VALUES (?)`;
+      bq.handle(
+        URN,
+        withTransaction(store, async ({ n }, _, tx) => {
+          await tx.execute(insert, [Number(n)]);
+        }),
+      );
+      bq.handle(`${URN}-plain`, async ({ n }) => {
+        await executor.execute(insert, [Number(n)]);
+        await bq.publish(URN, {}, { delayMs: 86_400_000, cancelable: true });
+      });
+      try {
+        for (const n of NUMBERS) await bq.publish(n % 2 ? URN : `${URN}-plain`, { n });
+        assert.equal((await bq.consume({ waitMs: 0 })).handled, NUMBERS.length);
+        assert.equal((await bq.size()).timers, NUMBERS.length / 2);
+      } finally {
+        await bq.close();
+      }
+    }).finally(close).finally(() => pooler.stop());
+    assert.deepEqual(rows, NUMBERS);
+  }, { ignore: ignore || await absentPgbouncer(), lingers: true });
+}
+
+for (const options of [{ max: 1 }, { max: 3, max_pipeline: 2, fetch_types: false }]) {
+  test(
+    `postgres 3 loses no write when its pipelines are full: ${JSON.stringify(options)}`,
+    async () => {
+      const sql = postgres3(database().url, { ...options, max_lifetime: null });
+      const executor = postgresExecutor(sql);
+      const rows = await committedBy((table) =>
+        Promise.all(NUMBERS.map(async (n) => {
+          const insert = `INSERT INTO ${table} VALUES (${n})`;
+          // The first transaction fills a pipeline of the default length, 100.
+          if (n > 100 && n % 3 === 2) await executor.transaction((tx) => tx.execute(insert));
+          else await sql.unsafe(insert).execute();
+        }))
+      ).finally(() => sql.end());
+      assert.deepEqual(rows, NUMBERS);
+    },
+    { ignore, lingers: true },
+  );
+}
+
+test("a transaction of postgres 3 offers all that the client's own does", async () => {
+  const sql = postgres3(database().url, { max_lifetime: null });
+  const file = new URL("insert_row.sql", import.meta.url);
+  const rows = await committedBy(async (table) => {
+    const members = await sql.begin((tx) => Object.keys(tx).sort());
+    await sql`CREATE VIEW file_rows AS SELECT n FROM ${sql(table)}`;
+    await postgresExecutor(sql).transaction(async ({ client: tx }) => {
+      assert.deepEqual(Object.keys(tx).sort(), members);
+      await tx.savepoint((inner) => [inner`INSERT INTO ${tx(table)} ${tx({ n: 1 })}`]);
+      const undone = tx.savepoint("named", async (inner) => {
+        await inner.file(file, [2]);
+        await inner`SELECT 1 / 0`.catch(() => {});
+      });
+      await assert.rejects(undone, { code: "22012" });
+      await tx.file(file, [3]);
+      const seen: unknown[] = [];
+      for await (const [row] of tx`SELECT n FROM ${tx(table)} ${tx`ORDER BY n`}`.cursor()) {
+        seen.push(row?.["n"]);
+      }
+      assert.deepEqual(seen, [1, 3]);
+    });
+  }).finally(() => sql.end());
+  assert.deepEqual(rows, [1, 3]);
+}, { ignore, lingers: true });
+
+test("'max_pipeline: 1' gets one warning on postgres 3, and none on postgres 4", () => {
+  const { warn } = console;
+  const warnings: string[] = [];
+  console.warn = (text) => warnings.push(text);
+  try {
+    postgresExecutor(postgres(database().url, PIPELINE_OF_ONE));
+    assert.equal(warnings.length, 0);
+    const sql = postgres3(database().url, PIPELINE_OF_ONE);
+    postgresExecutor(sql);
+    postgresExecutor(sql);
+  } finally {
+    console.warn = warn;
+  }
+  assert.equal(warnings.length, 1);
+  assert.match(warnings[0]!, /max_pipeline: 1.*your own transactions/);
+}, { ignore });

@@ -11,6 +11,7 @@ import { postgresExecutor, type SqlExecutor, sqliteExecutor } from "@bq/core/sql
 /** An open database. */
 export interface Database {
   readonly db: SqlExecutor;
+  readonly companionDb: SqlExecutor;
   readonly outboxStore: SqlOutboxStore;
   readonly close: () => void | Promise<void>;
 }
@@ -21,12 +22,20 @@ export async function openDatabase(url?: string): Promise<Database> {
     const { DatabaseSync } = await import("node:sqlite");
     const sqlite = new DatabaseSync(":memory:");
     const db = sqliteExecutor(sqlite);
-    return { db, outboxStore: sqliteStore(db), close: () => sqlite.close() };
+    return { db, companionDb: db, outboxStore: sqliteStore(db), close: () => sqlite.close() };
   }
   const { default: postgres } = await import("postgres");
   const sql = postgres(url, { onnotice: () => {} });
-  // The store gets the client itself, so that a commit wakes the relay.
-  return { db: postgresExecutor(sql), outboxStore: postgresStore(sql), close: () => sql.end() };
+  const companionSql = postgres(url, { onnotice: () => {}, max: 4 });
+  return {
+    db: postgresExecutor(sql),
+    companionDb: postgresExecutor(companionSql),
+    // The store gets the client itself, so that a commit wakes the relay.
+    outboxStore: postgresStore(sql),
+    async close() {
+      await Promise.all([sql.end(), companionSql.end()]);
+    },
+  };
 }
 
 /** Returns the transport of a URL, or memory when there is none. */

@@ -30,6 +30,8 @@ const PaymentDue = defineMessage("urn:shop:orders:due", Order.pick({ id: true, e
 /** What the shop needs from outside. */
 export interface ShopOptions {
   readonly db: SqlExecutor;
+  /** The companion's own pool, so that it never waits for a connection that a handler holds. */
+  readonly companionDb: SqlExecutor;
   readonly outboxStore: SqlOutboxStore;
   readonly transport: Transport;
   /** The AES key of the personal data. */
@@ -61,7 +63,7 @@ export async function createShop(options: ShopOptions): Promise<Shop> {
     maxAttempts: 5,
     retry: { baseMs: 1_000, multiplier: 4 },
     deadLetter: true,
-    companion: sqlCompanion(db), // keeps the reminders until they are due
+    companion: sqlCompanion(options.companionDb), // keeps the reminders until they are due
     ...options.client,
   });
   const schemas = definitionProvider([OrderPlaced, OrderPaid, PaymentDue]);

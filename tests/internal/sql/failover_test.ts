@@ -10,8 +10,9 @@
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { sqlCompanion } from "@bq/core/companion";
-import { mysqlStore, postgresStore } from "@bq/core/outbox";
+import { mysqlStore, OutboxRelay, postgresStore } from "@bq/core/outbox";
 import { postgresExecutor, type SqlExecutor } from "@bq/core/sql";
+import { fakeClock } from "@bq/core/testing";
 import postgres3 from "postgres-3";
 import { mustDrop } from "../../../internal/sql/failover.ts";
 import { isReadOnly } from "../../../internal/sql/read_only.ts";
@@ -123,3 +124,37 @@ test("while a server stays read-only, a pool is renewed once a second", () => {
   assert.ok(renewals <= 1 + (performance.now() - startMs) / 1_000);
   assert.ok(drops.length >= POOL_SIZE && drops.length <= renewals * POOL_SIZE);
 });
+
+test(
+  "a relay tries again within two seconds, however long its server stays read-only",
+  async () => {
+    const { client, executor, close } = OPEN.pg(postgres().url);
+    const table = tableName();
+    await postgresStore(client, { table }).migrate();
+    const query: SqlExecutor["query"] = (sql, values) =>
+      executor.transaction(async (tx) => {
+        await tx.execute("SET TRANSACTION READ ONLY");
+        return await tx.query(sql, values);
+      });
+    const [clock, stop] = [fakeClock(), new AbortController()];
+    const bq = new BabelQueue(memory(), { clock, onEvent() {} });
+    const events = bq.events();
+    const relay = new OutboxRelay(bq, postgresStore({ ...executor, query }, { table }));
+    const running = relay.run({ signal: stop.signal });
+    try {
+      let refusals = 0;
+      for await (const event of events) {
+        if (event.type !== "outboxBlocked") continue;
+        assert.ok(isReadOnly(event.error) && event.backOffMs <= 2_000);
+        if (++refusals === 8) break;
+        await clock.advance(2_000);
+      }
+    } finally {
+      stop.abort();
+      await running;
+      await bq.close();
+      await close();
+    }
+  },
+  { ignore: noPostgres, lingers: true },
+);

@@ -84,17 +84,16 @@ for (const [name, open] of Object.entries(RECOMMENDED)) {
   }, { ignore: ignore || await absentPgbouncer(), lingers: true });
 }
 
-for (const options of [{ max: 1 }, { max: 3, max_pipeline: 2, fetch_types: false }]) {
+for (const options of [{ max: 1 }, { max: 3, fetch_types: false }]) {
   test(
     `postgres 3 loses no write when its pipelines are full: ${JSON.stringify(options)}`,
     async () => {
-      const sql = postgres3(database().url, { ...options, max_lifetime: null });
+      const sql = postgres3(database().url, { ...options, max_pipeline: 2, max_lifetime: null });
       const executor = postgresExecutor(sql);
       const rows = await committedBy((table) =>
         Promise.all(NUMBERS.map(async (n) => {
           const insert = `INSERT INTO ${table} VALUES (${n})`;
-          // The first transaction fills a pipeline of the default length, 100.
-          if (n > 100 && n % 3 === 2) await executor.transaction((tx) => tx.execute(insert));
+          if (n % 7 === 3) await executor.transaction((tx) => tx.execute(insert));
           else await sql.unsafe(insert).execute();
         }))
       ).finally(() => sql.end());

@@ -93,7 +93,8 @@ for (const options of [{ max: 1 }, { max: 3, fetch_types: false }]) {
       const rows = await committedBy((table) =>
         Promise.all(NUMBERS.map(async (n) => {
           const insert = `INSERT INTO ${table} VALUES (${n})`;
-          if (n % 7 === 3) await executor.transaction((tx) => tx.execute(insert));
+          // Uneven gaps bring a BEGIN to every place of a pipeline.
+          if (n % 7 === 3 || n % 5 === 0) await executor.transaction((tx) => tx.execute(insert));
           else await sql.unsafe(insert).execute();
         }))
       ).finally(() => sql.end());

@@ -36,7 +36,12 @@ export const systemClock: Clock = {
   },
 };
 
-function timer(ms: number, signal?: AbortSignal): Promise<void> {
+/** As `clock.sleep`, for a short time. The timer of the real clock keeps no process alive, where it has `unref`. */
+export function sleepInBackground(clock: Clock, ms: number, signal: AbortSignal): Promise<void> {
+  return clock.sleep === systemClock.sleep ? timer(ms, signal, true) : clock.sleep(ms, signal);
+}
+
+function timer(ms: number, signal?: AbortSignal, inBackground: boolean = false): Promise<void> {
   return new Promise((resolve) => {
     if (signal?.aborted) return resolve();
     const done = (): void => {
@@ -45,6 +50,7 @@ function timer(ms: number, signal?: AbortSignal): Promise<void> {
       resolve();
     };
     const id = setTimeout(done, Math.max(0, ms));
+    if (inBackground) Object(id).unref?.();
     // The first setTimeout of a Deno process runs pending promise jobs, and one of them may abort.
     if (signal?.aborted) done();
     else signal?.addEventListener("abort", done, { once: true });

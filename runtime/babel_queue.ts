@@ -40,7 +40,13 @@ import type { ClientInternals } from "./api/internals.ts";
 import { type Inspection, peekAt, sizeOf } from "./inspect.ts";
 import { type MessageDefinition, queueOf } from "./api/message.ts";
 import { type BabelQueueOptions, type ResolvedOptions, resolveOptions } from "./api/options.ts";
-import { attachPlugin, type Middleware, type Plugin, pluginOf } from "./api/plugin.ts";
+import {
+  attachPlugin,
+  isOwnObserver,
+  type Middleware,
+  type Plugin,
+  pluginOf,
+} from "./api/plugin.ts";
 import type {
   PublishItem,
   PublishOptions,
@@ -122,7 +128,7 @@ export class BabelQueue implements AsyncDisposable {
     this.transport = transport;
     const deadLetterSet = options.deadLetter !== undefined ||
       this.#options.deadLetterQueue !== undefined || options.onUnknownUrn === "dead_letter";
-    this.#hub = new EventHub(onEvent);
+    this.#hub = new EventHub(onEvent, clock);
     this.#deadlines = new Deadlines(clock);
     this.#connection = new Connection(transport, clock, random, this.#hub);
     const [connection, deadlines] = [this.#connection, this.#deadlines];
@@ -523,7 +529,7 @@ export class BabelQueue implements AsyncDisposable {
     attachPlugin(added, { transport: this.transport.name, emit: this.internals.emit });
     // A message that is already running keeps the plug-ins that it started with.
     addPlugin(this.#runner, added, this.internals);
-    if (added.event) this.#hub.observe((event) => added.event!(event));
+    if (added.event) this.#hub.observe((event) => added.event!(event), isOwnObserver(added.event));
     this.#publisher.use(added);
     return this;
   }

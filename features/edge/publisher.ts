@@ -17,7 +17,7 @@ import { sleep } from "../../internal/util/time_outs.ts";
 import { EventHub } from "../../runtime/api/events.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { BabelQueueOptions } from "../../runtime/api/options.ts";
-import { attachPlugin, type Plugin, pluginOf } from "../../runtime/api/plugin.ts";
+import { attachPlugin, isOwnObserver, type Plugin, pluginOf } from "../../runtime/api/plugin.ts";
 import type {
   PublishItem,
   PublishOptions,
@@ -135,7 +135,7 @@ export class BabelPublisher implements AsyncDisposable {
       refuseOption("plugin", added.name, "one with 'check', 'publish' or 'event'");
     }
     attachPlugin(added, { transport: this.#transportName, emit: (event) => this.#hub.emit(event) });
-    if (added.event) this.#hub.observe((event) => added.event!(event));
+    if (added.event) this.#hub.observe((event) => added.event!(event), isOwnObserver(added.event));
     this.#publisher.use(added);
     return this;
   }

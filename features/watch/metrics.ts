@@ -6,7 +6,7 @@
 
 import type { Clock } from "../../core/clock.ts";
 import type { BabelQueueEvent } from "../../runtime/api/events.ts";
-import type { Plugin } from "../../runtime/api/plugin.ts";
+import { ownObserver, type Plugin } from "../../runtime/api/plugin.ts";
 import { BacklogAge } from "./backlog_age.ts";
 import { OutboxMetrics } from "./outbox_metrics.ts";
 import { Counter, Histogram, LabelValues } from "./prometheus.ts";
@@ -98,7 +98,7 @@ export class WorkerMetrics implements Plugin {
     return next();
   };
 
-  readonly event = (event: BabelQueueEvent): void => {
+  readonly event: (event: BabelQueueEvent) => void = ownObserver((event) => {
     if (event.type === "started") return event.queues.forEach((queue) => this.startAtZero(queue));
     if (event.type === "threadDied") return this.#threadDeaths.add({});
     if (event.type === "publishFailed") return this.#publishFailures.add(event.queue, event.count);
@@ -118,7 +118,7 @@ export class WorkerMetrics implements Plugin {
       const urn = event.type === "deferred" ? this.#urns.of(event.urn) : "";
       this.#outcomes.add({ queue, urn, outcome: type });
     }
-  };
+  });
 
   text(): string {
     return [

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { type Clock, systemClock } from "../../core/clock.ts";
 import { unicodeEscape } from "../../core/hex.ts";
 import { MAX_MESSAGE, MAX_NAME, shortened } from "../../core/shorten.ts";
 import { causesOf, messageOf, orUndefined, stackOf } from "../../core/thrown.ts";
@@ -13,6 +14,7 @@ import type {
   TransportWarningCode,
 } from "../../transports/kit/transport.ts";
 import { showErrorInJson } from "./event_json.ts";
+import { FailureThrottle } from "./failure_throttle.ts";
 
 /** The message that an event is about. A field is empty when the body does not have it. */
 export interface EventSubject {
@@ -207,7 +209,8 @@ export type BabelQueueEvent =
     )
     /**
      * The publish of `count` messages has failed, or was not confirmed. `error` is that of the
-     * first. Invalid input and a publish that the caller cancels have no event.
+     * first. Invalid input and a publish that the caller cancels have no event. Beyond ten events
+     * in a second, the others of each queue come as one at the end of that second.
      */
     | {
       readonly type: "publishFailed";
@@ -315,6 +318,7 @@ export type WarningCode =
   | "resultIgnored"
   | "partsOnDefaultQueue"
   | "spareTimersLeft"
+  | "storeFull"
   | "keyMissing"
   | "keyBacklog"
   | "fairQueueFull"
@@ -326,17 +330,21 @@ export class EventHub {
   readonly #readers: Set<EventReader> = new Set();
   /** Plug-ins; they do not count as listeners, since they print nothing. */
   readonly #observers: ((event: BabelQueueEvent) => void)[] = [];
+  /** The metrics. They publish nothing, so they get each failed publish at once. */
+  readonly #ownObservers: ((event: BabelQueueEvent) => void)[] = [];
+  readonly #failures: FailureThrottle<Extract<BabelQueueEvent, { type: "publishFailed" }>>;
   #lost = 0;
   #closed = false;
 
   /** @param callback Called with every event; what it throws is ignored. */
-  constructor(callback?: (event: BabelQueueEvent) => void) {
+  constructor(callback?: (event: BabelQueueEvent) => void, clock: Clock = systemClock) {
     this.#callback = callback;
+    this.#failures = new FailureThrottle(clock, (event) => this.#pass(event));
   }
 
   /** True when an event reaches a listener or an observer. */
   get listening(): boolean {
-    return this.#heard || this.#observers.length > 0;
+    return this.#heard || this.#observers.length + this.#ownObservers.length > 0;
   }
 
   get #heard(): boolean {
@@ -344,12 +352,18 @@ export class EventHub {
   }
 
   /** @param observer Called with every event; what it throws is ignored. Warnings are still printed while there is no listener. */
-  observe(observer: (event: BabelQueueEvent) => void): void {
-    this.#observers.push(observer);
+  observe(observer: (event: BabelQueueEvent) => void, isOwn: boolean = false): void {
+    (isOwn ? this.#ownObservers : this.#observers).push(observer);
   }
 
   /** @param event What happened. */
   emit(event: BabelQueueEvent): void {
+    for (const observer of this.#ownObservers) orUndefined(() => observer(event));
+    if (event.type === "publishFailed" && !this.#closed) this.#failures.add(event);
+    else this.#pass(event);
+  }
+
+  #pass(event: BabelQueueEvent): void {
     showErrorInJson(event);
     for (const observer of this.#observers) orUndefined(() => observer(event));
     if (!this.#heard) {
@@ -374,9 +388,10 @@ export class EventHub {
     return reader;
   }
 
-  /** Ends every iterator. */
+  /** Reports the failed publishes that are left, and ends every iterator. */
   close(): void {
     this.#closed = true;
+    this.#failures.flush();
     for (const reader of [...this.#readers]) reader.end();
   }
 

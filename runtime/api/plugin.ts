@@ -273,3 +273,13 @@ export function attachPlugin(
     failed(error);
   }
 }
+
+/** Marks the `event` of a plug-in of this library that only counts, and so gets each failed publish at once. */
+export function ownObserver(event: NonNullable<Plugin["event"]>): NonNullable<Plugin["event"]> {
+  return Object.assign(event, { [OWN]: true });
+}
+
+/** Returns true for a function that {@linkcode ownObserver} has marked. */
+export function isOwnObserver(event: NonNullable<Plugin["event"]>): boolean {
+  return OWN in event;
+}

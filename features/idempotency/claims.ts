@@ -10,6 +10,7 @@ import { uuid } from "../../core/uuid.ts";
 import { deliveryOf, type HandlerContext, MessageContext } from "../../runtime/api/context.ts";
 import type { Middleware } from "../../runtime/api/plugin.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
+import { CLAIMED_WITH_WARNING, FULL_WARNING } from "./full_server.ts";
 import { isOfTheMessage } from "./message_faults.ts";
 import type { ResolvedIdempotentOptions } from "./options.ts";
 import {
@@ -86,6 +87,9 @@ export async function claimed(
     const why = `Cannot handle message '${id}' now: another delivery has it`;
     throw new ClaimedError(delayMs, why, { leaseMs, leftMs: result.forMs });
   }
+  if (result === CLAIMED_WITH_WARNING && ctx instanceof MessageContext) {
+    ctx.emit({ level: "warn", type: "warning", code: "storeFull", message: FULL_WARNING });
+  }
   const reportingErrors = async (ask: () => unknown): Promise<boolean> => {
     try {
       await inTime(ask(), options);
@@ -123,9 +127,14 @@ export async function claimed(
     if (later === undefined) ended.resolve();
     if (delivery) claims.delete(delivery);
   }
-  if (later === undefined) return await mark();
+  if (later === undefined) return await untimed(ctx, mark());
   // The claim lasts until then, and the mark is written in this async context.
   void later.then((isDue) => (ended.resolve(), isDue ? mark() : void release()));
+}
+
+/** Stops the handler's time-out during a write. Unlike `ctx.untimed`, it also does so inside a middleware of the user. */
+function untimed(ctx: HandlerContext, write: Promise<void>): Promise<void> {
+  return ctx instanceof MessageContext ? ctx.runAbort.untimed?.(write) ?? write : write;
 }
 
 /** Asks for the claim. A delivery that runs again first releases its earlier one, which would defer it. */

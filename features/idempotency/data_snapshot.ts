@@ -4,30 +4,38 @@
  * @module
  */
 
-/**
- * Records the arrays and plain objects in a value. An instance of a class may hold anything, and is left alone.
- *
- * @returns A function that restores them in place, so that `ctx.data` is restored too.
- */
-export function snapshotOf(data: unknown): () => void {
+/** The data of a message before its handler. */
+export interface Snapshot {
+  /** False when a part of the data cannot be restored. */
+  readonly isComplete: boolean;
+  /** Restores the data in place, so that `ctx.data` is restored too. */
+  restore(): void;
+}
+
+/** Records the arrays and plain objects in a value. An instance of a class may hold anything, and is left alone. */
+export function snapshotOf(data: unknown): Snapshot {
+  let isComplete = true;
   const copies = new Map<object, object>();
   const record = (value: unknown): void => {
-    if (!isRestorable(value) || copies.has(value)) return;
-    copies.set(value, Array.isArray(value) ? [...value] : { ...value });
+    if (typeof value !== "object" || value === null || copies.has(value)) return;
+    if (isRestorable(value)) copies.set(value, Array.isArray(value) ? [...value] : { ...value });
+    else isComplete = false;
   };
   record(data);
   // The loop also visits the copies that it adds.
   for (const copy of copies.values()) Object.values(copy).forEach(record);
-  return () => {
+  const restore = (): void => {
     for (const [value, copy] of copies) {
       if (!Object.isExtensible(value)) continue;
       for (const name of Object.keys(value)) Reflect.deleteProperty(value, name);
       Object.defineProperties(value, Object.getOwnPropertyDescriptors(copy));
     }
   };
+  return { isComplete, restore };
 }
 
-function isRestorable(value: unknown): value is object {
-  if (typeof value !== "object" || value === null) return false;
+function isRestorable(value: object): boolean {
+  // A sealed object can change, but its members cannot be replaced.
+  if (!Object.isExtensible(value) && !Object.isFrozen(value)) return false;
   return Array.isArray(value) || [Object.prototype, null].includes(Object.getPrototypeOf(value));
 }

@@ -13,7 +13,7 @@ export const CLAIM = "claim:";
 
 /**
  * A Lua function that overwrites a key, also on a full server. Such a server refuses only the first write of a script,
- * and only if that needs memory, so a `DEL` then goes first.
+ * and only if that needs memory, so a `DEL` then goes first. It returns true in that case.
  */
 export const SET_FUNCTION = `
 local function set(key, ...)
@@ -21,17 +21,21 @@ local function set(key, ...)
   if not problem then return end
   if string.find(problem, 'OOM ', 1, true) then redis.pcall('DEL', key) end
   redis.call('SET', key, ...)
+  return true
 end`;
+
+/** The reply for a claim or a mark that was written to a full server. */
+export const FORCED = -4;
 
 const CLAIM_FUNCTION = `${SET_FUNCTION}
 local function claim(key, value, ms)
   local held = redis.call('GET', key)
-  if not held then set(key, value, 'PX', ms) return -2 end
+  if not held then return set(key, value, 'PX', ms) and ${FORCED} or -2 end
   if string.sub(held, 1, ${CLAIM.length}) ~= '${CLAIM}' then return -1 end
   return math.max(0, redis.call('PTTL', key))
 end`;
 
-/** KEYS 1 the id; ARGV 1 the claim, 2 its lease in ms. Gives -2 won, -1 done, else the ms that another claim has left. */
+/** KEYS 1 the id; ARGV 1 the claim, 2 its lease in ms. Gives -2 or FORCED won, -1 done, else the ms that another claim has left. */
 export const CLAIM_SCRIPT: string = `${CLAIM_FUNCTION}
 return claim(KEYS[1], ARGV[1], ARGV[2])`;
 
@@ -41,8 +45,8 @@ const FAILED = -3;
 const BATCH_SCRIPT = `${CLAIM_FUNCTION}
 local function write(key, value, ms)
   if value ~= '1' then return claim(key, value, ms) end
-  if ms == '' then set(key, value) else set(key, value, 'PX', ms) end
-  return -1
+  if ms == '' then return set(key, value) and ${FORCED} or -1 end
+  return set(key, value, 'PX', ms) and ${FORCED} or -1
 end
 local results = {}
 for n, key in ipairs(KEYS) do

@@ -6,7 +6,8 @@
 
 import { messageOf } from "../../core/thrown.ts";
 import { checkOptions, namePart } from "../../internal/util/option_checks.ts";
-import { CLAIM, CLAIM_SCRIPT, RedisBatches, SET_FUNCTION } from "./redis_batches.ts";
+import { FullServerWarning } from "./full_server.ts";
+import { CLAIM, CLAIM_SCRIPT, FORCED, RedisBatches, SET_FUNCTION } from "./redis_batches.ts";
 import { commandOf, hasOneServer, numberOf, type RedisStoreClient } from "./redis_client.ts";
 import { type ClaimingStore, type ClaimResult, storedId } from "./store.ts";
 import { EXACT, idOfVersion, versionedStores } from "./versions.ts";
@@ -86,6 +87,7 @@ export function redisStore(
   const send = commandOf(client);
   const { prefix = PREFIX } = checkOptions(options, { prefix: namePart });
   const batches = new RedisBatches(send, () => hasOneServer(client));
+  const warning = new FullServerWarning();
   const keyOf = async (id: string): Promise<string> => prefix + await storedId(id, MAX_ID_BYTES);
   const run = async (script: string, id: string, ...args: string[]): Promise<number> => {
     const key = await keyOf(id);
@@ -110,9 +112,12 @@ export function redisStore(
       const key = await keyOf(id);
       const expiry = ttlMs > 0 ? ["PX", wholeMs(ttlMs)] : [];
       const ms = ttlMs > 0 ? ttlMs : null;
-      if (!batches.add || await batches.add({ key, token: null, ms }) === undefined) {
+      const reply = batches.add && await batches.add({ key, token: null, ms });
+      if (reply === FORCED) warning.noteFull();
+      if (reply === undefined) {
         await send(["SET", key, "1", ...expiry], key).catch((error) => {
           if (!/\bOOM /.test(messageOf(error))) throw error;
+          warning.noteFull();
           return run(MARK_SCRIPT, id, ...expiry);
         });
         await batches.noteMark(key);
@@ -133,7 +138,7 @@ export function redisStore(
       const left =
         (batches.add && await batches.add({ key: await keyOf(id), token, ms: leaseMs })) ??
           await run(CLAIM_SCRIPT, id, CLAIM + token, wholeMs(leaseMs));
-      if (left === -2) return { kind: "claimed" };
+      if (left === -2 || left === FORCED) return warning.claimed(left === FORCED);
       return left === -1 ? { kind: "done" } : { kind: "inProgress", forMs: left };
     },
     extend: async (id, token, leaseMs) =>

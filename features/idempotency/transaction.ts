@@ -7,19 +7,21 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import type { JsonObject } from "../../core/envelope.ts";
 import { deliveryOf, type HandlerContext, MessageContext } from "../../runtime/api/context.ts";
-import { againAfterConflict } from "../../internal/sql/conflicts.ts";
+import { isInstruction } from "../../runtime/delivery/outage.ts";
 import type { SqlTransaction } from "../../internal/sql/executor.ts";
+import { isReadOnly } from "../../internal/sql/read_only.ts";
 import { firstOf, promiseOf } from "../../internal/util/time_outs.ts";
 import { boundedTransaction } from "./bounded_transaction.ts";
 import { type Claim, claimed, claimOf, lostClaim, storeFailed } from "./claims.ts";
-import { snapshotOf } from "./data_snapshot.ts";
+import { outlastingConflicts } from "./conflicts.ts";
+import { type Snapshot, snapshotOf } from "./data_snapshot.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
 import { CLAIMING } from "./plugin.ts";
 import type { SqlStore } from "./sql_store.ts";
 
 /**
- * Lost connections of one delivery that use no attempt. A message can be the cause too, for instance with a handler
- * that outlasts `idle_in_transaction_session_timeout`, and must then not run for ever.
+ * Lost connections and read-only errors of one delivery that use no attempt. A message can be the cause too, for
+ * instance with a handler that outlasts `idle_in_transaction_session_timeout`, and must then not run for ever.
  */
 const MAX_LOSSES = 3;
 const losses: WeakMap<object, number> = new WeakMap();
@@ -38,7 +40,8 @@ export type TransactionHandler<Data = JsonObject, Client = unknown, Context = Ha
  * covered.
  *
  * After a serialization failure or a deadlock the handler runs again in a new transaction, without
- * using an attempt.
+ * using an attempt. Under a rate limit, or if the data holds an instance of a class, the middleware
+ * and any other code around it run again too.
  *
  * When `ctx.signal` is aborted, the transaction is rolled back and `tx` refuses further statements.
  * If {@linkcode idempotent} uses the same store, its claim is reused; otherwise the handler claims
@@ -80,15 +83,14 @@ export function withTransaction<
       const why = "it marks one message; use 'handle', or the plug-in 'idempotent'";
       throw new BabelQueueError("unsupported", `Cannot use 'withTransaction' for a batch: ${why}`);
     }
+    // The caller may have caught the request for a rerun, and try again with the changed data.
+    if (ctx instanceof MessageContext) ctx.runAbort.throwIfUndone?.();
     let value: unknown;
-    let restoreData: (() => void) | undefined;
     const run = async (tx: SqlTransaction<Client>): Promise<void> => {
-      if (restoreData === undefined) restoreData = snapshotOf(data);
-      else restoreData();
       value = await handler(data, ctx, tx);
     };
     const work = (claim?: Claim): Promise<void> =>
-      transact(store, ctx, claim, claim?.leaseMs ?? resolved.leaseMs, run);
+      transact(store, ctx, claim, claim?.leaseMs ?? resolved.leaseMs, snapshotOf(data), run);
     const claim = claimOf(ctx, store);
     await (claim === undefined ? claimed(store, resolved, ctx, work) : work(claim));
     return value;
@@ -101,6 +103,7 @@ async function transact<Client>(
   ctx: HandlerContext,
   claim: Claim | undefined,
   leaseMs: number,
+  snapshot: Snapshot,
   handle: (tx: SqlTransaction<Client>) => unknown,
 ): Promise<void> {
   if (claim !== undefined) {
@@ -115,6 +118,7 @@ async function transact<Client>(
     const mayRun = begun === undefined || claim === undefined ||
       await store.extend(claim.id, claim.token, leaseMs);
     if (!mayRun) throw lostClaim(claim.id);
+    if (begun !== undefined) snapshot.restore();
     begun = undefined;
     await boundedTransaction(store.executor, leaseMs, signal, async (tx) => {
       begun = tx;
@@ -128,9 +132,10 @@ async function transact<Client>(
   };
   try {
     // Under SERIALIZABLE even the marks of unrelated messages conflict, so a conflict must use no attempt.
-    await againAfterConflict(once);
+    await outlastingConflicts(ctx, snapshot.isComplete, once);
   } catch (error) {
-    const ofTheStore = begun === undefined || (begun.lost === true && countLoss(ctx) <= MAX_LOSSES);
+    const isLoss = begun?.lost === true || (isReadOnly(error) && !isInstruction(error));
+    const ofTheStore = begun === undefined || (isLoss && countLoss(ctx) <= MAX_LOSSES);
     if (signal.aborted || !ofTheStore) throw error;
     throw storeFailed(`run the transaction of message '${ctx.messageId}'`, error);
   }

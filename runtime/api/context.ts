@@ -144,6 +144,11 @@ export interface ContextParts {
     progressed?(): void;
     beforeMark?: BeforeMark | undefined;
     hasMark?: boolean;
+    untimed?<T>(work: Promise<T>): Promise<T>;
+    readonly isLimited?: boolean;
+    readonly reruns?: number | undefined;
+    rerun?: Error | undefined;
+    throwIfUndone?(): void;
     beforeCutOff?: ((isRequeued: boolean) => Promise<unknown> | undefined) | undefined;
   };
   /** The handler slot, for a run that has a middleware of this library. */

@@ -100,6 +100,8 @@ export class ActiveDelivery {
   run: Run | undefined;
   /** The number of runs that met a 429 or were a failed probe. */
   turnedAway = 0;
+  /** The number of runs that ended with a `RerunError`. */
+  reruns = 0;
 
   // Written by the Backlog.
   /** When its next run pays under a rate limit. It is `atStart` again once that run has paid. */
@@ -155,6 +157,7 @@ export class ActiveDelivery {
   keepAttempts(attempts: number): void {
     this.keptAttempts = attempts;
     this.turnedAway = 0;
+    this.reruns = 0;
     this.learn(this.message);
   }
 

@@ -58,7 +58,7 @@ export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientI
   if (handle) {
     const isOwn = isOwnMiddleware(handle) && runner.layers.every(({ own }) => own);
     const layer = {
-      handle: handle.bind(plugin),
+      handle: isOwnMiddleware(handle) ? handle.bind(plugin) : keepingRerun(handle.bind(plugin)),
       own: isOwn ? handle : undefined,
       ...(active && { active: active.bind(plugin) }),
     };
@@ -69,6 +69,17 @@ export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientI
     runner.replayChecks = [...runner.replayChecks, (ctx) => replay.call(plugin, ctx, client)];
   }
   if (subscription) runner.subscriptions = [...runner.subscriptions, subscription.bind(plugin)];
+}
+
+/** A middleware of the user may swallow a request for a rerun. Those around it must not take that for a success. */
+function keepingRerun(handle: Middleware): Middleware {
+  return async (ctx, next) => {
+    try {
+      return await handle(ctx, next);
+    } finally {
+      (ctx as MessageContext).runAbort.throwIfUndone?.();
+    }
+  };
 }
 
 /**
@@ -174,7 +185,11 @@ export function runHandler(
     if (turn) await turn;
     // A schema or a plug-in took too long: the message is settled or lost already.
     if (run.reason) throw run.reason;
-    await (call ? call.join(active, data, at) : (handler as Handler<unknown>)(data, at));
+    try {
+      await (call ? call.join(active, data, at) : (handler as Handler<unknown>)(data, at));
+    } finally {
+      run.throwIfUndone();
+    }
   };
   if (replayChecks.length === 0 || !ctx.replay) return runInside(layers, ctx, reach);
   return Promise.all(replayChecks.map(async (check) => await check(ctx))).then((answers) =>

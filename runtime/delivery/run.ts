@@ -41,6 +41,12 @@ export class Run {
   beforeCutOff: ((isRequeued: boolean) => Promise<unknown> | undefined) | undefined;
   /** True when the transaction of its handler has written an idempotency mark. */
   hasMark = false;
+  /** True when its start counts under a rate limit. */
+  isLimited = false;
+  /** The number of earlier runs of this attempt that asked for a rerun. Undefined for a hook, which cannot ask. */
+  reruns: number | undefined;
+  /** Set when its work was undone. It then ends with this error, whatever the user's code makes of it. */
+  rerun: Error | undefined;
   /** The reason of the first abort. */
   reason: Error | undefined;
   readonly #timers: Timers;
@@ -84,6 +90,11 @@ export class Run {
   cancel(reason: Error): void {
     this.isCancelled ||= this.reason === undefined;
     this.abort(reason);
+  }
+
+  /** Called after code of the user, which may have caught or wrapped the request for a rerun. */
+  throwIfUndone(): void {
+    if (this.rerun) throw this.rerun;
   }
 
   /** Notes that its handler has got further, so that it does not count as stalled. */

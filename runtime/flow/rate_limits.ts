@@ -78,6 +78,12 @@ export class RateLimits {
     return this.#shared.find(({ store }) => store.failure)?.store.failure;
   }
 
+  /** Returns true when a start of this delivery counts under one of the limits. */
+  appliesTo(active: ActiveDelivery): boolean {
+    const counts = (counter: Counter): boolean => nameOf(counter, active) !== undefined;
+    return this.#local.some(counts) || this.#shared.some(counts);
+  }
+
   /** Returns how many messages may start now, and if none may, the time until that can change. */
   allowance(): Pick<RateLimitGrant, "left" | "waitMs"> {
     let [left, waitMs] = [Infinity, 0];

@@ -76,6 +76,8 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     if (run.isFirst && this.#parts.gate.paused === undefined) this.starts++;
     if (next.kind !== "dispatch") return this.finish(active, next, false);
     const { batch, around, timeoutMs = options.handlerTimeoutMs } = next.route;
+    run.reruns = active.reruns;
+    run.isLimited = this.#parts.gate.limits?.appliesTo(active) === true;
     // It is a suspect, or its batch handler was added while it waited.
     if (batch) run.call ??= new BatchCall(batch, [active], deadlines, this);
     run.beginTimeout(run.startedAtMs, timeoutMs, () => this.#timeOut(active, run, timeoutMs));
@@ -99,7 +101,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
       },
       (thrown) => {
         if (run.hasEnded) return this.#lateResult(active);
-        const error = isInLink ? asPartial(thrown) : forWorker(thrown);
+        const error = isInLink ? asPartial(thrown) : run.rerun ?? forWorker(thrown);
         if (!this.reruns.take(active, error)) this.finish(active, thrownOutcome(error));
       },
     );

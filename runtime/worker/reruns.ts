@@ -1,6 +1,7 @@
 /**
- * Chooses the wait of a delivery whose run has met a failed dependency, the claim of another delivery, a 429 or an
- * open circuit. It stays unsettled, because some brokers count every requeue. It uses no attempt, and runs again.
+ * Chooses the wait of a delivery whose run has met a failed dependency, the claim of another delivery, a conflict,
+ * a 429 or an open circuit. It stays unsettled, because some brokers count every requeue.
+ * It uses no attempt, and runs again.
  *
  * @module
  */
@@ -17,6 +18,7 @@ import { MAX_DEPENDENCY_WAIT_MS } from "../delivery/mode.ts";
 import { PartialOutageError } from "../delivery/outage.ts";
 import type { Run } from "../delivery/run.ts";
 import { MAX_WAITING_BYTES, waitingBytes } from "../delivery/waits.ts";
+import { RerunError } from "../delivery/rerun_error.ts";
 import { retryAfterOf } from "../flow/gate.ts";
 import { LivingClaims } from "../flow/living_claims.ts";
 import { OutageBackOff } from "../flow/outage_back_off.ts";
@@ -58,6 +60,7 @@ export class Reruns {
   /** Lets a running delivery wait, if its error asks for that. Returns false when the error is its outcome. */
   take(active: ActiveDelivery, error: unknown): boolean {
     if (codeOf(error) === "dependency") this.dependencyFailed(active, asError(error));
+    else if (isA(error, RerunError)) this.#runAgain(active, error);
     else if (isA(error, ClaimedError) && this.#mayWait(active, error)) {
       this.#waitForClaim(active, error);
     } else if (isA(error, LimitedError) || this.#pausesKey(active, error)) {
@@ -162,6 +165,15 @@ export class Reruns {
     if (!this.#env.mode.keepsMessages) return this.#parts.conclude(active, outcome);
     this.#parts.backlog.addAgain([active]);
     this.#parts.report.outcome(active, outcome);
+  }
+
+  /** The next run reads the message anew and passes the rate limits. A conflict is no fault, so it has no event. */
+  #runAgain(active: ActiveDelivery, error: unknown): void {
+    active.reruns++;
+    this.#endRun(active, error);
+    this.backOff.remove(active);
+    this.#parts.backlog.addAgain([active]);
+    this.#env.wake();
   }
 
   /** Ends a run that has no outcome. */

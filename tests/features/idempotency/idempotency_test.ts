@@ -428,3 +428,33 @@ test("redisStore() writes the key and the value of the Go SDK", async () => {
     ["DEL", "bq:idemp:m"],
   ]);
 });
+
+for (
+  const [where, afterMs, failures] of [
+    ["without a middleware", undefined, 0],
+    ["inside a middleware", 50, 0],
+    ["but a middleware that overruns after it does", 200, 1],
+  ] as const
+) {
+  test(`a slow mark does not time out, ${where}`, () =>
+    withClient({ maxAttempts: 1 }, async ({ bq, clock, seen }) => {
+      const store = new InMemoryStore({ clock });
+      const remember = store.remember.bind(store);
+      Object.assign(store, { remember: (id: string) => clock.sleep(500).then(() => remember(id)) });
+      if (afterMs) {
+        bq.use({
+          name: "log",
+          handle: (_, next) => next().then(() => clock.sleep(afterMs)),
+        });
+      }
+      bq.use(idempotent(store, { clock }));
+      bq.handle(URN, () => clock.sleep(900), { timeoutMs: 1_000 });
+      const id = await bq.publish(URN, {});
+      void bq.run();
+      await clock.advance(3_000);
+      assert.deepEqual(
+        { failures: seen.of("failed").length, isMarked: store.seen(id) },
+        { failures, isMarked: true },
+      );
+    }));
+}

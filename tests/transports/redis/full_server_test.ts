@@ -278,6 +278,10 @@ for (
     void bq.run({ rateLimit: { max: 1_000, perMs: HOUR_MS, store: redisRateLimitStore(client) } });
     await drained(bq);
     assert.deepEqual(handled, ids);
+    const warnings = setup.events.filter((one) =>
+      one.type === "warning" && one.code === "storeFull"
+    );
+    assert.equal(warnings.length, 1);
     assert.ok(await client.pttl("bq:idemp:id0") > 0 && await client.pttl("bq:idemp:id59") > 0);
 
     assert.deepEqual(await store.claim("one", "mine", HOUR_MS), { kind: "claimed" });

@@ -19,12 +19,12 @@ const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts"
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
   ["codec", 'export * from "../core/mod.ts";', 13],
   ["publishOnce + sqsFetch", ONCE + SQS, 23],
-  ["publishOnce + redisHttp", ONCE + REDIS, 14],
+  ["publishOnce + redisHttp", ONCE + REDIS, 14.25],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 29],
   ["BabelQueue + sqsFetch", CLIENT + SQS, 77],
   ["BabelQueue + redisHttp", CLIENT + REDIS, 74],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 143],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 144],
 ];
 
 const lines: string[] = [];

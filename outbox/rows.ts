@@ -5,7 +5,7 @@
  */
 
 import { asError, orUndefined } from "../core/thrown.ts";
-import { sqlCodeOf } from "../internal/sql/executor.ts";
+import { sqlCodeOf } from "../internal/util/sql_errors.ts";
 import { encodeUtf8 } from "../core/text.ts";
 import type { EncodedMessage } from "../runtime/api/internals.ts";
 import type { OutboxRecord } from "./store.ts";

@@ -22,8 +22,8 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + redisHttp", ONCE + REDIS, 14.25],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 29],
-  ["BabelQueue + sqsFetch", CLIENT + SQS, 77],
-  ["BabelQueue + redisHttp", CLIENT + REDIS, 74],
+  ["BabelQueue + sqsFetch", CLIENT + SQS, 77.5],
+  ["BabelQueue + redisHttp", CLIENT + REDIS, 74.25],
   ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 144],
 ];
 

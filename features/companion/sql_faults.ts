@@ -5,7 +5,7 @@
  */
 
 import { messageOf } from "../../core/thrown.ts";
-import { sqlCodeOf } from "../../internal/sql/executor.ts";
+import { sqlCodeOf } from "../../internal/util/sql_errors.ts";
 
 /** The codes of PostgreSQL and MySQL. */
 const MISSING_TABLE: readonly unknown[] = ["42P01", "ER_NO_SUCH_TABLE"];

@@ -8,7 +8,7 @@ import type { Clock } from "../../core/clock.ts";
 import { ConnectionError, PublishUncertainError } from "../../core/errors.ts";
 import { asError, codeOf } from "../../core/thrown.ts";
 import { FAILOVER_ADVICE } from "../../internal/sql/failover.ts";
-import { isReadOnly } from "../../internal/sql/read_only.ts";
+import { isReadOnly } from "../../internal/util/sql_errors.ts";
 import { promiseOf, sleep, withTimeout } from "../../internal/util/time_outs.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";

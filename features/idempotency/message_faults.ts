@@ -6,7 +6,7 @@
  */
 
 import { messageOf, orUndefined } from "../../core/thrown.ts";
-import { sqlCodeOf } from "../../internal/sql/executor.ts";
+import { sqlCodeOf } from "../../internal/util/sql_errors.ts";
 
 /** A route that the store asks for, and MySQL's refusals of a text that have no SQLSTATE of their own. */
 const CODES: ReadonlySet<unknown> = new Set([

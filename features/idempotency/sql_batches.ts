@@ -4,12 +4,8 @@
  * @module
  */
 
-import {
-  hasOneDatabase,
-  sqlCodeOf,
-  type SqlRunner,
-  type SqlValue,
-} from "../../internal/sql/executor.ts";
+import { sqlCodeOf } from "../../internal/util/sql_errors.ts";
+import { hasOneDatabase, type SqlRunner, type SqlValue } from "../../internal/sql/executor.ts";
 import { storeRows } from "../../internal/sql/names.ts";
 import { type Batched, batched, type Write } from "./batches.ts";
 import type { Statements } from "./sql_text.ts";

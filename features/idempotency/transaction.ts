@@ -9,7 +9,7 @@ import type { JsonObject } from "../../core/envelope.ts";
 import { deliveryOf, type HandlerContext, MessageContext } from "../../runtime/api/context.ts";
 import { isInstruction } from "../../runtime/delivery/outage.ts";
 import type { SqlTransaction } from "../../internal/sql/executor.ts";
-import { isReadOnly } from "../../internal/sql/read_only.ts";
+import { isReadOnly } from "../../internal/util/sql_errors.ts";
 import { firstOf, promiseOf } from "../../internal/util/time_outs.ts";
 import { boundedTransaction } from "./bounded_transaction.ts";
 import { type Claim, claimed, claimOf, lostClaim, storeFailed } from "./claims.ts";

@@ -9,7 +9,8 @@ import { systemClock, systemRandom } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import { promiseOf } from "../util/time_outs.ts";
-import { sqlCodeOf, type SqlRunner } from "./executor.ts";
+import { sqlCodeOf } from "../util/sql_errors.ts";
+import type { SqlRunner } from "./executor.ts";
 import { passingOn, warnIfReadOnly } from "./failover.ts";
 
 const CONFLICTS: ReadonlySet<unknown> = new Set([

@@ -5,7 +5,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { codeOf, messageOf } from "../../core/thrown.ts";
+import { messageOf } from "../../core/thrown.ts";
 import { slipOf, visible } from "../util/typed_text.ts";
 
 /** The SQL that a database speaks. MariaDB counts as `mysql`. */
@@ -171,12 +171,6 @@ export async function rollBackQuietly(rollback: () => unknown): Promise<boolean>
   } catch {
     return false;
   }
-}
-
-/** Returns the code of a database's error. `Bun.sql` has one `code` for all of them, and the SQLSTATE in `errno`. */
-export function sqlCodeOf(error: unknown): unknown {
-  const code = codeOf(error);
-  return code === "ERR_POSTGRES_SERVER_ERROR" ? Object(error).errno : code;
 }
 
 /** More than any migration has statements: each try can lose the race for one of them. */

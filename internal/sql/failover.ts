@@ -6,7 +6,7 @@
  */
 
 import { systemClock } from "../../core/clock.ts";
-import { isReadOnly } from "./read_only.ts";
+import { isReadOnly } from "../util/sql_errors.ts";
 
 /** The cause and the cure, for a warning. */
 export const FAILOVER_ADVICE: string =

@@ -5,6 +5,7 @@
  */
 
 import type { Deadline } from "../../internal/util/deadlines.ts";
+import { isReadOnly, MAX_READ_ONLY_WAIT_MS } from "../../internal/util/sql_errors.ts";
 import { backOffMs } from "../../internal/util/time_outs.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
@@ -60,7 +61,7 @@ export class OutageBackOff {
    * @param repeat Called then in place of another run.
    * @returns The back-off in milliseconds if this call starts it.
    */
-  add(active: ActiveDelivery, repeat?: () => void): number | undefined {
+  add(active: ActiveDelivery, error: Error, repeat?: () => void): number | undefined {
     const { clock, deadlines, options } = this.#env;
     if (!this.#sinceMs.has(active)) this.#sinceMs.set(active, clock.elapsed());
     this.#waiting.set(active, repeat);
@@ -71,7 +72,7 @@ export class OutageBackOff {
       this.#proofMs = Math.max(this.#proofMs, Math.min(boundMs, proofMs));
     }
     this.#recoversAtMs = Infinity;
-    const maxMs = repeat && MAX_WRITE_BACK_OFF_MS;
+    const maxMs = isReadOnly(error.cause) ? MAX_READ_ONLY_WAIT_MS : repeat && MAX_WRITE_BACK_OFF_MS;
     if (this.#timer && this.#timer.atMs <= clock.elapsed() + (maxMs ?? Infinity)) return undefined;
     const waitMs = backOffMs(++this.#rounds, options.random(), maxMs);
     deadlines.remove(this.#timer);

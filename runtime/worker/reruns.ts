@@ -201,7 +201,7 @@ export class Reruns {
       }
       const waitsAside = isPartial && this.#hasRoomAside(active);
       active.moveTo(waitsAside ? "awaitingStore" : "awaitingDependency");
-      backOffMs = this.backOff.add(active);
+      backOffMs = this.backOff.add(active, error);
     }
     this.#reportOutage(active, error, forMs, backOffMs);
   }
@@ -231,7 +231,7 @@ export class Reruns {
       if (run.hasEnded) return resolve();
       if (active.state === "finishing") active.moveTo("awaitingWrite");
       this.#parts.prefetch.close(1);
-      this.#reportOutage(active, error, forMs, this.backOff.add(active, resolve));
+      this.#reportOutage(active, error, forMs, this.backOff.add(active, error, resolve));
     });
   }
 

@@ -15,6 +15,7 @@ import {
   withTransaction,
 } from "@bq/core/idempotency";
 import { Jobs } from "@bq/core/jobs";
+import type { SqlRunner } from "@bq/core/sql";
 import { z } from "zod";
 import { type ClientFixture, URN, withClient } from "../../fixtures/client.ts";
 import { clientsOfFile, tableName } from "../../fixtures/databases.ts";
@@ -146,5 +147,36 @@ on(
     }
     await eventually(() => seen.of("failed").length > 0);
     assert.equal(runs, 4);
+  },
+);
+
+on(
+  "claims again within two seconds, however long the server stays read-only",
+  {},
+  async ({ bq, clock, seen }, { executor }) => {
+    const table = tableName();
+    await sqlStore(executor, { table }).migrate();
+    let mode = "READ ONLY";
+    const inMode = <T>(work: (tx: SqlRunner) => Promise<T>): Promise<T> =>
+      executor.transaction(async (tx) => {
+        await tx.execute(`SET TRANSACTION ${mode}`);
+        return await work(tx);
+      });
+    const store = sqlStore({
+      ...executor,
+      query: (sql, values) => inMode((tx) => tx.query(sql, values)),
+      execute: (sql, values) => inMode((tx) => tx.execute(sql, values)),
+    }, { table });
+    bq.handle(URN, withTransaction(store, () => {}));
+    await bq.publish(URN, {});
+    void bq.run();
+    for (let n = 0; n < 8; n++) {
+      await eventually(() => seen.of("dependencyFailed").length > n);
+      const { backOffMs } = seen.of("dependencyFailed")[n]!;
+      assert.ok(backOffMs <= 2_000);
+      if (n === 7) mode = "READ WRITE";
+      await clock.advance(backOffMs + 1);
+    }
+    await eventually(() => seen.of("handled").length === 1);
   },
 );

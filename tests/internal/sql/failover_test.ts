@@ -15,7 +15,7 @@ import { postgresExecutor, type SqlExecutor } from "@bq/core/sql";
 import { fakeClock } from "@bq/core/testing";
 import postgres3 from "postgres-3";
 import { mustDrop } from "../../../internal/sql/failover.ts";
-import { isReadOnly } from "../../../internal/sql/read_only.ts";
+import { isReadOnly } from "../../../internal/util/sql_errors.ts";
 import { absentSql, brokerOfFile, startSql } from "../../fixtures/brokers/mod.ts";
 import { URN } from "../../fixtures/client.ts";
 import { OPEN, tableName } from "../../fixtures/databases.ts";

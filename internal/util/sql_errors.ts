@@ -1,11 +1,10 @@
 /**
- * Writes that a read-only server refuses. After a failover, the old primary often keeps its connections.
+ * Reads the errors of SQL clients. The worker needs that too, to try again soon after a failover.
  *
  * @module
  */
 
-import { orUndefined } from "../../core/thrown.ts";
-import { sqlCodeOf } from "./executor.ts";
+import { codeOf, orUndefined } from "../../core/thrown.ts";
 
 const READ_ONLY: ReadonlySet<unknown> = new Set([
   "25006",
@@ -15,6 +14,12 @@ const READ_ONLY: ReadonlySet<unknown> = new Set([
 
 /** The longest wait after a refused write, in milliseconds. The next try may reach the new primary. */
 export const MAX_READ_ONLY_WAIT_MS = 2_000;
+
+/** Returns the code of a database's error. `Bun.sql` has one `code` for all of them, and the SQLSTATE in `errno`. */
+export function sqlCodeOf(error: unknown): unknown {
+  const code = codeOf(error);
+  return code === "ERR_POSTGRES_SERVER_ERROR" ? Object(error).errno : code;
+}
 
 /** True when PostgreSQL, MySQL or MariaDB refused a statement because it is read-only. */
 export function isReadOnly(error: unknown): boolean {

@@ -8,6 +8,7 @@ import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { Clock } from "../../core/clock.ts";
 import { ConnectionError } from "../../core/errors.ts";
 import { asError } from "../../core/thrown.ts";
+import { isReadOnly, MAX_READ_ONLY_WAIT_MS } from "../../internal/util/sql_errors.ts";
 import { backOffMs, promiseOf, withTimeout } from "../../internal/util/time_outs.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
 import type { PausedGrant, RateLimitGrant, RateLimitStore } from "../api/rate_limit_store.ts";
@@ -59,6 +60,8 @@ export class SharedLimit {
   readonly #known: Map<string, Known> = new BoundedMap(MAX_REMEMBERED);
   #answered = false;
   #failures = 0;
+  /** True when the last failure was a write that a read-only server refused. */
+  #wasReadOnly = false;
   #retryAtMs = -Infinity;
 
   constructor(limit: RateLimitOptions, store: RateLimitStore, env: SharedLimitEnvironment) {
@@ -143,7 +146,8 @@ export class SharedLimit {
         throw new TypeError("take() must answer with the numbers 'taken', 'left' and 'waitMs'");
       }
       this.#answered = true;
-      this.#failures = 0;
+      // A read-only server still answers a request that takes nothing.
+      if (taken > 0 || !this.#wasReadOnly) this.#failures = 0;
       this.failure = undefined;
       const [nowMs, pausedUntilMs] = [clock.elapsed(), this.#known.get(name)?.pausedUntilMs];
       // The user's own store answers during a pause as if the limit were used up.
@@ -165,7 +169,9 @@ export class SharedLimit {
     this.#answered = false;
     this.failure = { error: asError(thrown), sinceMs: this.failure?.sinceMs ?? nowMs };
     if (nowMs < this.#retryAtMs) return;
-    const waitMs = backOffMs(++this.#failures, this.#env.random(), MAX_BACK_OFF_MS);
+    this.#wasReadOnly = isReadOnly(thrown);
+    const maxMs = this.#wasReadOnly ? MAX_READ_ONLY_WAIT_MS : MAX_BACK_OFF_MS;
+    const waitMs = backOffMs(++this.#failures, this.#env.random(), maxMs);
     this.#retryAtMs = nowMs + waitMs;
     this.#env.failed(this.failure.error, waitMs);
     this.#env.changed();

@@ -11,15 +11,16 @@ import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { sqlCompanion } from "@bq/core/companion";
 import { mysqlStore, OutboxRelay, postgresStore } from "@bq/core/outbox";
+import { sqlRateLimitStore } from "@bq/core/rate-limit";
 import { postgresExecutor, type SqlExecutor } from "@bq/core/sql";
 import { fakeClock } from "@bq/core/testing";
 import postgres3 from "postgres-3";
 import { mustDrop } from "../../../internal/sql/failover.ts";
 import { isReadOnly } from "../../../internal/util/sql_errors.ts";
 import { absentSql, brokerOfFile, startSql } from "../../fixtures/brokers/mod.ts";
-import { URN } from "../../fixtures/client.ts";
+import { URN, withClient } from "../../fixtures/client.ts";
 import { OPEN, tableName } from "../../fixtures/databases.ts";
-import { test } from "../../fixtures/harness.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 
 const [noPostgres, noMariadb] = [await absentSql("postgres"), await absentSql("mariadb")];
 const postgres = brokerOfFile(noPostgres, () => startSql("postgres"));
@@ -158,3 +159,30 @@ test(
   },
   { ignore: noPostgres, lingers: true },
 );
+
+test("a rate limit backs off to two seconds while its server answers only reads", async () => {
+  const { executor, close } = OPEN.pg(postgres().url);
+  try {
+    const table = tableName();
+    await sqlRateLimitStore(executor, { table }).migrate();
+    const execute: SqlExecutor["execute"] = (sql, values) =>
+      executor.transaction(async (tx) => {
+        await tx.execute("SET TRANSACTION READ ONLY");
+        return await tx.execute(sql, values);
+      });
+    const store = sqlRateLimitStore({ ...executor, execute }, { table });
+    const rateLimit = { max: 9, perMs: 1_000, store };
+    await withClient({ rateLimit, random: () => 0 }, async ({ bq, clock, seen }) => {
+      bq.handle(URN, () => {});
+      await bq.publish(URN, {});
+      void bq.run();
+      for (const [n, waitMs] of [100, 200, 400, 800, 1_600, 2_000, 2_000].entries()) {
+        await eventually(() => seen.of("rateLimitStoreFailed").length > n);
+        assert.equal(seen.of("rateLimitStoreFailed")[n]!.backOffMs, waitMs);
+        await clock.advance(waitMs + 1);
+      }
+    });
+  } finally {
+    await close();
+  }
+}, { ignore: noPostgres, lingers: true });

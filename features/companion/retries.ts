@@ -19,7 +19,7 @@ import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import type { Delivery, PublishOutcome, Settlement } from "../../transports/kit/transport.ts";
 import { keepsRetryDelay } from "./own_way.ts";
 import type { StoreCalls } from "./store_calls.ts";
-import type { Timer } from "./timer.ts";
+import { copyOfDelivery, type Timer } from "./timer.ts";
 import type { TimerWriter } from "./timer_writer.ts";
 import { identityOf } from "./versions.ts";
 
@@ -190,16 +190,13 @@ export class Retries {
   }
 
   #copyOf({ delivery, message: { reconciled } }: Active, settlement: Waiting): Timer["message"] {
-    const { queue, body, headers, key } = delivery;
-    const copyFor = this.#support.copyFor?.(queue);
+    const { queue, body } = delivery;
     // The count beside the body does not come along.
     const counted = (): Uint8Array =>
       projectionOf(body)?.attempts === reconciled ? body : reemit(body, { attempts: reconciled });
     return {
+      ...copyOfDelivery(delivery, queue, this.#support),
       body: settlement.kind === "retry" ? settlement.body : counted(),
-      headers,
-      ...(key !== undefined && { key }),
-      ...(copyFor !== undefined && { timer: { copyFor } }),
     };
   }
 }

@@ -5,7 +5,8 @@
  */
 
 import { fromBase64, toBase64Text } from "../../core/base64.ts";
-import type { Outgoing } from "../../transports/kit/transport.ts";
+import type { CompanionSupport } from "../../transports/kit/companion_support.ts";
+import type { Delivery, Outgoing } from "../../transports/kit/transport.ts";
 
 /** A finished message and its time. */
 export interface Timer {
@@ -31,6 +32,8 @@ interface Head {
   readonly key_base64?: string | undefined;
   readonly write_id?: string | undefined;
   readonly copy_for?: string | undefined;
+  /** The native properties of a copy, in a form that only its transport reads. */
+  readonly properties?: string | undefined;
   readonly message_version?: string | undefined;
   readonly retry_of?: string | undefined;
 }
@@ -46,6 +49,23 @@ export const DUE_MEMBER = "bq_due_at";
 
 const LINE_FEED = 10;
 
+/** Returns the message that takes the place of a delivery on a queue. */
+export function copyOfDelivery(
+  delivery: Delivery,
+  queue: string,
+  support: CompanionSupport = {},
+): Timer["message"] {
+  const { body, headers, key } = delivery;
+  const copyFor = support.copyFor?.(queue);
+  const properties = support.propertiesOf?.(delivery);
+  return {
+    body,
+    headers,
+    ...(key !== undefined && { key }),
+    timer: { ...(copyFor !== undefined && { copyFor }), ...(properties && { properties }) },
+  };
+}
+
 /** Returns the bytes that a store keeps. */
 export function encodeTimer(
   { queue, dueAtMs, message, messageVersion, retryOf }: Timer,
@@ -59,6 +79,7 @@ export function encodeTimer(
     ...(key instanceof Uint8Array ? { key_base64: toBase64Text(key) } : { key }),
     write_id: timer?.writeId,
     copy_for: timer?.copyFor,
+    properties: timer?.properties,
     message_version: messageVersion,
     retry_of: retryOf,
   };
@@ -78,14 +99,19 @@ export function decodeTimer(data: Uint8Array): Timer {
   const end = data.indexOf(LINE_FEED);
   const head = JSON.parse(new TextDecoder().decode(data.subarray(0, Math.max(0, end)))) as Head;
   if (head?.v !== 1) throw new Error(`it has the format ${head?.v}, and this release reads 1`);
-  const { queue, due_at: dueAtMs, headers, write_id: writeId, copy_for: copyFor } = head;
+  const { queue, due_at: dueAtMs, headers, write_id: writeId, copy_for: copyFor, properties } =
+    head;
   if (!Number.isInteger(dueAtMs)) throw new Error("it has no time");
   const key = head.key_base64 === undefined ? head.key : fromBase64(head.key_base64);
   const message = {
     body: data.subarray(end + 1),
     ...(headers && { headers }),
     ...(key !== undefined && { key }),
-    timer: { ...(writeId && { writeId }), ...(copyFor && { copyFor }) },
+    timer: {
+      ...(writeId && { writeId }),
+      ...(copyFor && { copyFor }),
+      ...(properties && { properties }),
+    },
   };
   const { message_version: messageVersion, retry_of: retryOf } = head;
   return { queue, dueAtMs, message, ...(messageVersion && { messageVersion, retryOf }) };

@@ -5,6 +5,7 @@
  */
 
 import type { PublishDelay } from "./policy.ts";
+import type { Delivery } from "./transport.ts";
 
 /**
  * Describes how a broker differs from the companion's default: queues with plain names that accept
@@ -36,6 +37,13 @@ export interface CompanionSupport {
   staysInPlace?(queue: string): boolean;
   /** Returns the mark that keeps a copy within this transport's group or subscription. */
   copyFor?(queue: string): string;
+  /**
+   * Returns what a copy needs, beside body, headers and key, to reach the queue of this delivery. The companion stores
+   * the text, and passes it to `publish` as `timer.properties`.
+   *
+   * @internal
+   */
+  propertiesOf?(delivery: Delivery): string | undefined;
   /** Makes a companion on the broker's own server, for the option `companion: true`. */
   ownCompanion?(): Promise<object>;
 }

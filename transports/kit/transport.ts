@@ -223,6 +223,12 @@ export interface Outgoing {
     readonly writeId?: string;
     /** The mark of {@linkcode CompanionSupport.copyFor}. */
     readonly copyFor?: string;
+    /**
+     * The result of `CompanionSupport.propertiesOf`.
+     *
+     * @internal
+     */
+    readonly properties?: string;
   };
 }
 

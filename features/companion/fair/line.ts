@@ -11,6 +11,7 @@ import type { Names } from "../names.ts";
 import type { Releaser } from "../releaser.ts";
 import type { StoredTimer } from "../store.ts";
 import { isUncertain, type StoreCalls } from "../store_calls.ts";
+import { copyOfDelivery } from "../timer.ts";
 import type { TimerWriter } from "../timer_writer.ts";
 import { Rounds } from "./rounds.ts";
 import { MAX_LINE_BYTES, MAX_LINE_MESSAGES, Totals } from "./totals.ts";
@@ -241,14 +242,7 @@ export class Line {
   /** @param ids The ids of the cancelable messages of this write. Such a message keeps its id, so that `cancel` finds it. */
   #entryOf({ delivery, key, isDue, isIdTaken }: Joining, ids: Set<string>): StoredTimer {
     const { calls, host: { clock, transport }, names, writer } = this.#parts;
-    const copyFor = transport.forCompanion?.copyFor?.(this.queue);
-    const { body, headers, key: ownKey } = delivery;
-    const message = {
-      body,
-      headers,
-      ...(ownKey !== undefined && { key: ownKey }),
-      ...(copyFor !== undefined && { timer: { copyFor } }),
-    };
+    const message = copyOfDelivery(delivery, this.queue, transport.forCompanion);
     const timer = writer.timerOf(this.queue, message, clock.now(), { isCopy: true });
     // Where an address feeds several queues, a cancel would reach only the copy of one.
     const keepsId = timer.id !== timer.version && !isIdTaken && !ids.has(timer.id) &&

@@ -3,10 +3,12 @@
  * `--seed 1234`, and with `--trace` every step of it. `--from` is the first seed of many. With `--flow`
  * the workers pause, and have circuit breakers, rate limits, keys and batches. With `--features`
  * any of the features that touch a delivery meet: jobs, claims, limits, and stores that fail.
+ * Unless `--from` is given, a fifth of those histories have a fair queue.
  *
  * @module
  */
 
+import { mixedSeeds } from "../tests/simulation/features/seeds.ts";
 import { simulate } from "../tests/simulation/history.ts";
 import { commandOf } from "../tests/simulation/report.ts";
 
@@ -30,11 +32,16 @@ const one = given.has("--seed");
 const first = number(one ? "--seed" : "--from", 1);
 const count = one ? 1 : number("--seeds", 1_000);
 const most = number("--failures", 1);
+const isMixed = kind === "features" && !one && !given.has("--from");
+const seeds = isMixed
+  ? mixedSeeds().take(count)
+  : Array.from({ length: count }, (_, at) => first + at);
 const started = performance.now();
 let failures = 0;
 let steps = 0;
 let played = 0;
-for (let seed = first; seed < first + count && failures < most; seed++) {
+for (const seed of seeds) {
+  if (failures >= most) break;
   const history = await simulate(seed, given.has("--trace"), kind);
   played++;
   steps += history.steps;

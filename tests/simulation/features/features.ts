@@ -16,6 +16,7 @@ import {
 import { PartnerError } from "./handlers.ts";
 import { STALL_AFTER_MS } from "./rules/signs_of_life.ts";
 import type { Outage, StoreName } from "./stores.ts";
+import { addFleet, addHangingTenants, addUnequalTenants, capTenants } from "./tenants.ts";
 import { urnOf, type Work } from "./work.ts";
 import { HORIZON_MS, type World } from "./world.ts";
 
@@ -50,6 +51,9 @@ export const FEATURES: readonly Feature[] = [
       addFairBacklog(world);
     },
   },
+  { name: "fleet", share: 0, add: addFleet },
+  { name: "unequal tenants", share: 0.3, needs: ["fleet"], add: addUnequalTenants },
+  { name: "hanging tenants", share: 0.3, needs: ["fleet"], add: addHangingTenants },
   { name: "backlog", share: 0.2, add: addBacklog },
   {
     name: "tenants as keys",
@@ -155,6 +159,8 @@ export const FEATURES: readonly Feature[] = [
       settings.perKey = { perKey, lookAhead: chance.pick([10, 10, 100]) };
     },
   },
+  { name: "capped tenants", share: 0.3, needs: ["fleet"], add: capTenants },
+  { name: "429 of a tenant", share: 0.3, needs: ["fleet"], add: (world) => add429(world, true) },
   {
     name: "prefetch",
     share: 0.2,
@@ -220,6 +226,13 @@ const MEETINGS: readonly (readonly string[])[] = [
   ["companion", "jobs", "group", "companion outage", "unknown URNs"],
 ];
 
+/** Every fleet has one of these sets. */
+const FLEET_MEETINGS: readonly (readonly string[])[] = [
+  ["unequal tenants"],
+  ["hanging tenants", "capped tenants"],
+  ["unequal tenants", "hanging tenants", "capped tenants"],
+];
+
 /** Draws the messages and the features of a history. */
 export function drawFeatures(world: World): void {
   const { chance } = world;
@@ -229,11 +242,7 @@ export function drawFeatures(world: World): void {
     const atMs = world.works.length === 0 ? 0 : chance.pick(burstsMs);
     world.addWork(chance.hits(0.75) ? "big" : "small", atMs, chance.pick(durationsMs));
   }
-  const meeting = world.isFair
-    ? ["fair", "companion"]
-    : chance.hits(0.5)
-    ? chance.pick(MEETINGS)
-    : [];
+  const meeting = drawMeeting(world);
   // Few other features leave few excuses for a wait.
   const density = chance.pick([0.3, 1]);
   for (const { name, share, needs, add } of FEATURES) {
@@ -243,6 +252,13 @@ export function drawFeatures(world: World): void {
     world.log.seen.add(`feature ${name}`);
     add?.(world);
   }
+}
+
+/** Returns the features that a history has for certain. */
+function drawMeeting({ chance, isFair, isFleet }: World): readonly string[] {
+  if (isFleet) return ["fair", "companion", "fleet", ...chance.pick(FLEET_MEETINGS)];
+  if (isFair) return ["fair", "companion"];
+  return chance.hits(0.5) ? chance.pick(MEETINGS) : [];
 }
 
 function some({ works, chance }: World, share: number): Work[] {

@@ -13,14 +13,18 @@ import { simulate } from "../history.ts";
 import { expectGreen } from "../report.ts";
 import { BROKERS, FAIR_BROKERS } from "./brokers.ts";
 import { FEATURES } from "./features.ts";
-import { FIRST_FAIR_SEED } from "./world.ts";
+import { FIRST_FAIR_SEED, FIRST_FLEET_SEED } from "./seeds.ts";
 
 const SHORT_SEEDS = 500;
 const SEEDS = Number(environment("BQ_SIM_SEEDS") ?? (IS_SHORT_RUN ? SHORT_SEEDS : 10_000));
 const SEEDS_A_TEST = 1_000;
 const SHORT_FAIR_SEEDS = 40;
 const FAIR_SEEDS = SEEDS <= SHORT_SEEDS ? SHORT_FAIR_SEEDS : Math.ceil(SEEDS / 5);
+const SHORT_FLEET_SEEDS = 12;
+const FLEET_SEEDS = SEEDS <= SHORT_SEEDS ? SHORT_FLEET_SEEDS : Math.ceil(SEEDS / 40);
 
+const isOfFleets = ({ name, needs }: typeof FEATURES[number]): boolean =>
+  name === "fleet" || needs?.includes("fleet") === true;
 const isOfFairQueues = ({ name, needs }: typeof FEATURES[number]): boolean =>
   name === "fair" || needs?.includes("fair") === true;
 
@@ -53,6 +57,14 @@ for (let count = 0; count < FAIR_SEEDS; count += SEEDS_A_TEST) {
   );
 }
 
+test(`${FLEET_SEEDS} fleets keep every rule with unequal, hanging and capped tenants`, async () => {
+  const missing = new Set(FEATURES.filter(isOfFleets).map(({ name }) => `feature ${name}`));
+  for (let seed = FIRST_FLEET_SEED; seed < FIRST_FLEET_SEED + FLEET_SEEDS; seed++) {
+    for (const what of (await expectGreen(seed, "features")).seen) missing.delete(what);
+  }
+  assert.deepEqual([...missing], []);
+}, { timeoutMs: 900_000 });
+
 test("a backlog is swept while messages that wait for a keyed limit fill the prefetch", async () => {
   await expectGreen(1_000_564, "features");
 });
@@ -63,7 +75,7 @@ test("a kill before the withdrawal of a retry's late timer may repeat that messa
 
 test("a seed always gives the same history of features", async () => {
   const seeds = Array.from({ length: 30 }, (_, at) => at + 1);
-  for (const seed of [...seeds, FIRST_FAIR_SEED, FIRST_FAIR_SEED + 1]) {
+  for (const seed of [...seeds, FIRST_FAIR_SEED, FIRST_FAIR_SEED + 1, FIRST_FLEET_SEED]) {
     const first = await simulate(seed, true, "features");
     assert.deepEqual((await simulate(seed, true, "features")).trace, first.trace);
     assert.equal((await simulate(seed, false, "features")).steps, first.steps);
@@ -75,7 +87,8 @@ test(
   async () => {
     const missing = new Set([
       ...Object.keys(WAITS).map((state) => `state ${state}`),
-      ...FEATURES.filter((one) => !isOfFairQueues(one)).map(({ name }) => `feature ${name}`),
+      ...FEATURES.filter((one) => !isOfFairQueues(one) && !isOfFleets(one))
+        .map(({ name }) => `feature ${name}`),
       ...BROKERS.map(({ name }) => `broker ${name}`),
       ...["done", "failed", "cancelled"].map((state) => `job ${state}`),
       "unknown job failed",

@@ -131,7 +131,8 @@ class UserCode {
       await new Promise(() => {});
     }
     const waitMs = world.isIn(partner.slow) ? partner.slow!.untilMs - time.nowMs : 0;
-    const ms = Math.max(waitMs, ...all.map(({ taken }) => taken.work.durationMs));
+    const hangsMs = all.map(({ taken }) => taken.work.hangsUntilMs - time.nowMs);
+    const ms = Math.max(waitMs, ...hangsMs, ...all.map(({ taken }) => taken.work.durationMs));
     client.busy++;
     if (ms > 0) await client.clock.sleep(ms, signal);
     client.busy--;

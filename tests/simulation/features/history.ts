@@ -64,7 +64,8 @@ async function play(world: World): Promise<void> {
   world.producer = new Client(world, "producer");
   const bursts = Map.groupBy(works.filter(({ parent }) => !parent), (work) => work.publishAtMs);
   for (const [atMs, burst] of bursts) world.plan(atMs, () => publish(world, burst));
-  for (let n = chance.pick([1, 1, 2, 3]); n > 0; n--) world.plan(0, () => Client.start(world));
+  const fleetSize = world.settings.fleetSize ?? chance.pick([1, 1, 2, 3]);
+  for (let n = fleetSize; n > 0; n--) world.plan(0, () => Client.start(world));
 
   let isEmpty = false;
   const look = async (): Promise<void> => {

@@ -7,8 +7,8 @@
 /** Each kind has its own URN and handler. A `parent` is a job that waits for its parts. */
 export type WorkKind = "plain" | "job" | "parent" | "batch" | "tick";
 
-/** Most messages belong to the big tenant. */
-export type Tenant = "big" | "small";
+/** Most messages belong to the big tenant. Only a fleet has those with a number. */
+export type Tenant = "big" | "small" | `${"slow" | "hanging"} ${number}`;
 
 /** One message id. Its duplicates, retries and timers are all the same work. */
 export class Work {
@@ -19,6 +19,8 @@ export class Work {
   /** The key with which it is published. */
   key: string;
   durationMs: number;
+  /** No run of it ends before this time. */
+  hangsUntilMs = 0;
   /** The size that its body claims to have. */
   bytes = 0;
   /** The numbers of its next runs that fail in the handler, and in the middleware after it. */

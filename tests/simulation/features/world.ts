@@ -12,13 +12,11 @@ import { Time } from "../time.ts";
 import { Broker, type Taken } from "./broker.ts";
 import { type BrokerKind, BROKERS, FAIR_BROKERS } from "./brokers.ts";
 import type { Client } from "./client.ts";
+import { FIRST_FAIR_SEED, FIRST_FLEET_SEED } from "./seeds.ts";
 import { Stores } from "./stores.ts";
 import { type Tenant, Work } from "./work.ts";
 
 export const QUEUE = "work";
-
-/** The histories from this seed on have a fair queue, and no others do. */
-export const FIRST_FAIR_SEED = 1_000_001;
 
 /** Messages are published and faults begin within so many milliseconds. */
 export const HORIZON_MS = 10_000;
@@ -41,6 +39,8 @@ export interface Settings {
   perKey?: { readonly perKey: number; readonly lookAhead: number };
   /** The share of the new workers that have the option `fair`. The first one has it. */
   fairShare?: number;
+  /** The number of workers at the start. Without it, the history draws one. */
+  fleetSize?: number;
   readonly limits: Limit[];
   batchSize: number;
   /** The place of the user's middleware, beside `idempotent`. */
@@ -96,6 +96,7 @@ export class World {
   readonly time: Time;
   readonly log: Log;
   readonly isFair: boolean;
+  readonly isFleet: boolean;
   readonly kind: BrokerKind;
   readonly broker: Broker;
   readonly stores: Stores;
@@ -103,6 +104,7 @@ export class World {
   /** The names of the features that the seed has drawn. */
   readonly features: Set<string> = new Set();
   readonly works: Work[] = [];
+  readonly tenants: Set<Tenant> = new Set(["big", "small"]);
   readonly byId: Map<string, Work> = new Map();
   readonly workers: Client[] = [];
   readonly rules: Rule[] = [];
@@ -122,6 +124,7 @@ export class World {
     this.time = new Time(chance, Infinity);
     this.log = new Log(this.time, traced);
     this.isFair = seed >= FIRST_FAIR_SEED;
+    this.isFleet = seed >= FIRST_FLEET_SEED;
     this.kind = chance.pick(this.isFair ? FAIR_BROKERS : BROKERS);
     this.broker = new Broker(this);
     this.stores = new Stores(this);
@@ -145,6 +148,7 @@ export class World {
   addWork(tenant: Tenant, publishAtMs: number, durationMs: number): Work {
     const work = new Work(this.works.length, tenant, publishAtMs, durationMs);
     this.works.push(work);
+    this.tenants.add(tenant);
     return work;
   }
 

@@ -1,6 +1,7 @@
 /**
  * Rule 4: a message that may start does so in bounded time while a slot is free. A wait holds up only its own key or
- * ordering unit, within the documented look-ahead.
+ * ordering unit, within the documented look-ahead. While a fair queue can move messages, a look-ahead full of capped
+ * keys excuses no idle slot.
  *
  * @module
  */
@@ -81,7 +82,8 @@ export class Progress implements Rule {
     for (const work of this.#world.works) {
       if (nowMs < (this.#dueAtMs.get(work) ?? 0)) continue;
       if (!view.mayStart(work) || lastsFor(work) <= MAX_WAIT_MS) continue;
-      this.#world.broken("4 a message that may start does", `${work} ${view.placeOf(work)}`);
+      const detail = `${work} ${view.placeOf(work)}; ${view.idleWorkers}`;
+      this.#world.broken("4 a message that may start does", detail);
     }
     for (const item of view.blockingDuplicates()) {
       if (lastsFor(item) <= CLAIM_LEASE_MS + CLAIM_DEFER_MS) continue;
@@ -101,9 +103,9 @@ export class Progress implements Rule {
 
   /** Returns the tenants that a rate limit or a 429 may hold back now. */
   #limited(): Tenant[] {
-    const { settings: { limits }, time: { nowMs }, keyPausedUntilMs } = this.#world;
-    return (["big", "small"] as const).filter((tenant) =>
-      nowMs < keyPausedUntilMs[tenant] || limits.some(({ max, perMs, isKeyed }) => {
+    const { settings: { limits }, time: { nowMs }, keyPausedUntilMs, tenants } = this.#world;
+    return [...tenants].filter((tenant) =>
+      nowMs < (keyPausedUntilMs[tenant] ?? 0) || limits.some(({ max, perMs, isKeyed }) => {
         const recent = this.#payments.filter((one) =>
           one.atMs > nowMs - perMs - LIMIT_SLACK_MS && (!isKeyed || one.tenant === tenant)
         );
@@ -115,6 +117,12 @@ export class Progress implements Rule {
 
 function isFinishing({ isJob, hasReturned, isCancelled }: Work): boolean {
   return isJob && (hasReturned || isCancelled);
+}
+
+function lacksCompanionAt({ stores }: World, atMs: number): boolean {
+  return stores.outages.some(({ store, fromMs, untilMs }) =>
+    store === "companion" && fromMs <= atMs && atMs < untilMs + RECOVERY_MS
+  );
 }
 
 /** The broker and the workers at one moment. */
@@ -129,9 +137,11 @@ class View {
   /** The workers with a free slot, and those of them that must also receive. */
   readonly #free: readonly Client[];
   readonly #receiving: readonly Client[];
+  /** Whether one of those has room for a tenant. A backlog asks that for each of its messages. */
+  readonly #takers: Map<Tenant, boolean> = new Map();
 
   constructor(world: World, limited: readonly Tenant[]) {
-    const { broker, stores, time: { nowMs }, workers, settings } = this.#world = world;
+    const { broker, time: { nowMs }, workers, settings } = this.#world = world;
     this.#limited = limited;
     this.#items = Map.groupBy(broker.items, ({ work }) => work);
     const units = new Set<string | undefined>();
@@ -139,9 +149,7 @@ class View {
       if (item.unit !== undefined && units.has(item.unit)) this.#behind.add(item);
       units.add(item.unit);
     }
-    this.#lacksCompanion = stores.outages.some(({ store, fromMs, untilMs }) =>
-      store === "companion" && fromMs <= nowMs && nowMs < untilMs + RECOVERY_MS
-    );
+    this.#lacksCompanion = lacksCompanionAt(world, nowMs);
     this.#free = workers.filter((one) =>
       one.isWorking && !one.isPaused && !one.isGated &&
       one.busy + this.#jobsInSlots(one) < settings.concurrency
@@ -156,11 +164,17 @@ class View {
     const items = this.#items.get(work);
     // It is in a timer, in a line, or in a delay of the broker.
     if (items === undefined) {
-      const isKnown = this.#world.time.nowMs >= (work.movedAtMs ?? -Infinity) + PLAIN_LOOK_MS ||
+      if (this.#lacksCompanion || !this.#hasTaker(work)) return false;
+      return this.#world.time.nowMs >= (work.movedAtMs ?? -Infinity) + PLAIN_LOOK_MS ||
         this.#receiving.some((one) => one.isFair && !this.#isBehindKey(one, { work }));
-      return !this.#lacksCompanion && isKnown && this.#hasTaker(work);
     }
     return items.every((item) => this.#mayStartItem(item));
+  }
+
+  /** Describes the workers that have a free slot. */
+  get idleWorkers(): string {
+    return this.#free.map(({ name, busy, held }) => `${name} runs ${busy} of its ${held.size}`)
+      .join(", ");
   }
 
   placeOf(work: Work): string {
@@ -212,7 +226,10 @@ class View {
   }
 
   #hasTaker(work: Work): boolean {
-    return this.#receiving.some((worker) => !this.#isBehindKey(worker, { work }));
+    const hasTaker = this.#takers.get(work.tenant) ??
+      this.#receiving.some((worker) => !this.#isBehindKey(worker, { work }));
+    this.#takers.set(work.tenant, hasTaker);
+    return hasTaker;
   }
 
   /** True when `perKey` earlier deliveries of its tenant are in a worker, or so many run that have passed it at a limit. */
@@ -245,7 +262,18 @@ class View {
       kind.subscription?.lookAhead ?? 0,
     );
     const blocked = inWindow.filter((one) => !one.isRunning && !this.#belongsInTimer(one));
-    return blocked.length > lookAhead;
+    if (blocked.length <= lookAhead) return false;
+    return blocked.filter((one) => !this.#belongsInLine(one)).length > lookAhead;
+  }
+
+  /** True for a delivery behind the cap of its key, which a fair worker could have moved when it took it. */
+  #belongsInLine(taken: Taken): boolean {
+    const { client, delivery: { redelivered, crashes, counting }, passedOnAtMs } = taken;
+    if (!client.isFair || this.#lacksCompanion) return false;
+    if (lacksCompanionAt(this.#world, passedOnAtMs!)) return false;
+    // A copy would hide what the broker has counted.
+    if (redelivered || crashes || counting.floor) return false;
+    return this.#isBehindKey(client, taken);
   }
 
   /** True for a delivery that waits for a claim or for the companion, which takes no room from others. */

@@ -1,6 +1,6 @@
 /**
  * Rule 8: while the companion is up and every worker has the option `fair`, a message of the small tenant waits for
- * no backlog of the big one.
+ * no backlog of another one.
  *
  * @module
  */
@@ -9,7 +9,7 @@ import type { BabelQueueEvent } from "@bq/core";
 import type { Taken } from "../broker.ts";
 import type { Client } from "../client.ts";
 import { MAX_DUPLICATES } from "../features.ts";
-import type { Work } from "../work.ts";
+import type { Tenant, Work } from "../work.ts";
 import type { Rule, World } from "../world.ts";
 
 /** The time in which the workers find a backlog and move it, in milliseconds. */
@@ -19,13 +19,21 @@ const BACK_MS = 8_000;
 /** The messages of one key that wait in a worker with `perKey`. */
 const KEY_BUFFER = 20;
 
-/** After the time of a sweep, it counts the first starts of the big tenant that pass a message of the small one. */
+/** The wait of one message of the small tenant. */
+interface Wait {
+  readonly sinceMs: number;
+  /** The number of starts with which each other tenant may pass it, and with which each has. */
+  readonly mayPass: number;
+  readonly passed: Map<Tenant, number>;
+}
+
+/** After the time of a sweep, it counts the first starts of each other tenant that pass a message of the small one. */
 export class Turns implements Rule {
   readonly #world: World;
   readonly #started: Set<Work> = new Set();
   /** The time at which each work first came back from the line. It has had its turn, even if it is moved again. */
   readonly #releasedAtMs: Map<Work, number> = new Map();
-  #waits: Map<Work, { readonly sinceMs: number; left: number }> = new Map();
+  #waits: Map<Work, Wait> = new Map();
   /** Beyond its bound, a line lets messages run in the broker's order. */
   #wasFull = false;
 
@@ -59,11 +67,8 @@ export class Turns implements Rule {
         work.tenant === "small" && work.hasArrived && !work.hasEnded && !work.isCancelled &&
         !work.isUnknown && !work.mayBeSkipped && !prefetched.has(work) && !this.#started.has(work)
       );
-    this.#waits = new Map(
-      waiting.map((
-        work,
-      ) => [work, this.#waits.get(work) ?? { sinceMs: nowMs, left: this.#mayPass() }]),
-    );
+    const newWait = (): Wait => ({ sinceMs: nowMs, mayPass: this.#mayPass(), passed: new Map() });
+    this.#waits = new Map(waiting.map((work) => [work, this.#waits.get(work) ?? newWait()]));
   }
 
   handlerBegins({ work, item, passedOnAtMs = 0 }: Taken): void {
@@ -74,7 +79,11 @@ export class Turns implements Rule {
     for (const [small, wait] of this.#waits) {
       const turnAtMs = this.#releasedAtMs.get(work) ?? passedOnAtMs;
       if (turnAtMs < wait.sinceMs + SWEEP_MS) continue;
-      if (--wait.left < 0) world.broken("8 the keys take turns", `${small} is passed by ${work}`);
+      const count = (wait.passed.get(work.tenant) ?? 0) + 1;
+      wait.passed.set(work.tenant, count);
+      if (count > wait.mayPass) {
+        world.broken("8 the keys take turns", `${small} is passed by ${work}`);
+      }
     }
   }
 

@@ -82,6 +82,7 @@ function listedOf(record: StoredTimer, target: string): ListedTimer {
     record,
     isTick: isTick(record),
     ...(marks?.copyFor && { copyFor: marks.copyFor }),
+    ...(marks?.properties && { properties: marks.properties }),
     state: "delayed",
     dueAtMs: timer?.dueAtMs ?? record.dueAtMs,
     cancelable: hasMessageId(record),

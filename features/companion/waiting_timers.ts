@@ -112,12 +112,13 @@ export async function hasParkedTimers(source: TimerSource, queue: string): Promi
 function waitingTimerOf(stored: StoredTimer, part: number): WaitingTimer {
   const { id, dueAtMs, data } = stored;
   const timer = orUndefined(() => decodeTimer(data));
-  const { body = data, headers = NO_HEADERS, key } = timer?.message ?? {};
+  const { body = data, headers = NO_HEADERS, key, timer: marks } = timer?.message ?? {};
   const isParked = dueAtMs === PARKED_AT_MS && timer?.dueAtMs !== dueAtMs;
   return {
     body,
     headers,
     ...(key !== undefined && { key }),
+    ...(marks?.properties && { properties: marks.properties }),
     state: "delayed",
     dueAtMs: timer?.dueAtMs ?? dueAtMs,
     cancelable: hasMessageId(stored),

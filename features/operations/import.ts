@@ -129,6 +129,9 @@ export async function planImport(
       notes.add("A cancelable timer is skipped if the companion already has one with its id.");
     }
     if (line.wasDelayed) notes.add("Messages that were delayed become ready at once.");
+    if (line.properties && !bq.transport.forCompanion?.propertiesOf) {
+      notes.add(`The native properties of another broker are left out on '${name}'.`);
+    }
     if (line.native === "edited") {
       notes.add("Edited lines are imported without their native properties and header types.");
     } else if (line.native !== undefined && line.native.transport !== name) {
@@ -289,11 +292,12 @@ async function storeTimers(
 ): Promise<PublishOutcome[]> {
   const { transport: { capabilities }, internals: { limits } } = bq;
   const timers = lines.map((line) => {
-    const { body, headers, key = null, dueAtMs = 0, cancelable = false, copyFor } = line;
+    const { body, headers, key = null, dueAtMs = 0, cancelable = false, copyFor, properties } =
+      line;
     const { id: messageId, attempts } = new Examined(queue, line, limits);
     const message = {
       body,
-      ...(copyFor && { timer: { copyFor } }),
+      timer: { ...(copyFor && { copyFor }), ...(properties && { properties }) },
       ...(capabilities.headers && { headers }),
       ...(capabilities.keys && key !== null && { key }),
     };
@@ -305,8 +309,11 @@ async function storeTimers(
   );
 }
 
-function outgoingOf({ transport: { name, capabilities } }: Source, line: Addressed): Outgoing {
-  const { queue, body, key = null, native } = line;
+function outgoingOf(
+  { transport: { name, capabilities, forCompanion } }: Source,
+  line: Addressed,
+): Outgoing {
+  const { queue, body, key = null, native, properties } = line;
   if (!line.exported) return { body };
   const headers = capabilities.headers ? line.headers : {};
   // As a first write, a broker that detects duplicates would discard a message that it has seen before.
@@ -316,6 +323,7 @@ function outgoingOf({ transport: { name, capabilities } }: Source, line: Address
     body,
     from,
     ...(capabilities.keys && key !== null && { key }),
+    ...(properties && forCompanion?.propertiesOf && { timer: { properties } }),
     ...(isOwn && { verbatim: true, native: native.value }),
   };
 }

@@ -35,7 +35,7 @@ export interface Line extends Stored {
  */
 export function exportLine(message: Examined, transport: string): string {
   const { queue, id, urn, state, deadLetter, stored: { body, headers, key, copyFor } } = message;
-  const { dueAtMs, cancelable, parked } = message.stored;
+  const { dueAtMs, cancelable, parked, properties } = message.stored;
   // A delayed message has the marks of its wait, and is imported as a ready one.
   const value = state === "delayed" ? undefined : toJsonForm(message.stored.original?.native());
   const line = JSON.stringify({
@@ -48,6 +48,7 @@ export function exportLine(message: Examined, transport: string): string {
     headers,
     ...(key !== undefined && key !== null && bytesMember("key", key)),
     ...bytesMember("body", body),
+    nativeBase64: properties,
     ...(value !== undefined && { native: { transport, value, check: checkOf(message, value) } }),
     ...(value !== undefined && copyFor !== undefined && { copyFor }),
   });
@@ -105,7 +106,10 @@ export function readLine(
     key: readMember(line, "key", refuse),
   };
   const native = readNative(line["native"], stored, limits);
-  const { dueAtMs, cancelable } = line;
+  const { dueAtMs, cancelable, nativeBase64: properties = null } = line;
+  if (properties !== null && !(typeof properties === "string" && fromBase64(properties))) {
+    refuse("'nativeBase64' is not valid base64");
+  }
   const isTimer = dueAtMs !== undefined;
   if (isTimer && !(Number.isSafeInteger(dueAtMs) && Number(dueAtMs) >= 0)) {
     refuse("'dueAtMs' must be a time in Unix milliseconds");
@@ -116,6 +120,7 @@ export function readLine(
     ...stored,
     ...(isTimer && { dueAtMs: dueAtMs as number, cancelable: cancelable === true }),
     ...(typeof copyFor === "string" && { copyFor }),
+    ...(typeof properties === "string" && { properties }),
     queue: line["queue"],
     exported,
     wasDelayed: line["state"] === "delayed" && !isTimer,

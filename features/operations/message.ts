@@ -73,6 +73,8 @@ export interface FoundMessage {
 export type Stored = Omit<Peeked, "state"> & {
   readonly state?: Peeked["state"];
   readonly undecodable?: boolean;
+  /** The native properties of a copy in the companion. */
+  readonly properties?: string;
   /** Only a timer has these. */
   readonly dueAtMs?: number;
   readonly cancelable?: boolean;

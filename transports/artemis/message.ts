@@ -36,14 +36,18 @@ const JMS_REPLAY = "bq_replay_bypass";
 const SCHEMA_VERSION = "bq_schema_version";
 const DELAY = "bq_delay";
 
-/** Properties that are the contract's own: never foreign headers. */
-const CONTRACT: ReadonlySet<string> = new Set([
+/** The contract's properties that stay the same from one attempt to the next. */
+const OF_THE_PRODUCER: ReadonlySet<string> = new Set([
   SCHEMA_VERSION,
   "bq_source_lang",
-  "bq_attempts",
   "bq_app_id",
-  DELAY,
 ]);
+
+/** Properties that are the contract's own: never foreign headers. */
+const CONTRACT: ReadonlySet<string> = new Set([...OF_THE_PRODUCER, "bq_attempts", DELAY]);
+
+/** The priority of a message that names none. */
+const DEFAULT_PRIORITY = 4;
 
 /** Properties that the headers decide alone. */
 const REPLAYS: ReadonlySet<string> = new Set([HEADER_REPLAY_BYPASS, JMS_REPLAY]);
@@ -83,7 +87,7 @@ export function toMessage(
   received?: Pick<Received, "message" | "typed">,
   { expires = true, attempts }: MessageOptions = {},
 ): AmqpOutgoing {
-  const { body, canonical, delayMs = 0, verbatim } = outgoing;
+  const { body, canonical, delayMs = 0, verbatim, timer } = outgoing;
   const delayed = delayMs > 0;
   const headers = outgoingHeaders(outgoing);
   const read = projectionOf(body, canonical);
@@ -110,11 +114,14 @@ export function toMessage(
   const properties = {
     ...foreignProperties(headers, origin, came),
     ...(slots === null ? {} : contractProperties(slots)),
+    ...(timer && came && only(came.properties, (name) => OF_THE_PRODUCER.has(name))),
     ...(delayed ? { [DELAY]: String(Math.ceil(delayMs)) } : {}),
   };
   return {
     ...(slots === null ? {} : identityOf(slots)),
-    ...kept(origin, came, expires),
+    ...kept(origin, came, expires && !timer),
+    ...(timer &&
+      defined({ correlation_id: came?.correlationId, creation_time: origin?.creation_time })),
     durable: true,
     ...(Object.keys(annotations).length > 0 ? { message_annotations: annotations } : {}),
     ...(Object.keys(properties).length > 0 ? { application_properties: properties } : {}),
@@ -150,6 +157,32 @@ export function toDelivery(
 /** The broker's own count of earlier deliveries. */
 export function deliveryCount(received: Received): number {
   return artemisCounting(received.deliveryCount).floor ?? 0;
+}
+
+/** Returns the parts of a message that a publish of its body and headers would not give. An expiry is left out. */
+export function beyondHeaders({ body: { body }, message, typed }: Received): AmqpMessage {
+  const slots = projectionOf(body);
+  const usual = slots === null ? undefined : plain(slots, undefined);
+  const annotations = only(
+    annotationsOf(typed),
+    (name) => name !== JMS_TYPE || message.message_annotations?.[name] !== slots?.urn,
+  );
+  const properties = only(typed.properties, (name) => {
+    const value = own(message.application_properties ?? {}, name);
+    if (OF_THE_PRODUCER.has(name)) return value !== usual?.application_properties[name];
+    if (CONTRACT.has(name) || REPLAYS.has(name) || OF_THE_BROKER.test(name)) return false;
+    return typeof value !== "string" || value === "";
+  });
+  const { priority, subject, correlation_id, creation_time } = message;
+  return defined({
+    ...kept(message, typed, false),
+    priority: priority === DEFAULT_PRIORITY ? undefined : priority,
+    subject: subject === usual?.subject ? undefined : subject,
+    correlation_id: correlation_id === usual?.correlation_id ? undefined : typed.correlationId,
+    creation_time: Number(creation_time) === usual?.creation_time ? undefined : creation_time,
+    ...(Object.keys(annotations).length > 0 && { message_annotations: annotations }),
+    ...(Object.keys(properties).length > 0 && { application_properties: properties }),
+  });
 }
 
 /** The usual message: it continues no delivery, and its headers are strings. */
@@ -305,8 +338,11 @@ export function partsOfCopy(came: TypedParts, keepsCause: boolean): TypedParts {
 }
 
 function annotationsOf(came: TypedParts | undefined): AmqpMap {
-  const entries = Object.entries(came?.annotations ?? {});
-  return Object.fromEntries(entries.filter(([name]) => !OF_ONE_DELIVERY.test(name)));
+  return only(came?.annotations ?? {}, (name) => !OF_ONE_DELIVERY.test(name));
+}
+
+function only(map: AmqpMap, takes: (name: string) => boolean): AmqpMap {
+  return Object.fromEntries(Object.entries(map).filter(([name]) => takes(name)));
 }
 
 function own(map: AmqpMap, name: string): unknown {

@@ -40,9 +40,11 @@ import { artemisPolicy } from "./policy.ts";
 import { BATCH_LIMITS, outcomeOf, Publisher } from "./publisher.ts";
 import { type Arrival, Uncounted } from "./receiving/receiver.ts";
 import { ArtemisSource, type SourceSetup } from "./subscription.ts";
+import { decodeProperties, encodeProperties } from "./timer_properties.ts";
 import { toolSupport } from "./admin/tool_support.ts";
 import { Topics } from "./admin/topics.ts";
 import { withOptionsOfUrl } from "./connecting/url_keys.ts";
+import type { Received } from "./wire/decode.ts";
 
 /**
  * Links to queues that are kept while nothing is on its way to them. Each has a session, and some
@@ -100,21 +102,31 @@ export function artemis(
   // Both last over attempts to open.
   let refusals: Refusals | undefined;
   let dialler: Dialler | undefined;
+  const natives: WeakMap<object, Received> = new WeakMap();
   const driver: Driver<Open, Arrival> = {
     name: "artemis",
     title: "Artemis",
     capabilities: capabilitiesOf(scheduler),
     policy: artemisPolicy({ scheduler }),
-    forCompanion: { sourceOf: (queue) => /^(.+)::/s.exec(queue)?.[1] },
+    forCompanion: {
+      sourceOf: (queue) => /^(.+)::/s.exec(queue)?.[1],
+      propertiesOf(delivery) {
+        const received = natives.get(delivery);
+        return received && encodeProperties(received);
+      },
+    },
     checkName: assertAddress,
     async open(context, { signal, closed }) {
       refusals ??= new Refusals(context.clock, REFUSAL_TIMEOUT_MS);
       dialler ??= diallerOf(resolved, context);
-      return partsOf(await connect(resolved, context, dialler, refusals, signal), context, closed);
+      const connection = await connect(resolved, context, dialler, refusals, signal);
+      return partsOf(connection, context, natives, closed);
     },
-    publish({ window, natives, context, connection, topics }, queue, messages, signal) {
+    publish({ window, context, connection, topics }, queue, messages, signal) {
       const nowMs = context.clock.now();
       const written = messages.map((one) => {
+        const stored = one.timer?.properties;
+        if (stored) return toMessage(one, nowMs, decodeProperties(stored, connection.codec));
         const exported = one.native === undefined
           ? undefined
           : fromNative(one.native, connection.codec);
@@ -214,6 +226,7 @@ async function connect(
 function partsOf(
   connection: BrokerConnection,
   context: TransportContext,
+  natives: Open["natives"],
   closed: AbortSignal,
 ): Open {
   const senders = new Map<string, Publisher>();
@@ -238,7 +251,7 @@ function partsOf(
     window,
     senders,
     topics,
-    natives: new WeakMap(),
+    natives,
     uncounted: new Uncounted(),
     leftovers: new Leftovers(),
     limits: new DeliveryLimits(connection, context),

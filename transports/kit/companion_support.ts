@@ -5,7 +5,6 @@
  */
 
 import type { PublishDelay } from "./policy.ts";
-import type { Delivery } from "./transport.ts";
 
 /**
  * Describes how a broker differs from the companion's default: queues with plain names that accept
@@ -43,7 +42,7 @@ export interface CompanionSupport {
    *
    * @internal
    */
-  propertiesOf?(delivery: Delivery): string | undefined;
+  propertiesOf?(delivery: object): string | undefined;
   /** Makes a companion on the broker's own server, for the option `companion: true`. */
   ownCompanion?(): Promise<object>;
 }

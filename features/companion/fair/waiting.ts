@@ -16,7 +16,7 @@ import { BATCH, CLAIMED } from "./line.ts";
 
 /** A message that waits in a line. */
 export interface Entry {
-  readonly message: Peeked;
+  readonly message: Peeked & { readonly properties?: string };
   readonly record: StoredTimer;
   /** The time at which it left the broker, in Unix milliseconds; undefined when it cannot be read. */
   readonly movedAtMs: number | undefined;
@@ -88,10 +88,17 @@ export async function lineAgeMsOf(source: TimerSource, queue: string): Promise<n
 /** One that cannot be read shows all its bytes. */
 function entryOf(record: StoredTimer, nowMs: number): Entry {
   const timer = orUndefined(() => decodeTimer(record.data));
-  const { body = record.data, headers = NO_HEADERS, key } = timer?.message ?? {};
+  const { body = record.data, headers = NO_HEADERS, key, timer: marks } = timer?.message ?? {};
   const cursor = `line:${record.dueAtMs}:${record.id}`;
   return {
-    message: { body, headers, ...(key !== undefined && { key }), state: "ready", cursor },
+    message: {
+      body,
+      headers,
+      ...(key !== undefined && { key }),
+      ...(marks?.properties && { properties: marks.properties }),
+      state: "ready",
+      cursor,
+    },
     record,
     movedAtMs: timer?.dueAtMs,
     isLeaving: record.dueAtMs > CLAIMED + nowMs,

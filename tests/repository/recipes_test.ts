@@ -1,5 +1,5 @@
 /**
- * Runs the recipe that needs PostgreSQL, as the page has it. The other recipes run with all samples.
+ * Runs the recipes that need PostgreSQL, as the page has them. The other recipes run with all samples.
  *
  * @module
  * @level short
@@ -31,20 +31,58 @@ await bq.close();
 await pool.end();
 `;
 
-test("the recipe with Drizzle writes and publishes once, or not at all", async () => {
+/** Three workers meet one tenant's backlog. Its jobs end only when all workers want its locks, and another tenant has run. */
+const FLEET = `
+import { memory, MemoryStore } from "@bq/core";
+const store = new MemoryStore();
+const pools = [1, 2, 3].map(() => new pg.Pool({ connectionString: "postgres://app@db/shop", max: SLOTS }));
+const other = Promise.withResolvers<void>();
+let [running, most, done] = [0, 0, 0];
+const fleet = pools.map((pool) => worker(memory({ store }), pool, async (tenant) => {
+  if (tenant === "small") return other.resolve();
+  most = Math.max(most, ++running);
+  await other.promise;
+  running--;
+  done++;
+}));
+for (let n = 0; n < 400; n++) await fleet[0].publish("urn:babel:shops:sync", { tenant: "big" });
+const runs = fleet.map((bq) => bq.run());
+while (running < CAP || pools.some((pool) => pool.totalCount < CAP)) await sleep(10);
+await fleet[0].publish("urn:babel:shops:sync", { tenant: "small" });
+while (done < 400) await sleep(10);
+await Promise.all([...fleet.map((bq) => bq.close()), ...runs]);
+await Promise.all(pools.map((pool) => pool.end()));
+console.log(JSON.stringify({ most, done }));
+`;
+
+const ignore = await absentSql("postgres");
+
+test(
+  "the recipe with Drizzle writes and publishes once, or not at all",
+  () => assertPrints(0, USE, { invoices: [{ order_id: 1 }], published: 1 }),
+  { ignore },
+);
+
+test(
+  "the recipe with a lock keeps one cap in a fleet, and lets another tenant pass",
+  () => assertPrints(1, FLEET, { most: 2, done: 400 }),
+  { ignore },
+);
+
+async function assertPrints(index: number, use: string, expected: object): Promise<void> {
   const page = readFileSync(`${root}docs/guides/recipes.md`, "utf8");
-  const [sample, ...others] = [...page.matchAll(/^```ts ignore\n([^]*?)^```/gm)];
-  assert.equal(others.length, 0);
+  const samples = [...page.matchAll(/^```ts ignore\n([^]*?)^```/gm)];
+  assert.equal(samples.length, 2);
   const database = await startSql("postgres", { own: true });
   mkdirSync(`${root}.out`, { recursive: true });
   const folder = mkdtempSync(`${root}.out/recipe-`);
   try {
     const file = `${folder}/main.ts`;
-    writeFileSync(file, sample![1]!.replace("postgres://app@db/shop", database.url) + USE);
+    writeFileSync(file, (samples[index]![1] + use).replace("postgres://app@db/shop", database.url));
     const { code, stdout, stderr } = await child("deno", ["run", "-A", file]);
-    assert.deepEqual([code, stdout], [0, '{"invoices":[{"order_id":1}],"published":1}\n'], stderr);
+    assert.deepEqual([code, stdout], [0, `${JSON.stringify(expected)}\n`], stderr);
   } finally {
     rmSync(folder, { recursive: true });
     await database.stop();
   }
-}, { ignore: await absentSql("postgres") });
+}

@@ -164,6 +164,7 @@ export function gdpr(
     });
     if (opened.values.length > 0) {
       if (own !== undefined) report(own, opened);
+      if (opened.values.length > opened.clear.length) own?.checkKeys(data);
       // `bq` decrypts without a delivery, and has errors to clean too.
       (ctx as Partial<Pick<MessageContext, "cleanErrors">>).cleanErrors?.(cleanerOf(marks, opened));
     }

@@ -27,6 +27,12 @@ const VERBS = {
   resume: { asks: "Resume", done: "Resumed", unchanged: "No pause was set for" },
 } as const;
 
+/** The pauses of a worker that no command can end. */
+const OTHER_PAUSES: Readonly<Record<string, string>> = {
+  retryAfter: "until the time that a handler's RateLimitError (429) asked for",
+  circuitOpen: "until a probe closes its circuit breaker",
+};
+
 /** Adds the commands. */
 export function addPauses(program: CommandUnknownOpts, session: Session): void {
   const { env, signal } = session.io;
@@ -114,7 +120,9 @@ async function change(
   else {
     out.line(`${VERBS[action][changed ? "done" : "unchanged"]} ${what}.`);
     for (const worker of followed) {
-      out.line(`  confirmed: ${nameOf(worker)}${stillRunning(worker)}`);
+      const cause = worker.paused && OTHER_PAUSES[worker.paused];
+      if (cause) out.line({ text: `  still paused: ${nameOf(worker)}, ${cause}`, style: "yellow" });
+      else out.line(`  confirmed: ${nameOf(worker)}${stillRunning(worker)}`);
     }
     for (const worker of pending) {
       out.line({ text: `  not confirmed: ${nameOf(worker)}`, style: "yellow" });

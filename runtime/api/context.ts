@@ -129,6 +129,8 @@ export interface ContextParts {
   readonly bigint: boolean;
   /** The client's option `limits`. */
   readonly limits: Required<BodyLimits>;
+  /** Warns if the decryption of its data changes one of its keys. */
+  readonly checkKeys?: ((encrypted: unknown, decrypted: unknown) => void) | undefined;
   /** Emits an event of the client. */
   readonly emit: (event: BabelQueueEvent) => void;
   /** Functions that each error of the delivery passes. All its contexts share the list. */
@@ -226,6 +228,11 @@ export class MessageContext implements HandlerContext {
   /** The client's option `limits`, for a plug-in that parses JSON. */
   get limits(): Required<BodyLimits> {
     return this.#parts.limits;
+  }
+
+  /** Warns if a key function reads a field that a plug-in has just decrypted. */
+  checkKeys(decrypted: unknown): void {
+    this.#parts.checkKeys?.(this.data, decrypted);
   }
 
   /** Emits an event of the client, for a plug-in. */

@@ -51,7 +51,7 @@ export class RateLimitError extends DeferError {
    *   time in milliseconds.
    * @param message The reason for the pause. The options may take its place.
    * @param options `cause`: the underlying error. `keyOnly`: true pauses only the key that the
-   *   queue's `rateLimit` gives this message.
+   *   queue's `rateLimit` gives this message, or else its tenant on a fair queue.
    * @throws {BabelQueueError} `invalid_option` for a number that is negative or not finite.
    */
   constructor(

@@ -56,6 +56,8 @@ export interface Placement {
   readonly keyIsTaken?: boolean;
   /** Its key for each rate limit. Absent where no limit applies: none is set, or no handler will run. */
   readonly limitKeys?: readonly (string | undefined)[];
+  /** Warns if the decryption of its data changes one of its keys. */
+  readonly checkKeys?: ((encrypted: unknown, decrypted: unknown) => void) | undefined;
   /** True for a job, whose run may end at once because it was cancelled. */
   readonly mayBeCancelled?: boolean;
   /** Its batch handler. */

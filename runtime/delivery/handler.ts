@@ -111,6 +111,7 @@ export function contextOf(
     message,
     delivery: active.delivery,
     taken: active.placement.keyIsTaken ? active.placement : undefined,
+    checkKeys: active.placement.checkKeys,
     traceIdIsNew: !message.canonical && body.missing.includes("trace_id"),
     attempt: active.subject().attempt,
     headers: active.delivery.headers,

@@ -47,7 +47,21 @@ export function lookEarly(
     const key = byKey && keys.take(byKey.key ?? ownKey, keyed, "concurrency.key");
     const keyIsTaken = byKey?.key !== undefined;
     const mayBeCancelled = next.route.around !== undefined;
-    const placement = { key, keyIsTaken, limitKeys, mayBeCancelled, batchRoute, suspect };
+    const checkKeys: Placement["checkKeys"] = (data, decrypted) =>
+      keys.compare(
+        { byKey, rateLimits },
+        { ...keyed, data: data as JsonObject },
+        decrypted as JsonObject,
+      );
+    const placement = {
+      key,
+      keyIsTaken,
+      limitKeys,
+      checkKeys,
+      mayBeCancelled,
+      batchRoute,
+      suspect,
+    };
     return { examined, placement };
   } catch (error) {
     return { examined: { message, next: { kind: "failed", error }, warnings: [] }, placement: {} };

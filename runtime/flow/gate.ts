@@ -47,6 +47,8 @@ export class Gate {
   #byHand = false;
   #byOperator = false;
   #untilMs = -Infinity;
+  /** The end of the last pause of a tenant. */
+  #tenantsUntilMs = -Infinity;
   #lastRetryAfter: unknown;
   #breaker: Breaker | undefined;
   #probe: ActiveDelivery | undefined;
@@ -234,14 +236,32 @@ export class Gate {
     return true;
   }
 
+  /** Pauses the key of a delivery: that of a rate limit, or else its tenant on a fair queue. Returns false without one. */
+  pauseKeyOf(active: ActiveDelivery, forMs: number, { byKey }: Flow): boolean {
+    if (this.limits?.pauseKeyOf(active, forMs)) return true;
+    const { key } = active.placement;
+    if (!byKey?.fair || key === undefined) return false;
+    // A queue without rate limits checks no start until one of its tenants is paused.
+    this.limits ??= this.#limitsOf([]);
+    this.idle = false;
+    this.limits.pauseTenant(key, forMs);
+    this.#tenantsUntilMs = Math.max(this.#tenantsUntilMs, this.#env.clock.elapsed() + forMs);
+    return true;
+  }
+
   #configure({ rateLimits, breaker }: Flow): void {
-    const { clock, hub, windows, random } = this.#env;
-    const queue = this.#queue;
     const before = this.#breaker;
     if (breaker && before && breaker.window === before.options.window) before.options = breaker;
     else this.#breaker = breaker && new Breaker(breaker);
     if (rateLimits === this.limits?.options) return;
-    this.limits = rateLimits.length === 0 ? undefined : new RateLimits(rateLimits, queue, windows, {
+    const isFree = rateLimits.length === 0 && this.#tenantsUntilMs <= this.#env.clock.elapsed();
+    this.limits = isFree ? undefined : this.#limitsOf(rateLimits);
+  }
+
+  #limitsOf(rateLimits: Flow["rateLimits"]): RateLimits {
+    const { clock, hub, windows, random } = this.#env;
+    const queue = this.#queue;
+    return new RateLimits(rateLimits, queue, windows, {
       clock,
       random,
       ended: () => this.#unused.signal,

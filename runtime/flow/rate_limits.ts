@@ -28,6 +28,9 @@ export interface Refusal {
 /** After a run that has paid and not started, so many others ask a store only when they have passed our plug-ins. */
 const LATE_RUNS = 100;
 
+/** Stands for the limit of a paused tenant that has none. It sets no pace for the return of the messages. */
+const NO_PACE: RateLimitOptions = { max: 1, perMs: 0, key: () => null };
+
 /** Gets each delivery that may not start now. */
 export type Refuse = (active: ActiveDelivery, refusal: Refusal) => void;
 
@@ -41,6 +44,7 @@ interface Counter {
 /** The limits of one queue. Those without a store are exact, because they count in the tick in which the user's code starts. */
 export class RateLimits {
   readonly options: readonly RateLimitOptions[];
+  readonly #queue: string;
   readonly #windows: SlidingWindows;
   readonly #env: SharedLimitEnvironment;
   readonly #local: Counter[] = [];
@@ -57,6 +61,7 @@ export class RateLimits {
     env: SharedLimitEnvironment,
   ) {
     this.options = options;
+    this.#queue = queue;
     this.#windows = windows;
     this.#env = env;
     options.forEach((limit, index) => {
@@ -196,6 +201,16 @@ export class RateLimits {
     return true;
   }
 
+  /** Pauses a key of `concurrency.key`, in this process. */
+  pauseTenant(key: string, forMs: number): void {
+    this.#windows.pause(this.#nameOfTenant(key), this.#env.clock.elapsed() + forMs);
+  }
+
+  /** The name of a limit has a number in the middle, so the two cannot be the same. */
+  #nameOfTenant(key: string): string {
+    return `${this.#queue}/tenant/${key}`;
+  }
+
   get #keyed(): (Counter & { readonly store?: SharedLimit })[] {
     return [...this.#local, ...this.#shared].filter(({ limit }) => limit.key);
   }
@@ -205,6 +220,15 @@ export class RateLimits {
     refused: Set<ActiveDelivery>,
     refuse: Refuse,
   ): void {
+    for (const active of deliveries) {
+      const { placement: { key }, finalFailure } = active;
+      if (key === undefined || finalFailure) continue;
+      const name = this.#nameOfTenant(key);
+      const waitMs = this.#windows.pausedMs(name, this.#env.clock.elapsed());
+      if (waitMs <= 0) continue;
+      refused.add(active);
+      refuse(active, { limit: NO_PACE, name, waitMs, isPause: true });
+    }
     for (const counter of this.#keyed) {
       for (const [name, group] of byName(counter, deliveries, refused)) {
         const waitMs = this.#windows.pausedMs(name, this.#env.clock.elapsed());

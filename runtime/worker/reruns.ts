@@ -149,7 +149,7 @@ export class Reruns {
   #pausesKey(active: ActiveDelivery, error: unknown): boolean {
     const pause = retryAfterOf(error);
     if (!pause?.keyOnly) return false;
-    if (this.#parts.gate.limits?.pauseKeyOf(active, pause.forMs)) return true;
+    if (this.#parts.gate.pauseKeyOf(active, pause.forMs, this.#env.flow)) return true;
     this.#parts.report.pausesQueueForKey(active);
     // A listener may have stopped the worker.
     return !active.isAtWork;

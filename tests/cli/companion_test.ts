@@ -5,6 +5,7 @@
  * @level short
  */
 
+import { RateLimitError } from "@bq/core";
 import { companionAdmin } from "@bq/core/companion";
 import { barsOf, planPause, planResume, stats } from "@bq/core/operations";
 import assert from "node:assert/strict";
@@ -256,4 +257,14 @@ crewTest("timers run releases the due timers of its queues until it is stopped",
     assert.equal(ended(await running).stdout, "Released 1 timer.\n");
   }
   assert.equal((await client.size("orders")).timers, 1);
+});
+
+crewTest("a resume names the pause of a 429, which it cannot end", async (crew) => {
+  const worker = await crew.worker("refused");
+  worker.handle("urn:babel:parcels:book", () => Promise.reject(new RateLimitError(DAY_MS)));
+  await worker.publish("urn:babel:parcels:book", {});
+  await eventually(async () => `${await crew.store.workers(Date.now())}`.includes("retryAfter"));
+  const { stdout } = ended(await crew.bq("resume orders -y"));
+  assert.match(stdout, /still paused: refused on 'orders', .*RateLimitError/);
+  assert.doesNotMatch(stdout, /confirmed/);
 });

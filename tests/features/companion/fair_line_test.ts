@@ -71,3 +71,22 @@ test("a new key does not wait for all the entries of an ended claim", async () =
 
   assert.deepEqual((await line.claim(2)).map(({ id }) => id), ["big 0", "small"]);
 });
+
+test("an entry is recovered only when its lease has ended", async () => {
+  const { clock, store, lineOfWorker } = setUp();
+  const [owner, other] = [lineOfWorker(), lineOfWorker()];
+  await store.put([{
+    id: "a",
+    version: "a",
+    queue: owner.name,
+    dueAtMs: 5,
+    data: Uint8Array.of(1),
+  }]);
+  await owner.claim(1);
+
+  for (const [ms, claimed] of [[LEASE_MS - 1, 0], [1, 1]] as const) {
+    await clock.advance(ms);
+    await other.recover();
+    assert.equal((await other.claim(1)).length, claimed);
+  }
+});

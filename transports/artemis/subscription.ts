@@ -59,7 +59,7 @@ export interface SourceSetup {
   readonly connection: BrokerConnection;
   readonly context: TransportContext;
   /** The native message of each delivery, for a publish that continues one. */
-  readonly natives: WeakMap<Delivery, Received>;
+  readonly natives: WeakMap<object, Received>;
   /** Failed deliveries that the broker does not count. */
   readonly uncounted: Uncounted;
   /** The evidence of crashes. */

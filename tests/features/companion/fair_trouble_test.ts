@@ -82,6 +82,7 @@ test("a message that the broker takes back during its move leaves no entry in th
       receiving,
       mayHold: () => false,
       moved() {},
+      joined() {},
     });
 
     mover.move();

@@ -27,6 +27,7 @@ import type {
 } from "../../transports/kit/transport.ts";
 import { CrashCounts } from "./crash_counts.ts";
 import { Environment } from "./environment.ts";
+import { Durations } from "./fair/durations.ts";
 import { Intake } from "./fair/intake.ts";
 import type { Line } from "./fair/line.ts";
 import { Lines } from "./fair/lines.ts";
@@ -57,6 +58,7 @@ const MIN_LEAVE_MS = 500;
 interface Joined {
   readonly worker: CompanionWorker;
   readonly runs: RecentRuns;
+  readonly durations: Durations | undefined;
   readonly line: Line;
   /** Resolves when the worker knows whether an operator has paused its queue. */
   readonly knowsPause: Promise<void>;
@@ -107,7 +109,7 @@ export class Link implements CompanionLink {
     this.environment = new Environment(store, host, names.scope);
     const calls = this.calls = new StoreCalls(store, host, () => this.environment.used());
     this.counts = new TimerCounts(calls, names, host.clock);
-    this.releaser = new Releaser(calls, host, () => this.#served());
+    this.releaser = new Releaser(calls, host, () => this.#served(), () => this.#workers.size > 0);
     this.writer = new TimerWriter(calls, names, host, this.releaser);
     const retries = this.#retries = new Retries(host, calls, this.writer);
     const shared = this.shared = new SharedCalls(calls, host.clock);
@@ -178,7 +180,9 @@ export class Link implements CompanionLink {
   }
 
   ran(...[active, queue, outcome, nowMs]: Parameters<CompanionLink["ran"]>): void {
-    this.#workers.get(queue)?.runs.add(active, outcome, nowMs);
+    const joined = this.#workers.get(queue);
+    joined?.runs.add(active, outcome, nowMs);
+    joined?.durations?.add(active, nowMs);
   }
 
   join(worker: CompanionWorker): void {
@@ -186,8 +190,14 @@ export class Link implements CompanionLink {
     // The subscription reports a name that the transport refuses.
     if (orUndefined(() => this.names.of(queue)) === undefined) return;
     const runs = new RecentRuns(worker.client);
-    const line = this.#lines.join(queue, worker.options.flow.byKey?.fair === true);
-    this.#workers.set(queue, { worker, runs, line, knowsPause: this.#presence.join(worker, runs) });
+    const isFair = worker.options.flow.byKey?.fair === true;
+    this.#workers.set(queue, {
+      worker,
+      runs,
+      durations: isFair ? new Durations() : undefined,
+      line: this.#lines.join(queue, isFair),
+      knowsPause: this.#presence.join(worker, runs),
+    });
     this.releaser.start();
   }
 

@@ -69,6 +69,7 @@ export class Releaser {
   readonly #calls: StoreCalls;
   readonly #host: CompanionHost;
   readonly #served: () => ReadonlyMap<string, string>;
+  readonly #hasWorkers: () => boolean;
   /** The release under way for each queue. One queue that hangs holds up no other. */
   readonly #busy: Map<string, Promise<void>> = new Map();
   /** For each queue whose publishes all failed, the end of its rest, by `Clock.elapsed`. */
@@ -85,11 +86,20 @@ export class Releaser {
   /** The time of the next claim, in Unix milliseconds. */
   #nextAtMs = Infinity;
 
-  /** @param served Returns the queues to serve now: for each full name, the name that the transport takes. */
-  constructor(calls: StoreCalls, host: CompanionHost, served: () => ReadonlyMap<string, string>) {
+  /**
+   * @param served Returns the queues to serve now: for each full name, the name that the transport takes.
+   * @param hasWorkers Returns true while a worker is left, even one that stops and so serves no queue.
+   */
+  constructor(
+    calls: StoreCalls,
+    host: CompanionHost,
+    served: () => ReadonlyMap<string, string>,
+    hasWorkers: () => boolean = () => false,
+  ) {
     this.#calls = calls;
     this.#host = host;
     this.#served = served;
+    this.#hasWorkers = hasWorkers;
     this.unremoved = new Unremoved(host.clock);
   }
 
@@ -136,10 +146,11 @@ export class Releaser {
     const { clock } = this.#host;
     // `start` must have stored this promise before the loop can end.
     await undefined;
-    while (this.#served().size > 0) {
+    // A stop can outlast a lease, so a removal that has failed is tried again until the last worker has left.
+    while (this.#hasWorkers() || this.#served().size > 0) {
       const { signal } = this.#woken = new AbortController();
       this.#nextAtMs = Infinity;
-      this.onRound?.();
+      if (this.onRound && this.#served().size > 0) this.onRound();
       const waitMs = await this.#claim();
       this.#nextAtMs = clock.now() + waitMs;
       if (waitMs > 0) await sleep(clock, waitMs, signal);

@@ -50,6 +50,8 @@ export interface CompanionWorker {
     "stallAfterMs" | "hasStallLimit" | "onUnknownUrn" | "unknownUrnReleaseDelayMs"
   >;
   readonly counts: ConsumeResult;
+  /** The number of deliveries that may wait for their key without keeping a slot idle. */
+  readonly lookAhead: number;
   health(): QueueHealth;
   deliveries(): Iterable<ActiveDelivery>;
   /** Returns the key that a delivery would have. It is undefined for one that is at fault, or is a suspect. */

@@ -162,6 +162,7 @@ export class Worker implements DeliveryManagerOwner {
       options: this.#options,
       client: this.#env.options,
       counts: this.counts,
+      lookAhead: this.#manager.backlog.lookAhead,
       health: () => this.health(),
       deliveries: () => this.#manager.deliveries(),
       keyOf: (delivery) => this.#manager.keyOf(delivery),

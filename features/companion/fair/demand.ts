@@ -6,6 +6,11 @@
 
 import type { Clock } from "../../../core/clock.ts";
 import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
+import type { Delivery, SettleEntry } from "../../../transports/kit/transport.ts";
+import type { Durations } from "./durations.ts";
+import { KeyRoom } from "./key_room.ts";
+import { Shares } from "./shares.ts";
+import type { Key } from "./turns.ts";
 
 /** The most work that is released ahead of a fair worker, in milliseconds. */
 export const AHEAD_MS = 200;
@@ -13,21 +18,22 @@ export const AHEAD_MS = 200;
 /** The time constant of the pace, in milliseconds. */
 const PACE_MS = 500;
 
-/** With `perKey`, so many messages of one key wait in the worker. That leaves most of the look-ahead to other keys. */
-const KEY_BUFFER = 20;
-
 /** The demand of one worker on its subscription. */
 export class Demand {
   /** The number of messages that open receives ask for. */
   wanted = 0;
   /** True when the last receive has got all that it asked for. */
   wasFilled = false;
+  readonly shares: Shares;
+  /** The keys of what a receive has just taken. A concurrent receive does not find these in the worker yet. */
+  readonly taken: Map<Delivery, Key> = new Map();
   readonly #clock: Clock;
   readonly #worker: CompanionWorker;
   #settled = { count: 0, atMs: 0 };
   #unservedSinceMs = 0;
 
-  constructor(clock: Clock, worker: CompanionWorker) {
+  constructor(clock: Clock, worker: CompanionWorker, durations: Durations | undefined) {
+    this.shares = new Shares(clock, worker, durations);
     this.#clock = clock;
     this.#worker = worker;
   }
@@ -54,6 +60,16 @@ export class Demand {
     return byKey?.perKey !== undefined && !untilEmpty;
   }
 
+  /** True when the key of an entry decides whether it is released. */
+  get countsKeys(): boolean {
+    return this.hasCap || this.shares.mayDiffer;
+  }
+
+  /** True when the key of a message from the broker decides whether the worker gets it. */
+  get refusesKeys(): boolean {
+    return this.hasCap || (this.shares.hasSlowKeys && !this.#worker.options.untilEmpty);
+  }
+
   asked(max: number): void {
     if (this.wanted === 0 && this.wasFilled) this.#unservedSinceMs = this.#clock.elapsed();
     this.wanted += max;
@@ -65,44 +81,26 @@ export class Demand {
     if (count > 0) this.#unservedSinceMs = this.#clock.elapsed();
   }
 
-  settled(count: number): void {
-    this.#settled = { count: this.pace * PACE_MS + count, atMs: this.#clock.elapsed() };
+  settled(batch: readonly SettleEntry[]): void {
+    this.#settled = { count: this.pace * PACE_MS + batch.length, atMs: this.#clock.elapsed() };
+    for (const { delivery } of batch) this.taken.delete(delivery);
   }
 
-  /** Returns the room of the keys at this moment. */
-  keyRoom(): KeyRoom {
-    const counts = new Map<string | undefined, number>();
-    if (!this.hasCap) return new KeyRoom(counts, Infinity, 0);
-    for (const { placement: { key } } of this.#worker.deliveries()) {
-      counts.set(key, (counts.get(key) ?? 0) + 1);
+  /** Returns the room of the keys at this moment, if messages with the keys `coming` arrive too. */
+  keyRoom(coming: readonly Key[] = []): KeyRoom {
+    const room = new KeyRoom({
+      perKey: this.hasCap ? this.#worker.options.flow.byKey!.perKey! : Infinity,
+      lookAhead: this.#worker.lookAhead,
+      mustYield: (key, count) => this.refusesKeys && this.shares.mustYield(key, count),
+    });
+    if (!this.countsKeys) return room;
+    for (const { delivery, placement, state, wait } of this.#worker.deliveries()) {
+      this.taken.delete(delivery);
+      // A retry that waits in the worker has no slot, but keeps its place under a cap.
+      const isOver = state === "settling" || (wait?.takes === "delay" && !this.hasCap);
+      if (!isOver) room.add(placement.key);
     }
-    const { perKey, lookAhead = 4 * KEY_BUFFER } = this.#worker.options.flow.byKey!;
-    return new KeyRoom(counts, perKey!, Math.min(KEY_BUFFER, Math.floor(lookAhead / 4)));
-  }
-}
-
-/** Counts the messages that each key may still bring into a worker. A message without a key has no bound. */
-export class KeyRoom {
-  readonly #counts: Map<string | undefined, number>;
-  readonly #perKey: number;
-  readonly #buffer: number;
-
-  constructor(counts: Map<string | undefined, number>, perKey: number, buffer: number) {
-    this.#counts = counts;
-    this.#perKey = perKey;
-    this.#buffer = buffer;
-  }
-
-  /** Counts a message, and returns true if its key has had room for it. */
-  take(key: string | undefined): boolean {
-    if (key === undefined || this.#perKey === Infinity) return true;
-    const count = this.#counts.get(key) ?? 0;
-    this.#counts.set(key, count + 1);
-    return count < this.#perKey + this.#buffer;
-  }
-
-  /** Returns true when a key has used up half of its buffer. */
-  runsLow(key: string | undefined): boolean {
-    return (this.#counts.get(key) ?? 0) <= this.#perKey + (this.#buffer >> 1);
+    for (const key of [...this.taken.values(), ...coming]) room.add(key);
+    return room;
   }
 }

@@ -4,14 +4,13 @@
  * @module
  */
 
-import { orUndefined } from "../../../core/thrown.ts";
 import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
-import { NO_HEADERS } from "../../../transports/kit/rules.ts";
 import { publishDue } from "../publish_due.ts";
-import type { StoredTimer } from "../store.ts";
-import { decodeTimer, type Timer } from "../timer.ts";
+import type { Timer } from "../timer.ts";
 import type { Demand } from "./demand.ts";
 import { BATCH, LEASE_MS, type Line, type LineParts } from "./line.ts";
+import { Picker } from "./picker.ts";
+import type { Key } from "./turns.ts";
 
 /** A receive that gets nothing for so long shows that other consumers have what was released, in milliseconds. */
 const GONE_MS = 100;
@@ -29,9 +28,7 @@ const RECOVERY_MS = 5_000;
 /** The time between two exchanges of the totals, in milliseconds. */
 const TOTALS_MS = 500;
 
-/** After so many entries in a row whose keys are at their `perKey`, the line seems to have no other key. */
-const FUTILE_ENTRIES = 8;
-/** The longest wait between two claims then, in milliseconds. */
+/** The longest wait between two claims while all keys of the line seem to be at their caps, in milliseconds. */
 const MAX_SKIP_REST_MS = 2_000;
 
 /**
@@ -43,28 +40,20 @@ const MIN_AHEAD_MS = 50;
 /** It is not cut below so many messages. With none ahead, the line gets less beside steady traffic. */
 const MIN_AHEAD = 4;
 
-interface Claimed {
-  readonly entry: StoredTimer;
-  readonly message: Timer["message"];
-  /** Only known where the worker has a `perKey`. */
-  readonly key: string | undefined;
-}
-
 /** Feeds one subscription. */
 export class Feeder {
-  /** The number of released messages that the worker has not made up for by taking as many. */
-  ahead = 0;
   readonly #parts: LineParts;
   readonly #line: Line;
   readonly #demand: Demand;
   readonly #worker: CompanionWorker;
+  readonly #picker: Picker;
   readonly #changed: () => void;
   /** The fingerprints of the last bodies that were released, the newest last. */
   readonly #released: Set<number> = new Set();
   #releasing: Promise<void> | undefined;
   #upkeep: Promise<unknown> | undefined;
-  /** The keys of the entries that were put back since a claim last had a key with room. */
-  #skipped: readonly (string | undefined)[] = [];
+  #ahead = 0;
+  /** The length of the present rest, if keys at their caps are its cause, in milliseconds. */
   #skipRestMs = 0;
   /** The mean time of a release, in milliseconds. */
   #releaseMs = 0;
@@ -84,8 +73,19 @@ export class Feeder {
     this.#line = line;
     this.#demand = demand;
     this.#worker = worker;
+    this.#picker = new Picker({ line, demand, worker });
     this.#changed = changed;
     this.#recoversAtMs = parts.host.clock.elapsed() + RECOVERY_MS;
+  }
+
+  /** The number of released messages that the worker has not made up for by taking as many. */
+  get ahead(): number {
+    return this.#ahead;
+  }
+
+  set ahead(count: number) {
+    this.#ahead = count;
+    this.#picker.expectOnly(count);
   }
 
   /** Returns true for a body that this worker has released a moment ago. */
@@ -108,18 +108,21 @@ export class Feeder {
     const nowMs = clock.elapsed();
     if (Math.min(unservedMs, nowMs - this.#releasedAtMs) >= GONE_MS) this.ahead = 0;
     const lacking = wanted + target - this.ahead - held;
-    if (lacking <= target / 2 || (nowMs < this.#restsUntilMs && !this.#skippedRunsLow())) return;
+    if (lacking <= target / 2 || this.#restsAt(nowMs)) return;
     if (refusals.size > 0 && refusals.has(names.of(this.#line.queue))) return;
     this.#releasing = this.#release(Math.min(lacking, BATCH))
-      .catch(() => {
-        this.#skipped = [];
-        this.#rest(BACK_OFF_MS);
-      })
+      .catch(() => this.#rest(BACK_OFF_MS))
       .then(() => {
         this.#releaseMs += (clock.elapsed() - nowMs - this.#releaseMs) / 4;
         this.#releasing = undefined;
         this.#changed();
       });
+  }
+
+  /** Notes the keys of a move. More entries of keys at their caps are no reason for a claim. */
+  joined(keys: readonly Key[]): void {
+    if (this.#demand.countsKeys) this.#picker.turns.joined(keys);
+    if (this.#skipRestMs === 0) this.wake();
   }
 
   /** Ends a rest, because the line has new entries. */
@@ -162,9 +165,11 @@ export class Feeder {
     const { host, releaser } = this.#parts;
     const line = this.#line;
     const untilMs = host.clock.elapsed() + LEASE_MS - REMOVAL_MS;
-    const entries = await line.claim(max);
-    const { due, unreadable, skipped } = this.#sort(entries);
-    if (entries.length === 0) return this.#rest(EMPTY_MS);
+    const picked = await this.#picker.claim(max);
+    if (picked === undefined) return this.#rest(EMPTY_MS);
+    const { due, skipped, spare, unreadable } = picked;
+    if (this.#picker.isFutile) this.#restForRoom();
+    else this.#rest(0);
     const messages = due.map(({ message }) => message);
     this.#remember(messages);
     this.ahead += messages.length;
@@ -179,39 +184,11 @@ export class Feeder {
     if (unsent.length > 0) this.#rest(BACK_OFF_MS);
     await line.remove(sent).finally(removed);
     await line.handOver([...unsent, ...unreadable]);
-    // At the end of its key's rounds it leaves no gap, so every key is still in the round at the head.
-    await line.putBack(skipped.map(({ entry, key }) => [entry, line.rounds.next(key)]));
-  }
-
-  /** Decides what becomes of each claimed entry. While only keys without room come, it claims ever more rarely. */
-  #sort(
-    entries: readonly StoredTimer[],
-  ): { due: Claimed[]; skipped: Claimed[]; unreadable: StoredTimer[] } {
-    const room = this.#demand.keyRoom();
-    const [due, skipped, unreadable]: [Claimed[], Claimed[], StoredTimer[]] = [[], [], []];
-    for (const entry of entries) {
-      const message = orUndefined(() => decodeTimer(entry.data).message);
-      const key = message && this.#demand.hasCap ? this.#keyOf(message) : undefined;
-      if (message === undefined) unreadable.push(entry);
-      else (room.take(key) ? due : skipped).push({ entry, message, key });
-    }
-    const full = skipped.map(({ key }) => key);
-    const areAllFull = full.length > 0 && due.every(({ key }) => full.includes(key));
-    this.#skipped = areAllFull ? [...this.#skipped.slice(-FUTILE_ENTRIES), ...full] : [];
-    const isFutile = this.#skipped.length >= FUTILE_ENTRIES;
-    this.#skipRestMs = isFutile ? Math.min(MAX_SKIP_REST_MS, 2 * this.#skipRestMs || EMPTY_MS) : 0;
-    this.#rest(this.#skipRestMs);
-    return { due, skipped, unreadable };
-  }
-
-  #keyOf({ body, headers = NO_HEADERS, key = null }: Timer["message"]): string | undefined {
-    return this.#worker.keyOf({ queue: this.#line.queue, body, headers, key, counting: {} })?.key;
-  }
-
-  #skippedRunsLow(): boolean {
-    if (this.#skipped.length === 0 || this.ahead > 0) return false;
-    const room = this.#demand.keyRoom();
-    return this.#skipped.some((key) => room.runsLow(key));
+    await line.putBack([
+      ...spare.map(({ entry }) => [entry, line.rounds.head] as const),
+      // At the end of its key's rounds it leaves no gap, so every key is still in the round at the head.
+      ...skipped.map(({ entry, key }) => [entry, line.rounds.next(key)] as const),
+    ]);
   }
 
   #remember(messages: readonly Timer["message"][]): void {
@@ -223,7 +200,19 @@ export class Feeder {
     }
   }
 
+  #restsAt(nowMs: number): boolean {
+    return nowMs < this.#restsUntilMs && !(this.#skipRestMs > 0 && this.#picker.anyKeyRunsLow());
+  }
+
+  /** While only keys without room come, it claims ever more rarely. */
+  #restForRoom(): void {
+    const ms = Math.min(MAX_SKIP_REST_MS, 2 * this.#skipRestMs || EMPTY_MS);
+    this.#rest(ms);
+    this.#skipRestMs = ms;
+  }
+
   #rest(ms: number): void {
+    this.#skipRestMs = 0;
     this.#restsUntilMs = this.#parts.host.clock.elapsed() + ms;
   }
 }

@@ -8,7 +8,7 @@ import type { Clock } from "../../../core/clock.ts";
 import { Deadlines } from "../../../internal/util/deadlines.ts";
 import { LeaseKeeper } from "../../../runtime/delivery/lease.ts";
 import type { Delivery, Subscription } from "../../../transports/kit/transport.ts";
-import type { KeyRoom } from "./demand.ts";
+import type { KeyRoom } from "./key_room.ts";
 import type { Joining } from "./line.ts";
 import type { Rounds } from "./rounds.ts";
 
@@ -75,14 +75,14 @@ export class Held {
   }
 
   /** Takes out up to `max` messages for the worker. Without `room`, a key may bring any number. */
-  take(max: number, room: KeyRoom | undefined): Delivery[] {
+  take(max: number, room: KeyRoom | undefined): HeldMessage[] {
     const taken: HeldMessage[] = [];
     for (const message of this.#waiting) {
       if (taken.length === max) break;
       if (room === undefined || fits(message, room)) taken.push(message);
     }
     this.remove(taken);
-    return taken.map(({ delivery }) => delivery);
+    return taken;
   }
 
   /** Keeps messages from the worker, while they are being moved. */
@@ -124,7 +124,9 @@ export class Held {
   }
 }
 
-/** Returns true when a message may go to the worker, as far as `perKey` is concerned. */
+/** Returns true when a message may go to the worker, as far as its key is concerned, and counts it then. */
 export function fits({ key, isDue, isMovable }: HeldMessage, room: KeyRoom): boolean {
-  return room.take(key) || isDue || !isMovable;
+  if (isMovable && !room.admits(key, isDue)) return false;
+  room.add(key);
+  return true;
 }

@@ -9,9 +9,10 @@ import { projectionOf } from "../../../core/projection.ts";
 import { firstOf, sleep } from "../../../internal/util/time_outs.ts";
 import { outsideTrace } from "../../../internal/util/trace_context.ts";
 import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
-import type { Delivery, Subscription } from "../../../transports/kit/transport.ts";
+import type { Delivery, SettleEntry, Subscription } from "../../../transports/kit/transport.ts";
 import { BacklogProbe } from "./backlog_probe.ts";
 import { AHEAD_MS, Demand } from "./demand.ts";
+import type { Durations } from "./durations.ts";
 import { Feeder } from "./feeder.ts";
 import { Held, type HeldMessage } from "./held.ts";
 import { BATCH, BATCH_BYTES, type Line, type LineParts } from "./line.ts";
@@ -27,7 +28,13 @@ const PROBE_MS = 500;
 /** A receive that gets nothing for so long shows an empty broker, in milliseconds. */
 const EMPTY_MS = 100;
 
-/** Without a count, a sweep begins no new part after this time, in milliseconds. No release is made meanwhile. */
+/**
+ * Other workers may take most of what a worker has counted, and steady traffic would then keep its sweep going. No
+ * release is made meanwhile. So a sweep ends after this time, in milliseconds, and the worker counts again.
+ */
+const SWEEP_MS = 2_000;
+
+/** Without a count, a sweep begins no new part after this time, in milliseconds. */
 const BLIND_SWEEP_MS = 1_000;
 
 /** Such a sweep begins with a receive of this size. */
@@ -52,6 +59,8 @@ export interface IntakeSetup {
   readonly worker: CompanionWorker;
   readonly lines: Lines;
   readonly line: Line;
+  /** Absent without the option `fair`. */
+  readonly durations: Durations | undefined;
   readonly receiving: AbortSignal;
 }
 
@@ -88,15 +97,19 @@ export class Intake {
     this.#source = source;
     this.#window = window;
     this.#isFair = worker.options.flow.byKey?.fair === true;
-    const demand = this.#demand = new Demand(host.clock, worker);
+    const demand = this.#demand = new Demand(host.clock, worker, setup.durations);
     const feeder = this.#feeder = new Feeder(parts, { line, demand, worker }, () => this.#feed());
     const held = this.#held = new Held(source, host.clock, line.rounds);
-    const mayHold = (): boolean => this.#mayHold;
-    const moved = (): void => {
-      feeder.wake();
-      this.#advance();
-    };
-    this.#mover = new Mover(parts, { source, line, held, demand, receiving, mayHold, moved });
+    this.#mover = new Mover(parts, {
+      source,
+      line,
+      held,
+      demand,
+      receiving,
+      mayHold: () => this.#mayHold,
+      joined: (messages) => feeder.joined(messages.map(({ key }) => key)),
+      moved: () => this.#advance(),
+    });
     this.#probe = new BacklogProbe(host, line.queue);
     this.#probesAtMs = host.clock.elapsed() + TICK_MS;
     receiving.addEventListener("abort", () => this.#advance(), { once: true });
@@ -107,11 +120,11 @@ export class Intake {
   }
 
   /**
-   * True when the messages of a full key go back into the line. Only those that the worker takes make room for a
+   * True when the messages of a full or slow key go back into the line. Only those that the worker takes make room for a
    * release then, or two workers would pass theirs back and forth without a pause.
    */
   get #bounces(): boolean {
-    return this.#isFair && this.#demand.hasCap;
+    return this.#isFair && this.#demand.refusesKeys;
   }
 
   /** As {@linkcode Subscription.receive}. */
@@ -132,9 +145,11 @@ export class Intake {
     }
   }
 
-  /** Notes that the worker settles so many messages. */
-  settled(count: number): void {
-    if (this.#isFair) this.#demand.settled(count);
+  /** Notes that the worker settles messages. A key at its cap has room then, while a receive is open already. */
+  settled(batch: readonly SettleEntry[]): void {
+    if (!this.#isFair) return;
+    this.#demand.settled(batch);
+    if (this.#demand.hasCap && this.#demand.wanted > 0) outsideTrace(() => this.#feed());
   }
 
   /** As {@linkcode Subscription.resize}. */
@@ -167,23 +182,29 @@ export class Intake {
     const { clock } = this.#parts.host;
     const [held, demand] = [this.#held, this.#demand];
     const untilMs = clock.elapsed() + Math.max(waitMs, ARRIVAL_MS);
-    const take = (): Delivery[] =>
-      held.take(max, demand.hasCap && this.#mover.mayMove ? demand.keyRoom() : undefined);
     this.#beginSweep();
     for (;;) {
-      const taken = held.size > 0 && !this.#setup.receiving.aborted ? take() : [];
+      const taken = held.size > 0 && !this.#setup.receiving.aborted ? this.#take(max) : [];
       if (taken.length > 0 || this.#setup.receiving.aborted) return taken;
       // With `perKey`, the worker receives for its idle slots while the messages of a full key are moved.
-      if (!this.#sweeping && (!demand.hasCap || !this.#isCrowded)) break;
+      if (!this.#sweeping && (!demand.refusesKeys || !this.#isCrowded)) break;
       if (clock.elapsed() >= untilMs && !this.#setup.worker.options.untilEmpty) return [];
       await this.#changed();
     }
     const deliveries = await this.#fromSource(max, waitMs);
-    if (!demand.hasCap || deliveries.length === 0 || !this.#mayHold) return deliveries;
+    if (!demand.refusesKeys || deliveries.length === 0 || !this.#mayHold) return deliveries;
     this.#hold(deliveries);
-    const taken = take();
+    const taken = this.#take(max);
     this.#advance();
     return taken;
+  }
+
+  #take(max: number): Delivery[] {
+    const demand = this.#demand;
+    const room = demand.refusesKeys && this.#mover.mayMove ? demand.keyRoom() : undefined;
+    const taken = this.#held.take(max, room);
+    for (const { delivery, key } of room ? taken : []) demand.taken.set(delivery, key);
+    return taken.map(({ delivery }) => delivery);
   }
 
   async #fromSource(max: number, waitMs: number): Promise<readonly Delivery[]> {
@@ -231,7 +252,7 @@ export class Intake {
       return;
     }
     if (!this.#isTicking) void outsideTrace(() => this.#tickWhileNeeded());
-    if (!this.#sweeping) this.#feeder.feed(this.#demand.hasCap ? 0 : this.#held.waiting.length);
+    if (!this.#sweeping) this.#feeder.feed(this.#bounces ? 0 : this.#held.waiting.length);
   }
 
   async #tickWhileNeeded(): Promise<void> {
@@ -242,6 +263,8 @@ export class Intake {
       await sleep(this.#parts.host.clock, TICK_MS, signal);
       if (signal.aborted) return end();
       this.#feeder.tick();
+      // What has not reached the worker by now was lost on the way.
+      this.#demand.taken.clear();
       // A receive may be a long poll, and other workers may fill the line meanwhile.
       if (this.#isFair && this.#demand.wanted > 0) void this.#setup.lines.look(line);
       if (this.#isFair) this.#probeIfDue();
@@ -322,8 +345,9 @@ export class Intake {
     if (this.#backlog === 0 || this.#receives >= this.#source.maxConcurrentReceives) return;
     const backlog = this.#backlog;
     this.#backlog = 0;
+    const untilMs = this.#parts.host.clock.elapsed() + SWEEP_MS;
     const sweep = (): Promise<unknown> =>
-      backlog === Infinity ? this.#sweepBlindly() : this.#sweep(backlog);
+      backlog === Infinity ? this.#sweepBlindly(untilMs) : this.#sweep(backlog, untilMs);
     // The worker's own receive reports a failure of the broker.
     this.#sweeping = Promise.resolve().then(sweep).catch(() => {}).then(() => {
       this.#sweeping = undefined;
@@ -337,16 +361,16 @@ export class Intake {
    * Sweeps a backlog of unknown size, in parts that grow while the broker fills them. A broker that pushes goes on
    * sending what was asked for, and counts it when it comes back.
    */
-  async #sweepBlindly(): Promise<void> {
+  async #sweepBlindly(untilMs: number): Promise<void> {
     const { clock } = this.#parts.host;
-    const untilMs = clock.elapsed() + BLIND_SWEEP_MS;
-    for (let part = FIRST_BLIND_RECEIVE; clock.elapsed() < untilMs; part *= 2) {
-      if (!await this.#sweep(Math.min(part, BATCH), untilMs + BLIND_SWEEP_MS)) return;
+    const lastPartAtMs = clock.elapsed() + BLIND_SWEEP_MS;
+    for (let part = FIRST_BLIND_RECEIVE; clock.elapsed() < lastPartAtMs; part *= 2) {
+      if (!await this.#sweep(Math.min(part, BATCH), untilMs)) return;
     }
   }
 
   /** Receives a backlog of `left` messages, while the mover stores the earlier ones. Returns true if it has got all. */
-  async #sweep(left: number, untilMs: number = Infinity): Promise<boolean> {
+  async #sweep(left: number, untilMs: number): Promise<boolean> {
     const { clock } = this.#parts.host;
     while (left > 0 && this.#mayHold && this.#mover.mayMove && clock.elapsed() < untilMs) {
       if (this.#isCrowded) {
@@ -396,8 +420,8 @@ export class Intake {
 /** A copy has only the body, the headers and the key. It would hide what the broker has counted, and a native route. */
 function losesNothingAsCopy(delivery: Delivery): boolean {
   const { body, route, counting: { floor, replaces, beside } } = delivery;
-  if (delivery.redelivered || delivery.crashes || delivery.isCopy || floor || beside) return false;
-  if (route === undefined && replaces === undefined) return true;
-  const { urn, attempts } = projectionOf(body) ?? {};
-  return (route ?? urn) === urn && (replaces ?? attempts ?? 0) === (attempts ?? 0);
+  if (delivery.redelivered || delivery.crashes || delivery.isCopy || floor) return false;
+  if (route === undefined && replaces === undefined && !beside) return true;
+  const { urn, attempts = 0 } = projectionOf(body) ?? {};
+  return (route ?? urn) === urn && (replaces ?? attempts) === attempts && (beside ?? 0) <= attempts;
 }

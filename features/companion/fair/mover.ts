@@ -26,6 +26,8 @@ export interface MoverSetup {
   readonly receiving: AbortSignal;
   /** False while the worker must have no message beyond its own: it stops, or runs a suspect. */
   mayHold(): boolean;
+  /** Called with the messages that the line has taken. */
+  joined(messages: readonly HeldMessage[]): void;
   /** Called when a move has ended. */
   moved(): void;
 }
@@ -109,6 +111,7 @@ export class Mover {
     line.withdraw(entries.filter((entry, at) => entry && messages[at]!.isLost) as StoredTimer[]);
     const moved = messages.filter(({ isLost }, at) => entries[at] && !isLost);
     line.confirm(entries.filter((entry, at) => entry && !messages[at]!.isLost) as StoredTimer[]);
+    this.#setup.joined(moved);
     await this.#settle(moved, { kind: "ack" });
   }
 

@@ -1,0 +1,112 @@
+/**
+ * Claims entries of a line, and picks those that are released. The others go back.
+ *
+ * @module
+ */
+
+import { orUndefined } from "../../../core/thrown.ts";
+import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
+import { NO_HEADERS } from "../../../transports/kit/rules.ts";
+import type { StoredTimer } from "../store.ts";
+import { decodeTimer, type Timer } from "../timer.ts";
+import type { Demand } from "./demand.ts";
+import type { KeyRoom } from "./key_room.ts";
+import { BATCH, type Line } from "./line.ts";
+import { type Key, Turns } from "./turns.ts";
+
+interface Claimed {
+  readonly entry: StoredTimer;
+  readonly message: Timer["message"];
+  /** Only read where keys are capped or may be slow. */
+  readonly key: Key;
+}
+
+/** What becomes of the entries of one claim. */
+export interface Picked {
+  readonly due: Claimed[];
+  /** Their keys are at their caps, or hold their shares. */
+  readonly skipped: Claimed[];
+  /** They were claimed in place of skips that did not happen, and keep their turns. */
+  readonly spare: Claimed[];
+  readonly unreadable: StoredTimer[];
+}
+
+/** Picks for one subscription. */
+export class Picker {
+  readonly turns: Turns = new Turns();
+  /** True when the last claim has met a full key, and no key of the last rounds has run low. */
+  isFutile = false;
+  readonly #line: Line;
+  readonly #demand: Demand;
+  readonly #worker: CompanionWorker;
+  /** The keys of the released messages that may still be on their way, the newest last. */
+  readonly #coming: Key[] = [];
+  #hasMetFullKey = false;
+
+  constructor({ line, demand, worker }: { line: Line; demand: Demand; worker: CompanionWorker }) {
+    this.#line = line;
+    this.#demand = demand;
+    this.#worker = worker;
+  }
+
+  /** Notes that only the last `count` released messages can still come. */
+  expectOnly(count: number): void {
+    this.#coming.splice(0, this.#coming.length - count);
+  }
+
+  /** Returns true when the worker needs more messages of a key that seems to wait in the line. */
+  anyKeyRunsLow(room: KeyRoom = this.#demand.keyRoom(this.#coming)): boolean {
+    return this.turns.keys().some((key) => room.runsLow(key));
+  }
+
+  /** Claims enough to release up to `max` entries. Returns undefined when none waits. */
+  async claim(max: number): Promise<Picked | undefined> {
+    const { shares } = this.#demand;
+    const round = this.#hasMetFullKey ? Math.round(this.turns.roundSize) : 0;
+    const size = Math.max(max + shares.skipsBefore(max), round);
+    this.isFutile = this.#hasMetFullKey = false;
+    this.turns.beginClaim();
+    const entries = await this.#line.claim(Math.min(size, BATCH));
+    const { countsKeys } = this.#demand;
+    const [read, unreadable]: [Claimed[], StoredTimer[]] = [[], []];
+    for (const entry of entries) {
+      const message = orUndefined(() => decodeTimer(entry.data).message);
+      if (message === undefined) unreadable.push(entry);
+      else read.push({ entry, message, key: countsKeys ? this.#keyOf(message) : undefined });
+    }
+    const picked = countsKeys ? this.#pick(read, max) : { due: read, skipped: [], spare: [] };
+    return entries.length > 0 ? { ...picked, unreadable } : undefined;
+  }
+
+  #pick(read: readonly Claimed[], max: number): Omit<Picked, "unreadable"> {
+    const { shares } = this.#demand;
+    const room = this.#demand.keyRoom(this.#coming);
+    const hasNewKey = this.turns.claimed(read.map(({ key }) => key), !this.#line.hasWaiting);
+    shares.judge(this.turns, room);
+    const [due, skipped, spare]: [Claimed[], Claimed[], Claimed[]] = [[], [], []];
+    for (const one of read) {
+      const { key, entry: { data } } = one;
+      if (!room.has(key)) {
+        this.#hasMetFullKey = true;
+        skipped.push(one);
+      } else if (shares.mustYield(key, room.countOf(key))) {
+        shares.skipped(key, data.length);
+        skipped.push(one);
+      } else if (due.length === max) {
+        shares.spend(data.length);
+        spare.push(one);
+      } else {
+        shares.released(key);
+        room.add(key);
+        this.#coming.push(key);
+        due.push(one);
+      }
+    }
+    this.isFutile = this.#hasMetFullKey && !hasNewKey && !this.anyKeyRunsLow(room);
+    return { due, skipped, spare };
+  }
+
+  #keyOf({ body, headers = NO_HEADERS, key = null }: Timer["message"]): Key {
+    return this.#worker.keyOf({ queue: this.#line.queue, body, headers, key, counting: {} })?.key;
+  }
+}

@@ -37,6 +37,8 @@ export class Client {
   stoppedAtMs: number = Infinity;
   /** True while it reports a 429 or an open circuit. */
   isGated = false;
+  /** True once it has reported that the line is at its bound. No event says when that ends. */
+  hasMetFullLine = false;
   readonly #world: World;
   /** What it had when its stop began. */
   #heldAtStop: Taken[] = [];
@@ -168,6 +170,7 @@ export class Client {
     }
     if (work && (event.type === "handled" || event.type === "tickSkipped")) work.isHandled = true;
     if (event.type === "paused" || event.type === "resumed") this.isGated = event.type === "paused";
+    this.hasMetFullLine ||= event.type === "warning" && event.code === "fairQueueFull";
     if (event.type === "shutdownTimedOut") this.#cutOff();
     if (work && (event.type === "failed" || event.type === "unknown_urn")) {
       const { maxAttempts, onUnknownUrn } = this.#world.settings.options;

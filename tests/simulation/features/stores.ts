@@ -34,6 +34,9 @@ export interface Outage extends Period {
 /** The most that a slow store adds to each way, in milliseconds. No call reaches its time-out. */
 const SLOW_MS = 900;
 
+/** More claims than these at one moment are a loop without a wait. */
+const MAX_CLAIMS_AT_ONCE = 2_000;
+
 /** The methods of each store that only read, and those that write. */
 const METHODS = {
   companion: {
@@ -52,6 +55,7 @@ export class Stores {
   beforeCall: ((method: string, args: readonly unknown[]) => void) | undefined;
   readonly #world: World;
   readonly #stores: Record<StoreName, object> & { readonly companion: WatchedTimers };
+  #claims = { atMs: 0, count: 0 };
 
   constructor(world: World) {
     this.#world = world;
@@ -119,6 +123,13 @@ export class Stores {
     return Object.fromEntries(methods);
   }
 
+  /** Counts a claim, and returns the number of those at this moment. */
+  #countClaim(): number {
+    const atMs = this.#world.time.nowMs;
+    if (this.#claims.atMs !== atMs) this.#claims = { atMs, count: 0 };
+    return ++this.#claims.count;
+  }
+
   async #call(
     client: Client,
     store: StoreName,
@@ -134,6 +145,11 @@ export class Stores {
     if (isWatched) {
       this.beforeCall?.(method, args);
       world.tell((rule) => rule.called?.(client, method, args));
+    }
+    if (isWatched && method === "claim" && this.#countClaim() > MAX_CLAIMS_AT_ONCE) {
+      // With a store that answers at once, virtual time would stand still for ever.
+      world.broken("no worker spins", `${client.name} claims without a pause`);
+      await new Promise(() => {});
     }
     const how = this.outageOf(store)?.how;
     const wayMs = how === "slow" ? chance.between(0, SLOW_MS) : this.latencyMs;

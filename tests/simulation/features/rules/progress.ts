@@ -269,7 +269,7 @@ class View {
   /** True for a delivery behind the cap of its key, which a fair worker could have moved when it took it. */
   #belongsInLine(taken: Taken): boolean {
     const { client, delivery: { redelivered, crashes, counting }, passedOnAtMs } = taken;
-    if (!client.isFair || this.#lacksCompanion) return false;
+    if (!client.isFair || client.hasMetFullLine || this.#lacksCompanion) return false;
     if (lacksCompanionAt(this.#world, passedOnAtMs!)) return false;
     // A copy would hide what the broker has counted.
     if (redelivered || crashes || counting.floor) return false;

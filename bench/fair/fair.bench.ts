@@ -1,6 +1,6 @@
 /**
  * Measures how long a small tenant waits in a fair queue, and what the option costs the big tenant.
- * Arguments choose the set-ups (`redis`, `rabbitmq`) and the distances (`near`, `away`).
+ * Arguments choose the set-ups (`redis`, `rabbitmq`) and the distances (`near`, `away`). With `fleet`, it measures only three workers.
  *
  * @module
  */
@@ -61,11 +61,51 @@ function isChosen(name: string, other: string): boolean {
 }
 
 async function measure(name: string, near: Servers): Promise<void> {
+  const [plain, fair] = [await startsOfFleet(near, false), await startsOfFleet(near, true)];
+  report(`starts of three workers with / without fair, ${name}`, fair / plain);
+  if (process.argv.includes("fleet")) return;
   if (isChosen("near", "away")) await measureAt(name, near, near);
   if (!isChosen("away", "near")) return;
   const [broker, store] = [await distantOf(near.url), await distantOf(near.storeUrl)];
   await measureAt(`${name}, ${AWAY}`, near, { ...near, url: broker.url, storeUrl: store.url });
   await Promise.all([broker.stop(), store.stop()]);
+}
+
+/** Counts the starts of three workers in ten seconds, with a backlog and a steady tenant. */
+async function startsOfFleet(
+  { transportOf, url, storeUrl }: Servers,
+  fair: boolean,
+): Promise<number> {
+  const queue = `fleet-${crypto.randomUUID()}`;
+  const publisher = new BabelQueue(transportOf(url), { queue, onEvent() {} });
+  await publishBacklog(publisher, COUNT);
+  let starts = 0;
+  const stores = Array.from({ length: 3 }, () => companionAt(storeUrl));
+  const workers = stores.map(({ companion }) =>
+    new BabelQueue(transportOf(url), {
+      queue,
+      companion,
+      deadLetter: true,
+      concurrency: fair ? { max: SLOTS, key: ({ data }) => data.tenant, fair } : SLOTS,
+    }).handle(URN, async () => {
+      starts++;
+      await systemClock.sleep(250);
+    })
+  );
+  const running = workers.map((worker) => worker.run());
+  const startsIn = async (ms: number): Promise<number> => {
+    const [before, untilMs] = [starts, performance.now() + ms];
+    while (performance.now() < untilMs) {
+      await Promise.all([publisher.publish(URN, { tenant: "steady" }), systemClock.sleep(20)]);
+    }
+    return starts - before;
+  };
+  // The backlog moves first.
+  await startsIn(5_000);
+  const counted = await startsIn(10_000);
+  await Promise.all([...[publisher, ...workers].map((one) => one.close()), ...running]);
+  await Promise.all(stores.map((store) => store.close?.()));
+  return counted;
 }
 
 async function distantOf(url: string): Promise<{ url: string; stop(): Promise<void> }> {
@@ -114,12 +154,7 @@ async function begin(
 ): Promise<Scene> {
   const queue = `fair-${crypto.randomUUID()}`;
   const publisher = new BabelQueue(transportOf(near.url), { queue, onEvent() {} });
-  for (let left = count; left > 0; left -= PAGE) {
-    const length = Math.min(PAGE, left);
-    await publisher.publishMany(
-      Array.from({ length }, () => ({ message: URN, data: { tenant: "big" } })),
-    );
-  }
+  await publishBacklog(publisher, count);
   await publisher.publish(URN, { tenant: "small" });
 
   const store = companionAt(storeUrl);
@@ -161,4 +196,13 @@ async function begin(
       await store.close?.();
     },
   };
+}
+
+async function publishBacklog(publisher: BabelQueue, count: number): Promise<void> {
+  for (let left = count; left > 0; left -= PAGE) {
+    const length = Math.min(PAGE, left);
+    await publisher.publishMany(
+      Array.from({ length }, () => ({ message: URN, data: { tenant: "big" } })),
+    );
+  }
 }

@@ -18,6 +18,12 @@ export const AHEAD_MS = 200;
 /** The time constant of the pace, in milliseconds. */
 const PACE_MS = 500;
 
+/**
+ * A message that waits for its key takes the next slot of that key, whoever else waits by then. So in a backlog, a
+ * key buffers only the work of so many milliseconds.
+ */
+const BUFFER_MS = 30_000;
+
 /** The demand of one worker on its subscription. */
 export class Demand {
   /** The number of messages that open receives ask for. */
@@ -29,13 +35,22 @@ export class Demand {
   readonly taken: Map<Delivery, Key> = new Map();
   readonly #clock: Clock;
   readonly #worker: CompanionWorker;
+  readonly #durations: Durations | undefined;
+  readonly #hasBacklog: () => boolean;
   #settled = { count: 0, atMs: 0 };
   #unservedSinceMs = 0;
 
-  constructor(clock: Clock, worker: CompanionWorker, durations: Durations | undefined) {
+  constructor(
+    clock: Clock,
+    worker: CompanionWorker,
+    durations: Durations | undefined,
+    hasBacklog: () => boolean,
+  ) {
     this.shares = new Shares(clock, worker, durations);
     this.#clock = clock;
     this.#worker = worker;
+    this.#durations = durations;
+    this.#hasBacklog = hasBacklog;
   }
 
   /** The time for which an open receive has got nothing, in milliseconds. */
@@ -88,9 +103,15 @@ export class Demand {
 
   /** Returns the room of the keys at this moment, if messages with the keys `coming` arrive too. */
   keyRoom(coming: readonly Key[] = []): KeyRoom {
+    const perKey = this.hasCap ? this.#worker.options.flow.byKey!.perKey! : Infinity;
+    const durations = this.#hasBacklog() ? this.#durations : undefined;
     const room = new KeyRoom({
-      perKey: this.hasCap ? this.#worker.options.flow.byKey!.perKey! : Infinity,
+      perKey,
       lookAhead: this.#worker.lookAhead,
+      startsSoon: (key) =>
+        durations
+          ? Math.ceil(perKey * BUFFER_MS / (durations.meanMsOf(key) ?? BUFFER_MS))
+          : Infinity,
       mustYield: (key, count) => this.refusesKeys && this.shares.mustYield(key, count),
     });
     if (!this.countsKeys) return room;

@@ -5,8 +5,10 @@
  */
 
 import { BoundedMap } from "../../../internal/util/bounded_map.ts";
-import type { ActiveDelivery } from "../../../runtime/delivery/active_delivery.ts";
+import type { CompanionLink } from "../../../runtime/delivery/companion_link.ts";
 import { type Key, MAX_KEYS } from "./turns.ts";
+
+type ActiveDelivery = Parameters<CompanionLink["ran"]>[0];
 
 /** A key is slow when its runs take so many milliseconds, and so many times as long as those of another key. */
 const SLOW_MS = 1_000;
@@ -41,6 +43,10 @@ export class Durations {
     const runs = withRun(this.#runs.get(key) ?? NO_RUNS, active, nowMs);
     this.#runs.set(key, runs);
     this.hasLongRuns ||= runs.slowInARow > 0;
+  }
+
+  meanMsOf(key: Key): number | undefined {
+    return this.#runs.get(key)?.meanMs;
   }
 
   /** Returns the runs of some keys. A handler that still runs counts once it is late, because it may hang for long. */

@@ -97,7 +97,8 @@ export class Intake {
     this.#source = source;
     this.#window = window;
     this.#isFair = worker.options.flow.byKey?.fair === true;
-    const demand = this.#demand = new Demand(host.clock, worker, setup.durations);
+    const hasBacklog = (): boolean => line.isActive || this.#mover.isMoving;
+    const demand = this.#demand = new Demand(host.clock, worker, setup.durations, hasBacklog);
     const feeder = this.#feeder = new Feeder(parts, { line, demand, worker }, () => this.#feed());
     const held = this.#held = new Held(source, host.clock, line.rounds);
     this.#mover = new Mover(parts, {

@@ -14,6 +14,8 @@ const MAX_BUFFER = 20;
 export interface KeyBounds {
   readonly perKey: number;
   readonly lookAhead: number;
+  /** Returns the number of messages that a key would start soon, if it ran at its cap. */
+  startsSoon(key: Key): number;
   /** Returns true when a slow key with so many messages in the worker must leave the next slot to others. */
   mustYield(key: Key, count: number): boolean;
 }
@@ -63,6 +65,6 @@ export class KeyRoom {
   #bufferOf(key: Key): number {
     const ofOthers = this.#buffered - Math.max(0, this.#beyondCap(key));
     const free = Math.max(0, this.#bounds.lookAhead - ofOthers);
-    return Math.min(MAX_BUFFER, Math.floor(free * BUFFER_SHARE));
+    return Math.min(MAX_BUFFER, Math.floor(free * BUFFER_SHARE), this.#bounds.startsSoon(key));
   }
 }

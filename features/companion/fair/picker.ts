@@ -41,6 +41,8 @@ export class Picker {
   readonly #worker: CompanionWorker;
   /** The keys of the released messages that may still be on their way, the newest last. */
   readonly #coming: Key[] = [];
+  /** The keys that have seemed new since the last release. */
+  readonly #discovered: Set<Key> = new Set();
   #hasMetFullKey = false;
 
   constructor({ line, demand, worker }: { line: Line; demand: Demand; worker: CompanionWorker }) {
@@ -81,7 +83,7 @@ export class Picker {
   #pick(read: readonly Claimed[], max: number): Omit<Picked, "unreadable"> {
     const { shares } = this.#demand;
     const room = this.#demand.keyRoom(this.#coming);
-    const hasNewKey = this.turns.claimed(read.map(({ key }) => key), !this.#line.hasWaiting);
+    const newKeys = this.turns.claimed(read.map(({ key }) => key), !this.#line.hasWaiting);
     shares.judge(this.turns, room);
     const [due, skipped, spare]: [Claimed[], Claimed[], Claimed[]] = [[], [], []];
     for (const one of read) {
@@ -102,6 +104,10 @@ export class Picker {
         due.push(one);
       }
     }
+    // Behind a new key there may be more. A key with few entries seems new again and again, and counts only once.
+    const hasNewKey = newKeys.some((key) => !this.#discovered.has(key));
+    for (const key of newKeys) this.#discovered.add(key);
+    if (due.length > 0) this.#discovered.clear();
     this.isFutile = this.#hasMetFullKey && !hasNewKey && !this.anyKeyRunsLow(room);
     return { due, skipped, spare };
   }

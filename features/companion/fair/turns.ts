@@ -38,13 +38,13 @@ export class Turns {
     this.#hasJoinedInClaim = false;
   }
 
-  /** Notes the keys of a claim. Returns true when one has had no recent turn, so that more such keys may follow. */
-  claimed(keys: readonly Key[], isWholeLine: boolean): boolean {
+  /** Notes the keys of a claim. Returns those that have had no recent turn. */
+  claimed(keys: readonly Key[], isWholeLine: boolean): Key[] {
     if (isWholeLine && !this.#hasJoinedInClaim) this.#seenAt.clear();
-    let hasNewKey = false;
+    const newKeys: Key[] = [];
     for (const key of keys) {
       const distance = ++this.#position - (this.#claimedAt.get(key) ?? -Infinity);
-      hasNewKey ||= distance > this.#entriesIn(RECENT_ROUNDS);
+      if (distance > this.#entriesIn(RECENT_ROUNDS) + keys.length) newKeys.push(key);
       // A key that comes back after a long absence says little about the size of a round.
       if (distance < Infinity) {
         this.roundSize += (Math.min(distance, this.#entriesIn(2)) - this.roundSize) / 8;
@@ -52,7 +52,7 @@ export class Turns {
       this.#claimedAt.set(key, this.#position);
     }
     for (const key of keys) this.#seenAt.set(key, this.#position);
-    return hasNewKey;
+    return newKeys;
   }
 
   /** Returns the keys of the last rounds. */

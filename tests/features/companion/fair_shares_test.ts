@@ -144,6 +144,15 @@ for (const [tenants, lookAhead] of [[1, 0], [1, 3], [30, 100]] as const) {
   });
 }
 
+dayTest("a worker rests beside one long and one short capped backlog", async (day) => {
+  await day.publish("big", 200);
+  await day.publish("small", 6);
+  day.worker({ max: 40, perKey: 2 });
+  await day.measure(5);
+  await day.measure(10);
+  assertWithin(day.counts.claims / 10, 0, 10);
+});
+
 test("each capped key buffers a quarter of what is free, and released messages fill only the rest", () => {
   const room = new KeyRoom({
     perKey: 2,

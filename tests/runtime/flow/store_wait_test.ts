@@ -41,9 +41,9 @@ test("a job that waits for its store stays in the worker until a pause", () =>
     await jobs.publish(JOB, {});
     fixture.fault = down;
     const ready = async () => (await bq.transport.size!("default")).ready;
-    await run(10_000);
+    await run(40_000);
     const waiting = await ready();
     bq.pause();
-    await clock.advance(10_000);
+    await clock.advance(0);
     assert.deepEqual({ waiting, paused: await ready() }, { waiting: 0, paused: 1 });
   }));

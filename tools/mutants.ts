@@ -10,6 +10,7 @@
  */
 
 import { TRAIT_MUTANTS } from "../tests/runtime/traits/mutants.ts";
+import { FEATURE_MUTANTS } from "../tests/simulation/features/mutants.ts";
 import { FLOW_MUTANTS } from "../tests/simulation/flow/mutants.ts";
 import { MUTANTS } from "../tests/simulation/mutants.ts";
 import {
@@ -122,6 +123,7 @@ async function runTests(copy: string, mutant: TraitMutant): Promise<Verdict> {
 function simulate(copy: string, mutant: SimulationMutant): Promise<Verdict> {
   const sim = ["run", "--no-check", "--allow-env=BQ_*", "tools/sim.ts"];
   if (FLOW_MUTANTS.includes(mutant)) sim.push("--flow");
+  if (FEATURE_MUTANTS.includes(mutant)) sim.push("--features");
   const play = (...args: string[]): Promise<Finished> =>
     deno([...sim, ...args], { cwd: copy, timeoutMs: SEARCH_TIMEOUT_MS });
   return withMutant(copy, mutant, async () => {

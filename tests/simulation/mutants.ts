@@ -4,6 +4,7 @@
  * @module
  */
 
+import { FEATURE_MUTANTS } from "./features/mutants.ts";
 import { FLOW_MUTANTS } from "./flow/mutants.ts";
 import type { SimulationMutant } from "./with_fault.ts";
 
@@ -458,4 +459,5 @@ export const MUTANTS: readonly SimulationMutant[] = [
     seed: 25,
   },
   ...FLOW_MUTANTS,
+  ...FEATURE_MUTANTS,
 ];

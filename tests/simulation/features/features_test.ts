@@ -65,6 +65,10 @@ test(`${FLEET_SEEDS} fleets keep every rule with unequal, hanging and capped ten
   assert.deepEqual([...missing], []);
 }, { timeoutMs: 900_000 });
 
+test("tenants whose calls hang leave room in the look-ahead", async () => {
+  await expectGreen(2_000_029, "features");
+});
+
 test("a backlog is swept while messages that wait for a keyed limit fill the prefetch", async () => {
   await expectGreen(1_000_564, "features");
 });

@@ -1,0 +1,19 @@
+/**
+ * The known faults that only the histories of features find.
+ *
+ * @module
+ */
+
+import type { SimulationMutant } from "../with_fault.ts";
+
+/** Faults of fair queues, which need a fleet with many tenants. */
+export const FEATURE_MUTANTS: readonly SimulationMutant[] = [
+  {
+    name: "lets capped keys overfill the look-ahead together, as 0.8.0 did",
+    file: "features/companion/fair/key_room.ts",
+    symbol: "KeyRoom.add",
+    text: `this.#buffered++`,
+    instead: `this.#buffered = 0`,
+    seed: 2_000_029,
+  },
+];

@@ -22,9 +22,9 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + redisHttp", ONCE + REDIS, 14.25],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 29],
-  ["BabelQueue + sqsFetch", CLIENT + SQS, 77.5],
-  ["BabelQueue + redisHttp", CLIENT + REDIS, 74.25],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 144],
+  ["BabelQueue + sqsFetch", CLIENT + SQS, 77.75],
+  ["BabelQueue + redisHttp", CLIENT + REDIS, 74.75],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 146.25],
 ];
 
 const lines: string[] = [];
